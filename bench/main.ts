@@ -28,8 +28,23 @@ import { memory } from "./memory.ts"
 import { processes } from "./processes.ts"
 import { states } from "./state.ts"
 import { folder, options, store, warmUp } from "./support.ts"
+import { work } from "./work.ts"
 
-const parts = { calls, throughput, keys, loop, backlog, states, memory, processes, idle, hosting, clearing, dashboard }
+const parts = {
+  work,
+  calls,
+  throughput,
+  keys,
+  loop,
+  backlog,
+  states,
+  memory,
+  processes,
+  idle,
+  hosting,
+  clearing,
+  dashboard
+}
 
 const program = Effect.gen(function*() {
   yield* warmUp

@@ -23,8 +23,8 @@ import { INSTANCE_BYTES } from "./internal/tenant/limits.ts"
 import { ListedOf } from "./internal/tenant/listed.ts"
 import { Presence, PresenceOf } from "./internal/tenant/presence.ts"
 import { Pushes } from "./internal/tenant/pushes.ts"
-import { outside } from "./internal/transactions/callback.ts"
-import { transact as run } from "./internal/transactions/loop.ts"
+import { refusalIn } from "./internal/transactions/callback.ts"
+import { transactIn } from "./internal/transactions/loop.ts"
 import { Slots } from "./internal/transactions/slots.ts"
 import type { Transaction } from "./Transaction.ts"
 import * as Tuple from "./Tuple.ts"
@@ -187,10 +187,12 @@ export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendE
 export const transact = <A, E>(
   effect: Effect.Effect<A, E, Transaction>
 ): Effect.Effect<A, E | BackendError, Tenant> =>
-  Effect.flatMap(Tenant, (tenant) =>
-    Effect.isEffect(effect)
-      ? outside("Tenant.transact", run(tenant, effect))
-      : refuse(`Tenant.transact: a transaction must be an Effect, not ${show(effect)}`))
+  Effect.withFiber((fiber) => {
+    const tenant = Context.getUnsafe(fiber.context, Tenant)
+    return Effect.isEffect(effect)
+      ? refusalIn(fiber, "Tenant.transact") ?? transactIn(fiber, tenant, effect)
+      : refuse(`Tenant.transact: a transaction must be an Effect, not ${show(effect)}`)
+  })
 
 /**
  * Removes a path with everything under it: keys, servers, and paths below. Requires a `Backend`. Succeeds with whether

@@ -28,15 +28,17 @@ export const unpackOwn = (bytes: Uint8Array): Result.Result<unknown, string> => 
 const unpack = (bytes: Uint8Array, givesViews: boolean): Result.Result<unknown, string> =>
   Result.mapError(refusing(() => unpackPlain(bytes, [], givesViews)), ({ problem }) => problem)
 
-const refusing = <A>(run: () => A): Result.Result<A, Problem> =>
-  Result.try({
-    try: run,
-    catch: (cause) => {
-      return isA(cause, Refused)
+const refusing = <A>(run: () => A): Result.Result<A, Problem> => {
+  try {
+    return Result.succeed(run())
+  } catch (cause) {
+    return Result.fail(
+      isA(cause, Refused)
         ? { field: cause.field, problem: cause.problem }
         : { field: "", problem: `it threw when it was read: ${messageOfThrown(cause)}` }
-    }
-  })
+    )
+  }
+}
 
 /** Where in a value something is wrong, and what. */
 export interface Problem {

@@ -12,11 +12,28 @@ const { latin1Slice } = Buffer.prototype as unknown as {
 /** Arrays up to this length lie within the heap; a native function would move them out of it, and that costs more. */
 const HEAP_BYTES = 64
 
-/** The string of a key. */
-export const toText = (bytes: Uint8Array): string =>
-  bytes.length <= HEAP_BYTES
-    ? String.fromCharCode.apply(undefined, bytes as unknown as Array<number>)
-    : latin1Slice.call(bytes, 0, bytes.length)
+/** Where a short key is copied to for a native function. */
+const outside = Buffer.allocUnsafeSlow(HEAP_BYTES)
+
+/** The string of a key, or of its first bytes. */
+export const toText = (bytes: Uint8Array, length = bytes.length): string => {
+  if (bytes.length > HEAP_BYTES) return latin1Slice.call(bytes, 0, length)
+  outside.set(bytes)
+  return latin1Slice.call(outside, 0, length)
+}
+
+/** Bytes, or the first of them, as hexadecimal digits. */
+export const toHex = (bytes: Uint8Array, length = bytes.length): string => {
+  if (bytes.length > HEAP_BYTES) return Buffer.from(bytes).toString("hex", 0, length)
+  outside.set(bytes)
+  return outside.toString("hex", 0, length)
+}
+
+/** Some of the bytes, for who changes neither: a view of a short array would move it out of the heap. */
+export const part = (bytes: Uint8Array, begin: number, end = bytes.length): Uint8Array => {
+  if (begin === 0 && end >= bytes.length) return bytes
+  return bytes.length > HEAP_BYTES ? bytes.subarray(begin, end) : bytes.slice(begin, end)
+}
 
 /** Thirty-two bits of a key (FNV-1a): for telling keys apart that are few, and for spreading what belongs to them. */
 export const hash = (text: string): number => {
@@ -26,7 +43,11 @@ export const hash = (text: string): number => {
 }
 
 /** The key of a string. */
-export const fromText = (text: string): Uint8Array => new Uint8Array(Buffer.from(text, "latin1"))
+export const fromText = (text: string): Uint8Array => {
+  const bytes = new Uint8Array(text.length)
+  for (let i = 0; i < text.length; i++) bytes[i] = text.charCodeAt(i)
+  return bytes
+}
 
 /** The smallest key after a key. */
 export const next = (key: Uint8Array): Uint8Array => {
@@ -63,6 +84,14 @@ export const writeUint32 = (bytes: Uint8Array, at: number, value: number): void 
 export const readUint32 = (bytes: Uint8Array, at: number): number =>
   ((bytes[at]! << 24) | (bytes[at + 1]! << 16) | (bytes[at + 2]! << 8) | bytes[at + 3]!) >>> 0
 
+const eight = new DataView(new ArrayBuffer(8))
+
+/** A view of up to eight bytes from a place on, until the next call: for numbers that are no short integers. */
+export const viewAt = (bytes: Uint8Array, at: number, length = 8): DataView => {
+  for (let i = 0; i < length; i++) eight.setUint8(i, bytes[at + i]!)
+  return eight
+}
+
 export const writeUint16 = (bytes: Uint8Array, at: number, value: number): void => {
   bytes[at] = value >>> 8
   bytes[at + 1] = value
@@ -85,6 +114,14 @@ export const reserve = (length: number): Uint8Array => {
   return new Uint8Array(buffer, byteOffset, length)
 }
 
+/** A copy of the first bytes of a buffer, as `reserve` makes them. */
+export const copyOf = (buffer: Buffer, length: number): Uint8Array => {
+  const copy = reserve(length)
+  if (length > HEAP_BYTES) buffer.copy(copy, 0, 0, length)
+  else for (let i = 0; i < length; i++) copy[i] = buffer[i]!
+  return copy
+}
+
 /** Two byte strings, one after the other. */
 export const concat = (a: Uint8Array, b: Uint8Array): Uint8Array => {
   const out = reserve(a.length + b.length)
@@ -93,8 +130,9 @@ export const concat = (a: Uint8Array, b: Uint8Array): Uint8Array => {
   return out
 }
 
-/** Byte strings, one after the other. */
-export const concatAll = (parts: ReadonlyArray<Uint8Array>): Uint8Array => new Uint8Array(Buffer.concat(parts))
+/** Byte strings, one after the other, for who changes none of them. */
+export const concatAll = (parts: ReadonlyArray<Uint8Array>): Uint8Array =>
+  parts.length === 1 ? parts[0]! : new Uint8Array(Buffer.concat(parts))
 
 /** The place in sorted keys of the first that is not below a key. */
 export const lowerBound = (keys: ReadonlyArray<string>, key: string): number => {

@@ -40,8 +40,7 @@ class Writer {
 
   /** A copy of what was written. The next writer gets the buffer. */
   finish(): Uint8Array {
-    const copy = Keys.reserve(this.at)
-    copy.set(this.buffer.subarray(0, this.at))
+    const copy = Keys.copyOf(this.buffer, this.at)
     if (this.buffer.length === KEPT_BYTES) kept = this.buffer
     return copy
   }
@@ -153,11 +152,12 @@ class Writer {
 
   array(value: ReadonlyArray<unknown>, path: Array<string | number>): void {
     this.head(0x90, 16, 0, 0xdc, 0xdd, value.length)
+    const depth = path.length
     for (let i = 0; i < value.length; i++) {
-      path.push(i)
+      path[depth] = i
       this.value(value[i], path)
-      path.pop()
     }
+    if (path.length > depth) path.pop()
   }
 
   object(value: Record<string, unknown>, path: Array<string | number>): void {
@@ -187,12 +187,12 @@ export const packPlain = (data: unknown, path: Path): Uint8Array => {
 class Malformed extends Error {}
 
 class Reader {
-  readonly bytes: Buffer
+  readonly bytes: Uint8Array
   readonly givesViews: boolean
   at = 0
 
   constructor(bytes: Uint8Array, givesViews: boolean) {
-    this.bytes = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength)
+    this.bytes = bytes
     this.givesViews = givesViews
   }
 
@@ -204,7 +204,13 @@ class Reader {
   }
 
   length(width: 1 | 2 | 4): number {
-    return this.bytes.readUIntBE(this.take(width), width)
+    let length = 0
+    for (let at = this.take(width); at < this.at; at++) length = length * 256 + this.bytes[at]!
+    return length
+  }
+
+  view(width: number): DataView {
+    return Keys.viewAt(this.bytes, this.take(width), width)
   }
 
   text(length: number): string {
@@ -231,7 +237,7 @@ class Reader {
 
   binary(length: number): Uint8Array {
     const begin = this.take(length)
-    const view = new Uint8Array(this.bytes.buffer, this.bytes.byteOffset + begin, length)
+    const view = Keys.part(this.bytes, begin, this.at)
     return this.givesViews ? view : new Uint8Array(view)
   }
 
@@ -307,12 +313,11 @@ class Reader {
   }
 
   number(type: number): number {
-    const { bytes } = this
     switch (type) {
       case 0xca:
-        return this.finite(bytes.readFloatBE(this.take(4)))
+        return this.finite(this.view(4).getFloat32(0))
       case 0xcb:
-        return this.finite(bytes.readDoubleBE(this.take(8)))
+        return this.finite(this.view(8).getFloat64(0))
       case 0xcc:
         return this.length(1)
       case 0xcd:
@@ -320,15 +325,15 @@ class Reader {
       case 0xce:
         return this.length(4)
       case 0xcf:
-        return this.integer(bytes.readBigUInt64BE(this.take(8)))
+        return this.integer(this.view(8).getBigUint64(0))
       case 0xd0:
-        return bytes.readInt8(this.take(1))
+        return this.view(1).getInt8(0)
       case 0xd1:
-        return bytes.readInt16BE(this.take(2))
+        return this.view(2).getInt16(0)
       case 0xd2:
-        return bytes.readInt32BE(this.take(4))
+        return this.view(4).getInt32(0)
       case 0xd3:
-        return this.integer(bytes.readBigInt64BE(this.take(8)))
+        return this.integer(this.view(8).getBigInt64(0))
       default:
         throw new Malformed(`a type that plain data does not have: 0x${type.toString(16)}`)
     }

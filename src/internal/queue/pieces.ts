@@ -25,7 +25,7 @@ export const append = (state: TransactionState, prefix: Uint8Array, bytes: Uint8
   const pieces = Math.max(1, Math.ceil(bytes.length / PIECE_BYTES))
   for (let i = 0; i < pieces; i++) {
     const packed = Tuple.packVersionstamped([stamp, i, pieces], prefix)
-    state.setVersionstampedKey(packed.bytes, packed.position, bytes.subarray(i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
+    state.setVersionstampedKey(packed.bytes, packed.position, Keys.part(bytes, i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
   }
 }
 
@@ -99,7 +99,7 @@ export const problemOf = (prefix: Uint8Array, { keys, stamp }: Whole): string | 
 
 /** The name of a versionstamp in texts: 20 digits for the commit and 4 for the place in it. */
 export const stampText = (stamp: Tuple.Versionstamp): string =>
-  Buffer.from(stamp.bytes).toString("hex") + stamp.userVersion.toString(16).padStart(4, "0")
+  Keys.toHex(stamp.bytes) + stamp.userVersion.toString(16).padStart(4, "0")
 
 const FOREIGN = "key-"
 

@@ -11,6 +11,7 @@ import type { Transaction } from "../../Transaction.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Counters from "../data/counters.ts"
 import * as Keys from "../data/keys.ts"
+import { allReads } from "../stores/immediate.ts"
 import { isTime } from "../tenant/limits.ts"
 import type { TransactionState } from "../transactions/state.ts"
 import { lengthOf } from "../tuple/element.ts"
@@ -64,11 +65,18 @@ const withHeader = (message: Uint8Array, attempts: number, metMillis: number | u
 
 const itemOf = (whole: Pieces.Whole): Item => {
   const { attempts, bytes, metMillis } = headerOf(whole.bytes)
-  return { ...whole, attempts, metMillis, message: bytes === 0 ? whole.bytes : whole.bytes.subarray(bytes) }
+  return {
+    stamp: whole.stamp,
+    keys: whole.keys,
+    bytes: whole.bytes,
+    attempts,
+    metMillis,
+    message: Keys.part(whole.bytes, bytes)
+  }
 }
 
 /** The message of an item's bytes. */
-export const messageOf = (bytes: Uint8Array): Uint8Array => bytes.subarray(headerOf(bytes).bytes)
+export const messageOf = (bytes: Uint8Array): Uint8Array => Keys.part(bytes, headerOf(bytes).bytes)
 
 /** Adds a message at the end, with the attempts that it has behind it. */
 export const push = (state: TransactionState, keys: QueueKeys, message: Uint8Array, attempts = 0): void => {
@@ -83,7 +91,7 @@ export const peek = (
   limit: number,
   first?: Uint8Array
 ): Effect.Effect<ReadonlyArray<Item>> =>
-  Effect.map(peekWhole(state, keys.items, limit, first), (found) => found.map(itemOf))
+  Effect.mapEager(peekWhole(state, keys.items, limit, first), (found) => found.map(itemOf))
 
 /** The first byte strings under a prefix, from a key on if it is given. */
 export const peekWhole = (
@@ -95,7 +103,7 @@ export const peekWhole = (
   const { begin, end } = Tuple.range([], prefix)
   const from = first ?? begin
   const look = (rows: number): Effect.Effect<ReadonlyArray<Pieces.Whole>> =>
-    Effect.flatMap(state.getRange(from, end, { limit: rows, snapshot: true }), (found) => {
+    Effect.flatMapEager(state.getRange(from, end, { limit: rows, snapshot: true }), (found) => {
       const isEnd = found.length < rows
       const items = Pieces.assemble(prefix, found, limit, isEnd)
       // a long item can need more rows than were asked for: ask again, for twice as many
@@ -122,11 +130,11 @@ export const clearWhole = (state: TransactionState, whole: Pieces.Whole): void =
 /** How many messages wait or are kept beside the queue: the difference of two counters, and those, by snapshot. */
 export const length = (state: TransactionState, keys: QueueKeys): Effect.Effect<number> =>
   Effect.map(
-    Effect.all([
+    allReads([
       state.get(keys.push, true),
       state.get(keys.pop, true),
       keys.countBeside?.(state) ?? Effect.succeed(0)
-    ], { concurrency: "unbounded" }),
+    ]),
     ([pushed, popped, beside]) => Number(Counters.readBigint(pushed) - Counters.readBigint(popped)) + beside
   )
 

@@ -8,6 +8,8 @@
  * 2. The log has a descriptor of its own here. No process holds locks on the log, so nothing is lost when it is closed (see
  *    `opening.ts`); while this connection is open nobody deletes the log or begins another one, and `presence.ts` notices
  *    who does.
+ * 3. Reads that follow each other share a transaction of SQLite, whose locks cost as much as a read. It ends before anything
+ *    is written, and before the event loop goes on: no reader is left that keeps the log from being begun anew.
  *
  * Owner: `store.ts`. Before a file is used it is looked at (`opening.ts`, `versionFile.ts`), and while it is used it is
  * watched over (`presence.ts`).
@@ -31,6 +33,9 @@ export const LOG_LIMIT_BYTES = 8_388_608
 
 /** With so many frames the log is copied into the database; SQLite's own measure. */
 const LOG_FRAMES = 1_000
+
+/** Pages that SQLite keeps at the most: those of some ten thousand small servers. Its own measure is an eighth of this. */
+const CACHE_KIBIBYTES = 16_384
 
 /** Where they are in the log (https://sqlite.org/fileformat2.html#walformat). */
 const LOG_HEADER_BYTES = 32
@@ -61,6 +66,8 @@ export class SqliteFile {
   #presence: Presence | undefined
   #log: number | undefined
   #hasSyncedFolder = false
+  #isHolding = false
+  #willLetGo = false
   #broken: BackendError | undefined
 
   private constructor(filename: string, db: DatabaseSync, versions: VersionFile) {
@@ -76,7 +83,7 @@ export class SqliteFile {
     )
     this.#dataVersion = db.prepare("PRAGMA data_version")
     this.#dataVersion.setReturnArrays(true)
-    for (const sql of ["BEGIN IMMEDIATE", "COMMIT", "ROLLBACK"]) this.#statements.set(sql, db.prepare(sql))
+    for (const sql of ["BEGIN", "BEGIN IMMEDIATE", "COMMIT", "ROLLBACK"]) this.#statements.set(sql, db.prepare(sql))
   }
 
   /** Opens a file, or makes it. Throws a `BackendError`, and then changed nothing. */
@@ -182,7 +189,40 @@ export class SqliteFile {
 
   execute(sql: "BEGIN IMMEDIATE" | "COMMIT" | "ROLLBACK"): void {
     if (sql === "ROLLBACK") this.#rows.forget()
-    this.attempt(() => this.#statements.get(sql)!.run())
+    this.letGo()
+    this.attempt(() => this.#statements.get(sql)!.get())
+  }
+
+  /** Whether reads are of the state that `hold` found (3). */
+  get isHolding(): boolean {
+    return this.#isHolding
+  }
+
+  /** Holds the file's newest state for the reads that follow at once (3); gives its `dataVersion`. */
+  hold(): number {
+    this.letGo()
+    if (this.#db.isTransaction) return this.dataVersion()
+    this.attempt(() => this.#statements.get("BEGIN")!.get())
+    this.#isHolding = true
+    if (!this.#willLetGo) {
+      this.#willLetGo = true
+      process.nextTick(() => {
+        this.#willLetGo = false
+        this.letGo()
+      })
+    }
+    return this.dataVersion()
+  }
+
+  /** Reads are of the newest state again. */
+  letGo(): void {
+    if (!this.#isHolding) return
+    this.#isHolding = false
+    try {
+      this.#statements.get("ROLLBACK")!.get()
+    } catch {
+      // a read that failed has ended the transaction
+    }
   }
 
   get inTransaction(): boolean {
@@ -300,6 +340,7 @@ export class SqliteFile {
 
   /** Saves what was committed into a log that was removed, while no other process can have begun a new one. */
   #moveLog(): boolean {
+    this.letGo()
     try {
       const result = this.#db.prepare("PRAGMA wal_checkpoint(PASSIVE)").get()!
       return result.busy === 0 && result.log === result.checkpointed
@@ -309,6 +350,7 @@ export class SqliteFile {
   }
 
   close(): void {
+    this.letGo()
     try {
       if (this.#log !== undefined) fs.closeSync(this.#log)
       this.#log = undefined
@@ -335,6 +377,7 @@ const prepareFile = (db: DatabaseSync, beside: boolean): void => {
   db.exec(`PRAGMA journal_size_limit = ${LOG_LIMIT_BYTES}`)
   db.exec(`PRAGMA synchronous = ${beside ? "NORMAL" : "FULL"}`)
   db.exec(`PRAGMA wal_autocheckpoint = ${beside ? 0 : LOG_FRAMES}`)
+  db.exec(`PRAGMA cache_size = -${CACHE_KIBIBYTES}`)
   // where a plain sync does not reach the disk's platter (macOS)
   db.exec("PRAGMA fullfsync = 1")
   db.exec("PRAGMA checkpoint_fullfsync = 1")

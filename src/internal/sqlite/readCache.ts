@@ -120,7 +120,7 @@ export class ReadCache {
 
   #putEmpty(begin: string, end: string): void {
     if (this.#empty.size >= RANGES_LIMIT) this.#empty.clear()
-    const [before] = this.#empty.range("", begin, 1, true)
+    const before = this.#empty.floor(begin)
     if (before !== undefined && before[1] > begin) this.#empty.delete(before[0])
     for (const [other] of this.#empty.range(begin, end)) this.#empty.delete(other)
     this.#empty.set(begin, end)

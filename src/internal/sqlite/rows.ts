@@ -16,6 +16,7 @@
  *    when a transaction of SQLite is taken back.
  */
 import type { DatabaseSync, StatementSync } from "node:sqlite"
+import * as Keys from "../data/keys.ts"
 import { holds, type Range, without } from "../stores/acceptedCommit.ts"
 
 /** The layout of the tables; a file with a greater one was written by a newer version of the library. */
@@ -38,10 +39,18 @@ interface Table {
   readonly nth: StatementSync
 }
 
+/** A query whose rows are arrays: objects cost the names of their columns each time. */
+const query = (db: DatabaseSync, sql: string): StatementSync => {
+  const statement = db.prepare(sql)
+  statement.setReturnArrays(true)
+  return statement
+}
+
+// SQLite compiles a statement anew at each run when its limit is a parameter, and does not when it is a sum
 const prepare = (db: DatabaseSync, table: string): Table => ({
-  get: db.prepare(`SELECT v FROM ${table} WHERE k = ?`),
-  forward: db.prepare(`SELECT k, v FROM ${table} WHERE k >= ? AND k < ? ORDER BY k LIMIT ?`),
-  backward: db.prepare(`SELECT k, v FROM ${table} WHERE k >= ? AND k < ? ORDER BY k DESC LIMIT ?`),
+  get: query(db, `SELECT v FROM ${table} WHERE k = ?`),
+  forward: query(db, `SELECT k, v FROM ${table} WHERE k >= ? AND k < ? ORDER BY k LIMIT ? + 0`),
+  backward: query(db, `SELECT k, v FROM ${table} WHERE k >= ? AND k < ? ORDER BY k DESC LIMIT ? + 0`),
   set: db.prepare(`INSERT INTO ${table} (k, v) VALUES (?, ?) ON CONFLICT (k) DO UPDATE SET v = excluded.v`),
   delete: db.prepare(`DELETE FROM ${table} WHERE k = ?`),
   deleteRange: db.prepare(`DELETE FROM ${table} WHERE k >= ? AND k < ?`),
@@ -49,7 +58,33 @@ const prepare = (db: DatabaseSync, table: string): Table => ({
 })
 
 const bytes = (key: string): Buffer => Buffer.from(key, "latin1")
-const text = (key: unknown): string => Buffer.from(key as Uint8Array).toString("latin1")
+const text = (key: unknown): string => Keys.toText(key as Uint8Array)
+
+/** Most keys and many values are shorter. */
+const LENT_BYTES = 128
+
+/** Arrays outside of the heap by their lengths, used again and again: SQLite copies what a statement is given. */
+const byLength = (): ReadonlyArray<Uint8Array> => {
+  const buffer = new ArrayBuffer(LENT_BYTES)
+  return Array.from({ length: LENT_BYTES }, (_, length) => new Uint8Array(buffer, 0, length))
+}
+
+const [forKeys, forValues] = [byLength(), byLength()]
+
+/** The bytes of a key, until the next call. */
+const lent = (key: string): Uint8Array => {
+  if (key.length >= LENT_BYTES) return bytes(key)
+  const array = forKeys[key.length]!
+  for (let i = 0; i < key.length; i++) array[i] = key.charCodeAt(i)
+  return array
+}
+
+const lentValue = (value: Uint8Array): Uint8Array => {
+  if (value.length >= LENT_BYTES) return value
+  const array = forValues[value.length]!
+  array.set(value)
+  return array
+}
 
 /** A row as SQLite gives it: its columns hold values of any type, whoever writes them. */
 export type Raw = readonly [key: string, value: unknown]
@@ -81,7 +116,7 @@ export class Rows {
   }
 
   get(key: string): Uint8Array | undefined {
-    return this.#tableOf(key).get.get(bytes(key))?.v as Uint8Array | undefined
+    return this.#tableOf(key).get.get(lent(key))?.[0] as Uint8Array | undefined
   }
 
   range(begin: string, end: string, limit: number, reverse: boolean): Array<Raw> {
@@ -92,15 +127,16 @@ export class Rows {
       const left = limit === Infinity ? -1 : limit - found.length
       if (left === 0) break
       const statement = reverse ? table.backward : table.forward
-      for (const { k, v } of statement.all(bytes(part.begin), bytes(part.end), left)) found.push([text(k), v])
+      for (const row of statement.all(lent(part.begin), bytes(part.end), left)) found.push([text(row[0]), row[1]])
     }
     return found
   }
 
   write(key: string, value: Uint8Array | undefined): void {
     const table = this.#tableOf(key)
-    if (value === undefined) table.delete.run(bytes(key))
-    else table.set.run(bytes(key), value)
+    // `run` would make a report that nobody reads
+    if (value === undefined) table.delete.get(lent(key))
+    else table.set.get(lent(key), lentValue(value))
   }
 
   /** Clears a range, within a transaction of SQLite: few rows are deleted, many are left to passes (2). */

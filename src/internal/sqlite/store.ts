@@ -2,7 +2,7 @@
  * The store of one SQLite file in this process: group commit, and the changes of other processes.
  *
  * Owner: the process holds one store a file, shared by all layers of that file and closed with the last of them. The
- * connection is used by this module alone, and never left inside a transaction of SQLite.
+ * connection is used by this module alone, and is in no transaction of SQLite while the event loop goes round.
  *
  * 1. Accepted commits wait for the flush at the end of the running macrotask, or a little longer for others that come at
  *    the same time (see `syncing.ts`). One flush writes all of them in one `BEGIN IMMEDIATE`, and they are answered when the
@@ -18,7 +18,7 @@
  * 5. `#known` is the file's version as of the newest commit that this process wrote or took notice of with nothing
  *    pending; only while the file has it do pending commits hold without being looked at again (2).
  * 6. `#cache` holds what the file held at the last look, and is emptied by a look or a flush that found a change by
- *    others. It spares queries, not looks: a transaction's first read is followed by one (see `stores/optimisticStore.ts`).
+ *    others. It spares queries, not looks: one comes before a transaction's first read (see `stores/optimisticStore.ts`).
  * 7. `#seen` is the newest version that was read in the file or written to it, and the one that the watches know of. Each
  *    flush notes in the file what it changed, and who looks reads what was changed since `#seen` (see `changeLog.ts`).
  * 8. When the files at the paths are no longer those that are open, reads fail soon and commits at once (see
@@ -166,6 +166,7 @@ export class SqliteStore {
       this.#file.checkPresence(PRESENCE_READ_MILLIS)
       return run()
     } catch (cause) {
+      this.#file.letGo()
       this.#cache.clear()
       const error = this.#errorOf(cause)
       throw isBusy(error) ? new Busy(error, pause(READ_RETRY_MILLIS)) : error
@@ -186,6 +187,7 @@ export class SqliteStore {
     if (this.#cache.has(key)) return this.#cache.get(key)
     const value = this.#read(() => this.#file.get(key))
     this.#cache.read(key, value)
+    if (this.#file.isHolding) this.#cache.confirm()
     return value
   }
 
@@ -193,12 +195,13 @@ export class SqliteStore {
     if (this.#cache.isEmpty(begin, end)) return []
     const rows = this.#read(() => this.#file.range(begin, end, limit, reverse))
     this.#cache.readRange(begin, end, rows.length)
+    if (this.#file.isHolding) this.#cache.confirm()
     return rows
   }
 
-  /** What others did to the file since the last look, if they did anything. */
+  /** What others did to the file since the last look, if they did anything. What is read at once is of the state that it finds. */
   #look(): Foreign | undefined {
-    const dataVersion = this.#file.dataVersion()
+    const dataVersion = this.#file.hold()
     if (dataVersion === this.#dataVersion) {
       this.#cache.confirm()
       return undefined
@@ -285,7 +288,7 @@ export class SqliteStore {
 
   #write({ clears, writes }: Effects): void {
     for (const range of clears) this.#file.clear(range)
-    for (const [key, value] of writes) this.#file.write(key, value)
+    writes.forEach((value, key) => this.#file.write(key, value))
     if (clears.length > 0) this.#sweeping.tend(true)
   }
 

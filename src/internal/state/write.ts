@@ -108,7 +108,7 @@ const writeData = (
   const bytes = packPlain(data, path)
   const pieces = Math.ceil(bytes.length / PIECE_BYTES)
   for (let i = 0; i < pieces; i++) {
-    const piece = bytes.subarray(i * PIECE_BYTES, (i + 1) * PIECE_BYTES)
+    const piece = Keys.part(bytes, i * PIECE_BYTES, (i + 1) * PIECE_BYTES)
     writes.set(Layout.pieceKey(prefix, i), piece, path)
   }
   if (previous !== undefined && previous.pieces > pieces) {

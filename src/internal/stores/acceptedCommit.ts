@@ -127,7 +127,7 @@ export const together = (commits: ReadonlyArray<Effects | Pick<Accepted, "writes
       clears.push(range)
       for (const key of writes.keys()) if (holds(range, key)) writes.delete(key)
     }
-    for (const [key, value] of commit.writes) writes.set(key, value)
+    commit.writes.forEach((value, key) => writes.set(key, value))
   }
   return { writes, clears }
 }

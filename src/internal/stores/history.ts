@@ -49,7 +49,10 @@ const CLEARED = "reads in a range that was cleared after its beginning"
 export class History {
   readonly #present: Present
   /** The newest change of each key. */
-  readonly #pending = new SortedMap<Change>()
+  #pending = new Map<string, Change>()
+  /** Its keys in order, but for those of `#unordered`: most are in the base before anybody reads a range. */
+  readonly #ordered = new SortedMap<undefined>()
+  #unordered: Array<string> = []
   /** The ranges that pending commits cleared, oldest first. */
   #clears: Array<Clear> = []
   readonly #older = new SortedMap<Array<Older>>()
@@ -96,7 +99,7 @@ export class History {
     }
     const changed: ReadonlyArray<readonly [string, unknown]> = isOld
       ? this.#older.range(begin, end)
-      : this.#pending.range(begin, end)
+      : this.#pendingBetween(begin, end)
     const clears = isOld ? [] : this.#clears.filter((clear) => clear.version <= version)
     if (changed.length === 0 && clears.length === 0) return this.#present.range(begin, end, limit, reverse)
     // every changed key can hide one row of the base at the most
@@ -115,6 +118,14 @@ export class History {
     return out.length > limit ? out.slice(0, limit) : out
   }
 
+  #pendingBetween(begin: string, end: string): ReadonlyArray<readonly [string, unknown]> {
+    if (this.#unordered.length > 0) {
+      for (const key of this.#unordered) this.#ordered.set(key, undefined)
+      this.#unordered = []
+    }
+    return this.#ordered.range(begin, end)
+  }
+
   #presentRange(parts: ReadonlyArray<Range>, wanted: number, reverse: boolean): ReadonlyArray<Row> {
     if (parts.length === 1) return this.#present.range(parts[0]!.begin, parts[0]!.end, wanted, reverse)
     const found: Array<Row> = []
@@ -128,7 +139,11 @@ export class History {
   /** A commit was accepted: later versions read what it wrote. */
   accept(version: number, { clears, writes }: Effects): void {
     for (const clear of clears) this.#clears.push({ ...clear, version })
-    for (const [key, value] of writes) this.#pending.set(key, { version, value, before: this.#pending.get(key) })
+    writes.forEach((value, key) => {
+      const before = this.#pending.get(key)
+      if (before === undefined) this.#unordered.push(key)
+      this.#pending.set(key, { version, value, before })
+    })
   }
 
   /** What is pending goes into the base now: keeps what it replaces, for transactions since `oldest`. */
@@ -157,8 +172,7 @@ export class History {
 
   /** The base holds all that was accepted, up to a version. */
   apply(version: number): void {
-    this.#pending.clear()
-    this.#clears = []
+    this.#forgetPending()
     this.applied = version
   }
 
@@ -166,9 +180,15 @@ export class History {
   drop(): Changes {
     const dropped = new Map(Array.from(this.#pending.entries(), ([key]) => [key, undefined] as const))
     const cleared = this.#clears
-    this.#pending.clear()
-    this.#clears = []
+    this.#forgetPending()
     return changesOf(dropped, cleared)
+  }
+
+  #forgetPending(): void {
+    this.#pending = new Map()
+    this.#ordered.clear()
+    this.#unordered = []
+    this.#clears = []
   }
 
   /** Nobody reads at an older version. */

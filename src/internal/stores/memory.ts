@@ -27,10 +27,10 @@ export const makeStore = (): OptimisticStore => {
     accepted: (commit) => {
       store.keepOlder()
       for (const { begin, end } of commit.clears) rows.deleteRange(begin, end)
-      for (const [key, value] of commit.writes) {
+      commit.writes.forEach((value, key) => {
         if (value === undefined) rows.delete(key)
         else rows.set(key, Keys.alone(value))
-      }
+      })
       store.applied()
       commit.done(undefined)
     }

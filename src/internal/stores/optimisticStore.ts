@@ -11,9 +11,9 @@
  * 2. A transaction reads the values of its snapshot however many commits are accepted meanwhile.
  * 3. An accepted commit is answered when it is durable, or fails, and one that only read when what it read is. When accepted commits are dropped, every transaction
  *    that could have read them is stale: its next step fails as too old.
- * 4. A transaction never sees two states of a base that others change, nor one older than its beginning: its first
- *    read, and every read of what the base does not know to be as it was, is followed by a look whether they did, and
- *    then whoever had read before is stale.
+ * 4. A transaction never sees two states of a base that others change, nor one older than its beginning: a look
+ *    whether they did comes before its first read, and after every read of what the base does not know to be as it was.
+ *    If they did, whoever had read before is stale.
  * 5. A range of very many keys is cleared as a range: nothing is read or kept for its rows. A transaction that began before
  *    such a commit was durable, and then reads in the range, is too old: what was there is not kept for it.
  * 6. A transaction lives for `TRANSACTION_LIMIT_MILLIS` from its first read. Nothing is kept for longer than the oldest
@@ -38,6 +38,7 @@ import {
 import type { Changes } from "./changes.ts"
 import { CommitLog, toRange } from "./commitLog.ts"
 import { History, type Present, tooOld } from "./history.ts"
+import { immediate } from "./immediate.ts"
 import { fire, Watches } from "./watches.ts"
 
 /** What is durable: reads of the present, without waiting. They may throw a `BackendError`, or `Busy`. */
@@ -215,10 +216,12 @@ export class OptimisticStore {
   #read<A>(running: Running, read: (version: number) => A): A {
     for (let tries = 0; tries < FIRST_READ_TRIES; tries++) {
       this.#check(running)
+      const isFirst = running.readVersion === undefined
+      const before = isFirst ? this.#base.look() : undefined
+      if (before !== undefined) this.#foreign(before)
       const version = running.readVersion ?? this.version
       const value = read(version)
-      const isFirst = running.readVersion === undefined
-      const foreign = isFirst || this.#base.unconfirmed() ? this.#base.look() : undefined
+      const foreign = this.#base.unconfirmed() ? this.#base.look() : undefined
       if (foreign === undefined) {
         if (isFirst) this.#start(running, version)
         return value
@@ -329,7 +332,8 @@ export class OptimisticStore {
     // who begins later reads what this commit wrote
     if (this.#readers.size > 0) this.#log.add(version, request, effects.writes)
     this.#arm(request, expected, effects)
-    return this.#answer({ version, request, ...effects, reads, seen: running.seen, isReadOnly: false }, accepted)
+    const { clears, writes } = effects
+    return this.#answer({ version, request, writes, clears, reads, seen: running.seen, isReadOnly: false }, accepted)
   }
 
   /** Hands an accepted commit on, and waits until it is durable or dropped. */
@@ -337,7 +341,13 @@ export class OptimisticStore {
     let exit: Effect.Effect<Uint8Array, BackendError> | undefined
     let resume: ((effect: Effect.Effect<Uint8Array, BackendError>) => void) | undefined
     const commit: Accepted = {
-      ...parts,
+      version: parts.version,
+      request: parts.request,
+      writes: parts.writes,
+      clears: parts.clears,
+      reads: parts.reads,
+      seen: parts.seen,
+      isReadOnly: parts.isReadOnly,
       done: (failure) => {
         // watches of a transaction that does not commit are dropped
         if (failure !== undefined) { for (const watch of parts.request.watches) watch.onCancel?.() }
@@ -349,7 +359,7 @@ export class OptimisticStore {
     // whoever is woken runs at once, and may commit: the commit before it must be in its place
     accepted()
     for (const range of parts.clears) this.#watches.cleared(range, parts.writes)
-    for (const [key, value] of parts.writes) this.#watches.changed(key, value)
+    this.#watches.written(parts.writes)
     return exit ?? Effect.callback((register) => {
       if (exit === undefined) resume = register
       else register(exit)
@@ -402,7 +412,7 @@ const retryBusy = <A>(
   step: () => Effect.Effect<A, BackendError>,
   tries = BUSY_TRIES
 ): Effect.Effect<A, BackendError> =>
-  Effect.suspend(() => {
+  immediate(() => {
     try {
       return step()
     } catch (cause) {

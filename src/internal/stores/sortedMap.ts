@@ -5,11 +5,22 @@
 import { lowerBound } from "../data/keys.ts"
 
 /** Small enough to move quickly, large enough that a million keys have few chunks. */
-const CHUNK_KEYS = 256
+const CHUNK_KEYS = 64
 
 interface Chunk<V> {
   readonly keys: Array<string>
   readonly values: Array<V>
+}
+
+/** `splice` is a call of the runtime, and makes an array besides. */
+const insert = <A>(items: Array<A>, at: number, item: A): void => {
+  for (let i = items.length; i > at; i--) items[i] = items[i - 1]!
+  items[at] = item
+}
+
+const remove = (items: Array<unknown>, at: number): void => {
+  for (let i = at + 1; i < items.length; i++) items[i - 1] = items[i]
+  items.pop()
 }
 
 export class SortedMap<V> {
@@ -36,8 +47,8 @@ export class SortedMap<V> {
       chunk.values[at] = value
       return
     }
-    chunk.keys.splice(at, 0, key)
-    chunk.values.splice(at, 0, value)
+    insert(chunk.keys, at, key)
+    insert(chunk.values, at, value)
     this.#size++
     if (chunk.keys.length > CHUNK_KEYS) {
       // what is appended in order leaves full chunks behind
@@ -65,8 +76,8 @@ export class SortedMap<V> {
     if (chunk === undefined) return
     const at = lowerBound(chunk.keys, key)
     if (chunk.keys[at] !== key) return
-    chunk.keys.splice(at, 1)
-    chunk.values.splice(at, 1)
+    remove(chunk.keys, at)
+    remove(chunk.values, at)
     this.#size--
     if (chunk.keys.length === 0) this.#chunks.splice(index, 1)
   }
@@ -95,13 +106,6 @@ export class SortedMap<V> {
   clear(): void {
     this.#chunks = []
     this.#size = 0
-  }
-
-  /** All entries in order. The map must not change meanwhile. */
-  *entries(): IterableIterator<readonly [string, V]> {
-    for (const { keys, values } of this.#chunks) {
-      for (let at = 0; at < keys.length; at++) yield [keys[at]!, values[at]!]
-    }
   }
 
   /** The entries from `begin` (inclusive) to `end` (exclusive), at most `limit`, from the end with `reverse`. */

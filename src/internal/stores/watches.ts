@@ -62,6 +62,15 @@ export class Watches {
     for (const entry of this.#of(key)) if (!sameValue(entry.expected, value)) fire(entry.request)
   }
 
+  /** Keys have values now; the fewer of the written and the watched ones are gone through. */
+  written(writes: ReadonlyMap<string, Value>): void {
+    if (this.#count === 0) return
+    if (this.#count > 2 * writes.size) return writes.forEach((value, key) => this.changed(key, value))
+    const watched: Array<string> = []
+    for (const entries of this.#entries.values()) for (const { key } of entries) if (writes.has(key)) watched.push(key)
+    for (const key of watched) this.changed(key, writes.get(key))
+  }
+
   /** All keys of a range are gone, but those that were written again. */
   cleared(range: Range, writes: ReadonlyMap<string, Value>): void {
     for (const key of this.#within(range)) if (!writes.has(key)) this.changed(key, undefined)

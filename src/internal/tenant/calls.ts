@@ -61,7 +61,7 @@ export const writeAnswer = (state: TransactionState, instance: Uint8Array, id: n
   const prefix = answerPrefix(state.prefix, instance)
   const chunks = Math.max(1, Math.ceil(answer.length / PIECE_BYTES))
   for (let i = 0; i < chunks; i++) {
-    state.set(Tuple.pack([id, i, chunks], prefix), answer.subarray(i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
+    state.set(Tuple.pack([id, i, chunks], prefix), Keys.part(answer, i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
   }
   state.add(bellKey(state.prefix, instance), Counters.PLUS_ONE)
 }

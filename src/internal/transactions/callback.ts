@@ -5,6 +5,7 @@
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
+import type * as Fiber from "effect/Fiber"
 
 /** Within a callback: what makes the defect of an operation that it must not use. */
 export const Callback = Context.Reference<((operation: string) => unknown) | undefined>(
@@ -14,7 +15,13 @@ export const Callback = Context.Reference<((operation: string) => unknown) | und
 
 /** An operation that is not for callbacks. */
 export const outside = <A, E, R>(operation: string, effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
-  Effect.withFiber((fiber) => {
-    const refuse = fiber.getRef(Callback)
-    return refuse === undefined ? effect : Effect.die(refuse(operation))
-  })
+  Effect.withFiber((fiber) => refusalIn(fiber, operation) ?? effect)
+
+/** What becomes of such an operation in a fiber that runs a callback; `undefined` in any other. */
+export const refusalIn = (
+  fiber: Fiber.Fiber<unknown, unknown>,
+  operation: string
+): Effect.Effect<never> | undefined => {
+  const refuse = fiber.getRef(Callback)
+  return refuse && Effect.die(refuse(operation))
+}

@@ -17,13 +17,16 @@
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import type * as Fiber from "effect/Fiber"
 import { type CommitRequest, type DriverTransaction, TRANSACTION_LIMIT_MILLIS } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
 import * as Keys from "../data/keys.ts"
 import { report } from "../observing/unforeseen.ts"
-import { outside } from "./callback.ts"
+import { takeStep } from "../stores/immediate.ts"
+import { refusalIn } from "./callback.ts"
 import { Transaction } from "./service.ts"
 import type { Slot, Slots } from "./slots.ts"
 import { type Place, TransactionState } from "./state.ts"
@@ -82,55 +85,88 @@ export const transact = <A, E>(
   body: Effect.Effect<A, E, Transaction>,
   observer: Observer<A> = {}
 ): Effect.Effect<A, E | BackendError> =>
-  outside(
-    "a transaction of its own",
-    target.slots === undefined
-      ? loop(target, body, observer, undefined)
-      : target.slots.withSlot(target, (slot) => loop(target, body, observer, slot))
-  )
+  Effect.withFiber((fiber) => refusalIn(fiber, "a transaction of its own") ?? transactIn(fiber, target, body, observer))
 
-const loop = Effect.fnUntraced(function*<A, E>(
+/** The same, for a fiber that runs it next, and in no callback. */
+export const transactIn = <A, E>(
+  fiber: Fiber.Fiber<unknown, unknown>,
   target: Target,
   body: Effect.Effect<A, E, Transaction>,
-  observer: Observer<A>,
-  slot: Slot | undefined
-): Effect.fn.Return<A, E | BackendError> {
-  const clock = yield* Clock.Clock
-  let spentMillis = 0
-  const operation = nextOperation(target.backend.processId)
-  const isStrict = yield* StrictMode
-  const computed: Array<Done<A>> = []
-  // the error of a try that may have been applied, until a later one has looked
-  let unknown: BackendError | undefined
-  let wasUnknown = false
-  for (let tries = 1;; tries++) {
-    if (isTurnOver(clock)) yield* nextTurn
-    const id = operationId(target.backend.processId, operation, tries)
-    const started = clock.currentTimeMillisUnsafe()
-    const outcome = yield* runTry(target, body, observer, slot, id, tries, computed, clock, isStrict)
-    if (outcome._tag === "Done") return yield* outcome.exit
-    const error = outcome.error
-    if (outcome.hasLooked) unknown = undefined
-    if (outcome.inCommit && error.isMaybeCommitted) {
-      unknown = error
-      wasUnknown = true
-      if (slot !== undefined) slot.isAwaited = true
-    }
-    spentMillis += Math.min(TRY_LIMIT_MILLIS, clock.currentTimeMillisUnsafe() - started)
-    const over = spentMillis > RETRY_LIMIT_MILLIS ||
-      (!wasUnknown && tries >= (observer.tries ?? Infinity))
-    const retryable = error.isRetryable || (error.isMaybeCommitted && slot !== undefined && outcome.inCommit)
-    if (over || !retryable) {
-      // what may have been applied must not be answered "failed" with an error that says it was not
-      if (slot !== undefined && outcome.inCommit) slot.retire()
-      return yield* unknown ?? error
-    }
-    observer.retried?.(error, tries)
-    const waitMillis = backoffMillis(error, tries)
-    spentMillis += waitMillis
-    yield* waitMillis === 0 ? Effect.yieldNow : Effect.sleep(waitMillis)
+  observer: Observer<A> = {}
+): Effect.Effect<A, E | BackendError> => {
+  const begin = (slot: Slot | undefined) =>
+    nextTry({
+      target,
+      body,
+      observer,
+      slot,
+      clock: fiber.getRef(Clock.Clock),
+      isStrict: fiber.getRef(StrictMode),
+      number: nextOperation(target.backend.processId),
+      computed: [],
+      tries: 0,
+      startedMillis: 0,
+      spentMillis: 0,
+      unknown: undefined,
+      wasUnknown: false
+    })
+  return target.slots === undefined ? begin(undefined) : target.slots.withSlot(target, begin)
+}
+
+/** A transaction through all its tries. */
+interface Operation<A, E> {
+  readonly target: Target
+  readonly body: Effect.Effect<A, E, Transaction>
+  readonly observer: Observer<A>
+  readonly slot: Slot | undefined
+  readonly clock: Clock.Clock
+  readonly isStrict: boolean
+  readonly number: number
+  /** What tries came to whose commits may have been applied, by their numbers. */
+  readonly computed: Array<Done<A>>
+  tries: number
+  /** When the last try began. */
+  startedMillis: number
+  spentMillis: number
+  /** The error of a try that may have been applied, until a later one has looked. */
+  unknown: BackendError | undefined
+  wasUnknown: boolean
+}
+
+const nextTry = <A, E>(operation: Operation<A, E>): Effect.Effect<A, E | BackendError> => {
+  const run = runTry(operation)
+  return Effect.flatMap(
+    isTurnOver(operation.clock) ? Effect.andThen(nextTurn, run) : run,
+    (outcome) => outcome._tag === "Done" ? outcome.exit : afterFailure(operation, outcome)
+  )
+}
+
+/** The next try, or the end (5). */
+const afterFailure = <A, E>(
+  operation: Operation<A, E>,
+  { error, hasLooked, inCommit }: Extract<Try<A, E>, { readonly _tag: "Failed" }>
+): Effect.Effect<A, E | BackendError> => {
+  const { clock, observer, slot, tries } = operation
+  if (hasLooked) operation.unknown = undefined
+  if (inCommit && error.isMaybeCommitted) {
+    operation.unknown = error
+    operation.wasUnknown = true
+    if (slot !== undefined) slot.isAwaited = true
   }
-})
+  operation.spentMillis += Math.min(TRY_LIMIT_MILLIS, clock.currentTimeMillisUnsafe() - operation.startedMillis)
+  const over = operation.spentMillis > RETRY_LIMIT_MILLIS ||
+    (!operation.wasUnknown && tries >= (observer.tries ?? Infinity))
+  const retryable = error.isRetryable || (error.isMaybeCommitted && slot !== undefined && inCommit)
+  if (over || !retryable) {
+    // what may have been applied must not be answered "failed" with an error that says it was not
+    if (slot !== undefined && inCommit) slot.retire()
+    return Effect.fail(operation.unknown ?? error)
+  }
+  observer.retried?.(error, tries)
+  const waitMillis = backoffMillis(error, tries)
+  operation.spentMillis += waitMillis
+  return Effect.flatMap(waitMillis === 0 ? Effect.yieldNow : Effect.sleep(waitMillis), () => nextTry(operation))
+}
 
 const backoffMillis = (error: BackendError, tries: number): number => {
   const waits = error.reason._tag === "Unavailable" ? tries : tries - IMMEDIATE_RETRIES
@@ -159,37 +195,34 @@ const failed = (error: BackendError, inCommit: boolean): Try<never, never> => ({
   hasLooked: false
 })
 
-const runTry = <A, E>(
-  target: Target,
-  body: Effect.Effect<A, E, Transaction>,
-  observer: Observer<A>,
-  slot: Slot | undefined,
-  id: Uint8Array,
-  tries: number,
-  computed: Array<Done<A>>,
-  clock: Clock.Clock,
-  isStrict: boolean
-): Effect.Effect<Try<A, E>> =>
-  Effect.uninterruptibleMask((restore) =>
-    Effect.matchEffect(target.backend.begin, {
+const runTry = <A, E>(operation: Operation<A, E>): Effect.Effect<Try<A, E>> =>
+  Effect.uninterruptibleMask((restore) => {
+    const { body, clock, computed, isStrict, observer, slot, target } = operation
+    const tries = ++operation.tries
+    operation.startedMillis = clock.currentTimeMillisUnsafe()
+    return Effect.matchEffect(target.backend.begin, {
       onFailure: (error) => Effect.succeed(failed(error, false)),
       onSuccess: (driver) => {
+        const id = operationId(target.backend.processId, operation.number, tries)
         const options = { target, operationId: id, attempt: tries, timeMillis: clock.currentTimeMillisUnsafe() }
         const state = new TransactionState(driver, options)
-        const counted = Effect.provideService(body, Transaction, state)
+        const counted = inTry(body, state)
         const run = Effect.flatMap(
           Effect.exit(restore(isStrict ? twice(driver, options, state, body, counted) : counted)),
-          (exit) => finish(state, exit, observer, slot, tries, computed)
+          (exit) => finish(state, exit, operation)
         )
-        return Effect.onExit(
+        return Effect.onExitPrimitive(
           slot === undefined || tries === 1
             ? run
             : lookBack(state, slot, restore(slot.applied(state, id)), run, observer, computed),
-          () => Effect.sync(() => state.close())
+          () => void state.close()
         )
       }
     })
-  )
+  })
+
+const inTry = <A, E>(body: Effect.Effect<A, E, Transaction>, state: TransactionState): Effect.Effect<A, E> =>
+  Effect.updateContext(body, (context: Context.Context<never>) => Context.add(context, Transaction, state))
 
 /**
  * Runs a body once, as a part of what somebody else commits or not: nothing is told of it, and no hook runs. The driver's
@@ -205,7 +238,7 @@ export const runOnce = <A, E>(
       const id = operationId(target.backend.processId, nextOperation(target.backend.processId), 1)
       const options = { target, operationId: id, attempt: 1, timeMillis }
       const state = new TransactionState(driver, options)
-      const counted = Effect.provideService(body, Transaction, state)
+      const counted = inTry(body, state)
       const run = Effect.exit(restore(isStrict ? twice(driver, options, state, body, counted) : counted))
       const finished = Effect.flatMap(run, (exit): Effect.Effect<A, E | BackendError> => {
         if (state.failure !== undefined) return Effect.fail(state.failure)
@@ -305,10 +338,7 @@ const EMPTY: CommitRequest = { mutations: [], readConflicts: [], writeConflicts:
 const finish = <A, E>(
   state: TransactionState,
   exit: Exit.Exit<A, E>,
-  observer: Observer<A>,
-  slot: Slot | undefined,
-  tries: number,
-  computed: Array<Done<A>>
+  { computed, observer, slot, tries }: Operation<A, E>
 ): Effect.Effect<Try<A, E>> => {
   if (state.failure !== undefined) return Effect.succeed(failed(state.failure, false))
   if (Exit.isFailure(exit)) return settleFailure(state, exit, slot)
@@ -316,7 +346,7 @@ const finish = <A, E>(
   if (state.hasWrites || slot?.isAwaited === true) slot?.write(state)
   if (state.failure !== undefined) return Effect.succeed(failed(state.failure, false))
   const done: Done<A> = { value: exit.value, state }
-  computed[tries] = done
+  if (slot !== undefined) computed[tries] = done
   let isAccepted = false
   const thrown: Array<unknown> = []
   const accept = () => {
@@ -324,7 +354,7 @@ const finish = <A, E>(
     isAccepted = true
     accepted(done, observer, thrown)
   }
-  return Effect.matchEffect(state.driver.commit(state.request(), accept), {
+  return Effect.matchEffect(takeStep(state.driver.commit(state.request(), accept)), {
     onSuccess: (versionstamp) => {
       state.versionstamp = versionstamp
       if (slot !== undefined) slot.isAwaited = false

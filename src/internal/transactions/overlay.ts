@@ -17,6 +17,9 @@ export type Entry = Extract<Mutation, { readonly op: "set" | "clear" | "add" | "
   readonly text: string
 }
 
+/** So many keys are quicker gone through than put in order. */
+const UNSORTED_KEYS = 32
+
 interface Cleared {
   readonly begin: string
   readonly end: string
@@ -64,8 +67,8 @@ export class Overlay {
   set(entry: Entry): void {
     const { text } = entry
     if (this.#mark !== undefined && !this.#mark.before.has(text)) this.#mark.before.set(text, this.entries.get(text))
-    if (!this.entries.has(text)) this.#unsorted.push(text)
-    this.entries.set(text, entry)
+    const { size } = this.entries
+    if (this.entries.set(text, entry).size > size) this.#unsorted.push(text)
   }
 
   add(text: string, key: Uint8Array, operand: Uint8Array): void {
@@ -123,6 +126,15 @@ export class Overlay {
     }
     if (at < end) parts.push({ begin: at, end })
     return parts
+  }
+
+  /** Whether anything of a range was written or cleared. */
+  touches(begin: string, end: string): boolean {
+    if (this.#unsorted.length > UNSORTED_KEYS) this.#merge()
+    const at = lowerBound(this.#sorted, begin)
+    return (at < this.#sorted.length && this.#sorted[at]! < end) ||
+      this.#unsorted.some((key) => begin <= key && key < end) ||
+      this.#cleared.some((range) => range.begin < end && begin < range.end)
   }
 
   /** The written keys of a range, in order. */

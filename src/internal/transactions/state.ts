@@ -10,6 +10,7 @@
  * 3. What is written with a versionstamp cannot be read in the same try (rule R4).
  * 4. `size` counts keys with their allowance, values and both ends of every conflict range (rule R5), and the limit
  *    is checked at each write, so before any store sees it.
+ * 5. A read is of the moment at which it is asked for, not run: of a store in this process it is an exit already.
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -29,11 +30,15 @@ import {
 import * as BackendError from "../../BackendError.ts"
 import { addBytes } from "../data/counters.ts"
 import * as Keys from "../data/keys.ts"
+import { isAnswered, takeStep } from "../stores/immediate.ts"
 import { Overlay } from "./overlay.ts"
 import { TryRequest } from "./request.ts"
 
 /** Versionstamps have room for this many distinct keys in one transaction: two bytes. */
 const USER_VERSION_LIMIT = 65_535
+
+/** What all tries of an operation share of their ids: the last two bytes tell them apart. */
+export const OPERATION_BYTES = 20
 
 const STAMP_BYTES = 10
 const LEAST_STAMP = "\0".repeat(STAMP_BYTES)
@@ -128,6 +133,11 @@ export class TransactionState {
     this.timeMillis = options.timeMillis
   }
 
+  /** A name that every try of this operation has, and no other. */
+  get operationName(): string {
+    return Keys.toHex(this.operationId, OPERATION_BYTES)
+  }
+
   /** Keeps the first failure; nothing of this try can commit any more (1). */
   fail(reason: BackendError.Reason): void {
     this.failure ??= error(reason)
@@ -137,7 +147,7 @@ export class TransactionState {
   close(): void {
     this.#closed = true
     this.driver.close()
-    for (const ended of this.onEnd.splice(0)) ended()
+    if (this.onEnd.length > 0) { for (const ended of this.onEnd.splice(0)) ended() }
   }
 
   /** What another module keeps for the length of this try. Weak maps beside the tries cost the collector more. */
@@ -188,7 +198,7 @@ export class TransactionState {
     const read = this.#fetched?.has(text) ?
       Effect.succeed(this.#fetched.get(text))
       : this.#guard(this.driver.get(key))
-    return entry === undefined ? read : Effect.map(read, (value) => addBytes(value, entry.operand))
+    return entry === undefined ? read : Effect.mapEager(read, (value) => addBytes(value, entry.operand))
   }
 
   /**
@@ -220,15 +230,17 @@ export class TransactionState {
     if (this.isRefused()) return this.#die()
     const limit = options.limit ?? Infinity
     const reverse = options.reverse ?? false
-    if (limit <= 0 || Buffer.compare(begin, end) >= 0) return Effect.succeed([])
+    const low = Keys.toText(begin)
+    const high = Keys.toText(end)
+    if (limit <= 0 || low >= high) return Effect.succeed([])
     const snapshot = options.snapshot ?? false
-    if (this.#overlay.isEmpty && this.#unreadable.length === 0) {
-      return Effect.map(this.#guard(this.driver.getRange(begin, end, { limit, reverse })), (rows) => {
+    if (!this.#overlay.touches(low, high) && !this.#unreadable.some((range) => range.begin < high && low < range.end)) {
+      return Effect.mapEager(this.#guard(this.driver.getRange(begin, end, { limit, reverse })), (rows) => {
         if (!snapshot) this.#addRangeConflict(begin, end, rows, limit, reverse)
         return rows
       })
     }
-    return Effect.gen(() => this.#mergedRange(Keys.toText(begin), Keys.toText(end), limit, reverse, snapshot))
+    return Effect.gen(() => this.#mergedRange(low, high, limit, reverse, snapshot))
   }
 
   set(key: Uint8Array, value: Uint8Array): void {
@@ -261,8 +273,9 @@ export class TransactionState {
 
   setVersionstampedKey(key: Uint8Array, position: number, value: Uint8Array): void {
     if (!this.#checkWrite(key, value)) return
-    const before = Keys.toText(key.subarray(0, position))
-    const after = Keys.toText(key.subarray(position + STAMP_BYTES))
+    const text = Keys.toText(key)
+    const before = text.slice(0, position)
+    const after = text.slice(position + STAMP_BYTES)
     this.#unreadable.push({
       begin: before + LEAST_STAMP + after,
       end: `${before}${GREATEST_STAMP}${after}\0`,
@@ -325,7 +338,7 @@ export class TransactionState {
     const mutations = this.#overlay.mutations()
     for (const stamped of this.#stamped) mutations.push(stamped)
     const readConflicts = this.#readRanges === undefined ? [] : [...this.#readRanges.values()]
-    for (const [text, key] of this.#readKeys) readConflicts.push(new Keys.Single(key, text))
+    this.#readKeys.forEach((key, text) => readConflicts.push(new Keys.Single(key, text)))
     return new TryRequest(mutations, readConflicts, this.#watches)
   }
 
@@ -346,7 +359,9 @@ export class TransactionState {
     return Effect.die(new Aborted(this.failure!))
   }
 
-  #guard<A>(read: Effect.Effect<A, BackendError.BackendError>): Effect.Effect<A> {
+  #guard<A>(asked: Effect.Effect<A, BackendError.BackendError>): Effect.Effect<A> {
+    const read = takeStep(asked)
+    if (isAnswered(read)) return read
     return Effect.suspend(() => {
       this.pendingReads++
       return Effect.matchCauseEffect(read, {

@@ -130,7 +130,7 @@ const requireRoom = (reader: Reader, start: number, size: number): number => {
 
 const take = (reader: Reader, start: number, size: number): Uint8Array => {
   const at = requireRoom(reader, start, size)
-  return reader.bytes.subarray(at, at + size)
+  return reader.bytes.slice(at, at + size)
 }
 
 // the copy without escapes of the bytes from `from` to `to`

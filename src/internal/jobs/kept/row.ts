@@ -309,7 +309,7 @@ export const writeRow = (
   if (before?.body === after.body || isInline(after.body)) return
   const bytes = after.body.bytes!
   for (let i = 0; i * PIECE_BYTES < bytes.length; i++) {
-    state.set(keys.piece(id, i), bytes.subarray(i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
+    state.set(keys.piece(id, i), Keys.part(bytes, i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
   }
 }
 
@@ -328,8 +328,8 @@ export const readData = (
 ): Effect.Effect<Data> => {
   const { bytes, dataBytes, nextBytes } = row.body
   const split = (all: Uint8Array): Data => ({
-    data: all.subarray(0, dataBytes),
-    next: nextBytes === -1 ? undefined : all.subarray(dataBytes, dataBytes + nextBytes)
+    data: Keys.part(all, 0, dataBytes),
+    next: nextBytes === -1 ? undefined : Keys.part(all, dataBytes, dataBytes + nextBytes)
   })
   if (bytes !== undefined) return Effect.succeed(split(bytes))
   const { begin, end } = keys.piecesOf(id)

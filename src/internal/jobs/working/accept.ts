@@ -27,6 +27,7 @@ import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Counters from "../../data/counters.ts"
 import * as Keys from "../../data/keys.ts"
+import { allReads } from "../../stores/immediate.ts"
 import { transact } from "../../transactions/loop.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { type Hub, usedHub } from "../background/hub.ts"
@@ -268,10 +269,10 @@ export const take = Effect.fnUntraced(function*(
 ): Effect.fn.Return<Taken> {
   const place: Place = { model, state, keys: hub.keys }
   const see = hub.pending.see()
-  const [settings, bell] = yield* Effect.all([
+  const [settings, bell] = yield* allReads([
     Settings.read(place),
     state.get(hub.keys.pendingBell, true)
-  ], { concurrency: "unbounded" })
+  ])
   const { timeoutMillis } = settings
   const { isPaused } = settings
   const none: Taken = {

@@ -72,7 +72,7 @@ export const keep = (
   prepared: ReadonlyArray<Prepared>
 ): Effect.Effect<void> => {
   if (prepared.length === 0) return Effect.void
-  const commit = Buffer.from(state.operationId.subarray(0, 20)).toString("hex")
+  const commit = state.operationName
   const entries = prepared.map((action, index) => ({ ...action, id: `${commit}-${index}` }))
   return append(state, server.definition.name, server.tuid, entries)
 }

@@ -251,7 +251,7 @@ export const step = Effect.fnUntraced(function*(
   state.add(keys.count, Counters.MINUS_ONE)
   const place = Buffer.from(row.keys[0]!.subarray(keys.prefix.length)).toString("hex")
   const damaged: Entry = {
-    id: `damaged-${Keys.hash(place).toString(16)}-${Buffer.from(state.operationId.subarray(0, 20)).toString("hex")}`,
+    id: `damaged-${Keys.hash(place).toString(16)}-${state.operationName}`,
     tag: DAMAGED,
     data: packValue(dataOf(tuid, row.bytes)),
     trace: undefined

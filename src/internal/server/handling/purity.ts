@@ -28,7 +28,7 @@ import { Transaction } from "../../../Transaction.ts"
 import { writeLine } from "../../observing/logging.ts"
 import { guardedTracer } from "../../observing/tracing.ts"
 import { Callback } from "../../transactions/callback.ts"
-import type { TransactionState } from "../../transactions/state.ts"
+import { OPERATION_BYTES, type TransactionState } from "../../transactions/state.ts"
 import { StrictMode } from "../../transactions/strictMode.ts"
 import { CallbackTooLong, ImpureCallback } from "../definition/errors.ts"
 import { type Addressed, identityOf } from "../kept/layout.ts"
@@ -141,9 +141,6 @@ class SeededRandom {
   }
 }
 
-/** The last two bytes of an operation's id tell its tries apart. */
-const SEED_BYTES = 20
-
 const INTEGERS = Number.MAX_SAFE_INTEGER - Number.MIN_SAFE_INTEGER + 1
 
 /** A callback's time ends before its transaction's, so that the end of the one is told before that of the other. */
@@ -223,7 +220,7 @@ export class PureRunner {
     server: Addressed,
     state: TransactionState,
     logs: HeldLogs,
-    seed = state.operationId.subarray(0, SEED_BYTES)
+    seed: Uint8Array = state.operationId.slice(0, OPERATION_BYTES)
   ): Effect.Effect<PureRunner> {
     return Effect.withFiber((fiber) => Effect.succeed(new PureRunner(server, state, logs, fiber.context, seed)))
   }

@@ -24,6 +24,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Counters from "../../data/counters.ts"
 import * as Keys from "../../data/keys.ts"
 import { logWarning } from "../../observing/logging.ts"
+import { allReads } from "../../stores/immediate.ts"
 import type { Ring } from "../../tenant/hosts.ts"
 import { transact } from "../../transactions/loop.ts"
 import { type Armed, watchKey } from "../../transactions/watching.ts"
@@ -287,10 +288,10 @@ export class Bells {
       const bells = Tuple.range([], indexes.bells)
       const wakes = Tuple.range([], indexes.wakes)
       const own = this.#counts.map((count) => count.own)
-      const [rows, first] = yield* Effect.all([
+      const [rows, first] = yield* allReads([
         state.getRange(bells.begin, bells.end, { limit: BELLS, snapshot: true }),
         state.getRange(wakes.begin, wakes.end, { limit: 1, snapshot: true })
-      ], { concurrency: "unbounded" })
+      ])
       const found = new Map(rows.map((row) => [Keys.toText(row.key), Counters.readBigint(row.value)]))
       const keys = Array.from({ length: BELLS }, (_, bell) => indexes.bell(bell))
       const values = keys.map((key) => found.get(Keys.toText(key)) ?? 0n)

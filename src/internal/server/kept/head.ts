@@ -97,11 +97,11 @@ export const encode = ({ fenced, format, isKeyed, lock, stateVersion, version }:
 /** The head of bytes, or what is wrong with them. */
 export const decode = (bytes: Uint8Array): Result.Result<Head, string> => {
   if (bytes.length < VERSION_BYTES) return Result.fail("the server's head is cut off")
-  const version = Keys.toText(bytes.subarray(0, VERSION_BYTES))
+  const version = Keys.toText(bytes, VERSION_BYTES)
   if (bytes.length === VERSION_BYTES) {
     return Result.succeed({ version, lock: undefined, fenced: [], format: 1, stateVersion: 1, isKeyed: false })
   }
-  return Result.flatMap(unpackValue(bytes.subarray(VERSION_BYTES)), (data): Result.Result<Head, string> => {
+  return Result.flatMap(unpackValue(Keys.part(bytes, VERSION_BYTES)), (data): Result.Result<Head, string> => {
     if (!Array.isArray(data) || !FORMATS.has(data[0])) return Result.fail("the server's head is not of this version")
     const lock = lockOf(data[1])
     const fenced = Array.isArray(data[2]) ? data[2].map(fencedOf) : [undefined]

@@ -179,7 +179,7 @@ const wakeAt = (state: TransactionState, place: Place, millis: number): void => 
 /** When the index wakes the server, as the server knows it. */
 export const readWake = (bytes: Uint8Array | undefined): number | undefined => {
   if (bytes?.length !== 8) return undefined
-  const millis = new DataView(bytes.buffer, bytes.byteOffset).getFloat64(0)
+  const millis = Keys.viewAt(bytes, 0).getFloat64(0)
   return isTime(millis) ? millis : undefined
 }
 

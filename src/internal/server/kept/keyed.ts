@@ -193,10 +193,10 @@ const finish = Effect.fnUntraced(function*(
   const endMillis = Math.ceil(state.timeMillis + keptMillis)
   const bytes = answer ?? new Uint8Array(0)
   const rest = Math.max(0, Math.ceil(bytes.length / PIECE_BYTES) - 1)
-  const first = answer === undefined ? null : bytes.subarray(0, PIECE_BYTES)
+  const first = answer === undefined ? null : Keys.part(bytes, 0, PIECE_BYTES)
   write(state, keys, key, [kind, row.digest, endMillis, tag, first, rest, message])
   for (let i = 0; i < rest; i++) {
-    state.set(restKey(keys, key, i), bytes.subarray((i + 1) * PIECE_BYTES, (i + 2) * PIECE_BYTES))
+    state.set(restKey(keys, key, i), Keys.part(bytes, (i + 1) * PIECE_BYTES, (i + 2) * PIECE_BYTES))
   }
   if (row.isLeft) state.clear(openKey(keys, key))
   state.set(endKey(keys, endMillis, key), new Uint8Array(0))

@@ -71,7 +71,7 @@ export const buryDirect = (
   transact(
     server.tenant,
     Effect.flatMap(Transaction, (state) => {
-      const id = Buffer.from(state.operationId.subarray(0, 20)).toString("hex")
+      const id = state.operationName
       const died = { ...letter, id, cause: printable(letter.cause) }
       return Effect.as(bury(state, server.keys, died), died)
     })

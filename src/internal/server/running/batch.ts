@@ -22,6 +22,7 @@ import { show } from "../../data/show.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { stampText } from "../../queue/pieces.ts"
 import * as Queue from "../../queue/queue.ts"
+import { allReads } from "../../stores/immediate.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { yieldTurn } from "../../transactions/turns.ts"
 import { type Armed, signalKey, watchKey } from "../../transactions/watching.ts"
@@ -127,11 +128,11 @@ export const batchBody = Effect.fnUntraced(function*(
   pace: Pace
 ): Effect.fn.Return<Batch, Crash | Unreadable, Transaction> {
   const state = yield* Transaction
-  const [bytes, peeked] = yield* Effect.all([
+  const [bytes, peeked] = yield* allReads([
     state.get(server.keys.head),
     // one more than it takes shows whether these are the last ones
     Queue.peek(state, server.keys, server.isHosted ? pace.limit + 1 : pace.limit)
-  ], { concurrency: "unbounded" })
+  ])
   if (bytes === undefined && !server.isHosted) return { _tag: "Gone" }
   // it was told to end while this was read: what waits is for the next one who runs it
   if (isEnded(server)) return { _tag: "Again", died: undefined }

@@ -27,6 +27,7 @@ import { messageOfThrown, textOfCause } from "../../data/thrown.ts"
 import { logError } from "../../observing/logging.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
+import { allReads } from "../../stores/immediate.ts"
 import { transact } from "../../transactions/loop.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { ImpureTransaction } from "../../transactions/strictMode.ts"
@@ -81,13 +82,13 @@ const body = Effect.fnUntraced(function*(
 ): Effect.fn.Return<Ran | Progress | undefined, Crash | Unreadable | ServerKilled | Locked, Transaction> {
   const state = yield* Transaction
   const logs = held.logs = yield* holdLogs
-  const [bytes, waiting] = yield* Effect.all([
+  const [bytes, waiting] = yield* allReads([
     state.get(server.keys.head),
     inline ? Queue.peek(state, server.keys, 1) : Effect.succeed([]),
     direct.key === undefined ? Effect.void : state.prefetch(() => rowsOf(server, [{ key: direct.key }]))
-  ], { concurrency: "unbounded" })
+  ])
   if (bytes === undefined && !server.isHosted) return yield* new ServerKilled(identityOf(server))
-  const id = Buffer.from(state.operationId.subarray(0, 20)).toString("hex")
+  const id = state.operationName
   const { key } = direct
   if (waiting.length > 0) return undefined
   const { tag } = direct.message

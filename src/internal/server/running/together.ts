@@ -21,6 +21,7 @@ import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import { Transaction } from "../../../Transaction.ts"
 import * as Queue from "../../queue/queue.ts"
+import { allReads } from "../../stores/immediate.ts"
 import { transact } from "../../transactions/loop.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { yieldTurn } from "../../transactions/turns.ts"
@@ -90,10 +91,10 @@ const body = Effect.fnUntraced(function*(
   calls: ReadonlyArray<Waiting>
 ): Effect.fn.Return<Outcomes, Apart, Transaction> {
   const state = yield* Transaction
-  const [bytes, queued] = yield* Effect.all([
+  const [bytes, queued] = yield* allReads([
     state.get(server.keys.head),
     Queue.peek(state, server.keys, 1)
-  ], { concurrency: "unbounded" })
+  ])
   if (bytes === undefined) return yield* Effect.fail(APART)
   if (queued.length > 0) return undefined
   const head = yield* apart(headOf(bytes))

@@ -83,7 +83,7 @@ export const write = (state: TransactionState, keys: ServerKeys, timer: Timer): 
   const bytes = packValue([FORMAT, id, mark, dataOfRecurrence(recurrence), message])
   const prefix = prefixOf(keys, timer, mark)
   for (let piece = 0; piece * PIECE_BYTES < bytes.length; piece++) {
-    state.set(Tuple.pack([piece], prefix), bytes.subarray(piece * PIECE_BYTES, (piece + 1) * PIECE_BYTES))
+    state.set(Tuple.pack([piece], prefix), Keys.part(bytes, piece * PIECE_BYTES, (piece + 1) * PIECE_BYTES))
   }
 }
 
