@@ -183,7 +183,7 @@ const written = (
   return writeValue(writes, plan, prefix, previous?.[TypeId] as Form | undefined, value, [])
 }
 
-const storedOf = <A>(form: Form): Stored<A> => ({ [TypeId]: form, value: form.value as A })
+const storedOf = <A>(form: Form): Stored<A> => ({ value: form.value as A, [TypeId]: form })
 
 const settle = <A>(operation: "encode" | "decode", evaluate: () => A): Effect.Effect<A, StateError> =>
   Effect.fromResult(Result.try({

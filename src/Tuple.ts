@@ -158,14 +158,14 @@ export const unpack = (bytes: Uint8Array, offset = 0): Array<Element> => unpackT
 export const unpackResult = (bytes: Uint8Array, offset = 0): Result.Result<Array<Element>, TupleError> =>
   asResult(() => unpackTuple(bytes, offset))
 
-const asResult = <A>(evaluate: () => A): Result.Result<A, TupleError> =>
-  Result.try({
-    try: evaluate,
-    catch: (error) => {
-      if (error instanceof TupleError) return error
-      throw error
-    }
-  })
+const asResult = <A>(evaluate: () => A): Result.Result<A, TupleError> => {
+  try {
+    return Result.succeed(evaluate())
+  } catch (error) {
+    if (error instanceof TupleError) return Result.fail(error)
+    throw error
+  }
+}
 
 /**
  * The range of all keys that are this tuple with at least one more element. The tuple itself is not in it.

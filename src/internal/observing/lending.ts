@@ -9,13 +9,14 @@ import * as Tracer from "effect/Tracer"
 import { guardedLoggers } from "./logging.ts"
 import { guardedTracer } from "./tracing.ts"
 
-/** The context of a fiber that runs code of users, with more in it if `more` adds it. */
-export const guarded = <R>(context: Context.Context<R>, more?: (services: Map<string, unknown>) => void) => {
-  const services = new Map<string, unknown>(context.mapUnsafe)
-  services.set(Logger.CurrentLoggers.key, guardedLoggers(Context.get(context, Logger.CurrentLoggers)))
-  services.set(Tracer.Tracer.key, guardedTracer(Context.get(context, Tracer.Tracer)))
-  more?.(services)
-  return Context.makeUnsafe<R>(services)
+/** The context of a fiber that runs code of users. */
+export const guarded = <R>(context: Context.Context<R>): Context.Context<R> =>
+  under(under(context, Logger.CurrentLoggers, guardedLoggers), Tracer.Tracer, guardedTracer)
+
+const under = <R, A>(context: Context.Context<R>, reference: Context.Reference<A>, guard: (bare: A) => A) => {
+  const bare = Context.get(context, reference)
+  const safe = guard(bare)
+  return safe === bare ? context : Context.add(context, reference, safe)
 }
 
 /** Runs code of users in such a context. */

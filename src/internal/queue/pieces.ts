@@ -47,7 +47,7 @@ export const assemble = (
     found.push({
       stamp,
       keys: own.map((row) => row.key),
-      bytes: own.length === 1 ? own[0]!.value : Keys.concatAll(own.map((row) => row.value))
+      bytes: Keys.concatAll(own.map((row) => row.value))
     })
     at += own.length
   }

@@ -249,7 +249,7 @@ const makeBehaviour = (
   const init = (options: { readonly tuid: Tuple.Tuple }): Effect.Effect<Model.Initial, unknown, Transaction> => {
     const made: unknown = Predicate.isFunction(input.init) ? input.init(options) : input.init
     if (!Effect.isEffect(made)) throw new TypeError(`${definition.name}: init must return an Effect, not ${show(made)}`)
-    return Effect.map(
+    return Effect.mapEager(
       made as Effect.Effect<any, unknown, Transaction>,
       (first: any) => Predicate.isTagged(first, "At") ? first as any : { tuid: undefined, state: first }
     )
@@ -273,13 +273,14 @@ const timed = (
     definition.messages.get(tag)?.payload !== undefined || args.length !== 1 || !isCallOptions(args[0])
       ? args
       : [undefined, args[0]]
-  const checked = Effect.zip(
-    checkTimeout(definition.name, options as CallOptions),
-    operation === "call"
-      ? Effect.fromResult(checkKey(definition.name, options))
-      : withoutKey(definition, operation, options)
+  const timeout = checkTimeout(definition.name, options as CallOptions)
+  const keyed = operation === "call"
+    ? Effect.fromResult(checkKey(definition.name, options))
+    : withoutKey(definition, operation, options)
+  return outside(
+    operation,
+    Effect.flatMapEager(timeout, (millis) => Effect.flatMap(keyed, (key) => run(tag, payload, millis, key)))
   )
-  return outside(operation, Effect.flatMap(checked, ([millis, key]) => run(tag, payload, millis, key)))
 }
 
 /** What goes past the queue has no key. */

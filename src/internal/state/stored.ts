@@ -169,7 +169,7 @@ export const itemsInOrder = (
 export const plainOf = (stored: Stored, path: Path): unknown => {
   if (stored.tag === TERM) {
     const { pieces } = stored
-    return stored.plain ??= unpackPlain(pieces.length === 1 ? pieces[0]! : Keys.concatAll(pieces), path)
+    return stored.plain ??= unpackPlain(Keys.concatAll(pieces), path)
   }
   if (!stored.head) throw new Refused(path, "entries without what they are entries of")
   if (stored.tag === COMPONENTS) {

@@ -1,25 +1,25 @@
 /**
- * Steps of a store in this process, which wait for nothing. To everybody they are effects like any other; a transaction that
- * gets one as it is takes the step on the spot, and spares its fiber the way there and back.
+ * Steps that wait for nothing: reads of a store in this process, the call of a handler. To everybody they are effects like any
+ * other; who gets one as it is may take the step on the spot, and spare a fiber the way there and back.
  */
 import * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
 
 const Step = Symbol("effect-dgen/stores/step")
 
-interface Immediate<A, E> extends Effect.Effect<A, E> {
-  [Step]?: () => Effect.Effect<A, E>
+interface Immediate<A, E, R> extends Effect.Effect<A, E, R> {
+  [Step]?: () => Effect.Effect<A, E, R>
 }
 
 /** Like `Effect.suspend`, for a step that needs nothing of a fiber. */
-export const immediate = <A, E>(step: () => Effect.Effect<A, E>): Effect.Effect<A, E> => {
-  const effect: Immediate<A, E> = Effect.suspend(step)
+export const immediate = <A, E, R>(step: () => Effect.Effect<A, E, R>): Effect.Effect<A, E, R> => {
+  const effect: Immediate<A, E, R> = Effect.suspend(step)
   effect[Step] = step
   return effect
 }
 
 /** What is left of an effect after its step, if it is an immediate one: mostly an exit. Any other is left whole. */
-export const takeStep = <A, E>(effect: Immediate<A, E>): Effect.Effect<A, E> => effect[Step]?.() ?? effect
+export const takeStep = <A, E, R>(effect: Immediate<A, E, R>): Effect.Effect<A, E, R> => effect[Step]?.() ?? effect
 
 /** Whether a read has its value already. */
 export const isAnswered = <A, E>(read: Effect.Effect<A, E>): read is Exit.Success<A> =>

@@ -89,7 +89,8 @@ export class Pushes {
       let ended: Exit.Exit<void, BackendError | Refusal> | undefined
       let told: (() => void) | undefined
       const waiting: Waiting = {
-        ...push,
+        write: push.write,
+        look: push.look,
         bytes,
         done: (exit) => {
           ended = exit

@@ -19,6 +19,9 @@ interface Moment {
   readonly timer: Fiber.Fiber<void>
 }
 
+/** The spread of an alarm that shares its timer with those of the same millisecond alone. */
+export const EXACT = 1
+
 const NANOS_A_MILLI = 1_000_000n
 
 /** Moments by the millisecond of the clock that never jumps. */
@@ -28,7 +31,7 @@ const alarmsOf = new WeakMap<Clock.Clock, Alarms>()
 
 /** The moment in `delayMillis`, or up to `spreadMillis` earlier, where others may wait already. */
 const momentOf = (nowMillis: number, delayMillis: number, spreadMillis: number): number =>
-  spreadMillis <= 1
+  spreadMillis <= EXACT
     ? nowMillis + delayMillis
     : Math.max(nowMillis, Math.floor((nowMillis + delayMillis) / spreadMillis) * spreadMillis)
 

@@ -289,8 +289,9 @@ const lookBack = <A, E>(
   })
 
 const accepted = <A>(done: Done<A>, observer: Observer<A>, thrown: Array<unknown>): void => {
-  runHook(() => observer.accepted?.(done.value), thrown)
+  // whom the observer lets go finds the caches filled
   for (const hook of done.state.onAccepted) runHook(hook, thrown)
+  if (observer.accepted !== undefined) runHook(() => observer.accepted!(done.value), thrown)
 }
 
 const committed = (state: TransactionState, thrown: Array<unknown>): void => {

@@ -169,15 +169,15 @@ export class TransactionState {
   /** Remembers this moment: the function that it returns takes back all that was written, and asked for, since then. */
   mark(): () => void {
     const overlay = this.#overlay.mark()
-    const lengths = [this.#stamped, this.#unreadable, this.onAccepted, this.onCommit].map((list) => list.length)
+    const [stamped, accepted, committed] = [this.#stamped.length, this.onAccepted.length, this.onCommit.length]
     const watches = this.#watches.length
     const taking = this.#taking = this.#participants.map((participant) => participant())
     return () => {
       for (const takeBack of taking) takeBack()
       this.#overlay.restore(overlay)
-      ;[this.#stamped, this.#unreadable, this.onAccepted, this.onCommit].forEach((list, i) => {
-        list.length = lengths[i]!
-      })
+      this.#stamped.length = this.#unreadable.length = stamped
+      this.onAccepted.length = accepted
+      this.onCommit.length = committed
       for (const watch of this.#watches.splice(watches)) watch.onCancel?.()
     }
   }

@@ -18,7 +18,7 @@ import type { WatchRequest } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
 import * as Keys from "../data/keys.ts"
 import { record } from "../observing/measuring.ts"
-import { setAlarm } from "./alarms.ts"
+import { EXACT, setAlarm } from "./alarms.ts"
 import type { Place, TransactionState } from "./state.ts"
 
 /** A lost watch costs this much waiting at the most. */
@@ -29,7 +29,6 @@ const KEPT_WATCH_LIMIT_MILLIS = 30 * 60_000
 
 /** Waits of about the same time share a timer. */
 const SPREAD_MILLIS = 1_000
-const EXACT = 1
 
 const fallbacks = Metric.counter("effect_dgen_watch_fallbacks", {
   description: "Waits that the timer ended because no watch and no signal came",
@@ -117,12 +116,9 @@ export const awaitWatch = (
         record(fallbacks, 1, context)
         watch.wake()
       })
-    return Effect.ensuring(
-      Deferred.await(watch.deferred),
-      Effect.sync(() => {
-        stopListening()
-        cancelAlarm()
-        watch.cancel()
-      })
-    )
+    return Effect.onExitPrimitive(Deferred.await(watch.deferred), () => {
+      stopListening()
+      cancelAlarm()
+      return void watch.cancel()
+    })
   })

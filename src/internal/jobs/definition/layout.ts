@@ -97,7 +97,7 @@ export class JobKeys {
   readonly changedBell: Uint8Array
   readonly revokedBell: Uint8Array
   readonly settings: Uint8Array
-  readonly #moves = new Map<string, Uint8Array>()
+  readonly #moves: Record<string, Record<string, Uint8Array>> = {}
   #lastId: Tuple.Element | undefined
   #lastJob: Uint8Array | undefined
 
@@ -320,13 +320,8 @@ export class JobKeys {
 
   /** The counter of one change of state; `none` is no job at all. */
   move(from: State | "none", to: State | "none"): Uint8Array {
-    const name = `${from} ${to}`
-    let key = this.#moves.get(name)
-    if (key === undefined) {
-      const group = from === "running" || to === "running" ? "run" : "rest"
-      this.#moves.set(name, key = Tuple.pack([group, from, to], this.moves))
-    }
-    return key
+    const group = from === "running" || to === "running" ? "run" : "rest"
+    return (this.#moves[from] ??= {})[to] ??= Tuple.pack([group, from, to], this.moves)
   }
 
   schedule(name: string): Uint8Array {

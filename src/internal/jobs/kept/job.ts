@@ -29,14 +29,15 @@ export interface Job<out A> {
 }
 
 export const makeJob = <A>(type: Tuple.Element, id: Tuple.Element, lock: Uint8Array, row: Row, data: A): Job<A> => ({
-  [TypeId]: lock,
   type,
   id,
   data,
   attempt: row.attempts,
   priority: row.priority,
   scheduledAt: row.scheduledAt,
-  isResubmitted: row.resubmit !== undefined
+  isResubmitted: row.resubmit !== undefined,
+  // last: what stands behind a computed key is defined one by one
+  [TypeId]: lock
 })
 
 /** Tokens of runs that a holder of this process has settled itself: their jobs are gone from it, but not lost. */

@@ -19,6 +19,7 @@ import { type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
 interface Seq {
   readonly keys: JobKeys
   readonly id: Tuple.Element
+  readonly key: Uint8Array
   readonly stored: Uint8Array | undefined
   isRunning: boolean
   isMarked: boolean
@@ -51,9 +52,9 @@ export class Touched {
     const key = keys.seq(id)
     const text = Keys.toText(key)
     if (this.#seqs.has(text)) return Effect.void
-    return Effect.map(this.#state.get(key), (stored) => {
+    return Effect.mapEager(this.#state.get(key), (stored) => {
       // another fiber may have read and marked it meanwhile
-      if (!this.#seqs.has(text)) this.#seqs.set(text, { keys, id, stored, isRunning: true, isMarked: false })
+      if (!this.#seqs.has(text)) this.#seqs.set(text, { keys, id, key, stored, isRunning: true, isMarked: false })
     })
   }
 
@@ -64,9 +65,10 @@ export class Touched {
 
   /** A job begins to run, shows a sign of life, or ends to run. One that runs already was prepared. */
   mark(keys: JobKeys, id: Tuple.Element, isRunning: boolean): void {
-    const text = Keys.toText(keys.seq(id))
+    const key = keys.seq(id)
+    const text = Keys.toText(key)
     const seq = this.#seqs.get(text)
-    this.#seqs.set(text, { keys, id, stored: seq?.stored, isRunning, isMarked: true })
+    this.#seqs.set(text, { keys, id, key, stored: seq?.stored, isRunning, isMarked: true })
   }
 
   ring(bell: Uint8Array): void {
@@ -76,18 +78,19 @@ export class Touched {
   #write(): void {
     const state = this.#state
     // in an order of their own: a transaction that reads many jobs at once meets them in another one each time
-    for (const [, seq] of Array.from(this.#seqs).sort(([a], [b]) => a < b ? -1 : 1)) {
+    for (const text of this.#seqs.size === 0 ? [] : [...this.#seqs.keys()].sort()) {
+      const seq = this.#seqs.get(text)!
       if (!seq.isMarked) continue
       if (seq.stored !== undefined) state.clear(seq.keys.activityEntry(seq.stored))
       if (!seq.isRunning) {
-        if (seq.stored !== undefined) state.clear(seq.keys.seq(seq.id))
+        if (seq.stored !== undefined) state.clear(seq.key)
         continue
       }
       const stamp = new Uint8Array(STAMP_BYTES).fill(0xff, 0, USER_VERSION_POSITION)
       Keys.writeUint16(stamp, USER_VERSION_POSITION, state.nextUserVersion())
       const entry = seq.keys.activityEntry(stamp)
       state.setVersionstampedKey(entry, seq.keys.activity.length, seq.keys.packId(seq.id))
-      state.setVersionstampedValue(seq.keys.seq(seq.id), stamp, 0)
+      state.setVersionstampedValue(seq.key, stamp, 0)
     }
     for (const bell of this.#bells) {
       state.add(bell, Counters.PLUS_ONE)

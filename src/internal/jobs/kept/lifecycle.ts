@@ -17,10 +17,14 @@ import { reportFailure } from "./reports.ts"
 import { bodyOf, type Parents, readData, type Row } from "./row.ts"
 import { forget, rejoin, tellOfEnd } from "./telling.ts"
 
-const next = (row: Row): Pick<Row, "revision"> => ({ revision: row.revision + 1 })
-
 /** A row in which nobody holds the job. */
-const released = (row: Row, state: State): Row => ({ ...row, ...next(row), state, lock: undefined, isParked: false })
+const released = (row: Row, state: State): Row => ({
+  ...row,
+  revision: row.revision + 1,
+  state,
+  lock: undefined,
+  isParked: false
+})
 
 /** What a new job's row says. */
 export const newRow = (options: {
@@ -59,7 +63,7 @@ export const start = (place: Place, id: Tuple.Element, row: Row, lock: Uint8Arra
   const attempts = row.attempts + 1
   const running: Row = {
     ...row,
-    ...next(row),
+    revision: row.revision + 1,
     state: "running",
     lock,
     attempts,
@@ -80,7 +84,7 @@ export const renew = (
   touchedOf(place.state).mark(place.keys, id, true)
   if (data === undefined) return Effect.succeed(row)
   return Effect.map(row.body.nextBytes === -1 ? NO_NEXT : readData(place.state, place.keys, id, row), (stored) => {
-    const after = { ...row, ...next(row), body: bodyOf(data, stored.next) }
+    const after = { ...row, revision: row.revision + 1, body: bodyOf(data, stored.next) }
     change(place, id, row, after)
     return after
   })
@@ -132,10 +136,8 @@ export const complete = (
   }
   const told = tellOfEnd(place, id, row, { state: "finished", error: "", body })
   const forgot = after === undefined && row.parents !== undefined ? forget(place, id) : Effect.void
-  return Effect.as(
-    Effect.andThen(Effect.andThen(counted, told), Effect.andThen(forgot, changeAndUnpark(place, id, row, after))),
-    after?.state
-  )
+  const steps = [told, forgot, changeAndUnpark(place, id, row, after)].filter((step) => step !== Effect.void)
+  return Effect.as(steps.reduce((before, step) => Effect.andThen(before, step), counted), after?.state)
 }
 
 /** How a run ended that did not end well. */
@@ -224,7 +226,7 @@ export const moveTo = (
   const isSameKey = to.key === row.key
   const after: Row = {
     ...row,
-    ...next(row),
+    revision: row.revision + 1,
     ...to,
     isParked: row.isParked && isSameKey,
     hasSlot: row.hasSlot && isSameKey

@@ -31,11 +31,13 @@ import { decode, type Row, writeRow } from "./row.ts"
  * that runs is prepared for whatever happens to it.
  */
 export const tryLoad = ({ keys, state }: Place, id: Tuple.Element): Effect.Effect<Row | undefined | "unreadable"> =>
-  Effect.flatMap(state.get(keys.job(id)), (bytes): Effect.Effect<Row | undefined | "unreadable"> => {
+  Effect.flatMapEager(state.get(keys.job(id)), (bytes): Effect.Effect<Row | undefined | "unreadable"> => {
     if (bytes === undefined) return Effect.undefined
     const row = decode(bytes)
     if (row === undefined) return Effect.succeed("unreadable" as const)
-    return row.state === "running" ? Effect.as(touchedOf(state).prepare(keys, id), row) : Effect.succeed(row)
+    return row.state === "running"
+      ? Effect.mapEager(touchedOf(state).prepare(keys, id), () => row)
+      : Effect.succeed(row)
   })
 
 /** Asks a far store at once of jobs that are loaded one after another, and of what the running ones of them need. */
@@ -48,14 +50,14 @@ export const prefetch = (
 
 /** The row of a job that the caller names. One that cannot be read is a defect. */
 export const load = (place: Place, id: Tuple.Element): Effect.Effect<Row | undefined> =>
-  Effect.flatMap(
+  Effect.flatMapEager(
     tryLoad(place, id),
     (row) => row === "unreadable" ? Effect.die(unreadable(place.model.type, id)) : Effect.succeed(row)
   )
 
 /** The row of a job that its caller holds, or the refusal (2). */
 export const loadHeld = (place: Place, id: Tuple.Element, lock: Uint8Array): Effect.Effect<Row, Halt> =>
-  Effect.flatMap(
+  Effect.flatMapEager(
     tryLoad(place, id),
     (row) =>
       row !== undefined && row !== "unreadable" && row.state === "running" && row.lock !== undefined &&
@@ -94,15 +96,18 @@ export const isWaiting = ({ parents, state }: Row): boolean =>
 
 /** Where the entry of a job that does not run lies; `undefined` for one that runs. */
 export const entryOf = (keys: JobKeys, id: Tuple.Element, row: Row): Uint8Array | undefined => {
+  const { order, priority, scheduledAt } = row
   switch (row.state) {
     case "pending":
       if (isWaiting(row)) return keys.waitingJob(id)
-      if (row.order === undefined) {
-        return row.isParked ? keys.parkedJob(row.key!, { id, ...row }) : keys.pendingJob({ id, ...row })
+      if (order === undefined) {
+        return row.isParked
+          ? keys.parkedJob(row.key!, { id, priority, scheduledAt })
+          : keys.pendingJob({ id, priority, scheduledAt })
       }
       return row.isParked
-        ? keys.parkedNowJob(row.key!, { id, ...row, order: row.order })
-        : keys.nowJob({ id, ...row, order: row.order })
+        ? keys.parkedNowJob(row.key!, { id, priority, scheduledAt, order })
+        : keys.nowJob({ id, priority, scheduledAt, order })
     case "running":
       return undefined
     default:
@@ -209,4 +214,4 @@ export const unpark = Effect.fnUntraced(function*(place: Place, key: Tuple.Eleme
  * What a job that is due at once is ordered by: what was committed before this transaction began has a lower number, what
  * begins after its commit a higher one, whatever the clocks of their processes show.
  */
-export const orderNow = ({ state }: Place): Effect.Effect<number> => Effect.map(state.readVersion, Number)
+export const orderNow = ({ state }: Place): Effect.Effect<number> => Effect.mapEager(state.readVersion, Number)

@@ -147,11 +147,13 @@ export const isFamily = (value: unknown): value is Family =>
 const readParents = (value: readonly [number, number, boolean] | undefined): Parents | undefined =>
   value === undefined ? undefined : { count: value[0], waits: value[1], dies: value[2] }
 
+const NAMED_EXTRAS = Object.entries(EXTRAS).map(([name, { write }]) => ({ name, write }))
+
 /** Names and values, one after the other. */
 const extrasOf = (row: Row): ReadonlyArray<unknown> => {
   const extras: Array<unknown> = []
-  for (const name in EXTRAS) {
-    const value = EXTRAS[name]!.write(row)
+  for (const { name, write } of NAMED_EXTRAS) {
+    const value = write(row)
     if (value !== undefined) extras.push(name, value)
   }
   return extras
@@ -160,10 +162,11 @@ const extrasOf = (row: Row): ReadonlyArray<unknown> => {
 const encode = (row: Row): Uint8Array => {
   const extras = extrasOf(row)
   const fields = fieldsOf(row, extras.length === 0 ? FORMAT : EXTENDED_FORMAT)
-  return packValue(extras.length === 0 ? fields : [...fields, extras])
+  if (extras.length > 0) fields.push(extras)
+  return packValue(fields)
 }
 
-const fieldsOf = (row: Row, format: number): ReadonlyArray<unknown> => [
+const fieldsOf = (row: Row, format: number): Array<unknown> => [
   format,
   STATES.indexOf(row.state),
   row.lock ?? null,

@@ -22,7 +22,7 @@ interface Stored {
 }
 
 const readStored = ({ keys, state }: Place): Effect.Effect<Stored> =>
-  Effect.map(state.get(keys.settings), (bytes) => {
+  Effect.mapEager(state.get(keys.settings), (bytes) => {
     const unpacked = bytes === undefined ? undefined : unpackValue(bytes)
     const fields = unpacked !== undefined && Result.isSuccess(unpacked) ? unpacked.success : undefined
     if (!Array.isArray(fields)) return { timeoutMillis: null, isPaused: false }
@@ -33,7 +33,7 @@ const readStored = ({ keys, state }: Place): Effect.Effect<Stored> =>
 
 /** The settings that hold now. */
 export const read = (place: Place): Effect.Effect<Settings> =>
-  Effect.map(readStored(place), ({ isPaused, timeoutMillis }) => ({
+  Effect.mapEager(readStored(place), ({ isPaused, timeoutMillis }) => ({
     timeoutMillis: timeoutMillis ?? place.model.timeoutMillis,
     isPaused
   }))

@@ -158,7 +158,7 @@ export const addTo = Effect.fnUntraced(function*(
   const { model } = place
   const now = place.state.timeMillis
   const { dies, ifExists, key, parents, priority, scheduledAt } = input === undefined
-    ? yield* Effect.as(checkId(model, id), PLAIN)
+    ? yield* Effect.mapEager(checkId(model, id), () => PLAIN)
     : yield* checkAll(model, id, input, now)
   const bytes = yield* encodeData(model, id, data)
   const row = yield* Places.load(place, id)
@@ -166,8 +166,15 @@ export const addTo = Effect.fnUntraced(function*(
     const rows = parents.length === 0 ? [] : yield* findParents(place, id, parents)
     const trace = traceOf(yield* Effect.context<never>())
     const order = scheduledAt === undefined ? yield* Places.orderNow(place) : undefined
-    const at = { scheduledAt: scheduledAt ?? now, addedAt: now, order }
-    const added = Lifecycle.newRow({ data: bytes, priority, key, trace, ...at })
+    const added = Lifecycle.newRow({
+      data: bytes,
+      priority,
+      key,
+      trace,
+      scheduledAt: scheduledAt ?? now,
+      addedAt: now,
+      order
+    })
     if (parents.length === 0) Places.change(place, id, undefined, added)
     else yield* addChild(place, id, added, { parents, rows, dies })
     return "added"

@@ -111,10 +111,10 @@ export const makeContext = <A>(
   stopping: Effect.Effect<void>
 ): HandlerContext<A> => {
   const context: Omit<HandlerContext<A>, "signal" | "stopSignal" | "parents" | "results"> & HasSignals = {
-    [Inside]: { signals, tenant, model, id: job.id },
     stopping,
     update: (data) => Effect.asVoid(transact(tenant, update(model, job, data))),
-    updateProgress: (change) => Effect.asVoid(transact(tenant, updateProgress(model, job, change)))
+    updateProgress: (change) => Effect.asVoid(transact(tenant, updateProgress(model, job, change))),
+    [Inside]: { signals, tenant, model, id: job.id }
   }
   return Object.defineProperties(context, SIGNALS) as unknown as HandlerContext<A>
 }

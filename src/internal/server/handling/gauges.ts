@@ -34,7 +34,11 @@ class Together {
   readonly #measures = new Map<Measured, Measures>()
 
   set(server: Measured, measures: Partial<Measures>): void {
-    const next = { queueLength: 0, oldestMillis: 0, ...this.#measures.get(server), ...measures }
+    const known = this.#measures.get(server)
+    const next = {
+      queueLength: measures.queueLength ?? known?.queueLength ?? 0,
+      oldestMillis: measures.oldestMillis ?? known?.oldestMillis ?? 0
+    }
     // idle servers are many, and add nothing
     if (next.queueLength === 0 && next.oldestMillis === 0) this.#measures.delete(server)
     else this.#measures.set(server, next)

@@ -23,6 +23,7 @@ import { messageOfThrown } from "../../data/thrown.ts"
 import type { Trace } from "../../data/trace.ts"
 import { traced } from "../../observing/tracing.ts"
 import type { Caller, Envelope } from "../../queue/envelope.ts"
+import { immediate } from "../../stores/immediate.ts"
 import { INSTANCE_BYTES } from "../../tenant/limits.ts"
 import type { QueueFull } from "../definition/errors.ts"
 import type {
@@ -203,7 +204,7 @@ export const handle = (
   const { message } = input
   const handler = server.behaviour.handlers.get(message.tag)!
   const context = contextOf(server, input)
-  const callback = Effect.suspend(() => {
+  const callback = immediate(() => {
     const result = handler(input.payload, state, context)
     return (Effect.isEffect(result) ? result : Effect.succeed(result)) as Effect.Effect<Outcome, unknown, Transaction>
   })
@@ -221,7 +222,7 @@ export const settle = (
   callback: Effect.Effect<Outcome, unknown, Transaction>
 ): Effect.Effect<Handled, Crash> => {
   const { message } = input
-  const pure = guarded(server, `the handler of "${message.tag}"`, state, callback)
+  const pure = runner.isStrict ? guarded(server, `the handler of "${message.tag}"`, state, callback) : callback
   const takeBack = runner.mark()
   const cutLogs = logs.mark()
   let span: Tracer.AnySpan | undefined
@@ -263,9 +264,9 @@ const observed = <A, E>(
 ): Effect.Effect<A, E> => {
   const timed = Effect.clockWith((clock) => {
     const begun = clock.monotonicTimeNanosUnsafe()
-    return Effect.onExit(run, () => {
+    return Effect.onExitPrimitive(run, () => {
       record(server, server.metrics.callbackMillis, Number(clock.monotonicTimeNanosUnsafe() - begun) / 1_000_000)
-      return Effect.void
+      return undefined
     })
   })
   return traced(timed, "DgenServer.callback", () => ({

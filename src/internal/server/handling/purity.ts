@@ -27,6 +27,7 @@ import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import { Transaction } from "../../../Transaction.ts"
 import { writeLine } from "../../observing/logging.ts"
 import { guardedTracer } from "../../observing/tracing.ts"
+import { takeStep } from "../../stores/immediate.ts"
 import { Callback } from "../../transactions/callback.ts"
 import { OPERATION_BYTES, type TransactionState } from "../../transactions/state.ts"
 import { StrictMode } from "../../transactions/strictMode.ts"
@@ -37,13 +38,16 @@ import { type Addressed, identityOf } from "../kept/layout.ts"
 export class HeldLogs {
   readonly #lines: Array<Logger.Options<unknown>> = []
   readonly #loggers: ReadonlySet<Logger.Logger<unknown, unknown>>
-  readonly logger: Logger.Logger<unknown, void>
 
   static readonly none = new HeldLogs(new Set())
 
   constructor(loggers: ReadonlySet<Logger.Logger<unknown, unknown>>) {
     this.#loggers = loggers
-    this.logger = Logger.make((line) => void this.#lines.push(line))
+  }
+
+  /** A logger whose lines are held. */
+  get logger(): Logger.Logger<unknown, void> {
+    return Logger.make((line) => void this.#lines.push(line))
   }
 
   /** Remembers this moment: the function that it returns forgets the lines since then. */
@@ -230,16 +234,23 @@ export class PureRunner {
     return this.#state.mark()
   }
 
+  get isStrict(): boolean {
+    return Context.get(this.#outer, StrictMode)
+  }
+
   /** Runs one callback to its end. */
   run<A, E>(tag: string, callback: Effect.Effect<A, E, Transaction>): Effect.Effect<A, E> {
     return Effect.withFiber((outer) => {
+      // most handlers return their outcome as it is, and need no fiber
+      const rest = takeStep(callback)
+      if (Exit.isExit(rest)) return rest as Exit.Exit<A, E>
       this.#tag = tag
       this.#context ??= this.#makeContext()
       const span = Context.getOption(outer.context as Context.Context<Tracer.ParentSpan>, Tracer.ParentSpan)
       const context = span._tag === "Some"
         ? Context.add(this.#context, Tracer.ParentSpan, span.value) as Context.Context<Transaction>
         : this.#context
-      const fiber = Effect.runForkWith(context)(callback)
+      const fiber = Effect.runForkWith(context)(rest)
       const exit = fiber.pollUnsafe()
       return exit === undefined ? this.#await(fiber) : exit
     })

@@ -7,8 +7,8 @@
  * 1. `cache` is the state as a read of the store would give it, under the version that the store had with it. It is
  *    used only where the store still has that version. Versions are unique to the try that wrote them, so an entry
  *    whose commit failed is never met again (rule R17).
- * 2. `inline` has one permit: inline calls of this process go one after another, each from the moment it reads until
- *    later ones read what it wrote.
+ * 2. Inline calls of this process go one after another, each from the moment it reads until
+ *    later ones read what it wrote (`running/together.ts`).
  * 3. `ended` is done once; from then on no message is taken and no call of this handle waits. `expired` is done when the
  *    grace period after that is over: then nothing of a user's goes on (`running/closing.ts`).
  */
@@ -17,7 +17,6 @@ import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Latch from "effect/Latch"
-import * as Semaphore from "effect/Semaphore"
 import * as StateCodec from "../../../StateCodec.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
@@ -25,6 +24,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import * as Keys from "../../data/keys.ts"
 import { messageOfThrown } from "../../data/thrown.ts"
 import { logError } from "../../observing/logging.ts"
+import { immediate } from "../../stores/immediate.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { ServerKilled, ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Definition, Effects, Options } from "../definition/model.ts"
@@ -54,7 +54,6 @@ export interface Server {
   readonly context: Context.Context<never>
   /** Whether a host runs it: any message makes it, and its entry says that it has something to do. */
   readonly isHosted: boolean
-  readonly inline: Semaphore.Semaphore
   readonly metrics: ServerMetrics
   readonly ended: Deferred.Deferred<End>
   readonly expired: Deferred.Deferred<void>
@@ -63,6 +62,8 @@ export interface Server {
   cache: Saved | undefined
   /** When the first key of a started server ends, as far as its consumer knows. */
   keysDueMillis: number
+  /** The calls that wait, and end with the handle (3); made for the first one. */
+  onEnd: Set<() => void> | undefined
   /** Ends the wait of a consumer that has nothing to do. */
   wakeIdle: (() => void) | undefined
 }
@@ -106,7 +107,7 @@ export const make = (
     | "name"
     | "codec"
     | "inFlight"
-    | "inline"
+    | "onEnd"
     | "metrics"
     | "ended"
     | "expired"
@@ -116,11 +117,19 @@ export const make = (
     | "wakeIdle"
   >
 ): Server => ({
-  ...parts,
+  definition: parts.definition,
+  behaviour: parts.behaviour,
+  effects: parts.effects,
+  options: parts.options,
+  tenant: parts.tenant,
+  tuid: parts.tuid,
+  keys: parts.keys,
+  context: parts.context,
+  isHosted: parts.isHosted,
   name: `${parts.definition.name} ${parts.keys.tuidText}`,
   codec: StateCodec.make(parts.definition.state),
   inFlight: new InFlight(),
-  inline: Semaphore.makeUnsafe(1),
+  onEnd: undefined,
   metrics: metricsOf(parts.definition.name),
   ended: Deferred.makeUnsafe<End>(),
   expired: Deferred.makeUnsafe<void>(),
@@ -132,6 +141,7 @@ export const make = (
 
 const end = (server: Server, why: End): void => {
   if (!Deferred.doneUnsafe(server.ended, Exit.succeed(why))) return
+  server.onEnd?.forEach((ended) => ended())
   atRest(server)
   server.wakeIdle?.()
 }
@@ -181,10 +191,12 @@ export const otherOwner = (
   transaction: TransactionState,
   head: Heads.Head
 ): Effect.Effect<string | undefined> =>
-  !isHosted || cache?.version === head.version ? Effect.undefined : Effect.map(transaction.get(keys.name), (bytes) => {
-    const name = bytes === undefined ? definition.name : Buffer.from(bytes).toString()
-    return name === definition.name ? undefined : name
-  })
+  !isHosted || cache?.version === head.version ?
+    Effect.undefined :
+    Effect.mapEager(transaction.get(keys.name), (bytes) => {
+      const name = bytes === undefined ? definition.name : Buffer.from(bytes).toString()
+      return name === definition.name ? undefined : name
+    })
 
 /** The state that belongs to a head, from the cache where its version still holds (1). */
 export const loadState = (
@@ -262,7 +274,7 @@ export const newborn = (
   runner: PureRunner
 ): Effect.Effect<Loaded, never> =>
   Effect.map(
-    Effect.orDie(runner.run("init", Effect.suspend(() => server.behaviour.init({ tuid: server.tuid })))),
+    Effect.orDie(runner.run("init", immediate(() => server.behaviour.init({ tuid: server.tuid })))),
     ({ state }) => ({ head: Heads.first(server.definition), state, stored: undefined })
   )
 

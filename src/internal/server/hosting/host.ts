@@ -20,7 +20,7 @@
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
-import type * as Context from "effect/Context"
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Latch from "effect/Latch"
@@ -137,7 +137,7 @@ export class Host implements LocalHost {
     if (this.#isClosed || !this.#life.isMine(this.#name, Tuple.pack(tuid))) return undefined
     return Effect.suspend(() => {
       const { release, server } = this.hold(tuid)
-      return Effect.ensuring(Handles.make(server).call(tag, payload, timeoutMillis, key), Effect.sync(release))
+      return Effect.onExitPrimitive(Handles.callOf(server)(tag, payload, timeoutMillis, key), () => void release())
     })
   }
 
@@ -386,7 +386,7 @@ export class Host implements LocalHost {
     })
     return known.resident = {
       server,
-      pace: paceOf(server, Effect.runSyncWith(context)(Clock.Clock).currentTimeMillisUnsafe()),
+      pace: paceOf(server, Context.get(context, Clock.Clock).currentTimeMillisUnsafe()),
       step: undefined,
       lockStep: undefined,
       unreadableMillis: UNREADABLE_FIRST_MILLIS,
@@ -399,7 +399,7 @@ export class Host implements LocalHost {
     known.status = "resting"
     if (known.resident === undefined) return this.#forget(known)
     atRest(known.resident.server)
-    this.#resting.add(known, Effect.runSyncWith(this.#parts.context)(Clock.Clock))
+    this.#resting.add(known, Context.get(this.#parts.context, Clock.Clock))
   }
 
   /** Keeps nothing of a server at rest. */

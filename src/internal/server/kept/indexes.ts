@@ -39,6 +39,8 @@ export class IndexKeys {
   readonly work: Uint8Array
   readonly bells: Uint8Array
   readonly wakes: Uint8Array
+  readonly #bells: Array<Uint8Array> = []
+  readonly #entries: Array<Uint8Array> = []
 
   constructor(tenantPrefix: Uint8Array, name: string) {
     const prefix = Tuple.pack(["d", name], libraryPrefix(tenantPrefix))
@@ -49,12 +51,12 @@ export class IndexKeys {
   }
 
   bell(bell: number): Uint8Array {
-    return Tuple.pack([bell], this.bells)
+    return this.#bells[bell] ??= Tuple.pack([bell], this.bells)
   }
 
   /** The entries that one bell rings for. */
   entries(bell: number): Uint8Array {
-    return Tuple.pack([bell], this.work)
+    return this.#entries[bell] ??= Tuple.pack([bell], this.work)
   }
 
   wake(millis: number, tuid: Tuple.Tuple): Uint8Array {

@@ -139,7 +139,7 @@ export const batchBody = Effect.fnUntraced(function*(
   if (state.timeMillis - pace.measuredMillis >= MEASURE_MILLIS) yield* measure(server, state, pace)
   const head = bytes === undefined
     ? undefined
-    : yield* Effect.mapError(headOf(bytes), (error) => new Unreadable(error))
+    : yield* Effect.mapErrorEager(headOf(bytes), (error) => new Unreadable(error))
   const owner = head && (yield* otherOwner(server, state, head))
   if (head !== undefined && owner !== undefined) return yield* handOver(server, state, head, owner)
   const isWaiting = head?.lock !== undefined || peeked.length === 0
@@ -275,7 +275,7 @@ const runItems = Effect.fnUntraced(function*(
   pace.logs = logs
   const loaded = head === undefined
     ? yield* newborn(server, runner)
-    : yield* Effect.mapError(loadState(server, head), (error) => new Unreadable(error))
+    : yield* Effect.mapErrorEager(loadState(server, head), (error) => new Unreadable(error))
   const decoded: Array<Result.Result<Envelopes.Envelope, string>> = []
   // once each, and only those that the batch comes to: it may end at its first message
   const envelopeOf = (index: number) => decoded[index] ??= Envelopes.decode(items[index]!.message)

@@ -25,8 +25,9 @@ import { identityOf } from "../kept/layout.ts"
 import { kill } from "../mending/kill.ts"
 import * as Answers from "../sending/answerCodec.ts"
 import * as Clients from "../sending/client.ts"
+import { unlessCut } from "../sending/cutting.ts"
 import { check, type Checked, type Sent, toBytes } from "../sending/messages.ts"
-import { runningIn, type Within } from "../sending/within.ts"
+import { contextIn, type Within } from "../sending/within.ts"
 import { timersOf } from "../timers/client.ts"
 import { close } from "./closing.ts"
 import type { Direct, Progress } from "./direct.ts"
@@ -50,24 +51,20 @@ const inScope = <E>(
   server: Server,
   run: (progress: (progress: Progress) => void) => Effect.Effect<void, E>
 ): Effect.Effect<Progress, E> =>
-  Effect.suspend(() => {
+  Effect.withFiber((fiber) => {
     const reached = Deferred.makeUnsafe<Progress, E>()
-    const work = Effect.onExit(
+    const work = Effect.onExitPrimitive(
       run((progress) => void Deferred.doneUnsafe(reached, Exit.succeed(progress))),
-      (exit) =>
-        Effect.sync(() => {
-          server.inFlight.leave()
-          return Exit.isSuccess(exit) || Deferred.doneUnsafe(reached, exit as Exit.Exit<never, E>)
-            ? undefined
-            : exit.cause
-        }).pipe(Effect.flatMap((unheard) => unheard === undefined ? Effect.void : tellUnheard(server, unheard)))
+      (exit) => {
+        server.inFlight.leave()
+        const isHeard = Exit.isSuccess(exit) || Deferred.doneUnsafe(reached, exit as Exit.Exit<never, E>)
+        return isHeard ? undefined : tellUnheard(server, exit.cause)
+      }
     )
     server.inFlight.enter()
     const within: Within = { place: server, holdsQueue: false, isOver: false }
-    return Effect.andThen(
-      Effect.forkDetach(runningIn(within, Effect.uninterruptible(work)), { startImmediately: true }),
-      Deferred.await(reached)
-    )
+    Effect.runForkWith(contextIn(within, fiber.context))(work, { uninterruptible: true })
+    return Deferred.await(reached)
   })
 
 /** What failed after its caller was answered: the end of a lock has been logged, everything else has not. */
@@ -89,13 +86,14 @@ const unlessEnded = <A, E>(
 
 /** What waits ends when the handle ends (2). */
 const untilEnded = <A, E>(server: Server, effect: Effect.Effect<A, E>) =>
-  Effect.raceFirst(
-    effect,
-    Effect.flatMap(
-      Deferred.await(server.ended),
-      (end) => Effect.andThen(Effect.yieldNow, Effect.fail(endError(server, end)))
-    )
-  )
+  unlessCut(effect, (cut: (error: Effect.Effect<ServerStopped | ServerKilled>) => void) => {
+    const ended = () =>
+      cut(Effect.flatMap(Deferred.await(server.ended), (end) => Effect.as(Effect.yieldNow, endError(server, end))))
+    const waiting = server.onEnd ??= new Set()
+    if (isEnded(server)) ended()
+    else waiting.add(ended)
+    return () => waiting.delete(ended)
+  })
 
 /** A call that locks may be answered before its lock ends. That it waits with its key is told to who has queued it alone. */
 const orAnswered = <E>(
@@ -123,7 +121,7 @@ const inline: Way = (server, checked, call) => {
   // what the queue would not take is refused here too: whether a call runs inline is nobody's concern
   const fits = toBytes(server, checked, call.caller, UNSENT)
   if (Result.isFailure(fits)) return Effect.fail(fits.failure)
-  return Effect.flatMap(direct(server, checked, call.caller), (input) =>
+  return Effect.flatMapEager(direct(server, checked, call.caller), (input) =>
     orAnswered(
       server,
       checked,
@@ -145,9 +143,9 @@ const inline: Way = (server, checked, call) => {
 
 /** A call without an answer of a handle that does not consume: the server may be gone, and nobody has told the handle. */
 const unlessGone = <A, E>(server: Server, effect: Effect.Effect<A, E>): Effect.Effect<A, E | ServerKilled> =>
-  Effect.catchIf(
+  server.options.consume ? effect : Effect.catchIf(
     effect,
-    (error) => error instanceof CallTimeout && !server.options.consume,
+    (error) => error instanceof CallTimeout,
     (error) =>
       Effect.flatMap(Effect.option(Clients.exists(server)), (exists): Effect.Effect<never, E | ServerKilled> => {
         if (Option.getOrElse(exists, () => true)) return Effect.fail(error)
@@ -174,14 +172,7 @@ const pastQueue: Way = (server, checked, call) =>
   )
 
 const calling = (server: Server, operation: string, way: Way): Client["call"] => (tag, payload, timeoutMillis, key) => {
-  const run = Effect.flatMap(
-    Effect.fromResult(check(server, ["call"], operation, tag, payload)),
-    (checked) =>
-      Effect.flatMap(
-        Clients.withCall(server, (call) => way(server, { ...checked, key }, call)),
-        (bytes) => Answers.decode(server, checked.message, bytes)
-      )
-  )
+  const run = Clients.answerTo(server, way, check(server, ["call"], operation, tag, payload, key))
   const call = traced(run, "DgenServer.call", () => ({ attributes: { ...identityOf(server), tag } }))
   return unlessEnded(server, unlessGone(server, Clients.withTimeout(call, server, tag, timeoutMillis)))
 }
@@ -203,17 +194,18 @@ const telling = (server: Server, kinds: ReadonlyArray<Kind>, operation: string) 
     )
   )
 
+/** How a server is called: inline where it may be. */
+export const callOf = (server: Server): Client["call"] =>
+  calling(server, "call", server.options.consume && server.options.consumeK === 1 ? inline : throughQueue)
+
 /** The handle of a server. */
-export const make = (server: Server): Running & ReturnType<typeof timersOf> => {
-  const { consume, consumeK } = server.options
-  return {
-    ...Clients.make(server, calling(server, "call", consume && consumeK === 1 ? inline : throughQueue)),
-    ...timersOf(server),
-    tuid: server.tuid,
-    priorityCall: calling(server, "priorityCall", pastQueue),
-    priorityCast: telling(server, ["cast"], "priorityCast"),
-    info: telling(server, ["info"], "info"),
-    stop: (reason) => outside("stop", close(server, reason === undefined ? "stop was called" : show(reason))),
-    kill: () => Effect.andThen(kill(server), close(server, "the server was killed"))
-  }
-}
+export const make = (server: Server): Running & ReturnType<typeof timersOf> => ({
+  ...Clients.make(server, callOf(server)),
+  ...timersOf(server),
+  tuid: server.tuid,
+  priorityCall: calling(server, "priorityCall", pastQueue),
+  priorityCast: telling(server, ["cast"], "priorityCast"),
+  info: telling(server, ["info"], "info"),
+  stop: (reason) => outside("stop", close(server, reason === undefined ? "stop was called" : show(reason))),
+  kill: () => Effect.andThen(kill(server), close(server, "the server was killed"))
+})

@@ -95,13 +95,13 @@ const body = Effect.fnUntraced(function*(
   const wrong = (error: StateError | Unreadable) =>
     error instanceof Unreadable ? error : new Crash([tag], Cause.die(error), logs, undefined)
   const unreadable = (error: StateError) => new Unreadable(error)
-  const head = bytes === undefined ? undefined : yield* Effect.mapError(headOf(bytes), unreadable)
+  const head = bytes === undefined ? undefined : yield* Effect.mapErrorEager(headOf(bytes), unreadable)
   const owner = head && (yield* otherOwner(server, state, head))
   if (owner !== undefined) return yield* misdirected(server, direct, owner, logs)
   const runner = yield* PureRunner.make(server, state, logs)
   const loaded = head === undefined
     ? yield* newborn(server, runner)
-    : yield* Effect.mapError(loadState(server, head), unreadable)
+    : yield* Effect.mapErrorEager(loadState(server, head), unreadable)
   const isLocked = loaded.head.lock !== undefined
   if (inline && isLocked) return undefined
   if (key !== undefined) {
@@ -124,7 +124,7 @@ const body = Effect.fnUntraced(function*(
   const change = lock === undefined ? keyed : { lock, ...keyed }
   const saved = handled.isGone === true
     ? yield* end(server, state, loaded.head, handled.state)
-    : yield* Effect.mapError(save(server, state, loaded, handled.state, change, isNeeded), wrong)
+    : yield* Effect.mapErrorEager(save(server, state, loaded, handled.state, change, isNeeded), wrong)
   yield* keep(server, state, durable)
   state.onCommit.push(() => {
     logs.release()
@@ -290,7 +290,6 @@ export const runInline = (
       if (!permitted) return
       permitted = false
       leave(server, waiting)
-      Effect.runSync(server.inline.release(1))
     }
     const held: Held = { logs: HeldLogs.none }
     const run = transact(server.tenant, body(server, direct, true, held), {
@@ -298,28 +297,31 @@ export const runInline = (
       // the end of the handle comes with the commit: who waits behind it must not overtake it
       accepted: (ran) => ran !== undefined && "handled" in ran && ran.handled.stopped ? undefined : release()
     })
-    const attempt = Effect.matchEffect(orCrash(run, direct, held), {
-      onSuccess: (ran) => Effect.succeed(ran ?? TO_QUEUE),
-      onFailure: (error): Effect.Effect<Progress | Crash, Failure> => {
-        if (error._tag === "Crash") return Effect.succeed(error)
-        if (error._tag !== "BackendError" || !error.isRetryable) return failed(server, error)
-        retried(server, error)
-        return unlessKilled(server)
-      }
-    })
-    // the call before it may have ended the handle: nothing is handled after that
-    const alone = Effect.suspend((): typeof attempt => {
-      waiting.isAlone = true
-      return isEnded(server) ? ended(server) : attempt
-    })
+    const attempt = Effect.catchCause(run, (cause) =>
+      Effect.catch(
+        orCrash(Effect.failCause(cause), direct, held),
+        (error): Effect.Effect<Progress | Crash, Failure> => {
+          if (error._tag === "Crash") return Effect.succeed(error)
+          if (error._tag !== "BackendError" || !error.isRetryable) {
+            return failed(server, error)
+          }
+          retried(server, error)
+          return unlessKilled(server)
+        }
+      ))
     const settled = Effect.suspend((): typeof attempt => {
       if (waiting.failure !== undefined) return failed(server, waiting.failure)
-      return waiting.ran === undefined ? alone : Effect.succeed(waiting.ran)
+      if (waiting.ran !== undefined) return Effect.succeed(waiting.ran)
+      waiting.isAlone = true
+      // the call before it may have ended the handle: nothing is handled after that
+      return isEnded(server) ? ended(server) : attempt
     })
-    const inTurn = Effect.andThen(together(server, waiting), settled)
+    const inTurn = waiting.permit === undefined
+      ? settled
+      : Effect.andThen(Deferred.await(waiting.permit), Effect.andThen(together(server, waiting), settled))
     return Effect.flatMap(
-      Effect.andThen(server.inline.take(1), Effect.ensuring(inTurn, Effect.sync(release))),
-      (ran) => {
+      Effect.onExitPrimitive(inTurn, () => void release()),
+      (ran = TO_QUEUE) => {
         if ("handled" in ran) return after(server, ran, progress)
         return ran._tag === "Crash" ? crashedInline(server, direct, ran, progress) : Effect.sync(() => progress(ran))
       }

@@ -3,7 +3,7 @@
  * server go one after another: those that wait while one commits are handled together, each on the state that the one
  * before left, and committed once.
  *
- * Owner: a server's inline calls. They stand in line in the order of the server's permit; who gets it handles the calls behind
+ * Owner: a server's inline calls. They stand in line in the order of their coming; who has the permit, the first, handles the calls behind
  * it too, and those find what they came to when it is their turn.
  *
  * 1. Calls go together only where nothing sets one apart: each is answered by its handler, without key, lock or end of the
@@ -17,6 +17,7 @@
  */
 import * as Clock from "effect/Clock"
 import type * as Context from "effect/Context"
+import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import { Transaction } from "../../../Transaction.ts"
@@ -51,26 +52,41 @@ export interface Waiting {
   ran: Ran | Progress | undefined
   /** Its commit is unknown (2). */
   failure: BackendError | undefined
+  next: Waiting | undefined
+  /** Done when it has the permit; absent where it had it at once. */
+  readonly permit: Deferred.Deferred<void> | undefined
 }
 
-/** The calls in line of each server, the one that has the permit first. */
-const lines = new WeakMap<Server, Array<Waiting>>()
+/** The calls in line of a server. */
+interface Line {
+  last: Waiting | undefined
+  /** Who is given the permit at this moment. One that is done at once has its next one stand here: no stack grows. */
+  readonly passing: Array<Waiting>
+}
+
+const lines = new WeakMap<Server, Line>()
 
 /** Puts a call in line. */
 export const enter = (server: Server, direct: Direct, context: Context.Context<never>): Waiting => {
   const { key, message } = direct
   const isPlain = key === undefined && !message.locks && server.tenant.backend.commitCanBeUnknown
-  const waiting: Waiting = { direct, context, isAlone: !isPlain, ran: undefined, failure: undefined }
-  const line = lines.get(server)
-  if (line === undefined) lines.set(server, [waiting])
-  else line.push(waiting)
-  return waiting
+  let line = lines.get(server)
+  if (line === undefined) lines.set(server, line = { last: undefined, passing: [] })
+  const permit = line.last && Deferred.makeUnsafe<void>()
+  const waiting = { direct, context, isAlone: !isPlain, ran: undefined, failure: undefined, next: undefined, permit }
+  if (line.last !== undefined) line.last.next = waiting
+  return line.last = waiting
 }
 
-/** Takes a call out of the line. */
+/** The call that has the permit leaves the line, and gives it on. */
 export const leave = (server: Server, waiting: Waiting): void => {
   const line = lines.get(server)!
-  line.splice(line.indexOf(waiting), 1)
+  const { next } = waiting
+  waiting.next = undefined
+  if (next === undefined) line.last = undefined
+  else if (line.passing.push(next) === 1) {
+    for (; line.passing.length > 0; line.passing.shift()) Deferred.doneUnsafe(line.passing[0]!.permit!, Effect.void)
+  }
 }
 
 /** Something sets a call apart (1). */
@@ -170,7 +186,7 @@ const idOf = (operationId: Uint8Array, index: number): Buffer => {
 /** Handles those behind a call with it, if there are some; else, or where one of them is set apart, nothing has happened. */
 export const together = (server: Server, first: Waiting): Effect.Effect<void> =>
   Effect.suspend(() => {
-    const calls = isEnded(server) ? [] : behind(lines.get(server)!, first)
+    const calls = isEnded(server) ? [] : behind(first)
     if (calls.length < 2) return Effect.void
     const setApart = Effect.sync(() => {
       for (const one of calls) one.isAlone = true
@@ -194,9 +210,9 @@ export const together = (server: Server, first: Waiting): Effect.Effect<void> =>
   })
 
 /** A call and those that stand behind it, up to one that is set apart. */
-const behind = (line: ReadonlyArray<Waiting>, first: Waiting): ReadonlyArray<Waiting> => {
+const behind = (first: Waiting): ReadonlyArray<Waiting> => {
   const calls: Array<Waiting> = []
-  for (const one of line.slice(line.indexOf(first), line.indexOf(first) + CALLS_LIMIT)) {
+  for (let one: Waiting | undefined = first; one !== undefined && calls.length < CALLS_LIMIT; one = one.next) {
     if (one.isAlone || (one.ran ?? one.failure) !== undefined) break
     calls.push(one)
   }

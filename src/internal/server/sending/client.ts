@@ -17,6 +17,7 @@ import { isA } from "../../data/show.ts"
 import type { Caller } from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { LocalHostsOf } from "../../tenant/hosts.ts"
+import { EXACT, setAlarm } from "../../transactions/alarms.ts"
 import { outside } from "../../transactions/callback.ts"
 import { transact } from "../../transactions/loop.ts"
 import type { TransactionState } from "../../transactions/state.ts"
@@ -26,6 +27,7 @@ import { type Addressed, identityOf, problemOfTuid, ServerKeys } from "../kept/l
 import { headOf, named, readState } from "../kept/state.ts"
 import * as Answers from "./answerCodec.ts"
 import { markWaiting } from "./answering.ts"
+import { unlessCut } from "./cutting.ts"
 import { awaitKey, result } from "./keyed.ts"
 import { check, type Checked, checkKey, encodeCasts, push, roomOf, sentNow, toBytes } from "./messages.ts"
 import { unlessWaitedFor } from "./within.ts"
@@ -49,10 +51,12 @@ export const withTimeout = <A, E>(
   tag: string,
   timeoutMillis: number
 ): Effect.Effect<A, E | CallTimeout> =>
-  Effect.timeoutOrElse(effect, {
-    duration: timeoutMillis,
-    orElse: () => Effect.fail(new CallTimeout({ ...identityOf(who), tag, timeoutMillis }))
-  })
+  unlessCut(
+    effect,
+    (cut: (error: Effect.Effect<CallTimeout>) => void, context) =>
+      setAlarm(Context.get(context, Clock.Clock), context, timeoutMillis, EXACT, () =>
+        cut(Effect.succeed(new CallTimeout({ ...identityOf(who), tag, timeoutMillis }))))
+  )
 
 /** A server as its clients know it. */
 export interface Located {
@@ -68,19 +72,30 @@ export interface OpenCall {
 }
 
 /** Runs `use` with a registered call. */
-export const withCall = <A, E>(
+const withCall = <A, E>(
   { keys, tenant }: Located,
   use: (call: OpenCall) => Effect.Effect<A, E>
 ): Effect.Effect<A, E> =>
-  Effect.flatMap(Clock.currentTimeMillis, (now) => {
+  Clock.clockWith((clock) => {
     const { answer, end, id } = tenant.calls.open()
     // a test's clock may show fractions, and an envelope holds whole milliseconds
-    const caller = { instance: tenant.instance, id, millis: Math.floor(now) }
-    return Effect.onExit(use({ caller, answer }), (exit) => {
+    const caller = { instance: tenant.instance, id, millis: Math.floor(clock.currentTimeMillisUnsafe()) }
+    return Effect.onExitPrimitive(use({ caller, answer }), (exit) => {
       end()
-      return Exit.isSuccess(exit) || isUnsent(exit) ? Effect.void : Effect.ignore(forget(tenant, keys, caller))
+      return Exit.isSuccess(exit) || isUnsent(exit) ? undefined : Effect.ignore(forget(tenant, keys, caller))
     })
   })
+
+/** A call that was checked, from there to what its caller gets. */
+export const answerTo = <To extends Located>(
+  to: To,
+  way: (to: To, checked: Checked, call: OpenCall) => Effect.Effect<Uint8Array, unknown>,
+  checked: ReturnType<typeof check>
+): Effect.Effect<unknown, unknown> =>
+  Result.isFailure(checked) ? Effect.fail(checked.failure) : Effect.flatMap(
+    withCall(to, (call) => way(to, checked.success, call)),
+    (bytes) => Answers.decode(to, checked.success.message, bytes)
+  )
 
 /** Whether a call was refused before anything of it was written: there is nothing to take away. */
 const isUnsent = ({ cause }: Exit.Failure<unknown, unknown>): boolean =>
@@ -196,18 +211,17 @@ export const client = Effect.fnUntraced(function*(definition: Definition, tuid: 
   const keys = yield* keysOf(definition, tenant, tuid)
   const located = { definition, tenant, keys }
   const hosts = definition.hosted ? Context.get(tenant.services, LocalHostsOf) : undefined
-  return make(located, (tag, payload, timeoutMillis, key) => {
-    const call = Effect.flatMap(
-      Effect.fromResult(check(located, ["call"], "call", tag, payload)),
-      (checked) =>
-        Effect.flatMap(
-          withCall(located, (open) => queued(located, { ...checked, key }, open)),
-          (bytes) => Answers.decode(located, checked.message, bytes)
-        )
-    )
-    return Effect.suspend(() =>
-      hosts?.get(definition.name)?.call(tuid, tag, payload, timeoutMillis, key) ??
-        withTimeout(call, located, tag, timeoutMillis)
-    )
-  })
+  return make(
+    located,
+    (tag, payload, timeoutMillis, key) =>
+      Effect.suspend(() =>
+        hosts?.get(definition.name)?.call(tuid, tag, payload, timeoutMillis, key) ??
+          withTimeout(
+            answerTo(located, queued, check(located, ["call"], "call", tag, payload, key)),
+            located,
+            tag,
+            timeoutMillis
+          )
+      )
+  )
 })

@@ -61,7 +61,8 @@ export const check = (
   kinds: ReadonlyArray<Kind>,
   operation: string,
   tag: string,
-  payload: unknown
+  payload: unknown,
+  key?: string
 ): Result.Result<Checked, Refused> => {
   const { definition } = who
   const message = typeof tag === "string" ? definition.messages.get(tag) : undefined
@@ -78,14 +79,14 @@ export const check = (
   }
   if (message.payload === undefined) {
     return payload === undefined
-      ? Result.succeed({ message, data: null })
+      ? Result.succeed({ message, data: null, key })
       : Result.fail(
         new InvalidPayload({ ...identityOf(who), tag, field: "", problem: "this message takes no payload" })
       )
   }
   return Result.match(codecOf(message.payload).encode(payload), {
     onFailure: ({ field, problem }) => Result.fail(new InvalidPayload({ ...identityOf(who), tag, field, problem })),
-    onSuccess: (data) => Result.succeed({ message, data })
+    onSuccess: (data) => Result.succeed({ message, data, key })
   })
 }
 
@@ -104,7 +105,8 @@ export const toBytes = (
       caller,
       server: who.definition.name,
       key: checked.key,
-      ...sent
+      trace: sent.trace,
+      millis: sent.millis
     }),
     (problem) => new InvalidPayload({ ...identityOf(who), tag, ...problem })
   )
@@ -193,8 +195,8 @@ export const encodeCasts = (
       checkKey(who.definition.name, options) as Result.Result<string | undefined, Refused | PayloadTooLarge>,
       (key) =>
         Result.flatMap(
-          check(who, ["cast"], operation, tag, payload) as Result.Result<Checked, Refused | PayloadTooLarge>,
-          (checked) => toBytes(who, { ...checked, key }, undefined, sent)
+          check(who, ["cast"], operation, tag, payload, key) as Result.Result<Checked, Refused | PayloadTooLarge>,
+          (checked) => toBytes(who, checked, undefined, sent)
         )
     )
     if (Result.isFailure(bytes)) return Result.fail(bytes.failure)

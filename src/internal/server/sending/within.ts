@@ -60,12 +60,11 @@ export const unlessWaitedFor = (
  * is theirs alone.
  */
 export const runningIn = <A, E>(within: Within, effect: Effect.Effect<A, E>): Effect.Effect<A, E> =>
-  Effect.updateContext(
-    effect,
-    (context: Context.Context<never>) =>
-      guarded(context, (services) => {
-        services.set(RunsIn.key, within)
-        const annotations = Context.get(context, References.CurrentLogAnnotations)
-        services.set(References.CurrentLogAnnotations.key, { ...annotations, ...identityOf(within.place) })
-      })
-  )
+  Effect.updateContext(effect, (context: Context.Context<never>) => contextIn(within, context))
+
+/** The context of what runs so. */
+export const contextIn = (within: Within, context: Context.Context<never>): Context.Context<never> => {
+  const { server, tuid } = identityOf(within.place)
+  const annotations = { ...Context.get(context, References.CurrentLogAnnotations), server, tuid }
+  return Context.add(Context.add(guarded(context), References.CurrentLogAnnotations, annotations), RunsIn, within)
+}

@@ -71,7 +71,7 @@ interface First {
 
 const firstTimers = (state: TransactionState, keys: ServerKeys): Effect.Effect<First> => {
   const { begin, end } = Tuple.range([], keys.timers)
-  return Effect.map(
+  return Effect.mapEager(
     state.getRange(begin, end, { limit: FIRST_ROWS }),
     (rows) => ({ rows: Rows.assemble(keys, rows, true), areAll: rows.length < FIRST_ROWS })
   )
@@ -184,11 +184,11 @@ const tickOf = (timer: Rows.Timer, ticks: Ticks | undefined, now: number): numbe
 
 /** Puts the message of a timer into the queue. */
 const send = (state: TransactionState, keys: ServerKeys, timer: Rows.Timer, due: number): void => {
-  const sent = { timer: { id: timer.id, due, mark: timer.mark }, millis: state.timeMillis }
+  const sentBy = { id: timer.id, due, mark: timer.mark }
   const message = Result.match(Envelopes.decode(timer.message), {
     // nobody can read it: it ends like any such message
     onFailure: () => timer.message,
-    onSuccess: (envelope) => Envelopes.encode({ ...envelope, ...sent })
+    onSuccess: (envelope) => Envelopes.encode({ ...envelope, timer: sentBy, millis: state.timeMillis })
   })
   Queue.push(state, keys, message)
 }
