@@ -167,7 +167,7 @@ const allSent = (due: number) =>
 const timers = Effect.gen(function*() {
   yield* host
   const all = yield* clients("timed", MANY)
-  const due = Math.ceil(Date.now() / 1_000) * 1_000 + 20_000
+  const due = Math.ceil(Date.now() / 1_000) * 1_000 + 8_000
   yield* Effect.forEach(all, (one, i) => one.castLater("Note", "timed", { at: due + (i * 7_919) % 1_000 }), {
     concurrency: 256,
     discard: true

@@ -3,10 +3,10 @@ import type { Contender, Queue } from "./jobsContenders.ts"
 
 const ROUNDS = 3
 /** So many jobs go before each measure: a new file that grows, or code that nobody ran yet, is not what is measured. */
-const WARM = 1_000
-const ADDS = 2_000
-const ALONE = 300
-const WORKED = { 1: 600, 16: 2_000 } as const
+const WARM = 4_000
+const ADDS = 6_000
+const ALONE = 1_500
+const WORKED = { 1: 2_000, 16: 6_000 } as const
 const IN_FLIGHT = 16
 const TEXT = "x".repeat(200)
 
@@ -58,7 +58,7 @@ const measures: ReadonlyArray<readonly [string, (queue: Queue) => Promise<number
 export const compare = async (contenders: ReadonlyArray<Contender>, only = "") => {
   const chosen = measures.filter(([title]) => title.includes(only))
   /** The best of the rounds, which take turns: what disturbs one library for a while disturbs the others, too. */
-  const results = new Map<string, Map<Contender, number>>(measures.map(([title]) => [title, new Map()]))
+  const results = new Map<string, Map<Contender, number>>(chosen.map(([title]) => [title, new Map()]))
   try {
     for (let round = 0; round < ROUNDS; round++) {
       for (const [title, measure] of chosen) {

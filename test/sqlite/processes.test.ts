@@ -108,13 +108,29 @@ describe("SqliteBackend with other processes", () => {
             foreign(filename, ["left", "10"], ["right", "10"])
             const reader = yield* backend.begin
             assert.strictEqual(yield* get(reader, "left"), "10")
-            if (own) yield* write(backend, put("other", "1"))
+            yield* own ? write(backend, put("other", "1")) : Effect.yieldNow
             foreign(filename, ["left", "0"], ["right", "20"])
             if (own) yield* write(backend, put("other", "2"))
             assert.strictEqual(yield* outcome(get(reader, "right")), "TransactionTooOld")
             assert.strictEqual(yield* outcome(range(reader, "l", "z")), "TransactionTooOld")
             reader.close()
           }
+        }))
+    }))
+
+  it.live("shows reads that follow each other at once the state of the first, and the next transaction the newest", () =>
+    Effect.gen(function*() {
+      const filename = path.join(folder, "held.db")
+      yield* withBackend(filename, (backend) =>
+        Effect.gen(function*() {
+          foreign(filename, ["left", "10"], ["right", "10"])
+          const reader = yield* backend.begin
+          assert.strictEqual(yield* get(reader, "left"), "10")
+          foreign(filename, ["left", "0"], ["right", "20"])
+          assert.strictEqual(yield* get(reader, "right"), "10")
+          assert.strictEqual(yield* within(backend, (driver) => get(driver, "right")), "20")
+          assert.strictEqual(yield* outcome(get(reader, "right")), "TransactionTooOld")
+          reader.close()
         }))
     }))
 

@@ -15,8 +15,8 @@ import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 
-/** With a handler of some milliseconds behind it, well below the 50 that nobody notices. */
-const TURN_MILLIS = 20
+/** With a handler, the writing of its commits and a collection of garbage behind it, below the 50 that nobody notices. */
+const TURN_MILLIS = 10
 
 const machineClock = Context.get(Context.empty(), Clock.Clock)
 

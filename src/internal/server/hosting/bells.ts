@@ -29,6 +29,7 @@ import type { Ring } from "../../tenant/hosts.ts"
 import { transact } from "../../transactions/loop.ts"
 import { type Armed, watchKey } from "../../transactions/watching.ts"
 import { BELLS, type IndexKeys, tuidOfKey } from "../kept/indexes.ts"
+import { Rush } from "./rush.ts"
 
 /** Entries that one transaction reads. */
 const PAGE_ROWS = 256
@@ -49,8 +50,8 @@ const AWAY_MILLIS = 500
 const WAKES_ROWS = 1_000
 
 /** So many of them one transaction is for, and so many transactions are under way: one waits for the disk, others read. */
-const WAKES_AT_ONCE = 50
-const WAKES_UNDER_WAY = 8
+const WAKES_AT_ONCE = 25
+const WAKES_UNDER_WAY = 16
 
 /** What bells lead to. */
 export interface Listening {
@@ -91,6 +92,7 @@ interface Shown {
 }
 
 export class Bells {
+  readonly rush = new Rush()
   readonly #host: Listening
   readonly #counts: Array<Count> = Array.from(
     { length: BELLS },
@@ -161,11 +163,13 @@ export class Bells {
           this.#called = Deferred.makeUnsafe()
           return Effect.andThen(this.#looks(), this.#wait)
         }),
-        (cause) =>
-          Effect.andThen(
+        (cause) => {
+          this.rush.end()
+          return Effect.andThen(
             logWarning("a host could not look for servers that have something to do, it tries again", cause),
             Effect.sleep(AWAY_MILLIS)
           )
+        }
       )
     )
   }
@@ -218,8 +222,10 @@ export class Bells {
           const ended = Effect.sync(() => {
             for (const watch of armed) watch.cancel()
           })
-          const { rang, sureMillis } = this.#learn(shown, Number(nanos / 1_000_000n))
-          if (dueMillis === 0) return Effect.andThen(ended, this.#wakeDue)
+          const nowMillis = Number(nanos / 1_000_000n)
+          const { rang, sureMillis } = this.#learn(shown, nowMillis)
+          if (dueMillis === 0) return Effect.andThen(ended, this.#wakeDue(nowMillis))
+          this.rush.end()
           if (rang) return ended
           return Effect.flatMap(Random.nextBetween(WATCH_LIMIT_MILLIS, 1.5 * WATCH_LIMIT_MILLIS), (limitMillis) => {
             const ring = Effect.raceAllFirst([
@@ -302,7 +308,7 @@ export class Bells {
   }
 
   /** Does what wake-ups are due for: whoever works on their servers hears of it like of any other message. */
-  get #wakeDue(): Effect.Effect<void, BackendError> {
+  #wakeDue(nowMillis: number): Effect.Effect<void, BackendError> {
     const { due, indexes, tenant } = this.#host
     const { begin, end } = Tuple.range([], indexes.wakes)
     const look = Effect.flatMap(Transaction, (state) =>
@@ -310,14 +316,18 @@ export class Bells {
         state.getRange(begin, end, { limit: WAKES_ROWS, snapshot: true }),
         (rows) => rows.map((row) => row.key).filter((key) => dueOf(key, indexes) <= state.timeMillis)
       ))
-    return Effect.flatMap(
-      transact(tenant, look),
-      (keys) =>
-        Effect.forEach(partsOf(keys), (part) => transact(tenant, due(part)), {
-          concurrency: WAKES_UNDER_WAY,
-          discard: true
-        })
-    )
+    const send = (part: ReadonlyArray<Uint8Array>) =>
+      Effect.flatMap(Transaction, (state) => {
+        this.rush.sends(state.operationId)
+        return due(part)
+      })
+    return Effect.flatMap(transact(tenant, look), (keys) => {
+      this.rush.found(keys.length, nowMillis)
+      return Effect.forEach(partsOf(keys), (part) => transact(tenant, send(part)), {
+        concurrency: WAKES_UNDER_WAY,
+        discard: true
+      })
+    })
   }
 }
 

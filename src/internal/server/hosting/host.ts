@@ -147,7 +147,9 @@ export class Host implements LocalHost {
 
   wake(packed: Uint8Array, entry: Uint8Array, bell: number): boolean {
     if (this.#isClosed || !this.#life.isMine(this.#name, packed)) return false
-    if (!this.#offer(Tuple.unpack(packed), Keys.toText(entry), packed)) this.#bells.missed(bell)
+    this.#bells.rush.wake(entry, () => {
+      if (!this.#offer(Tuple.unpack(packed), Keys.toText(entry), packed)) this.#bells.missed(bell)
+    })
     return true
   }
 

@@ -19,6 +19,7 @@ import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
+import * as Fiber from "effect/Fiber"
 import type { BackendError } from "../../../BackendError.ts"
 import type { StateError } from "../../../StateCodec.ts"
 import { Transaction } from "../../../Transaction.ts"
@@ -177,14 +178,21 @@ const after = (
   progress: (progress: Progress) => void
 ): Effect.Effect<void, Failure> => {
   const { acquired, handled } = ran
-  // a call that locks hears how its lock ends, if it was not answered before
-  if (acquired === undefined || ran.progress._tag === "Handled" && ran.caller !== undefined) progress(ran.progress)
-  const requests = passing(server.definition, handled.actions)
+  const requests = acquired === undefined ? passing(server.definition, handled.actions) : []
   const rest = acquired !== undefined
     ? locked(server, acquired, progress)
     : requests.length === 0
     ? Effect.void
     : runActions(server, [{ id: ran.id, span: handled.span, requests }], handled.state)
+  if (requests.length > 0 && ran.progress._tag === "Handled") {
+    // who is answered runs at once: the actions of his next call must not begin before these
+    return Effect.flatMap(Effect.forkChild(rest, { startImmediately: true, uninterruptible: true }), (actions) => {
+      progress(ran.progress)
+      return Fiber.join(actions)
+    })
+  }
+  // a call that locks hears how its lock ends, if it was not answered before
+  if (acquired === undefined || ran.progress._tag === "Handled" && ran.caller !== undefined) progress(ran.progress)
   return ran.progress._tag === "Waits" ? Effect.andThen(forgetIfGone(server, ran.caller), rest) : rest
 }
 
