@@ -12,8 +12,8 @@
  *    who wait fail, whoever comes later fails, and nothing is synced any more.
  * 4. Who waited is told in the order in which he came, in slices of `TELL_MILLIS`, between which the event loop goes round:
  *    who is told runs at once, and often has the next commit to make.
- * 5. Where a sync takes less than the way to another thread and back, it is done on this one: after `SHORT_SYNCS` in a row
- *    that took no longer than `SHORT_MILLIS`, until one takes longer.
+ * 5. Where a sync takes less than the way to another thread and back, it is done on this one: while the mean of about the
+ *    last `MEAN_SYNCS` is no more than `SHORT_MILLIS`. One that takes `LONG_MILLIS` ends that, and many short ones must follow.
  */
 import type { BackendError } from "../../BackendError.ts"
 
@@ -33,8 +33,11 @@ const PATIENCE_LEAST_MILLIS = 10
 const PATIENCE_MOST_MILLIS = 50
 
 /** Less than one handler takes, and some times what it takes to wake a thread. */
-const SHORT_MILLIS = 0.3
-const SHORT_SYNCS = 16
+const SHORT_MILLIS = 0.5
+const MEAN_SYNCS = 8
+
+/** What a common disk takes, and timers would notice. */
+const LONG_MILLIS = 3
 
 /** A sync that runs, or has run. */
 interface Running {
@@ -67,7 +70,7 @@ export class Syncing {
   #told = 0
   #isPlanned = false
   #patienceMillis = 0
-  #shortSyncs = 0
+  #meanMillis = LONG_MILLIS
   #failure: BackendError | undefined
   #idle: Array<() => void> = []
 
@@ -132,7 +135,7 @@ export class Syncing {
       this.#ended(running, failure)
     }
     try {
-      if (this.#shortSyncs < SHORT_SYNCS) return this.#file.start(ended)
+      if (this.#meanMillis > SHORT_MILLIS) return this.#file.start(ended)
       this.#file.now()
     } catch (failure) {
       return ended(failure)
@@ -141,7 +144,7 @@ export class Syncing {
   }
 
   #took(millis: number): void {
-    this.#shortSyncs = millis <= SHORT_MILLIS ? this.#shortSyncs + 1 : 0
+    this.#meanMillis = millis >= LONG_MILLIS ? LONG_MILLIS : this.#meanMillis + (millis - this.#meanMillis) / MEAN_SYNCS
     this.#patienceMillis = Math.min(PATIENCE_MOST_MILLIS, Math.max(PATIENCE_LEAST_MILLIS, PATIENCE_SYNCS * millis))
   }
 

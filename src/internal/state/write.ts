@@ -285,7 +285,11 @@ const writeComponents = (
     writes.clearRange(at, Layout.endOf(at))
   }
   const items = writeItems(writes, plan, prefix, previous?.items ?? [], change, itemsById(unknown), value, path)
-  const out = items.map((item) => item.form.value)
+  const out = withPart(
+    previous?.value ?? [],
+    change,
+    items.slice(change.begin, change.end).map(({ form }) => form.value)
+  )
   plan.check(out, path)
   return { kind: "components", value: out, items }
 }
@@ -303,6 +307,8 @@ const itemsById = (unknown: unknown): Record<string, unknown> => {
 interface Change {
   readonly begin: number
   readonly end: number
+  /** How many stand behind it. */
+  readonly tail: number
   /** The ids in this part. */
   readonly ids: ReadonlyArray<string>
   /** Where those items were that were in this part before. */
@@ -346,7 +352,15 @@ const changeOf = (
     for (let i = 0; i < begin; i++) if (seen.has(items[i]!.id)) throw twice(items[i]!.id, path)
     for (let i = old.length - tail; i < old.length; i++) if (seen.has(items[i]!.id)) throw twice(items[i]!.id, path)
   }
-  return { begin, end, ids, was, removed }
+  return { begin, end, tail, ids, was, removed }
+}
+
+/** A list with another changed part. What did not change is copied as a block, and not gone through. */
+const withPart = <A>(before: ReadonlyArray<A>, { begin, end, tail }: Change, part: ReadonlyArray<A>): Array<A> => {
+  if (end + tail !== before.length) return before.slice(0, begin).concat(part, before.slice(before.length - tail))
+  const list = before.slice()
+  part.forEach((item, i) => list[begin + i] = item)
+  return list
 }
 
 const twice = (id: string, path: Path): Refused =>
@@ -366,21 +380,19 @@ const writeItems = (
   const { begin, end, ids, was } = change
   const stay = longestIncreasing(ids.flatMap((id) => was.get(id) ?? []))
   // what each item of the new list was before
-  const old: Array<ItemForm | undefined> = [
-    ...before.slice(0, begin),
-    ...ids.map((id) => was.has(id) ? before[was.get(id)!] : undefined),
-    ...before.slice(before.length - (value.length - end))
-  ]
-  const orders = old.map((item, i) =>
-    item !== undefined && (i < begin || i >= end || stay.has(was.get(item.id)!)) ? item.order : undefined
-  )
-  const touched = fillOrders(orders, begin, end)
+  const old = withPart(before, change, ids.map((id) => was.has(id) ? before[was.get(id)!] : undefined))
+  const orders = stay.size === ids.length ?
+    undefined :
+    old.map((item, i) =>
+      item !== undefined && (i < begin || i >= end || stay.has(was.get(item.id)!)) ? item.order : undefined
+    )
+  const touched = orders === undefined ? change : fillOrders(orders, begin, end)
   const items = old as Array<ItemForm>
   for (let i = touched.begin; i < touched.end; i++) {
     const item = old[i]
     const isChanged = i >= begin && i < end
     const id = isChanged ? ids[i - begin]! : item!.id
-    const order = orders[i]!
+    const order = orders === undefined ? item!.order : orders[i]!
     const here = [...path, id]
     const at = Layout.itemPrefix(prefix, id, here)
     if (item?.order !== order) writes.set(at, Keys.fromText(order), here)

@@ -2,7 +2,7 @@
  * Times that very many wait for: those of one moment share a timer, so that ten thousand idle servers cost some dozens of
  * them, and nothing of a fiber each.
  *
- * Owner: one set of alarms a clock, as long as the clock lives. A moment's fiber ends with the last one who waits for it.
+ * Owner: one set of alarms a clock, as long as the clock lives. A moment's timer ends with the last one who waits for it.
  *
  * 1. Who set an alarm and did not cancel it is called once, no earlier than the moment that was asked for.
  * 2. A moment without waiters keeps no timer, so an idle process can end.
@@ -11,16 +11,19 @@ import type * as Clock from "effect/Clock"
 import type * as Context from "effect/Context"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
-import type * as Fiber from "effect/Fiber"
 import { reading } from "../data/show.ts"
+import { machineClock } from "./turns.ts"
 
 interface Moment {
   readonly waiting: Set<() => void>
-  readonly timer: Fiber.Fiber<void>
+  readonly cancel: () => void
 }
 
 /** The spread of an alarm that shares its timer with those of the same millisecond alone. */
 export const EXACT = 1
+
+/** Node's timers take no more. */
+const TIMER_LIMIT_MILLIS = 2 ** 31 - 1
 
 const NANOS_A_MILLI = 1_000_000n
 
@@ -43,13 +46,18 @@ const start = (
   context: Context.Context<never>
 ): Moment => {
   const waiting = new Set<() => void>()
-  const ring = Effect.sync(() => {
+  const ring = () => {
     alarms.delete(atMillis)
     // nobody waits in vain because another's call throws
     for (const run of waiting) reading(run, undefined)
-  })
-  const timer = Effect.runForkWith(context)(Effect.andThen(clock.sleep(Duration.millis(millis)), ring))
-  return { waiting, timer }
+  }
+  // most are cancelled at once, and a fiber would cost more than the call that it is for
+  if (clock === machineClock && millis <= TIMER_LIMIT_MILLIS) {
+    const timer = setTimeout(ring, millis)
+    return { waiting, cancel: () => clearTimeout(timer) }
+  }
+  const fiber = Effect.runForkWith(context)(Effect.map(clock.sleep(Duration.millis(millis)), ring))
+  return { waiting, cancel: () => fiber.interruptUnsafe() }
 }
 
 /** Calls back in `delayMillis`, or up to `spreadMillis` earlier together with others; what it returns cancels that. */
@@ -69,11 +77,11 @@ export const setAlarm = (
     moment = start(alarms, atMillis, atMillis - nowMillis, clock, context)
     alarms.set(atMillis, moment)
   }
-  const { timer, waiting } = moment
+  const { cancel, waiting } = moment
   waiting.add(run)
   return () => {
     if (!waiting.delete(run) || waiting.size > 0 || alarms.get(atMillis)?.waiting !== waiting) return
     alarms.delete(atMillis)
-    timer.interruptUnsafe()
+    cancel()
   }
 }

@@ -18,7 +18,8 @@ import * as Effect from "effect/Effect"
 /** With a handler, the writing of its commits and a collection of garbage behind it, below the 50 that nobody notices. */
 const TURN_MILLIS = 10
 
-const machineClock = Context.get(Context.empty(), Clock.Clock)
+/** The clock that programs have unless a test or a simulation gives them another. */
+export const machineClock = Context.get(Context.empty(), Clock.Clock)
 
 class Turns {
   #beganMillis: number | undefined
