@@ -112,6 +112,18 @@ const write = (count: number) =>
     return model
   })
 
+/** Writes so many servers, and succeeds with what has a new host wake some that are spread among them. */
+export const among = (count: number, woken: number) =>
+  Effect.gen(function*() {
+    yield* write(count)
+    const all = yield* Effect.forEach(
+      Array.from({ length: woken }, (_, i) => Math.floor(i * count / woken)),
+      (i) => Hive.client({ tuid: tuidOf("existing", i) })
+    )
+    const send = Effect.forEach(all, (one) => one.cast("Note", "among"), { concurrency: 256, discard: true })
+    return Effect.scoped(Effect.andThen(host, handling("among", woken, send)))
+  })
+
 const memory = Effect.sync(() => {
   globalThis.gc?.()
   return process.memoryUsage().rss / 1e6

@@ -10,26 +10,9 @@
  * PostgreSQL and Redis are started in a temporary folder and ended again; where one is missing, its line says so.
  */
 import { parseArgs } from "node:util"
-import { bullmq, type Contender, effectDgen, graphileWorker, onSqlite, pgBoss } from "./jobsContenders.ts"
+import { jobContenders, started } from "./jobsContenders.ts"
 import { compare } from "./jobsMeasures.ts"
-import { startPostgres } from "./jobsServers.ts"
 
 const { against, only } = parseArgs({ options: { only: { type: "string" }, against: { type: "string" } } }).values
 
-const started = {
-  effectDgen: () => Promise.resolve(effectDgen("SQLite, synchronous=FULL", onSqlite)),
-  pgBoss: async () => pgBoss(await startPostgres()),
-  graphileWorker: async () => graphileWorker(await startPostgres()),
-  bullmq
-}
-
-const contenders: Array<Contender> = []
-for (const [name, start] of Object.entries(started)) {
-  if (against !== undefined && name !== "effectDgen" && name !== against) continue
-  try {
-    contenders.push(await start())
-  } catch (cause) {
-    console.log(`${name} is left out: ${cause instanceof Error ? cause.message : String(cause)}`)
-  }
-}
-await compare(contenders, only)
+await compare(await started(jobContenders, against), only)

@@ -4,7 +4,7 @@ import { type Backend, Jobs, SqliteBackend, Tenant } from "effect-dgen"
 import * as fs from "node:fs"
 import * as os from "node:os"
 import * as path from "node:path"
-import { type Postgres, startRedis } from "./jobsServers.ts"
+import { type Postgres, startPostgres, startRedis } from "./jobsServers.ts"
 
 export interface Payload {
   readonly n: number
@@ -78,7 +78,7 @@ export const pgBoss = async (server: Postgres): Promise<Contender> => {
   const { PgBoss } = await import("pg-boss")
   return {
     name: "pg-boss",
-    note: `PostgreSQL, batches of ${PG_BOSS_BATCH}`,
+    note: `PostgreSQL, synchronous_commit on, batches of ${PG_BOSS_BATCH}`,
     open: async () => {
       const boss = new PgBoss({ ...server.connection, max: 16 })
       boss.on("error", () => {})
@@ -118,7 +118,7 @@ export const graphileWorker = async (server: Postgres): Promise<Contender> => {
   const logger = new Logger(() => () => {})
   return {
     name: "graphile-worker",
-    note: "PostgreSQL, local queue",
+    note: "PostgreSQL, synchronous_commit on, local queue",
     open: async () => {
       const pgPool = new Pool({ ...server.connection, max: 20 })
       // it asks for handlers, and warns where there are none
@@ -190,4 +190,28 @@ export const bullmq = async (): Promise<Contender> => {
     },
     stop: server.stop
   }
+}
+
+export const SQLITE_NOTE = "SQLite, its log synced before each answer"
+
+/** How each of them is started. */
+export const jobContenders = {
+  effectDgen: () => Promise.resolve(effectDgen(SQLITE_NOTE, onSqlite)),
+  pgBoss: async () => pgBoss(await startPostgres()),
+  graphileWorker: async () => graphileWorker(await startPostgres()),
+  bullmq
+}
+
+/** Starts contenders, or this library and one of them; of one that does not start a line says why. */
+export const started = async <A>(starts: Readonly<Record<string, () => Promise<A>>>, against: string | undefined) => {
+  const contenders: Array<A> = []
+  for (const [name, start] of Object.entries(starts)) {
+    if (against !== undefined && name !== "effectDgen" && name !== against) continue
+    try {
+      contenders.push(await start())
+    } catch (cause) {
+      console.log(`${name} is left out: ${cause instanceof Error ? cause.message : String(cause)}`)
+    }
+  }
+  return contenders
 }

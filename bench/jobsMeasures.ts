@@ -22,6 +22,7 @@ const addAll = async (queue: Queue, count: number, inFlight: number) => {
   await Promise.all(Array.from({ length: inFlight }, adder))
 }
 
+/** How many a second. */
 const rate = async (count: number, run: () => Promise<void>) => {
   const begun = performance.now()
   await run()
@@ -54,11 +55,11 @@ const measures: ReadonlyArray<readonly [string, (queue: Queue) => Promise<number
   )
 ]
 
-/** Measures all of them, or the rows whose title has these words, and shows what the first one is to the best of the others. */
-export const compare = async (contenders: ReadonlyArray<Contender>, only = "") => {
+/** Measures all of them, or the rows whose title has these words, and stops them. */
+export const jobRates = async (contenders: ReadonlyArray<Contender>, only = ""): Promise<Rates> => {
   const chosen = measures.filter(([title]) => title.includes(only))
   /** The best of the rounds, which take turns: what disturbs one library for a while disturbs the others, too. */
-  const results = new Map<string, Map<Contender, number>>(chosen.map(([title]) => [title, new Map()]))
+  const results = new Map<string, Map<string, number>>(chosen.map(([title]) => [title, new Map()]))
   try {
     for (let round = 0; round < ROUNDS; round++) {
       for (const [title, measure] of chosen) {
@@ -67,7 +68,7 @@ export const compare = async (contenders: ReadonlyArray<Contender>, only = "") =
           try {
             const found = await measure(queue)
             const best = results.get(title)!
-            best.set(contender, Math.max(best.get(contender) ?? 0, found))
+            best.set(contender.name, Math.max(best.get(contender.name) ?? 0, found))
           } finally {
             await queue.end()
           }
@@ -77,16 +78,30 @@ export const compare = async (contenders: ReadonlyArray<Contender>, only = "") =
   } finally {
     for (const contender of contenders) await contender.stop()
   }
+  return results
+}
 
-  const [own, ...others] = contenders
-  for (const contender of contenders) console.log(`${contender.name}: ${contender.note}`)
-  console.log(
-    ["jobs a second".padEnd(30), ...contenders.map(({ name }) => name.padStart(16)), "ratio".padStart(16)].join("")
-  )
+/** By row and by contender. */
+export type Rates = ReadonlyMap<string, ReadonlyMap<string, number>>
+
+/** A table, with what the first contender is to the best of the others. */
+export const showRates = (
+  unit: string,
+  contenders: ReadonlyArray<Pick<Contender, "name" | "note">>,
+  results: Rates
+) => {
+  const names = contenders.map(({ name }) => name)
+  const line = (title: string, columns: ReadonlyArray<string>) =>
+    console.log(title.padEnd(30) + columns.map((column) => column.padStart(16)).join(""))
+  for (const { name, note } of contenders) console.log(`${name}: ${note}`)
+  line(unit, [...names, "ratio"])
   for (const [title, rates] of results) {
-    const best = Math.max(...others.map((other) => rates.get(other) ?? 0))
-    const ratio = best > 0 ? `${(rates.get(own!)! / best).toFixed(2)} x best` : ""
-    const columns = contenders.map((contender) => (rates.get(contender) ?? 0).toFixed(0).padStart(16))
-    console.log([title.padEnd(30), ...columns, ratio.padStart(16)].join(""))
+    const best = Math.max(...names.slice(1).map((other) => rates.get(other) ?? 0))
+    const ratio = best > 0 ? `${(rates.get(names[0]!)! / best).toFixed(2)} x best` : ""
+    line(title, [...names.map((name) => rates.get(name)?.toFixed(0) ?? "-"), ratio])
   }
 }
+
+/** Measures, and shows. */
+export const compare = async (contenders: ReadonlyArray<Contender>, only = "") =>
+  showRates("jobs a second", contenders, await jobRates(contenders, only))

@@ -32,7 +32,7 @@ const connects = (socket: string) =>
   })
 
 /** Waits until a server answers; one that does not is ended. */
-const answering = async (child: ChildProcess, folder: string, answers: () => Promise<boolean>) => {
+export const answering = async (child: ChildProcess, folder: string, answers: () => Promise<boolean>) => {
   for (let i = 0; i < 300; i++) {
     if (await answers()) return
     if (child.exitCode !== null) break
@@ -42,7 +42,8 @@ const answering = async (child: ChildProcess, folder: string, answers: () => Pro
   throw new Error(`${child.spawnfile} did not start`)
 }
 
-const stopping = (child: ChildProcess, folder: string) => async () => {
+/** What ends a server, and takes its folder away. */
+export const stopping = (child: ChildProcess, folder: string) => async () => {
   if (child.exitCode === null) {
     const ended = new Promise((resolve) => child.once("exit", resolve))
     child.kill("SIGINT")

@@ -9,6 +9,8 @@
  *   npm run bench -- --only hosting --part timers
  *   npm run bench -- --only clearing --messages 1000000
  *   npm run bench -- --only keys
+ *   npm run bench -- --only work --part inline
+ *   npm run bench -- --only growth --existing 1000000
  *   npm run bench -- --only dashboard
  *
  * `flush ms` is what one commit of SQLite took, its sync included: on a disk mostly that, so that ratios of different disks
@@ -20,6 +22,7 @@ import { backlog } from "./backlog.ts"
 import { calls, throughput } from "./calls.ts"
 import { clearing } from "./clearing.ts"
 import { dashboard } from "./dashboard.ts"
+import { growth } from "./growth.ts"
 import { hosting } from "./hosting.ts"
 import { idle } from "./idle.ts"
 import { keys } from "./keys.ts"
@@ -42,6 +45,7 @@ const parts = {
   processes,
   idle,
   hosting,
+  growth,
   clearing,
   dashboard
 }

@@ -15,10 +15,12 @@ const Counter = Entity.make("Counter", [
 
 const entity = Counter.toLayer(Effect.gen(function*() {
   const sql = yield* SqlClient.SqlClient
+  const { entityId } = yield* Entity.CurrentAddress
   return Counter.of({
     Add: ({ payload }) =>
       Effect.map(
-        Effect.orDie(sql<{ count: number }>`UPDATE cluster_counter SET count = count + ${payload.by} RETURNING count`),
+        Effect.orDie(sql<{ count: number }>`INSERT INTO cluster_counter VALUES (${entityId}, ${payload.by})
+          ON CONFLICT (id) DO UPDATE SET count = cluster_counter.count + excluded.count RETURNING count`),
         ([row]) => row!.count
       )
   })
@@ -26,8 +28,7 @@ const entity = Counter.toLayer(Effect.gen(function*() {
 
 const table = Layer.effectDiscard(Effect.gen(function*() {
   const sql = yield* SqlClient.SqlClient
-  yield* sql`CREATE TABLE cluster_counter (count int NOT NULL)`
-  yield* sql`INSERT INTO cluster_counter VALUES (0)`
+  yield* sql`CREATE TABLE IF NOT EXISTS cluster_counter (id text PRIMARY KEY, count int NOT NULL)`
 }))
 
 /** The cluster on a server, with its counter. */
@@ -39,5 +40,8 @@ export const clusterLayer = (url: string) =>
     Layer.provide(NodeCrypto.layerDigest)
   )
 
-/** A call of the counter. */
-export const clusterAdd = Effect.map(Counter.client, (clientFor) => clientFor("one").Add({ by: 1 }))
+/** A call of any counter. */
+export const clusterAddTo = Effect.map(Counter.client, (clientFor) => (id: string) => clientFor(id).Add({ by: 1 }))
+
+/** A call of one. */
+export const clusterAdd = Effect.map(clusterAddTo, (addTo) => addTo("one"))

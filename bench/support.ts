@@ -25,11 +25,11 @@ export const options = parseArgs({
     servers: { type: "string", default: "10000" },
     /** How many hosted servers exist before a host starts. */
     existing: { type: "string", default: "100000" },
-    /** How many messages are killed with their server. */
+    /** How many messages are killed with their server, and wait at the most where growth is measured. */
     messages: { type: "string", default: "1000000" },
     /** One part alone. */
     only: { type: "string" },
-    /** Of the hosted servers one part alone: existing, waking, timers, fairness. */
+    /** Of that one piece alone: existing, waking, timers or fairness of hosting; a word of its row of work and growth. */
     part: { type: "string" }
   }
 }).values

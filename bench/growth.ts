@@ -1,0 +1,163 @@
+/** What must not grow: the cost of one message with the largest of something, as a multiple of that with the smallest. */
+import { Effect, Fiber, Layer, Schema, type Scope } from "effect"
+import { DgenServer, Jobs, SqliteBackend, Tenant, Transaction, Tuple } from "effect-dgen"
+import { Simulation } from "effect-dgen/testing"
+import * as path from "node:path"
+import { among } from "./hosting.ts"
+import { behaviour, Counter, folder, handled, measure, options, times, together } from "./support.ts"
+
+const ROUNDS = 3
+const MESSAGES = 1_000
+const AT_ONCE = 1_000
+const CALLS = 10_000
+
+const tuid = ["growing"]
+
+/** Makes ready for a size, and succeeds with a round of `count` messages. */
+interface Growing {
+  readonly sizes: readonly [smallest: number, largest: number]
+  readonly count: number
+  readonly make: (
+    size: number
+  ) => Effect.Effect<Effect.Effect<unknown, unknown, Tenant.Tenant>, unknown, Tenant.Tenant | Scope.Scope>
+}
+
+const waiting: Growing["make"] = Effect.fnUntraced(function*(size) {
+  const idle = yield* Counter.start(behaviour, { tuid, consume: false })
+  const push = idle.castAll(Array.from({ length: AT_ONCE }, () => ["Note", { by: 1 }] as const))
+  yield* times(size / AT_ONCE, push)
+  return Effect.scoped(Effect.gen(function*() {
+    yield* push
+    const end = yield* Effect.forkChild(handled(MESSAGES), { startImmediately: true })
+    yield* Counter.start(behaviour, { tuid })
+    yield* Fiber.join(end)
+  }))
+})
+
+class Shelf extends DgenServer.Service<Shelf>()("Shelf", {
+  state: Schema.Array(Schema.Struct({ id: Schema.String, count: Schema.Int })),
+  messages: { Fill: DgenServer.call({ payload: Schema.Int }), Touch: DgenServer.call() }
+}) {}
+
+const shelf = Shelf.behaviour({
+  init: Effect.succeed([]),
+  handlers: {
+    Fill: (length, items) =>
+      DgenServer.reply(
+        undefined,
+        items.concat(Array.from({ length }, (_, i) => ({ id: `${items.length + i}`, count: 0 })))
+      ),
+    Touch: (_, items) => DgenServer.reply(undefined, items.with(0, { id: "0", count: items[0]!.count + 1 }))
+  }
+})
+
+const items: Growing["make"] = Effect.fnUntraced(function*(size) {
+  const server = yield* Shelf.start(shelf, { tuid })
+  yield* times(Math.ceil(size / AT_ONCE), server.call("Fill", Math.min(size, AT_ONCE)))
+  return times(MESSAGES, server.call("Touch"))
+})
+
+const open = (consumeK: number): Growing["make"] => (size) =>
+  Effect.map(
+    Counter.start(behaviour, { tuid, consumeK }),
+    (server) =>
+      together(
+        Array.from({ length: size }, () => times(CALLS / size, server.call("Add", { by: 1 }, { timeout: "1 minute" })))
+      )
+  )
+
+const growing: Readonly<Record<string, Growing>> = {
+  "messages waiting": { sizes: [1_000, Number(options.messages)], count: MESSAGES, make: waiting },
+  "servers": { sizes: [MESSAGES, Number(options.existing)], count: MESSAGES, make: (size) => among(size, MESSAGES) },
+  "items in a state": { sizes: [10, 100_000], count: MESSAGES, make: items },
+  "open calls, inline": { sizes: [100, CALLS], count: CALLS, make: open(1) },
+  "open calls, queued": { sizes: [100, CALLS], count: CALLS, make: open(100) }
+}
+
+/** The best round, in a file of its own. */
+const millisWith = (name: string, { count, make }: Growing, size: number) =>
+  Effect.flatMap(make(size), (round) => Effect.replicateEffect(measure(count, round), ROUNDS)).pipe(
+    Effect.map((rounds) => Math.min(...rounds.map(({ millis }) => millis))),
+    Effect.scoped,
+    Effect.provide(
+      Layer.provide(
+        Tenant.layer(["growth"]),
+        SqliteBackend.layer({ filename: path.join(folder, `${name} ${size}.db`) })
+      )
+    )
+  )
+
+const line = (name: string, ...columns: ReadonlyArray<string>) =>
+  console.log(name.padEnd(56) + columns.map((column) => column.padStart(14)).join(""))
+
+const say = (name: string, smallest: number, largest: number) =>
+  line(name, smallest.toPrecision(4), largest.toPrecision(4), `${(largest / smallest).toFixed(2)} x`)
+
+// --- a day ---
+
+const HOURS = 24
+const VISITS_AN_HOUR = 1_200
+
+/** By then all that is kept for an hour has begun to go. */
+const FIRST_HOUR = 3
+
+const Mails = Jobs.make("mails", { data: Schema.Int, retention: "1 hour" })
+
+class Visit extends DgenServer.Service<Visit>()("Visit", {
+  state: Schema.Int,
+  hosted: true,
+  keyRetention: "1 hour",
+  messages: { Come: DgenServer.call({ payload: Schema.Int }), Leave: DgenServer.cast() }
+}) {}
+
+const visit = Visit.behaviour({
+  init: Effect.succeed(0),
+  handlers: {
+    Come: (n) =>
+      Effect.as(
+        Effect.orDie(
+          Effect.andThen(Mails.add(n, n), Visit.castLaterSelfTx("Leave", undefined, { after: "10 minutes" }))
+        ),
+        DgenServer.reply(undefined, n)
+      ),
+    Leave: () => DgenServer.noReply(DgenServer.gone)
+  }
+})
+
+const rows = Tenant.transact(
+  Effect.flatMap(Transaction.Transaction, (state) => state.getRange(state.prefix, Tuple.strinc(state.prefix)))
+)
+
+/** Each visit is a new server, with a call that has a key, a job, a timer and an end. */
+const day = Effect.gen(function*() {
+  yield* Layer.build(Layer.merge(Visit.hostLayer(visit), Mails.workerLayer(() => Effect.void)))
+  let visits = 0
+  const come = Effect.suspend(() =>
+    Effect.flatMap(Visit.client({ tuid: [++visits] }), (one) => one.call("Come", visits, { key: "come" }))
+  )
+  const hours: Array<Record<string, number>> = []
+  while (hours.length < HOURS) {
+    const { millis } = yield* measure(
+      VISITS_AN_HOUR,
+      times(VISITS_AN_HOUR, Effect.delay(come, 3_600_000 / VISITS_AN_HOUR))
+    )
+    globalThis.gc?.()
+    hours.push({ "ms a visit": millis, "MB of heap": process.memoryUsage().heapUsed / 1e6, rows: (yield* rows).length })
+  }
+  for (const [name, first] of Object.entries(hours[FIRST_HOUR - 1]!)) {
+    say(`a simulated day, hours ${FIRST_HOUR} and ${HOURS}: ${name}`, first, hours.at(-1)![name]!)
+  }
+}).pipe(Effect.scoped, Effect.provide(Tenant.layer(["day"])))
+
+export const growth = Effect.gen(function*() {
+  console.log()
+  line("Growth, in ms a message", "smallest", "largest", "ratio")
+  for (const [name, one] of Object.entries(growing)) {
+    if (!name.includes(options.part ?? "")) continue
+    const [smallest, largest] = one.sizes
+    // the largest first: the compiler's work is not counted to the smallest
+    const most = yield* millisWith(name, one, largest)
+    say(`${name}, ${smallest} and ${largest}`, yield* millisWith(name, one, smallest), most)
+  }
+  if ("day".includes(options.part ?? "")) yield* Simulation.run({ seed: 1 }, () => day)
+})

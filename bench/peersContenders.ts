@@ -1,0 +1,76 @@
+/** Durable counters of each library, behind one face: the same work for all, with their handlers in this process. */
+import { Effect, Layer, Logger, ManagedRuntime, Schema } from "effect"
+import { DgenServer, Tenant } from "effect-dgen"
+import { onSqlite, SQLITE_NOTE } from "./jobsContenders.ts"
+import { startPostgres } from "./jobsServers.ts"
+import { startRestate } from "./peersRestate.ts"
+import { clusterAddTo, clusterLayer } from "./postgresCluster.ts"
+
+export interface Counters {
+  readonly name: string
+  readonly note: string
+  /** Counts one, and answers the count when it is durable. */
+  readonly add: (id: string) => Promise<number>
+  /** No counter is in memory afterwards, as far as the library can be told so. */
+  readonly putToSleep: () => Promise<void>
+  readonly stop: () => Promise<void>
+}
+
+class Counter extends DgenServer.Service<Counter>()("Counter", {
+  state: Schema.Struct({ count: Schema.Int }),
+  hosted: true,
+  messages: { Add: DgenServer.call({ payload: { by: Schema.Int }, success: Schema.Int }) }
+}) {}
+
+const behaviour = Counter.behaviour({
+  init: Effect.succeed({ count: 0 }),
+  handlers: { Add: ({ by }, { count }) => DgenServer.reply(count + by, { count: count + by }) }
+})
+
+/** Counters that live in a layer: they sleep when it is built anew. */
+const inLayer = async <R, E>(
+  layer: Layer.Layer<R, E>,
+  adder: Effect.Effect<(id: string) => Effect.Effect<number, unknown, R>, never, R>,
+  remove: () => void | Promise<void>
+) => {
+  const build = async () => {
+    const runtime = ManagedRuntime.make(layer)
+    const add = await runtime.runPromise(adder)
+    await runtime.runPromise(add("first"))
+    return { runtime, add }
+  }
+  let built = await build()
+  return {
+    add: (id: string) => built.runtime.runPromise(built.add(id)),
+    putToSleep: async () => {
+      await built.runtime.dispose()
+      built = await build()
+    },
+    stop: async () => {
+      await built.runtime.dispose()
+      await remove()
+    }
+  }
+}
+
+/** How each of them is started. */
+export const counterContenders: Readonly<Record<string, () => Promise<Counters>>> = {
+  effectDgen: async () => {
+    const { backend, remove } = onSqlite()
+    const layer = Counter.hostLayer(behaviour).pipe(Layer.provideMerge(Tenant.layer(["bench"])), Layer.provide(backend))
+    const add = (id: string) => Effect.flatMap(Counter.client({ tuid: [id] }), (one) => one.call("Add", { by: 1 }))
+    return { name: "effect-dgen", note: SQLITE_NOTE, ...await inLayer(layer, Effect.succeed(add), remove) }
+  },
+  restate: async () => ({
+    name: "Restate",
+    note: "virtual objects, one node, its log synced (rocksdb-disable-wal-fsync = false), called over HTTP",
+    putToSleep: async () => {},
+    ...await startRestate()
+  }),
+  cluster: async () => {
+    const { connection: { database, host, port, user }, stop } = await startPostgres()
+    const layer = Layer.provide(clusterLayer(`postgres://${user}@${host}:${port}/${database}`), Logger.layer([]))
+    const note = "persisted entities, PostgreSQL, synchronous_commit on"
+    return { name: "Effect Cluster", note, ...await inLayer(layer, clusterAddTo, stop) }
+  }
+}

@@ -1,0 +1,78 @@
+/**
+ * A counter of Restate, a virtual object, as its users would write it. The server is large and has a licence of its own, so it
+ * is no dependency of this project: it is installed beside those when it is first measured.
+ */
+import { execFileSync, spawn } from "node:child_process"
+import { once } from "node:events"
+import * as fs from "node:fs"
+import * as http from "node:http"
+import * as http2 from "node:http2"
+import { createRequire } from "node:module"
+import type { AddressInfo } from "node:net"
+import * as os from "node:os"
+import * as path from "node:path"
+import { text } from "node:stream/consumers"
+import { answering, stopping } from "./jobsServers.ts"
+
+const PACKAGES = ["@restatedev/restate-server@1.8", "@restatedev/restate-sdk@1.17"]
+
+const home = path.join(import.meta.dirname, "..", "node_modules", ".cache", "restate")
+const program = path.join(
+  home,
+  `node_modules/@restatedev/restate-server-${os.platform()}-${os.arch()}/bin/restate-server`
+)
+
+interface ObjectContext {
+  readonly get: (name: string) => Promise<number | null>
+  readonly set: (name: string, value: number) => void
+}
+
+/** The handlers, which the server calls. */
+const serve = async (): Promise<http2.Http2Server> => {
+  process.env.RESTATE_LOGGING = "ERROR"
+  const sdk = createRequire(path.join(home, "package.json"))("@restatedev/restate-sdk")
+  const add = async (context: ObjectContext, { by }: { readonly by: number }) => {
+    const count = (await context.get("count") ?? 0) + by
+    context.set("count", count)
+    return count
+  }
+  const services = [sdk.object({ name: "Counter", handlers: { add } })]
+  const endpoint = http2.createServer(sdk.createEndpointHandler({ services })).listen(0, "127.0.0.1").unref()
+  await once(endpoint, "listening")
+  return endpoint
+}
+
+const post = async (socketPath: string, to: string, body: object): Promise<string> => {
+  const request = http.request({
+    socketPath,
+    path: to,
+    method: "POST",
+    headers: { "content-type": "application/json" }
+  })
+  const [response] = await once(request.end(JSON.stringify(body)), "response") as [http.IncomingMessage]
+  const answer = await text(response)
+  if (response.statusCode! >= 300) throw new Error(`Restate answered ${response.statusCode}: ${answer}`)
+  return answer
+}
+
+/** Restate as it comes, but that it listens on sockets in its folder, and reports to nobody. */
+export const startRestate = async () => {
+  if (!fs.existsSync(program)) {
+    execFileSync("npm", ["install", "--prefix", home, "--ignore-scripts", "--no-audit", "--no-fund", ...PACKAGES])
+  }
+  const endpoint = await serve()
+  const folder = fs.mkdtempSync(path.join(os.tmpdir(), "bench-restate-"))
+  const child = spawn(program, ["--base-dir", folder, "--node-name", "one", "--listen-mode", "unix"], {
+    env: { ...process.env, RESTATE_DISABLE_TELEMETRY: "true" },
+    stdio: "ignore"
+  })
+  const socket = (name: string) => path.join(folder, "one", `${name}.sock`)
+  const add = async (id: string) => Number(await post(socket("ingress"), `/Counter/${id}/add`, { by: 1 }))
+  const uri = `http://127.0.0.1:${(endpoint.address() as AddressInfo).port}`
+  await answering(
+    child,
+    folder,
+    () => post(socket("admin"), "/deployments", { uri }).then(() => add("first")).then(() => true, () => false)
+  )
+  return { add, stop: () => stopping(child, folder)().then(() => void endpoint.close()) }
+}
