@@ -91,12 +91,15 @@ const line = (name: string, ...columns: ReadonlyArray<string>) =>
   console.log(name.padEnd(56) + columns.map((column) => column.padStart(14)).join(""))
 
 const say = (name: string, smallest: number, largest: number) =>
-  line(name, smallest.toPrecision(4), largest.toPrecision(4), `${(largest / smallest).toFixed(2)} x`)
+  line(name, smallest.toPrecision(5), largest.toPrecision(5), `${(largest / smallest).toFixed(2)} x`)
 
 // --- a day ---
 
 const HOURS = 24
-const VISITS_AN_HOUR = 1_200
+const VISITS_AN_HOUR = 600
+
+/** Each comes again when all of his last visit has gone but the name of his server, which stays. */
+const VISITORS = 2 * VISITS_AN_HOUR
 
 /** By then all that is kept for an hour has begun to go. */
 const FIRST_HOUR = 3
@@ -128,12 +131,15 @@ const rows = Tenant.transact(
   Effect.flatMap(Transaction.Transaction, (state) => state.getRange(state.prefix, Tuple.strinc(state.prefix)))
 )
 
-/** Each visit is a new server, with a call that has a key, a job, a timer and an end. */
+/** Each visit is a life of a server, with a call that has a key, a job, a timer and an end. */
 const day = Effect.gen(function*() {
   yield* Layer.build(Layer.merge(Visit.hostLayer(visit), Mails.workerLayer(() => Effect.void)))
   let visits = 0
   const come = Effect.suspend(() =>
-    Effect.flatMap(Visit.client({ tuid: [++visits] }), (one) => one.call("Come", visits, { key: "come" }))
+    Effect.flatMap(
+      Visit.client({ tuid: [++visits % VISITORS] }),
+      (one) => one.call("Come", visits, { key: `${visits}` })
+    )
   )
   const hours: Array<Record<string, number>> = []
   while (hours.length < HOURS) {

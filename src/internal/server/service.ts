@@ -41,6 +41,7 @@ import { remove } from "./mending/kill.ts"
 import { list } from "./mending/listing.ts"
 import * as Operating from "./mending/operating.ts"
 import * as Runtime from "./running/start.ts"
+import * as Clients from "./sending/client.ts"
 import { checkKey, self } from "./sending/messages.ts"
 import { replyTo } from "./sending/replying.ts"
 import { argumentsOf, cancelTimerTx, castLaterTx, timersOf } from "./timers/client.ts"
@@ -112,13 +113,12 @@ const lockInfo = ({ attempts, kind, millis, tag, token }: Lock) => ({
 
 /** A client, with timers; that of a hosted server can kill it. */
 const clientOf = (definition: Model.Definition, tuid: Tuple.Tuple) =>
-  Effect.map(
-    Effect.zip(Runtime.client(definition, tuid), Tenant),
-    ([made, tenant]) => {
-      const located = { definition, tenant, keys: new ServerKeys(tenant.prefix, tuid, definition) }
-      return { ...made, ...timersOf(located), ...(definition.hosted ? { kill: remove(located) } : {}) }
-    }
-  )
+  Effect.flatMap(Tenant, (tenant) =>
+    Effect.mapEager(Clients.keysOf(definition, tenant, tuid), (keys) => {
+      const located = { definition, tenant, keys }
+      const made = Object.assign(typedClient(definition, Clients.client(located)), timersOf(located))
+      return definition.hosted ? Object.assign(made, { kill: Effect.suspend(() => remove(located)) }) : made
+    }))
 
 /** The keys of the server whose handler runs. */
 const selfKeys = (definition: Model.Definition, operation: string) =>
@@ -179,8 +179,7 @@ const make = (definition: Model.Definition): object => {
           )
       }
       : {}),
-    client: (which?: Which) =>
-      Effect.map(clientOf(definition, lenientTuidOf(name, which)), (made) => typedClient(definition, made)),
+    client: (which?: Which) => clientOf(definition, lenientTuidOf(name, which)),
     hostLayer: (behaviour: Model.Behaviour, options?: HostOptions) =>
       Layer.effect(
         Hosting,

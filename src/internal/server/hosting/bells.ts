@@ -217,14 +217,14 @@ export class Bells {
   get #wait(): Effect.Effect<void, BackendError> {
     return Effect.flatMap(
       transact(this.#host.tenant, this.#arm),
-      ({ armed, dueMillis, shown }) =>
+      ({ armed, dueMillis, first, shown }) =>
         Effect.flatMap(Clock.monotonicTimeNanos, (nanos) => {
           const ended = Effect.sync(() => {
             for (const watch of armed) watch.cancel()
           })
           const nowMillis = Number(nanos / 1_000_000n)
           const { rang, sureMillis } = this.#learn(shown, nowMillis)
-          if (dueMillis === 0) return Effect.andThen(ended, this.#wakeDue(nowMillis))
+          if (dueMillis === 0) return Effect.andThen(ended, this.#wakeDue(first[0]!.key, nowMillis))
           this.rush.end()
           if (rang) return ended
           return Effect.flatMap(Random.nextBetween(WATCH_LIMIT_MILLIS, 1.5 * WATCH_LIMIT_MILLIS), (limitMillis) => {
@@ -303,19 +303,22 @@ export class Bells {
       const values = keys.map((key) => found.get(Keys.toText(key)) ?? 0n)
       const armed: ReadonlyArray<Armed> = keys.map((key) => watchKey(state, key))
       const due = first.length === 0 ? Infinity : dueOf(first[0]!.key, indexes)
-      return { armed, shown: { values, own }, dueMillis: Math.max(0, due - state.timeMillis) }
+      return { armed, first, shown: { values, own }, dueMillis: Math.max(0, due - state.timeMillis) }
     })
   }
 
   /** Does what wake-ups are due for: whoever works on their servers hears of it like of any other message. */
-  #wakeDue(nowMillis: number): Effect.Effect<void, BackendError> {
+  #wakeDue(first: Uint8Array, nowMillis: number): Effect.Effect<void, BackendError> {
     const { due, indexes, tenant } = this.#host
-    const { begin, end } = Tuple.range([], indexes.wakes)
-    const look = Effect.flatMap(Transaction, (state) =>
-      Effect.map(
-        state.getRange(begin, end, { limit: WAKES_ROWS, snapshot: true }),
+    const look = Effect.flatMap(Transaction, (state) => {
+      const later = Tuple.pack([Math.floor(state.timeMillis) + 1], indexes.wakes)
+      // one whose key says no time may lie anywhere
+      const end = Tuple.compareBytes(first, later) < 0 ? later : Tuple.strinc(indexes.wakes)
+      return Effect.map(
+        state.getRange(first, end, { limit: WAKES_ROWS, snapshot: true }),
         (rows) => rows.map((row) => row.key).filter((key) => dueOf(key, indexes) <= state.timeMillis)
-      ))
+      )
+    })
     const send = (part: ReadonlyArray<Uint8Array>) =>
       Effect.flatMap(Transaction, (state) => {
         this.rush.sends(state.operationId)

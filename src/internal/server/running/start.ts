@@ -32,7 +32,6 @@ import { close } from "./closing.ts"
 import { consume } from "./consumer.ts"
 import * as Handles from "./handle.ts"
 
-export { client } from "../sending/client.ts"
 export { castAllTx, castSelfTx } from "../sending/messages.ts"
 
 /** Writes the first state, or finds that there is one. Succeeds with the keys of the tuid that counts. */

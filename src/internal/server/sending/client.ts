@@ -10,7 +10,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
-import { Tenant } from "../../../Tenant.ts"
+import type { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { isA } from "../../data/show.ts"
@@ -206,10 +206,8 @@ export const make = (located: Located, call: Client["call"]): Client => {
 }
 
 /** A client that only publishes and looks: every call goes through the queue. */
-export const client = Effect.fnUntraced(function*(definition: Definition, tuid: Tuple.Tuple) {
-  const tenant = yield* Tenant
-  const keys = yield* keysOf(definition, tenant, tuid)
-  const located = { definition, tenant, keys }
+export const client = (located: Located): Client => {
+  const { definition, keys: { tuid }, tenant } = located
   const hosts = definition.hosted ? Context.get(tenant.services, LocalHostsOf) : undefined
   return make(
     located,
@@ -224,4 +222,4 @@ export const client = Effect.fnUntraced(function*(definition: Definition, tuid: 
           )
       )
   )
-})
+}
