@@ -15,8 +15,17 @@ const HEAP_BYTES = 64
 /** Where a short key is copied to for a native function. */
 const outside = Buffer.allocUnsafeSlow(HEAP_BYTES)
 
-/** The string of a key, or of its first bytes. */
-export const toText = (bytes: Uint8Array, length = bytes.length): string => {
+const Text = Symbol("effect-dgen/data/text")
+
+/** Has a key that is used again and again, and never changed, keep its string: maps know that one at a glance. */
+export const lasting = (key: Uint8Array): Uint8Array => Object.defineProperty(key, Text, { value: toText(key) })
+
+/** The string of a key. */
+export const toText = (key: Uint8Array): string =>
+  (key as { readonly [Text]?: string })[Text] ?? textUpTo(key, key.length)
+
+/** The string of the first bytes. */
+export const textUpTo = (bytes: Uint8Array, length: number): string => {
   if (bytes.length > HEAP_BYTES) return latin1Slice.call(bytes, 0, length)
   outside.set(bytes)
   return latin1Slice.call(outside, 0, length)

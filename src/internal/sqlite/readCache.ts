@@ -84,16 +84,16 @@ export class ReadCache {
         for (const key of values.keys()) if (holds(range, key)) values.delete(key)
       }
     }
-    for (const [key, value] of writes) {
+    writes.forEach((value, key) => {
       if (!isShort(key, value)) {
         this.#young.delete(key)
         this.#old.delete(key)
-        // most of what is cleared was read for the last time
-      } else if (value !== undefined || this.has(key)) this.#put(key, value)
-      if (value === undefined) continue
+        // most of what is cleared was read for the last time, and entries of indexes are read as ranges
+      } else if ((value !== undefined && value.length > 0) || this.has(key)) this.#put(key, value)
+      if (value === undefined) return
       const range = this.#empty.floor(key)
       if (range !== undefined && key < range[1]) this.#empty.delete(range[0])
-    }
+    })
   }
 
   /** Others changed the file, or nobody knows. */

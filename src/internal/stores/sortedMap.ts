@@ -65,9 +65,9 @@ export class SortedMap<V> {
     const from = lowerBound(keys, key)
     if (keys[from] === key) return [key, values[from]!]
     if (from > 0) return [keys[from - 1]!, values[from - 1]!]
-    const before = this.#chunks[index - 1]
-    const last = before === undefined ? -1 : before.keys.length - 1
-    return last < 0 ? undefined : [before!.keys[last]!, before!.values[last]!]
+    if (index === 0) return undefined
+    const before = this.#chunks[index - 1]!
+    return [before.keys.at(-1)!, before.values.at(-1)!]
   }
 
   delete(key: string): void {

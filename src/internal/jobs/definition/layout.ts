@@ -117,9 +117,9 @@ export class JobKeys {
     this.ended = under("ended")
     this.moves = under("moves")
     this.runMoves = under("moves", "run")
-    this.pendingBell = under("bell", "pending")
-    this.changedBell = under("bell", "changed")
-    this.revokedBell = under("bell", "revoked")
+    this.pendingBell = Keys.lasting(under("bell", "pending"))
+    this.changedBell = Keys.lasting(under("bell", "changed"))
+    this.revokedBell = Keys.lasting(under("bell", "revoked"))
     this.settings = under("settings")
   }
 
@@ -321,7 +321,7 @@ export class JobKeys {
   /** The counter of one change of state; `none` is no job at all. */
   move(from: State | "none", to: State | "none"): Uint8Array {
     const group = from === "running" || to === "running" ? "run" : "rest"
-    return (this.#moves[from] ??= {})[to] ??= Tuple.pack([group, from, to], this.moves)
+    return (this.#moves[from] ??= {})[to] ??= Keys.lasting(Tuple.pack([group, from, to], this.moves))
   }
 
   schedule(name: string): Uint8Array {

@@ -3,7 +3,6 @@
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
-import type * as Tuple from "../../../Tuple.ts"
 import { transact } from "../../transactions/loop.ts"
 import type { Hub } from "../background/hub.ts"
 import type {
@@ -60,12 +59,7 @@ export interface HandlerContext<in out A> {
 const Inside = Symbol("effect-dgen/jobs/signals")
 
 interface HasSignals {
-  readonly [Inside]: {
-    readonly signals: Signals
-    readonly tenant: Hub["tenant"]
-    readonly model: Model
-    readonly id: Tuple.Element
-  }
+  readonly [Inside]: Signals
 }
 
 /** One for all runs: a getter in an object's literal would cost each a hidden class of its own, collected late. */
@@ -74,30 +68,14 @@ const SIGNALS: PropertyDescriptorMap & ThisType<HasSignals> = {
     configurable: true,
     enumerable: true,
     get() {
-      return this[Inside].signals.interrupted()
+      return this[Inside].interrupted()
     }
   },
   stopSignal: {
     configurable: true,
     enumerable: true,
     get() {
-      return this[Inside].signals.stopping()
-    }
-  },
-  parents: {
-    configurable: true,
-    enumerable: true,
-    get() {
-      const { id, model, tenant } = this[Inside]
-      return transact(tenant, Dependencies.parents(model, id))
-    }
-  },
-  results: {
-    configurable: true,
-    enumerable: true,
-    get() {
-      const { id, model, tenant } = this[Inside]
-      return (of: Dependencies.DefinitionOf<unknown>) => transact(tenant, Dependencies.results(model, id, of))
+      return this[Inside].stopping()
     }
   }
 }
@@ -110,11 +88,13 @@ export const makeContext = <A>(
   signals: Signals,
   stopping: Effect.Effect<void>
 ): HandlerContext<A> => {
-  const context: Omit<HandlerContext<A>, "signal" | "stopSignal" | "parents" | "results"> & HasSignals = {
+  const context: Omit<HandlerContext<A>, "signal" | "stopSignal"> & HasSignals = {
     stopping,
     update: (data) => Effect.asVoid(transact(tenant, update(model, job, data))),
     updateProgress: (change) => Effect.asVoid(transact(tenant, updateProgress(model, job, change))),
-    [Inside]: { signals, tenant, model, id: job.id }
+    parents: Effect.suspend(() => transact(tenant, Dependencies.parents(model, job.id))),
+    results: (of) => transact(tenant, Dependencies.results(model, job.id, of)),
+    [Inside]: signals
   }
   return Object.defineProperties(context, SIGNALS) as unknown as HandlerContext<A>
 }

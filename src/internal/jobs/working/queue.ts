@@ -12,6 +12,7 @@
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
 import * as Keys from "../../data/keys.ts"
+import { allReads } from "../../stores/immediate.ts"
 import type { Place as Position } from "../definition/layout.ts"
 import { byUrgency, type Place } from "../definition/model.ts"
 
@@ -89,11 +90,7 @@ export class Queue {
   fill(limit: number): Effect.Effect<void> {
     return Effect.flatMap(
       this.#sources === undefined ? Effect.gen(() => this.#byPriority()) : Effect.succeed(this.#sources),
-      (sources) =>
-        Effect.forEach(this.#sources = sources, (source) => this.#read(source, limit), {
-          concurrency: "unbounded",
-          discard: true
-        })
+      (sources) => Effect.asVoid(allReads((this.#sources = sources).map((source) => this.#read(source, limit))))
     )
   }
 
@@ -135,21 +132,21 @@ export class Queue {
     return sources
   }
 
-  *#reading(source: Source, limit: number): Effect.fn.Return<void> {
-    while (!source.isDone && source.at === source.entries.length) {
-      const page = yield* this.#place.state.getRange(source.begin, source.end, { limit, snapshot: true })
-      source.entries = []
-      source.at = 0
-      source.begin = this.#passed(source, page) ?? (page.length < limit ? source.end : Keys.next(page.at(-1)!.key))
-      source.isDone = Tuple.compareBytes(source.begin, source.end) >= 0
-      if (!source.isTimed) source.entries = inTime(source.entries)
-    }
-  }
-
+  /** Reads pages of a source until it has an entry, or is at its end. */
   #read(source: Source, limit: number): Effect.Effect<void> {
-    return source.isDone || source.at < source.entries.length
-      ? Effect.void
-      : Effect.gen(() => this.#reading(source, limit))
+    const isRead = () => source.isDone || source.at < source.entries.length
+    if (isRead()) return Effect.void
+    return Effect.flatMapEager(
+      this.#place.state.getRange(source.begin, source.end, { limit, snapshot: true }),
+      (page) => {
+        source.entries = []
+        source.at = 0
+        source.begin = this.#passed(source, page) ?? (page.length < limit ? source.end : Keys.next(page.at(-1)!.key))
+        source.isDone = Tuple.compareBytes(source.begin, source.end) >= 0
+        if (!source.isTimed) source.entries = inTime(source.entries)
+        return isRead() ? Effect.void : Effect.suspend(() => this.#read(source, limit))
+      }
+    )
   }
 
   /** Takes in what is due of a page, and succeeds with where the next priority begins if the rest of this one is not. */

@@ -81,14 +81,14 @@ type HostedClient = Client & Pick<Running, "tuid" | "priorityCall" | "priorityCa
 export const hosted = Effect.fnUntraced(function*(made: Host, tuid: Tuple.Tuple) {
   const { definition, tenant } = made
   const keys = yield* Clients.keysOf(definition, tenant, tuid)
-  const client = yield* Effect.provideService(Clients.client(definition, tuid), Tenant, tenant)
-  const stopped = new ServerStopped({ ...identityOf({ definition, keys }), reason: "the host's scope closed" })
+  const client = Clients.client({ definition, tenant, keys })
+  const stopped = () => new ServerStopped({ ...identityOf({ definition, keys }), reason: "the host's scope closed" })
   const past = <A extends ReadonlyArray<any>, B>(
     use: (running: Running) => (...args: A) => Effect.Effect<B, any>
   ) =>
   (...args: A): Effect.Effect<B, any> =>
     Effect.suspend(() => {
-      if (made.isClosed) return Effect.fail(stopped)
+      if (made.isClosed) return Effect.fail(stopped())
       const { release, server } = made.hold(tuid)
       return Effect.ensuring(use(Handles.make(server))(...args), Effect.sync(release))
     })

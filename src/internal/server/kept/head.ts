@@ -97,7 +97,7 @@ export const encode = ({ fenced, format, isKeyed, lock, stateVersion, version }:
 /** The head of bytes, or what is wrong with them. */
 export const decode = (bytes: Uint8Array): Result.Result<Head, string> => {
   if (bytes.length < VERSION_BYTES) return Result.fail("the server's head is cut off")
-  const version = Keys.toText(bytes, VERSION_BYTES)
+  const version = Keys.textUpTo(bytes, VERSION_BYTES)
   if (bytes.length === VERSION_BYTES) {
     return Result.succeed({ version, lock: undefined, fenced: [], format: 1, stateVersion: 1, isKeyed: false })
   }

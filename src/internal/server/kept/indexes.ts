@@ -51,7 +51,7 @@ export class IndexKeys {
   }
 
   bell(bell: number): Uint8Array {
-    return this.#bells[bell] ??= Tuple.pack([bell], this.bells)
+    return this.#bells[bell] ??= Keys.lasting(Tuple.pack([bell], this.bells))
   }
 
   /** The entries that one bell rings for. */
