@@ -25,6 +25,7 @@ import { relist } from "../mending/relisting.ts"
 import * as Handles from "../running/handle.ts"
 import { register } from "../running/start.ts"
 import * as Clients from "../sending/client.ts"
+import { timersOf } from "../timers/client.ts"
 import { Host } from "./host.ts"
 import { repair } from "./repair.ts"
 
@@ -94,6 +95,7 @@ export const hosted = Effect.fnUntraced(function*(made: Host, tuid: Tuple.Tuple)
     })
   return {
     ...client,
+    ...timersOf({ definition, tenant, keys }),
     tuid,
     kill: remove({ definition, tenant, keys }),
     call: past((running) => running.call),

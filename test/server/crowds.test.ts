@@ -1,0 +1,158 @@
+/** Very many at once: inline calls that wait for one another, and timers that are due. */
+import { assert, describe, it } from "@effect/vitest"
+import { Deferred, Effect, Fiber, Latch, Layer, Schema } from "effect"
+import { Backend, DgenServer, MemoryBackend, Tenant, Transaction, Tuple } from "effect-dgen"
+import { TestClock } from "effect/testing"
+import { Rush } from "../../src/internal/server/hosting/rush.ts"
+import { indexesOf } from "../../src/internal/server/kept/indexes.ts"
+import { committing } from "../support/driver.ts"
+
+const numbers = (length: number) => Array.from({ length }, (_, i) => i + 1)
+
+/** A tenant on a store, which tells of each row that a read of a range finds. */
+const tenantOn = (store: typeof MemoryBackend.layer, found: (key: string) => void = () => {}) =>
+  Tenant.layer(["crowds"]).pipe(
+    Layer.provide(Layer.effect(
+      Backend.Backend,
+      Effect.map(Backend.Backend, (backend) => ({
+        ...backend,
+        begin: Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
+          ...driver,
+          getRange: (...asked) =>
+            Effect.tap(
+              driver.getRange(...asked),
+              (rows) => Effect.sync(() => rows.forEach(({ key }) => found(Buffer.from(key).toString("latin1"))))
+            )
+        }))
+      }))
+    )),
+    Layer.provide(store)
+  )
+
+describe("inline calls", () => {
+  class Till extends DgenServer.Service<Till>()("Till", {
+    state: Schema.Int,
+    messages: { Next: DgenServer.call({ success: Schema.Int }) },
+    actions: { Tell: Schema.Int }
+  }) {}
+
+  const till = Till.behaviour({
+    init: Effect.succeed(0),
+    handlers: { Next: (_, n) => DgenServer.reply(n + 1, n + 1, [Till.action("Tell", n + 1)]) }
+  })
+
+  const started = (told: Array<number>) =>
+    Effect.provide(
+      Till.start(till, { tuid: ["till"] }),
+      Till.actionsLayer({ Tell: (n) => Effect.sync(() => void told.push(n)) })
+    )
+
+  it.effect("that wait by thousands are answered in their order, and none reads the state again", () => {
+    const gate = Latch.makeUnsafe(true)
+    const read: Array<string> = []
+    return Effect.gen(function*() {
+      const server = yield* started([])
+      yield* server.call("Next")
+      yield* gate.close
+      read.length = 0
+      const calls = yield* Effect.forEach(
+        numbers(5_000),
+        () => Effect.forkChild(server.call("Next"), { startImmediately: true })
+      )
+      yield* gate.open
+      assert.deepStrictEqual(yield* Fiber.joinAll(calls), numbers(5_001).slice(1))
+      assert.lengthOf(read.filter((key) => key.includes("state")), 0)
+    }).pipe(
+      Effect.scoped,
+      Effect.provide(tenantOn(committing((_, commit) => gate.whenOpen(commit)), (key) => read.push(key)))
+    )
+  })
+
+  it.effect("of one caller begin their actions in their order, also where he had to wait for the first", () => {
+    const gate = Latch.makeUnsafe(true)
+    return Effect.gen(function*() {
+      const told: Array<number> = []
+      const server = yield* started(told)
+      yield* gate.close
+      const caller = yield* Effect.forkChild(Effect.replicateEffect(server.call("Next"), 3), { startImmediately: true })
+      yield* gate.open
+      yield* Fiber.join(caller)
+      yield* server.stop()
+      assert.deepStrictEqual(told, [1, 2, 3])
+    }).pipe(Effect.scoped, Effect.provide(tenantOn(committing((_, commit) => gate.whenOpen(commit)))))
+  })
+})
+
+describe("timers of hosted servers", () => {
+  class Alarm extends DgenServer.Service<Alarm>()("Alarm", {
+    state: Schema.Int,
+    hosted: true,
+    messages: { Ring: DgenServer.cast() }
+  }) {}
+
+  const wakes = Effect.flatMap(Transaction.Transaction, (state) => {
+    const { begin, end } = Tuple.range([], indexesOf(state.prefix, "Alarm").wakes)
+    return Effect.map(state.getRange(begin, end, { limit: 1, snapshot: true }), (rows) => rows.length)
+  })
+
+  const set = (count: number, at: number) =>
+    Effect.forEach(numbers(count), (n) => Tenant.transact(Alarm.castLaterTx("Ring", undefined, { at, tuid: [at, n] })))
+
+  /** Hosts until so many have rung; succeeds with how many of them did while a timer was not sent. */
+  const hostFor = Effect.fnUntraced(function*(count: number) {
+    const all = yield* Deferred.make<void>()
+    const rung = new Map<string, number>()
+    const host = yield* Layer.build(Alarm.hostLayer(Alarm.behaviour({
+      init: Effect.succeed(0),
+      handlers: {
+        Ring: (_, n, { tuid }) =>
+          Effect.map(wakes, (unsent) => {
+            if (rung.set(String(tuid), unsent).size === count) Deferred.doneUnsafe(all, Effect.void)
+            return DgenServer.noReply(n + 1)
+          })
+      }
+    })))
+    const passing = Effect.raceFirst(Deferred.await(all), Effect.forever(TestClock.adjust(10)))
+    return { host, early: Effect.map(passing, () => [...rung.values()].filter(Boolean).length) }
+  })
+
+  it.effect("that are due by thousands are sent first, and then all handled, though the line has no room for them", () =>
+    Effect.gen(function*() {
+      const { early } = yield* hostFor(5_000)
+      yield* set(5_000, 100)
+      yield* TestClock.adjust(50)
+      assert.strictEqual(yield* early, 0)
+    }).pipe(Effect.scoped, Effect.provide(tenantOn(MemoryBackend.layer))))
+
+  it.effect("that are not due are not read with one that is", () => {
+    const read = new Set<string>()
+    return Effect.gen(function*() {
+      yield* Effect.andThen(set(500, 1_000_000), set(1, 100))
+      yield* (yield* hostFor(1)).early
+      assert.isBelow([...read].filter((key) => key.includes("wake")).length, 50)
+    }).pipe(Effect.scoped, Effect.provide(tenantOn(MemoryBackend.layer, (key) => read.add(key))))
+  })
+
+  it.effect("can be set, seen and cancelled by the client of a host", () =>
+    Effect.gen(function*() {
+      const alarm = yield* Effect.provide(Alarm.hosted({ tuid: ["one"] }), (yield* hostFor(1)).host)
+      yield* alarm.castLater("Ring", undefined, { after: "1 hour", id: "soon" })
+      assert.deepStrictEqual((yield* alarm.timers).map(({ id }) => id), ["soon"])
+      assert.isTrue(yield* alarm.cancelTimer("soon"))
+    }).pipe(Effect.scoped, Effect.provide(tenantOn(MemoryBackend.layer))))
+
+  it("hold up no other message, and their own for two seconds once, however long the host is behind", () => {
+    const [rush, sender, other] = [new Rush(), Uint8Array.of(1), Uint8Array.of(2)]
+    const woken: Array<string> = []
+    rush.sends(sender)
+    rush.found(1_000, 0)
+    rush.wake(sender, () => woken.push("timer"))
+    rush.wake(other, () => woken.push("cast"))
+    rush.found(1_000, 1_999)
+    assert.deepStrictEqual(woken, ["cast"])
+    rush.found(1_000, 2_000)
+    rush.found(1_000, 2_001)
+    rush.wake(sender, () => woken.push("later timer"))
+    assert.deepStrictEqual(woken, ["cast", "timer", "later timer"])
+  })
+})
