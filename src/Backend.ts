@@ -138,6 +138,27 @@ export interface CommitRequest {
 }
 
 /**
+ * What a driver across a network may offer, to spare a transaction the way there and back for reads whose answers are likely.
+ * A transaction with a wrong guess fails with `Conflict`: at its first read of the store, or at its commit, also one that
+ * writes nothing.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface Guesses {
+  /**
+   * Guesses that a range is empty, or the value of the one key that it is; reads of exactly that are answered so. Returns
+   * whether the driver takes the guess.
+   */
+  readonly guess: (range: KeyRange, value: Uint8Array | undefined) => boolean
+  /**
+   * Guesses a version, for a transaction of the directory of a key, that is below that of its commit, and at least that of every
+   * commit there that was answered before it began, or that it sees. `undefined` where none is likely.
+   */
+  readonly guessVersion: (key: Uint8Array) => bigint | undefined
+}
+
+/**
  * One transaction of a driver. Its snapshot is taken at the first read, or at the commit when there was none.
  *
  * @since 0.1.0
@@ -165,6 +186,10 @@ export interface DriverTransaction {
    * Ends the transaction. Always called once, after a commit too.
    */
   readonly close: () => void
+  /**
+   * Absent where a driver takes no guesses.
+   */
+  readonly guesses?: Guesses | undefined
 }
 
 /**

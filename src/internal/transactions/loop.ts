@@ -108,7 +108,9 @@ export const transactIn = <A, E>(
       startedMillis: 0,
       spentMillis: 0,
       unknown: undefined,
-      wasUnknown: false
+      wasUnknown: false,
+      hasGuessed: false,
+      mayGuess: true
     })
   return target.slots === undefined ? begin(undefined) : target.slots.withSlot(target, begin)
 }
@@ -131,6 +133,9 @@ interface Operation<A, E> {
   /** The error of a try that may have been applied, until a later one has looked. */
   unknown: BackendError | undefined
   wasUnknown: boolean
+  /** Whether the last try has guessed, and whether the next one may (`guessing.ts`). */
+  hasGuessed: boolean
+  mayGuess: boolean
 }
 
 const nextTry = <A, E>(operation: Operation<A, E>): Effect.Effect<A, E | BackendError> => {
@@ -147,6 +152,12 @@ const afterFailure = <A, E>(
   { error, hasLooked, inCommit }: Extract<Try<A, E>, { readonly _tag: "Failed" }>
 ): Effect.Effect<A, E | BackendError> => {
   const { clock, observer, slot, tries } = operation
+  const isVoid = operation.hasGuessed && !error.isMaybeCommitted
+  operation.mayGuess = operation.hasGuessed = false
+  if (isVoid) {
+    operation.tries--
+    return nextTry(operation)
+  }
   if (hasLooked) operation.unknown = undefined
   if (inCommit && error.isMaybeCommitted) {
     operation.unknown = error
@@ -206,6 +217,7 @@ const runTry = <A, E>(operation: Operation<A, E>): Effect.Effect<Try<A, E>> =>
         const id = operationId(target.backend.processId, operation.number, tries)
         const options = { target, operationId: id, attempt: tries, timeMillis: clock.currentTimeMillisUnsafe() }
         const state = new TransactionState(driver, options)
+        state.mayGuess = operation.mayGuess && !isStrict
         const counted = inTry(body, state)
         const run = Effect.flatMap(
           Effect.exit(restore(isStrict ? twice(driver, options, state, body, counted) : counted)),
@@ -215,7 +227,10 @@ const runTry = <A, E>(operation: Operation<A, E>): Effect.Effect<Try<A, E>> =>
           slot === undefined || tries === 1
             ? run
             : lookBack(state, slot, restore(slot.applied(state, id)), run, observer, computed),
-          () => void state.close()
+          () => {
+            operation.hasGuessed = state.hasGuessed
+            return void state.close()
+          }
         )
       }
     })

@@ -161,7 +161,7 @@ export const addTo = Effect.fnUntraced(function*(
     ? yield* Effect.mapEager(checkId(model, id), () => PLAIN)
     : yield* checkAll(model, id, input, now)
   const bytes = yield* encodeData(model, id, data)
-  const row = yield* Places.load(place, id)
+  const row = yield* Places.loadNew(place, id)
   if (row === undefined) {
     const rows = parents.length === 0 ? [] : yield* findParents(place, id, parents)
     const trace = traceOf(yield* Effect.context<never>())

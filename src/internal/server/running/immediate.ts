@@ -27,7 +27,6 @@ import { isA, show } from "../../data/show.ts"
 import { messageOfThrown, textOfCause } from "../../data/thrown.ts"
 import { logError } from "../../observing/logging.ts"
 import * as Envelopes from "../../queue/envelope.ts"
-import * as Queue from "../../queue/queue.ts"
 import { allReads } from "../../stores/immediate.ts"
 import { transact } from "../../transactions/loop.ts"
 import type { TransactionState } from "../../transactions/state.ts"
@@ -68,6 +67,7 @@ import { inlineAnswer, markWaiting, openInline } from "../sending/answering.ts"
 import { exists, forget } from "../sending/client.ts"
 import { runsFor, sentNow } from "../sending/messages.ts"
 import { type Direct, type Progress, type Ran, TO_QUEUE } from "./direct.ts"
+import { frontOf } from "./front.ts"
 import { acquire, type Acquired, runLocked } from "./locked.ts"
 import { enter, leave, together } from "./together.ts"
 
@@ -83,9 +83,8 @@ const body = Effect.fnUntraced(function*(
 ): Effect.fn.Return<Ran | Progress | undefined, Crash | Unreadable | ServerKilled | Locked, Transaction> {
   const state = yield* Transaction
   const logs = held.logs = yield* holdLogs
-  const [bytes, waiting] = yield* allReads([
-    state.get(server.keys.head),
-    inline ? Queue.peek(state, server.keys, 1) : Effect.succeed([]),
+  const [[bytes, waiting]] = yield* allReads([
+    inline ? frontOf(server, state) : allReads([state.get(server.keys.head), Effect.succeed([])]),
     direct.key === undefined ? Effect.void : state.prefetch(() => rowsOf(server, [{ key: direct.key }]))
   ])
   if (bytes === undefined && !server.isHosted) return yield* new ServerKilled(identityOf(server))

@@ -21,8 +21,6 @@ import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import { Transaction } from "../../../Transaction.ts"
-import * as Queue from "../../queue/queue.ts"
-import { allReads } from "../../stores/immediate.ts"
 import { transact } from "../../transactions/loop.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { yieldTurn } from "../../transactions/turns.ts"
@@ -35,6 +33,7 @@ import { headOf } from "../kept/state.ts"
 import { inlineAnswer, openInline } from "../sending/answering.ts"
 import { runsFor } from "../sending/messages.ts"
 import { type Direct, type Progress, type Ran, TO_QUEUE } from "./direct.ts"
+import { frontOf } from "./front.ts"
 
 /** So many calls at the most: what one of them breaks is done again for all. */
 const CALLS_LIMIT = 100
@@ -107,10 +106,7 @@ const body = Effect.fnUntraced(function*(
   calls: ReadonlyArray<Waiting>
 ): Effect.fn.Return<Outcomes, Apart, Transaction> {
   const state = yield* Transaction
-  const [bytes, queued] = yield* allReads([
-    state.get(server.keys.head),
-    Queue.peek(state, server.keys, 1)
-  ])
+  const [bytes, queued] = yield* frontOf(server, state)
   if (bytes === undefined) return yield* Effect.fail(APART)
   if (queued.length > 0) return undefined
   const head = yield* apart(headOf(bytes))
