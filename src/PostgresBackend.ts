@@ -39,7 +39,7 @@ export const SCHEMA = "effect_dgen"
 
 /**
  * How many connections a layer opens at the most: one listens, a quarter commits, and the rest reads, one for each transaction
- * whose body runs.
+ * whose body runs, or for those that began to read together.
  *
  * @since 0.1.0
  * @category limits

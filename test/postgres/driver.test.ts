@@ -1,30 +1,16 @@
 /** The protocol of the driver, on the seam: what transactions of several layers see of each other. */
 import { assert, describe, it } from "@effect/vitest"
-import { Context, Deferred, Effect, Fiber, Layer, type Scope } from "effect"
-import { Backend, PostgresBackend } from "effect-dgen"
+import { Deferred, Effect, Fiber, type Scope } from "effect"
+import type { Backend } from "effect-dgen"
 import { lockOf } from "../../src/internal/postgres/lanes.ts"
 import { channelOf } from "../../src/internal/postgres/listening.ts"
 import { between, bytes, clear, commit, get, outcome, point, put, range, within, write } from "../support/driver.ts"
-import { freshSchema, server } from "./support.ts"
+import { backends, freshSchema, run, until } from "./support.ts"
 
 type Service = Backend.Backend["Service"]
 
-/** Backends of as many layers on one store of their own. */
-const backends = (count: number, schema = freshSchema()): Effect.Effect<ReadonlyArray<Service>, unknown, Scope.Scope> =>
-  Effect.forEach(Array.from({ length: count }), () =>
-    Effect.map(
-      Layer.build(Layer.fresh(PostgresBackend.layer({ url: server.url, schema }))),
-      (context) => Context.get(context, Backend.Backend)
-    ))
-
-const run = (text: string) => Effect.promise(() => server.run(text))
-
 const live = (title: string, test: Effect.Effect<void, unknown, Scope.Scope>) =>
   it.live(title, () => Effect.scoped(test), 60_000)
-
-/** Waits until a statement selects something. */
-const until = (text: string) =>
-  Effect.repeat(Effect.andThen(Effect.sleep(5), run(text)), { until: (rows) => rows.length > 0 })
 
 describe("PostgresBackend's driver", () => {
   live(

@@ -1,9 +1,9 @@
 /** A commit's message that arrives after its connection was given up, and after its transaction was run again. */
 import { assert, describe, it } from "@effect/vitest"
-import { Effect, Layer } from "effect"
-import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
+import { Effect, Layer, Schema } from "effect"
+import { Jobs, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import * as net from "node:net"
-import { freshSchema, server } from "./support.ts"
+import { freshSchema, server, standingTime } from "./support.ts"
 
 /** A way to the server that holds back the next commit: its client sees the connection end, the server nothing of it yet. */
 const startProxy = () =>
@@ -76,4 +76,22 @@ describe("a commit whose message comes late", () => {
         }).pipe(Effect.provide(Layer.provide(Tenant.layer(["late"]), PostgresBackend.layer({ url, schema }))))
       }).pipe(Effect.scoped))
   }
+
+  it.live("is not applied a second time when what it guessed is right again", () =>
+    Effect.gen(function*() {
+      yield* standingTime
+      const proxy = yield* Effect.acquireRelease(Effect.promise(startProxy), ({ stop }) => Effect.sync(stop))
+      const url = server.url.replace(String(server.port), String(proxy.port))
+      const Work = Jobs.make("work", { data: Schema.Int })
+      yield* Effect.gen(function*() {
+        for (let id = 1; id <= 30; id++) yield* Tenant.transact(Work.add(id, id))
+        proxy.holdNext()
+        yield* Tenant.transact(Work.add(0, 0))
+        yield* Tenant.transact(Work.remove(0))
+        yield* Effect.promise(proxy.deliver)
+        assert.strictEqual((yield* Tenant.transact(Work.counts)).pending, 30)
+      }).pipe(
+        Effect.provide(Layer.provide(Tenant.layer(["late"]), PostgresBackend.layer({ url, schema: freshSchema() })))
+      )
+    }))
 })

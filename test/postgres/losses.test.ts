@@ -3,14 +3,8 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Schedule } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { lockOf } from "../../src/internal/postgres/lanes.ts"
-import { freshSchema, server } from "./support.ts"
+import { freshSchema, run, server, until } from "./support.ts"
 import { survives } from "./survives.ts"
-
-const run = (text: string) => Effect.promise(() => server.run(text))
-
-/** Waits until a statement selects something. */
-const until = (text: string) =>
-  Effect.repeat(Effect.andThen(Effect.sleep(5), run(text)), { until: (rows) => rows.length > 0 })
 
 const OURS = "application_name = 'effect-dgen'"
 

@@ -3,10 +3,10 @@
  */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
-import { DgenServer, PostgresBackend, Tenant } from "effect-dgen"
+import { DgenServer, Jobs, PostgresBackend, Tenant } from "effect-dgen"
 import { Client } from "pg"
 import { afterAll } from "vitest"
-import { freshSchema, server } from "./support.ts"
+import { freshSchema, server, standingTime } from "./support.ts"
 
 const sent = { reads: 0, commits: 0 }
 
@@ -36,8 +36,12 @@ const counting = Counter.behaviour({
 const CALLS = 640
 const CALLERS = 64
 
+const tenant = () =>
+  Layer.provide(Tenant.layer(["round trips"]), PostgresBackend.layer({ url: server.url, schema: freshSchema() }))
+
 const calls = (count: number, concurrency: number) =>
   Effect.gen(function*() {
+    yield* standingTime
     const counter = yield* Counter.start(counting, { tuid: ["counter"] })
     const add = counter.call("Add", 1, { timeout: "60 seconds" })
     // what is made once is there, and the consumer has nothing more to look for
@@ -48,23 +52,29 @@ const calls = (count: number, concurrency: number) =>
     return { answers: answers.sort((a, b) => a - b), reads: sent.reads, commits: sent.commits }
   }).pipe(
     Effect.scoped,
-    Effect.provide(Layer.provide(
-      Tenant.layer(["round trips"]),
-      PostgresBackend.layer({ url: server.url, schema: freshSchema() })
-    ))
+    Effect.provide(tenant())
   )
 
 const numbers = (count: number) => Array.from({ length: count }, (_, index) => index + 4)
 
 describe("messages to the server", () => {
-  it.live("one call after another is one that reads and one that commits", () =>
+  it.live("one call after another is one that commits, after the first few", () =>
     Effect.gen(function*() {
       const { answers, commits, reads } = yield* calls(50, 1)
       assert.deepStrictEqual(answers, numbers(50))
       assert.strictEqual(commits, 50)
       // the consumer may look for timers meanwhile
-      assert.isAtMost(reads, 60)
+      assert.isAtMost(reads, 20)
     }))
+
+  it.live("so is one add of a job after another", () =>
+    Effect.gen(function*() {
+      yield* standingTime
+      const Work = Jobs.make("work", { data: Schema.Int })
+      sent.reads = 0
+      for (const id of numbers(100)) yield* Tenant.transact(Work.add(id, id))
+      assert.isAtMost(sent.reads, 30)
+    }).pipe(Effect.provide(tenant())))
 
   it.live("calls of many callers share them", () =>
     Effect.gen(function*() {

@@ -9,20 +9,20 @@
  *    committed again by itself, so that one's fault is not another's.
  * 3. A request that relies on something has a read version from before it is sent, even if its transaction read nothing: a
  *    message that arrives late, after the request was made again, must find what came between.
- * 4. A group that was committed is told of to other processes afterwards, by a message of its own: many of a lane in one. The
- *    first is told of at once; while more follow, they are told of together. None is left untold when the layer closes.
+ * 4. A group that was committed, or may have been, is told of to other processes afterwards (`telling.ts`).
  */
 import { randomBytes } from "node:crypto"
 import type { BackendError } from "../../BackendError.ts"
-import { Conflict, TransactionTooOld } from "../../BackendError.ts"
+import { TransactionTooOld } from "../../BackendError.ts"
 import * as Errors from "../../BackendError.ts"
 import type { Connection } from "./connection.ts"
 import type { Effects } from "./effects.ts"
-import { isLost, toBackendError } from "./errors.ts"
+import { conflict, isLost, toBackendError } from "./errors.ts"
 import { type Lane, lockOf } from "./lanes.ts"
-import { channelOf, payloadOf } from "./listening.ts"
 import type { Pool } from "./pool.ts"
-import { type Place, stepsOf, stepText } from "./steps.ts"
+import { type Asked, stepsOf, stepText } from "./steps.ts"
+import { Telling } from "./telling.ts"
+import type { Versions } from "./versions.ts"
 
 /** Requests of a group at the most: their conflicts are looked for in one statement. */
 const GROUP_REQUESTS = 256
@@ -30,17 +30,8 @@ const GROUP_REQUESTS = 256
 /** Text of a group, from which on no request is added. */
 const GROUP_BYTES = 4_000_000
 
-/** How often a process shortens a lane's log at the most. */
-const TRIM_MILLIS = 2_000
-
-/** A lane that commits again and again is told of so often: whoever waits hears of it soon, and each costs a transaction. */
-const TELL_MILLIS = 3
-
 /** An origin that no layer has. */
 const NOBODY = 0n
-
-/** So long a version is known: shorter than the log keeps its row. */
-const KNOWN_MILLIS = 5_000
 
 /** What a commit became. */
 export interface Committed {
@@ -48,9 +39,7 @@ export interface Committed {
   readonly stamp: Uint8Array
 }
 
-interface Request {
-  readonly effects: Effects
-  readonly readVersion: bigint | undefined
+interface Request extends Asked {
   readonly done: (committed: Committed) => void
   readonly failed: (error: BackendError) => void
 }
@@ -60,8 +49,8 @@ interface Queue {
   isBusy: boolean
   /** These are committed one by one (2). */
   alone: number
-  trimmedMillis: number
-  trimFrom: bigint
+  /** Those of its lanes, sorted. */
+  readonly locks: ReadonlyArray<bigint>
 }
 
 /** What the layer hears of commits. */
@@ -79,11 +68,6 @@ const stampOf = (version: bigint, place: number): Uint8Array => {
   return stamp
 }
 
-const conflict = (): BackendError =>
-  new Errors.BackendError({
-    reason: new Conflict({ message: "another commit wrote what this one read: run it again" })
-  })
-
 const tooOld = (): BackendError =>
   new Errors.BackendError({
     reason: new TransactionTooOld({
@@ -97,18 +81,16 @@ export class Commits {
   readonly #store: string
   readonly #listeners: Listeners
   readonly #queues = new Map<string, Queue>()
-  /** The lanes that others are to be told of, and whose commits they are. */
-  readonly #toTell = new Map<Lane, bigint>()
-  /** The newest version of each lane that was heard of (3). */
-  readonly #known = new Map<Lane, { version: bigint; atMillis: number }>()
-  #isTelling = false
+  readonly #versions: Versions
+  readonly #telling: Telling
   #underWay = 0
-  /** The layer closes: it waits for what is under way, and to be told of (4). */
+  /** The layer closes: it waits for what is under way. */
   #onIdle: (() => void) | undefined
-  #goOnTelling: (() => void) | undefined
   #origin = randomBytes(8).readBigInt64BE(0)
 
-  constructor(pool: Pool, schema: string, store: string, listeners: Listeners) {
+  constructor(pool: Pool, schema: string, store: string, versions: Versions, listeners: Listeners) {
+    this.#versions = versions
+    this.#telling = new Telling(pool, store)
     this.#pool = pool
     this.#schema = schema
     this.#store = store
@@ -123,29 +105,16 @@ export class Commits {
     return this.#origin
   }
 
-  /** A version of a lane that it has reached, and whose row of the log is there, most likely (3). */
-  knownVersion(lane: Lane): bigint | undefined {
-    const known = this.#known.get(lane)
-    return known === undefined || performance.now() - known.atMillis > KNOWN_MILLIS ? undefined : known.version
-  }
-
-  /** A lane has reached a version. */
-  reached(lane: Lane, version: bigint): void {
-    const known = this.#known.get(lane)
-    if (known === undefined) this.#known.set(lane, { version, atMillis: performance.now() })
-    else if (version >= known.version) {
-      known.version = version
-      known.atMillis = performance.now()
-    }
-  }
-
   /** Commits; `done` or `failed` is called once. */
   submit(request: Request): void {
     // commits of one lane go together; those of several lanes have a queue for each combination
     const name = request.effects.lanes.join("\n")
     let queue = this.#queues.get(name)
     if (queue === undefined) {
-      queue = { waiting: [], isBusy: false, alone: 0, trimmedMillis: performance.now(), trimFrom: 0n }
+      const locks = request.effects.lanes.map((lane) => lockOf(this.#store, lane)).sort((a, b) =>
+        a < b ? -1 : a > b ? 1 : 0
+      )
+      queue = { waiting: [], isBusy: false, alone: 0, locks }
       this.#queues.set(name, queue)
     }
     this.#underWay++
@@ -154,16 +123,9 @@ export class Commits {
   }
 
   /** Resolves when nothing is under way, and all is told of. */
-  idle(): Promise<void> {
-    return new Promise((resolve) => {
-      this.#onIdle = resolve
-      this.#goOnTelling?.()
-      this.#rest()
-    })
-  }
-
-  #rest(): void {
-    if (this.#underWay === 0 && !this.#isTelling) this.#onIdle?.()
+  async idle(): Promise<void> {
+    if (this.#underWay > 0) await new Promise<void>((resolve) => this.#onIdle = resolve)
+    await this.#telling.finish()
   }
 
   #run(queue: Queue): void {
@@ -193,9 +155,9 @@ export class Commits {
 
   async #commit(queue: Queue, group: ReadonlyArray<Request>): Promise<void> {
     const lanes = group[0]!.effects.lanes
-    const locks = lanes.map((lane) => lockOf(this.#store, lane)).sort((a, b) => a < b ? -1 : a > b ? 1 : 0)
     const steps = stepsOf(group)
-    const texts = this.#texts({ schema: this.#schema, origin: this.#origin, lanes, locks }, steps, queue)
+    const place = { schema: this.#schema, origin: this.#origin, lanes, locks: queue.locks }
+    const texts = steps.map((step) => stepText(place, step))
     let connection: Connection
     let first: string
     try {
@@ -216,19 +178,12 @@ export class Commits {
       const lost = isLost(cause)
       if (lost) {
         this.#origin = randomBytes(8).readBigInt64BE(0)
-        for (const lane of lanes) this.#tell(lane, NOBODY)
+        for (const lane of lanes) this.#telling.tell(lane, NOBODY, false)
       }
       if (lost || group.length === 1) return this.#fail(group, toBackendError(cause, "commit"))
       queue.waiting.unshift(...group)
       queue.alone += group.length
     }
-  }
-
-  #texts(place: Place, steps: ReadonlyArray<ReadonlyArray<Request>>, queue: Queue): ReadonlyArray<string> {
-    const now = performance.now()
-    const trims = now - queue.trimmedMillis > TRIM_MILLIS
-    if (trims) queue.trimmedMillis = now
-    return steps.map((step, at) => stepText(place, step, trims && at === 0 ? queue.trimFrom : undefined))
   }
 
   #settle(
@@ -237,19 +192,19 @@ export class Commits {
     answers: ReadonlyArray<ReadonlyArray<string>>
   ): void {
     steps.forEach((step, at) => {
-      const [first, ...fates] = answers[at]!
+      const [first, before, ...fates] = answers[at]!
       const version = BigInt(first!)
       const applied = step.filter((_, i) => fates[i] === "0")
       if (applied.length > 0) {
         for (const lane of lanes) {
-          this.reached(lane, version)
+          this.#versions.committed(lane, version, BigInt(before!))
           this.#listeners.committed(lane, version, applied.map(({ effects }) => effects))
-          this.#tell(lane, this.#origin)
+          this.#telling.tell(lane, this.#origin, this.#versions.isAlone(lane))
         }
       }
       step.forEach((request, i) => {
         this.#settled()
-        if (fates[i] === "2") this.#known.delete(lanes[0]!)
+        if (fates[i] === "2") this.#versions.doubt(lanes[0]!)
         if (fates[i] === "0") request.done({ version, stamp: stampOf(version, i) })
         else request.failed(fates[i] === "1" ? conflict() : tooOld())
       })
@@ -264,59 +219,6 @@ export class Commits {
   }
 
   #settled(): void {
-    this.#underWay--
-    this.#rest()
-  }
-
-  /** Tells other processes that a lane has changed (4). */
-  #tell(lane: Lane, origin: bigint): void {
-    this.#toTell.set(lane, origin)
-    if (this.#isTelling) return
-    this.#isTelling = true
-    void this.#tellAll().finally(() => {
-      this.#isTelling = false
-      const [next] = this.#toTell
-      if (next === undefined) this.#rest()
-      else this.#tell(...next)
-    })
-  }
-
-  async #tellAll(): Promise<void> {
-    while (this.#toTell.size > 0) {
-      const lanes = Array.from(this.#toTell)
-      this.#toTell.clear()
-      try {
-        await this.#notify(lanes)
-      } catch {
-        // whoever waits has a timer behind
-        return
-      }
-      await this.#pause()
-    }
-  }
-
-  async #notify(lanes: ReadonlyArray<readonly [Lane, bigint]>): Promise<void> {
-    const { connection, first } = await this.#pool.take()
-    const calls = lanes.map(([lane, origin]) => {
-      const lock = lockOf(this.#store, lane)
-      return `pg_notify('${channelOf(lock)}', '${payloadOf(lock, origin)}')`
-    })
-    try {
-      await connection.query(`${first}SELECT ${calls.join(", ")}`)
-    } finally {
-      this.#pool.give(connection, false)
-    }
-  }
-
-  /** Lets more come (4). */
-  #pause(): Promise<void> {
-    return new Promise((resolve) => {
-      if (this.#onIdle !== undefined) return resolve()
-      const timer = setTimeout(resolve, TELL_MILLIS)
-      this.#goOnTelling = () => {
-        clearTimeout(timer)
-        resolve()
-      }
-    })
+    if (--this.#underWay === 0) this.#onIdle?.()
   }
 }

@@ -5,6 +5,7 @@
  *    from a commit whose connection ended without an answer; an answer that ends the connection (FATAL) is as good as none.
  * 2. What is not known is `Unavailable`: running again is safe, and ends with the retry time limit.
  */
+import { TRANSACTION_LIMIT_MILLIS } from "../../Backend.ts"
 import * as BackendError from "../../BackendError.ts"
 import { messageOfThrown } from "../data/thrown.ts"
 
@@ -98,3 +99,17 @@ export const toBackendError = (cause: unknown, doing: Doing): BackendError.Backe
 /** What is asked of a layer that has ended. */
 export const closedError = (): BackendError.BackendError =>
   new BackendError.BackendError({ reason: new BackendError.Closed({ message: "the store's scope is closed" }) })
+
+/** What a try meets that has lived for too long. */
+export const overTime = (): BackendError.BackendError =>
+  new BackendError.BackendError({
+    reason: new BackendError.TransactionTooOld({
+      message: `a transaction has ${TRANSACTION_LIMIT_MILLIS} ms: run it again, or make it shorter`
+    })
+  })
+
+/** What a try meets that has read, or guessed, what is not so any more. */
+export const conflict = (): BackendError.BackendError =>
+  new BackendError.BackendError({
+    reason: new BackendError.Conflict({ message: "another commit wrote what this one read: run it again" })
+  })

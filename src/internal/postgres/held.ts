@@ -95,8 +95,9 @@ BEGIN
     PERFORM pg_advisory_xact_lock(l);
   END LOOP;
   FOR h IN SELECT * FROM ${s}.held r WHERE r.xact = pg_current_xact_id() ORDER BY r.lock LOOP
-    answer := ${s}.commit(ARRAY[h.lock], ARRAY[h.lane], 0, NULL, ${names.map((name) => `h.${name}`).join(", ")});
-    IF 0 <> ANY (answer[2:]) THEN
+    answer := ${s}.commit(ARRAY[h.lock], ARRAY[h.lane], 0, ${names.map((name) => `h.${name}`).join(", ")},
+      NULL, NULL, NULL, NULL, NULL, false, NULL, NULL);
+    IF 0 <> ANY (answer[3:]) THEN
       RAISE EXCEPTION 'effect-dgen: another commit wrote what this transaction read, or may have: run it again'
         USING ERRCODE = '40001';
     END IF;

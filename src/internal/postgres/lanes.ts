@@ -13,6 +13,9 @@ import * as Keys from "../data/keys.ts"
 /** A lane, as the text of the prefix of its keys. */
 export type Lane = string
 
+/** Longer keys do not fit an index, and lie in a table of their own. */
+export const KEY_BYTES = 2_000
+
 /** The first bytes of packed numbers that are positive, of one byte to eight. */
 const NUMBER_FIRST = 0x15
 const NUMBER_LAST = 0x1c

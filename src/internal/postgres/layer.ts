@@ -22,7 +22,9 @@ import * as Literals from "./literals.ts"
 import { migrate } from "./migrating.ts"
 import { load, type PgConfig, type PgPackage } from "./package.ts"
 import { Pool } from "./pool.ts"
+import { Snapshots } from "./snapshots.ts"
 import { begin, type Shared } from "./transaction.ts"
+import { Versions } from "./versions.ts"
 import { type Seen, Watching } from "./watching.ts"
 
 /** How a layer connects. */
@@ -111,7 +113,7 @@ const look =
         isWhole: head[1],
         events: rows.map(([version, , keys, begins, ends]) => ({
           version: BigInt(version),
-          keys: keys.map(Keys.toText),
+          keys: keys.map((key) => Keys.toText(key)),
           ranges: begins.map((begin, i) => ({ begin: Keys.toText(begin), end: Keys.toText(ends[i]!) }))
         }))
       }
@@ -136,7 +138,8 @@ const assemble = (pg: PgPackage, settings: Settings, store: string): Parts => {
     Math.max(1, settings.maxConnections - 1 - Math.floor(settings.maxConnections / CONNECTIONS_PER_COMMITTER)),
     open
   )
-  const commits = new Commits(committers, schema, store, {
+  const versions = new Versions()
+  const commits = new Commits(committers, schema, store, versions, {
     committed: (lane, version, effects) => watching.committed(lane, version, effects)
   })
   const listening = new Listening(store, {
@@ -158,7 +161,8 @@ const assemble = (pg: PgPackage, settings: Settings, store: string): Parts => {
     hear: (lane) => listening.hear(lane),
     isHearing: (lane) => listening.isHearing(lane)
   })
-  const shared: Shared = { schema, readers, commits, watching, isClosed: false }
+  const snapshots = new Snapshots(schema, readers, versions)
+  const shared: Shared = { schema, readers, snapshots, versions, commits, watching, isClosed: false }
   return {
     shared,
     close: async () => {

@@ -4,18 +4,31 @@
  * 1. A request comes in a later step than those before it that write what it reads, or what it writes. Additions to one key
  *    may be in one step: their order does not matter.
  * 2. What a versionstamped key becomes is known to nobody else: only ranges that hold it can meet it.
+ * 3. A step is plain when it writes no long key, and all operands of one key have one length. If all its requests are applied,
+ *    their additions to a key are then one.
  */
 import type { KeyRange } from "../../Backend.ts"
+import { addBytes } from "../data/counters.ts"
 import * as Keys from "../data/keys.ts"
 import { type Effects, rangeOf } from "./effects.ts"
-import type { Lane } from "./lanes.ts"
+import { KEY_BYTES, type Lane } from "./lanes.ts"
 import * as Literals from "./literals.ts"
+
+/** That a range is empty, or the value of the one key that it is. */
+export interface Guess {
+  readonly range: KeyRange
+  readonly value: Uint8Array | undefined
+}
 
 /** What a step needs to know of a request. */
 export interface Asked {
   readonly effects: Effects
   /** The version of its snapshot, or `undefined` when it relies on nothing. */
   readonly readVersion: bigint | undefined
+  /** What it has guessed, and no read has checked. */
+  readonly guesses?: ReadonlyArray<Guess> | undefined
+  /** It has guessed that all commits after this version are this layer's. */
+  readonly aloneSince?: bigint | undefined
 }
 
 interface TextRange {
@@ -62,7 +75,10 @@ class Written {
   }
 
   add({ clears, points, stamped }: Effects, step: number): void {
-    for (const [text, point] of points) (point.op === "add" ? this.#adds : this.#sets).set(text, step)
+    for (const [text, point] of points) {
+      if (point.op === "add") this.#adds.set(text, Math.max(step, this.#adds.get(text) ?? 0))
+      else this.#sets.set(text, step)
+    }
     for (const one of stamped) {
       if (one.op === "versionstampedValue") this.#sets.set(Keys.toText(one.key), step)
       else this.#ranges.push(textRange(rangeOf(one), step))
@@ -73,6 +89,7 @@ class Written {
 
 /** The steps of requests, in order. */
 export const stepsOf = <A extends Asked>(requests: ReadonlyArray<A>): ReadonlyArray<ReadonlyArray<A>> => {
+  if (requests.length === 1) return [requests]
   const written = new Written()
   const steps: Array<Array<A>> = []
   for (const request of requests) {
@@ -94,98 +111,99 @@ export interface Place {
   readonly locks: ReadonlyArray<bigint>
 }
 
-/** What the store's function takes of the requests of a step. */
-export const requestArguments = (step: ReadonlyArray<Asked>): ReadonlyArray<string> => {
-  const numbers: Array<Array<number>> = Array.from({ length: 8 }, () => [])
-  const [readOf, rangeNumbers, clearOf, writeOf, addOf, stampOf, keyPlaces, valuePlaces] = numbers as [
-    Array<number>,
-    Array<number>,
-    Array<number>,
-    Array<number>,
-    Array<number>,
-    Array<number>,
-    Array<number>,
-    Array<number>
-  ]
-  const reads: Array<Uint8Array> = []
-  const ranges: Array<KeyRange> = []
-  const clears: Array<KeyRange> = []
-  const keys: Array<Uint8Array> = []
-  const values: Array<Uint8Array | undefined> = []
-  const addKeys: Array<Uint8Array> = []
-  const operands: Array<Uint8Array> = []
-  const stampKeys: Array<Uint8Array> = []
-  const stampValues: Array<Uint8Array> = []
-  step.forEach(({ effects, readVersion }, at) => {
-    const n = at + 1
-    if (readVersion !== undefined) {
-      for (const text of effects.readKeys) {
-        readOf.push(n)
-        reads.push(Keys.fromText(text))
-      }
-      for (const range of effects.readRanges) {
-        rangeNumbers.push(n)
-        ranges.push(range)
-      }
-    }
-    for (const range of effects.clears) {
-      clearOf.push(n)
-      clears.push(range)
-    }
-    for (const point of effects.points.values()) {
-      if (point.op === "add") {
-        addOf.push(n)
-        addKeys.push(point.key)
-        operands.push(point.operand)
-      } else {
-        writeOf.push(n)
-        keys.push(point.key)
-        values.push(point.op === "set" ? point.value : undefined)
-      }
-    }
-    for (const one of effects.stamped) {
-      stampOf.push(n)
-      stampKeys.push(one.key)
-      stampValues.push(one.value)
-      keyPlaces.push(one.op === "versionstampedKey" ? one.position : -1)
-      valuePlaces.push(one.op === "versionstampedValue" ? one.position : -1)
+/** Things of the requests of a step, and for each the number of its request. */
+const numbered = <A>(step: ReadonlyArray<Asked>, of: (asked: Asked) => Iterable<A>): readonly [string, Array<A>] => {
+  const numbers: Array<number> = []
+  const all: Array<A> = []
+  step.forEach((asked, at) => {
+    for (const one of of(asked)) {
+      numbers.push(at + 1)
+      all.push(one)
     }
   })
+  return [Literals.ints(numbers), all]
+}
+
+const keysOf = (all: ReadonlyArray<{ readonly key: Uint8Array }>) => Literals.byteas(all.map(({ key }) => key))
+const beginsOf = (all: ReadonlyArray<KeyRange>) => Literals.byteas(all.map(({ begin }) => begin))
+const endsOf = (all: ReadonlyArray<KeyRange>) => Literals.byteas(all.map(({ end }) => end))
+
+/** What the store's function takes of the requests of a step. */
+export const requestArguments = (step: ReadonlyArray<Asked>): ReadonlyArray<string> => {
   const { bigints, byteas, ints } = Literals
-  const begins = (of: ReadonlyArray<KeyRange>) => byteas(of.map(({ begin }) => begin))
-  const ends = (of: ReadonlyArray<KeyRange>) => byteas(of.map(({ end }) => end))
+  const [readOf, reads] = numbered(step, ({ effects }) => effects.readKeys)
+  const [rangeNumbers, ranges] = numbered(step, ({ effects }) => effects.readRanges)
+  const [clearOf, clears] = numbered(step, ({ effects }) => effects.clears)
+  const [writeOf, writes] = numbered(
+    step,
+    ({ effects }) => [...effects.points.values()].filter((one) => one.op !== "add")
+  )
+  const [addOf, adds] = numbered(step, ({ effects }) => [...effects.points.values()].filter((one) => one.op === "add"))
+  const [stampOf, stamped] = numbered(step, ({ effects }) => effects.stamped)
   return [
     bigints(step.map(({ readVersion }) => readVersion)),
-    ints(readOf),
-    byteas(reads),
-    ints(rangeNumbers),
-    begins(ranges),
-    ends(ranges),
-    ints(clearOf),
-    begins(clears),
-    ends(clears),
-    ints(writeOf),
-    byteas(keys),
-    byteas(values),
-    ints(addOf),
-    byteas(addKeys),
-    byteas(operands),
-    ints(stampOf),
-    byteas(stampKeys),
-    byteas(stampValues),
-    ints(keyPlaces),
-    ints(valuePlaces)
+    readOf,
+    byteas(reads.map(Keys.fromText)),
+    rangeNumbers,
+    beginsOf(ranges),
+    endsOf(ranges),
+    clearOf,
+    beginsOf(clears),
+    endsOf(clears),
+    writeOf,
+    keysOf(writes),
+    byteas(writes.map((one) => one.op === "set" ? one.value : undefined)),
+    addOf,
+    keysOf(adds),
+    byteas(adds.map(({ operand }) => operand)),
+    stampOf,
+    keysOf(stamped),
+    byteas(stamped.map(({ value }) => value)),
+    ints(stamped.map(({ op, position }) => op === "versionstampedKey" ? position : -1)),
+    ints(stamped.map(({ op, position }) => op === "versionstampedValue" ? position : -1))
   ]
 }
 
-/** The statement that commits a step; with `trimFrom`, it also shortens the log from that version on. */
-export const stepText = (place: Place, step: ReadonlyArray<Asked>, trimFrom: bigint | undefined): string => {
+const guessArguments = (step: ReadonlyArray<Asked>): ReadonlyArray<string> => {
+  const [guessOf, all] = numbered(step, ({ guesses }) => guesses ?? [])
+  const ranges = all.map(({ range }) => range)
+  const versions = step.map(({ aloneSince }) => aloneSince)
+  return [
+    guessOf,
+    beginsOf(ranges),
+    endsOf(ranges),
+    Literals.byteas(all.map(({ value }) => value)),
+    Literals.bigints(versions.some((version) => version !== undefined) ? versions : [])
+  ]
+}
+
+/** Whether a step is plain (3), and then the keys that it adds to, each with the sum of its operands. */
+const plainArguments = (step: ReadonlyArray<Asked>): ReadonlyArray<string> => {
+  const other = ["false", Literals.EMPTY, Literals.EMPTY]
+  const sums = new Map<string, { readonly key: Uint8Array; readonly sum: Uint8Array }>()
+  for (const { effects } of step) {
+    if (effects.stamped.some(({ key }) => key.length > KEY_BYTES)) return other
+    for (const [text, point] of effects.points) {
+      if (text.length > KEY_BYTES) return other
+      if (point.op !== "add") continue
+      const before = sums.get(text)?.sum
+      if (before !== undefined && before.length !== point.operand.length) return other
+      sums.set(text, { key: point.key, sum: addBytes(before, point.operand) })
+    }
+  }
+  const all = [...sums.values()]
+  return ["true", keysOf(all), Literals.byteas(all.map(({ sum }) => sum))]
+}
+
+/** The statement that commits a step. An array that is not there costs the server less than an empty one. */
+export const stepText = (place: Place, step: ReadonlyArray<Asked>): string => {
   const args = [
     Literals.bigints(place.locks),
     Literals.byteas(place.lanes.map(Keys.fromText)),
-    `${place.origin}::bigint`,
-    trimFrom === undefined ? "NULL::bigint" : `${trimFrom}::bigint`,
-    ...requestArguments(step)
+    `'${place.origin}'`,
+    ...requestArguments(step),
+    ...guessArguments(step),
+    ...plainArguments(step)
   ]
-  return `SELECT ${place.schema}.commit(${args.join(",")})`
+  return `SELECT ${place.schema}.commit(${args.map((one) => one === Literals.EMPTY ? "NULL" : one).join(",")})`
 }

@@ -3,29 +3,30 @@
  *
  * Owner: one try of one transaction.
  *
- * 1. All its reads are within one REPEATABLE READ READ ONLY transaction of PostgreSQL, which begins with the first of them: one
- *    snapshot. It ends before the commit, or with the try; a try that has lived for too long gives its connection back too.
- * 2. Reads that are asked for in one macrotask, or while others are under way, travel in one message.
- * 3. The version of the snapshot is that of the newest commit of the lane that it sees; the lane is that of the first read.
+ * 1. All its reads are from one snapshot (`snapshots.ts`), which it joins with the first of them, and leaves before its commit or
+ *    at its end. Its lane is that of its first read or guess.
+ * 2. It takes guesses until it has a snapshot. They are read with the first read, and no read is answered unless all were right:
+ *    a body never sees a wrong guess beside what the store holds.
+ * 3. Guesses that no read has checked travel with the commit, whose version is one from before it is sent. A commit that writes
+ *    nothing, or arms a watch, reads them.
  * 4. A commit that relies on something and has read nothing takes a version that the layer knows, or reads one first.
- * 5. A commit that writes nothing sends nothing: PostgreSQL shows a commit to others when it is durable.
+ * 5. A commit that writes nothing commits nothing: PostgreSQL shows a commit to others when it is durable.
  */
 import * as Effect from "effect/Effect"
-import type { CommitRequest, DriverTransaction, KeyRange, KeyValue, WatchRequest } from "../../Backend.ts"
+import type { CommitRequest, DriverTransaction, Guesses, KeyRange, KeyValue, WatchRequest } from "../../Backend.ts"
 import { TRANSACTION_LIMIT_MILLIS } from "../../Backend.ts"
-import { BackendError, InvalidArgument, TransactionTooOld } from "../../BackendError.ts"
+import { BackendError, InvalidArgument } from "../../BackendError.ts"
+import { equalsBytes } from "../../Tuple.ts"
 import * as Keys from "../data/keys.ts"
 import type { Commits, Committed } from "./commits.ts"
-import type { Connection } from "./connection.ts"
 import { type Effects, effectsOf } from "./effects.ts"
-import { closedError, isLost, toBackendError } from "./errors.ts"
-import { type Lane, laneOf } from "./lanes.ts"
-import * as Literals from "./literals.ts"
+import { closedError, conflict, overTime, toBackendError } from "./errors.ts"
+import { KEY_BYTES, type Lane, laneOf } from "./lanes.ts"
 import type { Pool } from "./pool.ts"
-import type { Asked } from "./steps.ts"
+import type { Snapshot, Snapshots } from "./snapshots.ts"
+import type { Asked, Guess } from "./steps.ts"
+import type { Versions } from "./versions.ts"
 import type { Watching } from "./watching.ts"
-
-const BEGIN = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
 
 const STAMP_BYTES = 10
 
@@ -34,67 +35,70 @@ export interface Shared {
   /** The schema's name as it stands in SQL. */
   readonly schema: string
   readonly readers: Pool
+  readonly snapshots: Snapshots
+  readonly versions: Versions
   readonly commits: Commits
   readonly watching: Watching
   isClosed: boolean
 }
-
-type Row = readonly [index: number, key: Uint8Array | null, value: Uint8Array]
-
-interface Ask {
-  readonly key: Uint8Array | undefined
-  readonly range: KeyRange | undefined
-  readonly limit: number
-  readonly reverse: boolean
-  readonly done: (rows: ReadonlyArray<KeyValue>) => void
-  readonly failed: (error: BackendError) => void
-}
-
-const plain = (bytes: Uint8Array): Uint8Array => new Uint8Array(bytes)
-
-const toVersion = (bytes: Uint8Array): bigint => new DataView(bytes.buffer, bytes.byteOffset).getBigInt64(0)
-
-const tooOld = (): BackendError =>
-  new BackendError({
-    reason: new TransactionTooOld({
-      message: `a transaction has ${TRANSACTION_LIMIT_MILLIS} ms: run it again, or make it shorter`
-    })
-  })
 
 const severalDirectories = (): BackendError =>
   new BackendError({
     reason: new InvalidArgument({ message: "a transaction relies on keys of several directories" })
   })
 
-/** The call that reads all that was asked for, and the version of a lane. */
-const readText = (schema: string, asks: ReadonlyArray<Ask>, lane: Lane | undefined): string => {
-  const keys = asks.flatMap(({ key }) => key === undefined ? [] : [key])
-  const ranges = asks.filter((ask): ask is Ask & { readonly range: KeyRange } => ask.range !== undefined)
-  const args = [
-    lane === undefined ? "NULL::bytea" : Literals.bytea(Keys.fromText(lane)),
-    Literals.byteas(keys),
-    Literals.byteas(ranges.map(({ range }) => range.begin)),
-    Literals.byteas(ranges.map(({ range }) => range.end)),
-    Literals.bigints(ranges.map(({ limit }) => Number.isFinite(limit) ? BigInt(limit) : undefined)),
-    Literals.booleans(ranges.map(({ reverse }) => reverse))
-  ]
-  return `SELECT i, k, v FROM ${schema}.read(${args.join(",")})`
-}
+const isSame = (a: Uint8Array | undefined, b: Uint8Array | undefined): boolean =>
+  a === undefined || b === undefined ? a === b : equalsBytes(a, b)
 
-export class PostgresTransaction implements DriverTransaction {
+export class PostgresTransaction implements DriverTransaction, Guesses {
   readonly #shared: Shared
-  #connection: Connection | undefined
-  #asks: Array<Ask> = []
-  #isReading = false
+  #snapshot: Snapshot | undefined
   #lane: Lane | undefined
-  #version: bigint | undefined
-  #startedMillis: number | undefined
-  #timer: NodeJS.Timeout | undefined
-  #failure: BackendError | undefined
+  /** Those that no read has checked, by the texts of their first keys. */
+  #guesses: Map<string, Guess> | undefined
+  /** Its life begins with its first guess, as with a read. */
+  #guessedMillis = Infinity
+  #aloneSince: bigint | undefined
+  #hasReadVersion = false
+  /** So many guesses are being read. */
+  #checking = 0
+  #isWrong = false
   #ended = false
 
   constructor(shared: Shared) {
     this.#shared = shared
+  }
+
+  get guesses(): Guesses {
+    return this
+  }
+
+  guess(range: KeyRange, value: Uint8Array | undefined): boolean {
+    const text = Keys.toText(range.begin)
+    if (text.length >= KEY_BYTES || this.#guesses?.has(text) || !this.#takesGuess(laneOf(range.begin))) return false
+    this.#guesses ??= new Map()
+    this.#guesses.set(text, { range, value })
+    return true
+  }
+
+  guessVersion(key: Uint8Array): bigint | undefined {
+    const lane = laneOf(key)
+    const { versions } = this.#shared
+    if (versions.isAlone(lane) && this.#takesGuess(lane)) this.#aloneSince ??= versions.known(lane)
+    return this.#aloneSince
+  }
+
+  /** See (2). Without a known version it would have to read all the same (4). */
+  #takesGuess(lane: Lane): boolean {
+    if (this.#snapshot !== undefined || this.#hasReadVersion || (this.#lane ?? lane) !== lane) return false
+    if (this.#shared.versions.known(lane) === undefined) return false
+    this.#lane = lane
+    this.#guessedMillis = Math.min(this.#guessedMillis, performance.now())
+    return true
+  }
+
+  get #version(): bigint | undefined {
+    return this.#snapshot?.version
   }
 
   get readVersion(): Effect.Effect<bigint, BackendError> {
@@ -102,6 +106,7 @@ export class PostgresTransaction implements DriverTransaction {
       if (this.#version !== undefined) return Effect.succeed(this.#version)
       // the reads under way bring it
       if (this.#lane !== undefined) return Effect.map(this.#ask(undefined, undefined), () => this.#version!)
+      this.#hasReadVersion = true
       return Effect.callback<bigint, BackendError>((resume) => {
         this.#versionOfAll().then(
           (version) => resume(Effect.succeed(version)),
@@ -112,6 +117,8 @@ export class PostgresTransaction implements DriverTransaction {
   }
 
   get(key: Uint8Array): Effect.Effect<Uint8Array | undefined, BackendError> {
+    const guess = this.#guesses?.get(Keys.toText(key))
+    if (guess !== undefined) return Effect.succeed(guess.value)
     return Effect.map(this.#ask(key, undefined), (rows) => rows[0]?.value)
   }
 
@@ -120,19 +127,37 @@ export class PostgresTransaction implements DriverTransaction {
     end: Uint8Array,
     { limit, reverse }: { readonly limit: number; readonly reverse: boolean }
   ): Effect.Effect<ReadonlyArray<KeyValue>, BackendError> {
+    const guess = this.#guesses?.get(Keys.toText(begin))
+    if (guess !== undefined && guess.value === undefined && equalsBytes(guess.range.end, end)) return Effect.succeed([])
     return this.#ask(undefined, { begin, end }, limit, reverse)
   }
 
   commit(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
     return Effect.suspend(() => {
-      if (this.#failure !== undefined) return Effect.fail(this.#failure)
-      if (this.#shared.isClosed) return Effect.fail(closedError())
+      const failure = this.#failure()
+      if (failure !== undefined) return Effect.fail(failure)
+      if (this.#mustCheck(request)) return Effect.flatMap(this.#ask(undefined, undefined), () => this.commit(request))
       return request.mutations.length === 0 ? this.#commitRead(request) : this.#commitWrite(request)
     })
   }
 
   close(): void {
-    this.#end()
+    if (!this.#ended) this.#snapshot?.leave()
+    this.#ended = true
+  }
+
+  /** Whether a commit waits for a read of the guesses (3), also for one that is under way, and that the body has given up. */
+  #mustCheck({ mutations, watches }: CommitRequest): boolean {
+    return (this.#guesses ?? this.#aloneSince) === undefined
+      ? this.#checking > 0
+      : mutations.length === 0 || watches.length > 0
+  }
+
+  /** Why it cannot go on. */
+  #failure(): BackendError | undefined {
+    if (this.#shared.isClosed) return closedError()
+    if (this.#isWrong) return conflict()
+    return performance.now() - this.#guessedMillis > TRANSACTION_LIMIT_MILLIS ? overTime() : this.#snapshot?.failure()
   }
 
   #ask(
@@ -143,77 +168,33 @@ export class PostgresTransaction implements DriverTransaction {
   ): Effect.Effect<ReadonlyArray<KeyValue>, BackendError> {
     return Effect.callback((resume) => {
       const failed = (error: BackendError) => resume(Effect.fail(error))
-      if (this.#shared.isClosed) return failed(closedError())
-      if (this.#isOver()) this.#expire()
-      if (this.#failure !== undefined) return failed(this.#failure)
-      if (this.#ended) return failed(closedError())
-      if (this.#lane === undefined && (key ?? range?.begin) !== undefined) this.#lane = laneOf((key ?? range!.begin)!)
-      this.#asks.push({ key, range, limit, reverse, done: (rows) => resume(Effect.succeed(rows)), failed })
-      if (this.#isReading) return
-      this.#isReading = true
-      setImmediate(() => void this.#read())
+      const failure = this.#failure() ?? (this.#ended ? closedError() : undefined)
+      if (failure !== undefined) return failed(failure)
+      this.#lane ??= laneOf(key ?? range!.begin)
+      this.#snapshot ??= this.#join(this.#lane)
+      const done = (rows: ReadonlyArray<KeyValue>) => this.#isWrong ? failed(conflict()) : resume(Effect.succeed(rows))
+      this.#snapshot.ask({ key, range, limit, reverse, done, failed })
     })
   }
 
-  /** Sends what is asked for until there is no more (2). */
-  async #read(): Promise<void> {
-    while (this.#asks.length > 0) {
-      const asks = this.#asks
-      this.#asks = []
-      try {
-        const wantsVersion = this.#version === undefined
-        const text = readText(this.#shared.schema, asks, wantsVersion ? this.#lane : undefined)
-        const rows = await this.#query(text) as unknown as ReadonlyArray<Row>
-        const answers = this.#answers(asks, rows)
-        asks.forEach((ask, at) => ask.done(answers[at]!))
-      } catch (cause) {
-        this.#failure ??= this.#shared.isClosed ? closedError() : toBackendError(cause, "read")
-        for (const ask of [...asks, ...this.#asks]) ask.failed(this.#failure)
-        this.#asks = []
+  /** Joins a snapshot, and asks it of the guesses before all else (2). */
+  #join(lane: Lane): Snapshot {
+    const snapshot = this.#shared.snapshots.join(lane)
+    const check = (range: KeyRange | undefined, isRight: (rows: ReadonlyArray<KeyValue>) => boolean) => {
+      const done = (rows: ReadonlyArray<KeyValue>) => {
+        this.#checking--
+        this.#isWrong ||= !isRight(rows)
       }
+      this.#checking++
+      snapshot.ask({ key: undefined, range, limit: 1, reverse: false, done, failed: () => {} })
     }
-    this.#isReading = false
-    if (this.#ended) this.#end()
-  }
-
-  #answers(asks: ReadonlyArray<Ask>, rows: ReadonlyArray<Row>): ReadonlyArray<ReadonlyArray<KeyValue>> {
-    const keys = asks.filter(({ key }) => key !== undefined)
-    const order = [...keys, ...asks.filter(({ range }) => range !== undefined)]
-    const found = new Map<Ask, Array<KeyValue>>(order.map((ask) => [ask, []]))
-    for (const [index, key, value] of rows) {
-      if (index < 0) {
-        this.#version = toVersion(value)
-        this.#shared.commits.reached(this.#lane!, this.#version)
-      } else {
-        const ask = order[index - 1]!
-        found.get(ask)!.push({ key: key === null ? ask.key! : plain(key), value: plain(value) })
-      }
-    }
-    return asks.map((ask) => found.get(ask) ?? [])
-  }
-
-  /** Runs a statement that selects, within this try's snapshot (1). */
-  async #query(text: string): Promise<ReadonlyArray<ReadonlyArray<unknown>>> {
-    let first = ""
-    if (this.#connection === undefined) {
-      const lease = await this.#shared.readers.take()
-      if (this.#ended || this.#failure !== undefined) {
-        this.#shared.readers.give(lease.connection, lease.first !== "")
-        throw this.#failure ?? closedError()
-      }
-      this.#connection = lease.connection
-      first = `${lease.first}${BEGIN}; `
-      this.#startedMillis = performance.now()
-      this.#timer = setTimeout(() => this.#expire(), TRANSACTION_LIMIT_MILLIS)
-    }
-    const connection = this.#connection
-    try {
-      const answers = await connection.query(`${first}${text}`)
-      return answers[answers.length - 1]!
-    } catch (cause) {
-      if (isLost(cause)) this.#connection = undefined
-      throw cause
-    }
+    for (const { range, value } of this.#guesses?.values() ?? []) check(range, (rows) => isSame(rows[0]?.value, value))
+    // who sees a commit comes after it
+    const version = this.#aloneSince
+    if (version !== undefined) check(undefined, () => snapshot.version === version)
+    this.#aloneSince = undefined
+    this.#guesses = undefined
+    return snapshot
   }
 
   /** Of a try that has read nothing: a version that every later commit of every lane is above. */
@@ -225,26 +206,6 @@ export class PostgresTransaction implements DriverTransaction {
     } finally {
       this.#shared.readers.give(connection, false)
     }
-  }
-
-  /** Its life begins with its snapshot, not while it waits for a connection. */
-  #isOver(): boolean {
-    return this.#startedMillis !== undefined && performance.now() - this.#startedMillis > TRANSACTION_LIMIT_MILLIS
-  }
-
-  #expire(): void {
-    this.#failure ??= tooOld()
-    this.#end()
-  }
-
-  /** Gives the connection back when no read is under way (1). */
-  #end(): void {
-    this.#ended = true
-    if (this.#isReading) return
-    clearTimeout(this.#timer)
-    const connection = this.#connection
-    this.#connection = undefined
-    if (connection !== undefined) this.#shared.readers.give(connection, true)
   }
 
   /** See (5). A watch needs to know which version it is about. */
@@ -265,7 +226,7 @@ export class PostgresTransaction implements DriverTransaction {
   #commitWrite(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
     return Effect.flatMap(
       this.asked(request),
-      ({ effects, readVersion }) => this.#submit(request, effects, readVersion)
+      (asked) => this.#submit(request, asked)
     )
   }
 
@@ -277,7 +238,9 @@ export class PostgresTransaction implements DriverTransaction {
     } catch (cause) {
       return Effect.fail(toBackendError(cause, "read"))
     }
-    if (this.#isOver()) return Effect.fail(tooOld())
+    const failure = this.#failure()
+    if (failure !== undefined) return Effect.fail(failure)
+    if (this.#guessedMillis !== Infinity && effects.lanes[0] !== this.#lane) return Effect.fail(severalDirectories())
     if (effects.readKeys.length + effects.readRanges.length === 0) {
       return Effect.succeed({ effects, readVersion: undefined })
     }
@@ -287,7 +250,7 @@ export class PostgresTransaction implements DriverTransaction {
         ? Effect.succeed({ effects, readVersion: this.#version })
         : Effect.fail(severalDirectories())
     }
-    const known = this.#shared.commits.knownVersion(lane)
+    const known = this.#shared.versions.known(lane)
     if (known !== undefined) return Effect.succeed({ effects, readVersion: known })
     this.#lane = lane
     return Effect.map(this.#ask(undefined, undefined), () => ({ effects, readVersion: this.#version }))
@@ -295,14 +258,15 @@ export class PostgresTransaction implements DriverTransaction {
 
   #submit(
     request: CommitRequest,
-    effects: Effects,
-    readVersion: bigint | undefined
+    { effects, readVersion }: Asked
   ): Effect.Effect<Uint8Array, BackendError> {
     return Effect.callback((resume) => {
-      this.#end()
+      this.close()
       this.#shared.commits.submit({
         effects,
         readVersion,
+        guesses: this.#guesses && [...this.#guesses.values()],
+        aloneSince: this.#aloneSince,
         done: (committed) => {
           for (const watch of request.watches) this.#arm(watch, effects, committed)
           resume(Effect.succeed(committed.stamp))

@@ -1,0 +1,202 @@
+/** Guesses that are wrong: nothing of them is committed, answered, or seen beside what the store holds. */
+import { assert, describe, it } from "@effect/vitest"
+import { Effect, Fiber, Layer, Option, Schema, type Scope } from "effect"
+import { type Backend, DgenServer, Jobs, PostgresBackend, Tenant, Transaction } from "effect-dgen"
+import { ALONE_COMMITS } from "../../src/internal/postgres/versions.ts"
+import { between, bytes, commit, get, outcome, point, put, range, within, write } from "../support/driver.ts"
+import { backends, freshSchema, run, server, standingTime, turnOf, until } from "./support.ts"
+
+type Service = Backend.Backend["Service"]
+type Driver = Backend.DriverTransaction
+
+const live = (title: string, test: () => Effect.gen.Return<void, unknown, Scope.Scope>) =>
+  it.live(title, () => Effect.scoped(Effect.andThen(standingTime, Effect.gen(test))), 60_000)
+
+/** So often that a layer is alone, and guesses. */
+const often = <E, R>(effect: (index: number) => Effect.Effect<unknown, E, R>) =>
+  Effect.forEach(Array.from({ length: ALONE_COMMITS + 2 }), (_, index) => effect(index), { discard: true })
+
+const stored = (backend: Service, key: string) => within(backend, (driver) => get(driver, key))
+
+/** A transaction that guesses, and reads, that "a" is 1 and that nothing begins with "q". */
+const guessing = <A, E>(backend: Service, end: (driver: Driver) => Effect.Effect<A, E>) =>
+  within(backend, (driver) =>
+    Effect.gen(function*() {
+      assert.isTrue(driver.guesses!.guess(point("a"), bytes("1")))
+      assert.isTrue(driver.guesses!.guess(between("q", "r"), undefined))
+      assert.deepStrictEqual([yield* get(driver, "a"), yield* range(driver, "q", "r")], ["1", []])
+      return yield* end(driver)
+    }))
+
+const writing = (driver: Driver) => outcome(commit(driver, [put("out", "1")], { reads: [point("a")] }))
+
+describe("a transaction that guesses", () => {
+  const watch = () => ({ key: bytes("a"), fire: () => {}, fail: () => {}, onCancel: undefined })
+  const ends: Record<string, (driver: Driver) => Effect.Effect<string>> = {
+    "writes": writing,
+    "writes nothing": (driver) => outcome(commit(driver, [])),
+    "arms a watch": (driver) => outcome(commit(driver, [put("out", "1")], { watches: [watch()] })),
+    "reads on": (driver) => outcome(get(driver, "b")),
+    "gives a read up, and writes": (driver) =>
+      Effect.forkChild(get(driver, "b"), { startImmediately: true }).pipe(
+        Effect.flatMap(Fiber.interrupt),
+        Effect.andThen(writing(driver))
+      )
+  }
+  const empty: Backend.Mutation = { op: "clearRange", begin: bytes("a"), end: bytes("z") }
+  for (const [title, end] of Object.entries(ends)) {
+    live(`and ${title} is refused unless it was right`, function*() {
+      const [one, two] = yield* backends(2)
+      for (const change of [put("a", "2"), empty, put("q1", ""), put("q".repeat(3_000), ""), undefined]) {
+        yield* write(two!, empty, put("a", "1"), change ?? put("r", ""))
+        // it knows a version after the change: the log does not give it away
+        yield* stored(one!, "b")
+        assert.strictEqual(yield* guessing(one!, end), change === undefined ? "success" : "Conflict")
+        if (change !== undefined) assert.isUndefined(yield* stored(two!, "out"))
+      }
+    })
+  }
+
+  for (const [key, expected] of [["a", "Conflict"], ["q1", "success"]] as const) {
+    live(`right, and waits for its turn while "${key}" is written, ends with ${expected}`, function*() {
+      const schema = freshSchema()
+      const [one, two] = yield* backends(2, schema)
+      yield* write(one!, put("a", "1"))
+      const giveUp = yield* turnOf(schema)
+      const waiting = (count: number) => until(`SELECT FROM pg_locks WHERE NOT granted HAVING count(*) = ${count}`)
+      yield* Effect.andThen(Effect.forkChild(write(two!, put(key, "2"))), waiting(1))
+      const guessed = yield* Effect.forkChild(guessing(one!, writing))
+      yield* Effect.andThen(waiting(2), giveUp)
+      assert.strictEqual(yield* Fiber.join(guessed), expected)
+    })
+  }
+
+  live("is one of many in a message, of which one is right, and the additions of the others are not made", function*() {
+    const [one] = yield* backends(1)
+    yield* write(one!, put("a", "1"))
+    const add: Backend.Mutation = { op: "add", key: bytes("n"), operand: Uint8Array.of(1) }
+    const take = guessing(one!, (driver) => outcome(commit(driver, [put("a", "2"), add], { reads: [point("a")] })))
+    const all = Effect.all([take, take, outcome(write(one!, add))], { concurrency: "unbounded" })
+    assert.deepStrictEqual(yield* all, ["success", "Conflict", "success"])
+    assert.deepStrictEqual(yield* all, ["Conflict", "Conflict", "success"])
+    assert.strictEqual(yield* stored(one!, "n"), "\x03")
+  })
+})
+
+/** Runs effects in two layers of one tenant. */
+const twoLayers = Effect.gen(function*() {
+  const schema = freshSchema()
+  const layer = Layer.fresh(
+    Layer.provide(Tenant.layer(["guesses"]), PostgresBackend.layer({ url: server.url, schema }))
+  )
+  return {
+    schema,
+    here: Effect.provideContext(yield* Layer.build(layer)),
+    there: Effect.provideContext(yield* Layer.build(layer))
+  }
+})
+
+class Cell extends DgenServer.Service<Cell>()("Cell", {
+  state: Schema.Struct({ n: Schema.Int }),
+  messages: {
+    Add: DgenServer.call({ payload: Schema.Int, success: Schema.Int }),
+    /** Does something bad while the number is below 100. */
+    Need: DgenServer.call({ payload: Schema.String, success: Schema.Int, error: Schema.String }),
+    Bump: DgenServer.cast({ payload: Schema.Int })
+  }
+}) {}
+
+const cell = (seen: Array<number> = []) =>
+  Cell.behaviour({
+    init: Effect.succeed({ n: 0 }),
+    handlers: {
+      Add: (by, { n }) => DgenServer.reply(n + by, { n: n + by }),
+      Bump: (by, { n }) => DgenServer.noReply({ n: n + by }),
+      Need: Effect.fnUntraced(function*(how, state) {
+        seen.push(state.n)
+        if (state.n >= 100 || how === "answers") return DgenServer.reply(state.n, state)
+        if (how === "fails") return yield* Effect.fail("too few")
+        if (how === "dies") return yield* Effect.die("too few")
+        if (how === "interrupts itself") return yield* Effect.interrupt
+        if (how === "stops") return DgenServer.stop("too few", state)
+        if (how === "writes too much") yield* Transaction.set(["large"], new Uint8Array(200_000))
+        return DgenServer.reply(-1, { n: -1 })
+      })
+    }
+  })
+
+const PATIENT = { timeout: "60 seconds" } as const
+
+describe("a call that guesses", () => {
+  for (const how of ["answers", "writes", "fails", "dies", "interrupts itself", "stops", "writes too much"]) {
+    live(`a state that is gone, on which its handler ${how}, is answered from the state that is`, function*() {
+      const { here, there } = yield* twoLayers
+      const seen: Array<number> = []
+      const mine = yield* here(Cell.start(cell(seen), { tuid: ["Cell"], deadLetterThreshold: 1 }))
+      const theirs = yield* there(Cell.start(cell(), { tuid: ["Cell"] }))
+      yield* often(() => mine.call("Add", 0, PATIENT))
+      yield* theirs.call("Add", 100, PATIENT)
+      assert.strictEqual(yield* mine.call("Need", how, PATIENT), 100)
+      assert.deepStrictEqual(seen, [0, 100])
+      assert.strictEqual(yield* mine.call("Add", 1, PATIENT), 101)
+    })
+  }
+
+  live("does not overtake a cast that was sent before it, alone or with others", function*() {
+    const { here, there } = yield* twoLayers
+    const mine = yield* here(Cell.start(cell(), { tuid: ["Cell"] }))
+    const call = mine.call("Add", 0, PATIENT)
+    for (let round = 1; round <= 6; round++) {
+      yield* often(() => call)
+      yield* (round % 2 === 0 ? here : there)(Tenant.transact(Cell.castTx("Bump", 1)))
+      const answers = yield* Effect.replicateEffect(call, round, { concurrency: "unbounded" })
+      assert.deepStrictEqual(answers, Array.from({ length: round }, () => round))
+    }
+  })
+
+  live("is handled once when its session ends within the commit", function*() {
+    const { here, schema } = yield* twoLayers
+    const mine = yield* here(Cell.start(cell(), { tuid: ["Cell"] }))
+    yield* often(() => mine.call("Add", 0, PATIENT))
+    const giveUp = yield* turnOf(schema)
+    const calling = yield* Effect.forkChild(mine.call("Add", 1, PATIENT))
+    yield* until("SELECT FROM pg_locks WHERE NOT granted")
+    yield* Effect.andThen(run("SELECT pg_terminate_backend(pid) FROM pg_locks WHERE NOT granted"), giveUp)
+    assert.deepStrictEqual([yield* Fiber.join(calling), yield* mine.call("Add", 0, PATIENT)], [1, 1])
+  })
+})
+
+describe("an add of a job that guesses", () => {
+  const warm = Effect.gen(function*() {
+    const layers = yield* twoLayers
+    const Work = Jobs.make("work", { data: Schema.String })
+    yield* often((id) => layers.here(Tenant.transact(Work.add(id, "first", { delay: "1 day" }))))
+    return { ...layers, Work }
+  })
+
+  live("that its id is new meets the job that has it", function*() {
+    const { Work, here } = yield* warm
+    const seen: Array<string> = []
+    const add = Effect.tap(
+      Work.add(0, "second", { ifExists: "ignore" }),
+      (added) => Effect.sync(() => seen.push(added))
+    )
+    assert.strictEqual(yield* here(Tenant.transact(add)), "ignored")
+    yield* here(Tenant.transact(add))
+    assert.deepStrictEqual(seen, ["added", "ignored", "ignored"])
+  })
+
+  for (const readsOn of [false, true]) {
+    live(`its place${readsOn ? ", and reads on," : ""} comes behind what others added before`, function*() {
+      const { Work, here, there } = yield* warm
+      for (const id of ["c", "b"]) yield* there(Tenant.transact(Work.add(id, "")))
+      yield* here(
+        Tenant.transact(
+          Effect.andThen(Work.add("a", ""), readsOn ? Effect.asVoid(Transaction.get(["x"])) : Effect.void)
+        )
+      )
+      const taken = yield* here(Effect.replicateEffect(Work.accept(), 3))
+      assert.deepStrictEqual(taken.map((job) => Option.getOrThrow(job).id), ["c", "b", "a"])
+    })
+  }
+})

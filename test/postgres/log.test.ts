@@ -1,0 +1,104 @@
+/** What a commit does besides its writes: the log that it shortens and looks at, its steps, and its flush. */
+import { assert, describe, it } from "@effect/vitest"
+import { Effect, Layer } from "effect"
+import { type Backend, PostgresBackend, Tenant, Transaction } from "effect-dgen"
+import { bytes, commit, get, point, put, within, write } from "../support/driver.ts"
+import { backends, freshSchema, run, server, session, until } from "./support.ts"
+
+const age = (schema: string) => run(`UPDATE ${schema}.log SET at = at - interval '1 minute'`)
+
+/** How many rows the log of the lane with the last commit has. */
+const rowsOf = (schema: string) =>
+  Effect.map(
+    run(`SELECT FROM ${schema}.log WHERE lane = (SELECT lane FROM ${schema}.log ORDER BY version DESC LIMIT 1)`),
+    (rows) => rows.length
+  )
+
+const add = (key: string, ...operand: Array<number>): Backend.Mutation => ({
+  op: "add",
+  key: bytes(key),
+  operand: Uint8Array.from(operand)
+})
+
+describe("the log", () => {
+  it.live("is shortened by layers that commit once and end, down to the newest row that is old", () =>
+    Effect.gen(function*() {
+      const schema = freshSchema()
+      const once = Effect.scoped(Effect.flatMap(backends(1, schema), ([one]) => write(one!, put("a", "1"))))
+      yield* Effect.replicateEffect(Effect.andThen(once, age(schema)), 4)
+      assert.strictEqual(yield* rowsOf(schema), 2)
+    }))
+
+  it.live("is shortened by transactions of the user's own", () => {
+    const schema = freshSchema()
+    return Effect.gen(function*() {
+      const mine = yield* session
+      const set = PostgresBackend.transactWith(mine.client, Transaction.set(["a"], bytes("1")))
+      yield* Effect.replicateEffect(Effect.all([age(schema), mine("BEGIN"), set, mine("COMMIT")]), 4)
+      assert.strictEqual(yield* rowsOf(schema), 2)
+    }).pipe(Effect.provide(Layer.provide(Tenant.layer(["log"]), PostgresBackend.layer({ url: server.url, schema }))))
+  })
+
+  it.live("is not read whole by a commit that has missed another one", () =>
+    Effect.gen(function*() {
+      const schema = freshSchema()
+      const rows = 5_000
+      yield* Effect.scoped(Effect.gen(function*() {
+        const [one] = yield* backends(1, schema)
+        const missing = within(one!, (driver) =>
+          Effect.all([
+            get(driver, "a"),
+            write(one!, put("b", "1")),
+            commit(driver, [put("a", "1")], { reads: [point("a")] })
+          ]))
+        // its plans are made while it is short
+        yield* Effect.replicateEffect(missing, 5)
+        yield* run(
+          `INSERT INTO ${schema}.log SELECT '', n, 0, now() + interval '1 hour', '{}', '{}', '{}' FROM generate_series(100, ${rows}) n`
+        )
+        yield* Effect.replicateEffect(missing, 5)
+      }))
+      // sessions tell their counts when they end
+      yield* until("SELECT FROM pg_stat_activity WHERE application_name = 'effect-dgen' HAVING count(*) = 0")
+      const [{ read }] = yield* until(
+        `SELECT idx_tup_read::int AS read FROM pg_stat_user_indexes WHERE relid = '${schema}.log'::regclass AND idx_scan > 0`
+      )
+      assert.isBelow(read, rows)
+    }))
+})
+
+describe("requests that go together", () => {
+  const cases: ReadonlyArray<readonly [string, ReadonlyArray<ReadonlyArray<Backend.Mutation>>, string]> = [
+    ["additions that carry", [[add("n", 255, 0)], [add("n", 255, 0)], [add("n", 255, 255)]], "\xfd\x01"],
+    ["additions of several lengths", [[add("n", 255, 1)], [add("n", 2)], [add("n", 1, 1)]], "\x02\x01"],
+    [
+      "a write behind additions of several steps",
+      [[put("a", "1")], [put("a", "2"), add("n", 1)], [add("n", 1)], [put("n", "x")]],
+      "x"
+    ]
+  ]
+  for (const [title, requests, expected] of cases) {
+    it.live(`leave what they would one by one: ${title}`, () =>
+      Effect.gen(function*() {
+        const [one] = yield* backends(1)
+        yield* Effect.forEach(requests, (mutations) => write(one!, ...mutations), { concurrency: "unbounded" })
+        assert.strictEqual(yield* within(one!, (driver) => get(driver, "n")), expected)
+      }))
+  }
+})
+
+describe("a commit", () => {
+  it.live("waits for the flush where the role's commits do not", () =>
+    Effect.gen(function*() {
+      const schema = freshSchema()
+      yield* run("CREATE ROLE hasty SUPERUSER LOGIN; ALTER ROLE hasty SET synchronous_commit = off")
+      const [one] = yield* backends(1, schema, server.url.replace("postgres@", "hasty@"))
+      yield* run(
+        "CREATE TABLE seen (setting text); CREATE FUNCTION see() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN " +
+          "INSERT INTO seen VALUES (current_setting('synchronous_commit')); RETURN NULL; END $$; " +
+          `CREATE CONSTRAINT TRIGGER see AFTER INSERT ON ${schema}.data INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION see()`
+      )
+      yield* write(one!, put("a", "1"))
+      assert.deepStrictEqual(yield* run("SELECT * FROM seen"), [{ setting: "on" }])
+    }))
+})

@@ -1,0 +1,54 @@
+/** Transactions that begin to read together share a snapshot, and none is the worse for it. */
+import { assert, describe, it } from "@effect/vitest"
+import { Effect, Fiber } from "effect"
+import { Backend } from "effect-dgen"
+import { commit, get, outcome, point, put, within, write } from "../support/driver.ts"
+import { backends, freshSchema, run, session, standingTime, until } from "./support.ts"
+
+/** So many transactions that have read "a" together. */
+const readers = (backend: Backend.Backend["Service"], count: number) =>
+  Effect.acquireRelease(backend.begin, (driver) => Effect.sync(() => driver.close())).pipe(
+    Effect.replicateEffect(count),
+    Effect.tap((all) => Effect.forEach(all, (driver) => get(driver, "a"), { concurrency: "unbounded" }))
+  )
+
+describe("a shared snapshot", () => {
+  it.live("serves more transactions than there are connections, and stays for the last of them", () =>
+    Effect.gen(function*() {
+      const [one] = yield* backends(1)
+      const [last, first, ...others] = yield* readers(one!, 20)
+      yield* commit(first!, [put("a", "1")], { reads: [point("a")] })
+      for (const driver of [first!, ...others]) driver.close()
+      assert.strictEqual(yield* within(one!, (driver) => get(driver, "a")), "1")
+      assert.isUndefined(yield* get(last!, "a"))
+      assert.strictEqual(yield* outcome(commit(last!, [put("a", "2")], { reads: [point("a")] })), "Conflict")
+      yield* until("SELECT FROM pg_stat_activity WHERE state = 'idle in transaction' HAVING count(*) = 0")
+    }))
+
+  it.live("that is taken and has not answered yet is not joined by who begins after a commit", () =>
+    Effect.gen(function*() {
+      const schema = freshSchema()
+      const [one] = yield* backends(1, schema)
+      const read = Effect.forkChild(within(one!, (driver) => get(driver, "a")), { startImmediately: true })
+      const mine = yield* session
+      // every read looks at it, and a commit of short keys does not
+      yield* mine(`BEGIN; LOCK ${schema}.long`)
+      const early = yield* read
+      yield* until("SELECT FROM pg_locks WHERE NOT granted")
+      yield* write(one!, put("a", "1"))
+      const late = yield* read
+      yield* mine("COMMIT")
+      assert.deepStrictEqual([yield* Fiber.join(early), yield* Fiber.join(late)], [undefined, "1"])
+    }))
+
+  it.live("whose time was too short is followed by one for each", () =>
+    Effect.gen(function*() {
+      const pass = yield* standingTime
+      const [one] = yield* backends(1)
+      const all = yield* readers(one!, 3)
+      pass(Backend.TRANSACTION_LIMIT_MILLIS + 1)
+      for (const driver of all) assert.strictEqual(yield* outcome(get(driver, "b")), "TransactionTooOld")
+      yield* readers(one!, 3)
+      assert.lengthOf(yield* run("SELECT FROM pg_stat_activity WHERE state = 'idle in transaction'"), 3)
+    }))
+})
