@@ -4,10 +4,15 @@
  * store's tables take, also beside a transaction of somebody else's that stays open.
  *
  *   npm run bench:postgres
+ *   npm run bench:postgres -- --only sizes --messages 1000000 --open 180
+ *
+ * `--only` is calls, jobs or sizes; `--messages` says after how many the sizes are taken, `--open` for how many seconds the
+ * other transaction stays open.
  */
 import { Effect, Layer, Schema } from "effect"
 import { DgenServer, PostgresBackend, Tenant } from "effect-dgen"
 import * as os from "node:os"
+import { parseArgs } from "node:util"
 import { Client } from "pg"
 import { startServer } from "../test/postgres/throwawayServer.ts"
 import { effectDgen, graphileWorker, pgBoss } from "./jobsContenders.ts"
@@ -15,10 +20,31 @@ import { compare } from "./jobsMeasures.ts"
 import { connectionOf } from "./jobsServers.ts"
 import { clusterAdd, clusterLayer } from "./postgresCluster.ts"
 
-const ROUNDS = 3
-const CALLS = 300
+const options = parseArgs({
+  options: {
+    only: { type: "string" },
+    messages: { type: "string", default: "50000" },
+    open: { type: "string", default: "10" }
+  }
+}).values
+
+/** Rounds are short and take turns, and the one in the middle counts: a disk's speed changes from second to second. */
+const ROUNDS = 9
+const ROUND_MILLIS = 200
+
+/** So long each runs before it is measured: code that nobody ran yet is not what is compared. */
+const WARM_MILLIS = 2_000
+
 const CALLERS = 64
-const CASTS = 10_000
+
+/** So many messages are sent, and handled, in one transaction. */
+const BATCH = 500
+
+/** So often the sizes are shown on the way. */
+const LOOKS = 5
+
+/** Beside the open transaction a batch is sent so often. */
+const PACE_MILLIS = 500
 
 class Counter extends DgenServer.Service<Counter>()("Counter", {
   state: Schema.Struct({ count: Schema.Int }),
@@ -36,16 +62,24 @@ const behaviour = Counter.behaviour({
   }
 })
 
-/** Milliseconds for each of so many. */
-const each = <A, E, R>(count: number, effect: Effect.Effect<A, E, R>) =>
+/** Milliseconds for each run of an effect that so many callers repeat for a while. */
+const each = (effect: Effect.Effect<unknown, unknown>, callers: number, millis: number) =>
   Effect.gen(function*() {
     const start = performance.now()
-    yield* effect
+    let count = 0
+    const caller = Effect.whileLoop({
+      while: () => performance.now() - start < millis,
+      body: () => effect,
+      step: () => count++
+    })
+    yield* Effect.all(Array.from({ length: callers }, () => caller), { concurrency: "unbounded" })
     return (performance.now() - start) / count
   })
 
+const median = (values: ReadonlyArray<number>): number => values.toSorted((a, b) => a - b)[values.length >> 1]!
+
 const row = (name: string, millis: number, ratio: string) =>
-  console.log(name.padEnd(56) + `${millis.toFixed(2)} ms`.padStart(12) + ratio.padStart(24))
+  console.log(name.padEnd(56) + `${millis.toFixed(3)} ms`.padStart(12) + ratio.padStart(24))
 
 // on a disk: in memory a sync costs nothing, and what is compared is the processor alone
 const server = await startServer(["max_connections=200"], os.tmpdir())
@@ -53,21 +87,31 @@ const client = new Client({ connectionString: server.url })
 await client.connect()
 await client.query("CREATE TABLE bare (id int PRIMARY KEY, count int); INSERT INTO bare VALUES (1, 0)")
 
-const bare = Effect.promise(async () => {
-  for (let i = 0; i < CALLS; i++) await client.query("UPDATE bare SET count = count + 1 WHERE id = 1 RETURNING count")
-})
+const bare = Effect.promise(() => client.query("UPDATE bare SET count = count + 1 WHERE id = 1 RETURNING count"))
 
-/** Calls one after another, and of many callers: milliseconds for each. */
-const calls = <E, R>(add: Effect.Effect<unknown, E, R>) =>
-  Effect.gen(function*() {
-    const sequential = yield* each(CALLS, Effect.forEach(Array.from({ length: CALLS }), () => add, { discard: true }))
-    const total = CALLERS * 20
-    const together = yield* each(
-      total,
-      Effect.forEach(Array.from({ length: total }), () => add, { concurrency: CALLERS, discard: true })
-    )
-    return { sequential, together }
-  })
+const calls = Effect.gen(function*() {
+  const counter = yield* Counter.start(behaviour, { tuid: ["called"] })
+  const add = counter.call("Add", { by: 1 }, { timeout: "60 seconds" })
+  const clustered = yield* clusterAdd
+  const round = (millis: number) =>
+    Effect.all({
+      bare: each(bare, 1, millis),
+      one: each(add, 1, millis),
+      many: each(add, CALLERS, millis),
+      theirOne: each(clustered, 1, millis),
+      theirMany: each(clustered, CALLERS, millis)
+    })
+  yield* Effect.all([add, clustered, round(WARM_MILLIS)])
+  const rounds = yield* Effect.replicateEffect(round(ROUND_MILLIS), ROUNDS)
+  type Name = keyof typeof rounds[number]
+  const millis = (name: Name) => median(rounds.map((one) => one[name]))
+  const times = (name: Name, other: Name) => `${(millis(name) / millis(other)).toFixed(1)} times`
+  row("a bare UPDATE after another", millis("bare"), "1")
+  row("a call after another", millis("one"), `${times("one", "bare")} a bare one`)
+  row(`a call of ${CALLERS} callers`, millis("many"), `${times("one", "many")} as many`)
+  row("a call of Effect Cluster after another", millis("theirOne"), `${times("theirOne", "one")} ours`)
+  row(`a call of Effect Cluster of ${CALLERS} callers`, millis("theirMany"), `${times("theirMany", "many")} ours`)
+}).pipe(Effect.provide(clusterLayer(server.url)))
 
 const size = (table: string): Promise<string> =>
   server.run(
@@ -76,64 +120,51 @@ const size = (table: string): Promise<string> =>
       `WHERE schemaname = 'effect_dgen' AND relname = '${table}'`
   ).then(([row]) => `${table} ${row.size} (${row.rows} rows, ${row.dead} dead)`)
 
-const sizes = (when: string) =>
-  Effect.promise(async () => console.log(`${when}: ${(await Promise.all(["log", "data"].map(size))).join(", ")}`))
-
-const bench = Effect.gen(function*() {
-  const counter = yield* Counter.start(behaviour, { tuid: ["Counter"] })
-  const add = counter.call("Add", { by: 1 }, { timeout: "60 seconds" })
-  const clustered = yield* clusterAdd
-  yield* Effect.all([add, clustered])
-  for (let round = 1; round <= ROUNDS; round++) {
-    console.log(`round ${round}`)
-    const alone = yield* each(CALLS, bare)
-    row("a bare UPDATE after another", alone, "1")
-    const own = yield* calls(add)
-    row("a call after another", own.sequential, `${(own.sequential / alone).toFixed(2)} times a bare one`)
-    row(`a call of ${CALLERS} callers`, own.together, `${(own.sequential / own.together).toFixed(1)} times as many`)
-    const theirs = yield* calls(clustered)
-    row(
-      "a call of Effect Cluster after another",
-      theirs.sequential,
-      `${(theirs.sequential / own.sequential).toFixed(1)} times ours`
-    )
-    row(
-      `a call of Effect Cluster of ${CALLERS} callers`,
-      theirs.together,
-      `${(theirs.together / own.together).toFixed(1)} times ours`
-    )
+const sizes = Effect.gen(function*() {
+  const counter = yield* Counter.start(behaviour, { tuid: ["cast"], consumeK: BATCH })
+  const add = counter.call("Add", { by: 0 }, { timeout: "60 seconds" })
+  // the call is answered when all before it are handled
+  const batch = Effect.andThen(counter.castAll(Array.from({ length: BATCH }, () => ["Bump"] as const)), add)
+  const start = performance.now()
+  const show = Effect.fnUntraced(function*(when: string) {
+    const call = yield* each(counter.call("Add", { by: 1 }), 1, ROUND_MILLIS)
+    const tables = yield* Effect.promise(() => Promise.all(["log", "data"].map(size)))
+    const seconds = ((performance.now() - start) / 1_000).toFixed(0)
+    console.log(`${seconds} s, ${when}: ${tables.join(", ")}, a call ${call.toFixed(1)} ms`)
+  })
+  const batches = Math.ceil(Number(options.messages) / BATCH / LOOKS)
+  for (let look = 1; look <= LOOKS; look++) {
+    yield* Effect.replicateEffect(batch, batches, { discard: true })
+    yield* show(`after ${look * batches * BATCH} messages`)
   }
-  const cast = (count: number) =>
-    Effect.andThen(
-      Effect.forEach(Array.from({ length: count }), () => counter.cast("Bump"), { concurrency: 256, discard: true }),
-      Effect.repeat(Effect.andThen(Effect.sleep(20), counter.queueLength), { until: (length) => length === 0 })
-    )
-  row(`a cast, of ${CASTS}, pushed and handled`, yield* each(CASTS, cast(CASTS)), "")
-  yield* sizes("after them")
   yield* Effect.promise(() => client.query("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM bare"))
-  row("the same beside a transaction that stays open", yield* each(CASTS, cast(CASTS)), "")
-  yield* sizes("after these")
+  const paced = Math.ceil(Number(options.open) * 1_000 / PACE_MILLIS / LOOKS)
+  for (let look = 1; look <= LOOKS; look++) {
+    yield* Effect.replicateEffect(Effect.all([batch, Effect.sleep(PACE_MILLIS)], { concurrency: 2 }), paced)
+    yield* show(`after ${look * paced * BATCH} beside an open transaction`)
+  }
   yield* Effect.promise(() => client.query("COMMIT"))
-  yield* cast(CASTS)
-  yield* sizes("and when it has ended, after as many")
+  yield* show("when it has ended")
+  yield* PostgresBackend.vacuum({ url: server.url })
+  yield* show("and vacuum has passed")
 })
 
-await Effect.runPromise(
-  bench.pipe(
-    Effect.scoped,
-    Effect.provide(Layer.provide(Tenant.layer(["bench"]), PostgresBackend.layer({ url: server.url }))),
-    Effect.provide(clusterLayer(server.url))
-  )
-)
-let queues = 0
-const place = { ...connectionOf(server.port), stop: () => Promise.resolve() }
-await compare([
-  effectDgen("PostgreSQL", () => ({
-    backend: PostgresBackend.layer({ url: server.url, schema: `jobs_${++queues}` }),
-    remove: () => {}
-  })),
-  await pgBoss(place),
-  await graphileWorker(place)
-])
+const jobs = Effect.promise(async () => {
+  let queues = 0
+  const place = { ...connectionOf(server.port), stop: () => Promise.resolve() }
+  await compare([
+    effectDgen("PostgreSQL", () => ({
+      backend: PostgresBackend.layer({ url: server.url, schema: `jobs_${++queues}` }),
+      remove: () => {}
+    })),
+    await pgBoss(place),
+    await graphileWorker(place)
+  ])
+})
+
+const tenant = Layer.provide(Tenant.layer(["bench"]), PostgresBackend.layer({ url: server.url }))
+for (const [name, part] of Object.entries({ calls, jobs, sizes })) {
+  if ((options.only ?? name) === name) await Effect.runPromise(Effect.provide(Effect.scoped(part), tenant))
+}
 await client.end()
 server.stop()
