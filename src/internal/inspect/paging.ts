@@ -2,13 +2,13 @@
  * Pages: how long they may be, and where the next one begins. A cursor is a text that only a page gives; one of another
  * list, or none, is refused.
  */
-import * as Duration from "effect/Duration"
+import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
-import * as Option from "effect/Option"
 import * as Predicate from "effect/Predicate"
 import * as Tuple from "../../Tuple.ts"
 import * as Keys from "../data/keys.ts"
 import { show } from "../data/show.ts"
+import { millisOfDuration } from "../data/times.ts"
 import { InvalidOption } from "./errors.ts"
 
 /** The options of an operation: an object, or none. */
@@ -41,8 +41,7 @@ export const millisOf = (
 ): Effect.Effect<number, InvalidOption> =>
   Effect.suspend(() => {
     if (input === undefined) return Effect.succeed(fallback)
-    const duration = Option.getOrUndefined(Duration.fromInput(input))
-    const millis = duration === undefined ? Number.NaN : Duration.toMillis(duration)
+    const millis = millisOfDuration(input)
     return millis >= 0 ? Effect.succeed(millis) : refuse(option, `must be a duration, not ${show(input)}`)
   })
 

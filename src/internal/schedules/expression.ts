@@ -79,7 +79,7 @@ const parse = ({ cron, onDstOverlap, timeZone }: Options): Result.Result<Parsed,
   if (problem !== undefined) return Result.fail(problem)
   if (typeof cron !== "string") return Result.fail({ option: "cron", problem: "must be a string, or a Cron" })
   const text = cron.trim()
-  const fields = NAMES[text.toLowerCase()] ?? text
+  const fields = text.startsWith("@") ? NAMES[text.toLowerCase()] ?? text : text
   return Result.match(Cron.parse(fields, timeZone ?? "UTC", { onDstOverlap }), {
     onFailure: (error) =>
       Result.fail({

@@ -8,6 +8,7 @@ import * as Predicate from "effect/Predicate"
 import * as Schedule from "effect/Schedule"
 import type * as Tuple from "../../Tuple.ts"
 import { show } from "../data/show.ts"
+import { millisOfDuration } from "../data/times.ts"
 import { CALL_TIMEOUT_LIMIT_MILLIS } from "../tenant/limits.ts"
 import type { DurableWorkerOptions } from "./definition/durable.ts"
 import { InvalidOption, InvalidTuid } from "./definition/errors.ts"
@@ -44,21 +45,20 @@ export const checkOptions = (server: string, options: Started): Effect.Effect<Mo
     const given = show(deadLetterThreshold)
     return invalid(server, "deadLetterThreshold", `must be a whole number above zero, or Infinity, not ${given}`)
   }
-  const lockTimeoutMillis = millisOf(lockTimeout)
+  const lockTimeoutMillis = millisOfDuration(lockTimeout)
   if (!(lockTimeoutMillis > 0)) {
     return invalid(server, "lockTimeout", `must be a duration above zero, not ${show(lockTimeout)}`)
   }
   const { actionTimeout = Duration.infinity, grace = GRACE_DEFAULT } = options
-  const graceMillis = millisOf(grace)
-  if (!(graceMillis > 0 || isZero(grace))) return invalid(server, "grace", `must be a duration, not ${show(grace)}`)
-  const actionTimeoutMillis = millisOf(actionTimeout)
+  const graceMillis = millisOfDuration(grace)
+  if (!(graceMillis >= 0)) return invalid(server, "grace", `must be a duration, not ${show(grace)}`)
+  const actionTimeoutMillis = millisOfDuration(actionTimeout)
   if (!(actionTimeoutMillis > 0)) {
     return invalid(server, "actionTimeout", `must be a duration above zero, not ${show(actionTimeout)}`)
   }
   const { unreadableGrace = UNREADABLE_GRACE_DEFAULT } = options
-  const unreadableGraceMillis = millisOf(unreadableGrace)
-  const isNegative = typeof unreadableGrace === "number" && !(unreadableGrace >= 0)
-  if (isNegative || Number.isNaN(unreadableGraceMillis)) {
+  const unreadableGraceMillis = millisOfDuration(unreadableGrace)
+  if (!(unreadableGraceMillis >= 0)) {
     return invalid(server, "unreadableGrace", `must be a duration, zero or more, not ${show(unreadableGrace)}`)
   }
   for (const option of ["consume", "reset", "cache"] as const) {
@@ -113,7 +113,7 @@ export const checkHostOptions = (
     if (option in options) return invalid(server, option, "is no option of a host: leave it out")
   }
   const { idleTimeToLive = IDLE_TIME_TO_LIVE_DEFAULT } = options
-  const idleTimeToLiveMillis = millisOf(idleTimeToLive)
+  const idleTimeToLiveMillis = millisOfDuration(idleTimeToLive)
   if (!(idleTimeToLiveMillis > 0)) {
     return invalid(server, "idleTimeToLive", `must be a duration above zero, not ${show(idleTimeToLive)}`)
   }
@@ -140,7 +140,7 @@ export const checkDurable = (
     const range = `from 1 to ${DURABLE_CONCURRENCY_LIMIT}`
     return invalid(server, "concurrency", `must be a whole number ${range}, not ${show(concurrency)}`)
   }
-  if (!(millisOf(grace) > 0 || isZero(grace))) return invalid(server, "grace", `must be a duration, not ${show(grace)}`)
+  if (!(millisOfDuration(grace) >= 0)) return invalid(server, "grace", `must be a duration, not ${show(grace)}`)
   return Effect.succeed({ concurrency, grace })
 }
 
@@ -162,19 +162,6 @@ export const checkList = (server: string, options: unknown = {}): Effect.Effect<
   return Effect.succeed({ prefix, after, limit } as Page)
 }
 
-/** Whether a duration is nothing: what is less than that, or none at all, becomes nothing on the way. */
-const isZero = (input: Duration.Input): boolean =>
-  typeof input === "string"
-    ? /^0(\.0+)?\s/.test(input)
-    : Duration.isDuration(input) || Number(input) === 0 && typeof input !== "boolean" ||
-      Predicate.isObject(input) && Object.values(input).length > 0 && Object.values(input).every((part) => part === 0)
-
-/** A duration in milliseconds; `NaN` for what is none. */
-const millisOf = (input: Duration.Input): number => {
-  const duration = Duration.fromInput(input)
-  return duration._tag === "Some" ? Duration.toMillis(duration.value) : NaN
-}
-
 /** Whether a behaviour is one of a definition. */
 export const checkBehaviour = (
   definition: Model.Definition,
@@ -191,7 +178,7 @@ export const checkTimeout = (
 ): Effect.Effect<number, InvalidOption> => {
   if (!Predicate.isObject(options)) return invalid(server, "timeout", `must be in an object, not ${show(options)}`)
   const { timeout = CALL_TIMEOUT_DEFAULT } = options
-  const millis = millisOf(timeout)
+  const millis = millisOfDuration(timeout)
   return millis > 0 && millis <= CALL_TIMEOUT_LIMIT_MILLIS
     ? Effect.succeed(millis)
     : invalid(server, "timeout", `must be a duration above zero, at most 24 hours, not ${show(timeout)}`)

@@ -15,8 +15,7 @@ export const data = (done: number) => ({ url: "a.png", done })
 export const SHORT = "300 millis"
 
 /** The test's clock, whose date is set without that time passes: as by a person, or by the sleep of a machine. */
-export const setClock = (clock: Clock.Clock) => {
-  const set = { aheadMillis: 0 }
+export const setClock = (clock: Clock.Clock, set = { aheadMillis: 0 }) => {
   const millis = () => clock.currentTimeMillisUnsafe() + set.aheadMillis
   const nanos = () => clock.currentTimeNanosUnsafe() + BigInt(set.aheadMillis) * 1_000_000n
   const shown: Clock.Clock = {

@@ -188,7 +188,18 @@ export const timersSuite = (name: string, backend: Store): void => {
             ["after", { after: -1 }],
             ["after", { after: "soon" }],
             ["after", { after: Infinity }],
+            ["after", { after: Number.NaN }],
+            ["after", { after: new Date("2040-01-01") }],
+            ["after", { after: { minute: 30 } }],
+            ["after", { after: { hours: 1, minutes: Number.NaN } }],
+            ["after", { after: 8.64e15 }],
+            ["every", { every: 8.64e15 }],
             ["at", { at: "no time" }],
+            ["at", { at: "in 5" }],
+            ["at", { at: { minutes: 30 } }],
+            ["at", { at: { hour: 9 } }],
+            ["at", { at: true }],
+            ["cron", { cron: "constructor" }],
             ["at", { after: 1, at: 1 }],
             ["every", { every: 0 }],
             ["every", { every: 999 }],
@@ -208,6 +219,7 @@ export const timersSuite = (name: string, backend: Store): void => {
             const error = yield* set(options)
             assert.deepInclude({ ...error }, { _tag: "InvalidOption", option }, JSON.stringify(options))
           }
+          assert.strictEqual((yield* Effect.flip(ear.cancelTimer("x".repeat(20_000))))._tag, "InvalidOption")
           const call = yield* Effect.flip(ear.castLater("Heard" as never, { after: 1 } as never))
           assert.strictEqual(call._tag, "UnknownMessage")
           assert.deepStrictEqual((yield* timerRows(hosted)).map((rows) => rows.length), [0, 0, 0])

@@ -12,6 +12,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { type Codec, codecOf, packData, unpackValue } from "../../data/codec.ts"
 import { type Hidden, hiddenOf } from "../../data/hidden.ts"
 import * as Keys from "../../data/keys.ts"
+import { millisOfDuration } from "../../data/times.ts"
 import { logError } from "../../observing/logging.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { InvalidData, InvalidId, InvalidOption, JobTooLarge, render, UnreadableData } from "./errors.ts"
@@ -146,12 +147,8 @@ export const defaultRetry: Schedule.Schedule<unknown, unknown> = Schedule.min([
 
 /** A duration in milliseconds, `undefined` for what is none. */
 export const millisOf = (input: unknown): number | undefined => {
-  try {
-    const millis = Duration.toMillis(Duration.fromInputUnsafe(input as Duration.Input))
-    return Number.isNaN(millis) || millis < 0 ? undefined : millis
-  } catch {
-    return undefined
-  }
+  const millis = millisOfDuration(input)
+  return millis >= 0 ? millis : undefined
 }
 
 /** Whether a value is a whole number from 1, or `Infinity`. */

@@ -6,6 +6,7 @@ import * as Duration from "effect/Duration"
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import { show } from "../../data/show.ts"
+import { millisOfDuration } from "../../data/times.ts"
 import { type Durable, durableOptionsOf } from "./durable.ts"
 import type * as Model from "./model.ts"
 import {
@@ -76,11 +77,6 @@ const KEY_RETENTION_DEFAULT = Duration.hours(24)
 /** What `Date` holds has room for it. */
 const KEY_RETENTION_LIMIT_MILLIS = 100 * 366 * 24 * 60 * 60_000
 
-const millisOf = (input: unknown): number => {
-  const duration = Duration.fromInput(input as Duration.Input)
-  return duration._tag === "Some" ? Duration.toMillis(duration.value) : Number.NaN
-}
-
 const isWhole = (value: unknown, most: number): value is number =>
   Number.isSafeInteger(value) && (value as number) >= 1 && (value as number) <= most
 
@@ -99,7 +95,7 @@ const checkLimits = (
   if (!isWhole(maxKeys, MAX_KEYS)) {
     throw new TypeError(`${name}: maxKeys must be a whole number from 1 to ${MAX_KEYS}, not ${show(maxKeys)}`)
   }
-  const retentionMillis = millisOf(keyRetention)
+  const retentionMillis = millisOfDuration(keyRetention)
   if (!(retentionMillis > 0 && retentionMillis <= KEY_RETENTION_LIMIT_MILLIS)) {
     throw new TypeError(
       `${name}: keyRetention must be a duration above zero, at most 100 years, not ${show(keyRetention)}`
@@ -225,7 +221,7 @@ const modelOf = (name: string, options: Parameters<typeof model>[1]): Model.Defi
   maxTimers: options.maxTimers ?? MAX_TIMERS,
   maxQueueLength: options.maxQueueLength ?? Infinity,
   maxKeys: options.maxKeys ?? MAX_KEYS,
-  keyRetentionMillis: millisOf(options.keyRetention ?? KEY_RETENTION_DEFAULT),
+  keyRetentionMillis: millisOfDuration(options.keyRetention ?? KEY_RETENTION_DEFAULT),
   ...stateOf(name, options.state),
   messages: new Map(
     Object.entries(options.messages).map(([tag, definition]) => {

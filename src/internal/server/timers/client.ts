@@ -16,7 +16,7 @@ import { InvalidOption } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
 import type { ServerKeys } from "../kept/layout.ts"
 import { check, checkKey, sentNow, toBytes } from "../sending/messages.ts"
-import { timingOf } from "./options.ts"
+import { isId, timingOf } from "./options.ts"
 import type { Row } from "./rows.ts"
 import { cancel, page, set } from "./setting.ts"
 
@@ -63,7 +63,7 @@ export const cancelTimerTx = (
   id: unknown
 ): Effect.Effect<boolean, InvalidOption, Transaction> =>
   Effect.flatMap(Transaction, (state) =>
-    typeof id === "string" && id !== "" && id.isWellFormed()
+    isId(id)
       ? cancel(keysOf(state.prefix), id)
       : Effect.fail(
         new InvalidOption({ server: definition.name, option: "id", problem: `must be a timer's id, not ${show(id)}` })

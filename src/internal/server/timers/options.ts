@@ -2,12 +2,10 @@
  * When a timer is due, as programs say it: checked before anything is written.
  */
 import type * as Cron from "effect/Cron"
-import * as DateTime from "effect/DateTime"
-import * as Duration from "effect/Duration"
-import * as Option from "effect/Option"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import { show } from "../../data/show.ts"
+import { millisOfDuration, millisOfTime } from "../../data/times.ts"
 import { expressionOf } from "../../schedules/expression.ts"
 import { every, type Ticks } from "../../schedules/ticks.ts"
 import { isTime } from "../../tenant/limits.ts"
@@ -19,6 +17,13 @@ const ID_LIMIT_BYTES = 256
 
 /** Timers that come more often would be a loop. */
 const PERIOD_LEAST_MILLIS = 1_000
+
+/** So long after any now there is still a time. */
+const AHEAD_LIMIT_MILLIS = 10_000 * 366 * 86_400_000
+
+/** Whether a timer can have this id. */
+export const isId = (id: unknown): id is string =>
+  typeof id === "string" && id !== "" && id.isWellFormed() && Buffer.byteLength(id) <= ID_LIMIT_BYTES
 
 /** What a program asked for, checked. */
 export interface Timing {
@@ -59,9 +64,9 @@ export const timingOf = (server: string, options: unknown): Checked => {
   const unknown = Object.keys(given).find((name) => given[name] !== undefined && !KNOWN[kind].includes(name))
   if (unknown !== undefined) return wrong(unknown, `is no option of a timer with ${kind}`)
   const { id } = given
-  const isId = id === undefined ||
-    typeof id === "string" && id !== "" && id.isWellFormed() && Buffer.byteLength(id) <= ID_LIMIT_BYTES
-  if (!isId) return wrong("id", `must be a text of 1 to ${ID_LIMIT_BYTES} bytes, not ${show(id)}`)
+  if (id !== undefined && !isId(id)) {
+    return wrong("id", `must be a text of 1 to ${ID_LIMIT_BYTES} bytes, not ${show(id)}`)
+  }
   const missed = given["missed"] ?? "latest"
   if (missed !== "latest" && missed !== "skip") {
     return wrong("missed", `must be "latest" or "skip", not ${show(missed)}`)
@@ -81,10 +86,10 @@ export const timingOf = (server: string, options: unknown): Checked => {
 type Wrong = (option: string, problem: string) => Result.Result<never, InvalidOption>
 
 const afterOf = (wrong: Wrong, id: string | undefined, after: unknown): Checked => {
-  const millis = millisOf(after)
-  return millis >= 0 && isTime(millis)
+  const millis = millisOfDuration(after)
+  return millis >= 0 && millis <= AHEAD_LIMIT_MILLIS
     ? Result.succeed({ id, at: (now) => ({ due: Math.ceil(now + millis), recurrence: undefined }) })
-    : wrong("after", `must be a finite duration from zero, not ${show(after)}`)
+    : wrong("after", `must be a duration from zero to 10,000 years, not ${show(after)}`)
 }
 
 const atOf = (wrong: Wrong, id: string | undefined, at: unknown): Checked => {
@@ -100,9 +105,10 @@ const everyOf = (
   given: Readonly<Record<string, unknown>>,
   missed: Missed
 ): Checked => {
-  const period = millisOf(given["every"])
-  if (!(period >= PERIOD_LEAST_MILLIS) || !isTime(period)) {
-    return wrong("every", `must be a finite duration of a second or more, not ${show(given["every"])}`)
+  // due times are whole numbers: others lie elsewhere in the order of keys
+  const period = Math.round(millisOfDuration(given["every"]))
+  if (!(period >= PERIOD_LEAST_MILLIS) || period > AHEAD_LIMIT_MILLIS) {
+    return wrong("every", `must be a duration from a second to 10,000 years, not ${show(given["every"])}`)
   }
   const first = given["first"] === undefined ? undefined : timeOf(given["first"])
   if (given["first"] !== undefined && first === undefined) {
@@ -113,7 +119,9 @@ const everyOf = (
     at: (now) => {
       const start = Math.ceil(first ?? now + period)
       // one in the past says where the grid lies
-      return { due: every(start, period).next(now - 1)!, recurrence: { every: period, first: start, missed } }
+      const due = every(start, period).next(now - 1)!
+      // a start that nobody gave is kept as the grid alone: the clock that it comes from may be wrong
+      return { due, recurrence: { every: period, first: first === undefined ? start % period : start, missed } }
     }
   })
 }
@@ -135,17 +143,7 @@ const cronOf = (
   })
 }
 
-const millisOf = (input: unknown): number => {
-  const duration = Duration.fromInput(input as Duration.Input)
-  return Option.isSome(duration) ? Duration.toMillis(duration.value) : Number.NaN
-}
-
 const timeOf = (input: unknown): number | undefined => {
-  try {
-    const made = DateTime.make(input as DateTime.DateTime.Input)
-    const millis = Option.isSome(made) ? DateTime.toEpochMillis(made.value) : Number.NaN
-    return isTime(millis) ? millis : undefined
-  } catch {
-    return undefined
-  }
+  const millis = millisOfTime(input)
+  return isTime(millis) ? millis : undefined
 }
