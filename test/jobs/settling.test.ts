@@ -103,6 +103,31 @@ describe("settling", () => {
     )
   })
 
+  it.effect("a handler whose own finish was seen and then dropped still hears that its job is taken away", () => {
+    const Work = Jobs.make("work", { data: Schema.String, timeout: "30 seconds" })
+    const error = new BackendError.BackendError({ reason: new BackendError.DiskFull({ message }) })
+    const dropping = committing(({ mutations }, commit, accepted) =>
+      mutations.some((mutation) => mutation.op === "set" && Buffer.from(mutation.value).includes("result"))
+        ? Effect.andThen(Effect.sync(accepted), Effect.fail(error))
+        : commit
+    )
+    return run(
+      dropping,
+      Effect.gen(function*() {
+        const signals: Array<AbortSignal> = []
+        yield* add(Work, [0], "data")
+        yield* opened(Work.workerLayer((job, { signal }) => {
+          signals.push(signal)
+          return Effect.andThen(Effect.ignore(transact(Work.finish(job, "result"))), Effect.never)
+        }, { grace: 0 }))
+        yield* pass(1)
+        yield* transact(Work.remove(0))
+        yield* pass(1)
+        assert.deepStrictEqual(signals.map(({ aborted }) => aborted), [true])
+      })
+    )
+  })
+
   it.effect("one that always fails does not hold up the others, and is left to its timeout", () => {
     const COUNT = 40
     const Work = Jobs.make("work", { data: Schema.String, timeout: "30 seconds", maxAttempts: 1 })

@@ -68,7 +68,8 @@ export const outcome = <A>(effect: Effect.Effect<A, { readonly reason: { readonl
 export const committing = (
   around: (
     request: Backend.CommitRequest,
-    commit: Effect.Effect<Uint8Array, BackendError.BackendError>
+    commit: Effect.Effect<Uint8Array, BackendError.BackendError>,
+    accepted: () => void
   ) => Effect.Effect<Uint8Array, BackendError.BackendError>
 ) =>
   Layer.effect(
@@ -81,7 +82,7 @@ export const committing = (
           commit: (request, accepted) =>
             request.mutations.length === 0
               ? driver.commit(request, accepted)
-              : around(request, Effect.suspend(() => driver.commit(request, accepted)))
+              : around(request, Effect.suspend(() => driver.commit(request, accepted)), accepted)
         }))
       }))
   ).pipe(Layer.provide(MemoryBackend.layer))

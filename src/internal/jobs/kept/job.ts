@@ -3,6 +3,7 @@
  * can make it up.
  */
 import type * as Tuple from "../../../Tuple.ts"
+import type { TransactionState } from "../../transactions/state.ts"
 import type { Row } from "./row.ts"
 
 const TypeId = "~effect-dgen/Jobs/Job"
@@ -42,8 +43,24 @@ export const makeJob = <A>(type: Tuple.Element, id: Tuple.Element, lock: Uint8Ar
 /** Tokens of runs that a holder of this process has settled itself: their jobs are gone from it, but not lost. */
 const settledHere = new WeakSet<Uint8Array>()
 
-/** Notes that the holder has settled its run. */
-export const settled = (lock: Uint8Array): void => void settledHere.add(lock)
+/**
+ * Notes that a try settles the run of its holder: from when that can be seen, and no longer if its commit is dropped after
+ * that.
+ */
+export const settles = (state: TransactionState, lock: Uint8Array): void => {
+  let isInDoubt = false
+  state.onAccepted.push(() => {
+    isInDoubt = true
+    settledHere.add(lock)
+  })
+  state.onCommit.push(() => {
+    isInDoubt = false
+    settledHere.add(lock)
+  })
+  state.onEnd.push(() => {
+    if (isInDoubt) settledHere.delete(lock)
+  })
+}
 
 /** Whether the holder has settled the run of this token, which must be the object that the job carries. */
 export const wasSettledHere = (lock: Uint8Array): boolean => settledHere.has(lock)

@@ -2,13 +2,13 @@
  * The transaction effects on one job: what a creator and a holder can ask for. Everything is checked before anything is
  * written.
  */
-import * as DateTime from "effect/DateTime"
+import type * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
-import * as Option from "effect/Option"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { textOfThrown } from "../../data/thrown.ts"
+import { millisOfTime } from "../../data/times.ts"
 import { type Trace, traceOf } from "../../data/trace.ts"
 import {
   type Halt,
@@ -38,7 +38,7 @@ import {
   TIME_LIMIT_MILLIS,
   within
 } from "../definition/model.ts"
-import { type Job, lockOf, makeJob, settled } from "../kept/job.ts"
+import { type Job, lockOf, makeJob, settles } from "../kept/job.ts"
 import * as Lifecycle from "../kept/lifecycle.ts"
 import { sameElement } from "../kept/parents.ts"
 import * as Places from "../kept/places.ts"
@@ -89,12 +89,9 @@ export const timeOf = (
   input: DateTime.DateTime.Input | undefined
 ): Effect.Effect<number | undefined, InvalidOption> => {
   if (input === undefined) return Effect.undefined
-  const isInput = typeof input === "number" ? Number.isFinite(input) : typeof input === "string" || (
-    typeof input === "object" && input !== null
-  )
-  const time = isInput ? Option.map(DateTime.make(input), DateTime.toEpochMillis) : Option.none<number>()
-  return Option.isSome(time) && Math.abs(time.value) <= TIME_LIMIT_MILLIS
-    ? Effect.succeed(Math.round(time.value) + 0)
+  const millis = millisOfTime(input)
+  return Math.abs(millis) <= TIME_LIMIT_MILLIS
+    ? Effect.succeed(Math.round(millis) + 0)
     : invalid(model, option, "must be a time: a DateTime, a Date, milliseconds since 1970 or an ISO string")
 }
 
@@ -321,7 +318,7 @@ const ending = <A, E>(
 ): Effect.Effect<A, E | Halt | InvalidOption, Transaction> =>
   held(model, job, (holding) =>
     Effect.tap(use(holding), () => {
-      holding.place.state.onAccepted.push(() => settled(holding.lock))
+      settles(holding.place.state, holding.lock)
       return Effect.void
     }))
 

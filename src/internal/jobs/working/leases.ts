@@ -198,7 +198,8 @@ export class Leases {
         if (canBeLost(held) && this.#lostAt(held.signMillis) <= now) this.#owner.lost(held)
       }
       const oldest = this.#oldest(this.#nextLoss, canBeLost)
-      return this.#wait(this.#nextLoss, this.#lostAt(oldest) - now)
+      // one that counts as settled has a lease again when that commit is dropped
+      return this.#wait(this.#nextLoss, Math.min(this.#lostAt(oldest) - now, this.#timeoutMillis / BEATS_PER_TIMEOUT))
     })
     return Effect.forever(Effect.andThen(this.#busy.await, step))
   }
