@@ -35,6 +35,7 @@ import {
   startOfLatest,
   ticksBetween
 } from "../../schedules/ticks.ts"
+import { scopeWithin } from "../../tenant/lifetime.ts"
 import { transact } from "../../transactions/loop.ts"
 import { type Hub, usedHub } from "../background/hub.ts"
 import { Bell, type Seen } from "../background/sharedWatch.ts"
@@ -267,7 +268,7 @@ export const cronLayer = (
     const hub = yield* usedHub(model)
     const options = yield* optionsOf(model, input)
     const plan = yield* Effect.fromResult(planOf(model, name, options))
-    yield* Effect.forkScoped(Effect.interruptible(
-      keepRunning("jobs", `jobs of type ${render(model.type)}: the schedule ${render(name)}`, runCron(hub, model, plan))
-    ))
+    const what = `jobs of type ${render(model.type)}: the schedule ${render(name)}`
+    const run = Effect.interruptible(keepRunning("jobs", what, runCron(hub, model, plan)))
+    yield* Effect.forkIn(run, yield* scopeWithin(hub.tenant))
   }))

@@ -13,6 +13,7 @@ import { captured, guarded } from "../../observing/lending.ts"
 import { logWarning } from "../../observing/logging.ts"
 import { traced } from "../../observing/tracing.ts"
 import { effectOf, keepRunning } from "../../observing/unforeseen.ts"
+import { whileOpen } from "../../tenant/lifetime.ts"
 import { transact } from "../../transactions/loop.ts"
 import { type Hub, usedHub } from "../background/hub.ts"
 import { startMonitor } from "../background/monitor.ts"
@@ -146,7 +147,7 @@ const open = Effect.fnUntraced(function*<E>(
   }
   // finalizers run last to first: the loops go on until the end has been prepared
   yield* Effect.addFinalizer(() => worker.drain(checked.graceMillis))
-})
+}, (effect, hub) => whileOpen(hub.tenant, effect))
 
 /** The layer of a worker: it runs from when it is built until its scope closes. */
 export const workerLayer = <A, E, R>(

@@ -17,6 +17,7 @@ import { show } from "../../data/show.ts"
 import type { Job } from "../../jobs/kept/job.ts"
 import { workerLayer, type WorkerOptions } from "../../jobs/working/layer.ts"
 import { keepRunning } from "../../observing/unforeseen.ts"
+import { scopeWithin } from "../../tenant/lifetime.ts"
 import type { Definition, DurableHandler, Effects } from "../definition/model.ts"
 import { identityOf } from "../kept/layout.ts"
 import { type Data, modelsOf } from "./jobs.ts"
@@ -58,9 +59,8 @@ export const open = (
       concurrency: "unbounded",
       discard: true
     })
-    yield* Effect.forkScoped(Effect.interruptible(
-      keepRunning("jobs", `${definition.name}: the keeper of durable actions`, keeper(tenant, definition))
-    ))
+    const keeps = keepRunning("jobs", `${definition.name}: the keeper of durable actions`, keeper(tenant, definition))
+    yield* Effect.forkIn(Effect.interruptible(keeps), yield* scopeWithin(tenant))
   })
 
 /** A worker that several share, and how many they are. */
