@@ -8,7 +8,7 @@ import { Transaction } from "../../../Transaction.ts"
 import * as Keys from "../../data/keys.ts"
 import type { Behaviour } from "../definition/model.ts"
 import * as Heads from "../kept/head.ts"
-import { giveWork, type IndexKeys, tuidOfKey, wakeUp } from "../kept/indexes.ts"
+import { type IndexKeys, tuidOfKey, wakeUp } from "../kept/indexes.ts"
 import { ServerKeys } from "../kept/layout.ts"
 import { fire } from "../timers/firing.ts"
 
@@ -49,8 +49,11 @@ export const sendDueTimers = (
         state.clear(row)
         const looked = yield* fire({ definition, keys, name: definition.name }, state, false)
         bytes += looked.bytes
-        // the rest of very many
-        if (Math.min(looked.dueMillis, looked.keysDueMillis) <= state.timeMillis) giveWork(state, keys.place)
+        // the rest of very many, or a clock that was set back: overdue, so that whoever runs it writes the next wake-up
+        const dueMillis = Math.min(looked.dueMillis, looked.keysDueMillis)
+        if (dueMillis <= state.timeMillis || looked.done === 0 && dueMillis < Infinity) {
+          wakeUp(state, keys, indexes.wake(dueMillis, keys.tuid))
+        }
       }
     }
   })

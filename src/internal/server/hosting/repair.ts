@@ -4,12 +4,14 @@
  *
  * Owner: one fiber a tenant layer, in its scope, from its first host on. It goes on after failures of the store.
  *
- * 1. A look costs a few reads, however many servers there are. Nothing depends on its hour.
+ * 1. A look costs a few reads, however many servers there are. Nothing depends on its hour. It goes on through the wake-ups
+ *    as long as it finds wrong ones, and through all of them when the clock of this process was set back.
  * 2. How far the servers have been looked through is in the store and is read for conflict: of several processes one gets on
  *    at a time, and each server's turn comes (rule H10).
  * 3. It gives servers an entry, and changes nothing else: whoever runs them finds what there is to do. One that has nothing
  *    to do costs its host an empty batch.
  */
+import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Random from "effect/Random"
@@ -21,6 +23,7 @@ import { logWarning } from "../../observing/logging.ts"
 import { keepRunning } from "../../observing/unforeseen.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
+import { CLOCK_DIFFERENCE_MILLIS } from "../../schedules/ticks.ts"
 import { LocalHostsOf } from "../../tenant/hosts.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import { serversPrefix } from "../../tenant/listed.ts"
@@ -54,25 +57,31 @@ export const repair = (tenant: Tenant["Service"]): Effect.Effect<void> =>
 /** Where the look at the wake-ups of each definition goes on. */
 type Cursors = Map<string, Uint8Array>
 
-const looks = (tenant: Tenant["Service"]): Effect.Effect<never> => {
+const looks = Effect.fnUntraced(function*(tenant: Tenant["Service"]): Effect.fn.Return<never> {
   const cursors: Cursors = new Map()
   const hosts = Context.get(tenant.services, LocalHostsOf)
-  const names = () => hosts === undefined ? [] : [...hosts.keys()]
-  const look = Effect.suspend(() => {
-    const hosted = names()
-    if (hosted.length === 0) return Effect.void
-    return Effect.andThen(
-      transact(tenant, lookAtServers(new Set(hosted))),
-      Effect.forEach(hosted, (name) => transact(tenant, lookAtWakes(name, cursors)), { discard: true })
-    )
+  let setting = yield* clockSetting
+  const look = Effect.gen(function*() {
+    const hosted = [...hosts?.keys() ?? []]
+    if (hosted.length === 0) return
+    const now = yield* clockSetting
+    yield* transact(tenant, lookAtServers(new Set(hosted)))
+    for (const name of hosted) yield* lookAtWakes(tenant, name, cursors, setting - now > CLOCK_DIFFERENCE_MILLIS)
+    setting = now
   })
   const safe = Effect.catchCause(
     look,
     (cause) => logWarning("the look for servers without an entry failed, it is tried again", cause)
   )
   const pause = Effect.flatMap(Random.nextBetween(LOOK_MILLIS, 1.5 * LOOK_MILLIS), (millis) => Effect.sleep(millis))
-  return Effect.forever(Effect.andThen(pause, safe))
-}
+  return yield* Effect.forever(Effect.andThen(pause, safe))
+})
+
+/** What the clock shows, less the time that has passed: it changes when the clock is set. */
+const clockSetting = Effect.map(
+  Clock.Clock,
+  (clock) => clock.currentTimeMillisUnsafe() - Number(clock.monotonicTimeNanosUnsafe() / 1_000_000n)
+)
 
 const cursorKey = (tenant: Uint8Array): Uint8Array => Tuple.pack(["repair"], libraryPrefix(tenant))
 
@@ -135,23 +144,36 @@ const hasLock = (bytes: Uint8Array | undefined): boolean => {
 
 /** Wakes servers whose first timer lies further ahead than it can reach: at the far end first, and further on each time. */
 const lookAtWakes = Effect.fnUntraced(
-  function*(name: string, cursors: Cursors): Effect.fn.Return<void, never, Transaction> {
-    const state = yield* Transaction
-    const indexes = indexesOf(state.prefix, name)
-    const { begin, end } = Tuple.range([], indexes.wakes)
-    const page = (until: Uint8Array) =>
-      state.getRange(begin, until, { limit: FAR_WAKES, reverse: true, snapshot: true })
-    const far = yield* page(end)
-    const on = far.length < FAR_WAKES ? [] : yield* page(cursors.get(name) ?? far.at(-1)!.key)
-    if (on.length < FAR_WAKES) cursors.delete(name)
-    else cursors.set(name, on.at(-1)!.key)
-    for (const { key } of [...far, ...on]) {
-      const tuid = tuidOfKey(key, indexes.wakes, 1)
-      if (tuid === undefined) continue
-      const keys = new ServerKeys(state.prefix, tuid, { name, hosted: true })
-      if ((yield* beyondReach(state, keys)).length === 0) continue
-      // as one that is due: it is gone if the server is, or was woken by another process
-      if ((yield* state.get(key)) !== undefined) wakeUp(state, keys, key)
-    }
+  function*(tenant: Tenant["Service"], name: string, cursors: Cursors, isWhole: boolean) {
+    const walk = Effect.fnUntraced(function*(from: Uint8Array | undefined) {
+      let page = yield* transact(tenant, pageOfWakes(name, from))
+      while (page.next !== undefined && (isWhole || page.hasWrong)) {
+        page = yield* transact(tenant, pageOfWakes(name, page.next))
+      }
+      return page.next
+    })
+    const far = yield* walk(undefined)
+    const on = far && (yield* walk(cursors.get(name) ?? far))
+    if (on === undefined) cursors.delete(name)
+    else cursors.set(name, on)
   }
 )
+
+/** Does so for the wake-ups before one, or at the far end. Succeeds with where to go on, and whether it found some. */
+const pageOfWakes = Effect.fnUntraced(function*(name: string, until: Uint8Array | undefined) {
+  const state = yield* Transaction
+  const indexes = indexesOf(state.prefix, name)
+  const { begin, end } = Tuple.range([], indexes.wakes)
+  const rows = yield* state.getRange(begin, until ?? end, { limit: FAR_WAKES, reverse: true, snapshot: true })
+  let hasWrong = false
+  for (const { key } of rows) {
+    const tuid = tuidOfKey(key, indexes.wakes, 1)
+    if (tuid === undefined) continue
+    const keys = new ServerKeys(state.prefix, tuid, { name, hosted: true })
+    if ((yield* beyondReach(state, keys)).length === 0) continue
+    hasWrong = true
+    // as one that is due: it is gone if the server is, or was woken by another process
+    if ((yield* state.get(key)) !== undefined) wakeUp(state, keys, key)
+  }
+  return { hasWrong, next: rows.length < FAR_WAKES ? undefined : rows.at(-1)!.key }
+})

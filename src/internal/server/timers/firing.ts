@@ -5,7 +5,8 @@
  *    whoever dies when (rule T1).
  * 2. Timers are sent in the order of their times, behind what the queue has already, so many in one transaction (rule T4).
  * 3. Of missed ticks the latest one is sent, or none (rule T5). A timer that comes again and lies further ahead than it can
- *    reach was set by a wrong clock: it begins anew.
+ *    reach was set by a wrong clock: it begins anew. Nobody does that more than once a minute: a process whose clock is
+ *    still ahead sends the timer again at once, and the two would go on so as fast as they can.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -41,6 +42,14 @@ const LATE_MILLIS = 60_000
 
 /** Rows at the far end that are looked at for times of wrong clocks. */
 const FAR_ROWS = 20
+
+/** Between two times that one who runs a server begins its timers anew (3). */
+const ANEW_MILLIS = 60_000
+
+/** What one who runs a server keeps from look to look. */
+interface Memory {
+  anewMillis: number
+}
 
 /** What a look at the timers came to. */
 export interface Looked {
@@ -85,7 +94,8 @@ const firstTimers = (state: TransactionState, keys: ServerKeys): Effect.Effect<F
 export const fire = Effect.fnUntraced(function*(
   server: Pick<Server, "definition" | "keys" | "name">,
   state: TransactionState,
-  isKeyed: boolean
+  isKeyed: boolean,
+  memory: Memory = { anewMillis: -Infinity }
 ): Effect.fn.Return<Looked> {
   const { keys } = server
   const problems: Array<string> = []
@@ -94,7 +104,7 @@ export const fire = Effect.fnUntraced(function*(
   const { bytes, done, dueMillis: left } = first <= state.timeMillis
     ? yield* sendDue(state, keys, found, problems)
     : { bytes: 0, done: 0, dueMillis: first }
-  const isOther = done === 0 && first < Infinity && (yield* farOnes(server, state, problems))
+  const isOther = done === 0 && first < Infinity && (yield* farOnes(server, state, memory, problems))
   const dueMillis = isOther || left === undefined ? yield* firstDue(state, keys) : left
   const { hosted } = server.definition
   const known = hosted ? readWake(yield* state.get(keys.wake)) : undefined
@@ -242,19 +252,28 @@ export const beyondReach = (
 const farOnes = Effect.fnUntraced(function*(
   { keys }: Pick<Server, "keys">,
   state: TransactionState,
+  memory: Memory,
   problems: Array<string>
 ): Effect.fn.Return<boolean> {
-  let isOther = false
-  for (const [index, { ticks, timer }] of (yield* beyondReach(state, keys)).entries()) {
-    const next = ticks.next(state.timeMillis)
-    const held = Rows.decodeHeld(yield* state.get(Rows.idKey(keys, timer.id)))
-    if (next === undefined || held === undefined || !Tuple.equalsBytes(held.mark, timer.mark)) continue
-    Rows.clear(state, keys, timer, timer.mark)
-    yield* again(state, keys, timer, next, SENT_LIMIT + index)
-    problems.push(`the timer "${timer.id}" was set by a clock that was wrong, it begins anew`)
-    isOther = true
+  const now = state.timeMillis
+  if (Math.abs(now - memory.anewMillis) < ANEW_MILLIS) return false
+  let count = 0
+  let bytes = 0
+  // those that begin anew leave the far end to others
+  for (let before = -1; before < count && count < SENT_LIMIT && bytes <= SENT_LIMIT_BYTES;) {
+    before = count
+    for (const { ticks, timer } of yield* beyondReach(state, keys)) {
+      const next = ticks.next(now)
+      const held = Rows.decodeHeld(yield* state.get(Rows.idKey(keys, timer.id)))
+      if (next === undefined || held === undefined || !Tuple.equalsBytes(held.mark, timer.mark)) continue
+      Rows.clear(state, keys, timer, timer.mark)
+      yield* again(state, keys, timer, next, SENT_LIMIT + count++)
+      bytes += timer.message.length
+      problems.push(`the timer "${timer.id}" was set by a clock that was wrong, it begins anew`)
+    }
   }
-  return isOther
+  if (count > 0) state.onCommit.push(() => void (memory.anewMillis = now))
+  return count > 0
 })
 
 /** Moves the wake-up of a hosted server to its first timer, or the end of its first key. */
