@@ -98,9 +98,9 @@ const lockedOf = (told: Told) =>
     })
   })
 
-const tenant = Tenant.layer(["ward"])
+export const tenant = Tenant.layer(["ward"])
 
-const hosting = (told: Told, options: DgenServer.HostOptions) =>
+export const hosting = (told: Told, options: DgenServer.HostOptions) =>
   Ward.hostLayer(behaviourOf(told), { lockTimeout: "5 seconds", ...options }).pipe(Layer.provide(lockedOf(told)))
 
 /** One life of a host: its own calls are handled inline where it works on the server first. */

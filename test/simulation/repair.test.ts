@@ -1,44 +1,11 @@
 /** What hosts find by looking, where no bell leads: entries that are missing, and wake-ups of clocks that were wrong. */
-import { assert, describe, it } from "@effect/vitest"
-import { Effect, Logger, Schema } from "effect"
-import { type Backend, DgenServer, Tenant, Transaction } from "effect-dgen"
-import * as Layer from "effect/Layer"
-import type * as Scope from "effect/Scope"
+import { assert, describe } from "@effect/vitest"
+import { Effect } from "effect"
+import { Tenant, Transaction } from "effect-dgen"
 import { moveWake } from "../../src/internal/server/kept/indexes.ts"
 import { ServerKeys } from "../../src/internal/server/kept/layout.ts"
 import * as Rows from "../../src/internal/server/timers/rows.ts"
-import { run, type World } from "../../src/testing/Simulation.ts"
-
-class Bee extends DgenServer.Service<Bee>()("Bee", {
-  state: Schema.Int,
-  hosted: true,
-  messages: { Fly: DgenServer.cast(), Wait: DgenServer.cast({ locks: true }) }
-}) {}
-
-const behaviour = Bee.behaviour({
-  init: Effect.succeed(0),
-  handlers: { Fly: (_, state) => DgenServer.noReply(state + 1), Wait: (_, state) => DgenServer.lock(state) }
-})
-
-const tenant = Tenant.layer(["bees"])
-
-const hosting = Bee.hostLayer(behaviour, { lockTimeout: "10 seconds" }).pipe(
-  Layer.provide(Bee.lockedLayer({ Wait: (_, state) => Effect.succeed(DgenServer.noReply(state + 1)) }))
-)
-
-const host = Layer.launch(hosting).pipe(Effect.provide(tenant))
-
-/** Runs a program of the tenant in a world without faults. */
-const test = (
-  title: string,
-  program: (world: World) => Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>
-) =>
-  it.live(
-    title,
-    () => run({ seed: 1 }, (world) => Effect.provide(program(world), tenant)).pipe(Effect.provide(Logger.layer([])))
-  )
-
-const tuidOf = (bee: number) => ["bee", bee]
+import { Bee, host, test, tuidOf } from "./bees.ts"
 
 const keysOf = (tuid: ReadonlyArray<string | number>) =>
   Effect.map(Tenant.Tenant, ({ prefix }) => new ServerKeys(prefix, tuid, { name: "Bee", hosted: true }))

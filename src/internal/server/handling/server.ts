@@ -54,6 +54,8 @@ export interface Server {
   readonly context: Context.Context<never>
   /** Whether a host runs it: any message makes it, and its entry says that it has something to do. */
   readonly isHosted: boolean
+  /** What that host lends it. */
+  readonly host?: Lent
   readonly inline: Semaphore.Semaphore
   readonly metrics: ServerMetrics
   readonly ended: Deferred.Deferred<End>
@@ -65,6 +67,21 @@ export interface Server {
   keysDueMillis: number
   /** Ends the wait of a consumer that has nothing to do. */
   wakeIdle: (() => void) | undefined
+}
+
+/** A claim to one of a host's places for locked handlers. */
+export interface LockPlace {
+  /** Whether it has a place: one that it had, or one that was free. */
+  readonly take: () => boolean
+  readonly leave: () => void
+}
+
+/** What a server has of its host. */
+export interface Lent {
+  /** Calls wait until the host's end: a server that stops is loaded again for them. */
+  readonly ended: Deferred.Deferred<End>
+  /** A place for the lock of an inline call, if one is free. */
+  readonly sparePlace: () => LockPlace | undefined
 }
 
 /** Why a handle takes no messages any more. */

@@ -98,6 +98,8 @@ export class Bells {
   /** The bells with entries that nobody has looked at, the one whose turn it is first. */
   readonly #unseen = new Map<number, Look>()
   #called: Deferred.Deferred<void> = Deferred.makeUnsafe()
+  /** The watches of the last look: they end with it, also where an interruption comes before its wait. */
+  #armed: ReadonlyArray<Armed> = []
 
   constructor(host: Listening) {
     this.#host = host
@@ -166,7 +168,7 @@ export class Bells {
             Effect.sleep(AWAY_MILLIS)
           )
       )
-    )
+    ).pipe(Effect.ensuring(Effect.sync(() => this.#armed.forEach((watch) => watch.cancel()))))
   }
 
   /** Looks at the entries of the bells that rang, as long as there is room (2). */
@@ -294,7 +296,7 @@ export class Bells {
       const found = new Map(rows.map((row) => [Keys.toText(row.key), Counters.readBigint(row.value)]))
       const keys = Array.from({ length: BELLS }, (_, bell) => indexes.bell(bell))
       const values = keys.map((key) => found.get(Keys.toText(key)) ?? 0n)
-      const armed: ReadonlyArray<Armed> = keys.map((key) => watchKey(state, key))
+      const armed = this.#armed = keys.map((key) => watchKey(state, key))
       const due = first.length === 0 ? Infinity : dueOf(first[0]!.key, indexes)
       return { armed, shown: { values, own }, dueMillis: Math.max(0, due - state.timeMillis) }
     })

@@ -12,7 +12,7 @@
  *    (rule H2). What is heard of a server at work is remembered until its batch has ended.
  * 4. The line is bounded: what finds no room stays an entry, and the bells go on with it when there is room.
  * 5. At most `maxLocked` locked sections run at a time; a batch ends before a message that may lock when there is no
- *    place, and its server waits for one.
+ *    place, and its server waits for one (`lockPlaces.ts`).
  * 6. At rest a server keeps nothing but its state, for `idleTimeToLive`, and not more than `maxResident` of them; one with
  *    an action, a call or a lock under way is kept (rule H4).
  * 7. While its locked section runs, and in the pause of the restart schedule after a crash, a server is aside whatever is
@@ -21,6 +21,7 @@
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
 import type * as Context from "effect/Context"
+import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Latch from "effect/Latch"
@@ -39,7 +40,7 @@ import type { Behaviour, Effects, HostOptions } from "../definition/model.ts"
 import { atRest } from "../handling/gauges.ts"
 import type { Crash } from "../handling/handlers.ts"
 import { endsWithin } from "../handling/outside.ts"
-import { isEnded, make, type Server, stop, Unreadable } from "../handling/server.ts"
+import { isEnded, type Lent, type LockPlace, make, type Server, stop, Unreadable } from "../handling/server.ts"
 import { indexesOf, type IndexKeys } from "../kept/indexes.ts"
 import { ServerKeys, textOfTuid } from "../kept/layout.ts"
 import type { Batch } from "../running/batch.ts"
@@ -53,6 +54,7 @@ import { sendDueTimers } from "./dueTimers.ts"
 import { isInUse, type Known, newlyKnown, type Resident } from "./known.ts"
 import { Life } from "./life.ts"
 import { Line } from "./line.ts"
+import { LockPlaces } from "./lockPlaces.ts"
 import { Resting } from "./resting.ts"
 
 /** Servers in the line: enough to keep any `concurrency` busy while the next page is read. */
@@ -101,13 +103,12 @@ export class Host implements LocalHost {
   /** The known servers at rest whose state is kept (6). */
   readonly #resting: Resting
   readonly #line = new Line<Known>()
-  /** Those that wait for a place for their lock (5). */
-  readonly #unlocked = new Set<Known>()
+  readonly #places: LockPlaces<Known>
+  readonly #lent: Lent = { ended: Deferred.makeUnsafe(), sparePlace: () => this.#places.spare() }
   readonly #idle = Latch.makeUnsafe(true)
   readonly #closing = Latch.makeUnsafe(false)
   #busy = 0
   #working = 0
-  #locked = 0
   #isClosed = false
 
   constructor(parts: Parts) {
@@ -115,6 +116,7 @@ export class Host implements LocalHost {
     this.#parts = { ...parts, context: guarded(parts.context) }
     this.#name = behaviour.definition.name
     this.#resting = new Resting(parts.options, (known) => this.#forget(known))
+    this.#places = new LockPlaces(parts.options.maxLocked, (known) => this.#enter(known, known.entry))
     this.#life = Life.of(tenant)
     this.#indexes = indexesOf(tenant.prefix, this.#name)
     this.#bells = new Bells({
@@ -177,7 +179,7 @@ export class Host implements LocalHost {
     known.status = "lined"
     this.#known.set(known.text, known)
     this.#resting.delete(known)
-    this.#unlocked.delete(known)
+    this.#places.waiting.delete(known)
     this.#line.push(known, known.hasCrashed)
     this.#pump()
   }
@@ -236,13 +238,18 @@ export class Host implements LocalHost {
       const resident = this.#residentOf(known)
       const { pace, server } = resident
       pace.mayRest = true
-      pace.mayLock = this.#locked < this.#parts.options.maxLocked
-      return Effect.flatMap(
-        Effect.exit(
-          counted(server, turn(server, pace, (acquired) => this.#section(known, resident, acquired)))
-        ),
+      const place = pace.lockPlace = this.#places.claim()
+      let hasLocked = false
+      const run = turn(server, pace, (acquired) => {
+        // the place is the section's from here on
+        hasLocked = true
+        return this.#section(known, resident, acquired, place)
+      })
+      const settled = Effect.flatMap(
+        Effect.exit(counted(server, run)),
         (exit) => Exit.isSuccess(exit) ? this.#settle(known, resident, exit.value) : this.#failed(known, resident, exit)
       )
+      return Effect.ensuring(settled, Effect.sync(() => hasLocked || place.leave()))
     })
   }
 
@@ -260,8 +267,7 @@ export class Host implements LocalHost {
           return this.#rest(known)
         case "Full":
           known.status = "aside"
-          this.#unlocked.add(known)
-          return this.#locked < this.#parts.options.maxLocked ? this.#admit() : undefined
+          return void this.#places.waiting.add(known)
         case "Done":
         case "Empty":
           if (batch._tag === "Done" && batch.acquired !== undefined) return this.#setAside(known, Infinity)
@@ -323,20 +329,18 @@ export class Host implements LocalHost {
   }
 
   /** The locked section of a server: it holds a place for locks, and none of those who work (2, 5). */
-  #section(known: Known, resident: Resident, acquired: Acquired): Effect.Effect<void> {
+  #section(known: Known, resident: Resident, acquired: Acquired, place: LockPlace): Effect.Effect<void> {
     return Effect.sync(() => {
       const { server } = resident
       known.holds++
       known.isHeld = true
-      this.#locked++
       const section = Effect.catchCause(
         counted(server, runLocked(server, acquired)),
         (cause) => Effect.as(logWarning(`${server.name}: the end of a lock could not be written`, cause), undefined)
       )
       this.#run(Effect.flatMap(section, (ended) => {
         known.holds--
-        this.#locked--
-        this.#admit()
+        place.leave()
         const pause = ended?._tag === "Crashed" ? this.#pause(resident, "lockStep", ended.cause) : Effect.void
         if (ended?._tag === "Answered") resident.lockStep = undefined
         return Effect.ensuring(pause, Effect.sync(() => this.#letGo(known)))
@@ -358,14 +362,6 @@ export class Host implements LocalHost {
     })
   }
 
-  /** Lets one who waits for a place for its lock try again. */
-  #admit(): void {
-    for (const known of this.#unlocked) {
-      if (this.#locked >= this.#parts.options.maxLocked) return
-      return this.#enter(known, known.entry)
-    }
-  }
-
   // --- what it keeps ---
 
   #residentOf(known: Known): Resident {
@@ -382,7 +378,8 @@ export class Host implements LocalHost {
       tuid: known.tuid,
       keys,
       context,
-      isHosted: true
+      isHosted: true,
+      host: this.#lent
     })
     return known.resident = {
       server,
@@ -447,7 +444,8 @@ export class Host implements LocalHost {
   get open(): Effect.Effect<void, never, Scope.Scope> {
     return Effect.gen({ self: this }, function*() {
       yield* this.#life.join(this.#name, () => this.#shareChanged())
-      yield* Effect.forkScoped(keepRunning("hosts", `${this.#name}: the host's bells`, this.#bells.listen))
+      const listen = keepRunning("hosts", `${this.#name}: the host's bells`, this.#bells.listen)
+      yield* Effect.forkScoped(Effect.raceFirst(listen, this.#closing.await))
       yield* Effect.forkScoped(keepRunning("hosts", `${this.#name}: the host's sweep`, this.#resting.sweep))
     })
   }
@@ -457,6 +455,7 @@ export class Host implements LocalHost {
     return Effect.suspend(() => {
       this.#isClosed = true
       this.#closing.openUnsafe()
+      Deferred.doneUnsafe(this.#lent.ended, Exit.succeed({ reason: CLOSED, killed: false }))
       const busy: Array<Server> = []
       for (const { resident } of this.#known.values()) {
         if (resident === undefined) continue
@@ -465,13 +464,14 @@ export class Host implements LocalHost {
       }
       // what a server of the host runs does not wait for its own end
       const isOwn = Effect.map(Effect.forEach(busy, runsWithin), (own) => own.includes(true))
-      return Effect.flatMap(isOwn, (own) =>
+      const ended = Effect.flatMap(isOwn, (own) =>
         Effect.all([
           // each of them in bounded time; what else runs waits for nothing but a transaction
           Effect.forEach(busy, (server) => close(server, CLOSED), { concurrency: "unbounded", discard: true }),
-          own ? Effect.void : endsWithin(this.#idle.await, TRANSACTION_LIMIT_MILLIS),
-          this.#life.leave(this.#name)
+          own ? Effect.void : endsWithin(this.#idle.await, TRANSACTION_LIMIT_MILLIS)
         ], { discard: true }))
+      // the others take its share meanwhile: it must not stand still for the grace period
+      return Effect.all([ended, this.#life.leave(this.#name)], { concurrency: "unbounded", discard: true })
     })
   }
 }

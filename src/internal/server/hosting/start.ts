@@ -14,6 +14,7 @@ import { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { LocalHostsOf } from "../../tenant/hosts.ts"
+import { scopeWithin } from "../../tenant/lifetime.ts"
 import { transact } from "../../transactions/loop.ts"
 import { InvalidOption, ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Client, Effects, HostOptions, Running } from "../definition/model.ts"
@@ -47,6 +48,9 @@ export const host = Effect.fnUntraced(function*(behaviour: Behaviour, effects: E
   const tenant = yield* Tenant
   const hosts = Context.get(tenant.services, LocalHostsOf)!
   yield* register(behaviour, [name], tenant)
+  yield* transact(tenant, Effect.flatMap(Transaction, (state) => keepRecord(state, tenant, definition)))
+  const context = yield* Effect.context<never>()
+  const parent = yield* scopeWithin(tenant)
   if (hosts.has(name)) {
     return yield* refused(
       name,
@@ -54,9 +58,6 @@ export const host = Effect.fnUntraced(function*(behaviour: Behaviour, effects: E
       "has been built for this tenant's layer already: one host a process is enough"
     )
   }
-  yield* transact(tenant, Effect.flatMap(Transaction, (state) => keepRecord(state, tenant, definition)))
-  const context = yield* Effect.context<never>()
-  const parent = yield* Scope.Scope
   const made = new Host({ tenant, behaviour, effects, options, context })
   hosts.set(name, made)
   yield* Scope.addFinalizer(parent, Effect.sync(() => hosts.delete(name)))
@@ -66,7 +67,8 @@ export const host = Effect.fnUntraced(function*(behaviour: Behaviour, effects: E
   yield* Effect.uninterruptibleMask((restore) =>
     Effect.flatMap(share(definition, effects.actions, options.graceMillis), (leave) => {
       const end = Effect.all([made.close, leave], { concurrency: "unbounded", discard: true })
-      return Effect.andThen(Scope.addFinalizer(parent, end), restore(made.open))
+      // added last, it comes first: nothing is taken from the moment when the scope closes
+      return Effect.ensuring(restore(Scope.provide(made.open, parent)), Scope.addFinalizer(parent, end))
     })
   )
   return made

@@ -36,6 +36,7 @@ import {
   type HeadChange,
   isEnded,
   loadState,
+  type LockPlace,
   newborn,
   otherOwner,
   save,
@@ -105,8 +106,10 @@ export interface Pace extends Held {
   limit: number
   /** Whether a batch that sees the end of a hosted server's queue takes its entry away. */
   mayRest: boolean
-  /** Whether a message that may lock can be handled. */
-  mayLock: boolean
+  /** What a message that may lock needs first, where places are limited. */
+  lockPlace: LockPlace | undefined
+  /** When it last began timers anew that a wrong clock had set. */
+  anewMillis: number
   /** When the server's timers have to be looked at, and when they were. */
   timers: { readonly dueMillis: number; readonly lookedMillis: number }
   /** The messages of the batch that runs. */
@@ -143,7 +146,7 @@ export const batchBody = Effect.fnUntraced(function*(
   if (head !== undefined && owner !== undefined) return yield* handOver(server, state, head, owner)
   const isWaiting = head?.lock !== undefined || peeked.length === 0
   if (isWaiting || isTimeForTimers(pace, state.timeMillis)) {
-    const { done, dueMillis, keysDueMillis } = yield* fire(server, state, head?.isKeyed === true)
+    const { done, dueMillis, keysDueMillis } = yield* fire(server, state, head?.isKeyed === true, pace)
     pace.timers = { dueMillis: done > 0 ? 0 : dueMillis, lookedMillis: state.timeMillis }
     server.keysDueMillis = keysDueMillis
     if (done > 0) return { _tag: "Again", died: undefined }
@@ -297,7 +300,7 @@ const runItems = Effect.fnUntraced(function*(
       const back = yield* stepBack(server, state, pace, item, envelope, message?.failure)
       if (back !== undefined) return back
     }
-    if (!pace.mayLock && mayLock(server, envelope)) {
+    if (mayLock(server, envelope) && pace.lockPlace?.take() === false) {
       if (index === 0) return { _tag: "Full" }
       break
     }

@@ -12,7 +12,8 @@
  *    the handle stops and says so (rule R13).
  *    A locked handler that dies counts as one, and its message has been put back by then (`locked.ts`).
  *    So does one that meets a full queue, and nobody is charged for that.
- * 4. A state that cannot be read stops the handle (rule R16), and so does a state that is gone (rule R26).
+ * 4. A state that cannot be read stops the handle (rule R16), and so does a state that is gone (rule R26), and a
+ *    store that is closed.
  * 5. Nothing ends in silence: whatever else ends the consumer is logged and counted, and ends the handle.
  */
 import * as Cause from "effect/Cause"
@@ -28,6 +29,7 @@ import { logError, logWarning } from "../../observing/logging.ts"
 import { traced } from "../../observing/tracing.ts"
 import { report } from "../../observing/unforeseen.ts"
 import * as Envelopes from "../../queue/envelope.ts"
+import { isClosed } from "../../tenant/lifetime.ts"
 import { transact } from "../../transactions/loop.ts"
 import { awaitWatch } from "../../transactions/watching.ts"
 import { runActions } from "../handling/actions.ts"
@@ -77,7 +79,8 @@ type RunLock<E> = (acquired: Acquired) => Effect.Effect<void, BackendError | Unr
 export const paceOf = (server: Server, nowMillis = 0): Pace => ({
   limit: server.options.consumeK,
   mayRest: true,
-  mayLock: true,
+  lockPlace: undefined,
+  anewMillis: -Infinity,
   timers: { dueMillis: server.isHosted ? Infinity : 0, lookedMillis: nowMillis },
   seen: [],
   at: 0,
@@ -225,6 +228,10 @@ const live = Effect.fnUntraced(function*(server: Server) {
     if (error instanceof Unreadable) {
       yield* stopUnreadable(server, error)
       return
+    }
+    if (error?._tag === "BackendError" && error.reason._tag === "Closed" && (yield* isClosed(server.tenant.backend))) {
+      stop(server, "its store was closed")
+      return yield* logWarning(`${server.name}: stops, because its store was closed`)
     }
     // what a locked handler died of has been logged and counted
     if (!(error instanceof LockedCrash)) yield* failed(server, pace, exit.cause)

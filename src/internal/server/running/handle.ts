@@ -29,7 +29,7 @@ import { check, type Checked, type Sent, toBytes } from "../sending/messages.ts"
 import { runningIn, type Within } from "../sending/within.ts"
 import { timersOf } from "../timers/client.ts"
 import { close } from "./closing.ts"
-import type { Direct, Progress } from "./direct.ts"
+import { type Direct, type Progress, TO_QUEUE } from "./direct.ts"
 import { runInline, runPriority } from "./immediate.ts"
 
 /** A handler's input from a message that does not go through the queue, as if it had. */
@@ -87,12 +87,12 @@ const unlessEnded = <A, E>(
       : effect
   )
 
-/** What waits ends when the handle ends (2). */
+/** What waits ends when the handle ends (2), or the host of a hosted server. */
 const untilEnded = <A, E>(server: Server, effect: Effect.Effect<A, E>) =>
   Effect.raceFirst(
     effect,
     Effect.flatMap(
-      Deferred.await(server.ended),
+      Deferred.await((server.host ?? server).ended),
       (end) => Effect.andThen(Effect.yieldNow, Effect.fail(endError(server, end)))
     )
   )
@@ -119,6 +119,15 @@ const throughQueue: Way = (server, checked, call) => untilEnded(server, Clients.
 
 const UNSENT: Sent = { trace: undefined, millis: 0 }
 
+/** An inline call that may lock needs a place of its host; it waits for one in the queue. */
+const runInPlace: typeof runInline = (server, input, progress) => {
+  if (server.host === undefined || !input.message.locks) return runInline(server, input, progress)
+  const place = server.host.sparePlace()
+  return place === undefined
+    ? Effect.sync(() => progress(TO_QUEUE))
+    : Effect.ensuring(runInline(server, input, progress), Effect.sync(place.leave))
+}
+
 const inline: Way = (server, checked, call) => {
   // what the queue would not take is refused here too: whether a call runs inline is nobody's concern
   const fits = toBytes(server, checked, call.caller, UNSENT)
@@ -128,7 +137,7 @@ const inline: Way = (server, checked, call) => {
       server,
       checked,
       call,
-      Effect.flatMap(inScope(server, (progress) => runInline(server, input, progress)), (progress) => {
+      Effect.flatMap(inScope(server, (progress) => runInPlace(server, input, progress)), (progress) => {
         switch (progress._tag) {
           case "Handled":
             return Effect.succeed(progress.answer!)

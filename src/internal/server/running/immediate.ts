@@ -243,9 +243,11 @@ const failed = (
   )
 }
 
-/** The failure of what came too late. */
-const ended = (server: Server): Effect.Effect<never, Failure> =>
-  Effect.flatMap(Deferred.await(server.ended), (end) => Effect.fail(endError(server, end)))
+/** What came too late fails, unless a host loads the server again. */
+const ended = (server: Server): Effect.Effect<Progress, Failure> =>
+  server.host !== undefined && !Deferred.isDoneUnsafe(server.host.ended)
+    ? Effect.succeed(TO_QUEUE)
+    : Effect.flatMap(Deferred.await(server.ended), (end) => Effect.fail(endError(server, end)))
 
 /** What the store refuses of a message is its crash. */
 const crashOf = (direct: Direct, held: Held) => (error: BackendError | Crash | Unreadable | ServerKilled | Locked) =>

@@ -1,0 +1,54 @@
+/** Servers that count, in a world without faults: for tests of what hosts do over minutes. */
+import { it } from "@effect/vitest"
+import { Effect, Layer, Logger, Schema, type Scope } from "effect"
+import { type Backend, DgenServer, Tenant } from "effect-dgen"
+import { run, type World } from "../../src/testing/Simulation.ts"
+
+export class Bee extends DgenServer.Service<Bee>()("Bee", {
+  state: Schema.Int,
+  hosted: true,
+  messages: {
+    Fly: DgenServer.cast(),
+    Count: DgenServer.call({ success: Schema.Int }),
+    Stop: DgenServer.call(),
+    /** Its payload says whether it takes the lock. */
+    Wait: DgenServer.call({ payload: Schema.Boolean, locks: true })
+  }
+}) {}
+
+const behaviour = Bee.behaviour({
+  init: Effect.succeed(0),
+  handlers: {
+    Fly: (_, state) => DgenServer.noReply(state + 1),
+    Count: (_, state) => DgenServer.reply(state + 1, state + 1),
+    Stop: (_, state) => DgenServer.stop("tired", state + 1),
+    Wait: (locks, state) => locks ? DgenServer.lock(state) : DgenServer.reply(undefined, state)
+  }
+})
+
+export const tenant = Tenant.layer(["bees"])
+
+/** A host whose locked handler runs `wait`. */
+export const hosting = (options: DgenServer.HostOptions = {}, wait: Effect.Effect<void> = Effect.void) =>
+  Bee.hostLayer(behaviour, { lockTimeout: "1 hour", ...options }).pipe(
+    Layer.provide(Bee.lockedLayer({ Wait: (_, state) => Effect.as(wait, DgenServer.reply(undefined, state)) }))
+  )
+
+/** The program of a process that hosts. */
+export const host = Layer.launch(hosting()).pipe(Effect.provide(tenant))
+
+export const tuidOf = (bee: number) => ["bee", bee]
+
+/** The clients of so many servers. */
+export const swarm = (length: number, from = 0) =>
+  Effect.all(Array.from({ length }, (_, bee) => Bee.client({ tuid: tuidOf(from + bee) })))
+
+/** Runs a program of the tenant in a world without faults. */
+export const test = (
+  title: string,
+  program: (world: World) => Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>
+) =>
+  it.live(title, () =>
+    run({ seed: 1 }, (world) => Effect.provide(Effect.scoped(program(world)), tenant)).pipe(
+      Effect.provide(Logger.layer([]))
+    ))

@@ -1,0 +1,88 @@
+/** What a host owes the other servers, and the other callers, while one locks, stops, or holds up its end. */
+import { assert, describe } from "@effect/vitest"
+import { Effect, Exit, Fiber, Layer, Scope } from "effect"
+import { inside, tapped } from "../suites/server/support.ts"
+import { host, hosting, swarm, tenant, test as simulated } from "./bees.ts"
+
+const together = { concurrency: "unbounded" } as const
+const patient = { timeout: "10 minutes" } as const
+
+/** Another tenant layer, whose commits take their time: so that several are under way at once. */
+const far = tapped({ before: () => Effect.sleep("5 millis") })
+
+const test: typeof simulated = (title, program) =>
+  simulated(title, (world) => Effect.flatMap(far, (context) => inside(context)(program(world))))
+
+/** A locked handler of a second, and how many of them ran at a time. */
+const crowd = () => {
+  const seen = { now: 0, most: 0 }
+  const wait = Effect.gen(function*() {
+    seen.most = Math.max(seen.most, ++seen.now)
+    yield* Effect.sleep("1 second")
+    seen.now--
+  })
+  return { seen, wait }
+}
+
+describe("maxLocked", () => {
+  for (const where of ["another process", "the host's process"]) {
+    test(`holds for calls that come together from ${where}`, () =>
+      Effect.gen(function*() {
+        const { seen, wait } = crowd()
+        const layer = hosting({ maxLocked: 3 }, wait)
+        if (where === "another process") yield* inside(yield* far)(Layer.build(layer))
+        else yield* Layer.build(layer)
+        yield* Effect.forEach(yield* swarm(100), (bee) => bee.call("Wait", true, patient), together)
+        assert.strictEqual(seen.most, 3)
+      }))
+  }
+
+  test("lets all go on who waited for a place, also behind those who need none after all", (world) =>
+    Effect.gen(function*() {
+      const layer = hosting({ maxLocked: 1 }, Effect.sleep("10 seconds"))
+      yield* world.spawn("host", Effect.provide(Layer.launch(layer), tenant))
+      const bees = yield* swarm(6)
+      const calls = yield* Effect.forEach(
+        bees,
+        (bee, index) => Effect.delay(Effect.forkChild(bee.call("Wait", index === 0, patient)), "1 second")
+      )
+      yield* bees[1]!.kill
+      yield* Fiber.joinAll(calls.slice(2))
+    }))
+})
+
+describe("a hosted server that stops", () => {
+  for (const consumeK of [1, 7]) {
+    test(`fails that call alone: those behind it are answered (consumeK ${consumeK})`, () =>
+      Effect.gen(function*() {
+        yield* Layer.build(hosting({ consumeK }))
+        const bee = (yield* swarm(1))[0]!
+        const [stopped, ...counts] = yield* Effect.all(
+          [Effect.flip(bee.call("Stop")), bee.call("Count"), bee.call("Count")],
+          together
+        )
+        assert.deepStrictEqual([stopped._tag, counts.toSorted()], ["ServerStopped", [2, 3]])
+      }))
+  }
+})
+
+describe("a host", () => {
+  test("hands its share over when its end begins, however long its grace is", (world) =>
+    Effect.gen(function*() {
+      const scope = yield* Scope.fork(yield* Effect.scope)
+      yield* Layer.buildWithScope(hosting({ grace: "5 minutes" }, Effect.never), scope)
+      const [slow, ...others] = yield* swarm(30)
+      yield* Effect.forkChild(slow!.call("Wait", true, patient))
+      yield* world.spawn("other host", host)
+      yield* Effect.sleep("30 seconds")
+      yield* Effect.forkChild(Scope.close(scope, Exit.void), { startImmediately: true })
+      yield* Effect.sleep(1)
+      yield* Effect.forEach(others, (bee) => bee.call("Count", undefined, { timeout: "4 seconds" }), together)
+    }))
+
+  test("is one a definition and process, also of two that are built at one moment", () =>
+    Effect.gen(function*() {
+      const exits = yield* Effect.forEach([hosting(), hosting()], (layer) => Effect.exit(Layer.build(layer)), together)
+      assert.lengthOf(exits.filter(Exit.isSuccess), 1)
+    }))
+})

@@ -1,0 +1,54 @@
+/** What runs in a scope that is still open when its tenant's layer, or its store, has closed: it ends, and tries no more. */
+import { assert, describe, it } from "@effect/vitest"
+import { Effect, Exit, Layer, Schema, Scope } from "effect"
+import { DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { hosting } from "../simulation/bees.ts"
+import { pass } from "../suites/jobs/support.ts"
+import { keptLogs } from "../suites/server/support.ts"
+
+class Lone extends DgenServer.Service<Lone>()("Lone", { state: Schema.Int, messages: { Ping: DgenServer.call() } }) {}
+
+const behaviour = Lone.behaviour({
+  init: Effect.succeed(0),
+  handlers: { Ping: (_, state) => DgenServer.reply(undefined, state) }
+})
+
+const Mail = Jobs.make("mail", { data: Schema.String })
+
+const tenant = Tenant.layer(["outliving"])
+
+const minutes = Effect.repeat(pass("10 seconds"), { times: 20 })
+
+const layers: Record<string, Layer.Layer<never, unknown, Tenant.Tenant>> = {
+  "a server": Lone.layer(behaviour),
+  "a host": hosting(),
+  "a worker": Mail.workerLayer(() => Effect.never, { grace: 0 }),
+  "a worker of batches": Mail.batchWorkerLayer(() => Effect.never, { grace: 0 }),
+  "a schedule": Mail.cronLayer("often", { cron: "* * * * *", data: "hello" })
+}
+
+describe("what outlives its store", () => {
+  for (const [what, layer] of Object.entries(layers)) {
+    it.effect(`${what} ends with its tenant's layer`, () => {
+      const logs = keptLogs()
+      return Effect.gen(function*() {
+        const used = Effect.all([Layer.build(layer), Tenant.transact(Mail.add(1, "hello")), pass("1 second")])
+        yield* Effect.provide(used, Layer.provide(tenant, MemoryBackend.layer))
+        yield* minutes
+        assert.deepStrictEqual(logs.lines.slice(0, 1), [])
+      }).pipe(Effect.provide(logs.layer))
+    })
+  }
+
+  it.effect("a server whose store is closed under its tenant's layer stops, and says why", () =>
+    Effect.gen(function*() {
+      const scope = yield* Scope.fork(yield* Effect.scope)
+      const store = yield* Layer.buildWithScope(MemoryBackend.layer, scope)
+      const context = yield* Effect.provideContext(Layer.build(tenant), store)
+      const lone = yield* Effect.provideContext(Lone.start(behaviour, { tuid: ["Lone"] }), context)
+      yield* Scope.close(scope, Exit.void)
+      yield* minutes
+      const error = yield* Effect.flip(lone.call("Ping"))
+      assert.deepInclude({ ...error }, { _tag: "ServerStopped", reason: "its store was closed" })
+    }).pipe(Effect.provide(keptLogs().layer)))
+})
