@@ -38,7 +38,7 @@ import type { PureRunner } from "./purity.ts"
 type Stored = StateCodec.Stored<unknown>
 
 /** What the parts of a running server share. */
-export interface Server {
+export interface Server extends Ending {
   readonly definition: Definition
   /** Its definition's name and its tuid, for people to read. */
   readonly name: string
@@ -54,18 +54,44 @@ export interface Server {
   readonly context: Context.Context<never>
   /** Whether a host runs it: any message makes it, and its entry says that it has something to do. */
   readonly isHosted: boolean
+  /** What that host lends it. */
+  readonly host?: Lent | undefined
   readonly metrics: ServerMetrics
-  readonly ended: Deferred.Deferred<End>
   readonly expired: Deferred.Deferred<void>
   /** Whether the grace period has begun. */
   isClosing: boolean
   cache: Saved | undefined
   /** When the first key of a started server ends, as far as its consumer knows. */
   keysDueMillis: number
-  /** The calls that wait, and end with the handle (3); made for the first one. */
-  onEnd: Set<() => void> | undefined
   /** Ends the wait of a consumer that has nothing to do. */
   wakeIdle: (() => void) | undefined
+}
+
+/** A claim to one of a host's places for locked handlers. */
+export interface LockPlace {
+  /** Whether it has a place: one that it had, or one that was free. */
+  readonly take: () => boolean
+  readonly leave: () => void
+}
+
+/** What calls wait until: the end of a handle, or of a host. */
+interface Ending {
+  readonly ended: Deferred.Deferred<End>
+  /** The calls that wait (3); made for the first one. */
+  onEnd?: Set<() => void> | undefined
+}
+
+/** Says that the end has come; whether that is news. */
+export const tellEnd = (ending: Ending, why: End): boolean => {
+  if (!Deferred.doneUnsafe(ending.ended, Exit.succeed(why))) return false
+  ending.onEnd?.forEach((ended) => ended())
+  return true
+}
+
+/** What a server has of its host. Calls wait until the host's end: a server that stops is loaded again for them. */
+export interface Lent extends Ending {
+  /** A place for the lock of an inline call, if one is free. */
+  readonly sparePlace: () => LockPlace | undefined
 }
 
 /** Why a handle takes no messages any more. */
@@ -126,6 +152,7 @@ export const make = (
   keys: parts.keys,
   context: parts.context,
   isHosted: parts.isHosted,
+  host: parts.host,
   name: `${parts.definition.name} ${parts.keys.tuidText}`,
   codec: StateCodec.make(parts.definition.state),
   inFlight: new InFlight(),
@@ -140,8 +167,7 @@ export const make = (
 })
 
 const end = (server: Server, why: End): void => {
-  if (!Deferred.doneUnsafe(server.ended, Exit.succeed(why))) return
-  server.onEnd?.forEach((ended) => ended())
+  if (!tellEnd(server, why)) return
   atRest(server)
   server.wakeIdle?.()
 }

@@ -30,7 +30,7 @@ import { check, type Checked, type Sent, toBytes } from "../sending/messages.ts"
 import { contextIn, type Within } from "../sending/within.ts"
 import { timersOf } from "../timers/client.ts"
 import { close } from "./closing.ts"
-import type { Direct, Progress } from "./direct.ts"
+import { type Direct, type Progress, TO_QUEUE } from "./direct.ts"
 import { runInline, runPriority } from "./immediate.ts"
 
 /** A handler's input from a message that does not go through the queue, as if it had. */
@@ -84,13 +84,14 @@ const unlessEnded = <A, E>(
       : effect
   )
 
-/** What waits ends when the handle ends (2). */
+/** What waits ends when the handle ends (2), or the host of a hosted server. */
 const untilEnded = <A, E>(server: Server, effect: Effect.Effect<A, E>) =>
   unlessCut(effect, (cut: (error: Effect.Effect<ServerStopped | ServerKilled>) => void) => {
+    const ending = server.host ?? server
     const ended = () =>
-      cut(Effect.flatMap(Deferred.await(server.ended), (end) => Effect.as(Effect.yieldNow, endError(server, end))))
-    const waiting = server.onEnd ??= new Set()
-    if (isEnded(server)) ended()
+      cut(Effect.flatMap(Deferred.await(ending.ended), (end) => Effect.as(Effect.yieldNow, endError(server, end))))
+    const waiting = ending.onEnd ??= new Set()
+    if (Deferred.isDoneUnsafe(ending.ended)) ended()
     else waiting.add(ended)
     return () => waiting.delete(ended)
   })
@@ -117,6 +118,15 @@ const throughQueue: Way = (server, checked, call) => untilEnded(server, Clients.
 
 const UNSENT: Sent = { trace: undefined, millis: 0 }
 
+/** An inline call that may lock needs a place of its host; it waits for one in the queue. */
+const runInPlace: typeof runInline = (server, input, progress) => {
+  if (server.host === undefined || !input.message.locks) return runInline(server, input, progress)
+  const place = server.host.sparePlace()
+  return place === undefined
+    ? Effect.sync(() => progress(TO_QUEUE))
+    : Effect.ensuring(runInline(server, input, progress), Effect.sync(place.leave))
+}
+
 const inline: Way = (server, checked, call) => {
   // what the queue would not take is refused here too: whether a call runs inline is nobody's concern
   const fits = toBytes(server, checked, call.caller, UNSENT)
@@ -126,7 +136,7 @@ const inline: Way = (server, checked, call) => {
       server,
       checked,
       call,
-      Effect.flatMap(inScope(server, (progress) => runInline(server, input, progress)), (progress) => {
+      Effect.flatMap(inScope(server, (progress) => runInPlace(server, input, progress)), (progress) => {
         switch (progress._tag) {
           case "Handled":
             return Effect.succeed(progress.answer!)
