@@ -6,6 +6,7 @@
 import { Context, Effect, Layer, Schema } from "effect"
 import { Backend, type BackendError, DgenServer, FoundationDbBackend, Tenant } from "effect-dgen"
 import { fork } from "node:child_process"
+import { once } from "node:events"
 import { findFoundationDb, whySkipped } from "../scripts/foundationDb.mjs"
 import { type FdbPackage, type FdbTransaction, importPackage } from "../src/internal/foundationdb/package.ts"
 import { startCluster } from "../test/foundationdb/throwawayCluster.ts"
@@ -15,7 +16,7 @@ const CALLS = 500
 const CALLERS = 64
 const CASTS = 10_000
 const PROCESSES = 2
-const CALLS_A_PROCESS = 2_000
+const CALLS_A_PROCESS = 640
 
 class Counter extends DgenServer.Service<Counter>()("Counter", {
   state: Schema.Struct({ count: Schema.Int }),
@@ -42,7 +43,7 @@ const time = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
   })
 
 const row = (name: string, ...columns: ReadonlyArray<string>) =>
-  console.log(name.padEnd(58) + columns.map((column) => column.padStart(18)).join(""))
+  console.log(name.padEnd(58) + columns.map((column) => ` ${column}`.padStart(18)).join(""))
 
 /** Counts the conflicts of all transactions of a backend. */
 const counting = (backend: Backend.Backend["Service"], counted: { conflicts: number }): Backend.Backend["Service"] => ({
@@ -130,7 +131,7 @@ const single = (clusterFile: string) =>
     row("call, inline", one.toFixed(3), `${(one / base).toFixed(2)} x bare`)
     row("call, through the queue", two.toFixed(3), `${(two / base).toFixed(2)} x bare`)
     const total = CALLERS * CALLS / 10
-    for (const [title, server] of [["consumeK 1", inline], ["consumeK 100", queued]] as const) {
+    for (const [title, server, alone] of [["consumeK 1", inline, one], ["consumeK 100", queued, two]] as const) {
       let longest = 0
       const millis = yield* time(Effect.map(many(server as Counter["Service"]), (found) => {
         longest = found
@@ -140,6 +141,7 @@ const single = (clusterFile: string) =>
         (millis / total).toFixed(3),
         `${(total / millis * 1000).toFixed(0)}/s`,
         `${(base * total / millis).toFixed(1)} x bare`,
+        `${(alone * total / millis).toFixed(1)} x one`,
         `longest ${longest.toFixed(0)} ms`
       )
     }
@@ -187,10 +189,12 @@ const together = async (clusterFile: string, servers: number) => {
     () => fork(import.meta.filename, [clusterFile, String(servers)], { execArgv: ["--conditions=effect-dgen-source"] })
   )
   const next = () => Promise.all(children.map((child) => new Promise<any>((resolve) => child.once("message", resolve))))
+  const exits = children.map((child) => once(child, "exit"))
   await next()
   const ended = next()
   for (const child of children) child.send("go")
   const reports = await ended
+  await Promise.all(exits)
   const calls = PROCESSES * CALLS_A_PROCESS
   const millis = Math.max(...reports.map((report) => report.millis))
   const conflicts = reports.reduce((sum, report) => sum + report.conflicts, 0)

@@ -1,6 +1,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Logger, Schedule, Scope } from "effect"
 import { Backend, type BackendError, Tenant, Transaction } from "effect-dgen"
+import { vi } from "vitest"
 import { make } from "../../src/internal/foundationdb/layer.ts"
 import { Ledger, ledger, ledgerActions } from "../suites/server/ledger.ts"
 import { bytes, commit, get, outcome, point, put, range, within, write } from "../support/driver.ts"
@@ -36,6 +37,21 @@ const gate = () => {
 }
 
 describe("FoundationDbBackend's driver", () => {
+  it.live("takes a read that nobody answers for a cluster that is away, and not for a transaction that is too long", () =>
+    withFake((backend, fake) =>
+      Effect.gen(function*() {
+        const now = yield* Effect.acquireRelease(Effect.sync(() => vi.spyOn(performance, "now")), (spy) =>
+          Effect.sync(() => spy.mockRestore()))
+        fake.onRead = () => {
+          now.mockReturnValue(performance.now() + 10_000)
+          return Promise.reject(fdbError(1031))
+        }
+        const reader = yield* backend.begin
+        assert.strictEqual(yield* outcome(get(reader, "k")), "Unavailable")
+        assert.strictEqual(yield* outcome(get(reader, "k")), "TransactionTooOld")
+      })
+    ))
+
   it.live("adds the read conflicts before the mutations, which would hide them", () =>
     withFake((backend, fake) =>
       Effect.gen(function*() {

@@ -81,7 +81,7 @@ const reasonOf = (cause: FdbError, doing: Doing, elapsedMillis: number): Backend
   })
 }
 
-/** The error of a failed operation of a transaction that began to read `elapsedMillis` ago. */
+/** The error of a failed operation of a transaction that had been reading for `elapsedMillis` when it asked. */
 export const toBackendError = (cause: unknown, doing: Doing, elapsedMillis = 0): BackendError.BackendError => {
   if (BackendError.isBackendError(cause)) return cause
   if (isFdbError(cause)) return new BackendError.BackendError({ reason: reasonOf(cause, doing, elapsedMillis) })

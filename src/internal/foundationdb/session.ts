@@ -87,9 +87,11 @@ export class FoundationDbSession {
   /** Awaits an operation of the client (1). */
   run<A>(operation: () => Promise<A>, doing: Doing, elapsedMillis: () => number): Effect.Effect<A, BackendError> {
     return Effect.callback((resume) => {
+      // the wait for a cluster that does not answer is not the age of the transaction
+      const ageMillis = elapsedMillis()
       const failed = (cause: unknown) =>
         resume(Effect.fail(
-          this.#closed && doing === "read" ? closedError() : toBackendError(cause, doing, elapsedMillis())
+          this.#closed && doing === "read" ? closedError() : toBackendError(cause, doing, ageMillis)
         ))
       let promise: Promise<A>
       try {

@@ -356,8 +356,7 @@ const finish = <A, E>(
     accepted(done, observer, thrown)
   }
   return Effect.matchEffect(takeStep(state.driver.commit(state.request(), accept)), {
-    onSuccess: (versionstamp) => {
-      state.versionstamp = versionstamp
+    onSuccess: () => {
       if (slot !== undefined) slot.isAwaited = false
       accept()
       committed(state, thrown)

@@ -87,7 +87,6 @@ export class TransactionState {
   pendingReads = 0
   /** Called after each of them. */
   onReadSettled: (() => void) | undefined
-  versionstamp: Uint8Array | undefined
   /** Run once the body has succeeded: for writes with a versionstamp, which the body itself could not read again. */
   readonly beforeCommit: Array<() => void> = []
   /** Run when later transactions of this process read the writes: for wake-ups. The commit may still fail. */

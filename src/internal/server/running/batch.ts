@@ -131,6 +131,8 @@ export const batchBody = Effect.fnUntraced(function*(
   pace: Pace
 ): Effect.fn.Return<Batch, Crash | Unreadable, Transaction> {
   const state = yield* Transaction
+  // a try that fails before it has come to a message is the fault of none
+  pace.seen = []
   const [bytes, peeked] = yield* allReads([
     state.get(server.keys.head),
     // one more than it takes shows whether these are the last ones

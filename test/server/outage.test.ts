@@ -1,0 +1,51 @@
+/** A store that falls silent in the middle of a batch is the fault of no message. */
+import { assert, it } from "@effect/vitest"
+import { Effect, Layer, Logger, Schema } from "effect"
+import { Backend, BackendError, DgenServer, Tenant } from "effect-dgen"
+import { Simulation } from "effect-dgen/testing"
+
+class Attempts extends DgenServer.Service<Attempts>()("Attempts", {
+  state: Schema.Array(Schema.Int),
+  messages: { Note: DgenServer.cast() }
+}) {}
+
+const tooOld = new BackendError.BackendError({ reason: new BackendError.TransactionTooOld({ message: "no answer" }) })
+
+it.live("a message is not charged for a store that answers nothing until its transaction gives up", () =>
+  Simulation.run({ seed: 1 }, () =>
+    Effect.gen(function*() {
+      const backend = yield* Backend.Backend
+      let phase: "before" | "silent" | "back" = "before"
+      const ask = <A, E>(step: Effect.Effect<A, E>) =>
+        Effect.suspend((): Effect.Effect<A, E | BackendError.BackendError> =>
+          phase === "silent" ? Effect.delay(Effect.fail(tooOld), "5 seconds") : step
+        )
+      const begin = Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
+        ...driver,
+        get: (key) => ask(driver.get(key)),
+        commit: (request, accepted) => ask(driver.commit(request, accepted))
+      }))
+      const behaviour = Attempts.behaviour({
+        init: Effect.succeed([]),
+        handlers: {
+          Note: (_, attempts, { attempt }) => {
+            if (phase === "before") phase = "silent"
+            return DgenServer.noReply([...attempts, attempt])
+          }
+        }
+      })
+      // the consumer says that it has given up
+      const logger = Logger.make(() => void (phase = "back"))
+      yield* Effect.gen(function*() {
+        const server = yield* Attempts.start(behaviour, { tuid: ["one"], deadLetterThreshold: 1 })
+        yield* server.cast("Note")
+        yield* Effect.sleep("2 minutes")
+        assert.deepStrictEqual(yield* server.state, [1])
+      }).pipe(
+        Effect.scoped,
+        Effect.provide([
+          Layer.provide(Tenant.layer(["outage"]), Layer.succeed(Backend.Backend, { ...backend, begin })),
+          Logger.layer([logger])
+        ])
+      )
+    })))
