@@ -113,7 +113,7 @@ export interface Pace extends Held {
   anewMillis: number
   /** When the server's timers have to be looked at, and when they were. */
   timers: { readonly dueMillis: number; readonly lookedMillis: number }
-  /** The messages of the batch that runs. */
+  /** The messages of the try that runs, once it has come to them: one that fails before is the fault of none. */
   seen: ReadonlyArray<Queue.Item>
   /** Which of them is being handled. */
   at: number
@@ -131,8 +131,6 @@ export const batchBody = Effect.fnUntraced(function*(
   pace: Pace
 ): Effect.fn.Return<Batch, Crash | Unreadable, Transaction> {
   const state = yield* Transaction
-  // a try that fails before it has come to a message is the fault of none
-  pace.seen = []
   const [bytes, peeked] = yield* allReads([
     state.get(server.keys.head),
     // one more than it takes shows whether these are the last ones

@@ -96,12 +96,14 @@ export const turn = <E = never>(
   pace: Pace,
   runLock: RunLock<E>
 ): Effect.Effect<Batch, Crash | Unreadable | BackendError | E> => {
+  pace.seen = []
   const run = transact(server.tenant, batchBody(server, pace), {
     retried: (error, tries) => {
       const { _tag } = error.reason
       // whoever pushes again and again must not be met again and again
       if (_tag === "Conflict") pace.mayRest = false
       if (_tag === "TransactionTooOld" || _tag === "Conflict" && tries > CONFLICTS_LIMIT) pace.limit = halved(pace)
+      pace.seen = []
       retried(server, error)
     }
   })
