@@ -87,7 +87,6 @@ export class TransactionState {
   pendingReads = 0
   /** Called after each of them. */
   onReadSettled: (() => void) | undefined
-  versionstamp: Uint8Array | undefined
   /** Whether it may guess, whether it has, and which version (`guessing.ts`). */
   mayGuess = false
   hasGuessed = false
