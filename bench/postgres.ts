@@ -130,7 +130,7 @@ const sizes = Effect.gen(function*() {
     const call = yield* each(counter.call("Add", { by: 1 }), 1, ROUND_MILLIS)
     const tables = yield* Effect.promise(() => Promise.all(["log", "data"].map(size)))
     const seconds = ((performance.now() - start) / 1_000).toFixed(0)
-    console.log(`${seconds} s, ${when}: ${tables.join(", ")}, a call ${call.toFixed(1)} ms`)
+    console.log(`${seconds} s, ${when}: ${tables.join(", ")}, a queued call ${call.toFixed(1)} ms`)
   })
   const batches = Math.ceil(Number(options.messages) / BATCH / LOOKS)
   for (let look = 1; look <= LOOKS; look++) {

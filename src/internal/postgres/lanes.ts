@@ -27,7 +27,8 @@ const isNumber = (first: number | undefined): first is number =>
 export const laneOf = (key: Uint8Array): Lane =>
   isNumber(key[0]) ? Keys.toText(key.subarray(0, 2 + key[0] - NUMBER_FIRST)) : ""
 
-const isWithin = (lane: Lane, { begin, end }: KeyRange): boolean => {
+/** Whether a range that begins in a lane ends in it. */
+export const isWithin = (lane: Lane, { begin, end }: KeyRange): boolean => {
   if (laneOf(end) === lane) return lane !== "" || !((begin[0] ?? 0) < NUMBER_FIRST && (end[0] ?? 0) > NUMBER_LAST)
   return lane !== "" && Tuple.equalsBytes(end, Tuple.strinc(Keys.fromText(lane)))
 }

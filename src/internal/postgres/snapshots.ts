@@ -15,6 +15,7 @@ import type { BackendError } from "../../BackendError.ts"
 import * as Keys from "../data/keys.ts"
 import type { Connection } from "./connection.ts"
 import { closedError, isLost, overTime, toBackendError } from "./errors.ts"
+import { Floors, type Moment } from "./floors.ts"
 import type { Lane } from "./lanes.ts"
 import * as Literals from "./literals.ts"
 import type { Pool } from "./pool.ts"
@@ -44,17 +45,22 @@ const plain = (bytes: Uint8Array): Uint8Array => new Uint8Array(bytes)
 
 const toVersion = (bytes: Uint8Array): bigint => new DataView(bytes.buffer, bytes.byteOffset).getBigInt64(0)
 
+/** Where the ranges begin that have floors. */
+type Fronts = ReadonlyMap<Ask, string | undefined>
+
 /** The call that reads all that was asked for, and the version of a lane. */
-const readText = (schema: string, asks: ReadonlyArray<Ask>, lane: Lane | undefined): string => {
+const readText = (schema: string, asks: ReadonlyArray<Ask>, fronts: Fronts, lane: Lane | undefined): string => {
   const keys = asks.flatMap(({ key }) => key === undefined ? [] : [key])
   const ranges = asks.filter((ask): ask is Ask & { readonly range: KeyRange } => ask.range !== undefined)
   const args = [
-    lane === undefined ? "NULL" : Literals.bytea(Keys.fromText(lane)),
     Literals.byteas(keys),
-    Literals.byteas(ranges.map(({ range }) => range.begin)),
+    fronts.size === 0
+      ? Literals.byteas(ranges.map(({ range }) => range.begin))
+      : `ARRAY[${ranges.map((ask) => fronts.get(ask) ?? Literals.bytea(ask.range.begin)).join(",")}]`,
     Literals.byteas(ranges.map(({ range }) => range.end)),
     Literals.bigints(ranges.map(({ limit }) => Number.isFinite(limit) ? BigInt(limit) : undefined)),
-    Literals.booleans(ranges.map(({ reverse }) => reverse))
+    Literals.booleans(ranges.map(({ reverse }) => reverse)),
+    lane === undefined ? "NULL::bytea" : Literals.bytea(Keys.fromText(lane))
   ]
   return `SELECT i, k, v FROM ${schema}.read(${args.join(",")})`
 }
@@ -64,6 +70,7 @@ export class Snapshots {
   readonly schema: string
   readonly readers: Pool
   readonly versions: Versions
+  readonly floors: Floors
   /** Those that can be joined (1). */
   readonly open = new Map<Lane, Snapshot>()
   apartUntilMillis = 0
@@ -72,6 +79,7 @@ export class Snapshots {
     this.schema = schema
     this.readers = readers
     this.versions = versions
+    this.floors = new Floors(schema)
   }
 
   /** A snapshot that is not taken yet. Who joins asks for something at once, and leaves once. */
@@ -92,6 +100,8 @@ export class Snapshot {
   readonly #all: Snapshots
   readonly #lane: Lane
   #left = 0
+  /** Absent where the lane has no commit. */
+  #moment: Moment | undefined
   #connection: Connection | undefined
   #asks: Array<Ask> = []
   #isReading = false
@@ -132,10 +142,11 @@ export class Snapshot {
       while (this.#asks.length > 0) {
         if (this.#failure !== undefined || this.#left === this.joined) throw this.#failure ?? closedError()
         asks = this.#asks.splice(0)
-        const text = readText(this.#all.schema, asks, this.version === undefined ? this.#lane : undefined)
+        const fronts = this.#frontsOf(asks)
+        const text = readText(this.#all.schema, asks, fronts, this.version === undefined ? this.#lane : undefined)
         const [rows] = await this.#connection!.query(first + text)
         first = ""
-        this.#answer(asks, rows as unknown as ReadonlyArray<Row>)
+        this.#answer(asks, fronts, rows as unknown as ReadonlyArray<Row>)
         asks = []
       }
     } catch (cause) {
@@ -161,17 +172,33 @@ export class Snapshot {
     }
   }
 
-  #answer(asks: ReadonlyArray<Ask>, rows: ReadonlyArray<Row>): void {
+  #frontsOf(asks: ReadonlyArray<Ask>): Fronts {
+    const { floors } = this.#all
+    return new Map(
+      asks.filter(({ range }) => range && floors.has(range)).map((ask) => [ask, floors.frontOf(ask.range!)])
+    )
+  }
+
+  #answer(asks: ReadonlyArray<Ask>, fronts: Fronts, rows: ReadonlyArray<Row>): void {
     const order = [...asks.filter(({ key }) => key !== undefined), ...asks.filter(({ range }) => range !== undefined)]
     const found = new Map<Ask, Array<KeyValue>>(order.map((ask) => [ask, []]))
+    const slow = new Set<Ask>()
     for (const [index, key, value] of rows) {
-      if (index < 0) {
-        this.version = toVersion(value)
-        this.#all.versions.reached(this.#lane, this.version)
-      } else {
+      if (index === 0) this.#moment = { version: toVersion(value), time: plain(key!) }
+      else if (index < 0) slow.add(order[-index - 1]!)
+      else {
         const ask = order[index - 1]!
         found.get(ask)!.push({ key: key === null ? ask.key! : plain(key), value: plain(value) })
       }
+    }
+    if (this.version === undefined) {
+      this.version = this.#moment?.version ?? 0n
+      this.#all.versions.reached(this.#lane, this.version)
+    }
+    for (const ask of new Set([...slow, ...fronts.keys()])) {
+      if (ask.reverse || ask.limit === 0 || this.#moment === undefined) continue
+      const read = { first: found.get(ask)![0]?.key, hadFloor: fronts.get(ask) !== undefined, isSlow: slow.has(ask) }
+      this.#all.floors.found(this.#lane, this.#moment, ask.range!, read)
     }
     for (const ask of asks) ask.done(found.get(ask) ?? [])
   }

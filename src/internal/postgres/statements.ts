@@ -17,6 +17,7 @@
  * 5. Plans are made once a session, and must be good for tables of any size: whatever would read a table whole is off.
  * 6. Guesses are checked by one statement, so at one moment, before the lock is taken: it is the read that the try has not made.
  */
+import { frontStatement } from "./floors.ts"
 import { heldStatements } from "./held.ts"
 import { KEY_BYTES } from "./lanes.ts"
 import * as Literals from "./literals.ts"
@@ -43,16 +44,26 @@ const tables = (s: string): ReadonlyArray<string> => [
   `ALTER TABLE ${s}.log ADD COLUMN IF NOT EXISTS oldest bigint NOT NULL DEFAULT 0, SET (toast_tuple_target = 8160)`
 ]
 
+/** The read of a range is slow when it takes longer than this, and than so much more for each row. */
+const SLOW_MICROS = 300
+const ROW_MICROS = 5
+
+/**
+ * Rows by the number of what was asked for, keys first. Number 0 is the time and the version of the lane's newest commit; a
+ * number below says that the range was slow.
+ */
 const read = (s: string): string => `
-CREATE OR REPLACE FUNCTION ${s}.read(a_lane bytea, a_keys bytea[], a_begins bytea[], a_ends bytea[], a_limits bigint[],
-  a_reverse boolean[]) RETURNS TABLE (i int, k bytea, v bytea) LANGUAGE plpgsql STABLE ${PLANS}
+CREATE OR REPLACE FUNCTION ${s}.read(a_keys bytea[], a_begins bytea[], a_ends bytea[], a_limits bigint[],
+  a_reverse boolean[], a_lane bytea) RETURNS TABLE (i int, k bytea, v bytea) LANGUAGE plpgsql STABLE ${PLANS}
 SET enable_hashjoin = off SET enable_mergejoin = off AS $$
 DECLARE
   some_long boolean := EXISTS (SELECT FROM ${s}.long);
+  begun timestamptz;
+  found_rows bigint;
 BEGIN
   IF a_lane IS NOT NULL THEN
-    RETURN QUERY SELECT -1, NULL::bytea, int8send(COALESCE(
-      (SELECT l.version FROM ${s}.log l WHERE l.lane = a_lane ORDER BY l.version DESC LIMIT 1), 0));
+    RETURN QUERY SELECT 0, timestamptz_send(l.at), int8send(l.version) FROM ${s}.log l WHERE l.lane = a_lane
+      ORDER BY l.version DESC LIMIT 1;
   END IF;
   IF cardinality(a_keys) > 0 THEN
     RETURN QUERY SELECT q.n::int, NULL::bytea, d.value FROM unnest(a_keys) WITH ORDINALITY q(key, n)
@@ -63,6 +74,7 @@ BEGIN
     END IF;
   END IF;
   FOR n IN 1..cardinality(a_begins) LOOP
+    begun := clock_timestamp();
     IF a_reverse[n] AND some_long THEN
       RETURN QUERY SELECT n + cardinality(a_keys), u.key, u.value FROM (
         (SELECT d.key, d.value FROM ${s}.data d WHERE d.key >= a_begins[n] AND d.key < a_ends[n]
@@ -87,6 +99,10 @@ BEGIN
     ELSE
       RETURN QUERY SELECT n + cardinality(a_keys), d.key, d.value FROM ${s}.data d
         WHERE d.key >= a_begins[n] AND d.key < a_ends[n] ORDER BY d.key LIMIT a_limits[n];
+    END IF;
+    GET DIAGNOSTICS found_rows = ROW_COUNT;
+    IF clock_timestamp() - begun > (${SLOW_MICROS} + ${ROW_MICROS} * found_rows) * interval '1 microsecond' THEN
+      RETURN QUERY SELECT -n - cardinality(a_keys), NULL::bytea, NULL::bytea;
     END IF;
   END LOOP;
 END $$`
@@ -344,6 +360,7 @@ export const statements = (schema: string): ReadonlyArray<string> => {
     `CREATE SCHEMA IF NOT EXISTS ${s}`,
     ...tables(s),
     read(s),
+    frontStatement(s, PLANS),
     writeOne(s),
     plus(s),
     addOne(s),

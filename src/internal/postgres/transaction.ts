@@ -74,6 +74,8 @@ export class PostgresTransaction implements DriverTransaction, Guesses {
   }
 
   guess(range: KeyRange, value: Uint8Array | undefined): boolean {
+    // the commit would walk through what a read steps over
+    if (this.#shared.snapshots.floors.isSlow(range)) return false
     const text = Keys.toText(range.begin)
     if (text.length >= KEY_BYTES || this.#guesses?.has(text) || !this.#takesGuess(laneOf(range.begin))) return false
     this.#guesses ??= new Map()
