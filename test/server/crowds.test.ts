@@ -1,4 +1,4 @@
-/** Very many at once: inline calls that wait for one another, and timers that are due. */
+/** Very many at once: inline calls that wait for one another, servers that wake one another, and timers that are due. */
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Latch, Layer, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant, Transaction, Tuple } from "effect-dgen"
@@ -68,6 +68,23 @@ describe("inline calls", () => {
     )
   })
 
+  it.effect("are answered although those behind them call again and again", () => {
+    const gate = Latch.makeUnsafe(true)
+    return Effect.gen(function*() {
+      const server = yield* started([])
+      yield* gate.close
+      const first = yield* Effect.forkChild(server.call("Next"), { startImmediately: true })
+      const again = Effect.gen(function*() {
+        let last = 0
+        while (first.pollUnsafe() === undefined && last < 2_000) last = yield* server.call("Next")
+        return last
+      })
+      const others = yield* Effect.replicateEffect(Effect.forkChild(again, { startImmediately: true }), 2)
+      yield* gate.open
+      assert.isBelow(Math.max(...yield* Fiber.joinAll(others)), 2_000)
+    }).pipe(Effect.scoped, Effect.provide(tenantOn(committing((_, commit) => gate.whenOpen(commit)))))
+  })
+
   it.effect("of one caller begin their actions in their order, also where he had to wait for the first", () => {
     const gate = Latch.makeUnsafe(true)
     return Effect.gen(function*() {
@@ -81,6 +98,69 @@ describe("inline calls", () => {
       assert.deepStrictEqual(told, [1, 2, 3])
     }).pipe(Effect.scoped, Effect.provide(tenantOn(committing((_, commit) => gate.whenOpen(commit)))))
   })
+})
+
+describe("the stack is not used up", () => {
+  const LINKS = 1_500
+  const InMemory = Layer.provide(Tenant.layer(["crowds"]), MemoryBackend.layer)
+
+  class Link extends DgenServer.Service<Link>()("Link", {
+    state: Schema.Int,
+    messages: { Pass: DgenServer.cast(), Count: DgenServer.call({ success: Schema.Int }) },
+    actions: { Tell: Schema.Int }
+  }) {}
+
+  const link = Link.behaviour({
+    init: Effect.succeed(0),
+    handlers: {
+      Pass: (_, n, { tuid: [at] }) =>
+        at === LINKS
+          ? DgenServer.noReply(n, [Link.action("Tell", n)])
+          : Effect.as(Effect.orDie(Link.castTx("Pass", undefined, { tuid: [Number(at) + 1] })), DgenServer.noReply(n)),
+      Count: (_, n) => DgenServer.reply(n + 1, n + 1, [Link.action("Tell", n + 1)])
+    }
+  })
+
+  const started = (at: number, Tell: (n: number) => Effect.Effect<void>) =>
+    Effect.provide(Link.start(link, { tuid: [at] }), Link.actionsLayer({ Tell }))
+
+  it.effect("by servers that pass a message on", () =>
+    Effect.gen(function*() {
+      const arrived = yield* Latch.make()
+      const links = yield* Effect.forEach(numbers(LINKS), (at) => started(at, () => Effect.asVoid(arrived.open)))
+      yield* links[0]!.cast("Pass")
+      yield* arrived.await
+    }).pipe(Effect.scoped, Effect.provide(InMemory)))
+
+  it.effect("by calls whose actions call again", () =>
+    Effect.gen(function*() {
+      const arrived = yield* Latch.make()
+      const count: Effect.Effect<number> = Effect.suspend(() => Effect.orDie(server.call("Count")))
+      const server = yield* started(1, (n) => n < LINKS ? Effect.asVoid(count) : Effect.asVoid(arrived.open))
+      assert.strictEqual(yield* count, 1)
+      yield* arrived.await
+    }).pipe(Effect.scoped, Effect.provide(InMemory)))
+
+  it.effect("by hosted servers that stand in line", () =>
+    Effect.gen(function*() {
+      class Guest extends DgenServer.Service<Guest>()("Guest", {
+        state: Schema.Int,
+        hosted: true,
+        messages: { Greet: DgenServer.cast() },
+        actions: { Tell: Schema.Int }
+      }) {}
+      const guest = Guest.behaviour({
+        init: Effect.succeed(0),
+        handlers: { Greet: (_, n) => DgenServer.noReply(n + 1, [Guest.action("Tell", n)]) }
+      })
+      const [gate, all] = [yield* Latch.make(), yield* Latch.make()]
+      let told = 0
+      const Tell = () => gate.whenOpen(Effect.suspend(() => ++told === LINKS ? Effect.asVoid(all.open) : Effect.void))
+      yield* Layer.build(Layer.provide(Guest.hostLayer(guest, { concurrency: 1 }), Guest.actionsLayer({ Tell })))
+      for (const n of numbers(LINKS)) yield* Tenant.transact(Guest.castTx("Greet", undefined, { tuid: [n] }))
+      yield* gate.open
+      yield* all.await
+    }).pipe(Effect.scoped, Effect.provide(InMemory)))
 })
 
 describe("timers of hosted servers", () => {

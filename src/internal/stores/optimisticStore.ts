@@ -39,6 +39,7 @@ import type { Changes } from "./changes.ts"
 import { CommitLog, toRange } from "./commitLog.ts"
 import { History, type Present, tooOld } from "./history.ts"
 import { immediate } from "./immediate.ts"
+import { nested } from "./nesting.ts"
 import { fire, Watches } from "./watches.ts"
 
 /** What is durable: reads of the present, without waiting. They may throw a `BackendError`, or `Busy`. */
@@ -358,8 +359,10 @@ export class OptimisticStore {
     this.#accepted(commit)
     // whoever is woken runs at once, and may commit: the commit before it must be in its place
     accepted()
-    for (const range of parts.clears) this.#watches.cleared(range, parts.writes)
-    this.#watches.written(parts.writes)
+    nested(() => {
+      for (const range of parts.clears) this.#watches.cleared(range, parts.writes)
+      this.#watches.written(parts.writes)
+    })
     return exit ?? Effect.callback((register) => {
       if (exit === undefined) resume = register
       else register(exit)

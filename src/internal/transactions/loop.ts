@@ -13,7 +13,8 @@
  * 5. The loop ends: at the first success, at an error that again cannot help, or when it has spent `RETRY_LIMIT_MILLIS`.
  *    While the fate of a try is unknown it goes on whatever the observer's limit is, and if it must end then, it ends as
  *    unknown. A process that stood still has not spent that time: it goes on, and learns the fate of its try.
- * 6. No try begins when the turn of the event loop has lasted too long: timers and sockets come first (`turns.ts`).
+ * 6. No try begins when the turn of the event loop has lasted too long: timers and sockets come first (`turns.ts`). Nor does
+ *    one on a deep stack (`stores/nesting.ts`).
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -26,6 +27,7 @@ import type { BackendError } from "../../BackendError.ts"
 import * as Keys from "../data/keys.ts"
 import { report } from "../observing/unforeseen.ts"
 import { takeStep } from "../stores/immediate.ts"
+import { isDeep, nested } from "../stores/nesting.ts"
 import { refusalIn } from "./callback.ts"
 import { Transaction } from "./service.ts"
 import type { Slot, Slots } from "./slots.ts"
@@ -135,8 +137,9 @@ interface Operation<A, E> {
 
 const nextTry = <A, E>(operation: Operation<A, E>): Effect.Effect<A, E | BackendError> => {
   const run = runTry(operation)
+  const pause = isTurnOver(operation.clock) ? nextTurn : isDeep() ? Effect.yieldNow : undefined
   return Effect.flatMap(
-    isTurnOver(operation.clock) ? Effect.andThen(nextTurn, run) : run,
+    pause === undefined ? run : Effect.andThen(pause, run),
     (outcome) => outcome._tag === "Done" ? outcome.exit : afterFailure(operation, outcome)
   )
 }
@@ -301,7 +304,7 @@ const committed = (state: TransactionState, thrown: Array<unknown>): void => {
 /** A hook is nobody else's fault: what it throws is kept for the report (3). */
 const runHook = (hook: () => void, thrown: Array<unknown>): void => {
   try {
-    hook()
+    nested(hook)
   } catch (error) {
     thrown.push(error)
   }

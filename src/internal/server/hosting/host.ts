@@ -35,6 +35,7 @@ import * as Keys from "../../data/keys.ts"
 import { guarded } from "../../observing/lending.ts"
 import { logError, logWarning } from "../../observing/logging.ts"
 import { keepRunning, report } from "../../observing/unforeseen.ts"
+import { nested } from "../../stores/nesting.ts"
 import type { LocalHost, Ring } from "../../tenant/hosts.ts"
 import type { Behaviour, Effects, HostOptions } from "../definition/model.ts"
 import { atRest } from "../handling/gauges.ts"
@@ -231,7 +232,7 @@ export class Host implements LocalHost {
         if (--this.#busy === 0) this.#idle.openUnsafe()
       })
     )
-    Effect.runForkWith(this.#parts.context)(run)
+    nested(() => Effect.runForkWith(this.#parts.context)(run))
   }
 
   /** One batch of a server, and where the server goes after it. */

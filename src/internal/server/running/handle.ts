@@ -17,6 +17,7 @@ import { show } from "../../data/show.ts"
 import { traced } from "../../observing/tracing.ts"
 import { report } from "../../observing/unforeseen.ts"
 import type { Caller } from "../../queue/envelope.ts"
+import { nested } from "../../stores/nesting.ts"
 import { outside } from "../../transactions/callback.ts"
 import { CallTimeout, InvalidPayload, ServerKilled, type ServerStopped } from "../definition/errors.ts"
 import type { Client, Kind, Running } from "../definition/model.ts"
@@ -63,7 +64,7 @@ const inScope = <E>(
     )
     server.inFlight.enter()
     const within: Within = { place: server, holdsQueue: false, isOver: false }
-    Effect.runForkWith(contextIn(within, fiber.context))(work, { uninterruptible: true })
+    nested(() => Effect.runForkWith(contextIn(within, fiber.context))(work, { uninterruptible: true }))
     return Deferred.await(reached)
   })
 

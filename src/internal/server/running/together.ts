@@ -64,6 +64,9 @@ interface Line {
   readonly passing: Array<Waiting>
 }
 
+/** So often the permit is given on in one go: who gave it first is answered after that, and callers may come again for ever. */
+const PASSES_LIMIT = 256
+
 const lines = new WeakMap<Server, Line>()
 
 /** Puts a call in line. */
@@ -85,7 +88,10 @@ export const leave = (server: Server, waiting: Waiting): void => {
   waiting.next = undefined
   if (next === undefined) line.last = undefined
   else if (line.passing.push(next) === 1) {
-    for (; line.passing.length > 0; line.passing.shift()) Deferred.doneUnsafe(line.passing[0]!.permit!, Effect.void)
+    for (let passes = 1; line.passing.length > 0; passes++) {
+      Deferred.doneUnsafe(line.passing[0]!.permit!, passes < PASSES_LIMIT ? Effect.void : Effect.yieldNow)
+      line.passing.shift()
+    }
   }
 }
 
