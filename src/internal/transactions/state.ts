@@ -11,6 +11,7 @@
  * 4. `size` counts keys with their allowance, values and both ends of every conflict range (rule R5), and the limit
  *    is checked at each write, so before any store sees it.
  * 5. A read is of the moment at which it is asked for, not run: of a store in this process it is an exit already.
+ *    Only a range in which the try has written before is read when it is run, with what was written until then.
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
