@@ -9,6 +9,7 @@ import { Context, Effect, Layer } from "effect"
 import { Backend, type BackendError, FoundationDbBackend, Tenant } from "effect-dgen"
 import { afterAll } from "vitest"
 import { findFoundationDb, whySkipped } from "../../scripts/foundationDb.mjs"
+import { under } from "../support/under.ts"
 import { startCluster } from "./throwawayCluster.ts"
 
 const found = findFoundationDb()
@@ -25,22 +26,14 @@ const cluster = skipped !== undefined
 /** The cluster's file, where there is a cluster. */
 export const clusterFile = cluster?.clusterFile
 
-const root = `test-${Buffer.from(globalThis.crypto.getRandomValues(new Uint8Array(6))).toString("hex")}`
-
-/** A backend whose directories lie under the root of this run. */
-const under = (backend: Backend.Backend["Service"]): Backend.Backend["Service"] => ({
-  ...backend,
-  directory: {
-    open: (names) => backend.directory.open([root, ...names]),
-    remove: (names) => backend.directory.remove([root, ...names])
-  }
-})
+/** The directory of this run. */
+export const root = `test-${Buffer.from(globalThis.crypto.getRandomValues(new Uint8Array(6))).toString("hex")}`
 
 const layer: Layer.Layer<Backend.Backend, BackendError.BackendError> = Layer.effect(
   Backend.Backend,
   Effect.map(
     Layer.build(FoundationDbBackend.layer({ clusterFile })),
-    (context) => under(Context.get(context, Backend.Backend))
+    (context) => under([root], Context.get(context, Backend.Backend))
   )
 )
 

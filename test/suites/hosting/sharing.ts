@@ -372,6 +372,13 @@ export const sharingSuite = (name: string, backend: Store): void => {
         }
         const long = yield* Effect.flip(Cart.client({ tuid: ["cart", "x".repeat(2_000)] }))
         assert.strictEqual(long._tag, "InvalidTuid")
+        const definition = { state: Schema.Int, messages: {} }
+        assert.throws(() => DgenServer.Service<Cart>()("x".repeat(257), { ...definition, hosted: true }), /256/)
+        const Lone: any = DgenServer.Service<Cart>()("Lone", definition)
+        const lone: Layer.Layer<never, Error> = Lone.hostLayer(
+          Lone.behaviour({ init: Effect.succeed(0), handlers: {} })
+        )
+        assert.include((yield* Effect.flip(Layer.build(lone))).message, `"hosted" must be true`)
         yield* host()
         assert.strictEqual((yield* build({}))._tag, "InvalidOption")
       })

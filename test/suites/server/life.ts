@@ -293,7 +293,7 @@ export const lifeSuite = (name: string, backend: Store) => {
         const { pop } = yield* keysOf(["Mill"])
         const tenant = yield* tapped({
           before: ({ mutations }) =>
-            mutations.some((mutation) => mutation.op === "add" && touches(pop)(mutation))
+            mutations.some(touches(pop))
               ? Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go))
               : Effect.void
         })

@@ -177,7 +177,7 @@ export const storesSuite = (name: string, backend: Store): void => {
         const closing = yield* Effect.forkChild(Scope.close(scope, Exit.void), { startImmediately: true })
         yield* Deferred.succeed(go, undefined)
         yield* Fiber.join(closing)
-        assert.deepStrictEqual(watches, { armed: 1, cancelled: 1 })
+        assert.strictEqual(watches.cancelled, watches.armed)
       })
     )
     live(

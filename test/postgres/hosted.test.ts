@@ -1,0 +1,4 @@
+import { allServerHosted } from "../suites/hosting/servers.ts"
+import { layer } from "./support.ts"
+
+allServerHosted("PostgresBackend", layer)

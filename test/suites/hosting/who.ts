@@ -1,0 +1,27 @@
+/** What a test and its processes share: the store by its name, and servers that say which process runs them. */
+import { Effect, Layer, Schema } from "effect"
+import { Backend, DgenServer, FoundationDbBackend } from "effect-dgen"
+import * as Stores from "../../soak/store.ts"
+import { under } from "../../support/under.ts"
+
+const CLUSTER = "foundationdb:"
+
+/** A SQLite file, the URL of a PostgreSQL server, or `foundationdb:` and a cluster file; its tenants lie under `root`. */
+export const backendOf = (store: string, root: string) =>
+  Layer.provide(
+    Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (backend) => under(root.split("/"), backend))),
+    store.startsWith(CLUSTER)
+      ? FoundationDbBackend.layer({ clusterFile: store.slice(CLUSTER.length) })
+      : Stores.backendOf(store)
+  )
+
+export class Who extends DgenServer.Service<Who>()("Who", {
+  state: Schema.Int,
+  hosted: true,
+  messages: { Ask: DgenServer.call({ success: Schema.Struct({ pid: Schema.Int, count: Schema.Int }) }) }
+}) {}
+
+export const whoBehaviour = Who.behaviour({
+  init: Effect.succeed(0),
+  handlers: { Ask: (_, count) => DgenServer.reply({ pid: process.pid, count: count + 1 }, count + 1) }
+})
