@@ -5,8 +5,9 @@
  * Owner: one a layer. A batch runs in a fiber of its own until it ends, or all have left it; so it does when the layer's scope
  * closes, and its worker does not wait for ever for a handler that goes on all the same.
  *
- * 1. A batch begins when it has `maxJobs`, or `maxWait` after its first job came. No more than `batches` run together:
- *    the worker takes jobs for batches that can begin, and none that would have to wait for the end of another one.
+ * 1. A batch begins when it has `maxJobs`, `maxWait` after its first job came, or when the worker stops. No more than
+ *    `batches` run together: the worker takes jobs for batches that can begin, and none that would have to wait for the end
+ *    of another one.
  * 2. A job whose run is interrupted leaves its batch: its result is not looked at. A batch that all have left is
  *    interrupted.
  * 3. A job that should run alone (solitude.ts) is a batch of its own: its worker takes nothing beside it.
@@ -57,11 +58,13 @@ export interface BatchLimits {
 export class Batches<A, E> {
   readonly #run: RunBatch<A, E>
   readonly #limits: BatchLimits
+  readonly #stopping: Effect.Effect<void>
   #open: Batch<A, E> | undefined
   #running = 0
   #runningJobs = 0
 
-  constructor(run: RunBatch<A, E>, limits: BatchLimits) {
+  constructor(run: RunBatch<A, E>, limits: BatchLimits, stopping: Effect.Effect<void>) {
+    this.#stopping = stopping
     this.#run = run
     this.#limits = limits
   }
@@ -88,7 +91,7 @@ export class Batches<A, E> {
   }
 
   #begin(batch: Batch<A, E>): Effect.Effect<void> {
-    const isReady = Effect.raceFirst(batch.full.await, Effect.sleep(this.#limits.maxWaitMillis))
+    const isReady = Effect.raceAllFirst([batch.full.await, this.#stopping, Effect.sleep(this.#limits.maxWaitMillis)])
     const work = Effect.andThen(isReady, Effect.suspend(() => this.#work(batch)))
     return Effect.map(Effect.forkDetach(Effect.interruptible(work)), (fiber) => {
       batch.fiber = fiber
@@ -120,6 +123,7 @@ export class Batches<A, E> {
     return Effect.suspend(() => {
       member.hasLeft = true
       if (batch.isRunning) this.#runningJobs--
+      if (this.#open === batch) batch.members.splice(batch.members.indexOf(member), 1)
       if (batch.members.some(({ hasLeft }) => !hasLeft)) return Effect.void
       if (this.#open === batch) this.#open = undefined
       return batch.fiber === undefined ? Effect.void : Fiber.interrupt(batch.fiber)

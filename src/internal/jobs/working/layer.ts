@@ -197,7 +197,7 @@ export const batchWorkerLayer = <A, E, R>(
         services
       )
     }
-    const batches = new Batches(run, limits)
+    const batches = new Batches(run, limits, Effect.suspend(() => stopping))
     yield* open(hub, model, checked, { jobs: () => batches.capacity, isBatched: true }, (stops) => {
       stopping = stops
       return (job: Job<A>) => batches.run(job)

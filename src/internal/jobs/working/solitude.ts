@@ -9,7 +9,8 @@
  * 2. One worker at a time waits for its suspect. Meanwhile no worker here takes anything; when all have ended what they
  *    hold, the suspect is taken, and others when it has ended.
  * 3. Nobody waits for ever: handlers can take long, or wait for a job that is not taken because of that. The wait ends
- *    after a timeout of the type, workers go on for some of these, and the next wait is twice as long.
+ *    after a timeout of the type, workers go on for some of these, and the next wait is twice as long. A suspect is
+ *    alone for some timeouts; after that other jobs run beside it, and no suspects: none dies of it that has a second attempt.
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
@@ -22,6 +23,9 @@ const SUSPICIOUS_ENDS = 2
 
 /** After a wait in vain workers go on for so many times as long. */
 const REST_FACTOR = 4
+
+/** For so many timeouts of its type a suspect has the process to itself (3). */
+const ALONE_TIMEOUTS = 4
 
 /** A pending job that should run alone. */
 export interface Suspect {
@@ -89,7 +93,8 @@ export class Solitude {
     const waiting = this.#waiting
     if (waiting === undefined) return ALL
     if (waiting.suspect === undefined) {
-      if (waiting.taker.held > (waiting.taker === taker ? ending : 0)) return { _tag: "Nothing", untilMillis: Infinity }
+      const runs = waiting.taker.held > (waiting.taker === taker ? ending : 0)
+      if (runs && nowMillis < waiting.untilMillis) return { _tag: "Nothing", untilMillis: waiting.untilMillis }
       this.#release()
       return ALL
     }
@@ -112,9 +117,9 @@ export class Solitude {
   }
 
   /** A worker has taken a suspect. */
-  began(taker: Taker): void {
+  began(taker: Taker, nowMillis: number, timeoutMillis: number): void {
     this.#patienceMillis = 0
-    this.#waiting = { taker, untilMillis: Infinity }
+    this.#waiting = { taker, untilMillis: nowMillis + ALONE_TIMEOUTS * timeoutMillis }
   }
 
   /** The suspect that was waited for is not there any more. */

@@ -280,7 +280,7 @@ export class Worker<E> implements Taker {
     this.#leases.setTimeout(taken.timeoutMillis, this.#now)
     return Effect.sync(() => {
       for (const [index, job] of taken.jobs.entries()) this.#hold(job, taken.rows[index]!, begunMillis)
-      if (taken.isAlone) this.#solitude.began(this)
+      if (taken.isAlone) this.#solitude.began(this, this.#now, taken.timeoutMillis)
       if (this.#isDraining || taken.isPaused) this.#giveUpWaiting()
       const compare = byUrgency(this.#model)
       this.#waiting.sort((a, b) => compare(a.job, b.job))
@@ -346,6 +346,8 @@ export class Worker<E> implements Taker {
         record(this.#metrics.runMillis, ran, this.#services)
         this.#end(held, outcomeOf(this.#model, held, exit))
         held.fiber = undefined
+        // the place of a batch that lost its jobs is free only now
+        this.#work.openUnsafe()
         this.#startNext()
       })
     }
