@@ -4,6 +4,7 @@
  * beginning is not met: a job that is run again and dies again at once comes there, and there would be no end.
  */
 import * as Effect from "effect/Effect"
+import * as Predicate from "effect/Predicate"
 import type { BackendError } from "../../../BackendError.ts"
 import { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
@@ -39,6 +40,8 @@ interface Watched {
   readonly onProgress?: ((count: number) => void) | undefined
 }
 
+const OPTIONS = new Set(["state", "where", "onProgress"])
+
 type Refused = InvalidOption | BackendError
 
 /** One pass over a page, or the first part of one: succeeds with how many jobs it changed, and where the next one begins. */
@@ -57,7 +60,12 @@ const passOver = (
           let count = 0
           for (const [index, job] of rows.entries()) {
             if (share.isDone) return { count, next: cursorOf(place, rows[index - 1]!.key) }
-            if (where !== undefined && !where(listed(model, job))) continue
+            const isMeant: unknown = where === undefined || where(listed(model, job))
+            if (Predicate.isPromiseLike(isMeant) || Effect.isEffect(isMeant)) {
+              const problem = "must return a boolean at once, not a promise or an effect"
+              return yield* new InvalidOption({ type: model.type, option: "where", problem })
+            }
+            if (!isMeant) continue
             const row = yield* tryLoad(place, job.id)
             // the page looks by snapshot, and one that went can have ended others of it: what counts is the row
             if (
@@ -80,6 +88,15 @@ const overAll = Effect.fnUntraced(function*(
 ): Effect.fn.Return<number, Refused, Tenant> {
   const tenant = yield* Tenant
   const given = yield* optionsOf(model, input)
+  // a filter that is misspelt would mean all jobs
+  const option = Object.keys(given).find((name) => !OPTIONS.has(name))
+  if (option !== undefined) {
+    return yield* new InvalidOption({
+      type: model.type,
+      option,
+      problem: "is unknown: jobs are chosen by state and where"
+    })
+  }
   const options = { ...given, state: given.state ?? fallback }
   if (options.where !== undefined && typeof options.where !== "function") {
     return yield* new InvalidOption({ type: model.type, option: "where", problem: "must be a function" })

@@ -1,0 +1,110 @@
+/** What must not bring workers, or who waits for a job, to a standstill. */
+import { assert, describe } from "@effect/vitest"
+import { Effect, Option, Schema } from "effect"
+import { Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { acceptNow, harness, opened, pass } from "../suites/jobs/support.ts"
+
+const { transact } = Tenant
+const { timed } = harness(MemoryBackend.layer)
+
+const Work = Jobs.make("work", { data: Schema.Int, timeout: "10 seconds", maxAttempts: 2 })
+
+const seconds = (count: number) => Effect.repeat(pass("500 millis"), { times: 2 * count - 1 })
+
+const add = (...ids: ReadonlyArray<number>) =>
+  Effect.andThen(transact(Effect.forEach(ids, (id) => Work.add(id, id))), seconds(1))
+
+const remove = (id: number) => Effect.andThen(transact(Work.remove(id)), seconds(1))
+
+/** A worker of batches of three, and the batches that it has begun. */
+const batching = (work: Effect.Effect<void>, options: Jobs.BatchWorkerOptions) =>
+  Effect.gen(function*() {
+    const begun: Array<ReadonlyArray<number>> = []
+    const close = yield* opened(Work.batchWorkerLayer((jobs) => {
+      begun.push(jobs.map(({ data }) => data))
+      return work
+    }, { maxJobs: 3, grace: 0, ...options }))
+    return { begun, close }
+  })
+
+describe("a worker of batches", () => {
+  timed(
+    "goes on after a batch that lost its jobs and took its time to end",
+    0,
+    Effect.gen(function*() {
+      const { begun } = yield* batching(Effect.uninterruptible(Effect.sleep("5 seconds")), {})
+      yield* Effect.all([add(1), remove(1), add(2), seconds(12)])
+      assert.deepStrictEqual(begun, [[1], [2]])
+    })
+  )
+
+  timed(
+    "fills the place of a job that left, and runs no batch too many",
+    0,
+    Effect.gen(function*() {
+      const { begun } = yield* batching(Effect.never, { maxWait: "5 seconds" })
+      yield* Effect.all([add(1, 2), remove(1), add(3, 4), seconds(8)])
+      assert.deepStrictEqual(begun, [[2, 3, 4]])
+    })
+  )
+
+  timed(
+    "that stops does not wait for a batch to fill",
+    0,
+    Effect.gen(function*() {
+      const { begun, close } = yield* batching(Effect.void, { maxWait: "1 minute", grace: "10 seconds" })
+      yield* Effect.all([add(1), Effect.forkChild(close), seconds(12)])
+      assert.deepStrictEqual(begun, [[1]])
+    })
+  )
+})
+
+timed(
+  "a suspect that runs for long does not keep all other jobs of its process waiting",
+  0,
+  Effect.gen(function*() {
+    yield* Effect.all([add(1), acceptNow(Work)])
+    const begun: Array<number> = []
+    const run = ({ data }: Jobs.Job<number>) => Effect.andThen(Effect.sync(() => begun.push(data)), Effect.never)
+    yield* opened(Work.workerLayer(run, { concurrency: 2, grace: 0 }))
+    yield* Effect.repeat(seconds(1), { until: () => begun.length > 0 })
+    yield* add(2)
+    assert.deepStrictEqual(begun, [1])
+    yield* seconds(45)
+    assert.deepStrictEqual(begun, [1, 2])
+  })
+)
+
+for (const before of [undefined, "running"] as const) {
+  timed(
+    `a wait for the finish of a job ends though one for ${before ?? "any change"} saw it die`,
+    0,
+    Effect.gen(function*() {
+      const Once = Jobs.make("once", { data: Schema.Int, maxAttempts: 1 })
+      yield* transact(Once.add(1, 1))
+      const subscription = yield* Once.subscribe(1)
+      yield* transact(Once.fail((yield* acceptNow(Once))!, "broken"))
+      yield* seconds(1)
+      for (const state of [before, "finished"] as const) {
+        const change = yield* Jobs.wait(subscription, { state, timeout: 0 })
+        assert.strictEqual(Option.getOrUndefined(change)?.state, "dead")
+      }
+    })
+  )
+}
+
+timed(
+  "removeAll with a filter that is none removes nothing",
+  0,
+  Effect.gen(function*() {
+    yield* add(1, 2)
+    const filters = [{ status: "dead" }, { where: () => Promise.resolve(false) }, {
+      where: () => Effect.succeed(false)
+    }]
+    for (const options of filters) {
+      const error = yield* Effect.flip(Work.removeAll(options as never))
+      assert.deepInclude({ ...error }, { _tag: "InvalidOption", option: Object.keys(options)[0]! })
+    }
+    assert.strictEqual((yield* transact(Work.counts)).pending, 2)
+  })
+)
