@@ -1,6 +1,7 @@
 /** What a host owes the other servers, and the other callers, while one locks, stops, or holds up its end. */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Exit, Fiber, Layer, Scope } from "effect"
+import { Duration, Effect, Exit, Fiber, Layer, Schema, Scope } from "effect"
+import { DgenServer } from "effect-dgen"
 import { inside, tapped } from "../suites/server/support.ts"
 import { host, hosting, swarm, tenant, test as simulated } from "./bees.ts"
 
@@ -78,6 +79,26 @@ describe("a host", () => {
       yield* Effect.forkChild(Scope.close(scope, Exit.void), { startImmediately: true })
       yield* Effect.sleep(1)
       yield* Effect.forEach(others, (bee) => bee.call("Count", undefined, { timeout: "4 seconds" }), together)
+    }))
+
+  test("has one grace period for all kinds of its durable actions", () =>
+    Effect.gen(function*() {
+      class Ant extends DgenServer.Service<Ant>()("Ant", {
+        hosted: true,
+        state: Schema.Int,
+        messages: { Go: DgenServer.cast({ payload: Schema.Boolean }) },
+        actions: { Dig: DgenServer.durable(), Carry: DgenServer.durable() }
+      }) {}
+      const layer = Ant.hostLayer(Ant.behaviour({
+        init: Effect.succeed(0),
+        handlers: { Go: (digs) => DgenServer.noReply(1, [digs ? Ant.action("Dig") : Ant.action("Carry")]) }
+      })).pipe(Layer.provide(Ant.actionsLayer({ Dig: () => Effect.never, Carry: () => Effect.never })))
+      const scope = yield* Scope.fork(yield* Effect.scope)
+      yield* Layer.buildWithScope(layer, scope)
+      for (const digs of [true, false]) yield* (yield* Ant.client({ tuid: ["ant", digs] })).cast("Go", digs)
+      yield* Effect.sleep("1 second")
+      const [took] = yield* Effect.timed(Scope.close(scope, Exit.void))
+      assert.approximately(Duration.toSeconds(took), 10, 1)
     }))
 
   test("is one a definition and process, also of two that are built at one moment", () =>

@@ -54,8 +54,11 @@ export const open = (
       workerLayer<Data, unknown, never>(model, runOf(definition, tag, handlers), options)
     )
     const tenant = yield* Tenant
+    // they end together: there is one grace period for all tags
+    const scope = yield* Scope.fork(yield* Scope.Scope, "parallel")
     // a definition's options have been checked
-    yield* Effect.forEach(layers, (layer) => Effect.orDie(Layer.build(Layer.fresh(layer))), {
+    yield* Effect.forEach(layers, (layer) =>
+      Effect.orDie(Layer.buildWithScope(Layer.fresh(layer), Scope.forkUnsafe(scope))), {
       concurrency: "unbounded",
       discard: true
     })
