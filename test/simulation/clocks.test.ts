@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
-import { setClock } from "../suites/jobs/support.ts"
+import { by } from "../support/setClock.ts"
 import { Bee, host, swarm, tenant, test } from "./bees.ts"
 
 const HOUR_MILLIS = 3_600_000
@@ -22,10 +22,6 @@ const consumer = Effect.andThen(Wasp.start(behaviour, { tuid: ["Wasp"] }), Effec
   Effect.scoped,
   Effect.provide(tenant)
 )
-
-/** Runs by a clock that is as far ahead as `set` says at each moment. */
-const by = <A, E, R>(set: { aheadMillis: number }, program: Effect.Effect<A, E, R>) =>
-  Effect.flatMap(Clock.Clock, (clock) => Effect.provideService(program, Clock.Clock, setClock(clock, set).shown))
 
 const flights = <E>({ state }: { readonly state: Effect.Effect<number | undefined, E> }) =>
   Effect.map(state, (count) => count ?? 0)

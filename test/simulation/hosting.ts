@@ -11,6 +11,7 @@ import { IndexKeys, readWake } from "../../src/internal/server/kept/indexes.ts"
 import { ServerKeys } from "../../src/internal/server/kept/layout.ts"
 import { serversPrefix } from "../../src/internal/tenant/listed.ts"
 import type { World } from "../../src/testing/Simulation.ts"
+import { by } from "../support/setClock.ts"
 import { again } from "./again.ts"
 
 const NAME = "Ward"
@@ -114,6 +115,20 @@ export const host = (told: Told, options: DgenServer.HostOptions, calls = 3) =>
     }
     return yield* Effect.never
   }).pipe(Effect.scoped, Effect.retry(again), Effect.provide(tenant))
+
+/** Less than makes a timer begin anew: no tick may come twice for it. */
+const SET_BACK_MILLIS = 50_000
+
+/** The same with a clock that is set back and forth every few seconds; it is never ahead, so no timer may be early. */
+export const hostBySetClock = (told: Told, options: DgenServer.HostOptions) =>
+  Effect.gen(function*() {
+    const clock = { aheadMillis: 0 }
+    yield* Effect.forkChild(Effect.forever(Effect.gen(function*() {
+      yield* Effect.sleep((yield* Random.next) * 3_000)
+      clock.aheadMillis = clock.aheadMillis < 0 ? 0 : -(yield* Random.nextIntBetween(1, SET_BACK_MILLIS))
+    })))
+    return yield* by(clock, host(told, options))
+  })
 
 /** Hosts that come and leave in good order, in one process. */
 export const guest = (told: Told) =>

@@ -237,7 +237,7 @@ const jobs = (name: string, faults: Faults, isSteady: boolean): Scenario =>
       Jobs.check(told, found, isSteady)
   })
 
-const hosting = (name: string, faults: Faults): Scenario =>
+const hosting = (name: string, faults: Faults, host = Hosting.host): Scenario =>
   scenario({
     name,
     tenant: "ward",
@@ -248,9 +248,9 @@ const hosting = (name: string, faults: Faults): Scenario =>
       const clock = yield* Clock.Clock
       told.now = () => clock.currentTimeMillisUnsafe()
       const small = { concurrency: 2, maxResident: 2, idleTimeToLive: "3 seconds" } as const
-      yield* world.spawn("host one", Hosting.host(told, { consumeK: 1 }), RESTART)
-      yield* world.spawn("host two", Hosting.host(told, { ...small, consumeK: 7 }), RESTART)
-      yield* world.spawn("host three", Hosting.host(told, { maxLocked: 1 }), RESTART)
+      yield* world.spawn("host one", host(told, { consumeK: 1 }), RESTART)
+      yield* world.spawn("host two", host(told, { ...small, consumeK: 7 }), RESTART)
+      yield* world.spawn("host three", host(told, { maxLocked: 1 }), RESTART)
       yield* world.spawn("guest", Hosting.guest(told), RESTART)
       yield* world.spawn("tick", Hosting.setTick, RESTART)
       yield* Effect.forkScoped(Hosting.watch(told))
@@ -293,6 +293,7 @@ export const scenarios: ReadonlyArray<Scenario> = [
   contention("contention"),
   rivals("rivals"),
   hosting("hosting", allFaults),
+  hosting("hosting-clocks", allFaults, Hosting.hostBySetClock),
   hosting("hosting-survivors", survivable),
   tills("tills", allFaults, false),
   tills("tills-survivors", survivable, false),

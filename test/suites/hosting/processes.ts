@@ -33,6 +33,9 @@ const start = Effect.fnUntraced(function*(store: string, root: string, consumeK:
   return { pid: child.pid!, signal, end }
 })
 
+const three = (store: string, root: string) =>
+  Effect.all([start(store, root, 7), start(store, root, 1), start(store, root, 7)], together)
+
 /** Asks all servers, round by round, until these processes answer, each for the same servers as in the round before. */
 const sharing = Effect.gen(function*() {
   const servers = yield* Effect.all(Array.from({ length: SERVERS }, (_, id) => Who.client({ tuid: ["who", id] })))
@@ -53,21 +56,21 @@ const rowsOfHosts = Effect.flatMap(Tenant.Tenant, ({ prefix }) => rowsUnder(Tupl
 
 const handingOver = Effect.fnUntraced(function*(store: string, root: string) {
   const sharedBy = yield* sharing
-  const [leaves, dies, stays] = yield* Effect.forEach([1, 7, 7], (consumeK) => start(store, root, consumeK), together)
-  yield* sharedBy([leaves, dies!, stays!])
-  const [[code]] = yield* Effect.all([leaves.end("SIGTERM"), sharedBy([dies!, stays!])], together)
+  const [leaves, dies, stays] = yield* three(store, root)
+  yield* sharedBy([leaves, dies, stays])
+  const [[code]] = yield* Effect.all([leaves.end("SIGTERM"), sharedBy([dies, stays])], together)
   assert.strictEqual(code, 0)
   // nobody has to wait for its lease
   assert.lengthOf(yield* rowsOfHosts, 2)
-  yield* dies!.end("SIGKILL")
-  yield* sharedBy([stays!])
+  yield* dies.end("SIGKILL")
+  yield* sharedBy([stays])
 })
 
 const surviving = Effect.fnUntraced(function*(store: string, root: string) {
   const told = makeTold()
   told.now = Date.now
   const sharedBy = yield* sharing
-  const [still, ...mortal] = yield* Effect.forEach([7, 1, 7], (consumeK) => start(store, root, consumeK), together)
+  const [still, ...mortal] = yield* three(store, root)
   yield* sharedBy([still, ...mortal])
   yield* setTick
   const senders = yield* Effect.forkChild(Effect.forEach(["a", "b", "c"], (name) => send(told, name, 14), together))

@@ -4,6 +4,7 @@ import { Clock, type Duration, Effect, Exit, Layer, Logger, Option, Schema, Scop
 import { type Backend, type BackendError, type Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { processesPrefix } from "../../../src/internal/tenant/layout.ts"
+import { setClock } from "../../support/setClock.ts"
 
 export type BackendLayer = Layer.Layer<Backend.Backend, BackendError.BackendError>
 type Services = Tenant.Tenant | Backend.Backend | Scope.Scope
@@ -14,19 +15,7 @@ export const data = (done: number) => ({ url: "a.png", done })
 /** Short enough to wait for, long enough for heartbeats on a busy machine. */
 export const SHORT = "300 millis"
 
-/** The test's clock, whose date is set without that time passes: as by a person, or by the sleep of a machine. */
-export const setClock = (clock: Clock.Clock, set = { aheadMillis: 0 }) => {
-  const millis = () => clock.currentTimeMillisUnsafe() + set.aheadMillis
-  const nanos = () => clock.currentTimeNanosUnsafe() + BigInt(set.aheadMillis) * 1_000_000n
-  const shown: Clock.Clock = {
-    ...clock,
-    currentTimeMillisUnsafe: millis,
-    currentTimeMillis: Effect.sync(millis),
-    currentTimeNanosUnsafe: nanos,
-    currentTimeNanos: Effect.sync(nanos)
-  }
-  return { set, shown }
-}
+export { setClock }
 
 let paths = 0
 const quiet = Logger.layer([])
