@@ -9,6 +9,8 @@
  *   npm run bench -- --only hosting --part timers
  *   npm run bench -- --only clearing --messages 1000000
  *   npm run bench -- --only keys
+ *   npm run bench -- --only work --part inline
+ *   npm run bench -- --only growth --existing 1000000
  *   npm run bench -- --only dashboard
  *
  * `flush ms` is what one commit of SQLite took, its sync included: on a disk mostly that, so that ratios of different disks
@@ -20,6 +22,7 @@ import { backlog } from "./backlog.ts"
 import { calls, throughput } from "./calls.ts"
 import { clearing } from "./clearing.ts"
 import { dashboard } from "./dashboard.ts"
+import { growth } from "./growth.ts"
 import { hosting } from "./hosting.ts"
 import { idle } from "./idle.ts"
 import { keys } from "./keys.ts"
@@ -28,8 +31,24 @@ import { memory } from "./memory.ts"
 import { processes } from "./processes.ts"
 import { states } from "./state.ts"
 import { folder, options, store, warmUp } from "./support.ts"
+import { work } from "./work.ts"
 
-const parts = { calls, throughput, keys, loop, backlog, states, memory, processes, idle, hosting, clearing, dashboard }
+const parts = {
+  work,
+  calls,
+  throughput,
+  keys,
+  loop,
+  backlog,
+  states,
+  memory,
+  processes,
+  idle,
+  hosting,
+  growth,
+  clearing,
+  dashboard
+}
 
 const program = Effect.gen(function*() {
   yield* warmUp

@@ -7,8 +7,8 @@
  * 1. `cache` is the state as a read of the store would give it, under the version that the store had with it. It is
  *    used only where the store still has that version. Versions are unique to the try that wrote them, so an entry
  *    whose commit failed is never met again (rule R17).
- * 2. `inline` has one permit: inline calls of this process go one after another, each from the moment it reads until
- *    later ones read what it wrote.
+ * 2. Inline calls of this process go one after another, each from the moment it reads until
+ *    later ones read what it wrote (`running/together.ts`).
  * 3. `ended` is done once; from then on no message is taken and no call of this handle waits. `expired` is done when the
  *    grace period after that is over: then nothing of a user's goes on (`running/closing.ts`).
  */
@@ -17,7 +17,6 @@ import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Latch from "effect/Latch"
-import * as Semaphore from "effect/Semaphore"
 import * as StateCodec from "../../../StateCodec.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
@@ -25,6 +24,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import * as Keys from "../../data/keys.ts"
 import { messageOfThrown } from "../../data/thrown.ts"
 import { logError } from "../../observing/logging.ts"
+import { immediate } from "../../stores/immediate.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { ServerKilled, ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Definition, Effects, Options } from "../definition/model.ts"
@@ -38,7 +38,7 @@ import type { PureRunner } from "./purity.ts"
 type Stored = StateCodec.Stored<unknown>
 
 /** What the parts of a running server share. */
-export interface Server {
+export interface Server extends Ending {
   readonly definition: Definition
   /** Its definition's name and its tuid, for people to read. */
   readonly name: string
@@ -55,10 +55,8 @@ export interface Server {
   /** Whether a host runs it: any message makes it, and its entry says that it has something to do. */
   readonly isHosted: boolean
   /** What that host lends it. */
-  readonly host?: Lent
-  readonly inline: Semaphore.Semaphore
+  readonly host?: Lent | undefined
   readonly metrics: ServerMetrics
-  readonly ended: Deferred.Deferred<End>
   readonly expired: Deferred.Deferred<void>
   /** Whether the grace period has begun. */
   isClosing: boolean
@@ -76,10 +74,22 @@ export interface LockPlace {
   readonly leave: () => void
 }
 
-/** What a server has of its host. */
-export interface Lent {
-  /** Calls wait until the host's end: a server that stops is loaded again for them. */
+/** What calls wait until: the end of a handle, or of a host. */
+interface Ending {
   readonly ended: Deferred.Deferred<End>
+  /** The calls that wait (3); made for the first one. */
+  onEnd?: Set<() => void> | undefined
+}
+
+/** Says that the end has come; whether that is news. */
+export const tellEnd = (ending: Ending, why: End): boolean => {
+  if (!Deferred.doneUnsafe(ending.ended, Exit.succeed(why))) return false
+  ending.onEnd?.forEach((ended) => ended())
+  return true
+}
+
+/** What a server has of its host. Calls wait until the host's end: a server that stops is loaded again for them. */
+export interface Lent extends Ending {
   /** A place for the lock of an inline call, if one is free. */
   readonly sparePlace: () => LockPlace | undefined
 }
@@ -123,7 +133,7 @@ export const make = (
     | "name"
     | "codec"
     | "inFlight"
-    | "inline"
+    | "onEnd"
     | "metrics"
     | "ended"
     | "expired"
@@ -133,11 +143,20 @@ export const make = (
     | "wakeIdle"
   >
 ): Server => ({
-  ...parts,
+  definition: parts.definition,
+  behaviour: parts.behaviour,
+  effects: parts.effects,
+  options: parts.options,
+  tenant: parts.tenant,
+  tuid: parts.tuid,
+  keys: parts.keys,
+  context: parts.context,
+  isHosted: parts.isHosted,
+  host: parts.host,
   name: `${parts.definition.name} ${parts.keys.tuidText}`,
   codec: StateCodec.make(parts.definition.state),
   inFlight: new InFlight(),
-  inline: Semaphore.makeUnsafe(1),
+  onEnd: undefined,
   metrics: metricsOf(parts.definition.name),
   ended: Deferred.makeUnsafe<End>(),
   expired: Deferred.makeUnsafe<void>(),
@@ -148,7 +167,7 @@ export const make = (
 })
 
 const end = (server: Server, why: End): void => {
-  if (!Deferred.doneUnsafe(server.ended, Exit.succeed(why))) return
+  if (!tellEnd(server, why)) return
   atRest(server)
   server.wakeIdle?.()
 }
@@ -198,10 +217,12 @@ export const otherOwner = (
   transaction: TransactionState,
   head: Heads.Head
 ): Effect.Effect<string | undefined> =>
-  !isHosted || cache?.version === head.version ? Effect.undefined : Effect.map(transaction.get(keys.name), (bytes) => {
-    const name = bytes === undefined ? definition.name : Buffer.from(bytes).toString()
-    return name === definition.name ? undefined : name
-  })
+  !isHosted || cache?.version === head.version ?
+    Effect.undefined :
+    Effect.mapEager(transaction.get(keys.name), (bytes) => {
+      const name = bytes === undefined ? definition.name : Buffer.from(bytes).toString()
+      return name === definition.name ? undefined : name
+    })
 
 /** The state that belongs to a head, from the cache where its version still holds (1). */
 export const loadState = (
@@ -279,7 +300,7 @@ export const newborn = (
   runner: PureRunner
 ): Effect.Effect<Loaded, never> =>
   Effect.map(
-    Effect.orDie(runner.run("init", Effect.suspend(() => server.behaviour.init({ tuid: server.tuid })))),
+    Effect.orDie(runner.run("init", immediate(() => server.behaviour.init({ tuid: server.tuid })))),
     ({ state }) => ({ head: Heads.first(server.definition), state, stored: undefined })
   )
 

@@ -24,10 +24,12 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Counters from "../../data/counters.ts"
 import * as Keys from "../../data/keys.ts"
 import { logWarning } from "../../observing/logging.ts"
+import { allReads } from "../../stores/immediate.ts"
 import type { Ring } from "../../tenant/hosts.ts"
 import { transact } from "../../transactions/loop.ts"
 import { type Armed, watchKey } from "../../transactions/watching.ts"
 import { BELLS, type IndexKeys, tuidOfKey } from "../kept/indexes.ts"
+import { Rush } from "./rush.ts"
 
 /** Entries that one transaction reads. */
 const PAGE_ROWS = 256
@@ -48,8 +50,8 @@ const AWAY_MILLIS = 500
 const WAKES_ROWS = 1_000
 
 /** So many of them one transaction is for, and so many transactions are under way: one waits for the disk, others read. */
-const WAKES_AT_ONCE = 50
-const WAKES_UNDER_WAY = 8
+const WAKES_AT_ONCE = 25
+const WAKES_UNDER_WAY = 16
 
 /** What bells lead to. */
 export interface Listening {
@@ -90,6 +92,7 @@ interface Shown {
 }
 
 export class Bells {
+  readonly rush = new Rush()
   readonly #host: Listening
   readonly #counts: Array<Count> = Array.from(
     { length: BELLS },
@@ -162,11 +165,13 @@ export class Bells {
           this.#called = Deferred.makeUnsafe()
           return Effect.andThen(this.#looks(), this.#wait)
         }),
-        (cause) =>
-          Effect.andThen(
+        (cause) => {
+          this.rush.end()
+          return Effect.andThen(
             logWarning("a host could not look for servers that have something to do, it tries again", cause),
             Effect.sleep(AWAY_MILLIS)
           )
+        }
       )
     ).pipe(Effect.ensuring(Effect.sync(() => this.#armed.forEach((watch) => watch.cancel()))))
   }
@@ -214,13 +219,15 @@ export class Bells {
   get #wait(): Effect.Effect<void, BackendError> {
     return Effect.flatMap(
       transact(this.#host.tenant, this.#arm),
-      ({ armed, dueMillis, shown }) =>
+      ({ armed, dueMillis, first, shown }) =>
         Effect.flatMap(Clock.monotonicTimeNanos, (nanos) => {
           const ended = Effect.sync(() => {
             for (const watch of armed) watch.cancel()
           })
-          const { rang, sureMillis } = this.#learn(shown, Number(nanos / 1_000_000n))
-          if (dueMillis === 0) return Effect.andThen(ended, this.#wakeDue)
+          const nowMillis = Number(nanos / 1_000_000n)
+          const { rang, sureMillis } = this.#learn(shown, nowMillis)
+          if (dueMillis === 0) return Effect.andThen(ended, this.#wakeDue(first[0]!.key, nowMillis))
+          this.rush.end()
           if (rang) return ended
           return Effect.flatMap(Random.nextBetween(WATCH_LIMIT_MILLIS, 1.5 * WATCH_LIMIT_MILLIS), (limitMillis) => {
             const ring = Effect.raceAllFirst([
@@ -289,36 +296,43 @@ export class Bells {
       const bells = Tuple.range([], indexes.bells)
       const wakes = Tuple.range([], indexes.wakes)
       const own = this.#counts.map((count) => count.own)
-      const [rows, first] = yield* Effect.all([
+      const [rows, first] = yield* allReads([
         state.getRange(bells.begin, bells.end, { limit: BELLS, snapshot: true }),
         state.getRange(wakes.begin, wakes.end, { limit: 1, snapshot: true })
-      ], { concurrency: "unbounded" })
+      ])
       const found = new Map(rows.map((row) => [Keys.toText(row.key), Counters.readBigint(row.value)]))
       const keys = Array.from({ length: BELLS }, (_, bell) => indexes.bell(bell))
       const values = keys.map((key) => found.get(Keys.toText(key)) ?? 0n)
       const armed = this.#armed = keys.map((key) => watchKey(state, key))
       const due = first.length === 0 ? Infinity : dueOf(first[0]!.key, indexes)
-      return { armed, shown: { values, own }, dueMillis: Math.max(0, due - state.timeMillis) }
+      return { armed, first, shown: { values, own }, dueMillis: Math.max(0, due - state.timeMillis) }
     })
   }
 
   /** Does what wake-ups are due for: whoever works on their servers hears of it like of any other message. */
-  get #wakeDue(): Effect.Effect<void, BackendError> {
+  #wakeDue(first: Uint8Array, nowMillis: number): Effect.Effect<void, BackendError> {
     const { due, indexes, tenant } = this.#host
-    const { begin, end } = Tuple.range([], indexes.wakes)
-    const look = Effect.flatMap(Transaction, (state) =>
-      Effect.map(
-        state.getRange(begin, end, { limit: WAKES_ROWS, snapshot: true }),
+    const look = Effect.flatMap(Transaction, (state) => {
+      const later = Tuple.pack([Math.floor(state.timeMillis) + 1], indexes.wakes)
+      // one whose key says no time may lie anywhere
+      const end = Tuple.compareBytes(first, later) < 0 ? later : Tuple.strinc(indexes.wakes)
+      return Effect.map(
+        state.getRange(first, end, { limit: WAKES_ROWS, snapshot: true }),
         (rows) => rows.map((row) => row.key).filter((key) => dueOf(key, indexes) <= state.timeMillis)
-      ))
-    return Effect.flatMap(
-      transact(tenant, look),
-      (keys) =>
-        Effect.forEach(partsOf(keys), (part) => transact(tenant, due(part)), {
-          concurrency: WAKES_UNDER_WAY,
-          discard: true
-        })
-    )
+      )
+    })
+    const send = (part: ReadonlyArray<Uint8Array>) =>
+      Effect.flatMap(Transaction, (state) => {
+        this.rush.sends(state.operationId)
+        return due(part)
+      })
+    return Effect.flatMap(transact(tenant, look), (keys) => {
+      this.rush.found(keys.length, nowMillis)
+      return Effect.forEach(partsOf(keys), (part) => transact(tenant, send(part)), {
+        concurrency: WAKES_UNDER_WAY,
+        discard: true
+      })
+    })
   }
 }
 

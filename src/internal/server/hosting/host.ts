@@ -20,7 +20,7 @@
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
-import type * as Context from "effect/Context"
+import * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -40,7 +40,7 @@ import type { Behaviour, Effects, HostOptions } from "../definition/model.ts"
 import { atRest } from "../handling/gauges.ts"
 import type { Crash } from "../handling/handlers.ts"
 import { endsWithin } from "../handling/outside.ts"
-import { isEnded, type Lent, type LockPlace, make, type Server, stop, Unreadable } from "../handling/server.ts"
+import { isEnded, type Lent, type LockPlace, make, type Server, stop, tellEnd, Unreadable } from "../handling/server.ts"
 import { indexesOf, type IndexKeys } from "../kept/indexes.ts"
 import { ServerKeys, textOfTuid } from "../kept/layout.ts"
 import type { Batch } from "../running/batch.ts"
@@ -139,7 +139,7 @@ export class Host implements LocalHost {
     if (this.#isClosed || !this.#life.isMine(this.#name, Tuple.pack(tuid))) return undefined
     return Effect.suspend(() => {
       const { release, server } = this.hold(tuid)
-      return Effect.ensuring(Handles.make(server).call(tag, payload, timeoutMillis, key), Effect.sync(release))
+      return Effect.onExitPrimitive(Handles.callOf(server)(tag, payload, timeoutMillis, key), () => void release())
     })
   }
 
@@ -149,7 +149,9 @@ export class Host implements LocalHost {
 
   wake(packed: Uint8Array, entry: Uint8Array, bell: number): boolean {
     if (this.#isClosed || !this.#life.isMine(this.#name, packed)) return false
-    if (!this.#offer(Tuple.unpack(packed), Keys.toText(entry), packed)) this.#bells.missed(bell)
+    this.#bells.rush.wake(entry, () => {
+      if (!this.#offer(Tuple.unpack(packed), Keys.toText(entry), packed)) this.#bells.missed(bell)
+    })
     return true
   }
 
@@ -383,7 +385,7 @@ export class Host implements LocalHost {
     })
     return known.resident = {
       server,
-      pace: paceOf(server, Effect.runSyncWith(context)(Clock.Clock).currentTimeMillisUnsafe()),
+      pace: paceOf(server, Context.get(context, Clock.Clock).currentTimeMillisUnsafe()),
       step: undefined,
       lockStep: undefined,
       unreadableMillis: UNREADABLE_FIRST_MILLIS,
@@ -396,7 +398,7 @@ export class Host implements LocalHost {
     known.status = "resting"
     if (known.resident === undefined) return this.#forget(known)
     atRest(known.resident.server)
-    this.#resting.add(known, Effect.runSyncWith(this.#parts.context)(Clock.Clock))
+    this.#resting.add(known, Context.get(this.#parts.context, Clock.Clock))
   }
 
   /** Keeps nothing of a server at rest. */
@@ -455,7 +457,7 @@ export class Host implements LocalHost {
     return Effect.suspend(() => {
       this.#isClosed = true
       this.#closing.openUnsafe()
-      Deferred.doneUnsafe(this.#lent.ended, Exit.succeed({ reason: CLOSED, killed: false }))
+      tellEnd(this.#lent, { reason: CLOSED, killed: false })
       const busy: Array<Server> = []
       for (const { resident } of this.#known.values()) {
         if (resident === undefined) continue

@@ -22,6 +22,7 @@ import { show } from "../../data/show.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { stampText } from "../../queue/pieces.ts"
 import * as Queue from "../../queue/queue.ts"
+import { allReads } from "../../stores/immediate.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { yieldTurn } from "../../transactions/turns.ts"
 import { type Armed, signalKey, watchKey } from "../../transactions/watching.ts"
@@ -130,18 +131,20 @@ export const batchBody = Effect.fnUntraced(function*(
   pace: Pace
 ): Effect.fn.Return<Batch, Crash | Unreadable, Transaction> {
   const state = yield* Transaction
-  const [bytes, peeked] = yield* Effect.all([
+  // a try that fails before it has come to a message is the fault of none
+  pace.seen = []
+  const [bytes, peeked] = yield* allReads([
     state.get(server.keys.head),
     // one more than it takes shows whether these are the last ones
     Queue.peek(state, server.keys, server.isHosted ? pace.limit + 1 : pace.limit)
-  ], { concurrency: "unbounded" })
+  ])
   if (bytes === undefined && !server.isHosted) return { _tag: "Gone" }
   // it was told to end while this was read: what waits is for the next one who runs it
   if (isEnded(server)) return { _tag: "Again", died: undefined }
   if (state.timeMillis - pace.measuredMillis >= MEASURE_MILLIS) yield* measure(server, state, pace)
   const head = bytes === undefined
     ? undefined
-    : yield* Effect.mapError(headOf(bytes), (error) => new Unreadable(error))
+    : yield* Effect.mapErrorEager(headOf(bytes), (error) => new Unreadable(error))
   const owner = head && (yield* otherOwner(server, state, head))
   if (head !== undefined && owner !== undefined) return yield* handOver(server, state, head, owner)
   const isWaiting = head?.lock !== undefined || peeked.length === 0
@@ -277,7 +280,7 @@ const runItems = Effect.fnUntraced(function*(
   pace.logs = logs
   const loaded = head === undefined
     ? yield* newborn(server, runner)
-    : yield* Effect.mapError(loadState(server, head), (error) => new Unreadable(error))
+    : yield* Effect.mapErrorEager(loadState(server, head), (error) => new Unreadable(error))
   const decoded: Array<Result.Result<Envelopes.Envelope, string>> = []
   // once each, and only those that the batch comes to: it may end at its first message
   const envelopeOf = (index: number) => decoded[index] ??= Envelopes.decode(items[index]!.message)

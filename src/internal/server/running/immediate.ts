@@ -19,6 +19,7 @@ import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
+import * as Fiber from "effect/Fiber"
 import type { BackendError } from "../../../BackendError.ts"
 import type { StateError } from "../../../StateCodec.ts"
 import { Transaction } from "../../../Transaction.ts"
@@ -27,6 +28,7 @@ import { messageOfThrown, textOfCause } from "../../data/thrown.ts"
 import { logError } from "../../observing/logging.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
+import { allReads } from "../../stores/immediate.ts"
 import { transact } from "../../transactions/loop.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { ImpureTransaction } from "../../transactions/strictMode.ts"
@@ -81,26 +83,26 @@ const body = Effect.fnUntraced(function*(
 ): Effect.fn.Return<Ran | Progress | undefined, Crash | Unreadable | ServerKilled | Locked, Transaction> {
   const state = yield* Transaction
   const logs = held.logs = yield* holdLogs
-  const [bytes, waiting] = yield* Effect.all([
+  const [bytes, waiting] = yield* allReads([
     state.get(server.keys.head),
     inline ? Queue.peek(state, server.keys, 1) : Effect.succeed([]),
     direct.key === undefined ? Effect.void : state.prefetch(() => rowsOf(server, [{ key: direct.key }]))
-  ], { concurrency: "unbounded" })
+  ])
   if (bytes === undefined && !server.isHosted) return yield* new ServerKilled(identityOf(server))
-  const id = Buffer.from(state.operationId.subarray(0, 20)).toString("hex")
+  const id = state.operationName
   const { key } = direct
   if (waiting.length > 0) return undefined
   const { tag } = direct.message
   const wrong = (error: StateError | Unreadable) =>
     error instanceof Unreadable ? error : new Crash([tag], Cause.die(error), logs, undefined)
   const unreadable = (error: StateError) => new Unreadable(error)
-  const head = bytes === undefined ? undefined : yield* Effect.mapError(headOf(bytes), unreadable)
+  const head = bytes === undefined ? undefined : yield* Effect.mapErrorEager(headOf(bytes), unreadable)
   const owner = head && (yield* otherOwner(server, state, head))
   if (owner !== undefined) return yield* misdirected(server, direct, owner, logs)
   const runner = yield* PureRunner.make(server, state, logs)
   const loaded = head === undefined
     ? yield* newborn(server, runner)
-    : yield* Effect.mapError(loadState(server, head), unreadable)
+    : yield* Effect.mapErrorEager(loadState(server, head), unreadable)
   const isLocked = loaded.head.lock !== undefined
   if (inline && isLocked) return undefined
   if (key !== undefined) {
@@ -123,7 +125,7 @@ const body = Effect.fnUntraced(function*(
   const change = lock === undefined ? keyed : { lock, ...keyed }
   const saved = handled.isGone === true
     ? yield* end(server, state, loaded.head, handled.state)
-    : yield* Effect.mapError(save(server, state, loaded, handled.state, change, isNeeded), wrong)
+    : yield* Effect.mapErrorEager(save(server, state, loaded, handled.state, change, isNeeded), wrong)
   yield* keep(server, state, durable)
   state.onCommit.push(() => {
     logs.release()
@@ -176,14 +178,21 @@ const after = (
   progress: (progress: Progress) => void
 ): Effect.Effect<void, Failure> => {
   const { acquired, handled } = ran
-  // a call that locks hears how its lock ends, if it was not answered before
-  if (acquired === undefined || ran.progress._tag === "Handled" && ran.caller !== undefined) progress(ran.progress)
-  const requests = passing(server.definition, handled.actions)
+  const requests = acquired === undefined ? passing(server.definition, handled.actions) : []
   const rest = acquired !== undefined
     ? locked(server, acquired, progress)
     : requests.length === 0
     ? Effect.void
     : runActions(server, [{ id: ran.id, span: handled.span, requests }], handled.state)
+  if (requests.length > 0 && ran.progress._tag === "Handled") {
+    // who is answered runs at once: the actions of his next call must not begin before these
+    return Effect.flatMap(Effect.forkChild(rest, { startImmediately: true, uninterruptible: true }), (actions) => {
+      progress(ran.progress)
+      return Fiber.join(actions)
+    })
+  }
+  // a call that locks hears how its lock ends, if it was not answered before
+  if (acquired === undefined || ran.progress._tag === "Handled" && ran.caller !== undefined) progress(ran.progress)
   return ran.progress._tag === "Waits" ? Effect.andThen(forgetIfGone(server, ran.caller), rest) : rest
 }
 
@@ -291,7 +300,6 @@ export const runInline = (
       if (!permitted) return
       permitted = false
       leave(server, waiting)
-      Effect.runSync(server.inline.release(1))
     }
     const held: Held = { logs: HeldLogs.none }
     const run = transact(server.tenant, body(server, direct, true, held), {
@@ -299,28 +307,31 @@ export const runInline = (
       // the end of the handle comes with the commit: who waits behind it must not overtake it
       accepted: (ran) => ran !== undefined && "handled" in ran && ran.handled.stopped ? undefined : release()
     })
-    const attempt = Effect.matchEffect(orCrash(run, direct, held), {
-      onSuccess: (ran) => Effect.succeed(ran ?? TO_QUEUE),
-      onFailure: (error): Effect.Effect<Progress | Crash, Failure> => {
-        if (error._tag === "Crash") return Effect.succeed(error)
-        if (error._tag !== "BackendError" || !error.isRetryable) return failed(server, error)
-        retried(server, error)
-        return unlessKilled(server)
-      }
-    })
-    // the call before it may have ended the handle: nothing is handled after that
-    const alone = Effect.suspend((): typeof attempt => {
-      waiting.isAlone = true
-      return isEnded(server) ? ended(server) : attempt
-    })
+    const attempt = Effect.catchCause(run, (cause) =>
+      Effect.catch(
+        orCrash(Effect.failCause(cause), direct, held),
+        (error): Effect.Effect<Progress | Crash, Failure> => {
+          if (error._tag === "Crash") return Effect.succeed(error)
+          if (error._tag !== "BackendError" || !error.isRetryable) {
+            return failed(server, error)
+          }
+          retried(server, error)
+          return unlessKilled(server)
+        }
+      ))
     const settled = Effect.suspend((): typeof attempt => {
       if (waiting.failure !== undefined) return failed(server, waiting.failure)
-      return waiting.ran === undefined ? alone : Effect.succeed(waiting.ran)
+      if (waiting.ran !== undefined) return Effect.succeed(waiting.ran)
+      waiting.isAlone = true
+      // the call before it may have ended the handle: nothing is handled after that
+      return isEnded(server) ? ended(server) : attempt
     })
-    const inTurn = Effect.andThen(together(server, waiting), settled)
+    const inTurn = waiting.permit === undefined
+      ? settled
+      : Effect.andThen(Deferred.await(waiting.permit), Effect.andThen(together(server, waiting), settled))
     return Effect.flatMap(
-      Effect.andThen(server.inline.take(1), Effect.ensuring(inTurn, Effect.sync(release))),
-      (ran) => {
+      Effect.onExitPrimitive(inTurn, () => void release()),
+      (ran = TO_QUEUE) => {
         if ("handled" in ran) return after(server, ran, progress)
         return ran._tag === "Crash" ? crashedInline(server, direct, ran, progress) : Effect.sync(() => progress(ran))
       }
