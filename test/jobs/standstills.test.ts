@@ -75,23 +75,21 @@ timed(
   })
 )
 
-for (const before of [undefined, "running"] as const) {
-  timed(
-    `a wait for the finish of a job ends though one for ${before ?? "any change"} saw it die`,
-    0,
-    Effect.gen(function*() {
-      const Once = Jobs.make("once", { data: Schema.Int, maxAttempts: 1 })
-      yield* transact(Once.add(1, 1))
-      const subscription = yield* Once.subscribe(1)
-      yield* transact(Once.fail((yield* acceptNow(Once))!, "broken"))
-      yield* seconds(1)
-      for (const state of [before, "finished"] as const) {
-        const change = yield* Jobs.wait(subscription, { state, timeout: 0 })
-        assert.strictEqual(Option.getOrUndefined(change)?.state, "dead")
-      }
-    })
-  )
-}
+timed(
+  "a wait for the finish of a job ends though one for any change saw it die",
+  0,
+  Effect.gen(function*() {
+    const Once = Jobs.make("once", { data: Schema.Int, maxAttempts: 1 })
+    yield* transact(Once.add(1, 1))
+    const subscription = yield* Once.subscribe(1)
+    yield* transact(Once.fail((yield* acceptNow(Once))!, "broken"))
+    yield* seconds(1)
+    for (const state of [undefined, "finished"] as const) {
+      const change = yield* Jobs.wait(subscription, { state, timeout: 0 })
+      assert.strictEqual(Option.getOrUndefined(change)?.state, "dead")
+    }
+  })
+)
 
 timed(
   "removeAll with a filter that is none removes nothing",

@@ -52,7 +52,7 @@ export class Watcher {
   readyPass = Infinity
   /** What the last wait gave, or the subscription itself. */
   told = ""
-  /** What the last wait gave, and which state it was for. */
+  /** What the last wait for a state gave. */
   waited = ""
   isOpen = true
   failure: BackendError | undefined

@@ -35,9 +35,6 @@ export const changeOf = (watcher: Watcher, snapshot: Snapshot): Result.Result<Ch
 /** Whether a job in a state comes to another one only by somebody's asking for a run: all but its removal. */
 const isEnd = (state: State | "removed"): boolean => state === "finished" || state === "dead"
 
-/** Waits for one state get a snapshot once; what a wait for something else got is still news to them. */
-const answerOf = ({ version }: Snapshot, state: State | "removed" | undefined): string => `${state} ${version}`
-
 /**
  * Whether a subscription has news that the caller waits for: any change, or the state that is asked for by name, which may
  * have been there from the start, or an end at which that state cannot be reached any more.
@@ -45,7 +42,7 @@ const answerOf = ({ version }: Snapshot, state: State | "removed" | undefined): 
 const hasNews = ({ latest, told, waited }: Watcher, state: State | "removed" | undefined): boolean =>
   state === undefined || latest.state === "removed"
     ? latest.version !== told
-    : (latest.state === state || (isEnd(latest.state) && state !== "removed")) && answerOf(latest, state) !== waited
+    : (latest.state === state || (isEnd(latest.state) && state !== "removed")) && latest.version !== waited
 
 /** Takes the news of a subscription, if there are some. */
 const take = Effect.fnUntraced(function*(
@@ -57,7 +54,8 @@ const take = Effect.fnUntraced(function*(
   if (!hasNews(watcher, state)) return undefined
   const { latest } = watcher
   watcher.told = latest.version
-  watcher.waited = answerOf(latest, state)
+  // who has followed all changes may still ask for the end
+  if (state !== undefined) watcher.waited = latest.version
   return latest
 })
 
