@@ -20,7 +20,6 @@ const tenant = Tenant.layer(["outliving"])
 const minutes = Effect.repeat(pass("10 seconds"), { times: 20 })
 
 const layers: Record<string, Layer.Layer<never, unknown, Tenant.Tenant>> = {
-  "a server": Lone.layer(behaviour),
   "a host": hosting(),
   "a worker": Mail.workerLayer(() => Effect.never, { grace: 0 }),
   "a worker of batches": Mail.batchWorkerLayer(() => Effect.never, { grace: 0 }),
@@ -39,6 +38,14 @@ describe("what outlives its store", () => {
       }).pipe(Effect.provide(logs.layer))
     })
   }
+
+  it.effect("a server that was given its store for the start alone stops, and says why", () =>
+    Effect.gen(function*() {
+      const store = Layer.provide(tenant, MemoryBackend.layer)
+      const lone = yield* Effect.provide(Lone.start(behaviour, { tuid: ["Lone"] }), store)
+      yield* minutes
+      assert.include((yield* Effect.flip(lone.call("Ping"))).message, "its store was closed")
+    }).pipe(Effect.provide(keptLogs().layer)))
 
   it.effect("a server whose store is closed under its tenant's layer stops, and says why", () =>
     Effect.gen(function*() {

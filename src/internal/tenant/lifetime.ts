@@ -1,6 +1,6 @@
 /**
- * Nothing that runs on a tenant outlives it. A program that provides the store to a start alone, within a scope that goes on,
- * would otherwise keep servers and workers that try a closed store for ever.
+ * Hosts, workers and schedules do not outlive their tenant's layer, nor consumers their store. A program that provides the
+ * store to a start alone, within a scope that goes on, would otherwise keep them trying a closed store for ever.
  */
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"

@@ -147,7 +147,8 @@ const lookAtWakes = Effect.fnUntraced(
   function*(tenant: Tenant["Service"], name: string, cursors: Cursors, isWhole: boolean) {
     const walk = Effect.fnUntraced(function*(from: Uint8Array | undefined) {
       let page = yield* transact(tenant, pageOfWakes(name, from))
-      while (page.next !== undefined && (isWhole || page.hasWrong)) {
+      while (page.next !== undefined) {
+        if (!isWhole && !page.hasWrong) break
         page = yield* transact(tenant, pageOfWakes(name, page.next))
       }
       return page.next

@@ -3,8 +3,7 @@
  *
  * 1. `init` runs at every start; its state is used only where none exists, or with `reset` (rule R24). When it fails,
  *    nothing was written. A state that exists is read, so that one that cannot be read fails the start (rule R16).
- * 2. The handle ends with its scope, or with its tenant's layer: no message is taken after that, and calls of the handle
- *    settle (rules R9, R25).
+ * 2. The handle ends with its scope: no message is taken after that, and calls of the handle settle (rules R9, R25).
  */
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
@@ -15,7 +14,6 @@ import type * as Tuple from "../../../Tuple.ts"
 import * as Counters from "../../data/counters.ts"
 import * as Keys from "../../data/keys.ts"
 import { logWarning } from "../../observing/logging.ts"
-import { scopeWithin } from "../../tenant/lifetime.ts"
 import { transact } from "../../transactions/loop.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { DefinitionMismatch } from "../definition/errors.ts"
@@ -135,7 +133,8 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
     { definition, keys: options },
     transact(tenant, initialise(behaviour, options, tenant, own))
   )
-  const scope = yield* scopeWithin(tenant)
+  const parent = yield* Scope.Scope
+  const scope = yield* Scope.fork(parent)
   const context = yield* Effect.context<never>()
   const server = make({
     definition,
