@@ -54,7 +54,8 @@ const take = Effect.fnUntraced(function*(
   if (!hasNews(watcher, state)) return undefined
   const { latest } = watcher
   watcher.told = latest.version
-  watcher.waited = latest.version
+  // who has followed all changes may still ask for the end
+  if (state !== undefined) watcher.waited = latest.version
   return latest
 })
 
