@@ -1,0 +1,37 @@
+/** How often a layer looks for commits of others, and tells of its own, on a clock that the test moves. */
+import { afterEach, assert, beforeEach, describe, it, vi } from "vitest"
+import type { Pool } from "../../src/internal/postgres/pool.ts"
+import { Telling } from "../../src/internal/postgres/telling.ts"
+import { Watching } from "../../src/internal/postgres/watching.ts"
+import { bytes } from "../support/driver.ts"
+
+beforeEach(() => void vi.useFakeTimers())
+afterEach(() => void vi.useRealTimers())
+
+describe("a layer", () => {
+  for (const [hears, looks] of [[true, 3], [false, 240]] as const) {
+    it(`that waits and ${hears ? "hears" : "is deaf"} looks ${looks} times in its first minute`, async () => {
+      const look = vi.fn<ConstructorParameters<typeof Watching>[0]["look"]>(() =>
+        Promise.resolve({ newest: 0n, isWhole: true, events: [] })
+      )
+      const watching = new Watching({ look, hear: () => {}, isHearing: () => hears })
+      watching.arm({ key: bytes("a"), fire: () => {}, fail: () => {}, onCancel: undefined }, 0n)
+      await vi.advanceTimersByTimeAsync(60_000)
+      assert.lengthOf(look.mock.calls, looks)
+    })
+  }
+
+  it("that is alone tells of its first commit at once, of more later, and at once when somebody else has come", async () => {
+    let told = 0
+    const connection = { query: () => Promise.resolve(told++) }
+    const pool = { take: () => Promise.resolve({ connection, first: "" }), give: () => {} }
+    const telling = new Telling(pool as unknown as Pool, "store")
+    const counts: Array<number> = []
+    for (const [isAlone, millis] of [[true, 0], [true, 10], [true, 13], [true, 5], [false, 0]] as const) {
+      telling.tell("", 1n, isAlone)
+      await vi.advanceTimersByTimeAsync(millis)
+      counts.push(told)
+    }
+    assert.deepStrictEqual(counts, [1, 1, 2, 2, 3])
+  })
+})
