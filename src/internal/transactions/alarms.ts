@@ -53,6 +53,7 @@ const start = (
   }
   // most are cancelled at once, and a fiber would cost more than the call that it is for
   if (clock === machineClock && millis <= TIMER_LIMIT_MILLIS) {
+    // @effect-diagnostics-next-line globalTimers:off
     const timer = setTimeout(ring, millis)
     return { waiting, cancel: () => clearTimeout(timer) }
   }
