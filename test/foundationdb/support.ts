@@ -4,10 +4,9 @@
  *
  * Suites on it see a root directory of their own, which is removed at the end: a cluster keeps what earlier runs left.
  */
-import { it } from "@effect/vitest"
 import { Context, Effect, Layer } from "effect"
 import { Backend, type BackendError, FoundationDbBackend, Tenant } from "effect-dgen"
-import { afterAll } from "vitest"
+import { afterAll, it } from "vitest"
 import { findFoundationDb, whySkipped } from "../../scripts/foundationDb.mjs"
 import { under } from "../support/under.ts"
 import { startCluster } from "./throwawayCluster.ts"

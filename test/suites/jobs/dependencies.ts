@@ -1,6 +1,6 @@
 /** Jobs that wait for the end of others. */
 import { assert } from "@effect/vitest"
-import { Effect, Layer, Option, Schema } from "effect"
+import { Effect, Latch, Layer, Option, Schema } from "effect"
 import { Jobs, Tenant, Transaction } from "effect-dgen"
 import { acceptNow, allKeys, Data, data, elsewhere, type Harness, opened, pass, untyped } from "./support.ts"
 
@@ -42,7 +42,27 @@ export const jobsDependencies = (tests: Harness) => {
   deaths(tests)
   refusals(tests)
   families(tests)
+  strangers(tests)
 }
+
+const strangers = ({ live }: Harness) =>
+  live(
+    "jobs that are added at one moment, each after a job of its own, hear of the end of that one alone",
+    Effect.gen(function*() {
+      const { Parts, Sums } = definitions("strangers")
+      for (const id of some(2)) yield* transact(Parts.add(id, data(0)))
+      const added = [Latch.makeUnsafe(), Latch.makeUnsafe()]
+      // neither commits before both have read
+      const add = (id: number) =>
+        Effect.all([Sums.add(id, { of: "x" }, { after: partsOf(Parts, [id]) }), added[id]!.open, added[1 - id]!.await])
+      yield* Effect.forEach(some(2), (id) => transact(add(id)), { concurrency: 2 })
+      for (const id of some(2)) {
+        assert.strictEqual(yield* finishNext(Parts), id)
+        assert.strictEqual(yield* finishNext(Sums), id)
+        assert.isUndefined(yield* acceptNow(Sums))
+      }
+    })
+  )
 
 const results = ({ live, timed }: Harness) => {
   live(

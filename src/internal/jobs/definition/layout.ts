@@ -74,9 +74,9 @@ export interface NowPlace extends Place {
 
 /**
  * Names those who wait for a job, in one life of it: a job that is added again under the same id has another family. The
- * version that its transaction began with, and the place within it.
+ * version that its transaction began with, and a mark that no other family of that version has.
  */
-export type Family = readonly [version: number, place: number]
+export type Family = readonly [version: number, mark: number]
 
 /** The keys of one type in one tenant. */
 export class JobKeys {

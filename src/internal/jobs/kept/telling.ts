@@ -16,6 +16,7 @@
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
+import { hash } from "node:crypto"
 import type { KeyValue } from "../../../Backend.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
@@ -63,8 +64,15 @@ export interface Parent {
   readonly id: Tuple.Element
 }
 
+/** As many as a number holds whole. */
+const MARK_BYTES = 6
+
+/** Transactions that run at one time begin with one version: the mark tells their families apart. */
 const newFamily = (place: Place): Effect.Effect<Family> =>
-  Effect.map(orderNow(place), (version) => [version, place.state.nextUserVersion()] as const)
+  Effect.map(orderNow(place), (version) => {
+    const digest = hash("sha256", `${place.state.operationName} ${place.state.nextUserVersion()}`, "buffer")
+    return [version, digest.readUIntBE(0, MARK_BYTES)] as const
+  })
 
 const sameFamily = (a: Family | undefined, b: Family): boolean => a !== undefined && a[0] === b[0] && a[1] === b[1]
 
