@@ -2,7 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Effect, Layer, Option } from "effect"
 import { Backend, Jobs, Tenant } from "effect-dgen"
-import { Data, data, type Harness, opened } from "./support.ts"
+import { acceptNow, Data, data, type Harness, opened } from "./support.ts"
 
 const { transact } = Tenant
 
@@ -26,6 +26,20 @@ const readsCounted = (backend: Backend.Backend["Service"], passes: { count: numb
   })
 
 export const jobsMany = ({ live }: Harness) => {
+  live(
+    "a job whose turn had come and that gets another key leaves that turn to the next one of its old key",
+    Effect.gen(function*() {
+      const Keyed = Jobs.make("moved away", { data: Data, maxRunningPerKey: 1 })
+      for (const id of ["a", "b", "c"]) yield* transact(Keyed.add(id, data(0), { key: "old" }))
+      const first = yield* acceptNow(Keyed)
+      assert.isUndefined(yield* acceptNow(Keyed))
+      yield* transact(Keyed.finish(first!))
+      yield* transact(Keyed.move("b", { key: "new" }))
+      assert.strictEqual((yield* acceptNow(Keyed))?.id, "b")
+      assert.strictEqual((yield* acceptNow(Keyed))?.id, "c")
+    })
+  )
+
   live(
     "jobs that die again at once are each run again once",
     Effect.gen(function*() {

@@ -231,8 +231,8 @@ export const moveTo = (
     isParked: row.isParked && isSameKey,
     hasSlot: row.hasSlot && isSameKey
   }
-  // a parked job of the old key has no more chance than before: this one held no place
-  return Effect.sync(() => change(place, id, row, after))
+  // it may have been the one of its old key whose turn had come
+  return changeAndUnpark(place, id, row, after)
 }
 
 interface Asked {
