@@ -118,11 +118,12 @@ const settingsOf = Effect.fnUntraced(function*(options: Options): Effect.fn.Retu
   }
   const schema: unknown = options.schema ?? SCHEMA
   if (
-    typeof schema !== "string" || schema === "" || Buffer.byteLength(schema) > NAME_BYTES || /[\0\\]/.test(schema) ||
+    typeof schema !== "string" || schema === "" || Buffer.byteLength(schema) > NAME_BYTES ||
+    /[\0\\]|\$\$/.test(schema) ||
     schema.startsWith("pg_")
   ) {
     return yield* invalid(
-      `schema must be a name of 1 to ${NAME_BYTES} bytes without backslashes that does not begin with pg_, not ` +
+      `schema must be a name of 1 to ${NAME_BYTES} bytes without backslashes or $$ that does not begin with pg_, not ` +
         JSON.stringify(schema)
     )
   }

@@ -63,6 +63,23 @@ describe("a range that begins with dead rows", { timeout: 60_000 }, () => {
       }
     }).pipe(Random.withSeed("floors")))
 
+  it.live("shows nothing from before it after a read that ends before it begins", () =>
+    Effect.gen(function*() {
+      const { first, one, two } = yield* littered()
+      yield* write(two, put("b", ""))
+      assert.isEmpty(yield* within(one, (driver) => range(driver, "q", "a", 1)))
+      assert.deepStrictEqual(yield* first, ["qz"])
+    }))
+
+  it.live("shows a key with a versionstamp below its floor, from either end", () =>
+    Effect.gen(function*() {
+      const { first, one, two } = yield* littered()
+      yield* write(two, { op: "versionstampedKey", key: bytes("qb0123456789"), value: bytes(""), position: 2 })
+      const backwards = within(one, (driver) => driver.getRange(bytes("q"), bytes("r"), { limit: 3, reverse: true }))
+      assert.lengthOf(yield* backwards, 2)
+      assert.lengthOf(yield* first, 2)
+    }))
+
   it.live("shows an older snapshot what a newer one has found gone", () =>
     Effect.gen(function*() {
       const { first, one, two } = yield* littered()

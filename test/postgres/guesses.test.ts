@@ -1,10 +1,10 @@
 /** Guesses that are wrong: nothing of them is committed, answered, or seen beside what the store holds. */
 import { assert, describe, it } from "@effect/vitest"
-import { Effect, Fiber, Layer, Option, Schema, type Scope } from "effect"
+import { Cause, Deferred, Effect, Exit, Fiber, Layer, Option, Schema, type Scope } from "effect"
 import { type Backend, DgenServer, Jobs, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { ALONE_COMMITS } from "../../src/internal/postgres/versions.ts"
 import { between, bytes, commit, get, outcome, point, put, range, within, write } from "../support/driver.ts"
-import { backends, freshSchema, run, server, standingTime, turnOf, until } from "./support.ts"
+import { backends, freshSchema, run, server, session, standingTime, turnOf, until } from "./support.ts"
 
 type Service = Backend.Backend["Service"]
 type Driver = Backend.DriverTransaction
@@ -184,6 +184,28 @@ describe("an add of a job that guesses", () => {
     assert.strictEqual(yield* here(Tenant.transact(add)), "ignored")
     yield* here(Tenant.transact(add))
     assert.deepStrictEqual(seen, ["added", "ignored", "ignored"])
+  })
+
+  const endings: Record<string, Effect.Effect<unknown, string>> = {
+    "interrupts itself": Effect.interrupt,
+    "fails beside an interruption": Effect.failCause(Cause.combine(Cause.fail("new"), Cause.interrupt()))
+  }
+  for (const [how, end] of Object.entries(endings)) {
+    live(`wrong, and ${how} for it, is made again`, function*() {
+      const { Work, here } = yield* warm
+      const add = Effect.tap(Work.add(0, "", { ifExists: "ignore" }), (added) => added === "added" ? end : Effect.void)
+      assert.deepStrictEqual(yield* Effect.exit(here(Tenant.transact(add))), Exit.succeed("ignored" as const))
+    })
+  }
+
+  live("and is interrupted from outside does not wait for the store", function*() {
+    const { Work, here, schema } = yield* warm
+    yield* (yield* session)(`BEGIN; LOCK ${schema}.long`)
+    const added = yield* Deferred.make<void>()
+    const body = Effect.all([Work.add("new", ""), Deferred.succeed(added, undefined), Effect.never])
+    const adding = yield* Effect.forkChild(here(Tenant.transact(body)))
+    yield* Effect.andThen(Deferred.await(added), Fiber.interrupt(adding))
+    assert.isEmpty(yield* run("SELECT FROM pg_locks WHERE NOT granted"))
   })
 
   for (const readsOn of [false, true]) {

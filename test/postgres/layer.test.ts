@@ -43,6 +43,12 @@ describe("PostgresBackend.layer", () => {
   )
   refuses("with a url that is none", "InvalidArgument", "postgres://", () => ({ url: "localhost" }))
   refuses("with a schema that is none", "InvalidArgument", "schema", () => ({ url, schema: "pg_mine" }))
+  refuses(
+    "with a schema that would end the text of a function",
+    "InvalidArgument",
+    "schema must",
+    () => ({ url, schema: "a$$b" })
+  )
   refuses("with too few connections", "InvalidArgument", "maxConnections", () => ({ url, maxConnections: 1 }))
   refuses(
     "with a timeout that is none",

@@ -2,7 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import { Backend } from "effect-dgen"
-import { commit, get, outcome, point, put, within, write } from "../support/driver.ts"
+import { commit, get, outcome, point, put, range, within, write } from "../support/driver.ts"
 import { backends, freshSchema, run, session, standingTime, until } from "./support.ts"
 
 /** So many transactions that have read "a" together. */
@@ -40,6 +40,16 @@ describe("a shared snapshot", () => {
       yield* mine("COMMIT")
       assert.deepStrictEqual([yield* Fiber.join(early), yield* Fiber.join(late)], [undefined, "1"])
     }))
+
+  for (const limit of [1.5, Number.MAX_VALUE]) {
+    it.live(`fails nobody for another's limit of ${limit}`, () =>
+      Effect.gen(function*() {
+        const [one] = yield* backends(1)
+        const [odd, other] = yield* readers(one!, 2)
+        const reads = [outcome(range(odd!, "a", "b", limit)), outcome(get(other!, "b"))]
+        assert.deepStrictEqual(yield* Effect.all(reads), ["success", "success"])
+      }))
+  }
 
   it.live("whose time was too short is followed by one for each", () =>
     Effect.gen(function*() {

@@ -93,6 +93,8 @@ export class Floors {
     }
   ): void {
     const text = Keys.toText(range.begin)
+    // its end would be a floor below its beginning
+    if (Keys.toText(range.end) < text) return
     const before = this.#floors.get(text)
     const reads = hadFloor ? (before?.reads ?? 0) + 1 : 0
     // one slow read may be that of a busy machine

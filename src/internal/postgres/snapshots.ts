@@ -45,6 +45,10 @@ const plain = (bytes: Uint8Array): Uint8Array => new Uint8Array(bytes)
 
 const toVersion = (bytes: Uint8Array): bigint => new DataView(bytes.buffer, bytes.byteOffset).getBigInt64(0)
 
+/** Any number must do: a statement that is refused fails all who share it. */
+const toLimit = (limit: number): bigint | undefined =>
+  limit <= Number.MAX_SAFE_INTEGER ? BigInt(Math.ceil(limit)) : undefined
+
 /** Where the ranges begin that have floors. */
 type Fronts = ReadonlyMap<Ask, string | undefined>
 
@@ -58,7 +62,7 @@ const readText = (schema: string, asks: ReadonlyArray<Ask>, fronts: Fronts, lane
       ? Literals.byteas(ranges.map(({ range }) => range.begin))
       : `ARRAY[${ranges.map((ask) => fronts.get(ask) ?? Literals.bytea(ask.range.begin)).join(",")}]`,
     Literals.byteas(ranges.map(({ range }) => range.end)),
-    Literals.bigints(ranges.map(({ limit }) => Number.isFinite(limit) ? BigInt(limit) : undefined)),
+    Literals.bigints(ranges.map(({ limit }) => toLimit(limit))),
     Literals.booleans(ranges.map(({ reverse }) => reverse)),
     lane === undefined ? "NULL::bytea" : Literals.bytea(Keys.fromText(lane))
   ]

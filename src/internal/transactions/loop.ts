@@ -23,7 +23,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
 import { type CommitRequest, type DriverTransaction, TRANSACTION_LIMIT_MILLIS } from "../../Backend.ts"
-import type { BackendError } from "../../BackendError.ts"
+import { BackendError, Conflict } from "../../BackendError.ts"
 import * as Keys from "../data/keys.ts"
 import { report } from "../observing/unforeseen.ts"
 import { takeStep } from "../stores/immediate.ts"
@@ -341,7 +341,10 @@ const settleFailure = <A, E>(
   exit: Exit.Failure<A, E>,
   slot: Slot | undefined
 ): Effect.Effect<Try<A, E>> => {
-  if (Cause.hasInterrupts(exit.cause)) return Effect.succeed({ _tag: "Done", exit })
+  if (Cause.hasInterrupts(exit.cause)) {
+    // a body may have interrupted itself for a wrong guess; a fiber that another one interrupts ends before its next try
+    return Effect.succeed(state.hasGuessed ? failed(unchecked(), false) : { _tag: "Done", exit })
+  }
   const fence = slot?.isAwaited === true ? slot.fence(state.operationId) : undefined
   return Effect.match(state.driver.commit(fence ?? EMPTY, () => {}), {
     onSuccess: (): Try<A, E> => {
@@ -351,6 +354,9 @@ const settleFailure = <A, E>(
     onFailure: (error): Try<A, E> => failed(error, fence !== undefined)
   })
 }
+
+const unchecked = (): BackendError =>
+  new BackendError({ reason: new Conflict({ message: "what this try guessed may not be so: run it again" }) })
 
 const EMPTY: CommitRequest = { mutations: [], readConflicts: [], writeConflicts: [], watches: [] }
 
