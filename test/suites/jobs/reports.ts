@@ -2,6 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Deferred, Effect, Logger, Metric, Option, Schedule, Schema } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
+import { metricsOf } from "../../../src/internal/jobs/kept/metrics.ts"
 import { acceptNow, Data, data, elsewhere, type Harness, opened, SHORT } from "./support.ts"
 
 const { transact } = Tenant
@@ -35,6 +36,8 @@ const measured = (type: string) =>
         .filter(({ attributes }) => (attributes as any)?.type === JSON.stringify(type))
         .map(({ id, state }) => [id.replace("effect_dgen_jobs_", ""), state as any])
     ))
+
+let suites = 0
 
 export const jobsReports = ({ live }: Harness) => {
   live(
@@ -199,10 +202,13 @@ export const jobsReports = ({ live }: Harness) => {
     30_000
   )
 
+  // only the first hundred types of a process have metrics of their own: this one is named before any test runs
+  const name = `measured ${++suites}`
+  metricsOf(name)
+
   live(
     "metrics count what a type's jobs do, how long they waited and ran, and what waits",
     Effect.gen(function*() {
-      const name = `measured ${yield* Effect.map(Tenant.Tenant, ({ path }) => path.join("/"))}`
       const Known = Jobs.make(name, { data: Data, retry: Schedule.recurs(1) })
       yield* transact(Effect.andThen(
         Effect.forEach(["fails", 1, 2, 3], (id) => Known.add(id, data(1))),

@@ -66,6 +66,8 @@ export const lockLossesSuite = (name: string, backend: Store) => {
           const call = yield* Effect.forkChild(client.call("Work", { item }, { timeout: "20 seconds" }))
           yield* begun
           assert.isTrue(yield* client.locked)
+          // it keeps its lock for its grace, and does not take the message again when that is broken
+          yield* Effect.forkChild(dead.stop(), { startImmediately: true })
           // it finds the lock held and nothing to do; only time wakes it
           const { locked: other, runs } = quick()
           const server = yield* startDesk(other, { lockTimeout })
@@ -74,7 +76,6 @@ export const lockLossesSuite = (name: string, backend: Store) => {
           const short = item.slice(0, 9)
           assert.deepStrictEqual(yield* server.call("Log"), [`lock ${short}`, `lock ${short}`, `done ${short}`])
           yield* nothingKept
-          assert.strictEqual(dead.tuid.length, 1)
         })
       )
     }
