@@ -10,17 +10,21 @@
  * 3. A request that relies on something has a read version from before it is sent, even if its transaction read nothing: a
  *    message that arrives late, after the request was made again, must find what came between.
  * 4. A group that was committed, or may have been, is told of to other processes afterwards (`telling.ts`).
+ * 5. A request that goes on with a series (`series.ts`) is sent at once: nobody has come beside the last ones. Where the server does
+ *    not take it so, nothing was done, and it is sent as any other.
  */
 import { randomBytes } from "node:crypto"
 import type { BackendError } from "../../BackendError.ts"
 import { TransactionTooOld } from "../../BackendError.ts"
 import * as Errors from "../../BackendError.ts"
-import type { Connection } from "./connection.ts"
+import * as Keys from "../data/keys.ts"
+import type { Texts } from "./connection.ts"
 import type { Effects } from "./effects.ts"
 import { conflict, isLost, toBackendError } from "./errors.ts"
 import { type Lane, lockOf } from "./lanes.ts"
-import type { Pool } from "./pool.ts"
-import { type Asked, stepsOf, stepText } from "./steps.ts"
+import type { Lease, Pool } from "./pool.ts"
+import { Series } from "./series.ts"
+import { type Asked, type Place, stepsOf, stepText } from "./steps.ts"
 import { Telling } from "./telling.ts"
 import type { Versions } from "./versions.ts"
 
@@ -44,11 +48,15 @@ interface Request extends Asked {
   readonly failed: (error: BackendError) => void
 }
 
+type Steps = ReadonlyArray<ReadonlyArray<Request>>
+
 interface Queue {
   readonly waiting: Array<Request>
   isBusy: boolean
   /** These are committed one by one (2). */
   alone: number
+  readonly series: Series
+  readonly lanes: ReadonlyArray<Lane>
   /** Those of its lanes, sorted. */
   readonly locks: ReadonlyArray<bigint>
 }
@@ -62,9 +70,9 @@ const STAMP_BYTES = 10
 
 const stampOf = (version: bigint, place: number): Uint8Array => {
   const stamp = new Uint8Array(STAMP_BYTES)
-  const view = new DataView(stamp.buffer)
-  view.setBigUint64(0, version)
-  view.setUint16(8, place)
+  Keys.writeUint32(stamp, 0, Number(version >> 32n))
+  Keys.writeUint32(stamp, 4, Number(BigInt.asUintN(32, version)))
+  Keys.writeUint16(stamp, 8, place)
   return stamp
 }
 
@@ -108,13 +116,12 @@ export class Commits {
   /** Commits; `done` or `failed` is called once. */
   submit(request: Request): void {
     // commits of one lane go together; those of several lanes have a queue for each combination
-    const name = request.effects.lanes.join("\n")
+    const { lanes } = request.effects
+    const name = lanes.length === 1 ? lanes[0]! : lanes.join("\n")
     let queue = this.#queues.get(name)
     if (queue === undefined) {
-      const locks = request.effects.lanes.map((lane) => lockOf(this.#store, lane)).sort((a, b) =>
-        a < b ? -1 : a > b ? 1 : 0
-      )
-      queue = { waiting: [], isBusy: false, alone: 0, locks }
+      const locks = lanes.map((lane) => lockOf(this.#store, lane)).sort((a, b) => a < b ? -1 : a > b ? 1 : 0)
+      queue = { waiting: [], isBusy: false, alone: 0, series: new Series(), lanes, locks }
       this.#queues.set(name, queue)
     }
     this.#underWay++
@@ -131,13 +138,14 @@ export class Commits {
   #run(queue: Queue): void {
     if (queue.isBusy || queue.waiting.length === 0) return
     queue.isBusy = true
+    const text = queue.series.textOf(this.#placeOf(queue), queue.waiting[0]!)
+    if (text !== undefined) void this.#send(queue, [queue.waiting.splice(0, 1)], text, true)
     // what is asked for in this macrotask goes along
-    setImmediate(() => {
-      void this.#commit(queue, this.#next(queue)).finally(() => {
-        queue.isBusy = false
-        this.#run(queue)
-      })
-    })
+    else setImmediate(() => this.#commit(queue))
+  }
+
+  #placeOf({ lanes, locks }: Queue): Place {
+    return { schema: this.#schema, origin: this.#origin, lanes, locks }
   }
 
   #next(queue: Queue): ReadonlyArray<Request> {
@@ -153,51 +161,63 @@ export class Commits {
     return queue.waiting.splice(0, count)
   }
 
-  async #commit(queue: Queue, group: ReadonlyArray<Request>): Promise<void> {
-    const lanes = group[0]!.effects.lanes
-    const steps = stepsOf(group)
-    const place = { schema: this.#schema, origin: this.#origin, lanes, locks: queue.locks }
+  #commit(queue: Queue): void {
+    const steps = stepsOf(this.#next(queue))
+    const place = this.#placeOf(queue)
     const texts = steps.map((step) => stepText(place, step))
-    let connection: Connection
-    let first: string
-    try {
-      const lease = await this.#pool.take()
-      connection = lease.connection
-      first = lease.first
-    } catch (cause) {
-      return this.#fail(group, toBackendError(cause, "connect"))
-    }
-    try {
-      const answers = await connection.query(
-        `${first}BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; ${texts.join("; ")}; COMMIT`
-      )
-      this.#pool.give(connection, false)
-      this.#settle(lanes, steps, answers.map((rows) => rows[0]![0] as ReadonlyArray<string>))
-    } catch (cause) {
-      this.#pool.give(connection, true)
-      const lost = isLost(cause)
-      if (lost) {
-        this.#origin = randomBytes(8).readBigInt64BE(0)
-        for (const lane of lanes) this.#telling.tell(lane, NOBODY, false)
-      }
-      if (lost || group.length === 1) return this.#fail(group, toBackendError(cause, "commit"))
-      queue.waiting.unshift(...group)
-      queue.alone += group.length
-    }
+    void this.#send(queue, steps, `BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; ${texts.join("; ")}; COMMIT`, false)
   }
 
-  #settle(
-    lanes: ReadonlyArray<Lane>,
-    steps: ReadonlyArray<ReadonlyArray<Request>>,
-    answers: ReadonlyArray<ReadonlyArray<string>>
-  ): void {
+  async #send(queue: Queue, steps: Steps, text: string, follows: boolean): Promise<void> {
+    let lease: Lease | undefined
+    let answers: Texts | undefined
+    try {
+      lease = this.#pool.takeFree() ?? await this.#pool.take()
+      answers = await lease.connection.texts(lease.first + text)
+      this.#pool.give(lease.connection, false)
+    } catch (cause) {
+      queue.series.end()
+      const group = steps.flat()
+      if (lease === undefined) this.#fail(group, toBackendError(cause, "connect"))
+      else {
+        this.#pool.give(lease.connection, true)
+        if (isLost(cause)) this.#lost(queue)
+        if (isLost(cause) || (group.length === 1 && !follows)) this.#fail(group, toBackendError(cause, "commit"))
+        else this.#again(queue, group)
+      }
+    }
+    // who is answered may come again at once
+    queue.isBusy = false
+    if (answers?.[0] === null) this.#again(queue, steps.flat())
+    else if (answers !== undefined) this.#settle(queue, steps, answers)
+    this.#run(queue)
+  }
+
+  #lost({ lanes }: Queue): void {
+    this.#origin = randomBytes(8).readBigInt64BE(0)
+    for (const lane of lanes) this.#telling.tell(lane, NOBODY, false)
+  }
+
+  /** Nothing of a group was done: each is sent by itself (2, 5). */
+  #again(queue: Queue, group: ReadonlyArray<Request>): void {
+    queue.series.end()
+    queue.waiting.unshift(...group)
+    queue.alone += group.length
+  }
+
+  #settle({ lanes, series, waiting }: Queue, steps: Steps, answers: Texts): void {
     steps.forEach((step, at) => {
-      const [first, before, ...fates] = answers[at]!
-      const version = BigInt(first!)
+      const numbers = answers[at]!.slice(1, -1).split(",")
+      const version = BigInt(numbers[0]!)
+      const before = BigInt(numbers[1]!)
+      const fates = numbers.slice(2)
       const applied = step.filter((_, i) => fates[i] === "0")
+      const isSingle = steps.length === 1 && step.length === 1 && waiting.length === 0
+      if (isSingle && applied.length === 1) series.committed(step[0]!, version, before)
+      else series.end()
       if (applied.length > 0) {
         for (const lane of lanes) {
-          this.#versions.committed(lane, version, BigInt(before!))
+          this.#versions.committed(lane, version, before)
           this.#listeners.committed(lane, version, applied.map(({ effects }) => effects))
           this.#telling.tell(lane, this.#origin, this.#versions.isAlone(lane))
         }

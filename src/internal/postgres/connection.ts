@@ -9,16 +9,59 @@
  *    answer within the time limit is given up like one that is gone.
  */
 import { ConnectionLost, isLost } from "./errors.ts"
-import type { PgClient, PgConfig, PgNotification, PgPackage, PgResult } from "./package.ts"
+import type { PgCallback, PgClient, PgConfig, PgNotification, PgPackage, PgResult, PgSubmittable } from "./package.ts"
 
 /** Longer than a transaction lives, and than a busy server makes a commit wait for its turn. */
 export const ANSWER_LIMIT_MILLIS = 20_000
+
+/** The first column of each row, as the server wrote it. */
+export type Texts = ReadonlyArray<string | null>
+
+/** A query past the package's results and parsers of types: those are the whole program's, and anybody may set them. */
+class TextsQuery implements PgSubmittable {
+  readonly text: string
+  /** The package's time limit, and who traces it, put theirs in its place. */
+  callback: PgCallback<Texts>
+  readonly #texts: Array<string | null> = []
+
+  constructor(text: string, callback: PgCallback<Texts>) {
+    this.text = text
+    this.callback = callback
+  }
+
+  submit(connection: { readonly query: (text: string) => void }): void {
+    connection.query(this.text)
+  }
+
+  handleRowDescription(): void {}
+
+  handleDataRow({ fields }: { readonly fields: Texts }): void {
+    this.#texts.push(fields[0] ?? null)
+  }
+
+  handleCommandComplete(): void {}
+
+  handleError(error: Error): void {
+    this.callback(error)
+  }
+
+  handleReadyForQuery(): void {
+    this.callback(null, this.#texts)
+  }
+}
 
 export class Connection {
   readonly #client: PgClient
   #lost: Error | undefined
   #onLost: (() => void) | undefined
-  #fail: ((error: Error) => void) | undefined
+  /** What fails the queries under way. */
+  readonly #waiting = new Set<(error: Error) => void>()
+  /** Begun anew by a query that finds none under way. It keeps no process running: the socket does. */
+  readonly #limit = setTimeout(() => {
+    if (this.#waiting.size > 0) {
+      this.lose(new ConnectionLost(`the server did not answer within ${ANSWER_LIMIT_MILLIS} ms`))
+    }
+  }, ANSWER_LIMIT_MILLIS).unref()
 
   private constructor(client: PgClient) {
     this.#client = client
@@ -52,33 +95,29 @@ export class Connection {
   }
 
   /** Runs a text of statements, and succeeds with the rows of those that select. */
-  query(text: string): Promise<ReadonlyArray<PgResult["rows"]>> {
+  async query(text: string): Promise<ReadonlyArray<PgResult["rows"]>> {
+    const answer = await this.#ask<PgResult | ReadonlyArray<PgResult>>((callback) =>
+      this.#client.query({ text, rowMode: "array" }).then((results) => callback(null, results), callback)
+    )
+    const results = "length" in answer ? answer : [answer]
+    return results.filter(({ command }) => command === "SELECT").map(({ rows }) => rows)
+  }
+
+  /** Runs a text of statements that select one column. */
+  texts(text: string): Promise<Texts> {
+    return this.#ask((callback) => this.#client.query(new TextsQuery(text, callback)))
+  }
+
+  #ask<A>(send: (callback: PgCallback<A>) => void): Promise<A> {
     return new Promise((resolve, reject) => {
       if (this.#lost !== undefined) return reject(this.#lost)
-      const timer = setTimeout(
-        () => this.lose(new ConnectionLost(`the server did not answer within ${ANSWER_LIMIT_MILLIS} ms`)),
-        ANSWER_LIMIT_MILLIS
-      )
-      const settle = () => {
-        clearTimeout(timer)
-        this.#fail = undefined
-      }
-      this.#fail = (error) => {
-        settle()
+      send((error, answer) => {
+        this.#waiting.delete(reject)
+        if (!error) return resolve(answer!)
+        if (isLost(error)) this.lose(error)
         reject(error)
-      }
-      this.#client.query({ text, rowMode: "array" }).then(
-        (answer) => {
-          settle()
-          const results = "length" in answer ? answer : [answer]
-          resolve(results.filter(({ command }) => command === "SELECT").map(({ rows }) => rows))
-        },
-        (error: Error) => {
-          settle()
-          if (isLost(error)) this.lose(error)
-          reject(error)
-        }
-      )
+      })
+      if (this.#waiting.add(reject).size === 1) this.#limit.refresh()
     })
   }
 
@@ -87,7 +126,8 @@ export class Connection {
     if (this.#lost !== undefined) return
     this.#lost = error
     this.#client.connection.stream.destroy()
-    this.#fail?.(error)
+    clearTimeout(this.#limit)
+    for (const fail of this.#waiting) fail(error)
     this.#onLost?.()
   }
 
@@ -95,6 +135,7 @@ export class Connection {
   async end(): Promise<void> {
     if (this.#lost !== undefined) return
     this.#onLost = undefined
+    clearTimeout(this.#limit)
     this.#lost = new ConnectionLost("the connection was closed")
     await this.#client.end().catch(() => {})
   }

@@ -23,9 +23,16 @@ const NUMBER_LAST = 0x1c
 const isNumber = (first: number | undefined): first is number =>
   first !== undefined && first >= NUMBER_FIRST && first <= NUMBER_LAST
 
+/** Most keys have the lane of the one before, and maps know that text at a glance. */
+let last: Lane = ""
+
 /** The lane of a key. */
-export const laneOf = (key: Uint8Array): Lane =>
-  isNumber(key[0]) ? Keys.toText(key.subarray(0, 2 + key[0] - NUMBER_FIRST)) : ""
+export const laneOf = (key: Uint8Array): Lane => {
+  const bytes = isNumber(key[0]) ? Math.min(key.length, 2 + key[0] - NUMBER_FIRST) : 0
+  let isLast = last.length === bytes
+  for (let i = 0; isLast && i < bytes; i++) isLast = last.charCodeAt(i) === key[i]
+  return isLast ? last : last = Keys.textUpTo(key, bytes)
+}
 
 /** Whether a range that begins in a lane ends in it. */
 export const isWithin = (lane: Lane, { begin, end }: KeyRange): boolean => {

@@ -17,12 +17,21 @@ export interface PgNotification {
   readonly payload?: string | undefined
 }
 
+/** Told of a query's end: there is an answer where there is no error. */
+export type PgCallback<A> = (error: Error | null, answer?: A) => void
+
+/** A query that sends itself, and is told of the server's messages. */
+export interface PgSubmittable {
+  readonly submit: (connection: { readonly query: (text: string) => void }) => void
+}
+
 /** A connection. */
 export interface PgClient {
   readonly connect: () => Promise<unknown>
-  readonly query: (
-    query: { readonly text: string; readonly rowMode: "array" }
-  ) => Promise<PgResult | ReadonlyArray<PgResult>>
+  readonly query: {
+    (query: { readonly text: string; readonly rowMode: "array" }): Promise<PgResult | ReadonlyArray<PgResult>>
+    (query: PgSubmittable): unknown
+  }
   readonly end: () => Promise<void>
   readonly on: {
     (event: "error", listener: (error: Error) => void): unknown

@@ -50,13 +50,20 @@ export class Pool {
     this.#open = open
   }
 
-  take(): Promise<Lease> {
-    if (this.#closed) return Promise.reject(closedError())
+  /** A connection that is free at this moment, if one is. */
+  takeFree(): Lease | undefined {
     for (let idle = this.#idle.pop(); idle !== undefined; idle = this.#idle.pop()) {
       const { connection, ending } = idle
       clearTimeout(ending)
-      if (!connection.isLost) return Promise.resolve({ connection, first: ending === undefined ? "" : `${ROLLBACK}; ` })
+      if (!connection.isLost) return { connection, first: ending === undefined ? "" : `${ROLLBACK}; ` }
     }
+    return undefined
+  }
+
+  take(): Promise<Lease> {
+    if (this.#closed) return Promise.reject(closedError())
+    const free = this.takeFree()
+    if (free !== undefined) return Promise.resolve(free)
     return new Promise((resolve, reject) => {
       this.#waiting.push({ resolve, reject })
       this.#grow()

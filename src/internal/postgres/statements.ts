@@ -23,7 +23,7 @@ import { KEY_BYTES } from "./lanes.ts"
 import * as Literals from "./literals.ts"
 
 /** The format of the tables and functions; a higher one belongs to a later version of this library. */
-export const FORMAT = 3
+export const FORMAT = 4
 
 /** So long a log row is kept at least, in seconds: twice the life of a transaction. */
 const LOG_SECONDS = 10
@@ -338,6 +338,29 @@ BEGIN ${checkGuesses(s)}
 END $$`
 
 /**
+ * A commit that sets short keys, if the lane's newest one is that of this origin and version (`series.ts`). Succeeds as `commit`
+ * does; with NULL, and nothing done, where that is not so, or where a setting or the sequence needs what `commit` does about it.
+ */
+const follow = (s: string): string => `
+CREATE OR REPLACE FUNCTION ${s}.follow(a_lock bigint, a_lane bytea, a_origin bigint, a_version bigint, a_keys bytea[],
+  a_values bytea[]) RETURNS bigint[] LANGUAGE plpgsql VOLATILE ${PLANS} AS $$
+DECLARE
+  is_locked boolean := pg_advisory_xact_lock(a_lock) IS NOT NULL;
+  stamp bigint := nextval(${Literals.text(`${s}.version`)});
+BEGIN
+  INSERT INTO ${s}.log (lane, version, origin, at, oldest, keys, begins, ends)
+    SELECT a_lane, stamp, a_origin, clock_timestamp(),
+      CASE WHEN g.at < date_trunc('second', clock_timestamp()) THEN ${s}.shorten(a_lane, g.oldest, stamp) ELSE g.oldest END,
+      a_keys, '{}', '{}'
+    FROM (SELECT version, origin, at, oldest FROM ${s}.log WHERE lane = a_lane ORDER BY version DESC LIMIT 1) g
+    WHERE g.version = a_version AND g.origin = a_origin AND stamp > a_version
+      AND current_setting('transaction_isolation') = 'read committed' AND current_setting('synchronous_commit') <> 'off';
+  IF NOT FOUND THEN RETURN NULL; END IF;
+  INSERT INTO ${s}.data (key, value) SELECT unnest(a_keys), unnest(a_values) ON CONFLICT (key) DO UPDATE SET value = excluded.value;
+  RETURN ARRAY[stamp, a_version, 0];
+END $$`
+
+/**
  * What others committed in a lane after a version: first the newest version and whether all since is known, then a row for
  * each step.
  */
@@ -367,6 +390,7 @@ export const statements = (schema: string): ReadonlyArray<string> => {
     conflicts(s),
     shorten(s),
     commit(s),
+    follow(s),
     look(s),
     ...heldStatements(s),
     `INSERT INTO ${s}.meta (format, store) SELECT ${FORMAT}, gen_random_uuid() WHERE NOT EXISTS (SELECT FROM ${s}.meta)`,

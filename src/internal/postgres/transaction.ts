@@ -18,6 +18,8 @@ import { TRANSACTION_LIMIT_MILLIS } from "../../Backend.ts"
 import { BackendError, InvalidArgument } from "../../BackendError.ts"
 import { equalsBytes } from "../../Tuple.ts"
 import * as Keys from "../data/keys.ts"
+import { sameValue } from "../stores/acceptedCommit.ts"
+import { immediate } from "../stores/immediate.ts"
 import type { Commits, Committed } from "./commits.ts"
 import { type Effects, effectsOf } from "./effects.ts"
 import { closedError, conflict, overTime, toBackendError } from "./errors.ts"
@@ -46,9 +48,6 @@ const severalDirectories = (): BackendError =>
   new BackendError({
     reason: new InvalidArgument({ message: "a transaction relies on keys of several directories" })
   })
-
-const isSame = (a: Uint8Array | undefined, b: Uint8Array | undefined): boolean =>
-  a === undefined || b === undefined ? a === b : equalsBytes(a, b)
 
 export class PostgresTransaction implements DriverTransaction, Guesses {
   readonly #shared: Shared
@@ -93,9 +92,10 @@ export class PostgresTransaction implements DriverTransaction, Guesses {
   /** See (2). Without a known version it would have to read all the same (4). */
   #takesGuess(lane: Lane): boolean {
     if (this.#snapshot !== undefined || this.#hasReadVersion || (this.#lane ?? lane) !== lane) return false
+    if (this.#guessedMillis !== Infinity) return true
     if (this.#shared.versions.known(lane) === undefined) return false
     this.#lane = lane
-    this.#guessedMillis = Math.min(this.#guessedMillis, performance.now())
+    this.#guessedMillis = performance.now()
     return true
   }
 
@@ -135,7 +135,7 @@ export class PostgresTransaction implements DriverTransaction, Guesses {
   }
 
   commit(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
-    return Effect.suspend(() => {
+    return immediate(() => {
       const failure = this.#failure()
       if (failure !== undefined) return Effect.fail(failure)
       if (this.#mustCheck(request)) return Effect.flatMap(this.#ask(undefined, undefined), () => this.commit(request))
@@ -190,7 +190,9 @@ export class PostgresTransaction implements DriverTransaction, Guesses {
       this.#checking++
       snapshot.ask({ key: undefined, range, limit: 1, reverse: false, done, failed: () => {} })
     }
-    for (const { range, value } of this.#guesses?.values() ?? []) check(range, (rows) => isSame(rows[0]?.value, value))
+    for (const { range, value } of this.#guesses?.values() ?? []) {
+      check(range, (rows) => sameValue(rows[0]?.value, value))
+    }
     // who sees a commit comes after it
     const version = this.#aloneSince
     if (version !== undefined) check(undefined, () => snapshot.version === version)
@@ -226,10 +228,7 @@ export class PostgresTransaction implements DriverTransaction, Guesses {
   }
 
   #commitWrite(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
-    return Effect.flatMap(
-      this.asked(request),
-      (asked) => this.#submit(request, asked)
-    )
+    return Effect.flatMapEager(this.asked(request), (asked) => this.#submit(request, asked))
   }
 
   /** What a commit of it asks for, and the version of the snapshot that it relies on, if it does (4). */
@@ -290,4 +289,4 @@ export class PostgresTransaction implements DriverTransaction, Guesses {
 
 /** Begins a transaction. */
 export const begin = (shared: Shared): Effect.Effect<DriverTransaction, BackendError> =>
-  Effect.suspend(() => shared.isClosed ? Effect.fail(closedError()) : Effect.succeed(new PostgresTransaction(shared)))
+  immediate(() => shared.isClosed ? Effect.fail(closedError()) : Effect.succeed(new PostgresTransaction(shared)))

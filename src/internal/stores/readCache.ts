@@ -1,18 +1,18 @@
 /**
- * What a file is known to hold, so that what is read again and again (the version of a state, a counter, the emptiness of
+ * What a store is known to hold, so that what is read again and again (the version of a state, a counter, the emptiness of
  * a queue) costs no query: values of single keys, and ranges that are empty.
  *
- * Owner: `store.ts`, which tells it of every read, of every look whether others changed the file, and of its own
+ * Owner: a driver, which tells it of every read, of every look whether others changed the store, and of its own
  * commits.
  *
- * 1. All entries are of one state of the file: that of the last look that found no change by others, with this process's
+ * 1. All entries are of one state of the store: that of the last look that found no change by others, with this process's
  *    own commits since.
  * 2. What was read since that look is unconfirmed: it is used only after a look that found no change.
- * 3. Memory is bounded: few, short values, whatever the size of the file.
+ * 3. Memory is bounded: few, short values, whatever the size of the store.
  */
 import { alone } from "../data/keys.ts"
-import { type Effects, holds, type Value } from "../stores/acceptedCommit.ts"
-import { SortedMap } from "../stores/sortedMap.ts"
+import { type Effects, holds, type Value } from "./acceptedCommit.ts"
+import { SortedMap } from "./sortedMap.ts"
 
 /** Two generations of these are kept: enough for the servers that are busy at one time; some megabytes at the most. */
 const GENERATION_KEYS = 1_024
@@ -55,13 +55,13 @@ export class ReadCache {
     return range !== undefined && end <= range[1]
   }
 
-  /** A key was read from the file. */
+  /** A key was read from the store. */
   read(key: string, value: Value): void {
     this.unconfirmed = true
     if (isShort(key, value)) this.#readKeys.push([key, value])
   }
 
-  /** A range was read from the file: `rows` of its keys were found. */
+  /** A range was read from the store: `rows` of its keys were found. */
   readRange(begin: string, end: string, rows: number): void {
     this.unconfirmed = true
     if (rows === 0 && begin.length + end.length <= KEY_LIMIT_BYTES) this.#readEmpty.push([begin, end])
@@ -96,7 +96,7 @@ export class ReadCache {
     })
   }
 
-  /** Others changed the file, or nobody knows. */
+  /** Others changed the store, or nobody knows. */
   clear(): void {
     this.#forgetRead()
     this.#young.clear()

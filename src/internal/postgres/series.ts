@@ -1,0 +1,83 @@
+/**
+ * Commits of a layer that follow each other in a lane, one at a time, with nobody else's between them. The next one of such a
+ * series has missed nothing, so the server has one thing to check, that the newest commit is still the series' last: a much
+ * shorter function does that (`follow` in `statements.ts`).
+ *
+ * Owner: the layer's commits, one a lane.
+ *
+ * 1. A commit is of a series when it is alone in its message, does nothing but set short keys of one lane, and comes right after the
+ *    version that it has read. Whatever else is sent ends the series, and so does every answer but a success.
+ * 2. `#known` holds what the lane held at `#version`: guesses that the server has checked in commits of the series, and what these
+ *    wrote since. A guess that is not known so is the server's to check.
+ */
+import * as Keys from "../data/keys.ts"
+import { sameValue } from "../stores/acceptedCommit.ts"
+import { ReadCache } from "../stores/readCache.ts"
+import { KEY_BYTES } from "./lanes.ts"
+import * as Literals from "./literals.ts"
+import type { Asked, Guess, Place } from "./steps.ts"
+
+/** After so many commits a series is likely to go on: one that is taken to follow, and does not, costs a message more. */
+export const SERIES_COMMITS = 16
+
+/** What a request sets, by the texts of the keys, if that is all that it does (1). */
+const setsOf = ({ effects: { clears, lanes, points, stamped } }: Asked): Map<string, Uint8Array> | undefined => {
+  if (lanes.length > 1 || clears.length + stamped.length > 0) return undefined
+  const sets = new Map<string, Uint8Array>()
+  for (const [text, point] of points) {
+    if (point.op !== "set" || text.length > KEY_BYTES) return undefined
+    sets.set(text, point.value)
+  }
+  return sets
+}
+
+export class Series {
+  readonly #known = new ReadCache()
+  #version: bigint | undefined
+  #commits = 0
+
+  /** The statement that commits a request as the next of the series, if it can be that. */
+  textOf({ lanes, locks, origin, schema }: Place, asked: Asked): string | undefined {
+    const { aloneSince, guesses = [], readVersion } = asked
+    if (this.#commits < SERIES_COMMITS || readVersion !== this.#version || aloneSince !== undefined) return undefined
+    const sets = setsOf(asked)
+    if (sets === undefined || !guesses.every((guess) => this.#knows(guess))) return undefined
+    const { bytea, byteas } = Literals
+    const keys = byteas(Array.from(asked.effects.points.values(), ({ key }) => key))
+    const lane = bytea(Keys.fromText(lanes[0]!))
+    return `SELECT ${schema}.follow('${locks[0]}',${lane},'${origin}','${readVersion}',${keys},${
+      byteas([...sets.values()])
+    })`
+  }
+
+  /** A request that was alone in its message was committed, right after another version. */
+  committed(asked: Asked, version: bigint, before: bigint): void {
+    const writes = asked.readVersion === before ? setsOf(asked) : undefined
+    if (writes === undefined || before !== this.#version) this.end()
+    if (writes === undefined) return
+    for (const guess of asked.guesses ?? []) if (!this.#knows(guess)) this.#learn(guess)
+    this.#known.wrote({ writes, clears: [] })
+    this.#version = version
+    this.#commits++
+  }
+
+  end(): void {
+    if (this.#commits === 0) return
+    this.#known.clear()
+    this.#version = undefined
+    this.#commits = 0
+  }
+
+  #knows({ range, value }: Guess): boolean {
+    const begin = Keys.toText(range.begin)
+    return value === undefined
+      ? this.#known.isEmpty(begin, Keys.toText(range.end))
+      : this.#known.has(begin) && sameValue(this.#known.get(begin), value)
+  }
+
+  #learn({ range, value }: Guess): void {
+    if (value === undefined) this.#known.readRange(Keys.toText(range.begin), Keys.toText(range.end), 0)
+    else this.#known.read(Keys.toText(range.begin), value)
+    this.#known.confirm()
+  }
+}
