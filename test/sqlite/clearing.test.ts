@@ -139,7 +139,8 @@ describe("commits of others", () => {
     file.execute("BEGIN IMMEDIATE")
     const version = file.version()
     for (const [key, value] of writes) file.write(key, value)
-    if (isLogged) file.setChanges(ChangeLog.append(file.changes(), version, version + 1, changesOf(writes, [])))
+    const log = file.changes()
+    if (isLogged) file.setChanges(ChangeLog.append(log, version, version + 1, changesOf(writes, [])), log)
     file.setVersion(version + 1)
     file.execute("COMMIT")
   }
@@ -184,7 +185,7 @@ describe("commits of others", () => {
   }
 
   it("a log leads from every version in it to the last one, and from no other", () => {
-    let log: Buffer = Buffer.alloc(0)
+    let log: ChangeLog.Log = { older: Buffer.alloc(0), newer: Buffer.alloc(0) }
     const entries = 400
     for (let version = 1; version <= entries; version++) {
       log = ChangeLog.append(log, version, version + 1, changesOf(new Map([[nameOf(version), undefined]]), []))
@@ -196,6 +197,8 @@ describe("commits of others", () => {
     const gap = ChangeLog.append(log, entries + 2, entries + 3, changesOf(new Map(), []))
     assert.isUndefined(ChangeLog.changesBetween(gap, entries + 1, entries + 3))
     assert.isDefined(ChangeLog.changesBetween(gap, entries + 2, entries + 3))
-    for (let cut = 0; cut < log.length; cut += 7) ChangeLog.changesBetween(log.subarray(cut), 1, entries + 1)
+    for (let cut = 0; cut < log.older.length; cut += 7) {
+      ChangeLog.changesBetween({ ...log, older: log.older.subarray(cut) }, 1, entries + 1)
+    }
   })
 })

@@ -1,9 +1,9 @@
 /**
- * What the newest commits of a file changed: one small value beside its version, so that another process learns which of
+ * What the newest commits of a file changed: two small values beside its version, so that another process learns which of
  * the keys that it watches to read again, instead of reading all of them.
  *
- * It holds entries, oldest first. Each leads from the version before a flush to the one after it, and an older one gives way
- * to newer ones at `LIMIT_BYTES`. Who last looked at a version that no entry leads on from, knows nothing: that of an older
+ * It holds entries, oldest first. Each leads from the version before a flush to the one after it, and older ones give way
+ * to newer ones. Who last looked at a version that no entry leads on from, knows nothing: that of an older
  * process which writes no entries, or one that is too long ago.
  *
  * ```
@@ -13,15 +13,24 @@
 import type { Range } from "../stores/acceptedCommit.ts"
 import type { Changes } from "../stores/changes.ts"
 
-/** The value lies in one page with the version that is written with it: it costs no write of its own. */
+/** A longer entry is left out. */
 const LIMIT_BYTES = 2_048
+
+/** A value up to this length lies in one page with the version that is written with it, and costs no write of its own. */
+const NEWER_BYTES = 960
+
+/** The entries, in two values. A commit writes the newer one; an earlier version knows that one alone. */
+export interface Log {
+  readonly older: Buffer
+  readonly newer: Buffer
+}
 
 const HEAD_BYTES = 24
 
 const encode = (since: number, version: number, { hashes, ranges }: Changes): Buffer => {
   const bounds = ranges.flatMap(({ begin, end }) => [begin, end])
   const length = HEAD_BYTES + 4 * hashes.length + bounds.reduce((sum, bound) => sum + 2 + bound.length, 0)
-  const entry = Buffer.alloc(length)
+  const entry = Buffer.allocUnsafe(length)
   entry.writeUInt32LE(length, 0)
   entry.writeDoubleLE(since, 4)
   entry.writeDoubleLE(version, 12)
@@ -37,16 +46,12 @@ const encode = (since: number, version: number, { hashes, ranges }: Changes): Bu
 }
 
 /** A log with one more entry. */
-export const append = (log: Buffer, since: number, version: number, changes: Changes): Buffer => {
+export const append = ({ newer, older }: Log, since: number, version: number, changes: Changes): Log => {
   const entry = encode(since, version, changes)
-  if (entry.length > LIMIT_BYTES) return Buffer.alloc(0)
-  let from = 0
-  while (log.length - from + entry.length > LIMIT_BYTES) {
-    // bytes that this version did not write
-    if (log.length - from < HEAD_BYTES) return entry
-    from += Math.max(HEAD_BYTES, log.readUInt32LE(from))
-  }
-  return Buffer.concat([log.subarray(from), entry])
+  if (entry.length > LIMIT_BYTES) return { older, newer }
+  return newer.length + entry.length > NEWER_BYTES
+    ? { older: newer, newer: entry }
+    : { older, newer: Buffer.concat([newer, entry]) }
 }
 
 const decode = (entry: Buffer): Changes => {
@@ -65,7 +70,8 @@ const decode = (entry: Buffer): Changes => {
 }
 
 /** What was changed since a version up to another one; `undefined` when the log does not say. */
-export const changesBetween = (log: Buffer, since: number, version: number): Changes | undefined => {
+export const changesBetween = ({ newer, older }: Log, since: number, version: number): Changes | undefined => {
+  const log = Buffer.concat([older, newer])
   const hashes: Array<number> = []
   const ranges: Array<Range> = []
   let known = since

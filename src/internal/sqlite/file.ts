@@ -19,6 +19,7 @@ import * as path from "node:path"
 import { DatabaseSync, type StatementSync } from "node:sqlite"
 import type { BackendError } from "../../BackendError.ts"
 import type { Range } from "../stores/acceptedCommit.ts"
+import type { Log } from "./changeLog.ts"
 import { damaged, taken, toBackendError, unsynced, unusable } from "./errors.ts"
 import { checkFile, checkTables, checkVersion, lookAtLog, prepareVersion, readSigned } from "./opening.ts"
 import { Presence } from "./presence.ts"
@@ -77,9 +78,9 @@ export class SqliteFile {
     this.#rows = new Rows(db)
     this.#version = prepareVersion(db)
     this.#setVersion = db.prepare("UPDATE meta SET value = ? WHERE name = 'version'")
-    this.#changes = db.prepare("SELECT value FROM meta WHERE name = 'changes'")
+    this.#changes = db.prepare("SELECT value FROM meta WHERE name = ?")
     this.#setChanges = db.prepare(
-      "INSERT INTO meta VALUES ('changes', ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value"
+      "INSERT INTO meta VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value"
     )
     this.#dataVersion = db.prepare("PRAGMA data_version")
     this.#dataVersion.setReturnArrays(true)
@@ -244,17 +245,25 @@ export class SqliteFile {
   }
 
   setVersion(version: number): void {
-    this.attempt(() => this.#setVersion.run(this.#rows.hasCleared ? -version : version))
+    this.attempt(() => this.#setVersion.get(this.#rows.hasCleared ? -version : version))
   }
 
   /** What the newest commits changed, see `changeLog.ts`. */
-  changes(): Buffer {
-    const value = this.attempt(() => this.#changes.get()?.value)
-    return value instanceof Uint8Array ? Buffer.from(value) : Buffer.alloc(0)
+  changes(): Log {
+    const read = (name: string) => {
+      const value = this.attempt(() => this.#changes.get(name)?.value)
+      return value instanceof Uint8Array ? Buffer.from(value) : Buffer.alloc(0)
+    }
+    // a commit between the two reads leaves a gap, which says nothing
+    return { older: read("older changes"), newer: read("changes") }
   }
 
-  setChanges(log: Uint8Array): void {
-    this.attempt(() => this.#setChanges.run(log))
+  /** Writes a log over the one that it was made of. */
+  setChanges({ newer, older }: Log, before: Log): void {
+    this.attempt(() => {
+      if (older !== before.older) this.#setChanges.get("older changes", older)
+      this.#setChanges.get("changes", newer)
+    })
   }
 
   get(key: string): Uint8Array | undefined {

@@ -92,7 +92,7 @@ export class SqliteStore {
   /** The newest version that this process wrote. */
   #written = 0
   /** What the newest commits up to `#known` changed. */
-  #changes: Buffer
+  #changes: ChangeLog.Log
   /** When all watched keys were read last. */
   #readAllMillis = performance.now()
   /** SQLite's own count of the changes by others, at the last look. */
@@ -296,7 +296,7 @@ export class SqliteStore {
   #end(since: number, version: number, effects: Effects): void {
     const changes = ChangeLog.append(this.#changes, since, version, changesOf(effects.writes, effects.clears))
     this.#file.setVersion(version)
-    this.#file.setChanges(changes)
+    this.#file.setChanges(changes, this.#changes)
     this.#file.execute("COMMIT")
     this.#changes = changes
     this.#written = version
