@@ -11,6 +11,9 @@ import { reading } from "../data/show.ts"
 
 const own = Context.get(Context.empty(), Tracer.Tracer)
 
+/** Whether there is a tracer that takes spans. */
+export const isTraced = (context: Context.Context<never>): boolean => Context.get(context, Tracer.Tracer) !== own
+
 /**
  * Wraps an effect in a span, if there is a tracer that takes it, and tells `began` of the span. What runs in it has the
  * tracer under the same guard.

@@ -1,11 +1,13 @@
 /** Where a queue lies: the part of a server's keys that its messages and dead letters use. */
 import type * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
+import type { KeyRange } from "../../Tuple.ts"
 import type { TransactionState } from "../transactions/state.ts"
 
 export interface QueueKeys {
   /** Items: `<versionstamp> <piece> <pieces>`. */
   readonly items: Uint8Array
+  readonly allItems: KeyRange
   /** Counters of what was pushed and what was taken. */
   readonly push: Uint8Array
   readonly pop: Uint8Array

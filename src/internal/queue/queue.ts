@@ -91,16 +91,16 @@ export const peek = (
   limit: number,
   first?: Uint8Array
 ): Effect.Effect<ReadonlyArray<Item>> =>
-  Effect.mapEager(peekWhole(state, keys.items, limit, first), (found) => found.map(itemOf))
+  Effect.mapEager(peekWhole(state, keys.items, limit, first, keys.allItems), (found) => found.map(itemOf))
 
 /** The first byte strings under a prefix, from a key on if it is given. */
 export const peekWhole = (
   state: TransactionState,
   prefix: Uint8Array,
   limit: number,
-  first: Uint8Array | undefined
+  first: Uint8Array | undefined,
+  { begin, end } = Tuple.range([], prefix)
 ): Effect.Effect<ReadonlyArray<Pieces.Whole>> => {
-  const { begin, end } = Tuple.range([], prefix)
   const from = first ?? begin
   const look = (rows: number): Effect.Effect<ReadonlyArray<Pieces.Whole>> =>
     Effect.flatMapEager(state.getRange(from, end, { limit: rows, snapshot: true }), (found) => {

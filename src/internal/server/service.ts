@@ -13,7 +13,7 @@ import type { Transaction } from "../../Transaction.ts"
 import type * as Tuple from "../../Tuple.ts"
 import { show } from "../data/show.ts"
 import { captured } from "../observing/lending.ts"
-import { outside } from "../transactions/callback.ts"
+import { refusalIn } from "../transactions/callback.ts"
 import {
   checkBehaviour,
   checkDurable,
@@ -276,9 +276,9 @@ const timed = (
   const keyed = operation === "call"
     ? Effect.fromResult(checkKey(definition.name, options))
     : withoutKey(definition, operation, options)
-  return outside(
-    operation,
-    Effect.flatMapEager(timeout, (millis) => Effect.flatMap(keyed, (key) => run(tag, payload, millis, key)))
+  return Effect.withFiber((fiber) =>
+    refusalIn(fiber, operation) ??
+      Effect.flatMapEager(timeout, (millis) => Effect.flatMapEager(keyed, (key) => run(tag, payload, millis, key)))
   )
 }
 

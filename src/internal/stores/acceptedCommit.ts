@@ -62,7 +62,7 @@ export const CLEAR_LIMIT_KEYS = 128
 
 /** What a commit comes to: ranges that are cleared whole, and then the final values of keys. */
 export interface Effects {
-  readonly writes: Map<string, Value>
+  readonly writes: ReadonlyMap<string, Value>
   readonly clears: ReadonlyArray<Range>
 }
 
@@ -119,7 +119,8 @@ export const resolve = (
 }
 
 /** The effects of commits, one after another, as those of one. */
-export const together = (commits: ReadonlyArray<Effects | Pick<Accepted, "writes" | "clears">>): Effects => {
+export const together = (commits: ReadonlyArray<Effects>): Effects => {
+  if (commits.length === 1) return commits[0]!
   const writes = new Map<string, Value>()
   const clears: Array<Range> = []
   for (const commit of commits) {

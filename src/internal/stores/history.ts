@@ -48,8 +48,9 @@ const CLEARED = "reads in a range that was cleared after its beginning"
 
 export class History {
   readonly #present: Present
-  /** The newest change of each key. */
-  #pending = new Map<string, Change>()
+  /** The newest change of each key, but for those of `#last`: a commit that comes alone is in the base before anybody reads it. */
+  readonly #changes = new Map<string, Change>()
+  #last: { readonly version: number; readonly writes: Effects["writes"] } | undefined
   /** Its keys in order, but for those of `#unordered`: most are in the base before anybody reads a range. */
   readonly #ordered = new SortedMap<undefined>()
   #unordered: Array<string> = []
@@ -119,6 +120,7 @@ export class History {
   }
 
   #pendingBetween(begin: string, end: string): ReadonlyArray<readonly [string, unknown]> {
+    this.#enterLast()
     if (this.#unordered.length > 0) {
       for (const key of this.#unordered) this.#ordered.set(key, undefined)
       this.#unordered = []
@@ -139,10 +141,23 @@ export class History {
   /** A commit was accepted: later versions read what it wrote. */
   accept(version: number, { clears, writes }: Effects): void {
     for (const clear of clears) this.#clears.push({ ...clear, version })
+    this.#enterLast()
+    this.#last = { version, writes }
+  }
+
+  get #pending(): ReadonlyMap<string, Change> {
+    this.#enterLast()
+    return this.#changes
+  }
+
+  #enterLast(): void {
+    if (this.#last === undefined) return
+    const { version, writes } = this.#last
+    this.#last = undefined
     writes.forEach((value, key) => {
-      const before = this.#pending.get(key)
+      const before = this.#changes.get(key)
       if (before === undefined) this.#unordered.push(key)
-      this.#pending.set(key, { version, value, before })
+      this.#changes.set(key, { version, value, before })
     })
   }
 
@@ -185,10 +200,12 @@ export class History {
   }
 
   #forgetPending(): void {
-    this.#pending = new Map()
+    this.#last = undefined
+    this.#clears = []
+    if (this.#changes.size === 0) return
+    this.#changes.clear()
     this.#ordered.clear()
     this.#unordered = []
-    this.#clears = []
   }
 
   /** Nobody reads at an older version. */

@@ -3,23 +3,29 @@
  * other; who gets one as it is may take the step on the spot, and spare a fiber the way there and back.
  */
 import * as Effect from "effect/Effect"
+import * as Effectable from "effect/Effectable"
 import type * as Exit from "effect/Exit"
 
-const Step = Symbol("effect-dgen/stores/step")
+/** A class of its own: a field more on one of Effect's costs more than the step. */
+class Step<A, E, R> extends Effectable.Class<A, E, R> {
+  readonly #step: () => Effect.Effect<A, E, R>
 
-interface Immediate<A, E, R> extends Effect.Effect<A, E, R> {
-  [Step]?: () => Effect.Effect<A, E, R>
+  constructor(step: () => Effect.Effect<A, E, R>) {
+    super()
+    this.#step = step
+  }
+
+  asEffect(): Effect.Effect<A, E, R> {
+    return this.#step()
+  }
 }
 
 /** Like `Effect.suspend`, for a step that needs nothing of a fiber. */
-export const immediate = <A, E, R>(step: () => Effect.Effect<A, E, R>): Effect.Effect<A, E, R> => {
-  const effect: Immediate<A, E, R> = Effect.suspend(step)
-  effect[Step] = step
-  return effect
-}
+export const immediate = <A, E, R>(step: () => Effect.Effect<A, E, R>): Effect.Effect<A, E, R> => new Step(step)
 
 /** What is left of an effect after its step, if it is an immediate one: mostly an exit. Any other is left whole. */
-export const takeStep = <A, E, R>(effect: Immediate<A, E, R>): Effect.Effect<A, E, R> => effect[Step]?.() ?? effect
+export const takeStep = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
+  effect instanceof Step ? effect.asEffect() : effect
 
 /** Whether a read has its value already. */
 export const isAnswered = <A, E>(read: Effect.Effect<A, E>): read is Exit.Success<A> =>
@@ -30,7 +36,16 @@ type Answers<Reads> = { -readonly [K in keyof Reads]: Effect.Success<Reads[K]> }
 /** The values of reads: those that have to travel do so side by side, and those that are there need no fiber. */
 export const allReads = <const Reads extends ReadonlyArray<Effect.Effect<unknown>>>(
   reads: Reads
-): Effect.Effect<Answers<Reads>> =>
-  (reads.every(isAnswered)
-    ? Effect.succeed(reads.map((read) => (read as Exit.Success<unknown>).value))
-    : Effect.forEach(reads, (read) => read, { concurrency: "unbounded" })) as Effect.Effect<never>
+): Effect.Effect<Answers<Reads>> => {
+  const values: Array<unknown> = []
+  const travelling: Array<Effect.Effect<unknown>> = []
+  reads.forEach((read, at) => {
+    if (isAnswered(read)) values[at] = read.value
+    else travelling.push(Effect.map(read, (value) => values[at] = value))
+  })
+  if (travelling.length === 0) return Effect.succeed(values as Answers<Reads>)
+  const all = travelling.length === 1
+    ? travelling[0]!
+    : Effect.all(travelling, { concurrency: "unbounded", discard: true })
+  return Effect.as(all, values as Answers<Reads>)
+}

@@ -15,9 +15,9 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Scope from "effect/Scope"
 import { BackendError, Closed } from "../../BackendError.ts"
-import { Transaction } from "../../Transaction.ts"
 import { report } from "../observing/unforeseen.ts"
 import { type Target, transact } from "../transactions/loop.ts"
+import { withTry } from "../transactions/service.ts"
 import type { TransactionState } from "../transactions/state.ts"
 
 /** Pushes that share a transaction: below what a transaction's two bytes for order, and a batch's patience, allow. */
@@ -78,7 +78,7 @@ export class Pushes {
         this.#busy = true
         const push: Push = { write, look }
         const made = Effect.flatMap(this.#commit([push]), (refusals) => refusalOf(refusals, push))
-        return Effect.ensuring(made as Effect.Effect<void, BackendError | E>, Effect.sync(() => this.#next()))
+        return Effect.onExitPrimitive(made as Effect.Effect<void, BackendError | E>, () => void this.#next())
       }
       return this.#wait({ write, look }, bytes) as Effect.Effect<void, BackendError | E>
     })
@@ -113,11 +113,12 @@ export class Pushes {
   #commit(pushes: ReadonlyArray<Push>): Effect.Effect<Refusals, BackendError> {
     return transact(
       this.#target,
-      Effect.flatMap(Transaction, (state) =>
-        Effect.flatMap(
+      withTry((state) =>
+        Effect.flatMapEager(
           writeAll(state, pushes),
           (refusals) => state.failure === undefined ? Effect.succeed(refusals) : Effect.die(state.failure)
-        ))
+        )
+      )
     )
   }
 

@@ -55,7 +55,8 @@ const start = (
   if (clock === machineClock && millis <= TIMER_LIMIT_MILLIS) {
     // @effect-diagnostics-next-line globalTimers:off
     const timer = setTimeout(ring, millis)
-    return { waiting, cancel: () => clearTimeout(timer) }
+    // Node keeps its list of such timers when the last one held nothing alive, and the next call needs it
+    return { waiting, cancel: () => clearTimeout(timer.unref()) }
   }
   const fiber = Effect.runForkWith(context)(Effect.map(clock.sleep(Duration.millis(millis)), ring))
   return { waiting, cancel: () => fiber.interruptUnsafe() }

@@ -26,7 +26,7 @@ import { type CommitRequest, type DriverTransaction, TRANSACTION_LIMIT_MILLIS } 
 import { BackendError, Conflict } from "../../BackendError.ts"
 import * as Keys from "../data/keys.ts"
 import { report } from "../observing/unforeseen.ts"
-import { takeStep } from "../stores/immediate.ts"
+import { isAnswered, takeStep } from "../stores/immediate.ts"
 import { isDeep, nested } from "../stores/nesting.ts"
 import { refusalIn } from "./callback.ts"
 import { Transaction } from "./service.ts"
@@ -96,13 +96,14 @@ export const transactIn = <A, E>(
   body: Effect.Effect<A, E, Transaction>,
   observer: Observer<A> = {}
 ): Effect.Effect<A, E | BackendError> => {
+  const clock = fiber.getRef(Clock.Clock)
   const begin = (slot: Slot | undefined) =>
     nextTry({
       target,
       body,
       observer,
       slot,
-      clock: fiber.getRef(Clock.Clock),
+      clock,
       isStrict: fiber.getRef(StrictMode),
       number: nextOperation(target.backend.processId),
       computed: [],
@@ -114,7 +115,7 @@ export const transactIn = <A, E>(
       hasGuessed: false,
       mayGuess: true
     })
-  return target.slots === undefined ? begin(undefined) : target.slots.withSlot(target, begin)
+  return target.slots === undefined ? begin(undefined) : target.slots.withSlot(target, clock, begin)
 }
 
 /** A transaction through all its tries. */
@@ -211,33 +212,44 @@ const failed = (error: BackendError, inCommit: boolean): Try<never, never> => ({
 
 const runTry = <A, E>(operation: Operation<A, E>): Effect.Effect<Try<A, E>> =>
   Effect.uninterruptibleMask((restore) => {
-    const { body, clock, computed, isStrict, observer, slot, target } = operation
-    const tries = ++operation.tries
-    operation.startedMillis = clock.currentTimeMillisUnsafe()
-    return Effect.matchEffect(target.backend.begin, {
-      onFailure: (error) => Effect.succeed(failed(error, false)),
-      onSuccess: (driver) => {
-        const id = operationId(target.backend.processId, operation.number, tries)
-        const options = { target, operationId: id, attempt: tries, timeMillis: clock.currentTimeMillisUnsafe() }
-        const state = new TransactionState(driver, options)
-        state.mayGuess = operation.mayGuess && !isStrict
-        const counted = inTry(body, state)
-        const run = Effect.flatMap(
-          Effect.exit(restore(isStrict ? twice(driver, options, state, body, counted) : counted)),
-          (exit) => finish(state, exit, operation)
-        )
-        return Effect.onExitPrimitive(
-          slot === undefined || tries === 1
-            ? run
-            : lookBack(state, slot, restore(slot.applied(state, id)), run, observer, computed),
-          () => {
-            operation.hasGuessed = state.hasGuessed
-            return void state.close()
-          }
-        )
-      }
-    })
+    operation.tries++
+    operation.startedMillis = operation.clock.currentTimeMillisUnsafe()
+    const begun = takeStep(operation.target.backend.begin)
+    return isAnswered(begun) ?
+      runOn(begun.value, operation, operation.startedMillis, restore) :
+      Effect.matchEffect(begun, {
+        onFailure: (error) => Effect.succeed(failed(error, false)),
+        onSuccess: (driver) => runOn(driver, operation, operation.clock.currentTimeMillisUnsafe(), restore)
+      })
   })
+
+/** A try from its driver's transaction on; `restore` lets it be interrupted where its caller may be. */
+const runOn = <A, E>(
+  driver: DriverTransaction,
+  operation: Operation<A, E>,
+  timeMillis: number,
+  restore: <B, F>(effect: Effect.Effect<B, F>) => Effect.Effect<B, F>
+): Effect.Effect<Try<A, E>> => {
+  const { body, computed, isStrict, observer, slot, target, tries } = operation
+  const id = operationId(target.backend.processId, operation.number, tries)
+  const options = { target, operationId: id, attempt: tries, timeMillis }
+  const state = new TransactionState(driver, options)
+  state.mayGuess = operation.mayGuess && !isStrict
+  const counted = inTry(body, state)
+  const run = Effect.matchCauseEffect(restore(isStrict ? twice(driver, options, state, body, counted) : counted), {
+    onSuccess: (value) => finish(state, value, operation),
+    onFailure: (cause) => settleFailure<A, E>(state, cause, slot)
+  })
+  return Effect.onExitPrimitive(
+    slot === undefined || tries === 1
+      ? run
+      : lookBack(state, slot, restore(slot.applied(state, id)), run, observer, computed),
+    () => {
+      operation.hasGuessed = state.hasGuessed
+      return void state.close()
+    }
+  )
+}
 
 const inTry = <A, E>(body: Effect.Effect<A, E, Transaction>, state: TransactionState): Effect.Effect<A, E> =>
   Effect.updateContext(body, (context: Context.Context<never>) => Context.add(context, Transaction, state))
@@ -338,10 +350,12 @@ const told = <A, E>(thrown: ReadonlyArray<unknown>, outcome: Try<A, E>): Effect.
  */
 const settleFailure = <A, E>(
   state: TransactionState,
-  exit: Exit.Failure<A, E>,
+  cause: Cause.Cause<E>,
   slot: Slot | undefined
 ): Effect.Effect<Try<A, E>> => {
-  if (Cause.hasInterrupts(exit.cause)) {
+  if (state.failure !== undefined) return Effect.succeed(failed(state.failure, false))
+  const exit = Exit.failCause(cause)
+  if (Cause.hasInterrupts(cause)) {
     // a body may have interrupted itself for a wrong guess; a fiber that another one interrupts ends before its next try
     return Effect.succeed(state.hasGuessed ? failed(unchecked(), false) : { _tag: "Done", exit })
   }
@@ -362,15 +376,14 @@ const EMPTY: CommitRequest = { mutations: [], readConflicts: [], writeConflicts:
 
 const finish = <A, E>(
   state: TransactionState,
-  exit: Exit.Exit<A, E>,
+  value: A,
   { computed, observer, slot, tries }: Operation<A, E>
 ): Effect.Effect<Try<A, E>> => {
   if (state.failure !== undefined) return Effect.succeed(failed(state.failure, false))
-  if (Exit.isFailure(exit)) return settleFailure(state, exit, slot)
   for (const hook of state.beforeCommit) hook()
   if (state.hasWrites || slot?.isAwaited === true) slot?.write(state)
   if (state.failure !== undefined) return Effect.succeed(failed(state.failure, false))
-  const done: Done<A> = { value: exit.value, state }
+  const done: Done<A> = { value, state }
   if (slot !== undefined) computed[tries] = done
   let isAccepted = false
   const thrown: Array<unknown> = []
@@ -379,13 +392,14 @@ const finish = <A, E>(
     isAccepted = true
     accepted(done, observer, thrown)
   }
-  return Effect.matchEffect(takeStep(state.driver.commit(state.request(), accept)), {
-    onSuccess: () => {
-      if (slot !== undefined) slot.isAwaited = false
-      accept()
-      committed(state, thrown)
-      return told(thrown, { _tag: "Done", exit })
-    },
-    onFailure: (error) => told(thrown, failed(error, true))
-  })
+  const onSuccess = () => {
+    if (slot !== undefined) slot.isAwaited = false
+    accept()
+    committed(state, thrown)
+    return told<A, E>(thrown, { _tag: "Done", exit: Exit.succeed(value) })
+  }
+  const commit = takeStep(state.driver.commit(state.request(), accept))
+  return isAnswered(commit)
+    ? onSuccess()
+    : Effect.matchEffect(commit, { onSuccess, onFailure: (error) => told(thrown, failed(error, true)) })
 }

@@ -3,6 +3,7 @@
  * here, below all that use it.
  */
 import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
 import type { TransactionState } from "./state.ts"
 
 /**
@@ -18,3 +19,9 @@ export interface Transaction<out Hint extends string = "run it with Tenant.trans
 }
 
 export const Transaction: Context.Service<Transaction, TransactionState> = Context.Service("effect-dgen/Transaction")
+
+/** Runs with the try that the fiber is in, and with the fiber's context. */
+export const withTry = <A, E, R>(
+  use: (state: TransactionState, context: Context.Context<never>) => Effect.Effect<A, E, R>
+): Effect.Effect<A, E, R | Transaction> =>
+  Effect.withFiber(({ context }) => use(Context.getUnsafe(context, Transaction), context))

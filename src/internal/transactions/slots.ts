@@ -14,13 +14,13 @@
  * 4. A slot that was not written for `SLOT_REFRESH_MILLIS` is made anew before it is used, long before a sweep may
  *    take it.
  */
-import * as Clock from "effect/Clock"
+import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type { CommitRequest } from "../../Backend.ts"
 import { type BackendError, CommitUnknown } from "../../BackendError.ts"
 import { equalsBytes } from "../../Tuple.ts"
 import * as Keys from "../data/keys.ts"
-import type { Place, TransactionState } from "./state.ts"
+import { OPERATION_BYTES, type Place, type TransactionState } from "./state.ts"
 
 /** A tenth of the time after which a silent process counts as dead. */
 const SLOT_REFRESH_MILLIS = 10 * 60_000
@@ -39,7 +39,7 @@ export class Slot {
   isAwaited = false
 
   constructor(key: Uint8Array) {
-    this.key = key
+    this.key = Keys.lasting(key)
   }
 
   /** Adds the slot to a try (2). */
@@ -63,8 +63,8 @@ export class Slot {
         return 0
       }
       if (value.length !== operationId.length) return 0
-      if (!equalsBytes(value.subarray(0, 20), operationId.subarray(0, 20))) return 0
-      return new DataView(value.buffer, value.byteOffset).getUint16(20)
+      if (!equalsBytes(value.subarray(0, OPERATION_BYTES), operationId.subarray(0, OPERATION_BYTES))) return 0
+      return new DataView(value.buffer, value.byteOffset).getUint16(OPERATION_BYTES)
     })
   }
 
@@ -92,25 +92,26 @@ export class Slots {
     this.#owner = owner
   }
 
-  withSlot<A, E>(target: Place, use: (slot: Slot) => Effect.Effect<A, E>): Effect.Effect<A, E | BackendError> {
-    return Effect.acquireUseRelease(
-      this.#acquire(target),
-      use,
-      (slot) =>
-        Effect.sync(() => {
-          if (!slot.retired && !slot.isAwaited) this.#free.push(slot)
-        })
-    )
-  }
-
-  #acquire(target: Place): Effect.Effect<Slot, BackendError> {
-    return Effect.flatMap(Clock.currentTimeMillis, (now) => {
+  /** Runs with a slot, which is taken when the effect that gives it back has begun. */
+  withSlot<A, E>(
+    target: Place,
+    clock: Clock.Clock,
+    use: (slot: Slot) => Effect.Effect<A, E>
+  ): Effect.Effect<A, E | BackendError> {
+    let held: Slot | undefined
+    const run = Effect.suspend((): Effect.Effect<A, E | BackendError> => {
+      const now = clock.currentTimeMillisUnsafe()
       const slot = this.#free.pop() ?? new Slot(this.#nextKey())
-      if (now - slot.writtenMillis < SLOT_REFRESH_MILLIS) return Effect.succeed(slot)
-      return Effect.map(create(target, this.#owner, slot, now), () => {
+      if (now - slot.writtenMillis < SLOT_REFRESH_MILLIS) return use(held = slot)
+      const made = Effect.map(create(target, this.#owner, slot, now), () => {
         slot.writtenMillis = now
-        return slot
+        return held = slot
       })
+      return Effect.flatMap(Effect.uninterruptible(made), use)
+    })
+    return Effect.onExitPrimitive(run, () => {
+      if (held !== undefined && !held.retired && !held.isAwaited) this.#free.push(held)
+      return undefined
     })
   }
 

@@ -21,6 +21,10 @@ const TURN_MILLIS = 10
 /** The clock that programs have unless a test or a simulation gives them another. */
 export const machineClock = Context.get(Context.empty(), Clock.Clock)
 
+/** Milliseconds, with their fractions, by which a clock measures how long something takes. */
+export const monotonicMillis = (clock: Clock.Clock): number =>
+  clock === machineClock ? performance.now() : Number(clock.monotonicTimeNanosUnsafe()) / 1_000_000
+
 class Turns {
   #beganMillis: number | undefined
   readonly #waiting = new Set<() => void>()

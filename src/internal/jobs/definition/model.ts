@@ -2,18 +2,20 @@
  * What the jobs of one type are to the runtime: the definition with its options checked, and its keys in a tenant.
  */
 import * as Cause from "effect/Cause"
+import type * as Context from "effect/Context"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Schedule from "effect/Schedule"
 import * as Schema from "effect/Schema"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { type Codec, codecOf, packData, unpackValue } from "../../data/codec.ts"
 import { type Hidden, hiddenOf } from "../../data/hidden.ts"
 import * as Keys from "../../data/keys.ts"
 import { millisOfDuration } from "../../data/times.ts"
 import { logError } from "../../observing/logging.ts"
+import { withTry } from "../../transactions/service.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { InvalidData, InvalidId, InvalidOption, JobTooLarge, render, UnreadableData } from "./errors.ts"
 import { JobKeys } from "./layout.ts"
@@ -324,13 +326,13 @@ export interface Place {
 /** Runs an operation in the surrounding transaction; a write that was refused ends the try. */
 export const within = <A, E>(
   model: Model,
-  use: (place: Place) => Effect.Effect<A, E>
+  use: (place: Place, context: Context.Context<never>) => Effect.Effect<A, E>
 ): Effect.Effect<A, E | InvalidOption, Transaction> =>
-  Effect.flatMap(Transaction, (state): Effect.Effect<A, E | InvalidOption> => {
+  withTry((state, context): Effect.Effect<A, E | InvalidOption> => {
     if (model.problem !== undefined) return Effect.fail(model.problem)
     const place = { model, state, keys: keysOf(state.prefix, model.type) }
-    return Effect.flatMap(
-      use(place),
+    return Effect.flatMapEager(
+      use(place, context),
       (value) => state.failure === undefined ? Effect.succeed(value) : Effect.die(state.failure)
     )
   })
@@ -343,6 +345,7 @@ export const checkId = (model: Model, id: Tuple.Element): Effect.Effect<void, In
 
 /** Why an element cannot be part of a job's keys, if it cannot. */
 export const elementProblem = (element: Tuple.Element): string | undefined => {
+  if (Number.isSafeInteger(element)) return undefined
   const packed = Tuple.packResult([element])
   if (Result.isFailure(packed)) return packed.failure.message
   return packed.success.length > ID_LIMIT_BYTES

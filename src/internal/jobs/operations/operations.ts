@@ -2,6 +2,7 @@
  * The transaction effects on one job: what a creator and a holder can ask for. Everything is checked before anything is
  * written.
  */
+import type * as Context from "effect/Context"
 import type * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
@@ -143,14 +144,16 @@ export const add = (
   id: Tuple.Element,
   data: unknown,
   input?: AddOptions
-): Effect.Effect<Added, AddError, Transaction> => within(model, (place) => addTo(place, id, data, input))
+): Effect.Effect<Added, AddError, Transaction> =>
+  within(model, (place, context) => addTo(place, id, data, input, context))
 
-/** The same in a transaction that is at hand. */
-export const addTo = Effect.fnUntraced(function*(
+/** The same in a transaction that is at hand, and in the context of its fiber. It begins at once. */
+export const addTo = Effect.fnUntracedEager(function*(
   place: Place,
   id: Tuple.Element,
   data: unknown,
-  input: AddOptions | undefined
+  input: AddOptions | undefined,
+  context: Context.Context<never>
 ): Effect.fn.Return<Added, AddError> {
   const { model } = place
   const now = place.state.timeMillis
@@ -161,7 +164,7 @@ export const addTo = Effect.fnUntraced(function*(
   const row = yield* Places.loadNew(place, id)
   if (row === undefined) {
     const rows = parents.length === 0 ? [] : yield* findParents(place, id, parents)
-    const trace = traceOf(yield* Effect.context<never>())
+    const trace = traceOf(context)
     const order = scheduledAt === undefined ? yield* Places.orderNow(place) : undefined
     const added = Lifecycle.newRow({
       data: bytes,

@@ -167,7 +167,9 @@ const addJob = (place: Place, plan: Plan, tick: number): Effect.Effect<Note | un
   })
   const data = Result.try({ try: () => plan.dataOf(tick), catch: (defect) => defect })
   if (Result.isFailure(data)) return Effect.succeed(failed(Cause.die(data.failure)))
-  const added = addTo(place, [plan.name, tick], data.success, { priority: plan.priority, ifExists: "ignore" })
+  const added = Effect.withFiber(({ context }) =>
+    addTo(place, [plan.name, tick], data.success, { priority: plan.priority, ifExists: "ignore" }, context)
+  )
   return Effect.match(added, { onFailure: (error) => failed(Cause.fail(error)), onSuccess: () => undefined })
 }
 

@@ -23,8 +23,9 @@ import { messageOfThrown } from "../../data/thrown.ts"
 import type { Trace } from "../../data/trace.ts"
 import { traced } from "../../observing/tracing.ts"
 import type { Caller, Envelope } from "../../queue/envelope.ts"
-import { immediate } from "../../stores/immediate.ts"
+import { immediate, isAnswered } from "../../stores/immediate.ts"
 import { INSTANCE_BYTES } from "../../tenant/limits.ts"
+import { monotonicMillis } from "../../transactions/turns.ts"
 import type { QueueFull } from "../definition/errors.ts"
 import type {
   ActionRequest,
@@ -192,11 +193,10 @@ export const incoming = (
   })
 }
 
-/** Runs the handler of a message on a state. */
+/** Runs the handler of a message on a state, and begins at once. */
 export const handle = (
   server: Server,
   runner: PureRunner,
-  logs: HeldLogs,
   input: Incoming,
   state: unknown,
   index: number | undefined
@@ -208,28 +208,28 @@ export const handle = (
     const result = handler(input.payload, state, context)
     return (Effect.isEffect(result) ? result : Effect.succeed(result)) as Effect.Effect<Outcome, unknown, Transaction>
   })
-  return settle(server, runner, logs, input, state, index, callback)
+  return settle(server, runner, input, state, index, callback)
 }
 
 /** Runs a pure effect that ends the handling of a message on a state. */
 export const settle = (
   server: Server,
   runner: PureRunner,
-  logs: HeldLogs,
   input: Incoming,
   state: unknown,
   index: number | undefined,
   callback: Effect.Effect<Outcome, unknown, Transaction>
 ): Effect.Effect<Handled, Crash> => {
   const { message } = input
+  const { logs } = runner
   const pure = runner.isStrict ? guarded(server, `the handler of "${message.tag}"`, state, callback) : callback
   const takeBack = runner.mark()
   const cutLogs = logs.mark()
   let span: Tracer.AnySpan | undefined
-  const run = observed(server, input, runner.run(message.tag, pure), (own) => {
+  const run = observed(server, runner, input, pure, (own) => {
     span = own
   })
-  return Effect.matchCauseEffect(run, {
+  return Effect.matchCauseEffectEager(run, {
     onFailure: (cause) => {
       const failure = cause.reasons.find((reason) => reason._tag === "Fail")
       if (failure === undefined || message.kind !== "call" || pauses(message, cause)) {
@@ -258,18 +258,21 @@ export const settle = (
 /** A run of a callback, in a span under the one that the message was sent in, and with the time that it took. */
 const observed = <A, E>(
   server: Server,
+  runner: PureRunner,
   input: Incoming,
-  run: Effect.Effect<A, E>,
+  callback: Effect.Effect<A, E, Transaction>,
   began: (span: Tracer.AnySpan) => void
 ): Effect.Effect<A, E> => {
-  const timed = Effect.clockWith((clock) => {
-    const begun = clock.monotonicTimeNanosUnsafe()
-    return Effect.onExitPrimitive(run, () => {
-      record(server, server.metrics.callbackMillis, Number(clock.monotonicTimeNanosUnsafe() - begun) / 1_000_000)
-      return undefined
-    })
-  })
-  return traced(timed, "DgenServer.callback", () => ({
+  const timed = (): Effect.Effect<A, E> => {
+    const begun = monotonicMillis(runner.clock)
+    const ended = () => void record(server, server.metrics.callbackMillis, monotonicMillis(runner.clock) - begun)
+    const run = runner.run(input.message.tag, callback)
+    if (!isAnswered(run)) return Effect.onExitPrimitive(run, ended)
+    ended()
+    return run
+  }
+  if (!runner.isTraced) return timed()
+  return traced(Effect.suspend(timed), "DgenServer.callback", () => ({
     ...(input.trace === undefined ? {} : { parent: Tracer.externalSpan(input.trace) }),
     attributes: {
       ...identityOf(server),

@@ -26,7 +26,7 @@ import * as Tracer from "effect/Tracer"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import { Transaction } from "../../../Transaction.ts"
 import { writeLine } from "../../observing/logging.ts"
-import { guardedTracer } from "../../observing/tracing.ts"
+import { guardedTracer, isTraced } from "../../observing/tracing.ts"
 import { takeStep } from "../../stores/immediate.ts"
 import { Callback } from "../../transactions/callback.ts"
 import { OPERATION_BYTES, type TransactionState } from "../../transactions/state.ts"
@@ -37,12 +37,13 @@ import { type Addressed, identityOf } from "../kept/layout.ts"
 /** Log lines of callbacks, kept until their fate is known (3). */
 export class HeldLogs {
   readonly #lines: Array<Logger.Options<unknown>> = []
-  readonly #loggers: ReadonlySet<Logger.Logger<unknown, unknown>>
+  /** Whose loggers write them. */
+  readonly #context: Context.Context<never>
 
-  static readonly none = new HeldLogs(new Set())
+  static readonly none = new HeldLogs(Context.empty())
 
-  constructor(loggers: ReadonlySet<Logger.Logger<unknown, unknown>>) {
-    this.#loggers = loggers
+  constructor(context: Context.Context<never>) {
+    this.#context = context
   }
 
   /** A logger whose lines are held. */
@@ -60,8 +61,9 @@ export class HeldLogs {
 
   /** Writes the lines, once. */
   release(): void {
+    if (this.#lines.length === 0) return
     for (const line of this.#lines.splice(0)) {
-      for (const logger of this.#loggers) writeLine(logger, line)
+      for (const logger of Context.get(this.#context, Logger.CurrentLoggers)) writeLine(logger, line)
     }
   }
 }
@@ -70,11 +72,6 @@ export class HeldLogs {
 export interface Held {
   logs: HeldLogs
 }
-
-/** Holds the log lines of callbacks that the current fiber runs. */
-export const holdLogs: Effect.Effect<HeldLogs> = Effect.withFiber((fiber) =>
-  Effect.succeed(new HeldLogs(fiber.getRef(Logger.CurrentLoggers)))
-)
 
 /** A clock that stands; who sleeps by it is impure. */
 class FrozenClock implements Clock.Clock {
@@ -189,12 +186,14 @@ class CountingScheduler implements Scheduler.Scheduler {
 /** Runs the callbacks of one try. */
 export class PureRunner {
   readonly #state: TransactionState
-  readonly #scheduler: CountingScheduler
+  #counting: CountingScheduler | undefined
   readonly #server: Addressed
-  readonly #logs: HeldLogs
+  readonly logs: HeldLogs
   readonly #outer: Context.Context<never>
-  readonly #seed: Uint8Array
-  readonly #clock: Clock.Clock
+  readonly #seed: Uint8Array | undefined
+  readonly clock: Clock.Clock
+  readonly isStrict: boolean
+  readonly isTraced: boolean
   /** When the first callback that waits began to, and when the one that runs did: before that, no step was taken. */
   #begunMillis: number | undefined
   #callbackMillis = 0
@@ -203,30 +202,20 @@ export class PureRunner {
   #context: Context.Context<Transaction> | undefined
   #tag = ""
 
-  private constructor(
-    server: Addressed,
-    state: TransactionState,
-    logs: HeldLogs,
-    outer: Context.Context<never>,
-    seed: Uint8Array
-  ) {
+  /** A runner for a try, in the context of its fiber; where a try has several, each needs a seed of its own. */
+  constructor(server: Addressed, state: TransactionState, outer: Context.Context<never>, seed?: Uint8Array) {
     this.#server = server
     this.#state = state
-    this.#logs = logs
     this.#outer = outer
     this.#seed = seed
-    this.#clock = Context.get(outer, Clock.Clock)
-    this.#scheduler = new CountingScheduler(Context.get(outer, Scheduler.Scheduler))
+    this.logs = new HeldLogs(outer)
+    this.clock = Context.get(outer, Clock.Clock)
+    this.isStrict = Context.get(outer, StrictMode)
+    this.isTraced = isTraced(outer)
   }
 
-  /** A runner for the current try; where a try has several, each needs a seed of its own. */
-  static make(
-    server: Addressed,
-    state: TransactionState,
-    logs: HeldLogs,
-    seed: Uint8Array = state.operationId.slice(0, OPERATION_BYTES)
-  ): Effect.Effect<PureRunner> {
-    return Effect.withFiber((fiber) => Effect.succeed(new PureRunner(server, state, logs, fiber.context, seed)))
+  get #scheduler(): CountingScheduler {
+    return this.#counting ??= new CountingScheduler(Context.get(this.#outer, Scheduler.Scheduler))
   }
 
   /** Remembers this moment of the transaction: the function that it returns takes back what was written since. */
@@ -234,16 +223,16 @@ export class PureRunner {
     return this.#state.mark()
   }
 
-  get isStrict(): boolean {
-    return Context.get(this.#outer, StrictMode)
-  }
-
-  /** Runs one callback to its end. */
+  /** Runs one callback to its end, and begins at once: most return their outcome as it is, and need no fiber. */
   run<A, E>(tag: string, callback: Effect.Effect<A, E, Transaction>): Effect.Effect<A, E> {
+    let rest: typeof callback
+    try {
+      rest = takeStep(callback)
+    } catch (defect) {
+      return Exit.die(defect)
+    }
+    if (Exit.isExit(rest)) return rest as Exit.Exit<A, E>
     return Effect.withFiber((outer) => {
-      // most handlers return their outcome as it is, and need no fiber
-      const rest = takeStep(callback)
-      if (Exit.isExit(rest)) return rest as Exit.Exit<A, E>
       this.#tag = tag
       this.#context ??= this.#makeContext()
       const span = Context.getOption(outer.context as Context.Context<Tracer.ParentSpan>, Tracer.ParentSpan)
@@ -261,12 +250,12 @@ export class PureRunner {
     const outer = this.#outer
     const services = new Map<string, unknown>([
       [Transaction.key, this.#state],
-      [StrictMode.key, Context.get(outer, StrictMode)],
+      [StrictMode.key, this.isStrict],
       [Callback.key, (operation: string) => this.#impure(operation)],
       [Clock.Clock.key, new FrozenClock(this.#state.timeMillis, () => this.#impure())],
-      [Random.Random.key, new SeededRandom(this.#seed)],
+      [Random.Random.key, new SeededRandom(this.#seed ?? this.#state.operationId.slice(0, OPERATION_BYTES))],
       [Scheduler.Scheduler.key, this.#scheduler],
-      [Logger.CurrentLoggers.key, new Set([this.#logs.logger])],
+      [Logger.CurrentLoggers.key, new Set([this.logs.logger])],
       [References.MinimumLogLevel.key, Context.get(outer, References.MinimumLogLevel)],
       [References.CurrentLogAnnotations.key, Context.get(outer, References.CurrentLogAnnotations)],
       [Tracer.Tracer.key, guardedTracer(Context.get(outer, Tracer.Tracer))]
@@ -275,7 +264,7 @@ export class PureRunner {
   }
 
   #nowMillis(): number {
-    return Number(this.#clock.monotonicTimeNanosUnsafe() / 1_000_000n)
+    return Number(this.clock.monotonicTimeNanosUnsafe() / 1_000_000n)
   }
 
   /** Whether the callback that ran last spent the time that it ended with: else others of its batch had (4). */

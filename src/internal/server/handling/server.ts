@@ -30,7 +30,7 @@ import { ServerKilled, ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Definition, Effects, Options } from "../definition/model.ts"
 import * as Heads from "../kept/head.ts"
 import { identityOf, type ServerKeys } from "../kept/layout.ts"
-import { Outdated, readState, writeHead, writeName } from "../kept/state.ts"
+import { headOf, Outdated, readState, writeHead, writeName } from "../kept/state.ts"
 import { atRest } from "./gauges.ts"
 import { metricsOf, type ServerMetrics } from "./metrics.ts"
 import type { PureRunner } from "./purity.ts"
@@ -131,6 +131,7 @@ export const make = (
   parts: Omit<
     Server,
     | "name"
+    | "isHosted"
     | "codec"
     | "inFlight"
     | "onEnd"
@@ -151,7 +152,7 @@ export const make = (
   tuid: parts.tuid,
   keys: parts.keys,
   context: parts.context,
-  isHosted: parts.isHosted,
+  isHosted: parts.host !== undefined,
   host: parts.host,
   name: `${parts.definition.name} ${parts.keys.tuidText}`,
   codec: StateCodec.make(parts.definition.state),
@@ -224,17 +225,34 @@ export const otherOwner = (
       return name === definition.name ? undefined : name
     })
 
-/** The state that belongs to a head, from the cache where its version still holds (1). */
+/** The head of its bytes, for who runs the server. */
+export const readableHead = (bytes: Uint8Array): Effect.Effect<Heads.Head, Unreadable> =>
+  Effect.mapErrorEager(headOf(bytes), (error) => new Unreadable(error))
+
+/** The state that belongs to a head, if the cache has that version (1). */
+export const cachedState = ({ cache, options }: Server, head: Heads.Head): Loaded | undefined =>
+  options.cache && cache?.version === head.version ? { head, state: cache.state, stored: cache.stored } : undefined
+
+/** The state that belongs to a head, from the cache or the store. */
 export const loadState = (
   server: Server,
   head: Heads.Head
 ): Effect.Effect<Loaded, StateCodec.StateError, Transaction> => {
-  const cached = server.cache
-  if (server.options.cache && cached !== undefined && cached.version === head.version) {
-    return Effect.succeed({ head, state: cached.state, stored: cached.stored })
-  }
-  return Effect.map(readState(server.definition, server.keys, head), (read) => ({ head, ...read }))
+  const cached = cachedState(server, head)
+  return cached === undefined
+    ? Effect.map(readState(server.definition, server.keys, head), (read) => ({ head, ...read }))
+    : Effect.succeed(cached)
 }
+
+/** The state that a message is handled on: that of `init` where there is no head. */
+export const loadOrInit = (
+  server: Server,
+  runner: PureRunner,
+  head: Heads.Head | undefined
+): Effect.Effect<Loaded, Unreadable, Transaction> =>
+  head === undefined
+    ? newborn(server, runner)
+    : Effect.mapErrorEager(loadState(server, head), (error) => new Unreadable(error))
 
 /** What a transaction changes of the head besides the version. */
 export type HeadChange = Partial<Pick<Heads.Head, "lock" | "fenced" | "isKeyed">>
@@ -295,7 +313,7 @@ const tooLarge = ({ stateVersion }: Heads.Head, definition: Definition): Unreada
   )
 
 /** The state that `init` gives a server that has none: of a hosted one, whose first message makes it. */
-export const newborn = (
+const newborn = (
   server: Server,
   runner: PureRunner
 ): Effect.Effect<Loaded, never> =>

@@ -381,7 +381,6 @@ export class Host implements LocalHost {
       tuid: known.tuid,
       keys,
       context,
-      isHosted: true,
       host: this.#lent
     })
     return known.resident = {

@@ -73,6 +73,11 @@ interface KeyedKeys {
   readonly count: Uint8Array
 }
 
+const lastingRange = (prefix: Uint8Array): Tuple.KeyRange => {
+  const { begin, end } = Tuple.range([], prefix)
+  return { begin: Keys.lasting(begin), end: Keys.lasting(end) }
+}
+
 /** The keys of one server, each made when it is first asked for: very many servers use few of them. */
 export class ServerKeys implements QueueKeys {
   readonly tuid: Tuple.Tuple
@@ -81,6 +86,7 @@ export class ServerKeys implements QueueKeys {
   #head: Uint8Array | undefined
   #state: Uint8Array | undefined
   #items: Uint8Array | undefined
+  #allItems: Tuple.KeyRange | undefined
   #push: Uint8Array | undefined
   #pop: Uint8Array | undefined
   #waiting: Uint8Array | undefined
@@ -116,7 +122,7 @@ export class ServerKeys implements QueueKeys {
   }
 
   get head(): Uint8Array {
-    return this.#head ??= this.#at("head")
+    return this.#head ??= Keys.lasting(this.#at("head"))
   }
 
   get state(): Uint8Array {
@@ -127,12 +133,16 @@ export class ServerKeys implements QueueKeys {
     return this.#items ??= this.#at("item")
   }
 
+  get allItems(): Tuple.KeyRange {
+    return this.#allItems ??= lastingRange(this.items)
+  }
+
   get push(): Uint8Array {
-    return this.#push ??= this.#at("push")
+    return this.#push ??= Keys.lasting(this.#at("push"))
   }
 
   get pop(): Uint8Array {
-    return this.#pop ??= this.#at("pop")
+    return this.#pop ??= Keys.lasting(this.#at("pop"))
   }
 
   get waiting(): Uint8Array {

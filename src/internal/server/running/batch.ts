@@ -13,33 +13,34 @@
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
+import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { Transaction } from "../../../Transaction.ts"
-import * as Tuple from "../../../Tuple.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import * as Keys from "../../data/keys.ts"
 import { show } from "../../data/show.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { stampText } from "../../queue/pieces.ts"
 import * as Queue from "../../queue/queue.ts"
-import { allReads } from "../../stores/immediate.ts"
+import { allReads, isAnswered } from "../../stores/immediate.ts"
+import { withTry } from "../../transactions/service.ts"
 import type { TransactionState } from "../../transactions/state.ts"
-import { yieldTurn } from "../../transactions/turns.ts"
+import { isTurnOver, nextTurn } from "../../transactions/turns.ts"
 import { type Armed, signalKey, watchKey } from "../../transactions/watching.ts"
 import { keep, passing, prepare, type Prepared } from "../durable/asking.ts"
 import type { Asked } from "../handling/actions.ts"
 import { atRest, measured, type Measures } from "../handling/gauges.ts"
 import { answerOf, Crash, handle, type Handled, type Incoming, type Unread } from "../handling/handlers.ts"
 import { record } from "../handling/metrics.ts"
-import { type Held, type HeldLogs, holdLogs, PureRunner } from "../handling/purity.ts"
+import { type Held, PureRunner } from "../handling/purity.ts"
 import {
   gone,
   type HeadChange,
   isEnded,
-  loadState,
+  loadOrInit,
   type LockPlace,
-  newborn,
   otherOwner,
+  readableHead,
   save,
   type Server,
   stop,
@@ -47,7 +48,7 @@ import {
 } from "../handling/server.ts"
 import type { Head, Lock } from "../kept/head.ts"
 import { giveWork, indexesOf, Place, readWake, takeWork } from "../kept/indexes.ts"
-import { headOf, writeHead } from "../kept/state.ts"
+import { writeHead } from "../kept/state.ts"
 import { conclude, keyedChange, meet, rowsOf } from "../keys/meeting.ts"
 import { end } from "../mending/ending.ts"
 import { BROKEN, bury, type Died, requeue } from "../mending/requeue.ts"
@@ -126,11 +127,15 @@ export interface Pace extends Held {
 }
 
 /** The body of a batch. */
-export const batchBody = Effect.fnUntraced(function*(
+export const batchBody = (server: Server, pace: Pace): Effect.Effect<Batch, Crash | Unreadable, Transaction> =>
+  withTry((state, context) => runBatch(server, state, context, pace))
+
+const runBatch = Effect.fnUntracedEager(function*(
   server: Server,
+  state: TransactionState,
+  context: Context.Context<never>,
   pace: Pace
 ): Effect.fn.Return<Batch, Crash | Unreadable, Transaction> {
-  const state = yield* Transaction
   const [bytes, peeked] = yield* allReads([
     state.get(server.keys.head),
     // one more than it takes shows whether these are the last ones
@@ -140,9 +145,7 @@ export const batchBody = Effect.fnUntraced(function*(
   // it was told to end while this was read: what waits is for the next one who runs it
   if (isEnded(server)) return { _tag: "Again", died: undefined }
   if (state.timeMillis - pace.measuredMillis >= MEASURE_MILLIS) yield* measure(server, state, pace)
-  const head = bytes === undefined
-    ? undefined
-    : yield* Effect.mapErrorEager(headOf(bytes), (error) => new Unreadable(error))
+  const head = bytes && (yield* readableHead(bytes))
   const owner = head && (yield* otherOwner(server, state, head))
   if (head !== undefined && owner !== undefined) return yield* handOver(server, state, head, owner)
   const isWaiting = head?.lock !== undefined || peeked.length === 0
@@ -167,7 +170,7 @@ export const batchBody = Effect.fnUntraced(function*(
   }
   const items = untilFailed(peeked.slice(0, pace.limit))
   return yield* Effect.catchDefect(
-    runItems(server, state, pace, head, items, peeked.length),
+    runItems(server, state, new PureRunner(server, state, context), pace, head, items, peeked.length),
     // whatever it was of: one message alone is charged, and a batch comes down to that
     (defect) => {
       const tags = items.flatMap((item) => tagsOf(Envelopes.decode(item.message)))
@@ -262,23 +265,21 @@ const untilFailed = (items: ReadonlyArray<Queue.Item>): ReadonlyArray<Queue.Item
   return at === -1 ? items : items.slice(0, Math.max(1, at))
 }
 
-const runItems = Effect.fnUntraced(function*(
+const runItems = Effect.fnUntracedEager(function*(
   server: Server,
   state: TransactionState,
+  runner: PureRunner,
   pace: Pace,
   head: Head | undefined,
   items: ReadonlyArray<Queue.Item>,
   /** How many messages it saw: the items are all that there are when it took as many. */
   seen: number
 ): Effect.fn.Return<Batch, Crash | Unreadable, Transaction> {
-  const logs = yield* holdLogs
-  const runner = yield* PureRunner.make(server, state, logs)
+  const { logs } = runner
   runsFor(state, server.definition, server.tuid)
   pace.seen = items
   pace.logs = logs
-  const loaded = head === undefined
-    ? yield* newborn(server, runner)
-    : yield* Effect.mapErrorEager(loadState(server, head), (error) => new Unreadable(error))
+  const loaded = yield* loadOrInit(server, runner, head)
   const decoded: Array<Result.Result<Envelopes.Envelope, string>> = []
   // once each, and only those that the batch comes to: it may end at its first message
   const envelopeOf = (index: number) => decoded[index] ??= Envelopes.decode(items[index]!.message)
@@ -327,10 +328,11 @@ const runItems = Effect.fnUntraced(function*(
       }
       hasKeys = true
     }
-    if (index > 0) yield* yieldTurn
-    const ran = yield* Effect.catch(
+    if (index > 0 && isTurnOver(runner.clock)) yield* nextTurn
+    const running = runItem(server, state, runner, envelope, message!, index, current)
+    const ran = isAnswered(running) ? running.value : yield* Effect.catch(
       Effect.catchDefect(
-        runItem(server, state, runner, logs, envelope, message!, index, current),
+        running,
         (defect) => Effect.fail(new Crash(tagsOf(envelope), Cause.die(defect), logs, index))
       ),
       (error) => error.full !== undefined && index > 0 ? Effect.undefined : Effect.fail(error)
@@ -344,7 +346,9 @@ const runItems = Effect.fnUntraced(function*(
     taken++
     isLeftOpen ||= input.caller !== undefined && handled.answer === undefined && !handled.stopped
     current = handled.state
-    actions.push({ id: input.id, span: handled.span, requests: passing(server.definition, handled.actions) })
+    if (handled.actions.length > 0) {
+      actions.push({ id: input.id, span: handled.span, requests: passing(server.definition, handled.actions) })
+    }
     durable.push(...prepared)
     outcomes.push(handled.outcome)
     if (handled.stopped || handled.locks || handled.isGone) {
@@ -356,7 +360,7 @@ const runItems = Effect.fnUntraced(function*(
   const lock = last?.handled.locks ? acquire(server, state, last.input, last.item) : undefined
   const saved = last?.handled.isGone === true
     ? yield* end(server, state, loaded.head, current)
-    : yield* Effect.mapError(
+    : yield* Effect.mapErrorEager(
       save(
         server,
         state,
@@ -465,7 +469,7 @@ const rest = (
 ): Effect.Effect<boolean> => {
   if (!server.isHosted || !pace.mayRest) return Effect.succeed(false)
   const { keys } = server
-  const all = Tuple.range([], keys.items)
+  const all = keys.allItems
   state.addReadConflict({ begin: last === undefined ? all.begin : Keys.next(last.keys.at(-1)!), end: all.end })
   // a timer whose wake-up has come has to be sent first; one that is set meanwhile makes this transaction conflict
   const isDue = Effect.map(state.get(keys.wake), (bytes) => (readWake(bytes) ?? Infinity) <= state.timeMillis)
@@ -504,16 +508,16 @@ const keysToRead = (
 const tagsOf = (envelope: Result.Result<Envelopes.Envelope, string>): ReadonlyArray<string> =>
   Result.isSuccess(envelope) ? [envelope.success.tag] : []
 
-const runItem = Effect.fnUntraced(function*(
+const runItem = Effect.fnUntracedEager(function*(
   server: Server,
   state: TransactionState,
   runner: PureRunner,
-  logs: HeldLogs,
   envelope: Result.Result<Envelopes.Envelope, string>,
   message: Result.Result<Incoming, Unread>,
   index: number,
   current: unknown
 ) {
+  const { logs } = runner
   if (index === 0 && Result.isSuccess(envelope)) {
     note(server, { oldestMillis: Math.max(0, state.timeMillis - envelope.success.millis) })
   }
@@ -521,10 +525,12 @@ const runItem = Effect.fnUntraced(function*(
     return yield* Effect.fail(new Crash(tagsOf(envelope), Cause.die(new Error(message.failure.problem)), logs, index))
   }
   const input = message.success
-  const handled = yield* handle(server, runner, logs, input, current, index)
-  const prepared = yield* prepare(server, handled, { tag: input.message.tag, logs, index })
+  const handled = yield* handle(server, runner, input, current, index)
+  const prepared = handled.actions.length === 0
+    ? []
+    : yield* prepare(server, handled, { tag: input.message.tag, logs, index })
   const answer = answerOf(input.message, handled)
-  yield* conclude(server, state, input, handled, answer)
+  if (input.key !== undefined) yield* conclude(server, state, input, handled, answer)
   if (input.caller !== undefined && !handled.locks) {
     yield* answer === undefined
       ? leaveOpen(state, server.keys, input.caller)

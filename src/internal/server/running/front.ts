@@ -7,7 +7,6 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import * as Tuple from "../../../Tuple.ts"
 import * as Keys from "../../data/keys.ts"
 import * as Queue from "../../queue/queue.ts"
 import { allReads } from "../../stores/immediate.ts"
@@ -29,7 +28,7 @@ export const frontOf = (server: Server, state: TransactionState): Effect.Effect<
   const before = calm.get(server)
   if (before !== undefined && before.calls >= RIGHT_IN_ROW) {
     guess(state, Keys.single(keys.head), Heads.encode({ ...before.head, version: cache.version }))
-    guess(state, Tuple.range([], keys.items), undefined)
+    guess(state, keys.allItems, undefined)
   }
   return Effect.mapEager(read(), (front) => {
     const head = front[0] && Result.getOrUndefined(Heads.decode(front[0]))

@@ -65,7 +65,7 @@ const inScope = <E>(
     server.inFlight.enter()
     const within: Within = { place: server, holdsQueue: false, isOver: false }
     nested(() => Effect.runForkWith(contextIn(within, fiber.context))(work, { uninterruptible: true }))
-    return Deferred.await(reached)
+    return reached.effect ?? Deferred.await(reached)
   })
 
 /** What failed after its caller was answered: the end of a lock has been logged, everything else has not. */

@@ -22,13 +22,14 @@ import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 import type { BackendError } from "../../../BackendError.ts"
 import type { StateError } from "../../../StateCodec.ts"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import { isA, show } from "../../data/show.ts"
 import { messageOfThrown, textOfCause } from "../../data/thrown.ts"
 import { logError } from "../../observing/logging.ts"
 import * as Envelopes from "../../queue/envelope.ts"
-import { allReads } from "../../stores/immediate.ts"
+import { allReads, immediate } from "../../stores/immediate.ts"
 import { transact } from "../../transactions/loop.ts"
+import { withTry } from "../../transactions/service.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { ImpureTransaction } from "../../transactions/strictMode.ts"
 import {
@@ -43,14 +44,15 @@ import { keep, passing, prepare } from "../durable/asking.ts"
 import { runActions } from "../handling/actions.ts"
 import { answerOf, Crash, handle, type Incoming } from "../handling/handlers.ts"
 import { record, retried } from "../handling/metrics.ts"
-import { type Held, HeldLogs, holdLogs, PureRunner } from "../handling/purity.ts"
+import { type Held, HeldLogs, PureRunner } from "../handling/purity.ts"
 import {
+  cachedState,
   endError,
   gone,
   isEnded,
-  loadState,
-  newborn,
+  loadOrInit,
   otherOwner,
+  readableHead,
   save,
   type Server,
   stop,
@@ -58,7 +60,6 @@ import {
   Unreadable
 } from "../handling/server.ts"
 import { identityOf, textOfTuid } from "../kept/layout.ts"
-import { headOf } from "../kept/state.ts"
 import { conclude, keyedChange, meet, type Met, rowsOf } from "../keys/meeting.ts"
 import { end } from "../mending/ending.ts"
 import { afterDeath, buryDirect, isOfMessage } from "../mending/failures.ts"
@@ -75,33 +76,37 @@ type Failure = BackendError | ServerKilled | ServerStopped | HandlerCrashed | Lo
 
 const TRIED: Progress = { _tag: "Queue", attempts: 0, isTried: true }
 
-const body = Effect.fnUntraced(function*(
+const body = (server: Server, direct: Direct, inline: boolean, held: Held) =>
+  withTry((state, context) => {
+    const runner = new PureRunner(server, state, context)
+    held.logs = runner.logs
+    return handleIn(state, runner, server, direct, inline)
+  })
+
+const handleIn = Effect.fnUntracedEager(function*(
+  state: TransactionState,
+  runner: PureRunner,
   server: Server,
   direct: Direct,
-  inline: boolean,
-  held: Held
+  inline: boolean
 ): Effect.fn.Return<Ran | Progress | undefined, Crash | Unreadable | ServerKilled | Locked, Transaction> {
-  const state = yield* Transaction
-  const logs = held.logs = yield* holdLogs
-  const [[bytes, waiting]] = yield* allReads([
-    inline ? frontOf(server, state) : allReads([state.get(server.keys.head), Effect.succeed([])]),
-    direct.key === undefined ? Effect.void : state.prefetch(() => rowsOf(server, [{ key: direct.key }]))
-  ])
+  const { logs } = runner
+  const { key } = direct
+  const front = inline ? frontOf(server, state) : allReads([state.get(server.keys.head), Effect.succeed([])])
+  const [bytes, waiting] = key === undefined
+    ? yield* front
+    : (yield* allReads([front, state.prefetch(() => rowsOf(server, [{ key }]))]))[0]
   if (bytes === undefined && !server.isHosted) return yield* new ServerKilled(identityOf(server))
   const id = state.operationName
-  const { key } = direct
   if (waiting.length > 0) return undefined
   const { tag } = direct.message
   const wrong = (error: StateError | Unreadable) =>
     error instanceof Unreadable ? error : new Crash([tag], Cause.die(error), logs, undefined)
-  const unreadable = (error: StateError) => new Unreadable(error)
-  const head = bytes === undefined ? undefined : yield* Effect.mapErrorEager(headOf(bytes), unreadable)
-  const owner = head && (yield* otherOwner(server, state, head))
+  const head = bytes && (yield* readableHead(bytes))
+  const cached = head && cachedState(server, head)
+  const owner = head === undefined || cached !== undefined ? undefined : yield* otherOwner(server, state, head)
   if (owner !== undefined) return yield* misdirected(server, direct, owner, logs)
-  const runner = yield* PureRunner.make(server, state, logs)
-  const loaded = head === undefined
-    ? yield* newborn(server, runner)
-    : yield* Effect.mapErrorEager(loadState(server, head), unreadable)
+  const loaded = cached ?? (yield* loadOrInit(server, runner, head))
   const isLocked = loaded.head.lock !== undefined
   if (inline && isLocked) return undefined
   if (key !== undefined) {
@@ -111,13 +116,13 @@ const body = Effect.fnUntraced(function*(
   runsFor(state, server.definition, server.tuid)
   openInline(state, direct.caller)
   const input: Incoming = { ...direct, id }
-  const handled = yield* handle(server, runner, logs, input, loaded.state, undefined)
+  const handled = yield* handle(server, runner, input, loaded.state, undefined)
   if ((handled.locks || handled.isGone) && isLocked) return yield* new Locked({ ...identityOf(server), tag })
-  const durable = yield* prepare(server, handled, { tag, logs, index: undefined })
+  const durable = handled.actions.length === 0 ? [] : yield* prepare(server, handled, { tag, logs, index: undefined })
   const kept = handled.locks && inline ? { message: yield* envelopeOf(direct, state), attempts: 0 } : undefined
   const lock = handled.locks ? acquire(server, state, input, kept) : undefined
   const answer = answerOf(input.message, handled) ?? inlineAnswer(state)
-  yield* conclude(server, state, input, handled, answer)
+  if (key !== undefined) yield* conclude(server, state, input, handled, answer)
   const isWaiting = answer === undefined && input.caller !== undefined
   const isNeeded = lock !== undefined || isWaiting
   const keyed = keyedChange(server, loaded.head, key !== undefined)
@@ -125,7 +130,7 @@ const body = Effect.fnUntraced(function*(
   const saved = handled.isGone === true
     ? yield* end(server, state, loaded.head, handled.state)
     : yield* Effect.mapErrorEager(save(server, state, loaded, handled.state, change, isNeeded), wrong)
-  yield* keep(server, state, durable)
+  if (durable.length > 0) yield* keep(server, state, durable)
   state.onCommit.push(() => {
     logs.release()
     record(server, server.metrics.outcome(handled.outcome), 1)
@@ -318,7 +323,7 @@ export const runInline = (
           return unlessKilled(server)
         }
       ))
-    const settled = Effect.suspend((): typeof attempt => {
+    const settled = immediate((): typeof attempt => {
       if (waiting.failure !== undefined) return failed(server, waiting.failure)
       if (waiting.ran !== undefined) return Effect.succeed(waiting.ran)
       waiting.isAlone = true

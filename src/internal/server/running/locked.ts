@@ -30,7 +30,7 @@ import { logWarning } from "../../observing/logging.ts"
 import { traced, under } from "../../observing/tracing.ts"
 import { begun, withId } from "../../queue/envelope.ts"
 import { transact } from "../../transactions/loop.ts"
-import type { TransactionState } from "../../transactions/state.ts"
+import { OPERATION_BYTES, type TransactionState } from "../../transactions/state.ts"
 import { awaitWatch, watchKey } from "../../transactions/watching.ts"
 import type { LockedOutcome } from "../definition/model.ts"
 import { passing } from "../durable/asking.ts"
@@ -59,7 +59,7 @@ export const acquire = (
   input: Incoming,
   queued: { readonly message: Uint8Array; readonly attempts: number } | undefined
 ): Lock => {
-  const token = state.operationId.slice(0, 20)
+  const token = state.operationId.slice(0, OPERATION_BYTES)
   if (queued !== undefined) keep(state, server.keys, token, begun(withId(queued.message, input.id)))
   const { kind, tag } = input.message
   // its entry stays while it is locked: whoever takes the server over sees the lock, and breaks it in time

@@ -19,7 +19,7 @@ import type { TransactionState } from "../../transactions/state.ts"
 import { DefinitionMismatch } from "../definition/errors.ts"
 import type { Behaviour, Effects, Options } from "../definition/model.ts"
 import { share } from "../durable/worker.ts"
-import { holdLogs, PureRunner } from "../handling/purity.ts"
+import { PureRunner } from "../handling/purity.ts"
 import { make, type Server } from "../handling/server.ts"
 import { first, type Head } from "../kept/head.ts"
 import { type ServerKeys, textOfTuid } from "../kept/layout.ts"
@@ -44,8 +44,8 @@ const initialise = Effect.fnUntraced(function*(
   const { definition } = behaviour
   const state = yield* Transaction
   yield* keepRecord(state, tenant, definition)
-  const logs = yield* holdLogs
-  const runner = yield* PureRunner.make({ definition, keys: options }, state, logs)
+  const runner = new PureRunner({ definition, keys: options }, state, yield* Effect.context<never>())
+  const { logs } = runner
   const init = runner.run("init", Effect.suspend(() => behaviour.init({ tuid: options.tuid })))
   const initial = yield* Effect.tapCause(init, () => Effect.sync(() => logs.release()))
   const keys = initial.tuid === undefined ? own : yield* Clients.keysOf(definition, tenant, initial.tuid)
@@ -144,8 +144,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
     tenant,
     tuid: keys.tuid,
     keys,
-    context,
-    isHosted: false
+    context
   })
   const closed = close(server, "the server's scope closed")
   const worker = options.consume ? share(definition, effects.actions, options.graceMillis) : Effect.succeed(Effect.void)

@@ -22,12 +22,12 @@ import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import { Transaction } from "../../../Transaction.ts"
 import { transact } from "../../transactions/loop.ts"
-import type { TransactionState } from "../../transactions/state.ts"
+import { OPERATION_BYTES, type TransactionState } from "../../transactions/state.ts"
 import { yieldTurn } from "../../transactions/turns.ts"
 import { keep, prepare, type Prepared } from "../durable/asking.ts"
 import { answerOf, handle } from "../handling/handlers.ts"
 import { record, retried } from "../handling/metrics.ts"
-import { type HeldLogs, holdLogs, PureRunner } from "../handling/purity.ts"
+import { type HeldLogs, PureRunner } from "../handling/purity.ts"
 import { isEnded, loadState, otherOwner, save, type Server } from "../handling/server.ts"
 import { headOf } from "../kept/state.ts"
 import { inlineAnswer, openInline } from "../sending/answering.ts"
@@ -102,7 +102,7 @@ class Apart {
 const APART = new Apart()
 
 const apart = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, Apart, R> =>
-  Effect.mapError(effect, () => APART)
+  Effect.mapErrorEager(effect, () => APART)
 
 /** What the calls of a transaction came to: the first ones, as many as there was time for. */
 type Outcomes = ReadonlyArray<Ran> | undefined
@@ -152,17 +152,17 @@ const body = Effect.fnUntraced(function*(
 const one = Effect.fnUntraced(function*(
   server: Server,
   state: TransactionState,
-  { direct }: Waiting,
+  { context, direct }: Waiting,
   index: number,
   current: unknown
 ): Effect.fn.Return<One, Apart> {
   const { caller, message } = direct
   const bytes = idOf(state.operationId, index)
   const id = bytes.toString("hex")
-  const logs = yield* holdLogs
-  const runner = yield* PureRunner.make(server, state, logs, bytes)
+  const runner = new PureRunner(server, state, context, bytes)
+  const { logs } = runner
   openInline(state, caller)
-  const handled = yield* apart(handle(server, runner, logs, { ...direct, id }, current, undefined))
+  const handled = yield* apart(handle(server, runner, { ...direct, id }, current, undefined))
   const answer = answerOf(message, handled) ?? inlineAnswer(state)
   if (handled.stopped || handled.locks || handled.isGone === true || answer === undefined) {
     return yield* Effect.fail(APART)
@@ -179,9 +179,9 @@ interface One {
 
 /** No other message has it: one that runs alone has the id of its transaction, which is shorter. */
 const idOf = (operationId: Uint8Array, index: number): Buffer => {
-  const id = Buffer.alloc(22)
-  id.set(operationId.subarray(0, 20))
-  id.writeUInt16BE(index, 20)
+  const id = Buffer.alloc(OPERATION_BYTES + 2)
+  id.set(operationId.subarray(0, OPERATION_BYTES))
+  id.writeUInt16BE(index, OPERATION_BYTES)
   return id
 }
 

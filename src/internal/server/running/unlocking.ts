@@ -33,7 +33,7 @@ import {
   problemOfLocked,
   settle
 } from "../handling/handlers.ts"
-import { type Held, holdLogs, PureRunner } from "../handling/purity.ts"
+import { type Held, PureRunner } from "../handling/purity.ts"
 import {
   gone,
   type HeadChange,
@@ -307,13 +307,13 @@ const outcomeOf = Effect.fnUntraced(function*(
       : { ...nothing(loaded.state), answer: Exit.fail(failure.error) }
   }
   const outcome = run.exit.value
-  const logs = run.held.logs = yield* holdLogs
+  const runner = new PureRunner(server, state, yield* Effect.context<never>())
+  const logs = run.held.logs = runner.logs
   const problem = problemOfLocked(server, input.message, outcome)
   if (problem !== undefined) {
     return yield* Effect.fail(new Crash([input.message.tag], Cause.die(new TypeError(problem)), logs, undefined))
   }
   if (outcome._tag === "Update") {
-    const runner = yield* PureRunner.make(server, state, logs)
     runsFor(state, server.definition, server.tuid)
     state.onCommit.push(() => logs.release())
     const callback = Effect.suspend(() => {
@@ -324,7 +324,7 @@ const outcomeOf = Effect.fnUntraced(function*(
         Transaction
       >
     })
-    return yield* settle(server, runner, logs, input, loaded.state, undefined, callback)
+    return yield* settle(server, runner, input, loaded.state, undefined, callback)
   }
   const handled = handledOf(outcome, loaded.state)
   if (handled.isGone === true) return handled

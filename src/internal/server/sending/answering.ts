@@ -80,7 +80,7 @@ export const answerCaller = (
     return Effect.void
   }
   const key = keys.waitingKey(caller.millis, caller.instance, caller.id)
-  return Effect.map(state.get(key), (waiting) => {
+  return Effect.mapEager(state.get(key), (waiting) => {
     if (waiting === undefined) return
     state.clear(key)
     sendAnswer(state, caller, answer)
