@@ -14,7 +14,13 @@ import { printable } from "./text.ts"
 import { messageOfThrown } from "./thrown.ts"
 
 /** Plain data as MessagePack, or what cannot be kept of it. */
-export const packData = (value: unknown): Result.Result<Uint8Array, Problem> => refusing(() => packPlain(value, []))
+export const packData = (value: unknown): Result.Result<Uint8Array, Problem> => {
+  try {
+    return Result.succeed(packValue(value))
+  } catch (cause) {
+    return Result.fail(problemOfThrown(cause))
+  }
+}
 
 /** What this library itself made as MessagePack: it can always be kept. */
 export const packValue = (value: unknown): Uint8Array => packPlain(value, [])
@@ -25,20 +31,18 @@ export const unpackValue = (bytes: Uint8Array): Result.Result<unknown, string> =
 /** The same for what this library keeps for itself: bytes in it are views, and nobody changes them. */
 export const unpackOwn = (bytes: Uint8Array): Result.Result<unknown, string> => unpack(bytes, true)
 
-const unpack = (bytes: Uint8Array, givesViews: boolean): Result.Result<unknown, string> =>
-  Result.mapError(refusing(() => unpackPlain(bytes, [], givesViews)), ({ problem }) => problem)
-
-const refusing = <A>(run: () => A): Result.Result<A, Problem> => {
+const unpack = (bytes: Uint8Array, givesViews: boolean): Result.Result<unknown, string> => {
   try {
-    return Result.succeed(run())
+    return Result.succeed(unpackPlain(bytes, [], givesViews))
   } catch (cause) {
-    return Result.fail(
-      isA(cause, Refused)
-        ? { field: cause.field, problem: cause.problem }
-        : { field: "", problem: `it threw when it was read: ${messageOfThrown(cause)}` }
-    )
+    return Result.fail(problemOfThrown(cause).problem)
   }
 }
+
+const problemOfThrown = (cause: unknown): Problem =>
+  isA(cause, Refused)
+    ? { field: cause.field, problem: cause.problem }
+    : { field: "", problem: `it threw when it was read: ${messageOfThrown(cause)}` }
 
 /** Where in a value something is wrong, and what. */
 export interface Problem {
@@ -122,19 +126,22 @@ const problems = (
   shown: (value: unknown) => unknown = (value) => value
 ) =>
 (value: unknown): Result.Result<unknown, Problem> => {
-  const hides = () => reading(() => hiderOf(schema) !== undefined, true)
   try {
-    return Result.mapError(run(value), (error) => {
-      const found = problemOf(error)
-      return hides() && leadsToRedacted(shown(value), found.field)
+    const result = run(value)
+    if (Result.isSuccess(result)) return result as Result.Result<unknown, never>
+    const found = problemOf(result.failure)
+    return Result.fail(
+      hides(schema) && leadsToRedacted(shown(value), found.field)
         ? { field: found.field, problem: "it is redacted, and does not fit its schema" }
         : found
-    })
+    )
   } catch (cause) {
-    const reason = hides() ? "parts of it are redacted, so what was thrown is not shown" : reasonOfThrown(cause)
+    const reason = hides(schema) ? "parts of it are redacted, so what was thrown is not shown" : reasonOfThrown(cause)
     return Result.fail({ field: "", problem: `its schema threw: ${reason}`, threw: true })
   }
 }
+
+const hides = (schema: AnySchema): boolean => reading(() => hiderOf(schema) !== undefined, true)
 
 /** Enough of what a schema says, whose checks can have texts of their users. */
 const SHOWN_CHARS = 1_000

@@ -32,6 +32,8 @@ class Writer {
   buffer = kept ?? Buffer.allocUnsafeSlow(KEPT_BYTES)
   at = 0
   readonly base: Path
+  /** Where in the data it is, below `base`. */
+  readonly below: Array<string | number> = []
 
   constructor(base: Path) {
     this.base = base
@@ -43,6 +45,10 @@ class Writer {
     const copy = Keys.copyOf(this.buffer, this.at)
     if (this.buffer.length === KEPT_BYTES) kept = this.buffer
     return copy
+  }
+
+  refused(problem: string): Refused {
+    return new Refused([...this.base, ...this.below], problem)
   }
 
   /** Makes room, and gives where it begins. */
@@ -97,9 +103,9 @@ class Writer {
     return true
   }
 
-  text(value: string, path: Path): void {
+  text(value: string): void {
     if (this.shortText(value)) return
-    if (!value.isWellFormed()) throw new Refused(path, "a string with a lone surrogate has no UTF-8 form")
+    if (!value.isWellFormed()) throw this.refused("a string with a lone surrogate has no UTF-8 form")
     const length = Buffer.byteLength(value)
     this.head(0xa0, 32, 0xd9, 0xda, 0xdb, length)
     const at = this.take(length)
@@ -113,7 +119,7 @@ class Writer {
       if (value >= -0x80000000 && value < 0x80000000) {
         const at = this.take(5)
         this.buffer[at] = 0xd2
-        this.buffer.writeInt32BE(value, at + 1)
+        Keys.writeUint32(this.buffer, at + 1, value)
         return
       }
     }
@@ -122,25 +128,25 @@ class Writer {
     this.buffer.writeDoubleBE(value, at + 1)
   }
 
-  value(value: unknown, path: Array<string | number>): void {
+  value(value: unknown): void {
     switch (typeof value) {
       case "string":
-        return this.text(value, path)
+        return this.text(value)
       case "number":
-        if (!Number.isFinite(value)) throw new Refused(path, `a number that plain data does not have: ${value}`)
+        if (!Number.isFinite(value)) throw this.refused(`a number that plain data does not have: ${value}`)
         return this.number(value)
       case "boolean":
         return this.byte(value ? 0xc3 : 0xc2)
       case "object":
         if (value === null) return this.byte(0xc0)
-        if (path.length - this.base.length >= DEPTH_LIMIT) {
+        if (this.below.length >= DEPTH_LIMIT) {
           throw new Refused(this.base, `over ${DEPTH_LIMIT} values lie inside each other: flatten the state`)
         }
-        if (Array.isArray(value)) return this.array(value, path)
+        if (Array.isArray(value)) return this.array(value)
         if (value instanceof Uint8Array) return this.bytes(value)
-        if (isPlain(value)) return this.object(value as Record<string, unknown>, path)
+        if (isPlain(value)) return this.object(value as Record<string, unknown>)
     }
-    throw new Refused(path, `a value that is not plain data cannot be kept: ${Object.prototype.toString.call(value)}`)
+    throw this.refused(`a value that is not plain data cannot be kept: ${Object.prototype.toString.call(value)}`)
   }
 
   bytes(value: Uint8Array): void {
@@ -150,24 +156,23 @@ class Writer {
     this.buffer.set(value, at)
   }
 
-  array(value: ReadonlyArray<unknown>, path: Array<string | number>): void {
+  array(value: ReadonlyArray<unknown>): void {
     this.head(0x90, 16, 0, 0xdc, 0xdd, value.length)
-    const depth = path.length
     for (let i = 0; i < value.length; i++) {
-      path[depth] = i
-      this.value(value[i], path)
+      this.below.push(i)
+      this.value(value[i])
+      this.below.pop()
     }
-    if (path.length > depth) path.pop()
   }
 
-  object(value: Record<string, unknown>, path: Array<string | number>): void {
+  object(value: Record<string, unknown>): void {
     const keys = Object.keys(value)
     this.head(0x80, 16, 0, 0xde, 0xdf, keys.length)
     for (const key of keys) {
-      path.push(key)
-      this.text(key, path)
-      this.value(value[key], path)
-      path.pop()
+      this.below.push(key)
+      this.text(key)
+      this.value(value[key])
+      this.below.pop()
     }
   }
 }
@@ -180,7 +185,7 @@ const isPlain = (value: object): boolean => {
 /** Plain data, which lies at `path`, as MessagePack. Throws `Refused` when there is something that cannot be kept. */
 export const packPlain = (data: unknown, path: Path): Uint8Array => {
   const writer = new Writer(path)
-  writer.value(data, [...path])
+  writer.value(data)
   return writer.finish()
 }
 
@@ -237,8 +242,11 @@ class Reader {
 
   binary(length: number): Uint8Array {
     const begin = this.take(length)
-    const view = Keys.part(this.bytes, begin, this.at)
-    return this.givesViews ? view : new Uint8Array(view)
+    if (this.givesViews) return Keys.part(this.bytes, begin, this.at)
+    // the `slice` of a buffer is a view
+    return Buffer.isBuffer(this.bytes)
+      ? new Uint8Array(this.bytes.subarray(begin, this.at))
+      : this.bytes.slice(begin, this.at)
   }
 
   /** As deep as the writer goes, and no deeper: what is read can be written again. */
@@ -331,7 +339,7 @@ class Reader {
       case 0xd1:
         return this.view(2).getInt16(0)
       case 0xd2:
-        return this.view(4).getInt32(0)
+        return Keys.readUint32(this.bytes, this.take(4)) | 0
       case 0xd3:
         return this.integer(this.view(8).getBigInt64(0))
       default:
