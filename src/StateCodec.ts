@@ -38,7 +38,7 @@ import { isA } from "./internal/data/show.ts"
 import { messageOfThrown } from "./internal/data/thrown.ts"
 import { type Form, formOf } from "./internal/state/form.ts"
 import { merge } from "./internal/state/merge.ts"
-import { ANNOTATION, decode, type Override, type Plan, planOf } from "./internal/state/plan.ts"
+import { ANNOTATION, decode, type Override, planOf } from "./internal/state/plan.ts"
 import { parseRows, plainOf } from "./internal/state/stored.ts"
 import { writeValue } from "./internal/state/write.ts"
 import { clearBelow, Writes } from "./internal/state/writes.ts"
@@ -105,6 +105,17 @@ export interface StateCodec<A> {
     value: A
   ) => Effect.Effect<Stored<A>, StateError, Transaction>
   /**
+   * `write`, at once, for who has the transaction at hand.
+   *
+   * @internal
+   */
+  readonly writeIn: (
+    state: Transaction["Service"],
+    prefix: Uint8Array,
+    previous: Stored<A> | undefined,
+    value: A
+  ) => Result.Result<Stored<A>, StateError>
+  /**
    * Writes a value in place of whatever is under a prefix, comparing with it key by key: for a value that was not read
    * there with this codec. Fails with `StateError`, and writes nothing, when the value does not fit the schema; writes
    * nothing and succeeds with `undefined` when the difference does not fit a transaction.
@@ -138,6 +149,18 @@ export const make = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec
 const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> => {
   const plan = planOf(schema)
   const whole = strictCodecOf(schema)
+  const writeIn: StateCodec<A>["writeIn"] = (state, prefix, previous, value) => {
+    try {
+      const writes = new Writes(state.prefix)
+      if (previous === undefined) clearBelow(writes, prefix)
+      const before = previous?.[TypeId] as Form | undefined
+      const form = writeValue(writes, plan, prefix, before, value, [])
+      writes.apply(state)
+      return Result.succeed(form === before ? previous! : storedOf<A>(form))
+    } catch (cause) {
+      return Result.fail(errorOf("encode", cause))
+    }
+  }
   return {
     read: (prefix) =>
       Effect.flatMap(Transaction, (state) => {
@@ -151,13 +174,8 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
         })
       }),
     write: (prefix, previous, value) =>
-      Effect.flatMap(Transaction, (state) =>
-        settle("encode", () => {
-          const writes = new Writes(state.prefix)
-          const form = written(writes, plan, prefix, previous, value)
-          writes.apply(state)
-          return previous !== undefined && previous[TypeId] === form ? previous : storedOf<A>(form)
-        })),
+      Effect.flatMap(Transaction, (state) => Effect.fromResult(writeIn(state, prefix, previous, value))),
+    writeIn,
     replace: (prefix, value) =>
       Effect.flatMap(Transaction, (state) => {
         const { begin, end } = Tuple.range([], prefix)
@@ -172,29 +190,17 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
   }
 }
 
-const written = (
-  writes: Writes,
-  plan: Plan,
-  prefix: Uint8Array,
-  previous: Stored<unknown> | undefined,
-  value: unknown
-): Form => {
-  if (previous === undefined) clearBelow(writes, prefix)
-  return writeValue(writes, plan, prefix, previous?.[TypeId] as Form | undefined, value, [])
-}
-
 const storedOf = <A>(form: Form): Stored<A> => ({ value: form.value as A, [TypeId]: form })
 
 const settle = <A>(operation: "encode" | "decode", evaluate: () => A): Effect.Effect<A, StateError> =>
-  Effect.fromResult(Result.try({
-    try: evaluate,
-    catch: (cause) => {
-      if (isA(cause, Refused)) return new StateError({ operation, field: cause.field, problem: cause.problem })
-      // what is read then is ours; what is written is a program's, and can throw when it is looked at
-      if (operation === "decode") throw cause
-      return new StateError({ operation, field: "", problem: `it threw when it was read: ${messageOfThrown(cause)}` })
-    }
-  }))
+  Effect.fromResult(Result.try({ try: evaluate, catch: (cause) => errorOf(operation, cause) }))
+
+const errorOf = (operation: "encode" | "decode", cause: unknown): StateError => {
+  if (isA(cause, Refused)) return new StateError({ operation, field: cause.field, problem: cause.problem })
+  // what is read then is ours; what is written is a program's, and can throw when it is looked at
+  if (operation === "decode") throw cause
+  return new StateError({ operation, field: "", problem: `it threw when it was read: ${messageOfThrown(cause)}` })
+}
 
 const override = (kind: Override) => <S extends Schema.Top>(schema: S): S["Rebuild"] =>
   schema.annotate({ [ANNOTATION]: kind })

@@ -91,8 +91,19 @@ export const cell = <A>(schema: Pure<A>) => {
       return cold!.value
     }),
     /** A cold read knows of the store what the cache knows. */
-    checkForms: Effect.map(read, (cold) => assert.deepStrictEqual(cold, stored))
+    checkForms: Effect.map(read, (cold) => assert.deepStrictEqual(known(cold), known(stored)))
   }
+}
+
+/** What forms say of the store, without what they keep to be quick. */
+const known = (part: unknown): unknown => {
+  if (typeof part !== "object" || part === null) return part
+  if (part instanceof Map) return Array.from(part, known)
+  return Object.fromEntries(
+    Object.entries(part).filter(([name]) => name !== "keys").map((
+      [name, inner]
+    ) => [name, name === "value" || name === "unknown" ? inner : known(inner)])
+  )
 }
 
 const shown = (mutation: Backend.Mutation): string => {

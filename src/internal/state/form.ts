@@ -29,6 +29,14 @@ export interface TermForm {
   readonly value: unknown
   readonly pieces: number
   readonly unknown: unknown
+  /** Kept by one of few that has changed: it will change again. */
+  readonly keys: TermKeys | undefined
+}
+
+/** Where a term lies, and the key of its first piece. */
+export interface TermKeys {
+  readonly prefix: Uint8Array
+  readonly first: Uint8Array
 }
 
 /** Its entries are in the order of their keys in the store. */
@@ -77,7 +85,8 @@ export const LEFT_OUT = Symbol("left out")
 export const formOf = (plan: Plan, stored: Stored, value: unknown, path: Path): Form => {
   const target = planFor(plan, value)
   if (isTerm(stored)) {
-    return { kind: "term", value, pieces: stored.pieces.length, unknown: unknownIn(target.shape, stored.plain) }
+    const unknown = unknownIn(target.shape, stored.plain)
+    return { kind: "term", value, pieces: stored.pieces.length, unknown, keys: undefined }
   }
   if (isAssigns(stored) && target.kind === "assigns") return ofEntries(target, stored, value, path)
   if (
@@ -89,7 +98,8 @@ export const formOf = (plan: Plan, stored: Stored, value: unknown, path: Path): 
 }
 
 /** Plain data whose schema does not know all of it (2). */
-export const unknownIn = (shape: Shape, data: unknown): unknown => hasUnknown(shape, data) ? data : undefined
+export const unknownIn = (shape: Shape, data: unknown): unknown =>
+  typeof data === "object" && hasUnknown(shape, data) ? data : undefined
 
 /** What the schema does not know of a form (2). */
 export const unknownOf = (form: Form | undefined): unknown =>

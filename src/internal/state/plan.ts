@@ -11,6 +11,7 @@
  * 4. Where a recursive schema comes back to itself, it is a term: keys do not grow with the depth of the data. So is
  *    what lies deeper than `NESTING_LIMIT`, or behind more suspended schemas than `SUSPENDED_LIMIT`.
  */
+import { flow } from "effect/Function"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
@@ -38,12 +39,18 @@ export interface TermPlan {
   /** What the schema knows of the value as plain data. */
   readonly shape: Shape
   readonly codec: Codec
+  /** Whether it is in no record and no list: there are no more of such terms than the schema names. */
+  readonly isOfFew: boolean
+  /** Whether it is text, a number or a boolean without a transformation: what is written as it is, is read as it is. */
+  readonly isBare: boolean
 }
 
 /** How one entry is written: on its own, or, where `plan` is a term, with `codec` as an object of one entry. */
 export interface Entry {
   readonly plan: Plan
   readonly codec: Codec
+  /** Whether a term is written on its own too: no index checks it, and no transformation can leave its key out. */
+  readonly standsAlone: boolean
 }
 
 /** A key an entry. */
@@ -52,6 +59,7 @@ export interface AssignsPlan {
   readonly shape: Shape
   /** The fields that the schema names, in its order. */
   readonly fields: ReadonlyMap<string, Entry>
+  readonly names: ReadonlyArray<string>
   /** How other keys are written, if there may be any. */
   readonly rest: Entry | undefined
   /** Checks a key that `rest` does not. */
@@ -101,6 +109,9 @@ interface Place {
   readonly path: ReadonlyArray<string>
 }
 
+/** In a path, in place of the name of one of many. */
+const EACH = "*"
+
 const schemaOf = (ast: SchemaAST.AST): PureSchema => Schema.make(ast)
 
 const below = (place: Place, ast: SchemaAST.AST, name: string, many: boolean): Place => ({
@@ -126,8 +137,8 @@ const planAst = (ast: SchemaAST.AST, from: Place): Plan => {
   }
   target = withoutDefault(target)
   const place = { ...from, suspended }
-  if (override === "term" || SchemaAST.isSuspend(target)) return term(ast)
-  if (place.above.includes(target) || place.above.length >= NESTING_LIMIT) return term(ast)
+  if (override === "term" || SchemaAST.isSuspend(target)) return term(ast, place)
+  if (place.above.includes(target) || place.above.length >= NESTING_LIMIT) return term(ast, place)
   const plan = assigns(target, place, override === "assigns") ?? components(target, place) ?? maybe(target, place)
   const kind = plan === undefined ? "term" : plan.kind === "maybe" ? plan.some.kind : plan.kind
   if (override !== undefined && kind !== override) {
@@ -138,18 +149,30 @@ const planAst = (ast: SchemaAST.AST, from: Place): Plan => {
         : `StateCodec.components: ${where} is not an array of structs with a string "id", or it has a transformation`
     )
   }
-  if (plan === undefined || place.many && plan.kind === "assigns" && !plan.apart) return term(ast)
+  if (plan === undefined || place.many && plan.kind === "assigns" && !plan.apart) return term(ast, place)
   return plan
 }
 
-const term = (ast: SchemaAST.AST): TermPlan => {
+const term = (ast: SchemaAST.AST, place: Place): TermPlan => {
   const schema = schemaOf(ast)
   return {
     kind: "term",
     shape: shapeOf(schema),
-    get codec() {
-      return strictCodecOf(schema)
-    }
+    codec: lazyCodecOf(schema),
+    isOfFew: !place.path.includes(EACH),
+    isBare: isBare(ast)
+  }
+}
+
+const isBare = (ast: SchemaAST.AST): boolean =>
+  ast.encoding === undefined && (SchemaAST.isString(ast) || SchemaAST.isNumber(ast) || SchemaAST.isBoolean(ast))
+
+/** Compiled when it is first used: many never are. */
+const lazyCodecOf = (schema: PureSchema): Codec => {
+  let codec: Codec | undefined
+  return {
+    encode: (value) => (codec ??= strictCodecOf(schema)).encode(value),
+    decode: (data) => (codec ??= strictCodecOf(schema)).decode(data)
   }
 }
 
@@ -182,18 +205,21 @@ const assigns = (ast: SchemaAST.AST, place: Place, forced: boolean): AssignsPlan
     const name = field.name as string
     return [name, {
       // what an index says of a named field too is checked where the field is a term
-      plan: indexes.length > 0 ? term(field.type) : planAst(field.type, below(place, ast, name, false)),
-      codec: strictCodecOf(schemaOf(new SchemaAST.Objects([field], indexes)))
+      plan: indexes.length > 0 ? term(field.type, place) : planAst(field.type, below(place, ast, name, false)),
+      codec: strictCodecOf(schemaOf(new SchemaAST.Objects([field], indexes))),
+      standsAlone: indexes.length === 0 && isBare(field.type)
     }]
   }))
   const rest = indexes.length === 0 ? undefined : {
-    plan: indexes.length > 1 ? term(indexes[0]!.type) : planAst(indexes[0]!.type, below(place, ast, "*", true)),
-    codec: strictCodecOf(schemaOf(new SchemaAST.Objects([], indexes)))
+    plan: (indexes.length > 1 ? term : planAst)(indexes[0]!.type, below(place, ast, EACH, true)),
+    codec: strictCodecOf(schemaOf(new SchemaAST.Objects([], indexes))),
+    standsAlone: false
   }
   return {
     kind: "assigns",
     shape: shapeOf(schemaOf(ast)),
     fields,
+    names: [...fields.keys()],
     rest,
     checkKey: rest === undefined ? undefined : keyCheck(indexes),
     ...(struct === ast ? ofStruct(struct) : ofClass(ast as SchemaAST.Declaration, struct)),
@@ -252,11 +278,11 @@ const ofClass = (ast: SchemaAST.Declaration, struct: SchemaAST.Objects): Pick<As
       ast.encodingRun
     )
   )
-  const open = Schema.encodeUnknownResult(schema, { onExcessProperty: "error" })
-  const close = Schema.decodeUnknownResult(schema)
+  const open = flow(Schema.encodeUnknownResult(schema, { onExcessProperty: "error" }), Result.mapError(problemOf))
+  const close = flow(Schema.decodeUnknownResult(schema), Result.mapError(problemOf))
   return {
-    open: (value, path) => settle(() => Result.mapError(open(value), problemOf), path) as Record<string, unknown>,
-    close: (entries, path) => settle(() => Result.mapError(close(entries), problemOf), path)
+    open: (value, path) => settle(open, value, path) as Record<string, unknown>,
+    close: (entries, path) => settle(close, entries, path)
   }
 }
 
@@ -290,10 +316,8 @@ const components = (ast: SchemaAST.AST, place: Place): ComponentsPlan | undefine
   return {
     kind: "components",
     shape: shapeOf(whole),
-    get codec() {
-      return strictCodecOf(whole)
-    },
-    item: planAst(item, below(place, ast, "*", true)),
+    codec: lazyCodecOf(whole),
+    item: planAst(item, below(place, ast, EACH, true)),
     least: ast.elements.length,
     check: checkOf(ast.checks),
     apart: true
@@ -305,25 +329,22 @@ const maybe = (ast: SchemaAST.AST, place: Place): MaybePlan | undefined => {
   const types = ast.types.filter((type) => !SchemaAST.isNull(type) && !SchemaAST.isUndefined(type))
   if (types.length !== 1 || ast.checks !== undefined || ast.types.length === 1) return undefined
   const some = planAst(types[0]!, place)
-  return some.kind === "term" || some.kind === "maybe" ? undefined : { kind: "maybe", some, none: term(ast) }
+  return some.kind === "term" || some.kind === "maybe" ? undefined : { kind: "maybe", some, none: term(ast, place) }
 }
 
 // --- codecs ---
 
 /** Encodes, or throws `Refused`. */
-export const encode = (codec: Codec, value: unknown, path: Path): unknown => settle(() => codec.encode(value), path)
+export const encode = (codec: Codec, value: unknown, path: Path): unknown => settle(codec.encode, value, path)
 
 /** Decodes, or throws `Refused`. */
-export const decode = (codec: Codec, data: unknown, path: Path): unknown => settle(() => codec.decode(data), path)
+export const decode = (codec: Codec, data: unknown, path: Path): unknown => settle(codec.decode, data, path)
 
 /** A transformation of the user's can throw, and deep data can exhaust the stack: both refuse the value. */
-const settle = (
-  run: () => Result.Result<unknown, { readonly field: string; readonly problem: string }>,
-  path: Path
-): unknown => {
+const settle = (run: Codec["encode"], input: unknown, path: Path): unknown => {
   let result: ReturnType<typeof run>
   try {
-    result = run()
+    result = run(input)
   } catch (cause) {
     throw new Refused(path, `its schema threw: ${reasonOfThrown(cause)}`)
   }

@@ -25,6 +25,7 @@ import {
   LEFT_OUT,
   movedFrom,
   type TermForm,
+  type TermKeys,
   unknownIn,
   unknownOf
 } from "./form.ts"
@@ -85,9 +86,17 @@ const writeTerm = (
   path: Path
 ): TermForm => {
   const data = withUnknown(plan, unknown, encode(plan.codec, value, path), path)
-  const pieces = writeData(writes, prefix, previous, data, path)
-  return { kind: "term", value: decode(plan.codec, data, path), pieces, unknown: unknownIn(plan.shape, data) }
+  const keys = keysOf(plan, prefix, previous)
+  const pieces = writeData(writes, prefix, keys, previous, data, path)
+  const read = plan.isBare && Object.is(data, value) ? value : decode(plan.codec, data, path)
+  return { kind: "term", value: read, pieces, unknown: unknownIn(plan.shape, data), keys }
 }
+
+/** The keys that a term keeps. Those of many would take more memory than their values. */
+const keysOf = (plan: TermPlan, prefix: Uint8Array, previous: TermForm | undefined): TermKeys | undefined =>
+  previous === undefined || !plan.isOfFew
+    ? undefined
+    : previous.keys ?? { prefix: Keys.alone(prefix), first: Keys.lasting(Keys.alone(Layout.pieceKey(prefix, 0))) }
 
 /** Data with what was unknown in the part whose place it takes (5), unless that would make it say something else. */
 const withUnknown = (plan: TermPlan, unknown: unknown, data: unknown, path: Path): unknown => {
@@ -101,6 +110,7 @@ const withUnknown = (plan: TermPlan, unknown: unknown, data: unknown, path: Path
 const writeData = (
   writes: Writes,
   prefix: Uint8Array,
+  keys: TermKeys | undefined,
   previous: TermForm | undefined,
   data: unknown,
   path: Path
@@ -109,7 +119,7 @@ const writeData = (
   const pieces = Math.ceil(bytes.length / PIECE_BYTES)
   for (let i = 0; i < pieces; i++) {
     const piece = Keys.part(bytes, i * PIECE_BYTES, (i + 1) * PIECE_BYTES)
-    writes.set(Layout.pieceKey(prefix, i), piece, path)
+    writes.set(i === 0 && keys !== undefined ? keys.first : Layout.pieceKey(prefix, i), piece, path)
   }
   if (previous !== undefined && previous.pieces > pieces) {
     writes.clearRange(Layout.pieceKey(prefix, pieces), Layout.endOf(Layout.pieceKey(prefix, previous.pieces - 1)))
@@ -130,34 +140,35 @@ const writeAssigns = (
 ): AssignsForm => {
   const given = plan.open(value, path)
   if (previous === undefined) writes.set(Layout.assignsKey(prefix), EMPTY, path)
-  const written = new Map<string, Form>()
+  const entries = new Map<string, Form>()
   let changed = previous === undefined
-  for (const name of namesOf(plan, given, path)) {
-    const before = previous === undefined ? movedFrom(unknown, name) : previous.entries.get(name)
-    const isGiven = has(given, name)
-    if (!isGiven && before === undefined && previous !== undefined) continue
-    const form = isGiven && before !== undefined && Object.is(before.value, given[name])
-      ? before
-      : writeEntry(writes, plan, prefix, name, before, given, [...path, name])
-    if (form !== before) changed = true
-    if (form !== undefined) written.set(name, form)
-  }
-  for (const [name, form] of previous?.entries ?? []) {
-    if (plan.fields.has(name) || written.has(name)) continue
-    if (form.value === LEFT_OUT) {
-      written.set(name, form)
-      continue
-    }
+  let isInOrder = true
+  previous?.entries.forEach((form, name) => {
+    if (plan.fields.has(name) || form.value === LEFT_OUT || isListed(given, name)) return void entries.set(name, form)
     clearForm(writes, Layout.entryPrefix(prefix, name, path), form)
     changed = true
+  })
+  for (const name of namesOf(plan, given, path)) {
+    const stored = entries.get(name)
+    const isSame = has(given, name)
+      ? stored !== undefined && Object.is(stored.value, given[name])
+      : stored === undefined && previous !== undefined
+    if (isSame) continue
+    const form = writeEntry(writes, plan, prefix, name, stored ?? movedFrom(unknown, name), given, path)
+    if (form === stored) continue
+    changed = true
+    if (stored === undefined) isInOrder = false
+    if (form === undefined) entries.delete(name)
+    else entries.set(name, form)
   }
-  if (previous === undefined && unknown !== undefined) {
+  if (unknown !== undefined) {
     for (const [name, data] of unknownEntries(plan, unknown)) {
-      writeData(writes, Layout.entryPrefix(prefix, name, path), undefined, data, [...path, name])
-      written.set(name, LEFT_ALONE)
+      writeData(writes, Layout.entryPrefix(prefix, name, path), undefined, undefined, data, [...path, name])
+      entries.set(name, LEFT_ALONE)
+      isInOrder = false
     }
   }
-  return changed ? assignsForm(plan, previous, written, path) : previous!
+  return changed ? assignsForm(plan, isInOrder ? entries : inStoreOrder(entries), path) : previous!
 }
 
 const EMPTY = new Uint8Array(0)
@@ -171,20 +182,23 @@ const unknownEntries = (plan: AssignsPlan, unknown: unknown): ReadonlyArray<read
 /** As schemas ask for a key. */
 const has = (value: object, name: string): boolean => name === "__proto__" ? Object.hasOwn(value, name) : name in value
 
+const isListed = (value: object, name: PropertyKey): boolean => Object.prototype.propertyIsEnumerable.call(value, name)
+
 /** All fields of the schema, given or not, and the other keys of the value. */
 const namesOf = (plan: AssignsPlan, given: object, path: Path): ReadonlyArray<string> => {
-  const names = [...plan.fields.keys()]
-  const unknown = (name: string | symbol) => new Refused([...path, String(name)], "the schema has no such key")
-  for (const name of Object.getOwnPropertySymbols(given)) {
-    if (Object.prototype.propertyIsEnumerable.call(given, name)) throw unknown(name)
-  }
+  for (const name of Object.getOwnPropertySymbols(given)) if (isListed(given, name)) throw noSuchKey(name, path)
+  let names: Array<string> | undefined
   for (const name of Object.keys(given)) {
     if (plan.fields.has(name)) continue
-    if (plan.rest === undefined) throw unknown(name)
+    if (plan.rest === undefined) throw noSuchKey(name, path)
+    names ??= [...plan.names]
     names.push(name)
   }
-  return names
+  return names ?? plan.names
 }
+
+const noSuchKey = (name: PropertyKey, path: Path): Refused =>
+  new Refused([...path, String(name)], "the schema has no such key")
 
 /** Writes an entry of a value, or finds that its absence is allowed and what it means. */
 const writeEntry = (
@@ -194,19 +208,18 @@ const writeEntry = (
   name: string,
   previous: Form | undefined,
   given: Record<string, unknown>,
-  path: Path
+  above: Path
 ): Form | undefined => {
   const entry = plan.fields.get(name) ?? plan.rest!
-  const at = Layout.entryPrefix(prefix, name, path)
-  const above = path.slice(0, -1)
-  const one: Record<string, unknown> = {}
-  if (has(given, name)) {
-    if (planFor(entry.plan, given[name]).kind !== "term") {
-      if (!plan.fields.has(name)) plan.checkKey?.(name, above)
-      return writeValue(writes, entry.plan, at, previous, given[name], path)
-    }
-    assign(one, name, given[name])
+  const path = [...above, name]
+  const at = (previous?.kind === "term" ? previous.keys?.prefix : undefined) ?? Layout.entryPrefix(prefix, name, path)
+  const isGiven = has(given, name)
+  if (isGiven && (entry.standsAlone || planFor(entry.plan, given[name]).kind !== "term")) {
+    if (entry === plan.rest) plan.checkKey?.(name, above)
+    return writeValue(writes, entry.plan, at, previous, given[name], path)
   }
+  const one: Record<string, unknown> = {}
+  if (isGiven) assign(one, name, given[name])
   const data = encode(entry.codec, one, above) as Record<string, unknown>
   const decoded = decode(entry.codec, data, above) as Record<string, unknown>
   const isStored = Object.hasOwn(data, name)
@@ -216,48 +229,25 @@ const writeEntry = (
   if (!isStored) return value === LEFT_OUT ? undefined : { kind: "absent", value }
   const term = planFor(entry.plan, given[name]) as TermPlan
   const kept = withUnknown(term, unknownOf(previous), data[name], path)
-  return {
-    kind: "term",
-    value,
-    pieces: writeData(writes, at, before, kept, path),
-    unknown: unknownIn(term.shape, kept)
-  }
+  const keys = keysOf(term, at, before)
+  const pieces = writeData(writes, at, keys, before, kept, path)
+  return { kind: "term", value, pieces, unknown: unknownIn(term.shape, kept), keys }
 }
 
 /** The value as a read gives it: named fields as the schema has them, other keys as the store has them (4). */
-const assignsForm = (
-  plan: AssignsPlan,
-  previous: AssignsForm | undefined,
-  written: ReadonlyMap<string, Form>,
-  path: Path
-): AssignsForm => {
-  const entries = new Map<string, Form>()
-  for (const name of inStoreOrder(previous, written)) entries.set(name, written.get(name)!)
+const assignsForm = (plan: AssignsPlan, entries: ReadonlyMap<string, Form>, path: Path): AssignsForm => {
   const out: Record<string, unknown> = {}
-  const put = (name: string, form: Form | undefined) => {
-    if (form !== undefined && form.value !== LEFT_OUT) assign(out, name, form.value)
-  }
-  for (const name of plan.fields.keys()) put(name, entries.get(name))
-  if (plan.rest !== undefined) { for (const [name, form] of entries) if (!plan.fields.has(name)) put(name, form) }
+  for (const name of plan.names) put(out, name, entries.get(name))
+  if (plan.rest !== undefined) { for (const [name, form] of entries) if (!plan.fields.has(name)) put(out, name, form) }
   return { kind: "assigns", value: plan.close(out, path), entries }
 }
 
-/** Names that were there keep their order; new ones are sorted in between. */
-const inStoreOrder = (previous: AssignsForm | undefined, written: ReadonlyMap<string, Form>): Iterable<string> => {
-  const before: ReadonlyMap<string, Form> = previous?.entries ?? new Map()
-  const added = [...written.keys()].filter((name) => !before.has(name)).sort(compareNames)
-  const kept = [...before.keys()].filter((name) => written.has(name))
-  if (added.length === 0) return kept
-  const out: Array<string> = []
-  let at = 0
-  for (const name of kept) {
-    while (at < added.length && compareNames(added[at]!, name) < 0) out.push(added[at++]!)
-    out.push(name)
-  }
-  return out.concat(added.slice(at))
+const put = (out: Record<string, unknown>, name: string, form: Form | undefined): void => {
+  if (form !== undefined && form.value !== LEFT_OUT) assign(out, name, form.value)
 }
 
-const compareNames = (a: string, b: string): number => Tuple.compare([a], [b])
+const inStoreOrder = (entries: ReadonlyMap<string, Form>): ReadonlyMap<string, Form> =>
+  new Map([...entries].sort(([a], [b]) => Tuple.compare([a], [b])))
 
 // --- components ---
 

@@ -5,10 +5,14 @@ import * as Keys from "../data/keys.ts"
 import { type Path, Refused } from "../data/problem.ts"
 import type { TransactionState } from "../transactions/state.ts"
 
+type Write =
+  | { readonly op: "set"; readonly key: Uint8Array; readonly value: Uint8Array }
+  | { readonly op: "clear"; readonly key: Uint8Array }
+  | { readonly op: "clearRange"; readonly begin: Uint8Array; readonly end: Uint8Array }
+
 /** The writes of one state, in their order. */
 export class Writes {
-  readonly #writes: Array<(state: TransactionState) => void> = []
-  readonly #sets = new Map<string, { readonly key: Uint8Array; readonly value: Uint8Array }>()
+  readonly #writes: Array<Write> = []
   readonly #keyLimit: number
 
   /** Keys count from the tenant's prefix. */
@@ -24,22 +28,22 @@ export class Writes {
           "keep it whole with StateCodec.term"
       )
     }
-    this.#sets.set(Keys.toText(key), { key, value })
-    this.#writes.push((state) => state.set(key, value))
+    this.#writes.push({ op: "set", key, value })
   }
 
   clear(key: Uint8Array): void {
-    this.#writes.push((state) => state.clear(key))
+    this.#writes.push({ op: "clear", key })
   }
 
   clearRange(begin: Uint8Array, end: Uint8Array): void {
-    this.#writes.push((state) => state.clearRange(begin, end))
+    this.#writes.push({ op: "clearRange", begin, end })
   }
 
   /** Replaces what lies there; what is the same is not written. Whether the difference fits: if not, nothing is written. */
   replace(state: TransactionState, rows: ReadonlyArray<KeyValue>, limitBytes: number): boolean {
     const gone: Array<Uint8Array> = []
-    const left = new Map(this.#sets)
+    const left = new Map<string, KeyValue>()
+    for (const write of this.#writes) if (write.op === "set") left.set(Keys.toText(write.key), write)
     for (const { key, value } of rows) {
       const text = Keys.toText(key)
       const next = left.get(text)
@@ -55,7 +59,11 @@ export class Writes {
   }
 
   apply(state: TransactionState): void {
-    for (const write of this.#writes) write(state)
+    for (const write of this.#writes) {
+      if (write.op === "set") state.set(write.key, write.value)
+      else if (write.op === "clear") state.clear(write.key)
+      else state.clearRange(write.begin, write.end)
+    }
   }
 }
 

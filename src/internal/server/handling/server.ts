@@ -272,8 +272,8 @@ export const save = (
         codec.replace(keys.state, state),
         (stored) => stored === undefined ? Effect.fail(tooLarge(loaded.head, definition)) : Effect.succeed(stored)
       )
-      : codec.write(keys.state, loaded.stored, state)
-  return Effect.map(written, (stored) => {
+      : Effect.fromResult(codec.writeIn(transaction, keys.state, loaded.stored, state))
+  return Effect.mapEager(written, (stored) => {
     const version = Keys.toText(transaction.operationId)
     if (loaded.stored === undefined) writeName(transaction, keys, definition.name)
     const { format, stateVersion } = isOutdated ? Heads.first(definition) : loaded.head
