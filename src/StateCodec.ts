@@ -6,7 +6,7 @@
  *
  * - *assigns*: a `Struct`, a `Class`, or a `Record` with string keys. A key an entry.
  * - *components*: an array of structs (or classes, or unions of them) with a string `id`. A key an item, and one for its
- *   place in the list, so that moving an item writes its place alone.
+ *   place in the list, so that moving an item writes its place alone. Also a `HashMap` that `components` annotates.
  * - *term*: all else. The value as a whole, in pieces that fit a value of the store.
  *
  * These nest: a list in a struct has its items in keys of their own. A struct that is one of many, a record's entry or
@@ -110,7 +110,7 @@ export interface StateCodec<A> {
    * @internal
    */
   readonly writeIn: (
-    state: Transaction["Service"],
+    state: typeof Transaction.Service,
     prefix: Uint8Array,
     previous: Stored<A> | undefined,
     value: A
@@ -255,6 +255,10 @@ export const assigns: <S extends Schema.Top>(schema: S) => S["Rebuild"] = overri
  * Says that a list must be kept as components, so that `make` throws when it cannot be: because its items have no
  * string `id` that is stored as it is, or the list has a transformation.
  *
+ * A `Schema.HashMap` with string keys, which is a term otherwise, gets a key for each entry by it; an entry is kept whole.
+ * That is the collection for very many: a change costs the same however large the map is, while an array or a record is
+ * copied and gone through. Code without the annotation reads such a map, and writes it whole.
+ *
  * **Example** (A list that must stay cheap to change)
  *
  * ```ts import.meta.vitest
@@ -266,6 +270,19 @@ export const assigns: <S extends Schema.Top>(schema: S) => S["Rebuild"] = overri
  *
  * State.make({ todos: [{ id: "1", title: "write" }] }).todos.length
  * // => 1
+ * ```
+ *
+ * **Example** (A map that may grow)
+ *
+ * ```ts import.meta.vitest
+ * import { HashMap, Schema } from "effect"
+ * import { StateCodec } from "effect-dgen"
+ *
+ * const State = Schema.Struct({ stock: StateCodec.components(Schema.HashMap(Schema.String, Schema.Int)) })
+ *
+ * const { stock } = State.make({ stock: HashMap.make(["nails", 100]) })
+ * HashMap.size(HashMap.set(stock, "screws", 20))
+ * // => 2
  * ```
  *
  * @since 0.1.0

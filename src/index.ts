@@ -214,7 +214,7 @@ export * as SqliteBackend from "./SqliteBackend.ts"
  *
  * - *assigns*: a `Struct`, a `Class`, or a `Record` with string keys. A key an entry.
  * - *components*: an array of structs (or classes, or unions of them) with a string `id`. A key an item, and one for its
- *   place in the list, so that moving an item writes its place alone.
+ *   place in the list, so that moving an item writes its place alone. Also a `HashMap` that `components` annotates.
  * - *term*: all else. The value as a whole, in pieces that fit a value of the store.
  *
  * These nest: a list in a struct has its items in keys of their own. A struct that is one of many, a record's entry or

@@ -110,6 +110,8 @@ describe("StateCodec", () => {
         for (const [index, step] of steps.entries()) {
           // every third write starts from what a cold read gives
           if (index % 3 === 2) yield* state.load
+          // a try that fails leaves the cache as good as it was
+          yield* state.lose(step.reduceRight((value, one) => change(value, one as any), state.value))
           const next = step.reduce((value, one) => change(value, one as any), state.value)
           assert.deepStrictEqual(yield* state.write(next), next)
           yield* state.check
@@ -141,6 +143,22 @@ describe("StateCodec", () => {
       }).pipe(Effect.provide(testLayer)),
     { arbitrary: { runs: 150 } }
   )
+
+  it.effect("a list that was changed in place never leaves what cannot be read", () =>
+    Effect.gen(function*() {
+      const misuses: Array<(list: Array<typeof Item.Type>) => unknown> = [
+        (list) => list.reverse(),
+        (list) => list.pop(),
+        (list) => list.push(makeItem("pushed", 0))
+      ]
+      for (const misuse of misuses) {
+        const state = cell(Schema.mutable(Schema.Array(Item)))
+        misuse(yield* state.write(["a", "b", "c"].map(makeItem)))
+        const error = yield* Effect.flip(state.write([...state.value, makeItem("d", 0)]))
+        assert.include(error.message, "changed in place")
+        assert.lengthOf(yield* state.load, 3)
+      }
+    }).pipe(Effect.provide(testLayer)))
 
   const kinds = {
     term: StateCodec.term(Schema.Array(Box)) as Schema.Codec<ReadonlyArray<typeof Box.Type>, any>,

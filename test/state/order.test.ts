@@ -2,7 +2,11 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Schema } from "effect"
 import { generateKeyBetween } from "fractional-indexing"
-import { fillOrders, isOrderKey, longestIncreasing, ORDER_LIMIT_BYTES } from "../../src/internal/state/order.ts"
+import { isOrderKey, longestIncreasing, newOrders, ORDER_LIMIT_BYTES } from "../../src/internal/state/order.ts"
+
+/** Gives keys to the places that have none. */
+const fill = (keys: Array<string | undefined>, open = [...keys.keys()].filter((at) => keys[at] === undefined)): void =>
+  newOrders(keys.length, open, (at) => keys[at]).forEach((key, at) => keys[at] = key)
 
 const ascends = (keys: ReadonlyArray<string | undefined>): boolean =>
   keys.every((key, i) => key !== undefined && isOrderKey(key) && (i === 0 || keys[i - 1]! < key))
@@ -15,11 +19,10 @@ const insert = (count: number, where: (length: number, i: number) => number) => 
     const at = where(keys.length, i)
     const before = keys.toSpliced(at, 0, undefined)
     keys = [...before]
-    const touched = fillOrders(keys, at, at + 1)
+    fill(keys, [at])
     for (let j = 0; j < keys.length; j++) {
       if (keys[j] !== before[j]) {
         written++
-        assert.isTrue(j >= touched.begin && j < touched.end)
       }
     }
   }
@@ -64,7 +67,7 @@ describe("order keys", () => {
           keys = [...kept.slice(0, at), ...added, ...kept.slice(at)].map((key, i) =>
             (i * 13 + move) % 11 === 0 ? undefined : key
           )
-          fillOrders(keys, 0, keys.length)
+          fill(keys)
           assert.isTrue(ascends(keys))
         }
       })

@@ -1,6 +1,6 @@
 /** A state in a tenant of its own, with every key that its commits write. */
 import { assert } from "@effect/vitest"
-import { Context, Effect, Layer } from "effect"
+import { Context, Effect, HashMap, Layer } from "effect"
 import { Backend, MemoryBackend, StateCodec, Tenant, Transaction, Tuple } from "effect-dgen"
 
 /** What the commits since the last `take` asked the store to do. */
@@ -68,6 +68,11 @@ export const cell = <A>(schema: Pure<A>) => {
   return {
     read,
     write,
+    /** Writes in a transaction that fails. */
+    lose: (value: A) =>
+      Effect.flip(
+        within((prefix) => Effect.andThen(Effect.orDie(codec.write(prefix, stored, value)), Effect.fail("lost")))
+      ),
     /** What the store has becomes the cache. */
     load: Effect.map(read, (found) => {
       stored = found
@@ -98,9 +103,10 @@ export const cell = <A>(schema: Pure<A>) => {
 /** What forms say of the store, without what they keep to be quick. */
 const known = (part: unknown): unknown => {
   if (typeof part !== "object" || part === null) return part
+  if (HashMap.isHashMap(part)) return known(new Map([...part].sort(([a], [b]) => `${a}` < `${b}` ? -1 : 1)))
   if (part instanceof Map) return Array.from(part, known)
   return Object.fromEntries(
-    Object.entries(part).filter(([name]) => name !== "keys").map((
+    Object.entries(part).filter(([name]) => name !== "keys" && name !== "last").map((
       [name, inner]
     ) => [name, name === "value" || name === "unknown" ? inner : known(inner)])
   )

@@ -45,8 +45,8 @@ export const part = (bytes: Uint8Array, begin: number, end = bytes.length): Uint
 }
 
 /** Thirty-two bits of a key (FNV-1a): for telling keys apart that are few, and for spreading what belongs to them. */
-export const hash = (text: string): number => {
-  let h = 0x811c9dc5
+export const hash = (text: string, seed = 0x811c9dc5): number => {
+  let h = seed
   for (let i = 0; i < text.length; i++) h = Math.imul(h ^ text.charCodeAt(i), 0x01000193)
   return h >>> 0
 }

@@ -1,5 +1,5 @@
 /**
- * Lists and structs with a default for reading (`Schema.withDecodingDefaultKey` and its kin). The default is a
+ * Lists, maps and structs with a default for reading (`Schema.withDecodingDefaultKey` and its kin). The default is a
  * transformation, but not of what is written: that passes through. So what is below it can be split as without it;
  * reading decodes the whole, default and all.
  *
@@ -8,9 +8,15 @@
  */
 import * as SchemaAST from "effect/SchemaAST"
 
-type Container = SchemaAST.Arrays | SchemaAST.Objects
+type Container = SchemaAST.Arrays | SchemaAST.Objects | SchemaAST.Declaration
 
-const isContainer = (ast: SchemaAST.AST): ast is Container => SchemaAST.isArrays(ast) || SchemaAST.isObjects(ast)
+/** Whether a schema is one that `Schema.HashMap` makes. */
+export const isHashMap = (ast: SchemaAST.AST): ast is SchemaAST.Declaration =>
+  SchemaAST.isDeclaration(ast) &&
+  (ast.annotations?.["representation"] as { readonly id?: unknown } | undefined)?.id === "effect/schema/HashMap"
+
+const isContainer = (ast: SchemaAST.AST): ast is Container =>
+  SchemaAST.isArrays(ast) || SchemaAST.isObjects(ast) || isHashMap(ast)
 
 /** The list or struct that a schema with a default writes as; the schema itself if it is another. */
 export const withoutDefault = (ast: SchemaAST.AST): SchemaAST.AST => {
@@ -33,6 +39,8 @@ export const withoutDefault = (ast: SchemaAST.AST): SchemaAST.AST => {
 const bare = (ast: Container, checks = ast.checks): Container =>
   SchemaAST.isArrays(ast)
     ? new SchemaAST.Arrays(ast.isMutable, ast.elements, ast.rest, ast.annotations, checks, undefined, ast.context)
+    : SchemaAST.isDeclaration(ast)
+    ? new SchemaAST.Declaration(ast.typeParameters, ast.run, ast.annotations, checks, undefined, ast.context)
     : new SchemaAST.Objects(
       ast.propertySignatures,
       ast.indexSignatures,
@@ -53,6 +61,8 @@ type Parts = ReadonlyArray<readonly [PropertyKey | SchemaAST.AST | undefined, Sc
 const partsOf = (ast: Container): Parts =>
   SchemaAST.isArrays(ast)
     ? [...ast.elements.map((part, i) => [i, part] as const), ...ast.rest.map((part) => [undefined, part] as const)]
+    : SchemaAST.isDeclaration(ast)
+    ? ast.typeParameters.map((part, i) => [i, part] as const)
     : [
       ...ast.propertySignatures.map((field) => [field.name, field.type] as const),
       ...ast.indexSignatures.map((index) => [index.parameter, index.type] as const)

@@ -7,7 +7,9 @@
  * 2. `unknown` is the stored part as plain data, where the schema does not know all of it: what is written in its place
  *    carries that on. An entry that the schema does not know is kept as it lies.
  */
+import * as HashMap from "effect/HashMap"
 import { type Path, Refused } from "../data/problem.ts"
+import * as ById from "./byId.ts"
 import type { AssignsPlan, ComponentsPlan, Plan } from "./plan.ts"
 import { planFor } from "./plan.ts"
 import {
@@ -48,14 +50,28 @@ export interface AssignsForm {
 
 export interface ComponentsForm {
   readonly kind: "components"
-  readonly value: ReadonlyArray<unknown>
-  readonly items: ReadonlyArray<ItemForm>
+  readonly value: unknown
+  readonly items: ById.ById<ItemForm>
+  /** Of a map: no entry has a later order key. */
+  readonly last: string | undefined
+  /** Of an array: the order keys that its items have. */
+  readonly taken: ById.ById<true> | undefined
 }
 
 export interface ItemForm {
-  readonly id: string
   readonly order: string
   readonly form: Form
+}
+
+/** What makes other components of those that are stored. */
+export interface Change {
+  readonly removed: ReadonlyArray<string>
+  /** The items that may be others than before, with an order key where they get a new one. */
+  readonly items: ReadonlyArray<{ readonly id: string; readonly order: string | undefined; readonly value: unknown }>
+  readonly last?: string | undefined
+  readonly taken?: ById.ById<true>
+  /** The value of the whole, with what a read gives of those items. */
+  readonly valueWith: (read: ReadonlyArray<unknown>) => unknown
 }
 
 /** Split in another way than the schema says by now: it is replaced as a whole when it changes. */
@@ -90,7 +106,7 @@ export const formOf = (plan: Plan, stored: Stored, value: unknown, path: Path): 
   }
   if (isAssigns(stored) && target.kind === "assigns") return ofEntries(target, stored, value, path)
   if (
-    !isAssigns(stored) && target.kind === "components" && Array.isArray(value) && value.length === stored.items.size
+    !isAssigns(stored) && target.kind === "components" && sizeOf(target, value) === stored.items.size
   ) {
     return ofItems(target, stored, value, path)
   }
@@ -129,16 +145,31 @@ const ofEntries = (plan: AssignsPlan, stored: StoredAssigns, value: unknown, pat
   return { kind: "assigns", value, entries }
 }
 
-const ofItems = (
-  plan: ComponentsPlan,
-  stored: StoredComponents,
-  value: ReadonlyArray<unknown>,
-  path: Path
-): ComponentsForm => {
-  const items = itemsInOrder(stored, path).map(({ id, order, stored }, at): ItemForm => {
-    const item = value[at]
-    if ((item as { readonly id: unknown }).id !== id) throw new Refused([...path, id], "an item that has another id")
-    return { id, order, form: formOf(plan.item, stored, item, [...path, id]) }
-  })
-  return { kind: "components", value, items }
+const sizeOf = ({ isMap }: ComponentsPlan, value: unknown): number | undefined => {
+  if (isMap) return HashMap.isHashMap(value) ? HashMap.size(value) : undefined
+  return Array.isArray(value) ? value.length : undefined
 }
+
+const ofItems = (plan: ComponentsPlan, stored: StoredComponents, value: unknown, path: Path): ComponentsForm => {
+  const inOrder = itemsInOrder(stored, path)
+  const items = ById.changed<ItemForm>(ById.empty, (put) =>
+    inOrder.forEach(({ id, order, stored }, at) => {
+      const here = [...path, id]
+      const item = plan.isMap ? pairOf(value, idOf(plan, plainOf(stored, here))) : (value as ReadonlyArray<unknown>)[at]
+      if (idOf(plan, item) !== id) throw new Refused(here, "an item that has another id")
+      put(id, { order, form: formOf(plan.item, stored, item, here) })
+    }))
+  if (plan.isMap) return { kind: "components", value, items, last: inOrder.at(-1)?.order, taken: undefined }
+  const taken = ById.changed<true>(ById.empty, (put) => inOrder.forEach(({ order }) => put(order, true)))
+  return { kind: "components", value, items, last: undefined, taken }
+}
+
+/** The entry of a map with a key, if it has one. */
+const pairOf = (map: unknown, key: unknown): unknown => {
+  const found = HashMap.get(map as HashMap.HashMap<unknown, unknown>, key)
+  return found._tag === "Some" ? [key, found.value] : undefined
+}
+
+/** The id of an item, or the key of a pair; of their plain data too. */
+export const idOf = ({ isMap }: ComponentsPlan, item: unknown): unknown =>
+  (item as Record<string, unknown> | null | undefined)?.[isMap ? 0 : "id"]

@@ -4,8 +4,10 @@
  * there is no answer, also when both made the same of it: two who count to 6 from 5 have counted to 7.
  */
 import * as Equal from "effect/Equal"
+import * as HashMap from "effect/HashMap"
 import * as Option from "effect/Option"
 import type { Path } from "../data/problem.ts"
+import { difference, type Entries, mapOf } from "./hashMap.ts"
 import { type AssignsPlan, type ComponentsPlan, type Plan, planFor } from "./plan.ts"
 
 /** In place of an entry that is not there. */
@@ -30,7 +32,9 @@ export const merge = (
     case "assigns":
       return mergeEntries(target, base, mine, fresh, path)
     case "components":
-      return mergeItems(target, base as Items, mine as Items, fresh as Items, path)
+      return target.isMap
+        ? mergePairs(base as Entries, mapOf(target, mine, path), fresh as Entries, path)
+        : mergeItems(target, base as Items, mine as Items, fresh as Items, path)
   }
 }
 
@@ -53,6 +57,19 @@ const mergeEntries = (
     if (value.value !== MISSING) merged.push([name, value.value])
   }
   return Option.some(plan.close(Object.fromEntries(merged), path))
+}
+
+/** A map has no order to agree on. */
+const mergePairs = (base: Entries, mine: Entries, fresh: Entries, path: Path): Option.Option<unknown> => {
+  const { removed, set } = difference(base, mine)
+  let merged = fresh
+  for (const key of [...removed, ...set.map(([key]) => key)]) {
+    const at = (map: Entries) => Option.getOrElse(HashMap.get(map, key), () => MISSING)
+    const value = merge(undefined, at(base), at(mine), at(fresh), path)
+    if (Option.isNone(value)) return value
+    merged = value.value === MISSING ? HashMap.remove(merged, key) : HashMap.set(merged, key, value.value)
+  }
+  return Option.some(merged)
 }
 
 type Items = ReadonlyArray<{ readonly id: string }>

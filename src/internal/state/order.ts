@@ -7,7 +7,7 @@
  *    a character longer than both every few times; where that made one too long, the neighbours get new keys too, as
  *    few as make all of them short again.
  */
-import { generateNKeysBetween } from "fractional-indexing"
+import { generateKeyBetween, generateNKeysBetween } from "fractional-indexing"
 
 /** No key is longer. */
 export const ORDER_LIMIT_BYTES = 64
@@ -31,50 +31,56 @@ export const isOrderKey = (text: string): boolean => {
   return text.length === integer || !text.endsWith("0")
 }
 
+/** The key behind the last one, if there is any (2). */
+export const orderAfter = (last: string | undefined): string => generateKeyBetween(last ?? null, null)
+
 /**
- * Fills the places of `orders` from `begin` to `end` that are `undefined`, between those that are not. Gives the range
- * that it touched: neighbours may have new keys (2).
+ * Keys for the `open` places of a list, which ascend, between those that `orderAt` gives for the others. Neighbours may get
+ * new keys too (2).
  */
-export const fillOrders = (
-  orders: Array<string | undefined>,
-  begin: number,
-  end: number
-): { readonly begin: number; readonly end: number } => {
-  let first = begin
-  let last = end
-  for (let at = begin; at < end; at++) {
-    if (orders[at] !== undefined) continue
+export const newOrders = (
+  length: number,
+  open: ReadonlyArray<number>,
+  orderAt: (at: number) => string | undefined
+): ReadonlyMap<number, string | undefined> => {
+  const made = new Map<number, string | undefined>()
+  for (const at of open) made.set(at, undefined)
+  const orders: Orders = { length, get: (at) => at < 0 || at >= length || made.has(at) ? made.get(at) : orderAt(at) }
+  for (const at of open) {
+    if (made.get(at) !== undefined) continue
     const run = runFrom(orders, at)
     const between = keysFor(orders, at, run)
-    const { keys, low, high } = isLong(between.keys, ORDER_LIMIT_BYTES) ? renewed(orders, at, run) : between
-    for (let i = low; i < high; i++) orders[i] = keys[i - low]
-    first = Math.min(first, low)
-    last = Math.max(last, high)
+    const { keys, low } = isLong(between.keys, ORDER_LIMIT_BYTES) ? renewed(orders, at, run) : between
+    keys.forEach((key, i) => made.set(low + i, key))
   }
-  return { begin: first, end: last }
+  return made
+}
+
+/** The keys of a list so far. */
+interface Orders {
+  readonly length: number
+  readonly get: (at: number) => string | undefined
 }
 
 interface Keyed {
   readonly keys: ReadonlyArray<string>
   readonly low: number
-  readonly high: number
 }
 
 /** Where the places without a key that begin at `at` end. */
-const runFrom = (orders: ReadonlyArray<string | undefined>, at: number): number => {
+const runFrom = (orders: Orders, at: number): number => {
   let end = at
-  while (end < orders.length && orders[end] === undefined) end++
+  while (end < orders.length && orders.get(end) === undefined) end++
   return end
 }
 
-const keysFor = (orders: ReadonlyArray<string | undefined>, low: number, high: number): Keyed => ({
-  keys: generateNKeysBetween(orders[low - 1] ?? null, orders[high] ?? null, high - low),
-  low,
-  high
+const keysFor = (orders: Orders, low: number, high: number): Keyed => ({
+  keys: generateNKeysBetween(orders.get(low - 1) ?? null, orders.get(high) ?? null, high - low),
+  low
 })
 
 /** New keys for a run and as many neighbours as it takes to make them short. */
-const renewed = (orders: ReadonlyArray<string | undefined>, at: number, run: number): Keyed => {
+const renewed = (orders: Orders, at: number, run: number): Keyed => {
   for (let take = FIRST_NEIGHBOURS;; take *= 2) {
     const low = Math.max(0, at - take)
     const high = runFrom(orders, Math.min(orders.length, run + take))
@@ -85,23 +91,23 @@ const renewed = (orders: ReadonlyArray<string | undefined>, at: number, run: num
 
 const isLong = (keys: ReadonlyArray<string>, limit: number): boolean => keys.some((key) => key.length > limit)
 
-/** Which of some distinct numbers to keep in place so that the others are the fewest: a longest increasing run (1). */
-export const longestIncreasing = (numbers: ReadonlyArray<number>): ReadonlySet<number> => {
-  // ends[k]: where the smallest last number of a run of k + 1 is
+/** Which of some distinct keys to keep in place so that the others are the fewest: a longest increasing run (1). */
+export const longestIncreasing = <K extends string | number>(keys: ReadonlyArray<K>): ReadonlySet<K> => {
+  // ends[k]: where the smallest last key of a run of k + 1 is
   const ends: Array<number> = []
-  const before = new Int32Array(numbers.length)
-  for (let i = 0; i < numbers.length; i++) {
+  const before = new Int32Array(keys.length)
+  for (let i = 0; i < keys.length; i++) {
     let low = 0
     let high = ends.length
     while (low < high) {
       const middle = (low + high) >> 1
-      if (numbers[ends[middle]!]! < numbers[i]!) low = middle + 1
+      if (keys[ends[middle]!]! < keys[i]!) low = middle + 1
       else high = middle
     }
     before[i] = low === 0 ? -1 : ends[low - 1]!
     ends[low] = i
   }
-  const kept = new Set<number>()
-  for (let i = ends.at(-1) ?? -1; i >= 0; i = before[i]!) kept.add(numbers[i]!)
+  const kept = new Set<K>()
+  for (let i = ends.at(-1) ?? -1; i >= 0; i = before[i]!) kept.add(keys[i]!)
   return kept
 }

@@ -3,7 +3,8 @@
  * A plan says how to write; how to read says the store (`stored.ts`).
  *
  * 1. A struct or a class whose fields are stored as they are, and a record with string keys, are assigns. An array of
- *    structs with a string `id` is components. `null` or `undefined` beside one of them is allowed. All else is a term.
+ *    structs with a string `id` is components, and so is a `HashMap` with string keys where an annotation asks for it.
+ *    `null` or `undefined` beside one of them is allowed. All else is a term.
  * 2. A struct that is one of many, a record's entry or a list's item, is one key, so a term; unless there is a record
  *    or a list somewhere in it, or an annotation asks for it.
  * 3. A schema with a transformation of the whole (a rename, a conversion) is a term: its parts in the store are not the
@@ -18,7 +19,7 @@ import * as SchemaAST from "effect/SchemaAST"
 import { type Codec, problemOf, reasonOfThrown, strictCodecOf } from "../data/codec.ts"
 import { type Path, Refused } from "../data/problem.ts"
 import { isA } from "../data/show.ts"
-import { withoutDefault } from "./defaults.ts"
+import { isHashMap, withoutDefault } from "./defaults.ts"
 import { type Shape, shapeOf } from "./unknown.ts"
 
 /** The annotation that overrides what becomes of a schema. */
@@ -76,6 +77,8 @@ export interface ComponentsPlan {
   readonly kind: "components"
   readonly shape: Shape
   readonly codec: Codec
+  /** Whether the value is a `HashMap`, whose items are pairs of a key and a value. */
+  readonly isMap: boolean
   readonly item: Plan
   readonly least: number
   readonly check: (value: unknown, path: Path) => void
@@ -139,14 +142,15 @@ const planAst = (ast: SchemaAST.AST, from: Place): Plan => {
   const place = { ...from, suspended }
   if (override === "term" || SchemaAST.isSuspend(target)) return term(ast, place)
   if (place.above.includes(target) || place.above.length >= NESTING_LIMIT) return term(ast, place)
-  const plan = assigns(target, place, override === "assigns") ?? components(target, place) ?? maybe(target, place)
+  const plan = assigns(target, place, override === "assigns") ?? components(target, place) ??
+    (override === "components" ? hashMap(target, place) : undefined) ?? maybe(target, place)
   const kind = plan === undefined ? "term" : plan.kind === "maybe" ? plan.some.kind : plan.kind
   if (override !== undefined && kind !== override) {
     const where = place.path.length === 0 ? "the state" : `the state at "${place.path.join(".")}"`
     throw new Error(
       override === "assigns"
         ? `StateCodec.assigns: ${where} is neither a struct nor a record with string keys, or it has a transformation`
-        : `StateCodec.components: ${where} is not an array of structs with a string "id", or it has a transformation`
+        : `StateCodec.components: ${where} is not an array of structs with a string "id" or a HashMap with string keys, or it has a transformation`
     )
   }
   if (plan === undefined || place.many && plan.kind === "assigns" && !plan.apart) return term(ast, place)
@@ -193,9 +197,11 @@ const structOfClass = (ast: SchemaAST.AST): SchemaAST.Objects | undefined => {
 const isStruct = (ast: SchemaAST.AST): ast is SchemaAST.Objects =>
   SchemaAST.isObjects(ast) && ast.encoding === undefined && ast.encodingChecks === undefined &&
   ast.propertySignatures.every((field) => typeof field.name === "string") &&
-  ast.indexSignatures.every(({ parameter }) =>
-    (SchemaAST.isString(parameter) || SchemaAST.isTemplateLiteral(parameter)) && parameter.encoding === undefined
-  )
+  ast.indexSignatures.every(({ parameter }) => isText(parameter))
+
+/** Whether values are strings that are stored as they are. */
+const isText = (ast: SchemaAST.AST): boolean =>
+  (SchemaAST.isString(ast) || SchemaAST.isTemplateLiteral(ast)) && ast.encoding === undefined
 
 const assigns = (ast: SchemaAST.AST, place: Place, forced: boolean): AssignsPlan | undefined => {
   const struct = isStruct(ast) ? ast : structOfClass(ast)
@@ -303,8 +309,7 @@ const hasId = (ast: SchemaAST.AST, above: ReadonlyArray<SchemaAST.AST>): boolean
     return ast.encoding === undefined && ast.types.length > 0 && ast.types.every((type) => hasId(type, [...above, ast]))
   }
   const id = (isStruct(ast) ? ast : structOfClass(ast))?.propertySignatures.find((field) => field.name === "id")?.type
-  return id !== undefined && (SchemaAST.isString(id) || SchemaAST.isTemplateLiteral(id)) && id.encoding === undefined &&
-    !SchemaAST.isOptional(id)
+  return id !== undefined && isText(id) && !SchemaAST.isOptional(id)
 }
 
 const components = (ast: SchemaAST.AST, place: Place): ComponentsPlan | undefined => {
@@ -312,13 +317,25 @@ const components = (ast: SchemaAST.AST, place: Place): ComponentsPlan | undefine
   const item = ast.rest[0]
   if (item === undefined || ast.rest.length > 1 || !ast.elements.every((element) => element === item)) return undefined
   if (!hasId(item, [])) return undefined
+  return componentsOf(ast, planAst(item, below(place, ast, EACH, true)), ast.elements.length)
+}
+
+const hashMap = (ast: SchemaAST.AST, place: Place): ComponentsPlan | undefined => {
+  if (!isHashMap(ast) || ast.encoding !== undefined || ast.encodingChecks !== undefined) return undefined
+  if (!isText(ast.typeParameters[0]!)) return undefined
+  const pair = new SchemaAST.Arrays(false, ast.typeParameters, [])
+  return componentsOf(ast, term(pair, below(place, ast, EACH, true)), 0)
+}
+
+const componentsOf = (ast: SchemaAST.AST, item: Plan, least: number): ComponentsPlan => {
   const whole = schemaOf(ast)
   return {
     kind: "components",
     shape: shapeOf(whole),
     codec: lazyCodecOf(whole),
-    item: planAst(item, below(place, ast, EACH, true)),
-    least: ast.elements.length,
+    isMap: isHashMap(ast),
+    item,
+    least,
     check: checkOf(ast.checks),
     apart: true
   }

@@ -2,7 +2,7 @@
  * Writes a state over what is stored: only what changed, and nothing until all of it is known to fit.
  *
  * 1. A part that is the same object as before (`Object.is`) is neither encoded nor compared. So a write costs what it
- *    changes, and a walk over the references of each changed container.
+ *    changes, and a walk over the references of each changed struct, record or array.
  * 2. Writes are collected, and given to the transaction when the whole state was encoded: a state that is refused
  *    leaves no trace.
  * 3. A part that is stored in another way than the plan says is cleared, and written whole.
@@ -16,10 +16,12 @@ import * as Keys from "../data/keys.ts"
 import { assign, packPlain } from "../data/plain.ts"
 import { type Path, Refused } from "../data/problem.ts"
 import { PIECE_BYTES } from "../tenant/limits.ts"
+import * as ById from "./byId.ts"
 import {
   type AssignsForm,
   type ComponentsForm,
   type Form,
+  idOf,
   type ItemForm,
   LEFT_ALONE,
   LEFT_OUT,
@@ -29,17 +31,9 @@ import {
   unknownIn,
   unknownOf
 } from "./form.ts"
-import { fillOrders, longestIncreasing } from "./order.ts"
-import {
-  type AssignsPlan,
-  type ComponentsPlan,
-  decode,
-  encode,
-  type Plan,
-  planFor,
-  refusal,
-  type TermPlan
-} from "./plan.ts"
+import { changeOfMap } from "./hashMap.ts"
+import { changeOfList } from "./list.ts"
+import { type AssignsPlan, type ComponentsPlan, decode, encode, type Plan, planFor, type TermPlan } from "./plan.ts"
 import * as Layout from "./stored.ts"
 import { carry } from "./unknown.ts"
 import { clearBelow, type Writes } from "./writes.ts"
@@ -237,12 +231,14 @@ const writeEntry = (
 /** The value as a read gives it: named fields as the schema has them, other keys as the store has them (4). */
 const assignsForm = (plan: AssignsPlan, entries: ReadonlyMap<string, Form>, path: Path): AssignsForm => {
   const out: Record<string, unknown> = {}
-  for (const name of plan.names) put(out, name, entries.get(name))
-  if (plan.rest !== undefined) { for (const [name, form] of entries) if (!plan.fields.has(name)) put(out, name, form) }
+  for (const name of plan.names) putEntry(out, name, entries.get(name))
+  if (plan.rest !== undefined) {
+    for (const [name, form] of entries) if (!plan.fields.has(name)) putEntry(out, name, form)
+  }
   return { kind: "assigns", value: plan.close(out, path), entries }
 }
 
-const put = (out: Record<string, unknown>, name: string, form: Form | undefined): void => {
+const putEntry = (out: Record<string, unknown>, name: string, form: Form | undefined): void => {
   if (form !== undefined && form.value !== LEFT_OUT) assign(out, name, form.value)
 }
 
@@ -260,139 +256,44 @@ const writeComponents = (
   value: unknown,
   path: Path
 ): ComponentsForm => {
-  if (!Array.isArray(value) || value.length < plan.least) throw refusal(plan.codec, value, path)
-  plan.check(value, path)
-  const change = changeOf(plan, previous, value, path)
-  if (change === undefined) return previous!
-  if (change.removed.length > 0 && change.removed.length === previous!.items.length) {
+  const change = (plan.isMap ? changeOfMap : changeOfList)(plan, previous, value, path)
+  if (previous === undefined) writes.set(Layout.componentsKey(prefix), EMPTY, path)
+  else if (change.removed.length + change.items.length === 0) return previous
+  const before: ById.ById<ItemForm> = previous?.items ?? ById.empty
+  if (change.removed.length > 0 && change.removed.length === ById.size(before)) {
     // nothing stays: one range costs less than one an item
     clearBelow(writes, prefix)
     return writeComponents(writes, plan, prefix, undefined, undefined, value, path)
   }
-  if (previous === undefined) writes.set(Layout.componentsKey(prefix), EMPTY, path)
-  for (const item of change.removed) {
-    const at = Layout.itemPrefix(prefix, item.id, path)
-    writes.clearRange(at, Layout.endOf(at))
-  }
-  const items = writeItems(writes, plan, prefix, previous?.items ?? [], change, itemsById(unknown), value, path)
-  const out = withPart(
-    previous?.value ?? [],
-    change,
-    items.slice(change.begin, change.end).map(({ form }) => form.value)
-  )
+  const moved = itemsById(plan, unknown)
+  const read: Array<unknown> = []
+  const items = ById.changed(before, (put) => {
+    for (const id of change.removed) {
+      const at = Layout.itemPrefix(prefix, id, path)
+      writes.clearRange(at, Layout.endOf(at))
+      put(id, undefined)
+    }
+    for (const { id, order, value } of change.items) {
+      const old = ById.get(before, id)
+      const here = [...path, id]
+      const at = Layout.itemPrefix(prefix, id, here)
+      if (order !== undefined && order !== old?.order) writes.set(at, Keys.fromText(order), here)
+      const form = writeValue(writes, plan.item, at, old?.form ?? movedFrom(moved, id), value, here)
+      if (order !== undefined || form !== old!.form) put(id, { order: order ?? old!.order, form })
+      read.push(form.value)
+    }
+  })
+  const out = change.valueWith(read)
   plan.check(out, path)
-  return { kind: "components", value: out, items }
+  return { kind: "components", value: out, items, last: change.last, taken: change.taken }
 }
 
 /** The items of plain data that is split now, by their ids (5). */
-const itemsById = (unknown: unknown): Record<string, unknown> => {
+const itemsById = (plan: ComponentsPlan, unknown: unknown): Record<string, unknown> => {
   const items: Record<string, unknown> = {}
-  if (Array.isArray(unknown)) {
-    for (const item of unknown) if (typeof item?.id === "string") assign(items, item.id, item)
-  }
-  return items
-}
-
-/** The part of a list that changed: all before `begin` and from `end` on is as it was. */
-interface Change {
-  readonly begin: number
-  readonly end: number
-  /** How many stand behind it. */
-  readonly tail: number
-  /** The ids in this part. */
-  readonly ids: ReadonlyArray<string>
-  /** Where those items were that were in this part before. */
-  readonly was: ReadonlyMap<string, number>
-  readonly removed: ReadonlyArray<ItemForm>
-}
-
-const changeOf = (
-  plan: ComponentsPlan,
-  previous: ComponentsForm | undefined,
-  value: ReadonlyArray<unknown>,
-  path: Path
-): Change | undefined => {
-  const old = previous?.value ?? []
-  const shorter = Math.min(old.length, value.length)
-  let begin = 0
-  while (begin < shorter && Object.is(old[begin], value[begin])) begin++
-  if (previous !== undefined && begin === old.length && begin === value.length) return undefined
-  let tail = 0
-  while (tail < shorter - begin && Object.is(old[old.length - 1 - tail], value[value.length - 1 - tail])) tail++
-  const end = value.length - tail
-  const items = previous?.items ?? []
-  const ids: Array<string> = []
-  const seen = new Set<string>()
-  for (let i = begin; i < end; i++) {
-    const id = (value[i] as { readonly id?: unknown } | null | undefined)?.id
-    if (typeof id !== "string") throw refusal(plan.codec, value, path)
-    if (seen.has(id)) throw twice(id, path)
-    seen.add(id)
-    ids.push(id)
-  }
-  const was = new Map<string, number>()
-  const removed: Array<ItemForm> = []
-  for (let i = begin; i < old.length - tail; i++) {
-    const item = items[i]!
-    if (seen.delete(item.id)) was.set(item.id, i)
-    else removed.push(item)
-  }
-  // ids that are new to this part must not be in the others
-  if (seen.size > 0) {
-    for (let i = 0; i < begin; i++) if (seen.has(items[i]!.id)) throw twice(items[i]!.id, path)
-    for (let i = old.length - tail; i < old.length; i++) if (seen.has(items[i]!.id)) throw twice(items[i]!.id, path)
-  }
-  return { begin, end, tail, ids, was, removed }
-}
-
-/** A list with another changed part. What did not change is copied as a block, and not gone through. */
-const withPart = <A>(before: ReadonlyArray<A>, { begin, end, tail }: Change, part: ReadonlyArray<A>): Array<A> => {
-  if (end + tail !== before.length) return before.slice(0, begin).concat(part, before.slice(before.length - tail))
-  const list = before.slice()
-  part.forEach((item, i) => list[begin + i] = item)
-  return list
-}
-
-const twice = (id: string, path: Path): Refused =>
-  new Refused(path, `two items have the id ${JSON.stringify(id)}: ids must differ within a list`)
-
-/** Writes the items of the changed part, and the places of those that are new, moved, or had to make room. */
-const writeItems = (
-  writes: Writes,
-  plan: ComponentsPlan,
-  prefix: Uint8Array,
-  before: ReadonlyArray<ItemForm>,
-  change: Change,
-  unknown: Record<string, unknown>,
-  value: ReadonlyArray<unknown>,
-  path: Path
-): ReadonlyArray<ItemForm> => {
-  const { begin, end, ids, was } = change
-  const stay = longestIncreasing(ids.flatMap((id) => was.get(id) ?? []))
-  // what each item of the new list was before
-  const old = withPart(before, change, ids.map((id) => was.has(id) ? before[was.get(id)!] : undefined))
-  const orders = stay.size === ids.length ?
-    undefined :
-    old.map((item, i) =>
-      item !== undefined && (i < begin || i >= end || stay.has(was.get(item.id)!)) ? item.order : undefined
-    )
-  const touched = orders === undefined ? change : fillOrders(orders, begin, end)
-  const items = old as Array<ItemForm>
-  for (let i = touched.begin; i < touched.end; i++) {
-    const item = old[i]
-    const isChanged = i >= begin && i < end
-    const id = isChanged ? ids[i - begin]! : item!.id
-    const order = orders === undefined ? item!.order : orders[i]!
-    const here = [...path, id]
-    const at = Layout.itemPrefix(prefix, id, here)
-    if (item?.order !== order) writes.set(at, Keys.fromText(order), here)
-    items[i] = {
-      id,
-      order,
-      form: isChanged
-        ? writeValue(writes, plan.item, at, item?.form ?? movedFrom(unknown, id), value[i], here)
-        : item!.form
-    }
+  for (const item of Array.isArray(unknown) ? unknown : []) {
+    const id = idOf(plan, item)
+    if (typeof id === "string") assign(items, id, item)
   }
   return items
 }
