@@ -1,6 +1,6 @@
 /** What must not grow: the cost of one message with the largest of something, as a multiple of that with the smallest. */
-import { Effect, Fiber, Layer, Schema, type Scope } from "effect"
-import { DgenServer, Jobs, SqliteBackend, Tenant, Transaction, Tuple } from "effect-dgen"
+import { Effect, Fiber, HashMap, Layer, Schema, type Scope } from "effect"
+import { DgenServer, Jobs, SqliteBackend, StateCodec, Tenant, Transaction, Tuple } from "effect-dgen"
 import { Simulation } from "effect-dgen/testing"
 import * as path from "node:path"
 import { among } from "./hosting.ts"
@@ -34,27 +34,50 @@ const waiting: Growing["make"] = Effect.fnUntraced(function*(size) {
   }))
 })
 
+const Item = Schema.Struct({ id: Schema.String, count: Schema.Int })
+type Item = typeof Item.Type
+
 class Shelf extends DgenServer.Service<Shelf>()("Shelf", {
-  state: Schema.Array(Schema.Struct({ id: Schema.String, count: Schema.Int })),
-  messages: { Fill: DgenServer.call({ payload: Schema.Int }), Touch: DgenServer.call() }
+  state: Schema.Struct({
+    count: Schema.Int,
+    list: Schema.Array(Item),
+    map: StateCodec.components(Schema.HashMap(Schema.String, Item))
+  }),
+  messages: {
+    FillList: DgenServer.call({ payload: Schema.Array(Item) }),
+    FillMap: DgenServer.call({ payload: Schema.Array(Item) }),
+    TouchList: DgenServer.call(),
+    TouchMap: DgenServer.call(),
+    Count: DgenServer.call()
+  }
 }) {}
 
+const touched = ({ count, id }: Item): Item => ({ id, count: count + 1 })
+
 const shelf = Shelf.behaviour({
-  init: Effect.succeed([]),
+  init: Effect.succeed({ count: 0, list: [], map: HashMap.empty() }),
   handlers: {
-    Fill: (length, items) =>
-      DgenServer.reply(
-        undefined,
-        items.concat(Array.from({ length }, (_, i) => ({ id: `${items.length + i}`, count: 0 })))
-      ),
-    Touch: (_, items) => DgenServer.reply(undefined, items.with(0, { id: "0", count: items[0]!.count + 1 }))
+    FillList: (more, state) => DgenServer.reply(undefined, { ...state, list: state.list.concat(more) }),
+    FillMap: (more, state) =>
+      DgenServer.reply(undefined, { ...state, map: HashMap.setMany(state.map, more.map((item) => [item.id, item])) }),
+    TouchList: (_, state) =>
+      DgenServer.reply(undefined, { ...state, list: state.list.with(0, touched(state.list[0]!)) }),
+    TouchMap: (_, state) => DgenServer.reply(undefined, { ...state, map: HashMap.modify(state.map, "0", touched) }),
+    Count: (_, state) => DgenServer.reply(undefined, { ...state, count: state.count + 1 })
   }
 })
 
-const items: Growing["make"] = Effect.fnUntraced(function*(size) {
-  const server = yield* Shelf.start(shelf, { tuid })
-  yield* times(Math.ceil(size / AT_ONCE), server.call("Fill", Math.min(size, AT_ONCE)))
-  return times(MESSAGES, server.call("Touch"))
+const items = (fill: "FillList" | "FillMap", change: "TouchList" | "TouchMap" | "Count"): Growing => ({
+  sizes: [10, 100_000],
+  count: MESSAGES,
+  make: Effect.fnUntraced(function*(size) {
+    const server = yield* Shelf.start(shelf, { tuid })
+    const length = Math.min(size, AT_ONCE)
+    for (let from = 0; from < size; from += length) {
+      yield* server.call(fill, Array.from({ length }, (_, i) => ({ id: `${from + i}`, count: 0 })))
+    }
+    return times(MESSAGES, server.call(change))
+  })
 })
 
 const open = (consumeK: number): Growing["make"] => (size) =>
@@ -69,7 +92,9 @@ const open = (consumeK: number): Growing["make"] => (size) =>
 const growing: Readonly<Record<string, Growing>> = {
   "messages waiting": { sizes: [1_000, Number(options.messages)], count: MESSAGES, make: waiting },
   "servers": { sizes: [MESSAGES, Number(options.existing)], count: MESSAGES, make: (size) => among(size, MESSAGES) },
-  "items in a state": { sizes: [10, 100_000], count: MESSAGES, make: items },
+  "items in an array": items("FillList", "TouchList"),
+  "items in an untouched array": items("FillList", "Count"),
+  "items in a HashMap": items("FillMap", "TouchMap"),
   "open calls, inline": { sizes: [100, CALLS], count: CALLS, make: open(1) },
   "open calls, queued": { sizes: [100, CALLS], count: CALLS, make: open(100) }
 }
