@@ -6,7 +6,7 @@
  *
  * - *assigns*: a `Struct`, a `Class`, or a `Record` with string keys. A key an entry.
  * - *components*: an array of structs (or classes, or unions of them) with a string `id`. A key an item, and one for its
- *   place in the list, so that moving an item writes its place alone.
+ *   place in the list, so that moving an item writes its place alone. Also a `HashMap` that `components` annotates.
  * - *term*: all else. The value as a whole, in pieces that fit a value of the store.
  *
  * These nest: a list in a struct has its items in keys of their own. A struct that is one of many, a record's entry or
@@ -38,7 +38,7 @@ import { isA } from "./internal/data/show.ts"
 import { messageOfThrown } from "./internal/data/thrown.ts"
 import { type Form, formOf } from "./internal/state/form.ts"
 import { merge } from "./internal/state/merge.ts"
-import { ANNOTATION, decode, type Override, type Plan, planOf } from "./internal/state/plan.ts"
+import { ANNOTATION, decode, type Override, planOf } from "./internal/state/plan.ts"
 import { parseRows, plainOf } from "./internal/state/stored.ts"
 import { writeValue } from "./internal/state/write.ts"
 import { clearBelow, Writes } from "./internal/state/writes.ts"
@@ -105,6 +105,17 @@ export interface StateCodec<A> {
     value: A
   ) => Effect.Effect<Stored<A>, StateError, Transaction>
   /**
+   * `write`, at once, for who has the transaction at hand.
+   *
+   * @internal
+   */
+  readonly writeIn: (
+    state: typeof Transaction.Service,
+    prefix: Uint8Array,
+    previous: Stored<A> | undefined,
+    value: A
+  ) => Result.Result<Stored<A>, StateError>
+  /**
    * Writes a value in place of whatever is under a prefix, comparing with it key by key: for a value that was not read
    * there with this codec. Fails with `StateError`, and writes nothing, when the value does not fit the schema; writes
    * nothing and succeeds with `undefined` when the difference does not fit a transaction.
@@ -138,6 +149,18 @@ export const make = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec
 const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> => {
   const plan = planOf(schema)
   const whole = strictCodecOf(schema)
+  const writeIn: StateCodec<A>["writeIn"] = (state, prefix, previous, value) => {
+    try {
+      const writes = new Writes(state.prefix)
+      if (previous === undefined) clearBelow(writes, prefix)
+      const before = previous?.[TypeId] as Form | undefined
+      const form = writeValue(writes, plan, prefix, before, value, [])
+      writes.apply(state)
+      return Result.succeed(form === before ? previous! : storedOf<A>(form))
+    } catch (cause) {
+      return Result.fail(errorOf("encode", cause))
+    }
+  }
   return {
     read: (prefix) =>
       Effect.flatMap(Transaction, (state) => {
@@ -151,13 +174,8 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
         })
       }),
     write: (prefix, previous, value) =>
-      Effect.flatMap(Transaction, (state) =>
-        settle("encode", () => {
-          const writes = new Writes(state.prefix)
-          const form = written(writes, plan, prefix, previous, value)
-          writes.apply(state)
-          return previous !== undefined && previous[TypeId] === form ? previous : storedOf<A>(form)
-        })),
+      Effect.flatMap(Transaction, (state) => Effect.fromResult(writeIn(state, prefix, previous, value))),
+    writeIn,
     replace: (prefix, value) =>
       Effect.flatMap(Transaction, (state) => {
         const { begin, end } = Tuple.range([], prefix)
@@ -172,29 +190,17 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
   }
 }
 
-const written = (
-  writes: Writes,
-  plan: Plan,
-  prefix: Uint8Array,
-  previous: Stored<unknown> | undefined,
-  value: unknown
-): Form => {
-  if (previous === undefined) clearBelow(writes, prefix)
-  return writeValue(writes, plan, prefix, previous?.[TypeId] as Form | undefined, value, [])
-}
-
 const storedOf = <A>(form: Form): Stored<A> => ({ value: form.value as A, [TypeId]: form })
 
 const settle = <A>(operation: "encode" | "decode", evaluate: () => A): Effect.Effect<A, StateError> =>
-  Effect.fromResult(Result.try({
-    try: evaluate,
-    catch: (cause) => {
-      if (isA(cause, Refused)) return new StateError({ operation, field: cause.field, problem: cause.problem })
-      // what is read then is ours; what is written is a program's, and can throw when it is looked at
-      if (operation === "decode") throw cause
-      return new StateError({ operation, field: "", problem: `it threw when it was read: ${messageOfThrown(cause)}` })
-    }
-  }))
+  Effect.fromResult(Result.try({ try: evaluate, catch: (cause) => errorOf(operation, cause) }))
+
+const errorOf = (operation: "encode" | "decode", cause: unknown): StateError => {
+  if (isA(cause, Refused)) return new StateError({ operation, field: cause.field, problem: cause.problem })
+  // what is read then is ours; what is written is a program's, and can throw when it is looked at
+  if (operation === "decode") throw cause
+  return new StateError({ operation, field: "", problem: `it threw when it was read: ${messageOfThrown(cause)}` })
+}
 
 const override = (kind: Override) => <S extends Schema.Top>(schema: S): S["Rebuild"] =>
   schema.annotate({ [ANNOTATION]: kind })
@@ -249,6 +255,10 @@ export const assigns: <S extends Schema.Top>(schema: S) => S["Rebuild"] = overri
  * Says that a list must be kept as components, so that `make` throws when it cannot be: because its items have no
  * string `id` that is stored as it is, or the list has a transformation.
  *
+ * A `Schema.HashMap` with string keys, which is a term otherwise, gets a key for each entry by it; an entry is kept whole.
+ * That is the collection for very many: a change costs the same however large the map is, while an array or a record is
+ * copied and gone through. Code without the annotation reads such a map, and writes it whole.
+ *
  * **Example** (A list that must stay cheap to change)
  *
  * ```ts import.meta.vitest
@@ -260,6 +270,19 @@ export const assigns: <S extends Schema.Top>(schema: S) => S["Rebuild"] = overri
  *
  * State.make({ todos: [{ id: "1", title: "write" }] }).todos.length
  * // => 1
+ * ```
+ *
+ * **Example** (A map that may grow)
+ *
+ * ```ts import.meta.vitest
+ * import { HashMap, Schema } from "effect"
+ * import { StateCodec } from "effect-dgen"
+ *
+ * const State = Schema.Struct({ stock: StateCodec.components(Schema.HashMap(Schema.String, Schema.Int)) })
+ *
+ * const { stock } = State.make({ stock: HashMap.make(["nails", 100]) })
+ * HashMap.size(HashMap.set(stock, "screws", 20))
+ * // => 2
  * ```
  *
  * @since 0.1.0

@@ -3,7 +3,8 @@
  * A plan says how to write; how to read says the store (`stored.ts`).
  *
  * 1. A struct or a class whose fields are stored as they are, and a record with string keys, are assigns. An array of
- *    structs with a string `id` is components. `null` or `undefined` beside one of them is allowed. All else is a term.
+ *    structs with a string `id` is components, and so is a `HashMap` with string keys where an annotation asks for it.
+ *    `null` or `undefined` beside one of them is allowed. All else is a term.
  * 2. A struct that is one of many, a record's entry or a list's item, is one key, so a term; unless there is a record
  *    or a list somewhere in it, or an annotation asks for it.
  * 3. A schema with a transformation of the whole (a rename, a conversion) is a term: its parts in the store are not the
@@ -11,13 +12,14 @@
  * 4. Where a recursive schema comes back to itself, it is a term: keys do not grow with the depth of the data. So is
  *    what lies deeper than `NESTING_LIMIT`, or behind more suspended schemas than `SUSPENDED_LIMIT`.
  */
+import { flow } from "effect/Function"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import { type Codec, problemOf, reasonOfThrown, strictCodecOf } from "../data/codec.ts"
 import { type Path, Refused } from "../data/problem.ts"
 import { isA } from "../data/show.ts"
-import { withoutDefault } from "./defaults.ts"
+import { isHashMap, withoutDefault } from "./defaults.ts"
 import { type Shape, shapeOf } from "./unknown.ts"
 
 /** The annotation that overrides what becomes of a schema. */
@@ -38,12 +40,18 @@ export interface TermPlan {
   /** What the schema knows of the value as plain data. */
   readonly shape: Shape
   readonly codec: Codec
+  /** Whether it is in no record and no list: there are no more of such terms than the schema names. */
+  readonly isOfFew: boolean
+  /** Whether it is text, a number or a boolean without a transformation: what is written as it is, is read as it is. */
+  readonly isBare: boolean
 }
 
 /** How one entry is written: on its own, or, where `plan` is a term, with `codec` as an object of one entry. */
 export interface Entry {
   readonly plan: Plan
   readonly codec: Codec
+  /** Whether a term is written on its own too: no index checks it, and no transformation can leave its key out. */
+  readonly standsAlone: boolean
 }
 
 /** A key an entry. */
@@ -52,6 +60,7 @@ export interface AssignsPlan {
   readonly shape: Shape
   /** The fields that the schema names, in its order. */
   readonly fields: ReadonlyMap<string, Entry>
+  readonly names: ReadonlyArray<string>
   /** How other keys are written, if there may be any. */
   readonly rest: Entry | undefined
   /** Checks a key that `rest` does not. */
@@ -68,6 +77,8 @@ export interface ComponentsPlan {
   readonly kind: "components"
   readonly shape: Shape
   readonly codec: Codec
+  /** Whether the value is a `HashMap`, whose items are pairs of a key and a value. */
+  readonly isMap: boolean
   readonly item: Plan
   readonly least: number
   readonly check: (value: unknown, path: Path) => void
@@ -101,6 +112,9 @@ interface Place {
   readonly path: ReadonlyArray<string>
 }
 
+/** In a path, in place of the name of one of many. */
+const EACH = "*"
+
 const schemaOf = (ast: SchemaAST.AST): PureSchema => Schema.make(ast)
 
 const below = (place: Place, ast: SchemaAST.AST, name: string, many: boolean): Place => ({
@@ -126,30 +140,43 @@ const planAst = (ast: SchemaAST.AST, from: Place): Plan => {
   }
   target = withoutDefault(target)
   const place = { ...from, suspended }
-  if (override === "term" || SchemaAST.isSuspend(target)) return term(ast)
-  if (place.above.includes(target) || place.above.length >= NESTING_LIMIT) return term(ast)
-  const plan = assigns(target, place, override === "assigns") ?? components(target, place) ?? maybe(target, place)
+  if (override === "term" || SchemaAST.isSuspend(target)) return term(ast, place)
+  if (place.above.includes(target) || place.above.length >= NESTING_LIMIT) return term(ast, place)
+  const plan = assigns(target, place, override === "assigns") ?? components(target, place) ??
+    (override === "components" ? hashMap(target, place) : undefined) ?? maybe(target, place)
   const kind = plan === undefined ? "term" : plan.kind === "maybe" ? plan.some.kind : plan.kind
   if (override !== undefined && kind !== override) {
     const where = place.path.length === 0 ? "the state" : `the state at "${place.path.join(".")}"`
     throw new Error(
       override === "assigns"
         ? `StateCodec.assigns: ${where} is neither a struct nor a record with string keys, or it has a transformation`
-        : `StateCodec.components: ${where} is not an array of structs with a string "id", or it has a transformation`
+        : `StateCodec.components: ${where} is not an array of structs with a string "id" or a HashMap with string keys, or it has a transformation`
     )
   }
-  if (plan === undefined || place.many && plan.kind === "assigns" && !plan.apart) return term(ast)
+  if (plan === undefined || place.many && plan.kind === "assigns" && !plan.apart) return term(ast, place)
   return plan
 }
 
-const term = (ast: SchemaAST.AST): TermPlan => {
+const term = (ast: SchemaAST.AST, place: Place): TermPlan => {
   const schema = schemaOf(ast)
   return {
     kind: "term",
     shape: shapeOf(schema),
-    get codec() {
-      return strictCodecOf(schema)
-    }
+    codec: lazyCodecOf(schema),
+    isOfFew: !place.path.includes(EACH),
+    isBare: isBare(ast)
+  }
+}
+
+const isBare = (ast: SchemaAST.AST): boolean =>
+  ast.encoding === undefined && (SchemaAST.isString(ast) || SchemaAST.isNumber(ast) || SchemaAST.isBoolean(ast))
+
+/** Compiled when it is first used: many never are. */
+const lazyCodecOf = (schema: PureSchema): Codec => {
+  let codec: Codec | undefined
+  return {
+    encode: (value) => (codec ??= strictCodecOf(schema)).encode(value),
+    decode: (data) => (codec ??= strictCodecOf(schema)).decode(data)
   }
 }
 
@@ -170,9 +197,11 @@ const structOfClass = (ast: SchemaAST.AST): SchemaAST.Objects | undefined => {
 const isStruct = (ast: SchemaAST.AST): ast is SchemaAST.Objects =>
   SchemaAST.isObjects(ast) && ast.encoding === undefined && ast.encodingChecks === undefined &&
   ast.propertySignatures.every((field) => typeof field.name === "string") &&
-  ast.indexSignatures.every(({ parameter }) =>
-    (SchemaAST.isString(parameter) || SchemaAST.isTemplateLiteral(parameter)) && parameter.encoding === undefined
-  )
+  ast.indexSignatures.every(({ parameter }) => isText(parameter))
+
+/** Whether values are strings that are stored as they are. */
+const isText = (ast: SchemaAST.AST): boolean =>
+  (SchemaAST.isString(ast) || SchemaAST.isTemplateLiteral(ast)) && ast.encoding === undefined
 
 const assigns = (ast: SchemaAST.AST, place: Place, forced: boolean): AssignsPlan | undefined => {
   const struct = isStruct(ast) ? ast : structOfClass(ast)
@@ -182,18 +211,21 @@ const assigns = (ast: SchemaAST.AST, place: Place, forced: boolean): AssignsPlan
     const name = field.name as string
     return [name, {
       // what an index says of a named field too is checked where the field is a term
-      plan: indexes.length > 0 ? term(field.type) : planAst(field.type, below(place, ast, name, false)),
-      codec: strictCodecOf(schemaOf(new SchemaAST.Objects([field], indexes)))
+      plan: indexes.length > 0 ? term(field.type, place) : planAst(field.type, below(place, ast, name, false)),
+      codec: strictCodecOf(schemaOf(new SchemaAST.Objects([field], indexes))),
+      standsAlone: indexes.length === 0 && isBare(field.type)
     }]
   }))
   const rest = indexes.length === 0 ? undefined : {
-    plan: indexes.length > 1 ? term(indexes[0]!.type) : planAst(indexes[0]!.type, below(place, ast, "*", true)),
-    codec: strictCodecOf(schemaOf(new SchemaAST.Objects([], indexes)))
+    plan: (indexes.length > 1 ? term : planAst)(indexes[0]!.type, below(place, ast, EACH, true)),
+    codec: strictCodecOf(schemaOf(new SchemaAST.Objects([], indexes))),
+    standsAlone: false
   }
   return {
     kind: "assigns",
     shape: shapeOf(schemaOf(ast)),
     fields,
+    names: [...fields.keys()],
     rest,
     checkKey: rest === undefined ? undefined : keyCheck(indexes),
     ...(struct === ast ? ofStruct(struct) : ofClass(ast as SchemaAST.Declaration, struct)),
@@ -252,11 +284,11 @@ const ofClass = (ast: SchemaAST.Declaration, struct: SchemaAST.Objects): Pick<As
       ast.encodingRun
     )
   )
-  const open = Schema.encodeUnknownResult(schema, { onExcessProperty: "error" })
-  const close = Schema.decodeUnknownResult(schema)
+  const open = flow(Schema.encodeUnknownResult(schema, { onExcessProperty: "error" }), Result.mapError(problemOf))
+  const close = flow(Schema.decodeUnknownResult(schema), Result.mapError(problemOf))
   return {
-    open: (value, path) => settle(() => Result.mapError(open(value), problemOf), path) as Record<string, unknown>,
-    close: (entries, path) => settle(() => Result.mapError(close(entries), problemOf), path)
+    open: (value, path) => settle(open, value, path) as Record<string, unknown>,
+    close: (entries, path) => settle(close, entries, path)
   }
 }
 
@@ -277,8 +309,7 @@ const hasId = (ast: SchemaAST.AST, above: ReadonlyArray<SchemaAST.AST>): boolean
     return ast.encoding === undefined && ast.types.length > 0 && ast.types.every((type) => hasId(type, [...above, ast]))
   }
   const id = (isStruct(ast) ? ast : structOfClass(ast))?.propertySignatures.find((field) => field.name === "id")?.type
-  return id !== undefined && (SchemaAST.isString(id) || SchemaAST.isTemplateLiteral(id)) && id.encoding === undefined &&
-    !SchemaAST.isOptional(id)
+  return id !== undefined && isText(id) && !SchemaAST.isOptional(id)
 }
 
 const components = (ast: SchemaAST.AST, place: Place): ComponentsPlan | undefined => {
@@ -286,15 +317,25 @@ const components = (ast: SchemaAST.AST, place: Place): ComponentsPlan | undefine
   const item = ast.rest[0]
   if (item === undefined || ast.rest.length > 1 || !ast.elements.every((element) => element === item)) return undefined
   if (!hasId(item, [])) return undefined
+  return componentsOf(ast, planAst(item, below(place, ast, EACH, true)), ast.elements.length)
+}
+
+const hashMap = (ast: SchemaAST.AST, place: Place): ComponentsPlan | undefined => {
+  if (!isHashMap(ast) || ast.encoding !== undefined || ast.encodingChecks !== undefined) return undefined
+  if (!isText(ast.typeParameters[0]!)) return undefined
+  const pair = new SchemaAST.Arrays(false, ast.typeParameters, [])
+  return componentsOf(ast, term(pair, below(place, ast, EACH, true)), 0)
+}
+
+const componentsOf = (ast: SchemaAST.AST, item: Plan, least: number): ComponentsPlan => {
   const whole = schemaOf(ast)
   return {
     kind: "components",
     shape: shapeOf(whole),
-    get codec() {
-      return strictCodecOf(whole)
-    },
-    item: planAst(item, below(place, ast, "*", true)),
-    least: ast.elements.length,
+    codec: lazyCodecOf(whole),
+    isMap: isHashMap(ast),
+    item,
+    least,
     check: checkOf(ast.checks),
     apart: true
   }
@@ -305,25 +346,22 @@ const maybe = (ast: SchemaAST.AST, place: Place): MaybePlan | undefined => {
   const types = ast.types.filter((type) => !SchemaAST.isNull(type) && !SchemaAST.isUndefined(type))
   if (types.length !== 1 || ast.checks !== undefined || ast.types.length === 1) return undefined
   const some = planAst(types[0]!, place)
-  return some.kind === "term" || some.kind === "maybe" ? undefined : { kind: "maybe", some, none: term(ast) }
+  return some.kind === "term" || some.kind === "maybe" ? undefined : { kind: "maybe", some, none: term(ast, place) }
 }
 
 // --- codecs ---
 
 /** Encodes, or throws `Refused`. */
-export const encode = (codec: Codec, value: unknown, path: Path): unknown => settle(() => codec.encode(value), path)
+export const encode = (codec: Codec, value: unknown, path: Path): unknown => settle(codec.encode, value, path)
 
 /** Decodes, or throws `Refused`. */
-export const decode = (codec: Codec, data: unknown, path: Path): unknown => settle(() => codec.decode(data), path)
+export const decode = (codec: Codec, data: unknown, path: Path): unknown => settle(codec.decode, data, path)
 
 /** A transformation of the user's can throw, and deep data can exhaust the stack: both refuse the value. */
-const settle = (
-  run: () => Result.Result<unknown, { readonly field: string; readonly problem: string }>,
-  path: Path
-): unknown => {
+const settle = (run: Codec["encode"], input: unknown, path: Path): unknown => {
   let result: ReturnType<typeof run>
   try {
-    result = run()
+    result = run(input)
   } catch (cause) {
     throw new Refused(path, `its schema threw: ${reasonOfThrown(cause)}`)
   }

@@ -2,7 +2,7 @@
  * Writes a state over what is stored: only what changed, and nothing until all of it is known to fit.
  *
  * 1. A part that is the same object as before (`Object.is`) is neither encoded nor compared. So a write costs what it
- *    changes, and a walk over the references of each changed container.
+ *    changes, and a walk over the references of each changed struct, record or array.
  * 2. Writes are collected, and given to the transaction when the whole state was encoded: a state that is refused
  *    leaves no trace.
  * 3. A part that is stored in another way than the plan says is cleared, and written whole.
@@ -16,29 +16,24 @@ import * as Keys from "../data/keys.ts"
 import { assign, packPlain } from "../data/plain.ts"
 import { type Path, Refused } from "../data/problem.ts"
 import { PIECE_BYTES } from "../tenant/limits.ts"
+import * as ById from "./byId.ts"
 import {
   type AssignsForm,
   type ComponentsForm,
   type Form,
+  idOf,
   type ItemForm,
   LEFT_ALONE,
   LEFT_OUT,
   movedFrom,
   type TermForm,
+  type TermKeys,
   unknownIn,
   unknownOf
 } from "./form.ts"
-import { fillOrders, longestIncreasing } from "./order.ts"
-import {
-  type AssignsPlan,
-  type ComponentsPlan,
-  decode,
-  encode,
-  type Plan,
-  planFor,
-  refusal,
-  type TermPlan
-} from "./plan.ts"
+import { changeOfMap } from "./hashMap.ts"
+import { changeOfList } from "./list.ts"
+import { type AssignsPlan, type ComponentsPlan, decode, encode, type Plan, planFor, type TermPlan } from "./plan.ts"
 import * as Layout from "./stored.ts"
 import { carry } from "./unknown.ts"
 import { clearBelow, type Writes } from "./writes.ts"
@@ -85,9 +80,17 @@ const writeTerm = (
   path: Path
 ): TermForm => {
   const data = withUnknown(plan, unknown, encode(plan.codec, value, path), path)
-  const pieces = writeData(writes, prefix, previous, data, path)
-  return { kind: "term", value: decode(plan.codec, data, path), pieces, unknown: unknownIn(plan.shape, data) }
+  const keys = keysOf(plan, prefix, previous)
+  const pieces = writeData(writes, prefix, keys, previous, data, path)
+  const read = plan.isBare && Object.is(data, value) ? value : decode(plan.codec, data, path)
+  return { kind: "term", value: read, pieces, unknown: unknownIn(plan.shape, data), keys }
 }
+
+/** The keys that a term keeps. Those of many would take more memory than their values. */
+const keysOf = (plan: TermPlan, prefix: Uint8Array, previous: TermForm | undefined): TermKeys | undefined =>
+  previous === undefined || !plan.isOfFew
+    ? undefined
+    : previous.keys ?? { prefix: Keys.alone(prefix), first: Keys.lasting(Keys.alone(Layout.pieceKey(prefix, 0))) }
 
 /** Data with what was unknown in the part whose place it takes (5), unless that would make it say something else. */
 const withUnknown = (plan: TermPlan, unknown: unknown, data: unknown, path: Path): unknown => {
@@ -101,6 +104,7 @@ const withUnknown = (plan: TermPlan, unknown: unknown, data: unknown, path: Path
 const writeData = (
   writes: Writes,
   prefix: Uint8Array,
+  keys: TermKeys | undefined,
   previous: TermForm | undefined,
   data: unknown,
   path: Path
@@ -109,7 +113,7 @@ const writeData = (
   const pieces = Math.ceil(bytes.length / PIECE_BYTES)
   for (let i = 0; i < pieces; i++) {
     const piece = Keys.part(bytes, i * PIECE_BYTES, (i + 1) * PIECE_BYTES)
-    writes.set(Layout.pieceKey(prefix, i), piece, path)
+    writes.set(i === 0 && keys !== undefined ? keys.first : Layout.pieceKey(prefix, i), piece, path)
   }
   if (previous !== undefined && previous.pieces > pieces) {
     writes.clearRange(Layout.pieceKey(prefix, pieces), Layout.endOf(Layout.pieceKey(prefix, previous.pieces - 1)))
@@ -130,34 +134,35 @@ const writeAssigns = (
 ): AssignsForm => {
   const given = plan.open(value, path)
   if (previous === undefined) writes.set(Layout.assignsKey(prefix), EMPTY, path)
-  const written = new Map<string, Form>()
+  const entries = new Map<string, Form>()
   let changed = previous === undefined
-  for (const name of namesOf(plan, given, path)) {
-    const before = previous === undefined ? movedFrom(unknown, name) : previous.entries.get(name)
-    const isGiven = has(given, name)
-    if (!isGiven && before === undefined && previous !== undefined) continue
-    const form = isGiven && before !== undefined && Object.is(before.value, given[name])
-      ? before
-      : writeEntry(writes, plan, prefix, name, before, given, [...path, name])
-    if (form !== before) changed = true
-    if (form !== undefined) written.set(name, form)
-  }
-  for (const [name, form] of previous?.entries ?? []) {
-    if (plan.fields.has(name) || written.has(name)) continue
-    if (form.value === LEFT_OUT) {
-      written.set(name, form)
-      continue
-    }
+  let isInOrder = true
+  previous?.entries.forEach((form, name) => {
+    if (plan.fields.has(name) || form.value === LEFT_OUT || isListed(given, name)) return void entries.set(name, form)
     clearForm(writes, Layout.entryPrefix(prefix, name, path), form)
     changed = true
+  })
+  for (const name of namesOf(plan, given, path)) {
+    const stored = entries.get(name)
+    const isSame = has(given, name)
+      ? stored !== undefined && Object.is(stored.value, given[name])
+      : stored === undefined && previous !== undefined
+    if (isSame) continue
+    const form = writeEntry(writes, plan, prefix, name, stored ?? movedFrom(unknown, name), given, path)
+    if (form === stored) continue
+    changed = true
+    if (stored === undefined) isInOrder = false
+    if (form === undefined) entries.delete(name)
+    else entries.set(name, form)
   }
-  if (previous === undefined && unknown !== undefined) {
+  if (unknown !== undefined) {
     for (const [name, data] of unknownEntries(plan, unknown)) {
-      writeData(writes, Layout.entryPrefix(prefix, name, path), undefined, data, [...path, name])
-      written.set(name, LEFT_ALONE)
+      writeData(writes, Layout.entryPrefix(prefix, name, path), undefined, undefined, data, [...path, name])
+      entries.set(name, LEFT_ALONE)
+      isInOrder = false
     }
   }
-  return changed ? assignsForm(plan, previous, written, path) : previous!
+  return changed ? assignsForm(plan, isInOrder ? entries : inStoreOrder(entries), path) : previous!
 }
 
 const EMPTY = new Uint8Array(0)
@@ -171,20 +176,23 @@ const unknownEntries = (plan: AssignsPlan, unknown: unknown): ReadonlyArray<read
 /** As schemas ask for a key. */
 const has = (value: object, name: string): boolean => name === "__proto__" ? Object.hasOwn(value, name) : name in value
 
+const isListed = (value: object, name: PropertyKey): boolean => Object.prototype.propertyIsEnumerable.call(value, name)
+
 /** All fields of the schema, given or not, and the other keys of the value. */
 const namesOf = (plan: AssignsPlan, given: object, path: Path): ReadonlyArray<string> => {
-  const names = [...plan.fields.keys()]
-  const unknown = (name: string | symbol) => new Refused([...path, String(name)], "the schema has no such key")
-  for (const name of Object.getOwnPropertySymbols(given)) {
-    if (Object.prototype.propertyIsEnumerable.call(given, name)) throw unknown(name)
-  }
+  for (const name of Object.getOwnPropertySymbols(given)) if (isListed(given, name)) throw noSuchKey(name, path)
+  let names: Array<string> | undefined
   for (const name of Object.keys(given)) {
     if (plan.fields.has(name)) continue
-    if (plan.rest === undefined) throw unknown(name)
+    if (plan.rest === undefined) throw noSuchKey(name, path)
+    names ??= [...plan.names]
     names.push(name)
   }
-  return names
+  return names ?? plan.names
 }
+
+const noSuchKey = (name: PropertyKey, path: Path): Refused =>
+  new Refused([...path, String(name)], "the schema has no such key")
 
 /** Writes an entry of a value, or finds that its absence is allowed and what it means. */
 const writeEntry = (
@@ -194,19 +202,18 @@ const writeEntry = (
   name: string,
   previous: Form | undefined,
   given: Record<string, unknown>,
-  path: Path
+  above: Path
 ): Form | undefined => {
   const entry = plan.fields.get(name) ?? plan.rest!
-  const at = Layout.entryPrefix(prefix, name, path)
-  const above = path.slice(0, -1)
-  const one: Record<string, unknown> = {}
-  if (has(given, name)) {
-    if (planFor(entry.plan, given[name]).kind !== "term") {
-      if (!plan.fields.has(name)) plan.checkKey?.(name, above)
-      return writeValue(writes, entry.plan, at, previous, given[name], path)
-    }
-    assign(one, name, given[name])
+  const path = [...above, name]
+  const at = (previous?.kind === "term" ? previous.keys?.prefix : undefined) ?? Layout.entryPrefix(prefix, name, path)
+  const isGiven = has(given, name)
+  if (isGiven && (entry.standsAlone || planFor(entry.plan, given[name]).kind !== "term")) {
+    if (entry === plan.rest) plan.checkKey?.(name, above)
+    return writeValue(writes, entry.plan, at, previous, given[name], path)
   }
+  const one: Record<string, unknown> = {}
+  if (isGiven) assign(one, name, given[name])
   const data = encode(entry.codec, one, above) as Record<string, unknown>
   const decoded = decode(entry.codec, data, above) as Record<string, unknown>
   const isStored = Object.hasOwn(data, name)
@@ -216,48 +223,27 @@ const writeEntry = (
   if (!isStored) return value === LEFT_OUT ? undefined : { kind: "absent", value }
   const term = planFor(entry.plan, given[name]) as TermPlan
   const kept = withUnknown(term, unknownOf(previous), data[name], path)
-  return {
-    kind: "term",
-    value,
-    pieces: writeData(writes, at, before, kept, path),
-    unknown: unknownIn(term.shape, kept)
-  }
+  const keys = keysOf(term, at, before)
+  const pieces = writeData(writes, at, keys, before, kept, path)
+  return { kind: "term", value, pieces, unknown: unknownIn(term.shape, kept), keys }
 }
 
 /** The value as a read gives it: named fields as the schema has them, other keys as the store has them (4). */
-const assignsForm = (
-  plan: AssignsPlan,
-  previous: AssignsForm | undefined,
-  written: ReadonlyMap<string, Form>,
-  path: Path
-): AssignsForm => {
-  const entries = new Map<string, Form>()
-  for (const name of inStoreOrder(previous, written)) entries.set(name, written.get(name)!)
+const assignsForm = (plan: AssignsPlan, entries: ReadonlyMap<string, Form>, path: Path): AssignsForm => {
   const out: Record<string, unknown> = {}
-  const put = (name: string, form: Form | undefined) => {
-    if (form !== undefined && form.value !== LEFT_OUT) assign(out, name, form.value)
+  for (const name of plan.names) putEntry(out, name, entries.get(name))
+  if (plan.rest !== undefined) {
+    for (const [name, form] of entries) if (!plan.fields.has(name)) putEntry(out, name, form)
   }
-  for (const name of plan.fields.keys()) put(name, entries.get(name))
-  if (plan.rest !== undefined) { for (const [name, form] of entries) if (!plan.fields.has(name)) put(name, form) }
   return { kind: "assigns", value: plan.close(out, path), entries }
 }
 
-/** Names that were there keep their order; new ones are sorted in between. */
-const inStoreOrder = (previous: AssignsForm | undefined, written: ReadonlyMap<string, Form>): Iterable<string> => {
-  const before: ReadonlyMap<string, Form> = previous?.entries ?? new Map()
-  const added = [...written.keys()].filter((name) => !before.has(name)).sort(compareNames)
-  const kept = [...before.keys()].filter((name) => written.has(name))
-  if (added.length === 0) return kept
-  const out: Array<string> = []
-  let at = 0
-  for (const name of kept) {
-    while (at < added.length && compareNames(added[at]!, name) < 0) out.push(added[at++]!)
-    out.push(name)
-  }
-  return out.concat(added.slice(at))
+const putEntry = (out: Record<string, unknown>, name: string, form: Form | undefined): void => {
+  if (form !== undefined && form.value !== LEFT_OUT) assign(out, name, form.value)
 }
 
-const compareNames = (a: string, b: string): number => Tuple.compare([a], [b])
+const inStoreOrder = (entries: ReadonlyMap<string, Form>): ReadonlyMap<string, Form> =>
+  new Map([...entries].sort(([a], [b]) => Tuple.compare([a], [b])))
 
 // --- components ---
 
@@ -270,139 +256,44 @@ const writeComponents = (
   value: unknown,
   path: Path
 ): ComponentsForm => {
-  if (!Array.isArray(value) || value.length < plan.least) throw refusal(plan.codec, value, path)
-  plan.check(value, path)
-  const change = changeOf(plan, previous, value, path)
-  if (change === undefined) return previous!
-  if (change.removed.length > 0 && change.removed.length === previous!.items.length) {
+  const change = (plan.isMap ? changeOfMap : changeOfList)(plan, previous, value, path)
+  if (previous === undefined) writes.set(Layout.componentsKey(prefix), EMPTY, path)
+  else if (change.removed.length + change.items.length === 0) return previous
+  const before: ById.ById<ItemForm> = previous?.items ?? ById.empty
+  if (change.removed.length > 0 && change.removed.length === ById.size(before)) {
     // nothing stays: one range costs less than one an item
     clearBelow(writes, prefix)
     return writeComponents(writes, plan, prefix, undefined, undefined, value, path)
   }
-  if (previous === undefined) writes.set(Layout.componentsKey(prefix), EMPTY, path)
-  for (const item of change.removed) {
-    const at = Layout.itemPrefix(prefix, item.id, path)
-    writes.clearRange(at, Layout.endOf(at))
-  }
-  const items = writeItems(writes, plan, prefix, previous?.items ?? [], change, itemsById(unknown), value, path)
-  const out = withPart(
-    previous?.value ?? [],
-    change,
-    items.slice(change.begin, change.end).map(({ form }) => form.value)
-  )
+  const moved = itemsById(plan, unknown)
+  const read: Array<unknown> = []
+  const items = ById.changed(before, (put) => {
+    for (const id of change.removed) {
+      const at = Layout.itemPrefix(prefix, id, path)
+      writes.clearRange(at, Layout.endOf(at))
+      put(id, undefined)
+    }
+    for (const { id, order, value } of change.items) {
+      const old = ById.get(before, id)
+      const here = [...path, id]
+      const at = Layout.itemPrefix(prefix, id, here)
+      if (order !== undefined && order !== old?.order) writes.set(at, Keys.fromText(order), here)
+      const form = writeValue(writes, plan.item, at, old?.form ?? movedFrom(moved, id), value, here)
+      if (order !== undefined || form !== old!.form) put(id, { order: order ?? old!.order, form })
+      read.push(form.value)
+    }
+  })
+  const out = change.valueWith(read)
   plan.check(out, path)
-  return { kind: "components", value: out, items }
+  return { kind: "components", value: out, items, last: change.last, taken: change.taken }
 }
 
 /** The items of plain data that is split now, by their ids (5). */
-const itemsById = (unknown: unknown): Record<string, unknown> => {
+const itemsById = (plan: ComponentsPlan, unknown: unknown): Record<string, unknown> => {
   const items: Record<string, unknown> = {}
-  if (Array.isArray(unknown)) {
-    for (const item of unknown) if (typeof item?.id === "string") assign(items, item.id, item)
-  }
-  return items
-}
-
-/** The part of a list that changed: all before `begin` and from `end` on is as it was. */
-interface Change {
-  readonly begin: number
-  readonly end: number
-  /** How many stand behind it. */
-  readonly tail: number
-  /** The ids in this part. */
-  readonly ids: ReadonlyArray<string>
-  /** Where those items were that were in this part before. */
-  readonly was: ReadonlyMap<string, number>
-  readonly removed: ReadonlyArray<ItemForm>
-}
-
-const changeOf = (
-  plan: ComponentsPlan,
-  previous: ComponentsForm | undefined,
-  value: ReadonlyArray<unknown>,
-  path: Path
-): Change | undefined => {
-  const old = previous?.value ?? []
-  const shorter = Math.min(old.length, value.length)
-  let begin = 0
-  while (begin < shorter && Object.is(old[begin], value[begin])) begin++
-  if (previous !== undefined && begin === old.length && begin === value.length) return undefined
-  let tail = 0
-  while (tail < shorter - begin && Object.is(old[old.length - 1 - tail], value[value.length - 1 - tail])) tail++
-  const end = value.length - tail
-  const items = previous?.items ?? []
-  const ids: Array<string> = []
-  const seen = new Set<string>()
-  for (let i = begin; i < end; i++) {
-    const id = (value[i] as { readonly id?: unknown } | null | undefined)?.id
-    if (typeof id !== "string") throw refusal(plan.codec, value, path)
-    if (seen.has(id)) throw twice(id, path)
-    seen.add(id)
-    ids.push(id)
-  }
-  const was = new Map<string, number>()
-  const removed: Array<ItemForm> = []
-  for (let i = begin; i < old.length - tail; i++) {
-    const item = items[i]!
-    if (seen.delete(item.id)) was.set(item.id, i)
-    else removed.push(item)
-  }
-  // ids that are new to this part must not be in the others
-  if (seen.size > 0) {
-    for (let i = 0; i < begin; i++) if (seen.has(items[i]!.id)) throw twice(items[i]!.id, path)
-    for (let i = old.length - tail; i < old.length; i++) if (seen.has(items[i]!.id)) throw twice(items[i]!.id, path)
-  }
-  return { begin, end, tail, ids, was, removed }
-}
-
-/** A list with another changed part. What did not change is copied as a block, and not gone through. */
-const withPart = <A>(before: ReadonlyArray<A>, { begin, end, tail }: Change, part: ReadonlyArray<A>): Array<A> => {
-  if (end + tail !== before.length) return before.slice(0, begin).concat(part, before.slice(before.length - tail))
-  const list = before.slice()
-  part.forEach((item, i) => list[begin + i] = item)
-  return list
-}
-
-const twice = (id: string, path: Path): Refused =>
-  new Refused(path, `two items have the id ${JSON.stringify(id)}: ids must differ within a list`)
-
-/** Writes the items of the changed part, and the places of those that are new, moved, or had to make room. */
-const writeItems = (
-  writes: Writes,
-  plan: ComponentsPlan,
-  prefix: Uint8Array,
-  before: ReadonlyArray<ItemForm>,
-  change: Change,
-  unknown: Record<string, unknown>,
-  value: ReadonlyArray<unknown>,
-  path: Path
-): ReadonlyArray<ItemForm> => {
-  const { begin, end, ids, was } = change
-  const stay = longestIncreasing(ids.flatMap((id) => was.get(id) ?? []))
-  // what each item of the new list was before
-  const old = withPart(before, change, ids.map((id) => was.has(id) ? before[was.get(id)!] : undefined))
-  const orders = stay.size === ids.length ?
-    undefined :
-    old.map((item, i) =>
-      item !== undefined && (i < begin || i >= end || stay.has(was.get(item.id)!)) ? item.order : undefined
-    )
-  const touched = orders === undefined ? change : fillOrders(orders, begin, end)
-  const items = old as Array<ItemForm>
-  for (let i = touched.begin; i < touched.end; i++) {
-    const item = old[i]
-    const isChanged = i >= begin && i < end
-    const id = isChanged ? ids[i - begin]! : item!.id
-    const order = orders === undefined ? item!.order : orders[i]!
-    const here = [...path, id]
-    const at = Layout.itemPrefix(prefix, id, here)
-    if (item?.order !== order) writes.set(at, Keys.fromText(order), here)
-    items[i] = {
-      id,
-      order,
-      form: isChanged
-        ? writeValue(writes, plan.item, at, item?.form ?? movedFrom(unknown, id), value[i], here)
-        : item!.form
-    }
+  for (const item of Array.isArray(unknown) ? unknown : []) {
+    const id = idOf(plan, item)
+    if (typeof id === "string") assign(items, id, item)
   }
   return items
 }
