@@ -10,8 +10,12 @@ import { once } from "node:events"
 import { findFoundationDb, whySkipped } from "../scripts/foundationDb.mjs"
 import { type FdbPackage, type FdbTransaction, importPackage } from "../src/internal/foundationdb/package.ts"
 import { startCluster } from "../test/foundationdb/throwawayCluster.ts"
+import { median } from "./median.ts"
 
-const ROUNDS = 4
+/** Rounds are short and take turns, and the one in the middle counts; the first ones are the compiler's. */
+const ROUNDS = 41
+const WARM_ROUNDS = 30
+const ROUND_CALLS = 100
 const CALLS = 500
 const CALLERS = 64
 const CASTS = 10_000
@@ -57,7 +61,8 @@ const counting = (backend: Backend.Backend["Service"], counted: { conflicts: num
         Effect.sync(() => {
           if (error.reason._tag === "Conflict") counted.conflicts++
         })),
-    close: () => driver.close()
+    close: () => driver.close(),
+    guesses: driver.guesses
   }))
 })
 
@@ -74,27 +79,28 @@ const tenantOn = (clusterFile: string, path: ReadonlyArray<string>) =>
     ))
   )
 
-/** A read and a write of one key, by the package alone. */
-const bare = async (clusterFile: string, count: number): Promise<number> => {
-  const fdb = await importPackage() as FdbPackage & {
+/** Succeeds with a round of transactions that read and write one key, by the package alone. */
+const bare = Effect.fnUntraced(function*(clusterFile: string) {
+  const fdb = (yield* Effect.promise(importPackage)) as FdbPackage & {
     readonly open: (clusterFile: string) => {
       readonly doTn: (body: (transaction: FdbTransaction) => Promise<void>) => Promise<void>
       readonly close: () => void
     }
   }
-  const db = fdb.open(clusterFile)
+  const db = yield* Effect.acquireRelease(
+    Effect.sync(() => fdb.open(clusterFile)),
+    (open) => Effect.sync(() => open.close())
+  )
   const key = Buffer.from("bench-bare")
-  const start = performance.now()
-  for (let i = 0; i < count; i++) {
-    await db.doTn(async (transaction) => {
-      const value = await transaction.get(key)
-      transaction.set(key, Buffer.from(String(Number(value === undefined ? 0 : Buffer.from(value).toString()) + 1)))
-    })
-  }
-  const millis = performance.now() - start
-  db.close()
-  return millis / count
-}
+  return Effect.promise(async () => {
+    for (let i = 0; i < ROUND_CALLS; i++) {
+      await db.doTn(async (transaction) => {
+        const value = await transaction.get(key)
+        transaction.set(key, Buffer.from(String(Number(value === undefined ? 0 : Buffer.from(value).toString()) + 1)))
+      })
+    }
+  })
+})
 
 /** Many callers at once; succeeds with the time of the longest call. */
 const many = (server: Counter["Service"]) =>
@@ -114,18 +120,12 @@ const single = (clusterFile: string) =>
   Effect.gen(function*() {
     const inline = yield* Counter.start(behaviour, { tuid: ["inline"] })
     const queued = yield* Counter.start(behaviour, { tuid: ["queued"], consumeK: 100 })
-    yield* Effect.repeat(inline.call("Add", { by: 1 }), { times: 200 })
-    yield* Effect.repeat(queued.call("Add", { by: 1 }), { times: 100 })
-    yield* Effect.promise(() => bare(clusterFile, 200))
-    // they take turns, and the best turn counts: what disturbs one for a while disturbs the others, too
-    let [base, one, two] = [Infinity, Infinity, Infinity]
     const calls = (server: Counter["Service"]) =>
-      Effect.map(time(Effect.repeat(server.call("Add", { by: 1 }), { times: CALLS - 1 })), (millis) => millis / CALLS)
-    for (let round = 0; round < ROUNDS; round++) {
-      base = Math.min(base, yield* Effect.promise(() => bare(clusterFile, CALLS)))
-      one = Math.min(one, yield* calls(inline))
-      two = Math.min(two, yield* calls(queued))
-    }
+      time(Effect.replicateEffect(server.call("Add", { by: 1 }), ROUND_CALLS, { discard: true }))
+    const round = Effect.all([time(yield* bare(clusterFile)), calls(inline), calls(queued)])
+    const rounds = (yield* Effect.replicateEffect(round, WARM_ROUNDS + ROUNDS)).slice(WARM_ROUNDS)
+    const millisOf = (at: number) => median(rounds.map((times) => times[at]!)) / ROUND_CALLS
+    const [base, one, two] = [millisOf(0), millisOf(1), millisOf(2)]
     row("", "ms", "")
     row("bare transaction: one read, one write", base.toFixed(3))
     row("call, inline", one.toFixed(3), `${(one / base).toFixed(2)} x bare`)

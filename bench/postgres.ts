@@ -18,6 +18,7 @@ import { startServer } from "../test/postgres/throwawayServer.ts"
 import { effectDgen, graphileWorker, pgBoss } from "./jobsContenders.ts"
 import { compare } from "./jobsMeasures.ts"
 import { connectionOf } from "./jobsServers.ts"
+import { median } from "./median.ts"
 import { clusterAdd, clusterLayer } from "./postgresCluster.ts"
 
 const options = parseArgs({
@@ -75,8 +76,6 @@ const each = (effect: Effect.Effect<unknown, unknown>, callers: number, millis: 
     yield* Effect.all(Array.from({ length: callers }, () => caller), { concurrency: "unbounded" })
     return (performance.now() - start) / count
   })
-
-const median = (values: ReadonlyArray<number>): number => values.toSorted((a, b) => a - b)[values.length >> 1]!
 
 const row = (name: string, millis: number, ratio: string) =>
   console.log(name.padEnd(56) + `${millis.toFixed(3)} ms`.padStart(12) + ratio.padStart(24))

@@ -47,6 +47,7 @@ export const makeFake = (): Fake => {
     const mutations: Array<Backend.Mutation> = []
     const reads: Array<Backend.KeyRange> = []
     const watches: Array<Backend.WatchRequest> = []
+    let isPast = false
     let cancel: () => void = () => {}
     const cancelled = new Promise<never>((_, reject) => {
       cancel = () => reject(fdbError(1025))
@@ -71,7 +72,7 @@ export const makeFake = (): Fake => {
         ? []
         : [Keys.single(mutation.key)]
     const commit = () =>
-      ofStore(driver.commit(
+      isPast && reads.length > 0 ? Promise.reject(fdbError(1007)) : ofStore(driver.commit(
         { mutations, readConflicts: reads, writeConflicts: mutations.flatMap(conflictOf), watches },
         () => {}
       )).then(stamp)
@@ -96,6 +97,11 @@ export const makeFake = (): Fake => {
           bytes.writeBigUInt64BE(version)
           return bytes
         }),
+      // the store in memory begins no snapshot in the past: such a one is too old, as it may be on a cluster
+      setReadVersion: (version) => {
+        fake.calls.push("setReadVersion")
+        isPast = Buffer.from(version).readBigUInt64BE() < Effect.runSync(driver.readVersion)
+      },
       getVersionstamp: () => {
         const promise = new Promise<Uint8Array>((resolve, reject) => {
           stamp = resolve

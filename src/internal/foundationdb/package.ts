@@ -57,6 +57,7 @@ export interface FdbTransaction {
   readonly addReadConflictRange: (begin: Uint8Array, end: Uint8Array) => void
   readonly watch: (key: Uint8Array, options: { readonly throwAllErrors: boolean }) => FdbWatch
   readonly getReadVersion: () => Promise<Uint8Array>
+  readonly setReadVersion: (version: Uint8Array) => void
   readonly getVersionstamp: () => { readonly promise: Promise<Uint8Array> }
   readonly rawCommit: () => Promise<void>
   readonly rawCancel: () => void

@@ -14,6 +14,7 @@ import * as Effect from "effect/Effect"
 import { BackendError, Closed } from "../../BackendError.ts"
 import { type Doing, toBackendError, toConnectError } from "./errors.ts"
 import type { FdbDatabase, FdbPackage, FdbTransaction, FdbWatch } from "./package.ts"
+import { Recent } from "./recent.ts"
 
 /** How a layer connects. */
 export interface Settings {
@@ -46,6 +47,7 @@ export const closedError = (): BackendError =>
 
 export class FoundationDbSession {
   readonly fdb: FdbPackage
+  readonly recent = new Recent()
   readonly #database: FdbDatabase
   readonly #settings: Settings
   readonly #reading = new Set<FdbTransaction>()

@@ -10,14 +10,28 @@
  * 4. A watch is armed after the mutations, so it compares with what they write. It is told of nothing before the commit
  *    succeeded; after a commit that failed, never.
  * 5. A commit that writes nothing asks the cluster for nothing, unless it arms watches: what was read is durable.
+ * 6. It takes guesses until it reads. They are read beside its first read, or before its commit, and nothing is answered or committed
+ *    unless all were right.
+ * 7. One that writes, arms no watch and has not read borrows its version (`recent.ts`). Its guesses are then read from the past, so
+ *    all of them are read conflicts, also those that it has read by snapshot.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
-import type { CommitRequest, DriverTransaction, KeyValue, Mutation, WatchRequest } from "../../Backend.ts"
+import type {
+  CommitRequest,
+  DriverTransaction,
+  Guesses,
+  KeyRange,
+  KeyValue,
+  Mutation,
+  WatchRequest
+} from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
 import * as Keys from "../data/keys.ts"
+import { sameValue } from "../stores/acceptedCommit.ts"
+import { badGuess, type Guess, guessAt, isGuessedEmpty } from "../stores/guesses.ts"
 import { toBackendError } from "./errors.ts"
-import type { FdbPackage, FdbTransaction } from "./package.ts"
+import type { FdbPackage, FdbRows, FdbTransaction } from "./package.ts"
 import type { FoundationDbSession } from "./session.ts"
 
 /** The longest row limit that the client takes; more rows than that do not fit a transaction's time. */
@@ -60,6 +74,10 @@ const apply = (fdb: FdbPackage, transaction: FdbTransaction, mutation: Mutation)
   }
 }
 
+/** Like `Promise.all`, when all have settled: the session counts them as one operation. */
+const allOf = (promises: ReadonlyArray<Promise<unknown>>) =>
+  Promise.allSettled(promises).then(() => Promise.all(promises))
+
 /** A watch between its request and the end of its commit (4). */
 interface Arming {
   readonly succeeded: () => void
@@ -97,12 +115,15 @@ const arm = (session: FoundationDbSession, transaction: FdbTransaction, request:
   }
 }
 
-class FoundationDbTransaction implements DriverTransaction {
+class FoundationDbTransaction implements DriverTransaction, Guesses {
   readonly #session: FoundationDbSession
   readonly #transaction: FdbTransaction
   readonly #snapshot: FdbTransaction
   #startedMillis: number | undefined
   #committed = false
+  #guesses: Map<string, Guess> | undefined
+  /** The read of the guesses, once it is asked for. */
+  #checked: Promise<unknown> | undefined
   readonly #elapsedMillis = () => this.#startedMillis === undefined ? 0 : performance.now() - this.#startedMillis
 
   constructor(session: FoundationDbSession, transaction: FdbTransaction) {
@@ -111,11 +132,30 @@ class FoundationDbTransaction implements DriverTransaction {
     this.#snapshot = transaction.snapshot()
   }
 
+  get guesses(): Guesses {
+    return this
+  }
+
+  guess(range: KeyRange, value: Uint8Array | undefined): boolean {
+    if (this.#startedMillis !== undefined || this.#session.recent.version === undefined) return false
+    if (guessAt(this.#guesses, range.begin) !== undefined) return false
+    this.#guesses ??= new Map()
+    this.#guesses.set(Keys.toText(range.begin), { range, value })
+    return true
+  }
+
+  /** The cluster does not say whether others have committed. */
+  guessVersion(): undefined {
+    return undefined
+  }
+
   get readVersion(): Effect.Effect<bigint, BackendError> {
     return Effect.map(this.#read(() => this.#transaction.getReadVersion()), toVersion)
   }
 
   get(key: Uint8Array): Effect.Effect<Uint8Array | undefined, BackendError> {
+    const guess = guessAt(this.#guesses, key)
+    if (guess !== undefined) return Effect.succeed(guess.value)
     return Effect.map(
       this.#read(() => this.#snapshot.get(key)),
       (value) => value === undefined ? undefined : plain(value)
@@ -127,11 +167,17 @@ class FoundationDbTransaction implements DriverTransaction {
     end: Uint8Array,
     options: { readonly limit: number; readonly reverse: boolean }
   ): Effect.Effect<ReadonlyArray<KeyValue>, BackendError> {
+    if (isGuessedEmpty(this.#guesses, { begin, end })) return Effect.succeed([])
     return this.#rows(begin, end, options.limit, options.reverse, 1, [])
   }
 
   commit(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
-    return Effect.suspend(() => request.mutations.length === 0 ? this.#commitRead(request) : this.#commitWrite(request))
+    return Effect.suspend(() => {
+      const writes = request.mutations.length > 0
+      const isLent = writes && request.watches.length === 0 && this.#borrow()
+      const commit = () => writes ? this.#commitWrite(request, isLent) : this.#commitRead(request)
+      return this.#guesses === undefined ? commit() : Effect.flatMap(this.#read(() => Promise.resolve()), commit)
+    })
   }
 
   close(): void {
@@ -141,8 +187,42 @@ class FoundationDbTransaction implements DriverTransaction {
   #read<A>(operation: () => Promise<A>): Effect.Effect<A, BackendError> {
     return Effect.suspend(() => {
       this.#startedMillis ??= performance.now()
-      return this.#session.run(operation, "read", this.#elapsedMillis)
+      const guesses = this.#guesses
+      if (guesses === undefined) return this.#session.run(operation, "read", this.#elapsedMillis)
+      const checked = () => {
+        this.#checked ??= allOf(Array.from(guesses.values(), (guess) => this.#check(guess)))
+        return allOf([this.#checked, Promise.resolve().then(operation)]).then(([, value]) => value as A)
+      }
+      return this.#session.run(checked, "read", this.#elapsedMillis)
     })
+  }
+
+  async #check({ range: { begin, end }, value }: Guess): Promise<void> {
+    const isRight = value === undefined
+      ? await this.#part(begin, end, 1, false, 1).then(({ more, results }) => results.length === 0 && !more)
+      : sameValue(await this.#snapshot.get(begin), value)
+    if (!isRight) throw badGuess()
+  }
+
+  /** Takes the layer's newest version for its snapshot, if it may (7). */
+  #borrow(): boolean {
+    const version = this.#startedMillis === undefined ? this.#session.recent.version : undefined
+    if (version !== undefined) this.#transaction.setReadVersion(version)
+    return version !== undefined
+  }
+
+  #part(begin: Uint8Array, end: Uint8Array, limit: number, reverse: boolean, part: number): Promise<FdbRows> {
+    const { StreamingMode, keySelector } = this.#session.fdb
+    return this.#snapshot.getRangeNative(
+      keySelector.firstGreaterOrEqual(begin),
+      keySelector.firstGreaterOrEqual(end),
+      // none for the client is 0
+      limit > ROW_LIMIT ? 0 : limit,
+      0,
+      StreamingMode.WantAll,
+      part,
+      reverse
+    )
   }
 
   /** The rows of a range come in parts. */
@@ -154,19 +234,7 @@ class FoundationDbTransaction implements DriverTransaction {
     part: number,
     before: Array<KeyValue>
   ): Effect.Effect<ReadonlyArray<KeyValue>, BackendError> {
-    const { StreamingMode, keySelector } = this.#session.fdb
-    const read = this.#read(() =>
-      this.#snapshot.getRangeNative(
-        keySelector.firstGreaterOrEqual(begin),
-        keySelector.firstGreaterOrEqual(end),
-        // none for the client is 0
-        limit > ROW_LIMIT ? 0 : limit,
-        0,
-        StreamingMode.WantAll,
-        part,
-        reverse
-      )
-    )
+    const read = this.#read(() => this.#part(begin, end, limit, reverse, part))
     return Effect.flatMap(read, ({ more, results }) => {
       for (const [key, value] of results) before.push({ key: plain(key), value: plain(value) })
       const left = limit - results.length
@@ -186,10 +254,12 @@ class FoundationDbTransaction implements DriverTransaction {
     return this.#armed(request, () => Effect.as(commit, none))
   }
 
-  #commitWrite(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
+  #commitWrite(request: CommitRequest, isLent: boolean): Effect.Effect<Uint8Array, BackendError> {
     const transaction = this.#transaction
+    const { recent } = this.#session
+    const guessed = isLent ? Array.from(this.#guesses?.values() ?? [], ({ range }) => range) : []
     try {
-      for (const { begin, end } of request.readConflicts) transaction.addReadConflictRange(begin, end)
+      for (const { begin, end } of [...request.readConflicts, ...guessed]) transaction.addReadConflictRange(begin, end)
       for (const mutation of request.mutations) apply(this.#session.fdb, transaction, mutation)
     } catch (cause) {
       return Effect.fail(toBackendError(cause, "read", this.#elapsedMillis()))
@@ -201,7 +271,10 @@ class FoundationDbTransaction implements DriverTransaction {
         // of a commit that fails it says only that there is none, and it may say so first
         return transaction.rawCommit().then(() => stamp.promise)
       }
-      return Effect.map(this.#session.run(commit, "commit", this.#elapsedMillis), plain)
+      return Effect.onExitPrimitive(
+        Effect.map(this.#session.run(commit, "commit", this.#elapsedMillis), plain),
+        (exit) => void (Exit.isSuccess(exit) ? recent.committed(exit.value, isLent) : recent.failed())
+      )
     })
   }
 

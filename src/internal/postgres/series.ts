@@ -12,10 +12,11 @@
  */
 import * as Keys from "../data/keys.ts"
 import { sameValue } from "../stores/acceptedCommit.ts"
+import type { Guess } from "../stores/guesses.ts"
 import { ReadCache } from "../stores/readCache.ts"
 import { KEY_BYTES } from "./lanes.ts"
 import * as Literals from "./literals.ts"
-import type { Asked, Guess, Place } from "./steps.ts"
+import type { Asked, Place } from "./steps.ts"
 
 /** After so many commits a series is likely to go on: one that is taken to follow, and does not, costs a message more. */
 export const SERIES_COMMITS = 16

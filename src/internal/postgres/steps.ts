@@ -10,15 +10,10 @@
 import type { KeyRange } from "../../Backend.ts"
 import { addBytes } from "../data/counters.ts"
 import * as Keys from "../data/keys.ts"
+import type { Guess } from "../stores/guesses.ts"
 import { type Effects, rangeOf } from "./effects.ts"
 import { KEY_BYTES, type Lane } from "./lanes.ts"
 import * as Literals from "./literals.ts"
-
-/** That a range is empty, or the value of the one key that it is. */
-export interface Guess {
-  readonly range: KeyRange
-  readonly value: Uint8Array | undefined
-}
 
 /** What a step needs to know of a request. */
 export interface Asked {

@@ -16,9 +16,9 @@ import * as Effect from "effect/Effect"
 import type { CommitRequest, DriverTransaction, Guesses, KeyRange, KeyValue, WatchRequest } from "../../Backend.ts"
 import { TRANSACTION_LIMIT_MILLIS } from "../../Backend.ts"
 import { BackendError, InvalidArgument } from "../../BackendError.ts"
-import { equalsBytes } from "../../Tuple.ts"
 import * as Keys from "../data/keys.ts"
 import { sameValue } from "../stores/acceptedCommit.ts"
+import { type Guess, guessAt, isGuessedEmpty } from "../stores/guesses.ts"
 import { immediate } from "../stores/immediate.ts"
 import type { Commits, Committed } from "./commits.ts"
 import { type Effects, effectsOf } from "./effects.ts"
@@ -26,7 +26,7 @@ import { closedError, conflict, overTime, toBackendError } from "./errors.ts"
 import { KEY_BYTES, type Lane, laneOf } from "./lanes.ts"
 import type { Pool } from "./pool.ts"
 import type { Snapshot, Snapshots } from "./snapshots.ts"
-import type { Asked, Guess } from "./steps.ts"
+import type { Asked } from "./steps.ts"
 import type { Versions } from "./versions.ts"
 import type { Watching } from "./watching.ts"
 
@@ -119,7 +119,7 @@ export class PostgresTransaction implements DriverTransaction, Guesses {
   }
 
   get(key: Uint8Array): Effect.Effect<Uint8Array | undefined, BackendError> {
-    const guess = this.#guesses?.get(Keys.toText(key))
+    const guess = guessAt(this.#guesses, key)
     if (guess !== undefined) return Effect.succeed(guess.value)
     return Effect.map(this.#ask(key, undefined), (rows) => rows[0]?.value)
   }
@@ -129,8 +129,7 @@ export class PostgresTransaction implements DriverTransaction, Guesses {
     end: Uint8Array,
     { limit, reverse }: { readonly limit: number; readonly reverse: boolean }
   ): Effect.Effect<ReadonlyArray<KeyValue>, BackendError> {
-    const guess = this.#guesses?.get(Keys.toText(begin))
-    if (guess !== undefined && guess.value === undefined && equalsBytes(guess.range.end, end)) return Effect.succeed([])
+    if (isGuessedEmpty(this.#guesses, { begin, end })) return Effect.succeed([])
     return this.#ask(undefined, { begin, end }, limit, reverse)
   }
 

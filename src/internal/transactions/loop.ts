@@ -23,9 +23,10 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
 import { type CommitRequest, type DriverTransaction, TRANSACTION_LIMIT_MILLIS } from "../../Backend.ts"
-import { BackendError, Conflict } from "../../BackendError.ts"
+import type { BackendError } from "../../BackendError.ts"
 import * as Keys from "../data/keys.ts"
 import { report } from "../observing/unforeseen.ts"
+import { badGuess } from "../stores/guesses.ts"
 import { isAnswered, takeStep } from "../stores/immediate.ts"
 import { isDeep, nested } from "../stores/nesting.ts"
 import { refusalIn } from "./callback.ts"
@@ -357,7 +358,7 @@ const settleFailure = <A, E>(
   const exit = Exit.failCause(cause)
   if (Cause.hasInterrupts(cause)) {
     // a body may have interrupted itself for a wrong guess; a fiber that another one interrupts ends before its next try
-    return Effect.succeed(state.hasGuessed ? failed(unchecked(), false) : { _tag: "Done", exit })
+    return Effect.succeed(state.hasGuessed ? failed(badGuess(), false) : { _tag: "Done", exit })
   }
   const fence = slot?.isAwaited === true ? slot.fence(state.operationId) : undefined
   return Effect.match(state.driver.commit(fence ?? EMPTY, () => {}), {
@@ -368,9 +369,6 @@ const settleFailure = <A, E>(
     onFailure: (error): Try<A, E> => failed(error, fence !== undefined)
   })
 }
-
-const unchecked = (): BackendError =>
-  new BackendError({ reason: new Conflict({ message: "what this try guessed may not be so: run it again" }) })
 
 const EMPTY: CommitRequest = { mutations: [], readConflicts: [], writeConflicts: [], watches: [] }
 

@@ -31,7 +31,7 @@ import {
 import * as BackendError from "../../BackendError.ts"
 import { addBytes } from "../data/counters.ts"
 import * as Keys from "../data/keys.ts"
-import { isAnswered, takeStep } from "../stores/immediate.ts"
+import { allReads, isAnswered, takeStep } from "../stores/immediate.ts"
 import { Overlay } from "./overlay.ts"
 import { TryRequest } from "./request.ts"
 
@@ -214,12 +214,14 @@ export class TransactionState {
     if (!this.target.backend.commitCanBeUnknown) return Effect.void
     if (this.isRefused()) return this.#die()
     const fetched = this.#fetched ??= new Map()
-    return Effect.forEach(keys(), (key) =>
-      this.#checkKey(key)
-        ? Effect.map(this.#guard(this.driver.get(key)), (value) => {
-          fetched.set(Keys.toText(key), value)
-        })
-        : this.#die(), { concurrency: "unbounded", discard: true })
+    const missing = keys().filter((key) => !fetched.has(Keys.toText(key)))
+    if (missing.length === 0) return Effect.void
+    if (!missing.every((key) => this.#checkKey(key))) return this.#die()
+    return Effect.asVoid(allReads(
+      missing.map((key) =>
+        Effect.mapEager(this.#guard(this.driver.get(key)), (value) => fetched.set(Keys.toText(key), value))
+      )
+    ))
   }
 
   getRange(

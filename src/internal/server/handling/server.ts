@@ -31,6 +31,7 @@ import type { Behaviour, Definition, Effects, Options } from "../definition/mode
 import * as Heads from "../kept/head.ts"
 import { identityOf, type ServerKeys } from "../kept/layout.ts"
 import { headOf, Outdated, readState, writeHead, writeName } from "../kept/state.ts"
+import { Arriving } from "../sending/arriving.ts"
 import { atRest } from "./gauges.ts"
 import { metricsOf, type ServerMetrics } from "./metrics.ts"
 import type { PureRunner } from "./purity.ts"
@@ -50,6 +51,8 @@ export interface Server extends Ending {
   readonly keys: ServerKeys
   readonly codec: StateCodec.StateCodec<unknown>
   readonly inFlight: InFlight
+  /** Where it has a consumer of its own, on a store across a network. */
+  readonly arriving: Arriving | undefined
   /** What the server was started in: for its metrics. */
   readonly context: Context.Context<never>
   /** Whether a host runs it: any message makes it, and its entry says that it has something to do. */
@@ -134,6 +137,7 @@ export const make = (
     | "isHosted"
     | "codec"
     | "inFlight"
+    | "arriving"
     | "onEnd"
     | "metrics"
     | "ended"
@@ -157,6 +161,7 @@ export const make = (
   name: `${parts.definition.name} ${parts.keys.tuidText}`,
   codec: StateCodec.make(parts.definition.state),
   inFlight: new InFlight(),
+  arriving: parts.host === undefined && parts.tenant.backend.commitCanBeUnknown ? new Arriving() : undefined,
   onEnd: undefined,
   metrics: metricsOf(parts.definition.name),
   ended: Deferred.makeUnsafe<End>(),

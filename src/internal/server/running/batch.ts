@@ -98,6 +98,8 @@ export type Batch =
     readonly actions: ReadonlyArray<Asked>
     readonly acquired: Acquired | undefined
     readonly count: number
+    /** Whether it had room for more messages than it found. */
+    readonly isAll: boolean
     /** Whether the server has nothing else to do, and its entry is gone. */
     readonly rests: boolean
   }
@@ -139,7 +141,12 @@ const runBatch = Effect.fnUntracedEager(function*(
   const [bytes, peeked] = yield* allReads([
     state.get(server.keys.head),
     // one more than it takes shows whether these are the last ones
-    Queue.peek(state, server.keys, server.isHosted ? pace.limit + 1 : pace.limit)
+    Queue.peek(state, server.keys, server.isHosted ? pace.limit + 1 : pace.limit),
+    state.prefetch(() =>
+      server.arriving?.take().slice(0, pace.limit).map(({ id, instance, millis }) =>
+        server.keys.waitingKey(millis, instance, id)
+      ) ?? []
+    )
   ])
   if (bytes === undefined && !server.isHosted) return { _tag: "Gone" }
   // it was told to end while this was read: what waits is for the next one who runs it
@@ -391,6 +398,7 @@ const runItems = Effect.fnUntracedEager(function*(
     actions,
     acquired: lock && { lock, input: last!.input, span: last!.handled.span, ...saved },
     count: taken,
+    isAll: taken === seen && seen < pace.limit,
     rests
   }
 })

@@ -221,6 +221,7 @@ const live = Effect.fnUntraced(function*(server: Server) {
   while (!isEnded(server)) {
     const exit = yield* turnAndWait(server, pace, idle)
     if (Exit.isSuccess(exit)) {
+      if (server.arriving !== undefined && exit.value._tag === "Done" && exit.value.isAll) yield* server.arriving.next
       // most turns follow a success, and a schedule that has not begun starts nowhere else
       if (isStepped) step = yield* Schedule.toStepWithSleep(restart)
       isStepped = false

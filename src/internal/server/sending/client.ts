@@ -27,6 +27,7 @@ import { type Addressed, identityOf, problemOfTuid, ServerKeys } from "../kept/l
 import { headOf, named, readState } from "../kept/state.ts"
 import * as Answers from "./answerCodec.ts"
 import { markWaiting } from "./answering.ts"
+import type { Arriving } from "./arriving.ts"
 import { unlessCut } from "./cutting.ts"
 import { awaitKey, result } from "./keyed.ts"
 import { check, type Checked, checkKey, encodeCasts, push, roomOf, sentNow, toBytes } from "./messages.ts"
@@ -63,6 +64,8 @@ export interface Located {
   readonly definition: Definition
   readonly tenant: Tenant["Service"]
   readonly keys: ServerKeys
+  /** Of a handle whose consumer waits for its calls. */
+  readonly arriving?: Arriving | undefined
 }
 
 /** A call that is registered with its tenant's layer (1). */
@@ -132,7 +135,8 @@ export const queued = Effect.fnUntraced(
       markWaiting(state, keys, call.caller)
       push(state, keys, [item], attempts)
     }
-    yield* tenant.pushes.push(item.length, write, isTried ? undefined : roomOf(located, 1))
+    const pushed = tenant.pushes.push(item.length, write, isTried ? undefined : roomOf(located, 1))
+    yield* located.arriving?.during(call.caller, pushed) ?? pushed
     const answer = yield* awaitAnswer(located, call)
     return checked.key !== undefined && Answers.isWaits(answer) ? yield* withKey(located, checked.key) : answer
   }
