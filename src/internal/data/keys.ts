@@ -15,14 +15,30 @@ const HEAP_BYTES = 64
 /** Where a short key is copied to for a native function. */
 const outside = Buffer.allocUnsafeSlow(HEAP_BYTES)
 
-const Text = Symbol("effect-dgen/data/text")
+/** A constructor that returns what it is given: a class that extends it adds its fields to that. */
+const Given = function(given: object) {
+  return given
+} as unknown as new(given: object) => object
 
-/** Has a key that is used again and again, and never changed, keep its string: maps know that one at a glance. */
-export const lasting = (key: Uint8Array): Uint8Array => Object.defineProperty(key, Text, { value: toText(key) })
+/** A key's string in a private field: nobody else sees it, and it is added much faster than a property is defined. */
+class WithText extends Given {
+  readonly #text: string
+
+  constructor(key: Uint8Array) {
+    super(key)
+    this.#text = textUpTo(key, key.length)
+  }
+
+  static of(key: Uint8Array): string {
+    return #text in key ? (key as WithText).#text : textUpTo(key, key.length)
+  }
+}
+
+/** Has a new key that is used again and again, and never changed, keep its string: maps know that one at a glance. */
+export const lasting = (key: Uint8Array): Uint8Array => new WithText(key) as unknown as Uint8Array
 
 /** The string of a key. */
-export const toText = (key: Uint8Array): string =>
-  (key as { readonly [Text]?: string })[Text] ?? textUpTo(key, key.length)
+export const toText = (key: Uint8Array): string => WithText.of(key)
 
 /** The string of the first bytes. */
 export const textUpTo = (bytes: Uint8Array, length: number): string => {

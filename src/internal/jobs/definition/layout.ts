@@ -158,7 +158,7 @@ export class JobKeys {
   /** What happens to a job asks for its key again and again. An id that its owner can change is not remembered. */
   job(id: Tuple.Element): Uint8Array {
     if (this.#lastJob !== undefined && Object.is(id, this.#lastId)) return this.#lastJob
-    const key = Tuple.pack([id], this.jobs)
+    const key = Keys.lasting(Tuple.pack([id], this.jobs))
     if (typeof id === "object") return key
     this.#lastId = id
     return this.#lastJob = key
@@ -292,7 +292,7 @@ export class JobKeys {
   }
 
   seq(id: Tuple.Element): Uint8Array {
-    return Tuple.pack([id], this.seqs)
+    return Keys.lasting(Tuple.pack([id], this.seqs))
   }
 
   activityEntry(stamp: Uint8Array): Uint8Array {

@@ -183,14 +183,12 @@ export const changeAndUnpark = (
 }
 
 /**
- * The counter of a key of which nothing runs any more is cleared: keys may be as many as jobs. Only who ends the last
- * run of a key reads it in a way that conflicts.
+ * The counter of a key of which nothing runs any more is cleared: keys may be as many as jobs. The read conflicts: of two
+ * who end the last two runs at the same time, neither would clear it.
  */
 export const clearHeld = ({ keys, state }: Place, key: Tuple.Element): Effect.Effect<void> => {
   const at = keys.held(key)
-  const ifNone = (isSnapshot: boolean, then: Effect.Effect<void>) =>
-    Effect.flatMap(state.get(at, isSnapshot), (bytes) => Counters.read(bytes) <= 0 ? then : Effect.void)
-  return ifNone(true, ifNone(false, Effect.sync(() => state.clear(at))))
+  return Effect.map(state.get(at), (bytes) => Counters.read(bytes) <= 0 ? state.clear(at) : undefined)
 }
 
 /** What is parked of a key, by kind: each is in its order. */

@@ -221,7 +221,7 @@ export class ServerKeys implements QueueKeys {
   }
 
   waitingKey(millis: number, caller: Uint8Array, id: number): Uint8Array {
-    return Tuple.pack([millis, caller, id], this.waiting)
+    return Keys.lasting(Tuple.pack([millis, caller, id], this.waiting))
   }
 
   /** The messages that are under a lock, or were when it was broken. */
