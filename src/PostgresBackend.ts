@@ -110,23 +110,22 @@ const configOf = (options: Options, millis: number, url: unknown): PgConfig => (
 
 const isUrl = (url: unknown): boolean => typeof url === "string" && /^postgres(ql)?:\/\//.test(url)
 
+const problemOfSchema = (schema: unknown): string | undefined =>
+  typeof schema !== "string" || schema === "" || Buffer.byteLength(schema) > NAME_BYTES ||
+    /[\0\\]|\$\$|^pg_/.test(schema)
+    ? `schema must be a name of 1 to ${NAME_BYTES} bytes without backslashes or $$ that does not begin with pg_, not ` +
+      JSON.stringify(schema)
+    : undefined
+
 const settingsOf = Effect.fnUntraced(function*(options: Options): Effect.fn.Return<Settings, BackendError> {
   const url = plain(options.url)
   const listen = options.listen === undefined ? url : plain(options.listen.url)
   if ((url !== undefined && !isUrl(url)) || (options.listen !== undefined && !isUrl(listen))) {
     return yield* invalid("a url must be a text such as postgres://user:password@host:5432/database")
   }
-  const schema: unknown = options.schema ?? SCHEMA
-  if (
-    typeof schema !== "string" || schema === "" || Buffer.byteLength(schema) > NAME_BYTES ||
-    /[\0\\]|\$\$/.test(schema) ||
-    schema.startsWith("pg_")
-  ) {
-    return yield* invalid(
-      `schema must be a name of 1 to ${NAME_BYTES} bytes without backslashes or $$ that does not begin with pg_, not ` +
-        JSON.stringify(schema)
-    )
-  }
+  const schema = options.schema ?? SCHEMA
+  const problem = problemOfSchema(schema)
+  if (problem !== undefined) return yield* invalid(problem)
   const maxConnections = options.maxConnections ?? MAX_CONNECTIONS
   if (!Number.isInteger(maxConnections) || maxConnections < MIN_CONNECTIONS || maxConnections > CONNECTIONS_LIMIT) {
     return yield* invalid(
@@ -151,12 +150,16 @@ const settingsOf = Effect.fnUntraced(function*(options: Options): Effect.fn.Retu
 
 /**
  * The statements that make a store, for a database whose application may not make tables itself: run them once, as a role that
- * may, and build the layer with `migrate: false`.
+ * may, and build the layer with `migrate: false`. Throws a `BackendError` for a name that the layer would refuse.
  *
  * @since 0.1.0
  * @category migrations
  */
-export const sql = (schema: string = SCHEMA): string => `${statements(schema).join(";\n\n")};\n`
+export const sql = (schema: string = SCHEMA): string => {
+  const problem = problemOfSchema(schema)
+  if (problem === undefined) return `${statements(schema).join(";\n\n")};\n`
+  throw new BackendError({ reason: new InvalidArgument({ message: `PostgresBackend.sql: ${problem}` }) })
+}
 
 /**
  * Vacuums the tables of a store, for who does not want to wait for autovacuum; programs go on meanwhile. Fails with

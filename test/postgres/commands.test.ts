@@ -1,5 +1,5 @@
 /** The command line on a store of PostgreSQL that a program uses. */
-import { assert, describe } from "@effect/vitest"
+import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { Inspect, Tenant } from "effect-dgen"
 import { run } from "../../src/internal/cli/command.ts"
@@ -17,6 +17,12 @@ const rowOf = (n: number) =>
   Effect.map(Tenant.transact(Inspect.servers({ prefix: ["cart", n] })), ({ servers }) => servers[0])
 
 describe("the program on PostgreSQL", () => {
+  it.live("prints no statements for a schema whose name would end the text of a function", () =>
+    Effect.map(
+      Effect.flip(run(["sql", "--schema", "a$$b"], { write: () => true })),
+      (error) => assert.include(error.message, "schema must")
+    ))
+
   test(
     "shows what is there, and puts it in order",
     Effect.gen(function*() {

@@ -1,61 +1,19 @@
 /** Guesses that are wrong: nothing of them is committed, answered, or seen beside what the store holds. */
-import { assert, describe, it } from "@effect/vitest"
-import { Cause, Deferred, Effect, Exit, Fiber, Layer, Option, Schema, type Scope } from "effect"
+import { assert, describe } from "@effect/vitest"
+import { Cause, Deferred, Effect, Exit, Fiber, Layer, Option, Schema } from "effect"
 import { type Backend, DgenServer, Jobs, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { ALONE_COMMITS } from "../../src/internal/postgres/versions.ts"
-import { between, bytes, commit, get, outcome, point, put, range, within, write } from "../support/driver.ts"
-import { backends, freshSchema, run, server, session, standingTime, turnOf, until } from "./support.ts"
-
-type Service = Backend.Backend["Service"]
-type Driver = Backend.DriverTransaction
-
-const live = (title: string, test: () => Effect.gen.Return<void, unknown, Scope.Scope>) =>
-  it.live(title, () => Effect.scoped(Effect.andThen(standingTime, Effect.gen(test))), 60_000)
+import { guessing, stored, writing, wrongGuesses } from "../suites/backend/guesses.ts"
+import { bytes, commit, outcome, point, put, write } from "../support/driver.ts"
+import { live } from "../support/standingTime.ts"
+import { backends, freshSchema, run, server, session, turnOf, until } from "./support.ts"
 
 /** So often that a layer is alone, and guesses. */
 const often = <E, R>(effect: (index: number) => Effect.Effect<unknown, E, R>) =>
-  Effect.forEach(Array.from({ length: ALONE_COMMITS + 2 }), (_, index) => effect(index), { discard: true })
-
-const stored = (backend: Service, key: string) => within(backend, (driver) => get(driver, key))
-
-/** A transaction that guesses, and reads, that "a" is 1 and that nothing begins with "q". */
-const guessing = <A, E>(backend: Service, end: (driver: Driver) => Effect.Effect<A, E>) =>
-  within(backend, (driver) =>
-    Effect.gen(function*() {
-      assert.isTrue(driver.guesses!.guess(point("a"), bytes("1")))
-      assert.isTrue(driver.guesses!.guess(between("q", "r"), undefined))
-      assert.deepStrictEqual([yield* get(driver, "a"), yield* range(driver, "q", "r")], ["1", []])
-      return yield* end(driver)
-    }))
-
-const writing = (driver: Driver) => outcome(commit(driver, [put("out", "1")], { reads: [point("a")] }))
+  Effect.forEach(Array.from({ length: 2 * ALONE_COMMITS }), (_, index) => effect(index), { discard: true })
 
 describe("a transaction that guesses", () => {
-  const watch = () => ({ key: bytes("a"), fire: () => {}, fail: () => {}, onCancel: undefined })
-  const ends: Record<string, (driver: Driver) => Effect.Effect<string>> = {
-    "writes": writing,
-    "writes nothing": (driver) => outcome(commit(driver, [])),
-    "arms a watch": (driver) => outcome(commit(driver, [put("out", "1")], { watches: [watch()] })),
-    "reads on": (driver) => outcome(get(driver, "b")),
-    "gives a read up, and writes": (driver) =>
-      Effect.forkChild(get(driver, "b"), { startImmediately: true }).pipe(
-        Effect.flatMap(Fiber.interrupt),
-        Effect.andThen(writing(driver))
-      )
-  }
-  const empty: Backend.Mutation = { op: "clearRange", begin: bytes("a"), end: bytes("z") }
-  for (const [title, end] of Object.entries(ends)) {
-    live(`and ${title} is refused unless it was right`, function*() {
-      const [one, two] = yield* backends(2)
-      for (const change of [put("a", "2"), empty, put("q1", ""), put("q".repeat(3_000), ""), undefined]) {
-        yield* write(two!, empty, put("a", "1"), change ?? put("r", ""))
-        // it knows a version after the change: the log does not give it away
-        yield* stored(one!, "b")
-        assert.strictEqual(yield* guessing(one!, end), change === undefined ? "success" : "Conflict")
-        if (change !== undefined) assert.isUndefined(yield* stored(two!, "out"))
-      }
-    })
-  }
+  wrongGuesses(live, Effect.suspend(() => backends(2)))
 
   for (const [key, expected] of [["a", "Conflict"], ["q1", "success"]] as const) {
     live(`right, and waits for its turn while "${key}" is written, ends with ${expected}`, function*() {

@@ -3,7 +3,8 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
 import { Jobs, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import * as net from "node:net"
-import { freshSchema, server, standingTime } from "./support.ts"
+import { standingTime } from "../support/standingTime.ts"
+import { COMMITS, freshSchema, server } from "./support.ts"
 
 /** A way to the server that holds back the next commit: its client sees the connection end, the server nothing of it yet. */
 const startProxy = () =>
@@ -22,7 +23,7 @@ const startProxy = () =>
         }
         let isCut = false
         client.on("data", (chunk) => {
-          if (!isHolding || !chunk.includes(".commit(")) return void toServer.write(chunk)
+          if (!isHolding || !COMMITS.test(String(chunk))) return void toServer.write(chunk)
           isHolding = false
           isCut = true
           deliver = () =>
@@ -76,6 +77,22 @@ describe("a commit whose message comes late", () => {
         }).pipe(Effect.provide(Layer.provide(Tenant.layer(["late"]), PostgresBackend.layer({ url, schema }))))
       }).pipe(Effect.scoped))
   }
+
+  it.live("does not undo what came after it, when it went on with a series", () =>
+    Effect.gen(function*() {
+      yield* standingTime
+      const proxy = yield* Effect.acquireRelease(Effect.promise(startProxy), ({ stop }) => Effect.sync(stop))
+      const url = server.url.replace(String(server.port), String(proxy.port))
+      const store = PostgresBackend.layer({ url, schema: freshSchema() })
+      yield* Effect.gen(function*() {
+        for (let n = 1; n <= 40; n++) {
+          if (n === 39) proxy.holdNext()
+          yield* Tenant.transact(Transaction.set(["n"], Uint8Array.of(n)))
+        }
+        yield* Effect.promise(proxy.deliver)
+        assert.deepStrictEqual(yield* Tenant.transact(Transaction.get(["n"])), Uint8Array.of(40))
+      }).pipe(Effect.provide(Layer.provide(Tenant.layer(["late"]), store)))
+    }))
 
   it.live("is not applied a second time when what it guessed is right again", () =>
     Effect.gen(function*() {

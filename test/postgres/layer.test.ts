@@ -2,8 +2,9 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
+import { types } from "pg"
 import { make } from "../../src/internal/postgres/layer.ts"
-import { freshSchema, server } from "./support.ts"
+import { freshSchema, server, session } from "./support.ts"
 
 const failure = (options: PostgresBackend.Options) =>
   Effect.map(
@@ -132,6 +133,32 @@ describe("PostgresBackend.layer", () => {
       )
       const found = yield* Effect.provide(read, Layer.provide(Tenant.layer(["t"]), store))
       assert.deepStrictEqual(found, written)
+    }))
+  it.live("brings a store to its format beside an open transaction that has used its tables", () =>
+    Effect.gen(function*() {
+      const schema = freshSchema()
+      yield* run(`${PostgresBackend.sql(schema)} DROP FUNCTION ${schema}.follow; UPDATE ${schema}.meta SET format = 3`)
+      yield* (yield* session)(
+        `BEGIN; LOCK ${schema}.held, ${schema}.log, ${schema}.long, ${schema}.data IN ROW EXCLUSIVE MODE`
+      )
+      yield* Layer.build(
+        PostgresBackend.layer({ url: `${url}?options=-c%20lock_timeout%3D1000`, schema, connectTimeout: "5 seconds" })
+      )
+      assert.lengthOf(yield* run(`SELECT '${schema}.follow'::regproc FROM ${schema}.meta WHERE format > 3`), 1)
+    }))
+  it.live("commits once in a program that has pg make numbers of large integers", () =>
+    Effect.gen(function*() {
+      // bigint and its arrays like int and its arrays, as parseInt8 does
+      for (const [type, like] of [[20, 23], [1016, 1007]] as ReadonlyArray<readonly [number, number]>) {
+        const before = types.getTypeParser(type)
+        types.setTypeParser(type, types.getTypeParser(like))
+        yield* Effect.addFinalizer(() => Effect.sync(() => types.setTypeParser(type, before)))
+      }
+      const found = yield* Effect.provide(
+        Effect.andThen(Tenant.transact(Transaction.add(["n"], 1)), Tenant.transact(Transaction.get(["n"]))),
+        Layer.provide(Tenant.layer(["t"]), PostgresBackend.layer({ url, schema: freshSchema() }))
+      )
+      assert.strictEqual(found?.[0], 1)
     }))
   it.live("leaves nothing of its own behind", () =>
     Effect.gen(function*() {

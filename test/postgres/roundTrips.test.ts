@@ -6,7 +6,8 @@ import { Effect, Layer, Schema } from "effect"
 import { DgenServer, Jobs, PostgresBackend, Tenant } from "effect-dgen"
 import { Client } from "pg"
 import { afterAll } from "vitest"
-import { freshSchema, server, standingTime } from "./support.ts"
+import { standingTime } from "../support/standingTime.ts"
+import { COMMITS, freshSchema, server } from "./support.ts"
 
 const sent = { reads: 0, commits: 0 }
 
@@ -15,7 +16,7 @@ const counted = function(this: Client, ...args: ReadonlyArray<unknown>): unknown
   const [first] = args
   const text = typeof first === "string" ? first : (first as { readonly text: string }).text
   if (text.includes(".read(")) sent.reads++
-  if (text.includes(".commit(")) sent.commits++
+  if (COMMITS.test(text)) sent.commits++
   return Reflect.apply(query, this, args)
 }
 Client.prototype.query = counted as typeof query

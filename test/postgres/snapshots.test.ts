@@ -3,7 +3,8 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import { Backend } from "effect-dgen"
 import { commit, get, outcome, point, put, range, within, write } from "../support/driver.ts"
-import { backends, freshSchema, run, session, standingTime, until } from "./support.ts"
+import { standingTime } from "../support/standingTime.ts"
+import { backends, freshSchema, run, session, until } from "./support.ts"
 
 /** So many transactions that have read "a" together. */
 const readers = (backend: Backend.Backend["Service"], count: number) =>

@@ -2,12 +2,15 @@
 import { Context, Effect, Layer } from "effect"
 import { Backend, PostgresBackend } from "effect-dgen"
 import { Client } from "pg"
-import { afterAll, vi } from "vitest"
+import { afterAll } from "vitest"
 import { lockOf } from "../../src/internal/postgres/lanes.ts"
 import { startServer } from "./throwawayServer.ts"
 
 export const server = await startServer()
 afterAll(() => server.stop())
+
+/** What the text of a message that commits has. */
+export const COMMITS = /\.(commit|follow)\(/
 
 let schemas = 0
 
@@ -45,14 +48,4 @@ export const turnOf = Effect.fnUntraced(function*(schema: string) {
   const mine = yield* session
   yield* mine(`BEGIN; SELECT pg_advisory_xact_lock(${lockOf(store, lane.toString("latin1"))})`)
   return mine("COMMIT")
-})
-
-/** The driver's clock stands until the scope ends, so that it forgets no version on a slow machine. Succeeds with what moves it. */
-export const standingTime = Effect.gen(function*() {
-  let now = performance.now()
-  yield* Effect.acquireRelease(
-    Effect.sync(() => vi.spyOn(performance, "now").mockImplementation(() => now)),
-    (spy) => Effect.sync(() => spy.mockRestore())
-  )
-  return (millis: number) => void (now += millis)
 })

@@ -1,6 +1,7 @@
 /** The commands that move a tenant to another store, and see to stores. */
 import * as Command from "effect/cli/Command"
 import * as Effect from "effect/Effect"
+import type { BackendError } from "../../BackendError.ts"
 import * as PostgresBackend from "../../PostgresBackend.ts"
 import * as Arguments from "./arguments.ts"
 import { copy } from "./copy.ts"
@@ -54,7 +55,11 @@ const copyCommand = Command.make(
 const sql = Command.make(
   "sql",
   { schema: Arguments.text("schema", "NAME", "where the store will lie, effect_dgen if it is left out") },
-  ({ schema }) => write(PostgresBackend.sql(schema))
+  ({ schema }) =>
+    Effect.flatMap(
+      Effect.try({ try: () => PostgresBackend.sql(schema), catch: (error) => error as BackendError }),
+      (text) => write(text)
+    )
 ).pipe(Command.withDescription("Print the statements that make a store in PostgreSQL, for a layer with migrate: false"))
 
 const vacuumCommand = Command.make(

@@ -114,9 +114,11 @@ export const heldStatements = (s: string): ReadonlyArray<string> => [
   joined(s),
   hold(s),
   commitHeld(s),
-  `DROP TRIGGER IF EXISTS commit_held ON ${s}.held`,
-  `CREATE CONSTRAINT TRIGGER commit_held AFTER INSERT ON ${s}.held DEFERRABLE INITIALLY DEFERRED ` +
-  `FOR EACH ROW EXECUTE FUNCTION ${s}.commit_held()`
+  Literals.unlessFound(
+    `SELECT FROM pg_trigger WHERE tgrelid = to_regclass(${Literals.text(`${s}.held`)}) AND tgname = 'commit_held'`,
+    `CREATE CONSTRAINT TRIGGER commit_held AFTER INSERT ON ${s}.held DEFERRABLE INITIALLY DEFERRED ` +
+      `FOR EACH ROW EXECUTE FUNCTION ${s}.commit_held()`
+  )
 ]
 
 /** What the calls of a transaction have asked for so far. */

@@ -5,7 +5,7 @@
  *
  * Owner: the layer's commits, one a lane.
  *
- * 1. A commit is of a series when it is alone in its message, does nothing but set short keys of one lane, and comes right after the
+ * 1. A commit is of a series when it is alone in its message, does nothing but set a few short keys of one lane, and comes right after the
  *    version that it has read. Whatever else is sent ends the series, and so does every answer but a success.
  * 2. `#known` holds what the lane held at `#version`: guesses that the server has checked in commits of the series, and what these
  *    wrote since. A guess that is not known so is the server's to check.
@@ -21,9 +21,15 @@ import type { Asked, Place } from "./steps.ts"
 /** After so many commits a series is likely to go on: one that is taken to follow, and does not, costs a message more. */
 export const SERIES_COMMITS = 16
 
+/** Each key is looked for among all of them. */
+const KEYS_LIMIT = 32
+
+/** One of so many commits shortens the log: to ask the clock for that costs each of them more. */
+const SHORTEN_COMMITS = 256
+
 /** What a request sets, by the texts of the keys, if that is all that it does (1). */
 const setsOf = ({ effects: { clears, lanes, points, stamped } }: Asked): Map<string, Uint8Array> | undefined => {
-  if (lanes.length > 1 || clears.length + stamped.length > 0) return undefined
+  if (lanes.length > 1 || points.size > KEYS_LIMIT || clears.length + stamped.length > 0) return undefined
   const sets = new Map<string, Uint8Array>()
   for (const [text, point] of points) {
     if (point.op !== "set" || text.length > KEY_BYTES) return undefined
@@ -46,9 +52,9 @@ export class Series {
     const { bytea, byteas } = Literals
     const keys = byteas(Array.from(asked.effects.points.values(), ({ key }) => key))
     const lane = bytea(Keys.fromText(lanes[0]!))
-    return `SELECT ${schema}.follow('${locks[0]}',${lane},'${origin}','${readVersion}',${keys},${
-      byteas([...sets.values()])
-    })`
+    const values = byteas([...sets.values()])
+    const shortens = this.#commits % SHORTEN_COMMITS === SERIES_COMMITS
+    return `SELECT ${schema}.follow('${locks[0]}',${lane},'${origin}','${readVersion}',${keys},${values},${shortens})`
   }
 
   /** A request that was alone in its message was committed, right after another version. */

@@ -8,7 +8,7 @@
  *    seen. Whoever sees a version sees all that came before it in its lane.
  * 2. The newest row of a lane's log that a snapshot sees is the snapshot's version. That row stays for as long as all later
  *    ones do: rows are removed from the oldest on, under the lock. A read version whose row is gone is too old. The
- *    first commit of each second removes them, whoever makes it. Each row says which one is the oldest, so that nobody walks
+ *    first commit of each second removes them, whoever makes it; in a series, every so many. Each row says which one is the oldest, so that nobody walks
  *    through those that are removed and not vacuumed yet.
  * 3. A step is requests of which none reads or writes what an earlier one writes, additions apart. It has one version, and its
  *    requests are told apart by their place in it.
@@ -36,12 +36,18 @@ const tables = (s: string): ReadonlyArray<string> => [
   `CREATE TABLE IF NOT EXISTS ${s}.data (key bytea PRIMARY KEY, value bytea NOT NULL) WITH (fillfactor = 80, ` +
   `autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_cost_delay = 0)`,
   `CREATE TABLE IF NOT EXISTS ${s}.long (head bytea NOT NULL, key bytea NOT NULL, value bytea NOT NULL)`,
-  `CREATE INDEX IF NOT EXISTS long_head ON ${s}.long (head)`,
+  Literals.unlessFound(
+    `SELECT WHERE to_regclass(${Literals.text(`${s}.long_head`)}) IS NOT NULL`,
+    `CREATE INDEX long_head ON ${s}.long (head)`
+  ),
   `CREATE TABLE IF NOT EXISTS ${s}.log (lane bytea NOT NULL, version bigint NOT NULL, origin bigint NOT NULL, at timestamptz NOT NULL, ` +
   `keys bytea[] NOT NULL, begins bytea[] NOT NULL, ends bytea[] NOT NULL, PRIMARY KEY (lane, version)) WITH (` +
   `autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_cost_delay = 0)`,
   // rows that live for seconds are not worth compressing
-  `ALTER TABLE ${s}.log ADD COLUMN IF NOT EXISTS oldest bigint NOT NULL DEFAULT 0, SET (toast_tuple_target = 8160)`
+  Literals.unlessFound(
+    `SELECT FROM pg_attribute WHERE attrelid = to_regclass(${Literals.text(`${s}.log`)}) AND attname = 'oldest'`,
+    `ALTER TABLE ${s}.log ADD COLUMN oldest bigint NOT NULL DEFAULT 0, SET (toast_tuple_target = 8160)`
+  )
 ]
 
 /** The read of a range is slow when it takes longer than this, and than so much more for each row. */
@@ -343,20 +349,24 @@ END $$`
  */
 const follow = (s: string): string => `
 CREATE OR REPLACE FUNCTION ${s}.follow(a_lock bigint, a_lane bytea, a_origin bigint, a_version bigint, a_keys bytea[],
-  a_values bytea[]) RETURNS bigint[] LANGUAGE plpgsql VOLATILE ${PLANS} AS $$
+  a_values bytea[], a_shortens boolean) RETURNS bigint[] LANGUAGE plpgsql VOLATILE ${PLANS} AS $$
 DECLARE
   is_locked boolean := pg_advisory_xact_lock(a_lock) IS NOT NULL;
   stamp bigint := nextval(${Literals.text(`${s}.version`)});
+  found_rows int;
 BEGIN
   INSERT INTO ${s}.log (lane, version, origin, at, oldest, keys, begins, ends)
-    SELECT a_lane, stamp, a_origin, clock_timestamp(),
-      CASE WHEN g.at < date_trunc('second', clock_timestamp()) THEN ${s}.shorten(a_lane, g.oldest, stamp) ELSE g.oldest END,
-      a_keys, '{}', '{}'
-    FROM (SELECT version, origin, at, oldest FROM ${s}.log WHERE lane = a_lane ORDER BY version DESC LIMIT 1) g
+    SELECT a_lane, stamp, a_origin, clock_timestamp(), g.oldest, a_keys, '{}', '{}'
+    FROM (SELECT version, origin, oldest FROM ${s}.log WHERE lane = a_lane ORDER BY version DESC LIMIT 1) g
     WHERE g.version = a_version AND g.origin = a_origin AND stamp > a_version
       AND current_setting('transaction_isolation') = 'read committed' AND current_setting('synchronous_commit') <> 'off';
   IF NOT FOUND THEN RETURN NULL; END IF;
-  INSERT INTO ${s}.data (key, value) SELECT unnest(a_keys), unnest(a_values) ON CONFLICT (key) DO UPDATE SET value = excluded.value;
+  UPDATE ${s}.data SET value = a_values[array_position(a_keys, key)] WHERE key = ANY (a_keys);
+  GET DIAGNOSTICS found_rows = ROW_COUNT;
+  IF a_shortens OR found_rows < cardinality(a_keys) THEN
+    INSERT INTO ${s}.data (key, value) SELECT unnest(a_keys), unnest(a_values) ON CONFLICT (key) DO NOTHING;
+    UPDATE ${s}.log SET oldest = ${s}.shorten(a_lane, oldest, stamp) WHERE a_shortens AND lane = a_lane AND version = stamp;
+  END IF;
   RETURN ARRAY[stamp, a_version, 0];
 END $$`
 
