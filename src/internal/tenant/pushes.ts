@@ -19,6 +19,7 @@ import { report } from "../observing/unforeseen.ts"
 import { type Target, transact } from "../transactions/loop.ts"
 import { withTry } from "../transactions/service.ts"
 import type { TransactionState } from "../transactions/state.ts"
+import { taking } from "../transactions/taking.ts"
 
 /** Pushes that share a transaction: below what a transaction's two bytes for order, and a batch's patience, allow. */
 const BATCH_LIMIT = 1_000
@@ -72,13 +73,14 @@ export class Pushes {
     write: Push["write"],
     look?: (state: TransactionState) => Effect.Effect<void, E>
   ): Effect.Effect<void, BackendError | E> {
-    return Effect.suspend((): Effect.Effect<void, BackendError | E> => {
+    return taking((atEnd): Effect.Effect<void, BackendError | E> => {
       if (this.#closed) return Effect.fail(closed())
       if (!this.#busy) {
         this.#busy = true
+        atEnd(() => void this.#next())
         const push: Push = { write, look }
         const made = Effect.flatMap(this.#commit([push]), (refusals) => refusalOf(refusals, push))
-        return Effect.onExitPrimitive(made as Effect.Effect<void, BackendError | E>, () => void this.#next())
+        return made as Effect.Effect<void, BackendError | E>
       }
       return this.#wait({ write, look }, bytes) as Effect.Effect<void, BackendError | E>
     })

@@ -20,6 +20,7 @@ import * as Keys from "../data/keys.ts"
 import { record } from "../observing/measuring.ts"
 import { EXACT, setAlarm } from "./alarms.ts"
 import type { Place, TransactionState } from "./state.ts"
+import { taking } from "./taking.ts"
 
 /** A lost watch costs this much waiting at the most. */
 const WATCH_LIMIT_MILLIS = 30_000
@@ -105,7 +106,7 @@ export const awaitWatch = (
   watch: Armed,
   dueMillis = Infinity
 ): Effect.Effect<void, BackendError> =>
-  Effect.contextWith((context: Context.Context<never>) => {
+  taking((atEnd, { context }) => {
     const clock = Context.get(context, Clock.Clock)
     const limitMillis = limitMillisOf(watch)
     const stopListening = target.backend.signals.listen(watch.text, watch.wake)
@@ -116,9 +117,10 @@ export const awaitWatch = (
         record(fallbacks, 1, context)
         watch.wake()
       })
-    return Effect.onExitPrimitive(Deferred.await(watch.deferred), () => {
+    atEnd(() => {
       stopListening()
       cancelAlarm()
       return void watch.cancel()
     })
+    return Deferred.await(watch.deferred)
   })

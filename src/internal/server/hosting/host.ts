@@ -37,6 +37,7 @@ import { logError, logWarning } from "../../observing/logging.ts"
 import { keepRunning, report } from "../../observing/unforeseen.ts"
 import { nested } from "../../stores/nesting.ts"
 import type { LocalHost, Ring } from "../../tenant/hosts.ts"
+import { taking } from "../../transactions/taking.ts"
 import type { Behaviour, Effects, HostOptions } from "../definition/model.ts"
 import { atRest } from "../handling/gauges.ts"
 import type { Crash } from "../handling/handlers.ts"
@@ -138,9 +139,10 @@ export class Host implements LocalHost {
     key?: string
   ): Effect.Effect<unknown, unknown> | undefined {
     if (this.#isClosed || !this.#life.isMine(this.#name, Tuple.pack(tuid))) return undefined
-    return Effect.suspend(() => {
+    return taking((atEnd) => {
       const { release, server } = this.hold(tuid)
-      return Effect.onExitPrimitive(Handles.callOf(server)(tag, payload, timeoutMillis, key), () => void release())
+      atEnd(() => void release())
+      return Handles.callOf(server)(tag, payload, timeoutMillis, key)
     })
   }
 

@@ -16,6 +16,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import { LocalHostsOf } from "../../tenant/hosts.ts"
 import { scopeWithin } from "../../tenant/lifetime.ts"
 import { transact } from "../../transactions/loop.ts"
+import { taking } from "../../transactions/taking.ts"
 import { InvalidOption, ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Client, Effects, HostOptions, Running } from "../definition/model.ts"
 import { share } from "../durable/worker.ts"
@@ -90,10 +91,11 @@ export const hosted = Effect.fnUntraced(function*(made: Host, tuid: Tuple.Tuple)
     use: (running: Running) => (...args: A) => Effect.Effect<B, any>
   ) =>
   (...args: A): Effect.Effect<B, any> =>
-    Effect.suspend(() => {
+    taking((atEnd) => {
       if (made.isClosed) return Effect.fail(stopped())
       const { release, server } = made.hold(tuid)
-      return Effect.ensuring(use(Handles.make(server))(...args), Effect.sync(release))
+      atEnd(() => void release())
+      return use(Handles.make(server))(...args)
     })
   return {
     ...client,

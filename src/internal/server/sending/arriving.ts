@@ -9,6 +9,7 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type { Caller } from "../../queue/envelope.ts"
 import { EXACT, setAlarm } from "../../transactions/alarms.ts"
+import { taking } from "../../transactions/taking.ts"
 import { machineClock } from "../../transactions/turns.ts"
 
 /** So long what others have sent meanwhile waits for it at the most: a commit of a cluster that is well. */
@@ -25,13 +26,14 @@ export class Arriving {
 
   /** Runs the push of a call. */
   during<E>(caller: Caller, push: Effect.Effect<void, E>): Effect.Effect<void, E> {
-    return Effect.suspend(() => {
+    return taking((atEnd) => {
       this.#underWay++
-      return Effect.onExitPrimitive(push, () => {
+      atEnd(() => {
         this.#underWay--
         if (this.#come.length < COME_LIMIT) this.#come.push(caller)
         return void this.#onCome?.()
       })
+      return push
     })
   }
 

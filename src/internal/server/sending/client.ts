@@ -21,6 +21,7 @@ import { EXACT, setAlarm } from "../../transactions/alarms.ts"
 import { outside } from "../../transactions/callback.ts"
 import { transact } from "../../transactions/loop.ts"
 import type { TransactionState } from "../../transactions/state.ts"
+import { taking } from "../../transactions/taking.ts"
 import { CallTimeout, InvalidTuid, QueueFull, ServerStopped } from "../definition/errors.ts"
 import type { Client, Definition } from "../definition/model.ts"
 import { type Addressed, identityOf, problemOfTuid, ServerKeys } from "../kept/layout.ts"
@@ -79,14 +80,16 @@ const withCall = <A, E>(
   { keys, tenant }: Located,
   use: (call: OpenCall) => Effect.Effect<A, E>
 ): Effect.Effect<A, E> =>
-  Clock.clockWith((clock) => {
+  taking((atEnd, fiber) => {
+    const clock = fiber.getRef(Clock.Clock)
     const { answer, end, id } = tenant.calls.open()
     // a test's clock may show fractions, and an envelope holds whole milliseconds
     const caller = { instance: tenant.instance, id, millis: Math.floor(clock.currentTimeMillisUnsafe()) }
-    return Effect.onExitPrimitive(use({ caller, answer }), (exit) => {
+    atEnd((exit) => {
       end()
       return Exit.isSuccess(exit) || isUnsent(exit) ? undefined : Effect.ignore(forget(tenant, keys, caller))
     })
+    return use({ caller, answer })
   })
 
 /** A call that was checked, from there to what its caller gets. */
@@ -144,12 +147,10 @@ export const queued = Effect.fnUntraced(
 
 /** Waits with the key of another call: for its answer, or for the end of the tenant's layer. */
 export const withKey = (located: Located, key: string): Effect.Effect<Uint8Array, BackendError | ServerStopped> =>
-  Effect.suspend(() => {
+  taking((atEnd) => {
     const { answer, end } = located.tenant.calls.open()
-    return Effect.ensuring(
-      Effect.raceFirst(awaitKey(located, key), awaitAnswer(located, { answer })),
-      Effect.sync(end)
-    )
+    atEnd(() => void end())
+    return Effect.raceFirst(awaitKey(located, key), awaitAnswer(located, { answer }))
   })
 
 /** Whether there is a server. */

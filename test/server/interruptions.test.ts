@@ -1,0 +1,99 @@
+/** A sender that is interrupted between any two of its operations keeps nothing, and nobody waiting. */
+import { assert, describe, it } from "@effect/vitest"
+import { Effect, Layer, Schema } from "effect"
+import { Backend, DgenServer, MemoryBackend, Tenant, Transaction } from "effect-dgen"
+import { afterEach, vi } from "vitest"
+import { Host } from "../../src/internal/server/hosting/host.ts"
+import type { Signals } from "../../src/internal/stores/signals.ts"
+import { Calls } from "../../src/internal/tenant/calls.ts"
+import { awaitWatch, watchKey } from "../../src/internal/transactions/watching.ts"
+import { interruptedEverywhere } from "../support/interrupting.ts"
+
+const Ids = Schema.Array(Schema.Int)
+
+const parts = {
+  state: Ids,
+  messages: {
+    Ask: DgenServer.call({ payload: Schema.Int, success: Ids }),
+    Tell: DgenServer.cast({ payload: Schema.Int })
+  }
+}
+
+class Started extends DgenServer.Service<Started>()("Started", parts) {}
+class Hosted extends DgenServer.Service<Hosted>()("Hosted", { ...parts, hosted: true }) {}
+
+const noting = {
+  init: Effect.succeed([]),
+  handlers: {
+    Ask: (id: number, ids: typeof Ids.Type) => DgenServer.reply(ids, [...ids, id]),
+    Tell: (id: number, ids: typeof Ids.Type) => DgenServer.noReply([...ids, id])
+  }
+}
+
+const tuid = ["notes"]
+
+const host = Layer.build(Hosted.hostLayer(Hosted.behaviour(noting)))
+
+const senders = {
+  "a handle": Started.start(Started.behaviour(noting), { tuid }),
+  "a handle that queues": Started.start(Started.behaviour(noting), { tuid, consumeK: 10 }),
+  "a client beside the host": Effect.andThen(host, Hosted.client({ tuid })),
+  "a client of the host": Effect.flatMap(host, (context) => Effect.provide(Hosted.hosted({ tuid }), context))
+}
+
+/** One whose transactions have slots. */
+const store = Layer.provide(
+  Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (memory) => ({ ...memory, commitCanBeUnknown: true }))),
+  MemoryBackend.layer
+)
+
+/** What a method has given out, and was not given back by its function `back`. */
+const lentBy = (prototype: any, method: string, back: string): ReadonlySet<unknown> => {
+  const lent = new Set()
+  const lend = prototype[method]
+  vi.spyOn(prototype, method).mockImplementation(function(this: unknown, ...args) {
+    const one = lend.apply(this, args)
+    lent.add(one)
+    return { ...one, [back]: () => lent.delete(one) && one[back]() }
+  })
+  return lent
+}
+
+afterEach(() => void vi.restoreAllMocks())
+
+describe("wherever it is interrupted", () => {
+  for (const [who, make] of Object.entries(senders)) {
+    for (const what of ["cast", "call"]) {
+      it.live(`a ${what} of ${who} happens once at the most, and leaves the way free`, () =>
+        Effect.gen(function*() {
+          const calls = lentBy(Calls.prototype, "open", "end")
+          const holds = lentBy(Host.prototype, "hold", "release")
+          const server = yield* make
+          let sent = 0
+          const cast = Effect.suspend(() => server.cast("Tell", ++sent))
+          const call = Effect.suspend(() => server.call("Ask", ++sent, { timeout: "20 seconds" }))
+          yield* interruptedEverywhere(what === "cast" ? cast : call, (operations) =>
+            Effect.gen(function*() {
+              assert.deepStrictEqual([calls.size, holds.size], [0, 0], `after ${operations}`)
+              yield* Effect.timeout(cast, "20 seconds")
+              assert.include(yield* call, sent - 1)
+            }))
+          const ids = yield* call
+          assert.deepStrictEqual(ids, [...new Set(ids)])
+        }).pipe(Effect.scoped, Effect.provide(Layer.provide(Tenant.layer(["interruptions"]), store))))
+    }
+  }
+
+  it.live("a wait for a watch stops listening", () =>
+    Effect.gen(function*() {
+      const tenant = yield* Tenant.Tenant
+      const watch = yield* Tenant.transact(
+        Effect.map(Transaction.Transaction, (state) => watchKey(state, tenant.prefix))
+      )
+      watch.wake()
+      yield* interruptedEverywhere(
+        awaitWatch(tenant, watch),
+        () => Effect.sync(() => assert.strictEqual((tenant.backend.signals as Signals).count(watch.text), 0))
+      )
+    }).pipe(Effect.provide(Layer.provide(Tenant.layer(["interruptions"]), store))))
+})
