@@ -66,6 +66,16 @@ describe("the next commit of a series", () => {
     assert.strictEqual(yield* next, "Conflict")
   })
 
+  live("nor when a commit has taken the long way since", function*() {
+    const { next, one, schema, sent } = yield* inSeries()
+    yield* run(`UPDATE ${schema}.log SET origin = 7; UPDATE ${schema}.data SET value = '2' WHERE key = 'a'`)
+    yield* within(one, (driver) => {
+      driver.guesses!.guess(point("new"), undefined)
+      return commit(driver, [put("new", "")], { reads: [point("new")] })
+    })
+    assert.deepStrictEqual([sent(), yield* next], [["commit"], "Conflict"])
+  })
+
   live("sets keys that are there beside those that are not", function*() {
     const { next, one, sent, two } = yield* inSeries()
     yield* next

@@ -6,7 +6,7 @@
  * Owner: the layer's commits, one a lane.
  *
  * 1. A commit is of a series when it is alone in its message, does nothing but set a few short keys of one lane, and comes right after the
- *    version that it has read. Whatever else is sent ends the series, and so does every answer but a success.
+ *    version that it has read, which is the layer's own. Whatever else is sent ends the series, and so does every answer but a success.
  * 2. `#known` holds what the lane held at `#version`: guesses that the server has checked in commits of the series, and what these
  *    wrote since. A guess that is not known so is the server's to check.
  */

@@ -208,11 +208,12 @@ const checkGuesses = (s: string): string => `
 
 /** Of `commit`: reads the newest row of a lane's log, which a lane without one gets. */
 const readNewest = (s: string, lane: string): string => `
-  SELECT g.version, g.at, g.oldest INTO own, own_at, own_oldest FROM ${s}.log g WHERE g.lane = ${lane}
+  SELECT g.version, g.at, g.oldest, g.origin INTO own, own_at, own_oldest, own_origin FROM ${s}.log g WHERE g.lane = ${lane}
     ORDER BY g.version DESC LIMIT 1;
   IF NOT FOUND THEN
     INSERT INTO ${s}.log (lane, version, origin, at, keys, begins, ends)
-      VALUES (${lane}, 0, a_origin, clock_timestamp(), '{}', '{}', '{}') RETURNING version, at, oldest INTO own, own_at, own_oldest;
+      VALUES (${lane}, 0, a_origin, clock_timestamp(), '{}', '{}', '{}')
+      RETURNING version, at, oldest, origin INTO own, own_at, own_oldest, own_origin;
   END IF;`
 
 /** Of `commit`: refuses who has missed something. Who has the newest version has not. */
@@ -299,8 +300,8 @@ const append = (s: string): string => `
   END LOOP;`
 
 /**
- * One step (3); an array that is NULL is empty. Succeeds with its version, the one before it, and for each request with 0 when it
- * was applied, 1 for a conflict or a wrong guess, 2 when its snapshot is too old.
+ * One step (3); an array that is NULL is empty. Succeeds with its version, the one before it or -1 if that is of another origin,
+ * and for each request with 0 when it was applied, 1 for a conflict or a wrong guess, 2 when its snapshot is too old.
  */
 const commit = (s: string): string => `
 CREATE OR REPLACE FUNCTION ${s}.commit(a_locks bigint[], a_lanes bytea[], a_origin bigint,
@@ -321,6 +322,7 @@ DECLARE
   own bigint;
   own_at timestamptz;
   own_oldest bigint;
+  own_origin bigint;
   since bigint;
   gone bigint[];
   other bigint;
@@ -340,7 +342,7 @@ BEGIN ${checkGuesses(s)}
   IF stamp <= newest THEN stamp := setval(${Literals.text(`${s}.version`)}, newest + 1); END IF; ${apply(s)} ${
   append(s)
 }
-  RETURN ARRAY[stamp, newest] || fates;
+  RETURN ARRAY[stamp, CASE own_origin WHEN a_origin THEN newest ELSE -1 END] || fates;
 END $$`
 
 /**
