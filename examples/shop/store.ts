@@ -14,7 +14,7 @@ export const tenantPath = ["demo", "shop"]
 
 export const backendIn = (folder: string) => {
   const store = process.env["SHOP_STORE"] ?? ""
-  if (store.startsWith("postgres:")) return PostgresBackend.layer({ url: store })
+  if (/^postgres(ql)?:/.test(store)) return PostgresBackend.layer({ url: store })
   return store.startsWith(FOUNDATIONDB)
     ? FoundationDbBackend.layer({ clusterFile: store.slice(FOUNDATIONDB.length) })
     : SqliteBackend.layer({ filename: join(folder, "shop.db") })

@@ -1,9 +1,11 @@
 /** The shop of examples/shop keeps its books, whatever becomes of its workers: each is a process of its own. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
+import { Backend } from "effect-dgen"
 import { spawn } from "node:child_process"
 import * as path from "node:path"
-import { afterAll } from "vitest"
+import { afterAll, vi } from "vitest"
+import { backendIn } from "../../examples/shop/store.ts"
 import { onFoundationDb } from "../foundationdb/support.ts"
 import { startServer } from "../postgres/throwawayServer.ts"
 
@@ -51,6 +53,15 @@ const tests = (title: string, store: string) => {
 
 const server = await startServer()
 afterAll(() => server.stop())
+
+it.live("the shop takes a url that begins with postgresql: for one of PostgreSQL, too", () =>
+  Effect.gen(function*() {
+    vi.stubEnv("SHOP_STORE", server.url.replace("postgres:", "postgresql:"))
+    const layer = backendIn(server.folder)
+    vi.unstubAllEnvs()
+    // not so on a file
+    assert.isTrue((yield* Effect.provide(Backend.Backend, layer)).commitCanBeUnknown)
+  }))
 
 describe("the shop keeps its books", () => {
   tests("on a SQLite file", "sqlite")
