@@ -58,5 +58,11 @@ else {
         assert.strictEqual(yield* guessing(one!, writing), expected)
       })
     }
+    live("and writes nothing is not answered from the past", function*() {
+      const [one, other] = yield* two
+      yield* write(one!, put("a", "1"), clear("q1"))
+      yield* write(other!, put("a", "2"))
+      assert.strictEqual(yield* guessing(one!, (driver) => outcome(commit(driver, []))), "Conflict")
+    })
   })
 }

@@ -5,7 +5,7 @@ import { Client } from "pg"
 import { vi } from "vitest"
 import { SERIES_COMMITS } from "../../src/internal/postgres/series.ts"
 import { guessing, stored, writing } from "../suites/backend/guesses.ts"
-import { bytes, clear, commit, outcome, point, put, within, write } from "../support/driver.ts"
+import { between, bytes, clear, commit, outcome, point, put, within, write } from "../support/driver.ts"
 import { live } from "../support/standingTime.ts"
 import { backends, COMMITS, freshSchema, run, server, turnOf, until } from "./support.ts"
 
@@ -75,6 +75,42 @@ describe("the next commit of a series", () => {
     })
     assert.deepStrictEqual([sent(), yield* next], [["commit"], "Conflict"])
   })
+
+  // such a commit goes past the series
+  const twoLanes = [put("a", "2"), put("\x15\x01a", "")]
+
+  live("conflicts with a commit of its own layer to several lanes", function*() {
+    const { one } = yield* inSeries()
+    const ended = yield* within(
+      one,
+      (driver) => driver.get(bytes("a")).pipe(Effect.andThen(write(one, ...twoLanes)), Effect.andThen(writing(driver)))
+    )
+    assert.strictEqual(ended, "Conflict")
+  })
+
+  live("knows nothing from before such a commit", function*() {
+    const { next, one } = yield* inSeries()
+    yield* write(one, ...twoLanes)
+    yield* within(one, writing)
+    assert.strictEqual(yield* next, "Conflict")
+  })
+
+  const others: Record<string, typeof writing> = {
+    "sets a long key": (driver) => outcome(commit(driver, [put("k".repeat(2_001), "")], { reads: [point("a")] })),
+    "clears a range": (driver) =>
+      outcome(commit(driver, [put("b", ""), { op: "clearRange", ...between("x", "y") }], { reads: [point("a")] })),
+    "relies on nothing": (driver) => outcome(commit(driver, [put("b", "")])),
+    "has guessed its version": (driver) => {
+      assert.isDefined(driver.guesses!.guessVersion(bytes("a")))
+      return writing(driver)
+    }
+  }
+  for (const [title, end] of Object.entries(others)) {
+    live(`does not try the short way when it ${title}`, function*() {
+      const { one, sent } = yield* inSeries()
+      assert.deepStrictEqual([yield* within(one, end), sent()], ["success", ["commit"]])
+    })
+  }
 
   live("sets keys that are there beside those that are not", function*() {
     const { next, one, sent, two } = yield* inSeries()

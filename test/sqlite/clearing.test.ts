@@ -189,6 +189,8 @@ describe("commits of others", () => {
     const entries = 400
     for (let version = 1; version <= entries; version++) {
       log = ChangeLog.append(log, version, version + 1, changesOf(new Map([[nameOf(version), undefined]]), []))
+      // also just after the newer value was begun anew
+      assert.isDefined(ChangeLog.changesBetween(log, Math.max(1, version - 20), version + 1))
     }
     const changes = ChangeLog.changesBetween(log, entries - 2, entries + 1)
     assert.strictEqual(changes?.hashes.length, 3)

@@ -1,8 +1,22 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { TestClock } from "effect/testing"
+import { History } from "../../src/internal/stores/history.ts"
 import { make, makeStore } from "../../src/internal/stores/memory.ts"
-import { between, clear, commit, get, outcome, point, put, range, text, within, write } from "../support/driver.ts"
+import {
+  between,
+  bytes,
+  clear,
+  commit,
+  get,
+  outcome,
+  point,
+  put,
+  range,
+  text,
+  within,
+  write
+} from "../support/driver.ts"
 
 const seed = Number(process.env.SEED ?? Date.now() % 1_000_000)
 
@@ -16,6 +30,12 @@ const numbers = (from: number) => {
     return ((t ^ (t >>> 14)) >>> 0) % limit
   }
 }
+
+it("a history shows each of the commits that were accepted with no read between them", () => {
+  const history = new History({ get: () => undefined, range: () => [] }, 0)
+  for (const version of [1, 2]) history.accept(version, { writes: new Map([["a", bytes(`${version}`)]]), clears: [] })
+  assert.deepStrictEqual([0, 1, 2].map((version) => text(history.get("a", version))), [undefined, "1", "2"])
+})
 
 describe("OptimisticStore", () => {
   it.effect("reads one snapshot however many commits pass by", () =>
