@@ -197,6 +197,7 @@ class FoundationDbTransaction implements DriverTransaction, Guesses {
     })
   }
 
+  // @effect-diagnostics-next-line asyncFunction:off
   async #check({ range: { begin, end }, value }: Guess): Promise<void> {
     const isRight = value === undefined
       ? await this.#part(begin, end, 1, false, 1).then(({ more, results }) => results.length === 0 && !more)

@@ -25,7 +25,7 @@ export const immediate = <A, E, R>(step: () => Effect.Effect<A, E, R>): Effect.E
 
 /** What is left of an effect after its step, if it is an immediate one: mostly an exit. Any other is left whole. */
 export const takeStep = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
-  effect instanceof Step ? effect.asEffect() : effect
+  effect instanceof Step ? (effect as Step<A, E, R>).asEffect() : effect
 
 /** Whether a read has its value already. */
 export const isAnswered = <A, E>(read: Effect.Effect<A, E>): read is Exit.Success<A> =>
