@@ -30,11 +30,11 @@ const options = parseArgs({
 }).values
 
 /** Rounds are short and take turns, and the one in the middle counts: a disk's speed changes from second to second. */
-const ROUNDS = 9
+const ROUNDS = 31
 const ROUND_MILLIS = 200
 
-/** So long each runs before it is measured: code that nobody ran yet is not what is compared. */
-const WARM_MILLIS = 2_000
+/** So long each runs before it is measured: the compiler works on a call's code for its first ten thousand runs and more. */
+const WARM_MILLIS = 10_000
 
 const CALLERS = 64
 
@@ -104,7 +104,7 @@ const calls = Effect.gen(function*() {
   const rounds = yield* Effect.replicateEffect(round(ROUND_MILLIS), ROUNDS)
   type Name = keyof typeof rounds[number]
   const millis = (name: Name) => median(rounds.map((one) => one[name]))
-  const times = (name: Name, other: Name) => `${(millis(name) / millis(other)).toFixed(1)} times`
+  const times = (name: Name, other: Name) => `${(millis(name) / millis(other)).toFixed(2)} times`
   row("a bare UPDATE after another", millis("bare"), "1")
   row("a call after another", millis("one"), `${times("one", "bare")} a bare one`)
   row(`a call of ${CALLERS} callers`, millis("many"), `${times("one", "many")} as many`)

@@ -4,10 +4,11 @@
  */
 import type { KeyRange } from "../../Tuple.ts"
 
-/** What `toString("latin1")` of a buffer calls; it takes any array of bytes, and spares a buffer for each key. */
-const { latin1Slice } = Buffer.prototype as unknown as {
-  readonly latin1Slice: (this: Uint8Array, start: number, end: number) => string
-}
+/** What `toString` of a buffer calls; they take any array of bytes, and spare a buffer for each key. */
+const { hexSlice, latin1Slice } = Buffer.prototype as unknown as Record<
+  "hexSlice" | "latin1Slice",
+  (this: Uint8Array, start: number, end: number) => string
+>
 
 /** Arrays up to this length lie within the heap; a native function would move them out of it, and that costs more. */
 const HEAP_BYTES = 64
@@ -49,9 +50,9 @@ export const textUpTo = (bytes: Uint8Array, length: number): string => {
 
 /** Bytes, or the first of them, as hexadecimal digits. */
 export const toHex = (bytes: Uint8Array, length = bytes.length): string => {
-  if (bytes.length > HEAP_BYTES) return Buffer.from(bytes).toString("hex", 0, length)
+  if (bytes.length > HEAP_BYTES) return hexSlice.call(bytes, 0, length)
   outside.set(bytes)
-  return outside.toString("hex", 0, length)
+  return hexSlice.call(outside, 0, length)
 }
 
 /** Some of the bytes, for who changes neither: a view of a short array would move it out of the heap. */

@@ -215,12 +215,10 @@ export class Commits {
       const isSingle = steps.length === 1 && step.length === 1 && waiting.length === 0
       if (isSingle && applied.length === 1) series.committed(step[0]!, version, before)
       else series.end()
-      if (applied.length > 0) {
-        for (const lane of lanes) {
-          this.#versions.committed(lane, version, before)
-          this.#listeners.committed(lane, version, applied.map(({ effects }) => effects))
-          this.#telling.tell(lane, this.#origin, this.#versions.isAlone(lane))
-        }
+      const changed = applied.length > 0 ? lanes : []
+      for (const lane of changed) {
+        this.#versions.committed(lane, version, before)
+        this.#telling.tell(lane, this.#origin, this.#versions.isAlone(lane))
       }
       step.forEach((request, i) => {
         this.#settled()
@@ -228,6 +226,10 @@ export class Commits {
         if (fates[i] === "0") request.done({ version, stamp: stampOf(version, i) })
         else request.failed(fates[i] === "1" ? conflict() : tooOld())
       })
+      // after the answers: the next commit is on its way meanwhile
+      for (const lane of changed) {
+        this.#listeners.committed(lane, version, applied.map(({ effects }) => effects))
+      }
     })
   }
 

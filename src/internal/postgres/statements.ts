@@ -359,7 +359,7 @@ DECLARE
 BEGIN
   INSERT INTO ${s}.log (lane, version, origin, at, oldest, keys, begins, ends)
     SELECT a_lane, stamp, a_origin, clock_timestamp(), g.oldest, a_keys, '{}', '{}'
-    FROM (SELECT version, origin, oldest FROM ${s}.log WHERE lane = a_lane ORDER BY version DESC LIMIT 1) g
+    FROM (SELECT version, origin, oldest FROM ${s}.log WHERE lane = a_lane AND version >= a_version ORDER BY version DESC LIMIT 1) g
     WHERE g.version = a_version AND g.origin = a_origin AND stamp > a_version
       AND current_setting('transaction_isolation') = 'read committed' AND current_setting('synchronous_commit') <> 'off';
   IF NOT FOUND THEN RETURN NULL; END IF;
