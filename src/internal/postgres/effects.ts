@@ -120,9 +120,11 @@ export const effectsOf = (request: CommitRequest): Effects => {
     lanes.add(laneOfRange(range))
     size += range.begin.length + range.end.length
   }
-  for (const one of [...points.values(), ...stamped]) {
+  const count = (one: Point | Stamped) => {
     lanes.add(laneOf(one.key))
     size += bytesOf(one)
   }
+  points.forEach(count)
+  stamped.forEach(count)
   return { clears, points, stamped, readKeys, readRanges, lanes: [...lanes], size: 2 * size }
 }

@@ -27,8 +27,10 @@ const KEYS_LIMIT = 32
 /** One of so many commits shortens the log: to ask the clock for that costs each of them more. */
 const SHORTEN_COMMITS = 256
 
+type Sets = ReadonlyMap<string, Uint8Array>
+
 /** What a request sets, by the texts of the keys, if that is all that it does (1). */
-const setsOf = ({ effects: { clears, lanes, points, stamped } }: Asked): Map<string, Uint8Array> | undefined => {
+const setsOf = ({ effects: { clears, lanes, points, stamped } }: Asked): Sets | undefined => {
   if (lanes.length > 1 || points.size > KEYS_LIMIT || clears.length + stamped.length > 0) return undefined
   const sets = new Map<string, Uint8Array>()
   for (const [text, point] of points) {
@@ -42,36 +44,57 @@ export class Series {
   readonly #known = new ReadCache()
   #version: bigint | undefined
   #commits = 0
+  /** The request that is on the short way. */
+  #sent: { readonly asked: Asked; readonly sets: Sets } | undefined
+  #call: { readonly origin: bigint; readonly keys: ReadonlyArray<string>; readonly text: string } | undefined
 
   /** The statement that commits a request as the next of the series, if it can be that. */
-  textOf({ lanes, locks, origin, schema }: Place, asked: Asked): string | undefined {
+  textOf(place: Place, asked: Asked): string | undefined {
     const { aloneSince, guesses = [], readVersion } = asked
     if (this.#commits < SERIES_COMMITS || readVersion !== this.#version || aloneSince !== undefined) return undefined
     const sets = setsOf(asked)
     if (sets === undefined || !guesses.every((guess) => this.#knows(guess))) return undefined
-    const { bytea, byteas } = Literals
-    const keys = byteas(Array.from(asked.effects.points.values(), ({ key }) => key))
-    const lane = bytea(Keys.fromText(lanes[0]!))
-    const values = byteas([...sets.values()])
+    this.#sent = { asked, sets }
     const shortens = this.#commits % SHORTEN_COMMITS === SERIES_COMMITS
-    return `SELECT ${schema}.follow('${locks[0]}',${lane},'${origin}','${readVersion}',${keys},${values},${shortens})`
+    return `${this.#callOf(place, [...sets.keys()])},${
+      Literals.byteas([...sets.values()])
+    },'${readVersion}',${shortens})`
+  }
+
+  /** The beginning of the statement: most commits set the keys of the one before. */
+  #callOf({ lanes, locks, origin, schema }: Place, keys: ReadonlyArray<string>): string {
+    const last = this.#call
+    if (last?.origin === origin && last.keys.length === keys.length && last.keys.every((key, at) => key === keys[at])) {
+      return last.text
+    }
+    const lane = Literals.bytea(Keys.fromText(lanes[0]!))
+    const text = `SELECT ${schema}.follow('${locks[0]}',${lane},'${origin}',${Literals.byteas(keys.map(Keys.fromText))}`
+    this.#call = { origin, keys, text }
+    return text
   }
 
   /** A request that was alone in its message was committed, right after another version. */
   committed(asked: Asked, version: bigint, before: bigint): void {
-    const writes = asked.readVersion === before ? setsOf(asked) : undefined
-    if (writes === undefined || before !== this.#version) this.end()
+    const writes = this.#sent?.asked === asked ? this.#sent.sets : this.#join(asked, before)
+    this.#sent = undefined
     if (writes === undefined) return
-    for (const guess of asked.guesses ?? []) if (!this.#knows(guess)) this.#learn(guess)
     this.#known.wrote({ writes, clears: [] })
     this.#version = version
     this.#commits++
   }
 
+  /** What a commit that went the long way has set, if it begins the series or goes on with it. */
+  #join(asked: Asked, before: bigint): Sets | undefined {
+    const sets = asked.readVersion === before ? setsOf(asked) : undefined
+    if (sets === undefined || before !== this.#version) this.end()
+    if (sets !== undefined) asked.guesses?.forEach((guess) => this.#learn(guess))
+    return sets
+  }
+
   end(): void {
     if (this.#commits === 0) return
     this.#known.clear()
-    this.#version = undefined
+    this.#version = this.#sent = undefined
     this.#commits = 0
   }
 

@@ -350,8 +350,8 @@ END $$`
  * does; with NULL, and nothing done, where that is not so, or where a setting or the sequence needs what `commit` does about it.
  */
 const follow = (s: string): string => `
-CREATE OR REPLACE FUNCTION ${s}.follow(a_lock bigint, a_lane bytea, a_origin bigint, a_version bigint, a_keys bytea[],
-  a_values bytea[], a_shortens boolean) RETURNS bigint[] LANGUAGE plpgsql VOLATILE ${PLANS} AS $$
+CREATE OR REPLACE FUNCTION ${s}.follow(a_lock bigint, a_lane bytea, a_origin bigint, a_keys bytea[], a_values bytea[],
+  a_version bigint, a_shortens boolean) RETURNS bigint[] LANGUAGE plpgsql VOLATILE ${PLANS} AS $$
 DECLARE
   is_locked boolean := pg_advisory_xact_lock(a_lock) IS NOT NULL;
   stamp bigint := nextval(${Literals.text(`${s}.version`)});

@@ -200,7 +200,9 @@ export class Watching {
   #happened(place: Place, event: Event): void {
     if (place.entries.size === 0) return
     const tell = (key: string) => {
-      for (const entry of Array.from(place.entries.get(key) ?? [])) {
+      const entries = place.entries.get(key)
+      if (entries === undefined) return
+      for (const entry of Array.from(entries)) {
         if (entry.base < event.version) this.#fire(place, key, entry)
       }
     }
