@@ -137,7 +137,7 @@ describe("PostgresBackend.layer", () => {
   it.live("brings a store to its format beside an open transaction that has used its tables", () =>
     Effect.gen(function*() {
       const schema = freshSchema()
-      yield* run(`${PostgresBackend.sql(schema)} DROP FUNCTION ${schema}.follow; UPDATE ${schema}.meta SET format = 3`)
+      yield* run(`${PostgresBackend.sql(schema)} DROP PROCEDURE ${schema}.follow; UPDATE ${schema}.meta SET format = 3`)
       yield* (yield* session)(
         `BEGIN; LOCK ${schema}.held, ${schema}.log, ${schema}.long, ${schema}.data IN ROW EXCLUSIVE MODE`
       )

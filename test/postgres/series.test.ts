@@ -134,7 +134,7 @@ describe("the next commit of a series", () => {
     "commits are not flushed by default": ["-c synchronous_commit=off", () => ""],
     "transactions are serializable by default": ["-c default_transaction_isolation=serializable", () => ""],
     "the sequence has gone back": ["", (schema) => `SELECT setval('${schema}.version', 1)`],
-    "the short function fails": ["", (schema) => `DROP FUNCTION ${schema}.follow`]
+    "the short procedure fails": ["", (schema) => `DROP PROCEDURE ${schema}.follow`]
   }
   for (const [title, [options, statement]] of Object.entries(obstacles)) {
     live(`takes the long way where ${title}`, function*() {

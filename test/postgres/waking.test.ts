@@ -23,7 +23,7 @@ describe("a layer", () => {
 
   it("that is alone tells of its first commit at once, of more later, and at once when somebody else has come", async () => {
     let told = 0
-    const connection = { query: () => Promise.resolve(told++) }
+    const connection = { texts: () => Promise.resolve(told++) }
     const pool = { take: () => Promise.resolve({ connection, first: "" }), give: () => {} }
     const telling = new Telling(pool as unknown as Pool, "store")
     const counts: Array<number> = []

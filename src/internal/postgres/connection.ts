@@ -103,7 +103,7 @@ export class Connection {
     return results.filter(({ command }) => command === "SELECT").map(({ rows }) => rows)
   }
 
-  /** Runs a text of statements that select one column. */
+  /** Runs a text of statements that answer with one column, or with none. */
   texts(text: string): Promise<Texts> {
     return this.#ask((callback) => this.#client.query(new TextsQuery(text, callback)))
   }

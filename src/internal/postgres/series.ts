@@ -1,7 +1,7 @@
 /**
  * Commits of a layer that follow each other in a lane, one at a time, with nobody else's between them. The next one of such a
  * series has missed nothing, so the server has one thing to check, that the newest commit is still the series' last: a much
- * shorter function does that (`follow` in `statements.ts`).
+ * shorter procedure does that (`follow` in `statements.ts`).
  *
  * Owner: the layer's commits, one a lane.
  *
@@ -58,7 +58,7 @@ export class Series {
     const shortens = this.#commits % SHORTEN_COMMITS === SERIES_COMMITS
     return `${this.#callOf(place, [...sets.keys()])},${
       Literals.byteas([...sets.values()])
-    },'${readVersion}',${shortens})`
+    },'${readVersion}',${shortens},NULL)`
   }
 
   /** The beginning of the statement: most commits set the keys of the one before. */
@@ -68,7 +68,7 @@ export class Series {
       return last.text
     }
     const lane = Literals.bytea(Keys.fromText(lanes[0]!))
-    const text = `SELECT ${schema}.follow('${locks[0]}',${lane},'${origin}',${Literals.byteas(keys.map(Keys.fromText))}`
+    const text = `CALL ${schema}.follow('${locks[0]}',${lane},'${origin}',${Literals.byteas(keys.map(Keys.fromText))}`
     this.#call = { origin, keys, text }
     return text
   }

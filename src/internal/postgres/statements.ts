@@ -348,10 +348,11 @@ END $$`
 /**
  * A commit that sets short keys, if the lane's newest one is that of this origin and version (`series.ts`). Succeeds as `commit`
  * does; with NULL, and nothing done, where that is not so, or where a setting or the sequence needs what `commit` does about it.
+ * A procedure, because its call is not planned.
  */
 const follow = (s: string): string => `
-CREATE OR REPLACE FUNCTION ${s}.follow(a_lock bigint, a_lane bytea, a_origin bigint, a_keys bytea[], a_values bytea[],
-  a_version bigint, a_shortens boolean) RETURNS bigint[] LANGUAGE plpgsql VOLATILE ${PLANS} AS $$
+CREATE OR REPLACE PROCEDURE ${s}.follow(a_lock bigint, a_lane bytea, a_origin bigint, a_keys bytea[], a_values bytea[],
+  a_version bigint, a_shortens boolean, OUT answer bigint[]) LANGUAGE plpgsql ${PLANS} AS $$
 DECLARE
   is_locked boolean := pg_advisory_xact_lock(a_lock) IS NOT NULL;
   stamp bigint := nextval(${Literals.text(`${s}.version`)});
@@ -362,14 +363,14 @@ BEGIN
     FROM (SELECT version, origin, oldest FROM ${s}.log WHERE lane = a_lane AND version >= a_version ORDER BY version DESC LIMIT 1) g
     WHERE g.version = a_version AND g.origin = a_origin AND stamp > a_version
       AND current_setting('transaction_isolation') = 'read committed' AND current_setting('synchronous_commit') <> 'off';
-  IF NOT FOUND THEN RETURN NULL; END IF;
+  IF NOT FOUND THEN RETURN; END IF;
   UPDATE ${s}.data SET value = a_values[array_position(a_keys, key)] WHERE key = ANY (a_keys);
   GET DIAGNOSTICS found_rows = ROW_COUNT;
   IF a_shortens OR found_rows < cardinality(a_keys) THEN
     INSERT INTO ${s}.data (key, value) SELECT unnest(a_keys), unnest(a_values) ON CONFLICT (key) DO NOTHING;
     UPDATE ${s}.log SET oldest = ${s}.shorten(a_lane, oldest, stamp) WHERE a_shortens AND lane = a_lane AND version = stamp;
   END IF;
-  RETURN ARRAY[stamp, a_version, 0];
+  answer := ARRAY[stamp, a_version, 0];
 END $$`
 
 /**

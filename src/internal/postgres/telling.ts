@@ -23,6 +23,7 @@ export class Telling {
   readonly #store: string
   /** The lanes that others are to be told of, and whose commits they are. */
   readonly #toTell = new Map<Lane, bigint>()
+  readonly #locks = new Map<Lane, bigint>()
   #isUrgent = false
   #telling: Promise<void> | undefined
   #goOn: (() => void) | undefined
@@ -66,11 +67,12 @@ export class Telling {
   async #notify(lanes: ReadonlyArray<readonly [Lane, bigint]>): Promise<void> {
     const { connection, first } = await this.#pool.take()
     const calls = lanes.map(([lane, origin]) => {
-      const lock = lockOf(this.#store, lane)
-      return `SELECT pg_notify('${channelOf(lock)}', '${payloadOf(lock, origin)}')`
+      const lock = this.#locks.get(lane) ?? lockOf(this.#store, lane)
+      this.#locks.set(lane, lock)
+      return `NOTIFY ${channelOf(lock)}, '${payloadOf(lock, origin)}'`
     })
     try {
-      await connection.query(first + calls.join("; "))
+      await connection.texts(first + calls.join("; "))
     } finally {
       this.#pool.give(connection, false)
     }
