@@ -27,31 +27,32 @@ export interface Log {
 
 const HEAD_BYTES = 24
 
-const encode = (since: number, version: number, { hashes, ranges }: Changes): Buffer => {
-  const bounds = ranges.flatMap(({ begin, end }) => [begin, end])
-  const length = HEAD_BYTES + 4 * hashes.length + bounds.reduce((sum, bound) => sum + 2 + bound.length, 0)
-  const entry = Buffer.allocUnsafe(length)
-  entry.writeUInt32LE(length, 0)
-  entry.writeDoubleLE(since, 4)
-  entry.writeDoubleLE(version, 12)
-  entry.writeUInt16LE(hashes.length, 20)
-  entry.writeUInt16LE(ranges.length, 22)
-  let at = HEAD_BYTES
-  for (const hash of hashes) at = entry.writeUInt32LE(hash, at)
-  for (const bound of bounds) {
-    at = entry.writeUInt16LE(bound.length, at)
-    at += entry.write(bound, at, "latin1")
+/** Writes an entry of so many bytes at the end of a value. */
+const writeEntry = (value: Buffer, bytes: number, since: number, version: number, { hashes, ranges }: Changes) => {
+  let at = value.writeUInt32LE(bytes, value.length - bytes)
+  at = value.writeDoubleLE(since, at)
+  at = value.writeDoubleLE(version, at)
+  at = value.writeUInt16LE(hashes.length, at)
+  at = value.writeUInt16LE(ranges.length, at)
+  for (const hash of hashes) at = value.writeUInt32LE(hash, at)
+  for (const { begin, end } of ranges) {
+    for (const bound of [begin, end]) {
+      at = value.writeUInt16LE(bound.length, at)
+      at += value.write(bound, at, "latin1")
+    }
   }
-  return entry
 }
 
 /** A log with one more entry. */
 export const append = ({ newer, older }: Log, since: number, version: number, changes: Changes): Log => {
-  const entry = encode(since, version, changes)
-  if (entry.length > LIMIT_BYTES) return { older, newer }
-  return newer.length + entry.length > NEWER_BYTES
-    ? { older: newer, newer: entry }
-    : { older, newer: Buffer.concat([newer, entry]) }
+  let bytes = HEAD_BYTES + 4 * changes.hashes.length
+  for (const { begin, end } of changes.ranges) bytes += 2 + begin.length + 2 + end.length
+  if (bytes > LIMIT_BYTES) return { older, newer }
+  const fits = newer.length + bytes <= NEWER_BYTES
+  const value = Buffer.allocUnsafe(fits ? newer.length + bytes : bytes)
+  if (fits) value.set(newer)
+  writeEntry(value, bytes, since, version, changes)
+  return { older: fits ? older : newer, newer: value }
 }
 
 const decode = (entry: Buffer): Changes => {

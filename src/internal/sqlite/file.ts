@@ -23,7 +23,7 @@ import type { Log } from "./changeLog.ts"
 import { damaged, taken, toBackendError, unsynced, unusable } from "./errors.ts"
 import { checkFile, checkTables, checkVersion, lookAtLog, prepareVersion, readSigned } from "./opening.ts"
 import { Presence } from "./presence.ts"
-import { type Raw, Rows } from "./rows.ts"
+import { query, type Raw, Rows } from "./rows.ts"
 import { VersionFile, versionFileOf } from "./versionFile.ts"
 
 /**
@@ -82,8 +82,7 @@ export class SqliteFile {
     this.#setChanges = db.prepare(
       "INSERT INTO meta VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value"
     )
-    this.#dataVersion = db.prepare("PRAGMA data_version")
-    this.#dataVersion.setReturnArrays(true)
+    this.#dataVersion = query(db, "PRAGMA data_version")
     for (const sql of ["BEGIN", "BEGIN IMMEDIATE", "COMMIT", "ROLLBACK"]) this.#statements.set(sql, db.prepare(sql))
   }
 
@@ -127,7 +126,7 @@ export class SqliteFile {
   /** The descriptor of the log that the connection has open (2). */
   #openLog(): number {
     const fd = fs.openSync(`${this.filename}-wal`, fs.constants.O_RDONLY | fs.constants.O_NOFOLLOW)
-    if (this.#presence?.isLog(fs.fstatSync(fd, { bigint: true })) === true) return fd
+    if (this.#presence?.takeLog(fd) === true) return fd
     fs.closeSync(fd)
     throw taken(this.filename, `${this.filename}-wal was replaced`)
   }

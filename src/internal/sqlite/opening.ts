@@ -13,7 +13,7 @@ import * as fs from "node:fs"
 import { DatabaseSync, type StatementSync } from "node:sqlite"
 import { pathToFileURL } from "node:url"
 import { beingMade, cut, damaged, foreign, gone, isMalformed, newer, older, unusable } from "./errors.ts"
-import { FORMAT, FORMAT_CLEARED } from "./rows.ts"
+import { FORMAT, FORMAT_CLEARED, query } from "./rows.ts"
 import { versionFileOf } from "./versionFile.ts"
 
 /** "dgen", in the header of every file that this library made. */
@@ -129,11 +129,11 @@ export const lookAtLog = (filename: string, atLeast: number): DatabaseSync | und
   }
 }
 
-export const prepareVersion = (db: DatabaseSync) => db.prepare("SELECT value FROM meta WHERE name = 'version'")
+export const prepareVersion = (db: DatabaseSync) => query(db, "SELECT value FROM meta WHERE name = 'version'")
 
 /** The version; negative while there are cleared ranges (see `rows.ts`). */
 export const readSigned = (filename: string, statement: StatementSync): number => {
-  const version = statement.get()?.value
+  const version = statement.get()?.[0]
   if (typeof version !== "number" || !Number.isSafeInteger(version) || Math.abs(version) < FIRST_VERSION) {
     throw damaged(filename, "does not say which commit was its last")
   }

@@ -13,17 +13,32 @@
  *    header; what it says without its log never becomes older.
  * 5. A log that was removed is copied into the database at once, so that what was answered before is not lost, if no other
  *    process can have written a new one: with this one's `-shm` it finds what its own empty log has not, and is refused.
+ * 6. While the folder's names, the database and the log's length are as they were, the log is not asked for with `stat`: Linux
+ *    gives a file whose time was asked for a new one at its next write, and some file systems then have more to sync.
  */
-import type { BigIntStats } from "node:fs"
+import { type BigIntStats, fstatSync, readSync, statSync } from "node:fs"
+import { dirname } from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import type { BackendError } from "../../BackendError.ts"
 import { isOfContents, taken } from "./errors.ts"
+import { Folder } from "./folder.ts"
 import { contents, inside, prepareVersion, readVersion, statOf } from "./opening.ts"
 
 const isSame = (a: BigIntStats | undefined, b: BigIntStats | undefined): boolean =>
   a?.ino === b?.ino && a?.dev === b?.dev
 
+/** When a file was written, as a `stat` without bigints says it, which costs less. */
+const writtenMillisOf = ({ mtimeNs }: BigIntStats): number =>
+  Number(mtimeNs / 1_000_000_000n) * 1_000 + Number(mtimeNs % 1_000_000_000n) / 1_000_000
+
+const two = Buffer.allocUnsafeSlow(2)
+
+/** Whether an open file has a last byte at this length. */
+const endsAt = (fd: number, bytes: number): boolean => bytes > 0 && readSync(fd, two, 0, 2, bytes - 1) === 1
+
 export class Presence {
+  readonly #folder: Folder
+  #logFd: number | undefined
   readonly #filename: string
   readonly #log: BigIntStats | undefined
   readonly #shared: BigIntStats | undefined
@@ -37,6 +52,7 @@ export class Presence {
   /** Of files that a connection has just opened. */
   constructor(filename: string) {
     this.#filename = filename
+    this.#folder = new Folder(dirname(filename))
     this.#file = statOf(filename)!
     this.#log = statOf(`${filename}-wal`)
     this.#shared = statOf(`${filename}-shm`)
@@ -49,9 +65,10 @@ export class Presence {
     return `${this.#file.dev}:${this.#file.ino}`
   }
 
-  /** Whether a file is the log. */
-  isLog(file: BigIntStats): boolean {
-    return isSame(file, this.#log)
+  /** Takes a descriptor to read from, if it is one of the log, and says so. It stays the caller's to close. */
+  takeLog(fd: number): boolean {
+    if (isSame(fstatSync(fd, { bigint: true }), this.#log)) this.#logFd = fd
+    return this.#logFd === fd
   }
 
   /** Throws what is wrong, if anything is, as of so many milliseconds ago; `saveLog` copies a log that was removed (5). */
@@ -69,10 +86,23 @@ export class Presence {
   #look(saveLog: () => boolean): boolean {
     this.#lookedMillis = performance.now()
     try {
-      return this.#compare(saveLog)
+      return this.#isAsBefore() || this.#compare(saveLog)
     } catch {
+      this.#folder.forget()
       // a process that gave up the right to look has the files open all the same (4)
       return true
+    }
+  }
+
+  /** Whether a closer look would find nothing new (6). */
+  #isAsBefore(): boolean {
+    if (this.#lost !== undefined || this.#logFd === undefined || !this.#folder.isUnchanged()) return false
+    try {
+      const { mtimeMs, size } = statSync(this.#filename)
+      return mtimeMs === writtenMillisOf(this.#file) && size === Number(this.#file.size) &&
+        endsAt(this.#logFd, this.logBytes)
+    } catch {
+      return false
     }
   }
 

@@ -40,7 +40,7 @@ interface Table {
 }
 
 /** A query whose rows are arrays: objects cost the names of their columns each time. */
-const query = (db: DatabaseSync, sql: string): StatementSync => {
+export const query = (db: DatabaseSync, sql: string): StatementSync => {
   const statement = db.prepare(sql)
   statement.setReturnArrays(true)
   return statement

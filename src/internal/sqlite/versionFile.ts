@@ -32,12 +32,17 @@ const NO_VERSION = 0
 
 export const versionFileOf = (database: string): string => `${database}-version`
 
-/** Writes a record into a buffer. */
-const encode = (record: Buffer, version: number): Buffer => {
-  MAGIC.copy(record)
-  record.writeBigUInt64LE(BigInt(version), VERSION_AT)
-  record.writeUInt32LE(crc32(record.subarray(0, CHECKSUM_AT)), CHECKSUM_AT)
-  return record
+/** Where every record is made. */
+const made = Buffer.allocUnsafeSlow(RECORD_BYTES).fill(MAGIC)
+const checked = made.subarray(0, CHECKSUM_AT)
+const fields = new DataView(made.buffer, made.byteOffset)
+
+/** The record of a version, until the next call. */
+const encode = (version: number): Buffer => {
+  fields.setUint32(VERSION_AT, version, true)
+  fields.setUint32(VERSION_AT + 4, version / 2 ** 32, true)
+  fields.setUint32(CHECKSUM_AT, crc32(checked), true)
+  return made
 }
 
 /** What an open file says; `undefined` where it is no record. */
@@ -52,7 +57,7 @@ const decode = (fd: number): number | undefined => {
 /** What a record says; `undefined` where its bytes are none. */
 const versionOf = (record: Buffer): number | undefined => {
   const version = Number(record.readBigUInt64LE(VERSION_AT))
-  return Number.isSafeInteger(version) && encode(Buffer.alloc(RECORD_BYTES), version).equals(record)
+  return Number.isSafeInteger(version) && encode(version).equals(record)
     ? version
     : undefined
 }
@@ -68,7 +73,6 @@ export class VersionFile {
   /** The version that the database has at least, as of when this was made; 0 where nobody knows. */
   readonly atLeast: number
   readonly #database: string
-  readonly #record = Buffer.alloc(RECORD_BYTES)
   readonly #found = Buffer.alloc(RECORD_BYTES)
   #fd: number | undefined
 
@@ -113,7 +117,7 @@ export class VersionFile {
         if (size === 0) shareWith(fd, this.#database)
         if (decode(fd) === undefined) {
           fs.ftruncateSync(fd, RECORD_BYTES)
-          fs.writeSync(fd, encode(this.#record, NO_VERSION), 0, RECORD_BYTES, 0)
+          fs.writeSync(fd, encode(NO_VERSION), 0, RECORD_BYTES, 0)
         }
         this.#fd = fd
       } catch (cause) {
@@ -141,7 +145,7 @@ export class VersionFile {
   write(version: number): void {
     if (this.#fd === undefined) return
     try {
-      fs.writeSync(this.#fd, encode(this.#record, version), 0, RECORD_BYTES, 0)
+      fs.writeSync(this.#fd, encode(version), 0, RECORD_BYTES, 0)
     } catch {
       // it says less than it could, until the next commit (5)
     }
