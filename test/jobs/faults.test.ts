@@ -5,7 +5,7 @@ import { BackendError, Jobs, Tenant } from "effect-dgen"
 import { describe } from "vitest"
 import { hubOf } from "../../src/internal/jobs/background/hub.ts"
 import * as Model from "../../src/internal/jobs/definition/model.ts"
-import { take, taking } from "../../src/internal/jobs/working/accept.ts"
+import { claiming, take } from "../../src/internal/jobs/working/accept.ts"
 import { committing } from "../support/driver.ts"
 
 const Data = Schema.Struct({ n: Schema.Number })
@@ -96,7 +96,7 @@ describe("a store that fails", () => {
         const hub = yield* hubOf(model)
         const wanted = { limit: 500, maxScheduledTime: undefined }
         const taken = yield* Effect.replicateEffect(
-          taking(hub, (state, claimed) => take(hub, model, state, wanted, claimed), () => {}),
+          claiming(hub, (state, claimed) => take(hub, model, state, wanted, claimed), () => {}),
           COUNT / 500
         )
         const last = taken.at(-1)!.jobs.at(-1)!.id

@@ -6,7 +6,7 @@ import { TestClock } from "effect/testing"
 import { hubOf } from "../../../src/internal/jobs/background/hub.ts"
 import { JobKeys } from "../../../src/internal/jobs/definition/layout.ts"
 import * as Model from "../../../src/internal/jobs/definition/model.ts"
-import { take, taking } from "../../../src/internal/jobs/working/accept.ts"
+import { claiming, take } from "../../../src/internal/jobs/working/accept.ts"
 import { acceptNow, Data, data, elsewhere, type Harness, opened, SHORT } from "./support.ts"
 
 const { transact } = Tenant
@@ -383,7 +383,7 @@ export const jobsWorkers = ({ live, timed }: Harness) => {
       const hub = yield* hubOf(model)
       const wanted = { limit: 500, maxScheduledTime: undefined }
       const dead = yield* Effect.replicateEffect(
-        taking(hub, (state, claimed) => take(hub, model, state, wanted, claimed), () => {}),
+        claiming(hub, (state, claimed) => take(hub, model, state, wanted, claimed), () => {}),
         40
       )
       assert.strictEqual(dead.flatMap(({ jobs }) => jobs).length, 20_000)

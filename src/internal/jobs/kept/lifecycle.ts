@@ -11,7 +11,6 @@ import type { Trace } from "../../data/trace.ts"
 import type { State } from "../definition/layout.ts"
 import type { Place } from "../definition/model.ts"
 import { touchedOf } from "./lateWrites.ts"
-import { countOnCommit } from "./metrics.ts"
 import { change, changeAndUnpark, orderNow } from "./places.ts"
 import { reportFailure } from "./reports.ts"
 import { bodyOf, type Parents, readData, type Row } from "./row.ts"
@@ -109,19 +108,18 @@ const nextRun = (place: Place, id: Tuple.Element, row: Row, data: Uint8Array | u
     })
   )
 
-/** A run has ended well. Succeeds with the state that the job is in now; without one, it is gone. */
+/** A run has ended well. Whoever says so counts it as finished. */
 export const complete = (
   place: Place,
   id: Tuple.Element,
   row: Row,
   data: Uint8Array | undefined
-): Effect.Effect<State | undefined> => {
+): Effect.Effect<void> => {
   const { model, state } = place
-  const counted = countOnCommit(state, model.type, "finished")
   if (row.resubmit !== undefined) {
     return Effect.flatMap(
-      Effect.andThen(counted, nextRun(place, id, row, data)),
-      (after) => Effect.as(changeAndUnpark(place, id, row, after), "pending" as const)
+      nextRun(place, id, row, data),
+      (after) => changeAndUnpark(place, id, row, after)
     )
   }
   const body = data === undefined ? row.body : bodyOf(data)
@@ -136,8 +134,8 @@ export const complete = (
   }
   const told = tellOfEnd(place, id, row, { state: "finished", error: "", body })
   const forgot = after === undefined && row.parents !== undefined ? forget(place, id) : Effect.void
-  const steps = [told, forgot, changeAndUnpark(place, id, row, after)].filter((step) => step !== Effect.void)
-  return Effect.as(steps.reduce((before, step) => Effect.andThen(before, step), counted), after?.state)
+  const unparked = changeAndUnpark(place, id, row, after)
+  return Effect.flatMapEager(told, () => Effect.flatMapEager(forgot, () => unparked))
 }
 
 /** How a run ended that did not end well. */

@@ -4,7 +4,7 @@
 import * as Effect from "effect/Effect"
 import * as Metric from "effect/Metric"
 import type * as Tuple from "../../../Tuple.ts"
-import { record } from "../../observing/measuring.ts"
+import { record, series } from "../../observing/measuring.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { render } from "../definition/errors.ts"
 import { elementText } from "../definition/model.ts"
@@ -15,7 +15,7 @@ const TYPES_LIMIT = 100
 /** Enough of a type to know it by. */
 const TYPE_CHARACTERS = 100
 
-const counter = (name: string, description: string) =>
+const counter = (name: string, description: string) => () =>
   Metric.counter(`effect_dgen_jobs_${name}`, { description, incremental: true })
 
 const MILLIS = Metric.boundariesFromIterable([1, 5, 10, 50, 100, 500, 1_000, 5_000, 10_000, 60_000, 600_000])
@@ -24,20 +24,24 @@ const taken = counter("taken", "Runs of jobs that began")
 const finished = counter("finished", "Runs that ended well")
 const failed = counter("failed", "Runs that failed, or whose holder went silent")
 const dead = counter("dead", "Jobs that died")
-const waitingMillis = Metric.histogram("effect_dgen_jobs_waiting_millis", {
-  description: "Milliseconds from when a job was due until its handler began",
-  boundaries: MILLIS
-})
-const runMillis = Metric.histogram("effect_dgen_jobs_run_millis", {
-  description: "Milliseconds that one run of a handler took",
-  boundaries: MILLIS
-})
-const pending = Metric.gauge("effect_dgen_jobs_pending", {
-  description: "Jobs that are pending, those of later included, as a worker saw it last"
-})
-const oldestMillis = Metric.gauge("effect_dgen_jobs_oldest_age_millis", {
-  description: "Milliseconds that the job which is due the longest has been due, as a worker saw it last"
-})
+const waitingMillis = () =>
+  Metric.histogram("effect_dgen_jobs_waiting_millis", {
+    description: "Milliseconds from when a job was due until its handler began",
+    boundaries: MILLIS
+  })
+const runMillis = () =>
+  Metric.histogram("effect_dgen_jobs_run_millis", {
+    description: "Milliseconds that one run of a handler took",
+    boundaries: MILLIS
+  })
+const pending = () =>
+  Metric.gauge("effect_dgen_jobs_pending", {
+    description: "Jobs that are pending, those of later included, as a worker saw it last"
+  })
+const oldestMillis = () =>
+  Metric.gauge("effect_dgen_jobs_oldest_age_millis", {
+    description: "Milliseconds that the job which is due the longest has been due, as a worker saw it last"
+  })
 
 /** The metrics of one type. */
 export interface JobMetrics {
@@ -52,7 +56,7 @@ export interface JobMetrics {
 }
 
 const make = (type: string): JobMetrics => {
-  const of = <Input, State>(metric: Metric.Metric<Input, State>) => Metric.withAttributes(metric, { type })
+  const of = <Input, State>(metric: () => Metric.Metric<Input, State>) => series(metric, { type })
   return {
     taken: of(taken),
     finished: of(finished),
@@ -78,13 +82,16 @@ export const metricsOf = (type: Tuple.Element): JobMetrics => {
   return made
 }
 
-/** Counts one when the transaction is known to be durable. */
+/** Counts runs when the transaction is known to be durable. */
 export const countOnCommit = (
   state: TransactionState,
   type: Tuple.Element,
-  metric: "taken" | "finished"
+  metric: "taken" | "finished",
+  runs: number
 ): Effect.Effect<void> =>
-  Effect.withFiber(({ context }) => {
-    state.onCommit.push(() => record(metricsOf(type)[metric], 1, context))
-    return Effect.void
-  })
+  runs === 0 ?
+    Effect.void :
+    Effect.withFiber(({ context }) => {
+      state.onCommit.push(() => record(metricsOf(type)[metric], runs, context))
+      return Effect.void
+    })

@@ -74,15 +74,15 @@ export const loadNew = (place: Place, id: Tuple.Element): Effect.Effect<Row | un
   })
 }
 
-/** The row of a job that its caller holds, or the refusal (2). */
+/** Whether a row is that of a job which runs under a lock (2). */
+export const isHeld = (row: Row | undefined | "unreadable", lock: Uint8Array): row is Row =>
+  typeof row === "object" && row.state === "running" && row.lock !== undefined && Tuple.equalsBytes(row.lock, lock)
+
+/** The row of a job that its caller holds, or the refusal. */
 export const loadHeld = (place: Place, id: Tuple.Element, lock: Uint8Array): Effect.Effect<Row, Halt> =>
   Effect.flatMapEager(
     tryLoad(place, id),
-    (row) =>
-      row !== undefined && row !== "unreadable" && row.state === "running" && row.lock !== undefined &&
-        Tuple.equalsBytes(row.lock, lock)
-        ? Effect.succeed(row)
-        : Effect.fail(new Halt({ type: place.model.type, id }))
+    (row) => isHeld(row, lock) ? Effect.succeed(row) : Effect.fail(new Halt({ type: place.model.type, id }))
   )
 
 const leave = (state: TransactionState, keys: JobKeys, id: Tuple.Element, row: Row): void => {

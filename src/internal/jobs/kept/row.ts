@@ -214,15 +214,15 @@ const KEY_FIELD = 8
 const RUNNING = STATES.indexOf("running")
 
 /** What a row has besides: `undefined` for what is none of this version. */
-const readExtras = (fields: ReadonlyArray<unknown>): Map<string, any> | undefined => {
-  const extras = new Map<string, any>()
+const readExtras = (fields: ReadonlyArray<unknown>): Record<string, any> | undefined => {
+  const extras: Record<string, any> = {}
   if (fields[0] === FORMAT) return fields.length === FIELDS.length ? extras : undefined
   const pairs = fields[FIELDS.length]
   if (fields.length !== FIELDS.length + 1 || !Array.isArray(pairs) || pairs.length % 2 === 1) return undefined
   for (let i = 0; i < pairs.length; i += 2) {
     const name: unknown = pairs[i]
     if (typeof name !== "string" || !Object.hasOwn(EXTRAS, name) || !EXTRAS[name]!.is(pairs[i + 1])) return undefined
-    extras.set(name, pairs[i + 1])
+    extras[name] = pairs[i + 1]
   }
   return extras
 }
@@ -259,13 +259,13 @@ export const decode = (bytes: Uint8Array): Row | undefined => {
     endedAt: fields[10],
     revision: fields[11],
     error: fields[12],
-    order: extras.get("order"),
-    trace: readTrace(extras.get("trace")),
-    unreadableSince: extras.get("unreadableSince"),
-    silentEnds: extras.get("silentEnds") ?? 0,
-    hasSlot: extras.get("hasSlot") ?? false,
-    parents: readParents(extras.get("parents")),
-    family: extras.get("family"),
+    order: extras.order,
+    trace: readTrace(extras.trace),
+    unreadableSince: extras.unreadableSince,
+    silentEnds: extras.silentEnds ?? 0,
+    hasSlot: extras.hasSlot ?? false,
+    parents: readParents(extras.parents),
+    family: extras.family,
     body: { dataBytes: fields[13], nextBytes: fields[14], bytes: fields[15] ?? undefined }
   }
 }

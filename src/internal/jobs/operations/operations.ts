@@ -41,6 +41,7 @@ import {
 } from "../definition/model.ts"
 import { type Job, lockOf, makeJob, settles } from "../kept/job.ts"
 import * as Lifecycle from "../kept/lifecycle.ts"
+import { countOnCommit } from "../kept/metrics.ts"
 import { sameElement } from "../kept/parents.ts"
 import * as Places from "../kept/places.ts"
 import * as Removal from "../kept/removal.ts"
@@ -375,7 +376,11 @@ export const finish = (
   ending(model, job, ({ place, row }) =>
     Effect.flatMap(
       encodeOptional(model, job.id, data),
-      (bytes) => Effect.asVoid(Lifecycle.complete(place, job.id, row, bytes))
+      (bytes) =>
+        Effect.andThen(
+          Lifecycle.complete(place, job.id, row, bytes),
+          countOnCommit(place.state, model.type, "finished", 1)
+        )
     ))
 
 export const resubmitJob = (

@@ -162,8 +162,8 @@ const running = ({ keys, state }: Place): Effect.Effect<number> => {
   })
 }
 
-/** Takes one candidate, parks it, or leaves it. */
-const takeOne = Effect.fnUntraced(function*(search: Search, pendingKey: Uint8Array, id: Tuple.Element) {
+/** Takes one candidate, parks it, or leaves it, and begins at once. */
+const takeOne = Effect.fnUntracedEager(function*(search: Search, pendingKey: Uint8Array, id: Tuple.Element) {
   const { place } = search
   const row = yield* tryLoad(place, id)
   if (row === "unreadable") return yield* search.hub.tellUnreadable(id)
@@ -216,7 +216,6 @@ const takeOne = Effect.fnUntraced(function*(search: Search, pendingKey: Uint8Arr
   const started: Row = start(place, id, row, lock)
   search.jobs.push(makeJob(place.model.type, id, lock, started, decoded.success))
   search.rows.push(started)
-  yield* countOnCommit(place.state, place.model.type, "taken")
 })
 
 /** Walks the queue, one priority after the other, until enough is taken. */
@@ -312,9 +311,10 @@ export const take = Effect.fnUntraced(function*(
   return { ...none, jobs, rows, nextAt, isCut, suspect, isAlone }
 })
 
-/** Writes down what the rates count, and clears what they count no more. */
+/** Counts the runs that begin, also for the rates, and clears what those count no more. */
 const countStarts = Effect.fnUntraced(function*({ jobs, place, rated }: Search) {
   const { rateLimit, rateLimitPerKey } = place.model
+  yield* countOnCommit(place.state, place.model.type, "taken", jobs.length)
   if (rateLimit !== undefined && jobs.length > 0) yield* Rates.began(place, rateLimit, jobs.length)
   if (rateLimitPerKey !== undefined) yield* Rates.clearEnded(place, rateLimitPerKey, rated)
 })
@@ -328,7 +328,7 @@ export const unclaim = (hub: Hub, claimed: Array<string>, wereTaken: boolean): v
 }
 
 /** Runs a transaction that takes jobs, besides what else `body` does in it. */
-export const taking = <A>(
+export const claiming = <A>(
   hub: Hub,
   body: (state: TransactionState, claimed: Array<string>) => Effect.Effect<A>,
   accepted: (value: A) => void
@@ -372,7 +372,7 @@ const lookForOne = (
   Effect.suspend(() => {
     let taken: ReadonlyArray<Job<any>> = []
     return Effect.onInterrupt(
-      taking(
+      claiming(
         hub,
         (state, claimed) => take(hub, model, state, { limit: 1, maxScheduledTime }, claimed),
         (value) => {

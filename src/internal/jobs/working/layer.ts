@@ -9,7 +9,7 @@ import * as Schedule from "effect/Schedule"
 import type * as Scope from "effect/Scope"
 import * as Tracer from "effect/Tracer"
 import type { Tenant } from "../../../Tenant.ts"
-import { captured, guarded } from "../../observing/lending.ts"
+import { captured } from "../../observing/lending.ts"
 import { logWarning } from "../../observing/logging.ts"
 import { traced } from "../../observing/tracing.ts"
 import { effectOf, keepRunning } from "../../observing/unforeseen.ts"
@@ -115,13 +115,13 @@ const keptRecord = (hub: Hub, model: Model): Effect.Effect<void> =>
         cause
       ))
 
-/** A worker from here to the end of the scope; `makeRun` gets what ends when a stop is coming. */
-const open = Effect.fnUntraced(function*<E>(
+/** A worker from here to the end of the scope; `makeRun` gets what ends when a stop is coming. Runs have the present services. */
+const open = Effect.fnUntraced(function*<E, R>(
   hub: Hub,
   model: Model,
   checked: Checked,
   capacity: Capacity,
-  makeRun: (stopping: Effect.Effect<void>) => (job: Job<any>, signals: Signals) => Effect.Effect<unknown, E>
+  makeRun: (stopping: Effect.Effect<void>) => (job: Job<any>, signals: Signals) => Effect.Effect<unknown, E, R>
 ) {
   const own = checked.model
   const jobType = render(own.type)
@@ -129,14 +129,14 @@ const open = Effect.fnUntraced(function*<E>(
   yield* Effect.forkScoped(Effect.interruptible(keptRecord(hub, own)))
   const run: Run<E> = (job, trace, signals) => {
     const id = render(job.id)
-    const logged = Effect.annotateLogs(runOne(job, signals), { job: id, jobType })
+    const logged = Effect.annotateLogs(runOne(job, signals) as Effect.Effect<unknown, E>, { job: id, jobType })
     return traced(logged, "Jobs/run", () => ({
       attributes: { type: jobType, id, attempt: job.attempt },
       root: true,
       links: trace === undefined ? [] : [{ span: Tracer.externalSpan(trace), attributes: {} }]
     }))
   }
-  const worker = new Worker(hub, own, run, capacity, guarded(yield* Effect.context<never>()))
+  const worker = new Worker(hub, own, run, capacity, captured(yield* Effect.context<R>()))
   const runOne = makeRun(worker.stopping)
   hub.follow(model)
   yield* hub.followWorker(own)
@@ -159,13 +159,11 @@ export const workerLayer = <A, E, R>(
     yield* requireFunction(model, handler)
     const checked = yield* check(model, yield* optionsOf(model, input))
     const hub = yield* usedHub(checked.model)
-    const services = captured(yield* Effect.context<Exclude<R, Scope.Scope>>())
     const capacity: Capacity = { jobs: () => checked.concurrency, isBatched: false }
     yield* open(hub, model, checked, capacity, (stopping) => (job: Job<A>, signals) => {
       const context = makeContext(hub, checked.model, job, signals, stopping)
       // a handler may use a scope: it is the run's own
-      const scoped = Effect.scoped(effectOf(() => handler(job, context)))
-      return Effect.provideContext(scoped as Effect.Effect<A | void, E, Exclude<R, Scope.Scope>>, services)
+      return Effect.scoped(effectOf(() => handler(job, context)))
     })
   }))
 
@@ -184,19 +182,13 @@ export const batchWorkerLayer = <A, E, R>(
     const checked = yield* check(model, options)
     const limits = yield* batchLimits(model, options, checked.concurrency)
     const hub = yield* usedHub(checked.model)
-    const services = captured(yield* Effect.context<Exclude<R, Scope.Scope>>())
     let stopping: Effect.Effect<void> = Effect.never
-    const run = (jobs: ReadonlyArray<Job<A>>) => {
-      const scoped = Effect.annotateLogs(
+    const run = (jobs: ReadonlyArray<Job<A>>) =>
+      Effect.annotateLogs(
         Effect.scoped(effectOf(() => handler(jobs, { stopping }))),
         // it runs with the context of the first job's run
         { job: jobs.length === 1 ? render(jobs[0]!.id) : `${render(jobs[0]!.id)} and ${jobs.length - 1} more` }
-      )
-      return Effect.provideContext(
-        scoped as Effect.Effect<ReadonlyArray<BatchResult<A>> | void, E, Exclude<R, Scope.Scope>>,
-        services
-      )
-    }
+      ) as Effect.Effect<ReadonlyArray<BatchResult<A>> | void, E>
     const batches = new Batches(run, limits, Effect.suspend(() => stopping))
     yield* open(hub, model, checked, { jobs: () => batches.capacity, isBatched: true }, (stops) => {
       stopping = stops

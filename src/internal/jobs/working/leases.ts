@@ -116,7 +116,7 @@ export class Leases {
   readonly #hub: Hub
   readonly #model: Model
   readonly #owner: Owner
-  readonly #held = new Set<Held>()
+  #held = new Set<Held>()
   #timeoutMillis: number
   /** When a shorter timeout was heard of, and how long it was before. */
   #heardMillis = -Infinity
@@ -159,6 +159,8 @@ export class Leases {
   delete(held: Held): void {
     this.#held.delete(held)
     if (this.#held.size > 0) return
+    // the earlier tables of a set that lasts keep their jobs from the quick collections
+    this.#held = new Set()
     this.#busy.closeUnsafe()
     this.#idle.openUnsafe()
   }

@@ -7,7 +7,9 @@ import * as Exit from "effect/Exit"
 import { textOfCause, textOfThrown } from "../../data/thrown.ts"
 import { encodeData, type Model, type Place, retryDelay } from "../definition/model.ts"
 import { complete, failRun, handBack } from "../kept/lifecycle.ts"
-import { loadHeld, prefetch } from "../kept/places.ts"
+import { countOnCommit } from "../kept/metrics.ts"
+import { isHeld, prefetch, tryLoad } from "../kept/places.ts"
+import type { Row } from "../kept/row.ts"
 import { type Held, idBytes } from "./leases.ts"
 
 export type Outcome =
@@ -40,31 +42,34 @@ export const outcomeOf = (model: Model, held: Held, exit: Exit.Exit<unknown, unk
   return { _tag: "Fail", failure, text: textOfThrown(failure) }
 }
 
-const settleOne = (place: Place, { held: { job, lock }, outcome }: Ended): Effect.Effect<void> => {
+const settleOne = (place: Place, { held: { job }, outcome }: Ended, row: Row): Effect.Effect<unknown> => {
   const { model, state } = place
-  const settled = Effect.flatMap(loadHeld(place, job.id, lock), (row): Effect.Effect<unknown> => {
-    switch (outcome._tag) {
-      case "Finish":
-        return complete(place, job.id, row, outcome.data)
-      case "HandBack":
-        return handBack(place, job.id, row)
-      case "Fail":
-        return Effect.flatMap(
-          retryDelay(model, row.attempts, state.timeMillis, outcome.failure),
-          (delay) =>
-            failRun(place, job.id, row, {
-              error: outcome.text,
-              nextAt: delay === undefined ? undefined : state.timeMillis + delay
-            })
-        )
-    }
-  })
-  return Effect.ignore(settled)
+  switch (outcome._tag) {
+    case "Finish":
+      return complete(place, job.id, row, outcome.data)
+    case "HandBack":
+      return handBack(place, job.id, row)
+    case "Fail":
+      return Effect.flatMap(
+        retryDelay(model, row.attempts, state.timeMillis, outcome.failure),
+        (delay) =>
+          failRun(place, job.id, row, {
+            error: outcome.text,
+            nextAt: delay === undefined ? undefined : state.timeMillis + delay
+          })
+      )
+  }
 }
 
 /** Settles what handlers have ended with; a job that somebody else has meanwhile is left alone. */
-export const settleAll = (place: Place, batch: ReadonlyArray<Ended>): Effect.Effect<void> =>
-  Effect.andThen(
-    prefetch(place, () => batch.map(({ held }) => held.job.id), true),
-    Effect.forEach(batch, (ended) => settleOne(place, ended), { discard: true })
-  )
+export const settleAll = Effect.fnUntraced(function*(place: Place, batch: ReadonlyArray<Ended>) {
+  yield* prefetch(place, () => batch.map(({ held }) => held.job.id), true)
+  let finished = 0
+  for (const ended of batch) {
+    const row = yield* tryLoad(place, ended.held.job.id)
+    if (!isHeld(row, ended.held.lock)) continue
+    yield* settleOne(place, ended, row)
+    if (ended.outcome._tag === "Finish") finished++
+  }
+  yield* countOnCommit(place.state, place.model.type, "finished", finished)
+})

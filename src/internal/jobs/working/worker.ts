@@ -36,7 +36,7 @@ import { type Job, lockOf, wasSettledHere } from "../kept/job.ts"
 import { type JobMetrics, metricsOf } from "../kept/metrics.ts"
 import { PART_BYTES_LIMIT, PartLimit } from "../kept/passLimits.ts"
 import type { Row } from "../kept/row.ts"
-import { take, type Taken, taking, waitForMore, type Wanted } from "./accept.ts"
+import { claiming, take, type Taken, waitForMore, type Wanted } from "./accept.ts"
 import { Ahead } from "./ahead.ts"
 import { Depth } from "./depth.ts"
 import { type Held, Leases, storedBytesOf } from "./leases.ts"
@@ -87,7 +87,7 @@ export class Worker<E> implements Taker {
   readonly #solitude: Solitude
   readonly #clock: Clock.Clock
   /** The last run of each job that is held: a handler that has settled its job itself may go on beside the next run. */
-  readonly #latest = new Map<string, Held>()
+  #latest = new Map<string, Held>()
   /** Taken jobs that wait for a free handler. */
   #waiting: Array<Held> = []
   #ended: Array<Ended> = []
@@ -196,7 +196,7 @@ export class Worker<E> implements Taker {
             wanted === undefined ? Effect.undefined : take(this.#hub, this.#model, state, wanted, claimed)
           )
         })
-      return Effect.matchCauseEffect(taking(this.#hub, body, () => {}), {
+      return Effect.matchCauseEffect(claiming(this.#hub, body, () => {}), {
         onFailure: (cause) => {
           this.#ended.unshift(...batch)
           return this.#failedTurn(batch, cause)
@@ -377,6 +377,7 @@ export class Worker<E> implements Taker {
   #forget(held: Held): void {
     const text = elementText(held.job.id)
     if (this.#latest.get(text) === held) this.#latest.delete(text)
+    if (this.#latest.size === 0) this.#latest = new Map()
     this.#leases.delete(held)
     this.#solitude.ended(this)
     this.#work.openUnsafe()

@@ -22,41 +22,48 @@ export const retried = (server: Measured, error: BackendError): void => {
   if (error.reason._tag === "Conflict") record(server, server.metrics.conflicts, 1)
 }
 
-const messages = Metric.counter("effect_dgen_messages", {
-  description:
-    "Messages that were handled, by outcome: reply, noReply, error, stop, lock, crash; void and repeated: dropped for their timer or key",
-  incremental: true
-})
+const messages = () =>
+  Metric.counter("effect_dgen_messages", {
+    description:
+      "Messages that were handled, by outcome: reply, noReply, error, stop, lock, crash; void and repeated: dropped for their timer or key",
+    incremental: true
+  })
 
-const retries = Metric.counter("effect_dgen_retries", {
-  description: "Transactions that ran again, for any reason",
-  incremental: true
-})
+const retries = () =>
+  Metric.counter("effect_dgen_retries", {
+    description: "Transactions that ran again, for any reason",
+    incremental: true
+  })
 
-const conflicts = Metric.counter("effect_dgen_conflicts", {
-  description: "Transactions that ran again because of a conflict",
-  incremental: true
-})
+const conflicts = () =>
+  Metric.counter("effect_dgen_conflicts", {
+    description: "Transactions that ran again because of a conflict",
+    incremental: true
+  })
 
-const deadLetters = Metric.counter("effect_dgen_dead_letters", {
-  description: "Messages that became dead letters",
-  incremental: true
-})
+const deadLetters = () =>
+  Metric.counter("effect_dgen_dead_letters", {
+    description: "Messages that became dead letters",
+    incremental: true
+  })
 
-const ended = Metric.counter("effect_dgen_consumers_ended", {
-  description: "Consumers whose restart schedule ended",
-  incremental: true
-})
+const ended = () =>
+  Metric.counter("effect_dgen_consumers_ended", {
+    description: "Consumers whose restart schedule ended",
+    incremental: true
+  })
 
-const batchSize = Metric.histogram("effect_dgen_batch_size", {
-  description: "Messages a committed batch",
-  boundaries: Metric.boundariesFromIterable([1, 2, 5, 10, 20, 50, 100, 200, 500, 1000])
-})
+const batchSize = () =>
+  Metric.histogram("effect_dgen_batch_size", {
+    description: "Messages a committed batch",
+    boundaries: Metric.boundariesFromIterable([1, 2, 5, 10, 20, 50, 100, 200, 500, 1000])
+  })
 
-const callbackMillis = Metric.histogram("effect_dgen_callback_millis", {
-  description: "Milliseconds that one run of a handler took",
-  boundaries: Metric.boundariesFromIterable([0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 1000])
-})
+const callbackMillis = () =>
+  Metric.histogram("effect_dgen_callback_millis", {
+    description: "Milliseconds that one run of a handler took",
+    boundaries: Metric.boundariesFromIterable([0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 1000])
+  })
 
 /** The metrics of one server. */
 export interface ServerMetrics {
@@ -81,17 +88,17 @@ export const metricsOf = (server: string): ServerMetrics => {
       outcome: (outcome) => {
         let counter = outcomes.get(outcome)
         if (counter === undefined) {
-          counter = Metric.withAttributes(messages, { server, outcome })
+          counter = measuring.series(messages, { server, outcome })
           outcomes.set(outcome, counter)
         }
         return counter
       },
-      retries: Metric.withAttributes(retries, attributes),
-      conflicts: Metric.withAttributes(conflicts, attributes),
-      deadLetters: Metric.withAttributes(deadLetters, attributes),
-      ended: Metric.withAttributes(ended, attributes),
-      batchSize: Metric.withAttributes(batchSize, attributes),
-      callbackMillis: Metric.withAttributes(callbackMillis, attributes)
+      retries: measuring.series(retries, attributes),
+      conflicts: measuring.series(conflicts, attributes),
+      deadLetters: measuring.series(deadLetters, attributes),
+      ended: measuring.series(ended, attributes),
+      batchSize: measuring.series(batchSize, attributes),
+      callbackMillis: measuring.series(callbackMillis, attributes)
     }
     known.set(server, metrics)
   }
