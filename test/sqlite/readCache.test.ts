@@ -94,9 +94,11 @@ describe("ReadCache", () => {
     let kept = 0
     for (let i = 0; i < 10_000; i++) kept += Number(cache.has(`k${i}`)) + Number(cache.isEmpty(`r${i}`, `r${i}\0`))
     assert.isBelow(kept, 4_000)
-    cache.read("piece", new Uint8Array(100_000).subarray(10, 200))
+    const whole = Uint8Array.from({ length: 100_000 }, (_, at) => at)
+    cache.read("piece", whole.subarray(10, 200))
     cache.confirm()
-    assert.strictEqual(cache.get("piece")!.buffer.byteLength, 190)
+    assert.deepStrictEqual(cache.get("piece"), whole.slice(10, 200))
+    assert.notStrictEqual(cache.get("piece")!.buffer, whole.buffer)
     cache.read("long", new Uint8Array(100_000))
     assert.isTrue(cache.unconfirmed)
     cache.confirm()

@@ -6,6 +6,7 @@
 import * as Cause from "effect/Cause"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
+import type * as SchemaAST from "effect/SchemaAST"
 import { packPlain, unpackPlain } from "./plain.ts"
 import { Refused } from "./problem.ts"
 import { hiderOf, leadsToRedacted } from "./redaction.ts"
@@ -88,10 +89,35 @@ export const codecOf = (schema: AnySchema): Codec => {
   if (codec === undefined) {
     const { decode, encode } = strictCodecOf(schema)
     const without = problems(schema, Schema.encodeUnknownResult(Schema.toCodecJson(schema)))
-    codec = { encode: (value) => Result.orElse(encode(value), () => without(value)), decode }
+    codec = {
+      encode: hasOneShape(schema.ast) ? without : (value) => Result.orElse(encode(value), () => without(value)),
+      decode
+    }
     lenient.set(schema, codec)
   }
   return codec
+}
+
+const FLAT: ReadonlySet<string> = new Set([
+  "String",
+  "Number",
+  "BigInt",
+  "Boolean",
+  "Literal",
+  "Null",
+  "Undefined",
+  "Void"
+])
+
+const isFlat = (ast: SchemaAST.AST): boolean =>
+  ast.encoding === undefined && (ast._tag === "Union" ? ast.types.every(isFlat) : FLAT.has(ast._tag))
+
+/** Whether it is plain to see that a schema has no members which properties tell apart: to look for unknown ones costs. */
+const hasOneShape = (ast: SchemaAST.AST): boolean => {
+  if (ast.encoding !== undefined) return false
+  if (ast._tag === "Arrays") return [...ast.elements, ...ast.rest].every(hasOneShape)
+  if (ast._tag !== "Objects") return isFlat(ast)
+  return ast.indexSignatures.length === 0 && ast.propertySignatures.every(({ type }) => hasOneShape(type))
 }
 
 /** What was thrown, also where Effect's adapter for schemas has wrapped it. */

@@ -10,6 +10,11 @@ const { hexSlice, latin1Slice } = Buffer.prototype as unknown as Record<
   (this: Uint8Array, start: number, end: number) => string
 >
 
+const { latin1Write } = Buffer.prototype as unknown as Record<
+  "latin1Write",
+  (this: Uint8Array, text: string, start: number, length: number) => number
+>
+
 /** Arrays up to this length lie within the heap; a native function would move them out of it, and that costs more. */
 const HEAP_BYTES = 64
 
@@ -25,9 +30,9 @@ const Given = function(given: object) {
 class WithText extends Given {
   readonly #text: string
 
-  constructor(key: Uint8Array) {
+  constructor(key: Uint8Array, text: string) {
     super(key)
-    this.#text = textUpTo(key, key.length)
+    this.#text = text
   }
 
   static of(key: Uint8Array): string {
@@ -36,7 +41,8 @@ class WithText extends Given {
 }
 
 /** Has a new key that is used again and again, and never changed, keep its string: maps know that one at a glance. */
-export const lasting = (key: Uint8Array): Uint8Array => new WithText(key) as unknown as Uint8Array
+export const lasting = (key: Uint8Array, text = textUpTo(key, key.length)): Uint8Array =>
+  new WithText(key, text) as unknown as Uint8Array
 
 /** The string of a key. */
 export const toText = (key: Uint8Array): string => WithText.of(key)
@@ -129,6 +135,30 @@ export const writeUint16 = (bytes: Uint8Array, at: number, value: number): void 
  */
 export const alone = (bytes: Uint8Array): Uint8Array =>
   bytes.length > HEAP_BYTES && bytes.buffer.byteLength === bytes.length ? bytes : new Uint8Array(bytes)
+
+/** A value as a store keeps it in memory. */
+export type Kept = Uint8Array | string
+
+/** Up to this length a copy at each read costs less than a buffer of its own, which the system has to give and take back. */
+const TEXT_BYTES = 1_024
+
+/** What is kept of a value, so that no longer buffer is kept with it. */
+export const toKept = (bytes: Uint8Array): Kept =>
+  bytes.length === 0
+    ? NO_BYTES
+    : bytes.length > HEAP_BYTES && bytes.length <= TEXT_BYTES
+    ? textUpTo(bytes, bytes.length)
+    : alone(bytes)
+
+const NO_BYTES = new Uint8Array(0)
+
+/** The value again, as `reserve` makes them. */
+export const fromKept = (kept: Kept): Uint8Array => {
+  if (typeof kept !== "string") return kept
+  const bytes = reserve(kept.length)
+  latin1Write.call(bytes, kept, 0, kept.length)
+  return bytes
+}
 
 /**
  * Bytes for whoever writes all of them: longer ones are pieces of a pool, and hold what was there before. They are not

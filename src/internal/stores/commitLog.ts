@@ -23,7 +23,7 @@ export const toRange = (range: KeyRange): Range =>
 export class CommitLog {
   readonly #commits: Array<LoggedCommit> = []
   /** The newest commit that wrote a key. */
-  readonly #written = new Map<string, number>()
+  #written = new Map<string, number>()
 
   get size(): number {
     return this.#commits.length
@@ -54,7 +54,7 @@ export class CommitLog {
   clear(): void {
     if (this.#commits.length === 0) return
     this.#commits.length = 0
-    this.#written.clear()
+    this.#written = new Map()
   }
 
   /** Takes out the commits up to a version. */

@@ -49,7 +49,7 @@ const CLEARED = "reads in a range that was cleared after its beginning"
 export class History {
   readonly #present: Present
   /** The newest change of each key, but for those of `#last`: a commit that comes alone is in the base before anybody reads it. */
-  readonly #changes = new Map<string, Change>()
+  #changes = new Map<string, Change>()
   #last: { readonly version: number; readonly writes: Effects["writes"] } | undefined
   /** Its keys in order, but for those of `#unordered`: most are in the base before anybody reads a range. */
   readonly #ordered = new SortedMap<undefined>()
@@ -203,7 +203,7 @@ export class History {
     this.#last = undefined
     this.#clears = []
     if (this.#changes.size === 0) return
-    this.#changes.clear()
+    this.#changes = new Map()
     this.#ordered.clear()
     this.#unordered = []
   }

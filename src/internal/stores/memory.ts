@@ -13,11 +13,15 @@ import { SortedMap } from "./sortedMap.ts"
 
 /** An empty store. What is accepted is as durable as it gets, at once. */
 export const makeStore = (): OptimisticStore => {
-  const rows = new SortedMap<Uint8Array>()
+  const rows = new SortedMap<Keys.Kept>()
   const store: OptimisticStore = new OptimisticStore({
     base: {
-      get: (key) => rows.get(key),
-      range: (begin, end, limit, reverse) => rows.range(begin, end, limit, reverse),
+      get: (key) => {
+        const kept = rows.get(key)
+        return kept === undefined ? undefined : Keys.fromKept(kept)
+      },
+      range: (begin, end, limit, reverse) =>
+        rows.range(begin, end, limit, reverse).map((row) => [row[0], Keys.fromKept(row[1])]),
       unconfirmed: () => false,
       look: () => undefined,
       durable: () => undefined
@@ -29,7 +33,7 @@ export const makeStore = (): OptimisticStore => {
       for (const { begin, end } of commit.clears) rows.deleteRange(begin, end)
       commit.writes.forEach((value, key) => {
         if (value === undefined) rows.delete(key)
-        else rows.set(key, Keys.alone(value))
+        else rows.set(key, Keys.toKept(value))
       })
       store.applied()
       commit.done(undefined)

@@ -24,6 +24,7 @@ import * as Effect from "effect/Effect"
 import { type CommitRequest, type DriverTransaction, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../Backend.ts"
 import { BackendError, Closed, Conflict, type Reason } from "../../BackendError.ts"
 import * as Keys from "../data/keys.ts"
+import { LinkedList, type Spot } from "../data/linkedList.ts"
 import {
   type Accepted,
   type Effects,
@@ -91,6 +92,8 @@ class Running {
   readVersion: number | undefined
   startedMillis = 0
   stale = false
+  /** Its place among the readers. */
+  spot: Spot<Running> | undefined
   readonly seen: Array<Seen> = []
   readonly clock: Clock.Clock
   constructor(clock: Clock.Clock) {
@@ -110,7 +113,7 @@ export class OptimisticStore {
   readonly #history: History
   readonly #log = new CommitLog()
   /** The transactions that have read, oldest snapshot first. */
-  readonly #readers = new Set<Running>()
+  readonly #readers = new LinkedList<Running>()
   readonly #watches: Watches
   readonly #shared: boolean
   readonly #accepted: (commit: Accepted) => void
@@ -175,11 +178,11 @@ export class OptimisticStore {
             const range = { begin: Keys.toText(begin), end: Keys.toText(end) }
             const rows = this.#history.range(range.begin, range.end, limit, reverse, version)
             if (this.#shared) running.seen.push({ ...reached(range, rows, limit, reverse), rows })
-            return rows.map(([key, value]): KeyValue => ({ key: Keys.fromText(key), value }))
+            return rows.map(([key, value]): KeyValue => ({ key: Keys.lasting(Keys.fromText(key), key), value }))
           }),
         commit: (request, accepted) => retryBusy(() => this.#commit(running, request, accepted)),
         close: () => {
-          if (this.#readers.delete(running)) this.#trim()
+          if (this.#readers.leave(running.spot)) this.#trim()
         }
       })
     })
@@ -236,7 +239,7 @@ export class OptimisticStore {
   #start(running: Running, version: number): void {
     running.readVersion = version
     running.startedMillis = running.clock.currentTimeMillisUnsafe()
-    this.#readers.add(running)
+    running.spot = this.#readers.enter(running)
   }
 
   #check(running: Running): void {
@@ -273,9 +276,13 @@ export class OptimisticStore {
   }
 
   #expireReaders(): void {
-    for (const running of this.#readers) running.stale = true
-    this.#readers.clear()
+    for (const running of this.#readers.all) this.#expire(running)
     this.#trim()
+  }
+
+  #expire(running: Running): void {
+    running.stale = true
+    this.#readers.leave(running.spot)
   }
 
   // --- commits ---
@@ -298,7 +305,7 @@ export class OptimisticStore {
   /** A commit that writes nothing waits for what it read to be durable (3). */
   #commitRead(running: Running, request: CommitRequest, version: number): Effect.Effect<Uint8Array, BackendError> {
     this.#arm(request, this.#expected(request, version))
-    this.#readers.delete(running)
+    this.#readers.leave(running.spot)
     if (version <= this.#history.applied) {
       this.#trim()
       const durable = this.#base.durable(version)
@@ -329,9 +336,9 @@ export class OptimisticStore {
     // nothing below throws: the commit is accepted whole
     this.version = version
     this.#history.accept(version, effects)
-    this.#readers.delete(running)
+    this.#readers.leave(running.spot)
     // who begins later reads what this commit wrote
-    if (this.#readers.size > 0) this.#log.add(version, request, effects.writes)
+    if (this.#readers.first !== undefined) this.#log.add(version, request, effects.writes)
     this.#arm(request, expected, effects)
     const { clears, writes } = effects
     return this.#answer({ version, request, writes, clears, reads, seen: running.seen, isReadOnly: false }, accepted)
@@ -393,10 +400,9 @@ export class OptimisticStore {
 
   /** The oldest snapshot that may still be asked for (6). */
   #oldest(): number {
-    for (const running of this.#readers) {
+    for (let running = this.#readers.first; running !== undefined; running = this.#readers.first) {
       if (!running.isOverdue) return running.readVersion!
-      running.stale = true
-      this.#readers.delete(running)
+      this.#expire(running)
     }
     return this.version
   }

@@ -10,7 +10,7 @@
  * 2. What was read since that look is unconfirmed: it is used only after a look that found no change.
  * 3. Memory is bounded: few, short values, whatever the size of the store.
  */
-import { alone } from "../data/keys.ts"
+import { fromKept, type Kept, toKept } from "../data/keys.ts"
 import { type Effects, holds, type Value } from "./acceptedCommit.ts"
 import { SortedMap } from "./sortedMap.ts"
 
@@ -28,8 +28,9 @@ const isShort = (key: string, value: Value): boolean =>
   key.length <= KEY_LIMIT_BYTES && (value?.length ?? 0) <= VALUE_LIMIT_BYTES
 
 export class ReadCache {
-  #young = new Map<string, Value>()
-  #old = new Map<string, Value>()
+  /** `null` for a key that is known to have no value. */
+  #young = new Map<string, Kept | null>()
+  #old = new Map<string, Kept | null>()
   /** The ends of ranges without keys by their begins; disjoint. */
   readonly #empty = new SortedMap<string>()
   #readKeys: Array<readonly [key: string, value: Value]> = []
@@ -43,11 +44,9 @@ export class ReadCache {
 
   /** The value of a key that `has` found. */
   get(key: string): Value {
-    const value = this.#young.get(key)
-    if (value !== undefined || this.#young.has(key)) return value
-    const old = this.#old.get(key)
-    this.#put(key, old)
-    return old
+    let kept = this.#young.get(key)
+    if (kept === undefined) this.#keep(key, kept = this.#old.get(key) ?? null)
+    return kept === null ? undefined : fromKept(kept)
   }
 
   isEmpty(begin: string, end: string): boolean {
@@ -111,11 +110,15 @@ export class ReadCache {
   }
 
   #put(key: string, value: Value): void {
+    this.#keep(key, value === undefined ? null : toKept(value))
+  }
+
+  #keep(key: string, kept: Kept | null): void {
     if (this.#young.size >= GENERATION_KEYS) {
       this.#old = this.#young
       this.#young = new Map()
     }
-    this.#young.set(key, value === undefined ? undefined : alone(value))
+    this.#young.set(key, kept)
   }
 
   #putEmpty(begin: string, end: string): void {

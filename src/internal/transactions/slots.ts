@@ -21,6 +21,7 @@ import { type BackendError, CommitUnknown } from "../../BackendError.ts"
 import { equalsBytes } from "../../Tuple.ts"
 import * as Keys from "../data/keys.ts"
 import { OPERATION_BYTES, type Place, type TransactionState } from "./state.ts"
+import { taking } from "./taking.ts"
 
 /** A tenth of the time after which a silent process counts as dead. */
 const SLOT_REFRESH_MILLIS = 10 * 60_000
@@ -92,26 +93,23 @@ export class Slots {
     this.#owner = owner
   }
 
-  /** Runs with a slot, which is taken when the effect that gives it back has begun. */
+  /** Runs with a slot, and gives it back unless it could not be made, or a commit of it may still arrive (3). */
   withSlot<A, E>(
     target: Place,
     clock: Clock.Clock,
     use: (slot: Slot) => Effect.Effect<A, E>
   ): Effect.Effect<A, E | BackendError> {
-    let held: Slot | undefined
-    const run = Effect.suspend((): Effect.Effect<A, E | BackendError> => {
+    return taking((atEnd): Effect.Effect<A, E | BackendError> => {
       const now = clock.currentTimeMillisUnsafe()
       const slot = this.#free.pop() ?? new Slot(this.#nextKey())
-      if (now - slot.writtenMillis < SLOT_REFRESH_MILLIS) return use(held = slot)
-      const made = Effect.map(create(target, this.#owner, slot, now), () => {
-        slot.writtenMillis = now
-        return held = slot
+      const isFresh = () => now - slot.writtenMillis < SLOT_REFRESH_MILLIS
+      atEnd(() => {
+        if (isFresh() && !slot.retired && !slot.isAwaited) this.#free.push(slot)
+        return undefined
       })
-      return Effect.flatMap(Effect.uninterruptible(made), use)
-    })
-    return Effect.onExitPrimitive(run, () => {
-      if (held !== undefined && !held.retired && !held.isAwaited) this.#free.push(held)
-      return undefined
+      if (isFresh()) return use(slot)
+      const made = Effect.map(create(target, this.#owner, slot, now), () => slot.writtenMillis = now)
+      return Effect.flatMap(Effect.uninterruptible(made), () => use(slot))
     })
   }
 

@@ -136,7 +136,8 @@ const writeAll = (writer: Writer, tuple: unknown, prefix: Uint8Array | undefined
   }
   for (let i = 0; i < tuple.length; i++) {
     writer.path[0] = i
-    writeElement(writer, tuple[i], 0)
+    // an index would have the engine convert arrays of numbers first
+    writeElement(writer, tuple.at(i), 0)
   }
 }
 

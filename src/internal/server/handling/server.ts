@@ -22,6 +22,7 @@ import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import * as Keys from "../../data/keys.ts"
+import type { LinkedList } from "../../data/linkedList.ts"
 import { messageOfThrown } from "../../data/thrown.ts"
 import { logError } from "../../observing/logging.ts"
 import { immediate } from "../../stores/immediate.ts"
@@ -81,13 +82,13 @@ export interface LockPlace {
 interface Ending {
   readonly ended: Deferred.Deferred<End>
   /** The calls that wait (3); made for the first one. */
-  onEnd?: Set<() => void> | undefined
+  onEnd?: LinkedList<() => void> | undefined
 }
 
 /** Says that the end has come; whether that is news. */
 export const tellEnd = (ending: Ending, why: End): boolean => {
   if (!Deferred.doneUnsafe(ending.ended, Exit.succeed(why))) return false
-  ending.onEnd?.forEach((ended) => ended())
+  ending.onEnd?.all.forEach((ended) => ended())
   return true
 }
 

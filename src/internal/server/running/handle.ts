@@ -13,6 +13,7 @@ import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import { BackendError } from "../../../BackendError.ts"
 import { codecOf } from "../../data/codec.ts"
+import { LinkedList } from "../../data/linkedList.ts"
 import { show } from "../../data/show.ts"
 import { traced } from "../../observing/tracing.ts"
 import { report } from "../../observing/unforeseen.ts"
@@ -26,7 +27,7 @@ import { identityOf } from "../kept/layout.ts"
 import { kill } from "../mending/kill.ts"
 import * as Answers from "../sending/answerCodec.ts"
 import * as Clients from "../sending/client.ts"
-import { unlessCut } from "../sending/cutting.ts"
+import { either, type Listen, unlessCut } from "../sending/cutting.ts"
 import { check, type Checked, type Sent, toBytes } from "../sending/messages.ts"
 import { contextIn, type Within } from "../sending/within.ts"
 import { timersOf } from "../timers/client.ts"
@@ -86,16 +87,17 @@ const unlessEnded = <A, E>(
   )
 
 /** What waits ends when the handle ends (2), or the host of a hosted server. */
-const untilEnded = <A, E>(server: Server, effect: Effect.Effect<A, E>) =>
-  unlessCut(effect, (cut: (error: Effect.Effect<ServerStopped | ServerKilled>) => void) => {
-    const ending = server.host ?? server
-    const ended = () =>
-      cut(Effect.flatMap(Deferred.await(ending.ended), (end) => Effect.as(Effect.yieldNow, endError(server, end))))
-    const waiting = ending.onEnd ??= new Set()
-    if (Deferred.isDoneUnsafe(ending.ended)) ended()
-    else waiting.add(ended)
-    return () => waiting.delete(ended)
-  })
+const endOf = (server: Server): Listen<ServerStopped | ServerKilled> => (cut) => {
+  const ending = server.host ?? server
+  const ended = () =>
+    cut(Effect.flatMap(Deferred.await(ending.ended), (end) => Effect.as(Effect.yieldNow, endError(server, end))))
+  const waiting = ending.onEnd ??= new LinkedList()
+  const spot = waiting.enter(ended)
+  if (Deferred.isDoneUnsafe(ending.ended)) ended()
+  return () => waiting.leave(spot)
+}
+
+const untilEnded = <A, E>(server: Server, effect: Effect.Effect<A, E>) => unlessCut(effect, endOf(server))
 
 /** A call that locks may be answered before its lock ends. That it waits with its key is told to who has queued it alone. */
 const orAnswered = <E>(
@@ -114,8 +116,6 @@ const orAnswered = <E>(
 
 /** A call's way from the handle to its answer. */
 type Way = (server: Server, checked: Checked, call: Clients.OpenCall) => Effect.Effect<Uint8Array, unknown>
-
-const throughQueue: Way = (server, checked, call) => untilEnded(server, Clients.queued(server, checked, call))
 
 const UNSENT: Sent = { trace: undefined, millis: 0 }
 
@@ -184,8 +184,11 @@ const pastQueue: Way = (server, checked, call) =>
 
 const calling = (server: Server, operation: string, way: Way): Client["call"] => (tag, payload, timeoutMillis, key) => {
   const run = Clients.answerTo(server, way, check(server, ["call"], operation, tag, payload, key))
-  const call = traced(run, "DgenServer.call", () => ({ attributes: { ...identityOf(server), tag } }))
-  return unlessEnded(server, unlessGone(server, Clients.withTimeout(call, server, tag, timeoutMillis)))
+  const limit = Clients.timeLimit(server, tag, timeoutMillis)
+  // the other ways are waited for while their handlers run, and listen for the end only afterwards
+  const cut = unlessCut<unknown, unknown, unknown>(run, way === Clients.queued ? either(limit, endOf(server)) : limit)
+  const call = traced(cut, "DgenServer.call", () => ({ attributes: { ...identityOf(server), tag } }))
+  return unlessEnded(server, unlessGone(server, call))
 }
 
 /** Handles a message that is no call at once. */
@@ -207,7 +210,7 @@ const telling = (server: Server, kinds: ReadonlyArray<Kind>, operation: string) 
 
 /** How a server is called: inline where it may be. */
 export const callOf = (server: Server): Client["call"] =>
-  calling(server, "call", server.options.consume && server.options.consumeK === 1 ? inline : throughQueue)
+  calling(server, "call", server.options.consume && server.options.consumeK === 1 ? inline : Clients.queued)
 
 /** The handle of a server. */
 export const make = (server: Server): Running & ReturnType<typeof timersOf> => ({

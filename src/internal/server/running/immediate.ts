@@ -27,7 +27,7 @@ import { isA, show } from "../../data/show.ts"
 import { messageOfThrown, textOfCause } from "../../data/thrown.ts"
 import { logError } from "../../observing/logging.ts"
 import * as Envelopes from "../../queue/envelope.ts"
-import { allReads, immediate } from "../../stores/immediate.ts"
+import { allReads } from "../../stores/immediate.ts"
 import { transact } from "../../transactions/loop.ts"
 import { withTry } from "../../transactions/service.ts"
 import type { TransactionState } from "../../transactions/state.ts"
@@ -323,7 +323,7 @@ export const runInline = (
           return unlessKilled(server)
         }
       ))
-    const settled = immediate((): typeof attempt => {
+    const settled = Effect.suspend((): typeof attempt => {
       if (waiting.failure !== undefined) return failed(server, waiting.failure)
       if (waiting.ran !== undefined) return Effect.succeed(waiting.ran)
       waiting.isAlone = true

@@ -5,6 +5,7 @@
  */
 import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
+import { equalsBytes } from "../../../Tuple.ts"
 import { codecOf, packData, packValue, unpackValue } from "../../data/codec.ts"
 import { printable } from "../../data/text.ts"
 import {
@@ -59,7 +60,7 @@ export const tooManyKeys = (limit: number): Uint8Array => packValue([TOO_MANY_KE
 export const waits: Uint8Array = packValue([WAITS])
 
 /** Whether bytes say to wait with the key. */
-export const isWaits = (bytes: Uint8Array): boolean => Buffer.compare(bytes, waits) === 0
+export const isWaits = (bytes: Uint8Array): boolean => equalsBytes(bytes, waits)
 
 /** The bytes of an answer, and what is wrong when they only say that the handler crashed. */
 export interface Encoded {

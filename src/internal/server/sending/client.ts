@@ -22,17 +22,25 @@ import { outside } from "../../transactions/callback.ts"
 import { transact } from "../../transactions/loop.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { taking } from "../../transactions/taking.ts"
-import { CallTimeout, InvalidTuid, QueueFull, ServerStopped } from "../definition/errors.ts"
+import {
+  CallTimeout,
+  type InvalidPayload,
+  InvalidTuid,
+  type PayloadTooLarge,
+  QueueFull,
+  ServerStopped,
+  type WouldDeadlock
+} from "../definition/errors.ts"
 import type { Client, Definition } from "../definition/model.ts"
 import { type Addressed, identityOf, problemOfTuid, ServerKeys } from "../kept/layout.ts"
 import { headOf, named, readState } from "../kept/state.ts"
 import * as Answers from "./answerCodec.ts"
 import { markWaiting } from "./answering.ts"
 import type { Arriving } from "./arriving.ts"
-import { unlessCut } from "./cutting.ts"
+import { type Listen, unlessCut } from "./cutting.ts"
 import { awaitKey, result } from "./keyed.ts"
-import { check, type Checked, checkKey, encodeCasts, push, roomOf, sentNow, toBytes } from "./messages.ts"
-import { unlessWaitedFor } from "./within.ts"
+import { check, type Checked, checkKey, encodeCasts, push, roomOf, sentBy, sentNow, toBytes } from "./messages.ts"
+import { deadlockIn } from "./within.ts"
 
 /** The keys of a server, or what is wrong with its tuid. */
 export const keysOf = (
@@ -46,18 +54,14 @@ export const keysOf = (
     : Effect.fail(new InvalidTuid({ server: definition.name, problem }))
 }
 
-/** Fails at the time limit, whatever the call waits for. */
-export const withTimeout = <A, E>(
-  effect: Effect.Effect<A, E>,
-  who: Addressed,
-  tag: string,
-  timeoutMillis: number
-): Effect.Effect<A, E | CallTimeout> =>
-  unlessCut(
-    effect,
-    (cut: (error: Effect.Effect<CallTimeout>) => void, context) =>
-      setAlarm(Context.get(context, Clock.Clock), context, timeoutMillis, EXACT, () =>
-        cut(Effect.succeed(new CallTimeout({ ...identityOf(who), tag, timeoutMillis }))))
+/** Cuts a call at its time limit, whatever it waits for. */
+export const timeLimit = (who: Addressed, tag: string, timeoutMillis: number): Listen<CallTimeout> => (cut, context) =>
+  setAlarm(
+    Context.get(context, Clock.Clock),
+    context,
+    timeoutMillis,
+    EXACT,
+    () => cut(Effect.succeed(new CallTimeout({ ...identityOf(who), tag, timeoutMillis })))
   )
 
 /** A server as its clients know it. */
@@ -129,21 +133,29 @@ export const awaitAnswer = (
   )
 
 /** Pushes a call and waits for the bytes of its answer; one that was tried already has its place whatever waits. */
-export const queued = Effect.fnUntraced(
-  function*(located: Located, checked: Checked, call: OpenCall, attempts = 0, isTried = false) {
-    const { definition, keys, tenant } = located
-    yield* unlessWaitedFor(definition, checked.message.tag, located)
-    const item = yield* Effect.fromResult(toBytes(located, checked, call.caller, yield* sentNow))
+export const queued = (located: Located, checked: Checked, call: OpenCall, attempts = 0, isTried = false) =>
+  Effect.withFiber((fiber): Effect.Effect<Uint8Array, Unanswered> => {
+    const { keys, tenant } = located
+    const deadlock = deadlockIn(fiber, located, checked.message.tag)
+    if (deadlock !== undefined) return Effect.fail(deadlock)
+    const item = toBytes(located, checked, call.caller, sentBy(fiber))
+    if (Result.isFailure(item)) return Effect.fail(item.failure)
     const write = (state: TransactionState) => {
       markWaiting(state, keys, call.caller)
-      push(state, keys, [item], attempts)
+      push(state, keys, [item.success], attempts)
     }
-    const pushed = tenant.pushes.push(item.length, write, isTried ? undefined : roomOf(located, 1))
-    yield* located.arriving?.during(call.caller, pushed) ?? pushed
-    const answer = yield* awaitAnswer(located, call)
-    return checked.key !== undefined && Answers.isWaits(answer) ? yield* withKey(located, checked.key) : answer
-  }
-)
+    const pushed = tenant.pushes.push(item.success.length, write, isTried ? undefined : roomOf(located, 1))
+    const answer = Effect.flatMap(
+      located.arriving?.during(call.caller, pushed) ?? pushed,
+      () => awaitAnswer(located, call)
+    )
+    const { key } = checked
+    return key === undefined
+      ? answer
+      : Effect.filterOrElse(answer, (bytes) => !Answers.isWaits(bytes), () => withKey(located, key))
+  })
+
+type Unanswered = BackendError | InvalidPayload | PayloadTooLarge | QueueFull | ServerStopped | WouldDeadlock
 
 /** Waits with the key of another call: for its answer, or for the end of the tenant's layer. */
 export const withKey = (located: Located, key: string): Effect.Effect<Uint8Array, BackendError | ServerStopped> =>
@@ -219,11 +231,9 @@ export const client = (located: Located): Client => {
     (tag, payload, timeoutMillis, key) =>
       Effect.suspend(() =>
         hosts?.get(definition.name)?.call(tuid, tag, payload, timeoutMillis, key) ??
-          withTimeout(
+          unlessCut(
             answerTo(located, queued, check(located, ["call"], "call", tag, payload, key)),
-            located,
-            tag,
-            timeoutMillis
+            timeLimit(located, tag, timeoutMillis)
           )
       )
   )

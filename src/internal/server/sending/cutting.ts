@@ -7,7 +7,17 @@ import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 
 /** Calls `cut` with what makes the error when its time has come; what it returns ends the listening. */
-type Listen<E> = (cut: (error: Effect.Effect<E>) => void, context: Context.Context<never>) => () => void
+export type Listen<E> = (cut: (error: Effect.Effect<E>) => void, context: Context.Context<never>) => () => void
+
+/** Whichever of two comes first. */
+export const either = <A, B>(first: Listen<A>, second: Listen<B>): Listen<A | B> => (cut, context) => {
+  const stopFirst = first(cut, context)
+  const stopSecond = second(cut, context)
+  return () => {
+    stopFirst()
+    stopSecond()
+  }
+}
 
 /** Runs an effect, which is interrupted when it is cut; an end that it comes to while the error is made wins. */
 export const unlessCut = <A, E, Cut>(effect: Effect.Effect<A, E>, listen: Listen<Cut>): Effect.Effect<A, E | Cut> =>

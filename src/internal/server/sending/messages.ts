@@ -4,6 +4,7 @@
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
+import type * as Fiber from "effect/Fiber"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import { VALUE_LIMIT_BYTES } from "../../../Backend.ts"
@@ -154,13 +155,14 @@ export const roomOf = (who: Recipient, count: number) =>
 /** Where and when a message is sent. */
 export type Sent = Pick<Envelopes.Envelope, "trace" | "millis">
 
-/** The span that the current fiber is in, and the time. */
-export const sentNow: Effect.Effect<Sent> = Effect.withFiber((fiber) =>
-  Effect.succeed({
-    trace: traceOf(fiber.context),
-    millis: fiber.getRef(Clock.Clock).currentTimeMillisUnsafe()
-  })
-)
+/** The span that a fiber is in, and its time. */
+export const sentBy = (fiber: Fiber.Fiber<unknown, unknown>): Sent => ({
+  trace: traceOf(fiber.context),
+  millis: fiber.getRef(Clock.Clock).currentTimeMillisUnsafe()
+})
+
+/** The same of the current one. */
+export const sentNow: Effect.Effect<Sent> = Effect.withFiber((fiber) => Effect.succeed(sentBy(fiber)))
 
 /** A cast's tag, payload and options: one without a payload may have its options in the payload's place. */
 const argumentsOf = ({ messages }: Definition, message: CastInput): CastInput => {

@@ -5,12 +5,12 @@
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
+import type * as Fiber from "effect/Fiber"
 import * as References from "effect/References"
 import type { Tenant } from "../../../Tenant.ts"
 import { equalsBytes } from "../../../Tuple.ts"
 import { guarded } from "../../observing/lending.ts"
 import { WouldDeadlock } from "../definition/errors.ts"
-import type { Definition } from "../definition/model.ts"
 import { identityOf, type ServerKeys } from "../kept/layout.ts"
 
 /** Which server. */
@@ -42,18 +42,15 @@ const isOf = (within: Within | undefined, { keys, tenant }: Place): within is Wi
 export const runsWithin = (place: Place): Effect.Effect<boolean> =>
   Effect.withFiber((fiber) => Effect.succeed(isOf(fiber.getRef(RunsIn), place)))
 
-/** Refuses to wait for a queue that waits for whoever asks. */
-export const unlessWaitedFor = (
-  definition: Definition,
-  tag: string,
-  place: Place
-): Effect.Effect<void, WouldDeadlock> =>
-  Effect.withFiber((fiber) => {
-    const within = fiber.getRef(RunsIn)
-    return isOf(within, place) && within.holdsQueue
-      ? Effect.fail(new WouldDeadlock({ ...identityOf({ definition, keys: place.keys }), tag }))
-      : Effect.void
-  })
+/** What a fiber is refused with that would wait for a queue which waits for it. */
+export const deadlockIn = (
+  fiber: Fiber.Fiber<unknown, unknown>,
+  place: Place,
+  tag: string
+): WouldDeadlock | undefined => {
+  const within = fiber.getRef(RunsIn)
+  return isOf(within, place) && within.holdsQueue ? new WouldDeadlock({ ...identityOf(place), tag }) : undefined
+}
 
 /**
  * Runs what belongs to a server within it: its lines say whose they are, and whatever its users' loggers and tracers throw
