@@ -1,6 +1,6 @@
 /** A state in a tenant of its own, with every key that its commits write. */
 import { assert } from "@effect/vitest"
-import { Context, Effect, HashMap, Layer } from "effect"
+import { Context, Effect, Layer } from "effect"
 import { Backend, MemoryBackend, StateCodec, Tenant, Transaction, Tuple } from "effect-dgen"
 
 /** What the commits since the last `take` asked the store to do. */
@@ -103,7 +103,10 @@ export const cell = <A>(schema: Pure<A>) => {
 /** What forms say of the store, without what they keep to be quick. */
 const known = (part: unknown): unknown => {
   if (typeof part !== "object" || part === null) return part
-  if (HashMap.isHashMap(part)) return known(new Map([...part].sort(([a], [b]) => `${a}` < `${b}` ? -1 : 1)))
+  if ("root" in part) {
+    const leaves = [part.root].flat(10) as Array<Map<string, unknown> | undefined>
+    return known(new Map(leaves.flatMap((leaf) => [...leaf ?? []]).sort(([a], [b]) => a < b ? -1 : 1)))
+  }
   if (part instanceof Map) return Array.from(part, known)
   return Object.fromEntries(
     Object.entries(part).filter(([name]) => name !== "keys" && name !== "last").map((

@@ -33,7 +33,7 @@ export const changeOfList = (
   const items = places.map((at) => ({ id: list[at].id, order: orders.get(at), value: list[at] }))
   const taken = takenAfter(previous, removed, items)
   // neighbours were found by the old array; two items in one place could never be read again
-  if (ById.size(taken) !== ById.size(forms) - removed.length + added.length) {
+  if (taken.size !== forms.size - removed.length + added.length) {
     throw new Refused(path, "the array was changed in place: change a copy of it")
   }
   return {

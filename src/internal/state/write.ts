@@ -260,7 +260,7 @@ const writeComponents = (
   if (previous === undefined) writes.set(Layout.componentsKey(prefix), EMPTY, path)
   else if (change.removed.length + change.items.length === 0) return previous
   const before: ById.ById<ItemForm> = previous?.items ?? ById.empty
-  if (change.removed.length > 0 && change.removed.length === ById.size(before)) {
+  if (change.removed.length > 0 && change.removed.length === before.size) {
     // nothing stays: one range costs less than one an item
     clearBelow(writes, prefix)
     return writeComponents(writes, plan, prefix, undefined, undefined, value, path)
