@@ -66,7 +66,11 @@ export class Overlay {
 
   set(entry: Entry): void {
     const { text } = entry
-    if (this.#mark !== undefined && !this.#mark.before.has(text)) this.#mark.before.set(text, this.entries.get(text))
+    const mark = this.#mark
+    // once there is a copy of everything, that knows what was there: a range may have taken it out of `entries`
+    if (mark !== undefined && mark.whole === undefined && !mark.before.has(text)) {
+      mark.before.set(text, this.entries.get(text))
+    }
     const { size } = this.entries
     if (this.entries.set(text, entry).size > size) this.#unsorted.push(text)
   }
