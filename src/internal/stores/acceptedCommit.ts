@@ -85,13 +85,16 @@ export const resolve = (
     out.set(stampOf(version), position)
     return out
   }
+  // ranges come first as a rule, and may be very many: then there is no value to look for
+  let hasValues = false
   const clearRange = (range: Range) => {
-    for (const key of writes.keys()) if (holds(range, key)) writes.set(key, undefined)
+    if (hasValues) { for (const key of writes.keys()) if (holds(range, key)) writes.set(key, undefined) }
     const rows = rowsBetween(range.begin, range.end, CLEAR_LIMIT_KEYS + 1)
     if (rows.length > CLEAR_LIMIT_KEYS) clears.push(range)
     else for (const [key] of rows) writes.set(key, undefined)
   }
   for (const mutation of request.mutations) {
+    hasValues ||= mutation.op !== "clearRange"
     switch (mutation.op) {
       case "set":
         writes.set(textOf(mutation), mutation.value)

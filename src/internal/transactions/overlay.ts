@@ -28,7 +28,7 @@ interface Cleared {
 /** What the writes since some moment replaced; ranges are cleared so rarely that one costs a copy of everything. */
 export interface Mark {
   readonly before: Map<string, Entry | undefined>
-  whole: { readonly entries: ReadonlyMap<string, Entry>; readonly cleared: Array<Cleared> } | undefined
+  whole: { readonly entries: ReadonlyMap<string, Entry>; readonly cleared: ReadonlyArray<Cleared> } | undefined
 }
 
 /** The buffered writes of one try. */
@@ -54,7 +54,7 @@ export class Overlay {
     if (whole !== undefined) {
       this.entries.clear()
       for (const [text, entry] of whole.entries) this.entries.set(text, entry)
-      this.#cleared = whole.cleared
+      this.#cleared = [...whole.cleared]
     }
     for (const [text, entry] of before) {
       if (entry === undefined) this.entries.delete(text)
@@ -89,24 +89,11 @@ export class Overlay {
 
   clearRange(begin: string, end: string): void {
     if (begin >= end) return
-    if (this.#mark !== undefined) this.#mark.whole ??= { entries: new Map(this.entries), cleared: this.#cleared }
+    if (this.#mark !== undefined) this.#mark.whole ??= { entries: new Map(this.entries), cleared: [...this.#cleared] }
     for (const key of this.keysBetween(begin, end)) this.entries.delete(key)
     const from = lowerBound(this.#sorted, begin)
     this.#sorted.splice(from, lowerBound(this.#sorted, end) - from)
-    const kept: Array<Cleared> = []
-    let merged: Cleared = { begin, end }
-    for (const range of this.#cleared) {
-      if (range.end < merged.begin || range.begin > merged.end) kept.push(range)
-      else {
-        merged = {
-          begin: range.begin < merged.begin ? range.begin : merged.begin,
-          end: range.end > merged.end ? range.end : merged.end
-        }
-      }
-    }
-    kept.push(merged)
-    kept.sort((a, b) => (a.begin < b.begin ? -1 : 1))
-    this.#cleared = kept
+    this.#addCleared(begin, end)
   }
 
   isCleared(key: string): boolean {
@@ -155,6 +142,32 @@ export class Overlay {
     }))
     for (const entry of this.entries.values()) out.push(entry)
     return out
+  }
+
+  /** Ranges that it meets become one with it (3). */
+  #addCleared(begin: string, end: string): void {
+    const cleared = this.#cleared
+    const from = this.#firstReaching(begin)
+    const merged = { begin, end }
+    let to = from
+    while (to < cleared.length && cleared[to]!.begin <= end) {
+      const range = cleared[to++]!
+      if (range.begin < begin) merged.begin = range.begin
+      if (range.end > end) merged.end = range.end
+    }
+    cleared.splice(from, to - from, merged)
+  }
+
+  /** The place of the first cleared range that does not end before a key: a state clears one for each item that goes. */
+  #firstReaching(key: string): number {
+    let low = 0
+    let high = this.#cleared.length
+    while (low < high) {
+      const middle = (low + high) >> 1
+      if (this.#cleared[middle]!.end < key) low = middle + 1
+      else high = middle
+    }
+    return low
   }
 
   #merge(): void {
