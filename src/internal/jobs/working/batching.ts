@@ -13,6 +13,7 @@
  * 3. A job that should run alone (solitude.ts) is a batch of its own: its worker takes nothing beside it.
  */
 import * as Cause from "effect/Cause"
+import type * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -21,6 +22,7 @@ import * as Latch from "effect/Latch"
 import * as Result from "effect/Result"
 import { reading } from "../../data/show.ts"
 import { apart } from "../../observing/unforeseen.ts"
+import { taking } from "../../transactions/taking.ts"
 import type { Job } from "../kept/job.ts"
 
 /**
@@ -76,7 +78,7 @@ export class Batches<A, E> {
 
   /** The run of one job: ends when its batch does, with its own result. */
   run(job: Job<A>): Effect.Effect<A | void, E> {
-    return Effect.suspend(() => {
+    return taking((atEnd, { context }) => {
       const member: Member<A, E> = { job, end: Deferred.makeUnsafe(), hasLeft: false }
       const batch = this.#open ?? { members: [], full: Latch.makeUnsafe(false), isRunning: false, fiber: undefined }
       batch.members.push(member)
@@ -85,37 +87,39 @@ export class Batches<A, E> {
         this.#open = undefined
         batch.full.openUnsafe()
       }
-      const begin = batch.members.length === 1 ? this.#begin(batch) : Effect.void
-      return Effect.onInterrupt(Effect.andThen(begin, Deferred.await(member.end)), () => this.#leave(batch, member))
+      batch.fiber ??= this.#begin(batch, context)
+      atEnd((exit) => Exit.hasInterrupts(exit) ? this.#leave(batch, member) : undefined)
+      return Deferred.await(member.end)
     })
   }
 
-  #begin(batch: Batch<A, E>): Effect.Effect<void> {
+  /** In the step in which its first job comes: that may be interrupted before its next, when others have joined. */
+  #begin(batch: Batch<A, E>, context: Context.Context<never>): Fiber.Fiber<unknown> {
     const isReady = Effect.raceAllFirst([batch.full.await, this.#stopping, Effect.sleep(this.#limits.maxWaitMillis)])
-    const work = Effect.andThen(isReady, Effect.suspend(() => this.#work(batch)))
-    return Effect.map(Effect.forkDetach(Effect.interruptible(work)), (fiber) => {
-      batch.fiber = fiber
-    })
+    // jobs that were taken together join first
+    return Effect.runForkWith(context)(Effect.yieldNow.pipe(Effect.andThen(isReady), Effect.andThen(this.#work(batch))))
   }
 
-  #work(batch: Batch<A, E>): Effect.Effect<void> {
-    if (this.#open === batch) this.#open = undefined
-    const members = batch.members.filter(({ hasLeft }) => !hasLeft)
-    if (members.length === 0) return Effect.void
-    batch.isRunning = true
-    this.#running++
-    this.#runningJobs += members.length
-    const run = apart(Effect.suspend(() => this.#run(members.map(({ job }) => job))))
-    return Effect.onExit(run, (exit) =>
-      Effect.sync(() => {
-        batch.isRunning = false
-        this.#running--
-        this.#runningJobs -= members.filter(({ hasLeft }) => !hasLeft).length
-        for (const [index, { end }] of members.entries()) {
-          const read = () => resultOf(exit, index, members.length)
-          Deferred.doneUnsafe(end, reading(read, UNREADABLE))
-        }
-      })).pipe(Effect.exit, Effect.asVoid)
+  #work(batch: Batch<A, E>): Effect.Effect<unknown> {
+    return Effect.exit(taking((atEnd) => {
+      if (this.#open === batch) this.#open = undefined
+      const members = batch.members.filter(({ hasLeft }) => !hasLeft)
+      if (members.length === 0) return Effect.void
+      batch.isRunning = true
+      this.#running++
+      this.#runningJobs += members.length
+      atEnd((exit) => void this.#end(batch, members, exit as Exit.Exit<unknown, E>))
+      return apart(Effect.suspend(() => this.#run(members.map(({ job }) => job))))
+    }))
+  }
+
+  #end(batch: Batch<A, E>, members: ReadonlyArray<Member<A, E>>, exit: Exit.Exit<unknown, E>): void {
+    batch.isRunning = false
+    this.#running--
+    this.#runningJobs -= members.filter(({ hasLeft }) => !hasLeft).length
+    for (const [index, { end }] of members.entries()) {
+      Deferred.doneUnsafe(end, reading(() => resultOf<A, E>(exit, index, members.length), UNREADABLE))
+    }
   }
 
   /** (2) */
@@ -135,7 +139,7 @@ const UNREADABLE = Exit.die(new Error("a batch handler gave results that throw w
 
 /** The end of one job's run. */
 const resultOf = <A, E>(
-  exit: Exit.Exit<ReadonlyArray<BatchResult<A>> | void, E>,
+  exit: Exit.Exit<unknown, E>,
   index: number,
   count: number
 ): Exit.Exit<A | void, E> => {
@@ -145,7 +149,7 @@ const resultOf = <A, E>(
       Cause.hasInterruptsOnly(exit.cause) ? Cause.die(new Error("the batch was interrupted")) : exit.cause
     )
   }
-  const results: unknown = exit.value
+  const results = exit.value
   if (results === undefined) return Exit.void
   const result: unknown = Array.isArray(results) && results.length === count ? results[index] : undefined
   if (!Result.isResult(result)) {

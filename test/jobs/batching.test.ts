@@ -1,0 +1,45 @@
+/** The run of a job in a batch, interrupted between any two of its operations. */
+import { assert, describe, it } from "@effect/vitest"
+import { Effect, Fiber, Scheduler } from "effect"
+import type { Job } from "../../src/internal/jobs/kept/job.ts"
+import { Batches } from "../../src/internal/jobs/working/batching.ts"
+import { interruptedEverywhere } from "../support/interrupting.ts"
+
+const job = (id: string) => ({ id }) as Job<void>
+const turns = Effect.replicateEffect(Effect.yieldNow, 20)
+
+describe("a run that is interrupted anywhere", () => {
+  it.effect.each([1, 2, 3])(
+    "leaves its batch of %i, whose place is free for the next",
+    (maxJobs) =>
+      Effect.gen(function*() {
+        let last: ReadonlyArray<Job<void>> = []
+        const handler = (jobs: typeof last) => Effect.sync(() => void (last = jobs))
+        const batches = new Batches(handler, { maxJobs, maxWaitMillis: 1_000, batches: 1 }, Effect.void)
+        yield* interruptedEverywhere(
+          batches.run(job("gone")),
+          Effect.fnUntraced(function*(operations) {
+            const next = yield* Effect.forkChild(batches.run(job("next")))
+            yield* turns
+            assert.isDefined(next.pollUnsafe(), `the next one hangs after ${operations}`)
+            assert.deepStrictEqual(last, [job("next")])
+            assert.strictEqual(batches.capacity, maxJobs, `after ${operations}`)
+          })
+        )
+      })
+  )
+
+  it.effect("does not keep who has joined it waiting", () =>
+    Effect.gen(function*() {
+      const batches = new Batches(() => Effect.void, { maxJobs: 2, maxWaitMillis: 1_000, batches: 1 }, Effect.void)
+      for (let operations = 1; operations < 20; operations++) {
+        let left = operations
+        const scheduler = Object.assign(new Scheduler.MixedScheduler(), { shouldYield: () => --left === 0 })
+        const first = Effect.runFork(batches.run(job("gone")), { scheduler })
+        const second = yield* Effect.forkChild(batches.run(job("next")), { startImmediately: true })
+        yield* Fiber.interrupt(first)
+        yield* turns
+        assert.isDefined(second.pollUnsafe(), `after ${operations}`)
+      }
+    }))
+})
