@@ -25,10 +25,10 @@ describe("a layer", () => {
     let told = 0
     const connection = { texts: () => Promise.resolve(told++) }
     const pool = { take: () => Promise.resolve({ connection, first: "" }), give: () => {} }
-    const telling = new Telling(pool as unknown as Pool, "store")
+    const telling = new Telling(pool as unknown as Pool)
     const counts: Array<number> = []
     for (const [isAlone, millis] of [[true, 0], [true, 10], [true, 13], [true, 5], [false, 0]] as const) {
-      telling.tell("", 1n, isAlone)
+      telling.tell(0n, 1n, isAlone)
       await vi.advanceTimersByTimeAsync(millis)
       counts.push(told)
     }

@@ -98,7 +98,7 @@ export class Commits {
 
   constructor(pool: Pool, schema: string, store: string, versions: Versions, listeners: Listeners) {
     this.#versions = versions
-    this.#telling = new Telling(pool, store)
+    this.#telling = new Telling(pool)
     this.#pool = pool
     this.#schema = schema
     this.#store = store
@@ -193,9 +193,9 @@ export class Commits {
     this.#run(queue)
   }
 
-  #lost({ lanes }: Queue): void {
+  #lost({ locks }: Queue): void {
     this.#origin = randomBytes(8).readBigInt64BE(0)
-    for (const lane of lanes) this.#telling.tell(lane, NOBODY, false)
+    for (const lock of locks) this.#telling.tell(lock, NOBODY, false)
   }
 
   /** Nothing of a group was done: each is sent by itself (2, 5). */
@@ -205,7 +205,7 @@ export class Commits {
     queue.alone += group.length
   }
 
-  #settle({ lanes, series, waiting }: Queue, steps: Steps, answers: Texts): void {
+  #settle({ lanes, locks, series, waiting }: Queue, steps: Steps, answers: Texts): void {
     steps.forEach((step, at) => {
       const numbers = answers[at]!.slice(1, -1).split(",")
       const version = BigInt(numbers[0]!)
@@ -216,9 +216,10 @@ export class Commits {
       if (isSingle && applied.length === 1) series.committed(step[0]!, version, before)
       else series.end()
       const changed = applied.length > 0 ? lanes : []
-      for (const lane of changed) {
-        this.#versions.committed(lane, version, before)
-        this.#telling.tell(lane, this.#origin, this.#versions.isAlone(lane))
+      for (const lane of changed) this.#versions.committed(lane, version, before)
+      if (changed.length > 0) {
+        const isAlone = lanes.every((lane) => this.#versions.isAlone(lane))
+        for (const lock of locks) this.#telling.tell(lock, this.#origin, isAlone)
       }
       step.forEach((request, i) => {
         this.#settled()

@@ -23,6 +23,7 @@ import { migrate } from "./migrating.ts"
 import { load, type PgConfig, type PgPackage } from "./package.ts"
 import { Pool } from "./pool.ts"
 import { Snapshots } from "./snapshots.ts"
+import { notify } from "./telling.ts"
 import { begin, type Shared } from "./transaction.ts"
 import { Versions } from "./versions.ts"
 import { type Seen, Watching } from "./watching.ts"
@@ -144,14 +145,7 @@ const assemble = (pg: PgPackage, settings: Settings, store: string): Parts => {
   })
   const listening = new Listening(store, {
     open: () => Connection.open(pg, settings.listen),
-    notify: async (channel, payload) => {
-      const { connection, first } = await committers.take()
-      try {
-        await connection.query(`${first}SELECT pg_notify('${channel}', '${payload}')`)
-      } finally {
-        committers.give(connection, false)
-      }
-    },
+    notify: (channel, payload) => notify(committers, [[channel, payload]]),
     origin: () => commits.origin,
     heard: (lane) => watching.look(lane),
     changed: () => watching.hearingChanged()

@@ -8,7 +8,6 @@
  *    after another one's ends it.
  * 3. None is left untold when the layer closes.
  */
-import { type Lane, lockOf } from "./lanes.ts"
 import { channelOf, payloadOf } from "./listening.ts"
 import type { Pool } from "./pool.ts"
 
@@ -18,24 +17,33 @@ const TELL_MILLIS = 3
 /** So much longer is the pause of who is alone (2). */
 const ALONE_MILLIS = 20
 
+type Notice = readonly [channel: string, payload: string]
+
+/** Sends notifications in one message. They are made of numbers and our own words: nothing is escaped. */
+export const notify = async (pool: Pool, notices: ReadonlyArray<Notice>): Promise<void> => {
+  const { connection, first } = await pool.take()
+  try {
+    await connection.texts(first + notices.map(([channel, payload]) => `NOTIFY ${channel}, '${payload}'`).join("; "))
+  } finally {
+    pool.give(connection, false)
+  }
+}
+
 export class Telling {
   readonly #pool: Pool
-  readonly #store: string
-  /** The lanes that others are to be told of, and whose commits they are. */
-  readonly #toTell = new Map<Lane, bigint>()
-  readonly #locks = new Map<Lane, bigint>()
+  /** The lanes that others are to be told of, by their locks, and whose commits they are. */
+  readonly #toTell = new Map<bigint, bigint>()
   #isUrgent = false
   #telling: Promise<void> | undefined
   #goOn: (() => void) | undefined
 
-  constructor(pool: Pool, store: string) {
+  constructor(pool: Pool) {
     this.#pool = pool
-    this.#store = store
   }
 
-  tell(lane: Lane, origin: bigint, isAlone: boolean): void {
+  tell(lock: bigint, origin: bigint, isAlone: boolean): void {
     // an origin that is not the layer's any more must not be hidden by one that is: the layer itself has to look
-    if (!this.#toTell.has(lane)) this.#toTell.set(lane, origin)
+    if (!this.#toTell.has(lock)) this.#toTell.set(lock, origin)
     if (!isAlone) this.#hurry()
     this.#telling ??= this.#tellAll()
   }
@@ -53,29 +61,15 @@ export class Telling {
 
   async #tellAll(): Promise<void> {
     while (this.#toTell.size > 0) {
-      const lanes = Array.from(this.#toTell)
+      const notices = Array.from(this.#toTell, ([lock, origin]): Notice => [channelOf(lock), payloadOf(lock, origin)])
       this.#toTell.clear()
       this.#isUrgent = false
       // whoever waits has a timer behind
-      await this.#notify(lanes).catch(() => {})
+      await notify(this.#pool, notices).catch(() => {})
       await new Promise((resolve) => setTimeout(resolve, TELL_MILLIS))
       if (this.#toTell.size > 0 && !this.#isUrgent) await this.#pauseAlone()
     }
     this.#telling = undefined
-  }
-
-  async #notify(lanes: ReadonlyArray<readonly [Lane, bigint]>): Promise<void> {
-    const { connection, first } = await this.#pool.take()
-    const calls = lanes.map(([lane, origin]) => {
-      const lock = this.#locks.get(lane) ?? lockOf(this.#store, lane)
-      this.#locks.set(lane, lock)
-      return `NOTIFY ${channelOf(lock)}, '${payloadOf(lock, origin)}'`
-    })
-    try {
-      await connection.texts(first + calls.join("; "))
-    } finally {
-      this.#pool.give(connection, false)
-    }
   }
 
   #pauseAlone(): Promise<void> {
