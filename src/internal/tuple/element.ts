@@ -1,8 +1,6 @@
 /**
  * The elements that a tuple can hold beyond JavaScript's own values, and the one error of the tuple encoding.
  * `Tuple.ts` hands them to users; the writer, the reader and the order stand on them.
- *
- * @internal
  */
 import * as Schema from "effect/Schema"
 
@@ -11,24 +9,16 @@ import * as Schema from "effect/Schema"
  *
  * The reader and the writer recurse, so bytes or arrays from outside must not choose the depth of the stack. Keys
  * that people design nest two or three deep.
- *
- * @internal
  */
 export const maximumDepth = 100
 
 /**
  * The size of the largest packed tuple, prefix included. Nothing larger fits into a transaction, so it can be no key
  * and no value.
- *
- * @internal
  */
 export const maximumPackedBytes = 10_000_000
 
-/**
- * The size of the largest integer: its length is stored in one byte.
- *
- * @internal
- */
+/** The size of the largest integer: its length is stored in one byte. */
 export const maximumIntegerBytes = 255
 
 /**
@@ -71,15 +61,10 @@ export class TupleError extends Schema.TaggedError<TupleError>("effect-dgen/Tupl
  */
 export type TupleErrorReason = TupleError["reason"]
 
-/** @internal */
 export const invalidArgument = (message: string): TupleError =>
   new TupleError({ reason: "InvalidArgument", message, path: [] })
 
-/**
- * Names a value from a JavaScript caller in an error message, without its contents.
- *
- * @internal
- */
+/** Names a value from a JavaScript caller in an error message, without its contents. */
 export const describe = (value: unknown): string => {
   if (value === null) return "null"
   if (typeof value !== "object") return typeof value === "undefined" ? "undefined" : `a ${typeof value}`
@@ -93,12 +78,9 @@ const ownLength = Object.getOwnPropertyDescriptor(Object.getPrototypeOf(Uint8Arr
 /**
  * How long an array is, whatever it says of itself: a buffer that is written again must have no room left in it that
  * nothing fills, or it shows what was written before.
- *
- * @internal
  */
 export const lengthOf = (bytes: Uint8Array): number => ownLength.call(bytes)
 
-/** @internal */
 export const assertBytes: (value: unknown, name: string) => asserts value is Uint8Array = (value, name) => {
   if (!(value instanceof Uint8Array)) {
     throw invalidArgument(`${name} must be a Uint8Array, and is ${describe(value)}`)
@@ -114,10 +96,8 @@ const copyOfBytes = (value: unknown, length: number, name: string): Uint8Array =
   return new Uint8Array(value)
 }
 
-/** @internal */
 export const canonicalNanBits32 = 0x7fc00000
 
-/** @internal */
 export const canonicalNanBits64 = 0x7ff8000000000000n
 
 const view = new DataView(new ArrayBuffer(8))
@@ -323,8 +303,6 @@ export type Element =
 /**
  * Type codes of the encoding. The ones between `negativeIntegerEnd` and `positiveIntegerEnd` are integers of at most
  * 8 bytes: `integerZero` plus or minus the number of bytes.
- *
- * @internal
  */
 export const Code = {
   null: 0x00,
@@ -342,9 +320,5 @@ export const Code = {
   versionstamp: 0x33
 } as const
 
-/**
- * Follows a `0x00` that is not the end: of a string, of bytes, or (there it stands for null) of a nested tuple.
- *
- * @internal
- */
+/** Follows a `0x00` that is not the end: of a string, of bytes, or (there it stands for null) of a nested tuple. */
 export const escapeByte = 0xff

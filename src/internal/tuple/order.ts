@@ -1,8 +1,4 @@
-/**
- * The order of tuples, computed from their elements: the same as the order of their packed bytes.
- *
- * @internal
- */
+/** The order of tuples, computed from their elements: the same as the order of their packed bytes. */
 import {
   canonicalNanBits32,
   canonicalNanBits64,
@@ -17,10 +13,8 @@ import {
   Versionstamp
 } from "./element.ts"
 
-/** @internal */
 export type Ordering = -1 | 0 | 1
 
-/** @internal */
 export const orderBytes = (a: Uint8Array, b: Uint8Array): Ordering => {
   const shared = Math.min(a.length, b.length)
   for (let i = 0; i < shared; i++) {
@@ -33,7 +27,6 @@ export const orderBytes = (a: Uint8Array, b: Uint8Array): Ordering => {
 
 const orderValues = <A extends number | bigint>(a: A, b: A): Ordering => a < b ? -1 : a > b ? 1 : 0
 
-/** @internal */
 export const orderTuples = (a: unknown, b: unknown, depth: number): Ordering => {
   if (!Array.isArray(a) || !Array.isArray(b)) {
     throw invalidArgument(`a tuple must be an array of elements, and is ${describe(Array.isArray(a) ? b : a)}`)

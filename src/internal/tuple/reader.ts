@@ -7,8 +7,6 @@
  * 2. `at` only grows, and every element takes at least one byte, so reading ends.
  * 3. The stack is bounded by `maximumDepth`, and what is allocated by the number of bytes.
  * 4. Elements share no memory with the bytes they were read from.
- *
- * @internal
  */
 import {
   assertBytes,
@@ -37,11 +35,7 @@ const view = new DataView(new ArrayBuffer(8))
 
 const twoTo32 = 0x1_0000_0000
 
-/**
- * Reads all elements from `offset` to the end of the bytes.
- *
- * @internal
- */
+/** Reads all elements from `offset` to the end of the bytes. */
 export const unpackTuple = (bytes: unknown, offset: number): Array<Element> => {
   assertBytes(bytes, "a packed tuple")
   if (!Number.isInteger(offset) || offset < 0 || offset > bytes.length) {

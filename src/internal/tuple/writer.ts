@@ -8,8 +8,6 @@
  * 2. A call that throws does not give its writer back. The next call makes a new one.
  * 3. A buffer larger than `keptBufferBytes` is not kept.
  * 4. `path[0..depth]` are the positions of the element being written whenever writing can fail.
- *
- * @internal
  */
 import {
   assertBytes,
@@ -89,22 +87,14 @@ const ensure = (writer: Writer, extra: number): void => {
   writer.bytes = grown
 }
 
-/**
- * Packs a tuple that may hold no incomplete versionstamp.
- *
- * @internal
- */
+/** Packs a tuple that may hold no incomplete versionstamp. */
 export const packTuple = (tuple: unknown, prefix: Uint8Array | undefined): Uint8Array => {
   const writer = takeWriter(false)
   writeAll(writer, tuple, prefix)
   return finish(writer)
 }
 
-/**
- * Packs a tuple that must hold exactly one incomplete versionstamp.
- *
- * @internal
- */
+/** Packs a tuple that must hold exactly one incomplete versionstamp. */
 export const packStampedTuple = (
   tuple: unknown,
   prefix: Uint8Array | undefined
