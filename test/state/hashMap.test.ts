@@ -153,7 +153,7 @@ describe("a HashMap as components", () => {
       const put = (key: Tuple.Tuple, value: Uint8Array) =>
         within((at) => Effect.map(Transaction.Transaction, (state) => state.set(Tuple.pack(key, at), value)))
       const state = cell(Apart)
-      for (const data of [["c", { n: 1 }], ["a"], { id: "a", n: 1 }, null]) {
+      for (const data of [["c", { n: 1 }], ["b", { n: 1 }], ["a"], { id: "a", n: 1 }, null]) {
         yield* cell(Apart).write(mapOf({ a: 1, b: 2 }))
         yield* put([2, "a", 0, 0], packPlain(data, []))
         assert.instanceOf(yield* Effect.flip(state.read), StateCodec.StateError)

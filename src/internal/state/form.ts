@@ -105,9 +105,7 @@ export const formOf = (plan: Plan, stored: Stored, value: unknown, path: Path): 
     return { kind: "term", value, pieces: stored.pieces.length, unknown, keys: undefined }
   }
   if (isAssigns(stored) && target.kind === "assigns") return ofEntries(target, stored, value, path)
-  if (
-    !isAssigns(stored) && target.kind === "components" && sizeOf(target, value) === stored.items.size
-  ) {
+  if (!isAssigns(stored) && target.kind === "components" && isOfItems(target, stored, value)) {
     return ofItems(target, stored, value, path)
   }
   return { kind: "other", value, unknown: unknownIn(target.shape, plainOf(stored, path)) }
@@ -145,10 +143,9 @@ const ofEntries = (plan: AssignsPlan, stored: StoredAssigns, value: unknown, pat
   return { kind: "assigns", value, entries }
 }
 
-const sizeOf = ({ isMap }: ComponentsPlan, value: unknown): number | undefined => {
-  if (isMap) return HashMap.isHashMap(value) ? HashMap.size(value) : undefined
-  return Array.isArray(value) ? value.length : undefined
-}
+/** A map with fewer entries than items has a key twice, which is refused with its item. */
+const isOfItems = ({ isMap }: ComponentsPlan, { items }: StoredComponents, value: unknown): boolean =>
+  isMap ? HashMap.isHashMap(value) : Array.isArray(value) && value.length === items.size
 
 const ofItems = (plan: ComponentsPlan, stored: StoredComponents, value: unknown, path: Path): ComponentsForm => {
   const inOrder = itemsInOrder(stored, path)
