@@ -1,8 +1,8 @@
 /** Random changes read back equal, and states live through changes of their schema. */
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Schema } from "effect"
-import { StateCodec } from "effect-dgen"
-import { cell, rows, testLayer } from "./support.ts"
+import { DgenServer, StateCodec, Transaction, Tuple } from "effect-dgen"
+import { cell, rows, testLayer, within } from "./support.ts"
 
 const Sub = Schema.Struct({ id: Schema.String, n: Schema.Int })
 const Item = Schema.Struct({ id: Schema.String, text: Schema.String })
@@ -158,6 +158,69 @@ describe("StateCodec", () => {
         assert.include(error.message, "changed in place")
         assert.lengthOf(yield* state.load, 3)
       }
+    }).pipe(Effect.provide(testLayer)))
+
+  it.effect("whatever was done in place, and then to a copy, the store has a list as long as the cached one", () =>
+    Effect.gen(function*() {
+      const edits: Array<(list: Array<typeof Item.Type>, id: string) => unknown> = [0, 1, 2].flatMap((at) => [
+        (list) => list.splice(at, 1),
+        (list, id) => list.splice(at, 0, makeItem(id, 0)),
+        (list, id) => list.splice(at, 1, makeItem(id, 0)),
+        (list) => list.splice(at, 1, list[0]!),
+        (list) => list.unshift(...list.splice(at, 1))
+      ])
+      const lengths: Array<number> = []
+      for (const [misuse, edit] of edits.flatMap((a) => edits.map((b) => [a, b] as const))) {
+        const state = cell(Schema.mutable(Schema.Array(Item)))
+        misuse(yield* state.write(["a", "b", "c"].map(makeItem)), "x")
+        const next = [...state.value]
+        edit(next, "y")
+        const isWritten = yield* Effect.isSuccess(state.write(next))
+        lengths.push((yield* state.load).length - (isWritten ? next.length : 3))
+      }
+      assert.isEmpty(lengths.filter((more) => more !== 0))
+    }).pipe(Effect.provide(testLayer)))
+
+  it.effect("a server whose list was changed in place goes on with what the store has", () =>
+    Effect.gen(function*() {
+      class Line extends DgenServer.Service<Line>()("Line", {
+        state: Schema.mutable(Schema.Array(Item)),
+        messages: { Add: DgenServer.call({ payload: Schema.String, success: Schema.Int }) }
+      }) {}
+      const behaviour = Line.behaviour({
+        init: Effect.succeed([]),
+        handlers: {
+          Add: (id, list) => {
+            if (id === "in place") list.pop()
+            return DgenServer.reply(list.length, [...list, makeItem(id, 0)])
+          }
+        }
+      })
+      const server = yield* Line.start(behaviour, { tuid: ["line"] })
+      yield* server.priorityCall("Add", "a")
+      assert.strictEqual((yield* Effect.exit(server.priorityCall("Add", "in place")))._tag, "Failure")
+      assert.strictEqual(yield* server.priorityCall("Add", "b"), 1)
+    }).pipe(Effect.scoped, Effect.provide(testLayer)))
+
+  it.effect("an item goes before one that has the first of all places", () =>
+    Effect.gen(function*() {
+      const state = cell(Schema.Array(Item))
+      yield* state.write([makeItem("a", 0)])
+      const first = Buffer.from(`A${"0".repeat(25)}1`)
+      yield* within((at) => Effect.map(Transaction.Transaction, (one) => one.set(Tuple.pack([2, "a"], at), first)))
+      yield* state.write([makeItem("b", 0), ...yield* state.load])
+      yield* state.check
+    }).pipe(Effect.provide(testLayer)))
+
+  it.effect("very many items are removed in about the time that it took to write them", () =>
+    Effect.gen(function*() {
+      const state = cell(Schema.Array(Item))
+      const start = process.cpuUsage()
+      yield* state.write(Array.from({ length: 15_000 }, (_, n) => makeItem(`${n}`, n)))
+      const written = process.cpuUsage(start).user
+      yield* state.write(state.value.slice(0, 1))
+      assert.isBelow(process.cpuUsage(start).user, 5 * written)
+      assert.lengthOf(yield* state.check, 1)
     }).pipe(Effect.provide(testLayer)))
 
   const kinds = {

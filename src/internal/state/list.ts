@@ -1,6 +1,9 @@
 /**
  * What changed of a list of items with ids. What did not change costs one copy and one comparison of its reference; where
  * items moved, all between the first change and the last are looked up too.
+ *
+ * 1. The change is found by the old array, which a handler may have changed in place. Not all of that can be noticed, but
+ *    what is written can be read: as many items as the list has, each in a place of its own.
  */
 import { type Path, Refused } from "../data/problem.ts"
 import * as ById from "./byId.ts"
@@ -9,6 +12,9 @@ import { longestIncreasing, newOrders } from "./order.ts"
 import { type ComponentsPlan, refusal } from "./plan.ts"
 
 type List = ReadonlyArray<{ readonly id: string }>
+
+/** The problem after which the previous value is not what the store has (1). */
+export const CHANGED_IN_PLACE = "the array was changed in place: change a copy of it"
 
 /** Throws `Refused` when the value is no such list. */
 export const changeOfList = (
@@ -22,19 +28,22 @@ export const changeOfList = (
   // the given one stays its maker's, who may change it
   const list = [...value]
   const forms = previous?.items ?? ById.empty
-  const { added, differing, hasMoved, removed } = compare(plan, (previous?.value ?? []) as List, forms, list, path)
+  const old = (previous?.value ?? []) as List
+  if (old.length !== forms.size) throw new Refused(path, CHANGED_IN_PLACE)
+  const { added, differing, hasMoved, removed } = compare(plan, old, forms, list, path)
   const orderAt = (at: number) => ById.get(forms, list[at].id)?.order
   const orders = newOrders(
     list.length,
     hasMoved ? misplaced(differing[0]!, differing.at(-1)!, orderAt) : added,
     orderAt
   )
-  const places = orders.size === 0 ? differing : [...new Set([...differing, ...orders.keys()])]
+  // most that differ after a move only stand elsewhere
+  const others = hasMoved ? differing.filter((at) => ById.get(forms, list[at].id)?.form.value !== list[at]) : differing
+  const places = orders.size === 0 ? others : [...new Set([...others, ...orders.keys()])]
   const items = places.map((at) => ({ id: list[at].id, order: orders.get(at), value: list[at] }))
   const taken = takenAfter(previous, removed, items)
-  // neighbours were found by the old array; two items in one place could never be read again
-  if (taken.size !== forms.size - removed.length + added.length) {
-    throw new Refused(path, "the array was changed in place: change a copy of it")
+  if (taken.size !== list.length || sizeAfter(forms, removed, items) !== list.length) {
+    throw new Refused(path, CHANGED_IN_PLACE)
   }
   return {
     removed,
@@ -45,6 +54,18 @@ export const changeOfList = (
       return list
     }
   }
+}
+
+/** How many items the store has after a change; `undefined` where that is no change of what it has (1). */
+const sizeAfter = (
+  forms: ById.ById<ItemForm>,
+  removed: Change["removed"],
+  items: Change["items"]
+): number | undefined => {
+  const isNew = (id: string) => ById.get(forms, id) === undefined
+  const ids = removed.concat(items.map(({ id }) => id))
+  if (removed.some(isNew) || new Set(ids).size < ids.length) return undefined
+  return forms.size - removed.length + ids.filter(isNew).length
 }
 
 const takenAfter = (
@@ -92,7 +113,8 @@ const compare = (plan: ComponentsPlan, old: List, forms: ById.ById<ItemForm>, li
 const countSame = (old: List, from: number, list: List, at: number): number => {
   const most = Math.min(old.length - from, list.length - at)
   let count = 0
-  while (count < most && old[from + count] === list[at + count]) count++
+  // `===` would fetch each item, to see whether it is a number
+  while (count < most && Object.is(old[from + count], list[at + count])) count++
   return count
 }
 

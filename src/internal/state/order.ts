@@ -50,7 +50,7 @@ export const newOrders = (
     if (made.get(at) !== undefined) continue
     const run = runFrom(orders, at)
     const between = keysFor(orders, at, run)
-    const { keys, low } = isLong(between.keys, ORDER_LIMIT_BYTES) ? renewed(orders, at, run) : between
+    const { keys, low } = between.keys.every(isOrderKey) ? between : renewed(orders, at, run)
     keys.forEach((key, i) => made.set(low + i, key))
   }
   return made
@@ -85,11 +85,11 @@ const renewed = (orders: Orders, at: number, run: number): Keyed => {
     const low = Math.max(0, at - take)
     const high = runFrom(orders, Math.min(orders.length, run + take))
     const keyed = keysFor(orders, low, high)
-    if (!isLong(keyed.keys, RENEWED_BYTES) || low === 0 && high === orders.length) return keyed
+    if (keyed.keys.every(isShort) || low === 0 && high === orders.length) return keyed
   }
 }
 
-const isLong = (keys: ReadonlyArray<string>, limit: number): boolean => keys.some((key) => key.length > limit)
+const isShort = (key: string): boolean => key.length <= RENEWED_BYTES
 
 /** Which of some distinct keys to keep in place so that the others are the fewest: a longest increasing run (1). */
 export const longestIncreasing = <K extends string | number>(keys: ReadonlyArray<K>): ReadonlySet<K> => {

@@ -24,6 +24,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import * as Keys from "../../data/keys.ts"
 import { messageOfThrown } from "../../data/thrown.ts"
 import { logError } from "../../observing/logging.ts"
+import { CHANGED_IN_PLACE } from "../../state/list.ts"
 import { immediate } from "../../stores/immediate.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { ServerKilled, ServerStopped } from "../definition/errors.ts"
@@ -295,7 +296,7 @@ export const save = (
         codec.replace(keys.state, state),
         (stored) => stored === undefined ? Effect.fail(tooLarge(loaded.head, definition)) : Effect.succeed(stored)
       )
-      : Effect.fromResult(codec.writeIn(transaction, keys.state, loaded.stored, state))
+      : writeOver(server, transaction, loaded.stored, state)
   return Effect.mapEager(written, (stored) => {
     const version = Keys.toText(transaction.operationId)
     if (loaded.stored === undefined) writeName(transaction, keys, definition.name)
@@ -303,6 +304,13 @@ export const save = (
     writeHead(transaction, keys, { ...loaded.head, ...change, version, format, stateVersion })
     return cacheAt(server, transaction, { version, state: stored.value, stored })
   })
+}
+
+/** A cached state that is found changed in place is forgotten: no later message could be written over it (1). */
+const writeOver = (server: Server, transaction: TransactionState, stored: Stored | undefined, state: unknown) => {
+  const written = server.codec.writeIn(transaction, server.keys.state, stored, state)
+  if (written._tag === "Failure" && written.failure.problem === CHANGED_IN_PLACE) server.cache = undefined
+  return Effect.fromResult(written)
 }
 
 /** The first write of a state in its newest shape is more than a transaction takes: that is the fault of no message. */
