@@ -47,6 +47,7 @@ class Shelf extends DgenServer.Service<Shelf>()("Shelf", {
     FillList: DgenServer.call({ payload: Schema.Array(Item) }),
     FillMap: DgenServer.call({ payload: Schema.Array(Item) }),
     TouchList: DgenServer.call(),
+    CopyList: DgenServer.call(),
     TouchMap: DgenServer.call(),
     Count: DgenServer.call()
   }
@@ -54,20 +55,24 @@ class Shelf extends DgenServer.Service<Shelf>()("Shelf", {
 
 const touched = ({ count, id }: Item): Item => ({ id, count: count + 1 })
 
+const withTouched = (list: ReadonlyArray<Item>) => list.with(0, touched(list[0]!))
+
 const shelf = Shelf.behaviour({
   init: Effect.succeed({ count: 0, list: [], map: HashMap.empty() }),
   handlers: {
     FillList: (more, state) => DgenServer.reply(undefined, { ...state, list: state.list.concat(more) }),
     FillMap: (more, state) =>
       DgenServer.reply(undefined, { ...state, map: HashMap.setMany(state.map, more.map((item) => [item.id, item])) }),
-    TouchList: (_, state) =>
-      DgenServer.reply(undefined, { ...state, list: state.list.with(0, touched(state.list[0]!)) }),
+    TouchList: (_, state) => DgenServer.reply(undefined, { ...state, list: withTouched(state.list) }),
+    // the handler's share of `TouchList`: the same copy, which the library never sees
+    CopyList: (_, state) =>
+      DgenServer.reply(undefined, { ...state, count: state.count + withTouched(state.list)[0]!.count }),
     TouchMap: (_, state) => DgenServer.reply(undefined, { ...state, map: HashMap.modify(state.map, "0", touched) }),
     Count: (_, state) => DgenServer.reply(undefined, { ...state, count: state.count + 1 })
   }
 })
 
-const items = (fill: "FillList" | "FillMap", change: "TouchList" | "TouchMap" | "Count"): Growing => ({
+const items = (fill: "FillList" | "FillMap", change: "TouchList" | "CopyList" | "TouchMap" | "Count"): Growing => ({
   sizes: [10, 100_000],
   count: MESSAGES,
   make: Effect.fnUntraced(function*(size) {
@@ -93,6 +98,7 @@ const growing: Readonly<Record<string, Growing>> = {
   "messages waiting": { sizes: [1_000, Number(options.messages)], count: MESSAGES, make: waiting },
   "servers": { sizes: [MESSAGES, Number(options.existing)], count: MESSAGES, make: (size) => among(size, MESSAGES) },
   "items in an array": items("FillList", "TouchList"),
+  "items in an array, handler alone": items("FillList", "CopyList"),
   "items in an untouched array": items("FillList", "Count"),
   "items in a HashMap": items("FillMap", "TouchMap"),
   "open calls, inline": { sizes: [100, CALLS], count: CALLS, make: open(1) },
