@@ -117,7 +117,7 @@ const vacuum = (filename: string, sql: string) => {
 const clearAll = (backend: Service) => write(backend, { op: "clearRange", begin: bytes("large"), end: bytes("largf") })
 
 describe("SqliteBackend's file, after most of it was deleted", () => {
-  const STEP = "PRAGMA incremental_vacuum(1000); PRAGMA wal_checkpoint(PASSIVE)"
+  const STEP = "PRAGMA incremental_vacuum(2000); PRAGMA wal_checkpoint(PASSIVE)"
 
   it.live("gives room back in steps while a process has it open", () =>
     Effect.gen(function*() {

@@ -11,7 +11,7 @@ import { VacuumFailed } from "./errors.ts"
 import type { Store } from "./stores.ts"
 
 /** 4 MB: less at a time keeps the lock for less long. */
-const PAGES = 1_000
+const PAGES = 2_000
 
 /** Between two parts others get the lock. */
 const PAUSE_MILLIS = 10

@@ -17,7 +17,10 @@ import type { Changes } from "../stores/changes.ts"
 const LIMIT_BYTES = 2_048
 
 /** A value up to this length lies in one page with the version that is written with it, and costs no write of its own. */
-const NEWER_BYTES = 960
+const NEWER_BYTES = 470
+
+/** So much is kept of the entries before them: those of some dozen small commits. */
+const OLDER_BYTES = 1_440
 
 /** The entries, in two values. A commit writes the newer one; an earlier version knows that one alone. */
 export interface Log {
@@ -43,6 +46,14 @@ const writeEntry = (value: Buffer, bytes: number, since: number, version: number
   }
 }
 
+/** The newer entries, behind as many of the older ones as fit. */
+const newestOf = (older: Buffer, newer: Buffer): Buffer => {
+  for (let at = 0; at + HEAD_BYTES <= older.length; at += Math.max(HEAD_BYTES, older.readUInt32LE(at))) {
+    if (older.length - at + newer.length <= OLDER_BYTES) return Buffer.concat([older.subarray(at), newer])
+  }
+  return newer
+}
+
 /** A log with one more entry. */
 export const append = ({ newer, older }: Log, since: number, version: number, changes: Changes): Log => {
   let bytes = HEAD_BYTES + 4 * changes.hashes.length
@@ -52,7 +63,7 @@ export const append = ({ newer, older }: Log, since: number, version: number, ch
   const value = Buffer.allocUnsafe(fits ? newer.length + bytes : bytes)
   if (fits) value.set(newer)
   writeEntry(value, bytes, since, version, changes)
-  return { older: fits ? older : newer, newer: value }
+  return { older: fits ? older : newestOf(older, newer), newer: value }
 }
 
 const decode = (entry: Buffer): Changes => {

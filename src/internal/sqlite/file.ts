@@ -27,12 +27,15 @@ import { query, type Raw, Rows } from "./rows.ts"
 import { VersionFile, versionFileOf } from "./versionFile.ts"
 
 /**
- * To this length a log that was longer is cut, once nobody reads from it. Between two checkpoints it grows to 1,000 pages,
- * which is half of this: an ordinary log is never cut, and so never grown again.
+ * To this length a log that was longer is cut, once nobody reads from it. Between two checkpoints it grows to little more than
+ * `LONG_LOG_BYTES`: an ordinary log is never cut, and so never grown again.
  */
 export const LOG_LIMIT_BYTES = 8_388_608
 
-/** With so many frames the log is copied into the database; SQLite's own measure. */
+/** At this length the log is copied into the database by another thread; each time, commits wait for a moment. */
+const LONG_LOG_BYTES = 6_291_456
+
+/** With so many frames SQLite does it in a commit, where there is no such thread; its own measure. */
 const LOG_FRAMES = 1_000
 
 /** Pages that SQLite keeps at the most: those of some ten thousand small servers. Its own measure is an eighth of this. */
@@ -51,6 +54,9 @@ const SALT_BYTES = 8
  * Windows nobody has tried what the power does.
  */
 const canSyncBeside = (): boolean => process.platform === "linux"
+
+/** What is chained to it runs before the event loop goes on, and costs less than a tick. */
+const SOON = Promise.resolve()
 
 /** The connection to one file. */
 export class SqliteFile {
@@ -167,7 +173,7 @@ export class SqliteFile {
     const salt = Buffer.allocUnsafe(SALT_BYTES)
     fs.readSync(this.#log, header, 0, LOG_HEADER_BYTES, 0)
     const frame = FRAME_HEADER_BYTES + header.readUInt32BE(PAGE_SIZE_AT)
-    const at = LOG_HEADER_BYTES + (LOG_FRAMES - 1) * frame + FRAME_SALT_AT
+    const at = LOG_HEADER_BYTES + Math.floor(LONG_LOG_BYTES / frame) * frame + FRAME_SALT_AT
     // frames of a log that was begun anew since have other salts
     return fs.readSync(this.#log, salt, 0, SALT_BYTES, at) === SALT_BYTES &&
       salt.equals(header.subarray(SALT_AT, SALT_AT + SALT_BYTES))
@@ -206,7 +212,7 @@ export class SqliteFile {
     this.#isHolding = true
     if (!this.#willLetGo) {
       this.#willLetGo = true
-      process.nextTick(() => {
+      void SOON.then(() => {
         this.#willLetGo = false
         this.letGo()
       })

@@ -15,7 +15,7 @@ import { Checkpointer, isUnsynced, type Outcome } from "./checkpointer.ts"
 import { LOG_LIMIT_BYTES, type SqliteFile } from "./file.ts"
 
 /** While commits go on a little is always left; more means that a reader holds a snapshot. */
-const LEFT_FRAMES = 500
+const LEFT_FRAMES = 1_000
 
 /** How long commits wait at the most for whoever happens to read or write, beside the syncs. */
 const RENEW_MILLIS = 10

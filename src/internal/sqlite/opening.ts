@@ -22,6 +22,9 @@ const APPLICATION_ID = 0x6467656e
 /** The version of a database in which nobody has committed anything. */
 export const FIRST_VERSION = 1
 
+/** Of new files; half of SQLite's own measure. A commit changes short rows in several places, and writes a whole page for each. */
+const PAGE_BYTES = 2_048
+
 /** A file that is shorter is no database. */
 const HEADER_BYTES = 100n
 
@@ -150,6 +153,7 @@ export const readVersion = (filename: string, statement: StatementSync): number 
  */
 export const checkTables = (filename: string, db: DatabaseSync): void => {
   if (pragma(db, "page_count") === 0) {
+    db.exec(`PRAGMA page_size = ${PAGE_BYTES}`)
     db.exec("BEGIN")
     db.exec("PRAGMA auto_vacuum = INCREMENTAL")
     // another process may have been quicker

@@ -136,10 +136,10 @@ export class Presence {
     const isShorter = file.size < this.#file.size
     try {
       const { bytes, version } = inside(this.#filename, (db) => ({
-        ...contents(db),
+        bytes: isShorter ? contents(db).bytes : 0,
         version: readVersion(this.#filename, prepareVersion(db))
       }))
-      if (isShorter && file.size < bytes) return `${this.#filename} was cut off`
+      if (file.size < bytes) return `${this.#filename} was cut off`
       if (version < this.#version) return `${this.#filename} was overwritten with an older one`
       this.#version = version
       this.#file = file
