@@ -1,13 +1,10 @@
 /** What is measured of queues of jobs, in jobs a second and as ratios within one run. */
 import type { Contender, Queue } from "./jobsContenders.ts"
+import { median } from "./median.ts"
 
-const ROUNDS = 3
-/** So many jobs go before each measure: a new file that grows, or code that nobody ran yet, is not what is measured. */
-const WARM = 4_000
-const ADDS = 6_000
-const ALONE = 1_500
-const WORKED = { 1: 2_000, 16: 6_000 } as const
-const IN_FLIGHT = 16
+const ROUNDS = 9
+/** For so long each does the work of a row before it is measured: a new file, or code that the compiler is still at, is not. */
+const WARM_MILLIS = 4_000
 const TEXT = "x".repeat(200)
 
 /** Numbers all jobs, so that none is there already. */
@@ -33,47 +30,56 @@ const untilFinished = async (queue: Queue, count: number) => {
   while (await queue.finished() < count) await new Promise((resolve) => setTimeout(resolve, 2))
 }
 
-const measures: ReadonlyArray<readonly [string, (queue: Queue) => Promise<number>]> = [
-  ...([[ALONE, 1, "one after another"], [ADDS, IN_FLIGHT, `${IN_FLIGHT} in flight`]] as const).map((
-    [count, inFlight, title]
-  ) =>
-    [`add, ${title}`, async (queue: Queue) => {
-      await addAll(queue, WARM, IN_FLIGHT)
-      return rate(count, () => addAll(queue, count, inFlight))
-    }] as const
-  ),
-  ...([1, 16] as const).map((workers) =>
-    [`add to finished, ${workers} worker${workers === 1 ? "" : "s"}`, async (queue: Queue) => {
-      await queue.work(workers)
-      await addAll(queue, WARM, IN_FLIGHT)
-      await untilFinished(queue, WARM)
-      return rate(WORKED[workers], async () => {
-        await addAll(queue, WORKED[workers], IN_FLIGHT)
-        await untilFinished(queue, WARM + WORKED[workers])
-      })
-    }] as const
-  )
+/** A row: so many jobs a round, added so many at once, and finished if there are workers. */
+interface Measure {
+  readonly title: string
+  readonly jobs: number
+  readonly inFlight: number
+  readonly workers?: number
+}
+
+const measures: ReadonlyArray<Measure> = [
+  { title: "add, one after another", jobs: 1_500, inFlight: 1 },
+  { title: "add, 16 in flight", jobs: 6_000, inFlight: 16 },
+  { title: "add to finished, 1 worker", jobs: 2_000, inFlight: 16, workers: 1 },
+  { title: "add to finished, 16 workers", jobs: 6_000, inFlight: 16, workers: 16 }
 ]
+
+/** What runs a round on a queue, and gives its rate. */
+const warmed = async (queue: Queue, { inFlight, jobs, workers }: Measure) => {
+  let total = 0
+  const round = () =>
+    rate(jobs, async () => {
+      await addAll(queue, jobs, inFlight)
+      if (workers !== undefined) await untilFinished(queue, total += jobs)
+    })
+  if (workers !== undefined) await queue.work(workers)
+  for (const end = performance.now() + WARM_MILLIS; performance.now() < end;) await round()
+  return round
+}
+
+/** The middle one of rounds that take turns: what disturbs one library for a while disturbs the others, too. */
+const ratesOf = async (contenders: ReadonlyArray<Contender>, measure: Measure) => {
+  const queues: Array<Queue> = []
+  try {
+    const running = []
+    for (const { name, open } of contenders) {
+      queues.push(await open())
+      running.push({ name, round: await warmed(queues.at(-1)!, measure), rates: [] as Array<number> })
+    }
+    for (let i = 0; i < ROUNDS; i++) for (const { rates, round } of running) rates.push(await round())
+    return new Map(running.map(({ name, rates }) => [name, median(rates)]))
+  } finally {
+    for (const queue of queues) await queue.end()
+  }
+}
 
 /** Measures all of them, or the rows whose title has these words, and stops them. */
 export const jobRates = async (contenders: ReadonlyArray<Contender>, only = ""): Promise<Rates> => {
-  const chosen = measures.filter(([title]) => title.includes(only))
-  /** The best of the rounds, which take turns: what disturbs one library for a while disturbs the others, too. */
-  const results = new Map<string, Map<string, number>>(chosen.map(([title]) => [title, new Map()]))
+  const results = new Map<string, ReadonlyMap<string, number>>()
   try {
-    for (let round = 0; round < ROUNDS; round++) {
-      for (const [title, measure] of chosen) {
-        for (const contender of contenders) {
-          const queue = await contender.open()
-          try {
-            const found = await measure(queue)
-            const best = results.get(title)!
-            best.set(contender.name, Math.max(best.get(contender.name) ?? 0, found))
-          } finally {
-            await queue.end()
-          }
-        }
-      }
+    for (const measure of measures) {
+      if (measure.title.includes(only)) results.set(measure.title, await ratesOf(contenders, measure))
     }
   } finally {
     for (const contender of contenders) await contender.stop()
