@@ -340,3 +340,18 @@ describe("metrics", () => {
       assert.isDefined(yield* metric("effect_dgen_oldest_message_age_millis", {}))
     }).pipe(Effect.scoped, inMemory, Effect.provide(Logger.layer([]))))
 })
+
+describe("the lines of a job's handler", () => {
+  for (const kind of ["workerLayer", "batchWorkerLayer"] as const) {
+    it.live(`name their job beside what the program says of all its lines: ${kind}`, () =>
+      Effect.gen(function*() {
+        const Mails = Jobs.make("mails", { data: Schema.Int })
+        const seen = yield* Deferred.make<unknown>()
+        const handler = () => Effect.asVoid(Deferred.complete(seen, References.CurrentLogAnnotations))
+        const worker = kind === "workerLayer" ? Mails.workerLayer(handler) : Mails.batchWorkerLayer(handler)
+        yield* Effect.annotateLogs(Layer.build(worker), { region: "north" })
+        yield* Tenant.transact(Mails.add(7, 0))
+        assert.deepStrictEqual(yield* Deferred.await(seen), { region: "north", job: "7", jobType: "\"mails\"" })
+      }).pipe(Effect.scoped, Effect.provide(Layer.provide(Tenant.layer(["lines"]), MemoryBackend.layer))))
+  }
+})

@@ -6,6 +6,9 @@ import { type ChildProcess, fork } from "node:child_process"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
+import { vi } from "vitest"
+import { SqliteFile } from "../../src/internal/sqlite/file.ts"
+import { Folder, TICK_MILLIS } from "../../src/internal/sqlite/folder.ts"
 import { bytes, commit, get, outcome, put, within, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { prefixOf, withBackend, writeKeys } from "./support.ts"
@@ -249,4 +252,38 @@ describe.skipIf(process.platform === "win32")("SqliteBackend while a process has
           assert.strictEqual(yield* prefixOf(backend, 100), 100)
         }))
     }))
+})
+
+describe.skipIf(process.platform === "win32")("a file in a folder that has not changed for a while", () => {
+  /** Looks until the folder answers for its files; gives whether it came to that. */
+  const settle = (file: SqliteFile): boolean => {
+    const spy = vi.spyOn(Folder.prototype, "isUnchanged")
+    const isSettled = () => spy.mock.results.at(-1)?.value === true
+    const end = performance.now() + 10 * TICK_MILLIS
+    while (!isSettled() && performance.now() < end) file.checkPresence(0)
+    const settled = isSettled()
+    spy.mockRestore()
+    return settled
+  }
+
+  for (const [name, { says, take }] of Object.entries(takings)) {
+    it(`${name}: the very next look finds it`, ({ onTestFinished, skip }) => {
+      const file = SqliteFile.open(place(`still, ${name}`))
+      onTestFinished(() => file.close())
+      for (let version = 2; version < 20; version++) file.setVersion(version)
+      skip(!settle(file), "the folders of this file system are not relied on")
+      take(file.filename)
+      assert.throws(() => file.checkPresence(0), says)
+    })
+  }
+
+  it("a folder's time is not relied on while another change could leave the same one", ({ onTestFinished }) => {
+    const now = vi.spyOn(performance, "now").mockReturnValue(0)
+    onTestFinished(() => now.mockRestore())
+    const still = new Folder(path.dirname(place("young")))
+    for (const millis of [0, 0, 1, TICK_MILLIS - 1, TICK_MILLIS - 1, TICK_MILLIS]) {
+      now.mockReturnValue(millis)
+      assert.isFalse(still.isUnchanged())
+    }
+  })
 })
