@@ -1,6 +1,19 @@
 /** What a server shows of itself: spans that belong together across the queue, and metrics. */
 import { assert, describe, it } from "@effect/vitest"
-import { Deferred, Effect, Exit, Fiber, Layer, Logger, Metric, References, Schedule, Schema, Tracer } from "effect"
+import {
+  Console,
+  Deferred,
+  Effect,
+  Exit,
+  Fiber,
+  Layer,
+  Logger,
+  Metric,
+  References,
+  Schedule,
+  Schema,
+  Tracer
+} from "effect"
 import { DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 
 class Watched extends DgenServer.Service<Watched>()("Watched", {
@@ -354,4 +367,15 @@ describe("the lines of a job's handler", () => {
         assert.deepStrictEqual(yield* Deferred.await(seen), { region: "north", job: "7", jobType: "\"mails\"" })
       }).pipe(Effect.scoped, Effect.provide(Layer.provide(Tenant.layer(["lines"]), MemoryBackend.layer))))
   }
+
+  it.live("do not fail it where Effect's own logger throws", () =>
+    Effect.gen(function*() {
+      const Mails = Jobs.make("mails", { data: Schema.Int })
+      const logged = yield* Deferred.make<void>()
+      const worker = Mails.workerLayer(() => Effect.asVoid(Deferred.complete(logged, Effect.log("sent"))))
+      const closed = { ...console, log: () => assert.fail("the console is closed") }
+      yield* Effect.provideService(Layer.build(worker), Console.Console, closed)
+      yield* Tenant.transact(Mails.add(7, 0))
+      yield* Deferred.await(logged)
+    }).pipe(Effect.scoped, inMemory))
 })

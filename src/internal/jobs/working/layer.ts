@@ -9,7 +9,7 @@ import * as Schedule from "effect/Schedule"
 import type * as Scope from "effect/Scope"
 import * as Tracer from "effect/Tracer"
 import type { Tenant } from "../../../Tenant.ts"
-import { captured } from "../../observing/lending.ts"
+import { captured, guarded } from "../../observing/lending.ts"
 import { logWarning } from "../../observing/logging.ts"
 import { traced } from "../../observing/tracing.ts"
 import { effectOf, keepRunning } from "../../observing/unforeseen.ts"
@@ -136,7 +136,7 @@ const open = Effect.fnUntraced(function*<E, R>(
       links: trace === undefined ? [] : [{ span: Tracer.externalSpan(trace), attributes: {} }]
     }))
   }
-  const worker = new Worker(hub, own, run, capacity, captured(yield* Effect.context<R>()))
+  const worker = new Worker(hub, own, run, capacity, guarded(captured(yield* Effect.context<R>())))
   const runOne = makeRun(worker.stopping)
   hub.follow(model)
   yield* hub.followWorker(own)
