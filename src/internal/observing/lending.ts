@@ -5,6 +5,7 @@
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Logger from "effect/Logger"
+import * as References from "effect/References"
 import * as Tracer from "effect/Tracer"
 import { guardedLoggers } from "./logging.ts"
 import { guardedTracer } from "./tracing.ts"
@@ -33,3 +34,17 @@ export const captured = <R>(context: Context.Context<R>): Context.Context<R> => 
   if (tracer !== undefined) services.set(Tracer.Tracer.key, guardedTracer(tracer as never))
   return Context.makeUnsafe<R>(services)
 }
+
+/** Runs a handler with what was captured. Its lines say what both contexts say; of the same name, what the run says. */
+export const withCaptured = <A, E, R>(
+  effect: Effect.Effect<A, E, R>,
+  services: Context.Context<R>
+): Effect.Effect<A, E> =>
+  Effect.updateContext(
+    effect,
+    (context: Context.Context<never>) =>
+      Context.add(Context.merge(context, services), References.CurrentLogAnnotations, {
+        ...Context.get(services, References.CurrentLogAnnotations),
+        ...Context.get(context, References.CurrentLogAnnotations)
+      })
+  )

@@ -12,7 +12,7 @@ import { Tenant } from "../../Tenant.ts"
 import type { Transaction } from "../../Transaction.ts"
 import type * as Tuple from "../../Tuple.ts"
 import { show } from "../data/show.ts"
-import { captured } from "../observing/lending.ts"
+import { captured, withCaptured } from "../observing/lending.ts"
 import { refusalIn } from "../transactions/callback.ts"
 import {
   checkBehaviour,
@@ -44,6 +44,7 @@ import * as Runtime from "./running/start.ts"
 import * as Clients from "./sending/client.ts"
 import { checkKey, self } from "./sending/messages.ts"
 import { replyTo } from "./sending/replying.ts"
+import { RunsIn } from "./sending/within.ts"
 import { argumentsOf, cancelTimerTx, castLaterTx, timersOf } from "./timers/client.ts"
 
 /** Where a service class keeps its definition, for the tools of `effect-dgen/testing`. */
@@ -68,6 +69,12 @@ const servicesOf = (definition: Model.Definition) => {
   return { Actions, Locked, DeadLetters, effects }
 }
 
+/** For handlers that run later: within their own server, also where a handler of another one builds their layer. */
+const servicesHere = Effect.map(
+  Effect.context<any>(),
+  (context): Context.Context<any> => captured(Context.omit(RunsIn)(context))
+)
+
 /** A layer of handlers, with the services of where it is built. */
 const handlersLayer = (
   service: Context.Service<any, any>,
@@ -79,13 +86,13 @@ const handlersLayer = (
   checkHandlers(server, what, tags, handlers)
   return Layer.effect(
     service,
-    Effect.map(Effect.map(Effect.context<any>(), captured), (context) =>
+    Effect.map(servicesHere, (context) =>
       new Map(
         tags.map((tag) => [
           tag,
           (...args: ReadonlyArray<unknown>) => {
             const result = handlers[tag]!(...args)
-            return Effect.isEffect(result) ? Effect.provideContext(result, context) : result
+            return Effect.isEffect(result) ? withCaptured(result, context) : result
           }
         ])
       ))
@@ -158,8 +165,8 @@ const make = (definition: Model.Definition): object => {
       return Layer.effect(
         DeadLetters,
         Effect.map(
-          Effect.map(Effect.context<any>(), captured),
-          (context) => (letter: Model.DeadMessage) => Effect.provideContext(handler(letter), context)
+          servicesHere,
+          (context) => (letter: Model.DeadMessage) => withCaptured(handler(letter), context)
         )
       )
     },
