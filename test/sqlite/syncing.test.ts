@@ -11,7 +11,7 @@ import { vi } from "vitest"
 import { Checkpointer } from "../../src/internal/sqlite/checkpointer.ts"
 import { bytes, commit, get, outcome, put, within, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
-import { withBackend } from "./support.ts"
+import { withBackend, writeKeys } from "./support.ts"
 
 type Service = Backend.Backend["Service"]
 
@@ -252,4 +252,37 @@ describe("SqliteBackend whose log cannot be copied by another thread", () => {
         }))
       spy.mockRestore()
     }))
+})
+
+describe.skipIf(process.platform !== "linux")("a commit whose log is cut while it is synced", () => {
+  const cutting = (name: string, commitsBefore: number, meanwhile: (backend: Service) => Effect.Effect<unknown>) =>
+    withBackend(
+      place(name),
+      (backend) =>
+        Effect.andThen(
+          writeKeys(backend, 0, commitsBefore),
+          withHeldSyncs((syncs) =>
+            Effect.gen(function*() {
+              const cut = yield* Effect.forkChild(outcome(write(backend, put("cut", "1"))))
+              yield* syncs.reached(1)
+              fs.truncateSync(`${place(name)}-wal`, 0)
+              yield* meanwhile(backend)
+              syncs.goOn()
+              assert.strictEqual(yield* Fiber.join(cut), "Corrupt")
+            })
+          )
+        )
+    )
+
+  it.live("is refused where the log was no longer before it", () => cutting("cut back", 0, () => Effect.void))
+
+  it.live("is refused where a reader has found that first", () =>
+    cutting(
+      "cut and found",
+      3,
+      (backend) =>
+        Effect.repeat(Effect.delay(outcome(within(backend, (driver) => get(driver, "cut"))), "10 millis"), {
+          until: (read) => read === "Corrupt"
+        })
+    ))
 })

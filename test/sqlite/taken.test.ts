@@ -266,7 +266,7 @@ describe.skipIf(process.platform === "win32")("a file in a folder that has not c
     return settled
   }
 
-  for (const [name, { says, take }] of Object.entries(takings)) {
+  for (const [name, { keeps, says, take }] of Object.entries(takings)) {
     it(`${name}: the very next look finds it`, ({ onTestFinished, skip }) => {
       const file = SqliteFile.open(place(`still, ${name}`))
       onTestFinished(() => file.close())
@@ -274,8 +274,25 @@ describe.skipIf(process.platform === "win32")("a file in a folder that has not c
       skip(!settle(file), "the folders of this file system are not relied on")
       take(file.filename)
       assert.throws(() => file.checkPresence(0), says)
+      if (!keeps) assert.throws(() => file.keepVersion(19), says)
     })
   }
+
+  it("the database is overwritten with an older one of its length: the very next look finds it", ({ onTestFinished }) => {
+    const filename = place("still, overwritten")
+    SqliteFile.open(filename).close()
+    const older = fs.readFileSync(filename)
+    const before = SqliteFile.open(filename)
+    before.setVersion(2)
+    before.close()
+    const file = SqliteFile.open(filename)
+    onTestFinished(() => file.close())
+    file.setVersion(3)
+    settle(file)
+    assert.strictEqual(fs.statSync(filename).size, older.length)
+    fs.writeFileSync(filename, older)
+    assert.throws(() => file.checkPresence(0), /overwritten with an older one/)
+  })
 
   it("a folder's time is not relied on while another change could leave the same one", ({ onTestFinished }) => {
     const now = vi.spyOn(performance, "now").mockReturnValue(0)

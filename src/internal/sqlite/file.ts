@@ -197,6 +197,7 @@ export class SqliteFile {
     if (sql === "ROLLBACK") this.#rows.forget()
     this.letGo()
     this.attempt(() => this.#statements.get(sql)!.get())
+    if (sql === "COMMIT") this.#presence?.wrote()
   }
 
   /** Whether reads are of the state that `hold` found (3). */

@@ -71,6 +71,16 @@ export class Presence {
     return this.#logFd === fd
   }
 
+  /** A commit may have made the log longer: cut back while it is synced, that would look as it did before (1). */
+  wrote(): void {
+    try {
+      if (this.#logFd === undefined || endsAt(this.#logFd, this.logBytes)) return
+      this.logBytes = Math.max(this.logBytes, fstatSync(this.#logFd).size)
+    } catch {
+      // the commit is made, and its sync meets what is wrong
+    }
+  }
+
   /** Throws what is wrong, if anything is, as of so many milliseconds ago; `saveLog` copies a log that was removed (5). */
   check(withinMillis: number, saveLog: () => boolean): void {
     if (this.#lost === undefined && performance.now() - this.#lookedMillis >= withinMillis) this.#look(saveLog)
@@ -114,7 +124,8 @@ export class Presence {
     const what = ofDatabase ??
       (isSame(log, this.#log) ? this.#logCut(log) : `${name}-wal was ${log === undefined ? "removed" : "replaced"}`) ??
       (isSame(shared, this.#shared) ? undefined : `${name}-shm was ${shared === undefined ? "removed" : "replaced"}`)
-    if (what === undefined) return true
+    // a log that was cut is shorter at one look alone (2)
+    if (what === undefined) return this.#lost === undefined
     this.#lost = taken(name, what)
     // somebody else may have begun to write with what is in its place
     if (ofDatabase !== undefined || (shared !== undefined && !isSame(shared, this.#shared))) return false
