@@ -60,8 +60,8 @@ const counted = (tuid: Tuple.Tuple) =>
     const waits = { rests: yield* Deferred.make<void>() }
     const note = (what: string, key: Uint8Array) => {
       const found = name(key) ?? Object.entries(places).find(([, place]) => isUnder(place, key))?.[0]
-      // a host looks at its bells and wake-ups at any time
-      const isLook = what === "range" && (found === "bell" || found === "wake")
+      // a host looks at its bells, their entries and its wake-ups at any time
+      const isLook = what === "range" && (found === "bell" || found === "entry" || found === "wake")
       if (found !== undefined && !isLook) seen.push(`${what} ${found}`)
       // nothing of what keys and durable actions have beside their servers
       else assert.isFalse(isDurable(tenant.prefix, key), what)
