@@ -3,6 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant, Transaction } from "effect-dgen"
 import { afterEach, vi } from "vitest"
+import { LinkedList } from "../../src/internal/data/linkedList.ts"
 import { Host } from "../../src/internal/server/hosting/host.ts"
 import type { Signals } from "../../src/internal/stores/signals.ts"
 import { Calls } from "../../src/internal/tenant/calls.ts"
@@ -68,6 +69,7 @@ describe("wherever it is interrupted", () => {
         Effect.gen(function*() {
           const calls = lentBy(Calls.prototype, "open", "end")
           const holds = lentBy(Host.prototype, "hold", "release")
+          const entered = vi.spyOn(LinkedList.prototype, "enter")
           const server = yield* make
           let sent = 0
           const cast = Effect.suspend(() => server.cast("Tell", ++sent))
@@ -80,6 +82,9 @@ describe("wherever it is interrupted", () => {
             }))
           const ids = yield* call
           assert.deepStrictEqual(ids, [...new Set(ids)])
+          // nobody listens for the end of the handle any more
+          const lists = new Set(entered.mock.contexts as Array<LinkedList<unknown>>)
+          assert.isEmpty([...lists].filter(({ first }) => typeof first === "function"))
         }).pipe(Effect.scoped, Effect.provide(Layer.provide(Tenant.layer(["interruptions"]), store))))
     }
   }

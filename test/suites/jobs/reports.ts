@@ -230,4 +230,17 @@ export const jobsReports = ({ live }: Harness) => {
       ])
     })
   )
+
+  metricsOf(`${name} by hand`)
+
+  live(
+    "metrics count a job that is taken and finished by hand",
+    Effect.gen(function*() {
+      const Known = Jobs.make(`${name} by hand`, { data: Data })
+      yield* transact(Known.add(1, data(1)))
+      yield* transact(Known.finish((yield* acceptNow(Known))!))
+      const { finished, taken } = yield* measured(`${name} by hand`)
+      assert.deepStrictEqual([taken.count, finished.count], [1, 1])
+    })
+  )
 }
