@@ -17,7 +17,7 @@ export interface Queue {
   readonly add: (payload: Payload) => Promise<unknown>
   /** Starts workers, so many handlers at once. */
   readonly work: (workers: number) => Promise<void>
-  /** How many jobs are finished, durably. */
+  /** How many jobs are finished, durably. Where counting would hold up the workers, 0 until all have been handled. */
   readonly finished: () => Promise<number>
   readonly end: () => Promise<void>
 }
@@ -87,8 +87,12 @@ export const pgBoss = async (server: Postgres): Promise<Contender> => {
       await boss.createQueue(name)
       const { Pool } = (await import("pg")).default
       const pool = new Pool({ ...server.connection, max: 1 })
+      let unhandled = 0
       return {
-        add: (payload) => boss.send(name, payload),
+        add: (payload) => {
+          unhandled++
+          return boss.send(name, payload)
+        },
         work: async (workers) => {
           const options = {
             batchSize: PG_BOSS_BATCH,
@@ -96,9 +100,10 @@ export const pgBoss = async (server: Postgres): Promise<Contender> => {
             pollingIntervalSeconds: 0.5,
             localConcurrency: workers
           }
-          await boss.work(name, options, async () => {})
+          await boss.work(name, options, async (jobs) => void (unhandled -= jobs.length))
         },
         finished: async () => {
+          if (unhandled > 0) return 0
           const text = "SELECT count(*) FROM pgboss.job WHERE name = $1 AND state = 'completed'"
           return Number((await pool.query(text, [name])).rows[0].count)
         },
@@ -128,6 +133,7 @@ export const graphileWorker = async (server: Postgres): Promise<Contender> => {
       await utils.migrate()
       await pgPool.query("TRUNCATE graphile_worker._private_jobs")
       let added = 0
+      let handled = 0
       let runner: Awaited<ReturnType<typeof run>> | undefined
       return {
         add: (payload) => {
@@ -140,13 +146,14 @@ export const graphileWorker = async (server: Postgres): Promise<Contender> => {
             logger,
             concurrency: workers,
             noHandleSignals: true,
-            taskList: { work: async () => {} },
+            taskList: { work: async () => void handled++ },
             preset: {
               worker: { pollInterval: 100, localQueue: { size: 2 * workers }, completeJobBatchDelay: 0 }
             }
           })
         },
         finished: async () => {
+          if (handled < added) return 0
           const { rows } = await pgPool.query("SELECT count(*) FROM graphile_worker._private_jobs")
           return added - Number(rows[0].count)
         },
