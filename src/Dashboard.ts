@@ -22,6 +22,7 @@ import type * as GateRules from "./internal/dashboard/gate.ts"
 import * as Routes from "./internal/dashboard/routes.ts"
 import * as Source from "./internal/dashboard/source.ts"
 import type * as Wire from "./internal/dashboard/wire.ts"
+import { captured, withCaptured } from "./internal/observing/lending.ts"
 import type { Tenant } from "./Tenant.ts"
 
 /**
@@ -105,18 +106,15 @@ export const layer = <E = never, R = never>(
   Layer.effectDiscard(Effect.gen(function*() {
     const { authorize, hosts, path = "/dgen", readOnly = false, values = false } = options
     const router = yield* HttpRouter.HttpRouter
-    const context = yield* Effect.context<Exclude<R, HttpServerRequest | Scope.Scope>>()
+    const context = captured(yield* Effect.context<Exclude<R, HttpServerRequest | Scope.Scope>>())
     const source = yield* Source.make({ values, store: "" })
     const gate: GateRules.Gate = {
       hosts: hosts === undefined ? undefined : new Set(hosts.map((host) => host.toLowerCase())),
       readOnly,
       admit: (access) =>
-        Effect.suspend(() => authorize(access)).pipe(
-          answered,
-          Effect.scoped,
-          Effect.provideContext(
-            Context.add(context, HttpServerRequest, access.request) as Context.Context<Exclude<R, Scope.Scope>>
-          )
+        withCaptured(
+          Effect.scoped(answered(Effect.suspend(() => authorize(access)))),
+          Context.add(context, HttpServerRequest, access.request) as Context.Context<Exclude<R, Scope.Scope>>
         )
     }
     yield* Routes.add(router, gate, source, { base: path.replace(/\/+$/, ""), enter: () => undefined })

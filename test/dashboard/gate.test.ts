@@ -304,7 +304,7 @@ describe("the gate of a dashboard", () => {
 describe("Dashboard.layer", () => {
   const mounted = <E, R>(options: Dashboard.Options<E, R>) =>
     Effect.gen(function*() {
-      const app = yield* HttpRouter.toHttpEffect(Dashboard.layer(options))
+      const app = yield* Effect.withSpan(HttpRouter.toHttpEffect(Dashboard.layer(options)), "building")
       const context = yield* Effect.context<Scope.Scope>()
       const handle = HttpEffect.toWebHandlerWith<Scope.Scope, Scope.Scope | HttpServerRequest.HttpServerRequest>(
         context
@@ -398,6 +398,17 @@ describe("Dashboard.layer", () => {
       })
       assert.strictEqual((yield* asked("/admin/look/", { headers: { cookie: "session=valid" } })).status, 200)
       assert.strictEqual((yield* asked("/admin/look/api/about", { headers: { cookie: "session=old" } })).status, 401)
+    })
+  )
+
+  test(
+    "asks authorize in the span of its request, not in that of the layer's building",
+    Effect.gen(function*() {
+      const spans: Array<string> = []
+      const authorize = () => Effect.map(Effect.currentSpan, ({ name }) => spans.push(name) > 0)
+      const asked = yield* Effect.withSpan(mounted({ authorize }), "request")
+      yield* asked("/dgen/api/about")
+      assert.deepStrictEqual(spans, ["request"])
     })
   )
 

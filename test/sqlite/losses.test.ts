@@ -10,6 +10,7 @@ import { DatabaseSync } from "node:sqlite"
 import { crc32 } from "node:zlib"
 import { vi } from "vitest"
 import { SqliteFile } from "../../src/internal/sqlite/file.ts"
+import { VersionFile } from "../../src/internal/sqlite/versionFile.ts"
 import { outcome } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { prefixOf, withBackend, writeKeys } from "./support.ts"
@@ -352,4 +353,14 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend's files", () => {
       assert.strictEqual(version!.uid, database!.uid)
       assert.strictEqual(version!.gid, database!.gid)
     }))
+})
+
+it("the version's file holds versions beyond 32 bits, as a store has that was copied from a cluster", () => {
+  const filename = place("far")
+  SqliteFile.open(filename).close()
+  const versions = new VersionFile(filename)
+  versions.prepare()
+  versions.write(2 ** 50 + 7)
+  versions.close()
+  assert.strictEqual(new VersionFile(filename).atLeast, 2 ** 50 + 7)
 })

@@ -9,7 +9,7 @@ allBackend("MemoryBackend", MemoryBackend.layer)
 it.effect("MemoryBackend keeps of a value that is a piece of something longer that piece alone", () =>
   Effect.gen(function*() {
     const backend = yield* Backend.Backend
-    const piece = new Uint8Array(100_000).subarray(10, 200)
+    const piece = Uint8Array.from({ length: 100_000 }, (_, at) => at).subarray(10, 200)
     const request: Backend.CommitRequest = {
       mutations: [{ op: "set", key: bytes("k"), value: piece }],
       readConflicts: [],
@@ -18,5 +18,8 @@ it.effect("MemoryBackend keeps of a value that is a piece of something longer th
     }
     yield* within(backend, (driver) => driver.commit(request, () => {}))
     const kept = yield* within(backend, (driver) => driver.get(bytes("k")))
-    assert.strictEqual(kept!.buffer.byteLength, 190)
+    const written = piece.slice()
+    piece.fill(0)
+    assert.deepStrictEqual(kept, written)
+    assert.deepStrictEqual(yield* within(backend, (driver) => driver.get(bytes("k"))), written)
   }).pipe(Effect.provide(MemoryBackend.layer)))
