@@ -102,7 +102,9 @@ const growing: Readonly<Record<string, Growing>> = {
   "items in an untouched array": items("FillList", "Count"),
   "items in a HashMap": items("FillMap", "TouchMap"),
   "open calls, inline": { sizes: [100, CALLS], count: CALLS, make: open(1) },
-  "open calls, queued": { sizes: [100, CALLS], count: CALLS, make: open(100) }
+  "open calls, queued": { sizes: [100, CALLS], count: CALLS, make: open(100) },
+  // the calls of a single batch are taken before they reach the file
+  "open calls, of several batches": { sizes: [1_000, CALLS], count: CALLS, make: open(100) }
 }
 
 /** The best round, in a file of its own. */
