@@ -142,15 +142,13 @@ export type Kept = Uint8Array | string
 /** Up to this length a copy at each read costs less than a buffer of its own, which the system has to give and take back. */
 const TEXT_BYTES = 1_024
 
-/** What is kept of a value, so that no longer buffer is kept with it. */
-export const toKept = (bytes: Uint8Array): Kept =>
-  bytes.length === 0
-    ? NO_BYTES
-    : bytes.length > HEAP_BYTES && bytes.length <= TEXT_BYTES
-    ? textUpTo(bytes, bytes.length)
-    : alone(bytes)
-
 const NO_BYTES = new Uint8Array(0)
+
+/** What is kept of a value, so that no longer buffer is kept with it. */
+export const toKept = (bytes: Uint8Array): Kept => {
+  if (bytes.length === 0) return NO_BYTES
+  return bytes.length > HEAP_BYTES && bytes.length <= TEXT_BYTES ? textUpTo(bytes, bytes.length) : alone(bytes)
+}
 
 /** The value again, as `reserve` makes them. */
 export const fromKept = (kept: Kept): Uint8Array => {

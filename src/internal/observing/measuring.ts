@@ -17,3 +17,7 @@ export const series = <Input, State>(
   make: () => Metric.Metric<Input, State>,
   attributes: Metric.Metric.Attributes
 ): Metric.Metric<Input, State> => Metric.withAttributes(make(), attributes)
+
+/** What makes a counter that only grows, for each `series` of it. */
+export const counter = (name: string, description: string) => () =>
+  Metric.counter(name, { description, incremental: true })

@@ -4,7 +4,7 @@
 import * as Effect from "effect/Effect"
 import * as Metric from "effect/Metric"
 import type * as Tuple from "../../../Tuple.ts"
-import { record, series } from "../../observing/measuring.ts"
+import { counter, record, series } from "../../observing/measuring.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { render } from "../definition/errors.ts"
 import { elementText } from "../definition/model.ts"
@@ -15,15 +15,12 @@ const TYPES_LIMIT = 100
 /** Enough of a type to know it by. */
 const TYPE_CHARACTERS = 100
 
-const counter = (name: string, description: string) => () =>
-  Metric.counter(`effect_dgen_jobs_${name}`, { description, incremental: true })
-
 const MILLIS = Metric.boundariesFromIterable([1, 5, 10, 50, 100, 500, 1_000, 5_000, 10_000, 60_000, 600_000])
 
-const taken = counter("taken", "Runs of jobs that began")
-const finished = counter("finished", "Runs that ended well")
-const failed = counter("failed", "Runs that failed, or whose holder went silent")
-const dead = counter("dead", "Jobs that died")
+const taken = counter("effect_dgen_jobs_taken", "Runs of jobs that began")
+const finished = counter("effect_dgen_jobs_finished", "Runs that ended well")
+const failed = counter("effect_dgen_jobs_failed", "Runs that failed, or whose holder went silent")
+const dead = counter("effect_dgen_jobs_dead", "Jobs that died")
 const waitingMillis = () =>
   Metric.histogram("effect_dgen_jobs_waiting_millis", {
     description: "Milliseconds from when a job was due until its handler began",

@@ -22,36 +22,18 @@ export const retried = (server: Measured, error: BackendError): void => {
   if (error.reason._tag === "Conflict") record(server, server.metrics.conflicts, 1)
 }
 
-const messages = () =>
-  Metric.counter("effect_dgen_messages", {
-    description:
-      "Messages that were handled, by outcome: reply, noReply, error, stop, lock, crash; void and repeated: dropped for their timer or key",
-    incremental: true
-  })
+const messages = measuring.counter(
+  "effect_dgen_messages",
+  "Messages that were handled, by outcome: reply, noReply, error, stop, lock, crash; void and repeated: dropped for their timer or key"
+)
 
-const retries = () =>
-  Metric.counter("effect_dgen_retries", {
-    description: "Transactions that ran again, for any reason",
-    incremental: true
-  })
+const retries = measuring.counter("effect_dgen_retries", "Transactions that ran again, for any reason")
 
-const conflicts = () =>
-  Metric.counter("effect_dgen_conflicts", {
-    description: "Transactions that ran again because of a conflict",
-    incremental: true
-  })
+const conflicts = measuring.counter("effect_dgen_conflicts", "Transactions that ran again because of a conflict")
 
-const deadLetters = () =>
-  Metric.counter("effect_dgen_dead_letters", {
-    description: "Messages that became dead letters",
-    incremental: true
-  })
+const deadLetters = measuring.counter("effect_dgen_dead_letters", "Messages that became dead letters")
 
-const ended = () =>
-  Metric.counter("effect_dgen_consumers_ended", {
-    description: "Consumers whose restart schedule ended",
-    incremental: true
-  })
+const ended = measuring.counter("effect_dgen_consumers_ended", "Consumers whose restart schedule ended")
 
 const batchSize = () =>
   Metric.histogram("effect_dgen_batch_size", {
