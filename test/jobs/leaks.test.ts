@@ -102,20 +102,17 @@ describe("types that are used once", () => {
       const many = (from: number, to: number) =>
         Effect.forEach(Array.from({ length: to - from }, (_, i) => from + i), once, { discard: true })
       // monitors look again after a while
-      const rested = (limit: number) =>
-        Effect.repeat(Effect.delay(Effect.sync(() => open.fibers), 20), { until: (fibers) => fibers <= limit })
+      const rested = (isAtRest: () => boolean) => Effect.repeat(Effect.sleep(20), { until: isAtRest })
       return Effect.gen(function*() {
         yield* many(0, TYPES_WARM)
-        yield* rested(9)
+        yield* rested(() => open.fibers <= 9)
         const before = { ...open }
         const bytes: Array<number> = []
         for (let round = 0; round < ROUNDS && (bytes.at(-1) ?? Infinity) >= TYPE_LIMIT_BYTES; round++) {
           const bytesBefore = yield* heldBytes
           const from = TYPES_WARM + round * TYPES
           yield* many(from, from + TYPES)
-          yield* rested(before.fibers + 1)
-          assert.isAtMost(open.watches - before.watches, 1)
-          assert.isAtMost(open.listeners - before.listeners, 1)
+          yield* rested(() => (["fibers", "watches", "listeners"] as const).every((of) => open[of] <= before[of] + 1))
           bytes.push(((yield* heldBytes) - bytesBefore) / TYPES)
         }
         assert.isBelow(Math.min(...bytes), TYPE_LIMIT_BYTES, `bytes of a type, in rounds: ${bytes}`)

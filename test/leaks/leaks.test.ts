@@ -131,6 +131,9 @@ describe("open calls", () => {
 /** What a reference and the least object behind it take: less for each message more is no leak, but a machine that warms up. */
 const LEAK_LEAST_BYTES = 24
 
+/** Code that is compiled in the first one can take as much; a leak shows in each. */
+const ROUNDS = 2
+
 describe("memory", () => {
   /** Runs hundreds of messages, and compares what is held after a few of them and after many. */
   const holds = (
@@ -153,11 +156,14 @@ describe("memory", () => {
           until(server.queueLength, (length) => length === 0)
         )
       yield* handle(0, few)
-      const before = yield* heldBytes
-      yield* handle(few, many)
-      const after = yield* heldBytes
-      assert.strictEqual((yield* server.state)!.count, many)
-      assert.isBelow((after - before) / (many - few), LEAK_LEAST_BYTES)
+      const bytes: Array<number> = []
+      while (bytes.length < ROUNDS && (bytes.at(-1) ?? Infinity) >= LEAK_LEAST_BYTES) {
+        const before = yield* heldBytes
+        yield* handle(few, many)
+        bytes.push(((yield* heldBytes) - before) / (many - few))
+      }
+      assert.strictEqual((yield* server.state)!.count, few + bytes.length * (many - few))
+      assert.isBelow(bytes.at(-1)!, LEAK_LEAST_BYTES, `bytes of a message, in rounds: ${bytes}`)
     }).pipe(Effect.scoped, counted(makeOpen()))
 
   const casts = Array.from({ length: 100 }, () => ["Note", 1] as const)
