@@ -1,9 +1,10 @@
 /** A SQLite file for the length of a function, and keys in an order that shows whether one is missing. */
 import { assert } from "@effect/vitest"
 import { Context, Effect, Layer } from "effect"
+import { DatabaseSync } from "node:sqlite"
 import * as Backend from "../../src/Backend.ts"
 import * as SqliteBackend from "../../src/SqliteBackend.ts"
-import { put, range, within, write } from "../support/driver.ts"
+import { bytes, put, range, within, write } from "../support/driver.ts"
 
 type Service = Backend.Backend["Service"]
 
@@ -34,3 +35,23 @@ export const prefixOf = (backend: Service, keys: number) =>
     if (other !== -1) assert.deepStrictEqual(rows[other], [nameOf(other), valueOf(other)])
     return rows.length
   })
+
+/** What another process sees. */
+export const inFile = (filename: string, key: string): string | undefined => {
+  const db = new DatabaseSync(filename, { readOnly: true })
+  const row = db.prepare("SELECT v FROM kv WHERE k = ?").get(bytes(key))
+  db.close()
+  return row === undefined ? undefined : Buffer.from(row.v as Uint8Array).toString("latin1")
+}
+
+/** A commit of another process that is not on the disk, and nobody says that it is. */
+export const unsynced = (filename: string, key: string, value: string): number => {
+  const db = new DatabaseSync(filename, { timeout: 1_000 })
+  db.exec("PRAGMA synchronous = OFF; PRAGMA wal_autocheckpoint = 0; BEGIN IMMEDIATE")
+  db.prepare("REPLACE INTO kv VALUES (?, ?)").run(bytes(key), bytes(value))
+  db.exec("UPDATE meta SET value = value + 1 WHERE name = 'version'")
+  db.exec("COMMIT")
+  const version = Number(db.prepare("SELECT value FROM meta WHERE name = 'version'").get()!.value)
+  db.close()
+  return version
+}

@@ -5,13 +5,12 @@ import { Backend, SqliteBackend } from "effect-dgen"
 import nodeFs, * as fs from "node:fs"
 import { syncBuiltinESMExports } from "node:module"
 import * as path from "node:path"
-import { DatabaseSync } from "node:sqlite"
 import { crc32 } from "node:zlib"
 import { vi } from "vitest"
 import { Checkpointer } from "../../src/internal/sqlite/checkpointer.ts"
-import { bytes, commit, get, outcome, put, within, write } from "../support/driver.ts"
+import { commit, get, outcome, put, within, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
-import { withBackend, writeKeys } from "./support.ts"
+import { inFile, unsynced, withBackend, writeKeys } from "./support.ts"
 
 type Service = Backend.Backend["Service"]
 
@@ -77,26 +76,6 @@ class Syncs {
     this.#isHeld = false
     for (const start of this.#held.splice(0)) start()
   }
-}
-
-/** What another process sees. */
-const inFile = (filename: string, key: string): string | undefined => {
-  const db = new DatabaseSync(filename, { readOnly: true })
-  const row = db.prepare("SELECT v FROM kv WHERE k = ?").get(bytes(key))
-  db.close()
-  return row === undefined ? undefined : Buffer.from(row.v as Uint8Array).toString("latin1")
-}
-
-/** A commit of another process that is not on the disk, and nobody says that it is. */
-const unsynced = (filename: string, key: string, value: string): number => {
-  const db = new DatabaseSync(filename, { timeout: 1_000 })
-  db.exec("PRAGMA synchronous = OFF; PRAGMA wal_autocheckpoint = 0; BEGIN IMMEDIATE")
-  db.prepare("REPLACE INTO kv VALUES (?, ?)").run(bytes(key), bytes(value))
-  db.exec("UPDATE meta SET value = value + 1 WHERE name = 'version'")
-  db.exec("COMMIT")
-  const version = Number(db.prepare("SELECT value FROM meta WHERE name = 'version'").get()!.value)
-  db.close()
-  return version
 }
 
 const read = (backend: Service, key: string) =>

@@ -8,8 +8,9 @@
  * 2. The log has a descriptor of its own here. No process holds locks on the log, so nothing is lost when it is closed (see
  *    `opening.ts`); while this connection is open nobody deletes the log or begins another one, and `presence.ts` notices
  *    who does.
- * 3. Reads that follow each other share a transaction of SQLite, whose locks cost as much as a read. It ends before anything
- *    is written, and before the event loop goes on: no reader is left that keeps the log from being begun anew.
+ * 3. Reads that follow each other share a transaction of SQLite, whose locks cost as much as a read. It ends before the
+ *    event loop goes on: no reader is left that keeps the log from being begun anew. A flush that comes earlier goes on in it;
+ *    SQLite refuses that when anybody has committed since it began.
  *
  * Owner: `store.ts`. Before a file is used it is looked at (`opening.ts`, `versionFile.ts`), and while it is used it is
  * watched over (`presence.ts`).
@@ -66,6 +67,7 @@ export class SqliteFile {
   readonly #rows: Rows
   readonly #version: StatementSync
   readonly #setVersion: StatementSync
+  readonly #advance: StatementSync
   readonly #changes: StatementSync
   readonly #setChanges: StatementSync
   readonly #dataVersion: StatementSync
@@ -75,6 +77,9 @@ export class SqliteFile {
   #hasSyncedFolder = false
   #isHolding = false
   #willLetGo = false
+  #task: (() => void) | undefined
+  /** The version that `begin` wrote in the running transaction. */
+  #advancedTo: number | undefined
   #broken: BackendError | undefined
 
   private constructor(filename: string, db: DatabaseSync, versions: VersionFile) {
@@ -84,6 +89,7 @@ export class SqliteFile {
     this.#rows = new Rows(db)
     this.#version = prepareVersion(db)
     this.#setVersion = db.prepare("UPDATE meta SET value = ? WHERE name = 'version'")
+    this.#advance = db.prepare("UPDATE meta SET value = ? WHERE name = 'version' AND value = ?")
     this.#changes = db.prepare("SELECT value FROM meta WHERE name = ?")
     this.#setChanges = db.prepare(
       "INSERT INTO meta VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value"
@@ -193,7 +199,32 @@ export class SqliteFile {
     }
   }
 
+  /**
+   * Begins to write. Gives whether the file had a version and no cleared ranges; it then has the next one already, which spares
+   * a small commit some of its statements.
+   */
+  begin(version: number, next: number): boolean {
+    if (this.#isHolding) {
+      try {
+        return this.#advanceFrom(version, next)
+      } catch {
+        // somebody else writes, or has written (3); any other fault comes again
+      }
+    }
+    this.execute("BEGIN IMMEDIATE")
+    return this.attempt(() => this.#advanceFrom(version, next))
+  }
+
+  #advanceFrom(version: number, next: number): boolean {
+    const isAdvanced = this.#advance.run(next, version).changes === 1
+    this.#isHolding = false
+    this.#advancedTo = isAdvanced ? next : undefined
+    if (isAdvanced) this.#rows.seen(false)
+    return isAdvanced
+  }
+
   execute(sql: "BEGIN IMMEDIATE" | "COMMIT" | "ROLLBACK"): void {
+    this.#advancedTo = undefined
     if (sql === "ROLLBACK") this.#rows.forget()
     this.letGo()
     this.attempt(() => this.#statements.get(sql)!.get())
@@ -211,14 +242,27 @@ export class SqliteFile {
     if (this.#db.isTransaction) return this.dataVersion()
     this.attempt(() => this.#statements.get("BEGIN")!.get())
     this.#isHolding = true
-    if (!this.#willLetGo) {
-      this.#willLetGo = true
-      void SOON.then(() => {
-        this.#willLetGo = false
-        this.letGo()
-      })
-    }
+    this.#letGoSoon()
     return this.dataVersion()
+  }
+
+  /** Runs a task, one at a time, before the event loop goes on and before what is held is let go (3). */
+  soon(task: () => void): void {
+    this.#task = task
+    this.#letGoSoon()
+  }
+
+  #letGoSoon(): void {
+    if (this.#willLetGo) return
+    this.#willLetGo = true
+    void SOON.then(() => {
+      const task = this.#task
+      this.#task = undefined
+      this.#willLetGo = false
+      task?.()
+      // whom the task has answered may be reading already
+      if (!this.#willLetGo) this.letGo()
+    })
   }
 
   /** Reads are of the newest state again. */
@@ -251,7 +295,8 @@ export class SqliteFile {
   }
 
   setVersion(version: number): void {
-    this.attempt(() => this.#setVersion.get(this.#rows.hasCleared ? -version : version))
+    const signed = this.#rows.hasCleared ? -version : version
+    if (signed !== this.#advancedTo) this.attempt(() => this.#setVersion.get(signed))
   }
 
   /** What the newest commits changed, see `changeLog.ts`. */

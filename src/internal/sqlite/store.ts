@@ -5,7 +5,7 @@
  * connection is used by this module alone, and is in no transaction of SQLite while the event loop goes round.
  *
  * 1. Accepted commits wait for the flush at the end of the running macrotask, or a little longer for others that come at
- *    the same time (see `syncing.ts`). One flush writes all of them in one `BEGIN IMMEDIATE`, and they are answered when the
+ *    the same time (see `gathering.ts`). One flush writes all of them in one transaction, and they are answered when the
  *    log was synced after it: concurrent commits share a sync, and later ones are written while it runs.
  * 2. If another process committed meanwhile, each commit's reads are read again within the flush and compared with what
  *    it saw, in order; a commit that saw something else is refused as a conflict, and the others get new versions. The
@@ -45,6 +45,7 @@ import { Signals } from "../stores/signals.ts"
 import * as ChangeLog from "./changeLog.ts"
 import { isBusy, toBackendError, unknown } from "./errors.ts"
 import type { SqliteFile } from "./file.ts"
+import { Gathering } from "./gathering.ts"
 import { LogLength } from "./logLength.ts"
 import { Noticing } from "./noticing.ts"
 import { Sweeping } from "./sweeping.ts"
@@ -81,6 +82,7 @@ export class SqliteStore {
   readonly #log: LogLength
   readonly #sweeping: Sweeping
   readonly #syncing: Syncing
+  readonly #gathering: Gathering
   #pending: Array<Accepted> = []
   #scheduled = false
   #lockTriesSince: number | undefined
@@ -128,6 +130,12 @@ export class SqliteStore {
       seen: () => this.#seen,
       ended: (version) => this.#synced(version),
       failed: (cause) => file.break(cause)
+    })
+    const flush = () => this.#flush()
+    this.#gathering = new Gathering(this.#syncing, {
+      pending: () => this.#pending.length,
+      flush,
+      flushSoon: () => file.soon(flush)
     })
     this.#log = new LogLength(file, {
       released: () => this.#released(),
@@ -231,16 +239,7 @@ export class SqliteStore {
   #schedule(): void {
     if (this.#scheduled) return
     this.#scheduled = true
-    this.#gather(performance.now())
-  }
-
-  /** Flushes when the event loop went round and no more came (1). */
-  #gather(sinceMillis: number): void {
-    const known = this.#pending.length
-    setImmediate(() => {
-      if (this.#syncing.isWorthWaiting(sinceMillis, this.#pending.length > known)) this.#gather(sinceMillis)
-      else this.#flush()
-    })
+    this.#gathering.start()
   }
 
   #flush(): void {
@@ -248,9 +247,10 @@ export class SqliteStore {
     if (this.#log.isHeld) return
     this.#scheduled = false
     if (this.#pending.length === 0) return
+    let isUnchanged: boolean
     try {
       this.#file.checkPresence(0)
-      this.#file.execute("BEGIN IMMEDIATE")
+      isUnchanged = this.#file.begin(this.#known, this.store.version)
     } catch (cause) {
       return this.#locked(this.#errorOf(cause))
     }
@@ -259,7 +259,7 @@ export class SqliteStore {
     const commits = this.#pending
     this.#pending = []
     try {
-      const version = this.#file.version()
+      const version = isUnchanged ? this.#known : this.#file.version()
       if (version === this.#known) this.#writeAll(commits)
       else this.#revalidate(commits, version)
     } catch (cause) {
@@ -408,6 +408,7 @@ export class SqliteStore {
   #failed(commits: ReadonlyArray<Accepted>, error: BackendError): void {
     this.#cache.clear()
     try {
+      this.#file.letGo()
       if (this.#file.inTransaction) this.#file.execute("ROLLBACK")
     } finally {
       this.store.reset({ version: this.store.version, changes: undefined })

@@ -83,6 +83,11 @@ export class Syncing {
     return this.#failure !== undefined
   }
 
+  /** Whether syncs are done on this thread (5). */
+  get isShort(): boolean {
+    return this.#meanMillis <= SHORT_MILLIS
+  }
+
   /** Calls back, all of them, when what was written up to a version is on the disk, or never will be known to be. */
   wait(version: number, waiting: ReadonlyArray<Done>): void {
     if (this.#failure !== undefined) return this.#tell(waiting, this.#failure)
@@ -135,7 +140,7 @@ export class Syncing {
       this.#ended(running, failure)
     }
     try {
-      if (this.#meanMillis > SHORT_MILLIS) return this.#file.start(ended)
+      if (!this.isShort) return this.#file.start(ended)
       this.#file.now()
     } catch (failure) {
       return ended(failure)
