@@ -1,11 +1,26 @@
 /**
  * A map with its keys in order, in chunks, so that an insertion moves few keys however large the map is. Keys are
  * latin1 strings, which order like the bytes they stand for.
+ *
+ * Most keys are asked for near one that was asked for lately and is as long: the end of a queue, a counter. So for each length
+ * the last places are tried before a search. They are hints, checked against the keys, and nothing keeps them right.
  */
 import { lowerBound } from "../data/keys.ts"
 
 /** Small enough to move quickly, large enough that a million keys have few chunks. */
-const CHUNK_KEYS = 64
+const CHUNK_KEYS = 128
+
+/** So many go with a key that begins a chunk: keys in falling order would get one each. */
+const LEAST_KEYS = 8
+
+/** Lengths that differ by so much share their hints. */
+const HINTED_LENGTHS = 32
+
+/** A chunk by its number, and a place in it. */
+interface Place {
+  index: number
+  at: number
+}
 
 interface Chunk<V> {
   readonly keys: Array<string>
@@ -26,56 +41,55 @@ const remove = (items: Array<unknown>, at: number): void => {
 export class SortedMap<V> {
   #chunks: Array<Chunk<V>> = []
   #size = 0
+  /** Two for each length, the newer first: a queue has two ends. */
+  readonly #hints = Array.from({ length: 2 * HINTED_LENGTHS }, (): Place => ({ index: 0, at: 0 }))
 
   get size(): number {
     return this.#size
   }
 
   get(key: string): V | undefined {
-    const chunk = this.#chunks[this.#chunkOf(key)]
-    if (chunk === undefined) return undefined
-    const at = lowerBound(chunk.keys, key)
-    return chunk.keys[at] === key ? chunk.values[at] : undefined
+    if (this.#size === 0) return undefined
+    const { at, index } = this.#find(key)
+    const chunk = this.#chunks[index]!
+    return at >= 0 && chunk.keys[at] === key ? chunk.values[at] : undefined
   }
 
   set(key: string, value: V): void {
-    if (this.#chunks.length === 0) this.#chunks.push({ keys: [], values: [] })
-    const index = Math.min(this.#chunkOf(key), this.#chunks.length - 1)
-    const chunk = this.#chunks[index]!
-    const at = lowerBound(chunk.keys, key)
-    if (chunk.keys[at] === key) {
-      chunk.values[at] = value
+    if (this.#size === 0) {
+      this.#chunks.push({ keys: [key], values: [value] })
+      this.#size = 1
       return
     }
-    insert(chunk.keys, at, key)
-    insert(chunk.values, at, value)
-    this.#size++
-    if (chunk.keys.length > CHUNK_KEYS) {
-      // what is appended in order leaves full chunks behind
-      const from = at === chunk.keys.length - 1 ? CHUNK_KEYS : CHUNK_KEYS >> 1
-      this.#chunks.splice(index + 1, 0, { keys: chunk.keys.splice(from), values: chunk.values.splice(from) })
+    const place = this.#find(key)
+    const { keys, values } = this.#chunks[place.index]!
+    if (place.at >= 0 && keys[place.at] === key) {
+      values[place.at] = value
+      return
     }
+    const at = ++place.at
+    insert(keys, at, key)
+    insert(values, at, value)
+    this.#size++
+    if (keys.length <= CHUNK_KEYS) return
+    // what comes in order leaves full chunks behind, and has nothing to move
+    const from = Math.min(Math.max(at + 1, CHUNK_KEYS / 2), CHUNK_KEYS - LEAST_KEYS)
+    this.#chunks.splice(place.index + 1, 0, { keys: keys.splice(from), values: values.splice(from) })
   }
 
   /** The last entry whose key is not above a key. */
   floor(key: string): readonly [string, V] | undefined {
-    const index = Math.min(this.#chunkOf(key), this.#chunks.length - 1)
-    if (index < 0) return undefined
+    if (this.#size === 0) return undefined
+    const { at, index } = this.#find(key)
     const { keys, values } = this.#chunks[index]!
-    const from = lowerBound(keys, key)
-    if (keys[from] === key) return [key, values[from]!]
-    if (from > 0) return [keys[from - 1]!, values[from - 1]!]
-    if (index === 0) return undefined
-    const before = this.#chunks[index - 1]!
-    return [before.keys.at(-1)!, before.values.at(-1)!]
+    return at < 0 ? undefined : [keys[at]!, values[at]!]
   }
 
   delete(key: string): void {
-    const index = this.#chunkOf(key)
-    const chunk = this.#chunks[index]
-    if (chunk === undefined) return
-    const at = lowerBound(chunk.keys, key)
-    if (chunk.keys[at] !== key) return
+    if (this.#size === 0) return
+    const { at, index } = this.#find(key)
+    const chunk = this.#chunks[index]!
+    if (at < 0 || chunk.keys[at] !== key) return
     remove(chunk.keys, at)
     remove(chunk.values, at)
     this.#size--
@@ -111,9 +125,9 @@ export class SortedMap<V> {
   /** The entries from `begin` (inclusive) to `end` (exclusive), at most `limit`, from the end with `reverse`. */
   range(begin: string, end: string, limit = Infinity, reverse = false): Array<readonly [string, V]> {
     const out: Array<readonly [string, V]> = []
-    if (begin >= end || limit <= 0) return out
+    if (begin >= end || limit <= 0 || this.#size === 0) return out
     if (reverse) {
-      for (let index = Math.min(this.#chunkOf(end), this.#chunks.length - 1); index >= 0; index--) {
+      for (let index = this.#chunkOf(end); index >= 0; index--) {
         const chunk = this.#chunks[index]!
         for (let at = lowerBound(chunk.keys, end) - 1; at >= 0; at--) {
           const key = chunk.keys[at]!
@@ -134,15 +148,50 @@ export class SortedMap<V> {
     return out
   }
 
-  /** The chunk where a key is or would go: the first whose last key is not below it. */
+  /** The place of the last key that is not above a key, in a map that has some; at -1 before all. It holds until the next call. */
+  #find(key: string): Place {
+    const slot = 2 * (key.length % HINTED_LENGTHS)
+    let place = this.#hints[slot]!
+    if (this.#isBefore(place, key)) return place
+    if (!this.#isIn(place.index, key)) {
+      const newer = place
+      place = this.#hints[slot] = this.#hints[slot + 1]!
+      this.#hints[slot + 1] = newer
+      if (this.#isBefore(place, key)) return place
+      if (!this.#isIn(place.index, key)) place.index = this.#chunkOf(key)
+    }
+    const { keys } = this.#chunks[place.index]!
+    const at = lowerBound(keys, key)
+    place.at = at < keys.length && keys[at] === key ? at : at - 1
+    return place
+  }
+
+  /** Whether a place is that of the last key that is not above a key. */
+  #isBefore({ at, index }: Place, key: string): boolean {
+    if (index >= this.#chunks.length || at < 0) return false
+    const { keys } = this.#chunks[index]!
+    if (at >= keys.length) return false
+    if (keys[at] === key) return true
+    return keys[at]! < key && (at + 1 < keys.length ? key < keys[at + 1]! : this.#isBelow(index + 1, key))
+  }
+
+  #isIn(index: number, key: string): boolean {
+    return !this.#isBelow(index, key) && this.#isBelow(index + 1, key)
+  }
+
+  /** Whether a key is below all of a chunk, or there is no such chunk. */
+  #isBelow(index: number, key: string): boolean {
+    return index >= this.#chunks.length || key < this.#chunks[index]!.keys[0]!
+  }
+
+  /** The chunk where a key is or would go: the last that it is not below, or the first. */
   #chunkOf(key: string): number {
     let low = 0
-    let high = this.#chunks.length
+    let high = this.#chunks.length - 1
     while (low < high) {
-      const middle = (low + high) >> 1
-      const keys = this.#chunks[middle]!.keys
-      if (keys[keys.length - 1]! < key) low = middle + 1
-      else high = middle
+      const middle = (low + high + 1) >> 1
+      if (this.#isBelow(middle, key)) high = middle - 1
+      else low = middle
     }
     return low
   }
