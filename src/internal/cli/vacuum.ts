@@ -10,8 +10,8 @@ import { messageOfThrown } from "../data/thrown.ts"
 import { VacuumFailed } from "./errors.ts"
 import type { Store } from "./stores.ts"
 
-/** 4 MB: less at a time keeps the lock for less long. */
-const PAGES = 2_000
+/** Less at a time keeps the lock for less long. */
+const STEP_BYTES = 4_194_304
 
 /** Between two parts others get the lock. */
 const PAUSE_MILLIS = 10
@@ -45,7 +45,7 @@ const sqlite = (store: Store, show: (text: string) => void): Effect.Effect<Vacuu
   const step = (database: DatabaseSync, whole: number) =>
     Effect.try({
       try: () => {
-        database.exec(`PRAGMA incremental_vacuum(${PAGES})`)
+        database.exec(`PRAGMA incremental_vacuum(${STEP_BYTES / number(database, "page_size")})`)
         const left = number(database, "freelist_count")
         show(`${whole - left} of ${whole} free pages given back`)
         return left
