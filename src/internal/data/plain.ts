@@ -158,22 +158,24 @@ class Writer {
 
   array(value: ReadonlyArray<unknown>): void {
     this.head(0x90, 16, 0, 0xdc, 0xdd, value.length)
+    const depth = this.below.push("") - 1
     for (let i = 0; i < value.length; i++) {
-      this.below.push(i)
+      this.below[depth] = i
       this.value(value[i])
-      this.below.pop()
     }
+    this.below.pop()
   }
 
   object(value: Record<string, unknown>): void {
     const keys = Object.keys(value)
     this.head(0x80, 16, 0, 0xde, 0xdf, keys.length)
+    const depth = this.below.push("") - 1
     for (const key of keys) {
-      this.below.push(key)
+      this.below[depth] = key
       this.text(key)
       this.value(value[key])
-      this.below.pop()
     }
+    this.below.pop()
   }
 }
 

@@ -100,6 +100,7 @@ export class JobKeys {
   readonly #moves: Record<string, Record<string, Uint8Array>> = {}
   #lastId: Tuple.Element | undefined
   #lastJob: Uint8Array | undefined
+  #lastSeq: Uint8Array | undefined
 
   /** Throws a `TupleError` when the type cannot be a key. */
   constructor(tenantPrefix: Uint8Array, type: Tuple.Element) {
@@ -155,13 +156,16 @@ export class JobKeys {
     return Result.getOrElse(Tuple.unpackResult(value), () => [])[0]
   }
 
-  /** What happens to a job asks for its key again and again. An id that its owner can change is not remembered. */
   job(id: Tuple.Element): Uint8Array {
-    if (this.#lastJob !== undefined && Object.is(id, this.#lastId)) return this.#lastJob
-    const key = Keys.lasting(Tuple.pack([id], this.jobs))
-    if (typeof id === "object") return key
+    this.#turnTo(id)
+    return this.#lastJob ??= Keys.lasting(Tuple.pack([id], this.jobs))
+  }
+
+  /** What happens to a job asks for its keys again and again. An id that its owner can change is another one each time. */
+  #turnTo(id: Tuple.Element): void {
+    if (typeof id !== "object" && Object.is(id, this.#lastId)) return
     this.#lastId = id
-    return this.#lastJob = key
+    this.#lastJob = this.#lastSeq = undefined
   }
 
   piece(id: Tuple.Element, index: number): Uint8Array {
@@ -292,7 +296,8 @@ export class JobKeys {
   }
 
   seq(id: Tuple.Element): Uint8Array {
-    return Keys.lasting(Tuple.pack([id], this.seqs))
+    this.#turnTo(id)
+    return this.#lastSeq ??= Keys.lasting(Tuple.pack([id], this.seqs))
   }
 
   activityEntry(stamp: Uint8Array): Uint8Array {

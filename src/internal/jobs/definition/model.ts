@@ -15,6 +15,7 @@ import { type Hidden, hiddenOf } from "../../data/hidden.ts"
 import * as Keys from "../../data/keys.ts"
 import { millisOfDuration } from "../../data/times.ts"
 import { logError } from "../../observing/logging.ts"
+import { isAnswered } from "../../stores/immediate.ts"
 import { withTry } from "../../transactions/service.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { InvalidData, InvalidId, InvalidOption, JobTooLarge, render, UnreadableData } from "./errors.ts"
@@ -331,8 +332,10 @@ export const within = <A, E>(
   withTry((state, context): Effect.Effect<A, E | InvalidOption> => {
     if (model.problem !== undefined) return Effect.fail(model.problem)
     const place = { model, state, keys: keysOf(state.prefix, model.type) }
-    return Effect.flatMapEager(
-      use(place, context),
+    const used = use(place, context)
+    if (isAnswered(used) && state.failure === undefined) return used
+    return Effect.flatMap(
+      used,
       (value) => state.failure === undefined ? Effect.succeed(value) : Effect.die(state.failure)
     )
   })

@@ -122,13 +122,15 @@ const checkAdd = Effect.fnUntraced(function*(model: Model, options: AddOptions) 
 })
 
 /** All that an add asks for, checked. */
-const checkAll = Effect.fnUntraced(function*(model: Model, id: Tuple.Element, input: AddOptions, now: number) {
-  const options = yield* optionsOf(model, input)
-  yield* checkId(model, id)
-  const asked = yield* checkAdd(model, options)
-  const dependencies = yield* checkDependencies(model, options)
-  return { ...asked, ...dependencies, scheduledAt: yield* scheduleOf(model, options, now) }
-})
+const checkAll = Effect.fnUntraced(
+  function*(model: Model, id: Tuple.Element, input: AddOptions | undefined, now: number) {
+    const options = yield* optionsOf(model, input)
+    yield* checkId(model, id)
+    const asked = yield* checkAdd(model, options)
+    const dependencies = yield* checkDependencies(model, options)
+    return { ...asked, ...dependencies, scheduledAt: yield* scheduleOf(model, options, now) }
+  }
+)
 
 /** What most adds ask for, who have no options: there is nothing to check. */
 const PLAIN: Effect.Success<ReturnType<typeof checkAll>> = {
@@ -158,9 +160,10 @@ export const addTo = Effect.fnUntracedEager(function*(
 ): Effect.fn.Return<Added, AddError> {
   const { model } = place
   const now = place.state.timeMillis
-  const { dies, ifExists, key, parents, priority, scheduledAt } = input === undefined
-    ? yield* Effect.mapEager(checkId(model, id), () => PLAIN)
-    : yield* checkAll(model, id, input, now)
+  const { dies, ifExists, key, parents, priority, scheduledAt } =
+    input === undefined && elementProblem(id) === undefined
+      ? PLAIN
+      : yield* checkAll(model, id, input, now)
   const bytes = yield* encodeData(model, id, data)
   const row = yield* Places.loadNew(place, id)
   if (row === undefined) {
