@@ -7,7 +7,8 @@ import { syncBuiltinESMExports } from "node:module"
 import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import { vi } from "vitest"
-import { ALONE_IN_ROW, ALONE_MILLIS } from "../../src/internal/sqlite/gathering.ts"
+import { SqliteFile } from "../../src/internal/sqlite/file.ts"
+import { ALONE_FLUSHES, ALONE_IN_ROW, ALONE_MILLIS, Gathering } from "../../src/internal/sqlite/gathering.ts"
 import { between, bytes, commit, get, outcome, point, put, within, write } from "../support/driver.ts"
 import { standingTime } from "../support/standingTime.ts"
 import { temporaryFolder } from "../support/temporary.ts"
@@ -73,6 +74,16 @@ const onSync = (instead: () => void) =>
 const connection = (filename: string) =>
   Effect.acquireRelease(Effect.sync(() => new DatabaseSync(filename)), (db) => Effect.sync(() => db.close()))
 
+const fileOf = (filename: string) =>
+  Effect.acquireRelease(Effect.sync(() => SqliteFile.open(filename)), (file) => Effect.sync(() => file.close()))
+
+/** Leaves rows to be swept. */
+const clearLong = (backend: Alone["backend"]) =>
+  Effect.andThen(
+    write(backend, ...Array.from({ length: 2_000 }, (_, i) => put(nameOf(i), "1"))),
+    write(backend, { op: "clearRange", ...between("k", "l") })
+  )
+
 describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () => {
   alone("is answered after a sync of what he wrote", function*({ change, filename }) {
     const synced: Array<string | undefined> = []
@@ -85,6 +96,17 @@ describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () 
   alone("lets the event loop go round after a millisecond", function*({ change, pass }) {
     pass(2 * ALONE_MILLIS)
     assert.deepStrictEqual([yield* waits(change("2")), yield* waits(change("3"))], [true, false])
+  })
+
+  alone("lets it go round under a clock that stands, too", function*({ backend }) {
+    assert.isTrue(yield* waits(writeKeys(backend, 0, ALONE_FLUSHES + 1)))
+  })
+
+  alone("writes in the transaction that he read in", function*({ change }) {
+    const execute = vi.spyOn(SqliteFile.prototype, "execute")
+    yield* Effect.addFinalizer(() => Effect.sync(() => execute.mockRestore()))
+    yield* change("2")
+    assert.deepStrictEqual(execute.mock.calls, [["COMMIT"]])
   })
 
   alone("waits for others again once he has met some", function*({ backend, change, pass }) {
@@ -125,12 +147,48 @@ describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () 
     assert.strictEqual((yield* connection(filename)).prepare("PRAGMA wal_checkpoint(RESTART)").get()!.busy, 0)
   })
 
+  alone("holds none after a flush that was put off", function*({ filename }) {
+    const file = yield* fileOf(filename)
+    file.hold()
+    file.soon(() => {})
+    yield* loopRound
+    assert.isFalse(file.inTransaction)
+  })
+
   alone("does not find again what he has cleared of a long range", function*({ backend, change }) {
-    yield* write(backend, ...Array.from({ length: 2_000 }, (_, i) => put(nameOf(i), "1")))
-    yield* write(backend, { op: "clearRange", ...between("k", "l") })
+    yield* clearLong(backend)
     yield* change("2")
     assert.isUndefined(yield* within(backend, (driver) => driver.get(bytes(nameOf(1_999)))))
   })
+
+  alone("keeps what he writes into a range that another process has just swept", function*({ backend, filename }) {
+    yield* clearLong(backend)
+    const other = yield* fileOf(filename)
+    other.execute("BEGIN IMMEDIATE")
+    other.sweep(10_000)
+    other.setVersion(other.version())
+    other.execute("COMMIT")
+    yield* write(backend, put(nameOf(1), "2"))
+    assert.strictEqual(inFile(filename, nameOf(1)), "2")
+  })
+
+  alone("leaves no mark of a cleared range once it is swept", function*({ backend, filename }) {
+    yield* clearLong(backend)
+    const db = yield* connection(filename)
+    while (db.prepare("SELECT 1 FROM cleared").get() !== undefined) yield* loopRound
+    assert.isAbove(Number(db.prepare("SELECT value FROM meta WHERE name = 'version'").get()!.value), 0)
+  })
+
+  it.live("is not flushed early where syncs are long", () =>
+    Effect.scoped(Effect.gen(function*() {
+      yield* standingTime
+      const owner = { pending: () => 1, flush: () => {}, flushSoon: () => assert.fail("flushed early") }
+      const gathering = new Gathering({ isShort: false, isWorthWaiting: () => false }, owner)
+      for (let i = 0; i <= ALONE_IN_ROW; i++) {
+        gathering.start()
+        yield* loopRound
+      }
+    })))
 
   alone("is refused when the file was taken away after his read", function*({ change, filename }) {
     assert.strictEqual(yield* change("2", () => nodeFs.rmSync(filename)), "Corrupt")
