@@ -159,7 +159,9 @@ describe("memory", () => {
       const bytes: Array<number> = []
       while (bytes.length < ROUNDS && (bytes.at(-1) ?? Infinity) >= LEAK_LEAST_BYTES) {
         const before = yield* heldBytes
-        yield* handle(few, many)
+        // other messages each time: what is kept by their content would not grow again
+        const from = few + bytes.length * (many - few)
+        yield* handle(from, from + many - few)
         bytes.push(((yield* heldBytes) - before) / (many - few))
       }
       assert.strictEqual((yield* server.state)!.count, few + bytes.length * (many - few))
