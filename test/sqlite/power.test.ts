@@ -35,12 +35,12 @@ const hasRecorder = (() => {
 const why = hasRecorder ? "" : " (skipped: there is no strace that works here)"
 
 /** Runs the processes, each of whose syncs takes some milliseconds longer, and gives what they did. */
-const record = (filename: string): ReadonlyArray<Event> => {
+const record = (filename: string, role: string): ReadonlyArray<Event> => {
   const trace = `${filename}.trace`
   const slow = "inject=fdatasync,fsync:delay_enter=4000:delay_exit=4000"
   const recorded = ["-f", "--seccomp-bpf", "-y", "-s", "100000", "-o", trace, "-e", `trace=${CALLS}`, "-e", slow]
   const child = path.join(import.meta.dirname, "powerChild.ts")
-  const own = ["--conditions=effect-dgen-source", child, filename, `${COMMITS}`, `${VALUE_BYTES}`]
+  const own = ["--conditions=effect-dgen-source", child, filename, `${COMMITS}`, `${VALUE_BYTES}`, role]
   execFileSync("strace", recorded.concat(process.execPath, own))
   const files = ["", "-wal", "-version"].map((suffix) => filename + suffix)
   return eventsOf(fs.readFileSync(trace, "latin1"), files, `${filename}-told`)
@@ -108,11 +108,11 @@ const momentsOf = (events: ReadonlyArray<Event>): ReadonlySet<number> => {
 }
 
 describe("SqliteBackend when the power goes", () => {
-  it.skipIf(!hasRecorder)(
-    `has all that somebody was told of, and is whole (seed ${seed})${why}`,
-    () => {
-      const filename = path.join(folder, "app.db")
-      const events = record(filename)
+  it.skipIf(!hasRecorder).each(["together", "alone"])(
+    `has all that somebody was told of, and is whole, of commits made %s (seed ${seed})${why}`,
+    (role) => {
+      const filename = path.join(folder, `${role}.db`)
+      const events = record(filename, role)
       const moments = momentsOf(events)
       const disk = new RecordedDisk()
       let told = 0

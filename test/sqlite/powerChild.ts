@@ -1,12 +1,12 @@
 /**
- * Processes whose writes and syncs are recorded: `node powerChild.ts <filename> <commits> <values' bytes>` commits keys in
- * their order, many at a time, and its own child reads them. Both note in `<filename>-told` how many they told somebody of.
+ * Processes whose writes and syncs are recorded: `node powerChild.ts <filename> <commits> <values' bytes> <role>` commits keys in
+ * their order, `together` or `alone`, and its own child reads them. Both note in `<filename>-told` how many they told somebody of.
  */
 import { Context, Effect, Layer } from "effect"
 import { Backend, SqliteBackend } from "effect-dgen"
 import { fork } from "node:child_process"
 import * as fs from "node:fs"
-import { put, range, within, write } from "../support/driver.ts"
+import { commit, get, put, range, within, write } from "../support/driver.ts"
 import { nameOf } from "./support.ts"
 
 /** Commits that are under way at one time. */
@@ -30,6 +30,17 @@ const writing = (backend: Backend.Backend["Service"]) =>
     })
     const later = Effect.suspend(() => Effect.delay(one, Math.random() * PAUSE_MILLIS))
     yield* Effect.all(Array.from({ length: Number(commits) }, () => later), { concurrency: AT_ONCE, discard: true })
+  })
+
+/** By its clock syncs take no time, and five commits a millisecond: most are flushed in the transaction that they read in. */
+const writingAlone = (backend: Backend.Backend["Service"]) =>
+  Effect.gen(function*() {
+    let now = performance.now()
+    performance.now = () => now
+    for (let i = 0; i < Number(commits); i++, now += 0.2) {
+      yield* within(backend, (driver) => Effect.andThen(get(driver, "a"), commit(driver, [put(nameOf(i), valueOf(i))])))
+      tell(i + 1)
+    }
   })
 
 const valueOf = (i: number) => String(i % 10).repeat(Number(bytes))
@@ -56,6 +67,6 @@ await Effect.runPromise(Effect.scoped(Effect.gen(function*() {
   }
   const reader = fork(process.argv[1]!, [filename!, commits!, bytes!, "reader"])
   yield* Effect.callback<void>((resume) => void reader.once("message", () => resume(Effect.void)))
-  yield* writing(backend)
+  yield* role === "alone" ? writingAlone(backend) : writing(backend)
   yield* Effect.callback<void>((resume) => void reader.once("close", () => resume(Effect.void)))
 })))
