@@ -45,3 +45,14 @@ for (const [order, stride] of Object.entries({ rising: 1, falling: KEYS - 1, sca
       assert.deepStrictEqual(map.range("", "z"), rows)
     }).pipe(Random.withSeed(stride)), 60_000)
 }
+
+it("a sorted map that is emptied key by key has the rest, and at last nothing", () => {
+  const map = new SortedMap<number>()
+  const rows = Array.from({ length: KEYS }, (_, n) => [String(n).padStart(4, "0"), n] as const)
+  for (const [key, n] of rows) map.set(key, n)
+  while (rows.length > 0) {
+    map.delete(rows.pop()![0])
+    assert.deepStrictEqual(map.floor("z"), rows.at(-1))
+    assert.deepStrictEqual(map.range("", "z", 1, true), rows.slice(-1))
+  }
+})
