@@ -18,6 +18,9 @@ const ROUNDS = 3
 /** What stays in the store of memory: the counters of the type. A fiber alone would be several times as much. */
 const TYPE_LIMIT_BYTES = 4_000
 
+/** Watches and listeners are waited for so long: half of a test's time, so that a leak is told by its number. */
+const RELEASE_LIMIT_MILLIS = 30_000
+
 const Work = Jobs.make("work", { data: Data })
 
 /** A worker's layer is built, handles a job of the type, follows it, and is closed. */
@@ -102,17 +105,22 @@ describe("types that are used once", () => {
       const many = (from: number, to: number) =>
         Effect.forEach(Array.from({ length: to - from }, (_, i) => from + i), once, { discard: true })
       // monitors look again after a while
-      const rested = (isAtRest: () => boolean) => Effect.repeat(Effect.sleep(20), { until: isAtRest })
+      const rested = (limit: number) =>
+        Effect.repeat(Effect.delay(Effect.sync(() => open.fibers), 20), { until: (fibers) => fibers <= limit })
       return Effect.gen(function*() {
         yield* many(0, TYPES_WARM)
-        yield* rested(() => open.fibers <= 9)
+        yield* rested(9)
         const before = { ...open }
         const bytes: Array<number> = []
         for (let round = 0; round < ROUNDS && (bytes.at(-1) ?? Infinity) >= TYPE_LIMIT_BYTES; round++) {
           const bytesBefore = yield* heldBytes
           const from = TYPES_WARM + round * TYPES
           yield* many(from, from + TYPES)
-          yield* rested(() => (["fibers", "watches", "listeners"] as const).every((of) => open[of] <= before[of] + 1))
+          yield* rested(before.fibers + 1)
+          const isReleased = () => open.watches <= before.watches + 1 && open.listeners <= before.listeners + 1
+          yield* Effect.timeoutOption(Effect.repeat(Effect.sleep(20), { until: isReleased }), RELEASE_LIMIT_MILLIS)
+          assert.isAtMost(open.watches - before.watches, 1)
+          assert.isAtMost(open.listeners - before.listeners, 1)
           bytes.push(((yield* heldBytes) - bytesBefore) / TYPES)
         }
         assert.isBelow(Math.min(...bytes), TYPE_LIMIT_BYTES, `bytes of a type, in rounds: ${bytes}`)
