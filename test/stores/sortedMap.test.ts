@@ -9,7 +9,7 @@ const KEYS = 1_000
 /** Three of one length, and one of another. */
 const PREFIXES = ["a", "b", "bb", "c"]
 
-const below = (limit: number) => Effect.map(Random.next, (part) => Math.floor(part * limit))
+const below = (limit: number) => Random.nextIntBetween(0, limit, { halfOpen: true })
 
 for (const [order, stride] of Object.entries({ rising: 1, falling: KEYS - 1, scattered: 389 })) {
   it.effect(`a sorted map has what was put into it in ${order} order (seed ${stride})`, () =>

@@ -42,10 +42,10 @@ const sqlite = (store: Store, show: (text: string) => void): Effect.Effect<Vacuu
     },
     catch: (thrown) => failed(store, thrown)
   })
-  const step = (database: DatabaseSync, whole: number) =>
+  const step = (database: DatabaseSync, pages: number, whole: number) =>
     Effect.try({
       try: () => {
-        database.exec(`PRAGMA incremental_vacuum(${STEP_BYTES / number(database, "page_size")})`)
+        database.exec(`PRAGMA incremental_vacuum(${pages})`)
         const left = number(database, "freelist_count")
         show(`${whole - left} of ${whole} free pages given back`)
         return left
@@ -62,7 +62,7 @@ const sqlite = (store: Store, show: (text: string) => void): Effect.Effect<Vacuu
         let left = whole
         for (let before = Infinity; left > 0 && left < before;) {
           before = left
-          left = yield* step(database, whole)
+          left = yield* step(database, STEP_BYTES / page, whole)
           yield* Effect.sleep(PAUSE_MILLIS)
         }
         yield* Effect.try({
