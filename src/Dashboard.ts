@@ -9,7 +9,7 @@
  * What you owe: an `authorize` that knows who asks, by a cookie that is `HttpOnly` and `SameSite`, or by a header; TLS
  * where the way from the browser is not your own; `hosts`, where `authorize` goes by where a request comes from.
  *
- * @since 0.2.0
+ * @since 0.1.0
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -28,7 +28,7 @@ import type { Tenant } from "./Tenant.ts"
 /**
  * What somebody asks for: a look (`page` is the page itself), or something to mend.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export type Operation = Wire.Operation
@@ -38,7 +38,7 @@ export type Operation = Wire.Operation
  * (`isWrite`), the server or the jobs that are meant, where some are, and the request with its headers and cookies. `job`
  * without an `id` is all jobs of a type.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface Access extends GateRules.Access {}
@@ -46,7 +46,7 @@ export interface Access extends GateRules.Access {}
 /**
  * How a dashboard is mounted.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface Options<E, R> {
@@ -97,7 +97,7 @@ export interface Options<E, R> {
  * // => [200, 401]
  * ```
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category layers
  */
 export const layer = <E = never, R = never>(

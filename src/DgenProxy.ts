@@ -9,7 +9,7 @@
  * What you owe: an `authorization` that also looks at the address, where not everybody may reach every server (or a `toTuid`
  * that makes the tuid of who asks), and a `keyOf` for what must not happen twice: a request whose answer got lost is sent again.
  *
- * @since 0.2.0
+ * @since 0.1.0
  */
 import type * as Context from "effect/Context"
 import type * as Duration from "effect/Duration"
@@ -34,7 +34,7 @@ export { BodyTimeout, BodyTooLarge, StoreUnavailable, Unforeseen } from "./inter
 /**
  * What a cast from outside can fail with.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category errors
  */
 export type CastError = typeof castErrors[number]["Type"]
@@ -42,7 +42,7 @@ export type CastError = typeof castErrors[number]["Type"]
 /**
  * What a call from outside can fail with beside its own error.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category errors
  */
 export type CallError = typeof callErrors[number]["Type"]
@@ -50,7 +50,7 @@ export type CallError = typeof callErrors[number]["Type"]
 /**
  * The tags of what can be shown of a server: its calls and its casts.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category types
  */
 export type Tags<M> = D.CallTag<M> | D.CastTag<M>
@@ -59,7 +59,7 @@ export type Tags<M> = D.CallTag<M> | D.CastTag<M>
  * What tells a request from every other one that means something else: a text of 1 to 256 bytes, or nothing, for a request
  * that may take effect each time it is sent. May need what the middleware provides, to know who asks.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export type KeyOf<Address = any, R = never> = (request: Request<Address>) => Key<R>
@@ -70,7 +70,7 @@ type Key<R> = string | undefined | Effect.Effect<string | undefined, never, R>
 /**
  * How a server is shown to the outside.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface Options<Shown, Address extends Schema.Top, Authorization, R, K> {
@@ -95,7 +95,7 @@ export interface Options<Shown, Address extends Schema.Top, Authorization, R, K>
 /**
  * How a server is shown over HTTP.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface HttpOptions<Shown, Address extends Schema.Top, Authorization, R, K>
@@ -126,7 +126,7 @@ type WithErrors<E, Own> = Schema.Codec<Own | (E extends Schema.Top ? E["Type"] :
 /**
  * The procedures of a server, by its name and its messages.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category types
  */
 export type ConvertRpcs<Name extends string, M, Tag extends keyof M & string, Address extends Schema.Top, A> =
@@ -144,7 +144,7 @@ export type ConvertRpcs<Name extends string, M, Tag extends keyof M & string, Ad
  * What stands around each procedure, outside of `authorization`: it keeps the process's defects in the process.
  * `DgenProxyServer.layerRpcHandlers` provides it.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export class RpcGate extends RpcMiddleware.Service<RpcGate>()("effect-dgen/DgenProxy/RpcGate") {}
@@ -202,7 +202,7 @@ export class RpcGate extends RpcMiddleware.Service<RpcGate>()("effect-dgen/DgenP
  * // => ["ink"]
  * ```
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category constructors
  */
 export const toRpcGroup = <
@@ -237,7 +237,7 @@ export const toRpcGroup = <
 /**
  * The header that keys are read from.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface KeyHeaders
@@ -250,7 +250,7 @@ const KeyHeaders: KeyHeaders = Schema.Struct({ "idempotency-key": Schema.optiona
  * A `KeyOf` that reads the header `Idempotency-Key`, scoped by who asks: the same header of another user is another key. A
  * request without the header has no key; one with an empty header, or one that is too long beside who asks, is refused.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category constructors
  */
 export const idempotencyKey = <R>(whoAsks: Effect.Effect<string, never, R>): KeyOf<any, R> => ({ headers }) => {
@@ -267,7 +267,7 @@ const isText = (header: unknown): boolean => typeof header === "string"
  * What stands before each endpoint, inside of `authorization`: it bounds the body in length and time, and turns what does
  * not fit its schema into the typed error that says so. `DgenProxyServer.layerHttpApi` provides it.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export class Gate extends HttpApiMiddleware.Service<Gate>()("effect-dgen/DgenProxy/Gate", {
@@ -277,7 +277,7 @@ export class Gate extends HttpApiMiddleware.Service<Gate>()("effect-dgen/DgenPro
 /**
  * The endpoints of a server, by its messages.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category types
  */
 export type ConvertHttpApi<M, Tag extends keyof M & string, Address extends Schema.Top, A, K> = Tag extends unknown
@@ -355,7 +355,7 @@ export type ConvertHttpApi<M, Tag extends keyof M & string, Address extends Sche
  * // => ["ink"]
  * ```
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category constructors
  */
 export const toHttpApiGroup = <

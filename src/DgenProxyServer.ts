@@ -6,7 +6,7 @@
  * Who goes away before the answer takes the waiting along, but not the message: it may still be handled. What you owe is
  * what `DgenProxy` says, and a limit of how many requests a process takes at a time.
  *
- * @since 0.2.0
+ * @since 0.1.0
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -30,7 +30,7 @@ import { Tenant } from "./Tenant.ts"
 /**
  * The handlers of a server's procedures, as services.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category services
  */
 export type RpcHandlers<Name extends string, M> = Tags<M> extends infer Tag extends string
@@ -83,7 +83,7 @@ type Served<Name extends string, M> = Protocol<Name, M> & { readonly client: (wh
  * )
  * ```
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category layers
  */
 export const layerRpcHandlers = <const Name extends string, M>(
@@ -121,7 +121,7 @@ export const layerRpcHandlers = <const Name extends string, M>(
  * Handles the endpoints of a server: those of a group of an API that `DgenProxy.toHttpApiGroup` made of its definition or its
  * protocol. The layer requires the middleware that the group was made with, unless that is public.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category layers
  */
 export const layerHttpApi = <

@@ -359,7 +359,7 @@ export {
  * // => ["order 1 to ada"]
  * ```
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category definitions
  */
 export const durable = <const P extends D.PayloadInput = undefined>(
@@ -569,7 +569,7 @@ export const at = <const State>(tuid: Tuple.Tuple, state: State): At<State> => (
  * // => [["ink"], { owner: null, items: ["ink"] }]
  * ```
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category definitions
  */
 export const versions = <S extends D.PureSchema>(schema: S): StateVersions<S> => Versions.versions(schema)

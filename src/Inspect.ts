@@ -15,7 +15,7 @@
  * What is changed here is changed in one transaction with all that belongs to it, as the server or its host would do it. It
  * counts at once for the processes that run.
  *
- * @since 0.2.0
+ * @since 0.1.0
  */
 import type * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -81,7 +81,7 @@ export type { Value } from "./internal/inspect/values.ts"
  * The tuid of its text, as rows have it: JSON, with forms for what JSON cannot say (`0x00ff`, `uuid(...)`). Fails with
  * `InvalidOption`.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category texts
  */
 export const parseTuid = (text: string): Result.Result<Tuple.Tuple, InvalidInput> =>
@@ -101,7 +101,7 @@ export const parseTuid = (text: string): Result.Result<Tuple.Tuple, InvalidInput
 /**
  * The text of a tuid, for `parseTuid`.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category texts
  */
 export const textOfTuid = (tuid: Tuple.Tuple): string => Texts.textOf(tuid)
@@ -109,7 +109,7 @@ export const textOfTuid = (tuid: Tuple.Tuple): string => Texts.textOf(tuid)
 /**
  * The element of its text, such as the type or the id of a job. Fails with `InvalidOption`.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category texts
  */
 export const parseElement = (text: string): Result.Result<Tuple.Element, InvalidInput> =>
@@ -124,7 +124,7 @@ export const parseElement = (text: string): Result.Result<Tuple.Element, Invalid
  * A page of servers, in the order of their tuids: of all of the tenant, or of one definition; with `stuck` those that
  * somebody should look at. One page looks at 1,000 servers at the most, and says at how many it has looked.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category servers
  */
 export const servers: (
@@ -134,7 +134,7 @@ export const servers: (
 /**
  * All servers that are meant, page by page, each a transaction of its own that is short enough for the store at hand.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category servers
  */
 export const allServers: (
@@ -145,7 +145,7 @@ export const allServers: (
  * One server: what a list shows of it, its state, its lock with the message under it, what the record of its definition
  * says. Fails with `ServerNotFound` where there is nothing.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category servers
  */
 export const server: (
@@ -157,7 +157,7 @@ export const server: (
  * A page of the messages that wait in the queue of a server, the first one first. The message under the lock is none of
  * them: `server` shows it.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category servers
  */
 export const queue: (
@@ -168,7 +168,7 @@ export const queue: (
 /**
  * A page of the dead letters of a server, in the order in which they died.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category servers
  */
 export const deadLetters: (
@@ -179,7 +179,7 @@ export const deadLetters: (
 /**
  * A page of the timers of a server, in the order of their times.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category servers
  */
 export const timers: (
@@ -190,7 +190,7 @@ export const timers: (
 /**
  * A page of the keys of a server's messages.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category servers
  */
 export const keys: (
@@ -203,7 +203,7 @@ export const keys: (
 /**
  * Puts a dead letter back at the end of its server's queue, with no attempts behind it, and wakes the server.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category mending servers
  */
 export const requeue: (
@@ -214,7 +214,7 @@ export const requeue: (
 /**
  * Puts all dead letters of a server back that there were when it began, in passes. Succeeds with how many.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category mending servers
  */
 export const requeueAll: (
@@ -224,7 +224,7 @@ export const requeueAll: (
 /**
  * Deletes a dead letter for good.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category mending servers
  */
 export const discard: (
@@ -235,7 +235,7 @@ export const discard: (
 /**
  * Deletes all dead letters of a server for good. Succeeds with how many there were.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category mending servers
  */
 export const discardAll: (tuid: Tuple.Tuple) => Effect.Effect<number, InvalidInput, Transaction> = Mending.discardAll
@@ -244,7 +244,7 @@ export const discardAll: (tuid: Tuple.Tuple) => Effect.Effect<number, InvalidInp
  * Breaks the lock of a server: the message under it is queued again, with one more attempt, and who held it writes nothing
  * any more. Succeeds with whether it was held.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category mending servers
  */
 export const unlock: (
@@ -254,7 +254,7 @@ export const unlock: (
 /**
  * Ends a server for good, with its state, queue, dead letters, timers and keys. Calls that wait fail with `ServerKilled`.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category mending servers
  */
 export const kill: (
@@ -265,7 +265,7 @@ export const kill: (
  * Casts a message to a server, its payload in the JSON form of its schema (`undefined` for a message that has none). What
  * its schema does not take is left alone by consumers for a while, and then a dead letter.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category mending servers
  */
 export const cast: (
@@ -278,7 +278,7 @@ export const cast: (
 /**
  * Takes a timer away. Succeeds with whether that prevented a message.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category mending servers
  */
 export const cancelTimer: (
@@ -291,7 +291,7 @@ export const cancelTimer: (
 /**
  * A page of the types of jobs, with how many jobs they have in each state.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category jobs
  */
 export const jobTypes: (
@@ -301,7 +301,7 @@ export const jobTypes: (
 /**
  * A page of the jobs of a type, or of those in one state.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category jobs
  */
 export const jobs: (
@@ -312,7 +312,7 @@ export const jobs: (
 /**
  * All jobs of a type, or those of one state, page by page, each a transaction of its own.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category jobs
  */
 export const allJobs: (
@@ -323,7 +323,7 @@ export const allJobs: (
 /**
  * One job.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category jobs
  */
 export const job: (
@@ -336,7 +336,7 @@ export const job: (
  * Runs a job again that is dead or finished; one that waits is due at once, one that runs runs once more. Succeeds with
  * the state that it has then.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category jobs
  */
 export const requeueJob: (
@@ -347,7 +347,7 @@ export const requeueJob: (
 /**
  * Runs all dead jobs of a type again, or all finished ones, in passes. Succeeds with how many.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category jobs
  */
 export const requeueJobs: (
@@ -358,7 +358,7 @@ export const requeueJobs: (
 /**
  * Removes a job, whatever it does, also one that is damaged. Who works on it is stopped.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category jobs
  */
 export const removeJob: (
@@ -369,7 +369,7 @@ export const removeJob: (
 /**
  * Removes all jobs of a type, or all of a state, in passes. Succeeds with how many.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category jobs
  */
 export const removeJobs: (
@@ -380,7 +380,7 @@ export const removeJobs: (
 /**
  * Lets nobody take jobs of a type any more; those that run go on.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category jobs
  */
 export const pause: (type: Tuple.Element) => Effect.Effect<void, InvalidInput, Transaction> = JobRows.pause
@@ -388,7 +388,7 @@ export const pause: (type: Tuple.Element) => Effect.Effect<void, InvalidInput, T
 /**
  * Lets jobs of a type be taken again.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category jobs
  */
 export const resume: (type: Tuple.Element) => Effect.Effect<void, InvalidInput, Transaction> = JobRows.resume
@@ -396,7 +396,7 @@ export const resume: (type: Tuple.Element) => Effect.Effect<void, InvalidInput, 
 /**
  * The schedules of a type: at most 1,000.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category jobs
  */
 export const schedules: (
@@ -411,7 +411,7 @@ type OfSchedule<A> = (
 /**
  * Lets a schedule add no jobs.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category jobs
  */
 export const pauseSchedule: OfSchedule<void> = JobRows.pauseSchedule
@@ -419,7 +419,7 @@ export const pauseSchedule: OfSchedule<void> = JobRows.pauseSchedule
 /**
  * Lets a schedule add jobs again, from its next tick on.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category jobs
  */
 export const resumeSchedule: OfSchedule<void> = JobRows.resumeSchedule
@@ -427,7 +427,7 @@ export const resumeSchedule: OfSchedule<void> = JobRows.resumeSchedule
 /**
  * Lets a schedule begin anew, from now on: for one that a wrong clock has led far ahead.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category jobs
  */
 export const resetSchedule: OfSchedule<void> = JobRows.resetSchedule
@@ -435,7 +435,7 @@ export const resetSchedule: OfSchedule<void> = JobRows.resetSchedule
 /**
  * Forgets a schedule. A process that runs it begins it anew.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category jobs
  */
 export const removeSchedule: OfSchedule<void> = JobRows.removeSchedule
@@ -443,7 +443,7 @@ export const removeSchedule: OfSchedule<void> = JobRows.removeSchedule
 /**
  * Asks for a run of a schedule now. Succeeds with the id that its job will have.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category jobs
  */
 export const runSchedule: OfSchedule<readonly [name: string, millis: number]> = JobRows.runSchedule
@@ -468,7 +468,7 @@ export const runSchedule: OfSchedule<readonly [name: string, millis: number]> = 
  * // => [["docs", "a"], ["docs", "b"]]
  * ```
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category looking
  */
 export const tenants: (
@@ -478,7 +478,7 @@ export const tenants: (
 /**
  * Whether there is a tenant of a path: nothing is made, as `Tenant.layer` would. `undefined` where the store does not say.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category looking
  */
 export const tenantExists: (
@@ -489,7 +489,7 @@ export const tenantExists: (
  * A tenant at a glance, by bounded reads: its definitions, how many servers each has, how many of these have something to
  * do, the processes that host them.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category looking
  */
 export const stats: (
@@ -501,7 +501,7 @@ export const stats: (
  * entries. Each server is looked at in one transaction, so it can be used while programs run; it changes nothing. `onProgress`
  * is told after each transaction how far it has come.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category looking
  */
 export const check: (

@@ -165,7 +165,7 @@ export const sql = (schema: string = SCHEMA): string => {
  * Vacuums the tables of a store, for who does not want to wait for autovacuum; programs go on meanwhile. Fails with
  * `BackendError`.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category migrations
  */
 export const vacuum = (options: Options = {}): Effect.Effect<void, BackendError> =>

@@ -6,7 +6,7 @@
  * What you owe: the file of definitions imports `effect` and this module (and `effect-dgen/DgenProxy`, for clients), each by
  * its own path: `effect-dgen` itself brings the stores along.
  *
- * @since 0.2.0
+ * @since 0.1.0
  */
 import type * as Schema from "effect/Schema"
 import * as Making from "./internal/server/definition/making.ts"
@@ -137,7 +137,7 @@ export const info = <const P extends D.PayloadInput = undefined, const L extends
  * // => ["ink"]
  * ```
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category definitions
  */
 export const make = <const Name extends string, const M extends D.Messages>(

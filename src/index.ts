@@ -38,7 +38,7 @@ export * as BackendError from "./BackendError.ts"
  * What you owe: an `authorize` that knows who asks, by a cookie that is `HttpOnly` and `SameSite`, or by a header; TLS
  * where the way from the browser is not your own; `hosts`, where `authorize` goes by where a request comes from.
  *
- * @since 0.2.0
+ * @since 0.1.0
  */
 export * as Dashboard from "./Dashboard.ts"
 
@@ -53,7 +53,7 @@ export * as Dashboard from "./Dashboard.ts"
  * What you owe: an `authorization` that also looks at the address, where not everybody may reach every server (or a `toTuid`
  * that makes the tuid of who asks), and a `keyOf` for what must not happen twice: a request whose answer got lost is sent again.
  *
- * @since 0.2.0
+ * @since 0.1.0
  */
 export * as DgenProxy from "./DgenProxy.ts"
 
@@ -65,7 +65,7 @@ export * as DgenProxy from "./DgenProxy.ts"
  * Who goes away before the answer takes the waiting along, but not the message: it may still be handled. What you owe is
  * what `DgenProxy` says, and a limit of how many requests a process takes at a time.
  *
- * @since 0.2.0
+ * @since 0.1.0
  */
 export * as DgenProxyServer from "./DgenProxyServer.ts"
 
@@ -133,7 +133,7 @@ export * as FoundationDbBackend from "./FoundationDbBackend.ts"
  * What is changed here is changed in one transaction with all that belongs to it, as the server or its host would do it. It
  * counts at once for the processes that run.
  *
- * @since 0.2.0
+ * @since 0.1.0
  */
 export * as Inspect from "./Inspect.ts"
 
@@ -186,7 +186,7 @@ export * as PostgresBackend from "./PostgresBackend.ts"
  * What you owe: the file of definitions imports `effect` and this module (and `effect-dgen/DgenProxy`, for clients), each by
  * its own path: `effect-dgen` itself brings the stores along.
  *
- * @since 0.2.0
+ * @since 0.1.0
  */
 export * as Protocol from "./Protocol.ts"
 

@@ -88,7 +88,7 @@ export const actions = (
  * What became of messages with keys: `answers` are those that callers got, by key; `effects` are the keys that took effect,
  * once for each time that they did.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface Keyed {
@@ -109,7 +109,7 @@ export interface Keyed {
  * // => ["order-17 took effect twice", "order-17 was answered receipt 1, and receipt 2"]
  * ```
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category checks
  */
 export const keys = ({ answers, effects }: Keyed): ReadonlyArray<string> => {
@@ -130,7 +130,7 @@ export const keys = ({ answers, effects }: Keyed): ReadonlyArray<string> => {
 /**
  * A run of a durable action: the server that asked for it, and its number among those that this server asked for.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface DurableRun {
@@ -153,7 +153,7 @@ export interface DurableRun {
  * // => ["action 1 of cart ran first after action 2", "action 3 of cart did not run"]
  * ```
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category checks
  */
 export const durable = (

@@ -5,7 +5,7 @@
  * A sample is what a store holds of a state, key by key, as JSON with hexadecimal text: `version-3.json` in a folder of the
  * server's own.
  *
- * @since 0.2.0
+ * @since 0.1.0
  */
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
@@ -28,7 +28,7 @@ import * as Tuple from "../Tuple.ts"
 /**
  * A sample that cannot be written, or that today's definition cannot read: `file` and `problem` say which and why.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category errors
  */
 export class SampleError extends Schema.TaggedError<SampleError>("effect-dgen/testing/SampleError")("SampleError", {
@@ -43,7 +43,7 @@ export class SampleError extends Schema.TaggedError<SampleError>("effect-dgen/te
 /**
  * A state that a sample holds, as today's definition reads it.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface Sample {
@@ -83,7 +83,7 @@ const io = <A>(file: string, run: () => Promise<A>): Effect.Effect<A, SampleErro
  * Writes a state of the newest version as a sample into a folder, over the one that is there, and succeeds with its file.
  * Fails with `SampleError` when the state does not fit its schema, or the file cannot be written.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category samples
  */
 export const write = (
@@ -116,7 +116,7 @@ export const write = (
  * Fails with `SampleError` for the first one that cannot be read, or when a version that the definition knows has no
  * sample.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category samples
  */
 export const check = (

@@ -6,7 +6,7 @@ import * as Schema from "effect/Schema"
 /**
  * An option, or an argument, cannot be used. Nothing was read or written.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category errors
  */
 export class InvalidOption
@@ -23,7 +23,7 @@ export class InvalidOption
 /**
  * There is nothing of a server at this tuid.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category errors
  */
 export class ServerNotFound
@@ -39,7 +39,7 @@ export class ServerNotFound
 /**
  * What was asked would wake a server, and nothing in the tenant says of what kind it is. Nothing was written.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category errors
  */
 export class DefinitionUnknown
@@ -58,7 +58,7 @@ export class DefinitionUnknown
  * A message cannot be sent to the server: its definition has no cast of that name, or it takes another payload. Nothing
  * was written.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category errors
  */
 export class InvalidMessage

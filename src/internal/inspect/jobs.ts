@@ -56,7 +56,7 @@ const WALK_ROWS = 100
 /**
  * A type or an id: as a text that `Inspect.parseElement` takes, and as JSON has it.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface ElementRow {
@@ -69,7 +69,7 @@ const elementOf = (element: Tuple.Element): ElementRow => ({ text: textOf(elemen
 /**
  * A type of jobs.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface JobTypeRow {
@@ -88,7 +88,7 @@ export interface JobTypeRow {
 /**
  * A page of types.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface JobTypePage {
@@ -99,7 +99,7 @@ export interface JobTypePage {
 /**
  * A job. Times are milliseconds since 1970.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface JobRow {
@@ -123,7 +123,7 @@ export interface JobRow {
 /**
  * A page of jobs.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface JobPage {
@@ -135,7 +135,7 @@ export interface JobPage {
 /**
  * Which jobs a page shows: those of one state, or all; 1 to 1,000, 100 if `limit` is absent.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface JobOptions extends LookOptions {
@@ -147,7 +147,7 @@ export interface JobOptions extends LookOptions {
 /**
  * A schedule.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface ScheduleRow extends Control.Scheduled {

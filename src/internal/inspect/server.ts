@@ -40,7 +40,7 @@ const STATE_ROWS = 200
 /**
  * How values are shown: `values` shows those of which nothing says what of them is redacted.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface LookOptions {
@@ -50,7 +50,7 @@ export interface LookOptions {
 /**
  * Which page of a list: 1 to 200 rows, 50 if `limit` is absent; `after` is the `next` of the page before.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface PageOptions extends LookOptions {
@@ -61,7 +61,7 @@ export interface PageOptions extends LookOptions {
 /**
  * A message, as it waits. Times are milliseconds since 1970.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface MessageRow {
@@ -85,7 +85,7 @@ export interface MessageRow {
 /**
  * A page of messages that wait, the first one first.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface QueuePage {
@@ -96,7 +96,7 @@ export interface QueuePage {
 /**
  * A dead letter.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface DeadLetterRow extends MessageRow {
@@ -107,7 +107,7 @@ export interface DeadLetterRow extends MessageRow {
 /**
  * A page of dead letters, in the order in which they died.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface DeadLetterPage {
@@ -118,7 +118,7 @@ export interface DeadLetterPage {
 /**
  * A timer.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface TimerRow {
@@ -137,7 +137,7 @@ export interface TimerRow {
 /**
  * A page of timers, in the order of their times.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface TimerPage {
@@ -148,7 +148,7 @@ export interface TimerPage {
 /**
  * The key of a message, and what became of that.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface KeyRow {
@@ -164,7 +164,7 @@ export interface KeyRow {
 /**
  * A page of keys.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface KeyPage {
@@ -175,7 +175,7 @@ export interface KeyPage {
 /**
  * A server, looked at closely. `definition` is what its definition's record says, and `undefined` without one.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface ServerDetail extends ServerRow {
@@ -194,7 +194,7 @@ export interface ServerDetail extends ServerRow {
 /**
  * What the record of a definition says.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface DefinitionInfo {

@@ -51,7 +51,7 @@ const STUCK_MILLIS = 60_000
  * Why a server is stuck: its oldest message is old, its lock is held for long, its first message has crashed, nobody that
  * runs can read its first message, it has dead letters, what is stored of it cannot be read.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export type StuckReason = "oldQueue" | "longLock" | "crashing" | "unreadable" | "deadLetters" | "damaged"
@@ -59,7 +59,7 @@ export type StuckReason = "oldQueue" | "longLock" | "crashing" | "unreadable" | 
 /**
  * A server, as a list shows it. Times are milliseconds since 1970.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface ServerRow {
@@ -96,7 +96,7 @@ export interface ServerRow {
 /**
  * A lock that is held.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface LockRow {
@@ -111,7 +111,7 @@ export interface LockRow {
  * A page of servers. `looked` is how many it looked at; `next` is where the following page begins, `undefined` after the
  * last one. A page can be empty and not be the last one.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface ServerPage {
@@ -123,7 +123,7 @@ export interface ServerPage {
 /**
  * Which servers a page shows.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface ServerOptions {

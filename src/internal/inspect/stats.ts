@@ -29,7 +29,7 @@ const HOSTS_LIMIT = 1_000
 /**
  * How many there are; with `isAtLeast` there may be more.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface Count {
@@ -40,7 +40,7 @@ export interface Count {
 /**
  * A definition of servers.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface DefinitionRow {
@@ -63,7 +63,7 @@ export interface DefinitionRow {
 /**
  * A tenant at a glance.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface Stats {
@@ -79,7 +79,7 @@ export interface Stats {
 /**
  * A process that hosts servers, by the row that it renews every few seconds.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface HostRow {

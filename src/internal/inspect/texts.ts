@@ -15,7 +15,7 @@ import * as Tuple from "../../Tuple.ts"
 /**
  * A tuid for people, and for programs that do not have this library.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface Tuid {

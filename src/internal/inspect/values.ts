@@ -14,7 +14,7 @@ import { type Hidden, ofName } from "../data/hidden.ts"
  * - `Unreadable`: it is damaged, or of a later version.
  * - `TooLarge`: nobody reads so much to look at it.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export type Value =

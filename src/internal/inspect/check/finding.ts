@@ -11,7 +11,7 @@
  * - `unknown`: a key that nothing of this version has;
  * - `skipped`: no damage, but something that was too long to be looked at as a whole.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export type FindingKind = "unreadable" | "pieces" | "counter" | "owner" | "missing" | "unknown" | "skipped"
@@ -20,7 +20,7 @@ export type FindingKind = "unreadable" | "pieces" | "counter" | "owner" | "missi
  * Something that does not belong. `subject` is the text of a server's tuid, the name of a definition, or the text of a type
  * of jobs.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface Finding {
@@ -33,7 +33,7 @@ export interface Finding {
 /**
  * How far a check has come.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface CheckProgress {

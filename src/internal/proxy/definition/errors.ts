@@ -11,7 +11,7 @@ const about = { server: Schema.String, tag: Schema.String, id: Schema.String }
  * Something went wrong that is no business of who asked: a handler that dies, a definition that does not fit, a defect. The
  * log of the process that served the request has it all, with the same id. What became of the message is not known.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category errors
  */
 export class Unforeseen
@@ -26,7 +26,7 @@ export class Unforeseen
  * The store did not answer, or said that it cannot. The log of the process that served the request has it all, with the same
  * id. What became of the message is not known: with a key, it can be sent again.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category errors
  */
 export class StoreUnavailable
@@ -41,7 +41,7 @@ export class StoreUnavailable
 /**
  * The body of a request is longer than the endpoint takes. Nothing was sent to the server.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category errors
  */
 export class BodyTooLarge
@@ -59,7 +59,7 @@ export class BodyTooLarge
 /**
  * The body of a request did not come to its end in time. Nothing was sent to the server.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category errors
  */
 export class BodyTimeout extends Schema.TaggedError<BodyTimeout>("effect-dgen/DgenProxy/BodyTimeout")("BodyTimeout", {

@@ -46,7 +46,7 @@ export type CastTxError = RefusedError | Errors.QueueFull | Errors.InvalidOption
 /**
  * What setting a timer can fail with. It has written nothing then.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category errors
  */
 export type CastLaterError = CastTxError | Errors.TooManyTimers
@@ -54,7 +54,7 @@ export type CastLaterError = CastTxError | Errors.TooManyTimers
 /**
  * A timer that is set: the message that it sends, when it is due next, and its period if it comes again.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface TimerInfo {
@@ -100,7 +100,7 @@ export type CallError =
  * What is known of a key: its message was handled and is not answered yet, it is done, with its answer (a cast's is
  * nothing), or no message with it has been handled, or was within `keyRetention`.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export type KeyResult<Success, Error> =
@@ -209,7 +209,7 @@ export interface Client<M, State> {
 /**
  * What a program can do with a server of a hosted definition, with no host at hand.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface KillableClient<M, State> extends Client<M, State> {
@@ -224,7 +224,7 @@ export interface KillableClient<M, State> extends Client<M, State> {
  * A server of a hosted definition, in a process that hosts it: messages can go past its queue. After the host's scope
  * they fail with `ServerStopped`.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface HostedClient<M, State>

@@ -21,7 +21,7 @@ export interface AnyDurable {
 /**
  * An action that is kept in the store from the commit that asks for it until it has run.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface Durable<out Payload> extends AnyDurable {
@@ -31,7 +31,7 @@ export interface Durable<out Payload> extends AnyDurable {
 /**
  * How a durable action is run.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface DurableOptions {
@@ -62,7 +62,7 @@ export type DurableTag<A> = {
  * What a handler of a durable action gets besides its payload: the server's `tuid`, an `id` that is the same on every run of
  * this action and no other's, and which attempt this is, from 1.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface DurableContext {
@@ -75,7 +75,7 @@ export interface DurableContext {
  * Where a durable action is: it waits for its turn or its next attempt, it runs, it has run, or it is dead: it failed as
  * often as it may, and is set aside until somebody puts it back or removes it.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export type DurableState = "pending" | "running" | "finished" | "dead"
@@ -83,7 +83,7 @@ export type DurableState = "pending" | "running" | "finished" | "dead"
 /**
  * How many durable actions of a definition's servers are in each state.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export type DurableCounts = { readonly [S in DurableState]: number }
@@ -93,7 +93,7 @@ export type DurableCounts = { readonly [S in DurableState]: number }
  * attempt failed with, empty if it did not. Times are milliseconds since 1970: of one that waits behind others, `dueMillis`
  * is `undefined`.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface DurableAction<out Tag extends string, out Payload> {
@@ -112,7 +112,7 @@ export interface DurableAction<out Tag extends string, out Payload> {
 /**
  * A page of durable actions. `next` is where the following page begins; `undefined` after the last one.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface DurablePage<out Action> {
@@ -124,7 +124,7 @@ export interface DurablePage<out Action> {
  * Which durable actions a page shows: those of one state, or all; 1 to 1,000 of them, 100 if `limit` is absent, after the
  * page whose `next` is `after`.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface DurableListOptions {
@@ -136,7 +136,7 @@ export interface DurableListOptions {
 /**
  * What a program can ask of the durable actions of a definition's servers: transaction effects.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface DurableActions<Action> {
@@ -161,7 +161,7 @@ export interface DurableActions<Action> {
 /**
  * How a process runs the durable actions of a definition's servers.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface DurableWorkerOptions {

@@ -337,7 +337,7 @@ export class ImpureCallback extends Schema.TaggedError<ImpureCallback>("effect-d
  * The index of servers is not complete: the tenant has servers of an earlier version of this library that nobody has
  * entered yet. A host or a started server enters them in the background.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category errors
  */
 export class IndexIncomplete
@@ -354,7 +354,7 @@ export class IndexIncomplete
 /**
  * A server has as many timers as its definition's `maxTimers` allows. Nothing was set.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category errors
  */
 export class TooManyTimers
@@ -373,7 +373,7 @@ export class TooManyTimers
  * As many messages wait for a server as its definition's `maxQueueLength` allows, or fewer, and these do not fit beside
  * them. Nothing was written: send again later. A handler that does not catch it runs again after a pause.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category errors
  */
 export class QueueFull extends Schema.TaggedError<QueueFull>("effect-dgen/DgenServer/QueueFull")("QueueFull", {
@@ -392,7 +392,7 @@ export class QueueFull extends Schema.TaggedError<QueueFull>("effect-dgen/DgenSe
  * The key has been used on this server with another message, or another payload. Nothing was handled: this message must
  * have a key of its own.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category errors
  */
 export class KeyReused extends Schema.TaggedError<KeyReused>("effect-dgen/DgenServer/KeyReused")("KeyReused", {
@@ -412,7 +412,7 @@ export class KeyReused extends Schema.TaggedError<KeyReused>("effect-dgen/DgenSe
 /**
  * A server has as many keys as its definition's `maxKeys` allows, and the message has a new one. It was not handled.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category errors
  */
 export class TooManyKeys extends Schema.TaggedError<TooManyKeys>("effect-dgen/DgenServer/TooManyKeys")("TooManyKeys", {

@@ -53,7 +53,7 @@ export type Needs<M, A, Name extends string> = [keyof A] extends [never]
 /**
  * The host of a definition in this process, as a service.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface Hosted<in out Name extends string> {

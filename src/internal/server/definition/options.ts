@@ -56,7 +56,7 @@ export interface Options {
 /**
  * How a process hosts the servers of a definition.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface HostOptions extends Omit<Options, "consume" | "reset"> {
@@ -88,7 +88,7 @@ export interface Which {
 /**
  * Which of the servers of a hosted definition.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface WhichHosted {
@@ -104,7 +104,7 @@ export type WhichArgs<IsHosted extends boolean> = IsHosted extends true ? [which
  * Of ticks that passed while nobody ran the server the latest is made up for; with `missed: "skip"` none is that is more
  * than a minute late. An `id` has 1 to 256 bytes; without one, the timer gets one that no other has.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export type TimerOptions =

@@ -184,7 +184,7 @@ const GoneTypeId = "~effect-dgen/DgenServer/Gone"
 /**
  * What stands in place of the next state to end the server.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface Gone {
@@ -230,7 +230,7 @@ export interface Gone {
  * // => [["ink"], undefined, []]
  * ```
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category outcomes
  */
 export const gone: Gone = { [GoneTypeId]: GoneTypeId }

@@ -105,7 +105,7 @@ export const ProtocolTypeId = "~effect-dgen/Protocol"
 /**
  * What can be said to a server: its name and its messages.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface Protocol<out Name extends string, out M> {
@@ -283,7 +283,7 @@ export type HostedArgs<P, Which> = IsNone<P> extends true ? [payload: undefined,
  * What a handler of an action gets besides payload and state: the server's `tuid`, and the `id` of the message that asked
  * for it, which tells the message from every other one of its server.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export type ActionContext = Model.ActionContext

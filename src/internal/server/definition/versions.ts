@@ -13,7 +13,7 @@ const TypeId = "~effect-dgen/DgenServer/StateVersions"
 /**
  * The versions of a state: what `DgenServer.versions` begins, and `to` adds to.
  *
- * @since 0.2.0
+ * @since 0.1.0
  * @category models
  */
 export interface StateVersions<out S extends PureSchema> {
