@@ -116,6 +116,17 @@ const roomOf = (file) => {
 const IMPORT = /(?:\bfrom|\bimport)\s*\(?\s*"(\.{1,2}\/[^"]+)"/g
 /** The package by its own name: an import that goes round the order of the rooms. */
 const OWN_NAME = /(?:\bfrom|\bimport)\s*\(?\s*"(effect-dgen(?:\/[^"]*)?)"/g
+/** A byte prefix of a packed name also matches other names (see internal/tuple/ranges.ts). */
+const RAW_PREFIX = /\b(?:strinc|endOfRawPrefix|hasRawPrefix)\b/
+/** The modules that handle directory prefixes, or a user's raw bytes. */
+const RAW_PREFIX_USERS = new Set([
+  "internal/tuple/ranges.ts",
+  "Tuple.ts",
+  "Subspace.ts",
+  "internal/stores/directory.ts",
+  "internal/postgres/lanes.ts",
+  "internal/cli/rows.ts"
+])
 // what examples in comments import is no import
 const withoutComments = (text) => text.replace(/\/\*[\s\S]*?\*\//g, "").replace(/^\s*\/\/.*$/gm, "")
 const importsOf = (file, text) =>
@@ -134,6 +145,11 @@ for (const [name] of ROOMS) {
 for (const [file, text] of texts) {
   for (const [, name] of text.matchAll(OWN_NAME)) {
     problems.push(`${file} imports ${name}: import the module by its path`)
+  }
+  if (RAW_PREFIX.test(text) && !RAW_PREFIX_USERS.has(relative(root, file).split("\\").join("/"))) {
+    problems.push(
+      `${file} treats a key prefix as raw bytes: use endOf, subtree or inSubtree of internal/tuple/ranges.ts`
+    )
   }
 }
 for (const [file, targets] of imports) {

@@ -18,7 +18,7 @@
  * @since 0.1.0
  */
 import * as Result from "effect/Result"
-import { assertBytes, type Element, TupleError } from "./internal/tuple/element.ts"
+import { type Element, TupleError } from "./internal/tuple/element.ts"
 import { orderBytes, orderTuples } from "./internal/tuple/order.ts"
 import { unpackTuple } from "./internal/tuple/reader.ts"
 import { packStampedTuple, packTuple } from "./internal/tuple/writer.ts"
@@ -32,6 +32,7 @@ export {
   Uuid,
   Versionstamp
 } from "./internal/tuple/element.ts"
+import * as Ranges from "./internal/tuple/ranges.ts"
 
 /**
  * An array of elements, each a `null`, boolean, number, bigint, string, `Uint8Array`, `Float`, `Double`, `Uuid`,
@@ -196,41 +197,22 @@ const asResult = <A>(evaluate: () => A): Result.Result<A, TupleError> => {
  * @since 0.1.0
  * @category ranges
  */
-export const range = (tuple: Tuple, prefix?: Uint8Array): KeyRange => rangeOf(packTuple(tuple, prefix))
-
-const rangeOf = (packed: Uint8Array): KeyRange => {
-  const begin = new Uint8Array(packed.length + 1)
-  begin.set(packed)
-  const end = begin.slice()
-  end[packed.length] = 0xff
-  return { begin, end }
-}
+export const range = (tuple: Tuple, prefix?: Uint8Array): KeyRange => Ranges.descendants(packTuple(tuple, prefix))
 
 /**
  * The first key that does not begin with `prefix`: the end of the range of all keys that do.
  *
  * **Details**
  *
+ * Use it for raw bytes, and `range` for tuples: packed `["a\0"]` begins with the bytes of packed `["a"]`, so a range that
+ * ends at `strinc(pack(["a"]))` includes the keys of both.
+ *
  * Throws a `TupleError` if there is none, because `prefix` is empty or holds only bytes `0xff`.
  *
  * @since 0.1.0
  * @category ranges
  */
-export const strinc = (prefix: Uint8Array): Uint8Array => {
-  assertBytes(prefix, "the prefix")
-  let length = prefix.length
-  while (length > 0 && prefix[length - 1] === 0xff) length--
-  if (length === 0) {
-    throw new TupleError({
-      reason: "NoSuccessor",
-      message: "no key comes after all keys with this prefix: it is empty, or holds only bytes 0xff",
-      path: []
-    })
-  }
-  const successor = new Uint8Array(prefix.subarray(0, length))
-  successor[length - 1]!++
-  return successor
-}
+export const strinc = (prefix: Uint8Array): Uint8Array => Ranges.endOfRawPrefix(prefix)
 
 /**
  * Compares two tuples as their packed bytes would compare, without packing them.

@@ -13,6 +13,7 @@ import type { BackendError } from "../../BackendError.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Keys from "../data/keys.ts"
 import { copyKey, processesPrefix } from "../tenant/layout.ts"
+import * as Ranges from "../tuple/ranges.ts"
 
 /** What a part should hold: a tenth of a transaction. */
 const PART_BYTES = 1_000_000
@@ -42,7 +43,7 @@ const contents = (prefix: Uint8Array): ReadonlyArray<KeyRange> => {
   return [
     { begin: prefix, end: record },
     { begin: Keys.next(record), end: processes },
-    { begin: Tuple.strinc(processes), end: Tuple.strinc(prefix) }
+    { begin: Ranges.endOf(processes), end: Ranges.endOfRawPrefix(prefix) }
   ]
 }
 

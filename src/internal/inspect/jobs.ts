@@ -39,6 +39,7 @@ import { advance, ownerOf } from "../server/durable/chain.ts"
 import { putBack } from "../server/durable/operations.ts"
 import { libraryPrefix } from "../tenant/layout.ts"
 import type { TransactionState } from "../transactions/state.ts"
+import * as Ranges from "../tuple/ranges.ts"
 import { InvalidOption } from "./errors.ts"
 import * as Paging from "./paging.ts"
 import type { LookOptions } from "./server.ts"
@@ -221,7 +222,7 @@ export const typesFrom = Effect.fnUntraced(function*(state: TransactionState, fr
     if (found === undefined) at = Keys.next(row.key)
     else {
       types.push(found.type)
-      at = Tuple.strinc(Tuple.pack([found.type], prefix))
+      at = Ranges.endOf(Tuple.pack([found.type], prefix))
     }
   }
   return { types, next: at }

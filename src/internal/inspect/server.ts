@@ -22,6 +22,7 @@ import type { Recurrence } from "../server/timers/rows.ts"
 import * as TimerRows from "../server/timers/rows.ts"
 import { parseRows, plainOf } from "../state/stored.ts"
 import type { TransactionState } from "../transactions/state.ts"
+import * as Ranges from "../tuple/ranges.ts"
 import { type InvalidOption, ServerNotFound } from "./errors.ts"
 import * as Paging from "./paging.ts"
 import { bareKeys, checkTuid, lookAt, nameOf, recordOf, type ServerRow } from "./servers.ts"
@@ -414,7 +415,7 @@ const stateOf = Effect.fnUntraced(function*(
   head: Heads.Head
 ): Effect.fn.Return<Value> {
   const { begin } = Tuple.range([], keys.state)
-  const end = Tuple.strinc(keys.state)
+  const end = Ranges.endOf(keys.state)
   const rows: Array<KeyValue> = []
   let bytes = 0
   for (let at = begin; bytes <= STATE_BYTES;) {

@@ -22,6 +22,7 @@ import { decode, type DefinitionRecord, recordKey } from "../server/kept/record.
 import * as TimerRows from "../server/timers/rows.ts"
 import * as Listed from "../tenant/listed.ts"
 import type { TransactionState } from "../transactions/state.ts"
+import * as Ranges from "../tuple/ranges.ts"
 import { InvalidOption } from "./errors.ts"
 import * as Paging from "./paging.ts"
 import { type Tuid, tuidOf } from "./texts.ts"
@@ -293,12 +294,9 @@ interface Found {
 /** Tuids in the order of their keys, from a key on. */
 type Source = (from: Uint8Array, limit: number) => Effect.Effect<Found>
 
-/** The keys of a tuid, and of all that begin with it: a nested tuple without its last byte, which ends it. */
-const rangeOf = (prefix: Tuple.Tuple | undefined, under: Uint8Array): Tuple.KeyRange => {
-  if (prefix === undefined) return Tuple.range([], under)
-  const begin = Tuple.pack([prefix], under).slice(0, -1)
-  return { begin, end: Tuple.strinc(begin) }
-}
+/** The keys of all tuids that start with `prefix`. */
+const rangeOf = (prefix: Tuple.Tuple | undefined, under: Uint8Array): Tuple.KeyRange =>
+  prefix === undefined ? Tuple.range([], under) : Ranges.nestedSubtree(prefix, under)
 
 /** All servers: from one to the next, whatever each has. */
 export const allServers = (state: TransactionState, end: Uint8Array): Source =>
@@ -312,7 +310,7 @@ export const allServers = (state: TransactionState, end: Uint8Array): Source =>
       const tuid = tuidOfKey(row.key, prefix, 0)
       if (tuid !== undefined) tuids.push(tuid)
       // a key that no server has is passed over
-      at = tuid === undefined ? Keys.next(row.key) : Tuple.strinc(Tuple.pack([tuid], prefix))
+      at = tuid === undefined ? Keys.next(row.key) : Ranges.endOf(Tuple.pack([tuid], prefix))
     }
     return { tuids, looked: limit, next: at }
   })

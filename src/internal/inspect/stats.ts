@@ -14,6 +14,7 @@ import { BELLS, indexesOf } from "../server/kept/indexes.ts"
 import { libraryPrefix } from "../tenant/layout.ts"
 import * as Listed from "../tenant/listed.ts"
 import type { TransactionState } from "../transactions/state.ts"
+import * as Ranges from "../tuple/ranges.ts"
 import type { InvalidOption } from "./errors.ts"
 import * as Paging from "./paging.ts"
 import { type DefinitionInfo, infoOf } from "./server.ts"
@@ -131,7 +132,7 @@ const namesFrom = Effect.fnUntraced(function*(state: TransactionState, from: Uin
     if (typeof name !== "string") at = Keys.next(row.key)
     else {
       names.push(name)
-      at = Tuple.strinc(Tuple.pack([name], prefix))
+      at = Ranges.endOf(Tuple.pack([name], prefix))
     }
   }
   return { names, next: Paging.cursorAt(at, prefix) }

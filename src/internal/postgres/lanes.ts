@@ -9,6 +9,7 @@ import type { KeyRange } from "../../Backend.ts"
 import { BackendError, InvalidArgument } from "../../BackendError.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Keys from "../data/keys.ts"
+import * as Ranges from "../tuple/ranges.ts"
 
 /** A lane, as the text of the prefix of its keys. */
 export type Lane = string
@@ -37,7 +38,7 @@ export const laneOf = (key: Uint8Array): Lane => {
 /** Whether a range that begins in a lane ends in it. */
 export const isWithin = (lane: Lane, { begin, end }: KeyRange): boolean => {
   if (laneOf(end) === lane) return lane !== "" || !((begin[0] ?? 0) < NUMBER_FIRST && (end[0] ?? 0) > NUMBER_LAST)
-  return lane !== "" && Tuple.equalsBytes(end, Tuple.strinc(Keys.fromText(lane)))
+  return lane !== "" && Tuple.equalsBytes(end, Ranges.endOfRawPrefix(Keys.fromText(lane)))
 }
 
 /** The lane of a range (1). */

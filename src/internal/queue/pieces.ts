@@ -7,6 +7,7 @@ import * as Tuple from "../../Tuple.ts"
 import * as Keys from "../data/keys.ts"
 import { PIECE_BYTES } from "../tenant/limits.ts"
 import type { TransactionState } from "../transactions/state.ts"
+import * as Ranges from "../tuple/ranges.ts"
 
 /** More than a transaction can write: a key that says so is none of ours, and nobody looks for all those pieces. */
 const PIECES_LIMIT = 1_000
@@ -117,8 +118,7 @@ export const rangeOfName = (prefix: Uint8Array, name: string): Tuple.KeyRange | 
   }
   const stamp = stampOfText(name)
   if (stamp === undefined) return undefined
-  const begin = Tuple.pack([stamp], prefix)
-  return { begin, end: Tuple.strinc(begin) }
+  return Ranges.subtree(Tuple.pack([stamp], prefix))
 }
 
 /** The versionstamp of its name, or `undefined` when the text is none; the one of no commit is none. */

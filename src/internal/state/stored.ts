@@ -49,10 +49,6 @@ const named = (prefix: Uint8Array, tag: number, name: string, path: Path): Uint8
   return packed.success
 }
 
-/** The end of all keys that begin with a prefix that is a packed tuple. */
-export const endOf = (prefix: Uint8Array): Uint8Array => Keys.concat(prefix, END)
-const END = Uint8Array.of(0xff)
-
 // --- reading ---
 
 /** What lies below a prefix. */

@@ -16,6 +16,7 @@ import * as Keys from "../data/keys.ts"
 import { assign, packPlain } from "../data/plain.ts"
 import { type Path, Refused } from "../data/problem.ts"
 import { PIECE_BYTES } from "../tenant/limits.ts"
+import * as Ranges from "../tuple/ranges.ts"
 import * as ById from "./byId.ts"
 import {
   type AssignsForm,
@@ -116,7 +117,7 @@ const writeData = (
     writes.set(i === 0 && keys !== undefined ? keys.first : Layout.pieceKey(prefix, i), piece, path)
   }
   if (previous !== undefined && previous.pieces > pieces) {
-    writes.clearRange(Layout.pieceKey(prefix, pieces), Layout.endOf(Layout.pieceKey(prefix, previous.pieces - 1)))
+    writes.clearRange(Layout.pieceKey(prefix, pieces), Ranges.endOf(Layout.pieceKey(prefix, previous.pieces - 1)))
   }
   return pieces
 }
@@ -270,7 +271,7 @@ const writeComponents = (
   const items = ById.changed(before, (put) => {
     for (const id of change.removed) {
       const at = Layout.itemPrefix(prefix, id, path)
-      writes.clearRange(at, Layout.endOf(at))
+      writes.clearRange(at, Ranges.endOf(at))
       put(id, undefined)
     }
     for (const { id, order, value } of change.items) {

@@ -16,6 +16,7 @@ import type { Directory, DriverTransaction, KeyRange, Mutation } from "../../Bac
 import type { BackendError } from "../../BackendError.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Keys from "../data/keys.ts"
+import * as Ranges from "../tuple/ranges.ts"
 
 const ROOT = Uint8Array.of(0xfe)
 const NEXT = Tuple.pack(["next"], ROOT)
@@ -75,7 +76,7 @@ const namesBelow = Effect.fnUntraced(function*(
     const name = row && Tuple.unpack(row.key, key.length)[0]
     if (typeof name !== "string") return names
     names.push(name)
-    at = Tuple.strinc(pathKey([...path, name]))
+    at = Ranges.endOf(pathKey([...path, name]))
   }
 })
 
@@ -120,7 +121,7 @@ export const make = (begin: Effect.Effect<DriverTransaction, BackendError>): Dir
           const mutations: Array<Mutation> = prefixes.map((prefix) => ({
             op: "clearRange",
             begin: prefix,
-            end: Tuple.strinc(prefix)
+            end: Ranges.endOfRawPrefix(prefix)
           }))
           if (prefixes.length > 0) {
             mutations.push({ op: "clear", key }, { op: "clearRange", begin: below.begin, end: below.end })

@@ -21,6 +21,7 @@ import * as Keys from "../data/keys.ts"
 import { logDebug } from "../observing/logging.ts"
 import { transact } from "../transactions/loop.ts"
 import type { Place, TransactionState } from "../transactions/state.ts"
+import * as Ranges from "../tuple/ranges.ts"
 import { libraryPrefix, processPrefix } from "./layout.ts"
 import { CALL_TIMEOUT_LIMIT_MILLIS, INSTANCE_BYTES } from "./limits.ts"
 
@@ -123,7 +124,7 @@ export class Presence {
         // a key that no layer has must not end every look
         if (instance === undefined) return step(Keys.next(key), left - 1)
         const prefix = processPrefix(state.prefix, instance)
-        return Effect.flatMap(this.#visit(state, instance), () => step(Tuple.strinc(prefix), left - 1))
+        return Effect.flatMap(this.#visit(state, instance), () => step(Ranges.endOf(prefix), left - 1))
       })
     }
     return Effect.map(step(from, PASS_LIMIT), (next) => {
@@ -140,7 +141,7 @@ export class Presence {
       if (beat === undefined) return state.set(key, millisBytes(state.timeMillis))
       if (state.timeMillis - readMillis(beat) <= DEAD_MILLIS) return
       const prefix = processPrefix(state.prefix, instance)
-      state.clearRange(prefix, Tuple.strinc(prefix))
+      state.clearRange(prefix, Ranges.endOf(prefix))
     })
   }
 
@@ -150,7 +151,7 @@ export class Presence {
       const ended = this.#looking === undefined ? Effect.void : Fiber.interrupt(this.#looking)
       const clear = transact(
         this.#target,
-        Effect.map(Transaction, (state) => state.clearRange(this.#prefix, Tuple.strinc(this.#prefix)))
+        Effect.map(Transaction, (state) => state.clearRange(this.#prefix, Ranges.endOf(this.#prefix)))
       )
       return Effect.ignore(Effect.timeoutOption(Effect.interruptible(Effect.andThen(ended, clear)), FAREWELL_MILLIS))
     })

@@ -16,6 +16,7 @@ import { ChainKeys, ownerOf, readFront, rowsIn, tuidOf, typeOf } from "../../ser
 import { libraryPrefix } from "../../tenant/layout.ts"
 import { isCount } from "../../tenant/limits.ts"
 import type { TransactionState } from "../../transactions/state.ts"
+import * as Ranges from "../../tuple/ranges.ts"
 import { textOf } from "../texts.ts"
 import type { Paged } from "./definitions.ts"
 import { type Finding, Findings } from "./finding.ts"
@@ -207,7 +208,7 @@ export const atNextDurable = (
       const [name] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
       // what has no name was found with the rows
       if (typeof name !== "string") return { findings: [], looked: 0, next: Keys.next(row.key) }
-      return { findings: yield* look(state, name), looked: 0, next: Tuple.strinc(Tuple.pack([name], prefix)) }
+      return { findings: yield* look(state, name), looked: 0, next: Ranges.endOf(Tuple.pack([name], prefix)) }
     }
   )
 

@@ -5,6 +5,7 @@ import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Keys from "../../data/keys.ts"
 import type { TransactionState } from "../../transactions/state.ts"
+import * as Ranges from "../../tuple/ranges.ts"
 
 /** Rows of one read. */
 const READ_ROWS = 1_000
@@ -23,7 +24,7 @@ export const rowsOf = Effect.fnUntraced(function*(
   state: TransactionState,
   prefix: Uint8Array
 ): Effect.fn.Return<ReadonlyArray<Row> | undefined> {
-  const end = Tuple.strinc(prefix)
+  const end = Ranges.endOf(prefix)
   const rows: Array<Row> = []
   let bytes = 0
   for (let at = prefix;;) {

@@ -20,6 +20,7 @@ import * as Listed from "../../tenant/listed.ts"
 import { beatKey } from "../../tenant/presence.ts"
 import { transact } from "../../transactions/loop.ts"
 import type { TransactionState } from "../../transactions/state.ts"
+import * as Ranges from "../../tuple/ranges.ts"
 import { typesFrom } from "../jobs.ts"
 import { textOf } from "../texts.ts"
 import { isTooOld, Pace, paced } from "../walking.ts"
@@ -79,7 +80,7 @@ const checkHeads = Effect.fnUntraced(function*(state: TransactionState): Effect.
         `a key that this version does not have: ${textOf(new Uint8Array(row.key.subarray(prefix.length)))}`
       )
     }
-    at = known === undefined ? Keys.next(row.key) : Tuple.strinc(Tuple.pack([known], prefix))
+    at = known === undefined ? Keys.next(row.key) : Ranges.endOf(Tuple.pack([known], prefix))
   }
   return { findings: findings.all, looked: 0, next: undefined }
 })
@@ -109,7 +110,7 @@ const checkLayers = Effect.fnUntraced(function*(
       if ((yield* state.get(beatKey(state.prefix, layer), true)) === undefined) {
         findings.add("owner", `rows of the process ${textOf(layer)} without a sign of life`)
       }
-      at = Tuple.strinc(Tuple.pack([layer], prefix))
+      at = Ranges.endOf(Tuple.pack([layer], prefix))
     } else {
       findings.add("unknown", "a key among those of processes that none has")
       at = Keys.next(row.key)
@@ -140,7 +141,7 @@ const atNextServer = (look: (state: TransactionState, tuid: Tuple.Tuple) => Effe
         return { findings: findings.all, looked: 0, next: Keys.next(row.key) }
       }
       const findings = yield* look(state, tuid)
-      return { findings, looked: 1, next: Tuple.strinc(Tuple.pack([tuid], prefix)) }
+      return { findings, looked: 1, next: Ranges.endOf(Tuple.pack([tuid], prefix)) }
     }
   )
 

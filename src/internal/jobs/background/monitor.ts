@@ -30,6 +30,7 @@ import * as Keys from "../../data/keys.ts"
 import { logWarning } from "../../observing/logging.ts"
 import { transact } from "../../transactions/loop.ts"
 import type { TransactionState } from "../../transactions/state.ts"
+import * as Ranges from "../../tuple/ranges.ts"
 import { render } from "../definition/errors.ts"
 import { type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
 import { type Model, type Place, retryDelay } from "../definition/model.ts"
@@ -98,7 +99,7 @@ const look = (hub: Hub): Effect.Effect<Look, BackendError> =>
 /** Whether the longest silent holder was heard of last before the timeout was changed. */
 const isBefore = ({ keys, state }: Omit<Place, "model">, changed: Uint8Array): Effect.Effect<boolean> =>
   Effect.map(
-    state.getRange(keys.activity, Tuple.strinc(keys.activity), { limit: 1, snapshot: true }),
+    state.getRange(keys.activity, Ranges.endOf(keys.activity), { limit: 1, snapshot: true }),
     ([oldest]) => oldest !== undefined && Tuple.compareBytes(oldest.key.subarray(keys.activity.length), changed) < 0
   )
 
@@ -128,7 +129,7 @@ const lookIn = Effect.fnUntraced(function*(
   const revoked = yield* state.get(keys.revokedBell, true)
   const { timeoutMillis } = yield* Settings.read({ model, state, keys })
   const changed = yield* state.get(keys.timeoutChanged, true)
-  const end = Tuple.strinc(keys.activity)
+  const end = Ranges.endOf(keys.activity)
   const [newest] = yield* state.getRange(keys.activity, end, { limit: 1, reverse: true, snapshot: true })
   const removals = yield* Effect.forEach(ENDS, (end) => firstRemoval(state, keys, model, end), { concurrency: 2 })
   return {

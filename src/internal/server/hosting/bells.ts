@@ -28,6 +28,7 @@ import { allReads } from "../../stores/immediate.ts"
 import type { Ring } from "../../tenant/hosts.ts"
 import { transact } from "../../transactions/loop.ts"
 import { type Armed, watchKey } from "../../transactions/watching.ts"
+import * as Ranges from "../../tuple/ranges.ts"
 import { BELLS, type IndexKeys, tuidOfKey } from "../kept/indexes.ts"
 import { Rush } from "./rush.ts"
 
@@ -315,7 +316,7 @@ export class Bells {
     const look = Effect.flatMap(Transaction, (state) => {
       const later = Tuple.pack([Math.floor(state.timeMillis) + 1], indexes.wakes)
       // one whose key says no time may lie anywhere
-      const end = Tuple.compareBytes(first, later) < 0 ? later : Tuple.strinc(indexes.wakes)
+      const end = Tuple.compareBytes(first, later) < 0 ? later : Ranges.endOf(indexes.wakes)
       return Effect.map(
         state.getRange(first, end, { limit: WAKES_ROWS, snapshot: true }),
         (rows) => rows.map((row) => row.key).filter((key) => dueOf(key, indexes) <= state.timeMillis)

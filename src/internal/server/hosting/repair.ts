@@ -29,6 +29,7 @@ import { libraryPrefix } from "../../tenant/layout.ts"
 import { serversPrefix } from "../../tenant/listed.ts"
 import { transact } from "../../transactions/loop.ts"
 import type { TransactionState } from "../../transactions/state.ts"
+import * as Ranges from "../../tuple/ranges.ts"
 import * as Heads from "../kept/head.ts"
 import { giveWork, indexesOf, readWake, tuidOfKey, wakeUp } from "../kept/indexes.ts"
 import { ServerKeys } from "../kept/layout.ts"
@@ -102,7 +103,7 @@ const lookAtServers = Effect.fnUntraced(
       if (tuid === undefined) at = Buffer.concat([row.key, Uint8Array.of(0)])
       else {
         yield* lookAtServer(state, tuid, hosted)
-        at = Tuple.strinc(Tuple.pack([tuid], prefix))
+        at = Ranges.endOf(Tuple.pack([tuid], prefix))
       }
     }
     state.set(cursorKey(state.prefix), at)

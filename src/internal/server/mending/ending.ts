@@ -9,8 +9,8 @@
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
-import * as Tuple from "../../../Tuple.ts"
 import type { TransactionState } from "../../transactions/state.ts"
+import * as Ranges from "../../tuple/ranges.ts"
 import type { Saved, Server } from "../handling/server.ts"
 import type { Head } from "../kept/head.ts"
 import { isListed, moveWake, readWake } from "../kept/indexes.ts"
@@ -40,7 +40,7 @@ export const end = Effect.fnUntraced(function*(
   callers.send(transaction, Answers.killed)
   yield* freeOpen(transaction, keys, Answers.killed)
   transaction.clear(keys.head)
-  transaction.clearRange(keys.state, Tuple.strinc(keys.state))
+  transaction.clearRange(keys.state, Ranges.endOf(keys.state))
   yield* endTimers(server, transaction)
   if (isListed(server.definition.name)) transaction.clear(keys.place.listed)
   signalEnd(server, transaction)
@@ -53,7 +53,7 @@ export const end = Effect.fnUntraced(function*(
 /** Takes all timers of a server away, and its wake-up. */
 const endTimers = (server: Server, transaction: TransactionState): Effect.Effect<void> => {
   const { keys } = server
-  for (const prefix of [keys.timers, keys.timerIds]) transaction.clearRange(prefix, Tuple.strinc(prefix))
+  for (const prefix of [keys.timers, keys.timerIds]) transaction.clearRange(prefix, Ranges.endOf(prefix))
   transaction.clear(keys.timerCount)
   if (!server.definition.hosted) return Effect.void
   return Effect.flatMap(transaction.get(keys.wake), (bytes) => {

@@ -20,6 +20,7 @@ import { transact } from "../../transactions/loop.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { yieldTurn } from "../../transactions/turns.ts"
 import { signalKey } from "../../transactions/watching.ts"
+import * as Ranges from "../../tuple/ranges.ts"
 import { gone, type Server } from "../handling/server.ts"
 import { isListed } from "../kept/indexes.ts"
 import type { ServerKeys } from "../kept/layout.ts"
@@ -62,8 +63,8 @@ const takeAway = (server: Located): Effect.Effect<void, never, Transaction> =>
   Effect.map(Transaction, (state) => {
     const { keys } = server
     state.clearRange(keys.prefix, keys.waiting)
-    state.clearRange(Tuple.strinc(keys.waiting), keys.wake)
-    state.clearRange(Keys.next(keys.wake), Tuple.strinc(keys.prefix))
+    state.clearRange(Ranges.endOf(keys.waiting), keys.wake)
+    state.clearRange(Keys.next(keys.wake), Ranges.endOf(keys.prefix))
     signalEnd(server, state)
   })
 
@@ -78,7 +79,7 @@ const removal = Effect.fnUntraced(function*(server: Located): Effect.fn.Return<v
   const state = yield* Transaction
   if (definition.hosted) yield* keys.forgetWake(state)
   const callers = yield* waitingCallers(state, keys.waiting)
-  state.clearRange(keys.prefix, Tuple.strinc(keys.prefix))
+  state.clearRange(keys.prefix, Ranges.endOf(keys.prefix))
   callers.send(state, Answers.killed)
   if (isListed(definition.name)) state.clear(keys.place.listed)
   if (definition.hosted) state.clear(keys.place.entry)

@@ -6,6 +6,7 @@ import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Keys from "../../data/keys.ts"
 import { isComplete } from "../../tenant/listed.ts"
+import * as Ranges from "../../tuple/ranges.ts"
 import { IndexIncomplete } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
 import { indexesOf, tuidOfKey } from "../kept/indexes.ts"
@@ -26,7 +27,7 @@ export const list = (
     const state = yield* Transaction
     if (!(yield* isComplete(state))) return yield* new IndexIncomplete({ server: definition.name })
     const indexes = indexesOf(state.prefix, definition.name)
-    const all = prefix === undefined ? Tuple.range([], indexes.list) : rangeOf(prefix, indexes.list)
+    const all = Ranges.nestedSubtree(prefix ?? [], indexes.list)
     const from = after === undefined ? undefined : Keys.next(Tuple.pack([after], indexes.list))
     const begin = from !== undefined && Buffer.compare(from, all.begin) > 0 ? from : all.begin
     return yield* Effect.map(
@@ -38,9 +39,3 @@ export const list = (
         })
     )
   })
-
-/** The keys of a tuid, and of all that begin with it: a nested tuple without its last byte, which ends it. */
-const rangeOf = (prefix: Tuple.Tuple, list: Uint8Array): Tuple.KeyRange => {
-  const begin = Tuple.pack([prefix], list).slice(0, -1)
-  return { begin, end: Tuple.strinc(begin) }
-}

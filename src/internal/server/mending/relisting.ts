@@ -17,6 +17,7 @@ import { logWarning } from "../../observing/logging.ts"
 import * as Listed from "../../tenant/listed.ts"
 import { transact } from "../../transactions/loop.ts"
 import type { TransactionState } from "../../transactions/state.ts"
+import * as Ranges from "../../tuple/ranges.ts"
 import { isListed } from "../kept/indexes.ts"
 import { ServerKeys } from "../kept/layout.ts"
 
@@ -81,7 +82,7 @@ const enter = Effect.fnUntraced(function*(
       continue
     }
     yield* enterOne(state, tuid as Tuple.Tuple)
-    at = Tuple.strinc(Tuple.pack([tuid as Tuple.Tuple], Listed.serversPrefix(state.prefix)))
+    at = Ranges.endOf(Tuple.pack([tuid as Tuple.Tuple], Listed.serversPrefix(state.prefix)))
   }
   return at
 })

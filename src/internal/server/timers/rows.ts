@@ -21,6 +21,7 @@ import { packValue, unpackValue } from "../../data/codec.ts"
 import * as Keys from "../../data/keys.ts"
 import { isTime, PIECE_BYTES } from "../../tenant/limits.ts"
 import type { TransactionState } from "../../transactions/state.ts"
+import * as Ranges from "../../tuple/ranges.ts"
 import type { ServerKeys } from "../kept/layout.ts"
 
 const FORMAT = 1
@@ -90,7 +91,7 @@ export const write = (state: TransactionState, keys: ServerKeys, timer: Timer): 
 /** Clears a timer's row, however many pieces it has. */
 export const clear = (state: TransactionState, keys: ServerKeys, place: Place, mark: Uint8Array): void => {
   const begin = prefixOf(keys, place, mark)
-  state.clearRange(begin, Tuple.strinc(begin))
+  state.clearRange(begin, Ranges.endOf(begin))
 }
 
 /** What a key says of its timer. */
