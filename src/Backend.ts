@@ -151,11 +151,6 @@ export interface Guesses {
    * whether the driver takes the guess.
    */
   readonly guess: (range: KeyRange, value: Uint8Array | undefined) => boolean
-  /**
-   * Guesses a version, for a transaction of the directory of a key, that is below that of its commit, and at least that of every
-   * commit there that was answered before it began, or that it sees. `undefined` where none is likely.
-   */
-  readonly guessVersion: (key: Uint8Array) => bigint | undefined
 }
 
 /**

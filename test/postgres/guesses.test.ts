@@ -1,16 +1,16 @@
 /** Guesses that are wrong: nothing of them is committed, answered, or seen beside what the store holds. */
 import { assert, describe } from "@effect/vitest"
-import { Cause, Deferred, Effect, Exit, Fiber, Layer, Option, Schema } from "effect"
-import { type Backend, DgenServer, Jobs, PostgresBackend, Tenant, Transaction } from "effect-dgen"
-import { ALONE_COMMITS } from "../../src/internal/postgres/versions.ts"
-import { guessing, stored, writing, wrongGuesses } from "../suites/backend/guesses.ts"
+import { Cause, Deferred, Effect, Exit, Fiber, Layer, Schema } from "effect"
+import { type Backend, DgenServer, PostgresBackend, Tenant, Transaction } from "effect-dgen"
+import { RIGHT_IN_ROW } from "../../src/internal/transactions/guessing.ts"
+import { guessAbsent, guessing, stored, writing, wrongGuesses } from "../suites/backend/guesses.ts"
 import { bytes, commit, outcome, point, put, write } from "../support/driver.ts"
 import { live } from "../support/standingTime.ts"
 import { backends, freshSchema, run, server, session, turnOf, until } from "./support.ts"
 
-/** So often that a layer is alone, and guesses. */
+/** Repeats a call until the next one guesses its reads. */
 const often = <E, R>(effect: (index: number) => Effect.Effect<unknown, E, R>) =>
-  Effect.forEach(Array.from({ length: 2 * ALONE_COMMITS }), (_, index) => effect(index), { discard: true })
+  Effect.forEach(Array.from({ length: 4 * RIGHT_IN_ROW }), (_, index) => effect(index), { discard: true })
 
 describe("a transaction that guesses", () => {
   wrongGuesses(live, Effect.suspend(() => backends(2)))
@@ -124,24 +124,16 @@ describe("a call that guesses", () => {
   })
 })
 
-describe("an add of a job that guesses", () => {
-  const warm = Effect.gen(function*() {
-    const layers = yield* twoLayers
-    const Work = Jobs.make("work", { data: Schema.String })
-    yield* often((id) => layers.here(Tenant.transact(Work.add(id, "first", { delay: "1 day" }))))
-    return { ...layers, Work }
-  })
+describe("Tenant.transact with a guess", () => {
+  /** The key "taken" exists, so a guess that it is absent is wrong. */
+  const withKey = Effect.tap(twoLayers, ({ here }) => here(Tenant.transact(Transaction.set(["taken"], bytes("1")))))
 
-  live("that its id is new meets the job that has it", function*() {
-    const { Work, here } = yield* warm
-    const seen: Array<string> = []
-    const add = Effect.tap(
-      Work.add(0, "second", { ifExists: "ignore" }),
-      (added) => Effect.sync(() => seen.push(added))
-    )
-    assert.strictEqual(yield* here(Tenant.transact(add)), "ignored")
-    yield* here(Tenant.transact(add))
-    assert.deepStrictEqual(seen, ["added", "ignored", "ignored"])
+  live("runs the body again without the guess when the guess was wrong", function*() {
+    const { here } = yield* withKey
+    const seen: Array<boolean> = []
+    const body = Effect.tap(guessAbsent(["taken"]), (isAbsent) => Effect.sync(() => seen.push(isAbsent)))
+    assert.isFalse(yield* here(Tenant.transact(Effect.tap(body, () => Transaction.set(["out"], bytes(""))))))
+    assert.deepStrictEqual(seen, [true, false])
   })
 
   const endings: Record<string, Effect.Effect<unknown, string>> = {
@@ -149,34 +141,20 @@ describe("an add of a job that guesses", () => {
     "fails beside an interruption": Effect.failCause(Cause.combine(Cause.fail("new"), Cause.interrupt()))
   }
   for (const [how, end] of Object.entries(endings)) {
-    live(`wrong, and ${how} for it, is made again`, function*() {
-      const { Work, here } = yield* warm
-      const add = Effect.tap(Work.add(0, "", { ifExists: "ignore" }), (added) => added === "added" ? end : Effect.void)
-      assert.deepStrictEqual(yield* Effect.exit(here(Tenant.transact(add))), Exit.succeed("ignored" as const))
+    live(`runs the body again when it ${how} because of a wrong guess`, function*() {
+      const { here } = yield* withKey
+      const body = Effect.tap(guessAbsent(["taken"]), (isAbsent) => isAbsent ? end : Effect.void)
+      assert.deepStrictEqual(yield* Effect.exit(here(Tenant.transact(body))), Exit.succeed(false))
     })
   }
 
-  live("and is interrupted from outside does not wait for the store", function*() {
-    const { Work, here, schema } = yield* warm
+  live("does not wait for the store when it is interrupted from outside", function*() {
+    const { here, schema } = yield* withKey
     yield* (yield* session)(`BEGIN; LOCK ${schema}.long`)
-    const added = yield* Deferred.make<void>()
-    const body = Effect.all([Work.add("new", ""), Deferred.succeed(added, undefined), Effect.never])
-    const adding = yield* Effect.forkChild(here(Tenant.transact(body)))
-    yield* Effect.andThen(Deferred.await(added), Fiber.interrupt(adding))
+    const guessed = yield* Deferred.make<void>()
+    const body = Effect.all([guessAbsent(["new"]), Deferred.succeed(guessed, undefined), Effect.never])
+    const running = yield* Effect.forkChild(here(Tenant.transact(body)))
+    yield* Effect.andThen(Deferred.await(guessed), Fiber.interrupt(running))
     assert.isEmpty(yield* run("SELECT FROM pg_locks WHERE NOT granted"))
   })
-
-  for (const readsOn of [false, true]) {
-    live(`its place${readsOn ? ", and reads on," : ""} comes behind what others added before`, function*() {
-      const { Work, here, there } = yield* warm
-      for (const id of ["c", "b"]) yield* there(Tenant.transact(Work.add(id, "")))
-      yield* here(
-        Tenant.transact(
-          Effect.andThen(Work.add("a", ""), readsOn ? Effect.asVoid(Transaction.get(["x"])) : Effect.void)
-        )
-      )
-      const taken = yield* here(Effect.replicateEffect(Work.accept(), 3))
-      assert.deepStrictEqual(taken.map((job) => Option.getOrThrow(job).id), ["c", "b", "a"])
-    })
-  }
 })

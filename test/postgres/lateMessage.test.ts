@@ -1,8 +1,9 @@
 /** A commit's message that arrives after its connection was given up, and after its transaction was run again. */
 import { assert, describe, it } from "@effect/vitest"
-import { Effect, Layer, Schema } from "effect"
-import { Jobs, PostgresBackend, Tenant, Transaction } from "effect-dgen"
+import { Effect, Layer } from "effect"
+import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import * as net from "node:net"
+import { guessAbsent } from "../suites/backend/guesses.ts"
 import { standingTime } from "../support/standingTime.ts"
 import { COMMITS, freshSchema, server } from "./support.ts"
 
@@ -78,19 +79,19 @@ describe("a commit whose message comes late", () => {
       }).pipe(Effect.scoped))
   }
 
-  it.live("does not undo what came after it, when it went on with a series", () =>
+  it.live("does not overwrite a later commit of the same key", () =>
     Effect.gen(function*() {
       yield* standingTime
       const proxy = yield* Effect.acquireRelease(Effect.promise(startProxy), ({ stop }) => Effect.sync(stop))
       const url = server.url.replace(String(server.port), String(proxy.port))
       const store = PostgresBackend.layer({ url, schema: freshSchema() })
       yield* Effect.gen(function*() {
-        for (let n = 1; n <= 40; n++) {
-          if (n === 39) proxy.holdNext()
+        for (let n = 1; n <= 3; n++) {
+          if (n === 2) proxy.holdNext()
           yield* Tenant.transact(Transaction.set(["n"], Uint8Array.of(n)))
         }
         yield* Effect.promise(proxy.deliver)
-        assert.deepStrictEqual(yield* Tenant.transact(Transaction.get(["n"])), Uint8Array.of(40))
+        assert.deepStrictEqual(yield* Tenant.transact(Transaction.get(["n"])), Uint8Array.of(3))
       }).pipe(Effect.provide(Layer.provide(Tenant.layer(["late"]), store)))
     }))
 
@@ -99,14 +100,13 @@ describe("a commit whose message comes late", () => {
       yield* standingTime
       const proxy = yield* Effect.acquireRelease(Effect.promise(startProxy), ({ stop }) => Effect.sync(stop))
       const url = server.url.replace(String(server.port), String(proxy.port))
-      const Work = Jobs.make("work", { data: Schema.Int })
       yield* Effect.gen(function*() {
-        for (let id = 1; id <= 30; id++) yield* Tenant.transact(Work.add(id, id))
+        yield* Tenant.transact(Transaction.set(["other"], Uint8Array.of(1)))
         proxy.holdNext()
-        yield* Tenant.transact(Work.add(0, 0))
-        yield* Tenant.transact(Work.remove(0))
+        yield* Tenant.transact(Effect.andThen(guessAbsent(["n"]), Transaction.set(["n"], Uint8Array.of(1))))
+        yield* Tenant.transact(Transaction.clear(["n"]))
         yield* Effect.promise(proxy.deliver)
-        assert.strictEqual((yield* Tenant.transact(Work.counts)).pending, 30)
+        assert.isUndefined(yield* Tenant.transact(Transaction.get(["n"])))
       }).pipe(
         Effect.provide(Layer.provide(Tenant.layer(["late"]), PostgresBackend.layer({ url, schema: freshSchema() })))
       )

@@ -68,13 +68,15 @@ describe("messages to the server", () => {
       assert.isAtMost(reads, 20)
     }))
 
-  it.live("so is one add of a job after another", () =>
+  it.live("an add of a job is one read and one commit", () =>
     Effect.gen(function*() {
       yield* standingTime
       const Work = Jobs.make("work", { data: Schema.Int })
+      yield* Tenant.transact(Work.add(0, 0))
       sent.reads = 0
+      sent.commits = 0
       for (const id of numbers(100)) yield* Tenant.transact(Work.add(id, id))
-      assert.isAtMost(sent.reads, 30)
+      assert.deepStrictEqual(sent, { reads: 100, commits: 100 })
     }).pipe(Effect.provide(tenant())))
 
   it.live("calls of many callers share them", () =>

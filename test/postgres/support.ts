@@ -10,7 +10,7 @@ export const server = await startServer()
 afterAll(() => server.stop())
 
 /** What the text of a message that commits has. */
-export const COMMITS = /\.(commit|follow)\(/
+export const COMMITS = /\.commit\(/
 
 let schemas = 0
 

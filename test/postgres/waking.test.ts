@@ -21,17 +21,17 @@ describe("a layer", () => {
     })
   }
 
-  it("that is alone tells of its first commit at once, of more later, and at once when somebody else has come", async () => {
+  it("notifies of its first commit at once, and of the commits that follow within 3 ms together", async () => {
     let told = 0
     const connection = { texts: () => Promise.resolve(told++) }
     const pool = { take: () => Promise.resolve({ connection, first: "" }), give: () => {} }
     const telling = new Telling(pool as unknown as Pool)
     const counts: Array<number> = []
-    for (const [isAlone, millis] of [[true, 0], [true, 10], [true, 13], [true, 5], [false, 0]] as const) {
-      telling.tell(0n, 1n, isAlone)
+    for (const millis of [0, 1, 2, 10, 0]) {
+      telling.tell(0n, 1n)
       await vi.advanceTimersByTimeAsync(millis)
       counts.push(told)
     }
-    assert.deepStrictEqual(counts, [1, 1, 2, 2, 3])
+    assert.deepStrictEqual(counts, [1, 1, 2, 3, 4])
   })
 })

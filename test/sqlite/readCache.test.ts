@@ -5,7 +5,7 @@ import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import { vi } from "vitest"
 import { SqliteFile } from "../../src/internal/sqlite/file.ts"
-import { ReadCache } from "../../src/internal/stores/readCache.ts"
+import { ReadCache } from "../../src/internal/sqlite/readCache.ts"
 import { bytes, clear, get, outcome, put, range, within, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 

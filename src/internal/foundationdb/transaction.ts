@@ -144,11 +144,6 @@ class FoundationDbTransaction implements DriverTransaction, Guesses {
     return true
   }
 
-  /** The cluster does not say whether others have committed. */
-  guessVersion(): undefined {
-    return undefined
-  }
-
   get readVersion(): Effect.Effect<bigint, BackendError> {
     return Effect.map(this.#read(() => this.#transaction.getReadVersion()), toVersion)
   }

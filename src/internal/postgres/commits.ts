@@ -10,8 +10,6 @@
  * 3. A request that relies on something has a read version from before it is sent, even if its transaction read nothing: a
  *    message that arrives late, after the request was made again, must find what came between.
  * 4. A group that was committed, or may have been, is told of to other processes afterwards (`telling.ts`).
- * 5. A request that goes on with a series (`series.ts`) is sent at once: nobody has come beside the last ones. Where the server does
- *    not take it so, nothing was done, and it is sent as any other.
  */
 import { randomBytes } from "node:crypto"
 import type { BackendError } from "../../BackendError.ts"
@@ -23,8 +21,7 @@ import type { Effects } from "./effects.ts"
 import { conflict, isLost, toBackendError } from "./errors.ts"
 import { type Lane, lockOf } from "./lanes.ts"
 import type { Lease, Pool } from "./pool.ts"
-import { Series } from "./series.ts"
-import { type Asked, type Place, stepsOf, stepText } from "./steps.ts"
+import { type Asked, stepsOf, stepText } from "./steps.ts"
 import { Telling } from "./telling.ts"
 import type { Versions } from "./versions.ts"
 
@@ -55,7 +52,6 @@ interface Queue {
   isBusy: boolean
   /** These are committed one by one (2). */
   alone: number
-  readonly series: Series
   readonly lanes: ReadonlyArray<Lane>
   /** Those of its lanes, sorted. */
   readonly locks: ReadonlyArray<bigint>
@@ -121,7 +117,7 @@ export class Commits {
     let queue = this.#queues.get(name)
     if (queue === undefined) {
       const locks = lanes.map((lane) => lockOf(this.#store, lane)).sort((a, b) => a < b ? -1 : a > b ? 1 : 0)
-      queue = { waiting: [], isBusy: false, alone: 0, series: new Series(), lanes, locks }
+      queue = { waiting: [], isBusy: false, alone: 0, lanes, locks }
       this.#queues.set(name, queue)
     }
     this.#underWay++
@@ -138,14 +134,8 @@ export class Commits {
   #run(queue: Queue): void {
     if (queue.isBusy || queue.waiting.length === 0) return
     queue.isBusy = true
-    const text = queue.series.textOf(this.#placeOf(queue), queue.waiting[0]!)
-    if (text !== undefined) void this.#send(queue, [queue.waiting.splice(0, 1)], text, true)
     // what is asked for in this macrotask goes along
-    else setImmediate(() => this.#commit(queue))
-  }
-
-  #placeOf({ lanes, locks }: Queue): Place {
-    return { schema: this.#schema, origin: this.#origin, lanes, locks }
+    setImmediate(() => void this.#commit(queue))
   }
 
   #next(queue: Queue): ReadonlyArray<Request> {
@@ -161,66 +151,53 @@ export class Commits {
     return queue.waiting.splice(0, count)
   }
 
-  #commit(queue: Queue): void {
-    const steps = stepsOf(this.#next(queue))
-    const place = this.#placeOf(queue)
-    const texts = steps.map((step) => stepText(place, step))
-    void this.#send(queue, steps, `BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; ${texts.join("; ")}; COMMIT`, false)
-  }
-
-  async #send(queue: Queue, steps: Steps, text: string, follows: boolean): Promise<void> {
+  async #commit(queue: Queue): Promise<void> {
+    const group = this.#next(queue)
+    const steps = stepsOf(group)
+    const place = { schema: this.#schema, origin: this.#origin, lanes: queue.lanes, locks: queue.locks }
+    const calls = steps.map((step) => stepText(place, step))
+    const text = `BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; ${calls.join("; ")}; COMMIT`
     let lease: Lease | undefined
     let answers: Texts | undefined
     try {
-      lease = this.#pool.takeFree() ?? await this.#pool.take()
+      lease = await this.#pool.take()
       answers = await lease.connection.texts(lease.first + text)
       this.#pool.give(lease.connection, false)
     } catch (cause) {
-      queue.series.end()
-      const group = steps.flat()
       if (lease === undefined) this.#fail(group, toBackendError(cause, "connect"))
       else {
         this.#pool.give(lease.connection, true)
         if (isLost(cause)) this.#lost(queue)
-        if (isLost(cause) || (group.length === 1 && !follows)) this.#fail(group, toBackendError(cause, "commit"))
+        if (isLost(cause) || group.length === 1) this.#fail(group, toBackendError(cause, "commit"))
         else this.#again(queue, group)
       }
     }
     // who is answered may come again at once
     queue.isBusy = false
-    if (answers?.[0] === null) this.#again(queue, steps.flat())
-    else if (answers !== undefined) this.#settle(queue, steps, answers)
+    if (answers !== undefined) this.#settle(queue, steps, answers)
     this.#run(queue)
   }
 
   #lost({ locks }: Queue): void {
     this.#origin = randomBytes(8).readBigInt64BE(0)
-    for (const lock of locks) this.#telling.tell(lock, NOBODY, false)
+    for (const lock of locks) this.#telling.tell(lock, NOBODY)
   }
 
-  /** Nothing of a group was done: each is sent by itself (2, 5). */
+  /** Nothing of a group was done: each is sent by itself (2). */
   #again(queue: Queue, group: ReadonlyArray<Request>): void {
-    queue.series.end()
     queue.waiting.unshift(...group)
     queue.alone += group.length
   }
 
-  #settle({ lanes, locks, series, waiting }: Queue, steps: Steps, answers: Texts): void {
+  #settle({ lanes, locks }: Queue, steps: Steps, answers: Texts): void {
     steps.forEach((step, at) => {
       const numbers = answers[at]!.slice(1, -1).split(",")
       const version = BigInt(numbers[0]!)
-      const before = BigInt(numbers[1]!)
-      const fates = numbers.slice(2)
+      const fates = numbers.slice(1)
       const applied = step.filter((_, i) => fates[i] === "0")
-      const isSingle = steps.length === 1 && step.length === 1 && waiting.length === 0
-      if (isSingle && applied.length === 1) series.committed(step[0]!, version, before)
-      else series.end()
       const changed = applied.length > 0 ? lanes : []
-      for (const lane of changed) this.#versions.committed(lane, version, before)
-      if (changed.length > 0) {
-        const isAlone = lanes.every((lane) => this.#versions.isAlone(lane))
-        for (const lock of locks) this.#telling.tell(lock, this.#origin, isAlone)
-      }
+      for (const lane of changed) this.#versions.reached(lane, version)
+      if (changed.length > 0) for (const lock of locks) this.#telling.tell(lock, this.#origin)
       step.forEach((request, i) => {
         this.#settled()
         if (fates[i] === "2") this.#versions.doubt(lanes[0]!)

@@ -96,8 +96,8 @@ BEGIN
   END LOOP;
   FOR h IN SELECT * FROM ${s}.held r WHERE r.xact = pg_current_xact_id() ORDER BY r.lock LOOP
     answer := ${s}.commit(ARRAY[h.lock], ARRAY[h.lane], 0, ${names.map((name) => `h.${name}`).join(", ")},
-      NULL, NULL, NULL, NULL, NULL, false, NULL, NULL);
-    IF 0 <> ANY (answer[3:]) THEN
+      NULL, NULL, NULL, NULL, false, NULL, NULL);
+    IF 0 <> ANY (answer[2:]) THEN
       RAISE EXCEPTION 'effect-dgen: another commit wrote what this transaction read, or may have: run it again'
         USING ERRCODE = '40001';
     END IF;

@@ -51,7 +51,7 @@ export class Pool {
   }
 
   /** A connection that is free at this moment, if one is. */
-  takeFree(): Lease | undefined {
+  #takeFree(): Lease | undefined {
     for (let idle = this.#idle.pop(); idle !== undefined; idle = this.#idle.pop()) {
       const { connection, ending } = idle
       clearTimeout(ending)
@@ -62,7 +62,7 @@ export class Pool {
 
   take(): Promise<Lease> {
     if (this.#closed) return Promise.reject(closedError())
-    const free = this.takeFree()
+    const free = this.#takeFree()
     if (free !== undefined) return Promise.resolve(free)
     return new Promise((resolve, reject) => {
       this.#waiting.push({ resolve, reject })

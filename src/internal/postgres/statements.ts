@@ -8,7 +8,7 @@
  *    seen. Whoever sees a version sees all that came before it in its lane.
  * 2. The newest row of a lane's log that a snapshot sees is the snapshot's version. That row stays for as long as all later
  *    ones do: rows are removed from the oldest on, under the lock. A read version whose row is gone is too old. The
- *    first commit of each second removes them, whoever makes it; in a series, every so many. Each row says which one is the oldest, so that nobody walks
+ *    first commit of each second removes them, whoever makes it. Each row says which one is the oldest, so that nobody walks
  *    through those that are removed and not vacuumed yet.
  * 3. A step is requests of which none reads or writes what an earlier one writes, additions apart. It has one version, and its
  *    requests are told apart by their place in it.
@@ -208,28 +208,24 @@ const checkGuesses = (s: string): string => `
 
 /** Of `commit`: reads the newest row of a lane's log, which a lane without one gets. */
 const readNewest = (s: string, lane: string): string => `
-  SELECT g.version, g.at, g.oldest, g.origin INTO own, own_at, own_oldest, own_origin FROM ${s}.log g WHERE g.lane = ${lane}
+  SELECT g.version, g.at, g.oldest INTO own, own_at, own_oldest FROM ${s}.log g WHERE g.lane = ${lane}
     ORDER BY g.version DESC LIMIT 1;
   IF NOT FOUND THEN
     INSERT INTO ${s}.log (lane, version, origin, at, keys, begins, ends)
       VALUES (${lane}, 0, a_origin, clock_timestamp(), '{}', '{}', '{}')
-      RETURNING version, at, oldest, origin INTO own, own_at, own_oldest, own_origin;
+      RETURNING version, at, oldest INTO own, own_at, own_oldest;
   END IF;`
 
 /** Of `commit`: refuses who has missed something. Who has the newest version has not. */
 const checkVersions = (s: string): string => `
-  IF own <> ANY (a_versions || a_alone) THEN
+  IF own <> ANY (a_versions) THEN
     SELECT min(r.v), array_agg(r.v) FILTER (WHERE
         (SELECT g.version FROM ${s}.log g WHERE g.lane = a_lanes[1] AND g.version = r.v) IS NULL)
-      INTO since, gone FROM (SELECT DISTINCT unnest(a_versions || a_alone) v) r;
+      INTO since, gone FROM (SELECT DISTINCT unnest(a_versions) v) r;
     refused := ${s}.conflicts(a_lanes[1], since, a_versions, a_read_of, a_reads, a_range_of, a_begins, a_ends);
-    IF a_alone IS NOT NULL THEN
-      SELECT g.version INTO other FROM ${s}.log g WHERE g.lane = a_lanes[1] AND g.version > since AND g.origin <> a_origin
-        ORDER BY g.version DESC LIMIT 1;
-    END IF;
     FOR n IN 1..cardinality(fates) LOOP
-      IF a_versions[n] = ANY (gone) OR a_alone[n] = ANY (gone) THEN fates[n] := 2;
-      ELSIF n = ANY (refused) OR a_alone[n] < other THEN fates[n] := 1;
+      IF a_versions[n] = ANY (gone) THEN fates[n] := 2;
+      ELSIF n = ANY (refused) THEN fates[n] := 1;
       END IF;
     END LOOP;
   END IF;`
@@ -300,8 +296,8 @@ const append = (s: string): string => `
   END LOOP;`
 
 /**
- * One step (3); an array that is NULL is empty. Succeeds with its version, the one before it or -1 if that is of another origin,
- * and for each request with 0 when it was applied, 1 for a conflict or a wrong guess, 2 when its snapshot is too old.
+ * One step (3); an array that is NULL is empty. Succeeds with its version, and for each request with 0 when it was applied,
+ * 1 for a conflict or a wrong guess, 2 when its snapshot is too old.
  */
 const commit = (s: string): string => `
 CREATE OR REPLACE FUNCTION ${s}.commit(a_locks bigint[], a_lanes bytea[], a_origin bigint,
@@ -309,7 +305,7 @@ CREATE OR REPLACE FUNCTION ${s}.commit(a_locks bigint[], a_lanes bytea[], a_orig
   a_clear_of int[], a_clear_begins bytea[], a_clear_ends bytea[], a_write_of int[], a_keys bytea[], a_values bytea[],
   a_add_of int[], a_add_keys bytea[], a_operands bytea[],
   a_stamp_of int[], a_stamp_keys bytea[], a_stamp_values bytea[], a_key_places int[], a_value_places int[],
-  a_guess_of int[], a_guess_begins bytea[], a_guess_ends bytea[], a_guess_values bytea[], a_alone bigint[],
+  a_guess_of int[], a_guess_begins bytea[], a_guess_ends bytea[], a_guess_values bytea[],
   a_is_plain boolean, a_sum_keys bytea[], a_sums bytea[]
 ) RETURNS bigint[] LANGUAGE plpgsql VOLATILE ${PLANS} AS $$
 DECLARE
@@ -322,10 +318,8 @@ DECLARE
   own bigint;
   own_at timestamptz;
   own_oldest bigint;
-  own_origin bigint;
   since bigint;
   gone bigint[];
-  other bigint;
   stamp bigint;
   writes bytea[];
 BEGIN ${checkGuesses(s)}
@@ -337,40 +331,12 @@ BEGIN ${checkGuesses(s)}
   FOR n IN REVERSE cardinality(a_lanes)..1 LOOP ${readNewest(s, "a_lanes[n]")}
     newest := GREATEST(newest, own);
   END LOOP; ${checkVersions(s)}
-  IF 0 <> ALL (fates) THEN RETURN ARRAY[0, newest] || fates; END IF;
+  IF 0 <> ALL (fates) THEN RETURN 0::bigint || fates; END IF;
   stamp := nextval(${Literals.text(`${s}.version`)});
   IF stamp <= newest THEN stamp := setval(${Literals.text(`${s}.version`)}, newest + 1); END IF; ${apply(s)} ${
   append(s)
 }
-  RETURN ARRAY[stamp, CASE own_origin WHEN a_origin THEN newest ELSE -1 END] || fates;
-END $$`
-
-/**
- * A commit that sets short keys, if the lane's newest one is that of this origin and version (`series.ts`). Succeeds as `commit`
- * does; with NULL, and nothing done, where that is not so, or where a setting or the sequence needs what `commit` does about it.
- * A procedure, because its call is not planned.
- */
-const follow = (s: string): string => `
-CREATE OR REPLACE PROCEDURE ${s}.follow(a_lock bigint, a_lane bytea, a_origin bigint, a_keys bytea[], a_values bytea[],
-  a_version bigint, a_shortens boolean, OUT answer bigint[]) LANGUAGE plpgsql ${PLANS} AS $$
-DECLARE
-  is_locked boolean := pg_advisory_xact_lock(a_lock) IS NOT NULL;
-  stamp bigint := nextval(${Literals.text(`${s}.version`)});
-  found_rows int;
-BEGIN
-  INSERT INTO ${s}.log (lane, version, origin, at, oldest, keys, begins, ends)
-    SELECT a_lane, stamp, a_origin, clock_timestamp(), g.oldest, a_keys, '{}', '{}'
-    FROM (SELECT version, origin, oldest FROM ${s}.log WHERE lane = a_lane AND version >= a_version ORDER BY version DESC LIMIT 1) g
-    WHERE g.version = a_version AND g.origin = a_origin AND stamp > a_version
-      AND current_setting('transaction_isolation') = 'read committed' AND current_setting('synchronous_commit') <> 'off';
-  IF NOT FOUND THEN RETURN; END IF;
-  UPDATE ${s}.data SET value = a_values[array_position(a_keys, key)] WHERE key = ANY (a_keys);
-  GET DIAGNOSTICS found_rows = ROW_COUNT;
-  IF a_shortens OR found_rows < cardinality(a_keys) THEN
-    INSERT INTO ${s}.data (key, value) SELECT unnest(a_keys), unnest(a_values) ON CONFLICT (key) DO NOTHING;
-    UPDATE ${s}.log SET oldest = ${s}.shorten(a_lane, oldest, stamp) WHERE a_shortens AND lane = a_lane AND version = stamp;
-  END IF;
-  answer := ARRAY[stamp, a_version, 0];
+  RETURN stamp || fates;
 END $$`
 
 /**
@@ -403,7 +369,6 @@ export const statements = (schema: string): ReadonlyArray<string> => {
     conflicts(s),
     shorten(s),
     commit(s),
-    follow(s),
     look(s),
     ...heldStatements(s),
     `INSERT INTO ${s}.meta (format, store) SELECT ${FORMAT}, gen_random_uuid() WHERE NOT EXISTS (SELECT FROM ${s}.meta)`,

@@ -22,8 +22,6 @@ export interface Asked {
   readonly readVersion: bigint | undefined
   /** What it has guessed, and no read has checked. */
   readonly guesses?: ReadonlyArray<Guess> | undefined
-  /** It has guessed that all commits after this version are this layer's. */
-  readonly aloneSince?: bigint | undefined
 }
 
 interface TextRange {
@@ -97,7 +95,7 @@ export const stepsOf = <A extends Asked>(requests: ReadonlyArray<A>): ReadonlyAr
 }
 
 /** What all steps of a text have in common. */
-export interface Place {
+interface Place {
   /** The schema's name as it stands in SQL. */
   readonly schema: string
   readonly origin: bigint
@@ -162,14 +160,7 @@ export const requestArguments = (step: ReadonlyArray<Asked>): ReadonlyArray<stri
 const guessArguments = (step: ReadonlyArray<Asked>): ReadonlyArray<string> => {
   const [guessOf, all] = numbered(step, ({ guesses }) => guesses ?? [])
   const ranges = all.map(({ range }) => range)
-  const versions = step.map(({ aloneSince }) => aloneSince)
-  return [
-    guessOf,
-    beginsOf(ranges),
-    endsOf(ranges),
-    Literals.byteas(all.map(({ value }) => value)),
-    Literals.bigints(versions.some((version) => version !== undefined) ? versions : [])
-  ]
+  return [guessOf, beginsOf(ranges), endsOf(ranges), Literals.byteas(all.map(({ value }) => value))]
 }
 
 /** Whether a step is plain (3), and then the keys that it adds to, each with the sum of its operands. */

@@ -4,18 +4,13 @@
  * Owner: the layer's commits.
  *
  * 1. The first commit is told of at once; while more follow, they are told of together, those of all lanes in one message.
- * 2. Where the layer commits alone, on and on, nobody reacts to what he is told: there the pause is longer. The first commit
- *    after another one's ends it.
- * 3. None is left untold when the layer closes.
+ * 2. None is left untold when the layer closes.
  */
 import { channelOf, payloadOf } from "./listening.ts"
 import type { Pool } from "./pool.ts"
 
 /** A lane that commits again and again is told of so often: whoever waits hears of it soon, and each costs a transaction. */
 const TELL_MILLIS = 3
-
-/** So much longer is the pause of who is alone (2). */
-const ALONE_MILLIS = 20
 
 type Notice = readonly [channel: string, payload: string]
 
@@ -33,52 +28,31 @@ export class Telling {
   readonly #pool: Pool
   /** The lanes that others are to be told of, by their locks, and whose commits they are. */
   readonly #toTell = new Map<bigint, bigint>()
-  #isUrgent = false
   #telling: Promise<void> | undefined
-  #goOn: (() => void) | undefined
 
   constructor(pool: Pool) {
     this.#pool = pool
   }
 
-  tell(lock: bigint, origin: bigint, isAlone: boolean): void {
+  tell(lock: bigint, origin: bigint): void {
     // an origin that is not the layer's any more must not be hidden by one that is: the layer itself has to look
     if (!this.#toTell.has(lock)) this.#toTell.set(lock, origin)
-    if (!isAlone) this.#hurry()
     this.#telling ??= this.#tellAll()
   }
 
-  /** Resolves when all is told of (3). */
+  /** Resolves when all is told of (2). */
   async finish(): Promise<void> {
-    this.#hurry()
     await this.#telling
-  }
-
-  #hurry(): void {
-    this.#isUrgent = true
-    this.#goOn?.()
   }
 
   async #tellAll(): Promise<void> {
     while (this.#toTell.size > 0) {
       const notices = Array.from(this.#toTell, ([lock, origin]): Notice => [channelOf(lock), payloadOf(lock, origin)])
       this.#toTell.clear()
-      this.#isUrgent = false
       // whoever waits has a timer behind
       await notify(this.#pool, notices).catch(() => {})
       await new Promise((resolve) => setTimeout(resolve, TELL_MILLIS))
-      if (this.#toTell.size > 0 && !this.#isUrgent) await this.#pauseAlone()
     }
     this.#telling = undefined
-  }
-
-  #pauseAlone(): Promise<void> {
-    return new Promise((resolve) => {
-      const timer = setTimeout(resolve, ALONE_MILLIS)
-      this.#goOn = () => {
-        clearTimeout(timer)
-        resolve()
-      }
-    })
   }
 }

@@ -57,7 +57,6 @@ export class PostgresTransaction implements DriverTransaction, Guesses {
   #guesses: Map<string, Guess> | undefined
   /** Its life begins with its first guess, as with a read. */
   #guessedMillis = Infinity
-  #aloneSince: bigint | undefined
   #hasReadVersion = false
   /** So many guesses are being read. */
   #checking = 0
@@ -80,13 +79,6 @@ export class PostgresTransaction implements DriverTransaction, Guesses {
     this.#guesses ??= new Map()
     this.#guesses.set(text, { range, value })
     return true
-  }
-
-  guessVersion(key: Uint8Array): bigint | undefined {
-    const lane = laneOf(key)
-    const { versions } = this.#shared
-    if (versions.isAlone(lane) && this.#takesGuess(lane)) this.#aloneSince ??= versions.known(lane)
-    return this.#aloneSince
   }
 
   /** See (2). Without a known version it would have to read all the same (4). */
@@ -149,7 +141,7 @@ export class PostgresTransaction implements DriverTransaction, Guesses {
 
   /** Whether a commit waits for a read of the guesses (3), also for one that is under way, and that the body has given up. */
   #mustCheck({ mutations, watches }: CommitRequest): boolean {
-    return (this.#guesses ?? this.#aloneSince) === undefined
+    return this.#guesses === undefined
       ? this.#checking > 0
       : mutations.length === 0 || watches.length > 0
   }
@@ -181,21 +173,14 @@ export class PostgresTransaction implements DriverTransaction, Guesses {
   /** Joins a snapshot, and asks it of the guesses before all else (2). */
   #join(lane: Lane): Snapshot {
     const snapshot = this.#shared.snapshots.join(lane)
-    const check = (range: KeyRange | undefined, isRight: (rows: ReadonlyArray<KeyValue>) => boolean) => {
+    for (const { range, value } of this.#guesses?.values() ?? []) {
       const done = (rows: ReadonlyArray<KeyValue>) => {
         this.#checking--
-        this.#isWrong ||= !isRight(rows)
+        this.#isWrong ||= !sameValue(rows[0]?.value, value)
       }
       this.#checking++
       snapshot.ask({ key: undefined, range, limit: 1, reverse: false, done, failed: () => {} })
     }
-    for (const { range, value } of this.#guesses?.values() ?? []) {
-      check(range, (rows) => sameValue(rows[0]?.value, value))
-    }
-    // who sees a commit comes after it
-    const version = this.#aloneSince
-    if (version !== undefined) check(undefined, () => snapshot.version === version)
-    this.#aloneSince = undefined
     this.#guesses = undefined
     return snapshot
   }
@@ -266,7 +251,6 @@ export class PostgresTransaction implements DriverTransaction, Guesses {
         effects,
         readVersion,
         guesses: this.#guesses && [...this.#guesses.values()],
-        aloneSince: this.#aloneSince,
         done: (committed) => {
           for (const watch of request.watches) this.#arm(watch, effects, committed)
           resume(Effect.succeed(committed.stamp))

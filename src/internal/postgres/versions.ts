@@ -2,23 +2,15 @@
  * What a layer knows of the versions of lanes, from its own reads and commits.
  *
  * 1. A known version is one that the lane has reached, and is at least that of every commit that this layer has answered.
- * 2. A layer is alone in a lane when nobody else's commit came between its last ones. That says what is likely, never what is:
- *    nothing but time depends on it.
  */
 import type { Lane } from "./lanes.ts"
 
 /** So long a version is known: who relies on it is held against all of the log since then, under the lane's lock. */
 const KNOWN_MILLIS = 1_000
 
-/** After so many commits in a row a layer is alone (2). */
-export const ALONE_COMMITS = 16
-
 interface Known {
   version: bigint
   atMillis: number
-  /** The version of this layer's last commit, and how many of its own came right before that. */
-  own: bigint
-  inRow: number
 }
 
 export class Versions {
@@ -30,25 +22,12 @@ export class Versions {
     return performance.now() - atMillis > KNOWN_MILLIS ? undefined : version
   }
 
-  /** See (2). */
-  isAlone(lane: Lane): boolean {
-    return this.#of(lane).inRow >= ALONE_COMMITS
-  }
-
   /** A lane has reached a version. */
   reached(lane: Lane, version: bigint): void {
     const known = this.#of(lane)
     if (version < known.version) return
     known.version = version
     known.atMillis = performance.now()
-  }
-
-  /** This layer has committed a version, right after another one. */
-  committed(lane: Lane, version: bigint, before: bigint): void {
-    const known = this.#of(lane)
-    known.inRow = before === known.own ? known.inRow + 1 : 0
-    known.own = version
-    this.reached(lane, version)
   }
 
   /** What is known was of no use: it has to be read anew. */
@@ -58,7 +37,7 @@ export class Versions {
 
   #of(lane: Lane): Known {
     let known = this.#lanes.get(lane)
-    if (known === undefined) this.#lanes.set(lane, known = { version: 0n, atMillis: -Infinity, own: 0n, inRow: 0 })
+    if (known === undefined) this.#lanes.set(lane, known = { version: 0n, atMillis: -Infinity })
     return known
   }
 }

@@ -40,7 +40,7 @@ import {
 } from "../stores/acceptedCommit.ts"
 import { changesOf } from "../stores/changes.ts"
 import { Busy, type Foreign, OptimisticStore } from "../stores/optimisticStore.ts"
-import { ReadCache } from "../stores/readCache.ts"
+import { ReadCache } from "./readCache.ts"
 import { Signals } from "../stores/signals.ts"
 import * as ChangeLog from "./changeLog.ts"
 import { isBusy, toBackendError, unknown } from "./errors.ts"

@@ -17,11 +17,3 @@ export const RIGHT_IN_ROW = 8
 export const guess = (state: TransactionState, range: KeyRange, value: Uint8Array | undefined): void => {
   if (state.mayGuess && state.driver.guesses?.guess(range, value) === true) state.hasGuessed = true
 }
-
-/** Gives a try its `guessedVersion`, if one is likely. Returns whether it has one. */
-export const guessVersion = (state: TransactionState): boolean => {
-  if (state.mayGuess) state.guessedVersion ??= state.driver.guesses?.guessVersion(state.prefix)
-  if (state.guessedVersion === undefined) return false
-  state.hasGuessed = true
-  return true
-}

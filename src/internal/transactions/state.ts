@@ -88,10 +88,9 @@ export class TransactionState {
   pendingReads = 0
   /** Called after each of them. */
   onReadSettled: (() => void) | undefined
-  /** Whether it may guess, whether it has, and which version (`guessing.ts`). */
+  /** Whether it may guess, and whether it has (`guessing.ts`). */
   mayGuess = false
   hasGuessed = false
-  guessedVersion: bigint | undefined
   /** Run once the body has succeeded: for writes with a versionstamp, which the body itself could not read again. */
   readonly beforeCommit: Array<() => void> = []
   /** Run when later transactions of this process read the writes: for wake-ups. The commit may still fail. */

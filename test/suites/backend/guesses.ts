@@ -1,7 +1,9 @@
 /** What every driver that takes guesses does with wrong ones. */
 import { assert } from "@effect/vitest"
 import { Effect, Fiber, type Scope } from "effect"
-import type { Backend } from "effect-dgen"
+import { type Backend, Transaction, Tuple } from "effect-dgen"
+import * as Keys from "../../../src/internal/data/keys.ts"
+import { guess } from "../../../src/internal/transactions/guessing.ts"
 import { between, bytes, commit, get, outcome, point, put, range, within, write } from "../../support/driver.ts"
 
 type Service = Backend.Backend["Service"]
@@ -18,6 +20,15 @@ export const guessing = <A, E>(backend: Service, end: (driver: Driver) => Effect
       assert.deepStrictEqual([yield* get(driver, "a"), yield* range(driver, "q", "r")], ["1", []])
       return yield* end(driver)
     }))
+
+/** Guesses that a user's key is absent, as an inline call guesses an empty queue, and tells whether the read agrees. */
+export const guessAbsent = (key: Tuple.Tuple) =>
+  Effect.flatMap(Transaction.Transaction, (state) => {
+    const packed = Tuple.pack(key, state.target.userPrefix)
+    guess(state, Keys.single(packed), undefined)
+    assert.strictEqual(state.hasGuessed, state.mayGuess)
+    return Effect.map(state.get(packed), (value) => value === undefined)
+  })
 
 export const writing = (driver: Driver) => outcome(commit(driver, [put("out", "1")], { reads: [point("a")] }))
 

@@ -19,11 +19,10 @@ import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
 import * as Counters from "../../data/counters.ts"
 import * as Keys from "../../data/keys.ts"
-import { guess, guessVersion, RIGHT_IN_ROW } from "../../transactions/guessing.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { Halt, unreadable } from "../definition/errors.ts"
 import type { JobKeys, State } from "../definition/layout.ts"
-import { byUrgency, type Model, type Place } from "../definition/model.ts"
+import { byUrgency, type Place } from "../definition/model.ts"
 import { touchedOf } from "./lateWrites.ts"
 import { decode, type Row, writeRow } from "./row.ts"
 
@@ -55,24 +54,6 @@ export const load = (place: Place, id: Tuple.Element): Effect.Effect<Row | undef
     tryLoad(place, id),
     (row) => row === "unreadable" ? Effect.die(unreadable(place.model.type, id)) : Effect.succeed(row)
   )
-
-/** So many more adds do not guess after one that met its id, or ran again: many that guess at a time are wrong together. */
-const WARY_ADDS = 200
-
-/** How many adds of a type in a row have found their ids new. */
-const newInRow = new WeakMap<Model, number>()
-
-/** The same for a job that is added: where ids have been new, that is guessed, with the version for `orderNow`. */
-export const loadNew = (place: Place, id: Tuple.Element): Effect.Effect<Row | undefined> => {
-  const { keys, model, state } = place
-  if (state.driver.guesses === undefined) return load(place, id)
-  const count = () => newInRow.get(model) ?? 0
-  if (count() >= RIGHT_IN_ROW && guessVersion(state)) guess(state, Keys.single(keys.job(id)), undefined)
-  return Effect.mapEager(load(place, id), (row) => {
-    newInRow.set(model, row === undefined && state.mayGuess ? count() + 1 : -WARY_ADDS)
-    return row
-  })
-}
 
 /** Whether a row is that of a job which runs under a lock (2). */
 export const isHeld = (row: Row | undefined | "unreadable", lock: Uint8Array): row is Row =>
@@ -231,7 +212,4 @@ export const unpark = Effect.fnUntraced(function*(place: Place, key: Tuple.Eleme
  * What a job that is due at once is ordered by: what was committed before this transaction began has a lower number, what
  * begins after its commit a higher one, whatever the clocks of their processes show.
  */
-export const orderNow = ({ state }: Place): Effect.Effect<number> =>
-  state.guessedVersion === undefined
-    ? Effect.mapEager(state.readVersion, Number)
-    : Effect.succeed(Number(state.guessedVersion))
+export const orderNow = ({ state }: Place): Effect.Effect<number> => Effect.mapEager(state.readVersion, Number)

@@ -165,7 +165,7 @@ export const addTo = Effect.fnUntracedEager(function*(
       ? PLAIN
       : yield* checkAll(model, id, input, now)
   const bytes = yield* encodeData(model, id, data)
-  const row = yield* Places.loadNew(place, id)
+  const row = yield* Places.load(place, id)
   if (row === undefined) {
     const rows = parents.length === 0 ? [] : yield* findParents(place, id, parents)
     const trace = traceOf(context)

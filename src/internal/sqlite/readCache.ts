@@ -11,8 +11,8 @@
  * 3. Memory is bounded: few, short values, whatever the size of the store.
  */
 import { fromKept, type Kept, toKept } from "../data/keys.ts"
-import { type Effects, holds, type Value } from "./acceptedCommit.ts"
-import { SortedMap } from "./sortedMap.ts"
+import { type Effects, holds, type Value } from "../stores/acceptedCommit.ts"
+import { SortedMap } from "../stores/sortedMap.ts"
 
 /** Two generations of these are kept: enough for the servers that are busy at one time; some megabytes at the most. */
 const GENERATION_KEYS = 1_024
