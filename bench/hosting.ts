@@ -1,7 +1,6 @@
 /** Hosted servers: what very many that sleep cost, what waking them costs, and whether those that never rest leave a place. */
-import { Effect, Fiber, Layer, Logger, Schema } from "effect"
-import { DgenServer, Tenant, Transaction, Tuple } from "effect-dgen"
-import { indexesOf } from "../src/internal/server/kept/indexes.ts"
+import { Effect, Layer, Logger, Schema } from "effect"
+import { DgenServer, Tenant, Transaction } from "effect-dgen"
 import { ServerKeys } from "../src/internal/server/kept/layout.ts"
 import { pauses, rested, watched } from "./idle.ts"
 import { options } from "./support.ts"
@@ -16,9 +15,6 @@ const EXISTING = Number(options.existing)
 const WRITTEN = 2_000
 
 const IDLE_MILLIS = 20_000
-
-/** Between two looks whether timers are left: far below what is measured. */
-const LOOK_MILLIS = 20
 
 class Hive extends DgenServer.Service<Hive>()("Hive", {
   state: Schema.Struct({ count: Schema.Int }),
@@ -164,18 +160,6 @@ const waking = Effect.gen(function*() {
   pauses("", sleeping)
 })
 
-/** How long after a time the last wake-up has been answered: the messages of all timers are sent then. */
-const allSent = (due: number) =>
-  Effect.gen(function*() {
-    const { prefix } = yield* Tenant.Tenant
-    const { begin, end } = Tuple.range([], indexesOf(prefix, "Hive").wakes)
-    const left = Tenant.transact(
-      Effect.flatMap(Transaction.Transaction, (state) => state.getRange(begin, end, { limit: 1, snapshot: true }))
-    )
-    yield* Effect.repeat(Effect.delay(left, LOOK_MILLIS), { until: (rows) => rows.length === 0 })
-    return Date.now() - due
-  })
-
 const timers = Effect.gen(function*() {
   yield* host
   const all = yield* clients("timed", MANY)
@@ -185,12 +169,10 @@ const timers = Effect.gen(function*() {
     discard: true
   })
   yield* Effect.sleep(Math.max(0, due - 200 - Date.now()))
-  const sending = yield* Effect.forkChild(allSent(due))
   const fired = yield* watched(handling("timed", MANY, Effect.void, due))
-  const sent = yield* Fiber.join(sending)
   say(
     `timers of ${MANY} servers, due in one second`,
-    `after the first: all sent ${(sent / 1_000).toFixed(2)} s, handled ${((Date.now() - due) / 1_000).toFixed(2)} s, ` +
+    `after the first: all handled ${((Date.now() - due) / 1_000).toFixed(2)} s, ` +
       `${seen.early} early`
   )
   pauses("", fired)

@@ -1,10 +1,8 @@
 /** Very many at once: inline calls that wait for one another, servers that wake one another, and timers that are due. */
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Latch, Layer, Schema } from "effect"
-import { Backend, DgenServer, MemoryBackend, Tenant, Transaction, Tuple } from "effect-dgen"
+import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
-import { Rush } from "../../src/internal/server/hosting/rush.ts"
-import { indexesOf } from "../../src/internal/server/kept/indexes.ts"
 import { committing } from "../support/driver.ts"
 
 const numbers = (length: number) => Array.from({ length }, (_, i) => i + 1)
@@ -170,45 +168,39 @@ describe("timers of hosted servers", () => {
     messages: { Ring: DgenServer.cast() }
   }) {}
 
-  const wakes = Effect.flatMap(Transaction.Transaction, (state) => {
-    const { begin, end } = Tuple.range([], indexesOf(state.prefix, "Alarm").wakes)
-    return Effect.map(state.getRange(begin, end, { limit: 1, snapshot: true }), (rows) => rows.length)
-  })
-
   const set = (count: number, at: number) =>
     Effect.forEach(numbers(count), (n) => Tenant.transact(Alarm.castLaterTx("Ring", undefined, { at, tuid: [at, n] })))
 
-  /** Hosts until so many have rung; succeeds with how many of them did while a timer was not sent. */
+  /** Starts a host. `allRung` advances the clock until `count` servers have handled their timer. */
   const hostFor = Effect.fnUntraced(function*(count: number) {
     const all = yield* Deferred.make<void>()
-    const rung = new Map<string, number>()
+    const rung = new Set<string>()
     const host = yield* Layer.build(Alarm.hostLayer(Alarm.behaviour({
       init: Effect.succeed(0),
       handlers: {
-        Ring: (_, n, { tuid }) =>
-          Effect.map(wakes, (unsent) => {
-            if (rung.set(String(tuid), unsent).size === count) Deferred.doneUnsafe(all, Effect.void)
-            return DgenServer.noReply(n + 1)
-          })
+        Ring: (_, n, { tuid }) => {
+          if (rung.add(String(tuid)).size === count) Deferred.doneUnsafe(all, Effect.void)
+          return DgenServer.noReply(n + 1)
+        }
       }
     })))
     const passing = Effect.raceFirst(Deferred.await(all), Effect.forever(TestClock.adjust(10)))
-    return { host, early: Effect.map(passing, () => [...rung.values()].filter(Boolean).length) }
+    return { host, allRung: Effect.map(passing, () => rung.size) }
   })
 
-  it.effect("that are due by thousands are sent first, and then all handled, though the line has no room for them", () =>
+  it.effect("5,000 timers that are due at once are all handled, although the run queue holds fewer servers", () =>
     Effect.gen(function*() {
-      const { early } = yield* hostFor(5_000)
+      const { allRung } = yield* hostFor(5_000)
       yield* set(5_000, 100)
       yield* TestClock.adjust(50)
-      assert.strictEqual(yield* early, 0)
+      assert.strictEqual(yield* allRung, 5_000)
     }).pipe(Effect.scoped, Effect.provide(tenantOn(MemoryBackend.layer))))
 
   it.effect("that are not due are not read with one that is", () => {
     const read = new Set<string>()
     return Effect.gen(function*() {
       yield* Effect.andThen(set(500, 1_000_000), set(1, 100))
-      yield* (yield* hostFor(1)).early
+      yield* (yield* hostFor(1)).allRung
       assert.isBelow([...read].filter((key) => key.includes("wake")).length, 50)
     }).pipe(Effect.scoped, Effect.provide(tenantOn(MemoryBackend.layer, (key) => read.add(key))))
   })
@@ -220,19 +212,4 @@ describe("timers of hosted servers", () => {
       assert.deepStrictEqual((yield* alarm.timers).map(({ id }) => id), ["soon"])
       assert.isTrue(yield* alarm.cancelTimer("soon"))
     }).pipe(Effect.scoped, Effect.provide(tenantOn(MemoryBackend.layer))))
-
-  it("hold up no other message, and their own for two seconds once, however long the host is behind", () => {
-    const [rush, sender, other] = [new Rush(), Uint8Array.of(1), Uint8Array.of(2)]
-    const woken: Array<string> = []
-    rush.sends(sender)
-    rush.found(1_000, 0)
-    rush.wake(sender, () => woken.push("timer"))
-    rush.wake(other, () => woken.push("cast"))
-    rush.found(1_000, 1_999)
-    assert.deepStrictEqual(woken, ["cast"])
-    rush.found(1_000, 2_000)
-    rush.found(1_000, 2_001)
-    rush.wake(sender, () => woken.push("later timer"))
-    assert.deepStrictEqual(woken, ["cast", "timer", "later timer"])
-  })
 })

@@ -197,7 +197,7 @@ export class Commits {
       const applied = step.filter((_, i) => fates[i] === "0")
       const changed = applied.length > 0 ? lanes : []
       for (const lane of changed) this.#versions.reached(lane, version)
-      if (changed.length > 0) for (const lock of locks) this.#telling.tell(lock, this.#origin)
+      if (changed.length > 0) { for (const lock of locks) this.#telling.tell(lock, this.#origin) }
       step.forEach((request, i) => {
         this.#settled()
         if (fates[i] === "2") this.#versions.doubt(lanes[0]!)

@@ -30,7 +30,6 @@ import { transact } from "../../transactions/loop.ts"
 import { type Armed, watchKey } from "../../transactions/watching.ts"
 import * as Ranges from "../../tuple/ranges.ts"
 import { BELLS, type IndexKeys, tuidOfKey } from "../kept/indexes.ts"
-import { Rush } from "./rush.ts"
 
 /** Entries that one transaction reads. */
 const PAGE_ROWS = 256
@@ -93,7 +92,6 @@ interface Shown {
 }
 
 export class Bells {
-  readonly rush = new Rush()
   readonly #host: Listening
   readonly #counts: Array<Count> = Array.from(
     { length: BELLS },
@@ -166,13 +164,11 @@ export class Bells {
           this.#called = Deferred.makeUnsafe()
           return Effect.andThen(this.#looks(), this.#wait)
         }),
-        (cause) => {
-          this.rush.end()
-          return Effect.andThen(
+        (cause) =>
+          Effect.andThen(
             logWarning("a host could not look for servers that have something to do, it tries again", cause),
             Effect.sleep(AWAY_MILLIS)
           )
-        }
       )
     ).pipe(Effect.ensuring(Effect.sync(() => this.#armed.forEach((watch) => watch.cancel()))))
   }
@@ -225,10 +221,8 @@ export class Bells {
           const ended = Effect.sync(() => {
             for (const watch of armed) watch.cancel()
           })
-          const nowMillis = Number(nanos / 1_000_000n)
-          const { rang, sureMillis } = this.#learn(shown, nowMillis)
-          if (dueMillis === 0) return Effect.andThen(ended, this.#wakeDue(first[0]!.key, nowMillis))
-          this.rush.end()
+          const { rang, sureMillis } = this.#learn(shown, Number(nanos / 1_000_000n))
+          if (dueMillis === 0) return Effect.andThen(ended, this.#wakeDue(first[0]!.key))
           if (rang) return ended
           return Effect.flatMap(Random.nextBetween(WATCH_LIMIT_MILLIS, 1.5 * WATCH_LIMIT_MILLIS), (limitMillis) => {
             const ring = Effect.raceAllFirst([
@@ -311,7 +305,7 @@ export class Bells {
   }
 
   /** Does what wake-ups are due for: whoever works on their servers hears of it like of any other message. */
-  #wakeDue(first: Uint8Array, nowMillis: number): Effect.Effect<void, BackendError> {
+  #wakeDue(first: Uint8Array): Effect.Effect<void, BackendError> {
     const { due, indexes, tenant } = this.#host
     const look = Effect.flatMap(Transaction, (state) => {
       const later = Tuple.pack([Math.floor(state.timeMillis) + 1], indexes.wakes)
@@ -322,18 +316,14 @@ export class Bells {
         (rows) => rows.map((row) => row.key).filter((key) => dueOf(key, indexes) <= state.timeMillis)
       )
     })
-    const send = (part: ReadonlyArray<Uint8Array>) =>
-      Effect.flatMap(Transaction, (state) => {
-        this.rush.sends(state.operationId)
-        return due(part)
-      })
-    return Effect.flatMap(transact(tenant, look), (keys) => {
-      this.rush.found(keys.length, nowMillis)
-      return Effect.forEach(partsOf(keys), (part) => transact(tenant, send(part)), {
-        concurrency: WAKES_UNDER_WAY,
-        discard: true
-      })
-    })
+    return Effect.flatMap(
+      transact(tenant, look),
+      (keys) =>
+        Effect.forEach(partsOf(keys), (part) => transact(tenant, due(part)), {
+          concurrency: WAKES_UNDER_WAY,
+          discard: true
+        })
+    )
   }
 }
 

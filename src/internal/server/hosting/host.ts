@@ -152,9 +152,7 @@ export class Host implements LocalHost {
 
   wake(packed: Uint8Array, entry: Uint8Array, bell: number): boolean {
     if (this.#isClosed || !this.#life.isMine(this.#name, packed)) return false
-    this.#bells.rush.wake(entry, () => {
-      if (!this.#offer(Tuple.unpack(packed), Keys.toText(entry), packed)) this.#bells.missed(bell)
-    })
+    if (!this.#offer(Tuple.unpack(packed), Keys.toText(entry), packed)) this.#bells.missed(bell)
     return true
   }
 
