@@ -182,7 +182,7 @@ describe("tests that are named", () => {
 
 describe("the listing of the suites", () => {
   const listing = path.join("test", "suites", "README.md")
-  const named = new Set([...read(listing).matchAll(/`([\w/]+\.ts)`/g)].map((match) => match[1]!))
+  const named = new Set([...read(listing).matchAll(/`(\w[\w/.]*\.ts)`/g)].map((match) => match[1]!))
 
   it("has each suite, and what suites share", () => {
     const missing = suites.map((file) => path.relative(path.dirname(listing), file))

@@ -1,14 +1,11 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Schema } from "effect"
-import { DgenServer, MemoryBackend, SqliteBackend } from "effect-dgen"
+import { DgenServer } from "effect-dgen"
 import { StateSamples } from "effect-dgen/testing"
 import * as fs from "node:fs"
 import * as path from "node:path"
-import { stateVersionsSuite, toV2, toV3, V1, V2, V3 } from "../suites/server/stateVersions.ts"
+import { toV2, toV3, V1, V2, V3 } from "../suites/server/cart.ts"
 import { temporaryFolder } from "../support/temporary.ts"
-
-stateVersionsSuite("MemoryBackend", MemoryBackend.layer)
-stateVersionsSuite("SqliteBackend", SqliteBackend.layer({ filename: path.join(temporaryFolder(), "versions.db") }))
 
 const folder = path.join(import.meta.dirname, "../fixtures/cart")
 const messages = { Look: DgenServer.cast() }

@@ -1,10 +1,7 @@
 import { assert, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { Backend, MemoryBackend } from "effect-dgen"
-import { allBackend } from "../suites/backend/all.ts"
 import { bytes, point, within } from "../support/driver.ts"
-
-allBackend("MemoryBackend", MemoryBackend.layer)
 
 it.effect("MemoryBackend keeps of a value that is a piece of something longer that piece alone", () =>
   Effect.gen(function*() {

@@ -2,7 +2,7 @@
  * SQLite whose commits are durable within the turn of the event loop that writes them: for tests whose clock is set by hand,
  * and stands while anything else runs.
  */
-import { vi } from "vitest"
+import { afterAll, vi } from "vitest"
 import { Checkpointer } from "../../src/internal/sqlite/checkpointer.ts"
 import { SqliteFile } from "../../src/internal/sqlite/file.ts"
 
@@ -13,4 +13,5 @@ export const syncAtOnce = (): void => {
     done(null)
   })
   vi.spyOn(Checkpointer.prototype, "run").mockImplementation((_, told) => told(undefined))
+  afterAll(() => void vi.restoreAllMocks())
 }

@@ -1,7 +1,7 @@
 /** The server that the suites of hostile errors and of throwing observers run: it dies of what a test puts under a name. */
 import { Effect, Schema } from "effect"
-import { DgenServer } from "effect-dgen"
 import { hostileValues } from "../../support/hostileValues.ts"
+import * as DgenServer from "./hostable.ts"
 import { fast } from "./support.ts"
 
 const named = { payload: Schema.String }

@@ -3,7 +3,8 @@
  * `log` and `count` are two entries of its state, so that changes of one and of both can be told apart.
  */
 import { Deferred, Effect, Exit, Layer, Schema } from "effect"
-import { DgenServer, Transaction } from "effect-dgen"
+import { Transaction } from "effect-dgen"
+import * as DgenServer from "./hostable.ts"
 import { fast } from "./support.ts"
 
 export class Refused extends Schema.TaggedError<Refused>()("Refused", { item: Schema.String }) {}

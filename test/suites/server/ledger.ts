@@ -1,6 +1,7 @@
 /** The server that the suites run: it keeps a list of what it applied, so that a loss, a double or a swap shows. */
 import { Effect, Schema } from "effect"
-import { DgenServer, Transaction } from "effect-dgen"
+import { Transaction } from "effect-dgen"
+import * as DgenServer from "./hostable.ts"
 
 export class Refused extends Schema.TaggedError<Refused>()("Refused", { item: Schema.String }) {}
 

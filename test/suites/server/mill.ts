@@ -1,6 +1,7 @@
 /** The server that the suites of failures run: what a message does to its handler stands in the message. */
 import { Effect, Schema } from "effect"
-import { DgenServer, Transaction } from "effect-dgen"
+import { Transaction } from "effect-dgen"
+import * as DgenServer from "./hostable.ts"
 import { fast } from "./support.ts"
 
 export class Refused extends Schema.TaggedError<Refused>()("Refused", { item: Schema.String }) {}

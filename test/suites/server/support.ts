@@ -1,5 +1,5 @@
 /** What the suites of servers share: a tenant of its own for each test, other tenant layers, and looks into the store. */
-import { it } from "@effect/vitest"
+import { inject, it } from "@effect/vitest"
 import { Cause, type Context, Effect, Exit, Fiber, Layer, Logger, Schedule, type Scope } from "effect"
 import { Backend, BackendError, Tenant, Tuple } from "effect-dgen"
 import { ServerKeys } from "../../../src/internal/server/kept/layout.ts"
@@ -13,16 +13,30 @@ export type Needs = Tenant.Tenant | Backend.Backend | Scope.Scope
 /** A consumer that comes back at once. */
 export const fast = { restart: Schedule.forever }
 
+type Test<R> = (title: string, test: Effect.Effect<void, unknown, R>) => void
+
+/** Declares a test. */
+export interface Tests<R = Needs> extends Test<R> {
+  /** Declares a test of the full tier: `npm test` leaves it to `npm run test:all`. */
+  readonly slow: Test<R>
+  /** Declares a test that does not apply to hosted servers, for the given reason; with `when`, only if that is true. */
+  readonly startedOnly: (reason: string, when?: boolean) => Test<R>
+}
+
 /** Makes tests, each in a tenant of its own under `area`. */
-export const testsOf = (backend: Store, area: string) => {
+export const testsOf = (backend: Store, area: string): Tests => {
   let paths = 0
-  return (title: string, test: Effect.Effect<void, unknown, Needs>) =>
+  const tagged = (tags: Array<string>): Test<Needs> => (title, test) =>
     it.live(title, () =>
       test.pipe(
         Effect.scoped,
         Effect.provide(Tenant.layer([area, String(++paths)]).pipe(Layer.provideMerge(backend))),
         Effect.provide(Logger.layer([]))
-      ))
+      ), { tags })
+  return Object.assign(tagged([]), {
+    slow: tagged(["slow"]),
+    startedOnly: (_reason: string, when = true) => when && inject("hosted") ? () => {} : tagged([])
+  })
 }
 
 /** Another tenant layer on the tenant of the test, as another process has one. It lives as long as the test. */

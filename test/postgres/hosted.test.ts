@@ -1,4 +1,0 @@
-import { allServerHosted } from "../suites/hosting/servers.ts"
-import { layer } from "./support.ts"
-
-allServerHosted("PostgresBackend", layer)

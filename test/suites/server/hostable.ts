@@ -1,0 +1,38 @@
+/**
+ * `DgenServer` for the server suites, which run on both started and hosted servers.
+ *
+ * In a hosted project, `Service` makes every definition a hosted one, and its `start` runs a host and returns an inline
+ * client. Tests of what only `start` guarantees are declared with `startedOnly`.
+ */
+import { Effect, Exit, Layer, Scope } from "effect"
+import { DgenServer } from "effect-dgen"
+import { inject } from "vitest"
+
+export * from "effect-dgen/DgenServer"
+
+const hostedService = () => (name: string, definition: object) => {
+  const Base = (DgenServer.Service as any)()(name, { ...definition, hosted: true })
+  const { client, start } = Base
+  Base.client = (which: object = { tuid: [name] }) => client(which)
+  Base.start = (behaviour: unknown, options: any = {}) =>
+    Effect.gen(function*() {
+      const { consume, reset, tuid = [name], ...rest } = options
+      if (consume !== undefined && consume !== true || reset !== undefined && reset !== false) {
+        return yield* start(behaviour, options)
+      }
+      // the first state, which a host writes with the first message
+      yield* Effect.scoped(start(behaviour, { ...rest, tuid, consume: false }))
+      const scope = yield* Scope.fork(yield* Scope.Scope)
+      const layer = Base.hostLayer(behaviour, { ...rest, lockTimeout: rest.lockTimeout ?? "1 hour" })
+      const built = yield* Effect.exit(Layer.buildWithScope(Layer.fresh(layer), scope))
+      // a second consumer of one layer
+      if (Exit.isFailure(built)) {
+        return yield* start(behaviour, options)
+      }
+      const one: any = yield* Effect.provideContext(Base.hosted({ tuid }), built.value as any)
+      return { ...one, kill: () => one.kill, stop: () => Scope.close(scope, Exit.void) }
+    })
+  return Base
+}
+
+export const Service: typeof DgenServer.Service = inject("hosted") ? hostedService as any : DgenServer.Service

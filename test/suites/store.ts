@@ -1,0 +1,90 @@
+/** Gives each suite file an empty store of the kind that its vitest project names (see `vitest.config.ts`). */
+import { Context, Effect, Layer } from "effect"
+import { Backend, FoundationDbBackend, MemoryBackend, PostgresBackend, SqliteBackend, Tenant } from "effect-dgen"
+import { randomBytes } from "node:crypto"
+import * as path from "node:path"
+import { afterAll, inject, type ProvidedContext } from "vitest"
+import { make } from "../../src/internal/foundationdb/layer.ts"
+import { makeFake } from "../foundationdb/fake.ts"
+import { pretendPlatform } from "../support/platform.ts"
+import { temporaryFolder } from "../support/temporary.ts"
+import { under } from "../support/under.ts"
+import type { Store } from "./server/support.ts"
+
+declare module "vitest" {
+  interface ProvidedContext {
+    store: "memory" | "sqlite" | "sqlite-darwin" | "postgres" | "foundationdb-fake" | "foundationdb"
+    /** Whether the server suites run on hosted servers. */
+    hosted: boolean
+    /** The URL of the project's PostgreSQL server. */
+    postgresUrl: string
+    /** The file of the project's FoundationDB cluster. */
+    clusterFile: string
+  }
+}
+
+interface Opened {
+  readonly name: string
+  readonly backend: Store
+  /** How another process opens the store, where a suite needs that. */
+  readonly location?: string
+}
+
+const sqlite = (name: string): Opened => {
+  const filename = path.join(temporaryFolder(), "suite.db")
+  return { name, backend: SqliteBackend.layer({ filename }), location: filename }
+}
+
+/** `root` is unique to the suite file, which separates files that share a database server. */
+const stores: Record<ProvidedContext["store"], (root: string) => Opened> = {
+  memory: () => ({ name: "MemoryBackend", backend: MemoryBackend.layer }),
+  sqlite: () => sqlite("SqliteBackend"),
+  // on macOS the driver leaves syncing to SQLite
+  "sqlite-darwin": () => {
+    pretendPlatform("darwin")
+    return sqlite("SqliteBackend where SQLite syncs")
+  },
+  postgres: (schema) => {
+    const url = inject("postgresUrl")
+    afterAll(async () => {
+      const { Client } = await import("pg")
+      const client = new Client({ connectionString: url })
+      await client.connect()
+      await client.query(`DROP SCHEMA IF EXISTS ${schema} CASCADE`).finally(() => client.end())
+    })
+    return { name: "PostgresBackend", backend: PostgresBackend.layer({ url, schema }) }
+  },
+  "foundationdb-fake": () => {
+    const { fdb } = makeFake()
+    const settings = {
+      clusterFile: undefined,
+      connectLimitMillis: 1_000,
+      transactionLimitMillis: 1_000,
+      maxWatches: 100
+    }
+    return {
+      name: "FoundationDbBackend on a client in memory",
+      backend: Layer.effect(Backend.Backend, Effect.suspend(() => make(settings, () => Promise.resolve(fdb))))
+    }
+  },
+  foundationdb: (root) => {
+    const clusterFile = inject("clusterFile")
+    const cluster = FoundationDbBackend.layer({ clusterFile })
+    afterAll(() => Effect.runPromise(Effect.scoped(Effect.provide(Tenant.remove([root]), cluster))))
+    const rooted = Effect.map(Layer.build(cluster), (context) => under([root], Context.get(context, Backend.Backend)))
+    return {
+      name: "FoundationDbBackend",
+      backend: Layer.effect(Backend.Backend, rooted),
+      location: `foundationdb:${clusterFile}`
+    }
+  }
+}
+
+/** Declares the tests of a suite file. `name` says which store they run on, for the titles of `describe` blocks. */
+export const storeSuite = (
+  define: (name: string, backend: Store, shared: { readonly location: string; readonly root: string }) => void
+): void => {
+  const root = `test_${randomBytes(6).toString("hex")}`
+  const { backend, location = "", name } = stores[inject("store")](root)
+  define(inject("hosted") ? `hosted on ${name}` : name, backend, { location, root })
+}
