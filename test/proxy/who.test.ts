@@ -95,7 +95,8 @@ const add = (user: string, more: object = {}) => post("/tallies/add/one", { user
 
 const rpc = (user: string) =>
   post("/rpc", {
-    user,
+    // effect/rpc would join a header of the HTTP request with the procedure's header of the same name
+    user: "",
     headers: { "content-type": "application/ndjson" },
     body: `${
       JSON.stringify({
