@@ -18,7 +18,7 @@ import { show } from "./internal/data/show.ts"
 import { Calls, CallsOf } from "./internal/tenant/calls.ts"
 import { open } from "./internal/tenant/format.ts"
 import { LocalHostsOf } from "./internal/tenant/hosts.ts"
-import { processPrefix, userPrefix } from "./internal/tenant/layout.ts"
+import { isPathName, processPrefix, userPrefix } from "./internal/tenant/layout.ts"
 import { INSTANCE_BYTES } from "./internal/tenant/limits.ts"
 import { ListedOf } from "./internal/tenant/listed.ts"
 import { Presence, PresenceOf } from "./internal/tenant/presence.ts"
@@ -77,7 +77,7 @@ const refuse = (message: string): Effect.Effect<never, BackendError> =>
 const checkPath = (operation: string, path: ReadonlyArray<string>): Effect.Effect<void, BackendError> => {
   // `every` would pass over the holes of an array
   const ok = Array.isArray(path) && path.length > 0 &&
-    Array.from(path).every((name) => typeof name === "string" && name.length > 0 && name.isWellFormed())
+    Array.from(path).every(isPathName)
   if (!ok) {
     return refuse(`${operation}: the path must be one or more non-empty strings, such as ["my-app", "counters"]`)
   }

@@ -48,7 +48,7 @@ const rowsOf = (at: Place) =>
   Effect.gen(function*() {
     const rows: Array<readonly [string, string]> = []
     const prefix = yield* at.backend.directory.open(at.path)
-    yield* forEachPart(at.backend, prefix, undefined, (part) =>
+    yield* forEachPart(at.backend, prefix, {}, (part) =>
       Effect.sync(() => {
         for (const row of part) {
           rows.push([Buffer.from(row.key).toString("hex"), Buffer.from(row.value).toString("hex")])
@@ -57,7 +57,7 @@ const rowsOf = (at: Place) =>
     return rows
   })
 
-const quiet = { restart: false, progress: () => Effect.void }
+const quiet = { restart: false as const, progress: () => Effect.void }
 
 const messageOf = <A, R>(effect: Effect.Effect<A, { readonly message: string }, R>) =>
   Effect.map(Effect.flip(effect), (error) => error.message)
@@ -117,7 +117,7 @@ describe("copy", () => {
       const before = yield* rowsOf(to)
       assert.match(yield* messageOf(copy(from, to, quiet)), /to is not empty/)
       assert.deepStrictEqual(yield* rowsOf(to), before)
-      yield* copy(from, to, { ...quiet, restart: true })
+      yield* copy(from, to, { ...quiet, restart: { confirm: Effect.void } })
       assert.deepStrictEqual(yield* rowsOf(to), yield* rowsOf(from))
     }).pipe(Effect.scoped))
 
@@ -141,7 +141,7 @@ describe("copy", () => {
       const from = place(yield* build(SqliteBackend.layer({ filename })), "one name", "a")
       const to = place(yield* build(SqliteBackend.layer({ filename })), "another name", "a")
       yield* fill(from, 10)
-      assert.match(yield* messageOf(copy(from, to, { ...quiet, restart: true })), /one tenant of one store/)
+      assert.match(yield* messageOf(copy(from, to, { ...quiet, restart: { confirm: Effect.void } })), /overlap/)
       assert.strictEqual((yield* rowsOf(from)).length, 10)
     }).pipe(Effect.scoped))
 

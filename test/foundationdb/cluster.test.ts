@@ -181,7 +181,7 @@ onFoundationDb(
               Layer.fresh(Tenant.layer(["source"])).pipe(Layer.provide(Layer.succeed(Backend.Backend, memory)))
             )
           )
-          const options = { restart: false, progress: () => Effect.void }
+          const options = { restart: false as const, progress: () => Effect.void }
           const place = (backend: Backend.Backend["Service"], name: string) => ({ backend, path: [name], name })
           const into = yield* copy(place(memory, "source"), place(cluster, "copied"), options)
           assert.strictEqual(into.rows, 1_000)

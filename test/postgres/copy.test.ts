@@ -43,6 +43,47 @@ describe("effect-dgen on PostgreSQL", () => {
       assert.deepStrictEqual(kept, [...items, "new"])
     }), 60_000)
 
+  it.live(
+    "copy recognises one PostgreSQL schema under another URL, and tells two schemas apart",
+    () =>
+      Effect.gen(function*() {
+        const inSchema = (schema: string) =>
+          Effect.provide(
+            Layer.provide(Tenant.layer(["app", "old"]), PostgresBackend.layer({ url: server.url, schema }))
+          )
+        for (const schema of ["effect_dgen", "other"]) {
+          yield* inSchema(schema)(Tenant.transact(Transaction.set([schema], Uint8Array.of(1))))
+        }
+        const copyTo = (url: string, tenant: string) =>
+          run(
+            [
+              "copy",
+              "--from",
+              server.url,
+              "--to",
+              url,
+              "--tenant",
+              "app/old",
+              "--to-tenant",
+              tenant,
+              "--restart",
+              "--yes"
+            ],
+            silent
+          )
+        const alias = server.url.replace("postgres:", "postgresql:").replace("127.0.0.1", "localhost")
+        for (const tenant of ["app", "app/old", "app/old/below"]) {
+          assert.include((yield* Effect.flip(copyTo(`${alias}?schema=effect_dgen`, tenant))).message, "overlap")
+        }
+        yield* copyTo(`${alias}?schema=other`, "app/old")
+        for (const schema of ["effect_dgen", "other"]) {
+          const rows = yield* inSchema(schema)(Tenant.transact(Transaction.getRange([])))
+          assert.deepStrictEqual(rows.map(({ key }) => key), [["effect_dgen"]])
+        }
+      }),
+    60_000
+  )
+
   it.effect("prints the statements that make a store", () =>
     Effect.gen(function*() {
       assert.strictEqual(yield* run(["sql", "--schema", "mine"], silent), PostgresBackend.sql("mine"))

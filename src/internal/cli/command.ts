@@ -23,7 +23,7 @@ export { UsageError } from "./errors.ts"
 
 export const USAGE = `effect-dgen COMMAND --store STORE --tenant PATH [--json]
 effect-dgen COMMAND --help
-effect-dgen copy --from STORE --to STORE --tenant PATH [--to-tenant PATH] [--restart] [--quiet]
+effect-dgen copy --from STORE --to STORE --tenant PATH [--to-tenant PATH] [--restart [--yes]] [--quiet]
 effect-dgen sql [--schema NAME]
 
 look at       tenants, stats, servers, server, queue, dead, timers, keys, jobs, job, schedules, check, dashboard

@@ -1,24 +1,28 @@
 /**
  * Copies a tenant from one store into another, byte for byte under the other's prefix.
  *
- * 1. The rows of the source are never written. It is counted first; when all is copied, both are read, and their counts
- *    and sums must be the same: whoever wrote meanwhile, on either side, makes the copy fail.
- * 2. Each part of the copy is one commit together with a record of how far it has come, so a copy that was broken off
- *    goes on from there. The record names the source, and goes away with the verification. A part reads the record for
- *    conflict: one whose answer was lost, and which arrives when the target is in use already, writes nothing.
- * 3. A target that holds anything else is not touched, and nothing is deleted that could be the source itself.
+ * 1. The source's checksum is taken first. After the copy, both the source and the target must have that checksum, so a
+ *    concurrent write on either side makes the copy fail.
+ * 2. Each part is committed together with a checkpoint, from which an interrupted copy resumes if neither side has
+ *    changed. Verification removes the checkpoint. Every commit has a read conflict on it, so a commit whose reply was
+ *    lost, and which arrives after its retry, writes nothing.
+ * 3. A target with other contents is cleared only on request, after confirmation and after every check. Only its own
+ *    keys are cleared: tenants below its path have other prefixes.
  * 4. Versionstamps are copied as they are. So the target's later commits must have greater ones than the source ever
  *    gave, or new messages would come before old ones: the target is advanced, or the copy refused.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
-import type { Backend, CommitRequest, Mutation } from "../../Backend.ts"
-import { type BackendError, BackendError as StoreError, InvalidArgument } from "../../BackendError.ts"
+import { randomBytes } from "node:crypto"
+import type { Backend, Mutation } from "../../Backend.ts"
+import type { BackendError } from "../../BackendError.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Keys from "../data/keys.ts"
-import { copyKey, processesPrefix } from "../tenant/layout.ts"
-import { forEachPart, inTransaction, isEmpty, type Sum, sum } from "./rows.ts"
+import { copyKey, processPrefix } from "../tenant/layout.ts"
+import { INSTANCE_BYTES } from "../tenant/limits.ts"
+import { TryRequest } from "../transactions/request.ts"
+import { contents, forEachPart, inTransaction, isEmpty, type Sum, sum } from "./rows.ts"
 
 /** A tenant in a store; `name` is what messages call it. */
 export interface Place {
@@ -41,28 +45,117 @@ export class CopyFailed extends Schema.TaggedError<CopyFailed>("effect-dgen/Copy
   message: Schema.String
 }) {}
 
-const Record = Schema.fromJsonString(Schema.Struct({
+/** A tenant that exists. */
+interface Opened extends Place {
+  readonly prefix: Uint8Array
+}
+
+type Failure = BackendError | CopyFailed
+
+/** The source's name and checksum, and the last key that was copied, in hexadecimal. */
+const Checkpoint = Schema.fromJsonString(Schema.Struct({
   from: Schema.String,
-  rows: Schema.Int,
-  bytes: Schema.Int,
+  checksum: Schema.String,
   lastKey: Schema.String
 }))
-type Record = typeof Record.Type
+type Checkpoint = typeof Checkpoint.Type
+
+const RESTART = "use --restart to delete the target's contents and start again"
 
 const failed = (message: string) => Effect.fail(new CopyFailed({ message }))
 
-const readRecord = (to: Backend["Service"], prefix: Uint8Array): Effect.Effect<Record | undefined, BackendError> =>
-  Effect.flatMap(inTransaction(to, (driver) => driver.get(copyKey(prefix))), (value) => {
-    if (value === undefined) return Effect.undefined
-    const record = Schema.decodeResult(Record)(Buffer.from(value).toString())
-    return Result.isSuccess(record)
-      ? Effect.succeed(record.success)
-      : Effect.fail(
-        new StoreError({
-          reason: new InvalidArgument({ message: "the record of an earlier copy cannot be read: begin with --restart" })
-        })
-      )
-  })
+const open = (place: Place): Effect.Effect<Opened, BackendError> =>
+  Effect.map(place.backend.directory.open(place.path), (prefix) => ({ ...place, prefix }))
+
+/** Opens a tenant without creating it. */
+const find = (place: Place): Effect.Effect<Opened | undefined, BackendError> =>
+  Effect.flatMap(
+    place.backend.directory.exists?.(place.path) ?? Effect.succeed(true),
+    (exists) => exists ? open(place) : Effect.undefined
+  )
+
+const get = ({ backend }: Place, key: Uint8Array) => inTransaction(backend, (driver) => driver.get(key))
+
+/** See (2) for the read conflict. */
+const commit = (
+  { backend }: Place,
+  mutations: ReadonlyArray<Mutation>,
+  conflict: Uint8Array
+): Effect.Effect<void, BackendError> => {
+  const request = new TryRequest(mutations, [Keys.single(conflict)], [])
+  return Effect.asVoid(inTransaction(backend, (driver) => driver.commit(request, () => {})))
+}
+
+/** Opens the source, and fails unless it is a complete tenant with contents. Creates nothing. */
+export const openSource = Effect.fnUntraced(function*(from: Place): Effect.fn.Return<Opened, Failure> {
+  const source = yield* find(from)
+  if (source === undefined || (yield* isEmpty(source.backend, source.prefix))) {
+    return yield* failed(`${from.name} holds nothing: check the store and the path with \`effect-dgen tenants\``)
+  }
+  if ((yield* get(source, copyKey(source.prefix))) !== undefined) {
+    return yield* failed(`${from.name} is an unfinished copy: finish that copy first, or copy its source`)
+  }
+  return source
+})
+
+/**
+ * Whether both are in one store and one path starts with the other. A store has many spellings (links, host aliases,
+ * poolers), so it is identified by writing a random key through one connection and reading it through the other. The key
+ * is a process's, which is not part of a tenant's contents and is cleaned up if this process crashes.
+ */
+const overlaps = Effect.fnUntraced(function*(source: Opened, to: Place): Effect.fn.Return<boolean, BackendError> {
+  if (source.path.slice(0, to.path.length).some((name, at) => name !== to.path[at])) return false
+  const twin = yield* find({ ...to, path: source.path })
+  if (twin === undefined || !Tuple.equalsBytes(twin.prefix, source.prefix)) return false
+  const key = processPrefix(twin.prefix, randomBytes(INSTANCE_BYTES))
+  return yield* Effect.ensuring(
+    Effect.andThen(
+      commit(twin, [{ op: "set", key, value: Uint8Array.of(1) }], key),
+      Effect.map(get(source, key), (value) => value !== undefined)
+    ),
+    Effect.ignore(commit(twin, [{ op: "clear", key }], key))
+  )
+})
+
+/** What the target holds: nothing, an unfinished copy, or other contents. */
+const inspectTarget = Effect.fnUntraced(
+  function*(to: Place): Effect.fn.Return<"empty" | "occupied" | Checkpoint, BackendError> {
+    const target = yield* find(to)
+    if (target === undefined) return "empty"
+    const stored = yield* get(target, copyKey(target.prefix))
+    if (stored === undefined) return (yield* isEmpty(target.backend, target.prefix)) ? "empty" : "occupied"
+    return Result.getOrElse(Schema.decodeResult(Checkpoint)(Buffer.from(stored).toString()), () => "occupied" as const)
+  }
+)
+
+/** How far a copy has come. `lastKey` has no tenant prefix. */
+interface Position {
+  readonly rows: number
+  readonly bytes: number
+  readonly lastKey: Uint8Array | undefined
+}
+
+const START: Position = { rows: 0, bytes: 0, lastKey: undefined }
+
+/** Where to resume. Fails unless the target holds exactly the first rows of this same source (2). */
+const resume = Effect.fnUntraced(function*(
+  source: Opened,
+  target: Opened,
+  checkpoint: Checkpoint,
+  expected: Sum
+): Effect.fn.Return<Position, Failure> {
+  const refuse = (reason: string) =>
+    failed(
+      `${target.name} holds an unfinished copy of ${checkpoint.from} that cannot be resumed, ${reason}: ${RESTART}`
+    )
+  if (checkpoint.from !== source.name) return yield* refuse(`because the source is now ${source.name}`)
+  if (checkpoint.checksum !== expected.checksum) return yield* refuse("because the source's contents have changed")
+  const lastKey = new Uint8Array(Buffer.from(checkpoint.lastKey, "hex"))
+  const copied = yield* sum(target.backend, target.prefix, () => Effect.void)
+  const original = yield* sum(source.backend, source.prefix, () => Effect.void, lastKey)
+  if (copied.checksum !== original.checksum) return yield* refuse("because the target has been written to since")
+  return { ...copied, lastKey }
+})
 
 /** See (4). */
 const advance = (from: Place, to: Place): Effect.Effect<void, BackendError | CopyFailed> =>
@@ -78,131 +171,80 @@ const advance = (from: Place, to: Place): Effect.Effect<void, BackendError | Cop
     )
   })
 
-/** Whether two ways lead to one tenant: what is written through one is read through the other (3). */
-const isSameTenant = (
-  from: Place,
-  to: Place,
-  prefixes: { readonly from: Uint8Array; readonly to: Uint8Array }
-): Effect.Effect<boolean, BackendError> =>
-  Effect.suspend(() => {
-    if (!Tuple.equalsBytes(prefixes.from, prefixes.to)) return Effect.succeed(false)
-    const mark = globalThis.crypto.getRandomValues(new Uint8Array(16))
-    const key = Keys.concat(processesPrefix(prefixes.to), mark)
-    const write = (mutation: Mutation) =>
-      inTransaction(to.backend, (driver) => driver.commit(commitOf([mutation], [key], key), () => {}))
-    return Effect.andThen(
-      write({ op: "set", key, value: mark }),
-      Effect.ensuring(
-        Effect.map(inTransaction(from.backend, (driver) => driver.get(key)), (value) => value !== undefined),
-        Effect.ignore(write({ op: "clear", key }))
-      )
-    )
-  })
+/** See (3). */
+const clear = (target: Opened): Effect.Effect<void, BackendError> => {
+  const key = copyKey(target.prefix)
+  const ranges = contents(target.prefix).map((range): Mutation => ({ op: "clearRange", ...range }))
+  return commit(target, [...ranges, { op: "clear", key }], key)
+}
 
-/** One of which no answer came is sent again: by the conflict, the first one cannot arrive after the second (2). */
-const commitOf = (
-  mutations: ReadonlyArray<Mutation>,
-  keys: ReadonlyArray<Uint8Array>,
-  conflict: Uint8Array
-): CommitRequest => ({
-  mutations,
-  readConflicts: [Keys.single(conflict)],
-  writeConflicts: keys.map(Keys.single),
-  watches: []
-})
-
-/** The target as the copy finds it: how far an earlier one came. */
-const begin = (
-  from: Place,
-  to: Place,
-  source: Uint8Array,
-  restart: boolean
-): Effect.Effect<{ readonly prefix: Uint8Array; readonly done: Record | undefined }, BackendError | CopyFailed> =>
-  Effect.gen(function*() {
-    let prefix = yield* to.backend.directory.open(to.path)
-    if (yield* isSameTenant(from, to, { from: source, to: prefix })) {
-      return yield* failed(`${from.name} and ${to.name} are one tenant of one store`)
-    }
-    if (restart) {
-      yield* to.backend.directory.remove(to.path)
-      prefix = yield* to.backend.directory.open(to.path)
-    }
-    const done = yield* readRecord(to.backend, prefix)
-    if (done !== undefined && done.from !== from.name) {
-      return yield* failed(
-        `${to.name} holds an unfinished copy of ${done.from}, not of ${from.name}: finish that one, or begin with --restart`
-      )
-    }
-    if (done === undefined && !(yield* isEmpty(to.backend, prefix))) {
-      return yield* failed(`${to.name} is not empty: choose another path, or delete it and begin with --restart`)
-    }
-    return { prefix, done }
-  })
-
-/** Writes the parts that are missing, each with the record (2). */
+/** Writes the parts that are missing, each with the checkpoint (2). */
 const write = (
-  from: Place,
-  to: Place,
-  prefixes: { readonly from: Uint8Array; readonly to: Uint8Array },
-  done: Record | undefined,
+  source: Opened,
+  target: Opened,
+  { checksum }: Sum,
+  start: Position,
   progress: (rows: number, bytes: number) => Effect.Effect<void>
 ): Effect.Effect<void, BackendError> =>
   Effect.suspend(() => {
-    let rows = done?.rows ?? 0
-    let bytes = done?.bytes ?? 0
-    const after = done === undefined ? undefined : new Uint8Array(Buffer.from(done.lastKey, "hex"))
-    return forEachPart(from.backend, prefixes.from, after, (part) => {
+    let { bytes, rows } = start
+    const key = copyKey(target.prefix)
+    return forEachPart(source.backend, source.prefix, { after: start.lastKey }, (part) => {
       rows += part.length
       for (const row of part) bytes += row.key.length + row.value.length
-      const lastKey = Buffer.from(part[part.length - 1]!.key).toString("hex")
-      const record = Buffer.from(Schema.encodeSync(Record)({ from: from.name, rows, bytes, lastKey }))
-      const mutations = part.map((row): Mutation & { readonly op: "set" } => ({
+      const lastKey = Keys.toHex(part[part.length - 1]!.key)
+      const checkpoint = Buffer.from(Schema.encodeSync(Checkpoint)({ from: source.name, checksum, lastKey }))
+      const mutations = part.map((row): Mutation => ({
         op: "set",
-        key: Keys.concat(prefixes.to, row.key),
+        key: Keys.concat(target.prefix, row.key),
         value: row.value
       }))
-      const recordKey = copyKey(prefixes.to)
-      mutations.push({ op: "set", key: recordKey, value: new Uint8Array(record) })
-      const request = commitOf(mutations, mutations.map((mutation) => mutation.key), recordKey)
-      return Effect.andThen(
-        inTransaction(to.backend, (driver) => driver.commit(request, () => {})),
-        Effect.suspend(() => progress(rows, bytes))
-      )
+      mutations.push({ op: "set", key, value: new Uint8Array(checkpoint) })
+      return Effect.andThen(commit(target, mutations, key), () => progress(rows, bytes))
     })
   })
 
-const finish = (to: Place, prefix: Uint8Array): Effect.Effect<void, BackendError> => {
-  const key = copyKey(prefix)
-  const request = commitOf([{ op: "clear", key }], [key], key)
-  return Effect.asVoid(inTransaction(to.backend, (driver) => driver.commit(request, () => {})))
-}
-
-/** Copies, verifies, and gives what was copied. */
-export const copy = (
+/** Copies, verifies, and gives what was copied. With `restart`, `confirm` runs before a target's contents are deleted. */
+export const copy = Effect.fnUntraced(function*<E = never>(
   from: Place,
   to: Place,
-  options: {
-    readonly restart: boolean
+  { progress, restart }: {
+    readonly restart: false | { readonly confirm: Effect.Effect<void, E> }
     readonly progress: (progress: Progress) => Effect.Effect<void>
   }
-): Effect.Effect<Sum, BackendError | CopyFailed> =>
-  Effect.gen(function*() {
-    const source = yield* from.backend.directory.open(from.path)
-    const told = (phase: Progress["phase"], totalRows: number | undefined) => (rows: number, bytes: number) =>
-      options.progress({ phase, rows, bytes, totalRows })
-    const { rows } = yield* sum(from.backend, source, told("counting", undefined))
-    if (rows === 0) return yield* failed(`${from.name} holds nothing: check the store and the path`)
-    const { done, prefix } = yield* begin(from, to, source, options.restart)
-    yield* advance(from, to)
-    yield* write(from, to, { from: source, to: prefix }, done, told("copying", rows))
-    const wanted = yield* sum(from.backend, source, told("reading", rows))
-    const got = yield* sum(to.backend, prefix, told("verifying", rows))
-    if (got.rows !== wanted.rows || got.checksum !== wanted.checksum) {
-      return yield* failed(
-        `${to.name} has ${got.rows} rows with checksum ${got.checksum}, ${from.name} has ${wanted.rows} with ` +
-          `${wanted.checksum}: something wrote to one of them meanwhile. Stop it, and begin with --restart`
-      )
-    }
-    yield* finish(to, prefix)
-    return got
-  })
+): Effect.fn.Return<Sum, Failure | E> {
+  const source = yield* openSource(from)
+  if (yield* overlaps(source, to)) {
+    return yield* failed(
+      `${from.name} and ${to.name} overlap: they are in one store, and one path starts with the other. ` +
+        "Choose another --to or --to-tenant"
+    )
+  }
+  const found = yield* inspectTarget(to)
+  const mustClear = restart !== false && found !== "empty"
+  if (mustClear) yield* restart.confirm
+  else if (found === "occupied") return yield* failed(`${to.name} is not empty: choose another path, or ${RESTART}`)
+
+  const report = (phase: Progress["phase"], totalRows: number | undefined) => (rows: number, bytes: number) =>
+    progress({ phase, rows, bytes, totalRows })
+  const expected = yield* sum(source.backend, source.prefix, report("counting", undefined))
+  // The source may have been emptied while the confirmation was pending.
+  if (expected.rows === 0) return yield* failed(`${from.name} was emptied during the copy: stop what uses it`)
+  yield* advance(from, to)
+  const target = yield* open(to)
+  if (mustClear) yield* clear(target)
+  const start = mustClear || typeof found === "string" ? START : yield* resume(source, target, found, expected)
+  yield* write(source, target, expected, start, report("copying", expected.rows))
+
+  for (const [side, phase] of [[source, "reading"], [target, "verifying"]] as const) {
+    const actual = yield* sum(side.backend, side.prefix, report(phase, expected.rows))
+    if (actual.checksum === expected.checksum) continue
+    return yield* failed(
+      `${side.name} has ${actual.rows} rows with checksum ${actual.checksum}, but the source had ${expected.rows} with ` +
+        `${expected.checksum} before the copy: something wrote to one of them meanwhile. Stop it, and ${RESTART}`
+    )
+  }
+  const key = copyKey(target.prefix)
+  yield* commit(target, [{ op: "clear", key }], key)
+  return expected
+})

@@ -4,9 +4,9 @@ import * as Effect from "effect/Effect"
 import type { BackendError } from "../../BackendError.ts"
 import * as PostgresBackend from "../../PostgresBackend.ts"
 import * as Arguments from "./arguments.ts"
-import { copy } from "./copy.ts"
+import { copy, openSource } from "./copy.ts"
 import { usage } from "./errors.ts"
-import { OutputOf, progress, say, write, writeJson } from "./output.ts"
+import { confirm, OutputOf, progress, say, write, writeJson } from "./output.ts"
 import * as Progress from "./progress.ts"
 import { build, chosenStore, pathOf, type Store, storeOf } from "./stores.ts"
 import { vacuum } from "./vacuum.ts"
@@ -18,7 +18,11 @@ const copyCommand = Command.make(
     to: Arguments.text("to", "STORE", "where it is to be"),
     tenant: Arguments.text("tenant", "PATH", "the tenant"),
     toTenant: Arguments.text("to-tenant", "PATH", "its path in the target, if it is another one"),
-    restart: Arguments.flag("restart", "deletes what the target holds under its path and begins anew"),
+    restart: Arguments.flag(
+      "restart",
+      "delete the target tenant's contents first; tenants below its path are not changed"
+    ),
+    yes: Arguments.yes,
     quiet: Arguments.flag("quiet", "shows no progress")
   },
   (options) =>
@@ -33,15 +37,15 @@ const copyCommand = Command.make(
           build(store),
           (backend) => ({ backend, path: names, name: `${store.name} ${JSON.stringify(names)}` })
         )
-      const source = yield* placeOf(from, path)
+      // Checked first, because opening the target store creates it.
+      const source = yield* Effect.flatMap(placeOf(from, path), openSource)
       const target = yield* placeOf(to, toPath)
-      if (source.name === target.name) return yield* usage("--from and --to are one tenant of one store")
-      const { err } = yield* OutputOf
-      const shown = Progress.make(options.quiet ? { write: () => {} } : err)
-      const sum = yield* Effect.ensuring(
-        copy(source, target, { restart: options.restart, progress: shown.show }),
-        shown.end
-      )
+      const output = yield* OutputOf
+      const question = `Permanently delete all servers, jobs and keys of ${target.name}?`
+      const restart = options.restart &&
+        { confirm: Effect.provideService(confirm(question, options.yes), OutputOf, output) }
+      const shown = Progress.make(options.quiet ? { write: () => {} } : output.err)
+      const sum = yield* Effect.ensuring(copy(source, target, { restart, progress: shown.show }), shown.end)
       yield* write(`copied and verified ${sum.rows} rows, ${sum.bytes} bytes, sha256 ${sum.checksum}\n`)
     }))
 ).pipe(

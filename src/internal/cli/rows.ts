@@ -37,7 +37,7 @@ export const inTransaction = <A>(
   )
 
 /** The ranges of a tenant that are its contents, in order (1). */
-const contents = (prefix: Uint8Array): ReadonlyArray<KeyRange> => {
+export const contents = (prefix: Uint8Array): ReadonlyArray<KeyRange> => {
   const record = copyKey(prefix)
   const processes = processesPrefix(prefix)
   return [
@@ -65,25 +65,25 @@ const cut = (rows: ReadonlyArray<KeyValue>): ReadonlyArray<KeyValue> => {
   return at === -1 ? rows : rows.slice(0, Math.max(1, at))
 }
 
-/** Gives all rows behind `after`, a key without the prefix, to `use`, part by part; their keys have no prefix. */
+/** Gives the rows behind `after`, up to and including `upTo`, to `use`, part by part. All keys are without the prefix. */
 export const forEachPart = <E>(
   backend: Backend["Service"],
   prefix: Uint8Array,
-  after: Uint8Array | undefined,
+  { after, upTo }: { readonly after?: Uint8Array | undefined; readonly upTo?: Uint8Array | undefined },
   use: (rows: ReadonlyArray<KeyValue>) => Effect.Effect<void, E>
 ): Effect.Effect<void, E | BackendError> =>
   Effect.gen(function*() {
     let limit = FIRST_PART_ROWS
-    const start = after === undefined ? undefined : Keys.next(Keys.concat(prefix, after))
+    const [start, stop] = [after, upTo].map((key) => key && Keys.next(Keys.concat(prefix, key)))
     for (const range of contents(prefix)) {
-      if (start !== undefined && Tuple.compareBytes(start, range.end) >= 0) continue
+      const end = stop !== undefined && Tuple.compareBytes(stop, range.end) < 0 ? stop : range.end
       let begin = start !== undefined && Tuple.compareBytes(start, range.begin) > 0 ? start : range.begin
-      for (;;) {
+      while (Tuple.compareBytes(begin, end) < 0) {
         const from = begin
         const wanted = limit
         const found = yield* inTransaction(
           backend,
-          (driver) => driver.getRange(from, range.end, { limit: wanted, reverse: false })
+          (driver) => driver.getRange(from, end, { limit: wanted, reverse: false })
         )
         const rows = cut(found)
         if (rows.length === 0) break
@@ -109,17 +109,18 @@ const length = (value: Uint8Array): Uint8Array => {
   return bytes
 }
 
-/** Reads all rows of a tenant; `progress` is told after each part. */
+/** Reads all rows of a tenant, or those up to a key; `progress` is told after each part. */
 export const sum = (
   backend: Backend["Service"],
   prefix: Uint8Array,
-  progress: (rows: number, bytes: number) => Effect.Effect<void>
+  progress: (rows: number, bytes: number) => Effect.Effect<void>,
+  upTo?: Uint8Array
 ): Effect.Effect<Sum, BackendError> =>
   Effect.suspend(() => {
     const hash = createHash("sha256")
     let rows = 0
     let bytes = 0
-    const all = forEachPart(backend, prefix, undefined, (part) => {
+    const all = forEachPart(backend, prefix, { upTo }, (part) => {
       for (const row of part) {
         // lengths, so that no two different sequences of rows look alike
         hash.update(length(row.key)).update(row.key).update(length(row.value)).update(row.value)

@@ -15,6 +15,7 @@ import * as Inspect from "../../Inspect.ts"
 import * as PostgresBackend from "../../PostgresBackend.ts"
 import * as SqliteBackend from "../../SqliteBackend.ts"
 import * as Tenant from "../../Tenant.ts"
+import { isPathName } from "../tenant/layout.ts"
 import { NotFound, usage, type UsageError } from "./errors.ts"
 
 /** Where a store and a tenant can be named instead of in the arguments. */
@@ -79,7 +80,7 @@ export const pathOf = (option: string, text: string): Effect.Effect<ReadonlyArra
       return usage(`--${option}: ${text} is no JSON array`)
     }
   }
-  return Array.isArray(names) && names.length > 0 && names.every((name) => typeof name === "string" && name !== "")
+  return Array.isArray(names) && names.length > 0 && names.every(isPathName)
     ? Effect.succeed(names)
     : usage(`--${option} must be one or more names, such as my-app/counters`)
 }

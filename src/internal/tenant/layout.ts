@@ -41,3 +41,7 @@ export const copyKey = (tenant: Uint8Array): Uint8Array => Tuple.pack(["copy"], 
 
 /** Where the tenant's format stands. */
 export const formatKey = (tenant: Uint8Array): Uint8Array => Tuple.pack(["format"], libraryPrefix(tenant))
+
+/** Whether a value can be a name in a tenant's path. UTF-8 would turn all lone surrogates into one character. */
+export const isPathName = (name: unknown): name is string =>
+  typeof name === "string" && name !== "" && name.isWellFormed()

@@ -1,0 +1,149 @@
+/** What `effect-dgen copy` may delete, and what it may report as verified. */
+import { assert, describe, it } from "@effect/vitest"
+import { Context, Effect, Layer, Stream } from "effect"
+import { Backend, Inspect, SqliteBackend, Tenant, Transaction } from "effect-dgen"
+import * as fs from "node:fs"
+import * as path from "node:path"
+import { Readable } from "node:stream"
+import { runTo } from "../../src/internal/cli/command.ts"
+import { copy, type Progress } from "../../src/internal/cli/copy.ts"
+import { temporaryFolder } from "../support/temporary.ts"
+
+const folder = temporaryFolder()
+let files = 0
+
+/** A new SQLite store whose tenants hold one row each, named after the tenant. */
+const storeWith = Effect.fnUntraced(function*(...tenants: ReadonlyArray<string>) {
+  const filename = path.join(folder, `${++files}.db`)
+  const backend = Context.get(yield* Layer.build(SqliteBackend.layer({ filename })), Backend.Backend)
+  const provided = Effect.provideService(Backend.Backend, backend)
+  const transact = <A>(tenant: string, effect: Effect.Effect<A, never, Transaction.Transaction>) =>
+    Tenant.transact(effect).pipe(Effect.provide(Tenant.layer(tenant.split("/"))), provided, Effect.orDie)
+  const put = (tenant: string, key: string) => transact(tenant, Transaction.set([key], Uint8Array.of(1)))
+  /** The keys of every tenant. */
+  const contents = Effect.gen(function*() {
+    const found: Record<string, unknown> = {}
+    for (const names of yield* provided(Stream.runCollect(Inspect.tenants()))) {
+      const tenant = names.join("/")
+      found[tenant] = (yield* transact(tenant, Transaction.getRange([]))).map(({ key }) => key[0])
+    }
+    return found
+  })
+  for (const tenant of tenants) yield* put(tenant, tenant)
+  const at = (tenant: string) => ({ backend, path: tenant.split("/"), name: tenant })
+  return { filename, url: `sqlite:${filename}`, transact, put, contents, at }
+})
+
+/** Runs the command. `answer` is typed at the prompt; without it there is no terminal. */
+const command = (from: string, to: string, options: string, answer?: string) => {
+  const silent = { write: () => {} }
+  const input = answer === undefined ? undefined : Readable.from([`${answer}\n`])
+  return runTo(["copy", "--from", from, "--to", to, ...options.split(" ")], { out: silent, err: silent, input })
+}
+
+const failureOf = <A, R>(effect: Effect.Effect<A, { readonly message: string }, R>) =>
+  Effect.map(Effect.flip(effect), (error) => error.message)
+
+/** Options that run an effect once, after the first part is written. */
+const afterFirstPart = (effect: Effect.Effect<unknown>) => {
+  let isFirst = true
+  const progress = ({ phase }: Progress) => {
+    if (phase !== "copying" || !isFirst) return Effect.void
+    isFirst = false
+    return Effect.asVoid(effect)
+  }
+  return { restart: false as const, progress }
+}
+
+const plain = { restart: false as const, progress: () => Effect.void }
+
+describe("effect-dgen copy", () => {
+  it.live("copy refuses a source and a target that overlap, under every spelling of the store", () =>
+    Effect.gen(function*() {
+      const store = yield* storeWith("app/old", "app/other")
+      const before = yield* store.contents
+      const [symlink, hardLink] = [path.join(folder, "symlink.db"), path.join(folder, "hard.db")]
+      fs.symlinkSync(store.filename, symlink)
+      fs.linkSync(store.filename, hardLink)
+      for (const spelling of [store.filename, path.relative(".", store.filename), symlink, hardLink]) {
+        for (const target of ["app", "app/old", "[\"app\",\"old\"]", "app/old/below"]) {
+          const options = `--tenant app/old --to-tenant ${target} --restart`
+          assert.match(yield* failureOf(command(store.url, `sqlite:${spelling}`, options, "yes")), /overlap/)
+          assert.deepStrictEqual(yield* store.contents, before)
+        }
+      }
+      yield* command(store.url, store.url, "--tenant app/old --to-tenant app/older")
+      assert.deepStrictEqual(yield* store.contents, { ...before, "app/older": ["app/old"] })
+    }))
+
+  it.live("copy --restart clears the named target and no tenant below or beside it", () =>
+    Effect.gen(function*() {
+      const [from, to] = [yield* storeWith("app/old"), yield* storeWith("app/old", "app", "app\0", "apps")]
+      const before = yield* to.contents
+      yield* command(from.url, to.url, "--tenant app/old --to-tenant app --restart", "yes")
+      assert.deepStrictEqual(yield* to.contents, { ...before, app: ["app/old"] })
+    }))
+
+  it.live("copy --restart deletes nothing without confirmation", () =>
+    Effect.gen(function*() {
+      const [from, to] = [yield* storeWith("new"), yield* storeWith("app")]
+      const options = "--tenant new --to-tenant app --restart"
+      for (const answer of [undefined, "", "no"]) {
+        assert.strictEqual((yield* Effect.flip(command(from.url, to.url, options, answer)))._tag, "Refused")
+      }
+      assert.match(yield* failureOf(command(from.url, to.url, "--tenant new --to-tenant app --yes")), /not empty/)
+      assert.deepStrictEqual(yield* to.contents, { app: ["app"] })
+      yield* command(from.url, to.url, `${options} --yes`)
+      assert.deepStrictEqual(yield* to.contents, { app: ["new"] })
+    }))
+
+  it.live("copy of a missing, empty or misspelt source fails and creates nothing", () =>
+    Effect.gen(function*() {
+      const from = yield* storeWith("app/child")
+      yield* from.transact("empty", Effect.void)
+      const before = yield* from.contents
+      const target = path.join(folder, "never.db")
+      for (const tenant of ["missing", "app", "empty", "[\"\\ud800\"]"]) {
+        yield* Effect.flip(command(from.url, `sqlite:${target}`, `--tenant ${tenant} --restart`, "yes"))
+        assert.deepStrictEqual(yield* from.contents, before)
+        assert.isFalse(fs.existsSync(target))
+      }
+    }))
+
+  it.live("copy verifies the target against what the source held before the copy", () =>
+    Effect.gen(function*() {
+      const [from, to] = [yield* storeWith("app"), yield* storeWith()]
+      const empty = Effect.forEach([from, to], (store) => store.transact("app", Transaction.clearRange([])))
+      assert.match(yield* failureOf(copy(from.at("app"), to.at("app"), afterFirstPart(empty))), /something wrote/)
+    }))
+
+  it.live("copy does not resume after its source was changed or replaced, or its target was used", () =>
+    Effect.gen(function*() {
+      for (const changed of ["source", "target"]) {
+        const [from, to] = [yield* storeWith("app"), yield* storeWith()]
+        yield* Effect.exit(copy(from.at("app"), to.at("app"), afterFirstPart(Effect.interrupt)))
+        yield* (changed === "source" ? from : to).put("app", "later")
+        const before = yield* to.contents
+        assert.match(yield* failureOf(copy(from.at("app"), to.at("app"), plain)), /cannot be resumed/)
+        assert.deepStrictEqual(yield* to.contents, before)
+      }
+    }))
+
+  it.live("copy refuses a source that is itself an unfinished copy", () =>
+    Effect.gen(function*() {
+      const store = yield* storeWith("first")
+      yield* Effect.exit(copy(store.at("first"), store.at("second"), afterFirstPart(Effect.interrupt)))
+      assert.match(yield* failureOf(copy(store.at("second"), store.at("third"), plain)), /unfinished copy/)
+    }))
+
+  it.live("copy --restart keeps a target whose versions are behind those of the source", () =>
+    Effect.gen(function*() {
+      const [from, to] = [yield* storeWith("app"), yield* storeWith("app")]
+      yield* from.at("app").backend.advance!(1_000_000_000_000n)
+      yield* from.put("app", "later")
+      const behind = { ...to.at("app"), backend: { ...to.at("app").backend, advance: undefined } }
+      const options = { ...plain, restart: { confirm: Effect.void } }
+      assert.match(yield* failureOf(copy(from.at("app"), behind, options)), /advanceversion/)
+      assert.deepStrictEqual(yield* to.contents, { app: ["app"] })
+    }))
+})
