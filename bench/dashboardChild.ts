@@ -14,7 +14,7 @@ const LOOKS = [
   "overview",
   "servers",
   "overview",
-  `server?tuid=${encodeURIComponent("[\"busy\"]")}`,
+  `server?definition=Counter&tuid=${encodeURIComponent("[\"busy\"]")}`,
   "overview",
   "servers?stuck=1",
   "overview",

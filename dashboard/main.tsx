@@ -32,7 +32,7 @@ const App = () => {
   useEffect(() => {
     if (!first.current) main.current?.focus()
     first.current = false
-  }, [route.view, route.params["tuid"], route.params["after"]])
+  }, [route.view, route.view === "server" && route.params["definition"], route.params["tuid"], route.params["after"]])
   return (
     <>
       <a

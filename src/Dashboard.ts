@@ -35,8 +35,8 @@ export type Operation = Wire.Operation
 
 /**
  * What somebody asks for, as `authorize` sees it: the tenant's path, the operation, whether it changes anything
- * (`isWrite`), the server or the jobs that are meant, where some are, and the request with its headers and cookies. `job`
- * without an `id` is all jobs of a type.
+ * (`isWrite`), the server (`definition` and `tuid`) or the jobs that are meant, where some are, and the request with its
+ * headers and cookies. `job` without an `id` is all jobs of a type.
  *
  * @since 0.1.0
  * @category models

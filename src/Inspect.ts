@@ -7,6 +7,8 @@
  * is the `after` of the following one; `allServers`, `allJobs` and the like are streams over them. Times are milliseconds
  * since 1970. Texts come from the store: whoever shows them escapes them.
  *
+ * A server is addressed by the name of its definition and its tuid: `Inspect.server("Cart", ["ada"])`.
+ *
  * Programs that start or host servers, or work on jobs, keep a record of their definition in the tenant: which messages
  * there are, whether servers are hosted, what of states, payloads and data is redacted (`Schema.Redacted`). With it values
  * are shown without what is redacted, and servers can be woken. Without it values are hidden, unless `values` asks for
@@ -121,7 +123,7 @@ export const parseElement = (text: string): Result.Result<Tuple.Element, Invalid
 // --- servers ---
 
 /**
- * A page of servers, in the order of their tuids: of all of the tenant, or of one definition; with `stuck` those that
+ * A page of servers, ordered by definition name, then by tuid: of all of the tenant, or of one definition; with `stuck` those that
  * somebody should look at. One page looks at 1,000 servers at the most, and says at how many it has looked.
  *
  * @since 0.1.0
@@ -149,6 +151,7 @@ export const allServers: (
  * @category servers
  */
 export const server: (
+  definition: string,
   tuid: Tuple.Tuple,
   options?: One.LookOptions
 ) => Effect.Effect<One.ServerDetail, InvalidInput | ServerNotFound, Transaction> = One.server
@@ -161,6 +164,7 @@ export const server: (
  * @category servers
  */
 export const queue: (
+  definition: string,
   tuid: Tuple.Tuple,
   options?: One.PageOptions
 ) => Effect.Effect<One.QueuePage, InvalidInput, Transaction> = One.queue
@@ -172,6 +176,7 @@ export const queue: (
  * @category servers
  */
 export const deadLetters: (
+  definition: string,
   tuid: Tuple.Tuple,
   options?: One.PageOptions
 ) => Effect.Effect<One.DeadLetterPage, InvalidInput, Transaction> = One.deadLetters
@@ -183,6 +188,7 @@ export const deadLetters: (
  * @category servers
  */
 export const timers: (
+  definition: string,
   tuid: Tuple.Tuple,
   options?: One.PageOptions
 ) => Effect.Effect<One.TimerPage, InvalidInput, Transaction> = One.timers
@@ -194,6 +200,7 @@ export const timers: (
  * @category servers
  */
 export const keys: (
+  definition: string,
   tuid: Tuple.Tuple,
   options?: One.PageOptions
 ) => Effect.Effect<One.KeyPage, InvalidInput, Transaction> = One.keys
@@ -207,6 +214,7 @@ export const keys: (
  * @category mending servers
  */
 export const requeue: (
+  definition: string,
   tuid: Tuple.Tuple,
   id: string
 ) => Effect.Effect<void, InvalidInput | DefinitionUnknown | DeadLetterNotFound, Transaction> = Mending.requeue
@@ -218,6 +226,7 @@ export const requeue: (
  * @category mending servers
  */
 export const requeueAll: (
+  definition: string,
   tuid: Tuple.Tuple
 ) => Effect.Effect<number, InvalidInput | DefinitionUnknown | BackendError, Tenant> = Mending.requeueAll
 
@@ -228,6 +237,7 @@ export const requeueAll: (
  * @category mending servers
  */
 export const discard: (
+  definition: string,
   tuid: Tuple.Tuple,
   id: string
 ) => Effect.Effect<void, InvalidInput | DeadLetterNotFound, Transaction> = Mending.discard
@@ -238,7 +248,10 @@ export const discard: (
  * @since 0.1.0
  * @category mending servers
  */
-export const discardAll: (tuid: Tuple.Tuple) => Effect.Effect<number, InvalidInput, Transaction> = Mending.discardAll
+export const discardAll: (
+  definition: string,
+  tuid: Tuple.Tuple
+) => Effect.Effect<number, InvalidInput, Transaction> = Mending.discardAll
 
 /**
  * Breaks the lock of a server: the message under it is queued again, with one more attempt, and who held it writes nothing
@@ -248,6 +261,7 @@ export const discardAll: (tuid: Tuple.Tuple) => Effect.Effect<number, InvalidInp
  * @category mending servers
  */
 export const unlock: (
+  definition: string,
   tuid: Tuple.Tuple
 ) => Effect.Effect<boolean, InvalidInput | DefinitionUnknown | ServerNotFound, Transaction> = Mending.unlock
 
@@ -258,6 +272,7 @@ export const unlock: (
  * @category mending servers
  */
 export const kill: (
+  definition: string,
   tuid: Tuple.Tuple
 ) => Effect.Effect<void, InvalidInput | ServerNotFound | BackendError, Tenant> = Mending.kill
 
@@ -269,6 +284,7 @@ export const kill: (
  * @category mending servers
  */
 export const cast: (
+  definition: string,
   tuid: Tuple.Tuple,
   tag: string,
   payload?: unknown,
@@ -282,6 +298,7 @@ export const cast: (
  * @category mending servers
  */
 export const cancelTimer: (
+  definition: string,
   tuid: Tuple.Tuple,
   id: string
 ) => Effect.Effect<boolean, InvalidInput, Transaction> = Mending.cancelTimer

@@ -20,7 +20,6 @@ import { open } from "./internal/tenant/format.ts"
 import { LocalHostsOf } from "./internal/tenant/hosts.ts"
 import { isPathName, processPrefix, userPrefix } from "./internal/tenant/layout.ts"
 import { INSTANCE_BYTES } from "./internal/tenant/limits.ts"
-import { ListedOf } from "./internal/tenant/listed.ts"
 import { Presence, PresenceOf } from "./internal/tenant/presence.ts"
 import { Pushes } from "./internal/tenant/pushes.ts"
 import { refusalIn } from "./internal/transactions/callback.ts"
@@ -127,7 +126,7 @@ export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendE
       const prefix = yield* backend.directory.open(path)
       const instance = makeInstance(backend)
       const place = { backend, prefix, userPrefix: userPrefix(prefix), services: Context.empty() }
-      const listed = yield* open(place, path)
+      yield* open(place, path)
       const presence = yield* Presence.make(place, instance)
       const slots = backend.commitCanBeUnknown
         ? new Slots(Tuple.pack(["slot"], processPrefix(prefix, instance)), presence)
@@ -135,7 +134,6 @@ export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendE
       const calls = yield* Calls.make({ ...place, slots }, instance)
       const services = Context.empty().pipe(
         Context.add(LocalHostsOf, new Map()),
-        Context.add(ListedOf, listed),
         Context.add(PresenceOf, presence),
         Context.add(CallsOf, calls)
       )

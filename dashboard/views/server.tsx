@@ -20,11 +20,10 @@ export const Server = ({ canMend, route }: { readonly route: Route; readonly can
   const { params } = route
   const { again, data: answer, failed } = usePolled<ServerPage>(pathOf("server", params))
   // another page of one of its lists: what was seen stays until it is there
-  const last = useRef<{ readonly tuid: string | undefined; readonly data: ServerPage | undefined } | undefined>(
-    undefined
-  )
-  if (answer !== undefined || last.current?.tuid !== params["tuid"] || failed !== undefined) {
-    last.current = { tuid: params["tuid"], data: answer }
+  const address = JSON.stringify([params["definition"], params["tuid"]])
+  const last = useRef<{ readonly address: string; readonly data: ServerPage | undefined } | undefined>(undefined)
+  if (answer !== undefined || last.current?.address !== address || failed !== undefined) {
+    last.current = { address, data: answer }
   }
   const data = answer ?? last.current?.data
   if (data === undefined) {
@@ -41,7 +40,7 @@ export const Server = ({ canMend, route }: { readonly route: Route; readonly can
       mono
       sub={
         <>
-          {data.server.definition === "" ? "of an unknown definition" : data.server.definition}
+          {data.server.definition}
           {data.hosted === undefined ? "" : data.hosted ? " · hosted" : " · started by programs"} ·{" "}
           <Problems row={data.server} />
         </>
@@ -64,7 +63,7 @@ export const Server = ({ canMend, route }: { readonly route: Route; readonly can
 
 const Actions = ({ again, data }: Shown) => {
   const { server } = data
-  const tuid = server.tuid
+  const { definition, tuid } = server
   return (
     <>
       {data.casts.length === 0 ? null : <Button onPress={() => askCast(data, again)}>Cast …</Button>}
@@ -76,14 +75,14 @@ const Actions = ({ again, data }: Shown) => {
               text: (
                 <>
                   <p>
-                    The lock of <code>{server.tuid}</code>{" "}
+                    The lock of <code>{definition} {tuid}</code>{" "}
                     is broken. Its message goes back to the queue, with one more attempt.
                   </p>
                   <p>The handler that holds it, if it still runs, is ended and writes nothing.</p>
                 </>
               ),
               yes: "Unlock",
-              body: { operation: "unlock", tuid },
+              body: { operation: "unlock", definition, tuid },
               done: again
             })}
         >
@@ -98,7 +97,8 @@ const Actions = ({ again, data }: Shown) => {
             text: (
               <>
                 <p>
-                  Nothing is left of <code>{server.tuid}</code>: its state, {plural(server.waiting, "message")}{" "}
+                  Nothing is left of <code>{definition} {tuid}</code>: its state, {plural(server.waiting, "message")}
+                  {" "}
                   that wait, {plural(server.dead, "dead letter")} and {plural(server.timers, "timer")}{" "}
                   are deleted for good.
                 </p>
@@ -107,7 +107,7 @@ const Actions = ({ again, data }: Shown) => {
             ),
             yes: "Kill it",
             danger: true,
-            body: { operation: "kill", tuid },
+            body: { operation: "kill", definition, tuid },
             done: again
           })}
       >
@@ -122,11 +122,11 @@ const askCast = (data: ServerPage, again: () => void) =>
     title: "Cast a message",
     text: (
       <p>
-        To <code>{data.server.tuid}</code>. It is handled like any other message.
+        To <code>{data.server.definition} {data.server.tuid}</code>. It is handled like any other message.
       </p>
     ),
     yes: "Cast",
-    body: { operation: "cast", tuid: data.server.tuid },
+    body: { operation: "cast", definition: data.server.definition, tuid: data.server.tuid },
     form: (set) => <CastForm tags={data.casts} set={set} />,
     done: again
   })
@@ -303,18 +303,18 @@ const Queue = ({ data, params }: Shown) => (
 )
 
 const DeadLetters = ({ again, canMend, data, params }: Shown) => {
-  const { tuid } = data.server
+  const { definition, tuid } = data.server
   const askRequeue = (letter: DeadLetter) =>
     ask({
       title: "Requeue this dead letter?",
       text: (
         <p>
           <code>{letter.tag ?? "an unreadable message"}</code> goes to the end of the queue of{" "}
-          <code>{tuid}</code>, with no attempts behind it.
+          <code>{definition} {tuid}</code>, with no attempts behind it.
         </p>
       ),
       yes: "Requeue",
-      body: { operation: "requeue", tuid, id: letter.id },
+      body: { operation: "requeue", definition, tuid, id: letter.id },
       done: again
     })
   const askDiscard = (letter: DeadLetter) =>
@@ -322,12 +322,12 @@ const DeadLetters = ({ again, canMend, data, params }: Shown) => {
       title: "Discard this dead letter?",
       text: (
         <p>
-          <code>{letter.tag ?? "an unreadable message"}</code> of <code>{tuid}</code> is deleted for good.
+          <code>{letter.tag ?? "an unreadable message"}</code> of <code>{definition} {tuid}</code> is deleted for good.
         </p>
       ),
       yes: "Discard",
       danger: true,
-      body: { operation: "discard", tuid, id: letter.id },
+      body: { operation: "discard", definition, tuid, id: letter.id },
       done: again
     })
   const askAll = (operation: "requeue" | "discard") =>
@@ -335,14 +335,14 @@ const DeadLetters = ({ again, canMend, data, params }: Shown) => {
       title: operation === "requeue" ? "Requeue all dead letters?" : "Discard all dead letters?",
       text: (
         <p>
-          {plural(data.server.dead, "dead letter")} of <code>{tuid}</code> {operation === "requeue"
+          {plural(data.server.dead, "dead letter")} of <code>{definition} {tuid}</code> {operation === "requeue"
             ? "go to the end of its queue, with no attempts behind them."
             : "are deleted for good."}
         </p>
       ),
       yes: operation === "requeue" ? "Requeue all" : "Discard all",
       danger: operation === "discard",
-      body: { operation, tuid },
+      body: { operation, definition, tuid },
       done: again
     })
   const all = (

@@ -33,9 +33,9 @@ export const ServerTable = (props: {
       { title: "State" }
     ]}
     rows={props.rows.map((row) => ({
-      key: row.tuid,
+      key: JSON.stringify([row.definition, row.tuid]),
       cells: [
-        <a key="server" class="mono" href={to("server", { tuid: row.tuid })}>{row.tuid}</a>,
+        <a key="server" class="mono" href={to("server", { definition: row.definition, tuid: row.tuid })}>{row.tuid}</a>,
         row.definition,
         <Count key="waiting" of={row.waiting} />,
         <Age key="oldest" at={row.oldestAt} now={props.page.now} />,

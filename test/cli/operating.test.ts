@@ -124,53 +124,55 @@ describe("the program on a store in use", () => {
 
       const listed = yield* on("servers")
       isClean(listed)
-      assert.match(listed.out, /^TUID +SERVER +QUEUE/)
-      assert.match(listed.out, /\["cart",7\] +Cart +0 .* 1 +0 +deadLetters/)
-      assert.match(listed.out, /\["cart",8\] +Cart +1 .*Work \d+s/)
+      assert.match(listed.out, /^DEFINITION +TUID +QUEUE/)
+      assert.match(listed.out, /Cart +\["cart",7\] +0 .* 1 +0 +deadLetters/)
+      assert.match(listed.out, /Cart +\["cart",8\] +1 .*Work \d+s/)
       const stuck = jsonOf(yield* on("servers", "--stuck", "--json", "--name", "Cart"))
       assert.deepStrictEqual(stuck.map(({ tuid }) => tuid?.text), ["[\"cart\",7]", undefined])
       assert.deepInclude(stuck.at(-1), { looked: 2, next: null })
 
-      const server = yield* on("server", "[\"cart\",7]")
+      const server = yield* on("server", "Cart", "[\"cart\",7]")
       isClean(server)
       assert.include(server.out, "server     Cart (hosted)")
       assert.include(server.out, "\\u001b]0;pwned\\u0007 'x'; DROP TABLE data; --")
-      assert.include((yield* on("server", "[\"cart\",8]")).out, "lock       Work (cast)")
+      assert.include((yield* on("server", "Cart", "[\"cart\",8]")).out, "lock       Work (cast)")
 
-      const dead = yield* on("dead", "[\"cart\",7]")
+      const dead = yield* on("dead", "Cart", "[\"cart\",7]")
       isClean(dead)
       assert.include(dead.out, "Error: \\u001b[31mred")
       assert.isBelow(dead.out.length, 50_000)
-      const [letter] = jsonOf(yield* on("dead", "[\"cart\",7]", "--json"))
+      const [letter] = jsonOf(yield* on("dead", "Cart", "[\"cart\",7]", "--json"))
       assert.deepInclude(letter.payload.value, { pin: "<redacted>" })
       assert.isTrue(letter.payload.isCut)
 
       mended.is = true
-      const requeued = yield* on("requeue", "[\"cart\",7]", letter.id)
+      const requeued = yield* on("requeue", "Cart", "[\"cart\",7]", letter.id)
       assert.strictEqual(requeued.code, 0, requeued.err)
       yield* until(seven.state, (state) => (state as any)?.lines.length === 2)
-      assert.strictEqual((yield* on("requeue", "[\"cart\",7]", letter.id)).code, 3)
+      assert.strictEqual((yield* on("requeue", "Cart", "[\"cart\",7]", letter.id)).code, 3)
 
-      const cast = yield* on("cast", "[\"cart\",9]", "Add", "{\"text\":\"by hand\"}", "--name", "Cart")
+      const cast = yield* on("cast", "Cart", "[\"cart\",9]", "Add", "{\"text\":\"by hand\"}")
       assert.strictEqual(cast.code, 0, cast.err)
       const nine = yield* cart(9)
       yield* until(nine.state, (state) => (state as any)?.lines[0] === "by hand")
-      assert.strictEqual((yield* on("cast", "[\"cart\",9]", "Gone", "{}")).code, 2)
-      assert.strictEqual((yield* on("cast", "[\"cart\",9]", "Add", "{text}")).code, 2)
+      assert.strictEqual((yield* on("cast", "Cart", "[\"cart\",9]", "Gone", "{}")).code, 2)
+      assert.strictEqual((yield* on("cast", "Cart", "[\"cart\",9]", "Add", "{text}")).code, 2)
 
-      const unlocked = yield* on("unlock", "[\"cart\",8]")
+      const unlocked = yield* on("unlock", "Cart", "[\"cart\",8]")
       assert.strictEqual(unlocked.code, 0, unlocked.err)
       yield* until(row(8), (found) => found?.lock?.attempts === 1)
 
       // nobody can be asked in a pipe
-      const refused = yield* on("kill", "[\"cart\",8]")
+      const refused = yield* on("kill", "Cart", "[\"cart\",8]")
       assert.deepStrictEqual([refused.code, refused.out], [4, ""])
       assert.include(refused.err, "say --yes")
       assert.isDefined(yield* row(8))
-      assert.strictEqual((yield* on("kill", "[\"cart\",8]", "--yes")).code, 0)
+      assert.strictEqual((yield* on("kill", "Cart", "[\"cart\",8]", "--yes")).code, 0)
       yield* until(row(8), (found) => found === undefined)
-      for (const command of ["server", "unlock"]) assert.strictEqual((yield* on(command, "[\"cart\",8]")).code, 3)
-      assert.strictEqual((yield* on("kill", "[\"cart\",8]", "--yes")).code, 3)
+      for (const command of ["server", "unlock"]) {
+        assert.strictEqual((yield* on(command, "Cart", "[\"cart\",8]")).code, 3)
+      }
+      assert.strictEqual((yield* on("kill", "Cart", "[\"cart\",8]", "--yes")).code, 3)
 
       const checked = yield* on("check")
       assert.deepStrictEqual([checked.code, checked.out], [0, "nothing is wrong\n"], checked.err)
@@ -237,7 +239,7 @@ describe("the program on a store in use", () => {
         Tenant.layer(["damaged"]).pipe(Layer.provideMerge(SqliteBackend.layer({ filename })))
       ))
       const { backend, prefix } = Context.get(context, Tenant.Tenant)
-      const key = Tuple.pack(["s", ["lost"], "state", 0, 0], Tuple.pack([1], prefix))
+      const key = Tuple.pack(["s", "Cart", ["lost"], "state", 0, 0], Tuple.pack([1], prefix))
       yield* Effect.acquireUseRelease(
         backend.begin,
         (driver) =>
@@ -251,11 +253,11 @@ describe("the program on a store in use", () => {
       )
       const found = yield* program(["check", "--store", store, "--tenant", "damaged"])
       assert.strictEqual(found.code, 5)
-      assert.match(found.out, /owner +server +\["lost"\] +rows of a state without a head/)
+      assert.match(found.out, /owner +server +Cart \["lost"\] +rows of a state without a head/)
       assert.include(found.err, "1 things do not belong")
       const [finding, summary] = (yield* program(["check", "--store", store, "--tenant", "damaged", "--json"])).out
         .trim().split("\n").map((line) => JSON.parse(line))
-      assert.deepInclude(finding, { kind: "owner", of: "server", subject: "[\"lost\"]" })
+      assert.deepInclude(finding, { kind: "owner", of: "server", subject: "Cart [\"lost\"]" })
       assert.strictEqual(summary.problems, 1)
     }).pipe(Effect.scoped, quiet), 60_000)
 
@@ -293,8 +295,8 @@ describe("the program's arguments", () => {
     ["no store", ["servers", "--tenant", "a"], 2, /--store must name the store, or the variable EFFECT_DGEN_STORE/],
     ["no tenant", ["servers", "--store", store], 2, /--tenant must name the tenant's path/],
     ["a tenant that is not there", ["servers", "--store", store, "--tenant", "nobody"], 3, /no tenant nobody/],
-    ["a tuid that is none", ["server", "[\"cart\",", ...place], 2, /the tuid/],
-    ["an empty tuid", ["server", "[]", ...place], 2, /one or more elements/],
+    ["a tuid that is none", ["server", "Cart", "[\"cart\",", ...place], 2, /the tuid/],
+    ["an empty tuid", ["server", "Cart", "[]", ...place], 2, /one or more elements/],
     ["a duration that is none", ["servers", "--older-than", "soon", ...place], 2, /must be a duration/],
     ["a limit that is none", ["servers", "--limit", "many", ...place], 2, /limit/],
     ["a cursor that is none", ["servers", "--after", "$(reboot)", ...place], 2, /must be the "next" of a page/],

@@ -27,8 +27,8 @@ const shop = (note?: string) =>
 const VIEWS = [
   "overview",
   "servers",
-  `server?tuid=${at("cart", 1)}`,
-  `server?tuid=${at("cart", 2)}`,
+  `server?definition=Cart&tuid=${at("cart", 1)}`,
+  `server?definition=Cart&tuid=${at("cart", 2)}`,
   `jobs?type=${encodeURIComponent("\"letters\"")}`,
   "schedules"
 ]
@@ -123,7 +123,7 @@ describe("the dashboard in a browser", () => {
       for (let n = 0; n < count; n++) yield* cast("Add", `waits ${n}`)
       yield* until(rowOf(1), (row) => row?.queueLength === count + 1)
       const { go, page } = yield* openPage()
-      yield* go(`server?tuid=${at("cart", 1)}`)
+      yield* go(`server?definition=Cart&tuid=${at("cart", 1)}`)
       yield* browse(async () => {
         const list = (name: string) => page.getByRole("region", { name, exact: true })
         for (
@@ -158,7 +158,7 @@ describe("the dashboard in a browser", () => {
     Effect.gen(function*() {
       yield* shop()
       const { go, page } = yield* openPage()
-      yield* go(`server?tuid=${at("cart", 1)}`)
+      yield* go(`server?definition=Cart&tuid=${at("cart", 1)}`)
       yield* browse(async () => {
         await button(page, "Requeue Pay").click()
         await page.getByRole("dialog").getByText("Requeue this dead letter?").waitFor()
@@ -183,7 +183,7 @@ describe("the dashboard in a browser", () => {
       yield* shop()
       const { go, page } = yield* openPage()
       const since = (yield* rowOf(2))!.lock!.since
-      yield* go(`server?tuid=${at("cart", 2)}`)
+      yield* go(`server?definition=Cart&tuid=${at("cart", 2)}`)
       yield* browse(async () => {
         await page.getByText("under the lock").waitFor()
         await button(page, "Unlock").click()
@@ -200,7 +200,7 @@ describe("the dashboard in a browser", () => {
     Effect.gen(function*() {
       yield* shop()
       const { go, page } = yield* openPage()
-      yield* go(`server?tuid=${at("cart", 2)}`)
+      yield* go(`server?definition=Cart&tuid=${at("cart", 2)}`)
       yield* browse(async () => {
         await button(page, "Kill").click()
         await page.getByRole("dialog").getByText("2 messages that wait").waitFor()
@@ -224,7 +224,7 @@ describe("the dashboard in a browser", () => {
     Effect.gen(function*() {
       yield* shop()
       const { go, page } = yield* openPage()
-      yield* go(`server?tuid=${at("cart", 1)}`)
+      yield* go(`server?definition=Cart&tuid=${at("cart", 1)}`)
       yield* browse(async () => {
         await button(page, "Cast").click()
         await page.getByRole("combobox", { name: "Message" }).selectOption("Add")
@@ -291,7 +291,7 @@ describe("the dashboard in a browser", () => {
     Effect.gen(function*() {
       yield* cast("Add", "one", ["cart", 7])
       const { asked, go, page } = yield* openPage()
-      yield* go(`server?tuid=${at("cart", 7)}`)
+      yield* go(`server?definition=Cart&tuid=${at("cart", 7)}`)
       const waiting = (count: number) =>
         browse(() =>
           page.locator(".fact", { hasText: "Messages waiting" }).getByText(String(count), { exact: true }).waitFor()
@@ -333,7 +333,7 @@ describe("the dashboard in a browser", () => {
         const width = yield* browse(() => inPage<number>(page, "document.documentElement.scrollWidth"))
         assert.isAtMost(width, 360, view)
       }
-      yield* go(`server?tuid=${at("cart", 1)}`)
+      yield* go(`server?definition=Cart&tuid=${at("cart", 1)}`)
       yield* browse(async () => {
         await button(page, "Discard Pay").click()
         await answer(page, "Discard")
@@ -408,7 +408,7 @@ describe("the dashboard in a browser", () => {
           yield* go(view)
           yield* check(`${view}, ${colorScheme}`)
         }
-        yield* go(`server?tuid=${at("cart", 1)}`)
+        yield* go(`server?definition=Cart&tuid=${at("cart", 1)}`)
         yield* browse(() => button(page, "Kill").click())
         yield* check(`a question, ${colorScheme}`)
         yield* browse(() => page.keyboard.press("Escape"))
@@ -455,7 +455,7 @@ describe("the dashboard in a browser", () => {
         yield* go(view)
         yield* safe
       }
-      yield* go(`server?tuid=${encodeURIComponent(tuid)}`)
+      yield* go(`server?definition=Cart&tuid=${encodeURIComponent(tuid)}`)
       yield* browse(() => page.getByText("<img src=x onerror=").first().waitFor())
       yield* safe
       yield* browse(async () => {
@@ -494,7 +494,7 @@ describe("the dashboard in a browser", () => {
     Effect.gen(function*() {
       yield* shop()
       const { origin } = yield* openPage()
-      const body = JSON.stringify({ operation: "kill", tuid: "[\"cart\",1]" })
+      const body = JSON.stringify({ operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" })
       const html = `<!doctype html><iframe name="frame" src="${origin}/"></iframe>
 <form method="post" enctype="text/plain" action="${origin}/api/mend" target="frame"><input name='${
         body.slice(0, -1)
@@ -587,7 +587,7 @@ describe("the dashboard in a browser", () => {
           const response = await fetch("api/mend", {
             method: "POST",
             headers: { "content-type": "application/json", "x-effect-dgen": "dashboard" },
-            body: JSON.stringify({ operation: "kill", tuid: "[\"cart\",1]" })
+            body: JSON.stringify({ operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" })
           })
           return response.status
         })

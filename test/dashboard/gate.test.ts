@@ -7,18 +7,18 @@ import { TestClock } from "effect/testing"
 import { setImmediate } from "node:timers/promises"
 import { ask, at, cast, letters, opened, serve, test, trouble, until, WRITE } from "./support.ts"
 
-const LOOKS = ["about", "overview", "servers", `server?tuid=${at("cart", 1)}`, "jobs", "schedules"]
+const LOOKS = ["about", "overview", "servers", `server?definition=Cart&tuid=${at("cart", 1)}`, "jobs", "schedules"]
 const PAGE = ["", "index.html", "app.js", "style.css", "icon.svg"]
 
 /** Every change that can be asked for. */
 const CHANGES = [
-  { operation: "requeue", tuid: "[\"cart\",1]", id: "00" },
-  { operation: "requeue", tuid: "[\"cart\",1]" },
-  { operation: "discard", tuid: "[\"cart\",1]", id: "00" },
-  { operation: "discard", tuid: "[\"cart\",1]" },
-  { operation: "unlock", tuid: "[\"cart\",2]" },
-  { operation: "kill", tuid: "[\"cart\",2]" },
-  { operation: "cast", tuid: "[\"cart\",2]", tag: "Add", payload: { note: "cast" } },
+  { operation: "requeue", definition: "Cart", tuid: "[\"cart\",1]", id: "00" },
+  { operation: "requeue", definition: "Cart", tuid: "[\"cart\",1]" },
+  { operation: "discard", definition: "Cart", tuid: "[\"cart\",1]", id: "00" },
+  { operation: "discard", definition: "Cart", tuid: "[\"cart\",1]" },
+  { operation: "unlock", definition: "Cart", tuid: "[\"cart\",2]" },
+  { operation: "kill", definition: "Cart", tuid: "[\"cart\",2]" },
+  { operation: "cast", definition: "Cart", tuid: "[\"cart\",2]", tag: "Add", payload: { note: "cast" } },
   { operation: "requeue-job", type: "\"letters\"", id: "\"dies\"" },
   { operation: "requeue-job", type: "\"letters\"", state: "dead" },
   { operation: "remove-job", type: "\"letters\"", id: "\"dies\"" },
@@ -127,7 +127,7 @@ describe("the gate of a dashboard", () => {
         for (const path of ["/", `/${new URL(url).search}`, "/app.js", ...LOOKS.map((look) => `/api/${look}`)]) {
           assert.strictEqual((yield* ask(origin, path, { headers: { cookie, host } })).status, 403, `${host} ${path}`)
         }
-        const body = { operation: "kill", tuid: "[\"cart\",1]" }
+        const body = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
         const headers = { cookie, host, ...WRITE }
         assert.strictEqual((yield* ask(origin, "/api/mend", { method: "POST", body, headers })).status, 403)
       }
@@ -198,7 +198,16 @@ describe("the gate of a dashboard", () => {
     "lets nobody embed the page, keep an answer, or run what is stored",
     Effect.gen(function*() {
       const { cookie, origin } = yield* opened()
-      for (const path of ["/", "/app.js", "/style.css", "/api/about", "/api/server?tuid=x", "/api/servers?after=zz"]) {
+      for (
+        const path of [
+          "/",
+          "/app.js",
+          "/style.css",
+          "/api/about",
+          "/api/server?definition=Cart&tuid=x",
+          "/api/servers?after=zz"
+        ]
+      ) {
         for (const headers of [{ cookie }, {}]) {
           const answer = yield* ask(origin, path, { headers })
           const policy = String(answer.headers["content-security-policy"])
@@ -220,9 +229,10 @@ describe("the gate of a dashboard", () => {
       for (
         const path of [
           "server",
-          "server?tuid=",
-          "server?tuid=cart",
-          "server?tuid=%5B%5D",
+          `server?tuid=${at("cart", 1)}`,
+          "server?definition=Cart&tuid=",
+          "server?definition=Cart&tuid=cart",
+          "server?definition=Cart&tuid=%5B%5D",
           "servers?after=zz",
           "jobs?type=%5B"
         ]
@@ -231,11 +241,15 @@ describe("the gate of a dashboard", () => {
         assert.strictEqual(status, 400, path)
         assert.isString(json.message)
       }
-      assert.strictEqual((yield* look(`server?tuid=${at("nobody")}`)).status, 404)
-      assert.strictEqual((yield* mend({ operation: "kill", tuid: "[\"nobody\"]" })).status, 404)
-      const bodies = ["{", "null", "[]", { operation: "drop" }, { operation: "kill" }, { operation: "kill", tuid: 7 }]
+      assert.strictEqual((yield* look(`server?definition=Cart&tuid=${at("nobody")}`)).status, 404)
+      assert.strictEqual((yield* mend({ operation: "kill", definition: "Cart", tuid: "[\"nobody\"]" })).status, 404)
+      const bodies = ["{", "null", "[]", { operation: "drop" }, { operation: "kill" }, {
+        operation: "kill",
+        definition: "Cart",
+        tuid: 7
+      }]
       for (const body of bodies) assert.strictEqual((yield* mend(body)).status, 400, JSON.stringify(body))
-      const long = { operation: "cast", tuid: "[1]", tag: "x".repeat(8_500_000) }
+      const long = { operation: "cast", definition: "Cart", tuid: "[1]", tag: "x".repeat(8_500_000) }
       assert.strictEqual((yield* mend(long)).status, 400)
       const longest = yield* mend("x".repeat(9_600_000)).pipe(Effect.map(({ status }) => status))
       assert.strictEqual(longest, 413)
@@ -248,9 +262,15 @@ describe("the gate of a dashboard", () => {
     Effect.gen(function*() {
       yield* trouble()
       const { look } = yield* opened({ values: true })
-      const seen = yield* until(look(`server?tuid=${at("cart", 1)}`), ({ json }) => json?.deadLetters?.length === 1)
+      const seen = yield* until(
+        look(`server?definition=Cart&tuid=${at("cart", 1)}`),
+        ({ json }) => json?.deadLetters?.length === 1
+      )
       assert.include(seen.text, "first")
-      const whole = yield* until(look(`server?tuid=${at("cart", 2)}`), ({ json }) => json?.lock !== undefined)
+      const whole = yield* until(
+        look(`server?definition=Cart&tuid=${at("cart", 2)}`),
+        ({ json }) => json?.lock !== undefined
+      )
       assert.include(whole.json.state, "<redacted>")
       assert.notInclude(whole.text, "secret")
     })
@@ -341,10 +361,13 @@ describe("Dashboard.layer", () => {
       assert.strictEqual(page.status, 200)
       assert.strictEqual((yield* asked("/dgen/")).status, 401)
       assert.strictEqual((yield* asked("/dgen", { headers })).headers.get("location"), "./dgen/")
-      assert.strictEqual((yield* asked(`/dgen/api/server?tuid=${at("cart", 1)}`, { headers })).status, 200)
+      assert.strictEqual(
+        (yield* asked(`/dgen/api/server?definition=Cart&tuid=${at("cart", 1)}`, { headers })).status,
+        200
+      )
       assert.strictEqual((yield* asked(`/dgen/api/jobs?type=%22letters%22`, { headers })).status, 200)
       const before = yield* everything
-      const kill = { operation: "kill", tuid: "[\"cart\",1]" }
+      const kill = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
       const write = { method: "POST", headers: { ...headers, ...WRITE } }
       assert.strictEqual((yield* asked("/dgen/api/mend", { ...write, body: kill })).status, 401)
       assert.deepStrictEqual(yield* everything, before)
@@ -417,7 +440,7 @@ describe("Dashboard.layer", () => {
     Effect.gen(function*() {
       yield* still
       const asked = yield* mounted({ authorize: () => Effect.succeed(true), readOnly: true, hosts: ["Shop.example"] })
-      const body = { operation: "kill", tuid: "[\"cart\",1]" }
+      const body = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
       const write = (headers: Record<string, string>) =>
         asked("/dgen/api/mend", { method: "POST", body, headers: { ...WRITE, ...headers } })
       const before = yield* everything

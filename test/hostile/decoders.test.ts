@@ -117,26 +117,23 @@ describe("hostile bytes", () => {
   const version = "v".repeat(22)
   const lock: Heads.Lock = { token, millis: 5, tag: "Slow", kind: "call", attempts: 0 }
   const heads: ReadonlyArray<Heads.Head> = [
-    { version, lock: undefined, fenced: [], format: 1, stateVersion: 1, isKeyed: false },
-    { version, lock, fenced: [], format: 1, stateVersion: 1, isKeyed: false },
+    { version, lock: undefined, stateVersion: 1, isKeyed: false },
+    { version, lock, stateVersion: 1, isKeyed: false },
     {
       version,
       lock: { ...lock, kind: "cast", attempts: undefined },
-      fenced: [{ token, millis: 3, attempts: 2 }],
-      format: 2,
       stateVersion: 3,
       isKeyed: true
     }
   ]
-  const headShapes = [[1, [token, 5, "Slow", "call", null], [[token, 3, 2]]], [1, null, [[token, 3, 2], [token, 4, 0]]]]
+  const headShapes = [[1, false, [token, 5, "Slow", "call", null]], [3, true, null]]
   const readsHead = (bytes: Uint8Array): boolean => {
     const read = Heads.decode(bytes)
     if (Result.isFailure(read)) return false
     assert.deepStrictEqual(Result.getOrThrow(Heads.decode(Heads.encode(read.success))), read.success)
-    for (const entry of [read.success.lock ?? lock, ...read.success.fenced]) {
-      assert.strictEqual(entry.token.length, 20)
-      assert.isTrue(entry.attempts === undefined || (Number.isSafeInteger(entry.attempts) && entry.attempts >= 0))
-    }
+    const { attempts, token } = read.success.lock ?? lock
+    assert.strictEqual(token.length, 20)
+    assert.isTrue(attempts === undefined || (Number.isSafeInteger(attempts) && attempts >= 0))
     return true
   }
   hostile("are a head or none", 4, heads.map(Heads.encode), [], readsHead)

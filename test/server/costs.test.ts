@@ -49,9 +49,9 @@ const nameIn = (prefix: Uint8Array) => (key: Uint8Array): string | undefined => 
 }
 
 /** Runs in a tenant that tells what is read and written of a server, and of its place among those that have something to do. */
-const counted = (tuid: Tuple.Tuple) =>
+const counted = (definition: string, tuid: Tuple.Tuple) =>
   Effect.gen(function*() {
-    const { prefix } = yield* keysOf(tuid)
+    const { prefix } = yield* keysOf(tuid, definition)
     const tenant = yield* Tenant.Tenant
     const name = nameIn(prefix)
     const { bells, list, wakes, work } = indexesOf(tenant.prefix, "Hosted")
@@ -120,7 +120,7 @@ const HOSTED = words("add bell, clear entry, clear pop, clear push, get entry, g
 describe("a definition without keys, limits, versions and durable actions", () => {
   it.live("reads and writes what it did before there were any, where its server is started", () =>
     inMemory(Effect.gen(function*() {
-      const { context, costs, costsUntilRest, first } = yield* counted(["plain"])
+      const { context, costs, costsUntilRest, first } = yield* counted("Plain", ["plain"])
       const start = Plain.start(behaviour, { tuid: ["plain"] }).pipe(
         Effect.provide(Plain.actionsLayer({ Tell: () => Effect.void })),
         inside(context)
@@ -139,7 +139,7 @@ describe("a definition without keys, limits, versions and durable actions", () =
       assert.deepStrictEqual(
         yield* costsUntilRest(Effect.scoped(opened)),
         words(
-          "get head, get head, get head, get head, get name, get pop, get push, range item, range item, " +
+          "get head, get head, get head, get head, get pop, get push, range item, range item, " +
             "range state, range state, range timer"
         )
       )
@@ -147,7 +147,7 @@ describe("a definition without keys, limits, versions and durable actions", () =
 
   it.live("reads and writes no more than it did, where its server is hosted", () =>
     inMemory(Effect.gen(function*() {
-      const { context, costs, costsUntilRest } = yield* counted(["hosted"])
+      const { context, costs, costsUntilRest } = yield* counted("Hosted", ["hosted"])
       const host = Hosted.hostLayer(hostedBehaviour).pipe(
         Layer.provide(Hosted.actionsLayer({ Tell: () => Effect.void }))
       )
@@ -155,14 +155,14 @@ describe("a definition without keys, limits, versions and durable actions", () =
         Effect.andThen(Layer.build(host), run).pipe(Effect.scoped, inside(context))
       const client = yield* Hosted.client({ tuid: ["hosted"] }).pipe(inside(context))
       yield* hosting(Effect.gen(function*() {
-        const made = words("clearRange state, set listed, set name")
+        const made = words("clearRange state, set listed")
         assert.deepStrictEqual(yield* costsUntilRest(client.cast("Add")), [...CAST, ...HOSTED, ...made].sort())
         assert.deepStrictEqual(yield* costsUntilRest(client.cast("Add")), [...CAST, ...HOSTED].sort())
         assert.deepStrictEqual(yield* costs(client.call("Look")), ["get head", "range item"])
         assert.deepStrictEqual(yield* costs(client.call("Count")), ["get head", "range item", "set head", "set state"])
       }))
       // one that sleeps is loaded
-      const loaded = words("get name, range state")
+      const loaded = words("range state")
       assert.deepStrictEqual(
         yield* hosting(costsUntilRest(client.cast("Add"))),
         [...CAST, ...HOSTED, ...loaded].sort()

@@ -3,9 +3,8 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Logger, Schema } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
-import * as Heads from "../../src/internal/server/kept/head.ts"
 import { keyRows, kinds, tuid } from "../suites/keys/support.ts"
-import { keysOf, rowsUnder, tapped, until } from "../suites/server/support.ts"
+import { keysOf, tapped, until } from "../suites/server/support.ts"
 
 const settle = Effect.repeat(Effect.yieldNow, { times: 200 })
 const pass = (duration: Parameters<typeof TestClock.adjust>[0]) =>
@@ -21,7 +20,7 @@ const inMemory = <A, E>(effect: Effect.Effect<A, E, any>): Effect.Effect<A, E> =
 const pay = { item: "pay" }
 
 describe("keys and time", () => {
-  for (const [kind, { client, hosted, run }] of Object.entries(kinds)) {
+  for (const [kind, { client, run }] of Object.entries(kinds)) {
     it.effect(`of a ${kind} server are kept for keyRetention from their answer, and go by themselves`, () =>
       inMemory(Effect.gen(function*() {
         yield* run()
@@ -55,22 +54,6 @@ describe("keys and time", () => {
         assert.deepStrictEqual((yield* keyRows)[0], 0)
         yield* pass("30 minutes")
         assert.deepStrictEqual((yield* till.state)?.done, ["pay", "30 minutes 1", "90 minutes 1"])
-      })))
-    it.effect(`make the head of a ${kind} server one that an earlier version does not read`, () =>
-      inMemory(Effect.gen(function*() {
-        yield* run()
-        const till = yield* client
-        yield* till.call("Pay", { item: "first" })
-        const { head } = yield* keysOf(tuid)
-        const formatOf = Effect.map(rowsUnder(head), ([row]) => {
-          const read = Heads.decode(row!.value)
-          return read._tag === "Success" ? read.success.format : read.failure
-        })
-        assert.strictEqual(yield* formatOf, hosted ? 2 : 1)
-        yield* till.call("Pay", pay, { key: "a" })
-        assert.strictEqual(yield* formatOf, 2)
-        yield* till.call("Pay", { item: "last" })
-        assert.strictEqual(yield* formatOf, 2)
       })))
   }
 })

@@ -47,14 +47,6 @@ class New extends DgenServer.Service<New>()("Till", {
   }
 }) {}
 
-class Other extends DgenServer.Service<Other>()("Other", {
-  state: Schema.Int,
-  messages: {
-    Add: DgenServer.cast({ payload: { item: Schema.String } }),
-    Look: DgenServer.call({ success: Schema.Int })
-  }
-}) {}
-
 type Items = ReadonlyArray<string>
 
 const old = Old.behaviour({
@@ -225,43 +217,4 @@ describe("a consumer that meets", () => {
       Effect.scoped,
       Effect.provide(Tenant.layer(["versions"]).pipe(Layer.provide(MemoryBackend.layer)))
     ))
-
-  timed(
-    "a message for another definition buries it at once, whatever the threshold, and tells the caller",
-    Effect.gen(function*() {
-      const server = yield* startOld({ deadLetterThreshold: Infinity, consumeK: 5 })
-      const other = yield* Other.client({ tuid })
-      yield* server.cast("Add", { item: "before" })
-      yield* other.cast("Add", { item: "misled" })
-      const call = yield* Effect.forkChild(Effect.flip(other.call("Look")))
-      yield* server.cast("Add", { item: "behind" })
-      yield* pass("1 seconds")
-      assert.deepStrictEqual(yield* server.state, ["before", "behind"])
-      assert.deepInclude(yield* Fiber.join(call), {
-        _tag: "DefinitionMismatch",
-        server: "Other",
-        stored: "Till",
-        tuid: "[\"Till\"]"
-      })
-      const found = yield* letters
-      assert.deepStrictEqual(found.map(({ tag }) => tag), ["Add", "Look"])
-      assert.include(found[0]!.cause, "Other")
-    })
-  )
-
-  timed(
-    "a message that does not say for whom it is takes it as its own",
-    Effect.gen(function*() {
-      const { items } = yield* keysOf(tuid)
-      const message = Buffer.concat([
-        new Uint8Array(4),
-        packValue([1, "Add", { item: "old" }, null, null, 0, null])
-      ])
-      const key = Tuple.pack([new Tuple.Versionstamp(new Uint8Array(10)), 0, 1], items)
-      yield* overwrite([{ op: "set", key, value: new Uint8Array(message) }])
-      const server = yield* startOld()
-      yield* pass("1 seconds")
-      assert.deepStrictEqual(yield* server.state, ["old"])
-    })
-  )
 })

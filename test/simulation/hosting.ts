@@ -8,8 +8,7 @@ import { DateTime, Effect, Exit, Layer, Option, Random, Result, Schema } from "e
 import { BackendError, DgenServer, Tenant, Transaction, Tuple } from "effect-dgen"
 import * as Heads from "../../src/internal/server/kept/head.ts"
 import { IndexKeys, readWake } from "../../src/internal/server/kept/indexes.ts"
-import { ServerKeys } from "../../src/internal/server/kept/layout.ts"
-import { serversPrefix } from "../../src/internal/tenant/listed.ts"
+import { ServerKeys, serversPrefix } from "../../src/internal/server/kept/layout.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { by } from "../support/setClock.ts"
 import { again } from "./again.ts"
@@ -231,21 +230,22 @@ const look = Effect.gen(function*() {
   const state = yield* Transaction.Transaction
   const indexes = new IndexKeys(state.prefix, NAME)
   const under = (prefix: Uint8Array) => state.getRange(prefix, Tuple.strinc(prefix), { snapshot: true })
+  const own = Tuple.pack([NAME], serversPrefix(state.prefix))
   const [work, wakes, rows] = yield* Effect.all([
     under(indexes.work),
     under(indexes.wakes),
-    under(serversPrefix(state.prefix))
+    under(own)
   ])
   const servers = new Map<string, Seen>()
   for (const { key, value } of rows) {
-    const [tuid, part, due] = Tuple.unpack(key, serversPrefix(state.prefix).length) as [Tuple.Tuple, string, number]
+    const [tuid, part, due] = Tuple.unpack(key, own.length) as [Tuple.Tuple, string, number]
     const keys = new ServerKeys(state.prefix, tuid, { name: NAME, hosted: true })
     const seen = servers.get(keys.text) ?? { tuid, hasWork: false, firstTimer: undefined, wake: undefined }
     servers.set(keys.text, seen)
     if (part === "item") seen.hasWork = true
     if (part === "head") {
       const head = Result.getOrThrow(Heads.decode(value))
-      seen.hasWork ||= head.lock !== undefined || head.fenced.length > 0
+      seen.hasWork ||= head.lock !== undefined
     }
     if (part === "timer") seen.firstTimer ??= due
     if (part === "wake") seen.wake = readWake(value)

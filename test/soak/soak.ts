@@ -266,35 +266,34 @@ const scan = Effect.gen(function*() {
 })
 
 /** What a server that lives and has nothing to do has in the store. */
-const BELONGS = new Set(["name", "head", "state", "push", "pop", "deads"])
+const BELONGS = new Set(["head", "state", "push", "pop", "deads"])
 
 /** Rows without an owner: all but the user's own key and the server at rest. */
 const leftOver = Effect.map(
   scan,
   (keys) =>
-    keys.filter(([area, kind, , what]) =>
-      // servers stand in the list of their definition, too, and the tenant says that the lists are complete
+    keys.filter(([area, kind, , index, part]) =>
+      // servers stand in the list of their definition, too
       area !== 0 &&
       !(area === 1 &&
-        (kind === "s" && BELONGS.has(String(what)) || kind === "d" && (what === "list" || what === "record") ||
-          kind === "listed"))
+        (kind === "s" && BELONGS.has(String(part)) || kind === "d" && (index === "list" || index === "record")))
     )
 )
 
 const shown = (key: Tuple.Tuple): string =>
   key.map((part) => part instanceof Uint8Array ? Buffer.from(part).toString("hex") : String(part)).join(" ")
 
-/** Whether nothing is queued, no lock is held, and no message of a broken lock waits. */
+/** Whether nothing is queued and no lock is held. */
 const isAtRest = Effect.gen(function*() {
   const { prefix } = yield* Tenant.Tenant
-  const keys = new ServerKeys(prefix, ["Journal"], { name: "", hosted: false })
+  const keys = new ServerKeys(prefix, ["Journal"], { name: "Journal", hosted: false })
   return yield* Tenant.transact(Effect.gen(function*() {
     const state = yield* Transaction.Transaction
     const { begin, end } = Tuple.range([], keys.items)
     const [items, bytes] = yield* Effect.all([state.getRange(begin, end, { limit: 1 }), state.get(keys.head)])
     if (items.length > 0 || bytes === undefined) return false
     const head = yield* Effect.fromResult(Heads.decode(bytes)).pipe(Effect.orDie)
-    return head.lock === undefined && head.fenced.length === 0
+    return head.lock === undefined
   }))
 })
 

@@ -55,9 +55,13 @@ export const paging = {
   all: flag("all", "all of them, however many")
 }
 
-export const tuid = Argument.String("tuid").pipe(
-  Argument.withDescription("a server's tuid: [\"cart\",7], or a text for a tuid of one")
-)
+/** The address of a server: `DEFINITION TUID`. */
+export const address = {
+  definition: Argument.String("definition").pipe(Argument.withDescription("the name of the server's definition: Cart")),
+  tuid: Argument.String("tuid").pipe(
+    Argument.withDescription("a server's tuid: [\"cart\",7], or a text for a tuid of one")
+  )
+}
 
 export const type = Argument.String("type").pipe(Argument.withDescription("a type of jobs: mail, 7, [\"mail\",\"de\"]"))
 

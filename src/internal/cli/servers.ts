@@ -83,8 +83,8 @@ export const wanted = (
     : Effect.succeed(all ? Infinity : limit ?? fallback)
 
 const serverColumns = (now: number): ReadonlyArray<Column<Inspect.ServerRow>> => [
+  ["DEFINITION", ({ server }) => server],
   ["TUID", ({ tuid }) => tuid.text],
-  ["SERVER", ({ server }) => server ?? "?"],
   ["QUEUE", ({ queueLength }) => queueLength],
   ["OLDEST", ({ oldestAt }) => ageText(oldestAt, now)],
   ["LOCK", ({ lock }) => lock === undefined ? "" : `${lock.tag} ${ageText(lock.since, now)}`],
@@ -126,7 +126,7 @@ const lines = (found: Inspect.ServerDetail, now: number): ReadonlyArray<readonly
   ["tuid", found.tuid.text],
   [
     "server",
-    `${found.server ?? "unknown"}${found.hosted === undefined ? " (no record)" : found.hosted ? " (hosted)" : ""}`
+    `${found.server}${found.hosted === undefined ? " (no record)" : found.hosted ? " (hosted)" : ""}`
   ],
   [
     "queue",
@@ -162,10 +162,13 @@ const lines = (found: Inspect.ServerDetail, now: number): ReadonlyArray<readonly
 
 const server = Command.make(
   "server",
-  { ...Arguments.where, tuid: Arguments.tuid, values: Arguments.values },
+  { ...Arguments.where, ...Arguments.address, values: Arguments.values },
   Effect.fnUntraced(function*(options) {
     const tuid = yield* Arguments.tuidOf(options.tuid)
-    const found = yield* inTenant(options, Tenant.transact(Inspect.server(tuid, { values: options.values })))
+    const found = yield* inTenant(
+      options,
+      Tenant.transact(Inspect.server(options.definition, tuid, { values: options.values }))
+    )
     if (options.json) return yield* writeJson(found)
     for (const [title, text] of lines(found, yield* Clock.currentTimeMillis)) yield* say(`${title.padEnd(10)} ${text}`)
     // its own text has no characters that a terminal obeys
@@ -220,8 +223,7 @@ const ofServer = <const Name extends string, Row>(
   description: string,
   columns: (now: number) => ReadonlyArray<Column<Row>>,
   page: (
-    tuid: Parameters<typeof Inspect.queue>[0],
-    options: Inspect.PageOptions
+    ...args: Parameters<typeof Inspect.queue>
   ) => Effect.Effect<
     { readonly rows: ReadonlyArray<Row>; readonly next: string | undefined },
     Inspect.InvalidOption,
@@ -230,11 +232,11 @@ const ofServer = <const Name extends string, Row>(
 ) =>
   Command.make(
     name,
-    { ...Arguments.where, ...Arguments.paging, tuid: Arguments.tuid, values: Arguments.values },
+    { ...Arguments.where, ...Arguments.paging, ...Arguments.address, values: Arguments.values },
     Effect.fnUntraced(function*(options) {
       const tuid = yield* Arguments.tuidOf(options.tuid)
       const limit = yield* wanted(options, MESSAGES_DEFAULT)
-      const { values } = options
+      const { definition, values } = options
       yield* inTenant(
         options,
         listed({
@@ -244,7 +246,10 @@ const ofServer = <const Name extends string, Row>(
           after: options.after,
           pageLimit: MESSAGES_PAGE,
           page: (limit, after) =>
-            Effect.map(page(tuid, { limit, after, values }), (found) => ({ ...found, looked: found.rows.length }))
+            Effect.map(
+              page(definition, tuid, { limit, after, values }),
+              (found) => ({ ...found, looked: found.rows.length })
+            )
         })
       )
     })
@@ -254,28 +259,28 @@ const queue = ofServer(
   "queue",
   "List the messages that wait in a server's queue",
   messageColumns,
-  (tuid, options) => Effect.map(Inspect.queue(tuid, options), ({ messages, next }) => ({ rows: messages, next }))
+  (...args) => Effect.map(Inspect.queue(...args), ({ messages, next }) => ({ rows: messages, next }))
 )
 
 const dead = ofServer(
   "dead",
   "List the dead letters of a server",
   deadColumns,
-  (tuid, options) => Effect.map(Inspect.deadLetters(tuid, options), ({ letters, next }) => ({ rows: letters, next }))
+  (...args) => Effect.map(Inspect.deadLetters(...args), ({ letters, next }) => ({ rows: letters, next }))
 )
 
 const timers = ofServer(
   "timers",
   "List the timers of a server",
   () => timerColumns,
-  (tuid, options) => Effect.map(Inspect.timers(tuid, options), ({ next, timers }) => ({ rows: timers, next }))
+  (...args) => Effect.map(Inspect.timers(...args), ({ next, timers }) => ({ rows: timers, next }))
 )
 
 const keys = ofServer(
   "keys",
   "List the keys of a server's messages",
   () => keyColumns,
-  (tuid, options) => Effect.map(Inspect.keys(tuid, options), ({ keys, next }) => ({ rows: keys, next }))
+  (...args) => Effect.map(Inspect.keys(...args), ({ keys, next }) => ({ rows: keys, next }))
 )
 
 /** Says what was done: to people in words, to programs as an object. */
@@ -294,13 +299,15 @@ const one = (id: Option.Option<string>, all: boolean): Effect.Effect<string | un
 
 const requeue = Command.make(
   "requeue",
-  { ...Arguments.where, tuid: Arguments.tuid, id: letterId, all: Arguments.flag("all", "all of the server") },
+  { ...Arguments.where, ...Arguments.address, id: letterId, all: Arguments.flag("all", "all of the server") },
   Effect.fnUntraced(function*(options) {
     const tuid = yield* Arguments.tuidOf(options.tuid)
     const id = yield* one(options.id, options.all)
     const count = yield* inTenant(
       options,
-      id === undefined ? Inspect.requeueAll(tuid) : Effect.as(Tenant.transact(Inspect.requeue(tuid, id)), 1)
+      id === undefined
+        ? Inspect.requeueAll(options.definition, tuid)
+        : Effect.as(Tenant.transact(Inspect.requeue(options.definition, tuid, id)), 1)
     )
     yield* done(options.json, `${count} put back into the queue`, { requeued: count })
   })
@@ -310,7 +317,7 @@ const discard = Command.make(
   "discard",
   {
     ...Arguments.where,
-    tuid: Arguments.tuid,
+    ...Arguments.address,
     id: letterId,
     all: Arguments.flag("all", "all of the server"),
     yes: Arguments.yes
@@ -322,11 +329,11 @@ const discard = Command.make(
     const count = yield* inTenant(
       options,
       Effect.andThen(
-        confirm(`Delete ${what} of ${options.tuid} for good?`, options.yes),
+        confirm(`Delete ${what} of ${options.definition} ${options.tuid} for good?`, options.yes),
         Tenant.transact(
           Effect.gen(function*() {
-            if (id === undefined) return yield* Inspect.discardAll(tuid)
-            yield* Inspect.discard(tuid, id)
+            if (id === undefined) return yield* Inspect.discardAll(options.definition, tuid)
+            yield* Inspect.discard(options.definition, tuid, id)
             return 1
           })
         )
@@ -338,10 +345,10 @@ const discard = Command.make(
 
 const unlock = Command.make(
   "unlock",
-  { ...Arguments.where, tuid: Arguments.tuid },
+  { ...Arguments.where, ...Arguments.address },
   Effect.fnUntraced(function*(options) {
     const tuid = yield* Arguments.tuidOf(options.tuid)
-    const wasLocked = yield* inTenant(options, Tenant.transact(Inspect.unlock(tuid)))
+    const wasLocked = yield* inTenant(options, Tenant.transact(Inspect.unlock(options.definition, tuid)))
     yield* done(
       options.json,
       wasLocked ? "unlocked: the message under the lock is queued again" : "it was not locked",
@@ -352,19 +359,19 @@ const unlock = Command.make(
 
 const kill = Command.make(
   "kill",
-  { ...Arguments.where, tuid: Arguments.tuid, yes: Arguments.yes },
+  { ...Arguments.where, ...Arguments.address, yes: Arguments.yes },
   Effect.fnUntraced(function*(options) {
     const tuid = yield* Arguments.tuidOf(options.tuid)
     yield* inTenant(
       options,
       Effect.gen(function*() {
-        const found = yield* Tenant.transact(Inspect.server(tuid))
+        const found = yield* Tenant.transact(Inspect.server(options.definition, tuid))
         const has = `${found.queueLength} messages, ${found.deadLetters} dead letters, ${found.timers} timers`
         yield* confirm(
-          `End ${found.server ?? "the server"} ${found.tuid.text} for good, with its state, ${has}?`,
+          `End ${found.server} ${found.tuid.text} for good, with its state, ${has}?`,
           options.yes
         )
-        yield* Inspect.kill(tuid)
+        yield* Inspect.kill(options.definition, tuid)
       })
     )
     yield* done(options.json, "killed", { killed: true })
@@ -375,17 +382,16 @@ const cast = Command.make(
   "cast",
   {
     ...Arguments.where,
-    tuid: Arguments.tuid,
+    ...Arguments.address,
     tag: Argument.String("message").pipe(Argument.withDescription("the name of the message")),
     payload: Argument.String("payload").pipe(Argument.withDescription("its payload, as JSON"), Argument.optional),
-    name: Arguments.text("name", "NAME", "the definition of a server that nothing is stored of yet"),
     key: Arguments.text("key", "KEY", "the key of the message")
   },
   Effect.fnUntraced(function*(options) {
     const tuid = yield* Arguments.tuidOf(options.tuid)
     const payload = yield* payloadOf(Option.getOrUndefined(options.payload))
-    const { key, name } = options
-    yield* inTenant(options, Tenant.transact(Inspect.cast(tuid, options.tag, payload, { server: name, key })))
+    const { key } = options
+    yield* inTenant(options, Tenant.transact(Inspect.cast(options.definition, tuid, options.tag, payload, { key })))
     yield* done(options.json, "sent", { sent: true })
   })
 ).pipe(Command.withDescription("Send a message to a server"))
@@ -400,14 +406,14 @@ const payloadOf = (text: string | undefined): Effect.Effect<unknown, UsageError>
 
 const cancelTimer = Command.make(
   "cancel-timer",
-  { ...Arguments.where, tuid: Arguments.tuid, id: Arguments.id("a timer"), yes: Arguments.yes },
+  { ...Arguments.where, ...Arguments.address, id: Arguments.id("a timer"), yes: Arguments.yes },
   Effect.fnUntraced(function*(options) {
     const tuid = yield* Arguments.tuidOf(options.tuid)
     const wasThere = yield* inTenant(
       options,
       Effect.andThen(
-        confirm(`Take the timer ${options.id} of ${options.tuid} away?`, options.yes),
-        Tenant.transact(Inspect.cancelTimer(tuid, options.id))
+        confirm(`Take the timer ${options.id} of ${options.definition} ${options.tuid} away?`, options.yes),
+        Tenant.transact(Inspect.cancelTimer(options.definition, tuid, options.id))
       )
     )
     yield* done(options.json, wasThere ? "cancelled" : "there is no such timer", { cancelled: wasThere })

@@ -55,7 +55,7 @@ const stats = Command.make(
   "stats",
   Arguments.where,
   Effect.fnUntraced(function*(options) {
-    const { at, definitions, hosts, isListComplete, types } = yield* inTenant(
+    const { at, definitions, hosts, types } = yield* inTenant(
       options,
       Effect.gen(function*() {
         const { types } = yield* Tenant.transact(Inspect.jobTypes({ limit: 1_000 }))
@@ -70,9 +70,8 @@ const stats = Command.make(
         return { ...first, definitions, types }
       })
     )
-    if (options.json) return yield* writeJson({ at, definitions, types, hosts, isListComplete })
+    if (options.json) return yield* writeJson({ at, definitions, types, hosts })
     yield* say(`${hosts.length === 1 ? "1 process hosts" : `${hosts.length} processes host`} servers; ${timeText(at)}`)
-    if (!isListComplete) yield* say("servers of an earlier version are still being entered into the lists")
     if (definitions.length > 0) yield* write("\n")
     yield* writeRows(definitions, definitionColumns, false)
     if (types.length > 0) yield* write("\n")

@@ -16,12 +16,14 @@ import type { Look } from "./wire.ts"
 const OfServer = Schema.Union([
   Schema.Struct({
     operation: Schema.Literals(["requeue", "discard"]),
+    definition: Schema.String,
     tuid: Schema.String,
     id: Schema.optionalKey(Schema.String)
   }),
-  Schema.Struct({ operation: Schema.Literals(["unlock", "kill"]), tuid: Schema.String }),
+  Schema.Struct({ operation: Schema.Literals(["unlock", "kill"]), definition: Schema.String, tuid: Schema.String }),
   Schema.Struct({
     operation: Schema.Literal("cast"),
+    definition: Schema.String,
     tuid: Schema.String,
     tag: Schema.String,
     payload: Schema.optionalKey(Schema.Json)
@@ -64,6 +66,7 @@ const elementOf = (name: string, text: string): Effect.Effect<Tuple.Element, Ref
 /** The parameters of a request. */
 export interface Asked {
   readonly text: (name: string) => string | undefined
+  readonly definition: string | undefined
   readonly tuid: Tuple.Tuple | undefined
   readonly type: Tuple.Element | undefined
 }
@@ -77,6 +80,7 @@ export const askedOf = Effect.fnUntraced(function*(request: HttpServerRequest): 
   const type = text("type")
   return {
     text,
+    definition: text("definition"),
     tuid: tuid === undefined ? undefined : yield* tuidOf(tuid),
     type: type === undefined ? undefined : yield* elementOf("type", type)
   }
@@ -85,9 +89,10 @@ export const askedOf = Effect.fnUntraced(function*(request: HttpServerRequest): 
 type About = Omit<Access, "tenant" | "request">
 
 /** What a look is to whoever admits. */
-export const aboutLook = (operation: Look, { tuid, type }: Asked): About => ({
+export const aboutLook = (operation: Look, { definition, tuid, type }: Asked): About => ({
   operation,
   isWrite: false,
+  definition,
   tuid,
   job: type === undefined ? undefined : { type, id: undefined }
 })
@@ -104,7 +109,13 @@ export const wantedOf = Effect.fnUntraced(function*(body: unknown): Effect.fn.Re
   if (ofServer !== undefined) {
     const at = yield* tuidOf(ofServer.tuid)
     return {
-      about: { operation: ofServer.operation, isWrite: true, tuid: at, job: undefined },
+      about: {
+        operation: ofServer.operation,
+        isWrite: true,
+        definition: ofServer.definition,
+        tuid: at,
+        job: undefined
+      },
       mend: { ...ofServer, at }
     }
   }
@@ -113,7 +124,13 @@ export const wantedOf = Effect.fnUntraced(function*(body: unknown): Effect.fn.Re
   const of = yield* elementOf("type", ofJobs.type)
   const one = "id" in ofJobs && ofJobs.id !== undefined ? yield* elementOf("id", ofJobs.id) : undefined
   return {
-    about: { operation: ofJobs.operation, isWrite: true, tuid: undefined, job: { type: of, id: one } },
+    about: {
+      operation: ofJobs.operation,
+      isWrite: true,
+      definition: undefined,
+      tuid: undefined,
+      job: { type: of, id: one }
+    },
     mend: { ...ofJobs, of, one }
   }
 })

@@ -43,7 +43,7 @@ export class Pass {
   }
 
   #count(row: Inspect.ServerRow): void {
-    const name = row.server ?? ""
+    const name = row.server
     let tally = this.tallies.get(name)
     if (tally === undefined) this.tallies.set(name, tally = { ...NOTHING })
     tally.looked++

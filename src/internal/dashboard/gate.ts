@@ -23,6 +23,8 @@ export interface Access {
   readonly operation: Operation
   /** Whether it changes anything. */
   readonly isWrite: boolean
+  /** The name of the definition whose server is meant. With `tuid`, it is the server's address. */
+  readonly definition: string | undefined
   /** The server that is meant, where one is. */
   readonly tuid: Tuple.Tuple | undefined
   /** The jobs that are meant: of a type, or one of them. */

@@ -47,7 +47,7 @@ const WORDS: { readonly [reason in Inspect.StuckReason]: string } = {
 
 export const rowOf = (row: Inspect.ServerRow): ServerRow => ({
   tuid: row.tuid.text,
-  definition: row.server ?? "",
+  definition: row.server,
   waiting: row.queueLength,
   oldestAt: row.oldestAt,
   attempts: row.attempts,
@@ -138,23 +138,23 @@ export const servers = (
 
 const NO_RECORD =
   "Values are hidden, and nothing can be cast, requeued or unlocked: the tenant has no record of this " +
-  "definition yet. A program with this version of effect-dgen writes one when it starts or hosts a server of it."
+  "definition yet. A program writes one when it starts or hosts a server of it."
 
 /** A server's page. */
 export const server = (
-  { text, tuid }: Asked,
+  { definition: name, text, tuid }: Asked,
   showing: Showing
 ): Effect.Effect<ServerPage, Failure | Refused, Tenant> =>
   Effect.gen(function*() {
-    if (tuid === undefined) {
-      return yield* new Refused({ status: 400, message: "Which server? Its \"tuid\" is missing." })
+    if (name === undefined || tuid === undefined) {
+      return yield* new Refused({ status: 400, message: "Which server? Give its \"definition\" and \"tuid\"." })
     }
     const page = (list: ServerList, limit: number) => ({ ...showing, limit, after: text(list) })
     const [one, queue, letters, timers] = yield* transact(Effect.all([
-      Inspect.server(tuid, showing),
-      Inspect.queue(tuid, page("queue", MESSAGES_LIMIT)),
-      Inspect.deadLetters(tuid, page("dead", MESSAGES_LIMIT)),
-      Inspect.timers(tuid, page("timers", TIMERS_LIMIT))
+      Inspect.server(name, tuid, showing),
+      Inspect.queue(name, tuid, page("queue", MESSAGES_LIMIT)),
+      Inspect.deadLetters(name, tuid, page("dead", MESSAGES_LIMIT)),
+      Inspect.timers(name, tuid, page("timers", TIMERS_LIMIT))
     ]))
     const { definition, lock, locked, state } = one
     return {

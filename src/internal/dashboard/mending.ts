@@ -2,6 +2,7 @@
 import * as Effect from "effect/Effect"
 import * as Inspect from "../../Inspect.ts"
 import { type Tenant, transact } from "../../Tenant.ts"
+import { textOfAddress } from "../inspect/texts.ts"
 import type { MendJobs, MendServer } from "./asking.ts"
 import type { Failure } from "./failing.ts"
 
@@ -10,29 +11,32 @@ type Mended = Effect.Effect<string, Failure, Tenant>
 const counted = (count: number, what: string) => `${count} ${what}${count === 1 ? "" : "s"}`
 
 const mendServer = (mend: MendServer): Mended => {
-  const { at } = mend
-  const name = Inspect.textOfTuid(at)
+  const { at, definition } = mend
+  const name = textOfAddress(definition, at)
   switch (mend.operation) {
     case "requeue":
       return mend.id === undefined
-        ? Effect.map(Inspect.requeueAll(at), (count) => `Requeued ${counted(count, "dead letter")} of ${name}.`)
-        : Effect.as(transact(Inspect.requeue(at, mend.id)), `Requeued a dead letter of ${name}.`)
+        ? Effect.map(
+          Inspect.requeueAll(definition, at),
+          (count) => `Requeued ${counted(count, "dead letter")} of ${name}.`
+        )
+        : Effect.as(transact(Inspect.requeue(definition, at, mend.id)), `Requeued a dead letter of ${name}.`)
     case "discard":
       return mend.id === undefined
         ? Effect.map(
-          transact(Inspect.discardAll(at)),
+          transact(Inspect.discardAll(definition, at)),
           (count) => `Discarded ${counted(count, "dead letter")} of ${name}.`
         )
-        : Effect.as(transact(Inspect.discard(at, mend.id)), `Discarded a dead letter of ${name}.`)
+        : Effect.as(transact(Inspect.discard(definition, at, mend.id)), `Discarded a dead letter of ${name}.`)
     case "unlock":
       return Effect.map(
-        transact(Inspect.unlock(at)),
+        transact(Inspect.unlock(definition, at)),
         (wasHeld) => wasHeld ? `Unlocked ${name}.` : `${name} was not locked any more.`
       )
     case "kill":
-      return Effect.as(Inspect.kill(at), `Killed ${name}.`)
+      return Effect.as(Inspect.kill(definition, at), `Killed ${name}.`)
     case "cast":
-      return Effect.as(transact(Inspect.cast(at, mend.tag, mend.payload)), `Cast ${mend.tag} to ${name}.`)
+      return Effect.as(transact(Inspect.cast(definition, at, mend.tag, mend.payload)), `Cast ${mend.tag} to ${name}.`)
   }
 }
 

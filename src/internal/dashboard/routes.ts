@@ -65,7 +65,10 @@ export const add = Effect.fnUntraced(function*(router: HttpRouter, gate: Gate, s
     request
   })
   const page = (request: HttpServerRequest) =>
-    checkAccess(gate, accessOf({ operation: "page", isWrite: false, tuid: undefined, job: undefined }, request))
+    checkAccess(
+      gate,
+      accessOf({ operation: "page", isWrite: false, definition: undefined, tuid: undefined, job: undefined }, request)
+    )
 
   yield* addPage(router, gate, { base, enter }, page)
 

@@ -21,18 +21,19 @@ export class InvalidOption
 }
 
 /**
- * There is nothing of a server at this tuid.
+ * Nothing is stored at this address. `server` is the name of the definition.
  *
  * @since 0.1.0
  * @category errors
  */
 export class ServerNotFound
   extends Schema.TaggedError<ServerNotFound>("effect-dgen/Inspect/ServerNotFound")("ServerNotFound", {
+    server: Schema.String,
     tuid: Schema.String
   })
 {
   override get message(): string {
-    return `there is no server ${this.tuid}: it has ended, was killed, or has another tuid. List them again`
+    return `there is no server ${this.server} ${this.tuid}: it has ended, was killed, or has another address. List them again`
   }
 }
 
@@ -45,12 +46,12 @@ export class ServerNotFound
 export class DefinitionUnknown
   extends Schema.TaggedError<DefinitionUnknown>("effect-dgen/Inspect/DefinitionUnknown")("DefinitionUnknown", {
     tuid: Schema.String,
-    server: Schema.UndefinedOr(Schema.String),
+    server: Schema.String,
     problem: Schema.String
   })
 {
   override get message(): string {
-    return `the server ${this.tuid} cannot be woken: ${this.problem}`
+    return `the server ${this.server} ${this.tuid} cannot be woken: ${this.problem}`
   }
 }
 

@@ -10,6 +10,7 @@ import { Tenant } from "../../Tenant.ts"
 import { Transaction } from "../../Transaction.ts"
 import type * as Tuple from "../../Tuple.ts"
 import { show } from "../data/show.ts"
+import { printable } from "../data/text.ts"
 import * as DeadLetters from "../queue/deadLetters.ts"
 import * as Envelopes from "../queue/envelope.ts"
 import * as Queue from "../queue/queue.ts"
@@ -21,9 +22,9 @@ import { MESSAGE_LIMIT_BYTES, push, sentNow } from "../server/sending/messages.t
 import { cancel } from "../server/timers/setting.ts"
 import { transact } from "../transactions/loop.ts"
 import type { TransactionState } from "../transactions/state.ts"
-import { DefinitionUnknown, InvalidMessage, type InvalidOption, ServerNotFound } from "./errors.ts"
+import { DefinitionUnknown, InvalidMessage, type InvalidOption, type ServerNotFound } from "./errors.ts"
 import * as Paging from "./paging.ts"
-import { bareKeys, checkTuid, lookAt, nameOf, recordOf } from "./servers.ts"
+import { bareKeys, checkAddress, exists, notFound, recordOf } from "./servers.ts"
 import { textOf } from "./texts.ts"
 
 /** Dead letters that one pass requeues. */
@@ -33,44 +34,35 @@ const PASS_LETTERS = 100
 interface Wakeable {
   readonly state: TransactionState
   readonly keys: ServerKeys
-  readonly name: string
   readonly record: DefinitionRecord
 }
 
 const wakeable = Effect.fnUntraced(function*(
-  tuid: Tuple.Tuple,
-  server?: string
+  name: string,
+  tuid: Tuple.Tuple
 ): Effect.fn.Return<Wakeable, InvalidOption | DefinitionUnknown, Transaction> {
   const state = yield* Transaction
-  const bare = bareKeys(state, yield* checkTuid(tuid))
-  const [first] = yield* Queue.peek(state, bare, 1)
-  const found = yield* nameOf(state, bare, first)
-  const unknown = (problem: string) => new DefinitionUnknown({ tuid: textOf(tuid), server: found, problem })
-  if (server !== undefined && found !== undefined && found !== server) {
-    return yield* unknown(`it is one of ${show(found)}, not of ${show(server)}`)
-  }
-  const name = found ?? server
-  if (name === undefined) {
-    return yield* unknown("nothing in the tenant says of which definition it is: name its definition")
-  }
+  yield* checkAddress(name, tuid)
   const record = yield* recordOf(state, name)
   if (record === undefined) {
-    return yield* unknown(
-      `the tenant has no record of the definition ${
-        show(name)
-      }. A program with this version of effect-dgen writes one ` +
-        "when it starts or hosts a server of it: start one, and try again"
-    )
+    return yield* new DefinitionUnknown({
+      server: printable(name),
+      tuid: textOf(tuid),
+      problem:
+        `the tenant has no record of the definition ${show(name)}. A program writes one when it starts or hosts ` +
+        "a server of it: start one, and try again"
+    })
   }
-  return { state, name, record, keys: new ServerKeys(state.prefix, tuid, { name, hosted: record.hosted }) }
+  return { state, record, keys: new ServerKeys(state.prefix, tuid, { name, hosted: record.hosted }) }
 })
 
 /** Puts a dead letter back at the end of the queue. */
 export const requeue = Effect.fnUntraced(function*(
+  name: string,
   tuid: Tuple.Tuple,
   id: string
 ): Effect.fn.Return<void, InvalidOption | DefinitionUnknown | DeadLetterNotFound, Transaction> {
-  const { keys, state } = yield* wakeable(tuid)
+  const { keys, state } = yield* wakeable(name, tuid)
   if (!(yield* DeadLetters.requeue(state, keys, id))) return yield* new DeadLetterNotFound({ id: show(id) })
 })
 
@@ -79,12 +71,13 @@ const versionOf = (id: string): bigint => /^[0-9a-f]{24}$/.test(id) ? BigInt(`0x
 
 /** Puts all dead letters back that there were when it began, in passes. Succeeds with how many. */
 export const requeueAll = Effect.fnUntraced(function*(
+  name: string,
   tuid: Tuple.Tuple
 ): Effect.fn.Return<number, InvalidOption | DefinitionUnknown | BackendError, Tenant> {
   const tenant = yield* Tenant
   const until = yield* transact(tenant, Effect.flatMap(Transaction, (state) => state.readVersion))
   const pass = Effect.flatMap(
-    wakeable(tuid),
+    wakeable(name, tuid),
     ({ keys, state }) =>
       Effect.flatMap(DeadLetters.peek(state, keys, PASS_LETTERS, undefined), (rows) => {
         // one that died again meanwhile stays
@@ -105,11 +98,12 @@ export const requeueAll = Effect.fnUntraced(function*(
 
 /** Deletes a dead letter for good. */
 export const discard = Effect.fnUntraced(function*(
+  name: string,
   tuid: Tuple.Tuple,
   id: string
 ): Effect.fn.Return<void, InvalidOption | DeadLetterNotFound, Transaction> {
   const state = yield* Transaction
-  const keys = bareKeys(state, yield* checkTuid(tuid))
+  const keys = bareKeys(state, yield* checkAddress(name, tuid))
   if ((yield* DeadLetters.remove(state, keys, id)) === undefined) {
     return yield* new DeadLetterNotFound({ id: show(id) })
   }
@@ -117,10 +111,11 @@ export const discard = Effect.fnUntraced(function*(
 
 /** Deletes all dead letters for good. Succeeds with how many there were. */
 export const discardAll = Effect.fnUntraced(function*(
+  name: string,
   tuid: Tuple.Tuple
 ): Effect.fn.Return<number, InvalidOption, Transaction> {
   const state = yield* Transaction
-  const keys = bareKeys(state, yield* checkTuid(tuid))
+  const keys = bareKeys(state, yield* checkAddress(name, tuid))
   const count = yield* Queue.count(state, keys.deadCount)
   DeadLetters.purge(state, keys)
   yield* Queue.done(state)
@@ -129,57 +124,48 @@ export const discardAll = Effect.fnUntraced(function*(
 
 /** Breaks the lock of a server: its message is queued again. Succeeds with whether it was held. */
 export const unlock = Effect.fnUntraced(function*(
+  name: string,
   tuid: Tuple.Tuple
 ): Effect.fn.Return<boolean, InvalidOption | DefinitionUnknown | ServerNotFound, Transaction> {
   const state = yield* Transaction
-  yield* checkTuid(tuid)
-  if ((yield* lookAt(state, tuid)) === undefined) return yield* new ServerNotFound({ tuid: textOf(tuid) })
-  const { name, record } = yield* wakeable(tuid)
+  const address = yield* checkAddress(name, tuid)
+  if (!(yield* exists(state, address))) return yield* notFound(address)
+  const { record } = yield* wakeable(name, tuid)
   return yield* Operating.unlock({ name, hosted: record.hosted }, tuid)
 })
 
 /** Ends a server for good, with all that is kept of it. */
 export const kill = Effect.fnUntraced(function*(
+  name: string,
   tuid: Tuple.Tuple
 ): Effect.fn.Return<void, InvalidOption | ServerNotFound | BackendError, Tenant> {
   const tenant = yield* Tenant
-  const checked = yield* checkTuid(tuid)
-  const found = yield* transact(
-    tenant,
-    Effect.flatMap(Transaction, (state) => {
-      const keys = bareKeys(state, checked)
-      return Effect.flatMap(
-        Effect.zip(lookAt(state, checked), Queue.peek(state, keys, 1)),
-        ([looked, [first]]) =>
-          looked === undefined
-            ? Effect.fail(new ServerNotFound({ tuid: textOf(checked) }))
-            : Effect.map(nameOf(state, keys, first), (name = "") => name)
-      )
-    })
-  )
+  const address = yield* checkAddress(name, tuid)
+  const isStored = yield* transact(tenant, Effect.flatMap(Transaction, (state) => exists(state, address)))
+  if (!isStored) return yield* notFound(address)
   // what only a hosted server has is taken away of each: nobody has to know of what kind it is
-  const definition = { name: found, hosted: true }
-  yield* remove({ definition, tenant, keys: new ServerKeys(tenant.prefix, checked, definition) })
+  const definition = { name, hosted: true }
+  yield* remove({ definition, tenant, keys: new ServerKeys(tenant.prefix, tuid, definition) })
 })
 
-/** The options of a cast: the definition of a server that nothing is stored of yet, and the message's key. */
+/** The options of a cast: the message's key. */
 export interface CastOptions {
-  readonly server?: string | undefined
   readonly key?: string | undefined
 }
 
 /** Casts a message, its payload as its schema encodes it to JSON. */
 export const cast = Effect.fnUntraced(function*(
+  name: string,
   tuid: Tuple.Tuple,
   tag: string,
   payload?: unknown,
   input?: CastOptions
 ): Effect.fn.Return<void, InvalidOption | DefinitionUnknown | InvalidMessage, Transaction> {
-  const { key, server } = yield* Paging.optionsOf(input)
+  const { key } = yield* Paging.optionsOf(input)
   if (key !== undefined && !Envelopes.isKey(key)) {
     return yield* Paging.refuse("key", `must be a text of 1 to ${Envelopes.KEY_LIMIT_BYTES} bytes, not ${show(key)}`)
   }
-  const { keys, name, record, state } = yield* wakeable(tuid, server)
+  const { keys, record, state } = yield* wakeable(name, tuid)
   const refused = (problem: string) => new InvalidMessage({ server: name, tag: show(tag), problem })
   const message = record.messages.find((one) => one.tag === tag)
   const casts = record.messages.filter(({ kind }) => kind === "cast").map((one) => one.tag).join(", ")
@@ -188,7 +174,7 @@ export const cast = Effect.fnUntraced(function*(
   if (message.hasPayload !== (payload !== undefined)) {
     return yield* refused(message.hasPayload ? "it takes a payload" : "it takes no payload")
   }
-  const bytes = Envelopes.tryEncode({ tag, payload, caller: undefined, server: name, key, ...(yield* sentNow) })
+  const bytes = Envelopes.tryEncode({ tag, payload, caller: undefined, key, ...(yield* sentNow) })
   if (Result.isFailure(bytes)) {
     const { field, problem } = bytes.failure
     return yield* refused(`its payload${field === "" ? "" : ` at "${field}"`} cannot be kept: ${problem}`)
@@ -202,14 +188,15 @@ export const cast = Effect.fnUntraced(function*(
 
 /** Takes a timer away. Succeeds with whether that prevented a message. */
 export const cancelTimer = (
+  name: string,
   tuid: Tuple.Tuple,
   id: string
 ): Effect.Effect<boolean, InvalidOption, Transaction> =>
   Effect.flatMap(Transaction, (state) =>
     Effect.flatMap(
-      checkTuid(tuid),
-      () =>
+      checkAddress(name, tuid),
+      (address) =>
         typeof id === "string" && id !== "" && id.isWellFormed()
-          ? cancel(bareKeys(state, tuid), id)
+          ? cancel(bareKeys(state, address), id)
           : Paging.refuse("id", `must be a timer's id, not ${show(id)}`)
     ))

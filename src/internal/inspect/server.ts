@@ -16,16 +16,16 @@ import * as Queue from "../queue/queue.ts"
 import * as Heads from "../server/kept/head.ts"
 import { readWake } from "../server/kept/indexes.ts"
 import * as Keyed from "../server/kept/keyed.ts"
-import type { ServerKeys } from "../server/kept/layout.ts"
+import type { Address, ServerKeys } from "../server/kept/layout.ts"
 import type { DefinitionRecord } from "../server/kept/record.ts"
 import type { Recurrence } from "../server/timers/rows.ts"
 import * as TimerRows from "../server/timers/rows.ts"
 import { parseRows, plainOf } from "../state/stored.ts"
 import type { TransactionState } from "../transactions/state.ts"
 import * as Ranges from "../tuple/ranges.ts"
-import { type InvalidOption, ServerNotFound } from "./errors.ts"
+import type { InvalidOption, ServerNotFound } from "./errors.ts"
 import * as Paging from "./paging.ts"
-import { bareKeys, checkTuid, lookAt, nameOf, recordOf, type ServerRow } from "./servers.ts"
+import { bareKeys, checkAddress, exists, lookAt, notFound, recordOf, type ServerRow } from "./servers.ts"
 import { textOf } from "./texts.ts"
 import { NO_RECORD, type Value, valueOf } from "./values.ts"
 
@@ -212,7 +212,7 @@ export interface DefinitionInfo {
 const WAITING_LIMIT = 1_000
 
 export const infoOf = (name: string, { hosted, messages }: DefinitionRecord): DefinitionInfo => ({
-  name: printable(name),
+  name,
   hosted,
   messages: messages.map(({ hasPayload, kind, locks, tag }) => ({ tag: printable(tag), kind, locks, hasPayload }))
 })
@@ -222,19 +222,19 @@ interface Seen {
   readonly state: TransactionState
   readonly keys: ServerKeys
   readonly record: DefinitionRecord | undefined
-  readonly name: string | undefined
+  readonly address: Address
   readonly values: boolean
 }
 
 const see = Effect.fnUntraced(function*(
+  name: string,
   tuid: Tuple.Tuple,
   options: LookOptions
 ): Effect.fn.Return<Seen, InvalidOption, Transaction> {
   const state = yield* Transaction
-  const keys = bareKeys(state, yield* checkTuid(tuid))
-  const [first] = yield* Queue.peek(state, keys, 1)
-  const name = yield* nameOf(state, keys, first)
-  return { state, keys, name, record: yield* recordOf(state, name), values: options.values === true }
+  const address = yield* checkAddress(name, tuid)
+  const record = yield* recordOf(state, name)
+  return { state, keys: bareKeys(state, address), address, record, values: options.values === true }
 })
 
 /** What is redacted of a message: one that the record does not know can hide as much as any that it knows. */
@@ -300,11 +300,12 @@ const nextOf = (state: TransactionState, prefix: Uint8Array, last: Pieces.Whole 
 
 /** A page of the messages that wait. */
 export const queue = Effect.fnUntraced(function*(
+  name: string,
   tuid: Tuple.Tuple,
   input?: PageOptions
 ): Effect.fn.Return<QueuePage, InvalidOption, Transaction> {
   const { after, limit, ...options } = yield* pageOptions(input)
-  const seen = yield* see(tuid, options)
+  const seen = yield* see(name, tuid, options)
   const { keys, state } = seen
   const items = yield* Queue.peek(state, keys, limit, yield* behind(keys.items, after))
   return {
@@ -315,11 +316,12 @@ export const queue = Effect.fnUntraced(function*(
 
 /** A page of the dead letters. */
 export const deadLetters = Effect.fnUntraced(function*(
+  name: string,
   tuid: Tuple.Tuple,
   input?: PageOptions
 ): Effect.fn.Return<DeadLetterPage, InvalidOption, Transaction> {
   const { after, limit, ...options } = yield* pageOptions(input)
-  const seen = yield* see(tuid, options)
+  const seen = yield* see(name, tuid, options)
   const { keys, state } = seen
   yield* behind(keys.dead, after)
   const rows = yield* DeadLetters.peek(state, keys, limit, after)
@@ -347,11 +349,12 @@ const recurrenceOf = (recurrence: Recurrence | undefined): TimerRow["recurrence"
 
 /** A page of the timers. */
 export const timers = Effect.fnUntraced(function*(
+  name: string,
   tuid: Tuple.Tuple,
   input?: PageOptions
 ): Effect.fn.Return<TimerPage, InvalidOption, Transaction> {
   const { after, limit, ...options } = yield* pageOptions(input)
-  const seen = yield* see(tuid, options)
+  const seen = yield* see(name, tuid, options)
   const { keys, state } = seen
   const range = Tuple.range([], keys.timers)
   const begin = yield* Paging.beginOf(range, keys.timers, after)
@@ -392,12 +395,13 @@ const keyRow = (keys: ServerKeys, { key: at, value }: KeyValue): KeyRow => {
 
 /** A page of the keys of messages. */
 export const keys = Effect.fnUntraced(function*(
+  name: string,
   tuid: Tuple.Tuple,
   input?: PageOptions
 ): Effect.fn.Return<KeyPage, InvalidOption, Transaction> {
   const { after, limit } = yield* pageOptions(input)
   const state = yield* Transaction
-  const keys = bareKeys(state, yield* checkTuid(tuid))
+  const keys = bareKeys(state, yield* checkAddress(name, tuid))
   const prefix = keys.keyed.rows
   const range = Tuple.range([], prefix)
   const begin = yield* Paging.beginOf(range, prefix, after)
@@ -454,13 +458,14 @@ const lockedRow = (seen: Seen, { attempts = 0, token }: Heads.Lock): Effect.Effe
 
 /** A server, closely. */
 export const server = Effect.fnUntraced(function*(
+  name: string,
   tuid: Tuple.Tuple,
   input?: LookOptions
 ): Effect.fn.Return<ServerDetail, InvalidOption | ServerNotFound, Transaction> {
-  const seen = yield* see(tuid, yield* Paging.optionsOf(input))
-  const { keys, name, record, state } = seen
-  const looked = yield* lookAt(state, tuid)
-  if (looked === undefined) return yield* new ServerNotFound({ tuid: textOf(tuid) })
+  const seen = yield* see(name, tuid, yield* Paging.optionsOf(input))
+  const { address, keys, record, state } = seen
+  if (!(yield* exists(state, address))) return yield* notFound(address)
+  const looked = yield* lookAt(state, address)
   const bytes = yield* state.get(keys.head, true)
   const head = bytes && Result.getOrUndefined(Heads.decode(bytes))
   const waiting = Tuple.range([], keys.waiting)
@@ -472,6 +477,6 @@ export const server = Effect.fnUntraced(function*(
     locked: head?.lock && (yield* lockedRow(seen, head.lock)),
     waitingCalls: calls.length,
     wakeAt: readWake(yield* state.get(keys.wake, true)),
-    definition: record && infoOf(name!, record)
+    definition: record && infoOf(name, record)
   }
 })

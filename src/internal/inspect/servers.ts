@@ -9,23 +9,19 @@ import * as Result from "effect/Result"
 import { Transaction } from "../../Transaction.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Counters from "../data/counters.ts"
-import * as Keys from "../data/keys.ts"
 import { printable } from "../data/text.ts"
-import * as DeadLetters from "../queue/deadLetters.ts"
 import * as Envelopes from "../queue/envelope.ts"
 import * as Queue from "../queue/queue.ts"
+import { problemOfName } from "../server/definition/making.ts"
 import type { Kind } from "../server/definition/model.ts"
 import * as Heads from "../server/kept/head.ts"
-import { indexesOf, isListed, tuidOfKey } from "../server/kept/indexes.ts"
-import { problemOfTuid, ServerKeys } from "../server/kept/layout.ts"
+import { type Address, firstServer, problemOfTuid, ServerKeys, serversPrefix } from "../server/kept/layout.ts"
 import { decode, type DefinitionRecord, recordKey } from "../server/kept/record.ts"
-import * as TimerRows from "../server/timers/rows.ts"
-import * as Listed from "../tenant/listed.ts"
 import type { TransactionState } from "../transactions/state.ts"
 import * as Ranges from "../tuple/ranges.ts"
-import { InvalidOption } from "./errors.ts"
+import { type InvalidOption, ServerNotFound } from "./errors.ts"
 import * as Paging from "./paging.ts"
-import { type Tuid, tuidOf } from "./texts.ts"
+import { textOf, type Tuid, tuidOf } from "./texts.ts"
 import { atMost, type PageAfter, streamOf } from "./walking.ts"
 
 /** The most rows of one page. */
@@ -64,9 +60,9 @@ export type StuckReason = "oldQueue" | "longLock" | "crashing" | "unreadable" | 
  * @category models
  */
 export interface ServerRow {
+  /** The name of its definition. With `tuid`, it is the server's address. */
+  readonly server: string
   readonly tuid: Tuid
-  /** The name of its definition; `undefined` where nothing says it yet. */
-  readonly server: string | undefined
   /** `undefined` where no record of the definition says so. */
   readonly hosted: boolean | undefined
   /** Whether it has a state: one whose first message has not been handled has none. */
@@ -128,7 +124,7 @@ export interface ServerPage {
  * @category models
  */
 export interface ServerOptions {
-  /** Those of one definition. Those that have a state stand in its list; with `stuck`, all are looked at. */
+  /** Those of one definition. */
   readonly server?: string | undefined
   /** Those whose tuids begin with these elements. */
   readonly prefix?: Tuple.Tuple | undefined
@@ -152,9 +148,8 @@ const RECORDS = Symbol("effect-dgen/inspect/records")
 /** The record of a definition; each is read once in a transaction. */
 export const recordOf = (
   state: TransactionState,
-  name: string | undefined
+  name: string
 ): Effect.Effect<DefinitionRecord | undefined> => {
-  if (name === undefined || !isListed(name)) return Effect.undefined
   const known = state.kept<Map<string, DefinitionRecord | undefined>>(RECORDS) ?? new Map()
   if (known.has(name)) return Effect.succeed(known.get(name))
   return Effect.map(state.get(recordKey(state.prefix, name), true), (bytes) => {
@@ -165,40 +160,25 @@ export const recordOf = (
   })
 }
 
-/** The keys of a server of which nothing is known but where it lies. */
-export const bareKeys = (state: TransactionState, tuid: Tuple.Tuple): ServerKeys =>
-  new ServerKeys(state.prefix, tuid, { name: "", hosted: false })
+/** The keys of a server, for operations that do not wake it and so need not know whether it is hosted. */
+export const bareKeys = (state: TransactionState, { name, tuid }: Address): ServerKeys =>
+  new ServerKeys(state.prefix, tuid, { name, hosted: false })
 
-/** Refuses what is no tuid. */
-export const checkTuid = (tuid: unknown): Effect.Effect<Tuple.Tuple, InvalidOption> => {
+/** Validates the two arguments that address a server. */
+export const checkAddress = (name: string, tuid: Tuple.Tuple): Effect.Effect<Address, InvalidOption> => {
+  const nameProblem = problemOfName(name)
+  if (nameProblem !== undefined) return Paging.refuse("definition", nameProblem)
   const problem = problemOfTuid(tuid)
-  return problem === undefined
-    ? Effect.succeed(tuid as Tuple.Tuple)
-    : Effect.fail(new InvalidOption({ option: "tuid", problem: `cannot be used: ${problem}` }))
+  return problem === undefined ? Effect.succeed({ name, tuid }) : Paging.refuse("tuid", `cannot be used: ${problem}`)
 }
 
-const sentTo = (message: Uint8Array | undefined): string | undefined =>
-  message && Result.getOrUndefined(Envelopes.decode(message))?.server
+/** The error for an address at which nothing is stored. */
+export const notFound = ({ name, tuid }: Address): ServerNotFound =>
+  new ServerNotFound({ server: printable(name), tuid: textOf(tuid) })
 
-/** More rows than a timer's message can have pieces. */
-const TIMER_ROWS = 100
-
-/** What the store says of a server's definition: by its state, or by whom its first message, dead letter or timer is for. */
-export const nameOf = Effect.fnUntraced(function*(
-  state: TransactionState,
-  keys: ServerKeys,
-  first: Queue.Item | undefined
-): Effect.fn.Return<string | undefined> {
-  const bytes = yield* state.get(keys.name, true)
-  if (bytes !== undefined) return Buffer.from(bytes).toString()
-  const name = sentTo(first?.message)
-  if (name !== undefined) return name
-  const [letter] = yield* DeadLetters.peek(state, keys, 1, undefined)
-  if (letter !== undefined) return sentTo(letter.message)
-  const { begin, end } = Tuple.range([], keys.timers)
-  const rows = yield* state.getRange(begin, end, { limit: TIMER_ROWS, snapshot: true })
-  return sentTo(TimerRows.assemble(keys, rows, true)[0]?.timer?.message)
-})
+/** Whether any row of a server is stored, by snapshot. */
+export const exists = (state: TransactionState, address: Address): Effect.Effect<boolean> =>
+  Effect.map(firstServer(state, Ranges.subtree(bareKeys(state, address).prefix)), (found) => found !== undefined)
 
 /** A server, and how many bytes were read of it. */
 interface Looked {
@@ -206,13 +186,13 @@ interface Looked {
   readonly bytes: number
 }
 
-/** Looks at a server; `undefined` where there is nothing. */
+/** Reads the summary of a server that exists. */
 export const lookAt = Effect.fnUntraced(function*(
   state: TransactionState,
-  tuid: Tuple.Tuple,
+  address: Address,
   olderMillis: number = STUCK_MILLIS
-): Effect.fn.Return<Looked | undefined> {
-  const keys = bareKeys(state, tuid)
+): Effect.fn.Return<Looked> {
+  const keys = bareKeys(state, address)
   const counter = (key: Uint8Array) => Effect.map(state.get(key, true), Counters.read)
   const [head, [first], pushed, taken, dead, timers, keyed] = yield* Effect.all([
     state.get(keys.head, true),
@@ -223,15 +203,11 @@ export const lookAt = Effect.fnUntraced(function*(
     counter(keys.timerCount),
     counter(keys.keyed.count)
   ], { concurrency: "unbounded" })
-  const name = yield* nameOf(state, keys, first)
-  const isThere = head !== undefined || name !== undefined || first !== undefined || dead !== 0 || timers !== 0 ||
-    keyed !== 0 || pushed !== taken
-  if (!isThere) return undefined
-  const record = yield* recordOf(state, name)
+  const record = yield* recordOf(state, address.name)
   const row = rowOf(
     {
-      tuid: tuidOf(tuid),
-      server: name === undefined ? undefined : printable(name),
+      server: address.name,
+      tuid: tuidOf(address.tuid),
       hosted: record?.hosted,
       hasState: head !== undefined,
       pushed,
@@ -284,47 +260,43 @@ const stuckBy = (row: ServerRow, beforeMillis: number): ReadonlyArray<StuckReaso
   return reasons.flatMap(([reason, holds]) => holds ? [reason] : [])
 }
 
-/** Some tuids, and where to go on. */
+/** Some addresses, and where the scan continues. */
 interface Found {
-  readonly tuids: ReadonlyArray<Tuple.Tuple>
+  readonly addresses: ReadonlyArray<Address>
   readonly looked: number
   readonly next: Uint8Array | undefined
 }
 
-/** Tuids in the order of their keys, from a key on. */
-type Source = (from: Uint8Array, limit: number) => Effect.Effect<Found>
+/** At most `limit` steps of a scan over the servers in a range. It seeks to the tuids with `prefix` in each definition. */
+const scan = Effect.fnUntraced(function*(
+  state: TransactionState,
+  { begin, end }: Tuple.KeyRange,
+  prefix: Tuple.Tuple,
+  limit: number
+): Effect.fn.Return<Found> {
+  const addresses: Array<Address> = []
+  let looked = 0
+  let at = begin
+  for (let step = 0; step < limit; step++) {
+    const found = yield* firstServer(state, { begin: at, end })
+    if (found === undefined) return { addresses, looked, next: undefined }
+    const { address, key, next } = found
+    const seek = address && seekFrom(key, Tuple.pack([address.name], serversPrefix(state.prefix)), prefix)
+    at = seek ?? next
+    if (Tuple.compareBytes(at, end) > 0) at = end
+    if (seek !== undefined) continue
+    looked++
+    if (address !== undefined) addresses.push(address)
+  }
+  return { addresses, looked, next: at }
+})
 
-/** The keys of all tuids that start with `prefix`. */
-const rangeOf = (prefix: Tuple.Tuple | undefined, under: Uint8Array): Tuple.KeyRange =>
-  prefix === undefined ? Tuple.range([], under) : Ranges.nestedSubtree(prefix, under)
-
-/** All servers: from one to the next, whatever each has. */
-export const allServers = (state: TransactionState, end: Uint8Array): Source =>
-  Effect.fnUntraced(function*(from, limit) {
-    const prefix = Listed.serversPrefix(state.prefix)
-    const tuids: Array<Tuple.Tuple> = []
-    let at = from
-    for (let looked = 0; looked < limit; looked++) {
-      const [row] = yield* state.getRange(at, end, { limit: 1, snapshot: true })
-      if (row === undefined) return { tuids, looked, next: undefined }
-      const tuid = tuidOfKey(row.key, prefix, 0)
-      if (tuid !== undefined) tuids.push(tuid)
-      // a key that no server has is passed over
-      at = tuid === undefined ? Keys.next(row.key) : Ranges.endOf(Tuple.pack([tuid], prefix))
-    }
-    return { tuids, looked: limit, next: at }
-  })
-
-/** Those that stand in the list of a definition. */
-const listedServers = (state: TransactionState, list: Uint8Array, end: Uint8Array): Source => (from, limit) =>
-  Effect.map(state.getRange(from, end, { limit, snapshot: true }), (rows) => ({
-    tuids: rows.flatMap(({ key }) => {
-      const tuid = tuidOfKey(key, list, 0)
-      return tuid === undefined ? [] : [tuid]
-    }),
-    looked: rows.length,
-    next: rows.length < limit ? undefined : Keys.next(rows.at(-1)!.key)
-  }))
+/** Where a scan continues after a key of a definition whose tuid lacks `prefix`; `undefined` if the tuid has it. */
+const seekFrom = (key: Uint8Array, definition: Uint8Array, prefix: Tuple.Tuple): Uint8Array | undefined => {
+  const { begin, end } = Ranges.nestedSubtree(prefix, definition)
+  if (Tuple.compareBytes(key, begin) < 0) return begin
+  return Tuple.compareBytes(key, end) < 0 ? undefined : Ranges.endOf(definition)
+}
 
 interface Checked {
   readonly limit: number
@@ -338,7 +310,7 @@ interface Checked {
 
 const check = Effect.fnUntraced(function*(input: ServerOptions | undefined): Effect.fn.Return<Checked, InvalidOption> {
   const { after, limit, look, olderThan, prefix, server, stuck = false } = yield* Paging.optionsOf(input)
-  if (server !== undefined && (typeof server !== "string" || server === "" || !server.isWellFormed())) {
+  if (server !== undefined && problemOfName(server) !== undefined) {
     return yield* Paging.refuse("server", "must be the name of a definition")
   }
   if (prefix !== undefined) {
@@ -368,12 +340,11 @@ const pageOf = Effect.fnUntraced(function*(
   state: TransactionState,
   checked: Checked
 ): Effect.fn.Return<ServerPage, InvalidOption> {
-  const { server, stuck } = checked
-  // without its list a definition's servers are found among all
-  const isByList = server !== undefined && !stuck && isListed(server) && (yield* Listed.isComplete(state))
-  const under = isByList ? indexesOf(state.prefix, server).list : Listed.serversPrefix(state.prefix)
-  const range = rangeOf(checked.prefix, under)
-  const source = isByList ? listedServers(state, under, range.end) : allServers(state, range.end)
+  const { prefix = [], server, stuck } = checked
+  const under = serversPrefix(state.prefix)
+  const range = server === undefined
+    ? Ranges.descendants(under)
+    : Ranges.nestedSubtree(prefix, Tuple.pack([server], under))
   let at: Uint8Array | undefined = yield* Paging.beginOf(range, under, checked.after)
   const found: Array<ServerRow> = []
   let looked = 0
@@ -381,14 +352,14 @@ const pageOf = Effect.fnUntraced(function*(
   const until = (yield* Clock.currentTimeMillis) + LOOK_MILLIS
   while (at !== undefined && found.length < checked.limit && looked < checked.look && bytes < PAGE_BYTES) {
     if ((yield* Clock.currentTimeMillis) > until) break
-    const some: Found = yield* source(at, Math.min(TOGETHER, checked.limit - found.length, checked.look - looked))
-    const seen = yield* Effect.forEach(some.tuids, (tuid) => lookAt(state, tuid, checked.olderMillis), {
+    const limit = Math.min(TOGETHER, checked.limit - found.length, checked.look - looked)
+    const some: Found = yield* scan(state, { begin: at, end: range.end }, prefix, limit)
+    const seen = yield* Effect.forEach(some.addresses, (address) => lookAt(state, address, checked.olderMillis), {
       concurrency: TOGETHER
     })
     for (const one of seen) {
-      bytes += one?.bytes ?? 0
-      if (one === undefined || (stuck && one.row.stuck.length === 0)) continue
-      if (server === undefined || one.row.server === server) found.push(one.row)
+      bytes += one.bytes
+      if (!stuck || one.row.stuck.length > 0) found.push(one.row)
     }
     looked += some.looked
     at = some.next

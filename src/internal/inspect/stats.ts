@@ -9,10 +9,8 @@ import * as Tuple from "../../Tuple.ts"
 import { unpackValue } from "../data/codec.ts"
 import * as Counters from "../data/counters.ts"
 import * as Keys from "../data/keys.ts"
-import { printable } from "../data/text.ts"
 import { BELLS, indexesOf } from "../server/kept/indexes.ts"
 import { libraryPrefix } from "../tenant/layout.ts"
-import * as Listed from "../tenant/listed.ts"
 import type { TransactionState } from "../transactions/state.ts"
 import * as Ranges from "../tuple/ranges.ts"
 import type { InvalidOption } from "./errors.ts"
@@ -72,8 +70,6 @@ export interface Stats {
   readonly definitions: ReadonlyArray<DefinitionRow>
   /** Where the definitions go on, if there are more. */
   readonly next: string | undefined
-  /** Whether all servers stand in the lists of their definitions. */
-  readonly isListComplete: boolean
   readonly hosts: ReadonlyArray<HostRow>
 }
 
@@ -111,7 +107,7 @@ const hostsOf = (state: TransactionState): Effect.Effect<ReadonlyArray<HostRow>>
         return [{
           id: Buffer.from(key.subarray(prefix.length)).toString("hex"),
           beat: data[0],
-          definitions: names.map((name) => printable(name))
+          definitions: names
         }]
       })
   )
@@ -155,16 +151,15 @@ const rowOf = Effect.fnUntraced(function*(
     state.getRange(wakes.begin, wakes.end, { limit: 1, snapshot: true })
   ], { concurrency: "unbounded" })
   const next = wake && Result.getOrUndefined(Tuple.unpackResult(wake.key, indexes.wakes.length))?.[0]
-  const shown = printable(name)
   return {
-    name: shown,
+    name,
     definition: record && infoOf(name, record),
     servers,
     working,
     sleeping,
     rings: rung.reduce((sum, { value }) => sum + Counters.read(value), 0),
     nextWakeAt: typeof next === "number" ? next : undefined,
-    hosts: hosts.filter(({ definitions }) => definitions.includes(shown)).length
+    hosts: hosts.filter(({ definitions }) => definitions.includes(name)).length
   }
 })
 
@@ -176,16 +171,14 @@ export const stats = Effect.fnUntraced(function*(
   const state = yield* Transaction
   const prefix = namesPrefix(state.prefix)
   const from = yield* Paging.beginOf(Tuple.range([], prefix), prefix, after)
-  const [hosts, isListComplete, { names, next }] = yield* Effect.all([
+  const [hosts, { names, next }] = yield* Effect.all([
     hostsOf(state),
-    Listed.isComplete(state),
     namesFrom(state, from)
   ], { concurrency: "unbounded" })
   return {
     at: state.timeMillis,
     definitions: yield* Effect.forEach(names, (name) => rowOf(state, name, hosts), { concurrency: 8 }),
     next,
-    isListComplete,
     hosts
   }
 })

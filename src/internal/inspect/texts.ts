@@ -11,6 +11,7 @@
  */
 import * as Result from "effect/Result"
 import * as Tuple from "../../Tuple.ts"
+import { printable } from "../data/text.ts"
 
 /**
  * A tuid for people, and for programs that do not have this library.
@@ -160,3 +161,6 @@ export const parseElement = (text: string): Result.Result<Tuple.Element, string>
 
 /** The same of what people type: a text that is none of the forms is a string. */
 export const elementOfArgument = (text: string): Tuple.Element => Result.getOrElse(parseElement(text), () => text)
+
+/** The text of a server's address: `Cart ["ada"]`. */
+export const textOfAddress = (name: string, tuid: Tuple.Tuple): string => `${printable(name)} ${textOf(tuid)}`

@@ -21,7 +21,6 @@ import { type Inside, insideOf } from "../postgres/layer.ts"
 import { PostgresTransaction } from "../postgres/transaction.ts"
 import { CallsOf } from "../tenant/calls.ts"
 import { LocalHostsOf } from "../tenant/hosts.ts"
-import { ListedOf } from "../tenant/listed.ts"
 import { runOnce } from "../transactions/loop.ts"
 import type { TransactionState } from "../transactions/state.ts"
 import { ask, type Client } from "./client.ts"
@@ -76,10 +75,7 @@ const unheard = (tenant: Tenant["Service"]) => {
   return {
     ...tenant,
     backend: { ...tenant.backend, signals },
-    services: tenant.services.pipe(
-      Context.omit(CallsOf, LocalHostsOf),
-      Context.add(ListedOf, { ...Context.get(tenant.services, ListedOf) })
-    )
+    services: Context.omit(CallsOf, LocalHostsOf)(tenant.services)
   }
 }
 

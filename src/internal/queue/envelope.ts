@@ -1,5 +1,5 @@
 /**
- * A message in the queue: `[format, tag, payload, caller, trace, millis, id, server, timer, key]` as MessagePack. Decoders
+ * A message in the queue: `[format, tag, payload, caller, trace, millis, id, timer, key]` as MessagePack. Decoders
  * refuse what they do not know with a problem: bytes in a store can come from any version.
  */
 import * as Result from "effect/Result"
@@ -27,8 +27,6 @@ export interface Envelope {
   readonly millis: number
   /** The id that it had when it was first queued, of a message that was put back. */
   readonly id?: string | undefined
-  /** The definition that it was sent to; older senders do not say. */
-  readonly server?: string | undefined
   /**
    * The timer that sent it, and the time that it was sent for. The mark is that of the timer's setting, as long as nobody
    * has begun to handle the message.
@@ -45,7 +43,7 @@ export const KEY_LIMIT_BYTES = 256
 export const isKey = (value: unknown): value is string =>
   typeof value === "string" && value !== "" && value.isWellFormed() && Buffer.byteLength(value) <= KEY_LIMIT_BYTES
 
-const dataOf = ({ caller, id, key, millis, payload, server, tag, timer, trace }: Envelope): ReadonlyArray<unknown> => [
+const dataOf = ({ caller, id, key, millis, payload, tag, timer, trace }: Envelope): ReadonlyArray<unknown> => [
   FORMAT,
   tag,
   payload ?? null,
@@ -53,12 +51,8 @@ const dataOf = ({ caller, id, key, millis, payload, server, tag, timer, trace }:
   trace === undefined ? null : plainTrace(trace),
   millis,
   id ?? null,
-  server ?? null,
-  // old messages end earlier, and so do those that have neither
-  ...(timer === undefined && key === undefined
-    ? []
-    : [timer === undefined ? null : [timer.id, timer.due, timer.mark ?? null]]),
-  ...(key === undefined ? [] : [key])
+  timer === undefined ? null : [timer.id, timer.due, timer.mark ?? null],
+  key ?? null
 ]
 
 /** The bytes of a message, or what cannot be kept of its payload. */
@@ -80,26 +74,15 @@ export const withId = (bytes: Uint8Array, id: string): Uint8Array =>
 export const decode = (bytes: Uint8Array): Result.Result<Envelope, string> =>
   Result.flatMap(unpackValue(bytes), (data): Result.Result<Envelope, string> => {
     if (!Array.isArray(data) || data[0] !== FORMAT) return Result.fail("not a message of this version")
-    const [, tag, sentPayload, caller, trace, sent, named, sentTo, sentBy, keyed] = data as Array<unknown>
+    const [, tag, sentPayload, caller, trace, sent, named, sentBy, keyed] = data as Array<unknown>
     const payload = sentPayload ?? null
     const id = typeof named === "string" ? named : undefined
-    const server = typeof sentTo === "string" ? sentTo : undefined
     const millis = isCount(sent) ? sent : 0
     const timer = timerOf(sentBy)
     const key = isKey(keyed) ? keyed : undefined
     if (typeof tag !== "string") return Result.fail("a message without a name")
     if (caller === null || caller === undefined) {
-      return Result.succeed({
-        tag,
-        payload,
-        caller: undefined,
-        trace: readTrace(trace),
-        millis,
-        id,
-        server,
-        timer,
-        key
-      })
+      return Result.succeed({ tag, payload, caller: undefined, trace: readTrace(trace), millis, id, timer, key })
     }
     if (!Array.isArray(caller)) return Result.fail("a message with an unknown caller")
     const [instance, number, called] = caller as Array<unknown>
@@ -115,7 +98,6 @@ export const decode = (bytes: Uint8Array): Result.Result<Envelope, string> =>
       trace: readTrace(trace),
       millis,
       id,
-      server,
       timer,
       key
     })

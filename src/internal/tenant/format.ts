@@ -11,26 +11,21 @@ import * as Tuple from "../../Tuple.ts"
 import { transact } from "../transactions/loop.ts"
 import type { Place } from "../transactions/state.ts"
 import { formatKey } from "./layout.ts"
-import { type Listed, look } from "./listed.ts"
 
 /** The newest format that this version reads. */
 const FORMAT = 1
 
-/**
- * Fails where the tenant's record says that a newer version is needed. Succeeds with what a layer has to know of the
- * tenant's lists.
- */
-export const open = (place: Place, path: ReadonlyArray<string>): Effect.Effect<Listed, BackendError> =>
+/** Fails where the tenant's record says that a newer version is needed. */
+export const open = (place: Place, path: ReadonlyArray<string>): Effect.Effect<void, BackendError> =>
   Effect.flatMap(
     transact(
       { ...place, slots: undefined },
-      Effect.flatMap(Transaction, (state) =>
-        Effect.all([state.get(formatKey(place.prefix)), look(state)], { concurrency: "unbounded" }))
+      Effect.flatMap(Transaction, (state) => state.get(formatKey(place.prefix)))
     ),
-    ([record, listed]) => {
+    (record) => {
       const format = record === undefined ? 1 : formatOf(record)
       if (typeof format === "number" && format <= FORMAT) {
-        return Effect.succeed(listed)
+        return Effect.void
       }
       const message =
         `the tenant ${JSON.stringify(path)} has format ${format}, and this version of effect-dgen reads ` +

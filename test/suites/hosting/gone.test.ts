@@ -1,12 +1,8 @@
 /** The end of a server by its own will: what goes, what stays, and who is told. Run on every backend. */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Fiber, Latch, Layer, Result, Schema } from "effect"
-import { DgenServer, Tenant, Transaction } from "effect-dgen"
-import * as Envelopes from "../../../src/internal/queue/envelope.ts"
-import * as Heads from "../../../src/internal/server/kept/head.ts"
+import { Effect, Fiber, Latch, Layer, Schema } from "effect"
+import { DgenServer, Tenant } from "effect-dgen"
 import { IndexKeys } from "../../../src/internal/server/kept/indexes.ts"
-import { ServerKeys } from "../../../src/internal/server/kept/layout.ts"
-import { keep } from "../../../src/internal/server/mending/requeue.ts"
 import { elsewhere, failureOf, inside, rowsUnder, scan, testsOf, until, waitingCalls } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
@@ -82,7 +78,7 @@ storeSuite((name, backend) => {
         assert.deepStrictEqual(yield* order.call("Send"), ["ink"])
         yield* until(indexes, (rows) => rows.every((count) => count === 0))
         assert.isUndefined(yield* order.state)
-        assert.deepStrictEqual((yield* scan(tuid)).map((key) => key[0]), ["name"])
+        assert.deepStrictEqual(yield* scan(tuid), [])
         yield* until(Effect.sync(() => printed.length), (count) => count === 1)
         assert.deepStrictEqual(printed, [[{ items: ["ink"] }, { items: ["ink"] }]])
       })
@@ -145,32 +141,6 @@ storeSuite((name, backend) => {
         yield* past.priorityCast("Add", { item: "ink" })
         yield* past.info("Quit")
         assert.isUndefined(yield* order.state)
-      })
-    )
-
-    test(
-      "leave what an earlier release kept beside the queue to their next life",
-      Effect.gen(function*() {
-        const context = yield* host()
-        const order = yield* Order.client({ tuid })
-        yield* order.cast("Add", { item: "old" })
-        yield* until(indexes, ([list, , work]) => list === 1 && work === 0)
-        const { prefix } = yield* Tenant.Tenant
-        const keys = new ServerKeys(prefix, tuid, { name: "Order", hosted: true })
-        const token = new Uint8Array(20)
-        const add = { tag: "Add", payload: { item: "kept" }, caller: undefined, trace: undefined, millis: 0 }
-        yield* Tenant.transact(
-          Effect.flatMap(Transaction.Transaction, (state) =>
-            Effect.map(state.get(keys.head), (bytes) => {
-              const head = Result.getOrThrow(Heads.decode(bytes!))
-              state.set(keys.head, Heads.encode({ ...head, fenced: [{ token, millis: 0, attempts: 0 }] }))
-              keep(state, keys, token, Envelopes.encode(add))
-            }))
-        )
-        const past = yield* Effect.provideContext(Order.hosted({ tuid }), context)
-        yield* past.info("Quit")
-        yield* until(order.state, (current) => current?.items.includes("kept") === true)
-        assert.deepStrictEqual(yield* order.call("Items"), ["kept"])
       })
     )
 

@@ -127,7 +127,7 @@ storeSuite((name, backend) => {
           Effect.flatMap(Cart.client(seven), (other) => other.call("Put", { sku: "ink" }))
         )
         yield* atRest
-        assert.deepStrictEqual(names(yield* scan(seven.tuid)), ["head", "name", "state"])
+        assert.deepStrictEqual(names(yield* scan(seven.tuid)), ["head", "state"])
         assert.strictEqual(yield* cart.queueLength, 0)
         assert.deepStrictEqual(yield* Tenant.transact(Cart.list()), [seven.tuid])
       })
@@ -298,7 +298,7 @@ storeSuite((name, backend) => {
       "of a host that died under their lock are taken up by the next one, which breaks the lock",
       Effect.gen(function*() {
         const { prefix } = yield* Tenant.Tenant
-        const keys = yield* keysOf(seven.tuid)
+        const keys = yield* keysOf(seven.tuid, "Cart")
         const { work } = new IndexKeys(prefix, "Cart")
         const locked = yield* Deferred.make<void>()
         const dying = yield* host({ grace: 1 }, Effect.andThen(Deferred.succeed(locked, undefined), Effect.never))

@@ -131,7 +131,7 @@ storeSuite((store, backend) => {
         "finds damage of each kind, and nothing before and after",
         Effect.gen(function*() {
           const under = yield* library
-          const server = Tuple.pack(["s", tuid], under)
+          const server = Tuple.pack(["s", nameOf(kind), tuid], under)
           yield* healthy
           yield* frozen(Effect.gen(function*() {
             yield* run
@@ -165,7 +165,6 @@ storeSuite((store, backend) => {
           const cases: ReadonlyArray<readonly [string, Effect.Effect<Backend.Mutation, unknown, any>]> = [
             ["server unknown: 1 rows with keys that no server has", added("other")],
             ["server unreadable: the lock in the server's head cannot be read", spoiltHead(first("head"))],
-            ["nothing says of which definition", cleared(first("name"))],
             ["rows of a state without a head", cleared(first("head"))],
             ["its state: ", spoilt(last("state"))],
             ["its state: ", cleared(first("state"))],

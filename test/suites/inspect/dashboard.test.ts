@@ -35,30 +35,37 @@ storeSuite((store, backend) => {
         const seen: Array<string> = []
         let next: string | undefined = ""
         do {
-          const page: any = (yield* look(`server?tuid=${at("cart", 2)}&queue=${encodeURIComponent(next ?? "")}`)).json
+          const page: any =
+            (yield* look(`server?definition=Cart&tuid=${at("cart", 2)}&queue=${encodeURIComponent(next ?? "")}`)).json
           seen.push(...page.queue.map(({ payload }: any) => JSON.parse(payload).note))
           next = page.next.queue
         } while (next !== undefined)
         assert.deepStrictEqual(seen, ["first", ...Array.from({ length: 40 }, (_, n) => `more ${n}`)])
-        const wrong = yield* look(`server?tuid=${at("cart", 2)}&queue=none`)
+        const wrong = yield* look(`server?definition=Cart&tuid=${at("cart", 2)}&queue=none`)
         assert.strictEqual(wrong.status, 400)
-        const { deadLetters } = (yield* look(`server?tuid=${at("cart", 1)}`)).json
+        const { deadLetters } = (yield* look(`server?definition=Cart&tuid=${at("cart", 1)}`)).json
         assert.include(deadLetters[0].cause, "the gateway refused first")
 
         mended.is = true
-        yield* changed({ operation: "requeue", tuid: "[\"cart\",1]", id: deadLetters[0].id })
+        yield* changed({ operation: "requeue", definition: "Cart", tuid: "[\"cart\",1]", id: deadLetters[0].id })
         yield* until(
           Effect.flatMap(Cart.client({ tuid: ["cart", 1] }), (cart) => cart.state),
           (state) => state?.notes.join() === "first"
         )
-        yield* changed({ operation: "cast", tuid: "[\"cart\",1]", tag: "Add", payload: { note: "by hand" } })
+        yield* changed({
+          operation: "cast",
+          definition: "Cart",
+          tuid: "[\"cart\",1]",
+          tag: "Add",
+          payload: { note: "by hand" }
+        })
         yield* until(
           Effect.flatMap(Cart.client({ tuid: ["cart", 1] }), (cart) => cart.state),
           (state) => state?.notes.join() === "first,by hand"
         )
-        yield* changed({ operation: "unlock", tuid: "[\"cart\",2]" })
-        yield* changed({ operation: "kill", tuid: "[\"cart\",2]" })
-        assert.strictEqual((yield* look(`server?tuid=${at("cart", 2)}`)).status, 404)
+        yield* changed({ operation: "unlock", definition: "Cart", tuid: "[\"cart\",2]" })
+        yield* changed({ operation: "kill", definition: "Cart", tuid: "[\"cart\",2]" })
+        assert.strictEqual((yield* look(`server?definition=Cart&tuid=${at("cart", 2)}`)).status, 404)
 
         const jobs = (yield* look(`jobs?type=${encodeURIComponent("\"letters\"")}&state=dead`)).json
         assert.deepStrictEqual(jobs.jobs.map((job: any) => [job.id, job.state]), [["\"dies\"", "dead"]])

@@ -112,7 +112,7 @@ storeSuite((store, backend) => {
             problems: []
           })
           for (const values of [false, true]) {
-            const { definition, state } = yield* look(Inspect.server(tuid, { values }))
+            const { definition, state } = yield* look(Inspect.server(name, tuid, { values }))
             assert.deepInclude(json(state), {
               _tag: "Shown",
               value: { lines: ["a"], pins: { a: "<redacted>" } },
@@ -149,20 +149,20 @@ storeSuite((store, backend) => {
           yield* clerk.cast("Write", { text: "b" })
           const { prefix } = yield* Tenant.Tenant
           yield* overwrite([{ op: "clear", key: recordKey(prefix, name) }])
-          assert.strictEqual((yield* look(Inspect.server(tuid))).state?._tag, "Hidden")
-          const [hidden] = (yield* look(Inspect.queue(tuid))).messages
+          assert.strictEqual((yield* look(Inspect.server(name, tuid))).state?._tag, "Hidden")
+          const [hidden] = (yield* look(Inspect.queue(name, tuid))).messages
           assert.strictEqual(hidden?.payload._tag, "Hidden")
           assert.strictEqual(hidden?.tag, "Write")
-          const [shown] = (yield* look(Inspect.queue(tuid, { values: true }))).messages
+          const [shown] = (yield* look(Inspect.queue(name, tuid, { values: true }))).messages
           assert.deepInclude(shown?.payload, { _tag: "Shown", value: { text: "b" } })
           const before = yield* scan(tuid)
-          const refused = yield* Effect.flip(look(Inspect.cast(tuid, "Bare")))
+          const refused = yield* Effect.flip(look(Inspect.cast(name, tuid, "Bare")))
           assert.strictEqual(refused._tag, "DefinitionUnknown")
           assert.include(String(refused.message), "start one, and try again")
           assert.deepStrictEqual(yield* scan(tuid), before)
           // who starts or hosts it writes the record anew
           yield* Effect.scoped(inside(yield* elsewhere)(run()))
-          assert.strictEqual((yield* look(Inspect.server(tuid))).state?._tag, "Shown")
+          assert.strictEqual((yield* look(Inspect.server(name, tuid))).state?._tag, "Shown")
         })
       )
       test(
@@ -175,7 +175,7 @@ storeSuite((store, backend) => {
           const found: Array<Inspect.MessageRow> = []
           let after: string | undefined
           do {
-            const page: Inspect.QueuePage = yield* look(Inspect.queue(tuid, { limit: 4, after }))
+            const page: Inspect.QueuePage = yield* look(Inspect.queue(name, tuid, { limit: 4, after }))
             assert.isAtMost(page.messages.length, 4)
             found.push(...page.messages)
             after = page.next
@@ -202,8 +202,8 @@ storeSuite((store, backend) => {
             )
             yield* until(row(), (found) => found?.deadLetters === 4 && found.queueLength === 0)
             assert.deepStrictEqual((yield* row({ stuck: true }))?.stuck, ["deadLetters"])
-            const first = yield* look(Inspect.deadLetters(tuid, { limit: 3 }))
-            const rest = yield* look(Inspect.deadLetters(tuid, { limit: 3, after: first.next }))
+            const first = yield* look(Inspect.deadLetters(name, tuid, { limit: 3 }))
+            const rest = yield* look(Inspect.deadLetters(name, tuid, { limit: 3, after: first.next }))
             const letters = [...first.letters, ...rest.letters]
             assert.strictEqual(rest.next, undefined)
             assert.deepStrictEqual(letters.map(({ attempts, tag }) => `${tag} ${attempts}`), Array(4).fill("Fail 1"))
@@ -213,20 +213,20 @@ storeSuite((store, backend) => {
             )
             assert.include(letters[0]!.cause, "it fails")
             mended.is = true
-            yield* look(Inspect.requeue(tuid, letters[1]!.id))
+            yield* look(Inspect.requeue(name, tuid, letters[1]!.id))
             yield* until(clerk.call("Read"), (lines) => lines.includes("b"))
-            yield* look(Inspect.discard(tuid, letters[0]!.id))
+            yield* look(Inspect.discard(name, tuid, letters[0]!.id))
             for (const gone of [letters[0]!.id, letters[1]!.id, "none", "key-00"]) {
-              const discarded = yield* Effect.flip(look(Inspect.discard(tuid, gone)))
-              const requeued = yield* Effect.flip(look(Inspect.requeue(tuid, gone)))
+              const discarded = yield* Effect.flip(look(Inspect.discard(name, tuid, gone)))
+              const requeued = yield* Effect.flip(look(Inspect.requeue(name, tuid, gone)))
               assert.deepStrictEqual([discarded._tag, requeued._tag], ["DeadLetterNotFound", "DeadLetterNotFound"])
             }
-            assert.strictEqual(yield* Inspect.requeueAll(tuid), 2)
+            assert.strictEqual(yield* Inspect.requeueAll(name, tuid), 2)
             yield* until(clerk.call("Read"), (lines) => lines.length === 3)
             mended.is = false
             yield* clerk.cast("Fail", { text: "e" })
             yield* until(row(), (found) => found?.deadLetters === 1 && found.queueLength === 0)
-            assert.strictEqual(yield* look(Inspect.discardAll(tuid)), 1)
+            assert.strictEqual(yield* look(Inspect.discardAll(name, tuid)), 1)
             assert.strictEqual((yield* row())?.deadLetters, 0)
           })
         })
@@ -239,7 +239,7 @@ storeSuite((store, backend) => {
           const clerk = yield* client
           yield* clerk.castAll(Array.from({ length: 120 }, () => ["Fail", { text: "a" }] as const))
           yield* until(row(), (found) => found?.deadLetters === 120)
-          assert.strictEqual(yield* Inspect.requeueAll(tuid), 120)
+          assert.strictEqual(yield* Inspect.requeueAll(name, tuid), 120)
           yield* until(row(), (found) => found?.deadLetters === 120 && found.queueLength === 0)
         })
       )
@@ -251,12 +251,12 @@ storeSuite((store, backend) => {
           yield* clerk.cast("Work", { text: "w", pin: Redacted.make("1") })
           yield* clerk.cast("Write", { text: "behind" })
           yield* until(row(), (found) => found?.lock !== undefined)
-          const detail = yield* look(Inspect.server(tuid))
+          const detail = yield* look(Inspect.server(name, tuid))
           assert.deepInclude(detail.lock, { tag: "Work", kind: "cast", attempts: 0 })
           assert.deepInclude(detail.locked?.payload, { value: { text: "w", pin: "<redacted>" } })
           assert.strictEqual(detail.queueLength, 2)
           assert.include((yield* row({ olderThan: 0 }))!.stuck, "longLock")
-          assert.isTrue(yield* look(Inspect.unlock(tuid)))
+          assert.isTrue(yield* look(Inspect.unlock(name, tuid)))
           // it goes to the end of the queue, and is locked again with one more attempt
           yield* until(row(), (found) => found?.lock?.attempts === 1)
           assert.deepStrictEqual(yield* clerk.state.pipe(Effect.map((state) => state?.lines)), ["behind"])
@@ -269,14 +269,13 @@ storeSuite((store, backend) => {
           const clerk = yield* client
           const other = yield* elsewhere
           if (kind === "started") yield* until(row(), (found) => found !== undefined)
-          const from = kind === "hosted" ? { server: name } : {}
-          yield* inside(other)(look(Inspect.cast(tuid, "Write", { text: "by hand" }, from)))
+          yield* inside(other)(look(Inspect.cast(name, tuid, "Write", { text: "by hand" })))
           yield* until(clerk.call("Read"), (lines) => lines.includes("by hand"))
-          yield* inside(other)(look(Inspect.cast(tuid, "Bare", undefined, { key: "once" })))
-          yield* inside(other)(look(Inspect.cast(tuid, "Bare", undefined, { key: "once" })))
+          yield* inside(other)(look(Inspect.cast(name, tuid, "Bare", undefined, { key: "once" })))
+          yield* inside(other)(look(Inspect.cast(name, tuid, "Bare", undefined, { key: "once" })))
           yield* until(row(), (found) => found?.queueLength === 0)
           assert.deepStrictEqual(yield* clerk.call("Read"), ["by hand", "bare"])
-          const [key] = (yield* look(Inspect.keys(tuid))).keys
+          const [key] = (yield* look(Inspect.keys(name, tuid))).keys
           assert.deepInclude(key, { key: "once", state: "done", tag: "Bare" })
           const refusals: ReadonlyArray<readonly [string, unknown, string]> = [
             ["Read", undefined, "it is a call"],
@@ -287,14 +286,16 @@ storeSuite((store, backend) => {
             ["Write", "x".repeat(6_000_000), "at most"]
           ]
           for (const [tag, payload, problem] of refusals) {
-            const error = yield* Effect.flip(look(Inspect.cast(tuid, tag, payload)))
+            const error = yield* Effect.flip(look(Inspect.cast(name, tuid, tag, payload)))
             assert.strictEqual(error._tag, "InvalidMessage")
             assert.include(error.message, problem)
           }
-          assert.isFalse(yield* look(Inspect.unlock(tuid)))
-          yield* inside(other)(Inspect.kill(tuid))
+          assert.isFalse(yield* look(Inspect.unlock(name, tuid)))
+          yield* inside(other)(Inspect.kill(name, tuid))
           assert.deepStrictEqual(yield* scan(tuid), [])
-          for (const none of [look(Inspect.server(tuid)), look(Inspect.unlock(tuid)), Inspect.kill(tuid)]) {
+          for (
+            const none of [look(Inspect.server(name, tuid)), look(Inspect.unlock(name, tuid)), Inspect.kill(name, tuid)]
+          ) {
             assert.strictEqual((yield* Effect.flip(none as Effect.Effect<unknown, any>))._tag, "ServerNotFound")
           }
           assert.deepStrictEqual((yield* look(Inspect.servers({ server: name }))).servers, [])
@@ -307,15 +308,15 @@ storeSuite((store, backend) => {
           const clerk = yield* client
           yield* clerk.castLater("Write", { text: "t", pin: Redacted.make("1") }, { after: "1 hour", id: "one" })
           yield* clerk.castLater("Bare", undefined, { every: "2 hours", id: "two" })
-          const first = yield* look(Inspect.timers(tuid, { limit: 1 }))
-          const second = yield* look(Inspect.timers(tuid, { limit: 1, after: first.next }))
+          const first = yield* look(Inspect.timers(name, tuid, { limit: 1 }))
+          const second = yield* look(Inspect.timers(name, tuid, { limit: 1, after: first.next }))
           assert.deepInclude(json(first.timers[0]), { id: "one", tag: "Write", recurrence: undefined })
           assert.deepInclude(first.timers[0]?.payload, { value: { text: "t", pin: "<redacted>" } })
           assert.deepInclude(second.timers[0], { id: "two", tag: "Bare", recurrence: { everyMillis: 7_200_000 } })
           assert.strictEqual(second.next, undefined)
           assert.strictEqual((yield* row())?.timers, 2)
-          assert.isTrue(yield* look(Inspect.cancelTimer(tuid, "one")))
-          assert.isFalse(yield* look(Inspect.cancelTimer(tuid, "one")))
+          assert.isTrue(yield* look(Inspect.cancelTimer(name, tuid, "one")))
+          assert.isFalse(yield* look(Inspect.cancelTimer(name, tuid, "one")))
           assert.strictEqual((yield* clerk.timers).length, 1)
         })
       )
@@ -371,14 +372,17 @@ storeSuite((store, backend) => {
           [Inspect.servers({ prefix: "clerk" as any }), "prefix"],
           [Inspect.servers({ olderThan: "soon" as any }), "olderThan"],
           [Inspect.servers(7 as any), "options"],
-          [Inspect.server([]), "tuid"],
-          [Inspect.server("clerk" as any), "tuid"],
-          [Inspect.server(["x".repeat(10_000)]), "tuid"],
-          [Inspect.queue(tuid, { limit: 201 }), "limit"],
-          [Inspect.queue(tuid, { after: "'; DROP TABLE servers; --" }), "after"],
-          [Inspect.deadLetters(tuid, { after: "$(reboot)" }), "after"],
-          [Inspect.cast(tuid, "Bare", undefined, { key: "" }), "key"],
-          [Inspect.cancelTimer(tuid, ""), "id"],
+          [Inspect.server("Clerk", []), "tuid"],
+          [Inspect.server("", tuid), "definition"],
+          [Inspect.server("x".repeat(257), tuid), "definition"],
+          [Inspect.server(tuid as any, tuid), "definition"],
+          [Inspect.server("Clerk", "clerk" as any), "tuid"],
+          [Inspect.server("Clerk", ["x".repeat(10_000)]), "tuid"],
+          [Inspect.queue("Clerk", tuid, { limit: 201 }), "limit"],
+          [Inspect.queue("Clerk", tuid, { after: "'; DROP TABLE servers; --" }), "after"],
+          [Inspect.deadLetters("Clerk", tuid, { after: "$(reboot)" }), "after"],
+          [Inspect.cast("Clerk", tuid, "Bare", undefined, { key: "" }), "key"],
+          [Inspect.cancelTimer("Clerk", tuid, ""), "id"],
           [Inspect.jobs(undefined as any), "type"],
           [Inspect.jobs("letters", { state: "lost" as any }), "state"],
           [Inspect.jobs("x".repeat(2_000)), "type"]
@@ -403,7 +407,7 @@ storeSuite((store, backend) => {
         const clerk = yield* Clerk.client({ tuid })
         yield* clerk.castAll([["Bare"], ["Bare"]])
         const { prefix } = yield* Tenant.Tenant
-        const server = Tuple.pack(["s", tuid], Tuple.pack([1], prefix))
+        const server = Tuple.pack(["s", "Clerk", tuid], Tuple.pack([1], prefix))
         const at = (name: string, ...rest: Tuple.Tuple) => Tuple.pack([name, ...rest], server)
         const junk = Uint8Array.from({ length: 40 }, (_, i) => (i * 37) % 256)
         const rows = yield* rowsUnder(at("item"))
@@ -412,23 +416,21 @@ storeSuite((store, backend) => {
           { op: "set", key: rows[0]!.key, value: junk },
           { op: "set", key: at("dead", 7), value: junk },
           { op: "set", key: at("timer", 7), value: junk },
-          { op: "set", key: at("key", 7), value: junk },
-          { op: "set", key: at("name"), value: Buffer.from("\u001b[31mred\u202e") }
+          { op: "set", key: at("key", 7), value: junk }
         ])
         const found = yield* row()
         assert.include(found!.stuck, "damaged")
-        assert.strictEqual(found?.server, "\\u001b[31mred\\u202e")
         assert.isAtLeast(found!.problems.length, 2)
-        const detail = yield* look(Inspect.server(tuid, { values: true }))
+        const detail = yield* look(Inspect.server("Clerk", tuid, { values: true }))
         assert.strictEqual(detail.state, undefined)
-        const { messages } = yield* look(Inspect.queue(tuid, { values: true }))
+        const { messages } = yield* look(Inspect.queue("Clerk", tuid, { values: true }))
         assert.deepStrictEqual(messages.map(({ payload }) => payload._tag), ["Unreadable", "Shown"])
-        assert.strictEqual((yield* look(Inspect.deadLetters(tuid))).letters[0]?.payload._tag, "Unreadable")
-        assert.isDefined((yield* look(Inspect.timers(tuid))).timers[0]?.problem)
-        assert.strictEqual((yield* look(Inspect.keys(tuid))).keys[0]?.state, "damaged")
-        const { letters } = yield* look(Inspect.deadLetters(tuid))
-        yield* look(Inspect.discard(tuid, letters[0]!.id))
-        yield* Inspect.kill(tuid)
+        assert.strictEqual((yield* look(Inspect.deadLetters("Clerk", tuid))).letters[0]?.payload._tag, "Unreadable")
+        assert.isDefined((yield* look(Inspect.timers("Clerk", tuid))).timers[0]?.problem)
+        assert.strictEqual((yield* look(Inspect.keys("Clerk", tuid))).keys[0]?.state, "damaged")
+        const { letters } = yield* look(Inspect.deadLetters("Clerk", tuid))
+        yield* look(Inspect.discard("Clerk", tuid, letters[0]!.id))
+        yield* Inspect.kill("Clerk", tuid)
         assert.deepStrictEqual(yield* scan(tuid), [])
       })
     )

@@ -3,7 +3,7 @@ import { Deferred, Effect, Exit, Layer, Schema } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
 import { rowKey } from "../../../src/internal/server/kept/keyed.ts"
 import { ServerKeys } from "../../../src/internal/server/kept/layout.ts"
-import { fast, rowsUnder, tapped } from "../server/support.ts"
+import { fast, scan, tapped } from "../server/support.ts"
 
 export class Refused extends Schema.TaggedError<Refused>()("Refused", { item: Schema.String }) {}
 
@@ -145,11 +145,13 @@ export const kinds = {
 export const waitsWith = (key: string) =>
   Effect.gen(function*() {
     const { prefix } = yield* Tenant.Tenant
-    const row = rowKey(new ServerKeys(prefix, tuid, { name: "", hosted: false }), key)
+    const rows = ["Till", "HostedTill"].map((name) =>
+      rowKey(new ServerKeys(prefix, tuid, { name, hosted: false }), key)
+    )
     const waiting = yield* Deferred.make<void>()
     const context = yield* tapped({
       watched: (requests) =>
-        requests.some((request) => Buffer.compare(request.key, row) === 0)
+        requests.some((request) => rows.some((row) => Buffer.compare(request.key, row) === 0))
           ? Effect.asVoid(Deferred.succeed(waiting, undefined))
           : Effect.void
     })
@@ -157,13 +159,10 @@ export const waitsWith = (key: string) =>
   })
 
 /** The rows that the store has of keys. */
-export const keyRows = Effect.flatMap(Tenant.Tenant, ({ prefix }) => {
-  const { keyed } = new ServerKeys(prefix, tuid, { name: "", hosted: false })
-  return Effect.map(
-    Effect.all([keyed.rows, keyed.rests, keyed.ends, keyed.open, keyed.count].map(rowsUnder)),
-    (found) => found.map((rows) => rows.length)
-  )
-})
+export const keyRows = Effect.map(
+  scan(tuid),
+  (rows) => ["key", "keyRest", "keyEnd", "keyOpen", "keys"].map((part) => rows.filter(([of]) => of === part).length)
+)
 
 /** Another handle of the started server, that does not consume. */
 export const startTill = Effect.provide(

@@ -356,19 +356,7 @@ storeSuite((name, backend) => {
           const error = yield* Effect.flip(
             Other.start(Other.behaviour({ init: Effect.succeed(1), handlers: {} }), { tuid: ["other"] })
           )
-          assert.strictEqual(error._tag, "DefinitionMismatch")
-        })
-      )
-      live(
-        "of a tuid that belongs to another definition",
-        Effect.gen(function*() {
-          yield* start()
-          class Other extends DgenServer.Service<Other>()("Other", { state: Schema.Int, messages: {} }) {}
-          const error = yield* Effect.flip(
-            Other.start(Other.behaviour({ init: Effect.succeed(1), handlers: {} }), { tuid: ["Ledger"] })
-          )
-          assert.strictEqual(error._tag, "DefinitionMismatch")
-          assert.include(error.message, "Ledger")
+          assert.deepInclude(error, { _tag: "InvalidOption", server: "Ledger", option: "name" })
         })
       )
     })

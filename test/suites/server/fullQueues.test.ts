@@ -180,7 +180,7 @@ storeSuite((name, backend) => {
       "reads nothing where there is no limit",
       Effect.gen(function*() {
         const read: Array<string> = []
-        const { pop, push } = yield* keysOf(["wide"])
+        const { pop, push } = yield* keysOf(["wide"], "Wide")
         const counters = new Set([pop, push].map((key) => Buffer.from(key).toString("hex")))
         const tenant = yield* tapped({ gets: (key) => read.push(Buffer.from(key).toString("hex")) })
         const wide = yield* inside(tenant)(Wide.client({ tuid: ["wide"] }))
@@ -266,7 +266,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const gate = yield* Latch.make(false)
         const reached = yield* Latch.make(false)
-        const { head } = yield* keysOf(tuid)
+        const { head } = yield* keysOf(tuid, "Small")
         let held = true
         const tenant = yield* tapped({
           before: ({ mutations }) =>

@@ -52,10 +52,10 @@ const messages: { readonly [name: string]: Uint8Array } = {
 }
 
 const heads: { readonly [name: string]: ReadonlyArray<unknown> } = {
-  "a time that no date can hold": [1, [new Uint8Array(20), 1e300, "Sum", "call", 0], []],
-  "a lock that is none": [1, 5, []],
+  "a time that no date can hold": [1, false, [new Uint8Array(20), 1e300, "Sum", "call", 0]],
+  "a lock that is none": [1, false, 5],
   "another format": [9, null, []],
-  "a fenced message of a time that no date can hold": [1, null, [[new Uint8Array(20), -1e300, 0]]]
+  "a state version of zero": [0, false, null]
 }
 
 const letters: { readonly [name: string]: unknown } = {

@@ -3,24 +3,11 @@
  * its message not lost (rules R18, R19).
  */
 import { assert, describe } from "@effect/vitest"
-import { Clock, Deferred, Effect, Exit, Fiber, Option, Result, Scope } from "effect"
-import { type DgenServer, DurableQueue, Tenant, Transaction } from "effect-dgen"
-import * as Heads from "../../../src/internal/server/kept/head.ts"
+import { Clock, Deferred, Effect, Exit, Fiber, Option, Scope } from "effect"
+import { type DgenServer, DurableQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import { Desk, done, held, type Locked, startDesk } from "./desk.ts"
-import {
-  elsewhere,
-  failureOf,
-  inside,
-  keptLogs,
-  keysOf,
-  overwrite,
-  scan,
-  tapped,
-  testsOf,
-  touches,
-  until
-} from "./support.ts"
+import { elsewhere, failureOf, inside, keptLogs, keysOf, scan, tapped, testsOf, touches, until } from "./support.ts"
 
 /**
  * Short, so that tests end soon, and longer than a holder's commit takes on a disk that others use, too: while it is synced,
@@ -168,33 +155,6 @@ storeSuite((name, backend) => {
         assert.deepStrictEqual([error._tag, error.requeued], ["LockFenced", false])
         assert.deepStrictEqual(yield* server.call("Log"), ["lock a"])
         assert.strictEqual(yield* server.queueLength, 0)
-        yield* nothingKept
-      })
-    )
-    live(
-      "that an earlier version broke without putting their messages back: they are counted, and put back at once",
-      Effect.gen(function*() {
-        const { begun, locked } = yield* held
-        const scope = yield* Scope.fork(yield* Effect.scope)
-        yield* startElsewhere(locked, { grace: 0 }).pipe(Effect.provideService(Scope.Scope, scope))
-        const client = yield* Desk.client()
-        const call = yield* Effect.forkChild(client.call("Work", { item: "a" }, { timeout: "20 seconds" }))
-        yield* begun
-        const { head } = yield* keysOf(["Desk"])
-        const write = yield* Tenant.transact(Effect.gen(function*() {
-          const state = yield* Transaction.Transaction
-          const found = Result.getOrThrow(Heads.decode((yield* state.get(head))!))
-          const { attempts, millis, token } = found.lock!
-          return Heads.encode({ ...found, lock: undefined, fenced: [{ token, millis, attempts: attempts! }] })
-        }))
-        yield* overwrite([{ op: "set", key: head, value: write }])
-        assert.strictEqual(yield* client.queueLength, 1)
-        assert.isFalse(yield* client.locked)
-        const { locked: other, runs } = quick()
-        yield* startElsewhere(other, { lockTimeout: "1 hour" })
-        yield* Scope.close(scope, Exit.void)
-        assert.strictEqual(yield* Fiber.join(call), "a 2")
-        assert.deepStrictEqual(runs, ["a 2"])
         yield* nothingKept
       })
     )

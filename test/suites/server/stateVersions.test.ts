@@ -58,7 +58,7 @@ const made = apart(One.start(one, { tuid }))
 
 storeSuite((name, backend) => {
   const test = testsOf(backend, "stateVersions")
-  const rows = Effect.flatMap(keysOf(tuid), ({ state }) => rowsUnder(state))
+  const rows = Effect.flatMap(keysOf(tuid, "Cart"), ({ state }) => rowsUnder(state))
 
   describe(`${name}: states that change their shape`, () => {
     test(

@@ -2,7 +2,7 @@
 import { inject, it } from "@effect/vitest"
 import { Cause, type Context, Effect, Exit, Fiber, Layer, Logger, Schedule, type Scope } from "effect"
 import { Backend, BackendError, Tenant, Tuple } from "effect-dgen"
-import { ServerKeys } from "../../../src/internal/server/kept/layout.ts"
+import { ServerKeys, serversPrefix } from "../../../src/internal/server/kept/layout.ts"
 
 /** A store that the suites run on. */
 export type Store = Layer.Layer<Backend.Backend, BackendError.BackendError>
@@ -116,9 +116,9 @@ export const overwrite = (mutations: ReadonlyArray<Backend.Mutation>) =>
 export const inside = (context: Context.Context<Tenant.Tenant>) => <A, E, R>(effect: Effect.Effect<A, E, R>) =>
   Effect.provideContext(effect, context)
 
-/** The keys of a server. */
-export const keysOf = (tuid: Tuple.Tuple) =>
-  Effect.map(Tenant.Tenant, (tenant) => new ServerKeys(tenant.prefix, tuid, { name: "", hosted: false }))
+/** The keys of a server. The default name fits a definition's default tuid, `[name]`. */
+export const keysOf = (tuid: Tuple.Tuple, name = String(tuid[0])) =>
+  Effect.map(Tenant.Tenant, (tenant) => new ServerKeys(tenant.prefix, tuid, { name, hosted: false }))
 
 /** The rows of the store under a prefix. */
 export const rowsUnder = (prefix: Uint8Array) =>
@@ -129,16 +129,23 @@ export const rowsUnder = (prefix: Uint8Array) =>
       (driver) => Effect.sync(() => driver.close())
     ))
 
-/** Everything that the store has of a server, as tuples after its prefix. */
-export const scan = (tuid: Tuple.Tuple) =>
+/** The rows of the servers of all definitions that have a tuid, each with its key's elements after the address. */
+const rowsOfTuid = (tuid: Tuple.Tuple) =>
   Effect.gen(function*() {
-    const { prefix } = yield* keysOf(tuid)
-    const rows = yield* rowsUnder(prefix)
-    return rows.map((row) => Tuple.unpack(row.key, prefix.length))
+    const prefix = serversPrefix((yield* Tenant.Tenant).prefix)
+    return (yield* rowsUnder(prefix)).flatMap((row) => {
+      const [, stored, ...elements] = Tuple.unpack(row.key, prefix.length)
+      return Tuple.equalsBytes(Tuple.pack([stored!]), Tuple.pack([tuid])) ? [{ row, elements }] : []
+    })
   })
 
-/** The calls that the store has as waiting for a server. */
-export const waitingCalls = (tuid: Tuple.Tuple) => Effect.flatMap(keysOf(tuid), ({ waiting }) => rowsUnder(waiting))
+/** Everything that is stored under a tuid, in any definition, as tuples after the address. */
+export const scan = (tuid: Tuple.Tuple) =>
+  Effect.map(rowsOfTuid(tuid), (rows): ReadonlyArray<Tuple.Tuple> => rows.map(({ elements }) => elements))
+
+/** The calls that the store has as waiting under a tuid. */
+export const waitingCalls = (tuid: Tuple.Tuple) =>
+  Effect.map(rowsOfTuid(tuid), (rows) => rows.flatMap(({ elements, row }) => elements[0] === "wait" ? [row] : []))
 
 /** Whether a commit takes messages off the queue of a server, or puts some there. */
 export const touches = (prefix: Uint8Array) => (mutation: Backend.Mutation) =>

@@ -17,7 +17,7 @@ import { libraryPrefix } from "../../tenant/layout.ts"
 import { isCount } from "../../tenant/limits.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import * as Ranges from "../../tuple/ranges.ts"
-import { textOf } from "../texts.ts"
+import { textOf, textOfAddress } from "../texts.ts"
 import type { Paged } from "./definitions.ts"
 import { type Finding, Findings } from "./finding.ts"
 
@@ -77,7 +77,7 @@ const checkRow = (
   if (kind === "rows" && first === undefined || kind === "tag" && typeof first === "string") return Effect.succeed([])
   if (!Array.isArray(first)) return Effect.succeed([unknown(look.name)])
   const tuid = first as Tuple.Tuple
-  const findings = new Findings("server", textOf(tuid))
+  const findings = new Findings("server", textOfAddress(look.name, tuid))
   const check = kind === "front" && rest.length === 0
     ? checkFront(look, tuid, value, findings)
     : kind === "next" && rest.length === 0

@@ -17,8 +17,8 @@
 export type FindingKind = "unreadable" | "pieces" | "counter" | "owner" | "missing" | "unknown" | "skipped"
 
 /**
- * Something that does not belong. `subject` is the text of a server's tuid, the name of a definition, or the text of a type
- * of jobs.
+ * Something that does not belong. `subject` is a server's address (`Cart ["ada"]`), the name of a definition, or the text of
+ * a type of jobs.
  *
  * @since 0.1.0
  * @category models

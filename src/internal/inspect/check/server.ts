@@ -4,7 +4,6 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import type * as Tuple from "../../../Tuple.ts"
 import * as Counters from "../../data/counters.ts"
 import * as Keys from "../../data/keys.ts"
 import { messageOfThrown } from "../../data/thrown.ts"
@@ -13,13 +12,12 @@ import * as Envelopes from "../../queue/envelope.ts"
 import * as Pieces from "../../queue/pieces.ts"
 import * as Queue from "../../queue/queue.ts"
 import * as Heads from "../../server/kept/head.ts"
-import { isListed, readWake } from "../../server/kept/indexes.ts"
-import { ServerKeys } from "../../server/kept/layout.ts"
+import { readWake } from "../../server/kept/indexes.ts"
+import type { Address } from "../../server/kept/layout.ts"
 import { parseRows, plainOf } from "../../state/stored.ts"
-import * as Listed from "../../tenant/listed.ts"
 import type { TransactionState } from "../../transactions/state.ts"
-import { recordOf } from "../servers.ts"
-import { textOf } from "../texts.ts"
+import { bareKeys, recordOf } from "../servers.ts"
+import { textOfAddress } from "../texts.ts"
 import type { Checked, Message } from "./checked.ts"
 import { type Finding, Findings } from "./finding.ts"
 import { checkKeyed } from "./keyed.ts"
@@ -28,7 +26,6 @@ import { checkTimers } from "./timers.ts"
 
 /** What a server's keys begin with. */
 const KINDS: ReadonlySet<unknown> = new Set([
-  "name",
   "head",
   "state",
   "item",
@@ -52,10 +49,10 @@ const KINDS: ReadonlySet<unknown> = new Set([
 /** Checks a server in the transaction at hand. */
 export const checkServer = Effect.fnUntraced(function*(
   state: TransactionState,
-  tuid: Tuple.Tuple
+  address: Address
 ): Effect.fn.Return<ReadonlyArray<Finding>> {
-  const findings = new Findings("server", textOf(tuid))
-  const keys = new ServerKeys(state.prefix, tuid, { name: "", hosted: false })
+  const findings = new Findings("server", textOfAddress(address.name, address.tuid))
+  const keys = bareKeys(state, address)
   const rows = yield* rowsOf(state, keys.prefix)
   if (rows === undefined) {
     findings.add("skipped", "it has too many rows to be looked at in one transaction")
@@ -113,7 +110,7 @@ const checkPieces = (
     return []
   })
 
-/** The messages of locks lie under the tokens that the head names, and nothing else does. */
+/** The message of a lock is stored under the token that the head names, and nothing else is. */
 const checkLock = (
   rows: ReadonlyArray<Row>,
   head: Heads.Head | undefined,
@@ -127,14 +124,12 @@ const checkLock = (
   }
   // one that came past the queue leaves no message
   const lock = head?.lock?.attempts === undefined ? undefined : head.lock
-  const tokens = new Set(
-    [...(lock === undefined ? [] : [lock]), ...head?.fenced ?? []].map(({ token }) => Keys.toText(token))
-  )
-  for (const token of tokens) {
-    if (!byToken.has(token)) findings.add("missing", "the message of its lock is not there: it is lost")
+  const held = lock && Keys.toText(lock.token)
+  if (held !== undefined && !byToken.has(held)) {
+    findings.add("missing", "the message of its lock is not there: it is lost")
   }
   return Array.from(byToken, ([token, pieces]): ReadonlyArray<Message> => {
-    if (!tokens.has(token)) findings.add("owner", "a message of a lock that nobody holds")
+    if (token !== held) findings.add("owner", "a message of a lock that nobody holds")
     if (!pieces.every(({ elements }, at) => elements?.[2] === at)) {
       findings.add("pieces", "the message of a lock: not all of its pieces are there")
       return []
@@ -165,9 +160,6 @@ const checkCounters = ({ findings, keys, of }: Checked): void => {
 const checkState = ({ findings, head, keys, of }: Checked): void => {
   const rows = of("state")
   const hasHead = of("head").length > 0
-  if (hasHead && of("name").length === 0) {
-    findings.add("missing", "it has a state, and nothing says of which definition")
-  }
   if (!hasHead && rows.length > 0) findings.add("owner", "rows of a state without a head")
   if (head === undefined) return
   if (rows.length === 0) return findings.add("missing", "its state is not there")
@@ -190,15 +182,11 @@ const checkWaiting = ({ findings, of }: Checked): void => {
 /** Its places in the indexes of its definition. */
 const checkPlaces = Effect.fnUntraced(function*(
   state: TransactionState,
-  { findings, head, keys: { tuid }, messages, of }: Checked
+  { findings, head, keys, of }: Checked
 ): Effect.fn.Return<void> {
-  const [stored] = of("name")
-  const name = stored === undefined ? messages[0]?.envelope.server : Buffer.from(stored.value).toString()
-  if (name === undefined || !isListed(name)) return
-  const keys = new ServerKeys(state.prefix, tuid, { name, hosted: true })
-  const { indexes } = keys.place
+  const { indexes, name, tuid } = keys.place
   const has = (key: Uint8Array) => Effect.map(state.get(key, true), (value) => value !== undefined)
-  if (of("head").length > 0 && (yield* Listed.isComplete(state)) && !(yield* has(keys.place.listed))) {
+  if (of("head").length > 0 && !(yield* has(keys.place.listed))) {
     findings.add("missing", "it does not stand in the list of its definition")
   }
   if ((yield* recordOf(state, name))?.hosted !== true) return

@@ -14,15 +14,14 @@ import { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Keys from "../../data/keys.ts"
-import { tuidOfKey } from "../../server/kept/indexes.ts"
+import { type Address, firstServer, serversPrefix } from "../../server/kept/layout.ts"
 import { libraryPrefix, processesPrefix } from "../../tenant/layout.ts"
-import * as Listed from "../../tenant/listed.ts"
 import { beatKey } from "../../tenant/presence.ts"
 import { transact } from "../../transactions/loop.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import * as Ranges from "../../tuple/ranges.ts"
 import { typesFrom } from "../jobs.ts"
-import { textOf } from "../texts.ts"
+import { textOf, textOfAddress } from "../texts.ts"
 import { isTooOld, Pace, paced } from "../walking.ts"
 import { checkDefinitions, type Paged } from "./definitions.ts"
 import { atNextDurable, checkDurable, checkDurableCount } from "./durable.ts"
@@ -31,7 +30,7 @@ import { checkCounts, checkJobs } from "./jobs.ts"
 import { checkServer } from "./server.ts"
 
 /** What the library's keys begin with. */
-const HEADS: ReadonlySet<unknown> = new Set(["p", "format", "copy", "h", "d", "listed", "repair", "s", "j", "a"])
+const HEADS: ReadonlySet<unknown> = new Set(["p", "format", "copy", "h", "d", "repair", "s", "j", "a"])
 
 /** Layers that one transaction looks at. */
 const LAYERS = 100
@@ -124,24 +123,21 @@ const restless = (of: Finding["of"], subject: string): ReadonlyArray<Finding> =>
 ]
 
 /** Looks at the next server from a key on. */
-const atNextServer = (look: (state: TransactionState, tuid: Tuple.Tuple) => Effect.Effect<ReadonlyArray<Finding>>) =>
+const atNextServer = (look: (state: TransactionState, address: Address) => Effect.Effect<ReadonlyArray<Finding>>) =>
   Effect.fnUntraced(
     function*(state: TransactionState, from: Uint8Array | undefined): Effect.fn.Return<Paged> {
-      const prefix = Listed.serversPrefix(state.prefix)
+      const prefix = serversPrefix(state.prefix)
       const { begin, end } = Tuple.range([], prefix)
-      const [row] = yield* state.getRange(from ?? begin, end, { limit: 1, snapshot: true })
-      if (row === undefined) return { findings: [], looked: 0, next: undefined }
-      const tuid = tuidOfKey(row.key, prefix, 0)
-      if (tuid === undefined) {
-        const findings = new Findings("tenant", "")
-        findings.add(
-          "unknown",
-          `a key among those of servers that none has: ${textOf(new Uint8Array(row.key.subarray(prefix.length)))}`
-        )
-        return { findings: findings.all, looked: 0, next: Keys.next(row.key) }
-      }
-      const findings = yield* look(state, tuid)
-      return { findings, looked: 1, next: Ranges.endOf(Tuple.pack([tuid], prefix)) }
+      const found = yield* firstServer(state, { begin: from ?? begin, end })
+      if (found === undefined) return { findings: [], looked: 0, next: undefined }
+      const { address, key, next } = found
+      if (address !== undefined) return { findings: yield* look(state, address), looked: 1, next }
+      const findings = new Findings("tenant", "")
+      findings.add(
+        "unknown",
+        `a key among those of servers that none has: ${textOf(new Uint8Array(key.subarray(prefix.length)))}`
+      )
+      return { findings: findings.all, looked: 0, next }
     }
   )
 
@@ -162,7 +158,7 @@ const PARTS: ReadonlyArray<Part> = [
   { step: checkLayers },
   {
     step: atNextServer(checkServer),
-    passOver: atNextServer((_, tuid) => Effect.succeed(restless("server", textOf(tuid)))),
+    passOver: atNextServer((_, { name, tuid }) => Effect.succeed(restless("server", textOfAddress(name, tuid)))),
     counts: "servers"
   },
   { step: checkDefinitions, counts: "definitions" },

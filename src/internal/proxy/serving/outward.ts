@@ -59,7 +59,7 @@ const changed = (type: ErrorClass, error: unknown, values: object): unknown =>
   })
 
 /** Mistakes of the program that is asked. */
-const INTERNAL: ReadonlyArray<ErrorClass> = [Errors.DefinitionMismatch, Errors.UnknownMessage, Errors.WouldDeadlock]
+const INTERNAL: ReadonlyArray<ErrorClass> = [Errors.UnknownMessage, Errors.WouldDeadlock]
 
 /** What has, in one of its fields, a text of the server's inside. */
 const WITH_CAUSE: ReadonlyArray<readonly [ErrorClass, field: string]> = [

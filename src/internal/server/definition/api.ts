@@ -89,7 +89,6 @@ export type CallError =
   | PriorityError
   | Errors.CallTimeout
   | Errors.DeadLettered
-  | Errors.DefinitionMismatch
   | Errors.InvalidOption
   | Errors.KeyReused
   | Errors.QueueFull
@@ -115,7 +114,6 @@ export type KeyResult<Success, Error> =
  * @category errors
  */
 export type StartError =
-  | Errors.DefinitionMismatch
   | Errors.InvalidTuid
   | Errors.InvalidOption
   | StateError
@@ -497,7 +495,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
       readonly after?: Tuple.Tuple | undefined
       readonly limit?: number | undefined
     }
-  ) => Effect.Effect<ReadonlyArray<Tuple.Tuple>, Errors.InvalidOption | Errors.IndexIncomplete, Transaction>
+  ) => Effect.Effect<ReadonlyArray<Tuple.Tuple>, Errors.InvalidOption, Transaction>
   /** Sets a timer as part of a transaction; the options say which server. */
   readonly castLaterTx: <T extends D.CastTag<M>>(
     tag: T,

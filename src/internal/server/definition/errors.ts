@@ -229,24 +229,6 @@ export class InvalidOption
 }
 
 /**
- * The tuid, or the name, belongs to another definition. Nothing was written.
- *
- * @since 0.1.0
- * @category errors
- */
-export class DefinitionMismatch
-  extends Schema.TaggedError<DefinitionMismatch>("effect-dgen/DgenServer/DefinitionMismatch")("DefinitionMismatch", {
-    server: Schema.String,
-    stored: Schema.String,
-    tuid: Schema.String
-  })
-{
-  override get message(): string {
-    return `${this.server}: the tuid ${this.tuid} belongs to ${this.stored}. Use another tuid, or another name`
-  }
-}
-
-/**
  * A call of a server to itself that would wait for its own end: it has to go through the queue, and the queue waits for the
  * action, the locked handler or the dead-letter handler that calls. Nothing was written. Send a cast, or use `priorityCall`.
  *
@@ -330,24 +312,6 @@ export class ImpureCallback extends Schema.TaggedError<ImpureCallback>("effect-d
       ? `${handler} waits for something outside its transaction. Handlers can run many times: do it in an action`
       : `${handler} uses ${this.operation}, which is not part of its transaction and would happen with each of its runs: ` +
         "send with castTx, read and write with Transaction, or do it in an action"
-  }
-}
-
-/**
- * The index of servers is not complete: the tenant has servers of an earlier version of this library that nobody has
- * entered yet. A host or a started server enters them in the background.
- *
- * @since 0.1.0
- * @category errors
- */
-export class IndexIncomplete
-  extends Schema.TaggedError<IndexIncomplete>("effect-dgen/DgenServer/IndexIncomplete")("IndexIncomplete", {
-    server: Schema.String
-  })
-{
-  override get message(): string {
-    return `${this.server}: the index of servers is not complete yet: an earlier version made some. Start or host a server ` +
-      "with this version, and try again when it has entered them"
   }
 }
 

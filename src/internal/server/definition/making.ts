@@ -59,8 +59,18 @@ export const message = (kind: Model.Kind, options: {
   } as any
 }
 
-/** The name of a hosted definition stands in the keys of its servers, beside their tuids. */
-export const HOSTED_NAME_LIMIT_BYTES = 256
+/** The name of a definition is part of every key of its servers. */
+const NAME_LIMIT_BYTES = 256
+
+/** Why a value cannot be the name of a definition, if it cannot. */
+export const problemOfName = (name: unknown): string | undefined => {
+  if (typeof name !== "string" || name === "" || !name.isWellFormed()) {
+    return `must be a text, and not empty, not ${show(name)}`
+  }
+  // A key escapes NUL as two bytes.
+  const bytes = bytesOf(name.replaceAll("\0", "00"))
+  return bytes > NAME_LIMIT_BYTES ? `has ${bytes} bytes, and the limit is ${NAME_LIMIT_BYTES}: shorten it` : undefined
+}
 
 /** The name of a durable action stands in the keys of jobs, beside its server's. */
 const DURABLE_TAG_LIMIT_BYTES = 256
@@ -114,12 +124,6 @@ const bytesOf = (text: string): number => new TextEncoder().encode(text).length
 /** Throws a `TypeError` where names of durable actions are no part of a job's type. */
 const checkDurable = (name: string, actions: object): void => {
   const tags = Object.entries(actions).flatMap(([tag, action]) => durableOptionsOf(action) === undefined ? [] : [tag])
-  if (tags.length === 0) return
-  if (bytesOf(name) > HOSTED_NAME_LIMIT_BYTES) {
-    throw new TypeError(
-      `${name}: the name of a server with durable actions has ${HOSTED_NAME_LIMIT_BYTES} bytes at the most: shorten it`
-    )
-  }
   for (const tag of tags) {
     const bytes = bytesOf(tag)
     if (bytes === 0 || bytes > DURABLE_TAG_LIMIT_BYTES || !tag.isWellFormed()) {
@@ -134,9 +138,8 @@ const checkDurable = (name: string, actions: object): void => {
 
 /** Throws a `TypeError` for what no server can be named, and for what it cannot be told. */
 const checkProtocol = (what: string, name: unknown, options: { readonly messages: unknown }): void => {
-  if (typeof name !== "string" || name === "" || !name.isWellFormed()) {
-    throw new TypeError(`${what}: the name must be a text, and not empty, not ${show(name)}`)
-  }
+  const problem = problemOfName(name)
+  if (problem !== undefined) throw new TypeError(`${what}: the name ${problem}`)
   if (!Predicate.isObject(options)) throw new TypeError(`${name}: the definition must be an object`)
   const { messages } = options
   if (!Predicate.isObject(messages)) throw new TypeError(`${name}: messages must be an object, not ${show(messages)}`)
@@ -181,11 +184,6 @@ const checkDefinition = (
   if (!Predicate.isObject(actions)) throw new TypeError(`${name}: actions must be an object, not ${show(actions)}`)
   if (options.hosted !== undefined && typeof options.hosted !== "boolean") {
     throw new TypeError(`${name}: hosted must be true or false, not ${show(options.hosted)}`)
-  }
-  if (options.hosted === true && bytesOf(name) > HOSTED_NAME_LIMIT_BYTES) {
-    throw new TypeError(
-      `${name}: the name of a hosted server has ${HOSTED_NAME_LIMIT_BYTES} bytes at the most: shorten it`
-    )
   }
   checkLimits(name, options)
   checkDurable(name, actions)

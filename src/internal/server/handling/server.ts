@@ -32,7 +32,7 @@ import { ServerKilled, ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Definition, Effects, Options } from "../definition/model.ts"
 import * as Heads from "../kept/head.ts"
 import { identityOf, type ServerKeys } from "../kept/layout.ts"
-import { headOf, Outdated, readState, writeHead, writeName } from "../kept/state.ts"
+import { addToList, headOf, Outdated, readState, writeHead } from "../kept/state.ts"
 import { Arriving } from "../sending/arriving.ts"
 import { atRest } from "./gauges.ts"
 import { metricsOf, type ServerMetrics } from "./metrics.ts"
@@ -219,19 +219,6 @@ export interface Loaded {
   readonly stored: Stored | Outdated | undefined
 }
 
-/** The name of the other definition that a hosted server's tuid belongs to, if it does: any client may send to any tuid. */
-export const otherOwner = (
-  { cache, definition, isHosted, keys }: Server,
-  transaction: TransactionState,
-  head: Heads.Head
-): Effect.Effect<string | undefined> =>
-  !isHosted || cache?.version === head.version ?
-    Effect.undefined :
-    Effect.mapEager(transaction.get(keys.name), (bytes) => {
-      const name = bytes === undefined ? definition.name : Buffer.from(bytes).toString()
-      return name === definition.name ? undefined : name
-    })
-
 /** The head of its bytes, for who runs the server. */
 export const readableHead = (bytes: Uint8Array): Effect.Effect<Heads.Head, Unreadable> =>
   Effect.mapErrorEager(headOf(bytes), (error) => new Unreadable(error))
@@ -262,7 +249,7 @@ export const loadOrInit = (
     : Effect.mapErrorEager(loadState(server, head), (error) => new Unreadable(error))
 
 /** What a transaction changes of the head besides the version. */
-export type HeadChange = Partial<Pick<Heads.Head, "lock" | "fenced" | "isKeyed">>
+export type HeadChange = Partial<Pick<Heads.Head, "lock" | "isKeyed">>
 
 /** A state as the store has it after a commit, and its version. */
 export interface Saved {
@@ -290,7 +277,6 @@ export const save = (
     )
   }
   const { codec, definition, keys } = server
-  const isOutdated = loaded.stored instanceof Outdated
   const written: Effect.Effect<Stored, StateCodec.StateError | Unreadable, Transaction> =
     loaded.stored instanceof Outdated
       ? Effect.flatMap(
@@ -300,9 +286,8 @@ export const save = (
       : writeOver(server, transaction, loaded.stored, state)
   return Effect.mapEager(written, (stored) => {
     const version = Keys.toText(transaction.operationId)
-    if (loaded.stored === undefined) writeName(transaction, keys, definition.name)
-    const { format, stateVersion } = isOutdated ? Heads.first(definition) : loaded.head
-    writeHead(transaction, keys, { ...loaded.head, ...change, version, format, stateVersion })
+    if (loaded.stored === undefined) addToList(transaction, keys)
+    writeHead(transaction, keys, { ...loaded.head, ...change, version, stateVersion: Heads.newest(definition) })
     return cacheAt(server, transaction, { version, state: stored.value, stored })
   })
 }

@@ -266,8 +266,6 @@ export class Host implements LocalHost {
         case "Idle":
           cancelWatches(batch)
           return this.#setAside(known, batch.dueMillis)
-        case "Foreign":
-          return this.#rest(known)
         case "Full":
           known.status = "aside"
           return void this.#places.waiting.add(known)

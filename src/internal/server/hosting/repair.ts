@@ -21,18 +21,15 @@ import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { logWarning } from "../../observing/logging.ts"
 import { keepRunning } from "../../observing/unforeseen.ts"
-import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { CLOCK_DIFFERENCE_MILLIS } from "../../schedules/ticks.ts"
 import { LocalHostsOf } from "../../tenant/hosts.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
-import { serversPrefix } from "../../tenant/listed.ts"
 import { transact } from "../../transactions/loop.ts"
 import type { TransactionState } from "../../transactions/state.ts"
-import * as Ranges from "../../tuple/ranges.ts"
 import * as Heads from "../kept/head.ts"
 import { giveWork, indexesOf, readWake, tuidOfKey, wakeUp } from "../kept/indexes.ts"
-import { ServerKeys } from "../kept/layout.ts"
+import { type Address, firstServer, ServerKeys, serversPrefix } from "../kept/layout.ts"
 import { beyondReach, firstTimer } from "../timers/firing.ts"
 
 /** A wrong clock costs about a minute (rule T2). Every process of a tenant looks so often, and up to half as long again. */
@@ -90,45 +87,28 @@ const cursorKey = (tenant: Uint8Array): Uint8Array => Tuple.pack(["repair"], lib
 const lookAtServers = Effect.fnUntraced(
   function*(hosted: ReadonlySet<string>): Effect.fn.Return<void, never, Transaction> {
     const state = yield* Transaction
-    const prefix = serversPrefix(state.prefix)
-    const { begin, end } = Tuple.range([], prefix)
+    const { begin, end } = Tuple.range([], serversPrefix(state.prefix))
     let at = (yield* state.get(cursorKey(state.prefix))) ?? begin
     for (let count = 0; count < SERVERS; count++) {
-      const [row] = yield* state.getRange(at, end, { limit: 1, snapshot: true })
-      if (row === undefined) {
-        at = begin
-        break
-      }
-      const tuid = tuidOfKey(row.key, prefix, 0)
-      if (tuid === undefined) at = Buffer.concat([row.key, Uint8Array.of(0)])
-      else {
-        yield* lookAtServer(state, tuid, hosted)
-        at = Ranges.endOf(Tuple.pack([tuid], prefix))
-      }
+      const found = yield* firstServer(state, { begin: at, end })
+      at = found?.next ?? begin
+      if (found === undefined) break
+      if (found.address !== undefined && hosted.has(found.address.name)) yield* lookAtServer(state, found.address)
     }
     state.set(cursorKey(state.prefix), at)
   }
 )
 
 /** Gives a server an entry that it should have and has not. */
-const lookAtServer = Effect.fnUntraced(function*(
-  state: TransactionState,
-  tuid: Tuple.Tuple,
-  hosted: ReadonlySet<string>
-): Effect.fn.Return<void> {
-  const unnamed = new ServerKeys(state.prefix, tuid, { name: "", hosted: true })
-  const [stored, head, [item], first] = yield* Effect.all([
-    state.get(unnamed.name, true),
-    state.get(unnamed.head, true),
-    Queue.peek(state, unnamed, 1),
-    firstTimer(state, unnamed)
-  ], { concurrency: "unbounded" })
-  const message = item?.message ?? first?.timer?.message
-  const envelope = message && Result.getOrUndefined(Envelopes.decode(message))
-  const name = stored === undefined ? envelope?.server : Buffer.from(stored).toString()
-  if (name === undefined || !hosted.has(name)) return
+const lookAtServer = Effect.fnUntraced(function*(state: TransactionState, { name, tuid }: Address) {
   const keys = new ServerKeys(state.prefix, tuid, { name, hosted: true })
-  if ((yield* state.get(keys.place.entry, true)) !== undefined) return
+  const [entry, head, [item], first] = yield* Effect.all([
+    state.get(keys.place.entry, true),
+    state.get(keys.head, true),
+    Queue.peek(state, keys, 1),
+    firstTimer(state, keys)
+  ], { concurrency: "unbounded" })
+  if (entry !== undefined) return
   if (item !== undefined || hasLock(head)) return giveWork(state, keys.place)
   if (first === undefined) return
   const wake = readWake(yield* state.get(keys.wake, true))

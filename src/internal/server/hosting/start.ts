@@ -23,7 +23,6 @@ import { share } from "../durable/worker.ts"
 import { identityOf } from "../kept/layout.ts"
 import { keepRecord } from "../kept/record.ts"
 import { remove } from "../mending/kill.ts"
-import { relist } from "../mending/relisting.ts"
 import * as Handles from "../running/handle.ts"
 import { register } from "../running/start.ts"
 import * as Clients from "../sending/client.ts"
@@ -49,7 +48,7 @@ export const host = Effect.fnUntraced(function*(behaviour: Behaviour, effects: E
   }
   const tenant = yield* Tenant
   const hosts = Context.get(tenant.services, LocalHostsOf)!
-  yield* register(behaviour, [name], tenant)
+  yield* register(behaviour, tenant)
   yield* transact(tenant, Effect.flatMap(Transaction, (state) => keepRecord(state, tenant, definition)))
   const context = yield* Effect.context<never>()
   const parent = yield* scopeWithin(tenant)
@@ -63,7 +62,6 @@ export const host = Effect.fnUntraced(function*(behaviour: Behaviour, effects: E
   const made = new Host({ tenant, behaviour, effects, options, context })
   hosts.set(name, made)
   yield* Scope.addFinalizer(parent, Effect.sync(() => hosts.delete(name)))
-  yield* relist(tenant)
   yield* repair(tenant)
   // both end together: there is one grace period for the whole end
   yield* Effect.uninterruptibleMask((restore) =>

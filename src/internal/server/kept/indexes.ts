@@ -25,13 +25,9 @@ import { libraryPrefix } from "../../tenant/layout.ts"
 import { isTime } from "../../tenant/limits.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { signalKey } from "../../transactions/watching.ts"
-import { HOSTED_NAME_LIMIT_BYTES } from "../definition/making.ts"
 
 /** Bells of a definition: a host reads all of them with one range, and a foreign ring leads it to a part of the entries. */
 export const BELLS = 16
-
-/** Whether servers of a name are listed: with a longer one, their places would not fit keys. */
-export const isListed = (name: string): boolean => Buffer.byteLength(name) <= HOSTED_NAME_LIMIT_BYTES
 
 /** The indexes of one definition. */
 export class IndexKeys {

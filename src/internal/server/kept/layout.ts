@@ -1,19 +1,18 @@
 /**
- * Where a server lies in its tenant. The tuid is packed as one nested tuple, so that no server's prefix contains
- * another's (rule R6).
+ * Where a server is stored in its tenant. Its address is the name of its definition and its tuid. The tuid is packed as one
+ * nested tuple, so that no server's key range contains another's (rule R6).
  *
  * ```
- * <library> "s" (<tuid>) "name"                              the definition's name
- *                        "head"                              version of the state, and the lock, see kept/head.ts
- *                        "state" ...                         the state, see StateCodec
- *                        "item" <versionstamp> <i> <n>       queued messages
- *                        "push" / "pop"                      counters of messages pushed and taken
- *                        "wait" <millis> <caller> <id>       calls that wait for an answer
- *                        "lock" <token> <i>                  the message of a lock, until it is handled or requeued
- *                        "dead" <versionstamp> <i> <n>       dead letters
- *                        "deads"                             the counter of them
- *                        "key" / "keyRest" / "keyEnd" / "keyOpen" / "keys"   keys of messages, see kept/keyed.ts
- *                        "timer" / "timerId" / "timers" / "wake"   timers, see timers/rows.ts
+ * <library> "s" <name> (<tuid>) "head"                         version of the state, and the lock, see kept/head.ts
+ *                               "state" ...                    the state, see StateCodec
+ *                               "item" <versionstamp> <i> <n>  queued messages
+ *                               "push" / "pop"                 counters of messages pushed and taken
+ *                               "wait" <millis> <caller> <id>  calls that wait for an answer
+ *                               "lock" <token> <i>             the message of a lock, until it is handled or requeued
+ *                               "dead" <versionstamp> <i> <n>  dead letters
+ *                               "deads"                        the counter of them
+ *                               "key" / "keyRest" / "keyEnd" / "keyOpen" / "keys"   keys of messages, see kept/keyed.ts
+ *                               "timer" / "timerId" / "timers" / "wake"             timers, see timers/rows.ts
  * ```
  */
 import * as Effect from "effect/Effect"
@@ -27,9 +26,9 @@ import { show } from "../../data/show.ts"
 import { printable } from "../../data/text.ts"
 import { locate, type Located, type QueueKeys } from "../../queue/layout.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
-import * as Listed from "../../tenant/listed.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { signalKey } from "../../transactions/watching.ts"
+import * as Ranges from "../../tuple/ranges.ts"
 import * as Heads from "./head.ts"
 import { giveWork, indexesOf, moveWake, Place, readWake } from "./indexes.ts"
 
@@ -38,6 +37,40 @@ interface Owner {
   readonly name: string
   readonly hosted: boolean
 }
+
+/** What identifies a server in its tenant. */
+export interface Address {
+  /** The name of its definition. */
+  readonly name: string
+  readonly tuid: Tuple.Tuple
+}
+
+/** The prefix of all servers of a tenant. */
+export const serversPrefix = (tenantPrefix: Uint8Array): Uint8Array => Tuple.pack(["s"], libraryPrefix(tenantPrefix))
+
+/** One step of a scan over servers. */
+export interface ScanStep {
+  readonly key: Uint8Array
+  /** `undefined` if the key belongs to no server. */
+  readonly address: Address | undefined
+  /** Where the scan continues: after all rows of that server. */
+  readonly next: Uint8Array
+}
+
+/** The first server in a range under `serversPrefix`, by snapshot. */
+export const firstServer = (
+  state: TransactionState,
+  { begin, end }: Tuple.KeyRange
+): Effect.Effect<ScanStep | undefined> =>
+  Effect.map(state.getRange(begin, end, { limit: 1, snapshot: true }), ([row]) => {
+    if (row === undefined) return undefined
+    const { key } = row
+    const prefix = serversPrefix(state.prefix)
+    const [name, tuid] = Result.getOrElse(Tuple.unpackResult(key, prefix.length), (): Tuple.Tuple => [])
+    return typeof name === "string" && Array.isArray(tuid) && tuid.length > 0
+      ? { key, address: { name, tuid }, next: Ranges.endOf(Tuple.pack([name, tuid], prefix)) }
+      : { key, address: undefined, next: Keys.next(key) }
+  })
 
 /** A tuid for people to read; long ones are cut. */
 export const textOfTuid = (tuid: Tuple.Tuple): string => printable(elementText(tuid), TUID_SHOWN_CHARS)
@@ -82,7 +115,6 @@ const lastingRange = (prefix: Uint8Array): Tuple.KeyRange => {
 export class ServerKeys implements QueueKeys {
   readonly tuid: Tuple.Tuple
   readonly prefix: Uint8Array
-  #name: Uint8Array | undefined
   #head: Uint8Array | undefined
   #state: Uint8Array | undefined
   #items: Uint8Array | undefined
@@ -109,16 +141,12 @@ export class ServerKeys implements QueueKeys {
     this.#tenantPrefix = tenantPrefix
     this.tuid = tuid
     this.#definition = definition
-    this.prefix = Tuple.pack(["s", tuid], libraryPrefix(tenantPrefix))
+    this.prefix = Tuple.pack(["s", definition.name, tuid], libraryPrefix(tenantPrefix))
   }
 
   /** Whether any message makes and wakes the server. */
   get isHosted(): boolean {
     return this.#definition.hosted
-  }
-
-  get name(): Uint8Array {
-    return this.#name ??= this.#at("name")
   }
 
   get head(): Uint8Array {
@@ -200,7 +228,6 @@ export class ServerKeys implements QueueKeys {
 
   /** Wakes who runs the server: it has something to do. */
   ring(state: TransactionState): void {
-    Listed.begin(state)
     signalKey(state.target, state, this.push)
     if (this.#definition.hosted) giveWork(state, this.place)
   }
@@ -224,7 +251,7 @@ export class ServerKeys implements QueueKeys {
     return Keys.lasting(Tuple.pack([millis, caller, id], this.waiting))
   }
 
-  /** The messages that are under a lock, or were when it was broken. */
+  /** The messages that are under a lock. */
   countBeside(state: TransactionState): Effect.Effect<number> {
     return Effect.map(
       state.get(this.head, true),

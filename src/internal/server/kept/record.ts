@@ -18,7 +18,6 @@ import { libraryPrefix } from "../../tenant/layout.ts"
 import { PIECE_BYTES } from "../../tenant/limits.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import type { Definition, Kind } from "../definition/model.ts"
-import { isListed } from "./indexes.ts"
 
 const FORMAT = 1
 
@@ -149,8 +148,7 @@ export const keepRecord = (
   const { name } = definition
   let names = kept.get(tenant)
   if (names === undefined) kept.set(tenant, names = new Set())
-  // the names of others are too long for keys of their own
-  if (names.has(name) || !isListed(name)) return Effect.void
+  if (names.has(name)) return Effect.void
   const key = recordKey(state.prefix, name)
   return Effect.map(state.get(key), (bytes) => {
     const wanted = encode(after(decode(bytes), recordOf(definition)))

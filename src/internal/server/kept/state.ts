@@ -9,11 +9,9 @@ import type { Transaction } from "../../../Transaction.ts"
 import { codecOf } from "../../data/codec.ts"
 import { isA } from "../../data/show.ts"
 import { messageOfThrown } from "../../data/thrown.ts"
-import * as Listed from "../../tenant/listed.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import type { Definition } from "../definition/model.ts"
 import * as Heads from "./head.ts"
-import { isListed } from "./indexes.ts"
 import { type Addressed, identityOf, type ServerKeys } from "./layout.ts"
 
 /** Says whose state it is that does not fit. */
@@ -119,9 +117,7 @@ export const writeHead = (transaction: TransactionState, keys: ServerKeys, head:
   transaction.set(keys.head, Heads.encode(head))
 }
 
-/** Writes whose server it is, and where it stands in the list of its definition: with its first state. */
-export const writeName = (transaction: TransactionState, keys: ServerKeys, name: string): void => {
-  Listed.begin(transaction)
-  transaction.set(keys.name, Buffer.from(name))
-  if (isListed(name)) transaction.set(keys.place.listed, new Uint8Array(0))
+/** Adds a server to the list of its definition, in the commit that writes its first state. */
+export const addToList = (transaction: TransactionState, keys: ServerKeys): void => {
+  transaction.set(keys.place.listed, new Uint8Array(0))
 }

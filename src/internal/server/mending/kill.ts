@@ -22,7 +22,6 @@ import { yieldTurn } from "../../transactions/turns.ts"
 import { signalKey } from "../../transactions/watching.ts"
 import * as Ranges from "../../tuple/ranges.ts"
 import { gone, type Server } from "../handling/server.ts"
-import { isListed } from "../kept/indexes.ts"
 import type { ServerKeys } from "../kept/layout.ts"
 import * as Answers from "../sending/answerCodec.ts"
 import { Callers } from "../sending/answering.ts"
@@ -81,7 +80,7 @@ const removal = Effect.fnUntraced(function*(server: Located): Effect.fn.Return<v
   const callers = yield* waitingCallers(state, keys.waiting)
   state.clearRange(keys.prefix, Ranges.endOf(keys.prefix))
   callers.send(state, Answers.killed)
-  if (isListed(definition.name)) state.clear(keys.place.listed)
+  state.clear(keys.place.listed)
   if (definition.hosted) state.clear(keys.place.entry)
   signalEnd(server, state)
 })

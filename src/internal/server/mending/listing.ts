@@ -5,9 +5,7 @@ import * as Effect from "effect/Effect"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Keys from "../../data/keys.ts"
-import { isComplete } from "../../tenant/listed.ts"
 import * as Ranges from "../../tuple/ranges.ts"
-import { IndexIncomplete } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
 import { indexesOf, tuidOfKey } from "../kept/indexes.ts"
 
@@ -22,10 +20,9 @@ export interface Page {
 export const list = (
   definition: Definition,
   { after, limit, prefix }: Page
-): Effect.Effect<ReadonlyArray<Tuple.Tuple>, IndexIncomplete, Transaction> =>
+): Effect.Effect<ReadonlyArray<Tuple.Tuple>, never, Transaction> =>
   Effect.gen(function*() {
     const state = yield* Transaction
-    if (!(yield* isComplete(state))) return yield* new IndexIncomplete({ server: definition.name })
     const indexes = indexesOf(state.prefix, definition.name)
     const all = Ranges.nestedSubtree(prefix ?? [], indexes.list)
     const from = after === undefined ? undefined : Keys.next(Tuple.pack([after], indexes.list))

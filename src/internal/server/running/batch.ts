@@ -3,12 +3,12 @@
  *
  * 1. A batch takes the first messages in order; state, answers and taken messages commit together (rule R2).
  * 2. While the lock is held no message is taken. A lock that is over its time is broken, and its message put back in the
- *    same commit (rules R18, R19). So are messages whose locks an earlier version of this library broke.
+ *    same commit (rules R18, R19).
  * 3. A message that has failed before runs alone, and a batch ends before it, so that those in front of it are not held
  *    up (rule R12).
  * 4. A message that asks for the lock ends its batch.
- * 5. A message that this version cannot read, or that is for another definition, comes alone too (`unreadable.ts`). While
- *    it is left alone, nothing behind it is handled.
+ * 5. A message that this version cannot read comes alone too (`unreadable.ts`). While it is left alone,
+ *    nothing behind it is handled.
  * 6. A batch ends before a message whose handler met a full queue: that one alone waits for room.
  */
 import * as Cause from "effect/Cause"
@@ -39,7 +39,6 @@ import {
   isEnded,
   loadOrInit,
   type LockPlace,
-  otherOwner,
   readableHead,
   save,
   type Server,
@@ -47,7 +46,7 @@ import {
   Unreadable
 } from "../handling/server.ts"
 import type { Head, Lock } from "../kept/head.ts"
-import { giveWork, indexesOf, Place, readWake, takeWork } from "../kept/indexes.ts"
+import { readWake, takeWork } from "../kept/indexes.ts"
 import { writeHead } from "../kept/state.ts"
 import { conclude, keyedChange, meet, rowsOf } from "../keys/meeting.ts"
 import { end } from "../mending/ending.ts"
@@ -57,7 +56,7 @@ import { answerCaller, leaveOpen } from "../sending/answering.ts"
 import { runsFor } from "../sending/messages.ts"
 import { counts, fire } from "../timers/firing.ts"
 import { acquire, type Acquired } from "./locked.ts"
-import { buryMisdirected, graceLeft, isMisdirected, type Met, pauseOf, read } from "./unreadable.ts"
+import { graceLeft, type Met, pauseOf, read } from "./unreadable.ts"
 
 /** The queue's length costs two reads: a measurement once a second is enough for any dashboard. */
 const MEASURE_MILLIS = 1_000
@@ -87,8 +86,6 @@ export type Batch =
   | { readonly _tag: "Empty"; readonly rests: boolean }
   /** The first message may lock, and there is no place for another lock. */
   | { readonly _tag: "Full" }
-  /** The tuid is another definition's server: its entry is handed over. */
-  | { readonly _tag: "Foreign" }
   /** Something was put in order: look again. */
   | { readonly _tag: "Again"; readonly died: Died | undefined }
   | { readonly _tag: "Gone" }
@@ -153,18 +150,12 @@ const runBatch = Effect.fnUntracedEager(function*(
   if (isEnded(server)) return { _tag: "Again", died: undefined }
   if (state.timeMillis - pace.measuredMillis >= MEASURE_MILLIS) yield* measure(server, state, pace)
   const head = bytes && (yield* readableHead(bytes))
-  const owner = head && (yield* otherOwner(server, state, head))
-  if (head !== undefined && owner !== undefined) return yield* handOver(server, state, head, owner)
   const isWaiting = head?.lock !== undefined || peeked.length === 0
   if (isWaiting || isTimeForTimers(pace, state.timeMillis)) {
     const { done, dueMillis, keysDueMillis } = yield* fire(server, state, head?.isKeyed === true, pace)
     pace.timers = { dueMillis: done > 0 ? 0 : dueMillis, lookedMillis: state.timeMillis }
     server.keysDueMillis = keysDueMillis
     if (done > 0) return { _tag: "Again", died: undefined }
-  }
-  if (head !== undefined && head.fenced.length > 0) {
-    const [broken] = head.fenced
-    return { _tag: "Again", died: yield* putBack(server, state, { ...head, fenced: head.fenced.slice(1) }, broken!) }
   }
   if (head?.lock !== undefined) return yield* watchLock(server, state, pace, head, head.lock)
   if (peeked.length === 0) atRest(server)
@@ -198,16 +189,6 @@ const untilTimer = ({ timers }: Pace, nowMillis: number): number =>
 const untilKeys = ({ keysDueMillis }: Server, head: Head | undefined, nowMillis: number): number => {
   if (keysDueMillis === Infinity) return head?.isKeyed === true ? KEYS_LOOK_MILLIS : Infinity
   return Math.min(KEYS_LOOK_MILLIS, Math.max(1, keysDueMillis - nowMillis))
-}
-
-/** Takes the entry away that leads to another definition's server, and lets who hosts that one know. */
-const handOver = (server: Server, state: TransactionState, head: Head, owner: string): Effect.Effect<Batch> => {
-  const { place } = server.keys
-  return Effect.map(state.get(place.entry), (): Batch => {
-    state.clear(place.entry)
-    if (head.format === 2) giveWork(state, new Place(indexesOf(state.prefix, owner), owner, server.tuid))
-    return { _tag: "Foreign" }
-  })
 }
 
 /** Notes what is seen of a server that this process still runs. */
@@ -303,10 +284,10 @@ const runItems = Effect.fnUntracedEager(function*(
   for (const [index, item] of items.entries()) {
     pace.at = index
     const envelope = envelopeOf(index)
-    const message = isMisdirected(server, envelope) ? undefined : read(server, item, envelope)
-    if (message === undefined || Result.isFailure(message) && message.failure.isForeign) {
+    const message = read(server, item, envelope)
+    if (Result.isFailure(message) && message.failure.isForeign) {
       if (index > 0) break
-      const back = yield* stepBack(server, state, pace, item, envelope, message?.failure)
+      const back = yield* stepBack(server, state, pace, item, message.failure)
       if (back !== undefined) return back
     }
     if (mayLock(server, envelope) && pace.lockPlace?.take() === false) {
@@ -314,14 +295,14 @@ const runItems = Effect.fnUntracedEager(function*(
       break
     }
     const { timer } = Result.getOrElse(envelope, () => ({ timer: undefined }))
-    const key = Result.isSuccess(message!) ? message.success.key : undefined
+    const key = Result.isSuccess(message) ? message.success.key : undefined
     const takeBack = timer === undefined && key === undefined ? undefined : runner.mark()
     if (timer !== undefined && !(yield* counts(state, server.keys, timer))) {
       taken++
       outcomes.push("void")
       continue
     }
-    if (key !== undefined && Result.isSuccess(message!)) {
+    if (key !== undefined && Result.isSuccess(message)) {
       const met = yield* meetItem(server, state, message.success, envelope)
       if (met === "bury" && index > 0) {
         takeBack?.()
@@ -336,7 +317,7 @@ const runItems = Effect.fnUntracedEager(function*(
       hasKeys = true
     }
     if (index > 0 && isTurnOver(runner.clock)) yield* nextTurn
-    const running = runItem(server, state, runner, envelope, message!, index, current)
+    const running = runItem(server, state, runner, envelope, message, index, current)
     const ran = isAnswered(running) ? running.value : yield* Effect.catch(
       Effect.catchDefect(
         running,
@@ -366,7 +347,7 @@ const runItems = Effect.fnUntracedEager(function*(
   Queue.take(state, server.keys, items.slice(0, taken))
   const lock = last?.handled.locks ? acquire(server, state, last.input, last.item) : undefined
   const saved = last?.handled.isGone === true
-    ? yield* end(server, state, loaded.head, current)
+    ? yield* end(server, state, current)
     : yield* Effect.mapErrorEager(
       save(
         server,
@@ -448,18 +429,12 @@ const stepBack = (
   state: TransactionState,
   pace: Pace,
   item: Queue.Item,
-  envelope: Result.Result<Envelopes.Envelope, string>,
-  unread: Unread | undefined
+  unread: Unread
 ): Effect.Effect<Batch | undefined> =>
-  unread === undefined
-    ? Effect.map(
-      buryMisdirected(server, state, item, Result.getOrThrow(envelope)),
-      (died): Batch => ({ _tag: "Again", died })
-    )
-    : Effect.map(graceLeft(server, state, pace, item), (left): Batch | undefined =>
-      left > 0
-        ? { _tag: "Idle", watch: watchKey(state, item.keys[0]!), dueMillis: Math.min(left, pauseOf(pace)), unread }
-        : undefined)
+  Effect.map(graceLeft(server, state, pace, item), (left): Batch | undefined =>
+    left > 0
+      ? { _tag: "Idle", watch: watchKey(state, item.keys[0]!), dueMillis: Math.min(left, pauseOf(pace)), unread }
+      : undefined)
 
 /** Whether the handler of a message may ask for the lock. */
 const mayLock = (server: Server, envelope: Result.Result<Envelopes.Envelope, string>): boolean =>

@@ -32,14 +32,7 @@ import { transact } from "../../transactions/loop.ts"
 import { withTry } from "../../transactions/service.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { ImpureTransaction } from "../../transactions/strictMode.ts"
-import {
-  DefinitionMismatch,
-  HandlerCrashed,
-  Locked,
-  LockFenced,
-  ServerKilled,
-  ServerStopped
-} from "../definition/errors.ts"
+import { HandlerCrashed, Locked, LockFenced, ServerKilled, ServerStopped } from "../definition/errors.ts"
 import { keep, passing, prepare } from "../durable/asking.ts"
 import { runActions } from "../handling/actions.ts"
 import { answerOf, Crash, handle, type Incoming } from "../handling/handlers.ts"
@@ -51,7 +44,6 @@ import {
   gone,
   isEnded,
   loadOrInit,
-  otherOwner,
   readableHead,
   save,
   type Server,
@@ -59,7 +51,7 @@ import {
   stopUnreadable,
   Unreadable
 } from "../handling/server.ts"
-import { identityOf, textOfTuid } from "../kept/layout.ts"
+import { identityOf } from "../kept/layout.ts"
 import { conclude, keyedChange, meet, type Met, rowsOf } from "../keys/meeting.ts"
 import { end } from "../mending/ending.ts"
 import { afterDeath, buryDirect, isOfMessage } from "../mending/failures.ts"
@@ -104,8 +96,6 @@ const handleIn = Effect.fnUntracedEager(function*(
     error instanceof Unreadable ? error : new Crash([tag], Cause.die(error), logs, undefined)
   const head = bytes && (yield* readableHead(bytes))
   const cached = head && cachedState(server, head)
-  const owner = head === undefined || cached !== undefined ? undefined : yield* otherOwner(server, state, head)
-  if (owner !== undefined) return yield* misdirected(server, direct, owner, logs)
   const loaded = cached ?? (yield* loadOrInit(server, runner, head))
   const isLocked = loaded.head.lock !== undefined
   if (inline && isLocked) return undefined
@@ -128,7 +118,7 @@ const handleIn = Effect.fnUntracedEager(function*(
   const keyed = keyedChange(server, loaded.head, key !== undefined)
   const change = lock === undefined ? keyed : { lock, ...keyed }
   const saved = handled.isGone === true
-    ? yield* end(server, state, loaded.head, handled.state)
+    ? yield* end(server, state, handled.state)
     : yield* Effect.mapErrorEager(save(server, state, loaded, handled.state, change, isNeeded), wrong)
   if (durable.length > 0) yield* keep(server, state, durable)
   state.onCommit.push(() => {
@@ -147,19 +137,6 @@ const handleIn = Effect.fnUntracedEager(function*(
     caller: input.caller
   }
 })
-
-/** What becomes of a message whose tuid belongs to another definition: a call is answered, of another one its sender hears. */
-const misdirected = (
-  { definition, tuid }: Server,
-  { message }: Direct,
-  owner: string,
-  logs: HeldLogs
-): Effect.Effect<Progress, Crash> => {
-  const text = textOfTuid(tuid)
-  if (message.kind === "call") return Effect.succeed({ _tag: "Handled", answer: Answers.mismatched(owner, text) })
-  const error = new DefinitionMismatch({ server: definition.name, stored: owner, tuid: text })
-  return Effect.fail(new Crash([message.tag], Cause.fail(error), logs, undefined))
-}
 
 /** What becomes of a call that is not handled, for its key. */
 const progressOf = ({ definition }: Server, met: Exclude<Met, { readonly _tag: "Fresh" }>): Progress => {
@@ -363,15 +340,7 @@ const crashedInline = (
   const { caller, data, key, message, trace } = direct
   const buried = Effect.flatMap(Clock.currentTimeMillis, (millis) =>
     buryDirect(server, {
-      message: Envelopes.encode({
-        tag: message.tag,
-        payload: data,
-        caller,
-        trace,
-        millis,
-        server: server.definition.name,
-        key
-      }),
+      message: Envelopes.encode({ tag: message.tag, payload: data, caller, trace, millis, key }),
       attempts: 1,
       cause: textOfCause(error.cause)
     }))

@@ -10,22 +10,20 @@ import * as Scope from "effect/Scope"
 import * as StateCodec from "../../../StateCodec.ts"
 import { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
-import type * as Tuple from "../../../Tuple.ts"
 import * as Counters from "../../data/counters.ts"
 import * as Keys from "../../data/keys.ts"
 import { logWarning } from "../../observing/logging.ts"
 import { transact } from "../../transactions/loop.ts"
 import type { TransactionState } from "../../transactions/state.ts"
-import { DefinitionMismatch } from "../definition/errors.ts"
+import { InvalidOption } from "../definition/errors.ts"
 import type { Behaviour, Effects, Options } from "../definition/model.ts"
 import { share } from "../durable/worker.ts"
 import { PureRunner } from "../handling/purity.ts"
 import { make, type Server } from "../handling/server.ts"
-import { first, type Head } from "../kept/head.ts"
-import { type ServerKeys, textOfTuid } from "../kept/layout.ts"
+import { first, type Head, newest } from "../kept/head.ts"
+import type { ServerKeys } from "../kept/layout.ts"
 import { keepRecord } from "../kept/record.ts"
-import { headOf, named, readState, writeHead, writeName } from "../kept/state.ts"
-import { relist } from "../mending/relisting.ts"
+import { addToList, headOf, named, readState, writeHead } from "../kept/state.ts"
 import * as Clients from "../sending/client.ts"
 import { runningIn, type Within } from "../sending/within.ts"
 import { close } from "./closing.ts"
@@ -49,14 +47,7 @@ const initialise = Effect.fnUntraced(function*(
   const init = runner.run("init", Effect.suspend(() => behaviour.init({ tuid: options.tuid })))
   const initial = yield* Effect.tapCause(init, () => Effect.sync(() => logs.release()))
   const keys = initial.tuid === undefined ? own : yield* Clients.keysOf(definition, tenant, initial.tuid)
-  const [stored, bytes] = yield* Effect.all([state.get(keys.name), state.get(keys.head)])
-  if (stored !== undefined && Buffer.from(stored).toString() !== definition.name) {
-    return yield* new DefinitionMismatch({
-      server: definition.name,
-      stored: Buffer.from(stored).toString(),
-      tuid: keys.tuidText
-    })
-  }
+  const bytes = yield* state.get(keys.head)
   const head = bytes === undefined ? undefined : yield* headOf(bytes)
   if (head === undefined || options.reset) yield* writeFirst(behaviour, state, keys, head, initial.state)
   else yield* readState(definition, keys, head)
@@ -64,7 +55,7 @@ const initialise = Effect.fnUntraced(function*(
   return keys
 })
 
-/** Writes the first state; a lock, and the messages of broken ones, stay what they are. */
+/** Writes the first state; a lock stays as it is. */
 const writeFirst = (
   behaviour: Behaviour,
   state: TransactionState,
@@ -74,31 +65,25 @@ const writeFirst = (
 ) =>
   Effect.gen(function*() {
     const { definition } = behaviour
-    writeName(state, keys, definition.name)
+    addToList(state, keys)
     yield* StateCodec.make(definition.state).write(keys.state, undefined, initial)
-    const { format, stateVersion } = first(definition)
     const version = Keys.toText(state.operationId)
     // one that is reset has the newest version, too
     const kept = head ?? first(definition)
-    writeHead(state, keys, { ...kept, version, format: Math.max(format, kept.format), stateVersion })
+    writeHead(state, keys, { ...kept, version, stateVersion: newest(definition) })
     // whoever watches for pushes sees when the key goes, and with it the server
     state.add(keys.push, Counters.amountBytes(0))
   })
 
 /** Two definitions with one name in one tenant layer would read each other's messages. */
-export const register = (
-  behaviour: Behaviour,
-  tuid: Tuple.Tuple,
-  tenant: Tenant["Service"]
-): Effect.Effect<void, DefinitionMismatch> => {
-  const { definition } = behaviour
+export const register = ({ definition }: Behaviour, tenant: Tenant["Service"]): Effect.Effect<void, InvalidOption> => {
   const known = tenant.definitions.get(definition.name)
   if (known !== undefined && known !== definition) {
     return Effect.fail(
-      new DefinitionMismatch({
+      new InvalidOption({
         server: definition.name,
-        stored: `another definition named ${definition.name}`,
-        tuid: textOfTuid(tuid)
+        option: "name",
+        problem: "is used by another definition in this tenant layer: give each definition its own name"
       })
     )
   }
@@ -128,7 +113,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
   const tenant = yield* Tenant
   const { definition } = behaviour
   const own = yield* Clients.keysOf(definition, tenant, options.tuid)
-  yield* register(behaviour, options.tuid, tenant)
+  yield* register(behaviour, tenant)
   const keys: ServerKeys = yield* named(
     { definition, keys: options },
     transact(tenant, initialise(behaviour, options, tenant, own))
@@ -161,7 +146,6 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
         "still until an operator breaks it. Set lockTimeout"
     )
   }
-  yield* relist(tenant)
   if (options.consume) yield* runConsumer(server)
   return Handles.make(server)
 })

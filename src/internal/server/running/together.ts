@@ -28,7 +28,7 @@ import { keep, prepare, type Prepared } from "../durable/asking.ts"
 import { answerOf, handle } from "../handling/handlers.ts"
 import { record, retried } from "../handling/metrics.ts"
 import { type HeldLogs, PureRunner } from "../handling/purity.ts"
-import { isEnded, loadState, otherOwner, save, type Server } from "../handling/server.ts"
+import { isEnded, loadState, save, type Server } from "../handling/server.ts"
 import { headOf } from "../kept/state.ts"
 import { inlineAnswer, openInline } from "../sending/answering.ts"
 import { runsFor } from "../sending/messages.ts"
@@ -116,7 +116,6 @@ const body = Effect.fnUntraced(function*(
   if (bytes === undefined) return yield* Effect.fail(APART)
   if (queued.length > 0) return undefined
   const head = yield* apart(headOf(bytes))
-  if ((yield* otherOwner(server, state, head)) !== undefined) return yield* Effect.fail(APART)
   if (head.lock !== undefined) return undefined
   const loaded = yield* apart(loadState(server, head))
   runsFor(state, server.definition, server.tuid)

@@ -219,7 +219,7 @@ const finishBody = Effect.fnUntraced(function*(
     keys.ring(state)
     // keys that are still open then go with the server
     yield* keyed
-    yield* end(server, state, { ...loaded.head, lock: undefined }, handled.state)
+    yield* end(server, state, handled.state)
     if (!server.isHosted) state.onCommit.unshift(() => gone(server))
   } else {
     const written = yield* Effect.result(unlock(server, state, loaded, handled.state))

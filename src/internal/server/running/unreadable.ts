@@ -1,10 +1,8 @@
 /**
- * Messages that this version of a program cannot handle: those that another version sent, and those that were sent to
- * another definition.
+ * Messages that this version of a program cannot handle: those that another version sent.
  *
  * 1. A message that another version may be able to read stays first in the queue, uncharged, until its grace is over. It
  *    counts from the first meeting, which is written into the item; by a consumer's own clock it does not last longer.
- * 2. A message for another definition is never handled: it becomes a dead letter at once, and its caller is told.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -15,9 +13,6 @@ import * as Queue from "../../queue/queue.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { type Incoming, incoming, type Unread } from "../handling/handlers.ts"
 import type { Server } from "../handling/server.ts"
-import { textOfTuid } from "../kept/layout.ts"
-import { bury, type Died } from "../mending/requeue.ts"
-import * as Answers from "../sending/answerCodec.ts"
 
 /** What a consumer has seen of the message that it steps back from, on its own clock (1). */
 export interface Met {
@@ -42,10 +37,6 @@ export const read = (
     ? incoming(server, envelope.success, item.attempts + 1, envelope.success.id ?? stampText(item.stamp))
     : Result.fail({ tag: undefined, problem: envelope.failure, isForeign: Envelopes.isNewer(item.message) })
 
-/** Whether a message was sent to another definition. */
-export const isMisdirected = (server: Server, envelope: Result.Result<Envelopes.Envelope, string>): boolean =>
-  Result.isSuccess(envelope) && (envelope.success.server ?? server.definition.name) !== server.definition.name
-
 /** For how long a message is still left alone (1). */
 export const graceLeft = (
   server: Server,
@@ -68,23 +59,4 @@ export const pauseOf = ({ met }: { readonly met: Met | undefined }): number => {
   const { pauseMillis } = met!
   met!.pauseMillis = Math.min(PAUSE_LIMIT_MILLIS, 2 * pauseMillis)
   return pauseMillis
-}
-
-/** Makes a dead letter of a message that was sent to another definition (2). */
-export const buryMisdirected = (
-  server: Server,
-  state: TransactionState,
-  item: Queue.Item,
-  { id = stampText(item.stamp), server: sentTo }: Envelopes.Envelope
-): Effect.Effect<Died> => {
-  const { name } = server.definition
-  const tuid = textOfTuid(server.tuid)
-  const died = {
-    id,
-    message: Envelopes.withId(item.message, id),
-    attempts: item.attempts,
-    cause: `it was sent to ${sentTo}, and the tuid ${tuid} belongs to ${name}`
-  }
-  Queue.take(state, server.keys, [item])
-  return Effect.as(bury(state, server.keys, died, Answers.mismatched(name, tuid)), died)
 }

@@ -10,7 +10,6 @@ import { codecOf, packData, packValue, unpackValue } from "../../data/codec.ts"
 import { printable } from "../../data/text.ts"
 import {
   DeadLettered,
-  DefinitionMismatch,
   HandlerCrashed,
   KeyReused,
   ServerKilled,
@@ -26,10 +25,9 @@ const CRASHED = 2
 const STOPPED = 3
 const DEAD = 4
 const KILLED = 5
-const MISMATCH = 6
-const KEY_REUSED = 7
-const TOO_MANY_KEYS = 8
-const WAITS = 9
+const KEY_REUSED = 6
+const TOO_MANY_KEYS = 7
+const WAITS = 8
 
 /** The largest answer: below what fits a transaction beside the rest of its batch. */
 const ANSWER_LIMIT_BYTES = 5_000_000
@@ -46,9 +44,6 @@ export const deadLettered = (attempts: number, cause: string): Uint8Array =>
 
 /** The bytes of an answer that says the server was killed. */
 export const killed: Uint8Array = packValue([KILLED])
-
-/** The bytes of an answer that says the tuid belongs to another definition. */
-export const mismatched = (stored: string, tuid: string): Uint8Array => packValue([MISMATCH, stored, tuid])
 
 /** The bytes of an answer that says the key belongs to another message. */
 export const keyReused = (key: string): Uint8Array => packValue([KEY_REUSED, key])
@@ -121,11 +116,6 @@ export const decode = (who: Addressed, message: Message, bytes: Uint8Array): Ans
     case DEAD:
       if (typeof value === "string" && typeof attempts === "number") {
         return Exit.fail(new DeadLettered({ ...identityOf(who), tag, attempts, cause: value }))
-      }
-      break
-    case MISMATCH:
-      if (typeof value === "string" && typeof attempts === "string") {
-        return Exit.fail(new DefinitionMismatch({ server: who.definition.name, stored: value, tuid: attempts }))
       }
       break
     case KEY_REUSED:

@@ -104,7 +104,6 @@ export const toBytes = (
       tag,
       payload: checked.data,
       caller,
-      server: who.definition.name,
       key: checked.key,
       trace: sent.trace,
       millis: sent.millis
