@@ -6,7 +6,7 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Schema, Stream } from "effect"
 import { type Backend, DgenServer, Inspect, Jobs, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../../src/internal/data/codec.ts"
-import { fast, overwrite, rowsUnder, type Store, testsOf, until } from "../server/support.ts"
+import { fast, overwrite, rowsUnder, testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 const payload = { text: Schema.String }
@@ -229,8 +229,6 @@ storeSuite((store, backend) => {
     })
   }
 
-  durableCases(store, backend)
-
   describe(`${store}: a check of jobs`, () => {
     const Letters = Jobs.make("letters", {
       data: Schema.String,
@@ -308,7 +306,7 @@ storeSuite((store, backend) => {
   })
 })
 
-const durableCases = (store: string, backend: Store): void => {
+storeSuite((store, backend) => {
   const test = testsOf(backend, "check-durable")
   const Desk = DgenServer.Service<any>()("Desk", {
     state: Schema.Int,
@@ -380,7 +378,7 @@ const durableCases = (store: string, backend: Store): void => {
       })
     )
   })
-}
+})
 
 const setTo = (row: Effect.Effect<Backend.KeyValue, unknown, any>, value: Uint8Array) =>
   Effect.map(row, ({ key }) => set(key, value))
