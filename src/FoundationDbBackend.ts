@@ -19,6 +19,7 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { Backend } from "./Backend.ts"
 import { BackendError, InvalidArgument } from "./BackendError.ts"
+import { mayHoldCredentials } from "./internal/data/credentials.ts"
 import { make } from "./internal/foundationdb/layer.ts"
 import { importPackage } from "./internal/foundationdb/package.ts"
 import type { Settings } from "./internal/foundationdb/session.ts"
@@ -86,8 +87,9 @@ const settingsOf = Effect.fnUntraced(function*(options: Options): Effect.fn.Retu
     return yield* invalid(`clusterFile must be the path of a file, not ${JSON.stringify(clusterFile)}`)
   }
   if (typeof clusterFile === "string" && !fs.existsSync(clusterFile)) {
+    const shown = mayHoldCredentials(clusterFile) ? "(not shown: it may hold a password)" : path.resolve(clusterFile)
     return yield* invalid(
-      `the cluster file ${path.resolve(clusterFile)} does not exist. Copy it from a server of the cluster, often ` +
+      `the cluster file ${shown} does not exist. Copy it from a server of the cluster, often ` +
         "/etc/foundationdb/fdb.cluster"
     )
   }

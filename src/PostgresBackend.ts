@@ -18,12 +18,14 @@ import * as Option from "effect/Option"
 import * as Redacted from "effect/Redacted"
 import { Backend } from "./Backend.ts"
 import { BackendError, InvalidArgument } from "./BackendError.ts"
+import { mayHoldCredentials } from "./internal/data/credentials.ts"
 import { show } from "./internal/data/show.ts"
 import type { Client } from "./internal/joining/client.ts"
 import { join } from "./internal/joining/joining.ts"
 import { make, type Settings } from "./internal/postgres/layer.ts"
 import { importPackage, type PgConfig } from "./internal/postgres/package.ts"
 import { statements } from "./internal/postgres/statements.ts"
+import { isConnectionUrl, URL_ADVICE } from "./internal/postgres/url.ts"
 import * as Vacuum from "./internal/postgres/vacuum.ts"
 import { outside } from "./internal/transactions/callback.ts"
 import { Tenant } from "./Tenant.ts"
@@ -68,7 +70,7 @@ const NAME_BYTES = 63
  * @category models
  */
 export interface Options {
-  /** `postgres://user:password@host:port/database`. */
+  /** `postgres://user:password@host:port/database`, with special characters percent-encoded. */
   readonly url?: string | Redacted.Redacted | undefined
   readonly host?: string | undefined
   readonly port?: number | undefined
@@ -108,11 +110,17 @@ const configOf = (options: Options, millis: number, url: unknown): PgConfig => (
   application_name: "effect-dgen"
 })
 
-const isUrl = (url: unknown): boolean => typeof url === "string" && /^postgres(ql)?:\/\//.test(url)
+/** The options that the driver and the server repeat in their errors, with the variables that stand in for them. */
+const REPEATED = [["host", "PGHOST"], ["database", "PGDATABASE"], ["user", "PGUSER"]] as const
+
+const misplaced = (option: string): string =>
+  `${option} looks like a connection string: pass that as url. It is not shown, because it may hold a password`
 
 const problemOfSchema = (schema: unknown): string | undefined =>
-  typeof schema !== "string" || schema === "" || Buffer.byteLength(schema) > NAME_BYTES ||
-    /[\0\\]|\$\$|^pg_/.test(schema)
+  typeof schema === "string" && mayHoldCredentials(schema)
+    ? misplaced("schema")
+    : typeof schema !== "string" || schema === "" || Buffer.byteLength(schema) > NAME_BYTES ||
+        /[\0\\]|\$\$|^pg_/.test(schema)
     ? `schema must be a name of 1 to ${NAME_BYTES} bytes without backslashes or $$ that does not begin with pg_, not ` +
       JSON.stringify(schema)
     : undefined
@@ -120,8 +128,12 @@ const problemOfSchema = (schema: unknown): string | undefined =>
 const settingsOf = Effect.fnUntraced(function*(options: Options): Effect.fn.Return<Settings, BackendError> {
   const url = plain(options.url)
   const listen = options.listen === undefined ? url : plain(options.listen.url)
-  if ((url !== undefined && !isUrl(url)) || (options.listen !== undefined && !isUrl(listen))) {
-    return yield* invalid("a url must be a text such as postgres://user:password@host:5432/database")
+  if (url !== undefined && !isConnectionUrl(url)) return yield* invalid(`url ${URL_ADVICE}`)
+  if (options.listen !== undefined && !isConnectionUrl(listen)) return yield* invalid(`listen.url ${URL_ADVICE}`)
+  for (const [option, variable] of url === undefined ? REPEATED : []) {
+    if (mayHoldCredentials(options[option] ?? process.env[variable] ?? "")) {
+      return yield* invalid(misplaced(`${option} (or ${variable})`))
+    }
   }
   const schema = options.schema ?? SCHEMA
   const problem = problemOfSchema(schema)

@@ -15,8 +15,11 @@
 import * as Effect from "effect/Effect"
 import * as Formatter from "effect/Formatter"
 import * as Layer from "effect/Layer"
+import * as fs from "node:fs"
+import * as path from "node:path"
 import { Backend } from "./Backend.ts"
 import { BackendError, InvalidArgument, isBackendError } from "./BackendError.ts"
+import { mayHoldCredentials } from "./internal/data/credentials.ts"
 import { isBusy, toBackendError } from "./internal/sqlite/errors.ts"
 import { SqliteFile } from "./internal/sqlite/file.ts"
 import { files, idOf, realPath, type Shared } from "./internal/sqlite/registry.ts"
@@ -126,6 +129,11 @@ export const layer = (options: { readonly filename: string }): Layer.Layer<Backe
               "For a store in memory use MemoryBackend.layer"
           })
         })
+      }
+      if (mayHoldCredentials(filename) && !fs.existsSync(path.dirname(filename))) {
+        const message = "SqliteBackend.layer: the filename looks like a connection string: pass the path of a file. " +
+          "It is not shown, because it may hold a password"
+        return yield* new BackendError({ reason: new InvalidArgument({ message }) })
       }
       const { store } = yield* Effect.acquireRelease(acquire(filename), release)
       const session = yield* Effect.acquireRelease(

@@ -288,7 +288,7 @@ describe("the program effect-dgen", () => {
       ["an unknown option", ["copy", "--form", "x"], /--form/],
       ["no source", ["copy", "--to", "sqlite:a.db", "--tenant", "a"], /--from must be sqlite:FILE/],
       ["a source that does not exist", ["copy", "--from", "sqlite:/nowhere.db"], /nowhere\.db does not exist/],
-      ["a store of no kind", ["copy", "--from", `sqlite:${main}`, "--to", "redis:1"], /--to must be .*redis/],
+      ["a store of no kind", ["copy", "--from", `sqlite:${main}`, "--to", "redis:1"], /--to must be sqlite:FILE/],
       ["no tenant", ["copy", "--from", `sqlite:${main}`, "--to", "foundationdb:"], /--tenant/],
       [
         "an empty name",

@@ -10,10 +10,11 @@ import * as GlobalFlag from "effect/cli/GlobalFlag"
 import * as Console from "effect/Console"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
+import { parserError, withoutCredentials } from "./argumentErrors.ts"
 import { copyCommands } from "./copying.ts"
 import { dashboardCommands } from "./dashboard.ts"
 import { environment } from "./environment.ts"
-import { UsageError } from "./errors.ts"
+import type { NotFound, UsageError } from "./errors.ts"
 import { jobCommands } from "./jobs.ts"
 import { type Output, OutputOf } from "./output.ts"
 import { serverCommands } from "./servers.ts"
@@ -53,15 +54,6 @@ const root = Command.make("effect-dgen").pipe(
   ])
 )
 
-/** What is wrong with the arguments. */
-const messageOf = ({ errors }: CliError.ShowHelp): string => {
-  const [error] = errors
-  if (error === undefined) return "name a command"
-  return error._tag === "UnknownSubcommand"
-    ? `there is no command ${JSON.stringify(error.subcommand)}`
-    : error.message.trim()
-}
-
 /** What was asked for is shown; what is wrong with the arguments says who ends the program. */
 const presenter: CliOutput.Presenter = {
   present: (event) =>
@@ -88,15 +80,14 @@ const VERSION = "0.1.0"
 const parsed = Command.runWith(root, { version: VERSION, renderErrors: false })
 
 /** What a command can fail with. */
-type Failure = Exclude<Effect.Error<ReturnType<typeof parsed>>, CliError.CliError> | UsageError
+type Failure = Exclude<Effect.Error<ReturnType<typeof parsed>>, CliError.CliError> | NotFound | UsageError
 
 /** Runs a command, which writes to an output. */
 export const runTo = (args: ReadonlyArray<string>, output: Output): Effect.Effect<void, Failure> =>
   parsed(args).pipe(
-    Effect.mapError((error): Failure => {
-      if (!CliError.isCliError(error)) return error as Failure
-      return new UsageError({ message: error._tag === "ShowHelp" ? messageOf(error) : error.message.trim() })
-    }),
+    Effect.catch((error): Effect.Effect<never, Failure> =>
+      CliError.isCliError(error) ? Effect.fail(parserError(error)) : withoutCredentials(error as Failure, args)
+    ),
     Effect.provideService(OutputOf, output),
     Effect.provideService(Console.Console, consoleOf(output)),
     Effect.provide(Layer.mergeAll(

@@ -71,6 +71,8 @@ const vacuumCommand = Command.make(
   { store: Arguments.store, json: Arguments.json },
   Effect.fnUntraced(function*(options) {
     const store = yield* chosenStore({ store: options.store, tenant: undefined })
+    // a database that is not a store is rejected before it is changed
+    yield* Effect.scoped(build(store))
     const bar = yield* progress
     const found = yield* Effect.ensuring(vacuum(store, bar.show), bar.end)
     if (options.json) return yield* writeJson(found)

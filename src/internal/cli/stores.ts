@@ -1,6 +1,6 @@
 /**
- * Stores and tenants, as arguments or the environment name them. What is secret of them is never shown: a password in a
- * URL is left out of every name, and the environment is the better place for it.
+ * Stores and tenants, as arguments or the environment name them. A store string that was not understood is never echoed,
+ * and the name of one that was understood leaves out its password and its query.
  */
 import * as Config from "effect/Config"
 import * as Context from "effect/Context"
@@ -8,6 +8,7 @@ import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
 import type * as Scope from "effect/Scope"
 import * as fs from "node:fs"
+import { basename, dirname, join } from "node:path"
 import { Backend } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
 import * as FoundationDbBackend from "../../FoundationDbBackend.ts"
@@ -15,6 +16,9 @@ import * as Inspect from "../../Inspect.ts"
 import * as PostgresBackend from "../../PostgresBackend.ts"
 import * as SqliteBackend from "../../SqliteBackend.ts"
 import * as Tenant from "../../Tenant.ts"
+import { closestNames, suggestionText } from "../data/closestNames.ts"
+import { reading } from "../data/show.ts"
+import { isConnectionUrl, URL_ADVICE } from "../postgres/url.ts"
 import { isPathName } from "../tenant/layout.ts"
 import { NotFound, usage, type UsageError } from "./errors.ts"
 
@@ -32,42 +36,55 @@ export interface Store {
   readonly postgres?: PostgresBackend.Options
 }
 
-/** A server, by a URL whose password is not shown, or by the environment. */
-const postgresOf = (option: string, text: string, rest: string): Effect.Effect<Store, UsageError> => {
-  const kind = "postgres"
-  if (rest === "") return Effect.succeed({ name: text, kind, layer: PostgresBackend.layer(), postgres: {} })
-  if (!URL.canParse(text)) return usage(`--${option}: what follows postgres: is no URL`)
-  const url = new URL(text)
-  const schema = url.searchParams.get("schema") ?? undefined
-  url.searchParams.delete("schema")
-  const postgres = { url: url.href, schema }
-  url.password = ""
-  url.search = ""
-  const name = schema === undefined ? url.href : `${url.href}, schema ${schema}`
-  return Effect.succeed({ name, kind, layer: PostgresBackend.layer(postgres), postgres })
+/** A PostgreSQL server, named by a URL or, without one, by the environment. */
+const postgresOf = (source: string, text: string, mustExist: boolean): Effect.Effect<Store, UsageError> => {
+  const storeWith = (name: string, postgres: PostgresBackend.Options): Effect.Effect<Store> => {
+    const layer = PostgresBackend.layer({ ...postgres, migrate: !mustExist })
+    return Effect.succeed({ name, kind: "postgres", layer, postgres })
+  }
+  if (/^\w+:$/.test(text)) return storeWith(text, {})
+  if (!isConnectionUrl(text)) return usage(`${source}: the URL ${URL_ADVICE}`)
+  // `new URL` would reject the URL of a socket, which has a user and no host
+  const [address = "", ...query] = text.trimEnd().split("?")
+  const schema = new URLSearchParams(query.join("?")).get("schema") ?? undefined
+  const name = address.replace(/^(\w+:\/\/[^:/]*):[^/]*@/, "$1@")
+  return storeWith(schema === undefined ? name : `${name}, schema ${schema}`, { url: text, schema })
 }
 
-/** The store of a text; one that must exist is not made. */
+/** A path that no file has is understood only if it has none of the punctuation of a connection string. */
+const isPath = (text: string): boolean => fs.existsSync(text) || !/[=?;:]/.test(text.replace(/^[a-z]:[\\/]/i, ""))
+
+const sqliteOf = (source: string, filename: string, mustExist: boolean): Effect.Effect<Store, UsageError> => {
+  // opening a file that is missing or empty would create a store in it
+  const size = reading(() => fs.statSync(filename).size, undefined)
+  if (mustExist && (size === undefined || size === 0)) {
+    const folder = dirname(filename)
+    const files = reading(() => fs.readdirSync(folder), []).filter((name) => !/-(wal|shm|version)$/.test(name))
+    const closest = closestNames(basename(filename), files).map((name) => join(folder, name))
+    return usage(
+      `${source}: the file ${filename} ${size === 0 ? "is empty" : "does not exist"}${suggestionText(closest)}`
+    )
+  }
+  const layer = SqliteBackend.layer({ filename })
+  return Effect.succeed({ name: `sqlite:${filename}`, kind: "sqlite", layer, filename })
+}
+
+/** The store that a flag or a variable names. With `mustExist`, opening it creates nothing. */
 export const storeOf = (
   option: string,
   text: string | undefined,
   mustExist: boolean
 ): Effect.Effect<Store, UsageError> => {
-  const [, kind, rest] = /^(\w+):(.*)$/s.exec(text ?? "") ?? []
-  if (kind === "sqlite" && rest !== "") {
-    // a source that does not exist would be made
-    if (mustExist && !fs.existsSync(rest!)) return usage(`--${option}: the file ${rest} does not exist`)
-    const layer = SqliteBackend.layer({ filename: rest! })
-    return Effect.succeed({ name: text!, kind: "sqlite", layer, filename: rest! })
-  }
-  if (kind === "foundationdb") {
+  const source = option === STORE_VARIABLE ? option : `--${option}`
+  const [, kind, rest = ""] = /^(\w+):(.*)$/s.exec(text ?? "") ?? []
+  if (kind === "sqlite" && rest !== "" && isPath(rest)) return sqliteOf(source, rest, mustExist)
+  if (kind === "foundationdb" && isPath(rest)) {
     const layer = FoundationDbBackend.layer(rest === "" ? {} : { clusterFile: rest })
     return Effect.succeed({ name: text!, kind, layer })
   }
-  if (kind === "postgres" || kind === "postgresql") return postgresOf(option, text!, rest!)
-  // a text that is none can hold a password
-  const shown = text === undefined || text.includes("@") ? "" : `, not ${JSON.stringify(text)}`
-  return usage(`--${option} must be sqlite:FILE, foundationdb:CLUSTERFILE or postgres://HOST/DATABASE${shown}`)
+  if (kind === "postgres" || kind === "postgresql") return postgresOf(source, text!, mustExist)
+  const withheld = text === undefined ? "" : ". Its value is not shown, because it may hold a password"
+  return usage(`${source} must be sqlite:FILE, foundationdb:CLUSTERFILE or postgres://HOST/DATABASE${withheld}`)
 }
 
 /** The path of a tenant: names with / between them, or a JSON array of them. */
@@ -97,14 +114,16 @@ export interface Where {
   readonly tenant: string | undefined
 }
 
+/** The value of an environment variable; empty if it is not set. */
+export const variableOf = (name: string): Effect.Effect<string> =>
+  Effect.orDie(Config.String(name).pipe(Config.withDefault("")))
+
 /** What an argument says, or else a variable of the environment. */
-const said = (argument: string | undefined, option: string, variable: string): Effect.Effect<string, UsageError> => {
-  const stands = Effect.orDie(Config.String(variable).pipe(Config.withDefault("")))
-  return Effect.flatMap(
-    argument === undefined ? stands : Effect.succeed(argument),
+const said = (argument: string | undefined, option: string, variable: string): Effect.Effect<string, UsageError> =>
+  Effect.flatMap(
+    argument === undefined ? variableOf(variable) : Effect.succeed(argument),
     (text) => text === "" ? usage(`--${option}, or the variable ${variable}`) : Effect.succeed(text)
   )
-}
 
 /** The store that is meant. */
 export const chosenStore = ({ store }: Where): Effect.Effect<Store, UsageError> =>

@@ -1,0 +1,46 @@
+/** Suggestions for a name that does not exist: the existing names, ranked by edit distance. */
+
+/** Maximum number of names that are compared. A caller reads no more than these from the store. */
+export const CANDIDATES_LIMIT = 1_000
+
+/** More than one is kept, because the dashboard leaves out those that the requester may not see. */
+const SUGGESTIONS_LIMIT = 5
+
+/** The distance is quadratic in the length, so only this many characters after the common prefix are compared. */
+const COMPARED_CHARS = 64
+
+/** The edit distance, in which swapping two adjacent characters is one edit. */
+const editDistance = (a: string, b: string): number => {
+  let beforePrevious: Array<number> = []
+  let previous = Array.from({ length: b.length + 1 }, (_, j) => j)
+  for (let i = 1; i <= a.length; i++) {
+    const row = [i]
+    for (let j = 1; j <= b.length; j++) {
+      const edited = Math.min(previous[j]! + 1, row[j - 1]! + 1, previous[j - 1]! + (a[i - 1] === b[j - 1] ? 0 : 1))
+      const isSwap = i > 1 && j > 1 && a[i - 1] === b[j - 2] && a[i - 2] === b[j - 1]
+      row.push(isSwap ? Math.min(edited, beforePrevious[j - 2]! + 1) : edited)
+    }
+    beforePrevious = previous
+    previous = row
+  }
+  return previous[b.length]!
+}
+
+const distance = (a: string, b: string): number => {
+  let start = 0
+  while (start < a.length && a[start] === b[start]) start++
+  const compared = (text: string) => text.slice(start, start + COMPARED_CHARS).toLowerCase()
+  return editDistance(compared(a), compared(b))
+}
+
+/** The names that are closest to `wanted`, the closest first. Case is ignored. */
+export const closestNames = (wanted: string, names: ReadonlyArray<string>): ReadonlyArray<string> =>
+  Array.from(new Set(names.slice(0, CANDIDATES_LIMIT)), (name) => ({ name, distance: distance(wanted, name) }))
+    .filter(({ name }) => name !== wanted)
+    .toSorted((a, b) => a.distance - b.distance)
+    .slice(0, SUGGESTIONS_LIMIT)
+    .map(({ name }) => name)
+
+/** The end of an error message: it names the first suggestion, and is empty without one. */
+export const suggestionText = (suggestions: ReadonlyArray<string> | undefined): string =>
+  suggestions?.[0] === undefined ? "" : `. The closest existing name is ${suggestions[0]}`

@@ -1,0 +1,144 @@
+/** No store string, wherever it is given, puts its password into any output or error. */
+import { assert, describe, it } from "@effect/vitest"
+import { Cause, ConfigProvider, Effect, Exit, Layer } from "effect"
+import { FoundationDbBackend, PostgresBackend, SqliteBackend, Tenant } from "effect-dgen"
+import * as fs from "node:fs"
+import * as path from "node:path"
+import { inspect } from "node:util"
+import { runTo } from "../../src/internal/cli/command.ts"
+import { storeOf } from "../../src/internal/cli/stores.ts"
+import { temporaryFolder } from "../support/temporary.ts"
+
+const folder = temporaryFolder()
+const filename = path.join(folder, "app.db")
+const store = `sqlite:${filename}`
+
+const created = Effect.scoped(Layer.build(Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename }))))
+
+/** URLs of PostgreSQL in which a lenient parser takes the password, or part of it, for something else. */
+const AMBIGUOUS_URLS = [
+  "postgres:host=h password=hunter2",
+  "postgres:me:hunter2@h/db",
+  "postgres://me:hunter2",
+  "postgres://me:hunter2@h:99999/db",
+  "postgres://me:1/hunter2@h/db",
+  "postgres://me:1?hunter2@h/db",
+  "postgres://me:1?a=hunter2@h/db",
+  "postgres://me:1#hunter2@h/db",
+  "postgres://me:p@hunter2/x@h/db",
+  "postgres://me%3Ahunter2@h/db",
+  "postgres://h;password=hunter2/db",
+  "postgres://h/db&password=hunter2",
+  "postgres://h/db password=hunter2",
+  "postgres://h/db?schema=app?password=hunter2",
+  "postgres://h/db?host=h password=hunter2",
+  "postgres://h/db?sslcert=/a;password=hunter2",
+  "postgres:///me:hunter2@h/db"
+]
+
+const NOT_UNDERSTOOD = [
+  ...AMBIGUOUS_URLS,
+  "host=h password=hunter2",
+  "Host=h;Pwd=hunter2",
+  " postgres://h/db?password=hunter2",
+  "POSTGRES://me:hunter2@h/db",
+  "postgress://h/db?password=hunter2",
+  "jdbc:postgresql://h/db?password=hunter2",
+  "sqlite:host=h password=hunter2",
+  "sqlite://me:hunter2@h/db",
+  `sqlite:${folder}/other.db?password=hunter2`,
+  "foundationdb:cluster:hunter2@10.0.0.1:4500"
+]
+
+/** Everything that a failed command wrote, with its error, stack and causes. */
+const outputOf = Effect.fnUntraced(function*(args: ReadonlyArray<string>, env: Record<string, string> = {}) {
+  const texts: Array<string> = []
+  const stream = { write: (text: string) => texts.push(text) }
+  const exit = yield* runTo(args, { out: stream, err: stream }).pipe(
+    Effect.provide(ConfigProvider.layer(ConfigProvider.fromEnv({ env }))),
+    Effect.exit
+  )
+  assert.isTrue(Exit.isFailure(exit), args.join(" "))
+  return `${texts.join("")}${everythingOf(exit)}`
+})
+
+const everythingOf = (exit: Exit.Exit<unknown, unknown>): string =>
+  Exit.isFailure(exit) ? `${Cause.pretty(exit.cause)}${inspect(Cause.squash(exit.cause), { depth: 10 })}` : ""
+
+describe("store strings", () => {
+  it.effect("a store string that was not understood is never echoed, and creates no file", () =>
+    Effect.gen(function*() {
+      yield* created
+      const files = fs.readdirSync(folder)
+      for (const text of [...NOT_UNDERSTOOD, "hunter2", "redis:hunter2", `sqlite:${folder}/other.db?key=hunter2`]) {
+        const outputs = yield* Effect.all([
+          outputOf(["tenants"], { EFFECT_DGEN_STORE: text }),
+          outputOf(["stats", "--json", "--tenant", "app", "--store", text]),
+          outputOf(["vacuum", `--store=${text}`]),
+          outputOf(["dashboard", "--tenant", "app", "--store", text]),
+          outputOf(["copy", "--tenant", "app", "--from", text, "--to", store]),
+          outputOf(["copy", "--tenant", "app", "--from", store, "--to", text])
+        ])
+        for (const output of outputs) {
+          assert.notInclude(output, "hunter2", text)
+          assert.include(output, "UsageError", text)
+        }
+      }
+      assert.deepStrictEqual(fs.readdirSync(folder), files)
+    }))
+
+  it.effect("a store string in the place of another argument is never echoed", () =>
+    Effect.gen(function*() {
+      yield* created
+      const place = ["--store", store, "--tenant", "app"]
+      for (const text of ["postgres://me:hunter2@h/db", "host=h password=hunter2", "mysql://h/db?pass=hunter2"]) {
+        const outputs = yield* Effect.all([
+          outputOf([text]),
+          outputOf(["stats", text]),
+          outputOf(["stats", "--stor", text]),
+          outputOf(["stats", `--stor=${text}`]),
+          outputOf(["stats", `--store ${text}`]),
+          outputOf(["stats", `--${text}`]),
+          outputOf(["stats", "--store", ...`x ${text}`.split(" ")]),
+          outputOf(["stats", "--store", store, "--tenant", text]),
+          outputOf(["stats", "--store", store], { EFFECT_DGEN_TENANT: text }),
+          outputOf(["jobs", "--limit", text, ...place]),
+          outputOf(["jobs", "--after", text, ...place]),
+          outputOf(["job", text, "1", ...place]),
+          outputOf(["--completions", text])
+        ])
+        for (const output of outputs) assert.notInclude(output, "hunter2", text)
+      }
+      assert.notInclude(yield* outputOf(["stats", "--store", "postgres://me:a", "hunter2"]), "hunter2")
+    }))
+
+  it.effect("the name of a store that was understood leaves out its password", () =>
+    Effect.gen(function*() {
+      const names = {
+        "postgres://me:hunter2@h:5/db": "postgres://me@h:5/db",
+        "postgres://me:a@b:hunter2@h/db\n": "postgres://me@h/db",
+        "postgresql://[::1]/db?password=a=@hunter2&sslpassword=hunter2&schema=s": "postgresql://[::1]/db, schema s",
+        "postgres://me:hunter2@/db?host=/run/postgresql": "postgres://me@/db"
+      }
+      for (const [text, name] of Object.entries(names)) {
+        assert.strictEqual((yield* storeOf("store", text, true)).name, name)
+      }
+    }))
+
+  it.effect("a backend layer rejects a misplaced or ambiguous connection string without repeating it", () =>
+    Effect.gen(function*() {
+      const url = "postgres://me:hunter2@h/db"
+      const layers = [
+        ...NOT_UNDERSTOOD.map((url) => PostgresBackend.layer({ url })),
+        ...AMBIGUOUS_URLS.map((url) => PostgresBackend.layer({ listen: { url } })),
+        ...["host", "database", "user", "schema"].map((option) => PostgresBackend.layer({ [option]: url })),
+        SqliteBackend.layer({ filename: url }),
+        FoundationDbBackend.layer({ clusterFile: url })
+      ]
+      for (const layer of layers) {
+        const output = everythingOf(yield* Effect.exit(Effect.scoped(Layer.build(layer))))
+        assert.include(output, "InvalidArgument")
+        assert.notInclude(output, "hunter2")
+      }
+    }))
+})
