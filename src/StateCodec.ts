@@ -186,7 +186,7 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
             return writes.replace(state, rows, REPLACED_LIMIT_BYTES) ? storedOf<A>(form) : undefined
           }))
       }),
-    merge: (base, mine, fresh) => settle("encode", () => merge(plan, base, mine, fresh, []) as Option.Option<A>)
+    merge: (base, mine, fresh) => settle("encode", () => merge(schema, plan, base, mine, fresh, []) as Option.Option<A>)
   }
 }
 

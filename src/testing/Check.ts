@@ -7,6 +7,7 @@
  *
  * @since 0.1.0
  */
+import { canonicalText } from "../internal/data/canonical.ts"
 
 /**
  * What senders know of their messages: those that they were told are sent (in each sender's order), and those that they
@@ -205,7 +206,7 @@ export interface Operation<Input, Answer> {
 export interface Model<State, Input, Answer> {
   readonly initial: State
   readonly apply: (state: State, input: Input) => { readonly state: State; readonly answer: Answer }
-  /** Tells states, and answers, apart. Default: by their JSON. */
+  /** Tells states, and answers, apart. Default: by their structure, and instances of other classes by their JSON. */
   readonly key?: ((value: State | Answer) => string) | undefined
 }
 
@@ -247,7 +248,7 @@ export const linearizable = <State, Input, Answer>(
       `Check.linearizable: ${history.length} operations are too many, ${OPERATIONS_LIMIT} are allowed`
     )
   }
-  const key = model.key ?? JSON.stringify
+  const key = model.key ?? ((value: unknown) => canonicalText(value, (instance) => [JSON.stringify(instance)]))
   const answered = history.reduce((bits, operation, i) => operation.answer === undefined ? bits : bits | (1 << i), 0)
   const failed = new Set<string>()
   const search = (state: State, done: number): boolean => {

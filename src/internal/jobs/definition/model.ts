@@ -53,6 +53,7 @@ const RATE_WINDOW_LIMIT_MILLIS = 366 * 86_400_000
 
 export interface Model {
   readonly type: Tuple.Element
+  readonly schema: Schema.Constraint
   readonly codec: Codec
   /** What of the data is redacted. */
   readonly hidden: () => Hidden
@@ -243,9 +244,11 @@ export const modelOf = (definition: unknown): Model | undefined =>
 export const make = (type: Tuple.Element, input: Options): Model => {
   const options: Options = typeof input === "object" && input !== null ? input : { data: undefined as any }
   const problem = problemOf(type, options)
+  const schema = problem?.option === "data" ? Schema.Never : options.data
   return {
     type,
-    codec: codecOf(problem?.option === "data" ? Schema.Never : options.data),
+    schema,
+    codec: codecOf(schema),
     hidden: () => problem?.option === "data" ? true : hiddenOf(options.data),
     timeoutMillis: millisOf(options.timeout ?? TIMEOUT_DEFAULT) ?? 0,
     retry: options.retry ?? defaultRetry,

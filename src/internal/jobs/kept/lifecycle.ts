@@ -3,14 +3,14 @@
  * so that a transaction may go on after it.
  */
 import * as Effect from "effect/Effect"
-import * as Equal from "effect/Equal"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
-import { unpackValue } from "../../data/codec.ts"
+import { isSameDecoded } from "../../data/canonical.ts"
 import type { Trace } from "../../data/trace.ts"
 import type { State } from "../definition/layout.ts"
-import type { Place } from "../definition/model.ts"
+import { decodeData, type Place } from "../definition/model.ts"
 import { touchedOf } from "./lateWrites.ts"
+import { sameKey } from "./parents.ts"
 import { change, changeAndUnpark, orderNow } from "./places.ts"
 import { reportFailure } from "./reports.ts"
 import { bodyOf, type Parents, readData, type Row } from "./row.ts"
@@ -221,7 +221,7 @@ export const moveTo = (
   row: Row,
   to: Pick<Row, "priority" | "key">
 ): Effect.Effect<void> => {
-  const isSameKey = to.key === row.key
+  const isSameKey = sameKey(to.key, row.key)
   const after: Row = {
     ...row,
     revision: row.revision + 1,
@@ -249,14 +249,15 @@ const isAsked = (place: Place, id: Tuple.Element, row: Row, { data, scheduledAt 
   if ((isRunning ? row.body.nextBytes : row.body.dataBytes) !== data.length) return Effect.succeed(false)
   return Effect.map(readData(place.state, place.keys, id, row), (stored) => {
     const before = isRunning ? stored.next : stored.data
-    return before !== undefined && (Tuple.equalsBytes(before, data) || isSameData(before, data))
+    return before !== undefined && (Tuple.equalsBytes(before, data) || isSameData(place, id, before, data))
   })
 }
 
-/** Whether packed data says the same, in whatever order its properties were written. */
-const isSameData = (a: Uint8Array, b: Uint8Array): boolean => {
-  const [first, second] = [unpackValue(a), unpackValue(b)]
-  return Result.isSuccess(first) && Result.isSuccess(second) && Equal.equals(first.success, second.success)
+/** Whether two encodings of a job's data decode to equal values. */
+const isSameData = ({ model }: Place, id: Tuple.Element, a: Uint8Array, b: Uint8Array): boolean => {
+  const [first, second] = [decodeData(model, id, a), decodeData(model, id, b)]
+  return Result.isSuccess(first) && Result.isSuccess(second) &&
+    isSameDecoded(model.schema, first.success, second.success)
 }
 
 /** Another run is asked for: at once or at its time if the job does not run, after this run if it does (rule J5). */

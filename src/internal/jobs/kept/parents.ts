@@ -41,6 +41,10 @@ export const placeOf = (state: Place["state"], type: Tuple.Element): Place => ({
 
 export const sameElement = (a: Tuple.Element, b: Tuple.Element): boolean => a === b || elementText(a) === elementText(b)
 
+/** Whether two concurrency keys are the same, or both are absent. */
+export const sameKey = (a: Tuple.Element | undefined, b: Tuple.Element | undefined): boolean =>
+  a === undefined || b === undefined ? a === b : sameElement(a, b)
+
 /** How a job ended that has a body. */
 export const endOf = (
   { keys, state }: Place,

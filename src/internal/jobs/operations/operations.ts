@@ -42,7 +42,7 @@ import {
 import { type Job, lockOf, makeJob, settles } from "../kept/job.ts"
 import * as Lifecycle from "../kept/lifecycle.ts"
 import { countOnCommit } from "../kept/metrics.ts"
-import { sameElement } from "../kept/parents.ts"
+import { sameElement, sameKey } from "../kept/parents.ts"
 import * as Places from "../kept/places.ts"
 import * as Removal from "../kept/removal.ts"
 import { readData, type Row } from "../kept/row.ts"
@@ -269,8 +269,7 @@ export const move = (
         key: "key" in options ? options.key : row.key
       })
       if (row.state !== "pending") return false
-      const isSame = priority === row.priority &&
-        (key === row.key || (key !== undefined && row.key !== undefined && sameElement(key, row.key)))
+      const isSame = priority === row.priority && sameKey(key, row.key)
       if (!isSame) yield* Lifecycle.moveTo(place, id, row, { priority, key })
       return true
     }))

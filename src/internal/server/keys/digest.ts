@@ -1,26 +1,21 @@
 /**
- * What a key is compared by: the message's name and its payload in canonical form, as whoever handles it understands them.
- * Defaults are filled in, properties are in the order of their names, and what the schema does not know is left out.
+ * The fingerprint that tells a retry from another message with the same idempotency key: a hash of the message's tag and of
+ * its decoded payload. It is made from what the handler would receive, so defaults are filled in, unknown properties are
+ * left out, and two encodings of one value agree.
  */
-import * as Predicate from "effect/Predicate"
-import * as Result from "effect/Result"
-import { hash } from "node:crypto"
-import { codecOf, packData } from "../../data/codec.ts"
+import * as Schema from "effect/Schema"
+import { hash, randomUUID } from "node:crypto"
+import { canonicalText, decodedText } from "../../data/canonical.ts"
 import type { Message } from "../definition/model.ts"
 
-const canonical = (data: unknown): unknown => {
-  if (Array.isArray(data)) return data.map(canonical)
-  if (data === null || typeof data !== "object" || data instanceof Uint8Array) return data
-  return Predicate.isObject(data)
-    ? Object.keys(data).sort().map((name) => [name, canonical((data as Record<string, unknown>)[name])])
-    : data
-}
+/**
+ * Stands in for a payload without a canonical text. Equal data decodes to equal values, so different payloads still never
+ * share a fingerprint. Data that cannot be compared either (a priority call may carry any object) matches nothing.
+ */
+const undecodedText = (sent: unknown): string => `undecoded ${decodedText(Schema.Never, sent) ?? randomUUID()}`
 
-/** The digest of a message; `sent` is its payload as it came, for schemas that do not encode what they decoded. */
+/** The fingerprint of a message; `sent` is its payload before decoding. */
 export const digestOf = (message: Message, payload: unknown, sent: unknown): Uint8Array => {
-  const data = message.payload === undefined
-    ? null
-    : Result.getOrElse(codecOf(message.payload).encode(payload), () => sent)
-  const packed = Result.getOrElse(packData([message.tag, canonical(data)]), () => new Uint8Array(0))
-  return new Uint8Array(hash("sha256", packed, "buffer"))
+  const text = message.payload === undefined ? "" : decodedText(message.payload, payload) ?? undecodedText(sent)
+  return new Uint8Array(hash("sha256", `${canonicalText(message.tag)} ${text}`, "buffer"))
 }
