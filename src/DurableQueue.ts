@@ -57,8 +57,8 @@ export interface Item {
 /**
  * A message that was taken off the queue because handling it failed too often: its tag and
  * payload (as plain data; `undefined` when the bytes cannot be read), how often it was tried, when it died, and why. Parts
- * of the payload that its schema redacts are `Redacted` values, and `bytes`, in which they are in clear, is not enumerable
- * then.
+ * of the payload that its schema redacts or does not describe are `Redacted` values. `bytes` contains them in clear text,
+ * and is then not enumerable.
  *
  * @since 0.1.0
  * @category models
@@ -261,7 +261,7 @@ const deadLetterOf = (row: DeadLetters.DeadRow, shown: Shown): DeadLetter => {
     cause: row.cause
   }
   // what the payload hides is in the bytes in clear: who prints the letter does not print them
-  const bytes = { value: row.message, enumerable: payload === envelope?.payload }
+  const bytes = { value: row.message, enumerable: envelope !== undefined && payload === envelope.payload }
   return Object.defineProperty(letter, "bytes", bytes) as unknown as DeadLetter
 }
 

@@ -3,7 +3,8 @@ import { assert, describe, it } from "@effect/vitest"
 import { Redacted, Result, Schema, SchemaGetter } from "effect"
 import * as util from "node:util"
 import { checkerOf, codecOf } from "../../src/internal/data/codec.ts"
-import { hiderOf } from "../../src/internal/data/redaction.ts"
+import { redact } from "../../src/internal/data/mask.ts"
+import { maskOf } from "../../src/internal/data/redaction.ts"
 
 const SECRET = "4111-1111"
 
@@ -46,7 +47,7 @@ describe("what a schema redacts", () => {
     it(`is hidden in plain data, and everything else is seen: ${where}`, () => {
       const data = Result.getOrThrow(codecOf(schema).encode(value))
       assert.include(printed(data), SECRET)
-      const shown = printed(hiderOf(schema)!(data))
+      const shown = printed(redact(maskOf(schema), data))
       assert.notInclude(shown, SECRET)
       assert.include(shown, seen)
     })
@@ -57,7 +58,8 @@ describe("what a schema redacts", () => {
     })
   }
   it("is nothing where nothing is redacted", () => {
-    assert.isUndefined(hiderOf(Schema.Struct({ a: Schema.String, b: Schema.Array(Schema.Date) })))
+    const data = { a: "a", b: ["2020-01-01T00:00:00.000Z"] }
+    assert.strictEqual(redact(maskOf(Schema.Struct({ a: Schema.String, b: Schema.Array(Schema.Date) })), data), data)
   })
 
   const telling = Schema.String.check(
@@ -89,4 +91,21 @@ describe("what a schema redacts", () => {
       if (what.includes("check")) assert.include(JSON.stringify(other), "Expected number")
     })
   }
+})
+
+describe("schema errors", () => {
+  it("a schema error names no key from inside a secret", () => {
+    const schema = Schema.Struct({ pins: Schema.Redacted(Schema.Record(Schema.String, Schema.Int)) })
+    const problem = Result.getOrThrow(Result.flip(codecOf(schema).decode({ pins: { [SECRET]: "none" } })))
+    assert.deepStrictEqual(problem, { field: "pins", problem: "Expected number" })
+  })
+
+  it("a schema error omits the text of a check on a struct that contains a secret", () => {
+    const schema = Schema.Struct({ card: Schema.Redacted(Schema.String) })
+      .check(Schema.makeFilter(({ card }) => `rejected ${Redacted.value(card)}`))
+    for (const result of [codecOf(schema).decode({ card: SECRET }), codecOf(schema).encode({ card: secret })]) {
+      assert.isTrue(Result.isFailure(result))
+      assert.notInclude(JSON.stringify(result), SECRET)
+    }
+  })
 })

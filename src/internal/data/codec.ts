@@ -7,10 +7,13 @@ import * as Cause from "effect/Cause"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import type * as SchemaAST from "effect/SchemaAST"
+import type * as SchemaIssue from "effect/SchemaIssue"
+import { child, type Mask } from "./mask.ts"
 import { packPlain, unpackPlain } from "./plain.ts"
 import { Refused } from "./problem.ts"
-import { hiderOf, leadsToRedacted } from "./redaction.ts"
+import { hasSecret, maskOf } from "./redaction.ts"
 import { isA, reading } from "./show.ts"
+import { marksSecret } from "./storedMask.ts"
 import { printable } from "./text.ts"
 import { messageOfThrown } from "./thrown.ts"
 
@@ -61,6 +64,16 @@ export interface Codec {
   readonly decode: (data: unknown) => Result.Result<unknown, Problem>
 }
 
+/** Encodes a value to bytes and decodes them again: `value` is what a reader of the store would get. */
+export const roundTrip = (
+  codec: Codec,
+  input: unknown
+): Result.Result<{ readonly bytes: Uint8Array; readonly value: unknown }, Problem> =>
+  Result.flatMap(
+    Result.flatMap(codec.encode(input), packData),
+    (bytes) => Result.map(codec.decode(unpackPlain(bytes, [])), (value) => ({ bytes, value }))
+  )
+
 type AnySchema = Schema.Codec<any, any, never, never>
 
 const strict = new WeakMap<object, Codec>()
@@ -73,7 +86,7 @@ export const strictCodecOf = (schema: AnySchema): Codec => {
     const json = Schema.toCodecJson(schema)
     codec = {
       encode: problems(schema, Schema.encodeUnknownResult(json, { onExcessProperty: "error" })),
-      decode: problems(schema, Schema.decodeUnknownResult(json), (data) => hiderOf(schema)?.(data))
+      decode: problems(schema, Schema.decodeUnknownResult(json))
     }
     strict.set(schema, codec)
   }
@@ -142,32 +155,59 @@ export const checkerOf = (
   return check
 }
 
-/**
- * Schemas run code of their users, and values of programs without types can throw when they are looked at. What they say
- * of redacted parts can tell what is in them, and is not passed on; `shown` hides these in plain data.
- */
-const problems = (
-  schema: AnySchema,
-  run: (value: unknown) => Result.Result<unknown, { readonly message: string }>,
-  shown: (value: unknown) => unknown = (value) => value
-) =>
-(value: unknown): Result.Result<unknown, Problem> => {
-  try {
-    const result = run(value)
-    if (Result.isSuccess(result)) return result as Result.Result<unknown, never>
-    const found = problemOf(result.failure)
-    return Result.fail(
-      hides(schema) && leadsToRedacted(shown(value), found.field)
-        ? { field: found.field, problem: "it is redacted, and does not fit its schema" }
-        : found
-    )
-  } catch (cause) {
-    const reason = hides(schema) ? "parts of it are redacted, so what was thrown is not shown" : reasonOfThrown(cause)
-    return Result.fail({ field: "", problem: `its schema threw: ${reason}`, threw: true })
+/** Reports failures of a schema as problems. A schema runs application code, which can throw or quote a secret. */
+const problems =
+  (schema: AnySchema, run: (value: unknown) => Result.Result<unknown, Schema.SchemaError>) =>
+  (value: unknown): Result.Result<unknown, Problem> => {
+    try {
+      const result = run(value)
+      if (Result.isSuccess(result)) return result as Result.Result<unknown, never>
+      return Result.fail(
+        hasSecret(schema) ? redactedProblem(maskOf(schema), result.failure) : problemOf(result.failure)
+      )
+    } catch (cause) {
+      const reason = hasSecret(schema)
+        ? "parts of it are redacted, so what was thrown is not shown"
+        : reasonOfThrown(cause)
+      return Result.fail({ field: "", problem: `its schema threw: ${reason}`, threw: true })
+    }
+  }
+
+/** The first issue of an error, without keys that are inside a secret and without text that may quote one. */
+const redactedProblem = (root: Mask, error: Schema.SchemaError): Problem => {
+  const { issue, path } = firstIssue(error.issue, [])
+  const visible: Array<string> = []
+  let mask = root
+  for (const name of path.map(String)) {
+    if (mask.length === 0 || mask.includes("secret")) break
+    visible.push(name)
+    mask = child(mask, name)
+  }
+  const isSafe = STRUCTURAL_ISSUES.has(issue._tag) || (mask.length > 0 && !marksSecret(mask))
+  return {
+    field: printable(visible.join("."), SHOWN_CHARS),
+    problem: isSafe ? problemOf(new Schema.SchemaError(issue)).problem : "it is redacted, and does not fit its schema"
   }
 }
 
-const hides = (schema: AnySchema): boolean => reading(() => hiderOf(schema) !== undefined, true)
+/** Issues whose text comes from the schema alone. Checks and transformations build their text from the value. */
+const STRUCTURAL_ISSUES: ReadonlySet<SchemaIssue.Issue["_tag"]> = new Set([
+  "AnyOf",
+  "InvalidType",
+  "MissingKey",
+  "OneOf",
+  "UnexpectedKey"
+])
+
+const firstIssue = (
+  issue: SchemaIssue.Issue,
+  path: ReadonlyArray<PropertyKey>
+): { readonly issue: SchemaIssue.Issue; readonly path: ReadonlyArray<PropertyKey> } => {
+  if (issue._tag === "Pointer") return firstIssue(issue.issue, [...path, ...issue.path])
+  if (issue._tag === "Encoding") return firstIssue(issue.issue, path)
+  const first = issue._tag === "Composite" || issue._tag === "AnyOf" ? issue.issues[0] : undefined
+  return first === undefined ? { issue, path } : firstIssue(first, path)
+}
 
 /** Enough of what a schema says, whose checks can have texts of their users. */
 const SHOWN_CHARS = 1_000

@@ -7,8 +7,8 @@ import type { BackendError } from "../../BackendError.ts"
 import type { Tenant } from "../../Tenant.ts"
 import { Transaction } from "../../Transaction.ts"
 import * as Tuple from "../../Tuple.ts"
-import type { Hidden } from "../data/hidden.ts"
 import * as Keys from "../data/keys.ts"
+import type { Mask } from "../data/mask.ts"
 import { printable } from "../data/text.ts"
 import {
   type InvalidId,
@@ -232,7 +232,7 @@ const typeRow = Effect.fnUntraced(function*(
   state: TransactionState,
   type: Tuple.Element
 ): Effect.fn.Return<JobTypeRow, InvalidOption, Transaction> {
-  const [counts, runs, isPaused, schedules, hidden, oldestDueAt] = yield* withModel(type, (model) =>
+  const [counts, runs, isPaused, schedules, mask, oldestDueAt] = yield* withModel(type, (model) =>
     Effect.all([
       Listing.counts(model),
       Listing.runs(model),
@@ -248,7 +248,7 @@ const typeRow = Effect.fnUntraced(function*(
     isPaused,
     oldestDueAt,
     schedules: schedules.length,
-    hasRecord: hidden !== undefined
+    hasRecord: mask !== undefined
   }
 })
 
@@ -301,7 +301,7 @@ const jobRow = (type: Tuple.Element, id: Tuple.Element, row: Row, data: Value): 
   key: row.key === undefined ? undefined : elementOf(row.key)
 })
 
-const showing = (hidden: Hidden | undefined, { values }: LookOptions) => ({ hidden, values: values === true })
+const showing = (mask: Mask | undefined, { values }: LookOptions) => ({ mask, values: values === true })
 
 /** A page of jobs. */
 export const jobs = Effect.fnUntraced(function*(
@@ -316,12 +316,12 @@ export const jobs = Effect.fnUntraced(function*(
   const { after, limit } = options
   return yield* withModel(type, (model) =>
     Effect.gen(function*() {
-      const hidden = yield* readRecord(state, type)
+      const mask = yield* readRecord(state, type)
       const { looked, next, rows } = yield* Listing.pageOf(model, { state: options.state, limit, after })
       return {
         looked,
         next,
-        jobs: rows.map(({ data, id, row }) => jobRow(type, id, row, valueOfBytes(data, showing(hidden, options))))
+        jobs: rows.map(({ data, id, row }) => jobRow(type, id, row, valueOfBytes(data, showing(mask, options))))
       }
     }))
 })

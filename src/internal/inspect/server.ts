@@ -7,6 +7,7 @@ import type { KeyValue } from "../../Backend.ts"
 import { Transaction } from "../../Transaction.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Keys from "../data/keys.ts"
+import { UNKNOWN } from "../data/mask.ts"
 import { reading } from "../data/show.ts"
 import { printable } from "../data/text.ts"
 import * as DeadLetters from "../queue/deadLetters.ts"
@@ -237,12 +238,8 @@ const see = Effect.fnUntraced(function*(
   return { state, keys: bareKeys(state, address), address, record, values: options.values === true }
 })
 
-/** What is redacted of a message: one that the record does not know can hide as much as any that it knows. */
-const hiddenOf = (record: DefinitionRecord | undefined, tag: string | undefined) => {
-  if (record === undefined) return undefined
-  const message = record.messages.find((one) => one.tag === tag)
-  return message?.hidden ?? record.messages.some(({ hidden }) => hidden !== false)
-}
+const payloadMask = (record: DefinitionRecord | undefined, tag: string) =>
+  record && (record.messages.find((one) => one.tag === tag)?.mask ?? UNKNOWN)
 
 const messageRow = ({ record, values }: Pick<Seen, "record" | "values">, bytes: Uint8Array) =>
   Result.match(Envelopes.decode(bytes), {
@@ -254,7 +251,7 @@ const messageRow = ({ record, values }: Pick<Seen, "record" | "values">, bytes: 
     }),
     onSuccess: ({ caller, key, millis, payload, tag, timer }) => ({
       tag: printable(tag),
-      payload: valueOf(payload, bytes.length, { hidden: hiddenOf(record, tag), values }),
+      payload: valueOf(payload, bytes.length, { mask: payloadMask(record, tag), values }),
       sentAt: millis === 0 ? undefined : millis,
       isCall: caller !== undefined,
       key,
@@ -431,8 +428,8 @@ const stateOf = Effect.fnUntraced(function*(
   }
   if (bytes > STATE_BYTES) return { _tag: "TooLarge", bytes }
   if (rows.length === 0) return { _tag: "Unreadable", problem: "it is missing", bytes }
-  const hidden = record && (record.states[head.stateVersion - 1] ?? record.states.some((one) => one !== false))
-  if (hidden === undefined && !values) return { _tag: "Hidden", reason: NO_RECORD, bytes }
+  const mask = record && (record.states[head.stateVersion - 1] ?? UNKNOWN)
+  if (mask === undefined && !values) return { _tag: "Hidden", reason: NO_RECORD, bytes }
   const plain = Result.try({
     try: () => plainOf(parseRows(rows, keys.state), []),
     catch: (thrown) =>
@@ -440,7 +437,7 @@ const stateOf = Effect.fnUntraced(function*(
   })
   return Result.match(plain, {
     onFailure: (problem): Value => ({ _tag: "Unreadable", problem, bytes }),
-    onSuccess: (data) => valueOf(data, bytes, { hidden, values })
+    onSuccess: (data) => valueOf(data, bytes, { mask, values })
   })
 })
 

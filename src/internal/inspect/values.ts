@@ -4,12 +4,13 @@
  */
 import * as Result from "effect/Result"
 import { unpackValue } from "../data/codec.ts"
-import { type Hidden, ofName } from "../data/hidden.ts"
+import { ANY, child, type Mask, match } from "../data/mask.ts"
 
 /**
  * A stored value as a tool shows it. `bytes` is how long it is in the store.
  *
- * - `Shown`: `value` is what JSON can say, `"<redacted>"` in place of redacted parts; `isCut` where it was longer.
+ * - `Shown`: `value` is what JSON can say, `"<redacted>"` in place of redacted parts and of parts that the
+ *   stored description does not know; `isCut` where it was longer.
  * - `Hidden`: nothing in the tenant says what of it is redacted, or all of it is.
  * - `Unreadable`: it is damaged, or of a later version.
  * - `TooLarge`: nobody reads so much to look at it.
@@ -29,6 +30,8 @@ export const REDACTED = "<redacted>"
 /** Why a value without a record is hidden. */
 export const NO_RECORD = "no record of its definition says what is redacted: ask for values to see it"
 
+const NOT_DESCRIBED = "the record of its definition does not describe it: run the application version that wrote it"
+
 /** So much of a value is shown: enough for whoever looks, and a page of them is no burden. */
 const SHOWN_CHARS = 20_000
 
@@ -39,18 +42,20 @@ const DEPTH_LIMIT = 50
 
 /** How values are shown. */
 export interface Showing {
-  /** What is redacted; `undefined` where nobody knows. */
-  readonly hidden: Hidden | undefined
+  /** `undefined` if the tenant has no record of the definition. */
+  readonly mask: Mask | undefined
   /** Whether whoever looks wants values of which nobody knows that. */
   readonly values: boolean
 }
 
 /** Plain data as it may be shown. */
-export const valueOf = (data: unknown, bytes: number, { hidden, values }: Showing): Value => {
-  if (hidden === undefined && !values) return { _tag: "Hidden", reason: NO_RECORD, bytes }
-  if (hidden === true) return { _tag: "Hidden", reason: "it is redacted", bytes }
+export const valueOf = (data: unknown, bytes: number, { mask, values }: Showing): Value => {
+  if (mask === undefined && !values) return { _tag: "Hidden", reason: NO_RECORD, bytes }
+  if (mask !== undefined && match(mask, data) === undefined) {
+    return { _tag: "Hidden", reason: mask.includes("secret") ? "it is redacted" : NOT_DESCRIBED, bytes }
+  }
   const cutting = new Cutting()
-  const value = cutting.at(data, hidden ?? false, 0)
+  const value = cutting.at(data, mask ?? ANY, 0)
   return { _tag: "Shown", value, isCut: cutting.isCut, bytes }
 }
 
@@ -66,8 +71,9 @@ class Cutting {
   isCut = false
   #left = SHOWN_CHARS
 
-  at(data: unknown, hidden: Hidden, depth: number): unknown {
-    if (hidden === true) return this.#take(REDACTED)
+  at(data: unknown, allowed: Mask, depth: number): unknown {
+    const mask = match(allowed, data)
+    if (mask === undefined) return this.#take(REDACTED)
     if (typeof data === "string") return this.#text(data)
     if (data instanceof Uint8Array) return this.#bytes(data)
     if (typeof data !== "object" || data === null) {
@@ -76,8 +82,8 @@ class Cutting {
       return typeof data === "number" && !Number.isFinite(data) ? String(data) : data ?? null
     }
     if (depth >= DEPTH_LIMIT || this.#left <= 0) return this.#cut("…")
-    if (Array.isArray(data)) return this.#items(data, hidden, depth)
-    return this.#entries(data, hidden, depth)
+    if (Array.isArray(data)) return this.#items(data, mask, depth)
+    return this.#entries(data, mask, depth)
   }
 
   #take(text: string): string {
@@ -103,10 +109,7 @@ class Cutting {
     return some.length === bytes.length ? this.#take(text) : this.#cut(`${text}… (${bytes.length} bytes)`)
   }
 
-  #items(data: ReadonlyArray<unknown>, hidden: Hidden, depth: number): unknown {
-    const inside = hidden === false ? false : hidden === true ? true : hidden.items
-    // what is not of the form of its schema can be anything
-    if (inside === null) return this.#take(REDACTED)
+  #items(data: ReadonlyArray<unknown>, mask: Mask, depth: number): unknown {
     const items: Array<unknown> = []
     for (const item of data) {
       if (this.#left <= 0) {
@@ -114,14 +117,12 @@ class Cutting {
         break
       }
       this.#left -= 1
-      items.push(this.at(item, inside, depth + 1))
+      items.push(this.at(item, child(mask, String(items.length)), depth + 1))
     }
     return items
   }
 
-  #entries(data: object, hidden: Hidden, depth: number): unknown {
-    const inside = typeof hidden === "boolean" ? hidden : hidden.entries
-    if (inside === null) return this.#take(REDACTED)
+  #entries(data: object, mask: Mask, depth: number): unknown {
     const names = Object.keys(data)
     const entries: Array<readonly [string, unknown]> = []
     for (const name of names) {
@@ -129,8 +130,7 @@ class Cutting {
         entries.push(["…", this.#cut(`${names.length} entries`)])
         break
       }
-      const own = typeof inside === "boolean" ? inside : ofName(inside, name)
-      entries.push([this.#text(name), this.at((data as Record<string, unknown>)[name], own, depth + 1)])
+      entries.push([this.#text(name), this.at((data as Record<string, unknown>)[name], child(mask, name), depth + 1)])
     }
     return Object.fromEntries(entries)
   }

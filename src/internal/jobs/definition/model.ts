@@ -11,8 +11,9 @@ import * as Schema from "effect/Schema"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { type Codec, codecOf, packData, unpackValue } from "../../data/codec.ts"
-import { type Hidden, hiddenOf } from "../../data/hidden.ts"
 import * as Keys from "../../data/keys.ts"
+import { type Mask, SECRET } from "../../data/mask.ts"
+import { maskOf } from "../../data/redaction.ts"
 import { millisOfDuration } from "../../data/times.ts"
 import { logError } from "../../observing/logging.ts"
 import { isAnswered } from "../../stores/immediate.ts"
@@ -56,7 +57,7 @@ export interface Model {
   readonly schema: Schema.Constraint
   readonly codec: Codec
   /** What of the data is redacted. */
-  readonly hidden: () => Hidden
+  readonly mask: () => Mask
   readonly timeoutMillis: number
   readonly retry: Schedule.Schedule<unknown, unknown>
   readonly maxAttempts: number
@@ -249,7 +250,7 @@ export const make = (type: Tuple.Element, input: Options): Model => {
     type,
     schema,
     codec: codecOf(schema),
-    hidden: () => problem?.option === "data" ? true : hiddenOf(options.data),
+    mask: () => problem?.option === "data" ? SECRET : maskOf(options.data),
     timeoutMillis: millisOf(options.timeout ?? TIMEOUT_DEFAULT) ?? 0,
     retry: options.retry ?? defaultRetry,
     maxAttempts: options.maxAttempts ?? Infinity,

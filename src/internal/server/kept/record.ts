@@ -13,7 +13,9 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../data/codec.ts"
-import * as Hidden from "../../data/hidden.ts"
+import { type Mask, SECRET, union, UNKNOWN } from "../../data/mask.ts"
+import { maskOf } from "../../data/redaction.ts"
+import { decodeMask, encodeMask, marksSecret } from "../../data/storedMask.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import { PIECE_BYTES } from "../../tenant/limits.ts"
 import type { TransactionState } from "../../transactions/state.ts"
@@ -27,7 +29,7 @@ export interface MessageRecord {
   readonly kind: Kind
   readonly locks: boolean
   readonly hasPayload: boolean
-  readonly hidden: Hidden.Hidden
+  readonly mask: Mask
 }
 
 /** What a record says. */
@@ -35,7 +37,7 @@ export interface DefinitionRecord {
   readonly hosted: boolean
   readonly messages: ReadonlyArray<MessageRecord>
   /** What is redacted of the state, for each version of its schema, the first one first. */
-  readonly states: ReadonlyArray<Hidden.Hidden>
+  readonly states: ReadonlyArray<Mask>
 }
 
 /** Where the record of a definition lies. */
@@ -47,8 +49,8 @@ const KINDS: ReadonlyArray<unknown> = ["call", "cast", "info"] satisfies Readonl
 const dataOf = ({ hosted, messages, states }: DefinitionRecord): ReadonlyArray<unknown> => [
   FORMAT,
   hosted,
-  messages.map(({ hasPayload, hidden, kind, locks, tag }) => [tag, kind, locks, hasPayload, Hidden.dataOf(hidden)]),
-  states.map(Hidden.dataOf)
+  messages.map(({ hasPayload, kind, locks, mask, tag }) => [tag, kind, locks, hasPayload, encodeMask(mask)]),
+  states.map(encodeMask)
 ]
 
 /** The bytes of a record; where it is too long for a value, it hides all. */
@@ -58,8 +60,8 @@ const encode = (record: DefinitionRecord): Uint8Array => {
   const { hosted, messages, states } = record
   const hidden = packValue(dataOf({
     hosted,
-    messages: messages.map((message) => ({ ...message, hidden: true })),
-    states: states.map(() => true)
+    messages: messages.map((message) => ({ ...message, mask: SECRET })),
+    states: states.map(() => SECRET)
   }))
   return hidden.length <= PIECE_BYTES ? hidden : packValue(dataOf({ hosted, messages: [], states: [] }))
 }
@@ -75,20 +77,20 @@ export const decode = (bytes: Uint8Array | undefined): DefinitionRecord | undefi
   return {
     hosted,
     messages: read as Array<MessageRecord>,
-    states: states.map((state) => Hidden.fromData(state))
+    states: states.map(decodeMask)
   }
 }
 
 const messageOf = (data: unknown): MessageRecord | undefined => {
   if (!Array.isArray(data)) return undefined
-  const [tag, kind, locks, hasPayload, hidden] = data as Array<unknown>
+  const [tag, kind, locks, hasPayload, mask] = data as Array<unknown>
   if (typeof tag !== "string" || !KINDS.includes(kind)) return undefined
   return {
     tag,
     kind: kind as Kind,
     locks: locks === true,
     hasPayload: hasPayload === true,
-    hidden: Hidden.fromData(hidden)
+    mask: decodeMask(mask)
   }
 }
 
@@ -106,9 +108,9 @@ const recordOf = (definition: Definition): DefinitionRecord => {
         kind,
         locks,
         hasPayload: payload !== undefined,
-        hidden: payload === undefined ? false : Hidden.hiddenOf(payload)
+        mask: maskOf(payload)
       })),
-      states: [...earlier.map(({ schema }) => schema), state].map(Hidden.hiddenOf)
+      states: [...earlier.map(({ schema }) => schema), state].map(maskOf)
     }
     known.set(definition, record)
   }
@@ -118,20 +120,20 @@ const recordOf = (definition: Definition): DefinitionRecord => {
 /** What a record becomes that is written after another one (2). */
 const after = (before: DefinitionRecord | undefined, record: DefinitionRecord): DefinitionRecord => {
   if (before === undefined) return record
-  const hidden = new Map(before.messages.map((message) => [message.tag, message.hidden]))
+  const masks = new Map(before.messages.map((message) => [message.tag, message.mask]))
   const tags = new Set(record.messages.map(({ tag }) => tag))
   return {
     ...record,
     messages: [
       ...record.messages.map((message) => ({
         ...message,
-        hidden: Hidden.both(message.hidden, hidden.get(message.tag) ?? false)
+        mask: union(message.mask, masks.get(message.tag) ?? UNKNOWN)
       })),
-      ...before.messages.filter((message) => !tags.has(message.tag) && message.hidden !== false)
+      ...before.messages.filter((message) => !tags.has(message.tag) && marksSecret(message.mask))
     ],
     states: Array.from(
       { length: Math.max(record.states.length, before.states.length) },
-      (_, at) => Hidden.both(record.states[at] ?? false, before.states[at] ?? false)
+      (_, at) => union(record.states[at] ?? UNKNOWN, before.states[at] ?? UNKNOWN)
     )
   }
 }

@@ -1,0 +1,130 @@
+/** Tools show no secret, whatever the schema and whichever application version wrote the value. */
+import { assert, describe } from "@effect/vitest"
+import { Effect, Layer, Redacted, Schema } from "effect"
+import { DgenServer, DurableQueue, Inspect, Jobs, Tenant } from "effect-dgen"
+import * as util from "node:util"
+import { SECRET } from "../../support/secretSchemas.ts"
+import { elsewhere, fast, testsOf, until } from "../server/support.ts"
+import { storeSuite } from "../store.ts"
+
+const Password = Schema.Redacted(Schema.String)
+const password = Redacted.make(SECRET)
+
+const User: Schema.Codec<any, any> = Schema.Struct({
+  boss: Schema.NullOr(Schema.suspend(() => User)),
+  name: Schema.String,
+  password: Password
+})
+const user = { boss: { boss: null, name: "Grace", password }, name: "Ada", password }
+
+const tuid = ["ada"]
+
+/** One application version of the definition `Account`. Each of its handlers crashes. */
+const version = (state: Schema.Codec<any, any>, payloads: Record<string, Schema.Codec<any, any>>, initial: unknown) => {
+  const each = <A>(make: (payload: Schema.Codec<any, any>) => A) =>
+    Object.fromEntries(Object.entries(payloads).map(([tag, payload]) => [tag, make(payload)]))
+  const Account = (DgenServer.Service as any)()("Account", {
+    state,
+    messages: each((payload) => DgenServer.cast({ payload }))
+  })
+  const behaviour = Account.behaviour({
+    init: Effect.succeed(initial),
+    handlers: each(() => () => Effect.die("crash"))
+  })
+  return {
+    start: (options: DgenServer.Options = { consume: false }): Effect.Effect<any, never, Tenant.Tenant> =>
+      Account.start(behaviour, { ...fast, tuid, ...options }),
+    client: Account.client({ tuid }) as Effect.Effect<any, never, Tenant.Tenant>,
+    queue: Account.queue({ tuid }) as DurableQueue.DurableQueue
+  }
+}
+
+const printed = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
+  Effect.map(effect, (value) => util.inspect(value, { depth: 20 }))
+
+const options = { values: true }
+const shown = {
+  state: printed(Tenant.transact(Inspect.server("Account", tuid, options))),
+  queue: printed(Tenant.transact(Inspect.queue("Account", tuid, options))),
+  deadLetters: printed(Tenant.transact(Inspect.deadLetters("Account", tuid, options))),
+  timers: printed(Tenant.transact(Inspect.timers("Account", tuid, options))),
+  jobs: printed(Tenant.transact(Inspect.jobs("signups", options)))
+}
+
+const assertRedacted = (text: string, visible: string) => {
+  assert.notInclude(text, SECRET)
+  assert.include(text, visible)
+}
+
+/** Runs a worker until it has written the record of its job type. */
+const recordJobType = (type: Jobs.Jobs<any>) =>
+  Effect.scoped(Effect.andThen(
+    Layer.build(type.workerLayer(() => Effect.void)),
+    until(Tenant.transact(Inspect.jobTypes()), ({ types }) => types[0]?.hasRecord === true)
+  ))
+
+const Named = Schema.Struct({ name: Schema.String })
+const WithPassword = Schema.Struct({ name: Schema.String, password: Password })
+
+storeSuite((store, backend) => {
+  const test = testsOf(backend, "redaction")
+
+  describe(`${store}: redaction`, () => {
+    test(
+      "secrets of a recursive schema are hidden in states, queues, timers, dead letters and jobs",
+      Effect.gen(function*() {
+        const account = version(User, { Set: User }, user)
+        const server = yield* account.start()
+        yield* server.cast("Set", user) as Effect.Effect<void>
+        yield* server.castLater("Set", user, { after: "1 hour" }) as Effect.Effect<void>
+        for (const view of [shown.state, shown.queue, shown.timers]) assertRedacted(yield* view, "Grace")
+        yield* account.start({ deadLetterThreshold: 1 })
+        assertRedacted(yield* until(shown.deadLetters, (text) => text.includes("crash")), "Grace")
+        assertRedacted(yield* printed(Tenant.transact(DurableQueue.peekDeadLetters(account.queue))), "Grace")
+
+        const Signups = Jobs.make("signups", { data: User })
+        yield* recordJobType(Signups)
+        yield* Tenant.transact(Signups.add("ada", user))
+        assertRedacted(yield* shown.jobs, "Grace")
+      })
+    )
+
+    test(
+      "a message tag or a field that the stored description does not know is hidden",
+      Effect.gen(function*() {
+        const older = version(Named, { Set: Named }, { name: "Ada" })
+        yield* older.start()
+        const newer = version(Named, { Set: WithPassword, Login: WithPassword }, { name: "Ada" })
+        const client = yield* Effect.provideContext(newer.client, yield* elsewhere)
+        yield* client.cast("Set", { name: "Grace", password }) as Effect.Effect<void>
+        yield* client.cast("Login", { name: "Grace", password }) as Effect.Effect<void>
+        assertRedacted(yield* shown.queue, "Grace")
+
+        yield* older.start({ deadLetterThreshold: 1, unreadableGrace: 0 })
+        const peek = Tenant.transact(DurableQueue.peekDeadLetters(older.queue))
+        assertRedacted(yield* printed(until(peek, (letters) => letters.length === 2)), "Grace")
+        assertRedacted(yield* shown.deadLetters, "Grace")
+
+        yield* recordJobType(Jobs.make("signups", { data: Named }))
+        const add = Jobs.make("signups", { data: WithPassword }).add("ada", { name: "Grace", password })
+        yield* Effect.provideContext(Tenant.transact(add), yield* elsewhere)
+        assertRedacted(yield* shown.jobs, "Grace")
+      })
+    )
+
+    test(
+      "a secret stays hidden after an older application version rewrites the stored description",
+      Effect.gen(function*() {
+        const value = { name: "Ada", password }
+        const server = yield* version(WithPassword, { Set: WithPassword, Login: WithPassword }, value).start()
+        for (const tag of ["Set", "Login"]) yield* server.cast(tag, value) as Effect.Effect<void>
+        const Plain = Schema.Struct({ name: Schema.String, password: Schema.String })
+        yield* Effect.provideContext(
+          version(Plain, { Set: Plain }, { name: "", password: "" }).start(),
+          yield* elsewhere
+        )
+        for (const view of [shown.state, shown.queue]) assertRedacted(yield* view, "Ada")
+      })
+    )
+  })
+})
