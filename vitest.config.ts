@@ -61,7 +61,7 @@ const project = (store: Store, include: Array<string>, hosted = false): TestProj
       // child processes open the store by its location
       ...store === "sqlite" || store === "foundationdb" ? [] : suites("hosting/processes"),
       // declares hosted definitions of its own
-      ...hosted ? suites("server/stateVersions") : []
+      ...hosted ? suites("server/roundTrips", "server/stateVersions") : []
     ],
     globalSetup: GLOBAL_SETUP[store] ?? []
   }

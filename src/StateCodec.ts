@@ -34,7 +34,7 @@ import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import { strictCodecOf } from "./internal/data/codec.ts"
 import { Refused } from "./internal/data/problem.ts"
-import { isA } from "./internal/data/show.ts"
+import { isA, reading } from "./internal/data/show.ts"
 import { messageOfThrown } from "./internal/data/thrown.ts"
 import { type Form, formOf } from "./internal/state/form.ts"
 import { merge } from "./internal/state/merge.ts"
@@ -116,6 +116,12 @@ export interface StateCodec<A> {
     value: A
   ) => Result.Result<Stored<A>, StateError>
   /**
+   * What `write` would succeed with, without writing; `undefined` if it would fail.
+   *
+   * @internal
+   */
+  readonly preview: (prefix: Uint8Array, previous: Stored<A> | undefined, value: A) => Stored<A> | undefined
+  /**
    * Writes a value in place of whatever is under a prefix, comparing with it key by key: for a value that was not read
    * there with this codec. Fails with `StateError`, and writes nothing, when the value does not fit the schema; writes
    * nothing and succeeds with `undefined` when the difference does not fit a transaction.
@@ -176,6 +182,10 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
     write: (prefix, previous, value) =>
       Effect.flatMap(Transaction, (state) => Effect.fromResult(writeIn(state, prefix, previous, value))),
     writeIn,
+    preview: (prefix, previous, value) => {
+      const before = previous?.[TypeId] as Form | undefined
+      return reading(() => storedOf<A>(writeValue(new Writes(prefix), plan, prefix, before, value, [])), undefined)
+    },
     replace: (prefix, value) =>
       Effect.flatMap(Transaction, (state) => {
         const { begin, end } = Tuple.range([], prefix)

@@ -57,9 +57,9 @@ const assertRedacted = (text: string, visible: string) => {
 }
 
 /** Runs a worker until it has written the record of its job type. */
-const recordJobType = (type: Jobs.Jobs<any>) =>
+const recordJobType = (data: Schema.Codec<any, any>) =>
   Effect.scoped(Effect.andThen(
-    Layer.build(type.workerLayer(() => Effect.void)),
+    Layer.build(Jobs.make("signups", { data }).workerLayer(() => Effect.void)),
     until(Tenant.transact(Inspect.jobTypes()), ({ types }) => types[0]?.hasRecord === true)
   ))
 
@@ -83,7 +83,7 @@ storeSuite((store, backend) => {
         assertRedacted(yield* printed(Tenant.transact(DurableQueue.peekDeadLetters(account.queue))), "Grace")
 
         const Signups = Jobs.make("signups", { data: User })
-        yield* recordJobType(Signups)
+        yield* recordJobType(User)
         yield* Tenant.transact(Signups.add("ada", user))
         assertRedacted(yield* shown.jobs, "Grace")
       })
@@ -105,7 +105,7 @@ storeSuite((store, backend) => {
         assertRedacted(yield* printed(until(peek, (letters) => letters.length === 2)), "Grace")
         assertRedacted(yield* shown.deadLetters, "Grace")
 
-        yield* recordJobType(Jobs.make("signups", { data: Named }))
+        yield* recordJobType(Named)
         const add = Jobs.make("signups", { data: WithPassword }).add("ada", { name: "Grace", password })
         yield* Effect.provideContext(Tenant.transact(add), yield* elsewhere)
         assertRedacted(yield* shown.jobs, "Grace")

@@ -50,6 +50,8 @@ jobsSuite("life cycle", ({ live, timed }) => {
       yield* transact(Work.add("one", more(1)))
       assert.deepStrictEqual(yield* look(Work, "one"), ["pending", data(1)])
       const job = yield* transact(Work.update(yield* accepted(Work), more(2)))
+      assert.deepStrictEqual(job.data, data(2))
+      assert.deepStrictEqual((yield* transact(Work.updateProgress(job, () => more(2)))).data, data(2))
       assert.deepStrictEqual(yield* look(Work, "one"), ["running", data(2)])
       yield* transact(Work.finish(job, more(3)))
       assert.deepStrictEqual(yield* look(Work, "one"), ["finished", data(3)])

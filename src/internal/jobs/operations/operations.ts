@@ -6,6 +6,7 @@ import type * as Context from "effect/Context"
 import type * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { textOfThrown } from "../../data/thrown.ts"
@@ -13,7 +14,7 @@ import { millisOfTime } from "../../data/times.ts"
 import { type Trace, traceOf } from "../../data/trace.ts"
 import {
   type Halt,
-  type InvalidData,
+  InvalidData,
   type InvalidId,
   InvalidOption,
   JobExists,
@@ -345,10 +346,10 @@ export const update = (
   job: Job<unknown>,
   data?: unknown
 ): Effect.Effect<Job<any>, HolderError, Transaction> =>
-  held(model, job, ({ lock, place, row }) =>
-    Effect.map(
-      Effect.flatMap(encodeOptional(model, job.id, data), (bytes) => Lifecycle.renew(place, job.id, row, bytes)),
-      (after) => makeJob(model.type, job.id, lock, after, data === undefined ? job.data : data)
+  held(model, job, (holding) =>
+    data !== undefined ? renewWith(holding, data) : Effect.map(
+      Lifecycle.renew(holding.place, job.id, holding.row, undefined),
+      (after) => makeJob(model.type, job.id, holding.lock, after, job.data)
     ))
 
 export const updateProgress = (
@@ -359,15 +360,29 @@ export const updateProgress = (
   held(model, job, (holding) => changeData(holding, change))
 
 const changeData = Effect.fnUntraced(function*(
-  { job, lock, place, row }: Holding,
+  holding: Holding,
   change: (data: any) => unknown
 ): Effect.fn.Return<Job<any>, HolderError | UnreadableData> {
+  const { job, place, row } = holding
   const { model } = place
   if (typeof change !== "function") return yield* invalid(model, "change", "must be a function")
-  const data = change(yield* readDecoded(place, job.id, row))
+  return yield* renewWith(holding, change(yield* readDecoded(place, job.id, row)))
+})
+
+/** Renews a lease with new data. The returned job has the data as a reader of the store gets it. */
+const renewWith = Effect.fnUntraced(function*(
+  { job, lock, place, row }: Holding,
+  data: unknown
+): Effect.fn.Return<Job<any>, HolderError> {
+  const { model } = place
   const bytes = yield* encodeData(model, job.id, data)
-  const after = yield* Lifecycle.renew(place, job.id, row, bytes)
-  return makeJob(model.type, job.id, lock, after, data)
+  const stored = yield* Effect.fromResult(
+    Result.mapError(
+      decodeData(model, job.id, bytes),
+      ({ field, id, problem, type }) => new InvalidData({ type, id, field, problem })
+    )
+  )
+  return makeJob(model.type, job.id, lock, yield* Lifecycle.renew(place, job.id, row, bytes), stored)
 })
 
 export const finish = (

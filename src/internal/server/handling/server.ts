@@ -292,6 +292,21 @@ export const save = (
   })
 }
 
+/**
+ * Returns a function that turns each state of a batch into what the next handler would read had it been committed, so
+ * that batching does not change what handlers see. A state that does not fit is passed on, and `save` rejects it.
+ */
+export const storedView = ({ codec, keys }: Server, loaded: Loaded): (state: unknown) => unknown => {
+  let stored = loaded.stored instanceof Outdated ? undefined : loaded.stored
+  let latest = loaded.state
+  return (state) => {
+    const next = Object.is(state, latest) ? undefined : codec.preview(keys.state, stored, state)
+    if (next === undefined) return state
+    stored = next
+    return latest = next.value
+  }
+}
+
 /** A cached state that is found changed in place is forgotten: no later message could be written over it (1). */
 const writeOver = (server: Server, transaction: TransactionState, stored: Stored | undefined, state: unknown) => {
   const written = server.codec.writeIn(transaction, server.keys.state, stored, state)
@@ -318,7 +333,11 @@ const newborn = (
 ): Effect.Effect<Loaded, never> =>
   Effect.map(
     Effect.orDie(runner.run("init", immediate(() => server.behaviour.init({ tuid: server.tuid })))),
-    ({ state }) => ({ head: Heads.first(server.definition), state, stored: undefined })
+    ({ state }) => ({
+      head: Heads.first(server.definition),
+      state: (server.codec.preview(server.keys.state, undefined, state) ?? { value: state }).value,
+      stored: undefined
+    })
   )
 
 const cacheAt = (server: Server, transaction: TransactionState, saved: Saved): Saved => {

@@ -27,7 +27,7 @@ import { withTry } from "../../transactions/service.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { isTurnOver, nextTurn } from "../../transactions/turns.ts"
 import { type Armed, signalKey, watchKey } from "../../transactions/watching.ts"
-import { keep, passing, prepare, type Prepared } from "../durable/asking.ts"
+import { keep, prepare, type Prepared } from "../durable/asking.ts"
 import type { Asked } from "../handling/actions.ts"
 import { atRest, measured, type Measures } from "../handling/gauges.ts"
 import { answerOf, Crash, handle, type Handled, type Incoming, type Unread } from "../handling/handlers.ts"
@@ -43,6 +43,7 @@ import {
   save,
   type Server,
   stop,
+  storedView,
   Unreadable
 } from "../handling/server.ts"
 import type { Head, Lock } from "../kept/head.ts"
@@ -275,6 +276,7 @@ const runItems = Effect.fnUntracedEager(function*(
   const actions: Array<Asked> = []
   const durable: Array<Prepared> = []
   const outcomes: Array<Handled["outcome"] | "void" | "repeated"> = []
+  const asStored = storedView(server, loaded)
   let current = loaded.state
   let taken = 0
   let hasKeys = false
@@ -317,6 +319,7 @@ const runItems = Effect.fnUntracedEager(function*(
       hasKeys = true
     }
     if (index > 0 && isTurnOver(runner.clock)) yield* nextTurn
+    current = asStored(current)
     const running = runItem(server, state, runner, envelope, message, index, current)
     const ran = isAnswered(running) ? running.value : yield* Effect.catch(
       Effect.catchDefect(
@@ -334,10 +337,8 @@ const runItems = Effect.fnUntracedEager(function*(
     taken++
     isLeftOpen ||= input.caller !== undefined && handled.answer === undefined && !handled.stopped
     current = handled.state
-    if (handled.actions.length > 0) {
-      actions.push({ id: input.id, span: handled.span, requests: passing(server.definition, handled.actions) })
-    }
-    durable.push(...prepared)
+    if (prepared.ordinary.length > 0) actions.push({ id: input.id, span: handled.span, requests: prepared.ordinary })
+    durable.push(...prepared.durable)
     outcomes.push(handled.outcome)
     if (handled.stopped || handled.locks || handled.isGone) {
       last = { handled, item, input }
@@ -509,9 +510,7 @@ const runItem = Effect.fnUntracedEager(function*(
   }
   const input = message.success
   const handled = yield* handle(server, runner, input, current, index)
-  const prepared = handled.actions.length === 0
-    ? []
-    : yield* prepare(server, handled, { tag: input.message.tag, logs, index })
+  const prepared = yield* prepare(server, handled, { tag: input.message.tag, logs, index })
   const answer = answerOf(input.message, handled)
   if (input.key !== undefined) yield* conclude(server, state, input, handled, answer)
   if (input.caller !== undefined && !handled.locks) {

@@ -17,10 +17,16 @@ import { LinkedList } from "../../data/linkedList.ts"
 import { show } from "../../data/show.ts"
 import { traced } from "../../observing/tracing.ts"
 import { report } from "../../observing/unforeseen.ts"
-import type { Caller } from "../../queue/envelope.ts"
+import * as Envelopes from "../../queue/envelope.ts"
 import { nested } from "../../stores/nesting.ts"
 import { outside } from "../../transactions/callback.ts"
-import { CallTimeout, InvalidPayload, ServerKilled, type ServerStopped } from "../definition/errors.ts"
+import {
+  CallTimeout,
+  InvalidPayload,
+  type PayloadTooLarge,
+  ServerKilled,
+  type ServerStopped
+} from "../definition/errors.ts"
 import type { Client, Kind, Running } from "../definition/model.ts"
 import { endError, gone, isEnded, type Server } from "../handling/server.ts"
 import { identityOf } from "../kept/layout.ts"
@@ -35,18 +41,24 @@ import { close } from "./closing.ts"
 import { type Direct, type Progress, TO_QUEUE } from "./direct.ts"
 import { runInline, runPriority } from "./immediate.ts"
 
-/** A handler's input from a message that does not go through the queue, as if it had. */
+const UNSENT: Sent = { trace: undefined, millis: 0 }
+
+/** The handler's input for a message that bypasses the queue. It has the limits and the round trip of a queued one. */
 const direct = (
   server: Server,
-  { data, key, message }: Checked,
-  caller: Caller | undefined
-): Effect.Effect<Direct, InvalidPayload> => {
-  const decoded = message.payload === undefined ? Result.succeed(undefined) : codecOf(message.payload).decode(data)
-  return Effect.fromResult(Result.mapBoth(decoded, {
-    onFailure: ({ field, problem }) => new InvalidPayload({ ...identityOf(server), tag: message.tag, field, problem }),
-    onSuccess: (payload) => ({ message, payload, data, caller, attempt: 1, trace: undefined, timer: undefined, key })
+  checked: Checked,
+  caller: Envelopes.Caller | undefined
+): Effect.Effect<Direct, InvalidPayload | PayloadTooLarge> =>
+  Effect.fromResult(Result.flatMap(toBytes(server, checked, caller, UNSENT), (bytes) => {
+    const { key, message } = checked
+    const data = Result.getOrThrow(Envelopes.decode(bytes)).payload
+    const decoded = message.payload === undefined ? Result.succeed(undefined) : codecOf(message.payload).decode(data)
+    return Result.mapBoth(decoded, {
+      onFailure: ({ field, problem }) =>
+        new InvalidPayload({ ...identityOf(server), tag: message.tag, field, problem }),
+      onSuccess: (payload) => ({ message, payload, data, caller, attempt: 1, trace: undefined, timer: undefined, key })
+    })
   }))
-}
 
 /** Runs within the server's scope, which waits for it, and tells the caller how far the message got, as soon as that is known (1). */
 const inScope = <E>(
@@ -117,8 +129,6 @@ const orAnswered = <E>(
 /** A call's way from the handle to its answer. */
 type Way = (server: Server, checked: Checked, call: Clients.OpenCall) => Effect.Effect<Uint8Array, unknown>
 
-const UNSENT: Sent = { trace: undefined, millis: 0 }
-
 /** An inline call that may lock needs a place of its host; it waits for one in the queue. */
 const runInPlace: typeof runInline = (server, input, progress) => {
   if (server.host === undefined || !input.message.locks) return runInline(server, input, progress)
@@ -128,11 +138,8 @@ const runInPlace: typeof runInline = (server, input, progress) => {
     : Effect.ensuring(runInline(server, input, progress), Effect.sync(place.leave))
 }
 
-const inline: Way = (server, checked, call) => {
-  // what the queue would not take is refused here too: whether a call runs inline is nobody's concern
-  const fits = toBytes(server, checked, call.caller, UNSENT)
-  if (Result.isFailure(fits)) return Effect.fail(fits.failure)
-  return Effect.flatMapEager(direct(server, checked, call.caller), (input) =>
+const inline: Way = (server, checked, call) =>
+  Effect.flatMapEager(direct(server, checked, call.caller), (input) =>
     orAnswered(
       server,
       checked,
@@ -150,7 +157,6 @@ const inline: Way = (server, checked, call) => {
         }
       })
     ))
-}
 
 /** A call without an answer of a handle that does not consume: the server may be gone, and nobody has told the handle. */
 const unlessGone = <A, E>(server: Server, effect: Effect.Effect<A, E>): Effect.Effect<A, E | ServerKilled> =>

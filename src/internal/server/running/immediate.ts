@@ -33,7 +33,7 @@ import { withTry } from "../../transactions/service.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { ImpureTransaction } from "../../transactions/strictMode.ts"
 import { HandlerCrashed, Locked, LockFenced, ServerKilled, ServerStopped } from "../definition/errors.ts"
-import { keep, passing, prepare } from "../durable/asking.ts"
+import { keep, prepare } from "../durable/asking.ts"
 import { runActions } from "../handling/actions.ts"
 import { answerOf, Crash, handle, type Incoming } from "../handling/handlers.ts"
 import { record, retried } from "../handling/metrics.ts"
@@ -108,7 +108,7 @@ const handleIn = Effect.fnUntracedEager(function*(
   const input: Incoming = { ...direct, id }
   const handled = yield* handle(server, runner, input, loaded.state, undefined)
   if ((handled.locks || handled.isGone) && isLocked) return yield* new Locked({ ...identityOf(server), tag })
-  const durable = handled.actions.length === 0 ? [] : yield* prepare(server, handled, { tag, logs, index: undefined })
+  const { durable, ordinary } = yield* prepare(server, handled, { tag, logs, index: undefined })
   const kept = handled.locks && inline ? { message: yield* envelopeOf(direct, state), attempts: 0 } : undefined
   const lock = handled.locks ? acquire(server, state, input, kept) : undefined
   const answer = answerOf(input.message, handled) ?? inlineAnswer(state)
@@ -130,7 +130,7 @@ const handleIn = Effect.fnUntracedEager(function*(
   if (handled.isGone === true && !server.isHosted) state.onCommit.push(() => gone(server))
   if (isWaiting && handled.isGone !== true) markWaiting(state, server.keys, input.caller, lock === undefined)
   return {
-    handled: { ...handled, state: saved.state },
+    handled: { ...handled, state: saved.state, actions: ordinary },
     progress: isWaiting ? { _tag: "Waits" } : { _tag: "Handled", answer },
     id: input.id,
     acquired: lock && { lock, input, span: handled.span, ...saved },
@@ -159,7 +159,7 @@ const after = (
   progress: (progress: Progress) => void
 ): Effect.Effect<void, Failure> => {
   const { acquired, handled } = ran
-  const requests = acquired === undefined ? passing(server.definition, handled.actions) : []
+  const requests = acquired === undefined ? handled.actions : []
   const rest = acquired !== undefined
     ? locked(server, acquired, progress)
     : requests.length === 0

@@ -33,7 +33,6 @@ import { transact } from "../../transactions/loop.ts"
 import { OPERATION_BYTES, type TransactionState } from "../../transactions/state.ts"
 import { awaitWatch, watchKey } from "../../transactions/watching.ts"
 import type { LockedOutcome } from "../definition/model.ts"
-import { passing } from "../durable/asking.ts"
 import { runActions } from "../handling/actions.ts"
 import { guarded } from "../handling/frozen.ts"
 import { fullIn } from "../handling/full.ts"
@@ -102,8 +101,7 @@ const sectionOf = Effect.fnUntraced(function*(server: Server, acquired: Acquired
       record(server, server.metrics.outcome(handled.crashed === undefined ? handled.outcome : "crash"), 1)
     }
     if (handled !== undefined) {
-      const requests = passing(server.definition, handled.actions)
-      yield* runActions(server, [{ id: acquired.input.id, span: undefined, requests }], handled.state)
+      yield* runActions(server, [{ id: acquired.input.id, span: undefined, requests: handled.actions }], handled.state)
     }
     return ended
   }

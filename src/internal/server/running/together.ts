@@ -28,7 +28,7 @@ import { keep, prepare, type Prepared } from "../durable/asking.ts"
 import { answerOf, handle } from "../handling/handlers.ts"
 import { record, retried } from "../handling/metrics.ts"
 import { type HeldLogs, PureRunner } from "../handling/purity.ts"
-import { isEnded, loadState, save, type Server } from "../handling/server.ts"
+import { isEnded, loadState, save, type Server, storedView } from "../handling/server.ts"
 import { headOf } from "../kept/state.ts"
 import { inlineAnswer, openInline } from "../sending/answering.ts"
 import { runsFor } from "../sending/messages.ts"
@@ -123,6 +123,7 @@ const body = Effect.fnUntraced(function*(
   const lines: Array<HeldLogs> = []
   const durable: Array<Prepared> = []
   const handled: Array<Ran> = []
+  const asStored = storedView(server, loaded)
   let current = loaded.state
   for (const [index, call] of calls.entries()) {
     if (index > 0) {
@@ -130,7 +131,7 @@ const body = Effect.fnUntraced(function*(
       yield* yieldTurn
     }
     const { logs, prepared, ran } = yield* Effect.updateContext<One, Apart, never, never>(
-      one(server, state, call, index, current),
+      one(server, state, call, index, asStored(current)),
       () => call.context
     )
     current = ran.handled.state
@@ -166,8 +167,10 @@ const one = Effect.fnUntraced(function*(
   if (handled.stopped || handled.locks || handled.isGone === true || answer === undefined) {
     return yield* Effect.fail(APART)
   }
-  const prepared = yield* apart(prepare(server, handled, { tag: message.tag, logs, index: undefined }))
-  return { logs, prepared, ran: { handled, id, progress: { _tag: "Handled", answer }, acquired: undefined, caller } }
+  const { durable, ordinary } = yield* apart(prepare(server, handled, { tag: message.tag, logs, index: undefined }))
+  const progress = { _tag: "Handled", answer } as const
+  const ran = { handled: { ...handled, actions: ordinary }, id, progress, acquired: undefined, caller }
+  return { logs, prepared: durable, ran }
 })
 
 interface One {

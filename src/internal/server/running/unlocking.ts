@@ -213,8 +213,9 @@ const finishBody = Effect.fnUntraced(function*(
     return { _tag: "Again", state: loaded.state, version: loaded.head.version }
   }
   const { tag } = acquired.input.message
-  const durable = yield* prepare(server, handled, { tag, logs: run.held.logs, index: undefined })
+  const { durable, ordinary } = yield* prepare(server, handled, { tag, logs: run.held.logs, index: undefined })
   const keyed = conclude(server, state, acquired.input, handled, answerOf(acquired.input.message, handled))
+  let committed = handled.state
   if (handled.isGone === true) {
     keys.ring(state)
     // keys that are still open then go with the server
@@ -227,11 +228,13 @@ const finishBody = Effect.fnUntraced(function*(
       if (!(written.failure instanceof Unreadable)) return yield* Effect.fail(written.failure)
       return { ...yield* letGo(server, state, acquired, head), unreadable: written.failure }
     }
+    committed = written.success.state
     yield* keyed
   }
   yield* keep(server, state, durable)
   forget(state, keys, token)
-  return { _tag: "Done", ended: yield* answer(server, state, acquired, handled), handled }
+  const ended = yield* answer(server, state, acquired, handled)
+  return { _tag: "Done", ended, handled: { ...handled, state: committed, actions: ordinary } }
 })
 
 /** Ends a lock whose message has to be handled anew, and not by its own fault: no attempt is counted. */
