@@ -342,7 +342,7 @@ const DeadLetters = ({ again, canMend, data, params }: Shown) => {
       ),
       yes: operation === "requeue" ? "Requeue all" : "Discard all",
       danger: operation === "discard",
-      body: { operation, definition, tuid },
+      body: { operation, definition, tuid, all: true },
       done: again
     })
   const all = (

@@ -9,6 +9,7 @@ import * as Inspect from "../../Inspect.ts"
 import * as Tenant from "../../Tenant.ts"
 import type * as Tuple from "../../Tuple.ts"
 import { walkedJobs } from "../inspect/jobs.ts"
+import { textOf } from "../inspect/texts.ts"
 import * as Arguments from "./arguments.ts"
 import { usage, type UsageError } from "./errors.ts"
 import { ageText, type Column, confirm, progress, say, timeText, write, writeJson, writeRows } from "./output.ts"
@@ -140,6 +141,9 @@ const chosen = (options: {
     : Effect.succeed(Option.isSome(options.id) ? Arguments.elementOf(options.id.value) : undefined)
 }
 
+const stateFilter = ({ state }: { readonly state: (typeof STATES)[number] | undefined }) =>
+  state === undefined ? {} : { state }
+
 const requeueJob = Command.make(
   "requeue-job",
   many,
@@ -152,7 +156,7 @@ const requeueJob = Command.make(
       inTenant(
         options,
         id === undefined
-          ? Inspect.requeueJobs(type, { state: options.state, onProgress })
+          ? Inspect.requeueJobs(type, { ...stateFilter(options), onProgress })
           : Effect.as(Tenant.transact(Inspect.requeueJob(type, id)), 1)
       ),
       bar.end
@@ -169,14 +173,14 @@ const removeJob = Command.make(
     const type = Arguments.elementOf(options.type)
     const bar = yield* progress
     const onProgress = (count: number) => bar.show(`${count.toLocaleString("en")} jobs removed`)
-    const what = id === undefined ? `all ${options.state ?? ""} jobs`.replace("  ", " ") : "the job"
+    const what = id === undefined ? `all ${options.state ?? ""} jobs`.replace("  ", " ") : `the job ${textOf(id)}`
     const count = yield* Effect.ensuring(
       inTenant(
         options,
         Effect.andThen(
-          confirm(`Remove ${what} of the type ${options.type} for good?`, options.yes),
+          confirm(`Remove ${what} of the type ${textOf(type)} for good?`, options.yes),
           id === undefined
-            ? Inspect.removeJobs(type, { state: options.state, onProgress })
+            ? Inspect.removeJobs(type, { ...stateFilter(options), onProgress })
             : Effect.as(Tenant.transact(Inspect.removeJob(type, id)), 1)
         )
       ),

@@ -18,7 +18,13 @@ const OfServer = Schema.Union([
     operation: Schema.Literals(["requeue", "discard"]),
     definition: Schema.String,
     tuid: Schema.String,
-    id: Schema.optionalKey(Schema.String)
+    id: Schema.String
+  }),
+  Schema.Struct({
+    operation: Schema.Literals(["requeue", "discard"]),
+    definition: Schema.String,
+    tuid: Schema.String,
+    all: Schema.Literal(true)
   }),
   Schema.Struct({ operation: Schema.Literals(["unlock", "kill"]), definition: Schema.String, tuid: Schema.String }),
   Schema.Struct({
@@ -32,11 +38,11 @@ const OfServer = Schema.Union([
 
 /** What is written of jobs: of one, or of all that are in a state. */
 const OfJobs = Schema.Union([
+  Schema.Struct({ operation: Schema.Literals(["requeue-job", "remove-job"]), type: Schema.String, id: Schema.String }),
   Schema.Struct({
     operation: Schema.Literals(["requeue-job", "remove-job"]),
     type: Schema.String,
-    id: Schema.optionalKey(Schema.String),
-    state: Schema.optionalKey(Schema.Literals(STATES))
+    state: Schema.Literals(STATES)
   }),
   Schema.Struct({ operation: Schema.Literals(["pause", "resume"]), type: Schema.String }),
   Schema.Struct({
@@ -49,8 +55,9 @@ const OfJobs = Schema.Union([
 export type MendServer = typeof OfServer.Type & { readonly at: Tuple.Tuple }
 export type MendJobs = typeof OfJobs.Type & { readonly of: Tuple.Element; readonly one: Tuple.Element | undefined }
 
-const decodeOfServer = Schema.decodeUnknownResult(OfServer)
-const decodeOfJobs = Schema.decodeUnknownResult(OfJobs)
+// A property that was ignored could be the one that narrows a deletion.
+const decodeOfServer = Schema.decodeUnknownResult(OfServer, { onExcessProperty: "error" })
+const decodeOfJobs = Schema.decodeUnknownResult(OfJobs, { onExcessProperty: "error" })
 
 const bad = (message: string) => new Refused({ status: 400, message })
 
@@ -122,7 +129,7 @@ export const wantedOf = Effect.fnUntraced(function*(body: unknown): Effect.fn.Re
   const ofJobs = Result.getOrUndefined(decodeOfJobs(body))
   if (ofJobs === undefined) return yield* bad("The body asks for nothing that there is.")
   const of = yield* elementOf("type", ofJobs.type)
-  const one = "id" in ofJobs && ofJobs.id !== undefined ? yield* elementOf("id", ofJobs.id) : undefined
+  const one = "id" in ofJobs ? yield* elementOf("id", ofJobs.id) : undefined
   return {
     about: {
       operation: ofJobs.operation,

@@ -15,14 +15,14 @@ const mendServer = (mend: MendServer): Mended => {
   const name = textOfAddress(definition, at)
   switch (mend.operation) {
     case "requeue":
-      return mend.id === undefined
+      return "all" in mend
         ? Effect.map(
           Inspect.requeueAll(definition, at),
           (count) => `Requeued ${counted(count, "dead letter")} of ${name}.`
         )
         : Effect.as(transact(Inspect.requeue(definition, at, mend.id)), `Requeued a dead letter of ${name}.`)
     case "discard":
-      return mend.id === undefined
+      return "all" in mend
         ? Effect.map(
           transact(Inspect.discardAll(definition, at)),
           (count) => `Discarded ${counted(count, "dead letter")} of ${name}.`
@@ -44,13 +44,13 @@ const mendJobs = (mend: MendJobs): Mended => {
   const { of, one } = mend
   switch (mend.operation) {
     case "requeue-job":
-      return one === undefined
+      return "state" in mend
         ? Effect.map(Inspect.requeueJobs(of, { state: mend.state }), (count) => `Requeued ${counted(count, "job")}.`)
-        : Effect.as(transact(Inspect.requeueJob(of, one)), `Requeued the job ${mend.id}.`)
+        : Effect.as(transact(Inspect.requeueJob(of, one!)), `Requeued the job ${mend.id}.`)
     case "remove-job":
-      return one === undefined
+      return "state" in mend
         ? Effect.map(Inspect.removeJobs(of, { state: mend.state }), (count) => `Removed ${counted(count, "job")}.`)
-        : Effect.as(transact(Inspect.removeJob(of, one)), `Removed the job ${mend.id}.`)
+        : Effect.as(transact(Inspect.removeJob(of, one!)), `Removed the job ${mend.id}.`)
     case "pause":
       return Effect.as(transact(Inspect.pause(of)), `Paused ${mend.type}.`)
     case "resume":

@@ -206,7 +206,8 @@ export const typeOfKey = (
   const [cut] = end > prefix.length
     ? Result.getOrElse(Tuple.unpackResult(key.subarray(0, end), prefix.length), (): Tuple.Tuple => [])
     : []
-  return cut === undefined ? undefined : { type: cut, rest: undefined }
+  const isOwn = cut !== undefined && Ranges.inSubtree(key, Tuple.pack([cut], prefix))
+  return isOwn ? { type: cut, rest: undefined } : undefined
 }
 
 /** The types that have anything, from a key on. */
@@ -398,7 +399,8 @@ export const removeJob = (
 
 /** Which jobs are meant, of many. */
 export interface ManyJobs {
-  readonly state?: State | undefined
+  /** Leave it out to select by no state: `undefined` fails with `InvalidOption`. */
+  readonly state?: State
   /** Is told after each pass how many it has been so far. */
   readonly onProgress?: ((count: number) => void) | undefined
 }

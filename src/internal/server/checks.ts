@@ -7,6 +7,7 @@ import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Schedule from "effect/Schedule"
 import type * as Tuple from "../../Tuple.ts"
+import { problemOfOptions } from "../data/options.ts"
 import { show } from "../data/show.ts"
 import { millisOfDuration } from "../data/times.ts"
 import { CALL_TIMEOUT_LIMIT_MILLIS } from "../tenant/limits.ts"
@@ -186,19 +187,23 @@ export const checkTimeout = (
 
 /** The tuid of one of many servers; the default is the server's name. */
 export const tuidOf = (
-  { hosted, name }: Model.Definition,
+  definition: Model.Definition,
   which: Which | undefined
 ): Effect.Effect<Tuple.Tuple, InvalidTuid> => {
-  const tuid = lenientTuidOf(name, which)
+  const { hosted, name } = definition
+  const tuid = lenientTuidOf(definition, which)
   const problem = problemOfTuid(tuid, hosted)
   return problem === undefined ? Effect.succeed(tuid) : Effect.fail(new InvalidTuid({ server: name, problem }))
 }
 
-/** The same, without a look at the tuid; what is no object names no server, the default one neither. */
-export const lenientTuidOf = (server: string, which: Which | undefined): Tuple.Tuple => {
-  if (which === undefined) return [server]
-  if (!Predicate.isObject(which)) return undefined as never
-  return which.tuid === undefined ? [server] : which.tuid as Tuple.Tuple
+/**
+ * The same, without validating the tuid. An argument that fails to name a server must not address the default one: for a
+ * non-object, a misspelt option or a hosted server's undefined tuid, the result is invalid and is rejected where it is used.
+ */
+export const lenientTuidOf = ({ hosted, name }: Model.Definition, which: Which | undefined): Tuple.Tuple => {
+  if (which === undefined) return [name]
+  if (Predicate.isObject(which) && which.tuid !== undefined) return which.tuid as Tuple.Tuple
+  return problemOfOptions(which, hosted ? ["key"] : ["key", "tuid"]) === undefined ? [name] : undefined as never
 }
 
 /** Throws a `TypeError` where an object of functions has none of some names. */

@@ -108,7 +108,7 @@ const withTuid = <A, E>(
 
 /** Which server the options of a timer say. */
 const whichOf = (options: unknown): Which | undefined =>
-  Predicate.isObject(options) && (options as Which).tuid !== undefined ? { tuid: (options as Which).tuid } : undefined
+  Predicate.hasProperty(options, "tuid") ? { tuid: (options as Which).tuid } : undefined
 
 const lockInfo = ({ attempts, kind, millis, tag, token }: Lock) => ({
   token: Buffer.from(token).toString("hex"),
@@ -186,7 +186,7 @@ const make = (definition: Model.Definition): object => {
           )
       }
       : {}),
-    client: (which?: Which) => clientOf(definition, lenientTuidOf(name, which)),
+    client: (which?: Which) => clientOf(definition, lenientTuidOf(definition, which)),
     hostLayer: (behaviour: Model.Behaviour, options?: HostOptions) =>
       Layer.effect(
         Hosting,
@@ -200,7 +200,7 @@ const make = (definition: Model.Definition): object => {
         Effect.service(Hosting),
         (made: Host) =>
           Effect.map(
-            hosted(made, lenientTuidOf(name, which)),
+            hosted(made, lenientTuidOf(definition, which)),
             (client) => ({ ...typedRunning(definition, client), kill: client.kill })
           )
       ),
@@ -236,7 +236,7 @@ const make = (definition: Model.Definition): object => {
     castAllTx: (messages: any, which?: Which) =>
       withTuid(definition, which, (tuid) => Runtime.castAllTx(definition, tuid, "castAllTx", messages)),
     replyTo: (from: Model.From, exit: any) => replyTo(definition, from, exit),
-    queue: (which?: Which) => queueOf(definition, lenientTuidOf(name, which)),
+    queue: (which?: Which) => queueOf(definition, lenientTuidOf(definition, which)),
     lock: (which?: Which) =>
       withTuid(definition, which, (tuid) => Effect.map(Operating.lock(definition, tuid), Option.map(lockInfo))),
     unlock: (which?: Which) => withTuid(definition, which, (tuid) => Operating.unlock(definition, tuid))

@@ -347,6 +347,7 @@ storeSuite((name, backend) => {
           assert.deepStrictEqual(yield* refused(durable.requeueDead(7)), ["InvalidOption", "id"])
           assert.deepStrictEqual(yield* refused(durable.requeueDead("\ud800")), ["InvalidOption", "id"])
           assert.deepStrictEqual(yield* refused(durable.purgeDead({ limit: 1.5 })), ["InvalidOption", "limit"])
+          assert.deepStrictEqual(yield* refused(durable.purgeDead({ tuid: ["one"] })), ["InvalidOption", "tuid"])
           assert.deepStrictEqual(yield* refused(durable.purgeDead(null)), ["InvalidOption", "options"])
           const layer = (options: any) => Effect.flip(Effect.scoped(workerOf(own, newDesk(), options)))
           assert.strictEqual((yield* layer({ concurrency: 0 })).option, "concurrency")

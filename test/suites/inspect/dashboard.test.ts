@@ -84,5 +84,34 @@ storeSuite((store, backend) => {
       }),
       backend
     )
+
+    test(
+      "a request to delete whose id is missing or misspelt is rejected, and does not mean all",
+      Effect.gen(function*() {
+        yield* trouble()
+        yield* letters()
+        yield* until(rowOf(1), (row) => row?.deadLetters === 1)
+        const { mend } = yield* opened()
+        const discard = { operation: "discard", definition: "Cart", tuid: "[\"cart\",1]" }
+        const remove = { operation: "remove-job", type: "\"letters\"" }
+        const before = yield* Tenant.transact(Letters.counts)
+        const bodies = [
+          discard,
+          { ...discard, ids: ["00"] },
+          { ...discard, id: "00", all: true },
+          { ...discard, operation: "kill", id: "00" },
+          remove,
+          { ...remove, status: "dead" },
+          { ...remove, state: "dead", jobId: "\"other\"" },
+          { ...remove, state: "finished", id: "\"dies\"" }
+        ]
+        for (const body of bodies) assert.strictEqual((yield* mend(body)).status, 400, JSON.stringify(body))
+        assert.deepStrictEqual(yield* Tenant.transact(Letters.counts), before)
+        assert.strictEqual((yield* rowOf(1))?.deadLetters, 1)
+        assert.strictEqual((yield* mend({ ...discard, all: true })).status, 200)
+        assert.strictEqual((yield* rowOf(1))?.deadLetters ?? 0, 0)
+      }),
+      backend
+    )
   })
 })

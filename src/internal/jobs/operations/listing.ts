@@ -8,6 +8,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Counters from "../../data/counters.ts"
 import * as Keys from "../../data/keys.ts"
+import { problemOfOptions } from "../../data/options.ts"
 import { InvalidOption, type UnreadableData } from "../definition/errors.ts"
 import { isState, type State, STATES } from "../definition/layout.ts"
 import { decodeData, type Model, optionsOf, type Place, within } from "../definition/model.ts"
@@ -270,13 +271,14 @@ interface PurgeOptions {
 /** Removes the dead jobs that died first, a bounded number; succeeds with how many they were. */
 export const purgeDead = (
   model: Model,
-  input?: PurgeOptions
-): Effect.Effect<number, InvalidOption, Transaction> => within(model, (place) => purgeIn(place, input))
+  options: PurgeOptions = {}
+): Effect.Effect<number, InvalidOption, Transaction> => within(model, (place) => purgeIn(place, options))
 
 const purgeIn = Effect.fnUntraced(
-  function*(place: Place, input: PurgeOptions | undefined): Effect.fn.Return<number, InvalidOption> {
+  function*(place: Place, options: PurgeOptions): Effect.fn.Return<number, InvalidOption> {
     const { model } = place
-    const options = yield* optionsOf(model, input)
+    const invalid = problemOfOptions(options, ["limit"])
+    if (invalid !== undefined) return yield* new InvalidOption({ type: model.type, ...invalid })
     const problem = checkOptions(model, { limit: options.limit })
     if (problem !== undefined) return yield* problem
     const { keys, state } = place

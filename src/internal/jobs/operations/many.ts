@@ -4,14 +4,14 @@
  * beginning is not met: a job that is run again and dies again at once comes there, and there would be no end.
  */
 import * as Effect from "effect/Effect"
-import * as Predicate from "effect/Predicate"
 import type { BackendError } from "../../../BackendError.ts"
 import { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
+import { problemOfOptions } from "../../data/options.ts"
 import { transact } from "../../transactions/loop.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import { type State, STATES } from "../definition/layout.ts"
-import { type Model, optionsOf, type Place, within } from "../definition/model.ts"
+import { type Model, type Place, within } from "../definition/model.ts"
 import { askAgain } from "../kept/lifecycle.ts"
 import { Share } from "../kept/passLimits.ts"
 import { tryLoad } from "../kept/places.ts"
@@ -23,15 +23,16 @@ import { cursorOf, lastRow, type Listed, listed, pageOf } from "./listing.ts"
 const PASS_JOBS_LIMIT = 200
 
 /**
- * Which jobs are meant: those of a state, if one is given, that `where` says yes to, if it is given.
+ * Which jobs are meant: those of a state, if one is given, that `where` says yes to, if it is given. A filter that is
+ * present and `undefined` fails with `InvalidOption`, so that a missing value never selects every job.
  *
  * @since 0.1.0
  * @category models
  */
 export interface ManyOptions<in A> {
-  readonly state?: State | undefined
+  readonly state?: State
   /** Gets a job as a list shows it. It can be asked more than once about a job. */
-  readonly where?: ((job: Listed<A>) => boolean) | undefined
+  readonly where?: (job: Listed<A>) => boolean
 }
 
 /** For those who show how far it has come. */
@@ -40,14 +41,14 @@ interface Watched {
   readonly onProgress?: ((count: number) => void) | undefined
 }
 
-const OPTIONS = new Set(["state", "where", "onProgress"])
+const OPTIONS = ["state", "where", "onProgress"]
 
 type Refused = InvalidOption | BackendError
 
 /** One pass over a page, or the first part of one: succeeds with how many jobs it changed, and where the next one begins. */
 const passOver = (
   model: Model,
-  { state, where }: ManyOptions<any>,
+  { state, where }: { readonly state: State | undefined; readonly where: ManyOptions<any>["where"] },
   part: { readonly after: string | undefined; readonly upTo: string },
   use: (place: Place, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
 ) =>
@@ -61,11 +62,11 @@ const passOver = (
           for (const [index, job] of rows.entries()) {
             if (share.isDone) return { count, next: cursorOf(place, rows[index - 1]!.key) }
             const isMeant: unknown = where === undefined || where(listed(model, job))
-            if (Predicate.isPromiseLike(isMeant) || Effect.isEffect(isMeant)) {
-              const problem = "must return a boolean at once, not a promise or an effect"
+            if (!isMeant) continue
+            if (isMeant !== true) {
+              const problem = "must return a boolean, not a promise, an effect or another value"
               return yield* new InvalidOption({ type: model.type, option: "where", problem })
             }
-            if (!isMeant) continue
             const row = yield* tryLoad(place, job.id)
             // the page looks by snapshot, and one that went can have ended others of it: what counts is the row
             if (
@@ -81,30 +82,26 @@ const passOver = (
 
 const overAll = Effect.fnUntraced(function*(
   model: Model,
-  input: (ManyOptions<any> & Watched) | undefined,
+  given: ManyOptions<any> & Watched,
   fallback: State | undefined,
   states: ReadonlyArray<State>,
   use: (place: Place, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
 ): Effect.fn.Return<number, Refused, Tenant> {
   const tenant = yield* Tenant
-  const given = yield* optionsOf(model, input)
-  // a filter that is misspelt would mean all jobs
-  const option = Object.keys(given).find((name) => !OPTIONS.has(name))
-  if (option !== undefined) {
+  const invalid = problemOfOptions(given, OPTIONS)
+  if (invalid !== undefined) return yield* new InvalidOption({ type: model.type, ...invalid })
+  if ("where" in given && typeof given.where !== "function") {
     return yield* new InvalidOption({
       type: model.type,
-      option,
-      problem: "is unknown: jobs are chosen by state and where"
+      option: "where",
+      problem: "must be a function, or be left out"
     })
   }
-  const options = { ...given, state: given.state ?? fallback }
-  if (options.where !== undefined && typeof options.where !== "function") {
-    return yield* new InvalidOption({ type: model.type, option: "where", problem: "must be a function" })
-  }
-  if (options.state !== undefined && !states.includes(options.state)) {
-    const problem = `must be one of ${states.join(", ")}`
+  if ("state" in given && !states.includes(given.state)) {
+    const problem = `must be one of ${states.join(", ")}, or be left out`
     return yield* new InvalidOption({ type: model.type, option: "state", problem })
   }
+  const options = { state: given.state ?? fallback, where: given.where }
   const upTo = yield* transact(tenant, lastRow(model, options.state))
   if (upTo === undefined) return 0
   let total = 0
@@ -112,15 +109,17 @@ const overAll = Effect.fnUntraced(function*(
   do {
     const { count, next } = yield* transact(tenant, passOver(model, options, { after, upTo }, use))
     total += count
-    options.onProgress?.(total)
+    given.onProgress?.(total)
     after = next
   } while (after !== undefined)
   return total
 })
 
 /** Removes all that are meant. */
-export const removeAll = (model: Model, options?: ManyOptions<any> & Watched): Effect.Effect<number, Refused, Tenant> =>
-  overAll(model, options, undefined, STATES, removeJob)
+export const removeAll = (
+  model: Model,
+  options: ManyOptions<any> & Watched = {}
+): Effect.Effect<number, Refused, Tenant> => overAll(model, options, undefined, STATES, removeJob)
 
 /** What is done to a job that has ended, so that it runs again. */
 export type Again = (place: Place, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
@@ -130,6 +129,6 @@ const runAgain: Again = (place, id, row) => askAgain(place, id, row, { scheduled
 /** Runs all again that are meant: dead ones, unless finished ones are asked for. */
 export const retryAll = (
   model: Model,
-  options?: ManyOptions<any> & Watched,
+  options: ManyOptions<any> & Watched = {},
   again = runAgain
 ): Effect.Effect<number, Refused, Tenant> => overAll(model, options, "dead", ["dead", "finished"], again)

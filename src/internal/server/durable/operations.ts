@@ -10,6 +10,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { unpackValue } from "../../data/codec.ts"
 import * as Counters from "../../data/counters.ts"
 import * as Keys from "../../data/keys.ts"
+import { problemOfOptions } from "../../data/options.ts"
 import { show } from "../../data/show.ts"
 import { isState } from "../../jobs/definition/layout.ts"
 import { keysOf, type Place } from "../../jobs/definition/model.ts"
@@ -295,9 +296,8 @@ const purgeDead = Effect.fnUntraced(function*(
   definition: Definition,
   options: unknown
 ): Effect.fn.Return<number, InvalidOption, Transaction> {
-  if (!Predicate.isObject(options)) {
-    return yield* invalid(definition.name, "options", `must be an object, not ${show(options)}`)
-  }
+  const wrong = problemOfOptions(options, ["limit"])
+  if (wrong !== undefined) return yield* invalid(definition.name, wrong.option, wrong.problem)
   const { limit = Listing.PAGE_LIMIT } = options as { readonly limit?: unknown }
   const problem = checkLimit(definition.name, limit)
   if (problem !== undefined) return yield* problem
