@@ -1,8 +1,9 @@
 /** What must not grow: the cost of one message with the largest of something, as a multiple of that with the smallest. */
 import { Effect, Fiber, HashMap, Layer, Schema, type Scope } from "effect"
-import { DgenServer, Jobs, SqliteBackend, StateCodec, Tenant, Transaction, Tuple } from "effect-dgen"
+import { DgenServer, Jobs, SqliteBackend, StateCodec, Tenant, Transaction } from "effect-dgen"
 import { Simulation } from "effect-dgen/testing"
 import * as path from "node:path"
+import * as Ranges from "../src/internal/tuple/ranges.ts"
 import { among } from "./hosting.ts"
 import { behaviour, Counter, folder, handled, measure, options, times, together } from "./support.ts"
 
@@ -161,7 +162,7 @@ const visit = Visit.behaviour({
 })
 
 const rows = Tenant.transact(
-  Effect.flatMap(Transaction.Transaction, (state) => state.getRange(state.prefix, Tuple.strinc(state.prefix)))
+  Effect.flatMap(Transaction.Transaction, (state) => state.getRange(state.prefix, Ranges.endOf(state.prefix)))
 )
 
 /** Each visit is a life of a server, with a call that has a key, a job, a timer and an end. */

@@ -8,6 +8,7 @@
  */
 import * as Predicate from "effect/Predicate"
 import { assertBytes, TupleError } from "./internal/tuple/element.ts"
+import * as Ranges from "./internal/tuple/ranges.ts"
 import * as Tuple from "./Tuple.ts"
 
 const TypeId = "~effect-dgen/Subspace"
@@ -39,7 +40,10 @@ export interface Subspace {
    */
   unpack(key: Uint8Array): Array<Tuple.Element>
 
-  /** Whether a key begins with this subspace's prefix. The prefix itself does. */
+  /**
+   * Whether a key begins with this subspace's prefix. The prefix itself does. A prefix made from a tuple is matched by whole
+   * elements: the subspace `["a"]` does not contain the key of `["a\0"]`, although that begins with the same bytes.
+   */
   contains(key: Uint8Array): boolean
 
   /**
@@ -55,10 +59,13 @@ export interface Subspace {
 class SubspaceImpl implements Subspace {
   readonly [TypeId]: typeof TypeId = TypeId
   readonly prefix: Uint8Array
+  /** Whether the prefix ends in a packed tuple element, and not in raw bytes. */
+  readonly endsInElement: boolean
 
   // the bytes belong to the subspace from here on
-  constructor(prefix: Uint8Array) {
+  constructor(prefix: Uint8Array, endsInElement: boolean) {
     this.prefix = prefix
+    this.endsInElement = endsInElement
   }
 
   pack(tuple: Tuple.Tuple): Uint8Array {
@@ -82,11 +89,7 @@ class SubspaceImpl implements Subspace {
 
   contains(key: Uint8Array): boolean {
     assertBytes(key, "the key")
-    const { prefix } = this
-    if (key.length < prefix.length) return false
-    // neighbouring subspaces differ in their last bytes, so those are looked at first
-    for (let i = prefix.length - 1; i >= 0; i--) if (key[i] !== prefix[i]) return false
-    return true
+    return this.endsInElement ? Ranges.inSubtree(key, this.prefix) : Ranges.hasRawPrefix(key, this.prefix)
   }
 
   range(tuple: Tuple.Tuple = []): Tuple.KeyRange {
@@ -94,7 +97,7 @@ class SubspaceImpl implements Subspace {
   }
 
   sub(...elements: Tuple.Tuple): Subspace {
-    return new SubspaceImpl(Tuple.pack(elements, this.prefix))
+    return new SubspaceImpl(Tuple.pack(elements, this.prefix), this.endsInElement || elements.length > 0)
   }
 }
 
@@ -126,7 +129,9 @@ class SubspaceImpl implements Subspace {
  * @category constructors
  */
 export const make = (prefix: Uint8Array | Tuple.Tuple = []): Subspace =>
-  new SubspaceImpl(prefix instanceof Uint8Array ? new Uint8Array(prefix) : Tuple.pack(prefix))
+  prefix instanceof Uint8Array
+    ? new SubspaceImpl(new Uint8Array(prefix), false)
+    : new SubspaceImpl(Tuple.pack(prefix), prefix.length > 0)
 
 /**
  * Whether a value is a subspace.

@@ -7,6 +7,7 @@ import * as path from "node:path"
 import { PassThrough } from "node:stream"
 import { runTo } from "../../src/internal/cli/command.ts"
 import { oneLine, tableOf } from "../../src/internal/cli/output.ts"
+import * as Ranges from "../../src/internal/tuple/ranges.ts"
 import { until } from "../suites/server/support.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 
@@ -246,7 +247,7 @@ describe("the program on a store in use", () => {
           driver.commit({
             mutations: [{ op: "set", key, value: Uint8Array.of(1) }],
             readConflicts: [],
-            writeConflicts: [{ begin: key, end: Tuple.strinc(key) }],
+            writeConflicts: [{ begin: key, end: Ranges.endOf(key) }],
             watches: []
           }, () => {}),
         (driver) => Effect.sync(() => driver.close())

@@ -5,6 +5,7 @@ import { type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-d
 import { packValue } from "../../src/internal/data/codec.ts"
 import { keysOf } from "../../src/internal/jobs/definition/model.ts"
 import { ChainKeys, typeOf } from "../../src/internal/server/durable/chain.ts"
+import * as Ranges from "../../src/internal/tuple/ranges.ts"
 import { pass, settle } from "../suites/jobs/support.ts"
 import { keptLogs, overwrite, rowsUnder } from "../suites/server/support.ts"
 
@@ -224,7 +225,7 @@ describe("bytes of durable actions that nobody here wrote", () => {
       const { prefix } = yield* Tenant.Tenant
       const jobs = keysOf(prefix, typeOf("Post", "Ship"))
       // the whole type is gone
-      yield* overwrite([{ op: "clearRange", begin: jobs.prefix, end: Tuple.strinc(jobs.prefix) }])
+      yield* overwrite([{ op: "clearRange", begin: jobs.prefix, end: Ranges.endOf(jobs.prefix) }])
       const done: Array<string> = []
       yield* deploy(New, done)
       yield* settle

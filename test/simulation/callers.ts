@@ -5,6 +5,7 @@ import { Effect, Random, Schema } from "effect"
 import { DgenServer, Tenant, Transaction, Tuple } from "effect-dgen"
 import { ServerKeys } from "../../src/internal/server/kept/layout.ts"
 import { libraryPrefix, processesPrefix } from "../../src/internal/tenant/layout.ts"
+import * as Ranges from "../../src/internal/tuple/ranges.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { again } from "./again.ts"
 import { drained } from "./journal.ts"
@@ -98,8 +99,8 @@ const owned = Effect.gen(function*() {
   return yield* Tenant.transact(
     Effect.gen(function*() {
       const state = yield* Transaction.Transaction
-      const waits = yield* state.getRange(waiting, Tuple.strinc(waiting))
-      const rows = yield* state.getRange(processes, Tuple.strinc(processes))
+      const waits = yield* state.getRange(waiting, Ranges.endOf(waiting))
+      const rows = yield* state.getRange(processes, Ranges.endOf(processes))
       const owners = rows.map(({ key }) => ownerOf(key, libraryPrefix(prefix).length))
       return { waits: waits.length, processes: new Set(owners.map((owner) => Buffer.from(owner).toString("hex"))).size }
     })

@@ -9,6 +9,7 @@ import { BackendError, DgenServer, Tenant, Transaction, Tuple } from "effect-dge
 import * as Heads from "../../src/internal/server/kept/head.ts"
 import { IndexKeys, readWake } from "../../src/internal/server/kept/indexes.ts"
 import { ServerKeys, serversPrefix } from "../../src/internal/server/kept/layout.ts"
+import * as Ranges from "../../src/internal/tuple/ranges.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { by } from "../support/setClock.ts"
 import { again } from "./again.ts"
@@ -229,7 +230,7 @@ interface Seen {
 const look = Effect.gen(function*() {
   const state = yield* Transaction.Transaction
   const indexes = new IndexKeys(state.prefix, NAME)
-  const under = (prefix: Uint8Array) => state.getRange(prefix, Tuple.strinc(prefix), { snapshot: true })
+  const under = (prefix: Uint8Array) => state.getRange(prefix, Ranges.endOf(prefix), { snapshot: true })
   const own = Tuple.pack([NAME], serversPrefix(state.prefix))
   const [work, wakes, rows] = yield* Effect.all([
     under(indexes.work),

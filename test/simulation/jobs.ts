@@ -3,7 +3,8 @@
  * the commit that finishes it, and what must hold whatever went wrong.
  */
 import { Effect, Layer, Schema } from "effect"
-import { Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
+import { Jobs, Tenant, Transaction } from "effect-dgen"
+import * as Ranges from "../../src/internal/tuple/ranges.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { again } from "./again.ts"
 
@@ -110,7 +111,7 @@ export const settle = (world: World, known: Known) =>
       const jobs = (yield* Tenant.transact(Work.list({ limit: 1_000 }))).jobs
       const done = yield* Tenant.transact(Transaction.getRange(["finishes"]))
       const rows = yield* Tenant.transact(
-        Effect.flatMap(Transaction.Transaction, (state) => state.getRange(state.prefix, Tuple.strinc(state.prefix)))
+        Effect.flatMap(Transaction.Transaction, (state) => state.getRange(state.prefix, Ranges.endOf(state.prefix)))
       )
       return {
         states: jobs.map(({ id, state }) => [id as string, state] as const),

@@ -4,6 +4,7 @@
 import { Effect, Exit, Fiber, Random, Schema } from "effect"
 import { DgenServer, Tenant, Transaction, Tuple } from "effect-dgen"
 import { ServerKeys } from "../../src/internal/server/kept/layout.ts"
+import * as Ranges from "../../src/internal/tuple/ranges.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { again } from "./again.ts"
 
@@ -105,7 +106,7 @@ export const settle = (world: World) =>
       Effect.flatMap(
         Transaction.Transaction,
         (state) =>
-          Effect.map(state.getRange(keys.prefix, Tuple.strinc(keys.prefix)), (rows) => rows.map(({ key }) => key))
+          Effect.map(state.getRange(keys.prefix, Ranges.endOf(keys.prefix)), (rows) => rows.map(({ key }) => key))
       )
     )
     const nameOf = (key: Uint8Array) => String(Tuple.unpack(key, keys.prefix.length)[0])

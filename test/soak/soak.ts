@@ -18,6 +18,7 @@ import * as Heads from "../../src/internal/server/kept/head.ts"
 import { ServerKeys } from "../../src/internal/server/kept/layout.ts"
 import { SeededRandom } from "../../src/internal/simulation/random.ts"
 import { processPrefix } from "../../src/internal/tenant/layout.ts"
+import * as Ranges from "../../src/internal/tuple/ranges.ts"
 import { type BankTold, checkBank, nudge, serveBank, settleBank } from "./bank.ts"
 import { checkForeign } from "./foreign.ts"
 import { check, Journal, makeTold, send, serve, type Told } from "./journal.ts"
@@ -257,7 +258,7 @@ const scan = Effect.gen(function*() {
   const own = Buffer.from(processPrefix(prefix, instance))
   const rows = yield* Effect.acquireUseRelease(
     backend.begin,
-    (driver) => driver.getRange(prefix, Tuple.strinc(prefix), { limit: Infinity, reverse: false }),
+    (driver) => driver.getRange(prefix, Ranges.endOf(prefix), { limit: Infinity, reverse: false }),
     (driver) => Effect.sync(() => driver.close())
   )
   return rows.filter(({ key }) => !own.equals(key.subarray(0, own.length)))

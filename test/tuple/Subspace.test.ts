@@ -61,6 +61,15 @@ describe("Subspace", () => {
     assert.deepStrictEqual(users.unpack(ann.pack(["x"])), ["ann", 1, "x"])
   })
 
+  it("a subspace does not contain the keys of a name that continues its own with a NUL byte or a null", () => {
+    const pairs = [["a", "a\0"], [["org", 1], ["org", 1, null]], [Uint8Array.of(1), Uint8Array.of(1, 0)]] as const
+    for (const [own, other] of pairs) {
+      const key = Tuple.pack([other, "field"])
+      assert.isFalse(Subspace.make([own]).contains(key))
+      assert.strictEqual(refusal(() => Subspace.make([own]).unpack(key)).reason, "OutsideSubspace")
+    }
+  })
+
   it("has ranges of everything in it, or of everything behind a tuple", () => {
     const users = Subspace.make(["users"])
     assert.deepStrictEqual(users.range(), Tuple.range(["users"]))
@@ -74,7 +83,7 @@ describe("Subspace", () => {
       assert.strictEqual(error.reason, "OutsideSubspace")
       assert.match(error.message, /does not begin with the subspace's prefix/)
     }
-    const malformed = refusal(() => subspace.unpack(Uint8Array.of(...subspace.prefix, 0xff)))
+    const malformed = refusal(() => subspace.unpack(Uint8Array.of(...subspace.prefix, 0xfe)))
     assert.strictEqual(malformed.reason, "MalformedBytes")
     assert.strictEqual(malformed.offset, 3)
     assert.strictEqual(refusal(() => subspace.contains("a" as never)).reason, "InvalidArgument")

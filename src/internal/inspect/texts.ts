@@ -6,6 +6,7 @@
  * null true "text" 7 0.5 ["nested", 1]    as JSON; integers beyond a number's are bigints
  * 0x00ff                                  bytes
  * double(7) float(0.5)                    numbers that are kept as they are
+ * double(0xfff8000000000001)              a NaN other than the usual one, by its bits
  * uuid(...) versionstamp(...)             as hexadecimal digits
  * ```
  */
@@ -42,6 +43,9 @@ const hex = (bytes: Uint8Array): string => Buffer.from(bytes).toString("hex")
 
 const numberText = (value: number): string => Object.is(value, -0) ? "-0" : String(value)
 
+const floatText = ({ nanBits, value }: Tuple.Double | Tuple.Float): string =>
+  nanBits === undefined ? numberText(value) : `0x${nanBits.toString(16)}`
+
 /** An element, or a tuple, as a text. */
 export const textOf = (element: Tuple.Element): string => {
   if (element === null || typeof element === "boolean") return String(element)
@@ -53,8 +57,8 @@ export const textOf = (element: Tuple.Element): string => {
       ? numberText(element)
       : `double(${numberText(element)})`
   }
-  if (element instanceof Tuple.Double) return `double(${numberText(element.value)})`
-  if (element instanceof Tuple.Float) return `float(${numberText(element.value)})`
+  if (element instanceof Tuple.Double) return `double(${floatText(element)})`
+  if (element instanceof Tuple.Float) return `float(${floatText(element)})`
   if (element instanceof Tuple.Uuid) return `uuid(${hex(element.bytes)})`
   if (element instanceof Tuple.Versionstamp) {
     return `versionstamp(${hex(element.bytes)}${element.userVersion.toString(16).padStart(4, "0")})`
@@ -137,6 +141,9 @@ const NUMBER = /^(-?\d+(\.\d+)?(e[+-]?\d+)?|NaN|-?Infinity)$/i
 
 const special = (kind: string, inner: string): Tuple.Element => {
   if (kind === "double" || kind === "float") {
+    if (/^0x[0-9a-f]+$/.test(inner)) {
+      return kind === "double" ? Tuple.Double.fromBits(BigInt(inner)) : Tuple.Float.fromBits(Number(inner))
+    }
     if (!NUMBER.test(inner)) throw new Unreadable(`${kind}(...) takes a number`)
     return kind === "double" ? new Tuple.Double(Number(inner)) : new Tuple.Float(Number(inner))
   }
@@ -159,8 +166,14 @@ export const parseElement = (text: string): Result.Result<Tuple.Element, string>
     catch: (thrown) => thrown instanceof Unreadable ? thrown.message : "it cannot be read"
   })
 
-/** The same of what people type: a text that is none of the forms is a string. */
-export const elementOfArgument = (text: string): Tuple.Element => Result.getOrElse(parseElement(text), () => text)
+/**
+ * The same of what people type: a text that is none of the forms is a string. So is a number that `textOf` would write
+ * differently, or the id `1.0` would name the job `1`.
+ */
+export const elementOfArgument = (text: string): Tuple.Element => {
+  const element = Result.getOrElse(parseElement(text), () => text)
+  return (typeof element === "number" || typeof element === "bigint") && textOf(element) !== text ? text : element
+}
 
 /** The text of a server's address: `Cart ["ada"]`. */
 export const textOfAddress = (name: string, tuid: Tuple.Tuple): string => `${printable(name)} ${textOf(tuid)}`

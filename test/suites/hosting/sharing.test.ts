@@ -1,8 +1,9 @@
 /** Hosted servers: what wakes them, what is left of them at rest, and how hosts share them. Run on every backend. */
 import { assert, describe } from "@effect/vitest"
 import { Context, Deferred, Duration, Effect, Exit, Fiber, Layer, Schema, Scope } from "effect"
-import { DgenServer, Tenant, Tuple } from "effect-dgen"
+import { DgenServer, Tenant, type Tuple } from "effect-dgen"
 import { IndexKeys } from "../../../src/internal/server/kept/indexes.ts"
+import * as Ranges from "../../../src/internal/tuple/ranges.ts"
 import {
   elsewhere,
   failureOf,
@@ -309,8 +310,8 @@ storeSuite((name, backend) => {
         yield* dying.close
         // the store as it was when the lock was held
         yield* overwrite([
-          { op: "clearRange", begin: keys.prefix, end: Tuple.strinc(keys.prefix) },
-          { op: "clearRange", begin: work, end: Tuple.strinc(work) },
+          { op: "clearRange", begin: keys.prefix, end: Ranges.endOf(keys.prefix) },
+          { op: "clearRange", begin: work, end: Ranges.endOf(work) },
           ...left.map(({ key, value }) => ({ op: "set" as const, key, value }))
         ])
         yield* host({ lockTimeout: "50 millis" })

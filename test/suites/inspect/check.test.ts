@@ -6,6 +6,7 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Schema, Stream } from "effect"
 import { type Backend, DgenServer, Inspect, Jobs, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../../src/internal/data/codec.ts"
+import * as Ranges from "../../../src/internal/tuple/ranges.ts"
 import { fast, overwrite, rowsUnder, testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
@@ -88,7 +89,7 @@ const frozen = <A, E, R>(program: Effect.Effect<A, E, R>) =>
     const { prefix } = yield* Tenant.Tenant
     const rows = yield* Effect.scoped(Effect.andThen(program, rowsUnder(prefix)))
     yield* overwrite([
-      { op: "clearRange", begin: prefix, end: Tuple.strinc(prefix) },
+      { op: "clearRange", begin: prefix, end: Ranges.endOf(prefix) },
       ...rows.map((row): Backend.Mutation => ({ op: "set", ...row }))
     ])
     yield* healthy

@@ -1,9 +1,10 @@
 /** What the suites of jobs share. */
 import { it } from "@effect/vitest"
 import { Clock, type Duration, Effect, Exit, Layer, Logger, Option, Schema, Scope } from "effect"
-import { type Backend, type BackendError, type Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
+import { type Backend, type BackendError, type Jobs, Tenant, Transaction } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { processesPrefix } from "../../../src/internal/tenant/layout.ts"
+import * as Ranges from "../../../src/internal/tuple/ranges.ts"
 import { setClock } from "../../support/setClock.ts"
 
 export type BackendLayer = Layer.Layer<Backend.Backend, BackendError.BackendError>
@@ -85,7 +86,7 @@ export const allKeys = Tenant.transact(
   Effect.flatMap(Transaction.Transaction, (state) => {
     const processes = Buffer.from(processesPrefix(state.prefix))
     return Effect.map(
-      state.getRange(state.prefix, Tuple.strinc(state.prefix)),
+      state.getRange(state.prefix, Ranges.endOf(state.prefix)),
       (rows) => rows.filter((row) => !processes.equals(row.key.subarray(0, processes.length)))
     )
   })

@@ -1,12 +1,13 @@
 /** Workers: handlers, leases, ends. */
 import { assert } from "@effect/vitest"
 import { Clock, Context, Deferred, Effect, Fiber, Layer, Option, Schedule } from "effect"
-import { Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
+import { Jobs, Tenant, Transaction } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { hubOf } from "../../../src/internal/jobs/background/hub.ts"
 import { JobKeys } from "../../../src/internal/jobs/definition/layout.ts"
 import * as Model from "../../../src/internal/jobs/definition/model.ts"
 import { claiming, take } from "../../../src/internal/jobs/working/accept.ts"
+import * as Ranges from "../../../src/internal/tuple/ranges.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, Data, data, elsewhere, opened, SHORT } from "./support.ts"
 
@@ -27,7 +28,7 @@ const oldestSign = (type: string) =>
       transact(Effect.flatMap(Transaction.Transaction, (state) => {
         const { activity } = new JobKeys(prefix, type)
         return Effect.map(
-          state.getRange(activity, Tuple.strinc(activity), { limit: 1 }),
+          state.getRange(activity, Ranges.endOf(activity), { limit: 1 }),
           ([oldest]) => oldest === undefined ? "none" : Buffer.from(oldest.key).toString("hex")
         )
       }))

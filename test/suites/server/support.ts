@@ -2,7 +2,9 @@
 import { inject, it } from "@effect/vitest"
 import { Cause, type Context, Effect, Exit, Fiber, Layer, Logger, Schedule, type Scope } from "effect"
 import { Backend, BackendError, Tenant, Tuple } from "effect-dgen"
+import * as Keys from "../../../src/internal/data/keys.ts"
 import { ServerKeys, serversPrefix } from "../../../src/internal/server/kept/layout.ts"
+import * as Ranges from "../../../src/internal/tuple/ranges.ts"
 
 /** A store that the suites run on. */
 export type Store = Layer.Layer<Backend.Backend, BackendError.BackendError>
@@ -105,7 +107,7 @@ export const overwrite = (mutations: ReadonlyArray<Backend.Mutation>) =>
           mutations,
           readConflicts: [],
           writeConflicts: mutations.map((mutation) =>
-            mutation.op === "clearRange" ? mutation : { begin: mutation.key, end: Tuple.strinc(mutation.key) }
+            mutation.op === "clearRange" ? mutation : Keys.single(mutation.key)
           ),
           watches: []
         }, () => {}),
@@ -125,7 +127,7 @@ export const rowsUnder = (prefix: Uint8Array) =>
   Effect.flatMap(Backend.Backend, (backend) =>
     Effect.acquireUseRelease(
       backend.begin,
-      (driver) => driver.getRange(prefix, Tuple.strinc(prefix), { limit: Infinity, reverse: false }),
+      (driver) => driver.getRange(prefix, Ranges.endOf(prefix), { limit: Infinity, reverse: false }),
       (driver) => Effect.sync(() => driver.close())
     ))
 

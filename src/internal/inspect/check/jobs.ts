@@ -16,6 +16,7 @@ import { counts } from "../../jobs/operations/listing.ts"
 import { decode as decodeSchedule } from "../../jobs/schedules/row.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import type { TransactionState } from "../../transactions/state.ts"
+import * as Ranges from "../../tuple/ranges.ts"
 import { typeOfKey } from "../jobs.ts"
 import { textOf } from "../texts.ts"
 import type { Paged } from "./definitions.ts"
@@ -86,7 +87,7 @@ const checkRow = Effect.fnUntraced(function*(
   const activity = look.keys.activity
   // what follows the prefix of activity entries can look like an element
   const isActivity = row.key.length === activity.length + STAMP_BYTES &&
-    Tuple.equalsBytes(row.key.subarray(0, activity.length), activity)
+    Ranges.inSubtree(row.key, activity)
   if (isActivity) yield* checkActivity(look, row)
   else yield* checkKind(look, row, rest ?? [])
   return look.findings.all

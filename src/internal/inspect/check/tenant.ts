@@ -86,8 +86,7 @@ const checkHeads = Effect.fnUntraced(function*(state: TransactionState): Effect.
 
 const knownHead = (key: Uint8Array, prefix: Uint8Array): Tuple.Element | undefined => {
   for (const head of HEADS) {
-    const packed = Tuple.pack([head as string], prefix)
-    if (Tuple.equalsBytes(key.subarray(0, packed.length), packed)) return head as string
+    if (Ranges.inSubtree(key, Tuple.pack([head as string], prefix))) return head as string
   }
   return undefined
 }

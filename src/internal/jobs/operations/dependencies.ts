@@ -122,7 +122,7 @@ export const checkDependencies = (
     if (parent.problem !== undefined) return Effect.fail(parent.problem)
     const problem = elementProblem(id!)
     if (problem !== undefined) return invalid(model, "after", `names an id that cannot be used: ${problem}`)
-    parents.set(`${elementText(parent.type)} ${elementText(id!)}`, { type: parent.type, id: id! })
+    parents.set(JSON.stringify([elementText(parent.type), elementText(id!)]), { type: parent.type, id: id! })
   }
   return Effect.succeed({ parents: [...parents.values()], dies: onParentDeath === "die" })
 }
