@@ -1,11 +1,12 @@
 /**
  * Two tiers: `npm test` runs the quick one, and `npm run test:all` (`--mode all`) runs everything.
- * `test/suites/README.md` describes the tiers and the projects.
+ * `test/README.md` describes the tiers and the projects.
  */
+import * as fs from "node:fs"
 import * as path from "node:path"
 import type { ProvidedContext } from "vitest"
 import { defineConfig, type TestProjectInlineConfiguration } from "vitest/config"
-import type { Reporter, TestModule } from "vitest/node"
+import { parseCLI, type Reporter, type TestModule } from "vitest/node"
 import { whyNoBrowser } from "./scripts/chromium.mjs"
 import { whySkipped, withLibrary } from "./scripts/foundationDb.mjs"
 
@@ -17,10 +18,15 @@ const report = process.env.VITEST_JSON
 // the workers inherit these, and so does each process that a test starts: it runs the sources, never what was built
 Object.assign(process.env, withLibrary(process.env))
 process.env.NODE_OPTIONS = `${process.env.NODE_OPTIONS ?? ""} --conditions=effect-dgen-source`
+// halves the start-up time of those processes
+process.env.NODE_COMPILE_CACHE ??= path.join(import.meta.dirname, "node_modules", ".cache", "node")
 
 /** Says last which suites did not run, and why. */
-const skipped: Reporter = {
+const skipped = (isQuickTier: boolean): Reporter => ({
   onTestRunEnd: (modules: ReadonlyArray<TestModule>) => {
+    if (isQuickTier) {
+      process.stdout.write("This was the quick tier. npm run test:all adds the slow tests and all stores.\n")
+    }
     const reasons = [["FoundationDB suites", whySkipped()], ["Tests in a browser", whyNoBrowser()]] as const
     for (const [what, why] of reasons) {
       if (why === undefined) continue
@@ -28,9 +34,10 @@ const skipped: Reporter = {
       if (tests.some((test) => test.name.endsWith(why))) process.stdout.write(`${what} skipped: ${why}\n`)
     }
   }
-}
+})
 
 type Store = ProvidedContext["store"]
+type Project = NonNullable<TestProjectInlineConfiguration["test"]>
 
 const suites = (...names: Array<string>) => names.map((name) => `test/suites/${name}.test.ts`)
 
@@ -45,68 +52,100 @@ const STORE_INDEPENDENT = suites(
   "server/wrongOutcomes"
 )
 
+/**
+ * Files that are slow as a whole. Vitest reads `@module-tag` too, but would import such a file, and start its database
+ * server or browser, only to skip its tests.
+ */
+const SLOW_FILES = fs.globSync("test/**/*.test.ts", { cwd: import.meta.dirname })
+  .filter((file) => /^\/\/ @module-tag slow$/m.test(fs.readFileSync(path.join(import.meta.dirname, file), "utf8")))
+  .map((file) => file.replaceAll(path.sep, "/"))
+
 const GLOBAL_SETUP: Partial<Record<Store, string>> = {
   postgres: "test/postgres/globalSetup.ts",
   foundationdb: "test/foundationdb/globalSetup.ts"
 }
 
-const project = (store: Store, include: Array<string>, hosted = false): TestProjectInlineConfiguration => ({
-  extends: true,
-  test: {
-    name: hosted ? `${store}-hosted` : store,
-    provide: { store, hosted },
-    include,
-    exclude: [
-      ...store === "memory" ? [] : STORE_INDEPENDENT,
-      // child processes open the store by its location
-      ...store === "sqlite" || store === "foundationdb" ? [] : suites("hosting/processes"),
-      // declares hosted definitions of its own
-      ...hosted ? suites("server/roundTrips", "server/stateVersions") : []
-    ],
-    globalSetup: GLOBAL_SETUP[store] ?? []
-  }
+/** The suites in `include` on one store. A worker runs many files, and loads the library once. */
+const onStore = (store: Store, include: Array<string>, hosted = false): Project => ({
+  name: hosted ? `${store}-hosted` : store,
+  provide: { store, hosted },
+  include,
+  exclude: [
+    ...store === "memory" ? [] : STORE_INDEPENDENT,
+    // child processes open the store by its location
+    ...store === "sqlite" || store === "foundationdb" ? [] : suites("hosting/processes"),
+    // these declare hosted definitions of its own
+    ...hosted ? suites("server/roundTrips", "server/stateVersions") : []
+  ],
+  isolate: false,
+  globalSetup: GLOBAL_SETUP[store] ?? []
 })
 
-const startedAndHosted = (store: Store) => [project(store, suites("**/*")), project(store, suites("server/*"), true)]
+const startedAndHosted = (store: Store) => [onStore(store, suites("**/*")), onStore(store, suites("server/*"), true)]
 
-const unit: TestProjectInlineConfiguration = {
-  extends: true,
-  test: {
-    name: "unit",
-    include: ["test/**/*.test.ts"],
-    exclude: ["test/suites/**"],
-    globalSetup: "test/support/page.ts"
-  }
+const unit: Project = {
+  name: "unit",
+  include: ["test/**/*.test.ts"],
+  exclude: ["test/suites/**", ...SLOW_FILES],
+  isolate: false,
+  setupFiles: "test/support/resetModules.ts",
+  globalSetup: "test/support/page.ts"
 }
 
-const quickTier = () => [unit, ...startedAndHosted("memory"), project("sqlite", suites("**/*"))]
+/** Chaos, soak, leak and browser tests, and those of a driver against its server. Each file has a process of its own. */
+const system: Project = {
+  name: "system",
+  include: SLOW_FILES,
+  exclude: ["test/suites/**"],
+  globalSetup: "test/support/page.ts"
+}
 
-const fullTier = () => [
+const QUICK_TIER = [
   unit,
   ...startedAndHosted("memory"),
+  onStore("sqlite", suites("**/*")),
+  onStore("postgres", suites("backend/backend", "server/basics", "jobs/life")),
+  onStore("foundationdb-fake", suites("backend/backend"))
+].map((project) => ({ ...project, exclude: [...project.exclude ?? [], ...SLOW_FILES] }))
+
+/** What `npm test -- <path>` chooses from: every test, on the stores that need no server. */
+const BY_PATH = [unit, system, ...startedAndHosted("memory"), onStore("sqlite", suites("**/*"))]
+
+const FULL_TIER = [
+  unit,
+  system,
+  ...startedAndHosted("memory"),
   ...startedAndHosted("sqlite"),
-  project("sqlite-darwin", suites("backend/*")),
+  onStore("sqlite-darwin", suites("backend/*")),
   ...startedAndHosted("postgres"),
-  project("foundationdb-fake", suites("**/*")),
+  onStore("foundationdb-fake", suites("**/*")),
   ...whySkipped() === undefined ? startedAndHosted("foundationdb") : []
 ]
 
-export default defineConfig(({ mode }) => ({
-  resolve: {
-    alias: [
-      { find: /^effect-dgen$/, replacement: path.join(src, "index.ts") },
-      { find: /^effect-dgen\/testing$/, replacement: path.join(src, "testing", "index.ts") },
-      { find: /^effect-dgen\/(.*)$/, replacement: path.join(src, "$1.ts") }
-    ]
-  },
-  test: {
-    projects: mode === "all" ? fullTier() : quickTier(),
-    tags: [{ name: "slow", description: "Runs in the full tier, or when its file is named." }],
-    fsModuleCache: true,
-    maxWorkers: 2,
-    testTimeout: 120_000,
-    hookTimeout: 120_000,
-    retry: 0,
-    reporters: report === undefined ? ["default", skipped] : ["default", ["json", { outputFile: report }], skipped]
+export default defineConfig(({ mode }) => {
+  const fullTier = mode === "all"
+  const hasPath = parseCLI(["vitest", ...process.argv.slice(2)], { allowUnknownOptions: true }).filter.length > 0
+  const projects = fullTier ? FULL_TIER : hasPath ? BY_PATH : QUICK_TIER
+  return {
+    resolve: {
+      alias: [
+        { find: /^effect-dgen$/, replacement: path.join(src, "index.ts") },
+        { find: /^effect-dgen\/testing$/, replacement: path.join(src, "testing", "index.ts") },
+        { find: /^effect-dgen\/(.*)$/, replacement: path.join(src, "$1.ts") }
+      ]
+    },
+    test: {
+      projects: projects.map((test) => ({ extends: true, test })),
+      provide: { fullTier },
+      tags: [{ name: "slow", description: "Runs in the full tier, or when its file is named." }],
+      ...projects === QUICK_TIER ? { tagsFilter: ["!slow"] } : {},
+      fsModuleCache: true,
+      maxWorkers: 2,
+      testTimeout: 120_000,
+      hookTimeout: 120_000,
+      retry: 0,
+      reporters: ["default", ...report === undefined ? [] : ["json"], skipped(projects === QUICK_TIER)],
+      outputFile: report === undefined ? {} : { json: report }
+    }
   }
-}))
+})

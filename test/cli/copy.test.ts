@@ -10,6 +10,7 @@ import { copyKey } from "../../src/internal/tenant/layout.ts"
 import { Ledger, ledger, ledgerActions } from "../suites/server/ledger.ts"
 import { within } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { SLOW } from "../support/tier.ts"
 
 const folder = temporaryFolder()
 
@@ -279,7 +280,7 @@ describe("the program effect-dgen", () => {
         Effect.flatMap(Note.start(behaviour, { tuid: ["note"] }), (server) => server.call("Read"))
       )
       assert.strictEqual(text, "kept")
-    }).pipe(Effect.scoped), 120_000)
+    }).pipe(Effect.scoped), { ...SLOW, timeout: 120_000 })
 
   for (
     const [title, args, says] of [
@@ -303,6 +304,6 @@ describe("the program effect-dgen", () => {
         assert.deepStrictEqual([code, out], [2, ""])
         assert.match(err, says)
         assert.include(err, "--to-tenant")
-      }))
+      }), SLOW)
   }
 })

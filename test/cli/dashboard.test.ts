@@ -6,6 +6,7 @@ import { type ChildProcess, spawn } from "node:child_process"
 import * as path from "node:path"
 import { ask, cast, enter } from "../dashboard/support.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { SLOW } from "../support/tier.ts"
 
 const filename = path.join(temporaryFolder(), "app.db")
 const main = path.join(import.meta.dirname, "../../src/internal/cli/main.ts")
@@ -71,5 +72,5 @@ describe("effect-dgen dashboard", () => {
       assert.include(taken.err(), `port ${new URL(url).port} cannot be used`)
       const none = yield* running(...place, "--port", "70000")
       assert.include(none.err(), "--port must be from 0 to 65535")
-    }).pipe(Effect.scoped, Effect.provide(Logger.layer([]))))
+    }).pipe(Effect.scoped, Effect.provide(Logger.layer([]))), SLOW)
 })

@@ -6,10 +6,12 @@ import { spawn } from "node:child_process"
 import * as path from "node:path"
 import { PassThrough } from "node:stream"
 import { runTo } from "../../src/internal/cli/command.ts"
+import { codeOf } from "../../src/internal/cli/errors.ts"
 import { oneLine, tableOf } from "../../src/internal/cli/output.ts"
 import * as Ranges from "../../src/internal/tuple/ranges.ts"
 import { until } from "../suites/server/support.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { byTier, SLOW } from "../support/tier.ts"
 
 const folder = temporaryFolder()
 const filename = path.join(folder, "app.db")
@@ -39,6 +41,18 @@ const program = (args: ReadonlyArray<string>, options: { env?: Record<string, st
     child.on("close", (code) => resume(Effect.succeed({ code, out, err })))
     return Effect.sync(() => child.kill("SIGKILL"))
   })
+
+/** Runs a command in this process, which saves half a second of start-up. */
+const inProcess = Effect.fnUntraced(function*(args: ReadonlyArray<string>) {
+  const texts = { out: "", err: "" }
+  const stream = (name: "out" | "err") => ({ write: (text: string) => texts[name] += text })
+  return yield* Effect.match(runTo(args, { out: stream("out"), err: stream("err") }), {
+    onSuccess: (): Ended => ({ code: 0, ...texts }),
+    onFailure: (error): Ended => ({ code: codeOf(error), out: texts.out, err: texts.err + error.message })
+  })
+})
+
+const run = byTier({ quick: inProcess, full: program })
 
 const payload = { text: Schema.String, pin: Schema.optionalKey(Schema.Redacted(Schema.String)) }
 
@@ -72,7 +86,7 @@ const Mail = Jobs.make("mail", {
 
 const tenant = ["shop", "carts"]
 const place = ["--store", store, "--tenant", "shop/carts"]
-const on = (command: string, ...args: ReadonlyArray<string>) => program([command, ...args, ...place])
+const on = (command: string, ...args: ReadonlyArray<string>) => run([command, ...args, ...place])
 const jsonOf = (ended: Ended): ReadonlyArray<any> => {
   assert.strictEqual(ended.code, 0, ended.err)
   return ended.out.trim().split("\n").map((line) => JSON.parse(line))
@@ -187,7 +201,7 @@ describe("the program on a store in use", () => {
       const context = yield* Layer.build(Layer.fresh(layer))
       const inside = <A, E>(effect: Effect.Effect<A, E, Tenant.Tenant>) => Effect.provideContext(effect, context)
       const place = ["--store", store, "--tenant", "shop/mail"]
-      const on = (command: string, ...args: ReadonlyArray<string>) => program([command, ...args, ...place])
+      const on = (command: string, ...args: ReadonlyArray<string>) => run([command, ...args, ...place])
       yield* inside(Effect.forEach(["a", "b", "c"], (id) =>
         Tenant.transact(Mail.add(id, { to: "\u001b[1mx", code: Redacted.make("1234") }))))
       const dies = Mail.workerLayer(() =>
@@ -256,7 +270,7 @@ describe("the program on a store in use", () => {
       assert.strictEqual(found.code, 5)
       assert.match(found.out, /owner +server +Cart \["lost"\] +rows of a state without a head/)
       assert.include(found.err, "1 things do not belong")
-      const [finding, summary] = (yield* program(["check", "--store", store, "--tenant", "damaged", "--json"])).out
+      const [finding, summary] = (yield* run(["check", "--store", store, "--tenant", "damaged", "--json"])).out
         .trim().split("\n").map((line) => JSON.parse(line))
       assert.deepInclude(finding, { kind: "owner", of: "server", subject: "Cart [\"lost\"]" })
       assert.strictEqual(summary.problems, 1)
@@ -312,7 +326,7 @@ describe("the program's arguments", () => {
         assert.match(ended.err, says)
         assert.strictEqual(ended.out, "")
         assert.notInclude(ended.err, "hunter2")
-      }), 60_000)
+      }), { ...SLOW, timeout: 60_000 })
   }
 
   it.live("help and completions come from the commands", () =>
@@ -345,14 +359,14 @@ describe("the program's arguments", () => {
         "sql"
       ]
       for (const command of commands) assert.match(help.out, new RegExp(`^  ${command} `, "m"))
-      const own = yield* program(["kill", "--help"])
+      const own = yield* run(["kill", "--help"])
       assert.include(own.out, "--yes")
       for (const shell of ["bash", "zsh", "fish"]) {
-        assert.include((yield* program(["--completions", shell])).out, "requeue-job")
+        assert.include((yield* run(["--completions", shell])).out, "requeue-job")
       }
-      const vacuumed = yield* program(["vacuum", "--store", store, "--json"])
+      const vacuumed = yield* run(["vacuum", "--store", store, "--json"])
       assert.deepInclude(jsonOf(vacuumed)[0], { store })
-      assert.include((yield* program(["sql"])).out, "CREATE TABLE")
+      assert.include((yield* run(["sql"])).out, "CREATE TABLE")
     }), 60_000)
 })
 

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** The dashboard in a real browser: what people see and do there, and what nobody can make it do. */
 import { assert, describe } from "@effect/vitest"
 import axe from "axe-core"

@@ -4,6 +4,7 @@ import * as path from "node:path"
 import { promisify } from "node:util"
 import { assert, describe, it } from "vitest"
 import { temporaryFolder } from "../support/temporary.ts"
+import { SLOW } from "../support/tier.ts"
 import { markdownBlocks, root } from "./documents.ts"
 
 /** Runs an example to its end, with the Node that runs the tests. */
@@ -44,7 +45,7 @@ describe("examples/counter.ts", () => {
 })
 
 describe("examples/two-processes.ts", () => {
-  it("handles each message once, whichever process takes it", async () => {
+  it("handles each message once, whichever process takes it", SLOW, async () => {
     assert.deepStrictEqual(await example("two-processes.ts"), [
       "200 calls from this process, the count is 200",
       "messages that still wait: 0",
@@ -54,7 +55,7 @@ describe("examples/two-processes.ts", () => {
 })
 
 describe("examples/mails/main.ts", () => {
-  it("sends each mail, in order, although a process is killed between the commit and the first one", async () => {
+  it("sends each mail, in order, although a process is killed between the commit and the first one", SLOW, async () => {
     assert.deepStrictEqual(await example(path.join("mails", "main.ts")), [
       "ada orders a pen: order 1",
       "ada orders ink: order 2",

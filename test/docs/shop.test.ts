@@ -1,3 +1,4 @@
+// @module-tag slow
 /** The shop of examples/shop keeps its books, whatever becomes of its workers: each is a process of its own. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"

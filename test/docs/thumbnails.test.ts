@@ -1,3 +1,4 @@
+// @module-tag slow
 /** The example of background jobs, run as a reader would run it. */
 import { execFileSync } from "node:child_process"
 import * as fs from "node:fs"

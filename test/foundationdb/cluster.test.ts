@@ -1,3 +1,4 @@
+// @module-tag slow
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Fiber, Layer, Logger, Schedule } from "effect"
 import { Backend, FoundationDbBackend, MemoryBackend, Tenant, Transaction, Tuple } from "effect-dgen"

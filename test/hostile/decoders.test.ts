@@ -9,9 +9,10 @@ import type { Definition, Message } from "../../src/internal/server/definition/m
 import * as Heads from "../../src/internal/server/kept/head.ts"
 import * as Answers from "../../src/internal/server/sending/answerCodec.ts"
 import type { SeededRandom } from "../../src/internal/simulation/random.ts"
+import { byTier } from "../support/tier.ts"
 import { changed, plain, randomBytes, randomOf, reshaped, seed } from "./bytes.ts"
 
-const RUNS = 20_000
+const RUNS = byTier({ quick: 2_000, full: 20_000 })
 
 /** Far more than it takes, and far less than for ever. */
 const LIMIT_MILLIS = 60_000

@@ -5,9 +5,10 @@ import { StateCodec, Transaction, Tuple } from "effect-dgen"
 import { packValue } from "../../src/internal/data/codec.ts"
 import type { SeededRandom } from "../../src/internal/simulation/random.ts"
 import { testLayer, within } from "../state/support.ts"
+import { byTier } from "../support/tier.ts"
 import { changed, plain, randomOf, seed } from "./bytes.ts"
 
-const RUNS = 3_000
+const RUNS = byTier({ quick: 500, full: 3_000 })
 const LIMIT_MILLIS = 60_000
 
 const Entry = Schema.Union([

@@ -18,6 +18,7 @@ import {
   scan,
   until
 } from "../suites/server/support.ts"
+import { byTier } from "../support/tier.ts"
 import { changed, plain, randomBytes, randomOf, reshaped, seed } from "./bytes.ts"
 
 class Log extends DgenServer.Service<Log>()("Log", {
@@ -38,7 +39,7 @@ const behaviour = Log.behaviour({
 
 const options = { tuid: ["Log"], deadLetterThreshold: 1, unreadableGrace: 0, ...fast }
 
-const ROUNDS = 60
+const ROUNDS = byTier({ quick: 12, full: 60 })
 const ROWS = 25
 const LIMIT_MILLIS = 60_000
 

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Looks come to their end beside a process that writes to the same file without a pause. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Stream } from "effect"

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** What workers that were built and closed leave behind in a process: nothing that grows with their number. */
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Deferred, Effect, Layer, Logger, Option, Schedule, Schema } from "effect"

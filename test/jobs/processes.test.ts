@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Jobs of one SQLite file while the processes that work on them are killed, again and again. */
 import { assert, it } from "@effect/vitest"
 import { Effect, Fiber } from "effect"

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** What long lives leave behind in a process and in the store: nothing that grows with the messages that were handled. */
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Exit, Fiber, Layer, Logger, Schema } from "effect"

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** The command line on a store of PostgreSQL that a program uses. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** A tenant goes into PostgreSQL and out of it again, by the command line. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** The protocol of the driver, on the seam: what transactions of several layers see of each other. */
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Fiber, type Scope } from "effect"

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** A standby that is promoted under load: with synchronous replication nothing is lost, doubled, or hangs. */
 import { describe, it } from "@effect/vitest"
 import { Effect } from "effect"

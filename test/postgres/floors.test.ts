@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Ranges whose front is dead rows, beside a transaction that keeps vacuum from them. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Random } from "effect"

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Guesses that are wrong: nothing of them is committed, answered, or seen beside what the store holds. */
 import { assert, describe } from "@effect/vitest"
 import { Cause, Deferred, Effect, Exit, Fiber, Layer, Schema } from "effect"

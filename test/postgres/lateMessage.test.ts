@@ -1,3 +1,4 @@
+// @module-tag slow
 /** A commit's message that arrives after its connection was given up, and after its transaction was run again. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** What keeps a layer from being built, and what is said of it. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"

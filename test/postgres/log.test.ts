@@ -1,3 +1,4 @@
+// @module-tag slow
 /** What a commit does besides its writes: the log that it shortens and looks at, its steps, and its flush. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Connections that are terminated, and a server that is killed, under load: nothing is lost, doubled, or hangs. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Schedule } from "effect"

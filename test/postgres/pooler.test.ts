@@ -1,3 +1,4 @@
+// @module-tag slow
 /** PgBouncer in transaction mode between the program and the server, where it is installed. */
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Layer } from "effect"

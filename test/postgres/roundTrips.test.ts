@@ -1,3 +1,4 @@
+// @module-tag slow
 /**
  * How many messages a call is to the server, counted where they are sent.
  */

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Transactions that begin to read together share a snapshot, and none is the worse for it. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber } from "effect"

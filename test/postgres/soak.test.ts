@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Processes on one server that are killed again and again, with the workload and the checks of the soak. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Logger } from "effect"

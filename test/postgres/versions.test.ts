@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Eight processes at one tenant: the order of their commits is the order of what is seen, and none takes what another has. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer } from "effect"

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** How often a layer looks for commits of others, and tells of its own, on a clock that the test moves. */
 import { afterEach, assert, beforeEach, describe, it, vi } from "vitest"
 import type { Pool } from "../../src/internal/postgres/pool.ts"

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** A browser makes its client of the server's own definition: bundled, with nothing of Node, and in a real page. */
 import { assert, describe, it, layer } from "@effect/vitest"
 import { Effect } from "effect"

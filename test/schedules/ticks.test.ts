@@ -3,6 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Cron, Result } from "effect"
 import { expressionOf, type Options } from "../../src/internal/schedules/expression.ts"
 import { every, isBeyondReach, latestTick, type Ticks, ticksBetween } from "../../src/internal/schedules/ticks.ts"
+import { byTier } from "../support/tier.ts"
 
 const MINUTE = 60_000
 const HOUR = 60 * MINUTE
@@ -126,7 +127,8 @@ describe("ticks of cron expressions", () => {
 
   it("are those that a look at every minute finds, in all zones whose clocks are changed", () => {
     const seen = new Set<string>()
-    const zones = [...Intl.supportedValuesOf("timeZone"), "Pacific/Apia"]
+    const unusual = ["Europe/Berlin", "America/Santiago", "Australia/Lord_Howe"]
+    const zones = [...byTier({ quick: unusual, full: Intl.supportedValuesOf("timeZone") }), "Pacific/Apia"]
     for (const zone of zones) {
       // in 2011 Apia skipped a day
       const year = zone === "Pacific/Apia" ? 2011 : 2027

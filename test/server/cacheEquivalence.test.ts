@@ -8,6 +8,7 @@ import { Arbitrary, DateTime, Effect, Exit, Layer, Logger, Option, Schema, Schem
 import { DgenServer, MemoryBackend, StateCodec, Tenant } from "effect-dgen"
 import { inspect } from "node:util"
 import { elsewhere, fast, inside, keysOf, rowsUnder, until } from "../suites/server/support.ts"
+import { byTier } from "../support/tier.ts"
 
 const Item = Schema.Struct({ id: Schema.String, n: Schema.Int })
 
@@ -252,7 +253,7 @@ describe("the cache", () => {
           const cached = yield* run(steps, { consumeK, cache: true })
           assert.deepStrictEqual(cached, yield* run(steps, { consumeK, cache: false }))
         }),
-      { arbitrary: { runs: 60 }, timeout: 120_000 }
+      { arbitrary: { runs: byTier({ quick: 12, full: 60 }) }, timeout: 120_000 }
     )
   }
 })

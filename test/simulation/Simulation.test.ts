@@ -1,9 +1,10 @@
 /** Servers under simulated failures, from seeds: a few here, many with `npm run simulate`. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Logger } from "effect"
+import { byTier, SLOW } from "../support/tier.ts"
 import { scenarios } from "./scenarios.ts"
 
-const SEEDS = 5
+const SEEDS = byTier({ quick: 1, full: 5 })
 
 const quiet = Effect.provide(Logger.layer([]))
 
@@ -19,7 +20,7 @@ const found = [
   ["poison-survivors", 3211]
 ] as const
 
-describe("seeds that once failed", () => {
+describe("seeds that once failed", SLOW, () => {
   for (const [name, seed] of found) {
     it.live(`${name}, seed ${seed}`, () =>
       Effect.gen(function*() {
@@ -42,6 +43,6 @@ for (const scenario of scenarios) {
     it.live("one seed has one history", () =>
       Effect.gen(function*() {
         assert.deepStrictEqual(yield* scenario.run(7), yield* scenario.run(7))
-      }).pipe(quiet))
+      }).pipe(quiet), SLOW)
   })
 }

@@ -3,6 +3,7 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Schema } from "effect"
 import { Backend, DgenServer, Tenant } from "effect-dgen"
 import { run } from "../../src/testing/Simulation.ts"
+import { SLOW } from "../support/tier.ts"
 
 const HOSTS = 20
 
@@ -45,29 +46,33 @@ const counting = (counts: { reads: number; writes: number }) =>
       }))
     }))
 
-it.live(`${HOSTS} hosts that have nothing to do read less than 20 times a second, and write less than 10 times`, () =>
-  run({ seed: 1 }, () =>
-    Effect.gen(function*() {
-      const counts = { reads: 0, writes: 0 }
-      const backend = yield* counting(counts)
-      yield* Effect.gen(function*() {
-        const hosts = Array.from({ length: HOSTS }, (_, i) => hostOf(i))
-        for (const { Idle, layer } of hosts) {
-          yield* Layer.build(Layer.fresh(layer))
-          for (let server = 0; server < 50; server++) {
-            yield* Effect.flatMap(Idle.client({ tuid: [server] }), (client) => client.cast("Add"))
+it.live(
+  `${HOSTS} hosts that have nothing to do read less than 20 times a second, and write less than 10 times`,
+  () =>
+    run({ seed: 1 }, () =>
+      Effect.gen(function*() {
+        const counts = { reads: 0, writes: 0 }
+        const backend = yield* counting(counts)
+        yield* Effect.gen(function*() {
+          const hosts = Array.from({ length: HOSTS }, (_, i) => hostOf(i))
+          for (const { Idle, layer } of hosts) {
+            yield* Layer.build(Layer.fresh(layer))
+            for (let server = 0; server < 50; server++) {
+              yield* Effect.flatMap(Idle.client({ tuid: [server] }), (client) => client.cast("Add"))
+            }
           }
-        }
-        yield* Effect.sleep("1 minute")
-        Object.assign(counts, { reads: 0, writes: 0 })
-        yield* Effect.sleep(`${SECONDS} seconds`)
-        assert.isBelow(counts.reads / SECONDS, 20)
-        assert.isBelow(counts.writes / SECONDS, 10)
-      }).pipe(
-        Effect.provide(Tenant.layer(["idle"])),
-        Effect.provideService(Backend.Backend, backend)
-      )
-    })).pipe(Effect.provide(Logger.layer([]))))
+          yield* Effect.sleep("1 minute")
+          Object.assign(counts, { reads: 0, writes: 0 })
+          yield* Effect.sleep(`${SECONDS} seconds`)
+          assert.isBelow(counts.reads / SECONDS, 20)
+          assert.isBelow(counts.writes / SECONDS, 10)
+        }).pipe(
+          Effect.provide(Tenant.layer(["idle"])),
+          Effect.provideService(Backend.Backend, backend)
+        )
+      })).pipe(Effect.provide(Logger.layer([]))),
+  SLOW
+)
 
 const SLEEPING = 300
 

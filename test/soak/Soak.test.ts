@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Processes on one SQLite file, killed again and again: for some seconds here, for long with `npm run soak`. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Logger } from "effect"

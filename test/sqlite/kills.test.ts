@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Servers in processes that are killed with SIGKILL, again and again, also under the lock: nothing is lost or doubled. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Schedule } from "effect"

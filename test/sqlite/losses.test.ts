@@ -1,3 +1,4 @@
+// @module-tag slow
 /** A SQLite file that lost its newest commits is refused, and one that lost nothing never is. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"

@@ -1,3 +1,4 @@
+// @module-tag slow
 /**
  * What was told is on the disk, whenever the power goes: two processes run under a record of their writes and syncs, and what
  * a disk may hold then is opened, at many moments of the record and in many ways (see `recordedDisk.ts`).

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Files that somebody takes away while a process has them open: what is answered after that is nowhere, so nothing is. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Logger, Schema } from "effect"

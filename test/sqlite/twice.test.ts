@@ -1,3 +1,4 @@
+// @module-tag slow
 /** A file that one process has open twice: nothing that it acknowledged is lost when others come and go and it is killed. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber } from "effect"

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Who waits for a commit of another process is told by the file system once it can be seen, and needs no timer for it. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"

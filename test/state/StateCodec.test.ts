@@ -2,7 +2,10 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Schema } from "effect"
 import { StateCodec } from "effect-dgen"
+import { byTier } from "../support/tier.ts"
 import { cell, rows, take, testLayer, within } from "./support.ts"
+
+const MANY = byTier({ quick: 5_000, full: 100_000 })
 
 const Item = Schema.Struct({ id: Schema.String, n: Schema.Int })
 const State = Schema.Struct({
@@ -246,7 +249,7 @@ describe("StateCodec", () => {
       })
     )
     test(
-      "of one item writes as much among 10 as among 100,000",
+      `of one item writes as much among 10 as among ${MANY.toLocaleString("en")}`,
       Effect.gen(function*() {
         const change = Effect.fnUntraced(function*(count: number) {
           const state = cell(Schema.Array(Item))
@@ -265,7 +268,7 @@ describe("StateCodec", () => {
         })
         assert.deepStrictEqual(yield* change(10), [1, 2, 2])
         yield* within((prefix) => StateCodec.make(Schema.Null).write(prefix, undefined, null))
-        assert.deepStrictEqual(yield* change(100_000), [1, 2, 2])
+        assert.deepStrictEqual(yield* change(MANY), [1, 2, 2])
       })
     )
   })

@@ -2,6 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Schema } from "effect"
 import { DgenServer, StateCodec, Transaction, Tuple } from "effect-dgen"
+import { byTier } from "../support/tier.ts"
 import { cell, rows, testLayer, within } from "./support.ts"
 
 const Sub = Schema.Struct({ id: Schema.String, n: Schema.Int })
@@ -123,7 +124,7 @@ describe("StateCodec", () => {
         yield* cell(State).write(empty)
         assert.strictEqual(left, (yield* rows).length)
       }).pipe(Effect.provide(testLayer)),
-    { arbitrary: { runs: 150 } }
+    { arbitrary: { runs: byTier({ quick: 25, full: 150 }) } }
   )
 
   it.effect.prop(
@@ -141,7 +142,7 @@ describe("StateCodec", () => {
         assert.lengthOf(cost, ids.length - longestRun(ids))
         assert.deepStrictEqual(yield* state.check, next)
       }).pipe(Effect.provide(testLayer)),
-    { arbitrary: { runs: 150 } }
+    { arbitrary: { runs: byTier({ quick: 25, full: 150 }) } }
   )
 
   it.effect("a list that was changed in place never leaves what cannot be read", () =>

@@ -5,6 +5,7 @@ import { StateCodec, Transaction, Tuple } from "effect-dgen"
 import { Packr } from "msgpackr"
 import { packPlain, unpackPlain } from "../../src/internal/data/plain.ts"
 import { Refused } from "../../src/internal/data/problem.ts"
+import { byTier } from "../support/tier.ts"
 import { cell, rows, testLayer, within } from "./support.ts"
 
 const Item = Schema.Struct({ id: Schema.String, n: Schema.Int })
@@ -121,7 +122,7 @@ describe("StateCodec", () => {
       } else {
         assert.strictEqual((result.failure as { readonly _tag: string })._tag, "StateError")
       }
-    }).pipe(Effect.provide(testLayer)), { arbitrary: { runs: 500 } })
+    }).pipe(Effect.provide(testLayer)), { arbitrary: { runs: byTier({ quick: 60, full: 500 }) } })
 
   it.effect("a term that is nested too deep is refused both ways, and no stack runs over", () =>
     Effect.gen(function*() {
@@ -226,7 +227,7 @@ describe("plain data", () => {
         assert.deepStrictEqual(unpackPlain(packed, []), json)
         assert.strictEqual(JSON.stringify(unpackPlain(packed, [])), JSON.stringify(json))
       }),
-    { arbitrary: { runs: 300 } }
+    { arbitrary: { runs: byTier({ quick: 60, full: 300 }) } }
   )
   it("keeps the order of keys, and __proto__ as one of them", () => {
     const value: unknown = JSON.parse("{\"b\": 1, \"__proto__\": {\"x\": 1}, \"a\": 2}")

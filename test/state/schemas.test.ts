@@ -2,6 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, DateTime, Effect, HashMap, HashSet, Option, Schema, SchemaGetter } from "effect"
 import { StateCodec } from "effect-dgen"
+import { byTier } from "../support/tier.ts"
 import { cell, rows, testLayer } from "./support.ts"
 
 class Point extends Schema.Class<Point>("Point")({ x: Schema.Finite, y: Schema.Finite }) {
@@ -347,7 +348,7 @@ describe("StateCodec", () => {
           assert.deepStrictEqual(state.value, value)
           yield* state.check
         }
-      }).pipe(Effect.provide(testLayer)), { arbitrary: { runs: 200 } })
+      }).pipe(Effect.provide(testLayer)), { arbitrary: { runs: byTier({ quick: 25, full: 200 }) } })
   }
 })
 

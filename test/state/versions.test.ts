@@ -5,6 +5,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Schema } from "effect"
 import { StateCodec } from "effect-dgen"
+import { byTier } from "../support/tier.ts"
 import { cell, rows, testLayer } from "./support.ts"
 
 const optional = Schema.optionalKey
@@ -256,7 +257,7 @@ describe("an old schema beside a new one", () => {
         expected = run(expected, step)
       }
       assert.deepStrictEqual(yield* next.load, expected)
-    }).pipe(Effect.provide(testLayer)), { arbitrary: { runs: 200 }, timeout: 60_000 })
+    }).pipe(Effect.provide(testLayer)), { arbitrary: { runs: byTier({ quick: 25, full: 200 }) }, timeout: 60_000 })
 })
 
 interface Tree {

@@ -2,8 +2,9 @@
 import { assert, it } from "@effect/vitest"
 import { Effect, Random } from "effect"
 import { SortedMap } from "../../src/internal/stores/sortedMap.ts"
+import { byTier } from "../support/tier.ts"
 
-const STEPS = 20_000
+const STEPS = byTier({ quick: 2_000, full: 20_000 })
 const KEYS = 1_000
 
 /** Three of one length, and one of another. */

@@ -2,6 +2,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Result, Schema } from "effect"
 import * as fdbTuple from "fdb-tuple"
 import * as Tuple from "../../src/Tuple.ts"
+import { byTier } from "../support/tier.ts"
 import { byte, recipe, tupleOf } from "./arbitrary.ts"
 import { concat, fromHex, hex, loneSurrogate, refusal, runs } from "./support.ts"
 import { stampBytes, uuid } from "./vectors.ts"
@@ -60,7 +61,7 @@ describe("bad tuples", () => {
       } else {
         assert.strictEqual(result.failure.reason, "LoneSurrogate")
       }
-    }), { arbitrary: { runs: 2000, size: 8 } })
+    }), { arbitrary: { runs: byTier({ quick: 200, full: 2000 }), size: 8 } })
 
   it("refuses what is no tuple, and a prefix that is no bytes", () => {
     for (const wrong of [undefined, null, "a", 1, {}, new Uint8Array(1)]) {

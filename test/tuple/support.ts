@@ -3,6 +3,7 @@
  */
 import { assert } from "@effect/vitest"
 import * as Tuple from "../../src/Tuple.ts"
+import { byTier } from "../support/tier.ts"
 
 export const hex = (bytes: Uint8Array): string => Buffer.from(bytes).toString("hex")
 
@@ -10,7 +11,9 @@ export const fromHex = (text: string): Uint8Array => new Uint8Array(Buffer.from(
 
 export const concat = (...parts: ReadonlyArray<Uint8Array>): Uint8Array => new Uint8Array(Buffer.concat(parts))
 
-export const runs = (count: number) => ({ arbitrary: { runs: count, size: 60 } })
+export const runs = (count: number) => ({
+  arbitrary: { runs: byTier({ quick: Math.ceil(count / 10), full: count }), size: 60 }
+})
 
 export const refusal = (run: () => unknown): Tuple.TupleError => {
   try {

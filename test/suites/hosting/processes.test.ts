@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Hosts in processes of their own: they share, end, are killed, and stand still for longer than every lease. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Logger, Schedule } from "effect"

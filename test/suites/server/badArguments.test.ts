@@ -1,5 +1,5 @@
 /** What programs without types can pass to servers: typed errors that name the server, and nothing written. */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, describe, inject, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Schema, SchemaGetter } from "effect"
 import { DurableQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
@@ -275,7 +275,7 @@ storeSuite((name, backend) => {
 })
 
 /** Definitions that no server can have: thrown where they are made, with what is wrong. */
-describe("definitions", () => {
+const badDefinitions = () => {
   const define: any = DgenServer.Service()
   const parts: any = DgenServer
   const fine = { state: Schema.Int, messages: {} }
@@ -311,4 +311,6 @@ describe("definitions", () => {
       })
     }
   })
-})
+}
+
+if (!inject("hosted")) badDefinitions()

@@ -124,7 +124,7 @@ storeSuite((name, backend) => {
         })
       )
     }
-    live(
+    live.slow(
       "of one item cost the same among 10 and among 100,000",
       Effect.gen(function*() {
         const shelf = yield* counted([], { consumeK: 1 })

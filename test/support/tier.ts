@@ -1,0 +1,16 @@
+/** What a test needs to know about the tier that runs it. `test/README.md` describes the tiers. */
+import { inject } from "vitest"
+
+declare module "vitest" {
+  interface ProvidedContext {
+    /** Whether this is `npm run test:all`. */
+    fullTier: boolean
+  }
+}
+
+/** Test options that leave a test to the full tier. */
+export const SLOW = { tags: ["slow"] }
+
+/** Chooses the size of a test, such as its number of seeds or messages, by the tier. */
+export const byTier = <A>(sizes: { readonly quick: A; readonly full: A }): A =>
+  inject("fullTier") ? sizes.full : sizes.quick
