@@ -1,0 +1,123 @@
+/**
+ * An idle barrier. The process is idle when no task is queued on the event loop, no file operation is pending and no
+ * operation of a tracked backend is in flight. From then on only a timer or another process can cause more work.
+ */
+import { Context, Effect, type Fiber, Layer } from "effect"
+import { Backend, type BackendError } from "effect-dgen"
+import { immediate, isAnswered, takeStep } from "../../src/internal/stores/immediate.ts"
+
+/** Sequence numbers of the backend operations in flight, oldest first. */
+const inFlight = new Set<number>()
+let started = 0
+
+/** Fibers whose latest backend operation failed with a retryable error. */
+const retrying = new WeakSet<Fiber.Fiber<unknown, unknown>>()
+
+const barriers = new Set<() => void>()
+const observers = new Set<(isIdle: boolean) => void>()
+let isScheduled = false
+
+const hasQueuedWork = () =>
+  process.getActiveResourcesInfo().some((kind) => kind === "Immediate" || kind.startsWith("FSReq"))
+
+// One check serves all waiters: separate checks would each take the other for queued work.
+const scheduleCheck = (): void => {
+  if (isScheduled || barriers.size + observers.size === 0) return
+  isScheduled = true
+  setImmediate(check)
+}
+
+const check = (): void => {
+  isScheduled = false
+  const isQueued = hasQueuedWork()
+  const isIdle = !isQueued && inFlight.size === 0
+  const [barrier] = barriers
+  if (isIdle && barrier !== undefined) {
+    barriers.delete(barrier)
+    barrier()
+  } else {
+    for (const observe of observers) observe(isIdle)
+  }
+  // while only the backend is working, the end of its operation schedules the next check
+  if (isQueued || isIdle) scheduleCheck()
+}
+
+/** Waits until the process is idle. Never ends beside a fiber that polls without a pause. */
+export const idle: Effect.Effect<void> = Effect.callback((resume) => {
+  const barrier = () => resume(Effect.void)
+  barriers.add(barrier)
+  scheduleCheck()
+  return Effect.sync(() => barriers.delete(barrier))
+})
+
+/** Calls `observe` after each event-loop iteration that has no barrier to release, until the result is called. */
+export const observeIterations = (observe: (isIdle: boolean) => void): () => void => {
+  observers.add(observe)
+  scheduleCheck()
+  return () => void observers.delete(observe)
+}
+
+/** Returns a function that says whether all backend operations that are in flight now have ended. */
+export const currentOperations = (): () => boolean => {
+  const newest = started
+  return () => (inFlight.values().next().value ?? Infinity) > newest
+}
+
+/** Whether the fiber's latest backend operation failed with a retryable error. */
+export const isRetrying = (fiber: Fiber.Fiber<unknown, unknown>): boolean => retrying.has(fiber)
+
+const whileInFlight = <A, R>(operation: Effect.Effect<A, BackendError.BackendError, R>): typeof operation =>
+  Effect.withFiber((fiber) => {
+    const id = ++started
+    inFlight.add(id)
+    retrying.delete(fiber)
+    return operation.pipe(
+      Effect.tapError((error) => Effect.sync(() => error.isRetryable && retrying.add(fiber))),
+      Effect.ensuring(Effect.sync(() => {
+        inFlight.delete(id)
+        scheduleCheck()
+      }))
+    )
+  })
+
+/** An operation that completes synchronously still does, so that the library's synchronous paths stay under test. */
+const track = <A>(operation: Effect.Effect<A, BackendError.BackendError>): typeof operation =>
+  isAnswered(operation) ? operation : immediate(() => {
+    const rest = takeStep(operation)
+    return isAnswered(rest) ? rest : whileInFlight(rest)
+  })
+
+const trackDriver = (driver: Backend.DriverTransaction): Backend.DriverTransaction => ({
+  get readVersion() {
+    return track(driver.readVersion)
+  },
+  get: (key) => track(driver.get(key)),
+  getRange: (begin, end, options) => track(driver.getRange(begin, end, options)),
+  commit: (request, accepted) => track(driver.commit(request, accepted)),
+  close: () => driver.close(),
+  guesses: driver.guesses
+})
+
+const trackBackend = (backend: Backend.Backend["Service"]): Backend.Backend["Service"] => {
+  const { advance, directory: { exists, list, open, remove } } = backend
+  return {
+    ...backend,
+    begin: immediate(() => Effect.mapEager(takeStep(track(backend.begin)), trackDriver)),
+    directory: {
+      open: (path) => track(open(path)),
+      remove: (path) => track(remove(path)),
+      exists: exists && ((path) => track(exists(path))),
+      list: list && ((path) => track(list(path)))
+    },
+    advance: advance && ((version) => Effect.orDie(track(advance(version))))
+  }
+}
+
+/** The backend, with its operations counted by the idle barrier. Opening it counts as one. */
+export const tracked = <R>(
+  backend: Layer.Layer<Backend.Backend, BackendError.BackendError, R>
+): Layer.Layer<Backend.Backend, BackendError.BackendError, R> =>
+  Layer.effect(
+    Backend.Backend,
+    Effect.map(whileInFlight(Layer.build(backend)), (context) => trackBackend(Context.get(context, Backend.Backend)))
+  )

@@ -1,0 +1,134 @@
+/**
+ * Clocks that move with the progress of the test and never with the machine's time, so that a slow machine cannot expire a
+ * lease or a timeout. Both rely on the idle barrier: wrap a backend that does I/O in `tracked`. Neither sees sockets,
+ * child processes or native timers; a test that waits for those runs on the live clock.
+ */
+import { Clock, Context, Duration, Effect } from "effect"
+import type { TestClock } from "effect/testing"
+import { currentOperations, idle, isRetrying, observeIterations } from "./idle.ts"
+
+/** A test that has not ended after this much virtual time is hung. */
+const HUNG_AFTER = "2 minutes"
+
+/** A process that is never idle gains one millisecond per this many event-loop iterations. */
+const ITERATIONS_PER_MILLI = 20
+
+const liveClock = Context.get(Context.empty(), Clock.Clock)
+
+interface Sleeper {
+  readonly atMillis: number
+  readonly wake: () => void
+}
+
+class Timeline {
+  nowMillis: number
+  #elapsedMillis = 0
+  /** Latest first. */
+  readonly #sleepers: Array<Sleeper> = []
+
+  constructor(startMillis: number) {
+    this.nowMillis = startMillis
+  }
+
+  get nextMillis(): number {
+    return this.#sleepers.at(-1)?.atMillis ?? Infinity
+  }
+
+  /** Sets the time and wakes the sleepers that are due. Monotonic time does not follow a step back. */
+  moveTo(millis: number): void {
+    this.#elapsedMillis += Math.max(0, millis - this.nowMillis)
+    this.nowMillis = millis
+    while (this.nextMillis <= millis) this.#sleepers.pop()!.wake()
+  }
+
+  sleep(duration: Duration.Duration): Effect.Effect<void> {
+    const millis = Math.ceil(Duration.toMillis(duration))
+    return millis <= 0 ? Effect.yieldNow : Effect.callback((resume) => {
+      const sleeper = { atMillis: this.nowMillis + millis, wake: () => resume(Effect.void) }
+      this.#sleepers.splice(this.#sleepers.findLastIndex((other) => other.atMillis > sleeper.atMillis) + 1, 0, sleeper)
+      return Effect.sync(() => {
+        const index = this.#sleepers.lastIndexOf(sleeper)
+        if (index >= 0) this.#sleepers.splice(index, 1)
+      })
+    })
+  }
+
+  toClock(): Clock.Clock {
+    const millis = () => this.nowMillis
+    const nanos = () => BigInt(Math.floor(this.nowMillis)) * 1_000_000n
+    const monotonic = () => BigInt(Math.floor(this.#elapsedMillis)) * 1_000_000n
+    return {
+      currentTimeMillisUnsafe: millis,
+      currentTimeMillis: Effect.sync(millis),
+      currentTimeNanosUnsafe: nanos,
+      currentTimeNanos: Effect.sync(nanos),
+      monotonicTimeNanosUnsafe: monotonic,
+      monotonicTimeNanos: Effect.sync(monotonic),
+      sleep: (duration) => this.sleep(duration)
+    }
+  }
+}
+
+/** Where virtual time starts: a fixed date, so that no result depends on the day or the minute of the run. */
+const START_MILLIS = Date.UTC(2030, 0, 15, 12, 0, 30)
+
+/**
+ * Runs a test on a clock that jumps to the next timer whenever the process is idle. Sleeps cost no real time, and a
+ * timeout fires only if nothing else could happen first. Under continuous load the clock advances with the count of
+ * event-loop iterations, by at most two milliseconds during any one backend operation.
+ */
+export const withVirtualTime = <A, E, R>(test: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
+  Effect.suspend(() => {
+    const timeline = new Timeline(START_MILLIS)
+    let iterations = 0
+    let haveEnded = currentOperations()
+    const stop = observeIterations((isIdle) => {
+      if (!isIdle && (++iterations < ITERATIONS_PER_MILLI || !haveEnded())) return
+      iterations = 0
+      haveEnded = currentOperations()
+      const next = isIdle ? timeline.nextMillis : timeline.nowMillis + 1
+      if (next < Infinity) timeline.moveTo(next)
+    })
+    return test.pipe(
+      Effect.timeoutOrElse({
+        duration: HUNG_AFTER,
+        orElse: () => Effect.die(new Error(`The test did not end within ${HUNG_AFTER} of virtual time.`))
+      }),
+      Effect.provideService(Clock.Clock, timeline.toClock()),
+      Effect.ensuring(Effect.sync(stop))
+    )
+  })
+
+/** The longest backoff of the transaction retry loop. */
+const BACKOFF_LIMIT_MILLIS = 200
+
+/**
+ * Runs a test on a clock that only `TestClock.adjust` and `TestClock.setTime` move. Unlike Effect's `TestClock`, they wait
+ * for the process to be idle before each step and after the last, so backend I/O cannot fall behind the clock. A
+ * transaction that conflicted retries without its backoff, which would never end while the clock stands still.
+ */
+export const withManualTime = (startMillis: number) => <A, E, R>(test: Effect.Effect<A, E, R>) =>
+  Effect.suspend(() => {
+    const timeline = new Timeline(startMillis)
+    const setTime = Effect.fnUntraced(function*(millis: number) {
+      yield* idle
+      do {
+        timeline.moveTo(Math.min(millis, timeline.nextMillis))
+        yield* idle
+      } while (timeline.nowMillis < millis)
+    })
+    const clock: Clock.Clock & Pick<TestClock.TestClock, "adjust" | "setTime" | "withLive"> = {
+      ...timeline.toClock(),
+      sleep: (duration) =>
+        Effect.withFiber((fiber) =>
+          isRetrying(fiber) && Duration.toMillis(duration) <= BACKOFF_LIMIT_MILLIS
+            ? Effect.yieldNow
+            : timeline.sleep(duration)
+        ),
+      setTime,
+      adjust: (duration) =>
+        Effect.suspend(() => setTime(timeline.nowMillis + Duration.toMillis(Duration.fromInputUnsafe(duration)))),
+      withLive: (effect) => Effect.provideService(effect, Clock.Clock, liveClock)
+    }
+    return Effect.provideService(test, Clock.Clock, clock)
+  })
