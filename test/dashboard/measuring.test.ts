@@ -3,8 +3,8 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Logger } from "effect"
 import { BackendError, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
-import { setImmediate } from "node:timers/promises"
 import * as Measuring from "../../src/internal/dashboard/measuring.ts"
+import { idle } from "../support/idle.ts"
 import { Cart, cast, Letters } from "./support.ts"
 
 /** The measuring of a tenant whose transactions are counted, and fail while `failure` is set. */
@@ -26,11 +26,7 @@ const counted = Effect.gen(function*() {
 const pass = (seconds: number) =>
   Effect.forEach(
     Array.from({ length: seconds }),
-    () =>
-      Effect.andThen(
-        TestClock.adjust("1 second"),
-        Effect.forEach([1, 2, 3], () => Effect.promise(() => setImmediate()), { discard: true })
-      ),
+    () => Effect.andThen(TestClock.adjust("1 second"), idle),
     { discard: true }
   )
 

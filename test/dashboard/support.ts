@@ -56,12 +56,7 @@ export const HTML =
 export const cast = (tag: "Add" | "Pay" | "Check", note: string, tuid: ReadonlyArray<string | number> = ["cart", 1]) =>
   Effect.flatMap(Cart.client({ tuid: [...tuid] }), (cart) => cart.cast(tag, { note }))
 
-/** Runs a look again until it is what is wanted. */
-export const until = <A, E, R>(effect: Effect.Effect<A, E, R>, wanted: (value: A) => boolean) =>
-  Effect.timeout(
-    Effect.repeat(effect, { until: wanted, schedule: Schedule.spaced("20 millis") }),
-    "20 seconds"
-  )
+export { until } from "../support/until.ts"
 
 export type Needs = Tenant.Tenant | Backend.Backend | Scope.Scope
 

@@ -7,6 +7,8 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { behaviour, Order, OrderLocked, Payments } from "../../examples/paymentServer.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { until } from "../support/until.ts"
+import { itVirtual } from "../support/virtualTime.ts"
 
 /** A service that charges once for each key. It does not answer its first request, and says when that has come. */
 const bank = Effect.gen(function*() {
@@ -81,28 +83,31 @@ const startOrder = (layer: Layer.Layer<Payments>) =>
   )
 
 describe("examples/paymentServer.ts", () => {
-  it.live("charges once when its scope closes during the payment, and the caller asks again", () =>
-    Effect.gen(function*() {
-      const { asked, charged, layer, requests } = yield* bank
-      const scope = yield* Scope.fork(yield* Effect.scope)
-      const order = yield* startOrder(layer).pipe(Effect.provideService(Scope.Scope, scope))
-      yield* order.cast("Add", { cents: 1_750 })
-      const paying = yield* Effect.forkChild(order.call("Pay"))
-      yield* asked
-      yield* Scope.close(scope, Exit.void)
-      assert.strictEqual((yield* Effect.flip(Fiber.join(paying)))._tag, "ServerStopped")
+  itVirtual(
+    "charges once when its scope closes during the payment, and the caller asks again",
+    () =>
+      Effect.gen(function*() {
+        const { asked, charged, layer, requests } = yield* bank
+        const scope = yield* Scope.fork(yield* Effect.scope)
+        const order = yield* startOrder(layer).pipe(Effect.provideService(Scope.Scope, scope))
+        yield* order.cast("Add", { cents: 1_750 })
+        const paying = yield* Effect.forkChild(order.call("Pay"))
+        yield* asked
+        yield* Scope.close(scope, Exit.void)
+        assert.strictEqual((yield* Effect.flip(Fiber.join(paying)))._tag, "ServerStopped")
 
-      const again = yield* startOrder(layer)
-      assert.strictEqual(yield* again.call("Pay"), "receipt for 1750")
-      assert.strictEqual(yield* again.call("Pay"), "receipt for 1750")
-      assert.strictEqual(yield* again.call("Status"), "paid, 1750 cents")
-      assert.deepStrictEqual([...charged], [["order-1", 1_750]])
-      assert.strictEqual(requests(), 2)
-      assert.strictEqual(yield* again.queueLength, 0)
-    }).pipe(
-      Effect.scoped,
-      Effect.provide([Tenant.layer(["payment"]).pipe(Layer.provide(MemoryBackend.layer)), Logger.layer([])])
-    ))
+        const again = yield* startOrder(layer)
+        assert.strictEqual(yield* again.call("Pay"), "receipt for 1750")
+        assert.strictEqual(yield* again.call("Pay"), "receipt for 1750")
+        assert.strictEqual(yield* again.call("Status"), "paid, 1750 cents")
+        assert.deepStrictEqual([...charged], [["order-1", 1_750]])
+        assert.strictEqual(requests(), 2)
+        assert.strictEqual(yield* again.queueLength, 0)
+      }).pipe(
+        Effect.scoped,
+        Effect.provide([Tenant.layer(["payment"]).pipe(Layer.provide(MemoryBackend.layer)), Logger.layer([])])
+      )
+  )
 
   const key = "checkout 4711"
   const receipt = "receipt for 1750"
@@ -112,7 +117,7 @@ describe("examples/paymentServer.ts", () => {
     title: string,
     pay: (bank: Effect.Success<typeof patientBank>) => Effect.Effect<void, unknown, Tenant.Tenant | Scope.Scope>
   ) =>
-    it.live(`pays once: ${title}`, () =>
+    itVirtual(`pays once: ${title}`, () =>
       Effect.gen(function*() {
         const made = yield* patientBank
         yield* Effect.flatMap(Order.client({ tuid: ["order", 1] }), (order) => order.cast("Add", { cents: 1_750 }))
@@ -155,7 +160,7 @@ describe("examples/paymentServer.ts", () => {
       yield* Order.start(behaviour, { tuid: ["order", 1], lockTimeout: "50 millis", grace: "20 millis" }).pipe(
         Effect.provide(OrderLocked.pipe(Layer.provide(layer)))
       )
-      yield* Effect.repeat(Effect.sync(requests), { until: (count) => count >= 2 })
+      yield* until(Effect.sync(requests), (count) => count >= 2)
       yield* answer
       yield* Fiber.join(paying)
       const client = yield* Order.client({ tuid: ["order", 1] })

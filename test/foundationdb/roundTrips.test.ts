@@ -6,6 +6,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Exit, Fiber, Latch, Layer, Schema } from "effect"
 import { Backend, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
+import { until } from "../support/until.ts"
 
 /** The waits of each transaction that wrote something, in the order of their commits. */
 interface Told {
@@ -82,7 +83,7 @@ describe("round trips", () => {
               Array.from({ length: calls }, () => 1),
               (by) => Effect.forkChild(caller.call("Add", by))
             )
-            yield* Effect.repeat(caller.queueLength, { until: (length) => length === calls })
+            yield* until(caller.queueLength, (length) => length === calls)
             const waits = yield* watched(Effect.scoped(Effect.gen(function*() {
               yield* Counter.start(counting, options)
               for (const fiber of fibers) assert.isTrue(Exit.isSuccess(yield* Fiber.await(fiber)))
@@ -101,7 +102,7 @@ describe("round trips", () => {
     Tenant.transact(Effect.forEach(Array.from({ length: count }, (_, id) => id), (id) => Work.add(id, id)))
 
   const untilAll = (count: number, state: "running" | "pending" | "finished") =>
-    Effect.repeat(Tenant.transact(Work.counts), { until: (counts) => counts[state] === count })
+    until(Tenant.transact(Work.counts), (counts) => counts[state] === count)
 
   it.effect("fifty jobs are taken, renewed and settled with as many waits as two", () =>
     Effect.gen(function*() {

@@ -1,5 +1,5 @@
 /** Rows in the store that nobody wrote on purpose: a server, its callers and its operators go on beside them. */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, describe } from "@effect/vitest"
 import { type Context, Effect, Fiber, Layer, Logger, Result, Schema } from "effect"
 import { type Backend, type BackendError, DgenServer, DurableQueue, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../src/internal/data/codec.ts"
@@ -19,6 +19,7 @@ import {
   until
 } from "../suites/server/support.ts"
 import { byTier } from "../support/tier.ts"
+import { itVirtual } from "../support/virtualTime.ts"
 import { changed, plain, randomBytes, randomOf, reshaped, seed } from "./bytes.ts"
 
 class Log extends DgenServer.Service<Log>()("Log", {
@@ -41,7 +42,6 @@ const options = { tuid: ["Log"], deadLetterThreshold: 1, unreadableGrace: 0, ...
 
 const ROUNDS = byTier({ quick: 12, full: 60 })
 const ROWS = 25
-const LIMIT_MILLIS = 60_000
 
 const world = (stream: number, run: (random: SeededRandom) => Effect.Effect<void, unknown, Needs>) =>
   Effect.suspend(() => run(randomOf(stream))).pipe(
@@ -58,13 +58,12 @@ const worlds = (
   count: number,
   run: (random: SeededRandom) => Effect.Effect<void, unknown, Needs>
 ) =>
-  it.live(
+  itVirtual(
     title,
     () =>
       Effect.forEach(Array.from({ length: count }, (_, i) => from + i), (stream) => world(stream, run), {
         discard: true
-      }),
-    LIMIT_MILLIS
+      })
   )
 
 const envelope = Envelopes.encode({
@@ -169,7 +168,7 @@ describe(`hostile rows (seed ${seed})`, () => {
       yield* Tenant.transact(DurableQueue.purgeDeadLetters(Log.queue()))
     }))
 
-  it.live("names that are none are refused", () =>
+  itVirtual("names that are none are refused", () =>
     world(0, () =>
       Effect.gen(function*() {
         for (

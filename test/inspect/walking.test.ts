@@ -1,9 +1,10 @@
 /** How many transactions a walk takes, and what it does where the store gives it short moments only. */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, describe } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { type Backend, BackendError, MemoryBackend, Tenant } from "effect-dgen"
 import { walked } from "../../src/internal/inspect/servers.ts"
 import { gathered, Pace } from "../../src/internal/inspect/walking.ts"
+import { itVirtual } from "../support/virtualTime.ts"
 import { Clerk } from "./clerk.ts"
 
 const SERVERS = 500
@@ -37,7 +38,7 @@ const counted = Effect.gen(function*() {
 const all = { look: Infinity, millis: 60_000, after: undefined }
 
 const test = (title: string, body: Effect.Effect<void, unknown, Tenant.Tenant>) =>
-  it.live(title, () => Effect.provide(body, Tenant.layer(["walking"]).pipe(Layer.provide(MemoryBackend.layer))))
+  itVirtual(title, () => Effect.provide(body, Tenant.layer(["walking"]).pipe(Layer.provide(MemoryBackend.layer))))
 
 describe("a walk over servers", () => {
   test(

@@ -3,10 +3,10 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Scheduler } from "effect"
 import type { Job } from "../../src/internal/jobs/kept/job.ts"
 import { Batches } from "../../src/internal/jobs/working/batching.ts"
+import { idle } from "../support/idle.ts"
 import { interruptedEverywhere } from "../support/interrupting.ts"
 
 const job = (id: string) => ({ id }) as Job<void>
-const turns = Effect.replicateEffect(Effect.yieldNow, 20)
 
 describe("a run that is interrupted anywhere", () => {
   it.effect.each([1, 2, 3])(
@@ -20,7 +20,7 @@ describe("a run that is interrupted anywhere", () => {
           batches.run(job("gone")),
           Effect.fnUntraced(function*(operations) {
             const next = yield* Effect.forkChild(batches.run(job("next")))
-            yield* turns
+            yield* idle
             assert.isDefined(next.pollUnsafe(), `the next one hangs after ${operations}`)
             assert.deepStrictEqual(last, [job("next")])
             assert.strictEqual(batches.capacity, maxJobs, `after ${operations}`)
@@ -38,7 +38,7 @@ describe("a run that is interrupted anywhere", () => {
         const first = Effect.runFork(batches.run(job("gone")), { scheduler })
         const second = yield* Effect.forkChild(batches.run(job("next")), { startImmediately: true })
         yield* Fiber.interrupt(first)
-        yield* turns
+        yield* idle
         assert.isDefined(second.pollUnsafe(), `after ${operations}`)
       }
     }))

@@ -2,8 +2,9 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Clock, Deferred, Duration, Effect, Fiber, Latch, Layer, Logger, Option, Schema, type Scope } from "effect"
 import { Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
-import { acceptNow, elsewhere, opened, pass, setClock, settle } from "../suites/jobs/support.ts"
+import { acceptNow, elsewhere, opened, pass, setClock } from "../suites/jobs/support.ts"
 import { committing } from "../support/driver.ts"
+import { idle } from "../support/idle.ts"
 
 const { transact } = Tenant
 const Data = Schema.Struct({ n: Schema.Number })
@@ -198,7 +199,7 @@ describe("leases", () => {
           const { life, worker } = longWork(Long)
           yield* transact(Long.add("one", { n: 1 }))
           yield* opened(worker)
-          yield* settle
+          yield* idle
           // another process watches over it, and has seen it
           yield* elsewhere(Effect.gen(function*() {
             yield* Effect.scoped(Long.subscribe("one"))
@@ -258,17 +259,17 @@ describe("leases", () => {
             Effect.onInterrupt(() => note(interrupted, job.id))
           ), { concurrency: 2, grace: 0 }))
         yield* transact(Long.add("one", { n: 1 }))
-        yield* settle
+        yield* idle
         yield* pass(0.65 * TIMEOUT)
         yield* transact(Long.pause)
         yield* transact(Long.add("two", { n: 2 }))
-        yield* settle
+        yield* idle
         yield* transact(Long.resume)
         // the next commit takes the second job: from its late answer on the store is silent
         silence.answerMillis = 0.45 * TIMEOUT
         for (let step = 0; step < 170; step++) yield* pass(TIMEOUT / 100)
         yield* silence.store.open
-        yield* settle
+        yield* idle
         assert.deepStrictEqual(Object.fromEntries(begun), { one: 0, two: 1.1 * TIMEOUT })
         assert.deepStrictEqual(Object.fromEntries(interrupted), { one: 2 * TIMEOUT, two: 1.65 * TIMEOUT })
       }),

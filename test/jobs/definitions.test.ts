@@ -2,8 +2,9 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Option, Schema, type Scope } from "effect"
 import { type Backend, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
-import { opened, pass, settle } from "../suites/jobs/support.ts"
+import { opened, pass } from "../suites/jobs/support.ts"
 import { committing } from "../support/driver.ts"
+import { idle } from "../support/idle.ts"
 
 const { transact } = Tenant
 const Data = Schema.Struct({ n: Schema.Number })
@@ -42,7 +43,7 @@ describe("several definitions of one type", () => {
       yield* transact(Kept.add("old", { n: 0 }))
       yield* pass("59 minutes")
       yield* transact(Effect.forEach([1, 2, 3], (n) => Kept.add(`young ${n}`, { n })))
-      yield* settle
+      yield* idle
       assert.strictEqual((yield* transact(Kept.counts)).finished, 4)
       const context = yield* Effect.context<Tenant.Tenant | Scope.Scope>()
       let hasOpened = false

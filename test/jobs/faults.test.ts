@@ -1,5 +1,5 @@
 /** Jobs on a store that fails now and then, in each way that running again can help, and in some where it cannot. */
-import { assert, it } from "@effect/vitest"
+import { assert } from "@effect/vitest"
 import { Deferred, Effect, Layer, Logger, Option, Schema } from "effect"
 import { BackendError, Jobs, Tenant } from "effect-dgen"
 import { describe } from "vitest"
@@ -7,6 +7,7 @@ import { hubOf } from "../../src/internal/jobs/background/hub.ts"
 import * as Model from "../../src/internal/jobs/definition/model.ts"
 import { claiming, take } from "../../src/internal/jobs/working/accept.ts"
 import { committing } from "../support/driver.ts"
+import { itVirtual } from "../support/virtualTime.ts"
 
 const Data = Schema.Struct({ n: Schema.Number })
 const { transact } = Tenant
@@ -43,7 +44,7 @@ const run = (faults: Faults, test: Effect.Effect<void, unknown, Tenant.Tenant>) 
   )
 
 describe("a store that fails", () => {
-  it.live("a handler is interrupted once its lease cannot be renewed for the timeout", () => {
+  itVirtual("a handler is interrupted once its lease cannot be renewed for the timeout", () => {
     let isDown = false
     const reason = new BackendError.Unavailable({ message })
     const Work = Jobs.make("work", { data: Data, timeout: "300 millis" })
@@ -72,7 +73,7 @@ describe("a store that fails", () => {
     )
   })
 
-  it.live("the monitor's passes grow again after failures made them small", () => {
+  itVirtual("the monitor's passes grow again after failures made them small", () => {
     const COUNT = 2_000
     const options = { data: Data, timeout: "300 millis" } as const
     const Hasty = Jobs.make("hasty", options)
@@ -114,7 +115,7 @@ describe("a store that fails", () => {
   })
 
   for (const reason of reasons) {
-    it.live(`the monitor goes on after ${reason._tag}, and gives back all that is stale`, () => {
+    itVirtual(`the monitor goes on after ${reason._tag}, and gives back all that is stale`, () => {
       const COUNT = 700
       let left = 0
       const faults: Faults = { next: (writes) => writes > 20 && left-- > 0 ? reason : undefined }
@@ -136,7 +137,7 @@ describe("a store that fails", () => {
       )
     })
 
-    it.live(`a worker goes on after ${reason._tag}, and settles every job`, () => {
+    itVirtual(`a worker goes on after ${reason._tag}, and settles every job`, () => {
       const COUNT = 120
       let commits = 0
       const faults: Faults = { next: () => ++commits % 5 === 0 ? reason : undefined }

@@ -1,9 +1,12 @@
 // @module-tag slow
 /** What workers that were built and closed leave behind in a process: nothing that grows with their number. */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, describe } from "@effect/vitest"
 import { Context, Deferred, Effect, Layer, Logger, Option, Schedule, Schema } from "effect"
 import { Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { countedBackend, countingFibers, heldBytes, type Open } from "../leaks/measure.ts"
+import { idle } from "../support/idle.ts"
+import { until } from "../support/until.ts"
+import { itVirtual } from "../support/virtualTime.ts"
 
 const { transact } = Tenant
 const Data = Schema.Struct({ n: Schema.Number })
@@ -18,9 +21,6 @@ const ROUNDS = 3
 
 /** What stays in the store of memory: the counters of the type. A fiber alone would be several times as much. */
 const TYPE_LIMIT_BYTES = 4_000
-
-/** Watches and listeners are waited for so long: half of a test's time, so that a leak is told by its number. */
-const RELEASE_LIMIT_MILLIS = 30_000
 
 const Work = Jobs.make("work", { data: Data })
 
@@ -44,7 +44,7 @@ const layers: { readonly [name: string]: (run: () => Effect.Effect<void>) => Lay
 
 describe("workers that were built and closed", () => {
   for (const [name, layerOf] of Object.entries(layers)) {
-    it.live(`${BUILDS} ${name} leave as many fibers, watches and listeners behind as one`, () => {
+    itVirtual(`${BUILDS} ${name} leave as many fibers, watches and listeners behind as one`, () => {
       const open: Open = { fibers: 0, watches: 0, listeners: 0 }
       const backend = Layer.effect(
         Backend.Backend,
@@ -55,11 +55,10 @@ describe("workers that were built and closed", () => {
       )
       return Effect.gen(function*() {
         yield* life(layerOf)
-        // fibers that were interrupted have ended when all others had their turn
-        yield* Effect.repeat(Effect.yieldNow, { times: 100 })
+        yield* idle
         const before = { ...open }
         yield* Effect.replicateEffect(life(layerOf), BUILDS, { discard: true })
-        yield* Effect.repeat(Effect.yieldNow, { times: 100 })
+        yield* idle
         assert.isAtMost(open.fibers - before.fibers, 3)
         assert.isAtMost(open.watches - before.watches, 3)
         assert.isAtMost(open.listeners - before.listeners, 3)
@@ -69,7 +68,7 @@ describe("workers that were built and closed", () => {
         countingFibers(open),
         Effect.andThen(Effect.sync(() => assert.deepStrictEqual(open, { fibers: 0, watches: 0, listeners: 0 })))
       ) as Effect.Effect<void, any>
-    }, 60_000)
+    })
   }
 })
 
@@ -87,7 +86,7 @@ describe("types that are used once", () => {
     "by a subscription that ends before its scope": (type) => Effect.flatMap(type.subscribe("one"), Jobs.unsubscribe)
   }
   for (const [name, use] of Object.entries(uses)) {
-    it.live(`leave no fiber, watch or listener, and no memory but a little, ${name}`, () => {
+    itVirtual(`leave no fiber, watch or listener, and no memory but a little, ${name}`, () => {
       const open: Open = { fibers: 0, watches: 0, listeners: 0 }
       const backend = Layer.effect(
         Backend.Backend,
@@ -106,8 +105,7 @@ describe("types that are used once", () => {
       const many = (from: number, to: number) =>
         Effect.forEach(Array.from({ length: to - from }, (_, i) => from + i), once, { discard: true })
       // monitors look again after a while
-      const rested = (limit: number) =>
-        Effect.repeat(Effect.delay(Effect.sync(() => open.fibers), 20), { until: (fibers) => fibers <= limit })
+      const rested = (limit: number) => until(Effect.sync(() => open.fibers), (fibers) => fibers <= limit)
       return Effect.gen(function*() {
         yield* many(0, TYPES_WARM)
         yield* rested(9)
@@ -118,8 +116,10 @@ describe("types that are used once", () => {
           const from = TYPES_WARM + round * TYPES
           yield* many(from, from + TYPES)
           yield* rested(before.fibers + 1)
-          const isReleased = () => open.watches <= before.watches + 1 && open.listeners <= before.listeners + 1
-          yield* Effect.timeoutOption(Effect.repeat(Effect.sleep(20), { until: isReleased }), RELEASE_LIMIT_MILLIS)
+          yield* until(
+            Effect.succeed(open),
+            (now) => now.watches <= before.watches + 1 && now.listeners <= before.listeners + 1
+          )
           assert.isAtMost(open.watches - before.watches, 1)
           assert.isAtMost(open.listeners - before.listeners, 1)
           bytes.push(((yield* heldBytes) - bytesBefore) / TYPES)
@@ -131,6 +131,6 @@ describe("types that are used once", () => {
         Effect.provide(Logger.layer([])),
         countingFibers(open)
       ) as Effect.Effect<void, any>
-    }, 60_000)
+    })
   }
 })

@@ -6,6 +6,7 @@ import { Jobs, Tenant, Transaction } from "effect-dgen"
 import { type ChildProcess, spawn } from "node:child_process"
 import * as path from "node:path"
 import { temporaryFolder } from "../support/temporary.ts"
+import { until } from "../support/until.ts"
 import { finishes, isLong, storeAt, Work, Worker } from "./child.ts"
 import { Deadly, POISON } from "./poisonChild.ts"
 
@@ -37,7 +38,7 @@ it.live(
         yield* Effect.forEach(Array.from({ length: COUNT / KILLS / 10 + kill % 3 }), () => add(kill % 3 === 0 ? 7 : 10))
         // and while a long job runs: a quick machine has finished the others
         yield* Effect.repeat(Effect.suspend(() => add(1)), { until: () => isLong(added - 1) })
-        yield* Effect.repeat(transact(Work.getState(added - 1)), { until: (state) => state === "running" })
+        yield* until(transact(Work.getState(added - 1)), (state) => state === "running")
         const end = yield* Effect.forkChild(ended(worker), { startImmediately: true })
         worker.kill("SIGKILL")
         yield* Fiber.join(end)
@@ -77,7 +78,7 @@ it.live(
       for (;;) {
         const worker = start(filename, "poisonChild.ts")
         const died = yield* Effect.forkChild(ended(worker), { startImmediately: true })
-        const over = Effect.repeat(Effect.delay(isOver, 50), { until: (isOver) => isOver })
+        const over = until(isOver, (isOver) => isOver)
         if (yield* Effect.raceFirst(Effect.as(Fiber.join(died), false), Effect.as(over, true))) {
           worker.stdin!.end()
           yield* Fiber.join(died)

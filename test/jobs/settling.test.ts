@@ -4,6 +4,8 @@ import { Effect, Latch, Layer, Logger, Schema, type Scope } from "effect"
 import { type Backend, BackendError, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { opened, pass as step } from "../suites/jobs/support.ts"
 import { committing } from "../support/driver.ts"
+import { until } from "../support/until.ts"
+import { itVirtual } from "../support/virtualTime.ts"
 
 const { transact } = Tenant
 const message = "on purpose"
@@ -56,7 +58,7 @@ const range = (begin: number, end: number) => Array.from({ length: end - begin }
 const pass = (seconds: number) => Effect.repeat(step("100 millis"), { times: 10 * seconds - 1 })
 
 describe("settling", () => {
-  it.live("many jobs that end together with more data than a transaction holds: each has run once", () => {
+  itVirtual("many jobs that end together with more data than a transaction holds: each has run once", () => {
     const COUNT = 200
     const Work = Jobs.make("work", { data: Schema.String, timeout: "3 seconds" })
     const { all, end, runs, worker } = together(Work, COUNT, () => undefined)
@@ -68,9 +70,7 @@ describe("settling", () => {
           yield* opened(worker)
           yield* all
           yield* end
-          yield* Effect.repeat(Effect.andThen(Effect.sleep(10), transact(Work.counts)), {
-            until: ({ finished }) => finished === COUNT
-          })
+          yield* until(transact(Work.counts), ({ finished }) => finished === COUNT)
         })
       ),
       (warnings) => {

@@ -6,6 +6,7 @@ import { Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { processPrefix } from "../../src/internal/tenant/layout.ts"
 import { elsewhere, inside, rowsUnder, scan, until, waitingCalls } from "../suites/server/support.ts"
+import { idle } from "../support/idle.ts"
 import { countedBackend, countingFibers, heldBytes, type Open } from "./measure.ts"
 
 class Gate extends DgenServer.Service<Gate>()("Gate", {
@@ -32,9 +33,6 @@ const gate = (waiting: Array<DgenServer.From>) =>
   })
 
 const at = (index: number, way: number): boolean => index % 3 === way
-
-/** Lets all fibers go on until they wait for the clock. */
-const settled = Effect.repeat(Effect.yieldNow, { times: 500 })
 
 const makeOpen = (): Open => ({ fibers: 0, watches: 0, listeners: 0 })
 
@@ -77,7 +75,7 @@ const openCalls = (count: number, way: "queue" | "handle") => {
     const start = (consumeK: number) => Gate.start(gate(waiting), { tuid: ["Gate"], consumeK })
     const here = way === "queue" ? caller : yield* Effect.context<Tenant.Tenant>()
     const handle = way === "queue" ? yield* inside(here)(Gate.client()) : yield* start(1)
-    yield* settled
+    yield* idle
     const before = { ...open }
     const calls = yield* Effect.forEach(
       Array.from({ length: count }, (_, i) => i),
@@ -105,7 +103,7 @@ const openCalls = (count: number, way: "queue" | "handle") => {
     assert.deepStrictEqual(answers, way === "queue" ? third : third.map(() => 1))
     // those that went were handled too
     yield* until(handle.queueLength, (length) => length === 0)
-    yield* settled
+    yield* idle
     assert.deepStrictEqual(yield* waitingCalls(["Gate"]), [])
     assert.strictEqual(yield* inside(here)(waitingHere), 0)
     assert.deepStrictEqual(yield* inside(here)(answersHere), [])

@@ -6,7 +6,8 @@ import type { Backend } from "effect-dgen"
 import { lockOf } from "../../src/internal/postgres/lanes.ts"
 import { channelOf } from "../../src/internal/postgres/listening.ts"
 import { between, bytes, clear, commit, get, outcome, point, put, range, within, write } from "../support/driver.ts"
-import { backends, freshSchema, run, until } from "./support.ts"
+import { untilTrue } from "../support/until.ts"
+import { backends, freshSchema, run, untilRows } from "./support.ts"
 
 type Service = Backend.Backend["Service"]
 
@@ -74,7 +75,7 @@ describe("PostgresBackend's driver", () => {
             })),
           { startImmediately: true }
         ))
-      yield* Effect.repeat(Effect.sleep(1), { until: () => read === 6 })
+      yield* untilTrue(() => read === 6)
       yield* Deferred.succeed(ready, undefined)
       const outcomes = yield* Effect.forEach(tries, Fiber.join)
       assert.strictEqual(outcomes.filter((tag) => tag === "success").length, 1)
@@ -191,9 +192,9 @@ describe("PostgresBackend's driver", () => {
       const holder = yield* Effect.forkChild(
         run(`BEGIN; SELECT pg_advisory_xact_lock(${lockOf(store, "")}); SELECT pg_sleep(1); COMMIT`)
       )
-      yield* until("SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND granted")
+      yield* untilRows("SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND granted")
       const lost = yield* Effect.forkChild(outcome(write(one!, put("a", "1"))))
-      yield* until("SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND NOT granted")
+      yield* untilRows("SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND NOT granted")
       yield* run("SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted")
       assert.strictEqual(yield* Fiber.join(lost), "CommitUnknown")
       yield* Fiber.join(holder)

@@ -4,7 +4,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Random } from "effect"
 import type { Backend } from "effect-dgen"
 import { bytes, clear, get, put, range, within, write } from "../support/driver.ts"
-import { backends, freshSchema, run, session, until } from "./support.ts"
+import { backends, freshSchema, run, session, untilRows } from "./support.ts"
 
 /** No machine walks through so many in the time that counts as quick. */
 const DEAD = 100_000
@@ -38,8 +38,8 @@ describe("a range that begins with dead rows", { timeout: 60_000 }, () => {
         }
       }))
       // sessions tell their counts when they end
-      yield* until("SELECT FROM pg_stat_activity WHERE application_name = 'effect-dgen' HAVING count(*) = 0")
-      const [{ read }] = yield* until(
+      yield* untilRows("SELECT FROM pg_stat_activity WHERE application_name = 'effect-dgen' HAVING count(*) = 0")
+      const [{ read }] = yield* untilRows(
         `SELECT idx_tup_read::int AS read FROM pg_stat_user_indexes WHERE relid = '${schema}.data'::regclass AND idx_tup_read >= ${DEAD}`
       )
       assert.isBelow(read, 5 * DEAD)

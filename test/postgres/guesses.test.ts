@@ -7,7 +7,7 @@ import { RIGHT_IN_ROW } from "../../src/internal/transactions/guessing.ts"
 import { guessAbsent, guessing, stored, writing, wrongGuesses } from "../suites/backend/guesses.ts"
 import { bytes, commit, outcome, point, put, write } from "../support/driver.ts"
 import { live } from "../support/standingTime.ts"
-import { backends, freshSchema, run, server, session, turnOf, until } from "./support.ts"
+import { backends, freshSchema, run, server, session, turnOf, untilRows } from "./support.ts"
 
 /** Repeats a call until the next one guesses its reads. */
 const often = <E, R>(effect: (index: number) => Effect.Effect<unknown, E, R>) =>
@@ -22,7 +22,7 @@ describe("a transaction that guesses", () => {
       const [one, two] = yield* backends(2, schema)
       yield* write(one!, put("a", "1"))
       const giveUp = yield* turnOf(schema)
-      const waiting = (count: number) => until(`SELECT FROM pg_locks WHERE NOT granted HAVING count(*) = ${count}`)
+      const waiting = (count: number) => untilRows(`SELECT FROM pg_locks WHERE NOT granted HAVING count(*) = ${count}`)
       yield* Effect.andThen(Effect.forkChild(write(two!, put(key, "2"))), waiting(1))
       const guessed = yield* Effect.forkChild(guessing(one!, writing))
       yield* Effect.andThen(waiting(2), giveUp)
@@ -119,7 +119,7 @@ describe("a call that guesses", () => {
     yield* often(() => mine.call("Add", 0, PATIENT))
     const giveUp = yield* turnOf(schema)
     const calling = yield* Effect.forkChild(mine.call("Add", 1, PATIENT))
-    yield* until("SELECT FROM pg_locks WHERE NOT granted")
+    yield* untilRows("SELECT FROM pg_locks WHERE NOT granted")
     yield* Effect.andThen(run("SELECT pg_terminate_backend(pid) FROM pg_locks WHERE NOT granted"), giveUp)
     assert.deepStrictEqual([yield* Fiber.join(calling), yield* mine.call("Add", 0, PATIENT)], [1, 1])
   })

@@ -5,6 +5,7 @@ import { Deferred, Effect, Exit, Fiber, Layer, Redacted, Schema, type Scope } fr
 import { DgenServer, Jobs, MemoryBackend, PostgresBackend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { Client, Pool } from "pg"
 import { Ledger, ledger, ledgerActions } from "../suites/server/ledger.ts"
+import { until } from "../support/until.ts"
 import { freshSchema, server } from "./support.ts"
 
 const { transactWith } = PostgresBackend
@@ -54,8 +55,8 @@ const stored = (name: string) => Tenant.transact(get(name))
 const start = Ledger.start(ledger(), { tuid: ["Ledger"] }).pipe(Effect.provide(ledgerActions()))
 const record = (item: string) => Ledger.castTx("Record", { item }, { tuid: ["Ledger"] })
 /** Waits for what wakes the server, and for nothing else: its items come in as a call finds them. */
-const until = (running: Effect.Success<typeof start>, count: number) =>
-  Effect.repeat(running.call("Items"), { until: (items) => items.length >= count })
+const untilItems = (running: Effect.Success<typeof start>, count: number) =>
+  until(running.call("Items"), (items) => items.length >= count)
 
 describe("PostgresBackend.transactWith", () => {
   live("commits with the user's tables, and is rolled back with them", () =>
@@ -71,7 +72,7 @@ describe("PostgresBackend.transactWith", () => {
         yield* transactWith(pg, set(id, 1))
         yield* run(end)
       }
-      assert.deepStrictEqual(yield* until(running, 2), ["a", "c"])
+      assert.deepStrictEqual(yield* untilItems(running, 2), ["a", "c"])
       assert.deepStrictEqual(yield* orders, ["a", "c"])
       assert.deepStrictEqual(yield* Effect.all([stored("a"), stored("b"), stored("c")]), [1, undefined, 1])
     }))
@@ -171,7 +172,7 @@ describe("PostgresBackend.transactWith", () => {
           undefined,
           6
         ])
-        assert.deepStrictEqual(yield* until(yield* start, 3), ["1", "2", "3"])
+        assert.deepStrictEqual(yield* untilItems(yield* start, 3), ["1", "2", "3"])
       })
   )
 
@@ -234,7 +235,7 @@ describe("PostgresBackend.transactWith", () => {
         { tuid: ["Desk"] }
       )
       const waiting = yield* Effect.forkChild(desk.call("Wait", undefined, { timeout: "20 seconds" }))
-      yield* Effect.repeat(desk.state, { until: (state) => state?.from !== null })
+      yield* until(desk.state, (state) => state?.from !== null)
       const from = yield* desk.call("Who")
       yield* run("BEGIN")
       yield* transactWith(pg, Desk.replyTo(from, Exit.succeed(7)))
@@ -315,7 +316,7 @@ describe("PostgresBackend.transactWith", () => {
           )
           assert.strictEqual(yield* code("COMMIT"), expected)
         }
-        assert.deepStrictEqual(yield* until(yield* start, 1), ["late"])
+        assert.deepStrictEqual(yield* untilItems(yield* start, 1), ["late"])
       })
   )
 
@@ -420,7 +421,7 @@ describe("PostgresBackend.transactWith", () => {
       yield* order("d", Effect.void)
       assert.deepStrictEqual(yield* sql`SELECT id FROM effect_orders ORDER BY id`, [{ id: "a" }, { id: "d" }])
       assert.strictEqual(yield* stored("n"), 10)
-      assert.deepStrictEqual(yield* until(yield* start, 2), ["a", "d"])
+      assert.deepStrictEqual(yield* untilItems(yield* start, 2), ["a", "d"])
       const outside: any = yield* Effect.flip(transactWith(sql, set("n", 1)))
       assert.include(outside.message, "begin a transaction")
     }).pipe(Effect.provide(PgClient.layer({ url: Redacted.make(server.url) }))))

@@ -4,7 +4,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { type Backend, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { bytes, commit, get, point, put, within, write } from "../support/driver.ts"
-import { backends, freshSchema, run, server, session, until } from "./support.ts"
+import { backends, freshSchema, run, server, session, untilRows } from "./support.ts"
 
 const age = (schema: string) => run(`UPDATE ${schema}.log SET at = at - interval '1 minute'`)
 
@@ -60,8 +60,8 @@ describe("the log", () => {
         yield* Effect.replicateEffect(missing, 5)
       }))
       // sessions tell their counts when they end
-      yield* until("SELECT FROM pg_stat_activity WHERE application_name = 'effect-dgen' HAVING count(*) = 0")
-      const [{ read }] = yield* until(
+      yield* untilRows("SELECT FROM pg_stat_activity WHERE application_name = 'effect-dgen' HAVING count(*) = 0")
+      const [{ read }] = yield* untilRows(
         `SELECT idx_tup_read::int AS read FROM pg_stat_user_indexes WHERE relid = '${schema}.log'::regclass AND idx_scan > 0`
       )
       assert.isBelow(read, rows)

@@ -4,7 +4,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Schedule } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { lockOf } from "../../src/internal/postgres/lanes.ts"
-import { freshSchema, run, server, until } from "./support.ts"
+import { freshSchema, run, server, untilRows } from "./support.ts"
 import { survives } from "./survives.ts"
 
 const OURS = "application_name = 'effect-dgen'"
@@ -45,7 +45,7 @@ describe("a layer whose sessions the server ends when they rest", () => {
         const { changed } = yield* Tenant.transact(Transaction.watch(["n"])).pipe(Effect.provide(here))
         const rested =
           "SELECT WHERE NOT EXISTS (SELECT FROM pg_stat_activity WHERE usename = 'resting' AND query NOT LIKE 'LISTEN%')"
-        yield* until(rested)
+        yield* untilRows(rested)
         yield* Tenant.transact(Transaction.set(["n"], Uint8Array.of(round))).pipe(Effect.provide(there))
         yield* Effect.timeout(changed, "10 seconds")
       }
@@ -125,9 +125,9 @@ describe("a transaction whose session is terminated is applied once", () => {
         const stopper = yield* Effect.forkChild(
           run(`BEGIN; SELECT pg_advisory_xact_lock(${gate}); SELECT pg_sleep(60); COMMIT`).pipe(Effect.ignoreCause)
         )
-        yield* until("SELECT 1 FROM pg_stat_activity WHERE query LIKE '%pg_sleep(60)%' AND wait_event = 'PgSleep'")
+        yield* untilRows("SELECT 1 FROM pg_stat_activity WHERE query LIKE '%pg_sleep(60)%' AND wait_event = 'PgSleep'")
         const bumping = yield* Effect.forkChild(bump())
-        yield* until(`SELECT 1 FROM pg_stat_activity WHERE ${OURS} AND wait_event = 'advisory'`)
+        yield* untilRows(`SELECT 1 FROM pg_stat_activity WHERE ${OURS} AND wait_event = 'advisory'`)
         yield* terminate("wait_event = 'advisory'")
         yield* run(`DROP TRIGGER IF EXISTS gate ON ${schema}.data; DROP TRIGGER IF EXISTS gate ON ${schema}.log`).pipe(
           Effect.forkChild

@@ -5,7 +5,7 @@ import { Effect, Fiber } from "effect"
 import { Backend } from "effect-dgen"
 import { commit, get, outcome, point, put, range, within, write } from "../support/driver.ts"
 import { standingTime } from "../support/standingTime.ts"
-import { backends, freshSchema, run, session, until } from "./support.ts"
+import { backends, freshSchema, run, session, untilRows } from "./support.ts"
 
 /** So many transactions that have read "a" together. */
 const readers = (backend: Backend.Backend["Service"], count: number) =>
@@ -24,7 +24,7 @@ describe("a shared snapshot", () => {
       assert.strictEqual(yield* within(one!, (driver) => get(driver, "a")), "1")
       assert.isUndefined(yield* get(last!, "a"))
       assert.strictEqual(yield* outcome(commit(last!, [put("a", "2")], { reads: [point("a")] })), "Conflict")
-      yield* until("SELECT FROM pg_stat_activity WHERE state = 'idle in transaction' HAVING count(*) = 0")
+      yield* untilRows("SELECT FROM pg_stat_activity WHERE state = 'idle in transaction' HAVING count(*) = 0")
     }))
 
   it.live("that is taken and has not answered yet is not joined by who begins after a commit", () =>
@@ -36,7 +36,7 @@ describe("a shared snapshot", () => {
       // every read looks at it, and a commit of short keys does not
       yield* mine(`BEGIN; LOCK ${schema}.long`)
       const early = yield* read
-      yield* until("SELECT FROM pg_locks WHERE NOT granted")
+      yield* untilRows("SELECT FROM pg_locks WHERE NOT granted")
       yield* write(one!, put("a", "1"))
       const late = yield* read
       yield* mine("COMMIT")

@@ -4,6 +4,7 @@ import { Backend, PostgresBackend } from "effect-dgen"
 import { Client } from "pg"
 import { afterAll } from "vitest"
 import { lockOf } from "../../src/internal/postgres/lanes.ts"
+import { until } from "../support/until.ts"
 import { startServer } from "./throwawayServer.ts"
 
 export const server = await startServer()
@@ -30,8 +31,7 @@ export const backends = (count: number, schema = freshSchema(), url = server.url
 export const run = (text: string) => Effect.promise(() => server.run(text))
 
 /** Waits until a statement selects something. */
-export const until = (text: string) =>
-  Effect.repeat(Effect.andThen(Effect.sleep(5), run(text)), { until: (rows) => rows.length > 0 })
+export const untilRows = (text: string) => until(run(text), (rows) => rows.length > 0)
 
 /** Runs statements in one session, which ends with the scope. */
 export const session = Effect.gen(function*() {

@@ -1,6 +1,7 @@
 /** What strangers send to servers behind HTTP: nothing of it is handled, nothing goes on waiting, and the server lives. */
 import { assert, describe, layer } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
+import { until } from "../support/until.ts"
 import { post, raw, writtenAndGone } from "./asking.ts"
 import { Desk, Lines, Seen, served, untilWaiting, waiting } from "./support.ts"
 
@@ -131,7 +132,7 @@ layer(served(), { excludeTestServices: true, timeout: 60_000 })("strangers", (it
           // a client takes .. out of a path by itself, however it is written
           if (name === "..") continue
           assert.strictEqual(status, 202, name)
-          yield* Effect.repeat(stateOf(name), { until: (state) => state !== undefined })
+          yield* until(stateOf(name), (state) => state !== undefined)
           assert.deepStrictEqual((yield* stateOf(name))!.notes, [name])
         }
       }))

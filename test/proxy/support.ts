@@ -17,6 +17,7 @@ import { HttpApi, HttpApiBuilder, HttpApiError, HttpApiMiddleware, HttpApiSecuri
 import { RpcMiddleware, RpcSerialization, RpcServer } from "effect/rpc"
 import { createServer } from "node:http"
 import { ServerKeys } from "../../src/internal/server/kept/layout.ts"
+import { until } from "../support/until.ts"
 import { deskAddress, DeskProtocol, Frozen, Overdrawn, PublicDesk } from "./protocols.ts"
 
 /** Who asks: a token is the user's name behind "token of ". */
@@ -78,7 +79,7 @@ export const waiting = Effect.fnUntraced(function*(tuid: Tuple.Tuple) {
 
 /** Looks until so many calls wait at a desk. */
 export const untilWaiting = (tuid: Tuple.Tuple, count: number) =>
-  Effect.repeat(waiting(tuid), { until: ({ calls, rows }) => calls === count && rows === count })
+  until(waiting(tuid), ({ calls, rows }) => calls === count && rows === count)
 
 const behaviourOf = (seen: Seen["Service"]) =>
   Desk.behaviour({

@@ -3,6 +3,7 @@ import { assert, describe, layer } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import * as crypto from "node:crypto"
 import * as net from "node:net"
+import { until } from "../support/until.ts"
 import { Desk, Lines, served, untilWaiting, Url, waiting } from "./support.ts"
 
 const bearer = [["authorization", "Bearer token-of-ada"]]
@@ -51,14 +52,14 @@ const open = (reads = true) =>
   )
 
 /** Waits until what was said has a text, or the socket has closed. */
-const until = ({ said, socket }: Opened, wanted: string) =>
-  Effect.repeat(Effect.delay(Effect.sync(() => said().includes(wanted) || socket.closed), 5), { until: (is) => is })
+const untilSaid = ({ said, socket }: Opened, wanted: string) =>
+  until(Effect.sync(() => said().includes(wanted) || socket.closed), (is) => is)
 
 /** Somebody else, who asks for something and gets it. */
 const isServed = Effect.scoped(Effect.gen(function*() {
   const other = yield* open()
   other.socket.write(text(`${request("1", "Desk.Say", { tuid: "other", payload: "it lives" })}\n`))
-  yield* Effect.timeout(until(other, "it lives"), "5 seconds")
+  yield* Effect.timeout(untilSaid(other, "it lives"), "5 seconds")
   assert.include(other.said(), "\"Success\"")
 }))
 

@@ -7,6 +7,7 @@ import { HttpRouter, HttpServer, HttpServerRequest } from "effect/http"
 import { HttpApi, HttpApiBuilder, HttpApiMiddleware } from "effect/http-api"
 import { RpcMiddleware, RpcSerialization, RpcServer } from "effect/rpc"
 import { createServer } from "node:http"
+import { until } from "../support/until.ts"
 import { post } from "./asking.ts"
 import { Lines, Url } from "./support.ts"
 
@@ -111,7 +112,7 @@ const rpc = (user: string) =>
 
 const isHanging = (count: number) =>
   Effect.timeout(
-    Effect.repeat(Effect.delay(Effect.sync(() => hanging.now), 5), { until: (now) => now === count }),
+    until(Effect.sync(() => hanging.now), (now) => now === count),
     "5 seconds"
   )
 

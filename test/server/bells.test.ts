@@ -1,10 +1,11 @@
 /** What a host hears of while it has no room: nothing is forgotten, wherever the look at the entries was. */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer } from "effect"
 import { MemoryBackend, Tenant, Transaction, Tuple } from "effect-dgen"
 import * as Counters from "../../src/internal/data/counters.ts"
 import { Bells } from "../../src/internal/server/hosting/bells.ts"
 import { bellOf, indexesOf } from "../../src/internal/server/kept/indexes.ts"
+import { itVirtual } from "../support/virtualTime.ts"
 
 const BELL = 0
 
@@ -24,7 +25,7 @@ const enter = (entered: ReadonlyArray<Tuple.Tuple>) =>
 
 describe("a host without room", () => {
   for (const when of ["before", "during"] as const) {
-    it.live(
+    itVirtual(
       `hears of an entry in front of where its look stopped, that was missed ${when} the next page`,
       () =>
         Effect.gen(function*() {
@@ -61,15 +62,14 @@ describe("a host without room", () => {
         }).pipe(
           Effect.scoped,
           Effect.provide(Tenant.layer(["bells"]).pipe(Layer.provideMerge(MemoryBackend.layer)))
-        ),
-      20_000
+        )
     )
   }
 })
 
 describe("a host whose own ring was seen and dropped, because another process was faster", () => {
   for (const [what, drops] of [["dropped", true], ["kept", false]] as const) {
-    it.live(`hears of the ring of another after one that was ${what}`, () =>
+    itVirtual(`hears of the ring of another after one that was ${what}`, () =>
       Effect.gen(function*() {
         const tenant = yield* Tenant.Tenant
         const indexes = indexesOf(tenant.prefix, "Hive")
@@ -100,6 +100,6 @@ describe("a host whose own ring was seen and dropped, because another process wa
       }).pipe(
         Effect.scoped,
         Effect.provide(Tenant.layer(["bells"]).pipe(Layer.provideMerge(MemoryBackend.layer)))
-      ), 20_000)
+      ))
   }
 })

@@ -16,6 +16,8 @@ import {
   tapped,
   waitingCalls
 } from "../suites/server/support.ts"
+import { idle } from "../support/idle.ts"
+import { pass } from "../support/virtualTime.ts"
 
 const timed = (title: string, test: Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>) =>
   it.effect(title, () =>
@@ -23,12 +25,6 @@ const timed = (title: string, test: Effect.Effect<void, unknown, Tenant.Tenant |
       Effect.provide(Tenant.layer(["clock"]).pipe(Layer.provideMerge(MemoryBackend.layer))),
       Effect.provide(Logger.layer([]))
     ))
-
-/** Lets all fibers go on until they wait for the clock. */
-const settle = Effect.repeat(Effect.yieldNow, { times: 200 })
-
-const pass = (duration: Parameters<typeof TestClock.adjust>[0]) =>
-  Effect.andThen(Effect.andThen(settle, TestClock.adjust(duration)), settle)
 
 describe("time and locks", () => {
   const startElsewhere = (...args: Parameters<typeof startDesk>) =>
@@ -161,7 +157,7 @@ describe("time and calls", () => {
       for (let i = 0; i < 4; i++) {
         yield* pass("11 minutes")
         yield* server.castAll(grains(`${i}`))
-        yield* settle
+        yield* idle
       }
       const left = (yield* waitingCalls(["Mill"])).map((row) => Tuple.unpack(row.key, keys.waiting.length)[2])
       assert.deepStrictEqual(left, [1_000, 1_001])
@@ -176,7 +172,7 @@ describe("time and crashes", () => {
       const runs: Array<Run> = []
       const server = yield* Mill.start(mill(runs), { tuid: ["Mill"] })
       yield* server.castAll(grains(["a", "crash"]))
-      yield* settle
+      yield* idle
       assert.strictEqual(runs.length, 1)
       yield* pass("49 millis")
       assert.strictEqual(runs.length, 1)
@@ -201,7 +197,7 @@ describe("time and waiting", () => {
       const many = yield* tapped({ watched: () => Effect.sync(() => void looks++) })
       const count = 200
       for (let i = 0; i < count; i++) yield* inside(many)(Mill.start(mill(), { tuid: ["idle", i] }))
-      yield* settle
+      yield* idle
       looks = 0
       const each: Array<number> = []
       for (let minute = 0; minute < 30; minute++) {

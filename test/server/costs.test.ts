@@ -1,9 +1,10 @@
 /** What a message reads and writes where its definition has neither keys, limits, versions nor durable actions: counted. */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Logger, Schema, type Scope } from "effect"
 import { type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { indexesOf } from "../../src/internal/server/kept/indexes.ts"
 import { inside, keysOf, tapped } from "../suites/server/support.ts"
+import { itVirtual } from "../support/virtualTime.ts"
 
 const messages = {
   Count: DgenServer.call({ success: Schema.Int }),
@@ -118,34 +119,37 @@ const CAST = words("add push, clear item, get head, range item, set head, set st
 const HOSTED = words("add bell, clear entry, clear pop, clear push, get entry, get wake, set entry")
 
 describe("a definition without keys, limits, versions and durable actions", () => {
-  it.live("reads and writes what it did before there were any, where its server is started", () =>
-    inMemory(Effect.gen(function*() {
-      const { context, costs, costsUntilRest, first } = yield* counted("Plain", ["plain"])
-      const start = Plain.start(behaviour, { tuid: ["plain"] }).pipe(
-        Effect.provide(Plain.actionsLayer({ Tell: () => Effect.void })),
-        inside(context)
-      )
-      const plain = yield* start
-      yield* first
-      yield* plain.call("Count")
-      assert.deepStrictEqual(yield* costs(plain.call("Look")), ["get head", "range item"])
-      assert.deepStrictEqual(yield* costs(plain.call("Count")), ["get head", "range item", "set head", "set state"])
-      // the consumer takes it, and looks again before it waits
-      const waiting = words("get head, range item, range timer")
-      assert.deepStrictEqual(yield* costsUntilRest(plain.cast("Add")), [...CAST, "add pop", ...waiting].sort())
-      yield* plain.stop()
-      const opened = Effect.flatMap(start, (again) => Effect.andThen(first, again.call("Look")))
-      // the start, the first look of the consumer, which measures the queue, and a call that loads the state
-      assert.deepStrictEqual(
-        yield* costsUntilRest(Effect.scoped(opened)),
-        words(
-          "get head, get head, get head, get head, get pop, get push, range item, range item, " +
-            "range state, range state, range timer"
+  itVirtual(
+    "reads and writes what it did before there were any, where its server is started",
+    () =>
+      inMemory(Effect.gen(function*() {
+        const { context, costs, costsUntilRest, first } = yield* counted("Plain", ["plain"])
+        const start = Plain.start(behaviour, { tuid: ["plain"] }).pipe(
+          Effect.provide(Plain.actionsLayer({ Tell: () => Effect.void })),
+          inside(context)
         )
-      )
-    })))
+        const plain = yield* start
+        yield* first
+        yield* plain.call("Count")
+        assert.deepStrictEqual(yield* costs(plain.call("Look")), ["get head", "range item"])
+        assert.deepStrictEqual(yield* costs(plain.call("Count")), ["get head", "range item", "set head", "set state"])
+        // the consumer takes it, and looks again before it waits
+        const waiting = words("get head, range item, range timer")
+        assert.deepStrictEqual(yield* costsUntilRest(plain.cast("Add")), [...CAST, "add pop", ...waiting].sort())
+        yield* plain.stop()
+        const opened = Effect.flatMap(start, (again) => Effect.andThen(first, again.call("Look")))
+        // the start, the first look of the consumer, which measures the queue, and a call that loads the state
+        assert.deepStrictEqual(
+          yield* costsUntilRest(Effect.scoped(opened)),
+          words(
+            "get head, get head, get head, get head, get pop, get push, range item, range item, " +
+              "range state, range state, range timer"
+          )
+        )
+      }))
+  )
 
-  it.live("reads and writes no more than it did, where its server is hosted", () =>
+  itVirtual("reads and writes no more than it did, where its server is hosted", () =>
     inMemory(Effect.gen(function*() {
       const { context, costs, costsUntilRest } = yield* counted("Hosted", ["hosted"])
       const host = Hosted.hostLayer(hostedBehaviour).pipe(

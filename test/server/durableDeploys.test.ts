@@ -6,8 +6,9 @@ import { packValue } from "../../src/internal/data/codec.ts"
 import { keysOf } from "../../src/internal/jobs/definition/model.ts"
 import { ChainKeys, typeOf } from "../../src/internal/server/durable/chain.ts"
 import * as Ranges from "../../src/internal/tuple/ranges.ts"
-import { pass, settle } from "../suites/jobs/support.ts"
+import { pass } from "../suites/jobs/support.ts"
 import { keptLogs, overwrite, rowsUnder } from "../suites/server/support.ts"
+import { idle } from "../support/idle.ts"
 
 const messages = { Do: DgenServer.call({ payload: { does: Schema.Array(Schema.String) } }) }
 const state = Schema.Int
@@ -90,7 +91,7 @@ describe("durable actions of another version of the program", () => {
       const old: Array<string> = []
       yield* Effect.scoped(Effect.gen(function*() {
         yield* deploy(Old, old)
-        yield* settle
+        yield* idle
         yield* pass("5 minutes")
         assert.deepStrictEqual(old, ["Send 0"])
         assert.strictEqual((yield* counts).pending, 2)
@@ -103,7 +104,7 @@ describe("durable actions of another version of the program", () => {
       }))
       const done: Array<string> = []
       yield* deploy(New, done)
-      yield* settle
+      yield* idle
       assert.deepStrictEqual(done, ["Ship 1", "Send 2"])
     })
   )
@@ -114,7 +115,7 @@ describe("durable actions of another version of the program", () => {
       const old: Array<string> = []
       yield* Effect.scoped(Effect.gen(function*() {
         yield* deploy(Old, old)
-        yield* settle
+        yield* idle
         yield* pass("9 minutes")
         assert.deepStrictEqual(old, [])
         yield* pass("4 minutes")
@@ -128,7 +129,7 @@ describe("durable actions of another version of the program", () => {
       assert.isTrue(yield* Tenant.transact(Old.durable.requeueDead(dead!.id)))
       const done: Array<string> = []
       yield* deploy(New, done)
-      yield* settle
+      yield* idle
       assert.deepStrictEqual(done, ["Ship 0"])
     })
   )
@@ -153,7 +154,7 @@ describe("durable actions of another version of the program", () => {
       const other: Array<string> = []
       yield* Effect.scoped(Effect.gen(function*() {
         yield* deploy(Other, other)
-        yield* settle
+        yield* idle
         yield* pass("5 minutes")
       }))
       assert.strictEqual((yield* counts).pending, 1)
@@ -191,7 +192,7 @@ describe("bytes of durable actions that nobody here wrote", () => {
         yield* spoil(0, value)
         const done: Array<string> = []
         yield* deploy(Old, done)
-        yield* settle
+        yield* idle
         assert.deepStrictEqual(done, ["Send 0"])
         const { actions } = yield* Tenant.transact(Old.durable.list({ state: "pending" }))
         assert.strictEqual(actions.length, 2)
@@ -210,7 +211,7 @@ describe("bytes of durable actions that nobody here wrote", () => {
       yield* spoil(0, packValue([1, "spoilt", "Send", Uint8Array.of(0xc1), null]))
       const done: Array<string> = []
       yield* deploy(Old, done)
-      yield* settle
+      yield* idle
       yield* pass("15 minutes")
       assert.deepStrictEqual(done, ["Send 0", "Send 2"])
       assert.strictEqual((yield* counts).dead, 1)
@@ -228,7 +229,7 @@ describe("bytes of durable actions that nobody here wrote", () => {
       yield* overwrite([{ op: "clearRange", begin: jobs.prefix, end: Ranges.endOf(jobs.prefix) }])
       const done: Array<string> = []
       yield* deploy(New, done)
-      yield* settle
+      yield* idle
       yield* pass("2 minutes")
       assert.deepStrictEqual(done, ["Send 1"])
     })
@@ -245,7 +246,7 @@ describe("bytes of durable actions that nobody here wrote", () => {
       yield* ask(Old, "Send")
       const done: Array<string> = []
       yield* deploy(Old, done)
-      yield* settle
+      yield* idle
       yield* pass("2 minutes")
       assert.deepStrictEqual(done.toSorted(), ["Send 0", "Send 0", "Send 1"])
       assert.strictEqual((yield* counts).pending, 0)
@@ -257,7 +258,7 @@ describe("bytes of durable actions that nobody here wrote", () => {
       const done: Array<string> = []
       const post = yield* deploy(Old, done)
       yield* (post.call("Do", { does: ["Send", "Send"] }) as Effect.Effect<unknown, any>)
-      yield* settle
+      yield* idle
       const keys = yield* chain
       const left = (yield* rowsUnder(keys.prefix)).map(({ key }) => Tuple.unpack(key, keys.prefix.length)[0])
       assert.deepStrictEqual(left, ["rows", "tag"])

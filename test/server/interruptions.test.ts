@@ -73,11 +73,11 @@ describe("wherever it is interrupted", () => {
           const server = yield* make
           let sent = 0
           const cast = Effect.suspend(() => server.cast("Tell", ++sent))
-          const call = Effect.suspend(() => server.call("Ask", ++sent, { timeout: "20 seconds" }))
+          const call = Effect.suspend(() => server.call("Ask", ++sent, { timeout: "1 hour" }))
           yield* interruptedEverywhere(what === "cast" ? cast : call, (operations) =>
             Effect.gen(function*() {
               assert.deepStrictEqual([calls.size, holds.size], [0, 0], `after ${operations}`)
-              yield* Effect.timeout(cast, "20 seconds")
+              yield* cast
               assert.include(yield* call, sent - 1)
             }))
           const ids = yield* call

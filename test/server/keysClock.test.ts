@@ -2,13 +2,9 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Logger, Schema } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
-import { TestClock } from "effect/testing"
 import { keyRows, kinds, tuid } from "../suites/keys/support.ts"
 import { keysOf, tapped, until } from "../suites/server/support.ts"
-
-const settle = Effect.repeat(Effect.yieldNow, { times: 200 })
-const pass = (duration: Parameters<typeof TestClock.adjust>[0]) =>
-  Effect.andThen(Effect.andThen(settle, TestClock.adjust(duration)), settle)
+import { pass } from "../support/virtualTime.ts"
 
 const inMemory = <A, E>(effect: Effect.Effect<A, E, any>): Effect.Effect<A, E> =>
   effect.pipe(

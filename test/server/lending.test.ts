@@ -1,7 +1,8 @@
 /** Handlers have the services of where their layer was built, and know all the same what they run for. */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Logger, References, Schedule, Schema } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+import { itVirtual } from "../support/virtualTime.ts"
 
 class Lent extends DgenServer.Service<Lent>()("Lent", {
   state: Schema.Int,
@@ -52,24 +53,30 @@ const inMemory = Effect.provide([Layer.provide(Tenant.layer(["lending"]), Memory
 
 describe("a handler of a layer", () => {
   for (const tag of ["Action", "Durable", "Locked", "Dead"] as const) {
-    it.live(`names its server in its lines, beside what is said where it was built: ${tag}`, () =>
-      Effect.gen(function*() {
-        const seen = yield* inHandler("one", tag, References.CurrentLogAnnotations)
-        assert.deepInclude(seen, { region: "north", server: "Lent" })
-        assert.include(String(seen.tuid), "one")
-      }).pipe(inMemory))
+    itVirtual(
+      `names its server in its lines, beside what is said where it was built: ${tag}`,
+      () =>
+        Effect.gen(function*() {
+          const seen = yield* inHandler("one", tag, References.CurrentLogAnnotations)
+          assert.deepInclude(seen, { region: "north", server: "Lent" })
+          assert.include(String(seen.tuid), "one")
+        }).pipe(inMemory)
+    )
   }
 
-  it.live("that was built in another server's action names its own server", () =>
+  itVirtual("that was built in another server's action names its own server", () =>
     Effect.gen(function*() {
       const seen = yield* inHandler("outer", "Action", inHandler("inner", "Action", References.CurrentLogAnnotations))
       assert.include(String(seen.tuid), "inner")
     }).pipe(inMemory))
 
-  it.live("that was built in another server's action is refused the queue that waits for it", () =>
-    Effect.gen(function*() {
-      const ask = Effect.flatMap(Lent.client({ tuid: ["inner"] }), (client) => client.call("Ask"))
-      const error = yield* inHandler("outer", "Action", inHandler("inner", "Locked", Effect.flip(ask)))
-      assert.strictEqual(error._tag, "WouldDeadlock")
-    }).pipe(inMemory))
+  itVirtual(
+    "that was built in another server's action is refused the queue that waits for it",
+    () =>
+      Effect.gen(function*() {
+        const ask = Effect.flatMap(Lent.client({ tuid: ["inner"] }), (client) => client.call("Ask"))
+        const error = yield* inHandler("outer", "Action", inHandler("inner", "Locked", Effect.flip(ask)))
+        assert.strictEqual(error._tag, "WouldDeadlock")
+      }).pipe(inMemory)
+  )
 })

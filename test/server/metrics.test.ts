@@ -5,6 +5,7 @@ import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { grains, startMill } from "../suites/server/mill.ts"
 import { conflict, inside, keysOf, type Needs, tapped, touches, until } from "../suites/server/support.ts"
+import { idle } from "../support/idle.ts"
 
 const counted = (title: string, test: Effect.Effect<void, unknown, Needs>) =>
   it.effect(title, () =>
@@ -64,14 +65,13 @@ describe("metrics count", () => {
     Effect.gen(function*() {
       yield* startMill()
       const before = yield* count("effect_dgen_watch_fallbacks")
-      const settle = Effect.repeat(Effect.yieldNow, { times: 200 })
-      yield* settle
+      yield* idle
       // no watch of this store is lost: looking again has time
       yield* TestClock.adjust("14 minutes")
-      yield* settle
+      yield* idle
       assert.strictEqual(yield* count("effect_dgen_watch_fallbacks"), before)
       yield* TestClock.adjust("16 minutes")
-      yield* settle
+      yield* idle
       assert.strictEqual((yield* count("effect_dgen_watch_fallbacks")) - before, 1)
     })
   )
@@ -104,7 +104,7 @@ describe("gauges", () => {
       )
       yield* Effect.gen(function*() {
         yield* until(till.state, (sum) => sum === 3)
-        yield* Effect.repeat(Effect.yieldNow, { times: 200 })
+        yield* idle
         assert.deepStrictEqual(yield* gauge, [0])
       }).pipe(Effect.provide(Till.hostLayer(behaviour)))
     })

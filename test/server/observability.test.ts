@@ -1,5 +1,5 @@
 /** What a server shows of itself: spans that belong together across the queue, and metrics. */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, describe } from "@effect/vitest"
 import {
   Console,
   Deferred,
@@ -15,6 +15,8 @@ import {
   Tracer
 } from "effect"
 import { DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { until, untilTrue } from "../support/until.ts"
+import { itVirtual } from "../support/virtualTime.ts"
 
 class Watched extends DgenServer.Service<Watched>()("Watched", {
   state: Schema.Int,
@@ -77,7 +79,7 @@ const parentOf = (span: Tracer.Span | undefined): string | undefined =>
   span?.parent._tag === "Some" ? span.parent.value.spanId : undefined
 
 describe("spans", () => {
-  it.live("of a job's run has what its handler does under it", () =>
+  itVirtual("of a job's run has what its handler does under it", () =>
     traced((spans) =>
       Effect.gen(function*() {
         const Work = Jobs.make("work", { data: Schema.Int })
@@ -93,56 +95,64 @@ describe("spans", () => {
       })
     ).pipe(Effect.scoped, inMemory))
 
-  it.live("of each run of a job is linked to the one that the job was added in, in whatever process it runs", () =>
-    traced((spans) =>
-      Effect.gen(function*() {
-        const Work = Jobs.make("linked", { data: Schema.Int, retry: Schedule.spaced("1 milli") })
-        yield* Effect.withSpan(Tenant.transact(Work.add("one", 1)), "adding")
-        yield* Tenant.transact(Work.add("alone", 1, { scheduledAt: 1 }))
-        const { path } = yield* Tenant.Tenant
-        const worker = Work.workerLayer((job) => job.attempt < 3 && job.id === "one" ? Effect.fail("no") : Effect.void)
-        yield* Effect.withSpan(Layer.build(Layer.provide(worker, Layer.fresh(Tenant.layer(path)))), "building")
-        for (const id of ["one", "alone"]) yield* Jobs.wait(yield* Work.subscribe(id), { state: "finished" })
-        const runs = (id: string) =>
-          spans.filter(({ attributes, name }) => name === "Jobs/run" && attributes.get("id") === JSON.stringify(id))
-        const adding = spans.find(({ name }) => name === "adding")!
-        assert.deepStrictEqual(runs("one").map(({ attributes }) => attributes.get("attempt")), [1, 2, 3])
-        for (const run of runs("one")) {
-          assert.deepStrictEqual(run.links.map(({ span }) => [span.traceId, span.spanId]), [[
-            adding.traceId,
-            adding.spanId
-          ]])
-          assert.isUndefined(parentOf(run))
-          assert.notStrictEqual(run.traceId, adding.traceId)
-        }
-        assert.deepStrictEqual(runs("alone").map(({ links }) => links), [[]])
-      })
-    ).pipe(Effect.scoped, Effect.provide(Tenant.layer(["observed"]).pipe(Layer.provideMerge(MemoryBackend.layer)))))
-
-  for (const consumeK of [1, 5]) {
-    it.live(`of a call, its callback and its actions belong together with consumeK ${consumeK}`, () =>
+  itVirtual(
+    "of each run of a job is linked to the one that the job was added in, in whatever process it runs",
+    () =>
       traced((spans) =>
         Effect.gen(function*() {
-          const { acted, server } = yield* setup({ consumeK })
-          yield* Effect.withSpan(server.call("Add", 2), "program")
-          yield* acted
-          const named = (name: string) => spans.find((span) => span.name === name)
-          const call = named("DgenServer.call")
-          assert.strictEqual(parentOf(call), named("program")?.spanId)
-          assert.strictEqual(call?.attributes.get("tag"), "Add")
-          const callback = spans.find((span) =>
-            span.name === "DgenServer.callback" && span.attributes.get("tag") === "Add"
+          const Work = Jobs.make("linked", { data: Schema.Int, retry: Schedule.spaced("1 milli") })
+          yield* Effect.withSpan(Tenant.transact(Work.add("one", 1)), "adding")
+          yield* Tenant.transact(Work.add("alone", 1, { scheduledAt: 1 }))
+          const { path } = yield* Tenant.Tenant
+          const worker = Work.workerLayer((job) =>
+            job.attempt < 3 && job.id === "one" ? Effect.fail("no") : Effect.void
           )
-          assert.strictEqual(parentOf(callback), call?.spanId)
-          assert.strictEqual(callback?.traceId, call?.traceId)
-          assert.strictEqual(parentOf(named("inside")), callback?.spanId)
-          assert.isDefined(named("DgenServer.actions"))
-          if (consumeK > 1) assert.isDefined(named("DgenServer.consume"))
-        }).pipe(Effect.scoped, inMemory)
-      ))
+          yield* Effect.withSpan(Layer.build(Layer.provide(worker, Layer.fresh(Tenant.layer(path)))), "building")
+          for (const id of ["one", "alone"]) yield* Jobs.wait(yield* Work.subscribe(id), { state: "finished" })
+          const runs = (id: string) =>
+            spans.filter(({ attributes, name }) => name === "Jobs/run" && attributes.get("id") === JSON.stringify(id))
+          const adding = spans.find(({ name }) => name === "adding")!
+          assert.deepStrictEqual(runs("one").map(({ attributes }) => attributes.get("attempt")), [1, 2, 3])
+          for (const run of runs("one")) {
+            assert.deepStrictEqual(run.links.map(({ span }) => [span.traceId, span.spanId]), [[
+              adding.traceId,
+              adding.spanId
+            ]])
+            assert.isUndefined(parentOf(run))
+            assert.notStrictEqual(run.traceId, adding.traceId)
+          }
+          assert.deepStrictEqual(runs("alone").map(({ links }) => links), [[]])
+        })
+      ).pipe(Effect.scoped, Effect.provide(Tenant.layer(["observed"]).pipe(Layer.provideMerge(MemoryBackend.layer))))
+  )
+
+  for (const consumeK of [1, 5]) {
+    itVirtual(
+      `of a call, its callback and its actions belong together with consumeK ${consumeK}`,
+      () =>
+        traced((spans) =>
+          Effect.gen(function*() {
+            const { acted, server } = yield* setup({ consumeK })
+            yield* Effect.withSpan(server.call("Add", 2), "program")
+            yield* acted
+            const named = (name: string) => spans.find((span) => span.name === name)
+            const call = named("DgenServer.call")
+            assert.strictEqual(parentOf(call), named("program")?.spanId)
+            assert.strictEqual(call?.attributes.get("tag"), "Add")
+            const callback = spans.find((span) =>
+              span.name === "DgenServer.callback" && span.attributes.get("tag") === "Add"
+            )
+            assert.strictEqual(parentOf(callback), call?.spanId)
+            assert.strictEqual(callback?.traceId, call?.traceId)
+            assert.strictEqual(parentOf(named("inside")), callback?.spanId)
+            assert.isDefined(named("DgenServer.actions"))
+            if (consumeK > 1) assert.isDefined(named("DgenServer.consume"))
+          }).pipe(Effect.scoped, inMemory)
+        )
+    )
   }
 
-  it.live("of a locked section say which server and message", () =>
+  itVirtual("of a locked section say which server and message", () =>
     traced((spans) =>
       Effect.gen(function*() {
         const { server } = yield* setup({})
@@ -155,62 +165,65 @@ describe("spans", () => {
 
 describe("spans of what follows a message", () => {
   for (const consumeK of [1, 5]) {
-    it.live(`lie under the run of its handler, not under the start of the server (consumeK ${consumeK})`, () =>
-      traced((spans) =>
-        Effect.gen(function*() {
-          const inside = (what: string) => Effect.withSpan(Effect.void, `inside ${what}`)
-          const acted = yield* Deferred.make<void>()
-          const died = yield* Deferred.make<void>()
-          const server = yield* Watched.start(watched, {
-            tuid: ["Watched", 7],
-            restart: Schedule.forever,
-            consumeK,
-            deadLetterThreshold: 1
-          }).pipe(
-            Effect.provide([
-              Watched.actionsLayer({
-                Done: () =>
-                  Effect.andThen(inside("action"), Effect.sync(() => void Deferred.doneUnsafe(acted, Exit.void)))
-              }),
-              Watched.lockedLayer({
-                Slow: (_, state) => Effect.as(inside("locked"), DgenServer.reply(undefined, state))
-              }),
-              Watched.deadLetterLayer(() =>
-                Effect.andThen(inside("dead letter"), Effect.sync(() => void Deferred.doneUnsafe(died, Exit.void)))
-              )
-            ]),
-            Effect.withSpan("start")
-          )
-          yield* Effect.withSpan(server.call("Add", 2), "adding")
-          yield* Deferred.await(acted)
-          yield* Effect.withSpan(server.call("Slow"), "locking")
-          yield* Effect.exit(Effect.withSpan(server.call("Poison"), "poisoning"))
-          yield* Deferred.await(died)
-          const byId = new Map(spans.map((span) => [span.spanId, span]))
-          /** The names from a span up to its root. */
-          const line = (name: string) => {
-            const names: Array<string> = []
-            for (
-              let span = spans.find((one) => one.name === name);
-              span !== undefined;
-              span = byId.get(parentOf(span) ?? "")
-            ) names.push(span.name)
-            return names
-          }
-          const above = ["DgenServer.callback", "DgenServer.call"]
-          assert.deepStrictEqual(line("inside action"), ["inside action", "DgenServer.actions", ...above, "adding"])
-          assert.deepStrictEqual(line("inside locked"), ["inside locked", "DgenServer.locked", ...above, "locking"])
-          assert.deepStrictEqual(line("inside dead letter").at(-1), "poisoning")
-          for (const { attributes, name } of spans) {
-            if (name.startsWith("DgenServer.")) assert.strictEqual(attributes.get("tuid"), "[\"Watched\",7]", name)
-          }
-        }).pipe(Effect.scoped, inMemory, Effect.provideService(Metric.MetricRegistry, new Map()))
-      ))
+    itVirtual(
+      `lie under the run of its handler, not under the start of the server (consumeK ${consumeK})`,
+      () =>
+        traced((spans) =>
+          Effect.gen(function*() {
+            const inside = (what: string) => Effect.withSpan(Effect.void, `inside ${what}`)
+            const acted = yield* Deferred.make<void>()
+            const died = yield* Deferred.make<void>()
+            const server = yield* Watched.start(watched, {
+              tuid: ["Watched", 7],
+              restart: Schedule.forever,
+              consumeK,
+              deadLetterThreshold: 1
+            }).pipe(
+              Effect.provide([
+                Watched.actionsLayer({
+                  Done: () =>
+                    Effect.andThen(inside("action"), Effect.sync(() => void Deferred.doneUnsafe(acted, Exit.void)))
+                }),
+                Watched.lockedLayer({
+                  Slow: (_, state) => Effect.as(inside("locked"), DgenServer.reply(undefined, state))
+                }),
+                Watched.deadLetterLayer(() =>
+                  Effect.andThen(inside("dead letter"), Effect.sync(() => void Deferred.doneUnsafe(died, Exit.void)))
+                )
+              ]),
+              Effect.withSpan("start")
+            )
+            yield* Effect.withSpan(server.call("Add", 2), "adding")
+            yield* Deferred.await(acted)
+            yield* Effect.withSpan(server.call("Slow"), "locking")
+            yield* Effect.exit(Effect.withSpan(server.call("Poison"), "poisoning"))
+            yield* Deferred.await(died)
+            const byId = new Map(spans.map((span) => [span.spanId, span]))
+            /** The names from a span up to its root. */
+            const line = (name: string) => {
+              const names: Array<string> = []
+              for (
+                let span = spans.find((one) => one.name === name);
+                span !== undefined;
+                span = byId.get(parentOf(span) ?? "")
+              ) names.push(span.name)
+              return names
+            }
+            const above = ["DgenServer.callback", "DgenServer.call"]
+            assert.deepStrictEqual(line("inside action"), ["inside action", "DgenServer.actions", ...above, "adding"])
+            assert.deepStrictEqual(line("inside locked"), ["inside locked", "DgenServer.locked", ...above, "locking"])
+            assert.deepStrictEqual(line("inside dead letter").at(-1), "poisoning")
+            for (const { attributes, name } of spans) {
+              if (name.startsWith("DgenServer.")) assert.strictEqual(attributes.get("tuid"), "[\"Watched\",7]", name)
+            }
+          }).pipe(Effect.scoped, inMemory, Effect.provideService(Metric.MetricRegistry, new Map()))
+        )
+    )
   }
 })
 
 describe("which server", () => {
-  it.live("handlers of actions are told the tuid, and the id of the message", () =>
+  itVirtual("handlers of actions are told the tuid, and the id of the message", () =>
     Effect.gen(function*() {
       const told: Array<DgenServer.ActionContext> = []
       const ids: Array<string> = []
@@ -235,13 +248,13 @@ describe("which server", () => {
       )
       yield* server.call("Add", 1)
       yield* server.call("Add", 2)
-      yield* Effect.repeat(Effect.yieldNow, { until: () => told.length === 4 })
+      yield* untilTrue(() => told.length === 4)
       assert.deepStrictEqual(told.map(({ id }) => id), [ids[0], ids[0], ids[1], ids[1]])
       assert.notStrictEqual(ids[0], ids[1])
       assert.deepStrictEqual(told[0]!.tuid, ["Watched", 7])
     }).pipe(Effect.scoped, inMemory))
 
-  it.live("errors and the lines of handlers and actions say", () =>
+  itVirtual("errors and the lines of handlers and actions say", () =>
     Effect.gen(function*() {
       const lines: Array<Record<string, unknown>> = []
       const logger = Logger.make(({ fiber }) => void lines.push(fiber.getRef(References.CurrentLogAnnotations)))
@@ -282,47 +295,50 @@ const pile = Pile.behaviour({
 })
 
 describe("gauges", () => {
-  it.live("are of all servers of a name together, and forget what is idle and what has ended", () =>
-    Effect.gen(function*() {
-      const value = (id: string) =>
-        Effect.map(metric(id, { server: "Pile" }), (state): number | undefined => state?.value)
-      const length = value("effect_dgen_queue_length")
-      const start = Effect.fnUntraced(function*(tuid: number, messages: number) {
-        const go = yield* Deferred.make<void>()
-        const acting = yield* Deferred.make<void>()
-        const client = yield* Pile.client({ tuid: ["Pile", tuid] })
-        yield* client.castAll(Array.from({ length: messages }, () => ["Put"] as const))
-        const server = yield* Pile.start(pile, { tuid: ["Pile", tuid] }).pipe(
-          Effect.provide(Pile.actionsLayer({
-            Wait: () => Effect.andThen(Deferred.succeed(acting, undefined), Deferred.await(go))
-          }))
-        )
-        yield* Deferred.await(acting)
-        return { server, go: Deferred.succeed(go, undefined) }
-      })
-      const three = yield* start(1, 3)
-      const five = yield* start(2, 5)
-      // each has seen its queue before it took the first message
-      assert.strictEqual(yield* length, 8)
-      assert.isAtLeast((yield* value("effect_dgen_oldest_message_age_millis"))!, 0)
-      yield* three.go
-      yield* Effect.repeat(length, { until: (sum) => sum === 5 })
-      const stopping = yield* Effect.forkChild(five.server.stop(), { startImmediately: true })
-      assert.strictEqual(yield* length, 0)
-      assert.strictEqual(yield* value("effect_dgen_oldest_message_age_millis"), 0)
-      yield* five.go
-      yield* Fiber.join(stopping)
-      assert.strictEqual(yield* length, 0)
-    }).pipe(
-      Effect.scoped,
-      inMemory,
-      Effect.provide(Logger.layer([])),
-      Effect.provideService(Metric.MetricRegistry, new Map())
-    ))
+  itVirtual(
+    "are of all servers of a name together, and forget what is idle and what has ended",
+    () =>
+      Effect.gen(function*() {
+        const value = (id: string) =>
+          Effect.map(metric(id, { server: "Pile" }), (state): number | undefined => state?.value)
+        const length = value("effect_dgen_queue_length")
+        const start = Effect.fnUntraced(function*(tuid: number, messages: number) {
+          const go = yield* Deferred.make<void>()
+          const acting = yield* Deferred.make<void>()
+          const client = yield* Pile.client({ tuid: ["Pile", tuid] })
+          yield* client.castAll(Array.from({ length: messages }, () => ["Put"] as const))
+          const server = yield* Pile.start(pile, { tuid: ["Pile", tuid] }).pipe(
+            Effect.provide(Pile.actionsLayer({
+              Wait: () => Effect.andThen(Deferred.succeed(acting, undefined), Deferred.await(go))
+            }))
+          )
+          yield* Deferred.await(acting)
+          return { server, go: Deferred.succeed(go, undefined) }
+        })
+        const three = yield* start(1, 3)
+        const five = yield* start(2, 5)
+        // each has seen its queue before it took the first message
+        assert.strictEqual(yield* length, 8)
+        assert.isAtLeast((yield* value("effect_dgen_oldest_message_age_millis"))!, 0)
+        yield* three.go
+        yield* until(length, (sum) => sum === 5)
+        const stopping = yield* Effect.forkChild(five.server.stop(), { startImmediately: true })
+        assert.strictEqual(yield* length, 0)
+        assert.strictEqual(yield* value("effect_dgen_oldest_message_age_millis"), 0)
+        yield* five.go
+        yield* Fiber.join(stopping)
+        assert.strictEqual(yield* length, 0)
+      }).pipe(
+        Effect.scoped,
+        inMemory,
+        Effect.provide(Logger.layer([])),
+        Effect.provideService(Metric.MetricRegistry, new Map())
+      )
+  )
 })
 
 describe("metrics", () => {
-  it.live("count messages by outcome, dead letters, batches and callbacks", () =>
+  itVirtual("count messages by outcome, dead letters, batches and callbacks", () =>
     Effect.gen(function*() {
       const { buried, server } = yield* setup({ consumeK: 5, deadLetterThreshold: 2 })
       const count = (outcome: string) =>
@@ -356,7 +372,7 @@ describe("metrics", () => {
 
 describe("the lines of a job's handler", () => {
   for (const kind of ["workerLayer", "batchWorkerLayer"] as const) {
-    it.live(`name their job beside what the program says of all its lines: ${kind}`, () =>
+    itVirtual(`name their job beside what the program says of all its lines: ${kind}`, () =>
       Effect.gen(function*() {
         const Mails = Jobs.make("mails", { data: Schema.Int })
         const seen = yield* Deferred.make<unknown>()
@@ -368,7 +384,7 @@ describe("the lines of a job's handler", () => {
       }).pipe(Effect.scoped, Effect.provide(Layer.provide(Tenant.layer(["lines"]), MemoryBackend.layer))))
   }
 
-  it.live("do not fail it where Effect's own logger throws", () =>
+  itVirtual("do not fail it where Effect's own logger throws", () =>
     Effect.gen(function*() {
       const Mails = Jobs.make("mails", { data: Schema.Int })
       const logged = yield* Deferred.make<void>()

@@ -5,9 +5,10 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Fiber, Layer, Logger, Schema, Scope } from "effect"
 import { type Backend, DgenServer, DurableQueue, MemoryBackend, Tenant, Tuple } from "effect-dgen"
-import { TestClock } from "effect/testing"
 import { packValue } from "../../src/internal/data/codec.ts"
 import { elsewhere, fast, inside, keptLogs, keysOf, overwrite } from "../suites/server/support.ts"
+import { idle } from "../support/idle.ts"
+import { pass } from "../support/virtualTime.ts"
 
 const timed = (title: string, test: Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>) =>
   it.effect(title, () =>
@@ -16,11 +17,6 @@ const timed = (title: string, test: Effect.Effect<void, unknown, Tenant.Tenant |
       Effect.provide(Tenant.layer(["versions"]).pipe(Layer.provideMerge(MemoryBackend.layer))),
       Effect.provide(Logger.layer([]))
     ))
-
-const settle = Effect.repeat(Effect.yieldNow, { times: 200 })
-
-const pass = (duration: Parameters<typeof TestClock.adjust>[0]) =>
-  Effect.andThen(Effect.andThen(settle, TestClock.adjust(duration)), settle)
 
 const state = Schema.Array(Schema.String)
 
@@ -148,7 +144,7 @@ describe("a consumer that meets", () => {
           yield* inside(yield* elsewhere)(
             Effect.provideService(New.start(next, { tuid, ...fast, deadLetterThreshold: 1 }), Scope.Scope, scope)
           )
-          yield* settle
+          yield* idle
           yield* Scope.close(scope, Exit.void)
         }
         yield* pass("31 seconds")

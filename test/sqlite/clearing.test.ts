@@ -11,6 +11,7 @@ import { SqliteFile } from "../../src/internal/sqlite/file.ts"
 import { changesOf } from "../../src/internal/stores/changes.ts"
 import { bytes, commit, put, range, within, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { untilTrue } from "../support/until.ts"
 import { nameOf, withBackend } from "./support.ts"
 
 const folder = temporaryFolder()
@@ -110,7 +111,7 @@ describe("cleared ranges of a file", () => {
         Effect.gen(function*() {
           const rows = within(backend, (driver) => range(driver, "k", "l"))
           assert.deepStrictEqual(yield* rows, [[nameOf(3), "new"]])
-          yield* Effect.repeat(Effect.sleep(10), { until: () => count() === 1 })
+          yield* untilTrue(() => count() === 1)
           yield* write(backend, put(nameOf(4), "newer"))
           assert.deepStrictEqual(yield* rows, [[nameOf(3), "new"], [nameOf(4), "newer"]])
         }))

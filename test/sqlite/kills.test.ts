@@ -1,12 +1,13 @@
 // @module-tag slow
 /** Servers in processes that are killed with SIGKILL, again and again, also under the lock: nothing is lost or doubled. */
 import { assert, describe, it } from "@effect/vitest"
-import { Effect, Layer, Logger, Schedule } from "effect"
+import { Effect, Layer, Logger } from "effect"
 import { SqliteBackend, Tenant, Transaction } from "effect-dgen"
 import { type ChildProcess, fork } from "node:child_process"
 import * as path from "node:path"
 import { check, Journal, makeTold, send } from "../soak/journal.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { untilTrue } from "../support/until.ts"
 import type { Section } from "./journalChild.ts"
 
 const KILLS = 16
@@ -74,19 +75,15 @@ describe("SqliteBackend with processes that are killed", () => {
         for (; killed < KILLS && sending.pollUnsafe() === undefined; killed++) {
           const inside = () => sections.find((section) => section.end === undefined)
           const before = told.acknowledged.size
-          yield* Effect.repeat(Effect.sleep(5), {
-            until: () =>
-              sending.pollUnsafe() !== undefined ||
-              (killed % 2 === 0 ? inside() !== undefined : told.acknowledged.size > before + 3)
-          })
+          yield* untilTrue(() =>
+            sending.pollUnsafe() !== undefined ||
+            (killed % 2 === 0 ? inside() !== undefined : told.acknowledged.size > before + 3)
+          )
           const slot = killed % 2
           yield* kill(slot)
           start(slot)
         }
-        yield* Effect.repeat(Effect.void, {
-          until: () => sending.pollUnsafe() !== undefined,
-          schedule: Schedule.spaced(20)
-        })
+        yield* untilTrue(() => sending.pollUnsafe() !== undefined)
         const journal = yield* Journal.client()
         const isDone = Effect.zipWith(journal.queueLength, journal.locked, (length, locked) => length === 0 && !locked)
         for (let quiet = 0; quiet < 5;) {

@@ -8,6 +8,7 @@ import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import { bytes, put, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { untilTrue } from "../support/until.ts"
 import { withBackend } from "./support.ts"
 
 type Service = Backend.Backend["Service"]
@@ -51,8 +52,6 @@ const grown = (filename: string, backend: Service) =>
     held.close()
   })
 
-const until = (condition: () => boolean) => Effect.repeat(Effect.sleep(20), { until: condition })
-
 describe("SqliteBackend's log, once a snapshot is held no more", () => {
   it.live("is cut by the next commits", () =>
     Effect.gen(function*() {
@@ -70,7 +69,7 @@ describe("SqliteBackend's log, once a snapshot is held no more", () => {
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
           yield* grown(filename, backend)
-          yield* until(() => logBytes(filename) <= SHORT_BYTES)
+          yield* untilTrue(() => logBytes(filename) <= SHORT_BYTES)
         }))
     }))
 
@@ -82,7 +81,7 @@ describe("SqliteBackend's log, once a snapshot is held no more", () => {
           yield* grown(filename, backend)
           const copy = path.join(folder, "crashed.db")
           for (const suffix of ["", "-wal", "-version"]) fs.copyFileSync(filename + suffix, copy + suffix)
-          yield* withBackend(copy, () => until(() => logBytes(copy) <= SHORT_BYTES))
+          yield* withBackend(copy, () => untilTrue(() => logBytes(copy) <= SHORT_BYTES))
         }))
     }))
 

@@ -10,6 +10,7 @@ import { vi } from "vitest"
 import { Checkpointer } from "../../src/internal/sqlite/checkpointer.ts"
 import { commit, get, outcome, put, within, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { until, untilTrue } from "../support/until.ts"
 import { inFile, unsynced, withBackend, writeKeys } from "./support.ts"
 
 type Service = Backend.Backend["Service"]
@@ -93,7 +94,7 @@ describe.skipIf(process.platform !== "linux")("SqliteBackend's syncs", () => {
               const first = yield* Effect.forkChild(write(backend, put("a", "1")), { startImmediately: true })
               yield* syncs.reached(1)
               const second = yield* Effect.forkChild(write(backend, put("b", "1")), { startImmediately: true })
-              yield* Effect.repeat(Effect.sleep(1), { until: () => inFile(filename, "b") === "1" })
+              yield* untilTrue(() => inFile(filename, "b") === "1")
               assert.strictEqual(inFile(filename, "a"), "1")
               assert.strictEqual(yield* within(backend, (driver) => get(driver, "b")), "1")
               assert.deepStrictEqual([first.pollUnsafe(), second.pollUnsafe(), syncs.begun], [undefined, undefined, 1])
@@ -259,9 +260,6 @@ describe.skipIf(process.platform !== "linux")("a commit whose log is cut while i
     cutting(
       "cut and found",
       3,
-      (backend) =>
-        Effect.repeat(Effect.delay(outcome(within(backend, (driver) => get(driver, "cut"))), "10 millis"), {
-          until: (read) => read === "Corrupt"
-        })
+      (backend) => until(outcome(within(backend, (driver) => get(driver, "cut"))), (read) => read === "Corrupt")
     ))
 })

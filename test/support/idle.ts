@@ -2,7 +2,7 @@
  * An idle barrier. The process is idle when no task is queued on the event loop, no file operation is pending and no
  * operation of a tracked backend is in flight. From then on only a timer or another process can cause more work.
  */
-import { Context, Effect, type Fiber, Layer } from "effect"
+import { Context, Effect, type Fiber, Layer, Scope } from "effect"
 import { Backend, type BackendError } from "effect-dgen"
 import { immediate, isAnswered, takeStep } from "../../src/internal/stores/immediate.ts"
 
@@ -113,11 +113,18 @@ const trackBackend = (backend: Backend.Backend["Service"]): Backend.Backend["Ser
   }
 }
 
-/** The backend, with its operations counted by the idle barrier. Opening it counts as one. */
+/** The backend, with its operations counted by the idle barrier. Opening and closing it count too. */
 export const tracked = <R>(
   backend: Layer.Layer<Backend.Backend, BackendError.BackendError, R>
 ): Layer.Layer<Backend.Backend, BackendError.BackendError, R> =>
   Layer.effect(
     Backend.Backend,
-    Effect.map(whileInFlight(Layer.build(backend)), (context) => trackBackend(Context.get(context, Backend.Backend)))
+    Effect.gen(function*() {
+      const scope = yield* Effect.acquireRelease(
+        Scope.make(),
+        (scope, exit) => Effect.orDie(whileInFlight(Scope.close(scope, exit)))
+      )
+      const context = yield* whileInFlight(Scope.provide(Layer.build(backend), scope))
+      return trackBackend(Context.get(context, Backend.Backend))
+    })
   )

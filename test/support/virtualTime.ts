@@ -3,8 +3,9 @@
  * lease or a timeout. Both rely on the idle barrier: wrap a backend that does I/O in `tracked`. Neither sees sockets,
  * child processes or native timers; a test that waits for those runs on the live clock.
  */
-import { Clock, Context, Duration, Effect } from "effect"
-import type { TestClock } from "effect/testing"
+import { it } from "@effect/vitest"
+import { Clock, Context, Duration, Effect, type Scope } from "effect"
+import { TestClock } from "effect/testing"
 import { currentOperations, idle, isRetrying, observeIterations } from "./idle.ts"
 
 /** A test that has not ended after this much virtual time is hung. */
@@ -132,3 +133,11 @@ export const withManualTime = (startMillis: number) => <A, E, R>(test: Effect.Ef
     }
     return Effect.provideService(test, Clock.Clock, clock)
   })
+
+/** Advances a test's clock, with all work before and after the step done. Also works with Effect's `TestClock` on memory. */
+export const pass = (duration: Duration.Input): Effect.Effect<void> =>
+  idle.pipe(Effect.andThen(TestClock.adjust(duration)), Effect.andThen(idle))
+
+/** Like `it.live`, in virtual time. */
+export const itVirtual = <A, E>(title: string, test: () => Effect.Effect<A, E, Scope.Scope>): void =>
+  it.live(title, () => withVirtualTime(Effect.scoped(Effect.suspend(test))))

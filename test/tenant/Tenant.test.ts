@@ -7,6 +7,8 @@ import { libraryPrefix, processPrefix } from "../../src/internal/tenant/layout.t
 import { beatKey } from "../../src/internal/tenant/presence.ts"
 import { Pushes } from "../../src/internal/tenant/pushes.ts"
 import * as Tuple from "../../src/Tuple.ts"
+import { until } from "../support/until.ts"
+import { itVirtual } from "../support/virtualTime.ts"
 
 class Log extends DgenServer.Service<Log>()("Log", {
   state: Schema.Array(Schema.String),
@@ -42,7 +44,7 @@ const inTenant = (backend: Layer.Layer<Backend.Backend>) =>
   Effect.provide(Tenant.layer(["tenant"]).pipe(Layer.provideMerge(backend)))
 
 describe("pushes", () => {
-  it.live("that come together share transactions, in their order", () => {
+  itVirtual("that come together share transactions, in their order", () => {
     const commits = { count: 0 }
     return Effect.gen(function*() {
       const client = yield* Log.client()
@@ -56,7 +58,7 @@ describe("pushes", () => {
     }).pipe(Effect.scoped, inTenant(counted(commits)))
   })
 
-  it.live("that the store refuses fail alone", () =>
+  itVirtual("that the store refuses fail alone", () =>
     Effect.gen(function*() {
       const { backend, prefix } = yield* Tenant.Tenant
       const pushes = yield* Pushes.make({
@@ -82,7 +84,7 @@ describe("pushes", () => {
       driver.close()
     }).pipe(Effect.scoped, inTenant(counted({ count: 0 }))))
 
-  it.live("that wait fail when the layer's scope closes, and leave nothing", () =>
+  itVirtual("that wait fail when the layer's scope closes, and leave nothing", () =>
     Effect.gen(function*() {
       const { backend, prefix } = yield* Tenant.Tenant
       const scope = yield* Scope.fork(yield* Effect.scope)
@@ -174,7 +176,7 @@ describe("a tenant's layer", () => {
       assert.deepStrictEqual([...new Set(later)], [Buffer.from(instance).toString("hex")])
     }).pipe(Effect.scoped, inTenant(MemoryBackend.layer)))
 
-  it.live("keeps its own keys while it lives, and takes them with it", () =>
+  itVirtual("keeps its own keys while it lives, and takes them with it", () =>
     Effect.gen(function*() {
       const client = yield* Log.client()
       const inner = yield* Scope.fork(yield* Effect.scope)
@@ -182,7 +184,7 @@ describe("a tenant's layer", () => {
       const layer = yield* Layer.build(Layer.fresh(Tenant.layer(path))).pipe(Scope.provide(inner))
       const other = yield* Effect.provideContext(Log.client(), layer)
       const waiting = yield* Effect.forkChild(Effect.exit(other.call("Ask")))
-      yield* Effect.repeat(client.queueLength, { until: (length) => length === 1 })
+      yield* until(client.queueLength, (length) => length === 1)
       assert.lengthOf(yield* processRows, 1)
       yield* Scope.close(inner, Exit.void)
       assert.isTrue(Exit.isFailure(yield* Fiber.join(waiting)))
@@ -191,7 +193,7 @@ describe("a tenant's layer", () => {
 })
 
 describe("transact", () => {
-  it.live("refuses a path of no elements, and names what it wants", () =>
+  itVirtual("refuses a path of no elements, and names what it wants", () =>
     Effect.gen(function*() {
       for (const path of [[], [""], "text", [7], ["\ud800"]]) {
         const error = yield* Effect.flip(

@@ -2,10 +2,11 @@
  * Commits whose answer is lost, and which arrive after what was sent in their place: a store at the end of a connection
  * can do that. Nothing may be written twice, or over what came later.
  */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, describe } from "@effect/vitest"
 import { Context, Effect, Exit, Layer } from "effect"
 import { Backend, BackendError, MemoryBackend, Tenant, Transaction } from "effect-dgen"
 import { copy } from "../../src/internal/cli/copy.ts"
+import { itVirtual } from "../support/virtualTime.ts"
 
 type Service = Backend.Backend["Service"]
 
@@ -72,7 +73,7 @@ const onTenant = (backend: Service, path: string) =>
   Effect.provide(Layer.fresh(Tenant.layer([path])).pipe(Layer.provide(Layer.succeed(Backend.Backend, backend))))
 
 describe("a commit that arrives late", () => {
-  it.live("does not make a transaction forget that an earlier try of it was applied", () =>
+  itVirtual("does not make a transaction forget that an earlier try of it was applied", () =>
     Effect.gen(function*() {
       const late = yield* makeLate
       yield* Effect.gen(function*() {
@@ -93,7 +94,7 @@ describe("a commit that arrives late", () => {
       ["only read", Transaction.get(["balance"])]
     ] as const
   ) {
-    it.live(`is not applied when a later try of its transaction has ${what}`, () =>
+    itVirtual(`is not applied when a later try of its transaction has ${what}`, () =>
       Effect.gen(function*() {
         const late = yield* makeLate
         yield* Effect.gen(function*() {
@@ -115,7 +116,7 @@ describe("a commit that arrives late", () => {
       }).pipe(Effect.scoped))
   }
 
-  it.live("of a copy does not write over what the target did since", () =>
+  itVirtual("of a copy does not write over what the target did since", () =>
     Effect.gen(function*() {
       const from = { backend: (yield* makeLate).backend, path: ["from"], name: "from" }
       yield* onTenant(from.backend, "from")(Tenant.transact(Transaction.set(["row"], new Uint8Array([1]))))

@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Option, Schedule, Schema, Scope } from "effect"
 import { DgenServer, DurableQueue, Tenant } from "effect-dgen"
+import { idle } from "../../support/idle.ts"
 import { elsewhere, inside, testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
@@ -151,7 +152,7 @@ storeSuite((name, backend) => {
         yield* stall.cast("WorkCast")
         yield* Deferred.await(dead)
         yield* stall.cast("Say", "meanwhile")
-        for (let i = 0; i < 100; i++) yield* Effect.yieldNow
+        yield* idle
         assert.deepStrictEqual(attempts, [1])
         yield* Deferred.succeed(go, undefined)
         yield* until(stall.state, (state) => state?.length === 2)

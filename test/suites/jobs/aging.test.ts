@@ -2,6 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Effect } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
+import { until } from "../../support/until.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, Data, data, opened } from "./support.ts"
 
@@ -57,7 +58,7 @@ jobsSuite("aging", ({ live, timed }) => {
       yield* transact(Busy.add("low", data(0), { priority: 0 }))
       // each one that is done brings another one along
       yield* opened(Busy.workerLayer((job) => Effect.asVoid(transact(Effect.andThen(Busy.finish(job), next)))))
-      yield* Effect.repeat(transact(Busy.getState("low")), { until: (state) => state === "finished" })
+      yield* until(transact(Busy.getState("low")), (state) => state === "finished")
     })
   )
 

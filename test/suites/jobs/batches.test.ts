@@ -2,8 +2,10 @@
 import { assert } from "@effect/vitest"
 import { Deferred, Effect, Fiber, type Layer, Logger, Result, Schedule } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
+import { idle } from "../../support/idle.ts"
+import { until } from "../../support/until.ts"
 import { jobsSuite } from "./suite.ts"
-import { Data, data, opened, settle } from "./support.ts"
+import { Data, data, opened } from "./support.ts"
 
 const { transact } = Tenant
 
@@ -12,8 +14,7 @@ const addAll = <A>(type: Jobs.JobType<A>, count: number, data: (n: number) => A)
     Effect.forEach(Array.from({ length: count }, (_, i) => i), (i) => type.add(i, data(i), { scheduledAt: 1 + i }))
   )
 
-const until = <A>(type: Jobs.JobType<A>, is: (counts: Jobs.Counts) => boolean) =>
-  Effect.repeat(transact(type.counts), { until: is })
+const untilCounts = <A>(type: Jobs.JobType<A>, is: (counts: Jobs.Counts) => boolean) => until(transact(type.counts), is)
 
 jobsSuite("batches and stops", ({ live }) => {
   live(
@@ -34,7 +35,7 @@ jobsSuite("batches and stops", ({ live }) => {
           }),
         { maxJobs: 4, maxWait: "10 millis" }
       ))
-      yield* until(Many, ({ dead, finished }) => dead + finished === 7)
+      yield* untilCounts(Many, ({ dead, finished }) => dead + finished === 7)
       assert.deepStrictEqual(batches[0], ["0/1", "1/1", "2/1", "3/1"])
       assert.isTrue(batches.every((batch) => batch.length <= 4))
       assert.deepStrictEqual(
@@ -59,7 +60,7 @@ jobsSuite("batches and stops", ({ live }) => {
       yield* opened(Spoken.batchWorkerLayer(() => Effect.log("at work"), { maxJobs: 2, maxWait: 1 })).pipe(
         Effect.provide(Logger.layer([logger]))
       )
-      yield* until(Spoken, ({ finished }) => finished === 3)
+      yield* untilCounts(Spoken, ({ finished }) => finished === 3)
       const jobs = lines.filter((line) => line.includes("at work")).map((line) =>
         / job="?([^"]*)"? /.exec(`${line} `)?.[1]
       )
@@ -83,7 +84,7 @@ jobsSuite("batches and stops", ({ live }) => {
       yield* opened(Bad.batchWorkerLayer(() => answers[turn++]!(), { maxJobs: 2, maxWait: "1 minute" }))
       for (const answer of answers.keys()) {
         yield* transact(Effect.forEach([0, 1], (i) => Bad.add([answer, i], data(0))))
-        yield* until(Bad, ({ dead, finished }) => dead + finished === 2 * (answer + 1))
+        yield* untilCounts(Bad, ({ dead, finished }) => dead + finished === 2 * (answer + 1))
       }
       const { jobs } = yield* transact(Bad.list({ state: "finished" }))
       assert.sameDeepMembers(jobs.map(({ id }) => id), [[5, 0], [5, 1]])
@@ -103,10 +104,10 @@ jobsSuite("batches and stops", ({ live }) => {
       ))
       yield* Deferred.await(begun)
       yield* transact(Effect.forEach([10, 11, 12], (i) => Slow.add(i, data(i))))
-      yield* settle
+      yield* idle
       assert.deepStrictEqual(yield* transact(Slow.counts), { pending: 3, running: 2, finished: 0, dead: 0 })
       yield* Deferred.succeed(go, undefined)
-      yield* until(Slow, ({ finished }) => finished === 5)
+      yield* untilCounts(Slow, ({ finished }) => finished === 5)
     })
   )
 
@@ -126,7 +127,7 @@ jobsSuite("batches and stops", ({ live }) => {
       ))
       yield* Deferred.await(begun)
       yield* transact(Left.remove(0))
-      yield* settle
+      yield* idle
       assert.isFalse(yield* Deferred.isDone(interrupted))
       yield* transact(Left.remove(1))
       yield* Deferred.await(interrupted)
@@ -197,7 +198,7 @@ jobsSuite("batches and stops", ({ live }) => {
         const Odd = Jobs.make(["odd", index], { data: Data, maxAttempts: 1 })
         yield* addAll(Odd, 2, data)
         const close = yield* opened(Odd.batchWorkerLayer(give as () => Effect.Effect<void>, { maxJobs: 2, maxWait: 0 }))
-        const { dead } = yield* until(Odd, ({ dead, finished }) => dead + finished === 2)
+        const { dead } = yield* untilCounts(Odd, ({ dead, finished }) => dead + finished === 2)
         assert.isAbove(dead, 0, String(give))
         yield* close
       }

@@ -1,8 +1,9 @@
 /** Who gets which job, when, and how many at once. */
 import { assert } from "@effect/vitest"
-import { Deferred, Duration, Effect, Fiber, Option, Schedule } from "effect"
+import { Clock, Deferred, Duration, Effect, Fiber, Option, Schedule } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
+import { idle } from "../../support/idle.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, Data, data, elsewhere, opened, SHORT } from "./support.ts"
 
@@ -25,7 +26,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   live(
     "of the due jobs the earlier one is first, and one of the far future is not taken",
     Effect.gen(function*() {
-      const now = Date.now()
+      const now = yield* Clock.currentTimeMillis
       yield* transact(Effect.all([
         Work.add("future", data(1), { scheduledAt: FAR }),
         Work.add("now", data(1)),
@@ -71,7 +72,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
       yield* transact(Work.add("later", data(1), { delay: "10 minutes" }))
       yield* transact(Work.add("soon", data(1), { delay: "1 minute" }))
       const fiber = yield* Effect.forkChild(Work.accept())
-      yield* Effect.yieldNow
+      yield* idle
       yield* TestClock.adjust("59 seconds")
       assert.isUndefined(fiber.pollUnsafe())
       assert.strictEqual((yield* transact(Work.counts)).pending, 2)
@@ -85,7 +86,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
     Effect.gen(function*() {
       for (const push of [transact(Work.add("here", data(1))), elsewhere(transact(Work.add("there", data(1))))]) {
         const fiber = yield* Effect.forkChild(Work.accept())
-        yield* Effect.yieldNow
+        yield* idle
         yield* push
         assert.isTrue(Option.isSome(yield* Fiber.join(fiber)))
       }
@@ -143,7 +144,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
       assert.isUndefined(yield* elsewhere(acceptNow(Work)))
       yield* transact(Work.finish(job))
       const fiber = yield* Effect.forkChild(Work.accept())
-      yield* Effect.yieldNow
+      yield* idle
       yield* elsewhere(transact(Work.resume))
       assert.strictEqual(Option.getOrThrow(yield* Fiber.join(fiber)).id, "two")
     })
@@ -318,7 +319,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
       const [first, second] = yield* drain(Two)
       assert.deepStrictEqual(yield* transact(Two.counts), { pending: 2, running: 2, finished: 0, dead: 0 })
       const fiber = yield* Effect.forkChild(elsewhere(Two.accept()))
-      yield* Effect.yieldNow
+      yield* idle
       yield* transact(Two.finish(first!))
       assert.strictEqual(Option.getOrThrow(yield* Fiber.join(fiber)).id, 3)
       assert.isUndefined(yield* acceptNow(Two))
@@ -342,7 +343,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
         "a3"
       ])
       const fiber = yield* Effect.forkChild(elsewhere(Keyed.accept()))
-      yield* Effect.yieldNow
+      yield* idle
       yield* transact(Keyed.finish(a1!))
       const a2 = Option.getOrThrow(yield* Fiber.join(fiber))
       assert.strictEqual(a2.id, "a2")

@@ -4,8 +4,9 @@ import { Cause, Cron, Effect, Logger, Option } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { hostileValues } from "../../support/hostileValues.ts"
+import { until, untilTrue } from "../../support/until.ts"
 import { jobsSuite } from "./suite.ts"
-import { acceptNow, allKeys, Data, data, elsewhere, opened, pass, settle } from "./support.ts"
+import { acceptNow, allKeys, Data, data, elsewhere, opened, pass } from "./support.ts"
 
 const { transact } = Tenant
 const Work = Jobs.make("work", { data: Data })
@@ -20,9 +21,7 @@ const everyHour = { cron: "0 * * * *", data: (tick: number) => data(tick) }
 const started = (options: Jobs.CronOptions<typeof Data.Type>) =>
   Effect.gen(function*() {
     const close = yield* opened(Work.cronLayer("c", options))
-    yield* Effect.repeat(Effect.andThen(Effect.yieldNow, allKeys), {
-      until: (rows) => rows.some(({ key }) => Buffer.from(key).includes("cron"))
-    })
+    yield* until(allKeys, (rows) => rows.some(({ key }) => Buffer.from(key).includes("cron")))
     return close
   })
 
@@ -39,8 +38,8 @@ const listed = Effect.map(transact(Work.schedules), (all) => {
 })
 
 /** Waits until the schedule is listed so. */
-const until = (holds: (schedule: Jobs.Scheduled | undefined) => boolean) =>
-  Effect.repeat(Effect.andThen(Effect.yieldNow, listed), { until: (schedule) => holds(schedule) })
+const untilSchedule = (holds: (schedule: Jobs.Scheduled | undefined) => boolean) =>
+  until(listed, (schedule) => holds(schedule))
 
 /** Runs with a logger whose lines, causes included, can be looked at. */
 const withLog = <A, E, R>(use: (lines: ReadonlyArray<string>) => Effect.Effect<A, E, R>) =>
@@ -114,7 +113,7 @@ jobsSuite("schedules", ({ timed }) => {
           Logger.make(({ cause, message }) => void lines.push(`${message} ${Cause.pretty(cause)}`))
         ])))
         yield* TestClock.adjust(MINUTE)
-        yield* Effect.repeat(settle, { until: () => lines.some((line) => line.includes("its data could not be had")) })
+        yield* untilTrue(() => lines.some((line) => line.includes("its data could not be had")))
         assert.isUndefined(yield* acceptNow(Work), kind)
         isBroken = false
         yield* TestClock.adjust(MINUTE)
@@ -206,7 +205,7 @@ jobsSuite("schedules", ({ timed }) => {
           yield* close
           yield* TestClock.setTime(Date.UTC(2030, 0, 15, 15))
           yield* opened(Work.cronLayer("c", { ...options, missed, data: everyHour.data }))
-          yield* until((schedule) => schedule?.nextTick === expected)
+          yield* untilSchedule((schedule) => schedule?.nextTick === expected)
           yield* TestClock.setTime(expected)
           assert.strictEqual(yield* nextTick, expected)
           assert.isUndefined(yield* acceptNow(Work))
@@ -221,7 +220,7 @@ jobsSuite("schedules", ({ timed }) => {
         yield* close
         yield* TestClock.setTime(Date.UTC(2030, 3, 15, 12, 10))
         yield* started({ ...everyHour, missed })
-        yield* until((schedule) => schedule?.nextTick === Date.UTC(2030, 3, 15, 13))
+        yield* untilSchedule((schedule) => schedule?.nextTick === Date.UTC(2030, 3, 15, 13))
         yield* TestClock.setTime(Date.UTC(2030, 3, 15, 13))
         assert.strictEqual(yield* nextTick, Date.UTC(2030, 3, 15, 13))
         assert.isUndefined(yield* acceptNow(Work))
@@ -236,14 +235,14 @@ jobsSuite("schedules", ({ timed }) => {
           yield* yield* started(options)
           yield* TestClock.setTime(Date.UTC(2032, 0, 15, 12, 57))
           const close = yield* started(options)
-          yield* until((schedule) => schedule?.nextTick === Date.UTC(2032, 0, 15, 13))
+          yield* untilSchedule((schedule) => schedule?.nextTick === Date.UTC(2032, 0, 15, 13))
           yield* TestClock.setTime(Date.UTC(2032, 0, 15, 13, 2))
           assert.strictEqual(yield* nextTick, Date.UTC(2032, 0, 15, 13))
-          yield* until((schedule) => schedule?.nextTick === Date.UTC(2032, 0, 15, 14))
+          yield* untilSchedule((schedule) => schedule?.nextTick === Date.UTC(2032, 0, 15, 14))
           yield* close
           yield* TestClock.setTime(START + 5 * MINUTE)
           yield* started(options)
-          yield* until((schedule) => schedule?.nextTick === hour(13))
+          yield* untilSchedule((schedule) => schedule?.nextTick === hour(13))
           assert.isTrue(lines.some((line) => line.includes("a clock was wrong") && line.includes("2032-01-15T14:00")))
           yield* TestClock.setTime(hour(13))
           assert.strictEqual(yield* nextTick, hour(13))
@@ -259,13 +258,13 @@ jobsSuite("schedules", ({ timed }) => {
     Effect.gen(function*() {
       yield* started(everyHour)
       yield* TestClock.setTime(Date.UTC(2030, 0, 16, 12, 57))
-      yield* until((schedule) => schedule?.nextTick === Date.UTC(2030, 0, 16, 13))
+      yield* untilSchedule((schedule) => schedule?.nextTick === Date.UTC(2030, 0, 16, 13))
       yield* TestClock.setTime(START)
       // sleeps of this clock are for a time of day, those of a machine pass
       yield* transact(Work.runSchedule("c"))
-      yield* until((schedule) => schedule?.nextTick === hour(13))
+      yield* untilSchedule((schedule) => schedule?.nextTick === hour(13))
       yield* TestClock.setTime(hour(13))
-      yield* until((schedule) => schedule?.lastTick === hour(13))
+      yield* untilSchedule((schedule) => schedule?.lastTick === hour(13))
     })
   )
 
@@ -277,7 +276,7 @@ jobsSuite("schedules", ({ timed }) => {
       const Later = Work.cronLayer("c", { ...everyHour, cron: "30 * * * *" })
       yield* elsewhere(Effect.gen(function*() {
         yield* opened(Later)
-        yield* until((schedule) => schedule?.cron === "30 * * * *")
+        yield* untilSchedule((schedule) => schedule?.cron === "30 * * * *")
         for (const  of of[12.5, 13, 13.5, 14, 14.5, 15]) {
           yield* TestClock.setTime(START + (of - 12) * HOUR)
           assert.strictEqual(yield* nextTick, Date.UTC(2030, 0, 15) + of * HOUR)
@@ -307,10 +306,10 @@ jobsSuite("schedules", ({ timed }) => {
             if (missed === "latest") assert.strictEqual(yield* nextTick, hour(13))
             yield* TestClock.setTime(hour(14))
             yield* pass("1 minute")
-            if (missed === "latest") yield* until((schedule) => schedule?.lastTick === hour(14))
+            if (missed === "latest") yield* untilSchedule((schedule) => schedule?.lastTick === hour(14))
             yield* TestClock.setTime(hour(15))
             if (missed === "all") yield* started({ cron: "0 * * * *", missed, data: dataOf })
-            yield* until((schedule) => schedule?.lastTick === hour(15))
+            yield* untilSchedule((schedule) => schedule?.lastTick === hour(15))
             assert.deepStrictEqual(yield* ticksNow, [hour(13), hour(15)])
             assert.strictEqual(
               lines.filter((line) => line.includes("level=ERROR") && line.includes("2030-01-15T14:00:00.000Z")).length,
@@ -334,7 +333,7 @@ jobsSuite("schedules", ({ timed }) => {
           const now = START + 7 * 24 * HOUR
           yield* TestClock.setTime(now)
           yield* started(everySecond)
-          yield* until((schedule) => schedule?.lastTick === now)
+          yield* untilSchedule((schedule) => schedule?.lastTick === now)
           const expected = Array.from({ length: count }, (_, i) => now - (count - 1 - i) * 1_000)
           assert.deepStrictEqual(yield* ticksNow, expected)
           assert.isTrue(lines.some((line) => line.includes(`latest ${count}`)))
@@ -387,7 +386,7 @@ jobsSuite("schedules", ({ timed }) => {
       assert.deepStrictEqual([paused?.isPaused, paused?.nextTick], [true, undefined])
       yield* TestClock.setTime(hour(15) + MINUTE)
       yield* transact(Work.resumeSchedule("c"))
-      yield* until((schedule) => schedule?.nextTick === hour(16))
+      yield* untilSchedule((schedule) => schedule?.nextTick === hour(16))
       assert.deepStrictEqual(yield* ticksNow, [])
       yield* TestClock.setTime(hour(16))
       assert.strictEqual(yield* nextTick, hour(16))
@@ -408,7 +407,7 @@ jobsSuite("schedules", ({ timed }) => {
         yield* TestClock.setTime(START + MINUTE)
       }
       yield* transact(Work.resumeSchedule("c"))
-      yield* until((schedule) => schedule?.nextTick === hour(13))
+      yield* untilSchedule((schedule) => schedule?.nextTick === hour(13))
       yield* TestClock.setTime(hour(13))
       assert.strictEqual(yield* nextTick, hour(13))
     })
@@ -434,7 +433,7 @@ jobsSuite("schedules", ({ timed }) => {
       yield* TestClock.setTime(hour(15) + MINUTE)
       yield* transact(Work.resetSchedule("c"))
       yield* opened(Work.cronLayer("c", { ...everyHour, missed: "all" }))
-      yield* until((schedule) => schedule?.nextTick === hour(16))
+      yield* untilSchedule((schedule) => schedule?.nextTick === hour(16))
       assert.deepStrictEqual(yield* ticksNow, [])
     })
   )
@@ -452,7 +451,7 @@ jobsSuite("schedules", ({ timed }) => {
       assert.isUndefined(yield* listed)
       yield* elsewhere(Effect.gen(function*() {
         yield* started(everyHour)
-        yield* until((schedule) => schedule?.nextTick === hour(15))
+        yield* untilSchedule((schedule) => schedule?.nextTick === hour(15))
         yield* TestClock.setTime(hour(15))
         assert.strictEqual(yield* nextTick, hour(15))
       }))

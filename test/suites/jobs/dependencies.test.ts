@@ -2,6 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Effect, Latch, Layer, Option, Schema } from "effect"
 import { Jobs, Tenant, Transaction } from "effect-dgen"
+import { until, untilTrue } from "../../support/until.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, elsewhere, type Harness, opened, pass, untyped } from "./support.ts"
 
@@ -198,7 +199,7 @@ const deaths = ({ live }: Harness) => {
       assert.strictEqual(first!.state, "dead")
       assert.include(first!.error, "no paper")
       assert.strictEqual(second!.data?.done, 9)
-      yield* Effect.repeat(Effect.yieldNow, { until: () => dead.length === 2 })
+      yield* untilTrue(() => dead.length === 2)
       assert.deepStrictEqual(dead.map(({ data, id }) => [id, data]), [["child", { of: "c" }], ["grandchild", {
         of: "g"
       }]])
@@ -294,7 +295,7 @@ const refusals = ({ live }: Harness) => {
         }))
       }
       yield* killNext(Parts, "x".repeat(1_000))
-      yield* Effect.repeat(transact(Parts.counts), { until: ({ dead }) => dead === LENGTH })
+      yield* until(transact(Parts.counts), ({ dead }) => dead === LENGTH)
       const { jobs } = yield* transact(Parts.list({ state: "dead", limit: 1_000 }))
       for (const { error } of jobs) assert.isAtMost(error.length, 4_000)
       assert.strictEqual(yield* Parts.removeAll(), LENGTH)
@@ -366,9 +367,6 @@ const refusals = ({ live }: Harness) => {
 
 const CHILDREN = 3_000
 
-/** A look reads all there is: without a pause it would take the time of those it waits for. */
-const POLL_MILLIS = 20
-
 const countWaiting = Effect.map(
   allKeys,
   (rows) => rows.filter(({ key }) => Buffer.from(key).toString("latin1").includes("pending-waits")).length
@@ -394,7 +392,7 @@ const families = ({ live }: Harness) => {
       yield* transact(Parts.remove(0))
       yield* transact(Parts.add(0, data(0)))
       yield* transact(Sums.add("new", { of: "" }, { after: partsOf(Parts, [0]) }))
-      yield* Effect.repeat(Effect.delay(countWaiting, POLL_MILLIS), { until: (count) => count === 1 })
+      yield* until(countWaiting, (count) => count === 1)
       assert.deepStrictEqual(yield* transact(Sums.counts), {
         pending: CHILDREN / 2 + 1,
         running: 0,
@@ -420,7 +418,7 @@ const families = ({ live }: Harness) => {
       yield* elsewhere(finishNext(Parts))
       assert.isAbove(yield* countWaiting, 0)
       yield* Parts.accept({ timeout: 0 })
-      yield* Effect.repeat(Effect.delay(countWaiting, POLL_MILLIS), { until: (count) => count === 0 })
+      yield* until(countWaiting, (count) => count === 0)
       assert.strictEqual((yield* transact(Sums.counts)).pending, 1_000)
     })
   )

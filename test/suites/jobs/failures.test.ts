@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Deferred, Effect, Option, Schedule } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { hostileValues, isPresentable } from "../../support/hostileValues.ts"
+import { until, untilTrue } from "../../support/until.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, opened, SHORT } from "./support.ts"
 
@@ -70,11 +71,11 @@ jobsSuite("failures", ({ live }) => {
       for (const worker of [Work.workerLayer(handler), Work.batchWorkerLayer(handler, { maxJobs: 1 })]) {
         const close = yield* opened(worker)
         yield* transact(Effect.forEach(given, (_, i) => Work.add(i, data(i))))
-        yield* Effect.repeat(transact(Work.counts), { until: ({ dead }) => dead === given.length })
+        yield* until(transact(Work.counts), ({ dead }) => dead === given.length)
         yield* close
         assert.strictEqual(yield* Work.removeAll(), given.length)
       }
-      yield* Effect.repeat(Effect.sleep(1), { until: () => told === 2 * given.length })
+      yield* untilTrue(() => told === 2 * given.length)
     }),
     30_000
   )
@@ -108,9 +109,7 @@ jobsSuite("failures", ({ live }) => {
       yield* transact(Hasty.add("one", data(1)))
       const job = Option.getOrThrow(yield* Hasty.accept())
       const looks = Effect.all([Hasty.getState("one"), Hasty.getData("one"), Hasty.isResubmitted(job)])
-      yield* Effect.repeat(Effect.andThen(Effect.yieldNow, transact(looks)), {
-        until: ([state]) => state === "pending"
-      })
+      yield* until(transact(looks), ([state]) => state === "pending")
     })
   )
 

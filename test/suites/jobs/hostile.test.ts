@@ -1,9 +1,10 @@
 /** Rows, and entries of the indexes, that nobody here wrote: each costs its own job, and no other. */
 import { assert } from "@effect/vitest"
-import { Cause, Deferred, Duration, Effect, Exit, Fiber, Option } from "effect"
+import { Cause, Clock, Deferred, Duration, Effect, Exit, Fiber, Option } from "effect"
 import { Jobs, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../../src/internal/data/codec.ts"
 import { JobKeys } from "../../../src/internal/jobs/definition/layout.ts"
+import { until } from "../../support/until.ts"
 import { overwrite } from "../server/support.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, opened, SHORT } from "./support.ts"
@@ -242,9 +243,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
         // the others are counted until somebody meets what is left of them: who takes, who purges, the retention
         assert.isUndefined(yield* acceptNow(Work))
         yield* transact(Work.purgeDead())
-        yield* Effect.repeat(Effect.andThen(Effect.yieldNow, transact(Work.counts)), {
-          until: (counts) => counts.finished === 0
-        })
+        yield* until(transact(Work.counts), (counts) => counts.finished === 0)
         assert.deepStrictEqual(yield* transact(Work.counts), nobody)
         const at = yield* keys
         const entries = [at.jobs, at.pieces, at.pending, at.parked, at.seqs, at.activity, at.ended]
@@ -273,7 +272,9 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
         ])
       }
       // what is left of the damaged one is due first, and is nobody's
-      const next = Option.getOrThrow(yield* Work.accept({ maxScheduledTime: Date.now() + 3 * 86_400_000 }))
+      const next = Option.getOrThrow(
+        yield* Work.accept({ maxScheduledTime: (yield* Clock.currentTimeMillis) + 3 * 86_400_000 })
+      )
       assert.strictEqual(next.id, "other")
       assert.deepStrictEqual(yield* transact(Work.counts), { pending: 1, running: 1, finished: 0, dead: 0 })
       assert.strictEqual(Option.getOrThrow(yield* Jobs.wait(subscription)).state, "running")

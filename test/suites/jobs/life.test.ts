@@ -1,10 +1,11 @@
 /** The life of a job, without workers. */
 import { assert } from "@effect/vitest"
-import { Effect, Option, Result, Schedule, Schema } from "effect"
+import { Clock, Effect, Option, Result, Schedule, Schema } from "effect"
 import { DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
 import { TestClock } from "effect/testing"
+import { idle } from "../../support/idle.ts"
 import { jobsSuite } from "./suite.ts"
-import { acceptNow, allKeys, Data, data, elsewhere, pass, settle, SHORT } from "./support.ts"
+import { acceptNow, allKeys, Data, data, elsewhere, pass, SHORT } from "./support.ts"
 
 const { transact } = Tenant
 const Work = Jobs.make("work", { data: Data })
@@ -310,7 +311,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
       yield* transact(Slow.add("one", data(1)))
       for (const hours of [1, 2, 4]) {
         const job = Option.getOrThrow(yield* Slow.accept({ maxScheduledTime: Date.UTC(2200, 0) }))
-        const failed = Date.now()
+        const failed = yield* Clock.currentTimeMillis
         yield* transact(Slow.fail(job, "no"))
         const { scheduledAt } = (yield* transact(Slow.list())).jobs[0]!
         assert.approximately(scheduledAt - failed, hours * 3_600_000, 5_000)
@@ -457,7 +458,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
         for (const [id, millis] of ends.toSorted(([, x], [, y]) => x - y)) {
           // a process that begins a minute before removes nothing, and the next one does
           yield* TestClock.setTime(start + millis - 60_000)
-          yield* elsewhere(Effect.andThen(acceptNow(Once), settle))
+          yield* elsewhere(Effect.andThen(acceptNow(Once), idle))
           assert.include(["finished", "dead"], yield* transact(Once.getState(id)))
           yield* TestClock.setTime(start + millis + 1)
           yield* elsewhere(Effect.gen(function*() {

@@ -2,6 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Effect, Layer, Option } from "effect"
 import { Backend, Jobs, Tenant } from "effect-dgen"
+import { until } from "../../support/until.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, Data, data, opened } from "./support.ts"
 
@@ -47,7 +48,7 @@ jobsSuite("many at once", ({ live }) => {
       const Once = Jobs.make("once", { data: Data, maxAttempts: 1 })
       const all = Array.from({ length: 450 }, (_, i) => i)
       const runs = new Map<unknown, number>()
-      const untilDead = Effect.repeat(transact(Once.counts), { until: ({ dead }) => dead === all.length })
+      const untilDead = until(transact(Once.counts), ({ dead }) => dead === all.length)
       yield* transact(Effect.forEach(all, (i) => Once.add(i, data(i))))
       yield* opened(Once.workerLayer(({ id }) =>
         Effect.suspend(() => {
@@ -74,7 +75,7 @@ jobsSuite("many at once", ({ live }) => {
       yield* transact(Effect.forEach(ids(PARTS), (id) => Parts.add(id, data(id))))
       yield* Effect.forEach(ids(SUMS), (id) => transact(Sums.add(id, data(id), { after })))
       yield* transact(Parts.remove(0))
-      yield* Effect.repeat(transact(Sums.counts), { until: ({ dead }) => dead === SUMS })
+      yield* until(transact(Sums.counts), ({ dead }) => dead === SUMS)
       const { path } = yield* Tenant.Tenant
       const passes = { count: 0, most: 0 }
       const counting = yield* Layer.build(Layer.provide(

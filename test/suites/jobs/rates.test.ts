@@ -2,8 +2,9 @@
 import { assert } from "@effect/vitest"
 import { Clock, Effect, Fiber, Layer, Schedule } from "effect"
 import { Jobs, Tenant, Transaction } from "effect-dgen"
+import { idle } from "../../support/idle.ts"
 import { jobsSuite } from "./suite.ts"
-import { acceptNow, allKeys, Data, data, elsewhere, opened, pass, settle } from "./support.ts"
+import { acceptNow, allKeys, Data, data, elsewhere, opened, pass } from "./support.ts"
 
 const { transact } = Tenant
 const WINDOW = 10_000
@@ -40,8 +41,7 @@ const untilFinished = (type: Jobs.JobType<any>, count: number) =>
     until: ({ finished }) => finished === count
   })
 
-jobsSuite("rates", ({ live, timed: byClock }, isNear) => {
-  const timed: typeof byClock = (...test) => isNear ? byClock(...test) : undefined
+jobsSuite("rates", ({ live, timed }) => {
   timed(
     "no more runs of a type begin in a window than its rate allows, in all processes together",
     100_000,
@@ -73,7 +73,7 @@ jobsSuite("rates", ({ live, timed: byClock }, isNear) => {
       yield* add(Rated, [200, 201, 202, 203])
       yield* opened(noting(Rated, starts))
       // what may begin at once does, before the clock goes on
-      yield* settle
+      yield* idle
       yield* pass(1_000)
       // those without a key have no limit
       assert.sameMembers(starts.map(({ id }) => id), [0, 1, 2, 100, 101, 200, 201, 202, 203])

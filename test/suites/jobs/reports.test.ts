@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Deferred, Effect, Logger, Metric, Option, Schedule, Schema } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { metricsOf } from "../../../src/internal/jobs/kept/metrics.ts"
+import { until, untilTrue } from "../../support/until.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, Data, data, elsewhere, opened, SHORT } from "./support.ts"
 
@@ -192,12 +193,10 @@ jobsSuite("reports", ({ live }) => {
           })
         for (let id = 0; id < 10; id++) yield* kill(id)
         yield* Deferred.succeed(go, undefined)
-        yield* Effect.repeat(Effect.sleep(1), {
-          until: () => lines.some(({ level, text }) => level === "Error" && text.includes("not told of 2"))
-        })
+        yield* untilTrue(() => lines.some(({ level, text }) => level === "Error" && text.includes("not told of 2")))
         assert.deepStrictEqual(told, Array.from({ length: 8 }, (_, id) => [id, 3_900_000]))
         yield* kill(10)
-        yield* Effect.repeat(Effect.sleep(1), { until: () => told.length === 9 })
+        yield* untilTrue(() => told.length === 9)
       })
     ),
     30_000
@@ -216,10 +215,8 @@ jobsSuite("reports", ({ live }) => {
         Known.add("later", data(1), { delay: "1 day" })
       ))
       yield* opened(Known.workerLayer((job) => job.id === "fails" ? Effect.fail("no") : Effect.void))
-      yield* Effect.repeat(transact(Known.counts), { until: ({ dead, finished }) => dead === 1 && finished === 3 })
-      const seen = yield* Effect.repeat(measured(name), {
-        until: (seen) => seen.dead?.count === 1 && seen.pending?.value === 1
-      })
+      yield* until(transact(Known.counts), ({ dead, finished }) => dead === 1 && finished === 3)
+      const seen = yield* until(measured(name), (seen) => seen.dead?.count === 1 && seen.pending?.value === 1)
       assert.deepStrictEqual(
         [seen.taken.count, seen.finished.count, seen.failed.count, seen.dead.count],
         [5, 3, 2, 1]

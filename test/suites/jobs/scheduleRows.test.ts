@@ -5,6 +5,7 @@ import { Jobs, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { packValue, unpackValue } from "../../../src/internal/data/codec.ts"
 import { JobKeys } from "../../../src/internal/jobs/definition/layout.ts"
+import { until } from "../../support/until.ts"
 import { overwrite } from "../server/support.ts"
 import { jobsSuite } from "./suite.ts"
 import { allKeys, Data, data, elsewhere, opened, pass } from "./support.ts"
@@ -194,9 +195,7 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
       const asked: Array<number> = []
       for (let i = 0; i < 3; i++) {
         asked.push((yield* transact(Kept.runSchedule("c")))[1])
-        yield* Effect.repeat(Effect.andThen(Effect.yieldNow, transact(Kept.counts)), {
-          until: ({ pending }) => pending === i + 1
-        })
+        yield* until(transact(Kept.counts), ({ pending }) => pending === i + 1)
       }
       assert.strictEqual(new Set(asked).size, 3)
     })

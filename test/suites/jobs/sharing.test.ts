@@ -2,6 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Deferred, Effect, Option } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
+import { until } from "../../support/until.ts"
 import { jobsSuite } from "./suite.ts"
 import { Data, data, elsewhere, opened, pass, SHORT } from "./support.ts"
 
@@ -9,7 +10,7 @@ const { transact } = Tenant
 
 /** Waits until so many jobs run, and no more. */
 const running = <A>(type: Jobs.JobType<A>, count: number) =>
-  Effect.repeat(transact(type.counts), { until: (counts) => counts.running === count })
+  until(transact(type.counts), (counts) => counts.running === count)
 
 /** Waits for counts of jobs while time goes on: a worker may wait a moment for what else its commit can tell. */
 const inTime = <A>(type: Jobs.JobType<A>, state: "finished" | "running", count: number) =>
@@ -129,18 +130,16 @@ jobsSuite("sharing", ({ live, timed }) => {
           yield* running(Poison, 0)
         }
         yield* transact(Effect.forEach([10, 11, 12, 13], (i) => Poison.add(i, data(i))))
-        // a machine that stands still for a moment must not take a last attempt
-        yield* transact(Poison.setTimeout("1 minute"))
         const now = new Set<number>()
         const beside: Array<ReadonlyArray<number>> = []
         yield* opened(Poison.workerLayer((job) =>
           Effect.gen(function*() {
             now.add(job.id as number)
             beside.push([...now])
-            yield* Effect.repeat(Effect.yieldNow, { times: 20 })
+            yield* Effect.sleep(1)
             now.delete(job.id as number)
           }), { concurrency: 5 }))
-        yield* Effect.repeat(transact(Poison.counts), { until: ({ finished }) => finished === 9 })
+        yield* until(transact(Poison.counts), ({ finished }) => finished === 9)
         // whatever ran beside another one was not there when the holders died
         const companies = beside.filter((company) => company.length > 1)
         assert.isTrue(companies.every((company) => company.every((id) => id >= 10)), JSON.stringify(companies))
@@ -167,7 +166,7 @@ jobsSuite("sharing", ({ live, timed }) => {
           : Effect.void, { concurrency: 2 }))
       yield* Deferred.await(begun)
       yield* transact(Poison.add("other", data(0)))
-      yield* Effect.repeat(transact(Poison.counts), { until: ({ finished }) => finished === 3 })
+      yield* until(transact(Poison.counts), ({ finished }) => finished === 3)
     })
   )
 })

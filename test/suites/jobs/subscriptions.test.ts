@@ -2,6 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Effect, Exit, Fiber, Option, Scope, Stream } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
+import { idle } from "../../support/idle.ts"
 import { jobsSuite } from "./suite.ts"
 import { Data, data, elsewhere } from "./support.ts"
 
@@ -56,7 +57,7 @@ jobsSuite("subscriptions", ({ live }) => {
           const subscription = yield* Work.subscribe("one")
           if (wanted === "running") assert.deepStrictEqual(yield* next(subscription, { state: wanted }), ["running", 0])
           const fiber = yield* Effect.forkChild(next(subscription, { state: wanted }))
-          yield* Effect.yieldNow
+          yield* idle
           yield* there(Effect.asVoid(transact(end === "dead" ? Work.fail(job, "no") : Work.finish(job))))
           assert.deepStrictEqual(yield* Fiber.join(fiber), [end, 0])
           // it was told of that, and waits for what comes now
@@ -93,7 +94,7 @@ jobsSuite("subscriptions", ({ live }) => {
         ]
         for (const [i, state] of (["running", "removed"] as const).entries()) {
           const fiber = yield* Effect.forkChild(next(subscription))
-          yield* Effect.yieldNow
+          yield* idle
           assert.isUndefined(fiber.pollUnsafe())
           yield* there(changes[i]!)
           assert.strictEqual((yield* Fiber.join(fiber))[0], state)
@@ -182,7 +183,7 @@ jobsSuite("subscriptions", ({ live }) => {
       yield* transact(Work.add("one", data(1)))
       const subscription = yield* Work.subscribe("one")
       const fiber = yield* Effect.forkChild(Jobs.wait(subscription))
-      yield* Effect.yieldNow
+      yield* idle
       yield* Jobs.unsubscribe(subscription)
       assert.isTrue(Option.isNone(yield* Fiber.join(fiber)))
       yield* accepted

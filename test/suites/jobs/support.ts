@@ -1,11 +1,12 @@
 /** What the suites of jobs share. */
 import { it } from "@effect/vitest"
-import { Clock, type Duration, Effect, Exit, Layer, Logger, Option, Schema, Scope } from "effect"
+import { Clock, Effect, Exit, Layer, Logger, Option, Schema, Scope } from "effect"
 import { type Backend, type BackendError, type Jobs, Tenant, Transaction } from "effect-dgen"
-import { TestClock } from "effect/testing"
 import { processesPrefix } from "../../../src/internal/tenant/layout.ts"
 import * as Ranges from "../../../src/internal/tuple/ranges.ts"
+import { tracked } from "../../support/idle.ts"
 import { setClock } from "../../support/setClock.ts"
+import { withManualTime, withVirtualTime } from "../../support/virtualTime.ts"
 
 export type BackendLayer = Layer.Layer<Backend.Backend, BackendError.BackendError>
 type Services = Tenant.Tenant | Backend.Backend | Scope.Scope
@@ -13,7 +14,7 @@ type Services = Tenant.Tenant | Backend.Backend | Scope.Scope
 export const Data = Schema.Struct({ url: Schema.String, done: Schema.Number })
 export const data = (done: number) => ({ url: "a.png", done })
 
-/** Short enough to wait for, long enough for heartbeats on a busy machine. */
+/** A lease timeout for tests in virtual time, where it expires only if its heartbeats stop. */
 export const SHORT = "300 millis"
 
 export { setClock }
@@ -21,52 +22,37 @@ export { setClock }
 let paths = 0
 const quiet = Logger.layer([])
 
-/**
- * Beside a test on a store that is far away: a transaction that meets others there waits a moment before it tries again, and
- * would wait for ever by a clock that stands. Slow enough for a test that goes on not to notice.
- */
-const creeping = Effect.forever(Effect.andThen(TestClock.withLive(Effect.sleep("100 millis")), TestClock.adjust(5)))
-
 /** Tests in a tenant of their own. */
-export const harness = (backend: BackendLayer, isNear = true) => {
+export const harness = (backend: BackendLayer) => {
   const run = (test: Effect.Effect<void, unknown, Services>) =>
     test.pipe(
       Effect.scoped,
-      Effect.provide(Tenant.layer(["jobs", String(++paths)]).pipe(Layer.provideMerge(backend))),
+      Effect.provide(Tenant.layer(["jobs", String(++paths)]).pipe(Layer.provideMerge(tracked(backend)))),
       Effect.provide(quiet)
     )
-  // around the end of the scope, too: a worker that is closed has time
-  const inTime = (test: Effect.Effect<void, unknown, Services>) =>
-    isNear ? run(test) : Effect.raceFirst(run(test), creeping)
   return {
     live: (title: string, test: Effect.Effect<void, unknown, Services>, timeoutMillis?: number) =>
-      it.live(title, () => run(test), timeoutMillis),
+      it.live(title, () => withVirtualTime(run(test)), timeoutMillis),
     /** With a clock that the test sets; it is at `startMillis` before anything is built that could wake up until then. */
     timed: (title: string, startMillis: number, test: Effect.Effect<void, unknown, Services>) =>
-      it.effect(title, () => Effect.andThen(TestClock.setTime(startMillis), inTime(test))),
+      it.live(title, () => withManualTime(startMillis)(run(test))),
     /** The same with a clock whose date can be set besides, without that time passes. */
     dated: (
       title: string,
       startMillis: number,
       test: (clock: { aheadMillis: number }) => Effect.Effect<void, unknown, Services>
     ) =>
-      it.effect(title, () =>
-        Effect.flatMap(Clock.Clock, (clock) => {
+      it.live(title, () =>
+        Clock.clockWith((clock) => {
           const { set, shown } = setClock(clock)
-          return Effect.andThen(
-            TestClock.setTime(startMillis),
-            Effect.provideService(inTime(test(set)), Clock.Clock, shown)
-          )
-        }))
+          return Effect.provideService(run(test(set)), Clock.Clock, shown)
+        }).pipe(withManualTime(startMillis)))
   }
 }
 
 export type Harness = ReturnType<typeof harness>
 
-/** Lets all fibers go on until they wait for the clock of the test. */
-export const settle = Effect.repeat(Effect.yieldNow, { times: 50 })
-
-export const pass = (duration: Duration.Input) => Effect.andThen(TestClock.adjust(duration), settle)
+export { pass } from "../../support/virtualTime.ts"
 
 /** Runs an effect as another process would: in a tenant layer of its own on the same path. */
 export const elsewhere = <A, E, R>(effect: Effect.Effect<A, E, R>) =>

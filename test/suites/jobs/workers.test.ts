@@ -15,7 +15,7 @@ const { transact } = Tenant
 const Work = Jobs.make("work", { data: Data })
 
 /** Waits until a job is in a state. */
-const until = <A>(type: Jobs.JobType<A>, id: string | number, state: Jobs.JobState) =>
+const untilState = <A>(type: Jobs.JobType<A>, id: string | number, state: Jobs.JobState) =>
   Effect.scoped(Effect.flatMap(type.subscribe(id), (subscription) => Jobs.wait(subscription, { state })))
 const look = <A>(type: Jobs.JobType<A>, id: string | number) =>
   transact(Effect.all([type.getState(id), type.getData(id)]))
@@ -50,8 +50,8 @@ jobsSuite("workers", ({ live, timed }) => {
         })
       )
       yield* opened(Layer.provide(worker, Layer.succeed(Greeter, { greet: (name) => `hello ${name}` })))
-      yield* until(Work, "one", "finished")
-      yield* until(Work, "two", "finished")
+      yield* untilState(Work, "one", "finished")
+      yield* untilState(Work, "two", "finished")
       assert.deepStrictEqual(yield* look(Work, "one"), ["finished", { url: "hello a.png", done: 11 }])
       assert.deepStrictEqual(yield* look(Work, "two"), ["finished", data(2)])
     })
@@ -71,7 +71,7 @@ jobsSuite("workers", ({ live, timed }) => {
         })
       ))
       yield* transact(Work.add("one", data(0)))
-      yield* until(Work, "one", "finished")
+      yield* untilState(Work, "one", "finished")
       assert.deepStrictEqual(seen, [5, 6])
       assert.deepStrictEqual(yield* look(Work, "one"), ["finished", data(9)])
       assert.deepStrictEqual(yield* transact(Transaction.get(["result"])), Uint8Array.of(1))
@@ -95,7 +95,7 @@ jobsSuite("workers", ({ live, timed }) => {
         Effect.forEach(Array.from({ length: 100 }, (_, i) => i), (i) => Work.add(i, data(i), { delay: i }))
       )
       yield* opened(worker)
-      for (let i = 0; i < 100; i++) yield* until(Work, i, "finished")
+      for (let i = 0; i < 100; i++) yield* untilState(Work, i, "finished")
       assert.deepStrictEqual([...new Set(runs.values())], [1])
       assert.strictEqual(runs.size, 100)
       assert.isAtMost(most, 4)
@@ -112,7 +112,7 @@ jobsSuite("workers", ({ live, timed }) => {
         Effect.sync(() => {
           runs.set(job.id, (runs.get(job.id) ?? 0) + 1)
         }), { concurrency: 8 })
-      const done = Effect.forEach(Array.from({ length: COUNT }, (_, i) => i), (i) => until(Work, i, "finished"))
+      const done = Effect.forEach(Array.from({ length: COUNT }, (_, i) => i), (i) => untilState(Work, i, "finished"))
       const adding = Effect.forEach(Array.from({ length: COUNT }, (_, i) => i), (i) => transact(Work.add(i, data(i))), {
         concurrency: 20
       })
@@ -134,8 +134,8 @@ jobsSuite("workers", ({ live, timed }) => {
         return job.attempt === 1 ? Effect.fail("failed") : Effect.die(new Error("died"))
       }))
       yield* transact(Effect.andThen(Flaky.add("dies", data(1)), Flaky.add("passes", data(1))))
-      yield* until(Flaky, "dies", "dead")
-      yield* until(Flaky, "passes", "finished")
+      yield* untilState(Flaky, "dies", "dead")
+      yield* untilState(Flaky, "passes", "finished")
       assert.deepStrictEqual(attempts, [1, 2, 3])
       const [dead] = (yield* transact(Flaky.list({ state: "dead" }))).jobs
       assert.include(dead!.error, "died")
@@ -148,7 +148,7 @@ jobsSuite("workers", ({ live, timed }) => {
       const Once = Jobs.make("once", { data: Data, maxAttempts: 1 })
       yield* transact(Once.add("one", data(1)))
       yield* opened(Once.workerLayer(() => Effect.succeed({ wrong: true } as any)))
-      yield* until(Once, "one", "dead")
+      yield* untilState(Once, "one", "dead")
       assert.include((yield* transact(Once.list({ state: "dead" }))).jobs[0]!.error, "does not fit")
     })
   )
@@ -188,7 +188,7 @@ jobsSuite("workers", ({ live, timed }) => {
       yield* Deferred.await(interrupted)
       assert.isTrue(signal.aborted)
       yield* transact(Calm.add("next", data(1)))
-      yield* until(Calm, "next", "finished")
+      yield* untilState(Calm, "next", "finished")
       assert.strictEqual((yield* Effect.flip(transact(Calm.getState("one"))))._tag, "JobNotFound")
     })
   )
@@ -215,7 +215,7 @@ jobsSuite("workers", ({ live, timed }) => {
       yield* transact(Calm.add("one", data(1)))
       yield* Deferred.await(started)
       yield* transact(Effect.andThen(Calm.remove("one"), Calm.add("one", data(2))))
-      yield* until(Calm, "one", "finished")
+      yield* untilState(Calm, "one", "finished")
       yield* Deferred.await(interrupted)
       assert.deepStrictEqual(events, ["old ended", "new"])
     })
@@ -253,7 +253,7 @@ jobsSuite("workers", ({ live, timed }) => {
       yield* TestClock.adjust(TIMEOUT / 3)
       yield* Effect.repeat(Effect.andThen(TestClock.adjust(1), stamps), { while: (now) => now === before })
       yield* Deferred.succeed(beaten, undefined)
-      for (let n = 0; n < COUNT; n++) yield* Effect.scoped(until(Long, idOf(n), "finished"))
+      for (let n = 0; n < COUNT; n++) yield* Effect.scoped(untilState(Long, idOf(n), "finished"))
       assert.strictEqual(running, COUNT)
     })
   )
@@ -275,7 +275,7 @@ jobsSuite("workers", ({ live, timed }) => {
       yield* opened(worker)
       yield* Deferred.await(begun)
       const other = yield* Effect.forkChild(
-        elsewhere(Effect.scoped(Effect.andThen(opened(worker), until(Long, "one", "finished"))))
+        elsewhere(Effect.scoped(Effect.andThen(opened(worker), untilState(Long, "one", "finished"))))
       )
       const lifeSign = oldestSign("long")
       for (const end = 10 * TIMEOUT; (yield* Clock.currentTimeMillis) < end;) {
@@ -350,7 +350,7 @@ jobsSuite("workers", ({ live, timed }) => {
       yield* Deferred.await(started)
       yield* transact(Work.resubmit("one", { data: data(2) }))
       yield* Deferred.succeed(go, undefined)
-      yield* until(Work, "one", "finished")
+      yield* untilState(Work, "one", "finished")
       assert.deepStrictEqual(seen, [1, 2])
     })
   )
@@ -411,7 +411,7 @@ jobsSuite("workers", ({ live, timed }) => {
       yield* elsewhere(
         Effect.andThen(
           opened(Hasty.workerLayer((job) => Effect.succeed(data(job.attempt)))),
-          until(Hasty, "one", "finished")
+          untilState(Hasty, "one", "finished")
         )
       )
       assert.strictEqual((yield* Effect.flip(transact(Hasty.finish(late, data(99)))))._tag, "Halt")
@@ -434,11 +434,11 @@ jobsSuite("workers", ({ live, timed }) => {
       yield* Deferred.await(busy)
       yield* transact(Hasty.add("silent", data(1)))
       assert.strictEqual((yield* acceptNow(Hasty))!.id, "silent")
-      yield* until(Hasty, "silent", "dead")
+      yield* untilState(Hasty, "silent", "dead")
       yield* close
       yield* transact(Effect.andThen(Hasty.remove("busy"), Hasty.resubmit("silent")))
       assert.strictEqual((yield* acceptNow(Hasty))!.attempt, 1)
-      yield* until(Hasty, "silent", "pending")
+      yield* untilState(Hasty, "silent", "pending")
     })
   )
 })

@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Logger, Schedule, Schema, Scope } from "effect"
 import { Tenant, Transaction } from "effect-dgen"
+import { until } from "../../support/until.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { Ledger, ledger, ledgerActions } from "./ledger.ts"
@@ -247,7 +248,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const server = yield* start({ consume: false })
         const waiting = yield* Effect.forkChild(Effect.flip(server.call("Append", { item: "waits" })))
-        yield* Effect.repeat(server.queueLength, { until: (length) => length === 1 })
+        yield* until(server.queueLength, (length) => length === 1)
         yield* server.stop("enough")
         assert.strictEqual((yield* Fiber.join(waiting))._tag, "ServerStopped")
         yield* server.cast("Record", { item: "cast" })
@@ -261,7 +262,7 @@ storeSuite((name, backend) => {
         const scope = yield* Scope.fork(yield* Effect.scope)
         const server = yield* start({ consume: false }).pipe(Effect.provideService(Scope.Scope, scope))
         const waiting = yield* Effect.forkChild(Effect.flip(server.call("Append", { item: "waits" })))
-        yield* Effect.repeat(server.queueLength, { until: (length) => length === 1 })
+        yield* until(server.queueLength, (length) => length === 1)
         yield* Scope.close(scope, Exit.void)
         assert.strictEqual((yield* Fiber.join(waiting))._tag, "ServerStopped")
       })

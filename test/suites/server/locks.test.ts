@@ -1,6 +1,6 @@
 /** What a lock does while it is held, and how it ends when all goes well (rules R18, R20, R21). */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Exit, Fiber, Option } from "effect"
+import { Clock, Effect, Exit, Fiber, Option } from "effect"
 import { DgenServer, DurableQueue, Tenant, Transaction } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import { Desk, done, held, logged, Refused, startDesk } from "./desk.ts"
@@ -52,7 +52,7 @@ storeSuite((name, backend) => {
             const { begun, go, locked } = yield* held
             const server = yield* startDesk(locked, options)
             assert.isTrue(Option.isNone(yield* Tenant.transact(Desk.lock())))
-            const before = Date.now()
+            const before = yield* Clock.currentTimeMillis
             const call = yield* Effect.forkChild(server[operation]("Work", { item: "a" }))
             yield* begun
             const lock = Option.getOrThrow(yield* Tenant.transact(Desk.lock()))
@@ -60,7 +60,7 @@ storeSuite((name, backend) => {
             assert.strictEqual(lock.kind, "call")
             assert.strictEqual(lock.attempts, way === "priority" ? undefined : 0)
             assert.isAtLeast(lock.since.epochMilliseconds, before)
-            assert.isAtMost(lock.since.epochMilliseconds, Date.now())
+            assert.isAtMost(lock.since.epochMilliseconds, yield* Clock.currentTimeMillis)
             assert.match(lock.token, /^[0-9a-f]+$/)
             yield* go
             yield* Fiber.join(call)

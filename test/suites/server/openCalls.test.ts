@@ -2,6 +2,7 @@
 import { assert, describe, inject, it } from "@effect/vitest"
 import { Context, Effect, Fiber, Layer, Logger, Schema } from "effect"
 import { Backend, Tenant } from "effect-dgen"
+import { until } from "../../support/until.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 
@@ -48,7 +49,7 @@ storeSuite((name, backend) => {
           const calling = yield* Effect.forkChild(
             Effect.all(Array.from({ length: count }, () => call), { concurrency: "unbounded" })
           )
-          yield* Effect.repeat(Effect.delay(client.queueLength, 20), { while: (length) => length < count })
+          yield* until(client.queueLength, (length) => length >= count)
           assert.isBelow(armed.count, 20)
           yield* Effect.provideService(
             Counter.start(behaviour, { tuid: ["Counter"], consumeK: 500 }),

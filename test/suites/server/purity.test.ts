@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, Context, DateTime, Deferred, Effect, Fiber, Layer, Option, Random, Schema } from "effect"
 import { Tenant, Transaction, type Tuple } from "effect-dgen"
+import { by } from "../../support/setClock.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { conflict, fast, inside, keptLogs, keysOf, tapped, testsOf, touches, until } from "./support.ts"
@@ -185,22 +186,23 @@ storeSuite((name, backend) => {
             Effect.suspend(() => mutations.some(touches(head)) && refusals-- > 0 ? Effect.fail(conflict) : Effect.void)
         })
         const tries: Array<ReadonlyArray<number>> = []
+        // the clock outside the handler moves while the handler runs
+        const outer = { aheadMillis: 0 }
         const look = Effect.gen(function*() {
           const start = yield* Clock.currentTimeMillis
-          // longer than a millisecond
-          for (const begun = performance.now(); performance.now() - begun < 3;) { /* wait */ }
+          outer.aheadMillis += 3
           assert.strictEqual(yield* Clock.currentTimeMillis, start)
           assert.strictEqual(DateTime.toEpochMillis(yield* DateTime.now), start)
           assert.strictEqual(yield* Transaction.currentTimeMillis, start)
           tries.push([yield* Random.next, yield* Random.nextInt, yield* Random.nextIntBetween(0, 1_000_000)])
         })
-        const server = yield* inside(tenant)(start({ look }, { consumeK: 4 }))
+        const server = yield* inside(tenant)(by(outer, start({ look }, { consumeK: 4 })))
         refusals = 3
-        const before = Date.now()
-        yield* server.call("Do", { what: "look" })
+        const before = yield* by(outer, Clock.currentTimeMillis)
+        yield* by(outer, server.call("Do", { what: "look" }))
         assert.strictEqual(tries.length, 4)
         for (const numbers of tries) assert.deepStrictEqual(numbers, tries[0])
-        assert.isAtLeast(Date.now() - before, 12)
+        assert.isAtLeast((yield* by(outer, Clock.currentTimeMillis)) - before, 12)
         refusals = 1
         yield* server.priorityCall("Do", { what: "look" })
         assert.deepStrictEqual(tries[4], tries[5])

@@ -5,6 +5,8 @@ import { Backend, BackendError, Tenant, Tuple } from "effect-dgen"
 import * as Keys from "../../../src/internal/data/keys.ts"
 import { ServerKeys, serversPrefix } from "../../../src/internal/server/kept/layout.ts"
 import * as Ranges from "../../../src/internal/tuple/ranges.ts"
+import { tracked } from "../../support/idle.ts"
+import { withVirtualTime } from "../../support/virtualTime.ts"
 
 /** A store that the suites run on. */
 export type Store = Layer.Layer<Backend.Backend, BackendError.BackendError>
@@ -25,15 +27,16 @@ export interface Tests<R = Needs> extends Test<R> {
   readonly startedOnly: (reason: string, when?: boolean) => Test<R>
 }
 
-/** Makes tests, each in a tenant of its own under `area`. */
-export const testsOf = (backend: Store, area: string): Tests => {
+/** Makes tests, each in a tenant of its own under `area`, and by default in virtual time. */
+export const testsOf = (backend: Store, area: string, withClock = withVirtualTime): Tests => {
   let paths = 0
   const tagged = (tags: Array<string>): Test<Needs> => (title, test) =>
     it.live(title, () =>
       test.pipe(
         Effect.scoped,
-        Effect.provide(Tenant.layer([area, String(++paths)]).pipe(Layer.provideMerge(backend))),
-        Effect.provide(Logger.layer([]))
+        Effect.provide(Tenant.layer([area, String(++paths)]).pipe(Layer.provideMerge(tracked(backend)))),
+        Effect.provide(Logger.layer([])),
+        withClock
       ), { tags })
   return Object.assign(tagged([]), {
     slow: tagged(["slow"]),
@@ -153,9 +156,7 @@ export const waitingCalls = (tuid: Tuple.Tuple) =>
 export const touches = (prefix: Uint8Array) => (mutation: Backend.Mutation) =>
   mutation.op !== "clearRange" && Buffer.from(mutation.key).subarray(0, prefix.length).equals(Buffer.from(prefix))
 
-/** Looks again and again, as other fibers go on, until it is so. */
-export const until = <A, E, R>(look: Effect.Effect<A, E, R>, is: (value: A) => boolean) =>
-  Effect.repeat(look, { until: is })
+export { until } from "../../support/until.ts"
 
 /** The only failure of a fiber that was forked with an effect that fails. */
 export const failureOf = <A, E>(fiber: Fiber.Fiber<A, E>): Effect.Effect<E> => Effect.flip(Fiber.join(fiber)) as any

@@ -1,6 +1,6 @@
 /** Timers: sent at their time, once, by whoever runs the server. Run on every backend, for started and hosted servers. */
 import { assert, describe } from "@effect/vitest"
-import { DateTime, Effect, Layer, Schema } from "effect"
+import { Clock, DateTime, Effect, Layer, Schema } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
 import { ServerKeys } from "../../../src/internal/server/kept/layout.ts"
 import { elsewhere, inside, rowsUnder, tapped, testsOf, until } from "../server/support.ts"
@@ -79,7 +79,7 @@ storeSuite((name, backend) => {
         "are sent at their time, in the order of their times, and leave nothing",
         Effect.gen(function*() {
           const ear = yield* client
-          const soon = Date.now() + 100
+          const soon = (yield* Clock.currentTimeMillis) + 100
           yield* ear.castLater("Hear", { word: "second" }, { at: soon + 30, id: "b" })
           yield* ear.castLater("Hear", { word: "first" }, { at: soon, id: "a" })
           yield* ear.castLater("Hear", { word: "third" }, { at: soon + 30, id: "c" })
@@ -160,7 +160,7 @@ storeSuite((name, backend) => {
         "that come again keep to their grid and make up for the latest tick alone",
         Effect.gen(function*() {
           const ear = yield* client
-          const now = Date.now()
+          const now = yield* Clock.currentTimeMillis
           const first = now - 10 * 3_600_000 - 1_000
           yield* ear.castLater("Hear", { word: "hour" }, { every: "1 hour", first, id: "hour" })
           const [before] = yield* ear.timers
@@ -231,7 +231,7 @@ storeSuite((name, backend) => {
         "that many set at one moment for one time are all sent",
         Effect.gen(function*() {
           const ear = yield* client
-          const at = Date.now() - 1_000
+          const at = (yield* Clock.currentTimeMillis) - 1_000
           // the earlier one: who sets another one for a later time writes nothing that all write
           yield* ear.castLater("Ring", { at: at - 1 })
           let isFirst = true
