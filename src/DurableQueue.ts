@@ -15,6 +15,7 @@ import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import { InvalidArgument } from "./BackendError.ts"
+import { Suggestions, suggestionText } from "./internal/data/closestNames.ts"
 import { show } from "./internal/data/show.ts"
 import { messageOfThrown } from "./internal/data/thrown.ts"
 import * as DeadLetters from "./internal/queue/deadLetters.ts"
@@ -81,11 +82,14 @@ export interface DeadLetter {
  */
 export class DeadLetterNotFound
   extends Schema.TaggedError<DeadLetterNotFound>("effect-dgen/DurableQueue/DeadLetterNotFound")("DeadLetterNotFound", {
-    id: Schema.String
+    id: Schema.String,
+    /** The closest existing ids, when `Inspect` reports the error. */
+    suggestions: Suggestions
   })
 {
   override get message(): string {
-    return `there is no dead letter ${this.id}: it was requeued or deleted, or it is another queue's. List them again`
+    return `there is no dead letter ${this.id}: it was requeued or deleted, or it is another queue's. List them again` +
+      suggestionText(this.suggestions)
   }
 }
 

@@ -17,6 +17,10 @@
  * What is changed here is changed in one transaction with all that belongs to it, as the server or its host would do it. It
  * counts at once for the processes that run.
  *
+ * A name that does not exist is an error, for reads and filters too: `NameNotFound` for a definition, a job type, a timer or a
+ * tenant, and `ServerNotFound`, `DeadLetterNotFound`, `JobNotFound` or `ScheduleNotFound` for the others. The error's
+ * `suggestions` has the closest existing names, and nothing is created or changed.
+ *
  * @since 0.1.0
  */
 import type * as Effect from "effect/Effect"
@@ -31,7 +35,9 @@ import type {
   DefinitionUnknown,
   InvalidMessage,
   InvalidOption as InvalidInput,
-  ServerNotFound
+  JobTypeLookupError,
+  NameNotFound,
+  ServerLookupError
 } from "./internal/inspect/errors.ts"
 import { InvalidOption } from "./internal/inspect/errors.ts"
 import * as JobRows from "./internal/inspect/jobs.ts"
@@ -48,7 +54,14 @@ import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
 
 export type { CheckProgress, Finding, FindingKind } from "./internal/inspect/check/finding.ts"
-export { DefinitionUnknown, InvalidMessage, InvalidOption, ServerNotFound } from "./internal/inspect/errors.ts"
+export {
+  DefinitionUnknown,
+  InvalidMessage,
+  InvalidOption,
+  NameNotFound,
+  ServerNotFound
+} from "./internal/inspect/errors.ts"
+export type { JobTypeLookupError, ServerLookupError } from "./internal/inspect/errors.ts"
 export type {
   ElementRow,
   JobOptions,
@@ -131,7 +144,7 @@ export const parseElement = (text: string): Result.Result<Tuple.Element, Invalid
  */
 export const servers: (
   options?: Servers.ServerOptions
-) => Effect.Effect<Servers.ServerPage, InvalidInput, Transaction> = Servers.servers
+) => Effect.Effect<Servers.ServerPage, InvalidInput | NameNotFound, Transaction> = Servers.servers
 
 /**
  * All servers that are meant, page by page, each a transaction of its own that is short enough for the store at hand.
@@ -141,7 +154,7 @@ export const servers: (
  */
 export const allServers: (
   options?: Servers.ServerOptions
-) => Stream.Stream<Servers.ServerRow, InvalidInput | BackendError, Tenant> = Servers.allRows
+) => Stream.Stream<Servers.ServerRow, InvalidInput | NameNotFound | BackendError, Tenant> = Servers.allRows
 
 /**
  * One server: what a list shows of it, its state, its lock with the message under it, what the record of its definition
@@ -154,7 +167,7 @@ export const server: (
   definition: string,
   tuid: Tuple.Tuple,
   options?: One.LookOptions
-) => Effect.Effect<One.ServerDetail, InvalidInput | ServerNotFound, Transaction> = One.server
+) => Effect.Effect<One.ServerDetail, ServerLookupError, Transaction> = One.server
 
 /**
  * A page of the messages that wait in the queue of a server, the first one first. The message under the lock is none of
@@ -167,7 +180,7 @@ export const queue: (
   definition: string,
   tuid: Tuple.Tuple,
   options?: One.PageOptions
-) => Effect.Effect<One.QueuePage, InvalidInput, Transaction> = One.queue
+) => Effect.Effect<One.QueuePage, ServerLookupError, Transaction> = One.queue
 
 /**
  * A page of the dead letters of a server, in the order in which they died.
@@ -179,7 +192,7 @@ export const deadLetters: (
   definition: string,
   tuid: Tuple.Tuple,
   options?: One.PageOptions
-) => Effect.Effect<One.DeadLetterPage, InvalidInput, Transaction> = One.deadLetters
+) => Effect.Effect<One.DeadLetterPage, ServerLookupError, Transaction> = One.deadLetters
 
 /**
  * A page of the timers of a server, in the order of their times.
@@ -191,7 +204,7 @@ export const timers: (
   definition: string,
   tuid: Tuple.Tuple,
   options?: One.PageOptions
-) => Effect.Effect<One.TimerPage, InvalidInput, Transaction> = One.timers
+) => Effect.Effect<One.TimerPage, ServerLookupError, Transaction> = One.timers
 
 /**
  * A page of the keys of a server's messages.
@@ -203,7 +216,7 @@ export const keys: (
   definition: string,
   tuid: Tuple.Tuple,
   options?: One.PageOptions
-) => Effect.Effect<One.KeyPage, InvalidInput, Transaction> = One.keys
+) => Effect.Effect<One.KeyPage, ServerLookupError, Transaction> = One.keys
 
 // --- mending servers ---
 
@@ -217,7 +230,7 @@ export const requeue: (
   definition: string,
   tuid: Tuple.Tuple,
   id: string
-) => Effect.Effect<void, InvalidInput | DefinitionUnknown | DeadLetterNotFound, Transaction> = Mending.requeue
+) => Effect.Effect<void, ServerLookupError | DefinitionUnknown | DeadLetterNotFound, Transaction> = Mending.requeue
 
 /**
  * Puts all dead letters of a server back that there were when it began, in passes. Succeeds with how many.
@@ -228,7 +241,7 @@ export const requeue: (
 export const requeueAll: (
   definition: string,
   tuid: Tuple.Tuple
-) => Effect.Effect<number, InvalidInput | DefinitionUnknown | BackendError, Tenant> = Mending.requeueAll
+) => Effect.Effect<number, ServerLookupError | DefinitionUnknown | BackendError, Tenant> = Mending.requeueAll
 
 /**
  * Deletes a dead letter for good.
@@ -240,7 +253,7 @@ export const discard: (
   definition: string,
   tuid: Tuple.Tuple,
   id: string
-) => Effect.Effect<void, InvalidInput | DeadLetterNotFound, Transaction> = Mending.discard
+) => Effect.Effect<void, ServerLookupError | DeadLetterNotFound, Transaction> = Mending.discard
 
 /**
  * Deletes all dead letters of a server for good. Succeeds with how many there were.
@@ -251,7 +264,7 @@ export const discard: (
 export const discardAll: (
   definition: string,
   tuid: Tuple.Tuple
-) => Effect.Effect<number, InvalidInput, Transaction> = Mending.discardAll
+) => Effect.Effect<number, ServerLookupError, Transaction> = Mending.discardAll
 
 /**
  * Breaks the lock of a server: the message under it is queued again, with one more attempt, and who held it writes nothing
@@ -263,7 +276,7 @@ export const discardAll: (
 export const unlock: (
   definition: string,
   tuid: Tuple.Tuple
-) => Effect.Effect<boolean, InvalidInput | DefinitionUnknown | ServerNotFound, Transaction> = Mending.unlock
+) => Effect.Effect<boolean, ServerLookupError | DefinitionUnknown, Transaction> = Mending.unlock
 
 /**
  * Ends a server for good, with its state, queue, dead letters, timers and keys. Calls that wait fail with `ServerKilled`.
@@ -274,7 +287,7 @@ export const unlock: (
 export const kill: (
   definition: string,
   tuid: Tuple.Tuple
-) => Effect.Effect<void, InvalidInput | ServerNotFound | BackendError, Tenant> = Mending.kill
+) => Effect.Effect<void, ServerLookupError | BackendError, Tenant> = Mending.kill
 
 /**
  * Casts a message to a server, its payload in the JSON form of its schema (`undefined` for a message that has none). What
@@ -289,10 +302,10 @@ export const cast: (
   tag: string,
   payload?: unknown,
   options?: Mending.CastOptions
-) => Effect.Effect<void, InvalidInput | DefinitionUnknown | InvalidMessage, Transaction> = Mending.cast
+) => Effect.Effect<void, ServerLookupError | DefinitionUnknown | InvalidMessage, Transaction> = Mending.cast
 
 /**
- * Takes a timer away. Succeeds with whether that prevented a message.
+ * Cancels a timer. Fails with `NameNotFound` if the server has no timer of that id.
  *
  * @since 0.1.0
  * @category mending servers
@@ -301,7 +314,7 @@ export const cancelTimer: (
   definition: string,
   tuid: Tuple.Tuple,
   id: string
-) => Effect.Effect<boolean, InvalidInput, Transaction> = Mending.cancelTimer
+) => Effect.Effect<void, ServerLookupError, Transaction> = Mending.cancelTimer
 
 // --- jobs ---
 
@@ -324,7 +337,7 @@ export const jobTypes: (
 export const jobs: (
   type: Tuple.Element,
   options?: JobRows.JobOptions
-) => Effect.Effect<JobRows.JobPage, InvalidInput, Transaction> = JobRows.jobs
+) => Effect.Effect<JobRows.JobPage, JobTypeLookupError, Transaction> = JobRows.jobs
 
 /**
  * All jobs of a type, or those of one state, page by page, each a transaction of its own.
@@ -335,7 +348,7 @@ export const jobs: (
 export const allJobs: (
   type: Tuple.Element,
   options?: JobRows.JobOptions
-) => Stream.Stream<JobRows.JobRow, InvalidInput | BackendError, Tenant> = JobRows.allJobRows
+) => Stream.Stream<JobRows.JobRow, JobTypeLookupError | BackendError, Tenant> = JobRows.allJobRows
 
 /**
  * One job.
@@ -347,7 +360,7 @@ export const job: (
   type: Tuple.Element,
   id: Tuple.Element,
   options?: One.LookOptions
-) => Effect.Effect<JobRows.JobRow, InvalidInput | InvalidId | JobNotFound, Transaction> = JobRows.job
+) => Effect.Effect<JobRows.JobRow, JobTypeLookupError | InvalidId | JobNotFound, Transaction> = JobRows.job
 
 /**
  * Runs a job again that is dead or finished; one that waits is due at once, one that runs runs once more. Succeeds with
@@ -359,7 +372,7 @@ export const job: (
 export const requeueJob: (
   type: Tuple.Element,
   id: Tuple.Element
-) => Effect.Effect<State, InvalidInput | InvalidId | JobNotFound, Transaction> = JobRows.requeueJob
+) => Effect.Effect<State, JobTypeLookupError | InvalidId | JobNotFound, Transaction> = JobRows.requeueJob
 
 /**
  * Runs all dead jobs of a type again, or all finished ones, in passes. Succeeds with how many.
@@ -370,7 +383,7 @@ export const requeueJob: (
 export const requeueJobs: (
   type: Tuple.Element,
   options?: JobRows.ManyJobs
-) => Effect.Effect<number, InvalidInput | BackendError, Tenant> = JobRows.requeueJobs
+) => Effect.Effect<number, JobTypeLookupError | BackendError, Tenant> = JobRows.requeueJobs
 
 /**
  * Removes a job, whatever it does, also one that is damaged. Who works on it is stopped.
@@ -381,7 +394,7 @@ export const requeueJobs: (
 export const removeJob: (
   type: Tuple.Element,
   id: Tuple.Element
-) => Effect.Effect<void, InvalidInput | InvalidId | JobNotFound, Transaction> = JobRows.removeJob
+) => Effect.Effect<void, JobTypeLookupError | InvalidId | JobNotFound, Transaction> = JobRows.removeJob
 
 /**
  * Removes all jobs of a type, or all of a state, in passes. Succeeds with how many.
@@ -392,7 +405,7 @@ export const removeJob: (
 export const removeJobs: (
   type: Tuple.Element,
   options?: JobRows.ManyJobs
-) => Effect.Effect<number, InvalidInput | BackendError, Tenant> = JobRows.removeJobs
+) => Effect.Effect<number, JobTypeLookupError | BackendError, Tenant> = JobRows.removeJobs
 
 /**
  * Lets nobody take jobs of a type any more; those that run go on.
@@ -400,7 +413,7 @@ export const removeJobs: (
  * @since 0.1.0
  * @category jobs
  */
-export const pause: (type: Tuple.Element) => Effect.Effect<void, InvalidInput, Transaction> = JobRows.pause
+export const pause: (type: Tuple.Element) => Effect.Effect<void, JobTypeLookupError, Transaction> = JobRows.pause
 
 /**
  * Lets jobs of a type be taken again.
@@ -408,7 +421,7 @@ export const pause: (type: Tuple.Element) => Effect.Effect<void, InvalidInput, T
  * @since 0.1.0
  * @category jobs
  */
-export const resume: (type: Tuple.Element) => Effect.Effect<void, InvalidInput, Transaction> = JobRows.resume
+export const resume: (type: Tuple.Element) => Effect.Effect<void, JobTypeLookupError, Transaction> = JobRows.resume
 
 /**
  * The schedules of a type: at most 1,000.
@@ -418,12 +431,12 @@ export const resume: (type: Tuple.Element) => Effect.Effect<void, InvalidInput, 
  */
 export const schedules: (
   type: Tuple.Element
-) => Effect.Effect<ReadonlyArray<JobRows.ScheduleRow>, InvalidInput, Transaction> = JobRows.schedules
+) => Effect.Effect<ReadonlyArray<JobRows.ScheduleRow>, JobTypeLookupError, Transaction> = JobRows.schedules
 
 type OfSchedule<A> = (
   type: Tuple.Element,
   name: string
-) => Effect.Effect<A, ScheduleNotFound | InvalidInput, Transaction>
+) => Effect.Effect<A, ScheduleNotFound | JobTypeLookupError, Transaction>
 
 /**
  * Lets a schedule add no jobs.
@@ -468,7 +481,8 @@ export const runSchedule: OfSchedule<readonly [name: string, millis: number]> = 
 // --- tenants ---
 
 /**
- * The paths of all tenants of a store, or of those below a path, in the order of their names.
+ * The paths of all tenants of a store, or of those below a path, in the order of their names. Fails with `NameNotFound` if
+ * no tenant is at or below `under`.
  *
  * **Example** (What a store has)
  *
@@ -490,7 +504,7 @@ export const runSchedule: OfSchedule<readonly [name: string, millis: number]> = 
  */
 export const tenants: (
   under?: ReadonlyArray<string>
-) => Stream.Stream<ReadonlyArray<string>, BackendError, Backend> = Tenants.tenants
+) => Stream.Stream<ReadonlyArray<string>, NameNotFound | BackendError, Backend> = Tenants.tenants
 
 /**
  * Whether there is a tenant of a path: nothing is made, as `Tenant.layer` would. `undefined` where the store does not say.

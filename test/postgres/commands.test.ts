@@ -5,7 +5,7 @@ import { Effect } from "effect"
 import { Inspect, Tenant } from "effect-dgen"
 import { run } from "../../src/internal/cli/command.ts"
 import { Cart, letters, mended, test, trouble, until } from "../dashboard/support.ts"
-import { layer, server } from "./support.ts"
+import { backends, layer, server } from "./support.ts"
 
 const store = ["--store", server.url, "--tenant", "shop/live"]
 
@@ -23,6 +23,23 @@ describe("the program on PostgreSQL", () => {
       Effect.flip(run(["sql", "--schema", "a$$b"], { write: () => true })),
       (error) => assert.include(error.message, "schema must")
     ))
+
+  it.live("a misspelt PostgreSQL schema does not become a store, and the closest one is named", () =>
+    Effect.gen(function*() {
+      yield* Effect.scoped(backends(1, "billing"))
+      const misspelt = `${server.url}?schema=biling`
+      const commands = [
+        ["tenants", "--store", misspelt],
+        ["vacuum", "--store", misspelt],
+        ["pause", "llm", "--tenant", "app", "--store", misspelt],
+        ["copy", "--tenant", "app", "--from", misspelt, "--to", `${server.url}?schema=biling_copy`]
+      ]
+      for (const args of commands) {
+        const error = yield* Effect.flip(run(args, { write: () => true }))
+        assert.include(error.message, "The closest existing name is billing")
+      }
+      assert.isEmpty(yield* Effect.promise(() => server.run("SELECT 1 FROM pg_namespace WHERE nspname LIKE 'biling%'")))
+    }))
 
   test(
     "shows what is there, and puts it in order",

@@ -8,7 +8,7 @@ import { copy, openSource } from "./copy.ts"
 import { usage } from "./errors.ts"
 import { confirm, OutputOf, progress, say, write, writeJson } from "./output.ts"
 import * as Progress from "./progress.ts"
-import { build, chosenStore, pathOf, type Store, storeOf } from "./stores.ts"
+import { build, chosenStore, findTenant, pathOf, type Store, storeOf } from "./stores.ts"
 import { vacuum } from "./vacuum.ts"
 
 const copyCommand = Command.make(
@@ -38,7 +38,10 @@ const copyCommand = Command.make(
           (backend) => ({ backend, path: names, name: `${store.name} ${JSON.stringify(names)}` })
         )
       // Checked first, because opening the target store creates it.
-      const source = yield* Effect.flatMap(placeOf(from, path), openSource)
+      const source = yield* placeOf(from, path).pipe(
+        Effect.tap(({ backend }) => findTenant(backend, path)),
+        Effect.flatMap(openSource)
+      )
       const target = yield* placeOf(to, toPath)
       const output = yield* OutputOf
       const question = `Permanently delete all servers, jobs and keys of ${target.name}?`

@@ -35,6 +35,7 @@ export const usage = (message: string): Effect.Effect<never, UsageError> => Effe
 /** Errors of the library that say that there is no such thing. */
 const NOT_FOUND: ReadonlySet<unknown> = new Set([
   "NotFound",
+  "NameNotFound",
   "ServerNotFound",
   "DeadLetterNotFound",
   "JobNotFound",

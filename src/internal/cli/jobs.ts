@@ -7,10 +7,12 @@ import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Inspect from "../../Inspect.ts"
 import * as Tenant from "../../Tenant.ts"
+import type { Transaction } from "../../Transaction.ts"
 import type * as Tuple from "../../Tuple.ts"
 import { walkedJobs } from "../inspect/jobs.ts"
 import { textOf } from "../inspect/texts.ts"
 import * as Arguments from "./arguments.ts"
+import { confirmed } from "./confirmed.ts"
 import { usage, type UsageError } from "./errors.ts"
 import { ageText, type Column, confirm, progress, say, timeText, write, writeJson, writeRows } from "./output.ts"
 import { done, listed, wanted } from "./servers.ts"
@@ -174,18 +176,15 @@ const removeJob = Command.make(
     const bar = yield* progress
     const onProgress = (count: number) => bar.show(`${count.toLocaleString("en")} jobs removed`)
     const what = id === undefined ? `all ${options.state ?? ""} jobs`.replace("  ", " ") : `the job ${textOf(id)}`
-    const count = yield* Effect.ensuring(
-      inTenant(
-        options,
-        Effect.andThen(
-          confirm(`Remove ${what} of the type ${textOf(type)} for good?`, options.yes),
-          id === undefined
-            ? Inspect.removeJobs(type, { ...stateFilter(options), onProgress })
-            : Effect.as(Tenant.transact(Inspect.removeJob(type, id)), 1)
-        )
-      ),
-      bar.end
-    )
+    const question = `Remove ${what} of the type ${textOf(type)} for good?`
+    const removal = Effect.gen(function*() {
+      if (id !== undefined) return yield* Effect.as(confirmed(question, options.yes, Inspect.removeJob(type, id)), 1)
+      // fails for a misspelt type before the question is asked
+      yield* Tenant.transact(Inspect.jobs(type, { limit: 1 }))
+      yield* confirm(question, options.yes)
+      return yield* Inspect.removeJobs(type, { ...stateFilter(options), onProgress })
+    })
+    const count = yield* Effect.ensuring(inTenant(options, removal), bar.end)
     yield* done(options.json, `${count} removed`, { removed: count })
   })
 ).pipe(Command.withDescription("Remove jobs, whatever they do"))
@@ -241,15 +240,11 @@ const schedules = Command.make(
       if (type === undefined || name === undefined || more.length > 0) {
         return yield* usage(`schedules ${word} takes the type and the name of a schedule`)
       }
-      yield* inTenant(
-        options,
-        Effect.andThen(
-          word === "remove" ? confirm(`Forget the schedule ${name} of the type ${type}?`, options.yes) : Effect.void,
-          Tenant.transact<unknown, Effect.Error<ReturnType<typeof Inspect.resetSchedule>>>(
-            CHANGES[word](Arguments.elementOf(type), name)
-          )
-        )
+      const change = Effect.asVoid<unknown, Effect.Error<ReturnType<typeof Inspect.resetSchedule>>, Transaction>(
+        CHANGES[word](Arguments.elementOf(type), name)
       )
+      const question = `Forget the schedule ${name} of the type ${type}?`
+      yield* inTenant(options, word === "remove" ? confirmed(question, options.yes, change) : Tenant.transact(change))
       return yield* done(options.json, `${word}: ${name}`, { [word]: name })
     }
     const of = word === "list" ? type : word

@@ -11,6 +11,7 @@ import type { Transaction } from "../../Transaction.ts"
 import { walked } from "../inspect/servers.ts"
 import { gathered, Pace, type Page, type PageAfter } from "../inspect/walking.ts"
 import * as Arguments from "./arguments.ts"
+import { confirmed } from "./confirmed.ts"
 import { usage, type UsageError } from "./errors.ts"
 import {
   ageText,
@@ -226,7 +227,7 @@ const ofServer = <const Name extends string, Row>(
     ...args: Parameters<typeof Inspect.queue>
   ) => Effect.Effect<
     { readonly rows: ReadonlyArray<Row>; readonly next: string | undefined },
-    Inspect.InvalidOption,
+    Inspect.ServerLookupError,
     Transaction
   >
 ) =>
@@ -328,15 +329,12 @@ const discard = Command.make(
     const what = id === undefined ? "all dead letters" : `the dead letter ${id}`
     const count = yield* inTenant(
       options,
-      Effect.andThen(
-        confirm(`Delete ${what} of ${options.definition} ${options.tuid} for good?`, options.yes),
-        Tenant.transact(
-          Effect.gen(function*() {
-            if (id === undefined) return yield* Inspect.discardAll(options.definition, tuid)
-            yield* Inspect.discard(options.definition, tuid, id)
-            return 1
-          })
-        )
+      confirmed(
+        `Delete ${what} of ${options.definition} ${options.tuid} for good?`,
+        options.yes,
+        id === undefined
+          ? Inspect.discardAll(options.definition, tuid)
+          : Effect.as(Inspect.discard(options.definition, tuid, id), 1)
       )
     )
     yield* done(options.json, `${count} deleted`, { discarded: count })
@@ -409,14 +407,15 @@ const cancelTimer = Command.make(
   { ...Arguments.where, ...Arguments.address, id: Arguments.id("a timer"), yes: Arguments.yes },
   Effect.fnUntraced(function*(options) {
     const tuid = yield* Arguments.tuidOf(options.tuid)
-    const wasThere = yield* inTenant(
+    yield* inTenant(
       options,
-      Effect.andThen(
-        confirm(`Take the timer ${options.id} of ${options.definition} ${options.tuid} away?`, options.yes),
-        Tenant.transact(Inspect.cancelTimer(options.definition, tuid, options.id))
+      confirmed(
+        `Take the timer ${options.id} of ${options.definition} ${options.tuid} away?`,
+        options.yes,
+        Inspect.cancelTimer(options.definition, tuid, options.id)
       )
     )
-    yield* done(options.json, wasThere ? "cancelled" : "there is no such timer", { cancelled: wasThere })
+    yield* done(options.json, "cancelled", { cancelled: true })
   })
 ).pipe(Command.withDescription("Take a timer of a server away"))
 

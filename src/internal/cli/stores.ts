@@ -12,15 +12,16 @@ import { basename, dirname, join } from "node:path"
 import { Backend } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
 import * as FoundationDbBackend from "../../FoundationDbBackend.ts"
-import * as Inspect from "../../Inspect.ts"
 import * as PostgresBackend from "../../PostgresBackend.ts"
 import * as SqliteBackend from "../../SqliteBackend.ts"
 import * as Tenant from "../../Tenant.ts"
 import { closestNames, suggestionText } from "../data/closestNames.ts"
 import { reading } from "../data/show.ts"
+import { NameNotFound } from "../inspect/errors.ts"
+import { requireTenant } from "../inspect/tenants.ts"
 import { isConnectionUrl, URL_ADVICE } from "../postgres/url.ts"
 import { isPathName } from "../tenant/layout.ts"
-import { NotFound, usage, type UsageError } from "./errors.ts"
+import { usage, type UsageError } from "./errors.ts"
 
 /** Where a store and a tenant can be named instead of in the arguments. */
 export const STORE_VARIABLE = "EFFECT_DGEN_STORE"
@@ -142,22 +143,34 @@ export const openStore = (
 ): Effect.Effect<Backend["Service"], BackendError | UsageError, Scope.Scope> =>
   Effect.flatMap(chosenStore(where), build)
 
+/** Fails unless the tenant exists. The error names paths as `--tenant` takes them. */
+export const findTenant = (
+  backend: Backend["Service"],
+  path: ReadonlyArray<string>
+): Effect.Effect<void, BackendError | NameNotFound> =>
+  requireTenant(path).pipe(
+    Effect.provideService(Backend, backend),
+    Effect.catchTag("NameNotFound", (error) => Effect.fail(withPathTexts(error)))
+  )
+
+/** The error for a missing tenant, with its paths written as `pathOf` takes them. */
+export const withPathTexts = ({ kind, missing, suggestions = [] }: NameNotFound): NameNotFound => {
+  const shown = (json: string) => pathText(JSON.parse(json))
+  return new NameNotFound({ kind, missing: shown(missing), suggestions: suggestions.map(shown) })
+}
+
 /** Runs in the tenant that is meant, which is not made. */
 export const inTenant = <A, E, R>(
   where: Where,
   use: Effect.Effect<A, E, R>
-): Effect.Effect<A, E | BackendError | UsageError | NotFound, Exclude<R, Tenant.Tenant>> =>
+): Effect.Effect<A, E | BackendError | UsageError | NameNotFound, Exclude<R, Tenant.Tenant>> =>
   Effect.scoped(Effect.gen(function*() {
     const path = yield* pathOf(
       "tenant",
       yield* said(where.tenant, "tenant must name the tenant's path", TENANT_VARIABLE)
     )
     const backend = yield* openStore(where)
-    const exists = yield* Effect.provideService(Inspect.tenantExists(path), Backend, backend)
-    if (exists === false) {
-      const message = `there is no tenant ${pathText(path)} in the store: \`effect-dgen tenants\` lists them`
-      return yield* new NotFound({ message })
-    }
+    yield* findTenant(backend, path)
     const layer = Layer.provide(Tenant.layer(path), Layer.succeed(Backend, backend))
     return yield* Effect.provide(use, layer)
   }))

@@ -9,7 +9,7 @@ import * as Tenant from "../../Tenant.ts"
 import * as Arguments from "./arguments.ts"
 import { Found } from "./errors.ts"
 import { type Column, OutputOf, progress, remark, say, timeText, write, writeJson, writeRows } from "./output.ts"
-import { inTenant, openStore, pathOf, pathText } from "./stores.ts"
+import { inTenant, openStore, pathOf, pathText, withPathTexts } from "./stores.ts"
 
 const tenants = Command.make(
   "tenants",
@@ -25,7 +25,10 @@ const tenants = Command.make(
       yield* Stream.runForEach(
         Inspect.tenants(under),
         (path) => options.json ? writeJson({ tenant: path }) : say(pathText(path))
-      ).pipe(Effect.provideService(Backend, backend))
+      ).pipe(
+        Effect.provideService(Backend, backend),
+        Effect.catchTag("NameNotFound", (error) => Effect.fail(withPathTexts(error)))
+      )
     }))
 ).pipe(Command.withDescription("List the tenants of a store"))
 

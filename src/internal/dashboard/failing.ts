@@ -2,7 +2,14 @@
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../BackendError.ts"
 import type { DeadLetterNotFound } from "../../DurableQueue.ts"
-import type { DefinitionUnknown, InvalidMessage, InvalidOption, ServerNotFound } from "../inspect/errors.ts"
+import { suggestionText } from "../data/closestNames.ts"
+import type {
+  DefinitionUnknown,
+  InvalidMessage,
+  InvalidOption,
+  NameNotFound,
+  ServerNotFound
+} from "../inspect/errors.ts"
 import type { InvalidId, JobNotFound, ScheduleNotFound } from "../jobs/definition/errors.ts"
 import { logWarning } from "../observing/logging.ts"
 import { Refused } from "./gate.ts"
@@ -16,24 +23,36 @@ export type Failure =
   | InvalidMessage
   | InvalidOption
   | JobNotFound
+  | NameNotFound
   | ScheduleNotFound
   | ServerNotFound
 
-const STATUS = {
-  DeadLetterNotFound: 404,
-  DefinitionUnknown: 409,
-  InvalidId: 400,
-  InvalidMessage: 400,
-  InvalidOption: 400,
-  JobNotFound: 404,
-  ScheduleNotFound: 404,
-  ServerNotFound: 404
+const STATUS = { DefinitionUnknown: 409, InvalidId: 400, InvalidMessage: 400, InvalidOption: 400 } as const
+
+const KINDS = {
+  DeadLetterNotFound: "dead letter",
+  JobNotFound: "job",
+  ScheduleNotFound: "schedule",
+  ServerNotFound: "server"
 } as const
+
+type Missing = Extract<Failure, { readonly _tag: `${string}NotFound` }>
+
+const isMissing = (failure: Failure): failure is Missing => failure._tag.endsWith("NotFound")
+
+/** A 404 whose message has no suggestion, because the requester may not be allowed to see it. */
+const notFound = (failure: Missing): Refused => {
+  const { message, suggestions: names = [] } = failure
+  const kind = failure._tag === "NameNotFound" ? failure.kind : KINDS[failure._tag]
+  const bare = message.slice(0, message.length - suggestionText(names).length)
+  return new Refused({ status: 404, message: bare, suggestions: { kind, names } })
+}
 
 /** Fails with what may be said. What a store says of itself can name hosts and users: it goes to the log. */
 export const told = <A, R>(effect: Effect.Effect<A, Failure | Refused, R>): Effect.Effect<A, Refused, R> =>
   Effect.catch(effect, (failure) => {
     if (failure._tag === "Refused") return Effect.fail(failure)
+    if (isMissing(failure)) return Effect.fail(notFound(failure))
     if (failure._tag !== "BackendError") {
       return Effect.fail(new Refused({ status: STATUS[failure._tag], message: failure.message }))
     }

@@ -43,7 +43,12 @@ export interface Gate {
 /** A request is refused. `status` is HTTP's, `message` is for people. */
 export class Refused extends Schema.TaggedError<Refused>("effect-dgen/Dashboard/Refused")("Refused", {
   status: Schema.Int,
-  message: Schema.String
+  message: Schema.String,
+  /** Existing names that are close to a missing one. They are not sent: see `suggestions.ts`. */
+  suggestions: Schema.optionalKey(Schema.Struct({
+    kind: Schema.Literals(["tenant", "definition", "server", "dead letter", "timer", "job type", "job", "schedule"]),
+    names: Schema.Array(Schema.String)
+  }))
 }) {}
 
 const refuse = (status: number, message: string) => Effect.fail(new Refused({ status, message }))

@@ -7,7 +7,6 @@ import { Tenant, transact } from "../../Tenant.ts"
 import type * as Tuple from "../../Tuple.ts"
 import { walked } from "../inspect/servers.ts"
 import { type Bounds, gathered, Pace, type Page } from "../inspect/walking.ts"
-import { isState } from "../jobs/definition/layout.ts"
 import type { Asked } from "./asking.ts"
 import type { Failure } from "./failing.ts"
 import { Refused } from "./gate.ts"
@@ -201,11 +200,10 @@ const jobOf = (row: Inspect.JobRow): JobRow => ({
 /** The types of jobs, and a page of those of one type. */
 export const jobs = ({ text, type }: Asked, { values }: Showing): Effect.Effect<JobsPage, Failure, Tenant> =>
   Effect.gen(function*() {
-    const state = text("state")
     const types = yield* transact(Inspect.jobTypes({ limit: TYPES_LIMIT }))
     const page = type === undefined ? undefined : yield* transact(Inspect.jobs(type, {
       values,
-      state: isState(state) ? state : undefined,
+      state: text("state") as Inspect.JobOptions["state"],
       limit: JOBS_LIMIT,
       after: text("after")
     }))

@@ -12,6 +12,7 @@ import * as Answers from "./answers.ts"
 import { aboutLook, type Asked, askedOf, type MendJobs, type MendServer, wantedOf } from "./asking.ts"
 import * as Assets from "./assets.ts"
 import { type Access, checkAccess, checkOrigin, type Gate, Refused } from "./gate.ts"
+import { withSuggestion } from "./suggestions.ts"
 import type { About, Look } from "./wire.ts"
 
 /** The longest body: a message that is cast, as JSON. */
@@ -64,6 +65,14 @@ export const add = Effect.fnUntraced(function*(router: HttpRouter, gate: Gate, s
     tenant: source.tenant,
     request
   })
+  const authorized = <A>(
+    about: Omit<Access, "tenant" | "request">,
+    request: HttpServerRequest,
+    operation: Effect.Effect<A, Refused>
+  ) => {
+    const access = accessOf(about, request)
+    return Effect.andThen(checkAccess(gate, access), withSuggestion(gate, access, operation))
+  }
   const page = (request: HttpServerRequest) =>
     checkAccess(
       gate,
@@ -82,10 +91,7 @@ export const add = Effect.fnUntraced(function*(router: HttpRouter, gate: Gate, s
       read(
         request,
         Effect.flatMap(askedOf(request), (asked) =>
-          Effect.andThen(
-            checkAccess(gate, accessOf(aboutLook(look, asked), request)),
-            inTime(Effect.suspend(() => source.look(look, asked)))
-          ))
+          authorized(aboutLook(look, asked), request, inTime(Effect.suspend(() => source.look(look, asked)))))
       ))
   }
   yield* router.add("POST", `${base}/api/mend` as "/", (request) => {
@@ -93,8 +99,7 @@ export const add = Effect.fnUntraced(function*(router: HttpRouter, gate: Gate, s
       yield* checkOrigin(gate, request, "write")
       const body = yield* bodyOf(request)
       const { about, mend } = yield* wantedOf(body)
-      yield* checkAccess(gate, accessOf(about, request))
-      return Answers.json({ message: yield* source.mend(mend) })
+      return Answers.json({ message: yield* authorized(about, request, Effect.suspend(() => source.mend(mend))) })
     })
     return settle(mended, Answers.refused)
   })

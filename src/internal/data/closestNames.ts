@@ -1,7 +1,8 @@
 /** Suggestions for a name that does not exist: the existing names, ranked by edit distance. */
+import * as Schema from "effect/Schema"
 
-/** Maximum number of names that are compared. A caller reads no more than these from the store. */
-export const CANDIDATES_LIMIT = 1_000
+/** Maximum number of names that are compared. */
+export const CANDIDATES_LIMIT = 2_500
 
 /** More than one is kept, because the dashboard leaves out those that the requester may not see. */
 const SUGGESTIONS_LIMIT = 5
@@ -40,6 +41,9 @@ export const closestNames = (wanted: string, names: ReadonlyArray<string>): Read
     .toSorted((a, b) => a.distance - b.distance)
     .slice(0, SUGGESTIONS_LIMIT)
     .map(({ name }) => name)
+
+/** The field of an error that holds the result of `closestNames`. */
+export const Suggestions = Schema.optionalKey(Schema.Array(Schema.String))
 
 /** The end of an error message: it names the first suggestion, and is empty without one. */
 export const suggestionText = (suggestions: ReadonlyArray<string> | undefined): string =>

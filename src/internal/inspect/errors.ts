@@ -2,6 +2,7 @@
  * What looking and mending can fail with. Nothing was written then.
  */
 import * as Schema from "effect/Schema"
+import { Suggestions, suggestionText } from "../data/closestNames.ts"
 
 /**
  * An option, or an argument, cannot be used. Nothing was read or written.
@@ -20,8 +21,33 @@ export class InvalidOption
   }
 }
 
+const ADVICE = {
+  "tenant": "`effect-dgen tenants` lists the tenants of a store",
+  "definition": "no program has started, hosted or sent a message to a server of it in this tenant",
+  "job type": "no program has added a job or started a worker of it in this tenant",
+  "timer": "it has fired or was cancelled, or it is another server's"
+} as const
+
 /**
- * Nothing is stored at this address. `server` is the name of the definition.
+ * There is no tenant, definition, job type or timer of the name `missing`. Nothing was created or changed. `suggestions` has
+ * up to five existing names, the closest first. Names are texts that `parseElement` accepts.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export class NameNotFound extends Schema.TaggedError<NameNotFound>("effect-dgen/Inspect/NameNotFound")("NameNotFound", {
+  kind: Schema.Literals(["tenant", "definition", "job type", "timer"]),
+  missing: Schema.String,
+  suggestions: Suggestions
+}) {
+  override get message(): string {
+    return `there is no ${this.kind} ${this.missing}: ${ADVICE[this.kind]}${suggestionText(this.suggestions)}`
+  }
+}
+
+/**
+ * Nothing is stored at this address. `server` is the name of the definition, and `suggestions` has the closest tuids of its
+ * servers.
  *
  * @since 0.1.0
  * @category errors
@@ -29,13 +55,31 @@ export class InvalidOption
 export class ServerNotFound
   extends Schema.TaggedError<ServerNotFound>("effect-dgen/Inspect/ServerNotFound")("ServerNotFound", {
     server: Schema.String,
-    tuid: Schema.String
+    tuid: Schema.String,
+    suggestions: Suggestions
   })
 {
   override get message(): string {
-    return `there is no server ${this.server} ${this.tuid}: it has ended, was killed, or has another address. List them again`
+    return `there is no server ${this.server} ${this.tuid}: it has ended, was killed, or has another address. List them again` +
+      suggestionText(this.suggestions)
   }
 }
+
+/**
+ * What an operation on one existing server fails with when its address is invalid or names nothing.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export type ServerLookupError = InvalidOption | NameNotFound | ServerNotFound
+
+/**
+ * What an operation on an existing job type fails with when an argument is invalid or the type does not exist.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export type JobTypeLookupError = InvalidOption | NameNotFound
 
 /**
  * What was asked would wake a server, and nothing in the tenant says of what kind it is. Nothing was written.

@@ -4,7 +4,7 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../BackendError.ts"
-import type { Tenant } from "../../Tenant.ts"
+import { Tenant } from "../../Tenant.ts"
 import { Transaction } from "../../Transaction.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Keys from "../data/keys.ts"
@@ -14,7 +14,7 @@ import {
   type InvalidId,
   InvalidOption as InvalidJobOption,
   JobNotFound,
-  type ScheduleNotFound
+  ScheduleNotFound
 } from "../jobs/definition/errors.ts"
 import { STAMP_BYTES, type State, STATES } from "../jobs/definition/layout.ts"
 import {
@@ -37,10 +37,11 @@ import * as Operations from "../jobs/operations/operations.ts"
 import * as Control from "../jobs/schedules/control.ts"
 import { advance, ownerOf } from "../server/durable/chain.ts"
 import { putBack } from "../server/durable/operations.ts"
-import { libraryPrefix } from "../tenant/layout.ts"
+import { transact } from "../transactions/loop.ts"
 import type { TransactionState } from "../transactions/state.ts"
 import * as Ranges from "../tuple/ranges.ts"
-import { InvalidOption } from "./errors.ts"
+import { InvalidOption, type JobTypeLookupError } from "./errors.ts"
+import { requireJobType, suggest, typesPrefix } from "./lookup.ts"
 import * as Paging from "./paging.ts"
 import type { LookOptions } from "./server.ts"
 import { jsonOf, textOf } from "./texts.ts"
@@ -190,9 +191,41 @@ const withModel = <A, E, R>(
       (error): E | InvalidOption => error instanceof InvalidJobOption ? new InvalidOption(error) : error
     ))
 
-// --- types ---
+/** Runs an operation on a type that exists, and adds suggestions to the error for a missing job or schedule. */
+const withType = <A, E>(
+  type: Tuple.Element,
+  use: (model: Model) => Effect.Effect<A, E | InvalidJobOption, Transaction>
+): Effect.Effect<A, E | JobTypeLookupError, Transaction> =>
+  Effect.flatMap(Transaction, (state) =>
+    withModel(type, (model) =>
+      Effect.andThen(
+        requireJobType(state, type),
+        Effect.catch(use(model), (error) => Effect.flip(withSuggestions(state, type, error)))
+      )))
 
-const typesPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["j"], libraryPrefix(tenant))
+const withSuggestions = Effect.fnUntraced(function*<E>(state: TransactionState, type: Tuple.Element, error: E) {
+  const keys = keysOf(state.prefix, type)
+  if (error instanceof JobNotFound) {
+    const { id } = error
+    return new JobNotFound({ type, id, suggestions: yield* suggest(state, id as Tuple.Element, keys.jobs) }) as E
+  }
+  if (!(error instanceof ScheduleNotFound)) return error
+  const { name } = error
+  const suggestions = yield* suggest(state, name.slice(0, TYPE_LIMIT_BYTES).toWellFormed(), keys.schedules)
+  return new ScheduleNotFound({ type, name, suggestions }) as E
+})
+
+/** Runs an operation that makes its own transactions on a type that exists. */
+const inPasses = (
+  type: Tuple.Element,
+  use: (model: Model) => Effect.Effect<number, InvalidJobOption | BackendError, Tenant>
+): Effect.Effect<number, JobTypeLookupError | BackendError, Tenant> =>
+  Effect.andThen(
+    Effect.flatMap(Tenant, (tenant) => transact(tenant, withType(type, () => Effect.void))),
+    withModel(type, use)
+  )
+
+// --- types ---
 
 /** The type that a key begins with, and the rest of its elements, where it has no more than those. */
 export const typeOfKey = (
@@ -308,14 +341,14 @@ const showing = (mask: Mask | undefined, { values }: LookOptions) => ({ mask, va
 export const jobs = Effect.fnUntraced(function*(
   type: Tuple.Element,
   input?: JobOptions
-): Effect.fn.Return<JobPage, InvalidOption, Transaction> {
+): Effect.fn.Return<JobPage, JobTypeLookupError, Transaction> {
   const options = yield* Paging.optionsOf(input)
   if (options.state !== undefined && !STATES.includes(options.state)) {
     return yield* Paging.refuse("state", `must be one of ${STATES.join(", ")}`)
   }
   const state = yield* Transaction
   const { after, limit } = options
-  return yield* withModel(type, (model) =>
+  return yield* withType(type, (model) =>
     Effect.gen(function*() {
       const mask = yield* readRecord(state, type)
       const { looked, next, rows } = yield* Listing.pageOf(model, { state: options.state, limit, after })
@@ -329,7 +362,7 @@ export const jobs = Effect.fnUntraced(function*(
 
 /** A page as a walk needs it. */
 export const walkedJobs =
-  (type: Tuple.Element, input?: JobOptions): PageAfter<JobRow, InvalidOption> => (limit, after) =>
+  (type: Tuple.Element, input?: JobOptions): PageAfter<JobRow, JobTypeLookupError> => (limit, after) =>
     Effect.map(
       jobs(type, { ...input, limit: atMost(input?.limit, limit), after: after ?? input?.after }),
       (page) => ({ rows: page.jobs, looked: page.looked, next: page.next })
@@ -343,10 +376,10 @@ export const job = Effect.fnUntraced(function*(
   type: Tuple.Element,
   id: Tuple.Element,
   input?: LookOptions
-): Effect.fn.Return<JobRow, InvalidOption | InvalidId | JobNotFound, Transaction> {
+): Effect.fn.Return<JobRow, JobTypeLookupError | InvalidId | JobNotFound, Transaction> {
   const options = yield* Paging.optionsOf(input)
   const state = yield* Transaction
-  return yield* withModel(type, (model) =>
+  return yield* withType(type, (model) =>
     Effect.gen(function*() {
       yield* checkId(model, id)
       const keys = keysOf(state.prefix, type)
@@ -382,8 +415,8 @@ const resubmit = (model: Model, id: Tuple.Element) =>
 export const requeueJob = (
   type: Tuple.Element,
   id: Tuple.Element
-): Effect.Effect<State, InvalidOption | InvalidId | JobNotFound, Transaction> =>
-  withModel(type, (model) =>
+): Effect.Effect<State, JobTypeLookupError | InvalidId | JobNotFound, Transaction> =>
+  withType(type, (model) =>
     Effect.catchTags(resubmit(model, id), {
       // no data is given
       InvalidData: Effect.die,
@@ -394,8 +427,8 @@ export const requeueJob = (
 export const removeJob = (
   type: Tuple.Element,
   id: Tuple.Element
-): Effect.Effect<void, InvalidOption | InvalidId | JobNotFound, Transaction> =>
-  withModel(type, (model) => Operations.remove(model, id))
+): Effect.Effect<void, JobTypeLookupError | InvalidId | JobNotFound, Transaction> =>
+  withType(type, (model) => Operations.remove(model, id))
 
 /** Which jobs are meant, of many. */
 export interface ManyJobs {
@@ -409,39 +442,39 @@ export interface ManyJobs {
 export const requeueJobs = (
   type: Tuple.Element,
   options: ManyJobs = {}
-): Effect.Effect<number, InvalidOption | BackendError, Tenant> =>
-  withModel(type, (model) => Many.retryAll(model, options, againOf(type)))
+): Effect.Effect<number, JobTypeLookupError | BackendError, Tenant> =>
+  inPasses(type, (model) => Many.retryAll(model, options, againOf(type)))
 
 /** Removes all jobs, or all of a state, in passes. Succeeds with how many. */
 export const removeJobs = (
   type: Tuple.Element,
   options: ManyJobs = {}
-): Effect.Effect<number, InvalidOption | BackendError, Tenant> =>
-  withModel(type, (model) => Many.removeAll(model, options))
+): Effect.Effect<number, JobTypeLookupError | BackendError, Tenant> =>
+  inPasses(type, (model) => Many.removeAll(model, options))
 
 /** Lets nobody take jobs of a type any more. */
-export const pause = (type: Tuple.Element): Effect.Effect<void, InvalidOption, Transaction> =>
-  withModel(type, Settings.pause)
+export const pause = (type: Tuple.Element): Effect.Effect<void, JobTypeLookupError, Transaction> =>
+  withType(type, Settings.pause)
 
 /** Lets jobs of a type be taken again. */
-export const resume = (type: Tuple.Element): Effect.Effect<void, InvalidOption, Transaction> =>
-  withModel(type, Settings.resume)
+export const resume = (type: Tuple.Element): Effect.Effect<void, JobTypeLookupError, Transaction> =>
+  withType(type, Settings.resume)
 
 // --- schedules ---
 
 /** The schedules of a type. */
 export const schedules = (
   type: Tuple.Element
-): Effect.Effect<ReadonlyArray<ScheduleRow>, InvalidOption, Transaction> =>
+): Effect.Effect<ReadonlyArray<ScheduleRow>, JobTypeLookupError, Transaction> =>
   Effect.map(
-    withModel(type, Control.list),
+    withType(type, Control.list),
     (found) => found.map((one): ScheduleRow => ({ ...one, type: elementOf(type) }))
   )
 
 const ofSchedule =
   <A>(use: (model: Model, name: string) => Effect.Effect<A, ScheduleNotFound | InvalidJobOption, Transaction>) =>
-  (type: Tuple.Element, name: string): Effect.Effect<A, ScheduleNotFound | InvalidOption, Transaction> =>
-    withModel(type, (model) => use(model, name))
+  (type: Tuple.Element, name: string): Effect.Effect<A, ScheduleNotFound | JobTypeLookupError, Transaction> =>
+    withType(type, (model) => use(model, name))
 
 export const pauseSchedule = ofSchedule(Control.pause)
 export const resumeSchedule = ofSchedule(Control.resume)

@@ -9,22 +9,25 @@ import { DeadLetterNotFound } from "../../DurableQueue.ts"
 import { Tenant } from "../../Tenant.ts"
 import { Transaction } from "../../Transaction.ts"
 import type * as Tuple from "../../Tuple.ts"
+import { closestNames, suggestionText } from "../data/closestNames.ts"
 import { show } from "../data/show.ts"
 import { printable } from "../data/text.ts"
 import * as DeadLetters from "../queue/deadLetters.ts"
 import * as Envelopes from "../queue/envelope.ts"
 import * as Queue from "../queue/queue.ts"
-import { ServerKeys } from "../server/kept/layout.ts"
+import { type Address, ServerKeys } from "../server/kept/layout.ts"
 import type { DefinitionRecord } from "../server/kept/record.ts"
 import { remove } from "../server/mending/kill.ts"
 import * as Operating from "../server/mending/operating.ts"
 import { MESSAGE_LIMIT_BYTES, push, sentNow } from "../server/sending/messages.ts"
+import { isId as isTimerId } from "../server/timers/options.ts"
 import { cancel } from "../server/timers/setting.ts"
 import { transact } from "../transactions/loop.ts"
 import type { TransactionState } from "../transactions/state.ts"
-import { DefinitionUnknown, InvalidMessage, type InvalidOption, type ServerNotFound } from "./errors.ts"
+import { DefinitionUnknown, InvalidMessage, type NameNotFound, type ServerLookupError } from "./errors.ts"
+import { requireDefinition, requireName, requireServer } from "./lookup.ts"
 import * as Paging from "./paging.ts"
-import { bareKeys, checkAddress, exists, notFound, recordOf } from "./servers.ts"
+import { bareKeys, checkAddress, findServer, recordOf } from "./servers.ts"
 import { textOf } from "./texts.ts"
 
 /** Dead letters that one pass requeues. */
@@ -38,13 +41,12 @@ interface Wakeable {
 }
 
 const wakeable = Effect.fnUntraced(function*(
-  name: string,
-  tuid: Tuple.Tuple
-): Effect.fn.Return<Wakeable, InvalidOption | DefinitionUnknown, Transaction> {
+  { name, tuid }: Address
+): Effect.fn.Return<Wakeable, NameNotFound | DefinitionUnknown, Transaction> {
   const state = yield* Transaction
-  yield* checkAddress(name, tuid)
   const record = yield* recordOf(state, name)
   if (record === undefined) {
+    yield* requireDefinition(state, name)
     return yield* new DefinitionUnknown({
       server: printable(name),
       tuid: textOf(tuid),
@@ -56,14 +58,25 @@ const wakeable = Effect.fnUntraced(function*(
   return { state, record, keys: new ServerKeys(state.prefix, tuid, { name, hosted: record.hosted }) }
 })
 
+/** The error for a missing dead letter, with suggestions from the oldest ones. */
+const deadLetterNotFound = (
+  state: TransactionState,
+  keys: ServerKeys,
+  id: string
+): Effect.Effect<never, DeadLetterNotFound> =>
+  Effect.flatMap(DeadLetters.peek(state, keys, PASS_LETTERS, undefined), (rows) => {
+    const suggestions = closestNames(show(id), rows.map((row) => textOf(row.id)))
+    return Effect.fail(new DeadLetterNotFound({ id: show(id), suggestions }))
+  })
+
 /** Puts a dead letter back at the end of the queue. */
 export const requeue = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
   id: string
-): Effect.fn.Return<void, InvalidOption | DefinitionUnknown | DeadLetterNotFound, Transaction> {
-  const { keys, state } = yield* wakeable(name, tuid)
-  if (!(yield* DeadLetters.requeue(state, keys, id))) return yield* new DeadLetterNotFound({ id: show(id) })
+): Effect.fn.Return<void, ServerLookupError | DefinitionUnknown | DeadLetterNotFound, Transaction> {
+  const { keys, state } = yield* wakeable(yield* findServer(yield* Transaction, name, tuid))
+  if (!(yield* DeadLetters.requeue(state, keys, id))) return yield* deadLetterNotFound(state, keys, id)
 })
 
 /** The version of the commit that a dead letter's name is of; -1 for a row that none wrote. */
@@ -73,11 +86,14 @@ const versionOf = (id: string): bigint => /^[0-9a-f]{24}$/.test(id) ? BigInt(`0x
 export const requeueAll = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple
-): Effect.fn.Return<number, InvalidOption | DefinitionUnknown | BackendError, Tenant> {
+): Effect.fn.Return<number, ServerLookupError | DefinitionUnknown | BackendError, Tenant> {
   const tenant = yield* Tenant
-  const until = yield* transact(tenant, Effect.flatMap(Transaction, (state) => state.readVersion))
+  const [address, until] = yield* transact(
+    tenant,
+    Effect.flatMap(Transaction, (state) => Effect.zip(findServer(state, name, tuid), state.readVersion))
+  )
   const pass = Effect.flatMap(
-    wakeable(name, tuid),
+    wakeable(address),
     ({ keys, state }) =>
       Effect.flatMap(DeadLetters.peek(state, keys, PASS_LETTERS, undefined), (rows) => {
         // one that died again meanwhile stays
@@ -101,21 +117,19 @@ export const discard = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
   id: string
-): Effect.fn.Return<void, InvalidOption | DeadLetterNotFound, Transaction> {
+): Effect.fn.Return<void, ServerLookupError | DeadLetterNotFound, Transaction> {
   const state = yield* Transaction
-  const keys = bareKeys(state, yield* checkAddress(name, tuid))
-  if ((yield* DeadLetters.remove(state, keys, id)) === undefined) {
-    return yield* new DeadLetterNotFound({ id: show(id) })
-  }
+  const keys = bareKeys(state, yield* findServer(state, name, tuid))
+  if ((yield* DeadLetters.remove(state, keys, id)) === undefined) return yield* deadLetterNotFound(state, keys, id)
 })
 
 /** Deletes all dead letters for good. Succeeds with how many there were. */
 export const discardAll = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple
-): Effect.fn.Return<number, InvalidOption, Transaction> {
+): Effect.fn.Return<number, ServerLookupError, Transaction> {
   const state = yield* Transaction
-  const keys = bareKeys(state, yield* checkAddress(name, tuid))
+  const keys = bareKeys(state, yield* findServer(state, name, tuid))
   const count = yield* Queue.count(state, keys.deadCount)
   DeadLetters.purge(state, keys)
   yield* Queue.done(state)
@@ -126,11 +140,8 @@ export const discardAll = Effect.fnUntraced(function*(
 export const unlock = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple
-): Effect.fn.Return<boolean, InvalidOption | DefinitionUnknown | ServerNotFound, Transaction> {
-  const state = yield* Transaction
-  const address = yield* checkAddress(name, tuid)
-  if (!(yield* exists(state, address))) return yield* notFound(address)
-  const { record } = yield* wakeable(name, tuid)
+): Effect.fn.Return<boolean, ServerLookupError | DefinitionUnknown, Transaction> {
+  const { record } = yield* wakeable(yield* findServer(yield* Transaction, name, tuid))
   return yield* Operating.unlock({ name, hosted: record.hosted }, tuid)
 })
 
@@ -138,11 +149,9 @@ export const unlock = Effect.fnUntraced(function*(
 export const kill = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple
-): Effect.fn.Return<void, InvalidOption | ServerNotFound | BackendError, Tenant> {
+): Effect.fn.Return<void, ServerLookupError | BackendError, Tenant> {
   const tenant = yield* Tenant
-  const address = yield* checkAddress(name, tuid)
-  const isStored = yield* transact(tenant, Effect.flatMap(Transaction, (state) => exists(state, address)))
-  if (!isStored) return yield* notFound(address)
+  yield* transact(tenant, Effect.flatMap(Transaction, (state) => findServer(state, name, tuid)))
   // what only a hosted server has is taken away of each: nobody has to know of what kind it is
   const definition = { name, hosted: true }
   yield* remove({ definition, tenant, keys: new ServerKeys(tenant.prefix, tuid, definition) })
@@ -160,16 +169,22 @@ export const cast = Effect.fnUntraced(function*(
   tag: string,
   payload?: unknown,
   input?: CastOptions
-): Effect.fn.Return<void, InvalidOption | DefinitionUnknown | InvalidMessage, Transaction> {
+): Effect.fn.Return<void, ServerLookupError | DefinitionUnknown | InvalidMessage, Transaction> {
   const { key } = yield* Paging.optionsOf(input)
   if (key !== undefined && !Envelopes.isKey(key)) {
     return yield* Paging.refuse("key", `must be a text of 1 to ${Envelopes.KEY_LIMIT_BYTES} bytes, not ${show(key)}`)
   }
-  const { keys, record, state } = yield* wakeable(name, tuid)
+  const address = yield* checkAddress(name, tuid)
+  const { keys, record, state } = yield* wakeable(address)
+  // the first message creates a hosted server, but nothing would ever consume it for one that was never started
+  if (!record.hosted) yield* requireServer(state, address)
   const refused = (problem: string) => new InvalidMessage({ server: name, tag: show(tag), problem })
   const message = record.messages.find((one) => one.tag === tag)
   const casts = record.messages.filter(({ kind }) => kind === "cast").map((one) => one.tag).join(", ")
-  if (message === undefined) return yield* refused(`there is no such message. It takes one of: ${casts}`)
+  if (message === undefined) {
+    const closest = suggestionText(closestNames(show(tag), record.messages.map((one) => textOf(one.tag))))
+    return yield* refused(`there is no such message. It takes one of: ${casts}${closest}`)
+  }
   if (message.kind !== "cast") return yield* refused(`it is a ${message.kind}. It takes one of: ${casts}`)
   if (message.hasPayload !== (payload !== undefined)) {
     return yield* refused(message.hasPayload ? "it takes a payload" : "it takes no payload")
@@ -186,17 +201,17 @@ export const cast = Effect.fnUntraced(function*(
   yield* Queue.done(state)
 })
 
-/** Takes a timer away. Succeeds with whether that prevented a message. */
-export const cancelTimer = (
+/** Cancels a timer, also one whose message is queued and has not been handled. */
+export const cancelTimer = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
   id: string
-): Effect.Effect<boolean, InvalidOption, Transaction> =>
-  Effect.flatMap(Transaction, (state) =>
-    Effect.flatMap(
-      checkAddress(name, tuid),
-      (address) =>
-        typeof id === "string" && id !== "" && id.isWellFormed()
-          ? cancel(bareKeys(state, address), id)
-          : Paging.refuse("id", `must be a timer's id, not ${show(id)}`)
-    ))
+): Effect.fn.Return<void, ServerLookupError, Transaction> {
+  if (!isTimerId(id)) {
+    return yield* Paging.refuse("id", `must be a timer's id, not ${show(id)}`)
+  }
+  const state = yield* Transaction
+  const keys = bareKeys(state, yield* findServer(state, name, tuid))
+  yield* requireName(state, "timer", id, keys.timerIds)
+  yield* cancel(keys, id)
+})

@@ -24,9 +24,9 @@ import * as TimerRows from "../server/timers/rows.ts"
 import { parseRows, plainOf } from "../state/stored.ts"
 import type { TransactionState } from "../transactions/state.ts"
 import * as Ranges from "../tuple/ranges.ts"
-import type { InvalidOption, ServerNotFound } from "./errors.ts"
+import type { InvalidOption, ServerLookupError } from "./errors.ts"
 import * as Paging from "./paging.ts"
-import { bareKeys, checkAddress, exists, lookAt, notFound, recordOf, type ServerRow } from "./servers.ts"
+import { bareKeys, findServer, lookAt, recordOf, type ServerRow } from "./servers.ts"
 import { textOf } from "./texts.ts"
 import { NO_RECORD, type Value, valueOf } from "./values.ts"
 
@@ -231,9 +231,9 @@ const see = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
   options: LookOptions
-): Effect.fn.Return<Seen, InvalidOption, Transaction> {
+): Effect.fn.Return<Seen, ServerLookupError, Transaction> {
   const state = yield* Transaction
-  const address = yield* checkAddress(name, tuid)
+  const address = yield* findServer(state, name, tuid)
   const record = yield* recordOf(state, name)
   return { state, keys: bareKeys(state, address), address, record, values: options.values === true }
 })
@@ -300,7 +300,7 @@ export const queue = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
   input?: PageOptions
-): Effect.fn.Return<QueuePage, InvalidOption, Transaction> {
+): Effect.fn.Return<QueuePage, ServerLookupError, Transaction> {
   const { after, limit, ...options } = yield* pageOptions(input)
   const seen = yield* see(name, tuid, options)
   const { keys, state } = seen
@@ -316,7 +316,7 @@ export const deadLetters = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
   input?: PageOptions
-): Effect.fn.Return<DeadLetterPage, InvalidOption, Transaction> {
+): Effect.fn.Return<DeadLetterPage, ServerLookupError, Transaction> {
   const { after, limit, ...options } = yield* pageOptions(input)
   const seen = yield* see(name, tuid, options)
   const { keys, state } = seen
@@ -349,7 +349,7 @@ export const timers = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
   input?: PageOptions
-): Effect.fn.Return<TimerPage, InvalidOption, Transaction> {
+): Effect.fn.Return<TimerPage, ServerLookupError, Transaction> {
   const { after, limit, ...options } = yield* pageOptions(input)
   const seen = yield* see(name, tuid, options)
   const { keys, state } = seen
@@ -395,10 +395,10 @@ export const keys = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
   input?: PageOptions
-): Effect.fn.Return<KeyPage, InvalidOption, Transaction> {
+): Effect.fn.Return<KeyPage, ServerLookupError, Transaction> {
   const { after, limit } = yield* pageOptions(input)
   const state = yield* Transaction
-  const keys = bareKeys(state, yield* checkAddress(name, tuid))
+  const keys = bareKeys(state, yield* findServer(state, name, tuid))
   const prefix = keys.keyed.rows
   const range = Tuple.range([], prefix)
   const begin = yield* Paging.beginOf(range, prefix, after)
@@ -458,10 +458,9 @@ export const server = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
   input?: LookOptions
-): Effect.fn.Return<ServerDetail, InvalidOption | ServerNotFound, Transaction> {
+): Effect.fn.Return<ServerDetail, ServerLookupError, Transaction> {
   const seen = yield* see(name, tuid, yield* Paging.optionsOf(input))
   const { address, keys, record, state } = seen
-  if (!(yield* exists(state, address))) return yield* notFound(address)
   const looked = yield* lookAt(state, address)
   const bytes = yield* state.get(keys.head, true)
   const head = bytes && Result.getOrUndefined(Heads.decode(bytes))

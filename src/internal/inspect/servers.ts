@@ -19,9 +19,10 @@ import { type Address, firstServer, problemOfTuid, ServerKeys, serversPrefix } f
 import { decode, type DefinitionRecord, recordKey } from "../server/kept/record.ts"
 import type { TransactionState } from "../transactions/state.ts"
 import * as Ranges from "../tuple/ranges.ts"
-import { type InvalidOption, ServerNotFound } from "./errors.ts"
+import type { InvalidOption, NameNotFound, ServerLookupError } from "./errors.ts"
+import { requireDefinition, requireServer } from "./lookup.ts"
 import * as Paging from "./paging.ts"
-import { textOf, type Tuid, tuidOf } from "./texts.ts"
+import { type Tuid, tuidOf } from "./texts.ts"
 import { atMost, type PageAfter, streamOf } from "./walking.ts"
 
 /** The most rows of one page. */
@@ -172,13 +173,13 @@ export const checkAddress = (name: string, tuid: Tuple.Tuple): Effect.Effect<Add
   return problem === undefined ? Effect.succeed({ name, tuid }) : Paging.refuse("tuid", `cannot be used: ${problem}`)
 }
 
-/** The error for an address at which nothing is stored. */
-export const notFound = ({ name, tuid }: Address): ServerNotFound =>
-  new ServerNotFound({ server: printable(name), tuid: textOf(tuid) })
-
-/** Whether any row of a server is stored, by snapshot. */
-export const exists = (state: TransactionState, address: Address): Effect.Effect<boolean> =>
-  Effect.map(firstServer(state, Ranges.subtree(bareKeys(state, address).prefix)), (found) => found !== undefined)
+/** The address of a server that exists. */
+export const findServer = (
+  state: TransactionState,
+  name: string,
+  tuid: Tuple.Tuple
+): Effect.Effect<Address, ServerLookupError> =>
+  Effect.tap(checkAddress(name, tuid), (address) => requireServer(state, address))
 
 /** A server, and how many bytes were read of it. */
 interface Looked {
@@ -333,14 +334,15 @@ const check = Effect.fnUntraced(function*(input: ServerOptions | undefined): Eff
 /** A page of servers. */
 export const servers = (
   input?: ServerOptions
-): Effect.Effect<ServerPage, InvalidOption, Transaction> =>
+): Effect.Effect<ServerPage, InvalidOption | NameNotFound, Transaction> =>
   Effect.flatMap(Transaction, (state) => Effect.flatMap(check(input), (checked) => pageOf(state, checked)))
 
 const pageOf = Effect.fnUntraced(function*(
   state: TransactionState,
   checked: Checked
-): Effect.fn.Return<ServerPage, InvalidOption> {
+): Effect.fn.Return<ServerPage, InvalidOption | NameNotFound> {
   const { prefix = [], server, stuck } = checked
+  if (server !== undefined) yield* requireDefinition(state, server)
   const under = serversPrefix(state.prefix)
   const range = server === undefined
     ? Ranges.descendants(under)
@@ -368,16 +370,17 @@ const pageOf = Effect.fnUntraced(function*(
 })
 
 /** A page as a walk needs it. */
-export const walked = (input?: ServerOptions): PageAfter<ServerRow, InvalidOption> => (limit, after, look) =>
-  Effect.map(
-    servers({
-      ...input,
-      limit: atMost(input?.limit, limit),
-      look: atMost(input?.look, look),
-      after: after ?? input?.after
-    }),
-    ({ looked, next, servers }) => ({ rows: servers, looked, next })
-  )
+export const walked =
+  (input?: ServerOptions): PageAfter<ServerRow, InvalidOption | NameNotFound> => (limit, after, look) =>
+    Effect.map(
+      servers({
+        ...input,
+        limit: atMost(input?.limit, limit),
+        look: atMost(input?.look, look),
+        after: after ?? input?.after
+      }),
+      ({ looked, next, servers }) => ({ rows: servers, looked, next })
+    )
 
 /** All servers that are meant, page by page. */
 export const allRows = (input?: ServerOptions) => streamOf(PAGE_DEFAULT, walked(input))

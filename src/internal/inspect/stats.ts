@@ -14,6 +14,7 @@ import { libraryPrefix } from "../tenant/layout.ts"
 import type { TransactionState } from "../transactions/state.ts"
 import * as Ranges from "../tuple/ranges.ts"
 import type { InvalidOption } from "./errors.ts"
+import { definitionsPrefix } from "./lookup.ts"
 import * as Paging from "./paging.ts"
 import { type DefinitionInfo, infoOf } from "./server.ts"
 import { recordOf } from "./servers.ts"
@@ -113,11 +114,9 @@ const hostsOf = (state: TransactionState): Effect.Effect<ReadonlyArray<HostRow>>
   )
 }
 
-const namesPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["d"], libraryPrefix(tenant))
-
 /** The names of the definitions that have anything, from a key on. */
 const namesFrom = Effect.fnUntraced(function*(state: TransactionState, from: Uint8Array) {
-  const prefix = namesPrefix(state.prefix)
+  const prefix = definitionsPrefix(state.prefix)
   const { end } = Tuple.range([], prefix)
   const names: Array<string> = []
   let at = from
@@ -169,7 +168,7 @@ export const stats = Effect.fnUntraced(function*(
 ): Effect.fn.Return<Stats, InvalidOption, Transaction> {
   const { after } = yield* Paging.optionsOf(input)
   const state = yield* Transaction
-  const prefix = namesPrefix(state.prefix)
+  const prefix = definitionsPrefix(state.prefix)
   const from = yield* Paging.beginOf(Tuple.range([], prefix), prefix, after)
   const [hosts, { names, next }] = yield* Effect.all([
     hostsOf(state),

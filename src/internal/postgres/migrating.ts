@@ -5,6 +5,7 @@
  * 2. A store of a newer format is not touched.
  */
 import { BackendError, InvalidArgument, NewerFormat, ReadOnly } from "../../BackendError.ts"
+import { CANDIDATES_LIMIT, closestNames, suggestionText } from "../data/closestNames.ts"
 import type { Connection } from "./connection.ts"
 import * as Literals from "./literals.ts"
 import { FORMAT, statements } from "./statements.ts"
@@ -79,6 +80,16 @@ const make = async (connection: Connection, schema: string): Promise<void> => {
   }
 }
 
+/** The schemas of the database that hold a store, closest to `schema` first. */
+const closestStores = async (connection: Connection, schema: string): Promise<ReadonlyArray<string>> => {
+  const [answer] = await connection.query(
+    "SELECT n.nspname::text FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid " +
+      "JOIN pg_namespace n ON n.oid = c.relnamespace " +
+      `WHERE c.relname = 'meta' AND a.attname = 'store' ORDER BY 1 LIMIT ${CANDIDATES_LIMIT}`
+  )
+  return closestNames(schema, answer!.map(([name]) => name as string))
+}
+
 /** Sees to the tables of a schema, and succeeds with the id of its store. */
 export const migrate = async (connection: Connection, schema: string, mayMake: boolean): Promise<string> => {
   const { exists, isReadOnly } = await look(connection, schema)
@@ -94,7 +105,8 @@ export const migrate = async (connection: Connection, schema: string, mayMake: b
   if (!mayMake) {
     return refuse(
       `${found === undefined ? "there is no store" : `the store is of the earlier format ${found.format}`} in schema ` +
-        `${schema}, and migrate is false: run what npx effect-dgen sql prints, as a role that may make tables`
+        `${schema}, and migrate is false: correct the name, or run what npx effect-dgen sql prints, as a role ` +
+        `that may make tables${suggestionText(await closestStores(connection, schema))}`
     )
   }
   await make(connection, schema)

@@ -129,7 +129,8 @@ storeSuite((store, backend) => {
           }
           assert.deepStrictEqual((yield* look(Inspect.servers({ server: name }))).servers, [listed!])
           assert.deepStrictEqual((yield* look(Inspect.servers({ prefix: ["clerk"] }))).servers, [listed!])
-          for (const none of [{ server: "Other" }, { prefix: ["clerk", 8] }, { stuck: true }]) {
+          assert.strictEqual((yield* Effect.flip(look(Inspect.servers({ server: "Other" }))))._tag, "NameNotFound")
+          for (const none of [{ prefix: ["clerk", 8] }, { stuck: true }]) {
             assert.deepStrictEqual((yield* look(Inspect.servers(none))).servers, [])
           }
           const stats = yield* look(Inspect.stats())
@@ -315,8 +316,8 @@ storeSuite((store, backend) => {
           assert.deepInclude(second.timers[0], { id: "two", tag: "Bare", recurrence: { everyMillis: 7_200_000 } })
           assert.strictEqual(second.next, undefined)
           assert.strictEqual((yield* row())?.timers, 2)
-          assert.isTrue(yield* look(Inspect.cancelTimer(name, tuid, "one")))
-          assert.isFalse(yield* look(Inspect.cancelTimer(name, tuid, "one")))
+          yield* look(Inspect.cancelTimer(name, tuid, "one"))
+          assert.strictEqual((yield* Effect.flip(look(Inspect.cancelTimer(name, tuid, "one"))))._tag, "NameNotFound")
           assert.strictEqual((yield* clerk.timers).length, 1)
         })
       )
@@ -387,6 +388,7 @@ storeSuite((store, backend) => {
           [Inspect.jobs("letters", { state: "lost" as any }), "state"],
           [Inspect.jobs("x".repeat(2_000)), "type"]
         ]
+        yield* look(Clerk.castTx("Bare", undefined, { tuid }))
         for (const [effect, option] of bad) assert.strictEqual(yield* refused(effect), `InvalidOption ${option}`)
         const { prefix } = yield* Tenant.Tenant
         const processes = Buffer.from(processesPrefix(prefix))
@@ -525,7 +527,8 @@ storeSuite((store, backend) => {
           timeZone: "Europe/Berlin",
           data: () => ({ to: "all", code: Redacted.make("top") })
         }))
-        const [schedule] = yield* until(look(Inspect.schedules("letters")), (found) => found.length === 1)
+        yield* until(look(Inspect.jobTypes()), ({ types }) => types[0]?.schedules === 1)
+        const [schedule] = yield* look(Inspect.schedules("letters"))
         assert.deepInclude(json(schedule), { name: "nightly", cron: "0 3 * * *", timeZone: "Europe/Berlin" })
         yield* look(Inspect.pauseSchedule("letters", "nightly"))
         assert.isTrue((yield* look(Inspect.schedules("letters")))[0]?.isPaused)

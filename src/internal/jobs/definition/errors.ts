@@ -2,6 +2,7 @@
  * What can go wrong with a job: typed errors that name the type, the job and the field, and say what to do.
  */
 import * as Schema from "effect/Schema"
+import { Suggestions, suggestionText } from "../../data/closestNames.ts"
 
 /** A type, an id or a key as people read it. */
 export const render = (element: unknown): string => {
@@ -42,9 +43,13 @@ export class JobExists extends Schema.TaggedError<JobExists>("effect-dgen/Jobs/J
  * @since 0.1.0
  * @category errors
  */
-export class JobNotFound extends Schema.TaggedError<JobNotFound>("effect-dgen/Jobs/JobNotFound")("JobNotFound", job) {
+export class JobNotFound extends Schema.TaggedError<JobNotFound>("effect-dgen/Jobs/JobNotFound")("JobNotFound", {
+  ...job,
+  /** The closest existing ids, when `Inspect` reports the error. */
+  suggestions: Suggestions
+}) {
   override get message(): string {
-    return `${named(this)} does not exist: it was never added, or was removed`
+    return `${named(this)} does not exist: it was never added, or was removed${suggestionText(this.suggestions)}`
   }
 }
 
@@ -182,11 +187,13 @@ export class InvalidOption
 export class ScheduleNotFound
   extends Schema.TaggedError<ScheduleNotFound>("effect-dgen/Jobs/ScheduleNotFound")("ScheduleNotFound", {
     type: Schema.Unknown,
-    name: Schema.String
+    name: Schema.String,
+    /** The closest existing names, when `Inspect` reports the error. */
+    suggestions: Suggestions
   })
 {
   override get message(): string {
     return `jobs of type ${render(this.type)}: there is no schedule ${render(this.name)}: ` +
-      "no process has started its cronLayer, or it was removed"
+      `no process has started its cronLayer, or it was removed${suggestionText(this.suggestions)}`
   }
 }

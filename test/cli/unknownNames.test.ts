@@ -1,0 +1,95 @@
+/** Commands that name something that does not exist. */
+import { assert, describe, it } from "@effect/vitest"
+import { Effect } from "effect"
+import { SqliteBackend } from "effect-dgen"
+import * as fs from "node:fs"
+import * as path from "node:path"
+import { DatabaseSync } from "node:sqlite"
+import { run } from "../../src/internal/cli/command.ts"
+import { codeOf } from "../../src/internal/cli/errors.ts"
+import { populate, rowsIn } from "../suites/inspect/populated.ts"
+import { temporaryFolder } from "../support/temporary.ts"
+
+const allRows = rowsIn({ begin: new Uint8Array(), end: Uint8Array.of(0xff) })
+
+const failureOf = (args: ReadonlyArray<string>) =>
+  Effect.map(Effect.flip(run(args, { write: () => {} })), (error) => ({ code: codeOf(error), message: error.message }))
+
+const serverCommands = (address: string) => [
+  ...["server", "queue", "dead", "timers", "keys", "unlock", "kill"].map((command) => `${command} ${address}`),
+  ...["requeue", "discard"].flatMap((command) => [`${command} ${address} --all`, `${command} ${address} 0`]),
+  `cancel-timer ${address} reminder`
+]
+
+const jobCommands = (job: string) => ["job", "requeue-job", "remove-job"].map((command) => `${command} ${job}`)
+
+const scheduleCommands = (schedule: string) =>
+  ["reset", "pause", "resume", "run", "remove"].map((change) => `schedules ${change} ${schedule}`)
+
+/** The name that must be suggested, and the commands that misspell it. */
+const mistakes = (letter: string): ReadonlyArray<readonly [closest: string, commands: ReadonlyArray<string>]> => [
+  [`"llm"`, [
+    ...["pause", "resume", "jobs", "schedules", "schedules list"].map((command) => `${command} lmm`),
+    "requeue-job lmm --all",
+    "remove-job lmm --all",
+    "remove-job lmm --state dead --yes",
+    ...jobCommands("lmm prompt-1"),
+    ...scheduleCommands("lmm nightly")
+  ]],
+  [`"prompt-1"`, jobCommands("llm promt-1")],
+  [`"nightly"`, scheduleCommands("llm nighty")],
+  [`"Cart"`, [...serverCommands("Crat ada"), "servers --name Crat", "cast Crat ada Add"]],
+  [`["ada"]`, serverCommands("Cart aad")],
+  [`["front desk"]`, ["cast Clerk front-desk Add"]],
+  [`"reminder"`, ["cancel-timer Cart ada remainder", "cancel-timer Cart ada remainder --yes"]],
+  [`"${letter}"`, [`requeue Cart ada ${letter.slice(1)}`, `discard Cart ada ${letter.slice(1)}`]]
+]
+
+describe("unknown names on the command line", () => {
+  it.live("every command rejects an unknown name with exit code 3 before it asks, and changes no row", () => {
+    const folder = temporaryFolder()
+    const filename = path.join(folder, "app.db")
+    const store = `sqlite:${filename}`
+    return Effect.gen(function*() {
+      const letter = yield* populate(["shop", "carts"])
+      const before = [yield* allRows, fs.readdirSync(folder)]
+      const rejects = Effect.fnUntraced(function*(args: ReadonlyArray<string>, closest: string) {
+        const { code, message } = yield* failureOf(args)
+        assert.strictEqual(code, 3, `${args.join(" ")}: ${message}`)
+        assert.include(message, `The closest existing name is ${closest}`)
+      })
+      for (const [closest, commands] of mistakes(letter)) {
+        for (const command of commands) {
+          yield* rejects([...command.split(" "), "--store", store, "--tenant", "shop/carts"], closest)
+        }
+      }
+      for (const tenant of ["shop/crats", "shpo/carts", "carts", "shop"]) {
+        for (const command of ["stats", "check", "servers", "dashboard", "pause llm"]) {
+          yield* rejects([...command.split(" "), "--store", store, "--tenant", tenant], "shop/carts")
+        }
+        yield* rejects(["copy", "--from", store, "--to", `sqlite:${folder}/new.db`, "--tenant", tenant], "shop/carts")
+      }
+      yield* rejects(["tenants", "--store", store, "--under", "shpo"], "shop/carts")
+      assert.deepStrictEqual([yield* allRows, fs.readdirSync(folder)], before)
+    }).pipe(Effect.provide(SqliteBackend.layer({ filename })))
+  })
+
+  it.live("a misspelt, empty or foreign SQLite file does not become a store", () =>
+    Effect.gen(function*() {
+      const folder = temporaryFolder()
+      const at = (name: string) => path.join(folder, name)
+      fs.writeFileSync(at("empty.db"), "")
+      const foreign = new DatabaseSync(at("other.db"))
+      foreign.exec("PRAGMA auto_vacuum = INCREMENTAL; CREATE TABLE t (a)")
+      foreign.close()
+      const files = () => fs.readdirSync(folder).map((name) => [name, fs.readFileSync(at(name), "hex")])
+      const before = files()
+      const messages = { "ohter.db": `is ${at("other.db")}`, "empty.db": "is empty", "other.db": "another program" }
+      for (const [name, message] of Object.entries(messages)) {
+        for (const command of ["tenants", "vacuum", "stats --tenant app"]) {
+          assert.include((yield* failureOf([...command.split(" "), "--store", `sqlite:${at(name)}`])).message, message)
+        }
+      }
+      assert.deepStrictEqual(files(), before)
+    }))
+})

@@ -1,0 +1,59 @@
+/** A tenant that has one of everything that an operator can name, and in which no process runs. */
+import { Effect, Layer, Logger, Schema } from "effect"
+import { Backend, DgenServer, Inspect, Jobs, Tenant, Tuple } from "effect-dgen"
+import { until } from "../server/support.ts"
+
+export class Cart extends DgenServer.Service<Cart>()("Cart", {
+  hosted: true,
+  state: Schema.Int,
+  messages: { Add: DgenServer.cast(), Crash: DgenServer.cast() }
+}) {}
+
+class Clerk extends DgenServer.Service<Clerk>()("Clerk", { state: Schema.Int, messages: { Add: DgenServer.cast() } }) {}
+
+const Add = (_: void, count: number) => DgenServer.noReply(count + 1)
+
+export const cartHost = Cart.hostLayer(
+  Cart.behaviour({ init: Effect.succeed(0), handlers: { Add, Crash: () => Effect.die("crash") } }),
+  { deadLetterThreshold: 1 }
+)
+
+export const jobType = (name: string) => Jobs.make(name, { data: Schema.Null })
+
+/** Fills the tenant at `path`. Succeeds with the id of the dead letter of `Cart ["ada"]`. */
+export const populate = (path: ReadonlyArray<string>) =>
+  Effect.gen(function*() {
+    yield* Layer.build(cartHost)
+    yield* Clerk.start(Clerk.behaviour({ init: Effect.succeed(0), handlers: { Add } }), { tuid: ["front desk"] })
+    const ada = yield* Cart.client({ tuid: ["ada"] })
+    yield* ada.cast("Add")
+    yield* ada.castLater("Add", undefined, { after: "1 hour", id: "reminder" })
+    yield* ada.cast("Crash")
+    for (const name of ["emails", "llm", "reports"]) yield* Tenant.transact(jobType(name).add("prompt-1", null))
+    yield* Layer.build(jobType("llm").cronLayer("nightly", { cron: "0 3 29 2 *", data: () => null }))
+    yield* until(Tenant.transact(Inspect.schedules("llm")), (found) => found.length === 1)
+    const page = yield* until(
+      Tenant.transact(Inspect.deadLetters("Cart", ["ada"])),
+      ({ letters }) => letters.length > 0
+    )
+    return page.letters[0]!.id
+  }).pipe(Effect.scoped, Effect.provide([Layer.fresh(Tenant.layer(path)), Logger.layer([])]))
+
+/** Every row in a range of the store, as hexadecimal text. */
+export const rowsIn = ({ begin, end }: Tuple.KeyRange) =>
+  Effect.flatMap(Backend.Backend, (backend) =>
+    Effect.acquireUseRelease(
+      backend.begin,
+      (driver) => driver.getRange(begin, end, { limit: 100_000, reverse: false }),
+      (driver) => Effect.sync(() => driver.close())
+    )).pipe(
+      Effect.map((rows) =>
+        rows.map(({ key, value }) => [key, value].map((bytes) => Buffer.from(bytes).toString("hex")))
+      )
+    )
+
+/** Every row of the current tenant. */
+export const tenantRows = Effect.flatMap(
+  Tenant.Tenant,
+  ({ prefix }) => rowsIn({ begin: prefix, end: Tuple.strinc(prefix) })
+)

@@ -1,0 +1,193 @@
+/** Operations of `Inspect` and requests of the dashboard that name something that does not exist. */
+import { assert, describe, it } from "@effect/vitest"
+import { Effect, Layer, Logger, type Scope, Stream } from "effect"
+import { type Backend, Dashboard, Inspect, Tenant } from "effect-dgen"
+import { HttpEffect, HttpRouter } from "effect/http"
+import { WRITE } from "../../dashboard/support.ts"
+import { until } from "../server/support.ts"
+import { storeSuite } from "../store.ts"
+import { Cart, cartHost, jobType, populate, tenantRows } from "./populated.ts"
+
+const { transact } = Tenant
+
+type Operation = Effect.Effect<unknown, { readonly _tag: string; readonly message: string }, Tenant.Tenant>
+
+const serverOperations = (name: string, tuid: ReadonlyArray<string>): ReadonlyArray<Operation> => [
+  transact(Inspect.server(name, tuid)),
+  transact(Inspect.queue(name, tuid)),
+  transact(Inspect.deadLetters(name, tuid)),
+  transact(Inspect.timers(name, tuid)),
+  transact(Inspect.keys(name, tuid)),
+  transact(Inspect.requeue(name, tuid, "0")),
+  Inspect.requeueAll(name, tuid),
+  transact(Inspect.discard(name, tuid, "0")),
+  transact(Inspect.discardAll(name, tuid)),
+  transact(Inspect.unlock(name, tuid)),
+  Inspect.kill(name, tuid),
+  transact(Inspect.cancelTimer(name, tuid, "reminder"))
+]
+
+const jobOperations = (type: string, id: string): ReadonlyArray<Operation> => [
+  transact(Inspect.job(type, id)),
+  transact(Inspect.requeueJob(type, id)),
+  transact(Inspect.removeJob(type, id))
+]
+
+const scheduleOperations = (type: string, name: string): ReadonlyArray<Operation> =>
+  [Inspect.pauseSchedule, Inspect.resumeSchedule, Inspect.resetSchedule, Inspect.removeSchedule, Inspect.runSchedule]
+    .map((operation) => transact<unknown, Effect.Error<ReturnType<typeof operation>>>(operation(type, name)))
+
+/** The error's tag, the name that it must suggest, and the operations that must fail so. */
+const mistakes = (letter: string): ReadonlyArray<readonly [string, string, ReadonlyArray<Operation>]> => [
+  ["NameNotFound", `"llm"`, [
+    transact(Inspect.pause("lmm")),
+    transact(Inspect.resume("lmm")),
+    transact(Inspect.pause("ll")),
+    transact(Inspect.pause("LLM")),
+    transact(Inspect.pause(["llm"])),
+    transact(Inspect.jobs("lmm")),
+    transact(Inspect.schedules("lmm")),
+    Stream.runDrain(Inspect.allJobs("lmm")),
+    Inspect.requeueJobs("lmm"),
+    Inspect.removeJobs("lmm"),
+    ...jobOperations("lmm", "prompt-1"),
+    ...scheduleOperations("lmm", "nightly")
+  ]],
+  ["JobNotFound", `"prompt-1"`, jobOperations("llm", "promt-1")],
+  ["ScheduleNotFound", `"nightly"`, scheduleOperations("llm", "nighty")],
+  ["NameNotFound", `"Cart"`, [
+    ...serverOperations("Crat", ["ada"]),
+    transact(Inspect.cast("Crat", ["ada"], "Add")),
+    transact(Inspect.servers({ server: "Crat" })),
+    Stream.runDrain(Inspect.allServers({ server: "cart" }))
+  ]],
+  ["ServerNotFound", `["ada"]`, serverOperations("Cart", ["aad"])],
+  ["ServerNotFound", `["front desk"]`, [transact(Inspect.cast("Clerk", ["front-desk"], "Add"))]],
+  ["InvalidMessage", `"Add"`, [transact(Inspect.cast("Cart", ["new"], "Ad"))]],
+  ["NameNotFound", `"reminder"`, [transact(Inspect.cancelTimer("Cart", ["ada"], "remainder"))]],
+  ["DeadLetterNotFound", `"${letter}"`, [
+    transact(Inspect.requeue("Cart", ["ada"], letter.slice(1))),
+    transact(Inspect.discard("Cart", ["ada"], letter.slice(1)))
+  ]]
+]
+
+/** A dashboard behind `authorize`. A request is a path to read, or the body of a change. */
+const dashboard = Effect.fnUntraced(function*(authorize: (access: Dashboard.Access) => boolean) {
+  const layer = Dashboard.layer({ authorize: (access) => Effect.succeed(authorize(access)) })
+  const app = yield* HttpRouter.toHttpEffect(layer)
+  const handle = HttpEffect.toWebHandlerWith<Scope.Scope, never>(yield* Effect.context<Scope.Scope>())(app as never)
+  return (request: string | object) =>
+    Effect.promise(async () => {
+      const response = await handle(
+        typeof request === "string"
+          ? new Request(`http://shop.example/dgen/api/${request}`)
+          : new Request("http://shop.example/dgen/api/mend", {
+            method: "POST",
+            headers: WRITE,
+            body: JSON.stringify(request)
+          })
+      )
+      return { status: response.status, text: (await response.text()).replaceAll("\\", "") }
+    })
+})
+
+const ada = { definition: "Cart", tuid: `["ada"]` }
+
+/** Requests of the dashboard, each with the name that it misspells. */
+const REQUESTS: ReadonlyArray<readonly [request: string | object, closest: string]> = [
+  [`jobs?type="lmm"`, `"llm"`],
+  ["servers?definition=Crat", `"Cart"`],
+  [`server?definition=Crat&tuid=["ada"]`, `"Cart"`],
+  [`server?definition=Cart&tuid=["aad"]`, `["ada"]`],
+  ...["pause", "resume", "requeue-job", "remove-job"].map((operation) =>
+    [{ operation, type: `"lmm"` }, `"llm"`] as const
+  ),
+  ...["requeue", "discard", "unlock", "kill"].map((operation) =>
+    [{ ...ada, operation, tuid: `["aad"]` }, `["ada"]`] as const
+  ),
+  [{ ...ada, operation: "cast", definition: "Crat", tag: "Add" }, `"Cart"`],
+  [{ operation: "remove-job", type: `"llm"`, id: `"promt-1"` }, `"prompt-1"`],
+  [{ operation: "run-schedule", type: `"llm"`, name: "nighty" }, `"nightly"`]
+]
+
+storeSuite((store, backend) => {
+  let tenants = 0
+  const test = (
+    title: string,
+    body: (letter: string) => Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>
+  ) =>
+    it.live(title, () => {
+      const path = ["names", `shop ${++tenants}`]
+      return Effect.flatMap(populate(path), (letter) => Effect.provide(Effect.scoped(body(letter)), Tenant.layer(path)))
+        .pipe(Effect.provide([backend, Logger.layer([])]))
+    })
+
+  describe(`${store}: unknown names`, () => {
+    test("every Inspect operation rejects an unknown name, suggests the closest one, and changes no row", (letter) =>
+      Effect.gen(function*() {
+        const before = yield* tenantRows
+        for (const [tag, closest, operations] of mistakes(letter)) {
+          for (const [index, operation] of operations.entries()) {
+            const error = yield* Effect.flip(operation)
+            assert.strictEqual(error._tag, tag, `${closest} ${index}: ${error.message}`)
+            assert.include(error.message, `The closest existing name is ${closest}`)
+          }
+        }
+        assert.deepStrictEqual(yield* tenantRows, before)
+        const below = yield* Effect.flip(Stream.runDrain(Inspect.tenants(["names", "shpo 1"])))
+        assert.include(below.message, `The closest existing name is ["names","shop 1"]`)
+      }))
+
+    test("a suggestion is found among thousands of names", () =>
+      Effect.gen(function*() {
+        const Llm = jobType("llm")
+        for (let from = 0; from < 1_500; from += 500) {
+          yield* transact(
+            Effect.forEach(Array.from({ length: 500 }, (_, n) => `job-${from + n}-done`), (id) => Llm.add(id, null))
+          )
+        }
+        const error = yield* Effect.flip(transact(Inspect.job("llm", "job-777-doen")))
+        assert.include(error.message, `The closest existing name is "job-777-done"`)
+      }))
+
+    test("a cast creates a hosted server, and a job type's definition pauses it before any job exists", () =>
+      Effect.gen(function*() {
+        yield* transact(jobType("unused").pause)
+        yield* transact(Inspect.resume("unused"))
+        yield* transact(Inspect.cast("Clerk", ["front desk"], "Add"))
+        yield* transact(Inspect.cast("Cart", ["new"], "Add"))
+        yield* Layer.build(cartHost)
+        yield* until((yield* Cart.client({ tuid: ["new"] })).state, (count) => count === 1)
+      }))
+
+    test("the dashboard answers 404 with the closest name, and changes no row", () =>
+      Effect.gen(function*() {
+        const send = yield* dashboard(() => true)
+        const before = yield* tenantRows
+        for (const [request, closest] of REQUESTS) {
+          const { status, text } = yield* send(request)
+          assert.strictEqual(status, 404, JSON.stringify(request))
+          assert.include(text, `The closest existing name is ${closest}`)
+        }
+        const misspelt = [
+          `jobs?type="llm"&state=deadd`,
+          { operation: "remove-job", type: `"llm"`, stat: "dead" },
+          { ...ada, operation: "discard", ID: "0" }
+        ]
+        for (const request of misspelt) assert.strictEqual((yield* send(request)).status, 400, JSON.stringify(request))
+        assert.deepStrictEqual(yield* tenantRows, before)
+      }))
+
+    test("the dashboard suggests no name that authorize does not let the requester read", () =>
+      Effect.gen(function*() {
+        const send = yield* dashboard(({ definition, isWrite, job, tuid }) =>
+          isWrite || job?.type !== "llm" && !(definition === "Cart" && tuid?.[0] !== "aad")
+        )
+        for (const [request, closest] of REQUESTS) {
+          const { status, text } = yield* send(request)
+          assert.strictEqual(status, 404, JSON.stringify(request))
+          assert.notInclude(text, `name is ${closest}`)
+        }
+      }))
+  })
+})
