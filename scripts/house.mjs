@@ -124,6 +124,7 @@ const RAW_PREFIX_USERS = new Set([
   "Tuple.ts",
   "Subspace.ts",
   "internal/stores/directory.ts",
+  "internal/foundationdb/formatMarker.ts",
   "internal/postgres/lanes.ts",
   "internal/cli/rows.ts"
 ])

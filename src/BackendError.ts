@@ -223,13 +223,14 @@ export class ForeignDatabase
 }
 
 /**
- * The store was written by a newer version of this library. It was not changed.
+ * The store was written in another format version than this library's, lower or higher, and was not changed. SQLite and
+ * PostgreSQL fail with it when the backend's layer is built, FoundationDB when a tenant is opened.
  *
  * @since 0.1.0
  * @category errors
  */
-export class NewerFormat
-  extends Schema.TaggedError<NewerFormat>("effect-dgen/BackendError/NewerFormat")("NewerFormat", fields)
+export class FormatMismatch
+  extends Schema.TaggedError<FormatMismatch>("effect-dgen/BackendError/FormatMismatch")("FormatMismatch", fields)
 {
   /** Whether running the transaction again can succeed. */
   get isRetryable(): boolean {
@@ -345,7 +346,7 @@ export type Reason =
   | AccessedUnreadable
   | InvalidArgument
   | ForeignDatabase
-  | NewerFormat
+  | FormatMismatch
   | ReadOnly
   | DiskFull
   | Corrupt
@@ -369,7 +370,7 @@ export const Reason: Schema.Codec<Reason, unknown> = Schema.Union([
   AccessedUnreadable,
   InvalidArgument,
   ForeignDatabase,
-  NewerFormat,
+  FormatMismatch,
   ReadOnly,
   DiskFull,
   Corrupt,

@@ -58,7 +58,7 @@ export interface Options<E, R> {
   readonly readOnly?: boolean | undefined
   /**
    * Whether values are shown of which nothing in the tenant says what is redacted: states and messages of definitions that
-   * no program with this version has started. `false` if absent.
+   * no program has started. `false` if absent.
    */
   readonly values?: boolean | undefined
   /** What `Host` may be, such as `admin.example.com`: anything if absent. */

@@ -530,7 +530,7 @@ export const at = <const State>(tuid: Tuple.Tuple, state: State): At<State> => (
  *
  * The number of its version is stored with a state. An older one is taken through the steps when it is read, and written
  * whole in its new shape with the first change. A number that the program does not know is refused before anything is
- * read. A state from before there were versions has version 1. An optional field needs no version.
+ * read. A state whose schema declared no versions has version 1. An optional field needs no version.
  *
  * **Example** (A cart that got an owner)
  *

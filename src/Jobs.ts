@@ -246,7 +246,6 @@ export interface JobType<in out A> {
   /**
    * Removes a job in any state. Its holder, if it has one, gets `Halt`, a handler is interrupted. A job whose row is
    * damaged is removed too: what lies in the indexes for it is cleared by whoever meets it, and it is counted until then.
-   * One that a newer version of the library wrote is whole: removing it dies.
    */
   remove(id: Tuple.Element): Effect.Effect<void, JobNotFound | InvalidId | InvalidOption, Transaction>
 

@@ -24,7 +24,7 @@ import type { Client } from "./internal/joining/client.ts"
 import { join } from "./internal/joining/joining.ts"
 import { make, type Settings } from "./internal/postgres/layer.ts"
 import { importPackage, type PgConfig } from "./internal/postgres/package.ts"
-import { statements } from "./internal/postgres/statements.ts"
+import { creationScript } from "./internal/postgres/statements.ts"
 import { isConnectionUrl, URL_ADVICE } from "./internal/postgres/url.ts"
 import * as Vacuum from "./internal/postgres/vacuum.ts"
 import { outside } from "./internal/transactions/callback.ts"
@@ -120,9 +120,9 @@ const problemOfSchema = (schema: unknown): string | undefined =>
   typeof schema === "string" && mayHoldCredentials(schema)
     ? misplaced("schema")
     : typeof schema !== "string" || schema === "" || Buffer.byteLength(schema) > NAME_BYTES ||
-        /[\0\\]|\$\$|^pg_/.test(schema)
-    ? `schema must be a name of 1 to ${NAME_BYTES} bytes without backslashes or $$ that does not begin with pg_, not ` +
-      JSON.stringify(schema)
+        /[\0\\]|\$\w*\$|^pg_/.test(schema)
+    ? `schema must be a name of 1 to ${NAME_BYTES} bytes without backslashes or dollar quotes ($$) that does not begin ` +
+      `with pg_, not ${JSON.stringify(schema)}`
     : undefined
 
 const settingsOf = Effect.fnUntraced(function*(options: Options): Effect.fn.Return<Settings, BackendError> {
@@ -161,15 +161,15 @@ const settingsOf = Effect.fnUntraced(function*(options: Options): Effect.fn.Retu
 })
 
 /**
- * The statements that make a store, for a database whose application may not make tables itself: run them once, as a role that
- * may, and build the layer with `migrate: false`. Throws a `BackendError` for a name that the layer would refuse.
+ * The script that creates a store, for a database whose application may not create tables itself: run it once, as a role that
+ * may, and build the layer with `migrate: false`. It is atomic, and leaves an existing store as it is. Throws a `BackendError` for a name that the layer would refuse.
  *
  * @since 0.1.0
  * @category migrations
  */
 export const sql = (schema: string = SCHEMA): string => {
   const problem = problemOfSchema(schema)
-  if (problem === undefined) return `${statements(schema).join(";\n\n")};\n`
+  if (problem === undefined) return `${creationScript(schema)};\n`
   throw new BackendError({ reason: new InvalidArgument({ message: `PostgresBackend.sql: ${problem}` }) })
 }
 
@@ -186,7 +186,7 @@ export const vacuum = (options: Options = {}): Effect.Effect<void, BackendError>
 /**
  * The backend of a server. Fails with `BackendError`: `ClientMissing` without the package `pg`, `InvalidArgument` for options
  * that cannot be used, a database that does not exist, a role without rights or a server before PostgreSQL 14, `ReadOnly` for
- * a standby, `NewerFormat` for a store of a later version, `Unavailable` when nothing answers.
+ * a standby, `FormatMismatch` for a store of another format version, `Unavailable` when nothing answers.
  *
  * **Example** (A tenant on a server)
  *

@@ -89,7 +89,7 @@ const release = (shared: Shared): Effect.Effect<void> =>
  * disk; worker threads have connections of their own, as processes do.
  *
  * Fails with `BackendError`: `InvalidArgument` for a folder that does not exist, for a device or a pipe, for a hard
- * link that is not the name in use, and for `":memory:"` (use `MemoryBackend`), `ForeignDatabase`, `NewerFormat`, `ReadOnly`, `DiskFull` or `Corrupt`, each of which says what to
+ * link that is not the name in use, and for `":memory:"` (use `MemoryBackend`), `ForeignDatabase`, `FormatMismatch`, `ReadOnly`, `DiskFull` or `Corrupt`, each of which says what to
  * do and changed nothing; `Unavailable` when another process held the file's lock for five seconds.
  *
  * **Example** (What was written is there when the file is opened again)

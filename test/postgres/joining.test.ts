@@ -425,26 +425,4 @@ describe("PostgresBackend.transactWith", () => {
       const outside: any = yield* Effect.flip(transactWith(sql, set("n", 1)))
       assert.include(outside.message, "begin a transaction")
     }).pipe(Effect.provide(PgClient.layer({ url: Redacted.make(server.url) }))))
-
-  live("a store of the format before it is brought to this one", () =>
-    Effect.gen(function*() {
-      const schema = freshSchema()
-      const run = (text: string) => Effect.promise(() => server.run(text))
-      yield* Effect.provide(Tenant.transact(set("a", 1)), on(schema))
-      yield* run(
-        `DROP TABLE ${schema}.held CASCADE; DROP FUNCTION ${schema}.joined(); UPDATE ${schema}.meta SET format = 1`
-      )
-      const { pg, run: mine } = yield* client
-      const refusedError: any = yield* Effect.flip(
-        Effect.scoped(Layer.build(Layer.fresh(PostgresBackend.layer({ url: server.url, schema, migrate: false }))))
-      )
-      assert.include(refusedError.message, "earlier format 1")
-      yield* mine("BEGIN")
-      yield* Effect.gen(function*() {
-        assert.strictEqual(yield* transactWith(pg, get("a")), 1)
-        yield* transactWith(pg, set("a", 2))
-        yield* mine("COMMIT")
-        assert.strictEqual(yield* stored("a"), 2)
-      }).pipe(Effect.provide(on(schema)))
-    }))
 })

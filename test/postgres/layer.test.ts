@@ -5,7 +5,8 @@ import { Effect, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { types } from "pg"
 import { make } from "../../src/internal/postgres/layer.ts"
-import { freshSchema, server, session } from "./support.ts"
+import { FORMAT } from "../../src/internal/stores/format.ts"
+import { freshSchema, server } from "./support.ts"
 
 const failure = (options: PostgresBackend.Options) =>
   Effect.map(
@@ -63,16 +64,41 @@ describe("PostgresBackend.layer", () => {
     schema: freshSchema(),
     migrate: false
   }))
+  for (const format of [FORMAT - 1, FORMAT + 1]) {
+    it.live(`a PostgreSQL store of format version ${format} is rejected and not modified`, () =>
+      Effect.gen(function*() {
+        const schema = freshSchema()
+        yield* run(
+          `${PostgresBackend.sql(schema)} DROP FUNCTION ${schema}.look; UPDATE ${schema}.meta SET format = ${format}`
+        )
+        const contents = run(
+          `SELECT m.*, (SELECT count(*) FROM pg_proc WHERE pronamespace = '${schema}'::regnamespace) FROM ${schema}.meta m`
+        )
+        const before = yield* contents
+        yield* run(PostgresBackend.sql(schema))
+        for (const migrate of [true, false]) {
+          const [tag, message] = yield* failure({ url, schema, migrate })
+          assert.strictEqual(tag, "FormatMismatch")
+          assert.include(message, `schema ${schema} has format version ${format}`)
+        }
+        assert.deepStrictEqual(yield* contents, before)
+      }))
+  }
+  it.live("a table of the user's that has the name of one of the store's is not taken over", () =>
+    Effect.gen(function*() {
+      const schema = freshSchema()
+      yield* run(`CREATE SCHEMA ${schema}; CREATE TABLE ${schema}.data (key bytea PRIMARY KEY, value bytea)`)
+      const [, message] = yield* failure({ url, schema })
+      assert.include(message, "already exists")
+      assert.deepStrictEqual(yield* run(`SELECT tablename FROM pg_tables WHERE schemaname = '${schema}'`), [
+        { tablename: "data" }
+      ])
+    }))
   refuses(
-    "on a store of a later version",
-    "NewerFormat",
-    "upgrade effect-dgen",
-    () => ({ url, schema: freshSchema() }),
-    (schema) =>
-      Effect.andThen(
-        Effect.scoped(Effect.orDie(Layer.build(PostgresBackend.layer({ url, schema })))),
-        run(`UPDATE ${schema}.meta SET format = 1000`)
-      )
+    "with a schema that would end the creation script",
+    "InvalidArgument",
+    "schema must",
+    () => ({ url, schema: "a$create$b" })
   )
   refuses(
     "as a role that may not make a schema",
@@ -134,18 +160,6 @@ describe("PostgresBackend.layer", () => {
       )
       const found = yield* Effect.provide(read, Layer.provide(Tenant.layer(["t"]), store))
       assert.deepStrictEqual(found, written)
-    }))
-  it.live("brings a store to its format beside an open transaction that has used its tables", () =>
-    Effect.gen(function*() {
-      const schema = freshSchema()
-      yield* run(`${PostgresBackend.sql(schema)} DROP PROCEDURE ${schema}.follow; UPDATE ${schema}.meta SET format = 3`)
-      yield* (yield* session)(
-        `BEGIN; LOCK ${schema}.held, ${schema}.log, ${schema}.long, ${schema}.data IN ROW EXCLUSIVE MODE`
-      )
-      yield* Layer.build(
-        PostgresBackend.layer({ url: `${url}?options=-c%20lock_timeout%3D1000`, schema, connectTimeout: "5 seconds" })
-      )
-      assert.lengthOf(yield* run(`SELECT '${schema}.follow'::regproc FROM ${schema}.meta WHERE format > 3`), 1)
     }))
   it.live("commits once in a program that has pg make numbers of large integers", () =>
     Effect.gen(function*() {

@@ -4,9 +4,8 @@
  */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Fiber, Layer, Logger, Schema, Scope } from "effect"
-import { type Backend, DgenServer, DurableQueue, MemoryBackend, Tenant, Tuple } from "effect-dgen"
-import { packValue } from "../../src/internal/data/codec.ts"
-import { elsewhere, fast, inside, keptLogs, keysOf, overwrite } from "../suites/server/support.ts"
+import { type Backend, DgenServer, DurableQueue, MemoryBackend, Tenant } from "effect-dgen"
+import { elsewhere, fast, inside, keptLogs } from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
 import { pass } from "../support/virtualTime.ts"
 
@@ -77,17 +76,9 @@ const startOld = (options: DgenServer.Options = {}) =>
 const letters = Tenant.transact(DurableQueue.peekDeadLetters(Old.queue()))
 
 /** A message as a version after this one may write it, before all that is pushed. */
-const newerFormat = Effect.gen(function*() {
-  const { items } = yield* keysOf(tuid)
-  const message = Buffer.concat([new Uint8Array(4), packValue([2, { whatever: "it says" }, null])])
-  const key = Tuple.pack([new Tuple.Versionstamp(new Uint8Array(10)), 0, 1], items)
-  yield* overwrite([{ op: "set", key, value: new Uint8Array(message) }])
-})
-
 const foreign: { readonly [what: string]: Effect.Effect<unknown, any, Tenant.Tenant | Backend.Backend> } = {
   "a message that it does not know": Effect.flatMap(New.client(), (client) => client.cast("Extra", { item: "x" })),
-  "a payload of another schema": Effect.flatMap(New.client(), (client) => client.cast("Add", { item: { sku: 1 } })),
-  "an envelope of a later version": newerFormat
+  "a payload of another schema": Effect.flatMap(New.client(), (client) => client.cast("Add", { item: { sku: 1 } }))
 }
 
 describe("a consumer that meets", () => {
@@ -132,21 +123,12 @@ describe("a consumer that meets", () => {
         yield* send
         yield* server.cast("Add", { item: "behind" })
         yield* pass("5 minutes")
-        if (what === "an envelope of a later version") {
-          // as that version would: it takes it off the queue
-          const { items } = yield* keysOf(tuid)
-          yield* overwrite([{
-            op: "clear",
-            key: Tuple.pack([new Tuple.Versionstamp(new Uint8Array(10)), 0, 1], items)
-          }])
-        } else {
-          const scope = yield* Scope.fork(yield* Effect.scope)
-          yield* inside(yield* elsewhere)(
-            Effect.provideService(New.start(next, { tuid, ...fast, deadLetterThreshold: 1 }), Scope.Scope, scope)
-          )
-          yield* idle
-          yield* Scope.close(scope, Exit.void)
-        }
+        const scope = yield* Scope.fork(yield* Effect.scope)
+        yield* inside(yield* elsewhere)(
+          Effect.provideService(New.start(next, { tuid, ...fast, deadLetterThreshold: 1 }), Scope.Scope, scope)
+        )
+        yield* idle
+        yield* Scope.close(scope, Exit.void)
         yield* pass("31 seconds")
         yield* server.cast("Add", { item: "after" })
         yield* pass("1 seconds")

@@ -104,8 +104,6 @@ describe("cleared ranges of a file", () => {
       const look = new DatabaseSync(filename, { readOnly: true })
       const count = () => Number(look.prepare("SELECT count(*) AS n FROM kv").get()!.n)
       assert.strictEqual(count(), ROWS)
-      // a version of the library that reads dead rows must not: it finds neither its format nor a version
-      assert.isAbove(Number(look.prepare("PRAGMA user_version").get()!.user_version), 1)
       assert.isBelow(Number(look.prepare("SELECT value FROM meta WHERE name = 'version'").get()!.value), 0)
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
@@ -115,7 +113,7 @@ describe("cleared ranges of a file", () => {
           yield* write(backend, put(nameOf(4), "newer"))
           assert.deepStrictEqual(yield* rows, [[nameOf(3), "new"], [nameOf(4), "newer"]])
         }))
-      assert.strictEqual(look.prepare("PRAGMA user_version").get()!.user_version, 1)
+      assert.isAbove(Number(look.prepare("SELECT value FROM meta WHERE name = 'version'").get()!.value), 0)
       look.close()
     }))
 })

@@ -207,7 +207,7 @@ describe("SqliteBackend with a damaged file", () => {
         const seen = yield* outcome(
           withBackend(filename, (backend) => Effect.asVoid(prefixOf(backend, KEYS))) as never
         )
-        assert.include(["Corrupt", "ForeignDatabase", "NewerFormat", "success"], seen, `page at ${page}`)
+        assert.include(["Corrupt", "ForeignDatabase", "FormatMismatch", "success"], seen, `page at ${page}`)
       }
     }), 60_000)
 })

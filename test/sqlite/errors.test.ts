@@ -6,7 +6,9 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import { vi } from "vitest"
+import { run } from "../../src/internal/cli/command.ts"
 import { SqliteFile } from "../../src/internal/sqlite/file.ts"
+import { FORMAT } from "../../src/internal/stores/format.ts"
 import { commit, get, outcome, point, put, within, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 
@@ -117,17 +119,23 @@ describe("SqliteBackend errors", () => {
       yield* refuses(filename, "ForeignDatabase", /no SQLite database/)
     }))
 
-  it.effect("refuses a newer format", () =>
-    Effect.gen(function*() {
-      const { filename } = place("newer")
-      yield* withBackend(filename, (backend) => write(backend, put("a", "1")))
-      const db = new DatabaseSync(filename)
-      db.exec("PRAGMA user_version = 2")
-      // left in the log, where the file's first bytes do not show it
-      assert.strictEqual((yield* refusal(filename)).reason._tag, "NewerFormat")
-      db.close()
-      yield* refuses(filename, "NewerFormat", /update effect-dgen/)
-    }))
+  for (const format of [1, FORMAT - 1, FORMAT + 1, 1_001]) {
+    it.effect(`a SQLite file of format version ${format} is rejected and not modified`, () =>
+      Effect.gen(function*() {
+        const { dir, filename } = place(`format-${format}`)
+        yield* withBackend(filename, (backend) => write(backend, put("a", "1")))
+        const db = new DatabaseSync(filename)
+        db.exec(`PRAGMA user_version = ${format}`)
+        // The new header is only in the WAL until the connection closes.
+        assert.strictEqual((yield* refusal(filename)).reason._tag, "FormatMismatch")
+        db.close()
+        yield* refuses(filename, "FormatMismatch", new RegExp(`has format version ${format}, but`))
+        const before = snapshot(dir)
+        const error = yield* Effect.flip(run(["vacuum", "--store", `sqlite:${filename}`], { write: () => true }))
+        assert.include(error.message, `has format version ${format}`)
+        assert.deepStrictEqual(snapshot(dir), before)
+      }))
+  }
 
   for (
     const sql of [

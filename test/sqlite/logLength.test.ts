@@ -134,21 +134,4 @@ describe("SqliteBackend's file, after most of it was deleted", () => {
           assert.isBelow(fs.statSync(filename).size, MEGABYTE)
         }))
     }))
-
-  it.live("learns to, when it was made without", () =>
-    Effect.gen(function*() {
-      const filename = path.join(folder, "older.db")
-      yield* withBackend(filename, large)
-      vacuum(filename, "PRAGMA journal_mode = DELETE; PRAGMA auto_vacuum = 0; VACUUM")
-      yield* withBackend(filename, clearAll)
-      vacuum(filename, "PRAGMA journal_mode = DELETE; PRAGMA auto_vacuum = 2; VACUUM")
-      assert.isBelow(fs.statSync(filename).size, MEGABYTE)
-      yield* withBackend(filename, (backend) =>
-        Effect.gen(function*() {
-          yield* large(backend)
-          yield* clearAll(backend)
-          for (let i = 0; i < 3; i++) vacuum(filename, STEP)
-        }))
-      assert.isBelow(fs.statSync(filename).size, MEGABYTE)
-    }))
 })

@@ -1,8 +1,8 @@
 /**
  * All rows of a tenant in order, in parts that fit a transaction each, and a checksum of them.
  *
- * 1. What processes keep for themselves (slots, bells, answers under way) and the record of a copy are left out: they
- *    mean nothing in another store.
+ * 1. What processes keep for themselves (slots, bells, answers under way), the record of a copy and FoundationDB's
+ *    format marker are left out: they mean nothing in another store.
  * 2. Each part is read in a transaction of its own: the rows are of one state only while nobody writes.
  */
 import * as Effect from "effect/Effect"
@@ -41,7 +41,7 @@ export const contents = (prefix: Uint8Array): ReadonlyArray<KeyRange> => {
   const record = copyKey(prefix)
   const processes = processesPrefix(prefix)
   return [
-    { begin: prefix, end: record },
+    { begin: Keys.next(prefix), end: record },
     { begin: Keys.next(record), end: processes },
     { begin: Ranges.endOf(processes), end: Ranges.endOfRawPrefix(prefix) }
   ]

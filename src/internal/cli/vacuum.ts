@@ -8,7 +8,7 @@ import type { BackendError } from "../../BackendError.ts"
 import * as PostgresBackend from "../../PostgresBackend.ts"
 import { messageOfThrown } from "../data/thrown.ts"
 import { VacuumFailed } from "./errors.ts"
-import type { Store } from "./stores.ts"
+import { build, type Store } from "./stores.ts"
 
 /** Less at a time keeps the lock for less long. */
 const STEP_BYTES = 4_194_304
@@ -31,8 +31,6 @@ const failed = (store: Store, thrown: unknown) =>
 
 const number = (database: DatabaseSync, pragma: string): number =>
   Number(Object.values(database.prepare(`PRAGMA ${pragma}`).get() ?? { none: 0 })[0])
-
-const NOT_MADE_FOR_IT = "the file was made without auto_vacuum: see docs/OPERATING.md, \"How long they get\""
 
 const sqlite = (store: Store, show: (text: string) => void): Effect.Effect<Vacuumed, VacuumFailed> => {
   const open = Effect.try({
@@ -58,7 +56,6 @@ const sqlite = (store: Store, show: (text: string) => void): Effect.Effect<Vacuu
       Effect.gen(function*() {
         const page = number(database, "page_size")
         const whole = number(database, "freelist_count")
-        if (number(database, "auto_vacuum") !== 2) return { store: store.name, freedBytes: 0, note: NOT_MADE_FOR_IT }
         let left = whole
         for (let before = Infinity; left > 0 && left < before;) {
           before = left
@@ -76,6 +73,9 @@ const sqlite = (store: Store, show: (text: string) => void): Effect.Effect<Vacuu
   )
 }
 
+/** Vacuuming bypasses the driver, so the driver first checks that the store is the library's and has its format. */
+const checkStore = (store: Store): Effect.Effect<unknown, BackendError> => Effect.scoped(build(store))
+
 /** Gives room back. */
 export const vacuum = (
   store: Store,
@@ -83,9 +83,9 @@ export const vacuum = (
 ): Effect.Effect<Vacuumed, VacuumFailed | BackendError> => {
   switch (store.kind) {
     case "sqlite":
-      return sqlite(store, show)
+      return Effect.andThen(checkStore(store), sqlite(store, show))
     case "postgres":
-      return Effect.as(PostgresBackend.vacuum(store.postgres!), {
+      return Effect.as(Effect.andThen(checkStore(store), PostgresBackend.vacuum(store.postgres!)), {
         store: store.name,
         freedBytes: undefined,
         note: "its tables were vacuumed"

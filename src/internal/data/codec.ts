@@ -1,6 +1,6 @@
 /**
  * Values of a schema as bytes: the schema's JSON form as plain MessagePack. The bytes are read back by other processes
- * and later versions, so nothing of this process gets into them; hostile bytes are refused with a problem, never
+ * and later versions of the application, so nothing of this process gets into them; hostile bytes are refused with a problem, never
  * thrown.
  */
 import * as Cause from "effect/Cause"

@@ -12,8 +12,10 @@ import * as Schedule from "effect/Schedule"
 import type { Directory } from "../../Backend.ts"
 import { BackendError, InvalidArgument } from "../../BackendError.ts"
 import { toBackendError } from "./errors.ts"
+import { checkOrMark } from "./formatMarker.ts"
 import type { FdbTransaction } from "./package.ts"
 import type { FoundationDbSession } from "./session.ts"
+import { begin } from "./transaction.ts"
 
 /** Directories are opened rarely: whoever meets more than this meets something else than conflicts. */
 const RETRIES = 100
@@ -75,7 +77,7 @@ export const make = (session: FoundationDbSession): Directory => ({
           try: () => new Uint8Array(directory.getSubspace().prefix),
           catch: (cause) => toBackendError(refusal(path, cause), "read")
         })
-    ),
+    ).pipe(Effect.tap((prefix) => checkOrMark(begin(session), path, prefix))),
   exists: (path) => run(session, path, (transaction) => session.fdb.directory.exists(transaction, path)),
   list: (path) =>
     run(session, path, (transaction) =>

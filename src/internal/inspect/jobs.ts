@@ -392,7 +392,7 @@ export const job = Effect.fnUntraced(function*(
     }))
 })
 
-const DAMAGED = "names a job whose row cannot be read: it is damaged, or of a later version. Removing it takes it away"
+const DAMAGED = "names a job whose row cannot be read: it is damaged. Removing it takes it away"
 
 /** Asks for another run. */
 const resubmit = (model: Model, id: Tuple.Element) =>

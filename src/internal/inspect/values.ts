@@ -12,7 +12,7 @@ import { ANY, child, type Mask, match } from "../data/mask.ts"
  * - `Shown`: `value` is what JSON can say, `"<redacted>"` in place of redacted parts and of parts that the
  *   stored description does not know; `isCut` where it was longer.
  * - `Hidden`: nothing in the tenant says what of it is redacted, or all of it is.
- * - `Unreadable`: it is damaged, or of a later version.
+ * - `Unreadable`: it is damaged.
  * - `TooLarge`: nobody reads so much to look at it.
  *
  * @since 0.1.0

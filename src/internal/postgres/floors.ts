@@ -42,7 +42,7 @@ interface Floor {
 
 /** The function that says where to begin (2), with the settings of its plans. */
 export const frontStatement = (s: string, plans: string): string => `
-CREATE OR REPLACE FUNCTION ${s}.front(a_lane bytea, a_version bigint, a_time bytea, a_begin bytea, a_floor bytea)
+CREATE FUNCTION ${s}.front(a_lane bytea, a_version bigint, a_time bytea, a_begin bytea, a_floor bytea)
 RETURNS bytea LANGUAGE plpgsql STABLE ${plans} AS $$
 BEGIN
   IF a_time IS DISTINCT FROM (SELECT timestamptz_send(g.at) FROM ${s}.log g WHERE g.lane = a_lane AND g.version = a_version)

@@ -44,14 +44,14 @@ const COLUMNS = [
 const names = COLUMNS.map(([name]) => name)
 
 const table = (s: string): string =>
-  `CREATE TABLE IF NOT EXISTS ${s}.held (xact xid8 NOT NULL, lane bytea NOT NULL, lock bigint NOT NULL, ` +
+  `CREATE TABLE ${s}.held (xact xid8 NOT NULL, lane bytea NOT NULL, lock bigint NOT NULL, ` +
   `stamps int NOT NULL, ${
     COLUMNS.map(([name, type]) => `${name} ${type} NOT NULL`).join(", ")
   }, PRIMARY KEY (xact, lane))`
 
 /** Of a transaction: how it runs, which it is, and what it holds. */
 const joined = (s: string): string => `
-CREATE OR REPLACE FUNCTION ${s}.joined() RETURNS text LANGUAGE plpgsql VOLATILE SET bytea_output = 'hex' AS $$
+CREATE FUNCTION ${s}.joined() RETURNS text LANGUAGE plpgsql VOLATILE SET bytea_output = 'hex' AS $$
 BEGIN
   RETURN jsonb_build_object(
     'isolation', current_setting('transaction_isolation'),
@@ -66,7 +66,7 @@ END $$`
 
 /** Holds what a transaction's calls ask for so far, in the place of what they asked for before. */
 const hold = (s: string): string => `
-CREATE OR REPLACE FUNCTION ${s}.hold(a_backend int, a_begun text, a_before int, a_lock bigint, a_lane bytea, a_stamps int,
+CREATE FUNCTION ${s}.hold(a_backend int, a_begun text, a_before int, a_lock bigint, a_lane bytea, a_stamps int,
   ${COLUMNS.map(([name, type]) => `a_${name} ${type}`).join(", ")}) RETURNS text LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
   before int;
@@ -85,7 +85,7 @@ BEGIN
 END $$`
 
 const commitHeld = (s: string): string => `
-CREATE OR REPLACE FUNCTION ${s}.commit_held() RETURNS trigger LANGUAGE plpgsql VOLATILE AS $$
+CREATE FUNCTION ${s}.commit_held() RETURNS trigger LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
   h ${s}.held;
   l bigint;
@@ -114,11 +114,8 @@ export const heldStatements = (s: string): ReadonlyArray<string> => [
   joined(s),
   hold(s),
   commitHeld(s),
-  Literals.unlessFound(
-    `SELECT FROM pg_trigger WHERE tgrelid = to_regclass(${Literals.text(`${s}.held`)}) AND tgname = 'commit_held'`,
-    `CREATE CONSTRAINT TRIGGER commit_held AFTER INSERT ON ${s}.held DEFERRABLE INITIALLY DEFERRED ` +
-      `FOR EACH ROW EXECUTE FUNCTION ${s}.commit_held()`
-  )
+  `CREATE CONSTRAINT TRIGGER commit_held AFTER INSERT ON ${s}.held DEFERRABLE INITIALLY DEFERRED ` +
+  `FOR EACH ROW EXECUTE FUNCTION ${s}.commit_held()`
 ]
 
 /** What the calls of a transaction have asked for so far. */

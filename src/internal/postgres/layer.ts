@@ -19,7 +19,7 @@ import { closedError, toBackendError } from "./errors.ts"
 import type { Lane } from "./lanes.ts"
 import { Listening } from "./listening.ts"
 import * as Literals from "./literals.ts"
-import { migrate } from "./migrating.ts"
+import { openStore } from "./opening.ts"
 import { load, type PgConfig, type PgPackage } from "./package.ts"
 import { Pool } from "./pool.ts"
 import { Snapshots } from "./snapshots.ts"
@@ -75,7 +75,7 @@ const CONNECT_PAUSE_MILLIS = 100
 const prepareOnce = async (pg: PgPackage, settings: Settings): Promise<string> => {
   const connection = await Connection.open(pg, settings.connection)
   try {
-    return await migrate(connection, settings.schema, settings.migrate)
+    return await openStore(connection, settings.schema, settings.migrate)
   } finally {
     await connection.end()
   }

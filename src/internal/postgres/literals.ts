@@ -33,10 +33,3 @@ export const identifier = (name: string): string => `"${name.replaceAll("\"", "\
 
 /** A text; it must have no backslash. */
 export const text = (value: string): string => `'${value.replaceAll("'", "''")}'`
-
-/**
- * A statement that runs only where a query finds nothing. `IF NOT EXISTS` would lock the table first: it waits for every open transaction
- * that has used it, and everybody else waits behind.
- */
-export const unlessFound = (query: string, statement: string): string =>
-  `DO $$ BEGIN IF NOT EXISTS (${query}) THEN ${statement}; END IF; END $$`

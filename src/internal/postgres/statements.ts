@@ -1,6 +1,5 @@
 /**
- * What the store is made of in PostgreSQL: its tables and its functions, of one format. All of it can be run again, on a store
- * of an earlier format, too.
+ * What the store is made of in PostgreSQL: its tables and its functions.
  *
  * 1. A commit holds its lanes' locks from before it looks at the log to its end. PostgreSQL shows a transaction to others before
  *    it releases its locks, and each statement of a volatile function under READ COMMITTED has a snapshot of its own: so
@@ -17,13 +16,14 @@
  * 5. Plans are made once a session, and must be good for tables of any size: whatever would read a table whole is off.
  * 6. Guesses are checked by one statement, so at one moment, before the lock is taken: it is the read that the try has not made.
  */
+import { FORMAT } from "../stores/format.ts"
 import { frontStatement } from "./floors.ts"
 import { heldStatements } from "./held.ts"
 import { KEY_BYTES } from "./lanes.ts"
 import * as Literals from "./literals.ts"
 
-/** The format of the tables and functions; a higher one belongs to a later version of this library. */
-export const FORMAT = 4
+/** The advisory lock under which a store is created: an arbitrary constant. */
+const CREATION_LOCK = 0x6566_6667_656e_0001n
 
 /** So long a log row is kept at least, in seconds: twice the life of a transaction. */
 const LOG_SECONDS = 10
@@ -31,23 +31,17 @@ const LOG_SECONDS = 10
 const PLANS = "SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan"
 
 const tables = (s: string): ReadonlyArray<string> => [
-  `CREATE TABLE IF NOT EXISTS ${s}.meta (format int NOT NULL, store uuid NOT NULL)`,
-  `CREATE SEQUENCE IF NOT EXISTS ${s}.version`,
-  `CREATE TABLE IF NOT EXISTS ${s}.data (key bytea PRIMARY KEY, value bytea NOT NULL) WITH (fillfactor = 80, ` +
+  `CREATE TABLE ${s}.meta (format int NOT NULL, store uuid NOT NULL)`,
+  `CREATE SEQUENCE ${s}.version`,
+  `CREATE TABLE ${s}.data (key bytea PRIMARY KEY, value bytea NOT NULL) WITH (fillfactor = 80, ` +
   `autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_cost_delay = 0)`,
-  `CREATE TABLE IF NOT EXISTS ${s}.long (head bytea NOT NULL, key bytea NOT NULL, value bytea NOT NULL)`,
-  Literals.unlessFound(
-    `SELECT WHERE to_regclass(${Literals.text(`${s}.long_head`)}) IS NOT NULL`,
-    `CREATE INDEX long_head ON ${s}.long (head)`
-  ),
-  `CREATE TABLE IF NOT EXISTS ${s}.log (lane bytea NOT NULL, version bigint NOT NULL, origin bigint NOT NULL, at timestamptz NOT NULL, ` +
-  `keys bytea[] NOT NULL, begins bytea[] NOT NULL, ends bytea[] NOT NULL, PRIMARY KEY (lane, version)) WITH (` +
-  `autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_cost_delay = 0)`,
+  `CREATE TABLE ${s}.long (head bytea NOT NULL, key bytea NOT NULL, value bytea NOT NULL)`,
+  `CREATE INDEX long_head ON ${s}.long (head)`,
   // rows that live for seconds are not worth compressing
-  Literals.unlessFound(
-    `SELECT FROM pg_attribute WHERE attrelid = to_regclass(${Literals.text(`${s}.log`)}) AND attname = 'oldest'`,
-    `ALTER TABLE ${s}.log ADD COLUMN oldest bigint NOT NULL DEFAULT 0, SET (toast_tuple_target = 8160)`
-  )
+  `CREATE TABLE ${s}.log (lane bytea NOT NULL, version bigint NOT NULL, origin bigint NOT NULL, at timestamptz NOT NULL, ` +
+  `oldest bigint NOT NULL DEFAULT 0, keys bytea[] NOT NULL, begins bytea[] NOT NULL, ends bytea[] NOT NULL, ` +
+  `PRIMARY KEY (lane, version)) WITH (toast_tuple_target = 8160, ` +
+  `autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_cost_delay = 0)`
 ]
 
 /** The read of a range is slow when it takes longer than this, and than so much more for each row. */
@@ -59,7 +53,7 @@ const ROW_MICROS = 5
  * number below says that the range was slow.
  */
 const read = (s: string): string => `
-CREATE OR REPLACE FUNCTION ${s}.read(a_keys bytea[], a_begins bytea[], a_ends bytea[], a_limits bigint[],
+CREATE FUNCTION ${s}.read(a_keys bytea[], a_begins bytea[], a_ends bytea[], a_limits bigint[],
   a_reverse boolean[], a_lane bytea) RETURNS TABLE (i int, k bytea, v bytea) LANGUAGE plpgsql STABLE ${PLANS}
 SET enable_hashjoin = off SET enable_mergejoin = off AS $$
 DECLARE
@@ -115,7 +109,7 @@ END $$`
 
 /** One key, wherever it lies (4). */
 const writeOne = (s: string): string => `
-CREATE OR REPLACE FUNCTION ${s}.write_one(a_key bytea, a_value bytea) RETURNS void LANGUAGE plpgsql VOLATILE AS $$
+CREATE FUNCTION ${s}.write_one(a_key bytea, a_value bytea) RETURNS void LANGUAGE plpgsql VOLATILE AS $$
 BEGIN
   IF length(a_key) <= ${KEY_BYTES} THEN
     IF a_value IS NULL THEN DELETE FROM ${s}.data WHERE key = a_key;
@@ -132,7 +126,7 @@ END $$`
 
 /** A little-endian addition that wraps, in the operand's length. */
 const plus = (s: string): string => `
-CREATE OR REPLACE FUNCTION ${s}.plus(a_old bytea, a_operand bytea) RETURNS bytea LANGUAGE plpgsql IMMUTABLE AS $$
+CREATE FUNCTION ${s}.plus(a_old bytea, a_operand bytea) RETURNS bytea LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
   sum int := 0;
 BEGIN
@@ -145,7 +139,7 @@ END $$`
 
 /** An addition to one key, wherever it lies (4). */
 const addOne = (s: string): string => `
-CREATE OR REPLACE FUNCTION ${s}.add_one(a_key bytea, a_operand bytea) RETURNS void LANGUAGE plpgsql VOLATILE AS $$
+CREATE FUNCTION ${s}.add_one(a_key bytea, a_operand bytea) RETURNS void LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
   old bytea;
 BEGIN
@@ -162,7 +156,7 @@ const conflicts = (s: string): string => {
   const ranges =
     `(SELECT l.version, w.b, w.e FROM (SELECT l.version, l.begins, l.ends ${since}) l, unnest(l.begins, l.ends) w(b, e))`
   return `
-CREATE OR REPLACE FUNCTION ${s}.conflicts(a_lane bytea, a_since bigint, a_versions bigint[], a_key_of int[],
+CREATE FUNCTION ${s}.conflicts(a_lane bytea, a_since bigint, a_versions bigint[], a_key_of int[],
   a_keys bytea[], a_range_of int[], a_begins bytea[], a_ends bytea[]) RETURNS int[] LANGUAGE plpgsql VOLATILE ${PLANS} AS $$
 BEGIN
   RETURN ARRAY(
@@ -182,7 +176,7 @@ END $$`
 
 /** Shortens a lane's log, under its lock, down to the newest row that is old. Succeeds with the oldest version left (2). */
 const shorten = (s: string): string => `
-CREATE OR REPLACE FUNCTION ${s}.shorten(a_lane bytea, a_oldest bigint, a_next bigint) RETURNS bigint LANGUAGE plpgsql VOLATILE
+CREATE FUNCTION ${s}.shorten(a_lane bytea, a_oldest bigint, a_next bigint) RETURNS bigint LANGUAGE plpgsql VOLATILE
 AS $$
 DECLARE
   young bigint := (SELECT g.version FROM ${s}.log g WHERE g.lane = a_lane AND g.version >= a_oldest
@@ -300,7 +294,7 @@ const append = (s: string): string => `
  * 1 for a conflict or a wrong guess, 2 when its snapshot is too old.
  */
 const commit = (s: string): string => `
-CREATE OR REPLACE FUNCTION ${s}.commit(a_locks bigint[], a_lanes bytea[], a_origin bigint,
+CREATE FUNCTION ${s}.commit(a_locks bigint[], a_lanes bytea[], a_origin bigint,
   a_versions bigint[], a_read_of int[], a_reads bytea[], a_range_of int[], a_begins bytea[], a_ends bytea[],
   a_clear_of int[], a_clear_begins bytea[], a_clear_ends bytea[], a_write_of int[], a_keys bytea[], a_values bytea[],
   a_add_of int[], a_add_keys bytea[], a_operands bytea[],
@@ -344,7 +338,7 @@ END $$`
  * each step.
  */
 const look = (s: string): string => `
-CREATE OR REPLACE FUNCTION ${s}.look(a_lane bytea, a_since bigint, a_origin bigint)
+CREATE FUNCTION ${s}.look(a_lane bytea, a_since bigint, a_origin bigint)
 RETURNS TABLE (version bigint, whole boolean, keys bytea[], begins bytea[], ends bytea[]) LANGUAGE plpgsql STABLE ${PLANS}
 AS $$
 BEGIN
@@ -355,11 +349,22 @@ BEGIN
     WHERE g.lane = a_lane AND g.version > a_since AND g.origin <> a_origin ORDER BY g.version;
 END $$`
 
-/** All statements that make the store in a schema, or bring it to this format, in order. */
-export const statements = (schema: string): ReadonlyArray<string> => {
+/** Whether a schema has a store. It queries the catalog, because a session's cache of names may be older than the lock. */
+export const storeExists = (schema: string): string =>
+  "EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace " +
+  `WHERE n.nspname = ${Literals.text(schema)} AND c.relname = 'meta')`
+
+/**
+ * One statement that creates the store in a schema, and does nothing where there is one, of whatever format. Processes that start
+ * together take turns. The schema is looked for first, because even `IF NOT EXISTS` needs the right to create schemas.
+ */
+export const creationScript = (schema: string): string => {
   const s = Literals.identifier(schema)
-  return [
-    `CREATE SCHEMA IF NOT EXISTS ${s}`,
+  const steps = [
+    `PERFORM pg_advisory_xact_lock(${CREATION_LOCK})`,
+    `IF ${storeExists(schema)} THEN RETURN; END IF`,
+    `IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = ${Literals.text(schema)}) THEN ` +
+    `CREATE SCHEMA IF NOT EXISTS ${s}; END IF`,
     ...tables(s),
     read(s),
     frontStatement(s, PLANS),
@@ -371,7 +376,7 @@ export const statements = (schema: string): ReadonlyArray<string> => {
     commit(s),
     look(s),
     ...heldStatements(s),
-    `INSERT INTO ${s}.meta (format, store) SELECT ${FORMAT}, gen_random_uuid() WHERE NOT EXISTS (SELECT FROM ${s}.meta)`,
-    `UPDATE ${s}.meta SET format = ${FORMAT} WHERE format < ${FORMAT}`
-  ].map((statement) => statement.trim())
+    `INSERT INTO ${s}.meta (format, store) VALUES (${FORMAT}, gen_random_uuid())`
+  ]
+  return `DO $create$ BEGIN\n\n${steps.map((step) => `${step.trim()};\n\n`).join("")}END $create$`
 }

@@ -44,7 +44,7 @@ export const write = (
   state.add(keys.deadCount, Counters.PLUS_ONE)
 }
 
-/** What the bytes of a row say, if this version wrote them. */
+/** What the bytes of a row say, unless they are damaged. */
 export const decode = (bytes: Uint8Array): Omit<DeadRow, "id"> | undefined => {
   const data = Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data) || data[0] !== FORMAT) return undefined

@@ -1,6 +1,6 @@
 /**
  * A message in the queue: `[format, tag, payload, caller, trace, millis, id, timer, key]` as MessagePack. Decoders
- * refuse what they do not know with a problem: bytes in a store can come from any version.
+ * refuse what they do not know with a problem: bytes in a store can be damaged.
  */
 import * as Result from "effect/Result"
 import { packData, packValue, type Problem, unpackValue } from "../data/codec.ts"
@@ -73,7 +73,7 @@ export const withId = (bytes: Uint8Array, id: string): Uint8Array =>
 /** The message of bytes, or what is wrong with them. */
 export const decode = (bytes: Uint8Array): Result.Result<Envelope, string> =>
   Result.flatMap(unpackValue(bytes), (data): Result.Result<Envelope, string> => {
-    if (!Array.isArray(data) || data[0] !== FORMAT) return Result.fail("not a message of this version")
+    if (!Array.isArray(data) || data[0] !== FORMAT) return Result.fail("not a message")
     const [, tag, sentPayload, caller, trace, sent, named, sentBy, keyed] = data as Array<unknown>
     const payload = sentPayload ?? null
     const id = typeof named === "string" ? named : undefined
@@ -114,12 +114,6 @@ const timerOf = (data: unknown): Envelope["timer"] => {
 export const begun = (bytes: Uint8Array): Uint8Array => {
   const envelope = Result.getOrUndefined(decode(bytes))
   return envelope?.timer === undefined ? bytes : encode({ ...envelope, timer: { ...envelope.timer, mark: undefined } })
-}
-
-/** Whether bytes are a message as a later version writes them. */
-export const isNewer = (bytes: Uint8Array): boolean => {
-  const data = Result.getOrUndefined(unpackValue(bytes))
-  return Array.isArray(data) && isCount(data[0]) && data[0] > FORMAT
 }
 
 const isCount = (value: unknown): value is number => Number.isSafeInteger(value)

@@ -3,8 +3,8 @@
  * the keys that it watches to read again, instead of reading all of them.
  *
  * It holds entries, oldest first. Each leads from the version before a flush to the one after it, and older ones give way
- * to newer ones. Who last looked at a version that no entry leads on from, knows nothing: that of an older
- * process which writes no entries, or one that is too long ago.
+ * to newer ones. Who last looked at a version that no entry leads on from, knows nothing: its entry was too
+ * long, or has been dropped.
  *
  * ```
  * <bytes: 4> <since: 8> <version: 8> <hashes: 2> <ranges: 2> (<hash: 4>)* (<length: 2> <begin> <length: 2> <end>)*
@@ -22,7 +22,7 @@ const NEWER_BYTES = 470
 /** So much is kept of the entries before them: those of some dozen small commits. */
 const OLDER_BYTES = 1_440
 
-/** The entries, in two values. A commit writes the newer one; an earlier version knows that one alone. */
+/** The entries, in two values. Most commits write only the newer one. */
 export interface Log {
   readonly older: Buffer
   readonly newer: Buffer
@@ -100,7 +100,7 @@ export const changesBetween = ({ newer, older }: Log, since: number, version: nu
       known = to
     }
   } catch {
-    // bytes that this version did not write
+    // damaged bytes
     return undefined
   }
   return known === version ? { hashes, ranges } : undefined

@@ -122,14 +122,6 @@ export const beingMade = (filename: string) =>
 export const unusable = (filename: string, what: string) =>
   wrap(new BackendError.InvalidArgument({ message: `${filename} ${what}` }))
 
-export const newer = (filename: string, format: number, known: number) =>
-  wrap(
-    new BackendError.NewerFormat({
-      message: `${filename} has format ${format}, and this version reads up to ${known}: update effect-dgen. ` +
-        "It was not changed"
-    })
-  )
-
 export const gone = (filename: string, atLeast: number) =>
   wrap(
     new BackendError.Corrupt({

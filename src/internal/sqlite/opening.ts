@@ -12,8 +12,9 @@
 import * as fs from "node:fs"
 import { DatabaseSync, type StatementSync } from "node:sqlite"
 import { pathToFileURL } from "node:url"
-import { beingMade, cut, damaged, foreign, gone, isMalformed, newer, older, unusable } from "./errors.ts"
-import { FORMAT, FORMAT_CLEARED, query } from "./rows.ts"
+import { FORMAT, formatMismatch } from "../stores/format.ts"
+import { beingMade, cut, damaged, foreign, gone, isMalformed, older, unusable } from "./errors.ts"
+import { query } from "./rows.ts"
 import { versionFileOf } from "./versionFile.ts"
 
 /** "dgen", in the header of every file that this library made. */
@@ -107,7 +108,7 @@ const isWhole = (filename: string): boolean => {
 
 const checkOwner = (filename: string, application: number, format: number): void => {
   if (application !== APPLICATION_ID) throw foreign(filename, "is a database of another program")
-  if (format > FORMAT && format !== FORMAT_CLEARED) throw newer(filename, format, FORMAT)
+  if (format !== FORMAT) throw formatMismatch(filename, format)
 }
 
 /** Refuses a database that has not got all commits that were in it. */

@@ -9,21 +9,13 @@
  * 2. A pass takes the first keys of a range: it deletes their rows from `kv`, moves there what `fresh` has for them, and
  *    moves the range's begin behind them, in one commit. So what is read is the same before and after it, and a pass that
  *    never came leaves nothing but room that is taken.
- * 3. While there are such ranges the file says so: its version is negative and its format is `FORMAT_CLEARED`, so that a
- *    version of this library that does not know them opens nothing and commits nothing, rather than reading dead rows. With
- *    the last range the file is as it was.
+ * 3. While there are such ranges the file's version is negative, so a look at the version tells whether to load them.
  * 4. What is known of the ranges is of one state of the file: `seen` is called with each look at the version, `forget`
  *    when a transaction of SQLite is taken back.
  */
 import type { DatabaseSync, StatementSync } from "node:sqlite"
 import * as Keys from "../data/keys.ts"
 import { holds, type Range, without } from "../stores/acceptedCommit.ts"
-
-/** The layout of the tables; a file with a greater one was written by a newer version of the library. */
-export const FORMAT = 1
-
-/** The same, with ranges that are cleared and not yet deleted: no later layout has this number. */
-export const FORMAT_CLEARED = 1_001
 
 /** So many rows are deleted with the commit that clears them, in a few milliseconds. */
 const DELETE_AT_ONCE_ROWS = 500
@@ -169,13 +161,11 @@ export class Rows {
     if (to === first.end) this.#db.prepare("DELETE FROM cleared WHERE b = ?").run(begin)
     else this.#db.prepare("UPDATE cleared SET b = ? WHERE b = ?").run(bytes(to), begin)
     this.#cleared = this.#load()
-    if (this.#cleared.length === 0) this.#db.exec(`PRAGMA user_version = ${FORMAT}`)
   }
 
   #add(ranges: ReadonlyArray<Range>): void {
     this.#db.exec("CREATE TABLE IF NOT EXISTS cleared (b BLOB PRIMARY KEY, e BLOB NOT NULL) WITHOUT ROWID")
     this.#db.exec("CREATE TABLE IF NOT EXISTS fresh (k BLOB PRIMARY KEY, v BLOB NOT NULL) WITHOUT ROWID")
-    this.#db.exec(`PRAGMA user_version = ${FORMAT_CLEARED}`)
     const insert = this.#db.prepare("INSERT INTO cleared VALUES (?, ?)")
     for (const { begin, end } of ranges) insert.run(bytes(begin), bytes(end))
     this.#cleared = this.#load()

@@ -104,7 +104,7 @@ const place = (root: Holder, elements: ReadonlyArray<Tuple.Element>, value: Uint
       return
     }
     if (elements.length === at + 1) {
-      if (value.length > 0) throw new Refused(path, "entries as a later version stores them")
+      if (value.length > 0) throw new Refused(path, "a value where only entries are stored")
       stored.head = true
       return
     }
@@ -139,7 +139,7 @@ const begin = (tag: Tuple.Element | undefined, path: Path): Stored => {
     case COMPONENTS:
       return { tag, head: false, items: new Map() }
     default:
-      throw new Refused(path, "a key that no state has, or one of a later version")
+      throw new Refused(path, "a key that no state has")
   }
 }
 

@@ -39,7 +39,7 @@ const writeRange = (mutation: Mutation): KeyRange =>
   mutation.op === "clearRange" ? { begin: mutation.begin, end: mutation.end } : Keys.single(mutation.key)
 
 /** Reads, then writes what the plan says, as one transaction. */
-const run = <A>(
+export const run = <A>(
   begin: Effect.Effect<DriverTransaction, BackendError>,
   plan: (driver: DriverTransaction) => Effect.Effect<Plan<A>, BackendError>
 ): Effect.Effect<A, BackendError> =>

@@ -3,11 +3,11 @@
  * (rule R6): whatever tuple a user packs, its key begins with `USER`.
  *
  * ```
+ * (the prefix itself)                        on FoundationDB, the format version, see foundationdb/formatMarker.ts
  * USER    <tuple>                            a user's keys
  * LIBRARY "p" <layer> "beat"                 a layer's sign of life, see presence.ts
  * LIBRARY "p" <layer> "slot" <n>             slots of the retry loop
  * LIBRARY "p" <layer> "answer" ... / "bell"  answers on their way to the layer, see calls.ts
- * LIBRARY "format"                           the tenant's format, where it is not 1, see format.ts
  * LIBRARY "copy"                             how far an unfinished copy into the tenant has come, see cli/copy.ts
  * LIBRARY "h" <layer>                        a host's sign of life, see server/hosting/life.ts
  * LIBRARY "d" <name> ...                     indexes of a definition's servers, see server/kept/indexes.ts
@@ -37,9 +37,6 @@ export const processPrefix = (tenant: Uint8Array, processId: Uint8Array): Uint8A
 
 /** Where a copy into the tenant keeps how far it has come. */
 export const copyKey = (tenant: Uint8Array): Uint8Array => Tuple.pack(["copy"], libraryPrefix(tenant))
-
-/** Where the tenant's format stands. */
-export const formatKey = (tenant: Uint8Array): Uint8Array => Tuple.pack(["format"], libraryPrefix(tenant))
 
 /** Whether a value can be a name in a tenant's path. UTF-8 would turn all lone surrogates into one character. */
 export const isPathName = (name: unknown): name is string =>

@@ -200,7 +200,7 @@ storeSuite((store, backend) => {
               Effect.succeed(set(Tuple.pack(["d", nameOf(kind), "record"], under), junk))
             ],
             ["a key that no index has", Effect.succeed(set(Tuple.pack(["d", nameOf(kind), "other"], under), junk))],
-            ["a key that this version does not have", Effect.succeed(set(Tuple.pack(["other"], under), junk))],
+            ["a key that the library does not write", Effect.succeed(set(Tuple.pack(["other"], under), junk))],
             ["a key among those of servers", Effect.succeed(set(Tuple.pack(["s", 7], under), junk))],
             [
               "rows of the process 0x0102 without a sign of life",

@@ -1,6 +1,6 @@
 /** Rows, and entries of the indexes, that nobody here wrote: each costs its own job, and no other. */
 import { assert } from "@effect/vitest"
-import { Cause, Clock, Deferred, Duration, Effect, Exit, Fiber, Option } from "effect"
+import { Clock, Deferred, Duration, Effect, Exit, Fiber, Option } from "effect"
 import { Jobs, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../../src/internal/data/codec.ts"
 import { JobKeys } from "../../../src/internal/jobs/definition/layout.ts"
@@ -22,14 +22,13 @@ const put = (key: (keys: JobKeys) => Uint8Array, value: Uint8Array) =>
 /** A readable row, with some fields replaced. */
 const row = (fields: { readonly [index: number]: unknown } = {}): Uint8Array =>
   packValue(
-    [1, 0, null, 0, 1, false, null, 0, null, 1, 0, 0, "", 1, -1, Uint8Array.of(1)].map((field, i) =>
+    [1, 0, null, 0, 1, false, null, 0, null, 1, 0, 0, "", 1, -1, Uint8Array.of(1), []].map((field, i) =>
       i in fields ? fields[i] : field
     )
   )
 
 /** A row with something that few rows have. */
-const extended = (extras: unknown): Uint8Array =>
-  packValue([2, 0, null, 0, 1, false, null, 0, null, 1, 0, 0, "", 1, -1, Uint8Array.of(1), extras])
+const extended = (extras: unknown): Uint8Array => row({ 16: extras })
 
 const rows: { readonly [name: string]: Uint8Array } = {
   "nothing": EMPTY,
@@ -48,6 +47,7 @@ const rows: { readonly [name: string]: Uint8Array } = {
   "an error that is none": row({ 12: 5 }),
   "data shorter than it says": row({ 13: 100 }),
   "silent ends that are none": extended(["silentEnds", "x"]),
+  "an unknown extra": extended(["unknown", 1]),
   "an extra without a value": extended(["silentEnds"])
 }
 
@@ -219,7 +219,6 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
   )
 
   for (const [name, spoilt] of Object.entries(rows)) {
-    if (name === "another format") continue
     live(
       `a job whose row is ${name} can be removed, and leaves nothing behind`,
       Effect.gen(function*() {
@@ -316,20 +315,6 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
       assert.strictEqual((yield* acceptNow(One))!.id, "c")
     })
   )
-
-  const newerRows = { format: row({ 0: 3 }), extra: extended(["what comes later", 1]) }
-  for (const [what, newer] of Object.entries(newerRows)) {
-    live(
-      `a job of a newer version is not removed: it is whole (${what})`,
-      Effect.gen(function*() {
-        yield* put((keys) => keys.job("newer"), newer)
-        const exit = yield* Effect.exit(transact(Work.remove("newer")))
-        assert.include(String(Exit.isFailure(exit) && Cause.squash(exit.cause)), "use that version")
-        const stored = yield* allKeys
-        assert.deepStrictEqual(stored.map(({ value }) => Buffer.from(value)), [Buffer.from(newer)])
-      })
-    )
-  }
 
   live(
     "a held job whose row cannot be read is lost to its holder, and other leases and subscribers live on",

@@ -72,7 +72,8 @@ export const allKeys = Tenant.transact(
   Effect.flatMap(Transaction.Transaction, (state) => {
     const processes = Buffer.from(processesPrefix(state.prefix))
     return Effect.map(
-      state.getRange(state.prefix, Ranges.endOf(state.prefix)),
+      // The prefix itself is the key of FoundationDB's format marker.
+      state.getRange(Ranges.descendants(state.prefix).begin, Ranges.endOf(state.prefix)),
       (rows) => rows.filter((row) => !processes.equals(row.key.subarray(0, processes.length)))
     )
   })

@@ -3,12 +3,12 @@
 /**
  * What kind of damage it is:
  *
- * - `unreadable`: bytes that this version did not write, or cannot read;
+ * - `unreadable`: damaged bytes;
  * - `pieces`: a part of something whose other parts are missing;
  * - `counter`: a counter that says something else than there is;
  * - `owner`: a row whose owner is gone, such as the message of a lock that nobody holds;
  * - `missing`: a row that should be there, such as a server's place in the list of its definition;
- * - `unknown`: a key that nothing of this version has;
+ * - `unknown`: a key that the library does not write;
  * - `skipped`: no damage, but something that was too long to be looked at as a whole.
  *
  * @since 0.1.0

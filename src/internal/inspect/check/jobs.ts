@@ -11,7 +11,7 @@ import * as Keys from "../../data/keys.ts"
 import { STAMP_BYTES } from "../../jobs/definition/layout.ts"
 import { bareModel, elementText, keysOf } from "../../jobs/definition/model.ts"
 import { entryOf, isEntryOf } from "../../jobs/kept/places.ts"
-import { decode, readData, remainsOf, type Row } from "../../jobs/kept/row.ts"
+import { decode, readData, type Row } from "../../jobs/kept/row.ts"
 import { counts } from "../../jobs/operations/listing.ts"
 import { decode as decodeSchedule } from "../../jobs/schedules/row.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
@@ -127,10 +127,7 @@ const checkJob = Effect.fnUntraced(function*(look: Look, id: Tuple.Element, byte
   const { findings, keys, state } = look
   const row = decode(bytes)
   const name = `the job ${textOf(id)}`
-  if (row === undefined) {
-    if (!remainsOf(bytes).isNewer) findings.add("unreadable", name)
-    return
-  }
+  if (row === undefined) return findings.add("unreadable", name)
   const { dataBytes, nextBytes } = row.body
   if (row.body.bytes === undefined) {
     const { data, next } = yield* readData(state, keys, id, row)

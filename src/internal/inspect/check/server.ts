@@ -104,9 +104,7 @@ const checkPieces = (
     const bytes = messageOf(whole)
     const envelope = bytes === undefined ? Result.fail("its row cannot be read") : Envelopes.decode(bytes)
     if (Result.isSuccess(envelope)) return [{ id: envelope.success.id ?? name, envelope: envelope.success }]
-    if (bytes === undefined || !Envelopes.isNewer(bytes)) {
-      findings.add("unreadable", `${what} ${name}: ${envelope.failure}`)
-    }
+    findings.add("unreadable", `${what} ${name}: ${envelope.failure}`)
     return []
   })
 

@@ -30,7 +30,7 @@ import { checkCounts, checkJobs } from "./jobs.ts"
 import { checkServer } from "./server.ts"
 
 /** What the library's keys begin with. */
-const HEADS: ReadonlySet<unknown> = new Set(["p", "format", "copy", "h", "d", "repair", "s", "j", "a"])
+const HEADS: ReadonlySet<unknown> = new Set(["p", "copy", "h", "d", "repair", "s", "j", "a"])
 
 /** Layers that one transaction looks at. */
 const LAYERS = 100
@@ -61,7 +61,7 @@ interface Part {
   readonly counts?: keyof CheckProgress
 }
 
-/** Keys of the library that are of nothing that this version keeps. */
+/** Keys in the library's subspace that the library does not write. */
 const checkHeads = Effect.fnUntraced(function*(state: TransactionState): Effect.fn.Return<Paged> {
   const prefix = libraryPrefix(state.prefix)
   const { end } = Tuple.range([], prefix)
@@ -76,7 +76,7 @@ const checkHeads = Effect.fnUntraced(function*(state: TransactionState): Effect.
     if (known === undefined) {
       findings.add(
         "unknown",
-        `a key that this version does not have: ${textOf(new Uint8Array(row.key.subarray(prefix.length)))}`
+        `a key that the library does not write: ${textOf(new Uint8Array(row.key.subarray(prefix.length)))}`
       )
     }
     at = known === undefined ? Keys.next(row.key) : Ranges.endOf(Tuple.pack([known], prefix))

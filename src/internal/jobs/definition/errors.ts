@@ -20,10 +20,7 @@ const named = (error: { readonly type: unknown; readonly id: unknown }): string 
 
 /** The defect of a row that cannot be read. */
 export const unreadable = (type: unknown, id: unknown): Error =>
-  new Error(
-    `${named({ type, id })}: its row cannot be read. If a newer version of effect-dgen wrote it, use that version; ` +
-      "if it is damaged, remove the job by its id"
-  )
+  new Error(`${named({ type, id })}: its row cannot be read because it is damaged. Remove the job by its id`)
 
 /**
  * There is a job of this id already. Nothing was written.

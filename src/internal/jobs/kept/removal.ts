@@ -10,7 +10,7 @@ import type { Place } from "../definition/model.ts"
 import { touchedOf } from "./lateWrites.ts"
 import { hasEnded } from "./parents.ts"
 import { changeAndUnpark, clearHeld, clearOrphan, isEntryOf, unpark } from "./places.ts"
-import { remainsOf, type Row } from "./row.ts"
+import { keyOfDamaged, type Row } from "./row.ts"
 import { forget, tellOfDamage, tellOfEnd } from "./telling.ts"
 
 /** A job is gone, whoever holds it. */
@@ -35,13 +35,11 @@ export const removeEnded = (
 
 /**
  * A job whose row is damaged is gone, and what of it can be found without its row: its data, its activity entry, and the
- * place of its key if the row still tells the key. Other entries are left to who meets them (places.ts, 4). `false` for a row that
- * is not damaged but a newer version's: it is whole, and not ours to take apart.
+ * place of its key if the row still tells the key. Other entries are left to who meets them (places.ts, 4).
  */
 export const removeDamaged = Effect.fnUntraced(function*(place: Place, id: Tuple.Element, bytes: Uint8Array) {
   const { keys, model, state } = place
-  const { isNewer, key } = remainsOf(bytes)
-  if (isNewer) return false
+  const key = keyOfDamaged(bytes)
   const touched = touchedOf(state)
   yield* touched.prepare(keys, id)
   const wasRunning = touched.storedEntry(keys, id) !== undefined
@@ -63,5 +61,4 @@ export const removeDamaged = Effect.fnUntraced(function*(place: Place, id: Tuple
   }
   // parked ones of the key waited for it, wherever it was
   if (key !== undefined) yield* unpark(place, key)
-  return true
 })

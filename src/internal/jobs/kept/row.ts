@@ -14,14 +14,8 @@ import type { TransactionState } from "../../transactions/state.ts"
 import { type Family, type JobKeys, type State, STATES } from "../definition/layout.ts"
 import { ID_LIMIT_BYTES } from "../definition/model.ts"
 
-/** Rows of another format are refused, not guessed at. */
+/** The first field of every row. */
 const FORMAT = 1
-
-/**
- * A row with something of `EXTRAS` has them as one field more. All others are written as they always were, so that
- * processes of an earlier version go on with them; those with extras they leave alone, as rows of a newer version.
- */
-const EXTENDED_FORMAT = 2
 
 /** Data up to here lies in the row: the rest of the row needs room below a value's limit, its last error above all. */
 const INLINE_LIMIT_BYTES = 60_000
@@ -159,31 +153,26 @@ const extrasOf = (row: Row): ReadonlyArray<unknown> => {
   return extras
 }
 
-const encode = (row: Row): Uint8Array => {
-  const extras = extrasOf(row)
-  const fields = fieldsOf(row, extras.length === 0 ? FORMAT : EXTENDED_FORMAT)
-  if (extras.length > 0) fields.push(extras)
-  return packValue(fields)
-}
-
-const fieldsOf = (row: Row, format: number): Array<unknown> => [
-  format,
-  STATES.indexOf(row.state),
-  row.lock ?? null,
-  row.priority,
-  row.scheduledAt,
-  row.isParked,
-  row.resubmit === undefined ? null : [row.resubmit.scheduledAt ?? null],
-  row.attempts,
-  row.key === undefined ? null : Tuple.pack([row.key]),
-  row.addedAt,
-  row.endedAt,
-  row.revision,
-  keptError(row.error),
-  row.body.dataBytes,
-  row.body.nextBytes,
-  isInline(row.body) ? row.body.bytes : null
-]
+const encode = (row: Row): Uint8Array =>
+  packValue([
+    FORMAT,
+    STATES.indexOf(row.state),
+    row.lock ?? null,
+    row.priority,
+    row.scheduledAt,
+    row.isParked,
+    row.resubmit === undefined ? null : [row.resubmit.scheduledAt ?? null],
+    row.attempts,
+    row.key === undefined ? null : Tuple.pack([row.key]),
+    row.addedAt,
+    row.endedAt,
+    row.revision,
+    keptError(row.error),
+    row.body.dataBytes,
+    row.body.nextBytes,
+    isInline(row.body) ? row.body.bytes : null,
+    extrasOf(row)
+  ])
 
 const isBytes = (value: unknown): value is Uint8Array => value instanceof Uint8Array
 export const isWhole = (value: unknown, least: number): value is number =>
@@ -192,7 +181,7 @@ const isTime = (value: unknown): boolean => value === null || isNumber(value)
 
 /** What the fields of a row are, in their order. */
 const FIELDS: ReadonlyArray<(value: any) => boolean> = [
-  (format) => format === FORMAT || format === EXTENDED_FORMAT,
+  (format) => format === FORMAT,
   (state) => isWhole(state, 0) && state < STATES.length,
   (lock) => lock === null || isBytes(lock),
   (priority) => Number.isSafeInteger(priority),
@@ -213,10 +202,9 @@ const FIELDS: ReadonlyArray<(value: any) => boolean> = [
 const KEY_FIELD = 8
 const RUNNING = STATES.indexOf("running")
 
-/** What a row has besides: `undefined` for what is none of this version. */
+/** What a row has besides: `undefined` where that is damaged. */
 const readExtras = (fields: ReadonlyArray<unknown>): Record<string, any> | undefined => {
   const extras: Record<string, any> = {}
-  if (fields[0] === FORMAT) return fields.length === FIELDS.length ? extras : undefined
   const pairs = fields[FIELDS.length]
   if (fields.length !== FIELDS.length + 1 || !Array.isArray(pairs) || pairs.length % 2 === 1) return undefined
   for (let i = 0; i < pairs.length; i += 2) {
@@ -239,7 +227,7 @@ const keyOf = (packed: Uint8Array): Tuple.Element | undefined => {
   return Result.isSuccess(key) && key.success.length === 1 ? key.success[0] : undefined
 }
 
-/** A row, or `undefined` for bytes that this version did not write: a fault of the store, or a newer version's. */
+/** A row, or `undefined` for damaged bytes. */
 export const decode = (bytes: Uint8Array): Row | undefined => {
   const unpacked = unpackOwn(bytes)
   const fields = Result.isSuccess(unpacked) ? unpacked.success : undefined
@@ -270,29 +258,12 @@ export const decode = (bytes: Uint8Array): Row | undefined => {
   }
 }
 
-/** What can still be told of a row that cannot be read. */
-export interface Remains {
-  /** The row is whole, but of a later format: it is for the version that wrote it. */
-  readonly isNewer: boolean
-  readonly key: Tuple.Element | undefined
-}
-
-/** Whether the format is known, and something is in the row that only a later version knows. */
-const hasUnknownExtras = (fields: ReadonlyArray<unknown>): boolean => {
-  if (fields[0] !== EXTENDED_FORMAT) return false
-  const pairs = fields[FIELDS.length]
-  return !Array.isArray(pairs) ||
-    pairs.some((name, i) => i % 2 === 0 && typeof name === "string" && !Object.hasOwn(EXTRAS, name))
-}
-
-export const remainsOf = (bytes: Uint8Array): Remains => {
-  const unpacked = unpackOwn(bytes)
-  const fields = Result.isSuccess(unpacked) && Array.isArray(unpacked.success) ? unpacked.success : []
-  const key: unknown = fields[KEY_FIELD]
-  return {
-    isNewer: isWhole(fields[0], EXTENDED_FORMAT + 1) || hasUnknownExtras(fields),
-    key: (fields[0] === FORMAT || fields[0] === EXTENDED_FORMAT) && isBytes(key) ? keyOf(key) : undefined
-  }
+/** The concurrency key of a damaged row, if that much can still be read. */
+export const keyOfDamaged = (bytes: Uint8Array): Tuple.Element | undefined => {
+  const fields = Result.getOrUndefined(unpackOwn(bytes))
+  return Array.isArray(fields) && fields[0] === FORMAT && isBytes(fields[KEY_FIELD])
+    ? keyOf(fields[KEY_FIELD])
+    : undefined
 }
 
 /** Writes a row, and its data where that changed; clears both without a row. */

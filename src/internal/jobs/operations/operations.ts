@@ -21,7 +21,6 @@ import {
   JobNotFound,
   type JobTooLarge,
   type ParentNotFound,
-  unreadable,
   type UnreadableData
 } from "../definition/errors.ts"
 import type { State } from "../definition/layout.ts"
@@ -225,8 +224,7 @@ const removeFrom = Effect.fnUntraced(function*(
   if (row === undefined) return yield* new JobNotFound({ type: place.model.type, id })
   if (row !== "unreadable") return yield* Removal.removeJob(place, id, row)
   const bytes = yield* place.state.get(place.keys.job(id))
-  const isGone = yield* Removal.removeDamaged(place, id, bytes!)
-  if (!isGone) return yield* Effect.die(unreadable(place.model.type, id))
+  yield* Removal.removeDamaged(place, id, bytes!)
 })
 
 interface ResubmitOptions {

@@ -7,7 +7,7 @@ import { packValue, unpackOwn } from "../../data/codec.ts"
 import { isTime } from "../../tenant/limits.ts"
 import type { Place } from "../definition/model.ts"
 
-/** Rows of a later format are taken for none: who begins with the schedule begins anew. */
+/** The first field of every row. */
 const FORMAT = 1
 
 export interface Row {
@@ -59,12 +59,10 @@ const FIELDS: ReadonlyArray<(value: any) => boolean> = [
   (requests) => Array.isArray(requests) && requests.every(isTime)
 ]
 
-/** A row, or `undefined` for one of a later version, or what bytes are that no version wrote. */
-export const decode = (bytes: Uint8Array): Row | "damaged" | undefined => {
+export const decode = (bytes: Uint8Array): Row | "damaged" => {
   const unpacked = unpackOwn(bytes)
   const fields: any = Result.isSuccess(unpacked) ? unpacked.success : undefined
   if (!Array.isArray(fields)) return "damaged"
-  if (Number.isSafeInteger(fields[0]) && fields[0] > FORMAT) return undefined
   if (fields.length !== FIELDS.length || !FIELDS.every((is, i) => is(fields[i]))) return "damaged"
   return {
     identity: fields[1],

@@ -8,8 +8,8 @@
  * 2. Of the due jobs the highest priority is taken first, and of these the one that was due first. Fibers of one
  *    process leave each other's candidates alone. Where processes meet, they choose among the next `spread` ones.
  * 3. A job whose key has no free place is parked, so that no later look meets it again (see kept/places.ts, 3).
- * 4. A job whose data cannot be read is put off, and dead in the end, and nobody waits for it. One whose row cannot be read is passed over: it
- *    may be a newer version's. An entry of the queue that is no job's is cleared (kept/places.ts, 4).
+ * 4. A job whose data cannot be read is put off, and dead in the end, and nobody waits for it. One whose row cannot be read is
+ *    passed over. An entry of the queue that is no job's is cleared (kept/places.ts, 4).
  * 5. Who finds nothing waits for the bell, seen in the same transaction as the queue, or for the earliest time at which
  *    a job will be due by the clock, however that is set meanwhile: not for a poll.
  * 6. A job that is suspected of killing its process is taken alone (solitude.ts), or left and told of.

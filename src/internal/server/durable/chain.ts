@@ -90,7 +90,7 @@ const EMPTY = new Uint8Array(0)
 const encode = ({ data, id, tag, trace }: Entry): Uint8Array =>
   packValue([FORMAT, id, tag, data, trace === undefined ? null : plainTrace(trace)])
 
-/** `undefined` for bytes that are no row of this version. */
+/** `undefined` for a damaged row. */
 const decode = (bytes: Uint8Array): Entry | undefined => {
   const fields = Result.getOrUndefined(unpackOwn(bytes))
   if (!Array.isArray(fields) || fields.length !== 5 || fields[0] !== FORMAT) return undefined

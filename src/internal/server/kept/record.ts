@@ -6,7 +6,7 @@
  * ```
  *
  * 1. Who starts or hosts servers of a definition first in a tenant layer reads the record, and writes it where it differs.
- * 2. What one release has redacted stays so for the tools, also beside a release that does not: a record keeps what the
+ * 2. What one version of the application has redacted stays so for the tools, also beside one that does not: a record keeps what the
  *    one before it hid.
  */
 import * as Effect from "effect/Effect"
@@ -66,7 +66,7 @@ const encode = (record: DefinitionRecord): Uint8Array => {
   return hidden.length <= PIECE_BYTES ? hidden : packValue(dataOf({ hosted, messages: [], states: [] }))
 }
 
-/** The record of bytes; `undefined` for what this version cannot read: as good as none. */
+/** The record of bytes; `undefined` for a damaged one: as good as none. */
 export const decode = (bytes: Uint8Array | undefined): DefinitionRecord | undefined => {
   const data = bytes === undefined ? undefined : Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data) || data[0] !== FORMAT || typeof data[1] !== "boolean") return undefined

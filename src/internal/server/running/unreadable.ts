@@ -7,7 +7,7 @@
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import * as Envelopes from "../../queue/envelope.ts"
+import type * as Envelopes from "../../queue/envelope.ts"
 import { nameOf, stampText } from "../../queue/pieces.ts"
 import * as Queue from "../../queue/queue.ts"
 import type { TransactionState } from "../../transactions/state.ts"
@@ -35,7 +35,7 @@ export const read = (
 ): Result.Result<Incoming, Unread> =>
   Result.isSuccess(envelope)
     ? incoming(server, envelope.success, item.attempts + 1, envelope.success.id ?? stampText(item.stamp))
-    : Result.fail({ tag: undefined, problem: envelope.failure, isForeign: Envelopes.isNewer(item.message) })
+    : Result.fail({ tag: undefined, problem: envelope.failure, isForeign: false })
 
 /** For how long a message is still left alone (1). */
 export const graceLeft = (

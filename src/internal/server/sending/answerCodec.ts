@@ -129,5 +129,5 @@ export const decode = (who: Addressed, message: Message, bytes: Uint8Array): Ans
     case CRASHED:
       if (typeof value === "string") return unreadable(value)
   }
-  return unreadable("the answer cannot be read: it is not of this version")
+  return unreadable("the answer cannot be read: it is damaged")
 }
