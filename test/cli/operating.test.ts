@@ -300,7 +300,7 @@ describe("the program on a store in use", () => {
         assert.strictEqual(limited.out.trim().split("\n").length, 4)
         assert.match(limited.err, /3 shown, 3 looked at\. There may be more: --after [0-9a-f]+/)
       }).pipe(Effect.scoped, quiet),
-    60_000
+    { ...SLOW, timeout: 60_000 }
   )
 })
 

@@ -7,6 +7,7 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { behaviour, Order, OrderLocked, Payments } from "../../examples/paymentServer.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { SLOW } from "../support/tier.ts"
 import { until } from "../support/until.ts"
 import { itVirtual } from "../support/virtualTime.ts"
 
@@ -207,6 +208,6 @@ describe("examples/paymentServer.ts", () => {
         }).pipe(Effect.provide(store))
         assert.deepStrictEqual(fs.readdirSync(folder).filter((name) => name.startsWith("charged")), [`charged ${key}`])
         assert.strictEqual(fs.readFileSync(path.join(folder, "requests"), "utf8"), `${key}\n${key}\n`)
-      }).pipe(Effect.scoped), 60_000)
+      }).pipe(Effect.scoped), { ...SLOW, timeout: 60_000 })
   }
 })

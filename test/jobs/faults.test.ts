@@ -7,6 +7,7 @@ import { hubOf } from "../../src/internal/jobs/background/hub.ts"
 import * as Model from "../../src/internal/jobs/definition/model.ts"
 import { claiming, take } from "../../src/internal/jobs/working/accept.ts"
 import { committing } from "../support/driver.ts"
+import { byTier } from "../support/tier.ts"
 import { itVirtual } from "../support/virtualTime.ts"
 
 const Data = Schema.Struct({ n: Schema.Number })
@@ -116,7 +117,7 @@ describe("a store that fails", () => {
 
   for (const reason of reasons) {
     itVirtual(`the monitor goes on after ${reason._tag}, and gives back all that is stale`, () => {
-      const COUNT = 700
+      const COUNT = byTier({ quick: 150, full: 700 })
       let left = 0
       const faults: Faults = { next: (writes) => writes > 20 && left-- > 0 ? reason : undefined }
       const Hasty = Jobs.make("hasty", { data: Data, timeout: "200 millis" })

@@ -4,6 +4,7 @@ import { Deferred, Effect, Fiber, Latch, Layer, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { committing } from "../support/driver.ts"
+import { SLOW } from "../support/tier.ts"
 
 const numbers = (length: number) => Array.from({ length }, (_, i) => i + 1)
 
@@ -128,7 +129,7 @@ describe("the stack is not used up", () => {
       const links = yield* Effect.forEach(numbers(LINKS), (at) => started(at, () => Effect.asVoid(arrived.open)))
       yield* links[0]!.cast("Pass")
       yield* arrived.await
-    }).pipe(Effect.scoped, Effect.provide(InMemory)))
+    }).pipe(Effect.scoped, Effect.provide(InMemory)), SLOW)
 
   it.effect("by calls whose actions call again", () =>
     Effect.gen(function*() {
@@ -188,13 +189,17 @@ describe("timers of hosted servers", () => {
     return { host, allRung: Effect.map(passing, () => rung.size) }
   })
 
-  it.effect("5,000 timers that are due at once are all handled, although the run queue holds fewer servers", () =>
-    Effect.gen(function*() {
-      const { allRung } = yield* hostFor(5_000)
-      yield* set(5_000, 100)
-      yield* TestClock.adjust(50)
-      assert.strictEqual(yield* allRung, 5_000)
-    }).pipe(Effect.scoped, Effect.provide(tenantOn(MemoryBackend.layer))))
+  it.effect(
+    "5,000 timers that are due at once are all handled, although the run queue holds fewer servers",
+    () =>
+      Effect.gen(function*() {
+        const { allRung } = yield* hostFor(5_000)
+        yield* set(5_000, 100)
+        yield* TestClock.adjust(50)
+        assert.strictEqual(yield* allRung, 5_000)
+      }).pipe(Effect.scoped, Effect.provide(tenantOn(MemoryBackend.layer))),
+    SLOW
+  )
 
   it.effect("that are not due are not read with one that is", () => {
     const read = new Set<string>()

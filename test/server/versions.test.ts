@@ -7,6 +7,7 @@ import { Effect, Exit, Fiber, Layer, Logger, Schema, Scope } from "effect"
 import { type Backend, DgenServer, DurableQueue, MemoryBackend, Tenant } from "effect-dgen"
 import { elsewhere, fast, inside, keptLogs } from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
+import { byTier } from "../support/tier.ts"
 import { pass } from "../support/virtualTime.ts"
 
 const timed = (title: string, test: Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>) =>
@@ -176,7 +177,7 @@ describe("a consumer that meets", () => {
       const scope = yield* Scope.fork(yield* Effect.scope)
       yield* Effect.provideService(startOld({ unreadableGrace: "Infinity" }), Scope.Scope, scope)
       yield* client.cast("Extra", { item: "x" })
-      yield* pass("10 days")
+      yield* pass(byTier({ quick: "5 hours", full: "10 days" } as const))
       assert.deepStrictEqual(yield* letters, [])
       yield* Scope.close(scope, Exit.void)
       yield* startOld({ unreadableGrace: 0 })

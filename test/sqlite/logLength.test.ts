@@ -8,6 +8,7 @@ import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import { bytes, put, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { SLOW } from "../support/tier.ts"
 import { untilTrue } from "../support/until.ts"
 import { withBackend } from "./support.ts"
 
@@ -103,7 +104,7 @@ describe("SqliteBackend's log, once a snapshot is held no more", () => {
             assert.isBelow(logBytes(filename), HELD_BYTES + 3 * SHORT_BYTES)
           }
         }).pipe(Effect.scoped))
-    }))
+    }), SLOW)
 })
 
 /** What docs/OPERATING.md tells operators to run, by the same SQLite. */

@@ -8,6 +8,7 @@ import { vi } from "vitest"
 import { SqliteFile } from "../../src/internal/sqlite/file.ts"
 import { between, bytes, commit, get, outcome, point, put, range, within, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { SLOW } from "../support/tier.ts"
 import { increment, retried } from "./child.ts"
 
 const folder = temporaryFolder()
@@ -230,5 +231,5 @@ describe("SqliteBackend with other processes", () => {
           yield* Effect.all([children, own, readers], { concurrency: "unbounded" })
           assert.strictEqual(yield* within(backend, (driver) => get(driver, "sum")), "300")
         }))
-    }), 60_000)
+    }), { ...SLOW, timeout: 60_000 })
 })

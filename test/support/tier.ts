@@ -12,5 +12,5 @@ declare module "vitest" {
 export const SLOW = { tags: ["slow"] }
 
 /** Chooses the size of a test, such as its number of seeds or messages, by the tier. */
-export const byTier = <A>(sizes: { readonly quick: A; readonly full: A }): A =>
+export const byTier = <Quick, Full>(sizes: { readonly quick: Quick; readonly full: Full }): Quick | Full =>
   inject("fullTier") ? sizes.full : sizes.quick

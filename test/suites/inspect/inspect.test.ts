@@ -232,7 +232,7 @@ storeSuite((store, backend) => {
           })
         })
       )
-      test(
+      test.slow(
         "puts dead letters back once that die again",
         Effect.gen(function*() {
           mended.is = false

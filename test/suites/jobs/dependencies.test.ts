@@ -283,7 +283,7 @@ const deaths = ({ live }: Harness) => {
 }
 
 const refusals = ({ live }: Harness) => {
-  live(
+  live.slow(
     "a death goes through a long line of jobs that wait for each other, each with a reason of bounded length",
     Effect.gen(function*() {
       const { Parts } = definitions("line")
@@ -373,7 +373,7 @@ const countWaiting = Effect.map(
 )
 
 const families = ({ live }: Harness) => {
-  live(
+  live.slow(
     "thousands that wait for one job are told in bounded transactions, by whoever is there",
     Effect.gen(function*() {
       const { Parts, Sums } = definitions("many")

@@ -332,7 +332,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
     })
   )
 
-  live(
+  live.slow(
     "many jobs are run again or removed, by state and by what they are, in bounded passes",
     Effect.gen(function*() {
       const Once = Jobs.make("once", { data: Data, maxAttempts: 1 })

@@ -174,7 +174,7 @@ jobsSuite("reports", ({ live }) => {
     })
   )
 
-  live(
+  live.slow(
     "who is told of dead jobs more slowly than they die is not told of all, and the log says so",
     logging((lines) =>
       Effect.gen(function*() {

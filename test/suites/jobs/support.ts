@@ -30,9 +30,12 @@ export const harness = (backend: BackendLayer) => {
       Effect.provide(Tenant.layer(["jobs", String(++paths)]).pipe(Layer.provideMerge(tracked(backend)))),
       Effect.provide(quiet)
     )
+  const tagged =
+    (tags: Array<string>) => (title: string, test: Effect.Effect<void, unknown, Services>, timeout?: number) =>
+      it.live(title, () => withVirtualTime(run(test)), timeout === undefined ? { tags } : { tags, timeout })
   return {
-    live: (title: string, test: Effect.Effect<void, unknown, Services>, timeoutMillis?: number) =>
-      it.live(title, () => withVirtualTime(run(test)), timeoutMillis),
+    /** `live.slow` declares a test of the full tier. */
+    live: Object.assign(tagged([]), { slow: tagged(["slow"]) }),
     /** With a clock that the test sets; it is at `startMillis` before anything is built that could wake up until then. */
     timed: (title: string, startMillis: number, test: Effect.Effect<void, unknown, Services>) =>
       it.live(title, () => withManualTime(startMillis)(run(test))),

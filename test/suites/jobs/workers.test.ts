@@ -355,7 +355,7 @@ jobsSuite("workers", ({ live, timed }) => {
     })
   )
 
-  live(
+  live.slow(
     "20,000 jobs whose workers died become pending in bounded passes; 1,000 living ones are never touched",
     Effect.gen(function*() {
       // longer than taking 20,000 jobs on a busy machine

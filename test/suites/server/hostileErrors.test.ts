@@ -3,6 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Cause, Effect, Exit, Logger, Metric, Schedule, Schema } from "effect"
 import { DurableQueue, Tenant, Transaction } from "effect-dgen"
 import { hostileNames, hostileValues, isPresentable } from "../../support/hostileValues.ts"
+import { byTier } from "../../support/tier.ts"
 import { storeSuite } from "../store.ts"
 import { Bomb, startBomb } from "./bomb.ts"
 import * as DgenServer from "./hostable.ts"
@@ -24,6 +25,8 @@ type BombServer = Effect.Success<ReturnType<typeof startBomb>>
 const odd = Odd.behaviour({ init: Effect.succeed(0), handlers: oddHandlers })
 
 const letters = Tenant.transact(DurableQueue.peekDeadLetters(Bomb.queue()))
+
+const kinds = byTier({ quick: hostileNames.filter((_, index) => index % 4 === 0), full: hostileNames })
 
 /** A log whose loggers look at everything that they are given. */
 const curious = () => {
@@ -52,7 +55,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const log = curious()
         const server = yield* startBomb(options).pipe(Effect.provide(log.layer))
-        for (const [index, kind] of hostileNames.entries()) {
+        for (const [index, kind] of kinds.entries()) {
           yield* Effect.provide(test(kind, server, log.count), log.layer)
           assert.strictEqual(yield* server.call("Ping"), index + 1, kind)
           assert.strictEqual(yield* server.queueLength, 0)

@@ -354,7 +354,7 @@ storeSuite((name, backend) => {
         assert.strictEqual((yield* Effect.flip(sender.call("Log")))._tag, "ServerKilled")
       })
     )
-    live(
+    live.slow(
       "by kill of thousands of waiting calls fits transactions",
       Effect.gen(function*() {
         const server = yield* startMill({ consume: false })
