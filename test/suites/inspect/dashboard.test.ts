@@ -80,7 +80,9 @@ storeSuite((store, backend) => {
         }
         const { schedules } = (yield* look("schedules")).json
         assert.deepInclude(schedules[0], { type: "\"letters\"", name: "daily", isPaused: false })
-        assert.strictEqual((yield* Tenant.transact(Letters.counts)).pending, 3)
+        // the process that runs the schedule adds the requested job
+        const counts = yield* until(Tenant.transact(Letters.counts), ({ pending }) => pending > 2)
+        assert.strictEqual(counts.pending, 3)
       }),
       backend
     )
