@@ -417,7 +417,7 @@ describe("what people see", () => {
           const answering = Effect.andThen(Deferred.await(asked), Effect.sync(() => input.end(`${answer}\n`)))
           const [exit] = yield* Effect.all([ended, answering], { concurrency: "unbounded" })
           assert.strictEqual(exit._tag, isKilled ? "Success" : "Failure")
-          assert.include(texts.join(""), "Remove the job of the type mail for good? [y/N] ")
+          assert.include(texts.join(""), "Remove the job \"a\" of the type \"mail\" for good? [y/N] ")
           const left = yield* Effect.provideContext(Tenant.transact(Mail.counts), context)
           assert.strictEqual(left.pending, isKilled ? 0 : 1)
         }).pipe(Effect.scoped, quiet),

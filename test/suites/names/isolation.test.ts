@@ -1,10 +1,11 @@
 /** For any two distinct names, no operation on one reads, lists, skips or changes the other (R6). */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Option, Schema, Stream } from "effect"
-import { DgenServer, Inspect, Jobs, Tenant, Transaction, type Tuple } from "effect-dgen"
+import { DgenServer, Inspect, Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
 import { SeededRandom } from "../../../src/internal/simulation/random.ts"
+import { libraryPrefix } from "../../../src/internal/tenant/layout.ts"
 import * as Neighbours from "../../support/neighbours.ts"
-import { testsOf, until } from "../server/support.ts"
+import { overwrite, testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 const { transact } = Tenant
@@ -108,6 +109,12 @@ const servers = forEachSeed(Effect.fnUntraced(function*(random) {
     yield* client.cast("Note", { label })
     yield* client.castLater("Note", { label }, { after: "1 day", id: label })
   }
+  for (const { tuid: prefix } of left) {
+    const matching = left.filter(({ tuid }) => identity(tuid.slice(0, prefix.length)) === identity(prefix))
+    for (const listed of [yield* allServers({ prefix }), yield* transact(Box.list({ prefix }))]) {
+      assert.sameMembers(listed.map(identity), matching.map(({ tuid }) => identity(tuid)))
+    }
+  }
   while (left.length > 0) {
     for (const { client, label } of left) {
       const timers = (yield* client.timers).map(({ id }) => id)
@@ -117,12 +124,6 @@ const servers = forEachSeed(Effect.fnUntraced(function*(random) {
       )
     }
     assert.sameMembers((yield* allServers()).map(identity), left.map(({ tuid }) => identity(tuid)))
-    for (const { tuid: prefix } of left) {
-      const matching = left.filter(({ tuid }) => identity(tuid.slice(0, prefix.length)) === identity(prefix))
-      for (const listed of [yield* allServers({ prefix }), yield* transact(Box.list({ prefix }))]) {
-        assert.sameMembers(listed.map(identity), matching.map(({ tuid }) => identity(tuid)))
-      }
-    }
     yield* left.pop()!.client.kill
   }
   assert.deepStrictEqual(yield* findings, [])
@@ -205,6 +206,20 @@ const jobTypes = forEachSeed(Effect.fnUntraced(function*(random) {
   }
   assert.deepStrictEqual(yield* findings, [])
 }))
+
+const damagedNeighbour = Effect.gen(function*() {
+  const library = libraryPrefix((yield* Tenant.Tenant).prefix)
+  for (const type of ["a", "b"]) yield* transact(jobsOf(type).add("id", ""))
+  // Each key starts with the bytes of a valid name, and lies just behind that name's range.
+  yield* overwrite([["j"], ["j", "a"]].map((name) => ({
+    op: "set",
+    key: Uint8Array.of(...Tuple.pack(name, library), ...new Uint8Array(12).fill(0xff)),
+    value: Uint8Array.of(1)
+  })))
+  const { types } = yield* transact(Inspect.jobTypes())
+  assert.deepStrictEqual(types.map(({ type }) => type.json), ["a", "b"])
+  assert.deepStrictEqual((yield* findings).map(({ kind }) => kind), ["unknown", "unknown"])
+})
 
 /** Data that is stored in several chunks. */
 const large = (label: string) => label.padEnd(100_000)
@@ -290,6 +305,7 @@ storeSuite((store, backend) => {
     test("no change of a state's entry affects one with a similar name", stateEntries)
     test("no operation on a job type reads, lists, skips or changes a similar type", jobTypes)
     test("no operation on a job reads, lists, skips or changes one with a similar id", jobIds)
+    test("a scan passes over a damaged key that starts with the bytes of a valid name", damagedNeighbour)
     test("similar concurrency keys never share a limit", concurrencyKeys)
     test("a job waits for each of its parents, however similar their types and ids are", dependencies)
     test("no operation on a schedule affects one with a similar name", scheduleNames)
