@@ -60,16 +60,22 @@ export { until } from "../support/until.ts"
 
 export type Needs = Tenant.Tenant | Backend.Backend | Scope.Scope
 
-/** Makes tests, each on a store of its own. */
+let tenants = 0
+
+/** Makes tests, each on a store of its own in memory, or in a tenant of its own on the given store. */
 export const test = (
   title: string,
   body: Effect.Effect<void, unknown, Needs>,
-  backend: Layer.Layer<Backend.Backend, BackendError.BackendError> = MemoryBackend.layer
+  backend?: Layer.Layer<Backend.Backend, BackendError.BackendError>
 ) =>
   it.live(title, () =>
     body.pipe(
       Effect.scoped,
-      Effect.provide(Tenant.layer(["shop", "live"]).pipe(Layer.provideMerge(backend))),
+      Effect.provide(
+        Tenant.layer(["shop", backend === undefined ? "live" : String(++tenants)]).pipe(
+          Layer.provideMerge(backend ?? MemoryBackend.layer)
+        )
+      ),
       Effect.provide(Logger.layer([]))
     ))
 
