@@ -103,8 +103,21 @@ const system: Project = {
 const QUICK_TIER = [
   unit,
   ...startedAndHosted("memory"),
-  onStore("sqlite", suites("**/*")),
-  onStore("postgres", suites("backend/backend", "server/basics", "jobs/life")),
+  // the main suites of each module
+  onStore(
+    "sqlite",
+    suites(
+      "backend/*",
+      "durable/durable",
+      "hosting/{gone,sharing}",
+      "inspect/{dashboard,inspect}",
+      "jobs/{cron,life,subscriptions,workers}",
+      "keys/keys",
+      "server/{actions,basics,calls,deadLetters,life,locks,order,state,stateVersions}",
+      "timers/timers"
+    )
+  ),
+  onStore("postgres", suites("backend/backend", "server/basics", "jobs/subscriptions")),
   onStore("foundationdb-fake", suites("backend/backend"))
 ].map((project) => ({ ...project, exclude: [...project.exclude ?? [], ...SLOW_FILES] }))
 

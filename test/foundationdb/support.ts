@@ -2,7 +2,7 @@
  * A cluster for tests: the one that `FDB_CLUSTER_FILE` names, or a throwaway one of a single process, in a folder of its
  * own and on a free port, that ends with the tests of its file.
  *
- * Suites on it see a root directory of their own, which is removed at the end: a cluster keeps what earlier runs left.
+ * Tests on it see a root directory of their own, which is removed at the end: a cluster keeps what earlier runs left.
  */
 import { Context, Effect, Layer } from "effect"
 import { Backend, type BackendError, FoundationDbBackend, Tenant } from "effect-dgen"
@@ -26,7 +26,7 @@ const cluster = skipped !== undefined
 export const clusterFile = cluster?.clusterFile
 
 /** The directory of this run. */
-export const root = `test-${Buffer.from(globalThis.crypto.getRandomValues(new Uint8Array(6))).toString("hex")}`
+const root = `test-${Buffer.from(globalThis.crypto.getRandomValues(new Uint8Array(6))).toString("hex")}`
 
 const layer: Layer.Layer<Backend.Backend, BackendError.BackendError> = Layer.effect(
   Backend.Backend,

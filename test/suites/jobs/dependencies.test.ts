@@ -300,8 +300,7 @@ const refusals = ({ live }: Harness) => {
       for (const { error } of jobs) assert.isAtMost(error.length, 4_000)
       assert.strictEqual(yield* Parts.removeAll(), LENGTH)
       yield* assertNothingLeft
-    }),
-    60_000
+    })
   )
 
   live(

@@ -76,8 +76,7 @@ jobsSuite("failures", ({ live }) => {
         assert.strictEqual(yield* Work.removeAll(), given.length)
       }
       yield* untilTrue(() => told === 2 * given.length)
-    }),
-    30_000
+    })
   )
 
   for (const [name, retry] of Object.entries(schedules)) {

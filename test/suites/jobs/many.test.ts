@@ -59,8 +59,7 @@ jobsSuite("many at once", ({ live }) => {
       assert.strictEqual(yield* Once.retryAll(), all.length)
       yield* untilDead
       assert.deepStrictEqual(Array.from(new Set(runs.values())), [2])
-    }),
-    30_000
+    })
   )
 
   live(
@@ -88,8 +87,7 @@ jobsSuite("many at once", ({ live }) => {
       // a job and its parents, each twice, and a page of jobs
       assert.isBelow(passes.most, 3 * 2_000)
       assert.isAbove(passes.count, (2 * SUMS * PARTS) / 2_500)
-    }),
-    60_000
+    })
   )
 
   live(

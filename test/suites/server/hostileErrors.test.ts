@@ -249,7 +249,7 @@ storeSuite((name, backend) => {
               Lock: (kind) => DgenServer.reply(undefined, { rows: [{ id: "a" }, hostile(kind)] })
             })
           ]))
-          for (const kind of hostileNames) {
+          for (const kind of kinds) {
             for (const tag of ["Keep", "Return", "Fail", "Lock", "Ask"] as const) {
               const error: any = yield* Effect.flip(server.call(tag, kind) as Effect.Effect<void, unknown>)
               assert.include(["DeadLettered", "HandlerCrashed"], error._tag, `${tag}: ${kind}`)
