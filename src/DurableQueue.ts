@@ -156,13 +156,14 @@ export const consume = (
   using(queue, (state, keys) => {
     const problem = problemOfLimit(limit)
     if (problem !== undefined) return refuse(state, problem, ".consume")
-    return Effect.map(Queue.peek(state, keys, limit), (items) => {
+    return Effect.flatMap(Queue.peek(state, keys, limit), (items) => {
       Queue.take(state, keys, items)
-      return items.map(({ attempts, message, stamp }): Item => ({
+      const taken = items.map(({ attempts, message, stamp }): Item => ({
         id: Pieces.stampText(stamp),
         attempts,
         bytes: new Uint8Array(message)
       }))
+      return items.length === 0 ? Effect.succeed(taken) : Effect.as(keys.afterConsume(state), taken)
     })
   })
 

@@ -152,14 +152,6 @@ layer(served(store), { excludeTestServices: true, timeout: 60_000 })("servers be
         assert.notInclude(text, "secret")
         assert.include(yield* lineWith(body.id), "a secret of the inside")
       }))
-    it.effect("a tuid that belongs to another definition", () =>
-      Effect.gen(function*() {
-        yield* post("/desks/freeze/other")
-        const { body, status, text } = yield* post("/wrong/ask/other")
-        assert.deepStrictEqual([status, body._tag], [500, "Unforeseen"])
-        assert.notInclude(text, "Desk")
-        assert.include(yield* lineWith(body.id), "belongs to Desk")
-      }))
     it.effect("a store that is away", () =>
       Effect.gen(function*() {
         failing.is = true
@@ -177,6 +169,15 @@ layer(served(store), { excludeTestServices: true, timeout: 60_000 })("servers be
         assert.strictEqual(new Set(ids).size, 20)
       }))
   })
+
+  it.effect("two definitions that share a tuid are served as two servers", () =>
+    Effect.gen(function*() {
+      yield* post("/desks/freeze/other")
+      const before = yield* Effect.flatMap(Desk.client({ tuid: ["desk", "other"] }), (desk) => desk.state)
+      assert.isBelow((yield* post("/strangers/ask/other")).status, 300)
+      const after = yield* Effect.flatMap(Desk.client({ tuid: ["desk", "other"] }), (desk) => desk.state)
+      assert.deepStrictEqual(after, before)
+    }))
 
   describe("the header Idempotency-Key", () => {
     const draws = Effect.map(Seen, ({ draws }) => draws)

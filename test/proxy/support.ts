@@ -114,7 +114,7 @@ export class Full extends DgenServer.Service<Full>()("Full", {
   maxQueueLength: 1
 }) {}
 
-/** A server that comes to a desk's place. */
+/** Another definition, whose servers have the tuids of desks. */
 export class Stranger extends DgenServer.Service<Stranger>()("Stranger", {
   hosted: true,
   state: Schema.Int,
@@ -146,11 +146,11 @@ export class Api extends HttpApi.make("desks").add(
     authorization: "public"
   }).prefix("/full"),
   // a tuid that another definition has
-  DgenProxy.toHttpApiGroup("wrong", Stranger, {
+  DgenProxy.toHttpApiGroup("strangers", Stranger, {
     messages: ["Ask"],
     tuid: deskAddress,
     authorization: "public"
-  }).prefix("/wrong")
+  }).prefix("/strangers")
 ) {}
 
 const throws = (): never => {
@@ -176,7 +176,7 @@ const Handlers = Layer.mergeAll(
     Layer.provide(DgenProxyServer.layerHttpApi(Api, "desks", Desk)),
     Layer.provide(DgenProxyServer.layerHttpApi(Api, "quick", Desk)),
     Layer.provide(DgenProxyServer.layerHttpApi(Api, "full", Full)),
-    Layer.provide(DgenProxyServer.layerHttpApi(Api, "wrong", Stranger))
+    Layer.provide(DgenProxyServer.layerHttpApi(Api, "strangers", Stranger))
   ),
   RpcServer.layer(DeskRpcs).pipe(Layer.provide(RpcServer.layerProtocolHttp({ path: "/rpc" }))),
   RpcServer.layer(DeskRpcs).pipe(Layer.provide(RpcServer.layerProtocolWebsocket({ path: "/ws" }))),

@@ -188,7 +188,7 @@ export interface ServerDetail extends ServerRow {
   readonly locked: MessageRow | undefined
   /** Calls that wait for an answer: at most 1,000 are counted. */
   readonly waitingCalls: number
-  /** When the index of its definition wakes it next, of a hosted server. */
+  /** When the index of its definition wakes a hosted server next, or a terminated server's next key expires. */
   readonly wakeAt: number | undefined
   readonly definition: DefinitionInfo | undefined
 }

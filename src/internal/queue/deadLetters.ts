@@ -104,11 +104,16 @@ export const remove = (
   keys: QueueKeys,
   id: string
 ): Effect.Effect<DeadRow | undefined> =>
-  Effect.map(find(state, keys, id), (whole) => {
-    if (whole === undefined) return undefined
+  Effect.flatMap(find(state, keys, id), (whole) => {
+    if (whole === undefined) return Effect.undefined
     for (const key of whole.keys) state.clear(key)
-    state.add(keys.deadCount, Counters.MINUS_ONE)
-    return rowOf(keys, whole)
+    const { begin, end } = Tuple.range([], keys.dead)
+    // The counter goes with the last one. Reading the counter instead would conflict with every new dead letter.
+    return Effect.map(state.getRange(begin, end, { limit: 1 }), (others) => {
+      if (others.length === 0) state.clear(keys.deadCount)
+      else state.add(keys.deadCount, Counters.MINUS_ONE)
+      return rowOf(keys, whole)
+    })
   })
 
 /** Puts a dead letter back at the end of the queue, with no attempts behind it. */

@@ -138,6 +138,18 @@ export const length = (state: TransactionState, keys: QueueKeys): Effect.Effect<
     ([pushed, popped, beside]) => Number(Counters.readBigint(pushed) - Counters.readBigint(popped)) + beside
   )
 
+/**
+ * Deletes the counters of a queue that is empty. A concurrent push conflicts only if the queue is empty, so a stream of
+ * pushes cannot starve the transaction.
+ */
+export const clearCountersIfEmpty = (state: TransactionState, keys: QueueKeys): Effect.Effect<void> =>
+  Effect.map(allReads([state.get(keys.push, true), state.get(keys.pop)]), ([pushed, popped]) => {
+    if (pushed === undefined || Counters.readBigint(pushed) !== Counters.readBigint(popped)) return
+    state.addReadConflict(Keys.single(keys.push))
+    state.clear(keys.push)
+    state.clear(keys.pop)
+  })
+
 /** A counter, by snapshot. */
 export const count = (state: TransactionState, key: Uint8Array): Effect.Effect<number> =>
   Effect.map(state.get(key, true), Counters.read)

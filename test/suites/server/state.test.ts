@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Schema } from "effect"
 import { packValue } from "../../../src/internal/data/codec.ts"
+import * as Heads from "../../../src/internal/server/kept/head.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { elsewhere, fast, inside, keptLogs, keysOf, overwrite, rowsUnder, testsOf, until } from "./support.ts"
@@ -49,7 +50,7 @@ const garble = (garbage: Uint8Array) =>
     const keys = yield* keysOf(["Count"])
     const state = yield* rowsUnder(keys.state)
     yield* overwrite([
-      { op: "set", key: keys.head, value: new Uint8Array(22).fill(7) },
+      { op: "set", key: keys.head, value: Heads.encode({ ...Heads.first({ earlier: [] }), version: "v".repeat(22) }) },
       ...state.filter((row) => row.value.length > 0).map((row) => ({
         op: "set" as const,
         key: row.key,

@@ -5,7 +5,8 @@
  * <library> "d" <name> "list" (<tuid>)           servers that have a state
  *                      "work" <bell> (<tuid>)    hosted servers that have something to do; the value is its writer's
  *                      "bell" <bell>             counters, rung with each entry: few, so that hosts can watch them all
- *                      "wake" <millis> (<tuid>)  when a hosted server has to be looked at
+ *                      "wake" <millis> (<tuid>)  when a hosted server has to be looked at, or the next idempotency
+ *                                                record of a terminated started server expires
  *                      "record"                  what tools know of the definition, see record.ts
  * ```
  *
@@ -166,10 +167,9 @@ export const takeWork = (state: TransactionState, place: Place): Effect.Effect<b
   })
 }
 
-/** Writes down when to look at a hosted server, and rings: who waits for a later time must hear of it. */
-const wakeAt = (state: TransactionState, place: Place, millis: number): void => {
+/** Notifies the hosts of a server that its wake-up has moved: they may be waiting for a later time. */
+const notifyHosts = (state: TransactionState, place: Place): void => {
   const bell = place.indexes.bell(place.bell)
-  state.set(place.indexes.wake(millis, place.tuid), state.operationId)
   state.add(bell, Counters.PLUS_ONE)
   signalKey(state.target, state, bell)
 }
@@ -181,17 +181,18 @@ export const readWake = (bytes: Uint8Array | undefined): number | undefined => {
   return isTime(millis) ? millis : undefined
 }
 
-/** Moves the wake-up of a hosted server from one time to another, or takes it away. */
+/** Moves the wake-up of a server from one time to another, or takes it away. */
 export const moveWake = (
   state: TransactionState,
-  keys: { readonly place: Place; readonly wake: Uint8Array },
+  keys: { readonly place: Place; readonly wake: Uint8Array; readonly isHosted: boolean },
   from: number | undefined,
   to: number | undefined
 ): void => {
   const { place } = keys
   if (from !== undefined) state.clear(place.indexes.wake(from, place.tuid))
   if (to === undefined) return state.clear(keys.wake)
-  wakeAt(state, place, to)
+  state.set(place.indexes.wake(to, place.tuid), state.operationId)
+  if (keys.isHosted) notifyHosts(state, place)
   state.set(keys.wake, wakeBytes(to))
 }
 

@@ -23,6 +23,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../data/codec.ts"
 import * as Counters from "../../data/counters.ts"
 import * as Keys from "../../data/keys.ts"
+import { allReads } from "../../stores/immediate.ts"
 import { isCount, isTime, PIECE_BYTES } from "../../tenant/limits.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { signalKey } from "../../transactions/watching.ts"
@@ -245,6 +246,15 @@ export const firstEnd = (state: TransactionState, keys: ServerKeys): Effect.Effe
     ([row]) => row === undefined ? Infinity : endOf(row.key, keys.keyed.ends) ?? -Infinity
   )
 }
+
+/** Sets the wake-up of a server without timers to the expiry of its first record. Succeeds with whether it has one. */
+export const wakeAtFirstEnd = (state: TransactionState, keys: ServerKeys): Effect.Effect<boolean> =>
+  Effect.map(allReads([state.get(keys.wake), firstEnd(state, keys)]), ([bytes, end]) => {
+    const known = readWake(bytes)
+    const next = end === Infinity ? undefined : Math.max(0, end)
+    if (known !== next) moveWake(state, keys, known, next)
+    return next !== undefined
+  })
 
 /** What a look at the ends of rows came to. */
 export interface Swept {

@@ -25,6 +25,7 @@ import { maskOf } from "../../data/redaction.ts"
 import { show } from "../../data/show.ts"
 import { printable } from "../../data/text.ts"
 import { locate, type Located, type QueueKeys } from "../../queue/layout.ts"
+import { clearCountersIfEmpty } from "../../queue/queue.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { signalKey } from "../../transactions/watching.ts"
@@ -232,6 +233,14 @@ export class ServerKeys implements QueueKeys {
     if (this.#definition.hosted) giveWork(state, this.place)
   }
 
+  /** A server without a state has no consumer that would use or delete the counters of its queue. */
+  afterConsume(state: TransactionState): Effect.Effect<void> {
+    return Effect.flatMap(
+      state.get(this.head),
+      (head) => head === undefined ? clearCountersIfEmpty(state, this) : Effect.void
+    )
+  }
+
   /** Where the server lies in its store, as a text. */
   get text(): string {
     return this.#text ??= Keys.toText(this.prefix)
@@ -242,7 +251,7 @@ export class ServerKeys implements QueueKeys {
     return this.#tuidText ??= textOfTuid(this.tuid)
   }
 
-  /** Takes the wake-up of a hosted server away. */
+  /** Deletes the wake-up of the server, if it has one. */
   forgetWake(state: TransactionState): Effect.Effect<void> {
     return Effect.map(state.get(this.wake), (bytes) => moveWake(state, this, readWake(bytes), undefined))
   }

@@ -1,20 +1,20 @@
 /**
- * The end of a server by its own will (`DgenServer.gone`): state, timers and its place in the list go with the commit that
- * ends it; queue, counters, dead letters and the calls that wait in the queue stay, for the life that the next
- * message begins.
+ * Termination (`DgenServer.gone`): the commit deletes the server's head, state, timers and place in the list.
  *
- * 1. A call that was handled and left open has nobody any more who could answer it: it is told that the server is gone, and
- *    its key is free. Keys that are done stay until their time.
+ * 1. A call that was handled and left open can no longer be answered: it fails with `ServerKilled`, and its key is free.
+ * 2. Queued messages, dead letters, durable actions and idempotency records stay, for the next incarnation. Each takes its
+ *    counters and index entries with it when it goes, so that no row is left after the last of them (rule H8).
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
+import { clearCountersIfEmpty } from "../../queue/queue.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import * as Ranges from "../../tuple/ranges.ts"
 import type { Saved, Server } from "../handling/server.ts"
-import { moveWake, readWake } from "../kept/indexes.ts"
-import { firstEnd, freeOpen } from "../kept/keyed.ts"
+import { freeOpen, wakeAtFirstEnd } from "../kept/keyed.ts"
 import * as Answers from "../sending/answerCodec.ts"
 import { Callers, openCalls } from "../sending/answering.ts"
+import { notifyExpiry } from "./expiry.ts"
 import { callerOf, signalEnd } from "./kill.ts"
 
 /** Ends the life of a server with this commit. `state` is what its actions get: the last one before the end. */
@@ -33,29 +33,18 @@ export const end = Effect.fnUntraced(function*(
   callers.send(transaction, Answers.killed)
   yield* freeOpen(transaction, keys, Answers.killed)
   transaction.clear(keys.head)
-  transaction.clearRange(keys.state, Ranges.endOf(keys.state))
-  yield* endTimers(server, transaction)
+  for (const prefix of [keys.state, keys.timers, keys.timerIds]) transaction.clearRange(prefix, Ranges.endOf(prefix))
+  transaction.clear(keys.timerCount)
   transaction.clear(keys.place.listed)
+  const hasRecords = yield* wakeAtFirstEnd(transaction, keys)
+  // A host does both for its own servers.
+  if (!keys.isHosted) {
+    yield* clearCountersIfEmpty(transaction, keys)
+    if (hasRecords) transaction.onCommit.push(() => notifyExpiry(server.tenant, server.definition.name))
+  }
   signalEnd(server, transaction)
   transaction.onAccepted.push(() => {
     server.cache = undefined
   })
   return { version: "", state, stored: undefined }
 })
-
-/** Takes all timers of a server away, and its wake-up. */
-const endTimers = (server: Server, transaction: TransactionState): Effect.Effect<void> => {
-  const { keys } = server
-  for (const prefix of [keys.timers, keys.timerIds]) transaction.clearRange(prefix, Ranges.endOf(prefix))
-  transaction.clear(keys.timerCount)
-  if (!server.definition.hosted) return Effect.void
-  return Effect.flatMap(transaction.get(keys.wake), (bytes) => {
-    const known = readWake(bytes)
-    if (known === undefined) return Effect.void
-    // keys outlive the server
-    return Effect.map(
-      firstEnd(transaction, keys),
-      (end) => moveWake(transaction, keys, known, end === Infinity ? undefined : end)
-    )
-  })
-}

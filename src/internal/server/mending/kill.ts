@@ -76,7 +76,7 @@ export const signalEnd = ({ keys, tenant }: Located, state: TransactionState): v
 const removal = Effect.fnUntraced(function*(server: Located): Effect.fn.Return<void, never, Transaction> {
   const { definition, keys } = server
   const state = yield* Transaction
-  if (definition.hosted) yield* keys.forgetWake(state)
+  yield* keys.forgetWake(state)
   const callers = yield* waitingCallers(state, keys.waiting)
   state.clearRange(keys.prefix, Ranges.endOf(keys.prefix))
   callers.send(state, Answers.killed)

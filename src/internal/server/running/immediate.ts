@@ -113,7 +113,9 @@ const handleIn = Effect.fnUntracedEager(function*(
   const lock = handled.locks ? acquire(server, state, input, kept) : undefined
   const answer = answerOf(input.message, handled) ?? inlineAnswer(state)
   if (key !== undefined) yield* conclude(server, state, input, handled, answer)
-  const isWaiting = answer === undefined && input.caller !== undefined
+  // a server that terminates cannot answer later
+  const reply = answer ?? (handled.isGone === true ? Answers.killed : undefined)
+  const isWaiting = reply === undefined && input.caller !== undefined
   const isNeeded = lock !== undefined || isWaiting
   const keyed = keyedChange(server, loaded.head, key !== undefined)
   const change = lock === undefined ? keyed : { lock, ...keyed }
@@ -128,10 +130,10 @@ const handleIn = Effect.fnUntracedEager(function*(
   // before the answer: who has it finds the handle stopped
   if (handled.stopped) state.onCommit.push(() => stop(server, show(handled.stop)))
   if (handled.isGone === true && !server.isHosted) state.onCommit.push(() => gone(server))
-  if (isWaiting && handled.isGone !== true) markWaiting(state, server.keys, input.caller, lock === undefined)
+  if (isWaiting) markWaiting(state, server.keys, input.caller, lock === undefined)
   return {
     handled: { ...handled, state: saved.state, actions: ordinary },
-    progress: isWaiting ? { _tag: "Waits" } : { _tag: "Handled", answer },
+    progress: isWaiting ? { _tag: "Waits" } : { _tag: "Handled", answer: reply },
     id: input.id,
     acquired: lock && { lock, input, span: handled.span, ...saved },
     caller: input.caller

@@ -21,9 +21,11 @@ import { share } from "../durable/worker.ts"
 import { PureRunner } from "../handling/purity.ts"
 import { make, type Server } from "../handling/server.ts"
 import { first, type Head, newest } from "../kept/head.ts"
+import { moveWake, readWake } from "../kept/indexes.ts"
 import type { ServerKeys } from "../kept/layout.ts"
 import { keepRecord } from "../kept/record.ts"
 import { addToList, headOf, named, readState, writeHead } from "../kept/state.ts"
+import { startExpiry } from "../mending/expiry.ts"
 import * as Clients from "../sending/client.ts"
 import { runningIn, type Within } from "../sending/within.ts"
 import { close } from "./closing.ts"
@@ -69,10 +71,17 @@ const writeFirst = (
     yield* StateCodec.make(definition.state).write(keys.state, undefined, initial)
     const version = Keys.toText(state.operationId)
     // one that is reset has the newest version, too
-    const kept = head ?? first(definition)
+    const kept = head ?? { ...first(definition), isKeyed: yield* adoptRecords(state, keys) }
     writeHead(state, keys, { ...kept, version, stateVersion: newest(definition) })
     // whoever watches for pushes sees when the key goes, and with it the server
     state.add(keys.push, Counters.amountBytes(0))
+  })
+
+/** Takes the expiry of an earlier incarnation's idempotency records back from `expiry.ts`. Succeeds with whether it has any. */
+const adoptRecords = (state: TransactionState, keys: ServerKeys): Effect.Effect<boolean> =>
+  keys.isHosted ? Effect.succeed(false) : Effect.map(state.get(keys.wake), (bytes) => {
+    if (bytes !== undefined) moveWake(state, keys, readWake(bytes), undefined)
+    return bytes !== undefined
   })
 
 /** Two definitions with one name in one tenant layer would read each other's messages. */
@@ -146,6 +155,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
         "still until an operator breaks it. Set lockTimeout"
     )
   }
+  if (!definition.hosted) yield* startExpiry(tenant, definition.name)
   if (options.consume) yield* runConsumer(server)
   return Handles.make(server)
 })

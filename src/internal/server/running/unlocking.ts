@@ -216,10 +216,12 @@ const finishBody = Effect.fnUntraced(function*(
   const { durable, ordinary } = yield* prepare(server, handled, { tag, logs: run.held.logs, index: undefined })
   const keyed = conclude(server, state, acquired.input, handled, answerOf(acquired.input.message, handled))
   let committed = handled.state
+  let ended: Ended
   if (handled.isGone === true) {
     keys.ring(state)
-    // keys that are still open then go with the server
+    // before the end, which fails the keys and calls that are still open
     yield* keyed
+    ended = yield* answer(server, state, acquired, handled)
     yield* end(server, state, handled.state)
     if (!server.isHosted) state.onCommit.unshift(() => gone(server))
   } else {
@@ -230,10 +232,10 @@ const finishBody = Effect.fnUntraced(function*(
     }
     committed = written.success.state
     yield* keyed
+    ended = yield* answer(server, state, acquired, handled)
   }
   yield* keep(server, state, durable)
   forget(state, keys, token)
-  const ended = yield* answer(server, state, acquired, handled)
   return { _tag: "Done", ended, handled: { ...handled, state: committed, actions: ordinary } }
 })
 

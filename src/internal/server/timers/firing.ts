@@ -106,6 +106,7 @@ export const fire = Effect.fnUntraced(function*(
     : { bytes: 0, done: 0, dueMillis: first }
   const isOther = done === 0 && first < Infinity && (yield* farOnes(server, state, memory, problems))
   const dueMillis = isOther || left === undefined ? yield* firstDue(state, keys) : left
+  if (done > 0 && dueMillis === Infinity) state.clear(keys.timerCount)
   const { hosted } = server.definition
   const known = hosted ? readWake(yield* state.get(keys.wake)) : undefined
   const looks = hosted ? known !== undefined && (known !== dueMillis || done > 0) : isKeyed

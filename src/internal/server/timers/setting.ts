@@ -12,12 +12,15 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Counters from "../../data/counters.ts"
 import * as Keys from "../../data/keys.ts"
 import * as Queue from "../../queue/queue.ts"
+import { allReads } from "../../stores/immediate.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { signalKey } from "../../transactions/watching.ts"
 import { TooManyTimers } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
 import { moveWake, readWake } from "../kept/indexes.ts"
+import { wakeAtFirstEnd } from "../kept/keyed.ts"
 import { identityOf, type ServerKeys } from "../kept/layout.ts"
+import { firstTimer } from "./firing.ts"
 import type { Timing } from "./options.ts"
 import * as Rows from "./rows.ts"
 
@@ -79,20 +82,28 @@ export const announce = (
 }
 
 /** Cancels the timer of an id. Succeeds with whether that prevented a message. */
-export const cancel = (keys: ServerKeys, id: string): Effect.Effect<boolean, never, Transaction> =>
-  Effect.flatMap(Transaction, (state) => {
-    const idKey = Rows.idKey(keys, id)
-    return Effect.map(state.get(idKey), (bytes) => {
-      const held = Rows.decodeHeld(bytes)
-      if (held === undefined) return false
-      if (held.place !== undefined) {
-        Rows.clear(state, keys, held.place, held.mark)
-        state.add(keys.timerCount, Counters.MINUS_ONE)
-      }
-      state.clear(idKey)
-      return true
-    })
-  })
+export const cancel = Effect.fnUntraced(function*(
+  keys: ServerKeys,
+  id: string
+): Effect.fn.Return<boolean, never, Transaction> {
+  const state = yield* Transaction
+  const idKey = Rows.idKey(keys, id)
+  // The head is read by snapshot: a concurrent termination conflicts on the timer's id.
+  const [bytes, head] = yield* allReads([state.get(idKey), state.get(keys.head, true)])
+  const held = Rows.decodeHeld(bytes)
+  if (held === undefined) return false
+  state.clear(idKey)
+  if (held.place === undefined) return true
+  Rows.clear(state, keys, held.place, held.mark)
+  state.add(keys.timerCount, Counters.MINUS_ONE)
+  // The last timer of a server without a state takes the rows with it that `set` wrote.
+  if (head === undefined && (yield* firstTimer(state, keys)) === undefined) {
+    state.clear(keys.timerCount)
+    yield* Queue.clearCountersIfEmpty(state, keys)
+    yield* wakeAtFirstEnd(state, keys)
+  }
+  return true
+})
 
 /** Timers that one look reads. */
 const PAGE_ROWS = 500

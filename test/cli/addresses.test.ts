@@ -1,0 +1,49 @@
+/** The command line and the dashboard address a server by its definition and its tuid. */
+import { assert, it } from "@effect/vitest"
+import { Effect, Layer } from "effect"
+import { SqliteBackend, Tenant } from "effect-dgen"
+import * as path from "node:path"
+import { run } from "../../src/internal/cli/command.ts"
+import { at, opened, test } from "../dashboard/support.ts"
+import { accounts } from "../suites/hosting/accounts.ts"
+import { temporaryFolder } from "../support/temporary.ts"
+
+const filename = path.join(temporaryFolder(), "addresses.db")
+
+/** Creates `Cart ["ada"]` and `Mailbox ["ada"]`, each with its definition's name as its state. */
+const twoServers = Effect.forEach(
+  ["Cart", "Mailbox"],
+  (name) => Effect.tap(accounts(name, true).open(["ada"]), (account) => account.call("Append", name))
+)
+
+const rows = (...args: ReadonlyArray<string>) =>
+  Effect.map(
+    run([...args, "--store", `sqlite:${filename}`, "--tenant", "app", "--json"], { write: () => true }),
+    (text) => text.trim().split("\n").map((line): any => JSON.parse(line))
+  )
+
+it.live("the command line shows and kills only the named definition's server of a shared tuid", () =>
+  Effect.gen(function*() {
+    const servers = yield* twoServers
+    assert.deepStrictEqual((yield* rows("servers")).map(({ server }) => server), ["Cart", "Mailbox", undefined])
+    assert.deepStrictEqual((yield* rows("server", "Mailbox", "ada"))[0].state.value, ["Mailbox"])
+    yield* rows("kill", "Cart", "ada", "--yes")
+    assert.deepStrictEqual(yield* Effect.forEach(servers, ({ state }) => state), [undefined, ["Mailbox"]])
+  }).pipe(
+    Effect.scoped,
+    Effect.provide(Tenant.layer(["app"]).pipe(Layer.provideMerge(SqliteBackend.layer({ filename }))))
+  ))
+
+test(
+  "the dashboard shows and kills only the named definition's server of a shared tuid",
+  Effect.gen(function*() {
+    const servers = yield* twoServers
+    const { look, mend } = yield* opened()
+    assert.deepStrictEqual((yield* look("servers")).json.rows.map((row: any) => row.definition), ["Cart", "Mailbox"])
+    const { state } = (yield* look(`server?definition=Mailbox&tuid=${at("ada")}`)).json
+    assert.deepStrictEqual(JSON.parse(state), ["Mailbox"])
+    assert.strictEqual((yield* mend({ operation: "kill", tuid: "[\"ada\"]" })).status, 400)
+    assert.strictEqual((yield* mend({ operation: "kill", definition: "Cart", tuid: "[\"ada\"]" })).status, 200)
+    assert.deepStrictEqual(yield* Effect.forEach(servers, ({ state }) => state), [undefined, ["Mailbox"]])
+  })
+)

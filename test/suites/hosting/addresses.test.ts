@@ -1,0 +1,151 @@
+/** A server's address is its definition's name and its tuid: definitions that share a tuid share nothing else. */
+import { assert, describe } from "@effect/vitest"
+import { Deferred, Effect, Fiber, Stream } from "effect"
+import { DurableQueue, Inspect, Tenant, type Tuple } from "effect-dgen"
+import { testsOf } from "../server/support.ts"
+import { storeSuite } from "../store.ts"
+import { type Accounts, accounts } from "./accounts.ts"
+
+const tuid = ["ada"]
+const { transact } = Tenant
+
+/** Everything that `Inspect` shows of a server, without the counters that a resting host resets. */
+const snapshot = (name: string) =>
+  transact(Effect.all([
+    Effect.map(Inspect.server(name, tuid), (server) => ({ ...server, pushed: 0, taken: 0 })),
+    Inspect.queue(name, tuid),
+    Inspect.deadLetters(name, tuid),
+    Inspect.timers(name, tuid),
+    Inspect.keys(name, tuid)
+  ]))
+
+/** Gives a server a state, an idempotency record, a dead letter and a timer. */
+const populate = Effect.fnUntraced(function*({ name, open }: Accounts) {
+  const account = yield* open(tuid)
+  yield* account.cast("Crash")
+  assert.deepStrictEqual(yield* account.call("Append", name, { key: "same" }), [name])
+  yield* account.castLater("Add", name, { after: "1 hour", id: "same" })
+  return account
+})
+
+const KINDS = [["hosted", "hosted"], ["started", "started"], ["hosted", "started"], ["started", "hosted"]] as const
+
+storeSuite((store, backend) => {
+  const test = testsOf(backend, "addresses")
+
+  describe(`${store}: addresses`, () => {
+    for (const [own, other] of KINDS) {
+      test(
+        `no operation on a ${own} server reads or changes a ${other} server of another definition with its tuid`,
+        Effect.gen(function*() {
+          const began = yield* Deferred.make<void>()
+          const locked = Effect.andThen(Deferred.succeed(began, undefined), Effect.never)
+          // The packed name of the neighbour starts with the bytes of the packed "Cart".
+          const neighbours = accounts("Cart\0", other === "hosted", { locked })
+          const neighbour = yield* populate(neighbours)
+          const waiting = yield* Effect.forkChild(neighbour.call("Work", { timeout: "1 minute" }))
+          yield* Deferred.await(began)
+          yield* neighbour.cast("Add", "queued")
+          const before = yield* snapshot(neighbours.name)
+          const [{ id }] = before[2].letters as [Inspect.DeadLetterRow]
+
+          const carts = accounts("Cart", own === "hosted")
+          const client = yield* carts.Account.client({ tuid })
+          assert.deepStrictEqual(
+            yield* Effect.all([client.state, client.locked, client.queueLength, client.timers, client.result("same")]),
+            [undefined, false, 0, [], { _tag: "Unknown" }]
+          )
+          assert.strictEqual((yield* Effect.flip(Inspect.kill("Cart", tuid)))._tag, "NameNotFound")
+          const cart = yield* populate(carts)
+          assert.strictEqual(
+            (yield* Effect.flip(transact(Inspect.discard("Cart", tuid, id))))._tag,
+            "DeadLetterNotFound"
+          )
+          assert.isFalse(yield* transact(Inspect.unlock("Cart", tuid)))
+          yield* transact(Inspect.cancelTimer("Cart", tuid, "same"))
+          assert.strictEqual(yield* Inspect.requeueAll("Cart", tuid), 1)
+          yield* transact(Inspect.cast("Cart", tuid, "Add", "by hand"))
+          assert.deepStrictEqual(yield* cart.call("Append", "last"), ["Cart", "by hand", "last"])
+          assert.strictEqual(yield* transact(Inspect.discardAll("Cart", tuid)), 1)
+          assert.deepStrictEqual(yield* transact(DurableQueue.consume(carts.Account.queue({ tuid }), 10)), [])
+          yield* cart.call("Close")
+          yield* (yield* carts.open(tuid)).kill
+          yield* (yield* carts.open(tuid)).call("Append", "again")
+          yield* Inspect.kill("Cart", tuid)
+
+          assert.deepStrictEqual(yield* snapshot(neighbours.name), before)
+          assert.isUndefined(waiting.pollUnsafe())
+          assert.deepStrictEqual(yield* Stream.runCollect(Inspect.check()), [])
+          yield* Fiber.interrupt(waiting)
+        })
+      )
+    }
+
+    test(
+      "a locked handler can call the server of another definition with its own tuid",
+      Effect.gen(function*() {
+        const mailboxes = accounts("Mailbox", false)
+        yield* mailboxes.open(tuid)
+        const mailbox = yield* mailboxes.Account.client({ tuid })
+        const locked = Effect.orDie(Effect.asVoid(mailbox.call("Append", "from the cart")))
+        yield* (yield* accounts("Cart", false, { locked }).open(tuid)).call("Work")
+        assert.deepStrictEqual(yield* mailbox.state, ["from the cart"])
+      })
+    )
+
+    test(
+      "a durable action does not wait for those of another definition's server with its tuid",
+      Effect.gen(function*() {
+        const sent: Array<string> = []
+        const done = yield* Deferred.make<void>()
+        const send = (text: string) =>
+          Effect.suspend(() => sent.push(text) === 2 ? Effect.asVoid(Deferred.succeed(done, undefined)) : Effect.void)
+        yield* (yield* accounts("Cart", true, { send: () => Effect.never }).open(tuid)).call("Mail")
+        yield* (yield* accounts("Mailbox", true, { send }).open(tuid)).call("Mail")
+        yield* Deferred.await(done)
+        assert.deepStrictEqual(sent, ["Mailbox 1", "Mailbox 2"])
+      })
+    )
+
+    test(
+      "a definition name of 256 bytes works with the longest tuid and key, and a longer one is rejected",
+      Effect.gen(function*() {
+        const account = yield* accounts("n".repeat(256), false).open(["t".repeat(8_998)])
+        yield* account.call("Close", { key: "\0".repeat(256) })
+        for (const name of ["n".repeat(257), "\0".repeat(129)]) {
+          assert.throws(() => accounts(name, false), TypeError, "the limit is 256")
+        }
+      })
+    )
+
+    test(
+      "listings page through definitions that share tuids and show each address once",
+      Effect.gen(function*() {
+        const names = ["A", "A\0", "B"]
+        const tuids: ReadonlyArray<Tuple.Tuple> = [["a"], ["m", 1], ["m", 1, null], ["m", 2], ["z"]]
+        for (const name of names) {
+          const { Account, open } = accounts(name, true)
+          for (const tuid of tuids) yield* (yield* open(tuid)).call("Append", name)
+          assert.deepStrictEqual(yield* transact(Account.list()), tuids)
+        }
+        const listed = (options: Inspect.ServerOptions) =>
+          Effect.map(
+            Stream.runCollect(Inspect.allServers(options)),
+            (rows) => rows.map(({ server, tuid }) => [server, tuid.text])
+          )
+        const addresses = (names: ReadonlyArray<string>, tuids: ReadonlyArray<Tuple.Tuple>) =>
+          names.flatMap((name) => tuids.map((tuid) => [name, Inspect.textOfTuid(tuid)]))
+        for (const page of [{ limit: 1 }, { look: 1 }, { limit: 2 }, {}]) {
+          assert.deepStrictEqual(yield* listed(page), addresses(names, tuids))
+          assert.deepStrictEqual(yield* listed({ ...page, server: "A" }), addresses(["A"], tuids))
+          assert.deepStrictEqual(yield* listed({ ...page, prefix: ["m"] }), addresses(names, tuids.slice(1, 4)))
+          assert.deepStrictEqual(
+            yield* listed({ ...page, server: "A\0", prefix: ["m", 1] }),
+            addresses(["A\0"], tuids.slice(1, 3))
+          )
+          assert.deepStrictEqual(yield* listed({ ...page, prefix: ["n"] }), [])
+        }
+      })
+    )
+  })
+})

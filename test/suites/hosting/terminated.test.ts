@@ -1,0 +1,91 @@
+/** A terminated server leaves no row in its tenant. Retention periods are in `test/server/terminated.test.ts`. */
+import { assert, describe } from "@effect/vitest"
+import { Deferred, Effect, Fiber, Stream } from "effect"
+import { Inspect, Tenant, type Tuple } from "effect-dgen"
+import { elsewhere, testsOf, until } from "../server/support.ts"
+import { storeSuite } from "../store.ts"
+import { accounts, serverRows } from "./accounts.ts"
+import { terminations } from "./terminations.ts"
+
+const tuid = ["ada"]
+
+storeSuite((store, backend) => {
+  const test = testsOf(backend, "terminated")
+
+  for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
+    describe(`${store}: terminated ${kind} servers`, () => {
+      test(
+        `${kind} servers leave no row in the store, however they terminate`,
+        Effect.gen(function*() {
+          const definition = accounts("Account", hosted, { keyRetention: 1 })
+          for (const [how, terminate] of Object.entries(terminations)) yield* terminate(definition, [how])
+          yield* until(serverRows, (rows) => rows.length === 0)
+        })
+      )
+
+      test(
+        `a terminated ${kind} server that still has idempotency records passes the consistency check`,
+        Effect.gen(function*() {
+          const { open } = accounts("Account", hosted)
+          const account = yield* open(tuid)
+          yield* account.call("Close", { key: "close" })
+          assert.deepStrictEqual(yield* Stream.runCollect(Inspect.check()), [])
+          assert.strictEqual((yield* account.result("close"))._tag, "Done")
+          yield* Inspect.kill("Account", tuid)
+          assert.deepStrictEqual(yield* serverRows, [])
+        })
+      )
+
+      test(
+        `a state cached from an earlier incarnation of a ${kind} server is not used`,
+        Effect.gen(function*() {
+          const { open } = accounts("Account", hosted)
+          const other = yield* elsewhere
+          const there = (tuid: Tuple.Tuple) => Effect.provideContext(open(tuid), other)
+          const stale = yield* open(tuid)
+          assert.deepStrictEqual(yield* stale.priorityCall("Append", "old"), ["old"])
+          yield* (yield* there(tuid)).priorityCall("Close")
+          // The new incarnation has as many commits as the one that was cached.
+          yield* (yield* there(tuid)).priorityCall("Append", "new")
+          const next = yield* Effect.catchTag(
+            stale.priorityCall("Append", "next"),
+            // A started handle ends if its consumer notices the termination first.
+            "ServerKilled",
+            () => Effect.flatMap(open(tuid), (account) => account.priorityCall("Append", "next"))
+          )
+          assert.deepStrictEqual(next, ["new", "next"])
+        })
+      )
+
+      test(
+        `a lock holder from an earlier incarnation of a ${kind} server cannot commit under the new one's lock`,
+        Effect.gen(function*() {
+          const gates = { old: yield* Deferred.make<void>(), new: yield* Deferred.make<void>() }
+          const holder = Effect.fnUntraced(function*(gate: Deferred.Deferred<void>) {
+            const began = yield* Deferred.make<void>()
+            const locked = Effect.uninterruptible(
+              Effect.andThen(Deferred.succeed(began, undefined), Deferred.await(gate))
+            )
+            const account = yield* Effect.provideContext(
+              accounts("Account", hosted, { locked }).open(tuid),
+              yield* elsewhere
+            )
+            const call = yield* Effect.forkChild(account.priorityCall("Work"))
+            yield* Deferred.await(began)
+            return { account, call }
+          })
+          const first = yield* holder(gates.old)
+          assert.isTrue(yield* Tenant.transact(Inspect.unlock("Account", tuid)))
+          yield* first.account.priorityCall("Close")
+          const second = yield* holder(gates.new)
+          yield* Deferred.succeed(gates.old, undefined)
+          assert.include(["LockFenced", "ServerKilled"], (yield* Effect.flip(Fiber.join(first.call)))._tag)
+          assert.isTrue(yield* second.account.locked)
+          yield* Deferred.succeed(gates.new, undefined)
+          yield* Fiber.join(second.call)
+          assert.deepStrictEqual(yield* second.account.state, ["worked"])
+        })
+      )
+    })
+  }
+})

@@ -1,0 +1,102 @@
+/** Ways in which a server ends. After each, and after all retention periods, the server must have no row. */
+import { assert } from "@effect/vitest"
+import { Effect } from "effect"
+import { DurableQueue, Inspect, Tenant, type Tuple } from "effect-dgen"
+import { type Needs, until } from "../server/support.ts"
+import type { Accounts } from "./accounts.ts"
+
+type Termination = (accounts: Accounts, tuid: Tuple.Tuple) => Effect.Effect<void, unknown, Needs>
+
+const absent = ({ Account }: Accounts, tuid: Tuple.Tuple) =>
+  Effect.flatMap(Account.client({ tuid }), (client) => until(client.state, (state) => state === undefined))
+
+/** Terminates a server that has two dead letters, and succeeds with their ids. */
+const withDeadLetters = Effect.fnUntraced(function*({ name, open }: Accounts, tuid: Tuple.Tuple) {
+  const account = yield* open(tuid)
+  yield* account.castAll([["Add", "a"], ["Crash"], ["Crash"]])
+  yield* account.call("Close")
+  const { letters } = yield* Tenant.transact(Inspect.deadLetters(name, tuid))
+  assert.lengthOf(letters, 2)
+  return letters.map(({ id }) => id)
+})
+
+export const terminations: Record<string, Termination> = {
+  "by an inline call": Effect.fnUntraced(function*({ open }, tuid) {
+    const account = yield* open(tuid)
+    yield* account.call("Append", "a")
+    yield* account.call("Close")
+  }),
+  "by a queued cast": Effect.fnUntraced(function*(accounts, tuid) {
+    const account = yield* accounts.open(tuid)
+    yield* account.call("Append", "a")
+    yield* account.castAll([["Add", "b"], ["CloseLater"]])
+    yield* absent(accounts, tuid)
+  }),
+  "with idempotency keys": Effect.fnUntraced(function*({ open }, tuid) {
+    const account = yield* open(tuid)
+    yield* account.cast("Add", "a", { key: "add" })
+    yield* account.call("Close", { key: "close" })
+  }),
+  "with idempotency keys in two incarnations": Effect.fnUntraced(function*({ open }, tuid) {
+    for (const key of ["first", "second"]) yield* (yield* open(tuid)).call("Close", { key })
+  }),
+  "with pending timers": Effect.fnUntraced(function*({ open }, tuid) {
+    const account = yield* open(tuid)
+    yield* account.call("Append", "a", { key: "append" })
+    yield* account.castLater("Add", "once", { after: "1000 days" })
+    yield* account.castLater("Add", "again", { every: "1000 days", id: "again" })
+    yield* account.call("Close")
+  }),
+  "by a timer": Effect.fnUntraced(function*(accounts, tuid) {
+    const account = yield* accounts.open(tuid)
+    yield* account.call("Append", "a")
+    yield* account.castLater("CloseLater", { after: 0 })
+    yield* absent(accounts, tuid)
+  }),
+  "before a timer is set and cancelled": Effect.fnUntraced(function*({ Account, open }, tuid) {
+    yield* (yield* open(tuid)).call("Close")
+    const client = yield* Account.client({ tuid })
+    assert.isTrue(yield* client.cancelTimer(yield* client.castLater("Add", "a", { after: "1000 days" })))
+  }),
+  "with dead letters that are discarded one by one": Effect.fnUntraced(function*(accounts, tuid) {
+    const discard = (id: string) => Tenant.transact(Inspect.discard(accounts.name, tuid, id))
+    yield* Effect.forEach(yield* withDeadLetters(accounts, tuid), discard, { concurrency: "unbounded" })
+  }),
+  "with dead letters that are discarded together": Effect.fnUntraced(function*(accounts, tuid) {
+    yield* withDeadLetters(accounts, tuid)
+    assert.strictEqual(yield* Tenant.transact(Inspect.discardAll(accounts.name, tuid)), 2)
+  }),
+  "before a message is queued and taken by an operator": Effect.fnUntraced(function*({ Account, open }, tuid) {
+    yield* (yield* open(tuid)).call("Close")
+    yield* Tenant.transact(Account.castTx("Ignore", undefined, { tuid }))
+    yield* Tenant.transact(DurableQueue.consume(Account.queue({ tuid }), 1))
+  }),
+  "after a call timed out": Effect.fnUntraced(function*({ open }, tuid) {
+    const account = yield* open(tuid)
+    assert.strictEqual((yield* Effect.flip(account.call("Hang", { timeout: 1 })))._tag, "CallTimeout")
+    // A call that timed out before it was handled would otherwise follow the termination.
+    yield* account.call("Append", "a")
+    yield* account.call("Close")
+  }),
+  "by a call that it does not answer": Effect.fnUntraced(function*({ open }, tuid) {
+    assert.strictEqual((yield* Effect.flip((yield* open(tuid)).call("CloseSilently")))._tag, "ServerKilled")
+  }),
+  "after a lock": Effect.fnUntraced(function*({ open }, tuid) {
+    const account = yield* open(tuid)
+    yield* account.call("Work")
+    yield* account.call("Close")
+  }),
+  "by a locked handler": Effect.fnUntraced(function*({ open }, tuid) {
+    yield* (yield* open(tuid)).call("CloseLocked", { replies: true }, { key: "close" })
+  }),
+  "by a locked handler that does not answer": Effect.fnUntraced(function*({ open }, tuid) {
+    const error = yield* Effect.flip((yield* open(tuid)).call("CloseLocked", { replies: false }))
+    assert.strictEqual(error._tag, "ServerKilled")
+  }),
+  "and is killed while it has idempotency records": Effect.fnUntraced(function*(accounts, tuid) {
+    const account = yield* accounts.open(tuid)
+    yield* account.cast("Crash")
+    yield* account.call("Close", { key: "close" })
+    yield* account.kill
+  })
+}
