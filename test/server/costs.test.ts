@@ -120,7 +120,7 @@ const HOSTED = words("add bell, clear entry, clear pop, clear push, get entry, g
 
 describe("a definition without keys, limits, versions and durable actions", () => {
   itVirtual(
-    "reads and writes what it did before there were any, where its server is started",
+    "makes no reads or writes for those features, where its server is started",
     () =>
       inMemory(Effect.gen(function*() {
         const { context, costs, costsUntilRest, first } = yield* counted("Plain", ["plain"])

@@ -30,7 +30,7 @@ class Old extends DgenServer.Service<Old>()("Till", {
   }
 }) {}
 
-/** The next release: a new message, and one whose payload has another form. */
+/** The next version of the application: a new message, and one whose payload has another form. */
 class New extends DgenServer.Service<New>()("Till", {
   state,
   messages: {

@@ -106,7 +106,7 @@ describe("a HashMap as components", () => {
     }
   )
 
-  it.effect("keeps what a newer release has in its values, however each of them stores it", () =>
+  it.effect("keeps what a newer version of the application has in its values, however each of them stores it", () =>
     Effect.gen(function*() {
       const Newer = Schema.HashMap(Schema.String, Schema.Struct({ n: Schema.Int, more: Schema.String }))
       for (const newer of [cell(Newer), cell(StateCodec.components(Newer))]) {

@@ -27,7 +27,7 @@ const Old = Schema.Struct({
   prices: Schema.ReadonlyMap(Schema.String, Schema.Struct({ cents: Schema.Int }))
 })
 
-/** The next release: it has more of everything, and one list is split in another way because of that. */
+/** The next version of the application: it has more of everything, and one list is split in another way because of that. */
 const NewItem = { id: Schema.String, title: Schema.String, done: optional(Schema.Boolean) }
 const New = Schema.Struct({
   n: Schema.Int,
@@ -97,7 +97,7 @@ const relined = (lines: State["lines"], what: number): State["lines"] => {
   return lines.toSpliced(what % 5, what % 3 - 1, ...(what % 3 === 1 ? [{ text }] : []))
 }
 
-/** Changes that code of both releases would make alike: they touch what the old one knows, and keep the rest. */
+/** Changes that code of both versions would make alike: they touch what the old one knows, and keep the rest. */
 const changes: ReadonlyArray<(state: State, what: number) => State> = [
   (state) => ({ ...state, n: state.n + 1 }),
   (state) => state.name === undefined ? { ...state, name: "eva" } : omit(state, "name"),

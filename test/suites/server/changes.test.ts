@@ -218,7 +218,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "of its schema between two releases: a term becomes components, and a term again",
+      "of its schema between two versions of an application: a term becomes components, and a term again",
       Effect.gen(function*() {
         const release = (list: Schema.Codec<Items, any>) => {
           class Deployed extends DgenServer.Service<Deployed>()("Deployed", {
@@ -246,7 +246,7 @@ storeSuite((name, backend) => {
         const expected: Array<string> = []
         for (const [schema, id] of [[whole, "a"], [split, "b"], [whole, "c"], [split, "d"]] as const) {
           const before = (yield* rowsUnder(state)).length
-          // each release is a process of its own
+          // each version is a process of its own
           yield* Effect.scoped(
             Effect.gen(function*() {
               const server = yield* release(schema)

@@ -299,7 +299,7 @@ storeSuite((name, backend) => {
     })
 
     describe("of messages that cannot be handled at all", () => {
-      /** The mill of a later release: one message is new, and one has another payload. */
+      /** The mill of a later version of the application: one message is new, and one has another payload. */
       class Later extends DgenServer.Service<Later>()("Mill", {
         state: Schema.Struct({ log: Schema.Array(Schema.String) }),
         messages: {
@@ -327,7 +327,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        "because the handler or the payload is of another release: their caller is told, the others are handled",
+        "because the handler or the payload is of another version of the application: their caller is told, the others are handled",
         Effect.gen(function*() {
           const later = yield* Effect.flatMap(elsewhere, (context) => inside(context)(Later.client()))
           yield* later.cast("Grind", { kilos: 7 })
@@ -345,7 +345,7 @@ storeSuite((name, backend) => {
             ["New", null]
           ])
           assert.include(letters[0]!.cause, "item")
-          // a later release can handle them
+          // a later version can handle them
           yield* server.stop()
           for (const { id } of letters) {
             yield* Tenant.transact(DurableQueue.requeueDeadLetter(Mill.queue(), id))

@@ -17,7 +17,7 @@ class Count extends DgenServer.Service<Count>()("Count", {
   messages
 }) {}
 
-/** The next release, whose state has another form. */
+/** The next version of the application, whose state has another form. */
 class Renamed extends DgenServer.Service<Renamed>()("Count", {
   state: Schema.Struct({ inner: Schema.Struct({ count: Schema.String }) }),
   messages
@@ -112,7 +112,7 @@ storeSuite((name, backend) => {
             assert.include(error.reason, "does not fit its schema")
             if (what === "of another type") assert.include(error.reason, "inner.count")
             assert.strictEqual(logs.count("state cannot be read"), 1)
-            // the cast waits, uncharged, for a release that reads the state
+            // the cast waits, uncharged, for a version that reads the state
             const after = (yield* rows).filter((row) => before.some(({ key }) => Buffer.compare(key, row.key) === 0))
             assert.deepStrictEqual(after, before)
             assert.isAtLeast(yield* server.queueLength, 1)

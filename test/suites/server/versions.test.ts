@@ -1,4 +1,4 @@
-/** Two releases of one server beside each other, on one store: what the older one does not know is the newer one's. */
+/** Two versions of an application beside each other, on one store: what the older one does not know is the newer one's. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Schema } from "effect"
 import { storeSuite } from "../store.ts"
@@ -15,7 +15,7 @@ class Old extends DgenServer.Service<Old>()("Board", {
   }
 }) {}
 
-/** The next release. */
+/** The next version of the application. */
 class New extends DgenServer.Service<New>()("Board", {
   state: Schema.Struct({
     n: Schema.Int,
@@ -62,7 +62,7 @@ const options = { ...fast, tuid: ["Board"] }
 storeSuite((name, backend) => {
   const live = testsOf(backend, "versions")
 
-  describe(`${name}: two releases of a server`, () => {
+  describe(`${name}: two versions of an application`, () => {
     for (const cache of [true, false]) {
       live(
         `an older one keeps what it does not know of the state, and the newer one reads it (cache: ${cache})`,
