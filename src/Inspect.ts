@@ -290,8 +290,12 @@ export const kill: (
 ) => Effect.Effect<void, ServerLookupError | BackendError, Tenant> = Mending.kill
 
 /**
- * Casts a message to a server, its payload in the JSON form of its schema (`undefined` for a message that has none). What
- * its schema does not take is left alone by consumers for a while, and then a dead letter.
+ * Casts a message to a server, its payload in the JSON form of its schema (`undefined` for a message that has none). It
+ * creates a server of a hosted definition; any other server must exist.
+ *
+ * The tag and the payload are first checked against the definition's stored description. A mismatch, an excess property or a
+ * missing description fails with `InvalidMessage`, which names the fields and none of their values. Custom filters and
+ * transformations are not stored: a payload that only they reject is sent, and becomes a dead letter at once.
  *
  * @since 0.1.0
  * @category mending servers

@@ -74,6 +74,13 @@ describe("unknown names on the command line", () => {
     }).pipe(Effect.provide(SqliteBackend.layer({ filename })))
   })
 
+  it.live("cast does not repeat a payload that is not JSON", () =>
+    Effect.map(failureOf(["cast", "Cart", "ada", "Login", `{"pin":hunter2}`]), ({ code, message }) => {
+      assert.strictEqual(code, 2)
+      assert.include(message, "must be JSON")
+      assert.notInclude(message, "hunter2")
+    }))
+
   it.live("a misspelt, empty or foreign SQLite file does not become a store", () =>
     Effect.gen(function*() {
       const folder = temporaryFolder()

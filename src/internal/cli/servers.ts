@@ -12,12 +12,11 @@ import { walked } from "../inspect/servers.ts"
 import { gathered, Pace, type Page, type PageAfter } from "../inspect/walking.ts"
 import * as Arguments from "./arguments.ts"
 import { confirmed } from "./confirmed.ts"
-import { usage, type UsageError } from "./errors.ts"
+import { usage, UsageError } from "./errors.ts"
 import {
   ageText,
   type Column,
   confirm,
-  jsonText,
   type Output,
   progress,
   remark,
@@ -397,10 +396,11 @@ const cast = Command.make(
 const payloadOf = (text: string | undefined): Effect.Effect<unknown, UsageError> =>
   text === undefined
     ? Effect.undefined
-    : Effect.catch(
-      Effect.try({ try: () => JSON.parse(text) as unknown, catch: String }),
-      (problem) => usage(`the payload must be JSON, such as '{"sku":"ink"}' or '"text"': ${jsonText(problem)}`)
-    )
+    : Effect.try({
+      try: () => JSON.parse(text) as unknown,
+      // the parser's message quotes the text, which may hold a redacted value
+      catch: () => new UsageError({ message: `the payload must be JSON, such as '{"sku":"ink"}' or '"text"'` })
+    })
 
 const cancelTimer = Command.make(
   "cancel-timer",

@@ -9,7 +9,8 @@ import { DeadLetterNotFound } from "../../DurableQueue.ts"
 import { Tenant } from "../../Tenant.ts"
 import { Transaction } from "../../Transaction.ts"
 import type * as Tuple from "../../Tuple.ts"
-import { closestNames, suggestionText } from "../data/closestNames.ts"
+import { closestNames } from "../data/closestNames.ts"
+import { checksumOf } from "../data/schemaDescription.ts"
 import { show } from "../data/show.ts"
 import { printable } from "../data/text.ts"
 import * as DeadLetters from "../queue/deadLetters.ts"
@@ -26,6 +27,7 @@ import { transact } from "../transactions/loop.ts"
 import type { TransactionState } from "../transactions/state.ts"
 import { DefinitionUnknown, InvalidMessage, type NameNotFound, type ServerLookupError } from "./errors.ts"
 import { requireDefinition, requireName, requireServer } from "./lookup.ts"
+import { mismatchText, problemOfPayload, problemOfTag } from "./messageCheck.ts"
 import * as Paging from "./paging.ts"
 import { bareKeys, checkAddress, findServer, recordOf } from "./servers.ts"
 import { textOf } from "./texts.ts"
@@ -178,25 +180,22 @@ export const cast = Effect.fnUntraced(function*(
   const { keys, record, state } = yield* wakeable(address)
   // the first message creates a hosted server, but nothing would ever consume it for one that was never started
   if (!record.hosted) yield* requireServer(state, address)
-  const refused = (problem: string) => new InvalidMessage({ server: name, tag: show(tag), problem })
+  const refused = (problem: string) =>
+    new InvalidMessage({ server: name, tag: typeof tag === "string" ? printable(tag) : show(tag), problem })
   const message = record.messages.find((one) => one.tag === tag)
-  const casts = record.messages.filter(({ kind }) => kind === "cast").map((one) => one.tag).join(", ")
-  if (message === undefined) {
-    const closest = suggestionText(closestNames(show(tag), record.messages.map((one) => textOf(one.tag))))
-    return yield* refused(`there is no such message. It takes one of: ${casts}${closest}`)
-  }
-  if (message.kind !== "cast") return yield* refused(`it is a ${message.kind}. It takes one of: ${casts}`)
-  if (message.hasPayload !== (payload !== undefined)) {
-    return yield* refused(message.hasPayload ? "it takes a payload" : "it takes no payload")
-  }
-  const bytes = Envelopes.tryEncode({ tag, payload, caller: undefined, key, ...(yield* sentNow) })
+  if (message?.kind !== "cast") return yield* refused(problemOfTag(record, tag))
+  const checkedWith = checksumOf(message.description)
+  const bytes = Envelopes.tryEncode({ tag, payload, caller: undefined, key, checkedWith, ...(yield* sentNow) })
   if (Result.isFailure(bytes)) {
     const { field, problem } = bytes.failure
-    return yield* refused(`its payload${field === "" ? "" : ` at "${field}"`} cannot be kept: ${problem}`)
+    const path = field === "" ? [] : field.split(".")
+    return yield* refused(`its payload cannot be kept: ${mismatchText(message.mask, { path, problem })}`)
   }
   if (bytes.success.length > MESSAGE_LIMIT_BYTES) {
     return yield* refused(`it has ${bytes.success.length} bytes, and at most ${MESSAGE_LIMIT_BYTES} fit`)
   }
+  const invalid = problemOfPayload(message, payload)
+  if (invalid !== undefined) return yield* refused(invalid)
   push(state, keys, [bytes.success])
   yield* Queue.done(state)
 })

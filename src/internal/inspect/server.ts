@@ -286,6 +286,10 @@ const behind = (prefix: Uint8Array, after: unknown): Effect.Effect<Uint8Array | 
   return range === undefined ? Paging.refuse("after", "must be the \"next\" of a page") : Effect.succeed(range.end)
 }
 
+/** Options whose cursor names a byte string. They are validated before the server is looked up. */
+const messagePageOptions = (input: PageOptions | undefined) =>
+  Effect.tap(pageOptions(input), ({ after }) => behind(new Uint8Array(), after))
+
 /** What a page of byte strings ends with: the name of the last one, if something follows. */
 const nextOf = (state: TransactionState, prefix: Uint8Array, last: Pieces.Whole | undefined) =>
   last === undefined
@@ -301,7 +305,7 @@ export const queue = Effect.fnUntraced(function*(
   tuid: Tuple.Tuple,
   input?: PageOptions
 ): Effect.fn.Return<QueuePage, ServerLookupError, Transaction> {
-  const { after, limit, ...options } = yield* pageOptions(input)
+  const { after, limit, ...options } = yield* messagePageOptions(input)
   const seen = yield* see(name, tuid, options)
   const { keys, state } = seen
   const items = yield* Queue.peek(state, keys, limit, yield* behind(keys.items, after))
@@ -317,10 +321,9 @@ export const deadLetters = Effect.fnUntraced(function*(
   tuid: Tuple.Tuple,
   input?: PageOptions
 ): Effect.fn.Return<DeadLetterPage, ServerLookupError, Transaction> {
-  const { after, limit, ...options } = yield* pageOptions(input)
+  const { after, limit, ...options } = yield* messagePageOptions(input)
   const seen = yield* see(name, tuid, options)
   const { keys, state } = seen
-  yield* behind(keys.dead, after)
   const rows = yield* DeadLetters.peek(state, keys, limit, after)
   const last = rows.at(-1)
   const isMore = last !== undefined && (yield* DeadLetters.peek(state, keys, 1, last.id)).length > 0

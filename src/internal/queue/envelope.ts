@@ -1,6 +1,6 @@
 /**
- * A message in the queue: `[format, tag, payload, caller, trace, millis, id, timer, key]` as MessagePack. Decoders
- * refuse what they do not know with a problem: bytes in a store can be damaged.
+ * A message in the queue: `[format, tag, payload, caller, trace, millis, id, timer, key, checkedWith]` as MessagePack.
+ * Decoders refuse what they do not know with a problem: bytes in a store can be damaged.
  */
 import * as Result from "effect/Result"
 import { packData, packValue, type Problem, unpackValue } from "../data/codec.ts"
@@ -34,6 +34,8 @@ export interface Envelope {
   readonly timer?: { readonly id: string; readonly due: number; readonly mark: Uint8Array | undefined } | undefined
   /** What tells it from every other message of its server that means something else. */
   readonly key?: string | undefined
+  /** For a message that was cast without its definition: the checksum of the description that its payload matched. */
+  readonly checkedWith?: number | undefined
 }
 
 /** A key stands in keys of the store. */
@@ -43,7 +45,9 @@ export const KEY_LIMIT_BYTES = 256
 export const isKey = (value: unknown): value is string =>
   typeof value === "string" && value !== "" && value.isWellFormed() && Buffer.byteLength(value) <= KEY_LIMIT_BYTES
 
-const dataOf = ({ caller, id, key, millis, payload, tag, timer, trace }: Envelope): ReadonlyArray<unknown> => [
+const dataOf = (
+  { caller, checkedWith, id, key, millis, payload, tag, timer, trace }: Envelope
+): ReadonlyArray<unknown> => [
   FORMAT,
   tag,
   payload ?? null,
@@ -52,7 +56,8 @@ const dataOf = ({ caller, id, key, millis, payload, tag, timer, trace }: Envelop
   millis,
   id ?? null,
   timer === undefined ? null : [timer.id, timer.due, timer.mark ?? null],
-  key ?? null
+  key ?? null,
+  checkedWith ?? null
 ]
 
 /** The bytes of a message, or what cannot be kept of its payload. */
@@ -74,7 +79,7 @@ export const withId = (bytes: Uint8Array, id: string): Uint8Array =>
 export const decode = (bytes: Uint8Array): Result.Result<Envelope, string> =>
   Result.flatMap(unpackValue(bytes), (data): Result.Result<Envelope, string> => {
     if (!Array.isArray(data) || data[0] !== FORMAT) return Result.fail("not a message")
-    const [, tag, sentPayload, caller, trace, sent, named, sentBy, keyed] = data as Array<unknown>
+    const [, tag, sentPayload, caller, trace, sent, named, sentBy, keyed, checksum] = data as Array<unknown>
     const payload = sentPayload ?? null
     const id = typeof named === "string" ? named : undefined
     const millis = isCount(sent) ? sent : 0
@@ -82,7 +87,18 @@ export const decode = (bytes: Uint8Array): Result.Result<Envelope, string> =>
     const key = isKey(keyed) ? keyed : undefined
     if (typeof tag !== "string") return Result.fail("a message without a name")
     if (caller === null || caller === undefined) {
-      return Result.succeed({ tag, payload, caller: undefined, trace: readTrace(trace), millis, id, timer, key })
+      const checkedWith = isCount(checksum) ? checksum : undefined
+      return Result.succeed({
+        tag,
+        payload,
+        caller: undefined,
+        trace: readTrace(trace),
+        millis,
+        id,
+        timer,
+        key,
+        checkedWith
+      })
     }
     if (!Array.isArray(caller)) return Result.fail("a message with an unknown caller")
     const [instance, number, called] = caller as Array<unknown>

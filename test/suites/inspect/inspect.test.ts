@@ -388,7 +388,6 @@ storeSuite((store, backend) => {
           [Inspect.jobs("letters", { state: "lost" as any }), "state"],
           [Inspect.jobs("x".repeat(2_000)), "type"]
         ]
-        yield* look(Clerk.castTx("Bare", undefined, { tuid }))
         for (const [effect, option] of bad) assert.strictEqual(yield* refused(effect), `InvalidOption ${option}`)
         const { prefix } = yield* Tenant.Tenant
         const processes = Buffer.from(processesPrefix(prefix))

@@ -1,12 +1,11 @@
 /** Operations of `Inspect` and requests of the dashboard that name something that does not exist. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger, type Scope, Stream } from "effect"
-import { type Backend, Dashboard, Inspect, Tenant } from "effect-dgen"
-import { HttpEffect, HttpRouter } from "effect/http"
-import { WRITE } from "../../dashboard/support.ts"
+import { type Backend, Inspect, Tenant } from "effect-dgen"
 import { until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { Cart, cartHost, jobType, populate, tenantRows } from "./populated.ts"
+import { dashboard } from "./requests.ts"
 
 const { transact } = Tenant
 
@@ -71,26 +70,6 @@ const mistakes = (letter: string): ReadonlyArray<readonly [string, string, Reado
   ]]
 ]
 
-/** A dashboard behind `authorize`. A request is a path to read, or the body of a change. */
-const dashboard = Effect.fnUntraced(function*(authorize: (access: Dashboard.Access) => boolean) {
-  const layer = Dashboard.layer({ authorize: (access) => Effect.succeed(authorize(access)) })
-  const app = yield* HttpRouter.toHttpEffect(layer)
-  const handle = HttpEffect.toWebHandlerWith<Scope.Scope, never>(yield* Effect.context<Scope.Scope>())(app as never)
-  return (request: string | object) =>
-    Effect.promise(async () => {
-      const response = await handle(
-        typeof request === "string"
-          ? new Request(`http://shop.example/dgen/api/${request}`)
-          : new Request("http://shop.example/dgen/api/mend", {
-            method: "POST",
-            headers: WRITE,
-            body: JSON.stringify(request)
-          })
-      )
-      return { status: response.status, text: (await response.text()).replaceAll("\\", "") }
-    })
-})
-
 const ada = { definition: "Cart", tuid: `["ada"]` }
 
 /** Requests of the dashboard, each with the name that it misspells. */
@@ -99,12 +78,10 @@ const REQUESTS: ReadonlyArray<readonly [request: string | object, closest: strin
   ["servers?definition=Crat", `"Cart"`],
   [`server?definition=Crat&tuid=["ada"]`, `"Cart"`],
   [`server?definition=Cart&tuid=["aad"]`, `["ada"]`],
-  ...["pause", "resume", "requeue-job", "remove-job"].map((operation) =>
-    [{ operation, type: `"lmm"` }, `"llm"`] as const
-  ),
-  ...["requeue", "discard", "unlock", "kill"].map((operation) =>
-    [{ ...ada, operation, tuid: `["aad"]` }, `["ada"]`] as const
-  ),
+  ...["pause", "resume"].map((operation) => [{ operation, type: `"lmm"` }, `"llm"`] as const),
+  ...["requeue-job", "remove-job"].map((operation) => [{ operation, type: `"lmm"`, state: "dead" }, `"llm"`] as const),
+  ...["requeue", "discard"].map((operation) => [{ ...ada, operation, tuid: `["aad"]`, all: true }, `["ada"]`] as const),
+  ...["unlock", "kill"].map((operation) => [{ ...ada, operation, tuid: `["aad"]` }, `["ada"]`] as const),
   [{ ...ada, operation: "cast", definition: "Crat", tag: "Add" }, `"Cart"`],
   [{ operation: "remove-job", type: `"llm"`, id: `"promt-1"` }, `"prompt-1"`],
   [{ operation: "run-schedule", type: `"llm"`, name: "nighty" }, `"nightly"`]

@@ -18,6 +18,7 @@ import * as Tracer from "effect/Tracer"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { checkerOf, codecOf } from "../../data/codec.ts"
+import { checksumOf, descriptionOf } from "../../data/schemaDescription.ts"
 import { reading, show } from "../../data/show.ts"
 import { messageOfThrown } from "../../data/thrown.ts"
 import type { Trace } from "../../data/trace.ts"
@@ -145,6 +146,8 @@ export interface Unread {
   readonly problem: string
   /** Whether another version may be able to. */
   readonly isForeign: boolean
+  /** Whether an operator cast it for this version, whose own code rejects its payload: no retry can succeed. */
+  readonly isInvalid?: boolean
 }
 
 /** The message of an envelope, or why there is none. */
@@ -175,10 +178,14 @@ export const incoming = (
   if (Result.isFailure(decoded)) {
     const { field, problem, threw } = decoded.failure
     const where = field === "" ? "" : ` at "${field}"`
+    // a payload that matched this version's own description was not meant for another version
+    const { checkedWith } = envelope
+    const isInvalid = checkedWith !== undefined && checkedWith === checksumOf(descriptionOf(message.payload))
     return Result.fail({
       tag,
       problem: `the payload of "${tag}"${where} does not fit its schema: ${problem}`,
-      isForeign: threw !== true
+      isForeign: threw !== true && !isInvalid,
+      isInvalid
     })
   }
   return Result.succeed({

@@ -15,6 +15,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../data/codec.ts"
 import { type Mask, SECRET, union, UNKNOWN } from "../../data/mask.ts"
 import { maskOf } from "../../data/redaction.ts"
+import { descriptionOf } from "../../data/schemaDescription.ts"
 import { decodeMask, encodeMask, marksSecret } from "../../data/storedMask.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import { PIECE_BYTES } from "../../tenant/limits.ts"
@@ -30,6 +31,8 @@ export interface MessageRecord {
   readonly locks: boolean
   readonly hasPayload: boolean
   readonly mask: Mask
+  /** The payload's schema, for a cast that the application version that wrote the record declares. */
+  readonly description: Uint8Array | undefined
 }
 
 /** What a record says. */
@@ -49,18 +52,32 @@ const KINDS: ReadonlyArray<unknown> = ["call", "cast", "info"] satisfies Readonl
 const dataOf = ({ hosted, messages, states }: DefinitionRecord): ReadonlyArray<unknown> => [
   FORMAT,
   hosted,
-  messages.map(({ hasPayload, kind, locks, mask, tag }) => [tag, kind, locks, hasPayload, encodeMask(mask)]),
+  messages.map((
+    { description, hasPayload, kind, locks, mask, tag }
+  ) => [tag, kind, locks, hasPayload, encodeMask(mask), description ?? null]),
   states.map(encodeMask)
 ]
 
-/** The bytes of a record; where it is too long for a value, it hides all. */
-const encode = (record: DefinitionRecord): Uint8Array => {
-  const bytes = packValue(dataOf(record))
-  if (bytes.length <= PIECE_BYTES) return bytes
-  const { hosted, messages, states } = record
+/** What MessagePack adds to the length of a description. */
+const DESCRIPTION_HEADER_BYTES = 5
+
+const undescribed = (message: MessageRecord): MessageRecord => ({ ...message, description: undefined })
+
+/** The bytes of a record. If it is too long for a value, it loses descriptions first, and then hides everything. */
+const encode = ({ hosted, messages, states }: DefinitionRecord): Uint8Array => {
+  let free = PIECE_BYTES - packValue(dataOf({ hosted, messages: messages.map(undescribed), states })).length
+  if (free >= 0) {
+    const fitting = messages.map((message) => {
+      const bytes = message.description === undefined ? 0 : message.description.length + DESCRIPTION_HEADER_BYTES
+      if (bytes > free) return undescribed(message)
+      free -= bytes
+      return message
+    })
+    return packValue(dataOf({ hosted, messages: fitting, states }))
+  }
   const hidden = packValue(dataOf({
     hosted,
-    messages: messages.map((message) => ({ ...message, mask: SECRET })),
+    messages: messages.map((message) => ({ ...undescribed(message), mask: SECRET })),
     states: states.map(() => SECRET)
   }))
   return hidden.length <= PIECE_BYTES ? hidden : packValue(dataOf({ hosted, messages: [], states: [] }))
@@ -83,14 +100,15 @@ export const decode = (bytes: Uint8Array | undefined): DefinitionRecord | undefi
 
 const messageOf = (data: unknown): MessageRecord | undefined => {
   if (!Array.isArray(data)) return undefined
-  const [tag, kind, locks, hasPayload, mask] = data as Array<unknown>
+  const [tag, kind, locks, hasPayload, mask, description] = data as Array<unknown>
   if (typeof tag !== "string" || !KINDS.includes(kind)) return undefined
   return {
     tag,
     kind: kind as Kind,
     locks: locks === true,
     hasPayload: hasPayload === true,
-    mask: decodeMask(mask)
+    mask: decodeMask(mask),
+    description: description instanceof Uint8Array ? description : undefined
   }
 }
 
@@ -108,7 +126,8 @@ const recordOf = (definition: Definition): DefinitionRecord => {
         kind,
         locks,
         hasPayload: payload !== undefined,
-        mask: maskOf(payload)
+        mask: maskOf(payload),
+        description: kind === "cast" && payload !== undefined ? descriptionOf(payload) : undefined
       })),
       states: [...earlier.map(({ schema }) => schema), state].map(maskOf)
     }
@@ -129,7 +148,7 @@ const after = (before: DefinitionRecord | undefined, record: DefinitionRecord): 
         ...message,
         mask: union(message.mask, masks.get(message.tag) ?? UNKNOWN)
       })),
-      ...before.messages.filter((message) => !tags.has(message.tag) && marksSecret(message.mask))
+      ...before.messages.filter((message) => !tags.has(message.tag) && marksSecret(message.mask)).map(undescribed)
     ],
     states: Array.from(
       { length: Math.max(record.states.length, before.states.length) },

@@ -287,6 +287,10 @@ const runItems = Effect.fnUntracedEager(function*(
     pace.at = index
     const envelope = envelopeOf(index)
     const message = read(server, item, envelope)
+    if (Result.isFailure(message) && message.failure.isInvalid === true) {
+      if (index > 0) break
+      return yield* deadLetter(server, state, item, envelope, message.failure.problem)
+    }
     if (Result.isFailure(message) && message.failure.isForeign) {
       if (index > 0) break
       const back = yield* stepBack(server, state, pace, item, message.failure)
@@ -310,7 +314,7 @@ const runItems = Effect.fnUntracedEager(function*(
         takeBack?.()
         break
       }
-      if (met === "bury") return yield* buryKeyed(server, state, item, envelope)
+      if (met === "bury") return yield* deadLetter(server, state, item, envelope, tooManyKeys(server))
       if (met === "known") {
         taken++
         outcomes.push("repeated")
@@ -405,21 +409,19 @@ const meetItem = Effect.fnUntraced(function*(
   return "known"
 })
 
-/** Makes a dead letter of a cast whose key there is no place for. */
-const buryKeyed = (
+const tooManyKeys = ({ definition: { maxKeys } }: Server): string =>
+  `its key is new, and the server has ${maxKeys} keys already: send it again later, or shorten keyRetention`
+
+/** Dead-letters the first message without an attempt, whatever the threshold. */
+const deadLetter = (
   server: Server,
   state: TransactionState,
   item: Queue.Item,
-  envelope: Result.Result<Envelopes.Envelope, string>
+  envelope: Result.Result<Envelopes.Envelope, string>,
+  cause: string
 ): Effect.Effect<Batch> => {
-  const { maxKeys } = server.definition
   const id = Result.getOrUndefined(envelope)?.id ?? stampText(item.stamp)
-  const died = {
-    id,
-    message: Envelopes.withId(item.message, id),
-    attempts: item.attempts,
-    cause: `its key is new, and the server has ${maxKeys} keys already: send it again later, or shorten keyRetention`
-  }
+  const died = { id, message: Envelopes.withId(item.message, id), attempts: item.attempts, cause }
   Queue.take(state, server.keys, [item])
   return Effect.as(bury(state, server.keys, died), { _tag: "Again", died })
 }

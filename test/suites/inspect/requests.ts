@@ -1,0 +1,25 @@
+/** Requests to a dashboard, handled without a socket. */
+import { Effect, type Scope } from "effect"
+import { Dashboard } from "effect-dgen"
+import { HttpEffect, HttpRouter } from "effect/http"
+import { WRITE } from "../../dashboard/support.ts"
+
+/** A dashboard behind `authorize`. A request is a path to read, or the body of a change. */
+export const dashboard = Effect.fnUntraced(function*(authorize: (access: Dashboard.Access) => boolean) {
+  const layer = Dashboard.layer({ authorize: (access) => Effect.succeed(authorize(access)) })
+  const app = yield* HttpRouter.toHttpEffect(layer)
+  const handle = HttpEffect.toWebHandlerWith<Scope.Scope, never>(yield* Effect.context<Scope.Scope>())(app as never)
+  return (request: string | object) =>
+    Effect.promise(async () => {
+      const response = await handle(
+        typeof request === "string"
+          ? new Request(`http://shop.example/dgen/api/${request}`)
+          : new Request("http://shop.example/dgen/api/mend", {
+            method: "POST",
+            headers: WRITE,
+            body: JSON.stringify(request)
+          })
+      )
+      return { status: response.status, text: ((await response.json()) as { message: string }).message }
+    })
+})
