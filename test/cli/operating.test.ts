@@ -274,7 +274,7 @@ describe("the program on a store in use", () => {
         .trim().split("\n").map((line) => JSON.parse(line))
       assert.deepInclude(finding, { kind: "owner", of: "server", subject: "Cart [\"lost\"]" })
       assert.strictEqual(summary.problems, 1)
-    }).pipe(Effect.scoped, quiet), 60_000)
+    }).pipe(Effect.scoped, quiet))
 
   it.live(
     "ends well when its reader has seen enough, and takes store and tenant from the environment",
@@ -300,7 +300,7 @@ describe("the program on a store in use", () => {
         assert.strictEqual(limited.out.trim().split("\n").length, 4)
         assert.match(limited.err, /3 shown, 3 looked at\. There may be more: --after [0-9a-f]+/)
       }).pipe(Effect.scoped, quiet),
-    { ...SLOW, timeout: 60_000 }
+    SLOW
   )
 })
 
@@ -326,7 +326,7 @@ describe("the program's arguments", () => {
         assert.match(ended.err, says)
         assert.strictEqual(ended.out, "")
         assert.notInclude(ended.err, "hunter2")
-      }), { ...SLOW, timeout: 60_000 })
+      }), { ...SLOW })
   }
 
   it.live("help and completions come from the commands", () =>
@@ -367,7 +367,7 @@ describe("the program's arguments", () => {
       const vacuumed = yield* run(["vacuum", "--store", store, "--json"])
       assert.deepInclude(jsonOf(vacuumed)[0], { store })
       assert.include((yield* run(["sql"])).out, "CREATE TABLE")
-    }), 60_000)
+    }))
 })
 
 describe("what people see", () => {
@@ -435,5 +435,5 @@ describe("what people see", () => {
       yield* runTo(args, { out: screen.stream, err: screen.stream })
       assert.include(screen.texts.join(""), "\r")
       assert.isTrue(screen.texts.join("").endsWith("nothing is wrong\n"))
-    }).pipe(quiet), 30_000)
+    }).pipe(quiet))
 })

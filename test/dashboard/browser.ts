@@ -37,7 +37,7 @@ export const useBrowser = (): void => {
   beforeAll(async () => {
     const options = { executablePath: findChromium()!, headless: true, args: ARGUMENTS }
     context = await chromium.launchPersistentContext(profile, { ...options, viewport: { width: 1280, height: 900 } })
-    context.setDefaultTimeout(20_000)
+    context.setDefaultTimeout(100_000)
   })
   afterAll(async () => {
     await context?.close()

@@ -6,10 +6,10 @@ import { type ChildProcess, fork } from "node:child_process"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { behaviour, Order, OrderLocked, Payments } from "../../examples/paymentServer.ts"
+import { itVirtual } from "../support/itVirtual.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { SLOW } from "../support/tier.ts"
 import { until } from "../support/until.ts"
-import { itVirtual } from "../support/virtualTime.ts"
 
 /** A service that charges once for each key. It does not answer its first request, and says when that has come. */
 const bank = Effect.gen(function*() {
@@ -208,6 +208,6 @@ describe("examples/paymentServer.ts", () => {
         }).pipe(Effect.provide(store))
         assert.deepStrictEqual(fs.readdirSync(folder).filter((name) => name.startsWith("charged")), [`charged ${key}`])
         assert.strictEqual(fs.readFileSync(path.join(folder, "requests"), "utf8"), `${key}\n${key}\n`)
-      }).pipe(Effect.scoped), { ...SLOW, timeout: 60_000 })
+      }).pipe(Effect.scoped), SLOW)
   }
 })

@@ -10,7 +10,7 @@ import { temporaryFolder } from "../support/temporary.ts"
 const root = path.dirname(path.dirname(import.meta.dirname))
 const pictures = ["hills", "mandelbrot", "pond", "tiles"]
 
-test("thumbnails of all pictures are made, and the progress bars end full", { timeout: 60_000 }, async () => {
+test("thumbnails of all pictures are made, and the progress bars end full", async () => {
   const folder = temporaryFolder()
   const run = () =>
     execFileSync(process.execPath, [

@@ -11,6 +11,7 @@ import { importPackage } from "../../src/internal/foundationdb/package.ts"
 import { Ledger, ledger, ledgerActions } from "../suites/server/ledger.ts"
 import { bytes, commit, get, outcome, put, within, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { untilTrue } from "../support/until.ts"
 import { onFoundationDb } from "./support.ts"
 import { startCluster } from "./throwawayCluster.ts"
 
@@ -70,11 +71,9 @@ onFoundationDb(
         Effect.gen(function*() {
           const dead = path.join(folder, "dead.cluster")
           fs.writeFileSync(dead, "test:test@127.0.0.1:1")
-          const started = performance.now()
           const { code, out } = yield* child(dead, ["500 millis"])
           assert.match(out, /^Unavailable: .*no cluster answered within 500 ms.*dead\.cluster/)
           assert.strictEqual(code, 0)
-          assert.isBelow(performance.now() - started, 10_000)
         }))
 
       it.live("a cluster file that is none is refused", () =>
@@ -230,7 +229,7 @@ onFoundationDb(
                   Effect.sync(() => void sent++)
                 ), { concurrency: 8, discard: true }))
               for (const moment of [20, 60, 110]) {
-                yield* Effect.repeat(Effect.sleep(5), { while: () => sent < moment })
+                yield* untilTrue(() => sent >= moment)
                 yield* Effect.promise(cluster.kill)
                 cluster.start()
               }

@@ -5,6 +5,7 @@ import { vi } from "vitest"
 import { make } from "../../src/internal/foundationdb/layer.ts"
 import { Ledger, ledger, ledgerActions } from "../suites/server/ledger.ts"
 import { bytes, commit, get, outcome, point, put, range, within, write } from "../support/driver.ts"
+import { idle } from "../support/idle.ts"
 import { type Fake, fdbError, makeFake } from "./fake.ts"
 
 const settings = {
@@ -108,14 +109,14 @@ describe("FoundationDbBackend's driver", () => {
       const opening = gate()
       fake.onRead = (read) => opening.promise.then(read)
       for (const watch of watches) watch.onCancel?.()
-      yield* Effect.promise(() => new Promise((resolve) => setImmediate(resolve)))
+      yield* idle
       assert.strictEqual(exit(), 3)
       const connects = yield* Effect.forEach(
         watches,
         () =>
           Effect.forkChild(Effect.scoped(make(settings, () => Promise.resolve(fake.fdb))), { startImmediately: true })
       )
-      yield* Effect.promise(() => new Promise((resolve) => setImmediate(resolve)))
+      yield* idle
       assert.strictEqual(exit(), 3)
       opening.open()
       yield* Effect.forEach(connects, Fiber.join)
@@ -160,18 +161,17 @@ describe("FoundationDbBackend's driver", () => {
       fail: (error) => void told.push(error.reason._tag),
       onCancel: undefined
     })
-    const settle = Effect.promise(() => new Promise((resolve) => setImmediate(resolve)))
 
     it.live("fire after their commit, once", () =>
       withFake((backend) =>
         Effect.gen(function*() {
           const told: Array<string> = []
           yield* within(backend, (driver) => commit(driver, [], { watches: [watchOf(told)] }))
-          yield* settle
+          yield* idle
           assert.deepStrictEqual(told, [])
           yield* write(backend, put("w", "1"))
           yield* write(backend, put("w", "2"))
-          yield* settle
+          yield* idle
           assert.deepStrictEqual(told, ["fired"])
         })
       ))
@@ -183,7 +183,7 @@ describe("FoundationDbBackend's driver", () => {
           fake.onCommit = () => Promise.reject(fdbError(1020))
           const run = within(backend, (driver) => commit(driver, [put("a", "1")], { watches: [watchOf(told)] }))
           assert.strictEqual(yield* outcome(run), "Conflict")
-          yield* settle
+          yield* idle
           assert.deepStrictEqual(told, [])
           assert.include(fake.calls, "cancelWatch")
         })
@@ -199,10 +199,10 @@ describe("FoundationDbBackend's driver", () => {
             within(backend, (driver) => commit(driver, [put("a", "1")], { watches: [watchOf(told)] })),
             { startImmediately: true }
           )
-          yield* settle
+          yield* idle
           fake.onCommit = (run) => run()
           yield* write(backend, put("w", "1"))
-          yield* settle
+          yield* idle
           assert.deepStrictEqual(told, [])
           answer.open()
           yield* Fiber.join(fiber)
@@ -219,7 +219,7 @@ describe("FoundationDbBackend's driver", () => {
           watch.onCancel?.()
           assert.include(fake.calls, "cancelWatch")
           yield* write(backend, put("w", "1"))
-          yield* settle
+          yield* idle
           assert.deepStrictEqual(told, [])
         })
       ))

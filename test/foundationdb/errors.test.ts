@@ -1,4 +1,4 @@
-import { assert, describe, it } from "@effect/vitest"
+import { assert, describe, it, vi } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { type BackendError, FoundationDbBackend } from "effect-dgen"
 import * as fs from "node:fs"
@@ -86,7 +86,15 @@ describe("FoundationDbBackend.layer", () => {
     Effect.gen(function*() {
       const fake = makeFake()
       fake.onRead = () => Promise.reject(fdbError(1031, "Operation aborted because the transaction timed out"))
-      const reason = yield* reasonWith(() => Promise.resolve(fake.fdb))
+      const database = fake.fdb.open(undefined, {
+        max_watches: 100,
+        transaction_timeout: 50,
+        transaction_retry_limit: 0
+      })
+      const begin = vi.spyOn(database, "rawCreateTransaction")
+      const reason = yield* reasonWith(() => Promise.resolve({ ...fake.fdb, open: () => database }))
+      // the client enforces the time limit, and the layer does not try again
+      assert.deepStrictEqual(begin.mock.calls, [[{ timeout: 50 }]])
       assert.strictEqual(reason._tag, "Unavailable")
       assert.match(reason.message, /no cluster answered within 50 ms.*FDB_CLUSTER_FILE.*fdbcli --exec status/)
       assert.strictEqual(fake.closed, 1)

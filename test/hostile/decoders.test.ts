@@ -14,9 +14,6 @@ import { changed, plain, randomBytes, randomOf, reshaped, seed } from "./bytes.t
 
 const RUNS = byTier({ quick: 2_000, full: 20_000 })
 
-/** Far more than it takes, and far less than for ever. */
-const LIMIT_MILLIS = 60_000
-
 const hostile = (
   title: string,
   stream: number,
@@ -24,7 +21,7 @@ const hostile = (
   shapes: ReadonlyArray<ReadonlyArray<unknown>>,
   check: (bytes: Uint8Array) => boolean
 ) =>
-  it(`${title} (seed ${seed})`, { timeout: LIMIT_MILLIS }, () => {
+  it(`${title} (seed ${seed})`, () => {
     const random = randomOf(stream)
     const one = <A>(list: ReadonlyArray<A>): A => list[random.between(0, list.length - 1)]!
     const ways: ReadonlyArray<(random: SeededRandom) => Uint8Array> = [
@@ -217,7 +214,7 @@ describe("hostile values", () => {
 })
 
 describe("hostile rows of byte strings in pieces", () => {
-  it(`are each taken once, and never without a key (seed ${seed})`, { timeout: LIMIT_MILLIS }, () => {
+  it(`are each taken once, and never without a key (seed ${seed})`, () => {
     const random = randomOf(7)
     const prefix = Tuple.pack(["q"])
     const numbers = [0, 1, 2, 3, -1, 0.5, 1.5, 1e300, 2 ** 40, NaN, Infinity, "1", null]

@@ -18,8 +18,8 @@ import {
   scan,
   until
 } from "../suites/server/support.ts"
+import { itVirtual } from "../support/itVirtual.ts"
 import { byTier } from "../support/tier.ts"
-import { itVirtual } from "../support/virtualTime.ts"
 import { changed, plain, randomBytes, randomOf, reshaped, seed } from "./bytes.ts"
 
 class Log extends DgenServer.Service<Log>()("Log", {

@@ -4,7 +4,7 @@ import { Effect, Layer } from "effect"
 import { type Backend, BackendError, MemoryBackend, Tenant } from "effect-dgen"
 import { walked } from "../../src/internal/inspect/servers.ts"
 import { gathered, Pace } from "../../src/internal/inspect/walking.ts"
-import { itVirtual } from "../support/virtualTime.ts"
+import { itVirtual } from "../support/itVirtual.ts"
 import { Clerk } from "./clerk.ts"
 
 const SERVERS = 500

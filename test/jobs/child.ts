@@ -2,7 +2,11 @@
 import { Effect, Layer, Schema } from "effect"
 import { Jobs, SqliteBackend, Tenant, Transaction } from "effect-dgen"
 
-export const Work = Jobs.make("work", { data: Schema.Struct({ n: Schema.Number }), timeout: "500 millis" })
+/** The first attempt of a `held` job never ends, so that its worker is killed while it runs. */
+const Data = Schema.Struct({ n: Schema.Number, held: Schema.Boolean })
+
+/** A slow machine may lose any number of leases. */
+export const Work = Jobs.make("work", { data: Data, timeout: "500 millis", maxAttempts: 1_000 })
 
 /** How often a job was finished. */
 export const finishes = (n: number) => ["finishes", n]
@@ -10,15 +14,10 @@ export const finishes = (n: number) => ["finishes", n]
 export const storeAt = (filename: string) =>
   Tenant.layer(["jobs"]).pipe(Layer.provide(SqliteBackend.layer({ filename })))
 
-/** Whether a job runs for long enough to be met while it does. */
-export const isLong = (n: number) => n % 20 === 19
-
-const LONG_MILLIS = 300
-
 /** Finishes each job in the commit that counts it. */
 export const Worker = Work.workerLayer((job) =>
   Effect.andThen(
-    Effect.sleep(isLong(job.data.n) ? LONG_MILLIS : job.data.n % 20),
+    job.data.held && job.attempt === 1 ? Effect.never : Effect.sleep(job.data.n % 20),
     Tenant.transact(Effect.andThen(Work.finish(job), Transaction.add(finishes(job.data.n), 1)))
   ), { concurrency: 5 })
 

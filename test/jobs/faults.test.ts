@@ -7,8 +7,8 @@ import { hubOf } from "../../src/internal/jobs/background/hub.ts"
 import * as Model from "../../src/internal/jobs/definition/model.ts"
 import { claiming, take } from "../../src/internal/jobs/working/accept.ts"
 import { committing } from "../support/driver.ts"
+import { itVirtual } from "../support/itVirtual.ts"
 import { byTier } from "../support/tier.ts"
-import { itVirtual } from "../support/virtualTime.ts"
 
 const Data = Schema.Struct({ n: Schema.Number })
 const { transact } = Tenant

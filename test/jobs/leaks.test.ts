@@ -5,8 +5,8 @@ import { Context, Deferred, Effect, Layer, Logger, Option, Schedule, Schema } fr
 import { Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { countedBackend, countingFibers, heldBytes, type Open } from "../leaks/measure.ts"
 import { idle } from "../support/idle.ts"
+import { itVirtual } from "../support/itVirtual.ts"
 import { until } from "../support/until.ts"
-import { itVirtual } from "../support/virtualTime.ts"
 
 const { transact } = Tenant
 const Data = Schema.Struct({ n: Schema.Number })

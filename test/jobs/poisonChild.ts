@@ -1,7 +1,9 @@
 /** A process whose jobs are run five together: one of them is its death, whenever it runs. */
-import { Effect, Schema } from "effect"
-import { Jobs } from "effect-dgen"
-import { storeAt } from "./child.ts"
+import { Effect, Layer, Schema } from "effect"
+import { Jobs, SqliteBackend, Tenant } from "effect-dgen"
+import { tracked } from "../support/idle.ts"
+import { until } from "../support/until.ts"
+import { withVirtualTime } from "../support/virtualTime.ts"
 
 export const POISON = 0
 
@@ -20,9 +22,12 @@ const Worker = Deadly.workerLayer((job) =>
     : Effect.sleep(INNOCENT_MILLIS), { concurrency: 5 })
 
 if (process.argv[2] !== undefined && import.meta.main) {
-  const untilEnd = Effect.callback<void>((resume) => {
-    process.stdin.once("end", () => resume(Effect.void)).resume()
-    process.stdout.write("ready\n")
-  })
-  await Effect.runPromise(untilEnd.pipe(Effect.provide(Worker), Effect.provide(storeAt(process.argv[2]))))
+  // in virtual time, so that only the death of a process expires a lease
+  const backend = tracked(SqliteBackend.layer({ filename: process.argv[2] }))
+  await until(Tenant.transact(Deadly.counts), ({ pending, running }) => pending + running === 0).pipe(
+    Effect.provide(Worker),
+    Effect.provide(Layer.provide(Tenant.layer(["jobs"]), backend)),
+    withVirtualTime,
+    Effect.runPromise
+  )
 }

@@ -7,7 +7,7 @@ import { type ChildProcess, spawn } from "node:child_process"
 import * as path from "node:path"
 import { temporaryFolder } from "../support/temporary.ts"
 import { until } from "../support/until.ts"
-import { finishes, isLong, storeAt, Work, Worker } from "./child.ts"
+import { finishes, storeAt, Work, Worker } from "./child.ts"
 import { Deadly, POISON } from "./poisonChild.ts"
 
 const { transact } = Tenant
@@ -29,16 +29,16 @@ it.live(
     const filename = path.join(temporaryFolder(), "killed.db")
     return Effect.gen(function*() {
       let added = 0
-      const add = (count: number) =>
-        transact(Effect.forEach(Array.from({ length: count }, () => added++), (n) => Work.add(n, { n })))
+      const add = (count: number, held = false) =>
+        transact(Effect.forEach(Array.from({ length: count }, () => added++), (n) => Work.add(n, { n, held })))
       for (let kill = 0; kill < KILLS; kill++) {
         const worker = start(filename)
         yield* ready(worker)
         // a different number of its commits each time: it is killed in the midst of them
         yield* Effect.forEach(Array.from({ length: COUNT / KILLS / 10 + kill % 3 }), () => add(kill % 3 === 0 ? 7 : 10))
-        // and while a long job runs: a quick machine has finished the others
-        yield* Effect.repeat(Effect.suspend(() => add(1)), { until: () => isLong(added - 1) })
-        yield* until(transact(Work.getState(added - 1)), (state) => state === "running")
+        // and while a job runs, even if the others are finished
+        yield* add(1, true)
+        yield* until(transact(Work.getState(added - 1)), (state) => state !== "pending")
         const end = yield* Effect.forkChild(ended(worker), { startImmediately: true })
         worker.kill("SIGKILL")
         yield* Fiber.join(end)
@@ -73,18 +73,15 @@ it.live(
     const COUNT = 9
     return Effect.gen(function*() {
       yield* transact(Effect.forEach(Array.from({ length: COUNT }, (_, n) => n), (n) => Deadly.add(n, { n })))
-      const isOver = Effect.map(transact(Deadly.counts), ({ pending, running }) => pending + running === 0)
       let deaths = 0
       for (;;) {
         const worker = start(filename, "poisonChild.ts")
-        const died = yield* Effect.forkChild(ended(worker), { startImmediately: true })
-        const over = until(isOver, (isOver) => isOver)
-        if (yield* Effect.raceFirst(Effect.as(Fiber.join(died), false), Effect.as(over, true))) {
-          worker.stdin!.end()
-          yield* Fiber.join(died)
+        yield* ended(worker)
+        if (worker.signalCode === "SIGKILL") deaths++
+        else {
+          assert.strictEqual(worker.exitCode, 0)
           break
         }
-        deaths++
       }
       assert.strictEqual(deaths, 3)
       assert.deepStrictEqual(

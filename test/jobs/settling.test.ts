@@ -4,8 +4,8 @@ import { Effect, Latch, Layer, Logger, Schema, type Scope } from "effect"
 import { type Backend, BackendError, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { opened, pass as step } from "../suites/jobs/support.ts"
 import { committing } from "../support/driver.ts"
+import { itVirtual } from "../support/itVirtual.ts"
 import { until } from "../support/until.ts"
-import { itVirtual } from "../support/virtualTime.ts"
 
 const { transact } = Tenant
 const message = "on purpose"

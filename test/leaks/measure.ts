@@ -1,7 +1,7 @@
 /** What is open in a process: fibers, watches of the store, listeners for signals. And the memory that it holds. */
 import { Effect, Metric } from "effect"
 import type { Backend } from "effect-dgen"
-import { setFlagsFromString } from "node:v8"
+import { getHeapSpaceStatistics, setFlagsFromString } from "node:v8"
 import { runInNewContext } from "node:vm"
 import type { WatchRequest } from "../../src/Backend.ts"
 import { Signals } from "../../src/internal/stores/signals.ts"
@@ -89,11 +89,16 @@ export const countingFibers = (open: Open) =>
 setFlagsFromString("--expose-gc")
 const collect = runInNewContext("gc") as () => void
 
-/** The bytes that are held when all that can be is given back. */
+/**
+ * The bytes that are retained after a full collection. Compiled code is left out, because its amount depends on how far the
+ * background compiler has come. Bytes are counted and not objects, since a leak of strings or numbers adds no object.
+ */
 export const heldBytes: Effect.Effect<number> = Effect.promise(async () => {
   for (let i = 0; i < 3; i++) {
     collect()
     await new Promise((resolve) => setImmediate(resolve))
   }
-  return process.memoryUsage().heapUsed
+  return getHeapSpaceStatistics()
+    .filter(({ space_name }) => !/code|trusted/.test(space_name))
+    .reduce((bytes, { space_used_size }) => bytes + space_used_size, 0)
 })

@@ -42,7 +42,7 @@ describe("effect-dgen on PostgreSQL", () => {
         Effect.provide(Layer.provide(tenant, PostgresBackend.layer({ url, schema: "copied" })))
       )
       assert.deepStrictEqual(kept, [...items, "new"])
-    }), 60_000)
+    }))
 
   it.live(
     "copy recognises one PostgreSQL schema under another URL, and tells two schemas apart",

@@ -6,13 +6,14 @@ import type { Backend } from "effect-dgen"
 import { lockOf } from "../../src/internal/postgres/lanes.ts"
 import { channelOf } from "../../src/internal/postgres/listening.ts"
 import { between, bytes, clear, commit, get, outcome, point, put, range, within, write } from "../support/driver.ts"
+import { withoutFallbackTimers } from "../support/fallbackTimers.ts"
 import { untilTrue } from "../support/until.ts"
-import { backends, freshSchema, run, untilRows } from "./support.ts"
+import { backends, freshSchema, run, session, untilRows } from "./support.ts"
 
 type Service = Backend.Backend["Service"]
 
 const live = (title: string, test: Effect.Effect<void, unknown, Scope.Scope>) =>
-  it.live(title, () => Effect.scoped(test), 60_000)
+  it.live(title, () => Effect.scoped(test))
 
 describe("PostgresBackend's driver", () => {
   live(
@@ -189,15 +190,13 @@ describe("PostgresBackend's driver", () => {
       const schema = freshSchema()
       const [one] = yield* backends(1, schema)
       const [{ store }] = yield* run(`SELECT store::text FROM ${schema}.meta`)
-      const holder = yield* Effect.forkChild(
-        run(`BEGIN; SELECT pg_advisory_xact_lock(${lockOf(store, "")}); SELECT pg_sleep(1); COMMIT`)
-      )
-      yield* untilRows("SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND granted")
+      const holder = yield* session
+      yield* holder(`BEGIN; SELECT pg_advisory_xact_lock(${lockOf(store, "")})`)
       const lost = yield* Effect.forkChild(outcome(write(one!, put("a", "1"))))
       yield* untilRows("SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND NOT granted")
       yield* run("SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted")
       assert.strictEqual(yield* Fiber.join(lost), "CommitUnknown")
-      yield* Fiber.join(holder)
+      yield* holder("COMMIT")
       yield* write(one!, put("b", "1"))
       yield* within(one!, (driver) => Effect.map(get(driver, "a"), (found) => assert.isUndefined(found)))
     })
@@ -255,6 +254,7 @@ describe("PostgresBackend's driver", () => {
     live(
       "hear of all commits of a layer that closes right after them",
       Effect.gen(function*() {
+        yield* withoutFallbackTimers
         const schema = freshSchema()
         const [one] = yield* backends(1, schema)
         for (let round = 0; round < 5; round++) {
@@ -264,8 +264,7 @@ describe("PostgresBackend's driver", () => {
             // the first is told of at once, the others are not
             for (const key of ["a", "b", "w"]) yield* write(two!, put(key, String(round)))
           }))
-          // far below the timer behind
-          yield* Effect.timeout(Deferred.await(fired), "5 seconds")
+          yield* Deferred.await(fired)
         }
       })
     )

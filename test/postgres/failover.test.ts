@@ -22,12 +22,11 @@ describe("PostgresBackend", () => {
       yield* survives(
         { url },
         400,
-        Effect.gen(function*() {
-          yield* Effect.sleep("400 millis")
+        [Effect.gen(function*() {
           yield* Effect.promise(server.kill)
           yield* Effect.promise(() => standby.run("SELECT pg_promote()"))
           proxy.lead(standby.port)
-        })
+        })]
       )
     }).pipe(Effect.scoped), 120_000)
 })

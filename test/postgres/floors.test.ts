@@ -25,7 +25,7 @@ const littered = Effect.fnUntraced(function*(schema = freshSchema()) {
   return { one: one!, two: two!, first, schema }
 })
 
-describe("a range that begins with dead rows", { timeout: 60_000 }, () => {
+describe("a range that begins with dead rows", () => {
   it.live("is walked through a few times, and not for each message", () =>
     Effect.gen(function*() {
       const schema = freshSchema()

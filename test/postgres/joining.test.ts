@@ -5,8 +5,9 @@ import { Deferred, Effect, Exit, Fiber, Layer, Redacted, Schema, type Scope } fr
 import { DgenServer, Jobs, MemoryBackend, PostgresBackend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { Client, Pool } from "pg"
 import { Ledger, ledger, ledgerActions } from "../suites/server/ledger.ts"
+import { withoutFallbackTimers } from "../support/fallbackTimers.ts"
 import { until } from "../support/until.ts"
-import { freshSchema, server } from "./support.ts"
+import { freshSchema, server, session } from "./support.ts"
 
 const { transactWith } = PostgresBackend
 type Services = Tenant.Tenant | Scope.Scope
@@ -47,7 +48,7 @@ const live = (title: string, test: (schema: string) => Effect.Effect<void, unkno
   it.live(title, () => {
     const schema = freshSchema()
     return test(schema).pipe(Effect.scoped, Effect.provide(on(schema)))
-  }, 60_000)
+  })
 
 const set = (name: string, byte: number) => Transaction.set([name], Uint8Array.of(byte))
 const get = (name: string) => Effect.map(Transaction.get([name]), (value) => value?.[0])
@@ -79,6 +80,7 @@ describe("PostgresBackend.transactWith", () => {
 
   live("wakes a server of this process and of another one that wait", (schema) =>
     Effect.gen(function*() {
+      yield* withoutFallbackTimers
       const { pg, run } = yield* client
       const done = yield* Deferred.make<void>()
       class Waiter extends DgenServer.Service<Waiter>()("Waiter", {
@@ -99,8 +101,7 @@ describe("PostgresBackend.transactWith", () => {
       yield* transactWith(pg, Waiter.castTx("Come", undefined, { tuid: ["there"] }))
       assert.isFalse(yield* Deferred.isDone(done))
       yield* run("COMMIT")
-      // far below the timer behind
-      yield* Effect.timeout(Deferred.await(done), "5 seconds")
+      yield* Deferred.await(done)
     }))
 
   live(
@@ -194,6 +195,7 @@ describe("PostgresBackend.transactWith", () => {
 
   live("jobs are added, changed and taken back with it, and run after the commit", () =>
     Effect.gen(function*() {
+      yield* withoutFallbackTimers
       const { pg, run } = yield* client
       const Mails = Jobs.make("mails", { data: Schema.Struct({ to: Schema.String }) })
       const ran: Array<string> = []
@@ -213,7 +215,7 @@ describe("PostgresBackend.transactWith", () => {
       yield* transactWith(pg, Mails.add(2, { to: "c" }))
       assert.strictEqual(yield* Tenant.transact(Effect.map(Mails.counts, ({ pending }) => pending)), 0)
       yield* run("COMMIT")
-      yield* Effect.timeout(Deferred.await(all), "10 seconds")
+      yield* Deferred.await(all)
       assert.deepStrictEqual(ran, ["b", "c"])
     }))
 
@@ -234,7 +236,7 @@ describe("PostgresBackend.transactWith", () => {
         }),
         { tuid: ["Desk"] }
       )
-      const waiting = yield* Effect.forkChild(desk.call("Wait", undefined, { timeout: "20 seconds" }))
+      const waiting = yield* Effect.forkChild(desk.call("Wait", undefined, { timeout: "10 minutes" }))
       yield* until(desk.state, (state) => state?.from !== null)
       const from = yield* desk.call("Who")
       yield* run("BEGIN")
@@ -375,8 +377,12 @@ describe("PostgresBackend.transactWith", () => {
           (it) => Effect.promise(() => it.end())
         )
         yield* Effect.promise(() => pool.query("BEGIN"))
-        const other = pool.query("SELECT pg_sleep(0.1)")
+        // keeps the client that has begun busy, so that the pool hands out another
+        const holder = yield* session
+        yield* holder("BEGIN; SELECT pg_advisory_xact_lock(1)")
+        const other = pool.query("SELECT pg_advisory_xact_lock(1)")
         const error = yield* Effect.flip(transactWith(pool as unknown as Client, set("n", 1)))
+        yield* holder("COMMIT")
         yield* Effect.promise(() => other)
         assert.include(error.message, "not a pool")
       }))

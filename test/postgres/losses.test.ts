@@ -1,10 +1,11 @@
 // @module-tag slow
 /** Connections that are terminated, and a server that is killed, under load: nothing is lost, doubled, or hangs. */
 import { assert, describe, it } from "@effect/vitest"
-import { Effect, Fiber, Layer, Schedule } from "effect"
+import { Effect, Fiber, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { lockOf } from "../../src/internal/postgres/lanes.ts"
-import { freshSchema, run, server, untilRows } from "./support.ts"
+import { withoutFallbackTimers } from "../support/fallbackTimers.ts"
+import { freshSchema, run, server, session, untilRows } from "./support.ts"
 import { survives } from "./survives.ts"
 
 const OURS = "application_name = 'effect-dgen'"
@@ -17,26 +18,21 @@ describe("PostgresBackend", () => {
     survives(
       { url: server.url, schema: freshSchema() },
       400,
-      Effect.repeat(terminate("true"), { schedule: Schedule.spaced("60 millis"), times: 15 })
+      Array.from({ length: 16 }, () => terminate("true"))
     ), 120_000)
 
   it.live("survives a server that is killed and started again", () =>
     survives(
       { url: server.url, schema: freshSchema() },
       400,
-      Effect.gen(function*() {
-        for (let round = 0; round < 2; round++) {
-          yield* Effect.sleep("150 millis")
-          yield* Effect.promise(server.kill)
-          yield* Effect.promise(server.start)
-        }
-      })
+      Array.from({ length: 2 }, () => Effect.andThen(Effect.promise(server.kill), Effect.promise(server.start)))
     ), 120_000)
 })
 
 describe("a layer whose sessions the server ends when they rest", () => {
   it.live("opens others, to commit, to read and to hear", () =>
     Effect.gen(function*() {
+      yield* withoutFallbackTimers
       yield* run("CREATE ROLE resting SUPERUSER LOGIN; ALTER ROLE resting SET idle_session_timeout = '100ms'")
       const url = server.url.replace("postgres@", "resting@")
       const store = Layer.provide(Tenant.layer(["resting"]), PostgresBackend.layer({ url, schema: freshSchema() }))
@@ -47,9 +43,9 @@ describe("a layer whose sessions the server ends when they rest", () => {
           "SELECT WHERE NOT EXISTS (SELECT FROM pg_stat_activity WHERE usename = 'resting' AND query NOT LIKE 'LISTEN%')"
         yield* untilRows(rested)
         yield* Tenant.transact(Transaction.set(["n"], Uint8Array.of(round))).pipe(Effect.provide(there))
-        yield* Effect.timeout(changed, "10 seconds")
+        yield* changed
       }
-    }).pipe(Effect.scoped), 60_000)
+    }).pipe(Effect.scoped))
 })
 
 /** Where a session is terminated: what holds it up there, and lets it go on. */
@@ -102,7 +98,7 @@ describe("a transaction whose session is terminated is applied once", () => {
       }).pipe(
         Effect.provide(Layer.provide(Tenant.layer(["terminated"]), PostgresBackend.layer({ url: server.url, schema })))
       )
-    }, 60_000)
+    })
 
   live("before it begins", () => Effect.andThen(terminate("true"), bump()))
 
@@ -122,19 +118,16 @@ describe("a transaction whose session is terminated is applied once", () => {
         const lock = lockOf(store, (lane as Buffer).toString("latin1"))
         const [asked] = yield* run(prepare(schema, lock))
         const gate: bigint | string | number = asked?.gate ?? GATE
-        const stopper = yield* Effect.forkChild(
-          run(`BEGIN; SELECT pg_advisory_xact_lock(${gate}); SELECT pg_sleep(60); COMMIT`).pipe(Effect.ignoreCause)
-        )
-        yield* untilRows("SELECT 1 FROM pg_stat_activity WHERE query LIKE '%pg_sleep(60)%' AND wait_event = 'PgSleep'")
+        const stopper = yield* session
+        yield* stopper(`BEGIN; SELECT pg_advisory_xact_lock(${gate})`)
         const bumping = yield* Effect.forkChild(bump())
         yield* untilRows(`SELECT 1 FROM pg_stat_activity WHERE ${OURS} AND wait_event = 'advisory'`)
         yield* terminate("wait_event = 'advisory'")
         yield* run(`DROP TRIGGER IF EXISTS gate ON ${schema}.data; DROP TRIGGER IF EXISTS gate ON ${schema}.log`).pipe(
           Effect.forkChild
         )
-        yield* run("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
+        yield* stopper("COMMIT")
         yield* Fiber.join(bumping)
-        yield* Fiber.interrupt(stopper)
-      }))
+      }).pipe(Effect.scoped))
   }
 })

@@ -1,12 +1,13 @@
 // @module-tag slow
 /** PgBouncer in transaction mode between the program and the server, where it is installed. */
 import { assert, describe, it } from "@effect/vitest"
-import { Deferred, Effect, Fiber, Layer } from "effect"
+import { Effect, Fiber, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { spawn, spawnSync } from "node:child_process"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { Client } from "pg"
+import { withoutFallbackTimers } from "../support/fallbackTimers.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { freshSchema, server } from "./support.ts"
 import { survives } from "./survives.ts"
@@ -77,31 +78,24 @@ describe(`PostgresBackend through a pooler in transaction mode${why}`, () => {
         survives(
           { url, schema: freshSchema() },
           400,
-          Effect.repeat(Effect.andThen(Effect.sleep("200 millis"), Effect.promise(restart)), { times: 1 })
+          [Effect.promise(restart), Effect.promise(restart)]
         ))),
     120_000
   )
 
-  /** A watch in one layer, a write in another: how long it took. */
+  /** A watch in one layer is woken by a write in another. Repeated, since a layer also polls once when it connects. */
   const wake = (options: PostgresBackend.Options) =>
     Effect.gen(function*() {
       const layer = Layer.provide(Tenant.layer(["wake"]), Layer.fresh(PostgresBackend.layer(options)))
       const [here, there] = [yield* Layer.build(layer), yield* Layer.build(Layer.fresh(layer))]
-      const woken = yield* Deferred.make<void>()
-      const waiting = yield* Effect.forkChild(
-        Effect.andThen(
-          Effect.flatMap(Tenant.transact(Transaction.watch(["bell"])), ({ changed }) => changed),
-          Deferred.succeed(woken, undefined)
-        ).pipe(Effect.provide(here)),
-        { startImmediately: true }
-      )
-      // armed, and heard if it can be
-      yield* Effect.sleep("1 second")
-      assert.isFalse(yield* Deferred.isDone(woken))
-      const before = performance.now()
-      yield* Effect.provide(Tenant.transact(Transaction.set(["bell"], Uint8Array.of(1))), there)
-      yield* Fiber.join(waiting)
-      return performance.now() - before
+      for (let round = 0; round < 5; round++) {
+        const { changed } = yield* Effect.provide(Tenant.transact(Transaction.watch(["key"])), here)
+        const waiting = yield* Effect.forkChild(changed, { startImmediately: true })
+        yield* Effect.provide(Tenant.transact(Transaction.get(["key"])), there)
+        assert.isUndefined(waiting.pollUnsafe())
+        yield* Effect.provide(Tenant.transact(Transaction.set(["key"], Uint8Array.of(round))), there)
+        yield* Fiber.join(waiting)
+      }
     }).pipe(Effect.scoped)
 
   live(
@@ -109,10 +103,9 @@ describe(`PostgresBackend through a pooler in transaction mode${why}`, () => {
     () =>
       Effect.gen(function*() {
         const { url } = yield* pooler
-        // far below the timer of who takes himself to be hearing
-        assert.isBelow(yield* wake({ url, schema: freshSchema() }), 5_000)
-        assert.isBelow(yield* wake({ url, schema: freshSchema(), listen: { url: server.url } }), 5_000)
-      }).pipe(Effect.scoped),
-    60_000
+        yield* withoutFallbackTimers
+        yield* wake({ url, schema: freshSchema() })
+        yield* wake({ url, schema: freshSchema(), listen: { url: server.url } })
+      }).pipe(Effect.scoped)
   )
 })

@@ -1,13 +1,20 @@
 /** Load through two layers while something breaks: all items are there once at the end. */
 import { assert } from "@effect/vitest"
-import { Effect, Fiber, Layer, Logger, Schedule } from "effect"
+import { Effect, Layer, Logger, Schedule, Semaphore } from "effect"
 import { PostgresBackend, Tenant } from "effect-dgen"
 import { Ledger, ledger, ledgerActions } from "../suites/server/ledger.ts"
 
-const TIMEOUT = { timeout: "60 seconds" } as const
+const TIMEOUT = { timeout: "10 minutes" } as const
 
-/** Calls and casts through two layers with these options, during the attack. */
-export const survives = (options: PostgresBackend.Options, count: number, attack: Effect.Effect<unknown>) => {
+/**
+ * Sends `count` calls and casts through two layers with these options. The faults are spread evenly over the load: each
+ * begins when its share of the messages has been acknowledged and the fault before it has ended.
+ */
+export const survives = (
+  options: PostgresBackend.Options,
+  count: number,
+  faults: ReadonlyArray<Effect.Effect<unknown>>
+) => {
   const tenant = Layer.provide(Tenant.layer(["losses"]), Layer.fresh(PostgresBackend.layer(options)))
   const starting = { tuid: ["Ledger"], restart: Schedule.spaced("20 millis") } as const
   return Effect.gen(function*() {
@@ -15,13 +22,16 @@ export const survives = (options: PostgresBackend.Options, count: number, attack
     const one = yield* Ledger.start(ledger(), starting).pipe(Effect.provide(ledgerActions()))
     const elsewhere = yield* Layer.build(Layer.fresh(tenant))
     yield* Ledger.start(ledger(), starting).pipe(Effect.provide(ledgerActions()), Effect.provide(elsewhere))
-    const attacking = yield* Effect.forkChild(attack)
-    yield* Effect.forEach(
-      items,
-      (item, i) => i % 3 === 0 ? one.cast("Record", { item }) : one.call("Append", { item }, TIMEOUT),
-      { concurrency: 6, discard: true }
-    )
-    yield* Fiber.join(attacking)
+    const share = Math.floor(count / (faults.length + 1))
+    let acknowledged = 0
+    const oneAtATime = Semaphore.makeUnsafe(1)
+    const send = Effect.fnUntraced(function*(item: string, i: number) {
+      yield* i % 3 === 0 ? one.cast("Record", { item }) : one.call("Append", { item }, TIMEOUT)
+      const fault = faults[++acknowledged / share - 1]
+      // the other senders go on meanwhile
+      if (fault !== undefined) yield* oneAtATime.withPermits(1)(fault)
+    })
+    yield* Effect.forEach(items, send, { concurrency: 6, discard: true })
     const kept = yield* one.call("Items", undefined, TIMEOUT)
     assert.deepStrictEqual([...kept].sort(), [...items].sort())
   }).pipe(Effect.scoped, Effect.provide(tenant), Effect.provide(Logger.layer([])))

@@ -47,7 +47,7 @@ describe("a definition in a browser", () => {
   })
 
   inChromium("calls a server from a page", () => {
-    layer(served(), { excludeTestServices: true, timeout: 60_000 })((it) => {
+    layer(served(), { excludeTestServices: true })((it) => {
       it.effect("calls a server from a page", () =>
         Effect.gen(function*() {
           const url = yield* Url

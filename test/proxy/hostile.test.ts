@@ -18,22 +18,22 @@ const statusOf = (answer: string) => Number(/^HTTP\/1\.1 (\d+)/.exec(answer)?.[1
 const jsonOf = (answer: string) =>
   JSON.parse(answer.slice(answer.indexOf("\r\n\r\n") + 4).replace(/^[0-9a-f]+\r\n|\r\n0\r\n\r\n$/g, ""))
 
-layer(served(), { excludeTestServices: true, timeout: 60_000 })("strangers", (it) => {
+layer(served(), { excludeTestServices: true })("strangers", (it) => {
   const stateOf = (name: string) => Effect.flatMap(Desk.client({ tuid: ["desk", name] }), (desk) => desk.state)
 
   describe("bodies", () => {
     it.effect("that are too large are refused with 413, with or without a length", () =>
       Effect.gen(function*() {
         const long = "a".repeat(200)
-        const known = yield* post("/quick/say/1", { json: long })
+        const known = yield* post("/small/say/1", { json: long })
         assert.deepStrictEqual([known.status, known.body], [
           413,
           { _tag: "BodyTooLarge", server: "Desk", tag: "Say", limitBytes: 100 }
         ])
         const chunk = `c8\r\n${long}\r\n`
-        const unknown = yield* raw(head("/quick/say/1", JSON_TYPE, "Transfer-Encoding: chunked"), chunk.repeat(50))
+        const unknown = yield* raw(head("/small/say/1", JSON_TYPE, "Transfer-Encoding: chunked"), chunk.repeat(50))
         assert.strictEqual(statusOf(unknown), 413)
-        assert.strictEqual((yield* post("/quick/say/1", { json: "a".repeat(98) })).status, 200)
+        assert.strictEqual((yield* post("/small/say/1", { json: "a".repeat(98) })).status, 200)
       }))
     it.effect("that are slow are refused with 408, and the answer has its own time", () =>
       Effect.gen(function*() {

@@ -20,7 +20,7 @@ const store = committing((_, commit) =>
 /** The line of the log that has an id. */
 const lineWith = (id: string) => Effect.map(Lines, (lines) => lines.find((line) => line.includes(id)))
 
-layer(served(store), { excludeTestServices: true, timeout: 60_000 })("servers behind HTTP", (it) => {
+layer(served(store), { excludeTestServices: true })("servers behind HTTP", (it) => {
   describe("what a message comes to", () => {
     it.effect("a cast is accepted with 202, and is handled", () =>
       Effect.gen(function*() {

@@ -5,7 +5,7 @@ import { Effect } from "effect"
 import { post } from "./asking.ts"
 import { served } from "./support.ts"
 
-layer(served(), { excludeTestServices: true, timeout: 60_000 })("the OpenAPI document", (it) => {
+layer(served(), { excludeTestServices: true })("the OpenAPI document", (it) => {
   describe("of servers behind HTTP", () => {
     it.effect("is valid", () =>
       Effect.gen(function*() {

@@ -26,7 +26,7 @@ const as = (user: string, key?: string) =>
   })
 
 for (const [name, protocol] of [["HTTP", overHttp], ["a WebSocket", overWebSocket]] as const) {
-  layer(served(), { excludeTestServices: true, timeout: 60_000 })(`servers behind procedures, over ${name}`, (it) => {
+  layer(served(), { excludeTestServices: true })(`servers behind procedures, over ${name}`, (it) => {
     const withClient = <A, E, R>(
       use: (client: RpcClient.FromGroup<typeof DeskRpcs, RpcClientError.RpcClientError>) => Effect.Effect<A, E, R>
     ) => Effect.scoped(Effect.provide(Effect.flatMap(RpcClient.make(DeskRpcs), use), protocol))

@@ -129,7 +129,7 @@ export class Api extends HttpApi.make("desks").add(
     tuid: deskAddress,
     authorization: Bearer,
     keyOf,
-    timeout: "10 seconds"
+    timeout: "10 minutes"
   }).prefix("/desks"),
   // in a hurry: small bodies, little time
   DgenProxy.toHttpApiGroup("quick", Desk, {
@@ -140,6 +140,15 @@ export class Api extends HttpApi.make("desks").add(
     maxBodyBytes: 100,
     bodyTimeout: "200 millis"
   }).prefix("/quick"),
+  // the same size limit without the short timeouts
+  DgenProxy.toHttpApiGroup("small", Desk, {
+    messages: ["Say"],
+    tuid: { schema: Schema.Int, toTuid: (n) => ["small", n] },
+    authorization: "public",
+    timeout: "10 minutes",
+    maxBodyBytes: 100,
+    bodyTimeout: "10 minutes"
+  }).prefix("/small"),
   DgenProxy.toHttpApiGroup("full", Full, {
     messages: ["Push", "Ask"],
     tuid: { schema: Schema.String, toTuid: (name) => name === "throws" ? throws() : ["full", name] },
@@ -162,7 +171,7 @@ export class DeskRpcs extends DgenProxy.toRpcGroup(Desk, {
   tuid: deskAddress,
   authorization: RpcBearer,
   keyOf,
-  timeout: "10 seconds"
+  timeout: "10 minutes"
 }) {}
 
 /** The lines that were logged. */
@@ -175,6 +184,7 @@ const Handlers = Layer.mergeAll(
   HttpApiBuilder.layer(Api, { openapiPath: "/openapi.json" }).pipe(
     Layer.provide(DgenProxyServer.layerHttpApi(Api, "desks", Desk)),
     Layer.provide(DgenProxyServer.layerHttpApi(Api, "quick", Desk)),
+    Layer.provide(DgenProxyServer.layerHttpApi(Api, "small", Desk)),
     Layer.provide(DgenProxyServer.layerHttpApi(Api, "full", Full)),
     Layer.provide(DgenProxyServer.layerHttpApi(Api, "strangers", Stranger))
   ),

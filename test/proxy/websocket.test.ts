@@ -59,7 +59,7 @@ const untilSaid = ({ said, socket }: Opened, wanted: string) =>
 const isServed = Effect.scoped(Effect.gen(function*() {
   const other = yield* open()
   other.socket.write(text(`${request("1", "Desk.Say", { tuid: "other", payload: "it lives" })}\n`))
-  yield* Effect.timeout(untilSaid(other, "it lives"), "5 seconds")
+  yield* untilSaid(other, "it lives")
   assert.include(other.said(), "\"Success\"")
 }))
 
@@ -97,7 +97,7 @@ const GARBAGE: ReadonlyArray<readonly [string, Buffer]> = [
   ["an end", text("{\"_tag\":\"Eof\"}\n")]
 ]
 
-layer(served(), { excludeTestServices: true, timeout: 60_000 })("a WebSocket", (it) => {
+layer(served(), { excludeTestServices: true })("a WebSocket", (it) => {
   describe("on which comes what is no request", () => {
     for (const [name, bytes] of GARBAGE) {
       it.effect(`${name}: the others are answered`, () =>

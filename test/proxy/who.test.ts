@@ -110,13 +110,9 @@ const rpc = (user: string) =>
     }\n`
   })
 
-const isHanging = (count: number) =>
-  Effect.timeout(
-    until(Effect.sync(() => hanging.now), (now) => now === count),
-    "5 seconds"
-  )
+const isHanging = (count: number) => until(Effect.sync(() => hanging.now), (now) => now === count)
 
-layer(Front, { excludeTestServices: true, timeout: 60_000 })("an authorization", (it) => {
+layer(Front, { excludeTestServices: true })("an authorization", (it) => {
   const sumOf = (user: string) => Effect.flatMap(Tally.client({ tuid: [user, "one"] }), (tally) => tally.state)
 
   describe("that dies", () => {

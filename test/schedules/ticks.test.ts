@@ -154,7 +154,7 @@ describe("ticks of cron expressions", () => {
       }
     }
     assert.isAbove(seen.size, 5)
-  }, 60_000)
+  })
 
   it("without a change are those of Effect's own", () => {
     const texts = [

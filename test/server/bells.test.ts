@@ -5,7 +5,7 @@ import { MemoryBackend, Tenant, Transaction, Tuple } from "effect-dgen"
 import * as Counters from "../../src/internal/data/counters.ts"
 import { Bells } from "../../src/internal/server/hosting/bells.ts"
 import { bellOf, indexesOf } from "../../src/internal/server/kept/indexes.ts"
-import { itVirtual } from "../support/virtualTime.ts"
+import { itVirtual } from "../support/itVirtual.ts"
 
 const BELL = 0
 

@@ -4,7 +4,7 @@ import { Deferred, Effect, Layer, Logger, Schema, type Scope } from "effect"
 import { type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { indexesOf } from "../../src/internal/server/kept/indexes.ts"
 import { inside, keysOf, tapped } from "../suites/server/support.ts"
-import { itVirtual } from "../support/virtualTime.ts"
+import { itVirtual } from "../support/itVirtual.ts"
 
 const messages = {
   Count: DgenServer.call({ success: Schema.Int }),

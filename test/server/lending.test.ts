@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Logger, References, Schedule, Schema } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
-import { itVirtual } from "../support/virtualTime.ts"
+import { itVirtual } from "../support/itVirtual.ts"
 
 class Lent extends DgenServer.Service<Lent>()("Lent", {
   state: Schema.Int,

@@ -59,7 +59,6 @@ const passing = <A, E>(effect: Effect.Effect<A, E>) =>
   Effect.gen(function*() {
     const fiber = yield* Effect.forkChild(effect, { startImmediately: true })
     for (let i = 0; i < 100 && fiber.pollUnsafe() === undefined; i++) {
-      yield* TestClock.withLive(Effect.sleep(1))
       yield* TestClock.adjust("1 second")
     }
     return yield* Fiber.join(fiber)

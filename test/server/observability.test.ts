@@ -15,8 +15,8 @@ import {
   Tracer
 } from "effect"
 import { DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { itVirtual } from "../support/itVirtual.ts"
 import { until, untilTrue } from "../support/until.ts"
-import { itVirtual } from "../support/virtualTime.ts"
 
 class Watched extends DgenServer.Service<Watched>()("Watched", {
   state: Schema.Int,

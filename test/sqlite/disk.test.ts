@@ -154,7 +154,7 @@ describe.skipIf(process.platform === "win32")("SqliteBackend at a limit for the 
           for (const [, value] of rows) assert.strictEqual(value, "x".repeat(20_000))
           yield* write(backend, put("after", "1"))
         }))
-    }), 60_000)
+    }))
 })
 
 // --- files that were changed while nobody had them open ---
@@ -209,5 +209,5 @@ describe("SqliteBackend with a damaged file", () => {
         )
         assert.include(["Corrupt", "ForeignDatabase", "FormatMismatch", "success"], seen, `page at ${page}`)
       }
-    }), 60_000)
+    }))
 })

@@ -7,7 +7,7 @@ import { type ChildProcess, fork } from "node:child_process"
 import * as path from "node:path"
 import { check, Journal, makeTold, send } from "../soak/journal.ts"
 import { temporaryFolder } from "../support/temporary.ts"
-import { untilTrue } from "../support/until.ts"
+import { until, untilTrue } from "../support/until.ts"
 import type { Section } from "./journalChild.ts"
 
 const KILLS = 16
@@ -85,11 +85,10 @@ describe("SqliteBackend with processes that are killed", () => {
         }
         yield* untilTrue(() => sending.pollUnsafe() !== undefined)
         const journal = yield* Journal.client()
-        const isDone = Effect.zipWith(journal.queueLength, journal.locked, (length, locked) => length === 0 && !locked)
-        for (let quiet = 0; quiet < 5;) {
-          yield* Effect.sleep(1_000)
-          quiet = (yield* isDone) ? quiet + 1 : 0
-        }
+        // a duplicate would be in the queue or under the lock, from where a broken lock returns it to the queue
+        const progress = Effect.all([journal.state, journal.queueLength, journal.locked, journal.queueLength])
+        yield* until(progress, ([state, before, locked, after]) =>
+          (state?.entries.length ?? 0) >= SENDERS.length * MESSAGES && before + after === 0 && !locked)
         const applied = yield* Tenant.transact(Transaction.get(["applied"]))
         const result = {
           state: (yield* journal.state)!,

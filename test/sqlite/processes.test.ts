@@ -231,5 +231,5 @@ describe("SqliteBackend with other processes", () => {
           yield* Effect.all([children, own, readers], { concurrency: "unbounded" })
           assert.strictEqual(yield* within(backend, (driver) => get(driver, "sum")), "300")
         }))
-    }), { ...SLOW, timeout: 60_000 })
+    }), SLOW)
 })

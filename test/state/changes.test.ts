@@ -2,6 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Schema } from "effect"
 import { DgenServer, StateCodec, Transaction, Tuple } from "effect-dgen"
+import { countWork } from "../support/countWork.ts"
 import { byTier } from "../support/tier.ts"
 import { cell, rows, testLayer, within } from "./support.ts"
 
@@ -213,14 +214,15 @@ describe("StateCodec", () => {
       yield* state.check
     }).pipe(Effect.provide(testLayer)))
 
-  it.effect("very many items are removed in about the time that it took to write them", () =>
+  it.effect("removing 15,000 items takes no more work than writing them did", () =>
     Effect.gen(function*() {
       const state = cell(Schema.Array(Item))
-      const start = process.cpuUsage()
-      yield* state.write(Array.from({ length: 15_000 }, (_, n) => makeItem(`${n}`, n)))
-      const written = process.cpuUsage(start).user
-      yield* state.write(state.value.slice(0, 1))
-      assert.isBelow(process.cpuUsage(start).user, 5 * written)
+      const written = yield* countWork(state.write(Array.from({ length: 15_000 }, (_, n) => makeItem(`${n}`, n))))
+      const removed = yield* countWork(state.write(state.value.slice(0, 1)))
+      assert.isAbove(removed, 15_000)
+      assert.isBelow(removed, written)
+      // quadratic work would be thousands of steps per item
+      assert.isBelow(written / 15_000, 1_000)
       assert.lengthOf(yield* state.check, 1)
     }).pipe(Effect.provide(testLayer)))
 

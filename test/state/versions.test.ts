@@ -257,7 +257,7 @@ describe("an old schema beside a new one", () => {
         expected = run(expected, step)
       }
       assert.deepStrictEqual(yield* next.load, expected)
-    }).pipe(Effect.provide(testLayer)), { arbitrary: { runs: byTier({ quick: 25, full: 200 }) }, timeout: 60_000 })
+    }).pipe(Effect.provide(testLayer)), { arbitrary: { runs: byTier({ quick: 25, full: 200 }) } })
 })
 
 interface Tree {

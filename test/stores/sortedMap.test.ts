@@ -44,7 +44,7 @@ for (const [order, stride] of Object.entries({ rising: 1, falling: KEYS - 1, sca
         assert.strictEqual(map.size, rows.length)
       }
       assert.deepStrictEqual(map.range("", "z"), rows)
-    }).pipe(Random.withSeed(stride)), 60_000)
+    }).pipe(Random.withSeed(stride)))
 }
 
 it("a sorted map that is emptied key by key has the rest, and at last nothing", () => {

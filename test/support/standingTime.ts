@@ -14,4 +14,4 @@ export const standingTime = Effect.gen(function*() {
 
 /** A test under that clock. */
 export const live = (title: string, test: () => Effect.gen.Return<void, unknown, Scope.Scope>) =>
-  it.live(title, () => Effect.scoped(Effect.andThen(standingTime, Effect.gen(test))), 60_000)
+  it.live(title, () => Effect.scoped(Effect.andThen(standingTime, Effect.gen(test))))

@@ -3,8 +3,7 @@
  * lease or a timeout. Both rely on the idle barrier: wrap a backend that does I/O in `tracked`. Neither sees sockets,
  * child processes or native timers; a test that waits for those runs on the live clock.
  */
-import { it } from "@effect/vitest"
-import { Clock, Context, Duration, Effect, type Scope } from "effect"
+import { Clock, Context, Duration, Effect } from "effect"
 import { TestClock } from "effect/testing"
 import { currentOperations, idle, isRetrying, observeIterations } from "./idle.ts"
 
@@ -137,7 +136,3 @@ export const withManualTime = (startMillis: number) => <A, E, R>(test: Effect.Ef
 /** Advances a test's clock, with all work before and after the step done. Also works with Effect's `TestClock` on memory. */
 export const pass = (duration: Duration.Input): Effect.Effect<void> =>
   idle.pipe(Effect.andThen(TestClock.adjust(duration)), Effect.andThen(idle))
-
-/** Like `it.live`, in virtual time. */
-export const itVirtual = <A, E>(title: string, test: () => Effect.Effect<A, E, Scope.Scope>): void =>
-  it.live(title, () => withVirtualTime(Effect.scoped(Effect.suspend(test))))

@@ -7,8 +7,8 @@ import { libraryPrefix, processPrefix } from "../../src/internal/tenant/layout.t
 import { beatKey } from "../../src/internal/tenant/presence.ts"
 import { Pushes } from "../../src/internal/tenant/pushes.ts"
 import * as Tuple from "../../src/Tuple.ts"
+import { itVirtual } from "../support/itVirtual.ts"
 import { until } from "../support/until.ts"
-import { itVirtual } from "../support/virtualTime.ts"
 
 class Log extends DgenServer.Service<Log>()("Log", {
   state: Schema.Array(Schema.String),

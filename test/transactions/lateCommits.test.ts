@@ -6,7 +6,7 @@ import { assert, describe } from "@effect/vitest"
 import { Context, Effect, Exit, Layer } from "effect"
 import { Backend, BackendError, MemoryBackend, Tenant, Transaction } from "effect-dgen"
 import { copy } from "../../src/internal/cli/copy.ts"
-import { itVirtual } from "../support/virtualTime.ts"
+import { itVirtual } from "../support/itVirtual.ts"
 
 type Service = Backend.Backend["Service"]
 

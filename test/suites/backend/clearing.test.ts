@@ -1,7 +1,7 @@
 /** What every backend must do with ranges of very many keys: they are cleared in one commit that is seen at once. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
-import { type Backend, Tenant, Transaction } from "effect-dgen"
+import { type Backend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 
 const ROWS = 1_500
@@ -95,16 +95,26 @@ storeSuite((name, backend) => {
       "commits of one moment apply in their order",
       Effect.gen(function*() {
         yield* fill()
-        yield* Effect.all([
-          Tenant.transact(Transaction.set(rowOf(1), value(1))),
-          Tenant.transact(Transaction.clearRange(["row"])),
-          Tenant.transact(Transaction.set(rowOf(2), value(2))),
-          Tenant.transact(Effect.flatMap(numbers(), (rows) => Transaction.set(["count"], value(rows.length))))
-        ], { concurrency: "unbounded" })
-        const rows = yield* seen()
-        const count = (yield* Tenant.transact(Transaction.get(["count"])))![0]
-        assert.isTrue(rows.length <= 2 && rows.includes(2))
-        assert.isTrue(count === 1 || count === 2 || count === (ROWS & 0xff))
+        // the store chooses the order of concurrent transactions, and their versionstamps record it
+        const stamped = (step: number, body: Effect.Effect<unknown, never, Transaction.Transaction>) =>
+          Tenant.transact(
+            Effect.andThen(body, Transaction.setVersionstampedValue(["order", step], [Tuple.Versionstamp.incomplete()]))
+          )
+        const steps = [
+          Transaction.set(rowOf(1), value(1)),
+          Transaction.clearRange(["row"]),
+          Transaction.set(rowOf(2), value(2)),
+          Effect.flatMap(numbers(), (rows) => Transaction.set(["count"], value(rows.length)))
+        ]
+        yield* Effect.forEach(steps, (body, step) => stamped(step, body), { concurrency: "unbounded" })
+        const stamps = yield* Tenant.transact(Transaction.getRange(["order"]))
+        assert.lengthOf(new Set(stamps.map((stamp) => String(stamp.value))), steps.length)
+        const rows = new Set(Array.from({ length: ROWS }, (_, i) => i))
+        let count = 0
+        const model = [() => rows.add(1), () => rows.clear(), () => rows.add(2), () => count = rows.size]
+        for (const { key } of stamps.toSorted((a, b) => Buffer.compare(a.value, b.value))) model[key[1] as number]!()
+        assert.deepStrictEqual(yield* seen(), [...rows].toSorted((a, b) => a - b))
+        assert.deepStrictEqual(yield* Tenant.transact(Transaction.get(["count"])), value(count))
       })
     )
     live(

@@ -1,0 +1,21 @@
+import { Effect } from "effect"
+import { vi } from "vitest"
+
+/** The shortest timer after which the library polls in case a notification was lost. */
+const FALLBACK_MILLIS = 30_000
+
+const NEVER_MILLIS = 2 ** 31 - 1
+
+/**
+ * Disables the fallback polls that are scheduled during the scope. A wake-up then proves that the notification arrived,
+ * however long it took.
+ */
+export const withoutFallbackTimers = Effect.acquireRelease(
+  Effect.sync(() => {
+    const schedule = globalThis.setTimeout
+    return vi.spyOn(globalThis, "setTimeout").mockImplementation((run, millis = 0, ...args) =>
+      schedule(run, millis >= FALLBACK_MILLIS ? NEVER_MILLIS : millis, ...args)
+    )
+  }),
+  (spy) => Effect.sync(() => spy.mockRestore())
+)
