@@ -26,13 +26,14 @@ const sleep = (millis: number) => new Promise((resolve) => setTimeout(resolve, m
 /** Asks for a view again and again. */
 const look = (address: string) =>
   Effect.promise(async (signal) => {
-    const { origin, search } = new URL(address)
-    const entered = await fetch(`${origin}/${search}`, { redirect: "manual", signal })
-    const cookie = entered.headers.getSetCookie()[0]!.split(";")[0]!
+    const { hash, origin } = new URL(address)
+    const headers = { authorization: `Bearer ${hash.replace("#token=", "")}`, "x-effect-dgen": "dashboard" }
+    const entered = await fetch(`${origin}/api/session`, { method: "POST", headers, signal })
+    const authorization = `Bearer ${(await entered.json() as { session: string }).session}`
     for (let looks = 0; !signal.aborted; looks++) {
       const path = LOOKS[looks % LOOKS.length]!
       const asked = performance.now()
-      const answer = await fetch(`${origin}/api/${path}`, { headers: { cookie }, signal })
+      const answer = await fetch(`${origin}/api/${path}`, { headers: { authorization }, signal })
       if (answer.status !== 200) throw new Error(`${path}: ${answer.status} ${await answer.text()}`)
       await answer.arrayBuffer()
       await sleep(Math.min(SLOW_LIMIT_MILLIS, Math.max(POLL_MILLIS, (performance.now() - asked) * PAUSE_FACTOR)))

@@ -1,6 +1,7 @@
 // Asking the server. Reads are repeated while the page is seen, and stop while it is hidden; writes carry a header that no
 // form can send.
 import { useEffect, useRef, useState } from "preact/hooks"
+import { credentials } from "./session.ts"
 
 /** How long an answer may take; a change of very many things is one of many commits. */
 const TIMEOUT_MILLIS = 15_000
@@ -27,7 +28,8 @@ const request = async <A>(path: string, init: RequestInit, timeout: number, sign
   const signals = [AbortSignal.timeout(timeout), ...(signal === undefined ? [] : [signal])]
   let response: Response
   try {
-    response = await fetch(`api/${path}`, { ...init, signal: AbortSignal.any(signals), redirect: "error" })
+    const headers = { ...init.headers as Record<string, string>, ...credentials() }
+    response = await fetch(`api/${path}`, { ...init, headers, signal: AbortSignal.any(signals), redirect: "error" })
   } catch (cause) {
     if (signal?.aborted) throw cause
     throw new Failed(0, "The server does not answer. Is the process that serves this page still running?")

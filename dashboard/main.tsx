@@ -7,6 +7,7 @@ import { Asking, Told } from "./asking.tsx"
 import { Icon, type IconName } from "./icons.tsx"
 import { Badge, Waiting } from "./parts.tsx"
 import { type Route, to, useRoute } from "./route.ts"
+import { signIn } from "./session.ts"
 import { Jobs } from "./views/jobs.tsx"
 import { Overview } from "./views/overview.tsx"
 import { Schedules } from "./views/schedules.tsx"
@@ -114,4 +115,4 @@ const View = ({ about, route }: { readonly route: Route; readonly about: About }
   }
 }
 
-render(<App />, document.getElementById("app")!)
+void signIn().finally(() => render(<App />, document.getElementById("app")!))

@@ -7,7 +7,8 @@
  * Looking conflicts with nobody, reads a bounded part, and stops when nobody looks.
  *
  * What you owe: an `authorize` that knows who asks, by a cookie that is `HttpOnly` and `SameSite`, or by a header; TLS
- * where the way from the browser is not your own; `hosts`, where `authorize` goes by where a request comes from.
+ * where the way from the browser is not your own; `hosts`, where `authorize` goes by where a request comes from. Browsers
+ * send a cookie to every port of its host, so do not use one on a host name that untrusted servers share.
  *
  * @since 0.1.0
  */
@@ -34,9 +35,13 @@ import type { Tenant } from "./Tenant.ts"
 export type Operation = Wire.Operation
 
 /**
- * What somebody asks for, as `authorize` sees it: the tenant's path, the operation, whether it changes anything
- * (`isWrite`), the server (`definition` and `tuid`) or the jobs that are meant, where some are, and the request with its
- * headers and cookies. `job` without an `id` is all jobs of a type.
+ * A request as `authorize` sees it: the tenant's path, the operation, whether it changes anything (`isWrite`), its subject,
+ * and the HTTP request with its headers and cookies. The subject is exactly what the operation uses: `definition` and `tuid`
+ * of a server, `tag` of a cast, `deadLetter`, `job` and `schedule`. A field that is `undefined` does not narrow the operation:
+ * `servers` without a `definition` lists all servers, and `job` without an `id` is all jobs of a type.
+ *
+ * A malformed request has no subject, and neither has a body of more than 64 KiB before it is read. For those, `authorize`
+ * is asked about `page` before the dashboard reports the error or reads on.
  *
  * @since 0.1.0
  * @category models
@@ -117,5 +122,5 @@ export const layer = <E = never, R = never>(
           Context.add(context, HttpServerRequest, access.request) as Context.Context<Exclude<R, Scope.Scope>>
         )
     }
-    yield* Routes.add(router, gate, source, { base: path.replace(/\/+$/, ""), enter: () => undefined })
+    yield* Routes.add(router, gate, source, { base: path.replace(/\/+$/, ""), session: undefined })
   }))

@@ -9,7 +9,7 @@ import { JobTypes, STATES, TONES } from "./jobTypes.tsx"
 
 export const Jobs = ({ canMend, route: { params } }: { readonly route: Route; readonly canMend: boolean }) => {
   const { again, data, failed } = usePolled<JobsPage>(pathOf("jobs", params))
-  const type = data?.types.find(({ type }) => type === params["type"])
+  const type = params["type"] === undefined ? undefined : data?.types[0]
   return (
     <Page
       title="Jobs"
@@ -20,7 +20,7 @@ export const Jobs = ({ canMend, route: { params } }: { readonly route: Route; re
         <>
           <Stale failed={failed} />
           <Card title="Types">
-            <JobTypes types={data.types} />
+            {params["type"] === undefined ? <JobTypes types={data.types} /> : <AllTypes selected={data.types} />}
           </Card>
           {params["type"] === undefined
             ? null
@@ -29,6 +29,12 @@ export const Jobs = ({ canMend, route: { params } }: { readonly route: Route; re
       )}
     </Page>
   )
+}
+
+/** The list of all types is a request of its own, which a user who is authorized for one type is denied. */
+const AllTypes = ({ selected }: { readonly selected: ReadonlyArray<JobTypeRow> }) => {
+  const all = usePolled<JobsPage>("jobs").data?.types ?? selected
+  return <JobTypes types={all.map((row) => selected.find(({ type }) => type === row.type) ?? row)} />
 }
 
 const Pausing = ({ again, type }: { readonly type: JobTypeRow; readonly again: () => void }) =>

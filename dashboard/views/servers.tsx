@@ -10,9 +10,12 @@ import { ServerTable } from "./serverTable.tsx"
 export const Servers = ({ route: { params } }: { readonly route: Route }) => {
   const { data, failed } = usePolled<ServersPage>(pathOf("servers", params))
   const { after, ...search } = params
+  // The list of one definition does not name the others, so the names of the last full list are retained.
+  const definitions = useRef<ReadonlyArray<string>>([])
+  if (data !== undefined && data.definitions.length > 0) definitions.current = data.definitions
   return (
     <Page title="Servers" sub="Every server of the tenant, by definition and tuid">
-      <Search params={search} definitions={data?.definitions ?? []} />
+      <Search params={search} definitions={definitions.current} />
       <Card
         title={search["stuck"] === "1" ? "Servers that need a look" : "Servers"}
         note={data === undefined ? undefined : plural(data.rows.length, "server")}

@@ -50,10 +50,10 @@ describe("effect-dgen dashboard", () => {
       yield* Effect.provide(cast("Add", "one"), store)
       const program = yield* running(...place, "--read-only")
       const url = program.out().trim()
-      assert.match(url, /^http:\/\/127\.0\.0\.1:\d+\/\?token=[\w-]{43}$/)
+      assert.match(url, /^http:\/\/127\.0\.0\.1:\d+\/#token=[\w-]{43}$/)
       const { origin } = new URL(url)
       assert.strictEqual((yield* ask(origin, "/api/servers")).status, 401)
-      const headers = { cookie: yield* enter(url) }
+      const headers = { authorization: yield* enter(url) }
       const { json } = yield* ask(origin, "/api/servers", { headers })
       assert.deepStrictEqual(json.rows.map(({ tuid }: any) => tuid), ["[\"cart\",1]"])
       const about = (yield* ask(origin, "/api/about", { headers })).json
@@ -66,7 +66,7 @@ describe("effect-dgen dashboard", () => {
     Effect.gen(function*() {
       const program = yield* running(...place, "--json")
       const { origin, url } = JSON.parse(program.out())
-      assert.isTrue(url.startsWith(`${origin}/?token=`))
+      assert.isTrue(url.startsWith(`${origin}/#token=`))
       const taken = yield* running(...place, "--port", new URL(url).port)
       assert.strictEqual(taken.out(), "")
       assert.include(taken.err(), `port ${new URL(url).port} cannot be used`)

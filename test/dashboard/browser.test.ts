@@ -8,7 +8,7 @@ import * as http from "node:http"
 import type { AddressInfo } from "node:net"
 import type { Page } from "playwright-core"
 import { browse, browserTest, newPage, openPage, useBrowser } from "./browser.ts"
-import { at, Cart, cast, hosted, HTML, Letters, letters, mended, serve, trouble, until } from "./support.ts"
+import { ask, at, Cart, cast, hosted, HTML, Letters, letters, mended, serve, trouble, until, WRITE } from "./support.ts"
 
 useBrowser()
 
@@ -106,8 +106,8 @@ describe("the dashboard in a browser", () => {
         await page.getByRole("searchbox").fill("")
         await button(page, "Search").click()
         await page.getByLabel("Definition").selectOption("Cart")
-        // none has a state: nobody hosts them
-        await page.getByText("There is none.").waitFor()
+        await page.waitForURL(/definition=Cart/)
+        await page.getByRole("link", { name: "[\"cart\",0]" }).waitFor()
       })
     })
   )
@@ -171,7 +171,7 @@ describe("the dashboard in a browser", () => {
       yield* browse(async () => {
         await button(page, "Requeue Pay").click()
         await answer(page, "Requeue")
-        await page.getByText("Requeued a dead letter of [\"cart\",1].").waitFor()
+        await page.getByText("Requeued a dead letter of Cart [\"cart\",1].").waitFor()
         await page.getByText("There is none.").waitFor()
       })
       yield* until(rowOf(1), (row) => row?.deadLetters === 0 && row.queueLength === 0 && row.hasState)
@@ -189,7 +189,7 @@ describe("the dashboard in a browser", () => {
         await page.getByText("under the lock").waitFor()
         await button(page, "Unlock").click()
         await answer(page, "Unlock")
-        await page.getByText("Unlocked [\"cart\",2].").waitFor()
+        await page.getByText("Unlocked Cart [\"cart\",2].").waitFor()
       })
       // it is taken again, and locks again
       yield* until(rowOf(2), (row) => row?.lock === undefined || row.lock.since > since)
@@ -213,8 +213,8 @@ describe("the dashboard in a browser", () => {
       yield* browse(async () => {
         await button(page, "Kill").click()
         await answer(page, "Kill it")
-        await page.getByText("Killed [\"cart\",2].").waitFor()
-        await page.getByText("there is no server [\"cart\",2]").waitFor()
+        await page.getByText("Killed Cart [\"cart\",2].").waitFor()
+        await page.getByText("there is no server Cart [\"cart\",2]").waitFor()
       })
       assert.isUndefined(yield* rowOf(2))
     })
@@ -233,7 +233,7 @@ describe("the dashboard in a browser", () => {
         assert.isTrue(await page.getByRole("dialog").getByRole("button", { name: "Cast" }).isDisabled())
         await page.getByRole("textbox").fill("{ \"note\": \"by hand\" }")
         await answer(page, "Cast")
-        await page.getByText("Cast Add to [\"cart\",1].").waitFor()
+        await page.getByText("Cast Add to Cart [\"cart\",1].").waitFor()
         await page.getByRole("region", { name: "State" }).getByText("by hand").first().waitFor()
       })
     })
@@ -479,11 +479,14 @@ describe("the dashboard in a browser", () => {
   )
 
   /** A page of another origin, on this machine. */
-  const otherOrigin = (html: string) =>
+  const otherOrigin = (html: string, received: Array<http.IncomingMessage> = []) =>
     Effect.acquireRelease(
       Effect.promise(() =>
         new Promise<http.Server>((resolve) => {
-          const server = http.createServer((_, response) => response.setHeader("content-type", "text/html").end(html))
+          const server = http.createServer((request, response) => {
+            received.push(request)
+            response.setHeader("content-type", "text/html").end(html)
+          })
           server.listen(0, "127.0.0.1", () => resolve(server))
         })
       ),
@@ -555,20 +558,50 @@ describe("the dashboard in a browser", () => {
       yield* shop()
       const { origin, url } = yield* serve()
       const { page } = yield* newPage
-      const shown = (address: string) =>
-        browse(async () => {
-          const response = await page.goto(address)
-          return [response!.status(), await page.locator("body").innerText()] as const
-        })
-      const wrong = yield* shown(`${origin}/?token=wrong`)
-      assert.strictEqual(wrong[0], 401)
-      assert.notInclude(wrong[1], "cart")
-      const rebound = yield* shown(url.replace("127.0.0.1", "rebound.test"))
-      assert.strictEqual(rebound[0], 403)
-      // the token was not used up by that
-      assert.strictEqual((yield* shown(url))[0], 200)
-      assert.strictEqual(yield* browse(() => inPage(page, "document.cookie")), "")
-      assert.strictEqual((yield* shown(`http://rebound.test:${new URL(origin).port}/`))[0], 403)
+      const open = (address: string) => browse(async () => (await page.goto(address))?.status())
+      const denied = browse(() => page.getByText("You may not do this").waitFor())
+      const signedIn = browse(() => page.getByText("shop / live").waitFor())
+      yield* Effect.andThen(open(`${origin}/#token=wrong`), denied)
+      assert.strictEqual(yield* open(url.replace("127.0.0.1", "rebound.test")), 403)
+      // the token was not used up by that, and works when it is pasted into an open tab
+      yield* Effect.andThen(open(origin), denied)
+      yield* Effect.andThen(open(url), signedIn)
+      assert.notInclude(page.url(), "token")
+      yield* browse(() => inPage(page, "localStorage.clear()"))
+      yield* open("about:blank")
+      yield* Effect.andThen(open(url), denied)
+    })
+  )
+
+  browserTest(
+    "what another port of the same host receives from the browser opens nothing, and the session survives reloads",
+    Effect.gen(function*() {
+      yield* shop()
+      const { go, origin, page, url } = yield* openPage()
+      yield* go("servers")
+      const received: Array<http.IncomingMessage> = []
+      const other = `http://127.0.0.1:${((yield* otherOrigin("", received)).address() as AddressInfo).port}/`
+      const stored = yield* browse(async () => {
+        await inPage(page, `location.href = ${JSON.stringify(other)}`)
+        await page.waitForURL(other)
+        await inPage(page, `document.cookie = "effect-dgen-session=tossed; max-age=5"`)
+        return await inPage(page, "JSON.stringify([document.referrer, localStorage, sessionStorage])")
+      })
+      assert.strictEqual(stored, JSON.stringify(["", {}, {}]))
+      assert.isNotEmpty(received)
+      const body = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
+      for (const request of received) {
+        const { host: _host, "sec-fetch-site": _site, ...headers } = request.headers as Record<string, string>
+        assert.strictEqual((yield* ask(origin, "/api/servers", { headers })).status, 401)
+        const change = { method: "POST", body, headers: { ...headers, ...WRITE } }
+        assert.strictEqual((yield* ask(origin, "/api/mend", change)).status, 401)
+      }
+      assert.isDefined(yield* rowOf(1))
+
+      const tab = (yield* newPage).page
+      for (const load of [() => tab.goto(`${origin}/#/servers`), () => tab.reload(), () => tab.goto(url)]) {
+        yield* browse(() => load().then(() => tab.getByText("shop / live").waitFor()))
+      }
     })
   )
 
@@ -587,7 +620,11 @@ describe("the dashboard in a browser", () => {
         page.evaluate(async () => {
           const response = await fetch("api/mend", {
             method: "POST",
-            headers: { "content-type": "application/json", "x-effect-dgen": "dashboard" },
+            headers: {
+              "authorization": `Bearer ${(globalThis as any).localStorage.getItem("effect-dgen-session")}`,
+              "content-type": "application/json",
+              "x-effect-dgen": "dashboard"
+            },
             body: JSON.stringify({ operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" })
           })
           return response.status

@@ -84,7 +84,7 @@ export const openPage = (options: ServeOptions = {}) =>
   Effect.gen(function*() {
     const served = yield* serve(options)
     const watched = yield* newPage
-    yield* browse(() => watched.page.goto(served.url))
+    yield* browse(() => watched.page.goto(served.url).then(() => watched.page.locator("#main > *").first().waitFor()))
     return {
       ...served,
       ...watched,

@@ -1,11 +1,26 @@
 /** Who may ask, and what is answered: the dashboard over HTTP, without a browser. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Fiber, Layer, Scope } from "effect"
-import { Backend, BackendError, Dashboard, Inspect, MemoryBackend, Tenant } from "effect-dgen"
-import { HttpEffect, HttpRouter, HttpServerRequest } from "effect/http"
+import { Backend, BackendError, type Dashboard, Inspect, MemoryBackend, Tenant } from "effect-dgen"
+import { HttpServerRequest } from "effect/http"
 import { TestClock } from "effect/testing"
 import { setImmediate } from "node:timers/promises"
-import { ask, at, cast, letters, opened, serve, test, trouble, until, WRITE } from "./support.ts"
+import {
+  ask,
+  at,
+  cast,
+  enter,
+  exchange,
+  letters,
+  mounted,
+  opened,
+  serve,
+  test,
+  tokenOf,
+  trouble,
+  until,
+  WRITE
+} from "./support.ts"
 
 const LOOKS = ["about", "overview", "servers", `server?definition=Cart&tuid=${at("cart", 1)}`, "jobs", "schedules"]
 const PAGE = ["", "index.html", "app.js", "style.css", "icon.svg"]
@@ -54,21 +69,21 @@ const still = Effect.andThen(
 
 describe("the gate of a dashboard", () => {
   test(
-    "answers nothing without the cookie, neither looks nor the page",
+    "the dashboard of the command line returns no data and changes nothing without the session header",
     Effect.gen(function*() {
       yield* still
       const { origin, url } = yield* serve()
       const before = yield* everything
-      const token = new URL(url).searchParams.get("token")!
+      const session = (yield* enter(url)).replace("Bearer ", "")
       const carried = [
         {},
-        { cookie: "effect-dgen=x" },
-        { cookie: `effect-dgen-${new URL(origin).port}=` },
-        // the token opens the page, and is no cookie
-        { cookie: `effect-dgen-${new URL(origin).port}=${token}`, authorization: `Bearer ${token}` }
+        { authorization: "Bearer " },
+        { authorization: `Bearer ${tokenOf(url)}` },
+        { cookie: `effect-dgen-${new URL(origin).port}=${session}; authorization=Bearer ${session}` }
       ]
+      for (const path of PAGE) assert.notInclude((yield* ask(origin, `/${path}`)).text, "shop")
       for (const headers of carried) {
-        for (const path of [...PAGE, ...LOOKS.map((look) => `api/${look}`)]) {
+        for (const path of LOOKS.map((look) => `api/${look}`)) {
           const { status, text } = yield* ask(origin, `/${path}`, { headers })
           assert.strictEqual(status, 401, path)
           assert.notInclude(text, "cart")
@@ -88,33 +103,53 @@ describe("the gate of a dashboard", () => {
   )
 
   test(
-    "exchanges the token once, for a cookie that scripts and other sites do not get",
+    "the token is exchanged once for a session secret, and no cookie is set",
     Effect.gen(function*() {
       const { origin, url } = yield* serve()
-      for (const token of ["", "wrong", `${new URL(url).searchParams.get("token")}x`, "%00", "a".repeat(5_000)]) {
-        const refused = yield* ask(origin, `/?token=${token}`)
-        assert.strictEqual(refused.status, 401)
-        assert.isUndefined(refused.headers["set-cookie"])
+      for (const token of ["", "wrong", `${tokenOf(url)}x`, "%00", "a".repeat(5_000)]) {
+        assert.strictEqual((yield* exchange(origin, token)).status, 401)
       }
-      const entered = yield* ask(origin, `/${new URL(url).search}`)
-      assert.strictEqual(entered.status, 303)
-      assert.strictEqual(entered.headers.location, "/")
-      const [cookie] = entered.headers["set-cookie"]!
-      assert.match(cookie!, /; HttpOnly/)
-      assert.match(cookie!, /; SameSite=Strict/)
-      assert.notInclude(cookie!, new URL(url).searchParams.get("token")!)
-      assert.strictEqual((yield* ask(origin, "/", { headers: { cookie: cookie!.split(";")[0]! } })).status, 200)
+      const { headers, json } = yield* exchange(origin, tokenOf(url))
+      assert.isUndefined(headers["set-cookie"])
+      assert.notStrictEqual(json.session, tokenOf(url))
+      const authorization = `Bearer ${json.session}`
+      assert.strictEqual((yield* ask(origin, "/api/about", { headers: { authorization } })).status, 200)
+      assert.strictEqual((yield* exchange(origin, tokenOf(url))).status, 401)
+    })
+  )
 
-      const again = yield* ask(origin, `/${new URL(url).search}`)
-      assert.strictEqual(again.status, 401)
-      assert.isUndefined(again.headers["set-cookie"])
+  test(
+    "the dashboard of the command line answers no malformed request of a stranger with a server error",
+    Effect.gen(function*() {
+      const { origin } = yield* serve()
+      const paths = [
+        "/%",
+        "/%zz/x",
+        "//",
+        "/\\",
+        "/api/%c0%af",
+        "/api/server?tuid=%",
+        "/api/mend",
+        "/api/session",
+        "/?%"
+      ]
+      const headers = [WRITE, { ...WRITE, cookie: "=;%;\u00ff", authorization: "\u00ff" }, { origin: "http://[" }]
+      for (const method of ["GET", "HEAD", "POST", "DELETE", "OPTIONS", "TRACE"]) {
+        for (const path of paths) {
+          for (const one of headers) {
+            const body = method === "POST" ? "[".repeat(70_000) : undefined
+            const { status } = yield* ask(origin, path, { method, headers: one, body })
+            assert.isBelow(status, 500, `${method} ${path}`)
+          }
+        }
+      }
     })
   )
 
   test(
     "takes no other Host than what was bound",
     Effect.gen(function*() {
-      const { cookie, origin, url } = yield* opened()
+      const { authorization, origin } = yield* opened()
       const { port } = new URL(origin)
       const others = [
         "evil.example",
@@ -124,21 +159,25 @@ describe("the gate of a dashboard", () => {
         `127.0.0.1.evil:${port}`
       ]
       for (const host of others) {
-        for (const path of ["/", `/${new URL(url).search}`, "/app.js", ...LOOKS.map((look) => `/api/${look}`)]) {
-          assert.strictEqual((yield* ask(origin, path, { headers: { cookie, host } })).status, 403, `${host} ${path}`)
+        for (const path of ["/", "/app.js", ...LOOKS.map((look) => `/api/${look}`)]) {
+          assert.strictEqual(
+            (yield* ask(origin, path, { headers: { authorization, host } })).status,
+            403,
+            `${host} ${path}`
+          )
         }
         const body = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
-        const headers = { cookie, host, ...WRITE }
+        const headers = { authorization, host, ...WRITE }
         assert.strictEqual((yield* ask(origin, "/api/mend", { method: "POST", body, headers })).status, 403)
       }
       // as a proxy is asked
-      assert.strictEqual((yield* ask(origin, `${origin}/api/about`, { headers: { cookie } })).status, 400)
-      assert.strictEqual((yield* ask(origin, "/api/about", { headers: { cookie } })).status, 200)
+      assert.strictEqual((yield* ask(origin, `${origin}/api/about`, { headers: { authorization } })).status, 400)
+      assert.strictEqual((yield* ask(origin, "/api/about", { headers: { authorization } })).status, 200)
     })
   )
 
   test(
-    "refuses what a page of another origin asks for, with the cookie too",
+    "refuses what a page of another origin asks for, with the session header too",
     Effect.gen(function*() {
       yield* still
       const { look, mend, origin } = yield* opened()
@@ -165,14 +204,17 @@ describe("the gate of a dashboard", () => {
     "changes nothing without the header that no form can send",
     Effect.gen(function*() {
       yield* still
-      const { cookie, mend, origin } = yield* opened()
+      const { authorization, mend, origin } = yield* opened()
       const before = yield* everything
       for (const body of CHANGES) {
         assert.strictEqual((yield* mend(body, { "x-effect-dgen": "" })).status, 403)
         assert.strictEqual((yield* mend(body, { "content-type": "text/plain" })).status, 415)
-        assert.strictEqual((yield* ask(origin, "/api/mend", { method: "POST", body, headers: { cookie } })).status, 403)
+        assert.strictEqual(
+          (yield* ask(origin, "/api/mend", { method: "POST", body, headers: { authorization } })).status,
+          403
+        )
       }
-      assert.notStrictEqual((yield* ask(origin, "/api/mend", { headers: { cookie, ...WRITE } })).status, 200)
+      assert.notStrictEqual((yield* ask(origin, "/api/mend", { headers: { authorization, ...WRITE } })).status, 200)
       assert.deepStrictEqual(yield* everything, before)
     })
   )
@@ -197,7 +239,7 @@ describe("the gate of a dashboard", () => {
   test(
     "lets nobody embed the page, keep an answer, or run what is stored",
     Effect.gen(function*() {
-      const { cookie, origin } = yield* opened()
+      const { authorization, origin } = yield* opened()
       for (
         const path of [
           "/",
@@ -208,7 +250,7 @@ describe("the gate of a dashboard", () => {
           "/api/servers?after=zz"
         ]
       ) {
-        for (const headers of [{ cookie }, {}]) {
+        for (const headers of [{ authorization }, {}]) {
           const answer = yield* ask(origin, path, { headers })
           const policy = String(answer.headers["content-security-policy"])
           assert.match(policy, /default-src 'none'.*frame-ancestors 'none'.*require-trusted-types-for 'script'/)
@@ -225,7 +267,7 @@ describe("the gate of a dashboard", () => {
   test(
     "refuses what makes no sense, and says what it is",
     Effect.gen(function*() {
-      const { cookie, look, mend, origin } = yield* opened()
+      const { authorization, look, mend, origin } = yield* opened()
       for (
         const path of [
           "server",
@@ -250,10 +292,10 @@ describe("the gate of a dashboard", () => {
       }]
       for (const body of bodies) assert.strictEqual((yield* mend(body)).status, 400, JSON.stringify(body))
       const long = { operation: "cast", definition: "Cart", tuid: "[1]", tag: "x".repeat(8_500_000) }
-      assert.strictEqual((yield* mend(long)).status, 400)
+      assert.strictEqual((yield* mend(long)).status, 413)
       const longest = yield* mend("x".repeat(9_600_000)).pipe(Effect.map(({ status }) => status))
       assert.strictEqual(longest, 413)
-      assert.strictEqual((yield* ask(origin, "/nothing", { headers: { cookie } })).status, 404)
+      assert.strictEqual((yield* ask(origin, "/nothing", { headers: { authorization } })).status, 404)
     })
   )
 
@@ -281,9 +323,9 @@ describe("the gate of a dashboard", () => {
     Effect.gen(function*() {
       const message = "postgres://app:hunter2@db.internal/shop is damaged"
       const failure = new BackendError.BackendError({ reason: new BackendError.Corrupt({ message }) })
-      const { cookie, origin } = yield* opened({ begin: Effect.fail(failure) })
+      const { authorization, origin } = yield* opened({ begin: Effect.fail(failure) })
       for (const path of LOOKS.filter((look) => look !== "about" && !look.startsWith("server?"))) {
-        const { json, status, text } = yield* ask(origin, `/api/${path}`, { headers: { cookie } })
+        const { json, status, text } = yield* ask(origin, `/api/${path}`, { headers: { authorization } })
         assert.strictEqual(status, 503, path)
         assert.include(json.message, "Corrupt")
         assert.notInclude(text, "hunter2")
@@ -295,9 +337,9 @@ describe("the gate of a dashboard", () => {
   it.effect("says that a store does not answer, before a browser gives up", () =>
     Effect.gen(function*() {
       const away = new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "it is away" }) })
-      const { cookie, origin } = yield* opened({ begin: Effect.fail(away) })
+      const { authorization, origin } = yield* opened({ begin: Effect.fail(away) })
       for (const path of LOOKS.filter((look) => look !== "about")) {
-        const answer = yield* Effect.forkChild(ask(origin, `/api/${path}`, { headers: { cookie } }))
+        const answer = yield* Effect.forkChild(ask(origin, `/api/${path}`, { headers: { authorization } }))
         yield* Effect.repeat(Effect.andThen(TestClock.adjust("1 second"), Effect.promise(() => setImmediate())), {
           until: () => answer.pollUnsafe() !== undefined
         })
@@ -322,28 +364,6 @@ describe("the gate of a dashboard", () => {
 })
 
 describe("Dashboard.layer", () => {
-  const mounted = <E, R>(options: Dashboard.Options<E, R>) =>
-    Effect.gen(function*() {
-      const app = yield* Effect.withSpan(HttpRouter.toHttpEffect(Dashboard.layer(options)), "building")
-      const context = yield* Effect.context<Scope.Scope>()
-      const handle = HttpEffect.toWebHandlerWith<Scope.Scope, Scope.Scope | HttpServerRequest.HttpServerRequest>(
-        context
-      )(
-        app as any
-      )
-      return (path: string, { body, headers = {}, method = "GET" }: Parameters<typeof ask>[2] = {}) =>
-        Effect.promise(() =>
-          handle(
-            new Request(`http://shop.example${path}`, {
-              method,
-              redirect: "manual",
-              headers: { host: "shop.example", ...headers },
-              ...(body === undefined ? {} : { body: JSON.stringify(body) })
-            })
-          )
-        )
-    })
-
   test(
     "asks authorize about each request, with tenant, server, jobs and operation",
     Effect.gen(function*() {

@@ -4,7 +4,8 @@
  */
 import { it } from "@effect/vitest"
 import { DateTime, Effect, Layer, Logger, Redacted, Schedule, Schema, type Scope } from "effect"
-import { type Backend, type BackendError, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { type Backend, type BackendError, Dashboard, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { HttpEffect, HttpRouter, type HttpServerRequest } from "effect/http"
 import * as http from "node:http"
 import { serve as serveSource } from "../../src/internal/dashboard/serving.ts"
 import * as Source from "../../src/internal/dashboard/source.ts"
@@ -136,9 +137,14 @@ export const ask = (origin: string, path: string, { body, headers, method = "GET
     })
   )
 
-/** Opens a dashboard with its token. Succeeds with the cookie. */
-export const enter = (url: string) =>
-  Effect.map(ask(url, `/${new URL(url).search}`), ({ headers }) => headers["set-cookie"]?.[0]?.split(";")[0] ?? "")
+/** Offers a token to a dashboard, as its page does. */
+export const exchange = (origin: string, token: string) =>
+  ask(origin, "/api/session", { method: "POST", headers: { ...WRITE, authorization: `Bearer ${token}` } })
+
+export const tokenOf = (url: string) => new URL(url).hash.replace("#token=", "")
+
+/** Signs in to a dashboard with its token. Succeeds with the `Authorization` header of the session. */
+export const enter = (url: string) => Effect.map(exchange(url, tokenOf(url)), ({ json }) => `Bearer ${json.session}`)
 
 export const WRITE = { "content-type": "application/json", "x-effect-dgen": "dashboard" }
 
@@ -146,16 +152,38 @@ export const WRITE = { "content-type": "application/json", "x-effect-dgen": "das
 export const opened = (options: ServeOptions = {}) =>
   Effect.gen(function*() {
     const { origin, url } = yield* serve(options)
-    const cookie = yield* enter(url)
+    const authorization = yield* enter(url)
     return {
       origin,
       url,
-      cookie,
+      authorization,
       look: (path: string, headers: Readonly<Record<string, string>> = {}) =>
-        ask(origin, `/api/${path}`, { headers: { cookie, ...headers } }),
+        ask(origin, `/api/${path}`, { headers: { authorization, ...headers } }),
       mend: (body: unknown, headers: Readonly<Record<string, string>> = {}) =>
-        ask(origin, "/api/mend", { method: "POST", body, headers: { cookie, ...WRITE, ...headers } })
+        ask(origin, "/api/mend", { method: "POST", body, headers: { authorization, ...WRITE, ...headers } })
     }
+  })
+
+/** Mounts `Dashboard.layer` in a router. Succeeds with a function that sends it a request. */
+export const mounted = <E, R>(options: Dashboard.Options<E, R>) =>
+  Effect.gen(function*() {
+    const app = yield* Effect.withSpan(HttpRouter.toHttpEffect(Dashboard.layer(options)), "building")
+    const context = yield* Effect.context<Scope.Scope>()
+    const handle = HttpEffect.toWebHandlerWith<Scope.Scope, Scope.Scope | HttpServerRequest.HttpServerRequest>(context)(
+      app as any
+    )
+    return (path: string, { body, headers = {}, method = "GET" }: Asking = {}) =>
+      Effect.promise(() =>
+        handle(
+          new Request(`http://shop.example${path}`, {
+            method,
+            redirect: "manual",
+            headers: { host: "shop.example", ...headers },
+            body: typeof body === "string" || body instanceof ReadableStream ? body : JSON.stringify(body),
+            duplex: "half"
+          } as RequestInit)
+        )
+      )
   })
 
 /** A tuid as the page names it. */

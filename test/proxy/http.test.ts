@@ -75,6 +75,22 @@ layer(served(store), { excludeTestServices: true })("servers behind HTTP", (it) 
         assert.strictEqual((yield* post("/desks/draw/alien", { user: "", json: { amount: "much" } })).status, 401)
         assert.strictEqual((yield* post("/desks/notes/alien", { headers: { authorization: "Bearer x" } })).status, 401)
       }))
+    it.effect("a requester without credentials gets 401 or 404 for a malformed address, query or body", () =>
+      Effect.gen(function*() {
+        for (const address of ["%", "%zz", "%00", "%ed%a0%80", "a?tuid=b", "x".repeat(99)]) {
+          for (
+            const [type, body] of [["application/json", "{"], ["text/plain", "x".repeat(70_000)], [";", ""]] as const
+          ) {
+            const { status, text } = yield* post(`/desks/draw/${address}`, {
+              user: "",
+              headers: { "content-type": type },
+              body
+            })
+            assert.oneOf(status, [401, 404], address)
+            assert.strictEqual(text, "")
+          }
+        }
+      }))
     it.effect("what is not shown is not there", () =>
       Effect.gen(function*() {
         for (

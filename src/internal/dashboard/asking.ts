@@ -1,16 +1,17 @@
 /**
- * What a request asks for: its parameters and its body, checked before anything is read. Tuids, types and ids are texts.
+ * Parses a request, once, into the query or the change that it asks for. `subjectOf` derives what `authorize` sees from that
+ * same value, and the operation gets nothing else of the request, so the two cannot differ.
  */
 import * as Effect from "effect/Effect"
 import type { HttpServerRequest } from "effect/http/HttpServerRequest"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
-import type * as Tuple from "../../Tuple.ts"
+import * as Tuple from "../../Tuple.ts"
 import { parseElement } from "../inspect/texts.ts"
 import { STATES } from "../jobs/definition/layout.ts"
 import { problemOfTuid } from "../server/kept/layout.ts"
-import { type Access, Refused } from "./gate.ts"
-import type { Look } from "./wire.ts"
+import { Refused, type Subject } from "./gate.ts"
+import type { Look, ServerList } from "./wire.ts"
 
 /** What is written of a server: of one dead letter, or of all. */
 const OfServer = Schema.Union([
@@ -32,7 +33,7 @@ const OfServer = Schema.Union([
     definition: Schema.String,
     tuid: Schema.String,
     tag: Schema.String,
-    payload: Schema.optionalKey(Schema.Json)
+    payload: Schema.optionalKey(Schema.Unknown)
   })
 ])
 
@@ -67,77 +68,118 @@ const tuidOf = (text: string): Effect.Effect<Tuple.Tuple, Refused> =>
     return problem === undefined ? Effect.succeed(tuid as Tuple.Tuple) : Effect.fail(bad(`"tuid" is none: ${problem}`))
   })
 
+/** The round trip gives all spellings of one stored element, such as `0.5` and `double(0.5)`, the same value. */
 const elementOf = (name: string, text: string): Effect.Effect<Tuple.Element, Refused> =>
-  Effect.fromResult(Result.mapError(parseElement(text), (problem) => bad(`"${name}" is none: ${problem}`)))
+  parseElement(text).pipe(
+    Result.flatMap((element) => Result.mapError(Tuple.packResult([element]), ({ message }) => message)),
+    Result.mapBoth({
+      onSuccess: (packed) => Tuple.unpack(packed)[0] as Tuple.Element,
+      onFailure: (problem) => bad(`"${name}" is none: ${problem}`)
+    }),
+    Effect.fromResult
+  )
 
-/** The parameters of a request. */
-export interface Asked {
-  readonly text: (name: string) => string | undefined
+/** A list of servers: those of one definition, or all. */
+export interface ServersQuery {
+  readonly operation: "servers"
   readonly definition: string | undefined
-  readonly tuid: Tuple.Tuple | undefined
-  readonly type: Tuple.Element | undefined
+  readonly prefix: string | undefined
+  readonly stuck: boolean
+  readonly after: string | undefined
 }
 
-/** The parameters of a look, with what they name. */
-export const askedOf = Effect.fnUntraced(function*(request: HttpServerRequest): Effect.fn.Return<Asked, Refused> {
-  const at = request.url.indexOf("?")
-  const params = new URLSearchParams(at < 0 ? "" : request.url.slice(at))
+export interface ServerQuery {
+  readonly operation: "server"
+  readonly definition: string
+  readonly at: Tuple.Tuple
+  readonly cursors: Readonly<Record<ServerList, string | undefined>>
+}
+
+/** The jobs of the type `of`, or the list of all types. */
+export interface JobsQuery {
+  readonly operation: "jobs"
+  readonly of: Tuple.Element | undefined
+  readonly state: string | undefined
+  readonly after: string | undefined
+}
+
+export type Query = { readonly operation: "overview" | "schedules" } | ServersQuery | ServerQuery | JobsQuery
+
+/** The query of a route. Parameters that the route does not use are ignored, and so are repetitions. */
+export const queryOf = Effect.fnUntraced(function*(
+  operation: Exclude<Look, "page">,
+  { url }: HttpServerRequest
+): Effect.fn.Return<Query, Refused> {
+  const params = new URLSearchParams(url.includes("?") ? url.slice(url.indexOf("?")) : "")
   const text = (name: string) => params.get(name) || undefined
-  const tuid = text("tuid")
-  const type = text("type")
-  return {
-    text,
-    definition: text("definition"),
-    tuid: tuid === undefined ? undefined : yield* tuidOf(tuid),
-    type: type === undefined ? undefined : yield* elementOf("type", type)
+  const [definition, tuid, type, after] = ["definition", "tuid", "type", "after"].map(text)
+  switch (operation) {
+    case "servers":
+      return { operation, definition, prefix: text("prefix"), stuck: text("stuck") === "1", after }
+    case "server": {
+      if (definition === undefined || tuid === undefined) {
+        return yield* bad("Which server? Give its \"definition\" and \"tuid\".")
+      }
+      const cursors = { queue: text("queue"), dead: text("dead"), timers: text("timers") }
+      return { operation, definition, at: yield* tuidOf(tuid), cursors }
+    }
+    case "jobs":
+      return { operation, of: type && (yield* elementOf("type", type)), state: text("state"), after }
+    default:
+      return { operation }
   }
 })
-
-type About = Omit<Access, "tenant" | "request">
-
-/** What a look is to whoever admits. */
-export const aboutLook = (operation: Look, { definition, tuid, type }: Asked): About => ({
-  operation,
-  isWrite: false,
-  definition,
-  tuid,
-  job: type === undefined ? undefined : { type, id: undefined }
-})
-
-/** What a request wants to be changed, and what that is to whoever admits. */
-export interface Wanted {
-  readonly about: About
-  readonly mend: MendServer | MendJobs
-}
 
 /** The change that a body asks for. */
-export const wantedOf = Effect.fnUntraced(function*(body: unknown): Effect.fn.Return<Wanted, Refused> {
+export const changeOf = Effect.fnUntraced(function*(body: unknown): Effect.fn.Return<MendServer | MendJobs, Refused> {
   const ofServer = Result.getOrUndefined(decodeOfServer(body))
-  if (ofServer !== undefined) {
-    const at = yield* tuidOf(ofServer.tuid)
-    return {
-      about: {
-        operation: ofServer.operation,
-        isWrite: true,
-        definition: ofServer.definition,
-        tuid: at,
-        job: undefined
-      },
-      mend: { ...ofServer, at }
-    }
-  }
+  if (ofServer !== undefined) return { ...ofServer, at: yield* tuidOf(ofServer.tuid) }
   const ofJobs = Result.getOrUndefined(decodeOfJobs(body))
   if (ofJobs === undefined) return yield* bad("The body asks for nothing that there is.")
-  const of = yield* elementOf("type", ofJobs.type)
-  const one = "id" in ofJobs ? yield* elementOf("id", ofJobs.id) : undefined
-  return {
-    about: {
-      operation: ofJobs.operation,
-      isWrite: true,
-      definition: undefined,
-      tuid: undefined,
-      job: { type: of, id: one }
-    },
-    mend: { ...ofJobs, of, one }
-  }
+  const one = "id" in ofJobs && ofJobs.id !== undefined ? yield* elementOf("id", ofJobs.id) : undefined
+  return { ...ofJobs, of: yield* elementOf("type", ofJobs.type), one }
 })
+
+/** The subject of the page itself, and the base of all others. */
+export const PAGE: Subject = {
+  operation: "page",
+  isWrite: false,
+  definition: undefined,
+  tuid: undefined,
+  tag: undefined,
+  deadLetter: undefined,
+  job: undefined,
+  schedule: undefined
+}
+
+/** What `authorize` sees of a query or a change. */
+export const subjectOf = (asked: Query | MendServer | MendJobs): Subject => {
+  const read = { ...PAGE, operation: asked.operation }
+  const write = { ...read, isWrite: true }
+  switch (asked.operation) {
+    case "overview":
+    case "schedules":
+      return read
+    case "servers":
+      return { ...read, definition: asked.definition }
+    case "server":
+      return { ...read, definition: asked.definition, tuid: asked.at }
+    case "jobs":
+      return asked.of === undefined ? read : { ...read, job: { type: asked.of, id: undefined } }
+    case "requeue":
+    case "discard":
+      return {
+        ...write,
+        definition: asked.definition,
+        tuid: asked.at,
+        deadLetter: "id" in asked ? asked.id : undefined
+      }
+    case "unlock":
+    case "kill":
+      return { ...write, definition: asked.definition, tuid: asked.at }
+    case "cast":
+      return { ...write, definition: asked.definition, tuid: asked.at, tag: asked.tag }
+    default:
+      return { ...write, job: { type: asked.of, id: asked.one }, schedule: "name" in asked ? asked.name : undefined }
+  }
+}

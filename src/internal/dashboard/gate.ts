@@ -1,8 +1,8 @@
 /**
  * Who may do what: the checks that every request of the dashboard passes, before anything is read for it.
  *
- * 1. Nothing is answered, reads and the page itself included, but to whom `admit` says yes: it sees the tenant, the server
- *    and the operation.
+ * 1. A request gets no data and no validation error unless `admit` accepts it. With a `Session` the page's files are public,
+ *    because it is the page that signs in.
  * 2. A request that a page of another origin made is refused, whatever it carries. Where the names of the server are known,
  *    `Host` must be one of them: a name that somebody else points at this machine is none.
  * 3. A write carries a header that no form can send, and which a script of another origin may not send either.
@@ -16,10 +16,8 @@ import { logError } from "../observing/logging.ts"
 import { apart } from "../observing/unforeseen.ts"
 import type { Operation } from "./wire.ts"
 
-/** What somebody asks for. */
-export interface Access {
-  /** The path of the tenant. */
-  readonly tenant: ReadonlyArray<string>
+/** An operation, and what it reads or changes. A field that is `undefined` does not narrow the operation. */
+export interface Subject {
   readonly operation: Operation
   /** Whether it changes anything. */
   readonly isWrite: boolean
@@ -27,8 +25,20 @@ export interface Access {
   readonly definition: string | undefined
   /** The server that is meant, where one is. */
   readonly tuid: Tuple.Tuple | undefined
+  /** The message that `cast` sends. */
+  readonly tag: string | undefined
+  /** The id of the dead letter that `requeue` or `discard` changes. */
+  readonly deadLetter: string | undefined
   /** The jobs that are meant: of a type, or one of them. */
   readonly job: { readonly type: Tuple.Element; readonly id: Tuple.Element | undefined } | undefined
+  /** The name of the schedule that is changed, of the type in `job`. */
+  readonly schedule: string | undefined
+}
+
+/** A request with its subject. */
+export interface Access extends Subject {
+  /** The path of the tenant. */
+  readonly tenant: ReadonlyArray<string>
   readonly request: HttpServerRequest
 }
 
@@ -50,6 +60,8 @@ export class Refused extends Schema.TaggedError<Refused>("effect-dgen/Dashboard/
     names: Schema.Array(Schema.String)
   }))
 }) {}
+
+export const DENIED = new Refused({ status: 401, message: "You may not do this, or are not signed in any more." })
 
 const refuse = (status: number, message: string) => Effect.fail(new Refused({ status, message }))
 
@@ -99,6 +111,6 @@ export const answered = <E, R>(effect: Effect.Effect<boolean, E, R>): Effect.Eff
 /** Passes an access on that (1) and (4) allow. */
 export const checkAccess = ({ admit, readOnly }: Gate, access: Access): Effect.Effect<void, Refused> =>
   Effect.flatMap(admit(access), (isAdmitted) => {
-    if (isAdmitted !== true) return refuse(401, "You may not do this, or are not signed in any more.")
+    if (isAdmitted !== true) return Effect.fail(DENIED)
     return access.isWrite && readOnly ? refuse(403, "This dashboard is read-only.") : Effect.void
   })

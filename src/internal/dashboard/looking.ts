@@ -4,12 +4,13 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Inspect from "../../Inspect.ts"
 import { Tenant, transact } from "../../Tenant.ts"
+import { Transaction } from "../../Transaction.ts"
 import type * as Tuple from "../../Tuple.ts"
+import { typeRow } from "../inspect/jobs.ts"
 import { walked } from "../inspect/servers.ts"
 import { type Bounds, gathered, Pace, type Page } from "../inspect/walking.ts"
-import type { Asked } from "./asking.ts"
+import type { JobsQuery, ServerQuery, ServersQuery } from "./asking.ts"
 import type { Failure } from "./failing.ts"
-import { Refused } from "./gate.ts"
 import type {
   DeadLetter,
   JobRow,
@@ -116,16 +117,11 @@ export const TOGETHER = 50
 
 /** A page of servers. */
 export const servers = (
-  { text }: Asked,
+  { after, definition, prefix, stuck }: ServersQuery,
   definitions: ReadonlyArray<string>
 ): Effect.Effect<ServersPage, Failure, Tenant> =>
   Effect.gen(function*() {
-    const page = yield* serversIn({
-      server: text("definition"),
-      prefix: prefixOf(text("prefix")),
-      stuck: text("stuck") === "1",
-      after: text("after")
-    }, PAGE)
+    const page = yield* serversIn({ server: definition, prefix: prefixOf(prefix), stuck, after }, PAGE)
     return {
       now: yield* Clock.currentTimeMillis,
       rows: page.rows.map(rowOf),
@@ -141,14 +137,11 @@ const NO_RECORD =
 
 /** A server's page. */
 export const server = (
-  { definition: name, text, tuid }: Asked,
+  { at: tuid, cursors, definition: name }: ServerQuery,
   showing: Showing
-): Effect.Effect<ServerPage, Failure | Refused, Tenant> =>
+): Effect.Effect<ServerPage, Failure, Tenant> =>
   Effect.gen(function*() {
-    if (name === undefined || tuid === undefined) {
-      return yield* new Refused({ status: 400, message: "Which server? Give its \"definition\" and \"tuid\"." })
-    }
-    const page = (list: ServerList, limit: number) => ({ ...showing, limit, after: text(list) })
+    const page = (list: ServerList, limit: number) => ({ ...showing, limit, after: cursors[list] })
     const [one, queue, letters, timers] = yield* transact(Effect.all([
       Inspect.server(name, tuid, showing),
       Inspect.queue(name, tuid, page("queue", MESSAGES_LIMIT)),
@@ -197,22 +190,21 @@ const jobOf = (row: Inspect.JobRow): JobRow => ({
   waitsFor: row.waitsFor
 })
 
-/** The types of jobs, and a page of those of one type. */
-export const jobs = ({ text, type }: Asked, { values }: Showing): Effect.Effect<JobsPage, Failure, Tenant> =>
+/** All job types, or one type with a page of its jobs. A requester may be authorized for that type only. */
+export const jobs = (
+  { after, of: type, state }: JobsQuery,
+  { values }: Showing
+): Effect.Effect<JobsPage, Failure, Tenant> =>
   Effect.gen(function*() {
-    const types = yield* transact(Inspect.jobTypes({ limit: TYPES_LIMIT }))
-    const page = type === undefined ? undefined : yield* transact(Inspect.jobs(type, {
-      values,
-      state: text("state") as Inspect.JobOptions["state"],
-      limit: JOBS_LIMIT,
-      after: text("after")
-    }))
-    return {
-      now: yield* Clock.currentTimeMillis,
-      types: types.types.map(typeOf),
-      jobs: page?.jobs.map(jobOf) ?? [],
-      next: page?.next
+    const now = yield* Clock.currentTimeMillis
+    if (type === undefined) {
+      const { types } = yield* transact(Inspect.jobTypes({ limit: TYPES_LIMIT }))
+      return { now, types: types.map(typeOf), jobs: [], next: undefined }
     }
+    const options = { values, state: state as Inspect.JobOptions["state"], limit: JOBS_LIMIT, after }
+    const page = yield* transact(Inspect.jobs(type, options))
+    const row = yield* transact(Effect.flatMap(Transaction, (transaction) => typeRow(transaction, type)))
+    return { now, types: [typeOf(row)], jobs: page.jobs.map(jobOf), next: page.next }
   })
 
 /** The schedules of all types. */

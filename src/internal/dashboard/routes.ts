@@ -2,21 +2,19 @@
  * The routes of a dashboard: its page, looks, and changes, each behind the gate. Nothing of the store is read before the
  * gate let a request pass.
  */
-import * as ByteSize from "effect/ByteSize"
 import * as Effect from "effect/Effect"
 import type { HttpRouter } from "effect/http/HttpRouter"
-import { type HttpServerRequest, MaxBodySize } from "effect/http/HttpServerRequest"
+import type { HttpServerRequest } from "effect/http/HttpServerRequest"
 import * as HttpServerResponse from "effect/http/HttpServerResponse"
 import { logError } from "../observing/logging.ts"
 import * as Answers from "./answers.ts"
-import { aboutLook, type Asked, askedOf, type MendJobs, type MendServer, wantedOf } from "./asking.ts"
+import { changeOf, type MendJobs, type MendServer, PAGE, type Query, queryOf, subjectOf } from "./asking.ts"
 import * as Assets from "./assets.ts"
-import { type Access, checkAccess, checkOrigin, type Gate, Refused } from "./gate.ts"
+import { readBody } from "./body.ts"
+import { checkAccess, checkOrigin, DENIED, type Gate, Refused } from "./gate.ts"
+import type { Session } from "./session.ts"
 import { withSuggestion } from "./suggestions.ts"
-import type { About, Look } from "./wire.ts"
-
-/** The longest body: a message that is cast, as JSON. */
-const BODY_LIMIT = ByteSize.mebibytes(8)
+import type { About } from "./wire.ts"
 
 /** A store that is away is asked again and again: whoever looks is told before. */
 const LOOK_MILLIS = 10_000
@@ -25,15 +23,15 @@ const LOOK_MILLIS = 10_000
 export interface Source {
   readonly tenant: ReadonlyArray<string>
   readonly store: string
-  readonly look: (look: Exclude<Look, "page">, asked: Asked) => Effect.Effect<object, Refused>
+  readonly look: (query: Query) => Effect.Effect<object, Refused>
   readonly mend: (mend: MendServer | MendJobs) => Effect.Effect<string, Refused>
 }
 
 /** Where the page and all else lies, without a slash at the end; empty for the root. */
 export interface Place {
   readonly base: string
-  /** The answer to who opens the page with something else than what `admit` wants: a token. */
-  readonly enter: (request: HttpServerRequest) => HttpServerResponse.HttpServerResponse | undefined
+  /** How a browser signs in; `undefined` if the application identifies requesters. */
+  readonly session: Session | undefined
 }
 
 const LOOKS = ["overview", "servers", "server", "jobs", "schedules"] as const
@@ -59,49 +57,52 @@ const settle = (
 
 /** Adds all routes to a router. */
 export const add = Effect.fnUntraced(function*(router: HttpRouter, gate: Gate, source: Source, place: Place) {
-  const { base, enter } = place
-  const accessOf = (about: Omit<Access, "tenant" | "request">, request: HttpServerRequest): Access => ({
-    ...about,
-    tenant: source.tenant,
-    request
-  })
-  const authorized = <A>(
-    about: Omit<Access, "tenant" | "request">,
-    request: HttpServerRequest,
-    operation: Effect.Effect<A, Refused>
-  ) => {
-    const access = accessOf(about, request)
-    return Effect.andThen(checkAccess(gate, access), withSuggestion(gate, access, operation))
-  }
-  const page = (request: HttpServerRequest) =>
-    checkAccess(
-      gate,
-      accessOf({ operation: "page", isWrite: false, definition: undefined, tuid: undefined, job: undefined }, request)
-    )
+  const { base, session } = place
+  const checkPage = (request: HttpServerRequest) => checkAccess(gate, { ...PAGE, tenant: source.tenant, request })
 
-  yield* addPage(router, gate, { base, enter }, page)
+  /** Runs an operation on the value that `authorize` accepted. */
+  const authorized = Effect.fnUntraced(function*<Asked extends Query | MendServer | MendJobs, A>(
+    request: HttpServerRequest,
+    parse: Effect.Effect<Asked, Refused>,
+    run: (asked: Asked) => Effect.Effect<A, Refused>
+  ) {
+    // A malformed request has no subject. Only a requester that may open the page learns what is wrong with it.
+    const asked = yield* Effect.tapError(parse, (refused) => refused === DENIED ? Effect.void : checkPage(request))
+    const access = { ...subjectOf(asked), tenant: source.tenant, request }
+    yield* checkAccess(gate, access)
+    return yield* withSuggestion(gate, access, run(asked))
+  })
+
+  const api = (
+    kind: "read" | "write",
+    name: string,
+    answer: (request: HttpServerRequest) => Effect.Effect<object, Refused>
+  ) =>
+    router.add(kind === "read" ? "GET" : "POST", `${base}/api/${name}` as "/", (request) =>
+      settle(
+        Effect.map(Effect.flatMap(checkOrigin(gate, request, kind), () => answer(request)), Answers.json),
+        Answers.refused
+      ))
+
+  yield* addPage(router, gate, base, session === undefined ? checkPage : () => Effect.void)
 
   const about: About = { tenant: source.tenant, store: source.store, readOnly: gate.readOnly }
-  const read = (request: HttpServerRequest, answer: Effect.Effect<object, Refused>) =>
-    settle(Effect.map(Effect.andThen(checkOrigin(gate, request, "read"), answer), Answers.json), Answers.refused)
-
-  yield* router.add("GET", `${base}/api/about` as "/", (request) => read(request, Effect.as(page(request), about)))
+  yield* api("read", "about", (request) => Effect.as(checkPage(request), about))
   for (const look of LOOKS) {
-    yield* router.add("GET", `${base}/api/${look}` as "/", (request) =>
-      read(
-        request,
-        Effect.flatMap(askedOf(request), (asked) =>
-          authorized(aboutLook(look, asked), request, inTime(Effect.suspend(() => source.look(look, asked)))))
-      ))
+    yield* api(
+      "read",
+      look,
+      (request) => authorized(request, queryOf(look, request), (query) => inTime(source.look(query)))
+    )
   }
-  yield* router.add("POST", `${base}/api/mend` as "/", (request) => {
-    const mended = Effect.gen(function*() {
-      yield* checkOrigin(gate, request, "write")
-      const body = yield* bodyOf(request)
-      const { about, mend } = yield* wantedOf(body)
-      return Answers.json({ message: yield* authorized(about, request, Effect.suspend(() => source.mend(mend))) })
-    })
-    return settle(mended, Answers.refused)
+  yield* api("write", "mend", (request) => {
+    const change = Effect.flatMap(readBody(request, checkPage(request)), changeOf)
+    return Effect.map(authorized(request, change, source.mend), (message) => ({ message }))
+  })
+  if (session === undefined) return
+  yield* api("write", "session", (request) => {
+    const secret = session.exchange(request)
+    return secret === undefined ? Effect.fail(DENIED) : Effect.succeed({ session: secret })
   })
 })
 
@@ -109,7 +110,7 @@ export const add = Effect.fnUntraced(function*(router: HttpRouter, gate: Gate, s
 const addPage = Effect.fnUntraced(function*(
   router: HttpRouter,
   gate: Gate,
-  { base, enter }: Place,
+  base: string,
   check: (request: HttpServerRequest) => Effect.Effect<void, Refused>
 ) {
   const assets = yield* Assets.load
@@ -125,23 +126,9 @@ const addPage = Effect.fnUntraced(function*(
   yield* router.add("GET", `${base}/` as "/", (request) =>
     behind(
       request,
-      Effect.suspend(() => {
-        const entered = enter(request)
-        if (entered !== undefined) return Effect.succeed(Answers.safe(entered))
-        return request.url.split("?", 1)[0]!.endsWith("/")
-          ? show("index.html", request)
-          : Effect.as(check(request), away)
-      })
+      request.url.split("?", 1)[0]!.endsWith("/") ? show("index.html", request) : Effect.as(check(request), away)
     ))
   for (const name of Assets.NAMES) {
     yield* router.add("GET", `${base}/${name}` as "/", (request) => behind(request, show(name, request)))
   }
 })
-
-const bodyOf = (request: HttpServerRequest): Effect.Effect<unknown, Refused> =>
-  /^application\/json\b/i.test(request.headers["content-type"] ?? "")
-    ? request.json.pipe(
-      Effect.provideService(MaxBodySize, BODY_LIMIT),
-      Effect.mapError(() => new Refused({ status: 400, message: "The body is no JSON, or too long." }))
-    )
-    : Effect.fail(new Refused({ status: 415, message: "A change is asked for as application/json." }))

@@ -21,9 +21,6 @@ import * as Session from "./session.ts"
 
 const LOOPBACK = "127.0.0.1"
 
-/** The longest body that is read: more than routes take, so that it is they who refuse. */
-const BODY_LIMIT_BYTES = 9 * 1024 * 1024
-
 /** The server cannot listen. `message` says why. */
 export class ServeFailed extends Schema.TaggedError<ServeFailed>("effect-dgen/Dashboard/ServeFailed")("ServeFailed", {
   message: Schema.String
@@ -51,22 +48,18 @@ export const serve = Effect.fnUntraced(function*(
   const server = yield* listen(port)
   const bound = (server.address() as AddressInfo).port
   const host = `${LOOPBACK}:${bound}`
-  const session = Session.make(bound)
+  const session = Session.make()
   const gate: Gate = {
     hosts: new Set([host]),
     readOnly,
-    admit: ({ request }) => Effect.sync(() => session.isOpen(request.cookies))
+    admit: ({ request }) => Effect.sync(() => session.isSignedIn(request))
   }
-  const enter: Parameters<typeof add>[3]["enter"] = (request) => {
-    const token = new URL(request.url, `http://${host}`).searchParams.get("token")
-    return token === null ? undefined : session.enter(token)
-  }
-  const routes = HttpRouter.use((router) => add(router, gate, source, { base: "", enter }))
+  const routes = HttpRouter.use((router) => add(router, gate, source, { base: "", session }))
   const app = yield* HttpRouter.toHttpEffect(routes)
   const context = yield* Effect.context<Scope.Scope>()
   const handle = HttpEffect.toWebHandlerWith<Scope.Scope, Scope.Scope | HttpServerRequest>(context)(app)
   server.on("request", (request, response) => pass(request, response, host, handle))
-  return { url: `http://${host}/?token=${session.token}`, origin: `http://${host}` }
+  return { url: `http://${host}/#token=${session.token}`, origin: `http://${host}` }
 })
 
 const listen = (port: number): Effect.Effect<Server, ServeFailed, Scope.Scope> =>
@@ -98,25 +91,23 @@ const pass = (request: IncomingMessage, response: ServerResponse, host: string, 
   const { method = "GET", url = "" } = request
   // a proxy would be asked for a whole URL (1)
   if (!url.startsWith("/") || !URL.canParse(`http://${host}${url}`)) return refuse(response, 400)
-  const chunks: Array<Uint8Array> = []
-  let bytes = 0
-  request.on("data", (chunk: Uint8Array) => {
-    bytes += chunk.length
-    if (bytes <= BODY_LIMIT_BYTES) chunks.push(chunk)
-    else if (!response.headersSent) refuse(response, 413)
-  })
-  request.on("end", () => {
-    if (response.headersSent) return
-    const gone = new AbortController()
-    response.once("close", () => gone.abort())
-    const body = method === "GET" || method === "HEAD" ? null : Buffer.concat(chunks)
-    const asked = Result.try(() =>
-      new Request(`http://${host}${url}`, { method, headers: headersOf(request), body, signal: gone.signal })
-    )
-    // a method that requests cannot have
-    if (Result.isFailure(asked)) return refuse(response, 400)
-    handle(asked.success).then((answer) => write(answer, response)).catch(() => response.destroy())
-  })
+  const gone = new AbortController()
+  response.once("close", () => gone.abort())
+  // The routes pull only as much of the body as they accept. The rest is discarded, so that the client reads the response.
+  response.once("finish", () => request.removeAllListeners("readable").resume())
+  const body = method === "POST" ? ReadableStream.from(request.iterator({ destroyOnReturn: false })) : null
+  const asked = Result.try(() =>
+    new Request(`http://${host}${url}`, {
+      method,
+      headers: headersOf(request),
+      body,
+      duplex: "half",
+      signal: gone.signal
+    })
+  )
+  // a method that requests cannot have
+  if (Result.isFailure(asked)) return refuse(response, 400)
+  handle(asked.success).then((answer) => write(answer, response)).catch(() => response.destroy())
 }
 
 const headersOf = ({ rawHeaders }: IncomingMessage): Headers => {

@@ -1,12 +1,12 @@
 /**
- * Signing in to a dashboard that its own server serves: by a token that is printed where the server was started.
+ * Signing in to the dashboard that the command line serves.
  *
- * 1. The token is exchanged once, for a cookie of another secret: an address that is left in a history or a log opens
- *    nothing. Both are compared without telling by the time how much of them was right.
- * 2. The cookie is not seen by scripts, and not sent by other sites. Its name holds the port, since cookies are not kept
- *    apart by it.
+ * 1. The printed URL carries a token in its fragment, which browsers send to no server. The page exchanges the token, once,
+ *    for a session secret, so a URL that remains in a history or a log opens nothing.
+ * 2. The page stores the secret in `localStorage` and sends it in the `Authorization` header. It is not a cookie because
+ *    browsers send a cookie to every port of its host, whereas storage belongs to one origin.
  */
-import * as HttpServerResponse from "effect/http/HttpServerResponse"
+import type { HttpServerRequest } from "effect/http/HttpServerRequest"
 import { createHash, randomBytes, timingSafeEqual } from "node:crypto"
 
 const SECRET_BYTES = 32
@@ -15,34 +15,29 @@ const secret = () => randomBytes(SECRET_BYTES).toString("base64url")
 
 const digest = (text: string) => createHash("sha256").update(text).digest()
 
-const isSame = (a: string, b: string): boolean => timingSafeEqual(digest(a), digest(b))
+/** Compares in constant time. */
+const carries = ({ headers }: HttpServerRequest, credential: string): boolean =>
+  timingSafeEqual(digest(headers["authorization"] ?? ""), digest(`Bearer ${credential}`))
 
 export interface Session {
-  /** What opens the page, once. */
   readonly token: string
-  /** The answer to who brings a token: the page with a cookie, or `undefined` for a token that opens nothing. */
-  readonly enter: (token: string) => HttpServerResponse.HttpServerResponse | undefined
-  /** Whether these cookies are of who brought it. */
-  readonly isOpen: (cookies: Readonly<Record<string, string>>) => boolean
+  /** Returns the session secret to the first request that carries the token, and `undefined` to any other. */
+  readonly exchange: (request: HttpServerRequest) => string | undefined
+  /** Whether a request carries the session secret. */
+  readonly isSignedIn: (request: HttpServerRequest) => boolean
 }
 
-/** A session of a server at a port, which nobody has opened yet. */
-export const make = (port: number): Session => {
+export const make = (): Session => {
   const token = secret()
-  const value = secret()
-  const name = `effect-dgen-${port}`
+  const session = secret()
   let isUsed = false
   return {
     token,
-    enter: (given) => {
-      if (isUsed || !isSame(given, token)) return undefined
+    exchange: (request) => {
+      if (isUsed || !carries(request, token)) return undefined
       isUsed = true
-      return HttpServerResponse.setCookieUnsafe(HttpServerResponse.redirect("/", { status: 303 }), name, value, {
-        httpOnly: true,
-        sameSite: "strict",
-        path: "/"
-      })
+      return session
     },
-    isOpen: (cookies) => isUsed && isSame(cookies[name] ?? "", value)
+    isSignedIn: (request) => carries(request, session)
   }
 }

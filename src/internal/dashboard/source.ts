@@ -23,16 +23,19 @@ export const make = Effect.fnUntraced(function*(
   return {
     tenant: tenant.path,
     store: options.store,
-    look: (look, asked) => {
-      switch (look) {
+    look: (query) => {
+      switch (query.operation) {
         case "overview":
           return told(measuring.overview)
-        case "servers":
-          return told(Effect.flatMap(measuring.names, (names) => on(Looking.servers(asked, names))))
+        case "servers": {
+          // A requester may be authorized for one definition only.
+          const names = query.definition === undefined ? measuring.names : Effect.succeed([])
+          return told(Effect.flatMap(names, (definitions) => on(Looking.servers(query, definitions))))
+        }
         case "server":
-          return told(on(Looking.server(asked, options)))
+          return told(on(Looking.server(query, options)))
         case "jobs":
-          return told(on(Looking.jobs(asked, options)))
+          return told(on(Looking.jobs(query, options)))
         case "schedules":
           return told(on(Looking.schedules))
       }

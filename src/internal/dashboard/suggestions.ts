@@ -10,7 +10,7 @@ type Kind = NonNullable<Refused["suggestions"]>["kind"]
 
 /** The read that would show a suggested name, given the request that misspelt it. */
 const readOf = (asked: Access, kind: Kind, name: Tuple.Element): Access => {
-  const read = { ...asked, isWrite: false }
+  const read = { ...asked, isWrite: false, tag: undefined, deadLetter: undefined, schedule: undefined }
   switch (kind) {
     case "definition":
       return { ...read, operation: asked.tuid === undefined ? "servers" : "server", definition: name as string }

@@ -55,6 +55,7 @@ export interface ServersPage {
   readonly next: string | undefined
   /** How many servers were looked at for this page. */
   readonly looked: number
+  /** The names of all definitions; empty if the list is of one definition. */
   readonly definitions: ReadonlyArray<string>
 }
 
@@ -135,6 +136,7 @@ export interface JobRow {
 
 export interface JobsPage {
   readonly now: number
+  /** The type that was asked for, or all types. */
   readonly types: ReadonlyArray<JobTypeRow>
   /** The jobs of the type that was asked for. */
   readonly jobs: ReadonlyArray<JobRow>

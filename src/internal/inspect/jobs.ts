@@ -262,7 +262,8 @@ export const typesFrom = Effect.fnUntraced(function*(state: TransactionState, fr
   return { types, next: at }
 })
 
-const typeRow = Effect.fnUntraced(function*(
+/** The counts and settings of one type. */
+export const typeRow = Effect.fnUntraced(function*(
   state: TransactionState,
   type: Tuple.Element
 ): Effect.fn.Return<JobTypeRow, InvalidOption, Transaction> {

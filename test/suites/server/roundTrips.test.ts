@@ -65,9 +65,9 @@ storeSuite((name, backend) => {
   const live = testsOf(backend, "roundTrips")
 
   describe(`${name}: values that stay in the process`, () => {
-    for (const consumeK of [1, 5]) {
+    describe.each([1, 5])("consumeK %i", (consumeK) => {
       live(
-        `ordinary and durable actions both get the decoded payload (consumeK ${consumeK})`,
+        "ordinary and durable actions both get the decoded payload",
         Effect.gen(function*() {
           const { seen, server } = yield* start({ consumeK })
           for (const action of ["Ordinary", "Durable"] as const) {
@@ -79,7 +79,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        `an action payload that cannot be stored crashes its message, for either kind of action (consumeK ${consumeK})`,
+        "an action payload that cannot be stored crashes its message, for either kind of action",
         Effect.gen(function*() {
           const { server } = yield* start({ consumeK })
           for (const action of ["Ordinary", "Durable"] as const) {
@@ -90,7 +90,7 @@ storeSuite((name, backend) => {
         })
       )
       live(
-        `each handler of a batch gets the state as the store would return it (consumeK ${consumeK})`,
+        "each handler of a batch gets the state as the store would return it",
         Effect.gen(function*() {
           const { server } = yield* start({ consumeK })
           const names = ["A", "B", "C", "D", "E", "F"]
@@ -98,7 +98,7 @@ storeSuite((name, backend) => {
           assert.deepStrictEqual(before, before.map((name) => name.toLowerCase()))
         })
       )
-    }
+    })
     live(
       "the actions of a locked handler get the decoded payload and the stored state",
       Effect.gen(function*() {

@@ -1,0 +1,47 @@
+// Signing in to the dashboard of the command line; `src/internal/dashboard/session.ts` describes the protocol. A dashboard
+// that an application mounts has no token, and its requests carry whatever the browser sends.
+
+const KEY = "effect-dgen-session"
+
+const tokenInUrl = (): string | undefined => /^#token=([\w-]+)$/.exec(location.hash)?.[1]
+
+/** Holds the secret for this tab if the browser denies access to storage. */
+let unstored: string | null = null
+
+const secret = (): string | null => {
+  try {
+    return unstored ?? localStorage.getItem(KEY)
+  } catch {
+    return null
+  }
+}
+
+const store = (session: string): void => {
+  try {
+    localStorage.setItem(KEY, session)
+  } catch {
+    unstored = session
+  }
+}
+
+/** The headers that identify this browser's session, if it has one. */
+export const credentials = (): Record<string, string> => {
+  const session = secret()
+  return session === null ? {} : { authorization: `Bearer ${session}` }
+}
+
+/** Exchanges the token in the URL, if there is one, and removes it from the address bar. */
+export const signIn = async (): Promise<void> => {
+  // A URL that is pasted into an open tab changes only the fragment, which does not load the page again.
+  addEventListener("hashchange", () => tokenInUrl() !== undefined && location.reload())
+  const token = tokenInUrl()
+  if (token === undefined) return
+  history.replaceState(null, "", "#/")
+  // After a failure the page uses the session that it has, or shows the error of its first request.
+  const response = await fetch("api/session", {
+    method: "POST",
+    headers: { authorization: `Bearer ${token}`, "x-effect-dgen": "dashboard" },
+    redirect: "error"
+  }).catch(() => undefined)
+  if (response?.ok) store((await response.json() as { session: string }).session)
+}

@@ -1,0 +1,156 @@
+/** What `authorize` sees of a request, and what a requester that it denies can learn or cause. */
+import { assert, describe, it } from "@effect/vitest"
+import { Arbitrary, Effect, Layer, Logger, Schema } from "effect"
+import { type Dashboard, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { at, cast, letters, mounted, test, WRITE } from "./support.ts"
+
+const isLetters = ({ job }: Dashboard.Access) => Effect.succeed(job?.type === "letters")
+const LETTERS = "type=%22letters%22"
+const CART = `definition=Cart&tuid=${at("cart", 1)}`
+
+class Payroll extends DgenServer.Service<Payroll>()("Payroll", {
+  hosted: true,
+  state: Schema.Int,
+  messages: { Pay: DgenServer.cast() }
+}) {}
+
+const recording = (allows: (access: Dashboard.Access) => boolean) => {
+  const seen: Array<Dashboard.Access> = []
+  return { seen, authorize: (access: Dashboard.Access) => Effect.sync(() => seen.push(access) > 0 && allows(access)) }
+}
+
+describe("dashboard authorization", () => {
+  test(
+    "a parameter that an operation does not use is not shown to authorize",
+    Effect.gen(function*() {
+      yield* Effect.andThen(cast("Add", "private", ["cart", 1]), letters())
+      const byJob = yield* mounted({ authorize: isLetters })
+      for (const path of [`server?${CART}&`, "servers?", "overview?", "schedules?", "about?"]) {
+        assert.strictEqual((yield* byJob(`/dgen/api/${path}${LETTERS}`)).status, 401, path)
+      }
+      const kill = { operation: "kill", definition: "Cart", tuid: "[\"cart\",1]" }
+      for (const body of [kill, { ...kill, type: "\"letters\"" }]) {
+        const response = yield* byJob(`/dgen/api/mend?${LETTERS}`, { method: "POST", headers: WRITE, body })
+        assert.strictEqual(response.status, 401)
+      }
+      assert.strictEqual((yield* byJob(`/dgen/api/jobs?type=%22other%22&${LETTERS}`)).status, 401)
+      assert.strictEqual((yield* byJob(`/dgen/api/jobs?${LETTERS}`)).status, 200)
+
+      const byServer = yield* mounted({ authorize: ({ tuid }) => Effect.succeed(tuid?.[1] === 1) })
+      for (const path of ["servers?", "overview?", "schedules?", "jobs?", `jobs?${LETTERS}&`]) {
+        assert.strictEqual((yield* byServer(`/dgen/api/${path}${CART}`)).status, 401, path)
+      }
+      assert.strictEqual((yield* byServer(`/dgen/api/server?${CART}`)).status, 200)
+    })
+  )
+
+  test(
+    "a list of one job type or one definition names no other",
+    Effect.gen(function*() {
+      yield* Effect.andThen(cast("Add", "private", ["cart", 1]), letters())
+      yield* Tenant.transact(Payroll.castTx("Pay", undefined, { tuid: [1] }))
+      yield* Tenant.transact(Jobs.make("payroll", { data: Schema.Int }).add(1, 1))
+      const asked = yield* mounted({ authorize: () => Effect.succeed(true) })
+      const text = (path: string) =>
+        Effect.flatMap(asked(`/dgen/api/${path}`), (one) => Effect.promise(() => one.text()))
+      assert.include(yield* text("jobs"), "payroll")
+      assert.notInclude(yield* text(`jobs?${LETTERS}`), "payroll")
+      assert.include(yield* text("overview"), "Payroll")
+      assert.notInclude(yield* text("servers?definition=Cart"), "Payroll")
+    })
+  )
+
+  test(
+    "authorize sees one value for all spellings of an address, and the tag, dead letter or schedule of a change",
+    Effect.gen(function*() {
+      const { authorize, seen } = recording(() => false)
+      const asked = yield* mounted({ authorize })
+      for (const tuid of ["[0.5]", "[double(0.5)]"]) yield* asked(`/dgen/api/server?definition=Cart&tuid=${tuid}`)
+      assert.deepStrictEqual(seen.map(({ tuid }) => tuid), [[0.5], [0.5]])
+      const server = { definition: "Cart", tuid: "[1]" }
+      const changes = [
+        [{ operation: "cast", ...server, tag: "Add" }, { tag: "Add" }],
+        [{ operation: "discard", ...server, id: "00" }, { deadLetter: "00" }],
+        [{ operation: "run-schedule", type: "1", name: "daily" }, { schedule: "daily" }]
+      ] as const
+      for (const [body, subject] of changes) {
+        yield* asked("/dgen/api/mend", { method: "POST", headers: WRITE, body })
+        assert.deepInclude(seen.at(-1), subject)
+      }
+    })
+  )
+
+  test(
+    "a large body is read only for a requester that may open the page",
+    Effect.gen(function*() {
+      const asked = yield* mounted({ authorize: ({ request }) => Effect.succeed(request.headers["x-who"] === "me") })
+      const send = Effect.fnUntraced(function*(who: string) {
+        let chunks = 0
+        const body = new ReadableStream({
+          pull: (controller) => (chunks++, controller.enqueue(new Uint8Array(16_384)))
+        })
+        const { status } = yield* asked("/dgen/api/mend", { method: "POST", headers: { ...WRITE, "x-who": who }, body })
+        return { status, chunks }
+      })
+      const stranger = yield* send("stranger")
+      assert.strictEqual(stranger.status, 401)
+      assert.isBelow(stranger.chunks, 10)
+      const operator = yield* send("me")
+      assert.strictEqual(operator.status, 413)
+      assert.isBelow(operator.chunks, 520)
+    })
+  )
+
+  const texts = [
+    ...["", "%", "%zz", "%00", "%ed%a0%80", "\"\\ud800\"", "[\"\\ud800\"]", "null", "[]", "[1]", "\"letters\"", "01"],
+    ...["[".repeat(200), `[${"9".repeat(2_000)}]`, "9".repeat(2_000), "1e999", "uuid(00)", "float(1e99)", "__proto__"]
+  ]
+  const value = Arbitrary.schema(Schema.Literals(texts))
+  const names = ["definition", "tuid", "type", "id", "state", "after", "prefix", "name", "tag", "queue"]
+  const request = {
+    method: Arbitrary.schema(Schema.Literals(["GET", "GET", "POST", "POST", "HEAD", "PUT", "OPTIONS"])),
+    path: Arbitrary.schema(Schema.Literals(["about", "overview", "servers", "server", "jobs", "mend", "%zz", "../x"])),
+    operation: Arbitrary.schema(
+      Schema.Literals(["kill", "cast", "discard", "pause", "remove-job", "run-schedule", ""])
+    ),
+    fields: Arbitrary.array(Arbitrary.all([Arbitrary.schema(Schema.Literals(names)), value] as const), {
+      maxLength: 4
+    }),
+    header: Arbitrary.schema(
+      Schema.Literals(["cookie", "content-type", "content-encoding", "authorization", "accept"])
+    ),
+    text: value,
+    isJson: Arbitrary.schema(Schema.Boolean)
+  }
+  const failure = Effect.die(new Error("the store was read"))
+
+  it.live.prop(
+    "a denied requester gets 401 or 404 for any request, with no detail and no read of the store",
+    request,
+    ({ fields, header, isJson, method, operation, path, text }) =>
+      Effect.gen(function*() {
+        let reads = 0
+        const tenant = yield* Tenant.Tenant
+        const backend = { ...tenant.backend, begin: Effect.andThen(Effect.sync(() => reads++), failure) }
+        const asked = yield* mounted({ authorize: () => Effect.succeed(false) }).pipe(
+          Effect.provideService(Tenant.Tenant, { ...tenant, backend })
+        )
+        const body = isJson ? { operation, ...Object.fromEntries(fields) } : text
+        const response = yield* asked(`/dgen/api/${path}?${fields.map((field) => field.join("=")).join("&")}`, {
+          method: path === "mend" ? "POST" : method,
+          headers: { ...WRITE, [header]: text },
+          body: path === "mend" || method === "POST" ? body : undefined
+        })
+        assert.oneOf(response.status, [401, 404])
+        assert.oneOf(yield* Effect.promise(() => response.text()), [
+          "",
+          JSON.stringify({ message: "You may not do this, or are not signed in any more." })
+        ])
+        assert.strictEqual(reads, 0)
+      }).pipe(
+        Effect.scoped,
+        Effect.provide([Layer.provide(Tenant.layer(["shop"]), MemoryBackend.layer), Logger.layer([])])
+      ),
+    { arbitrary: { runs: 200 } }
+  )
+})
