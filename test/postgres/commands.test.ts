@@ -7,7 +7,7 @@ import { run } from "../../src/internal/cli/command.ts"
 import { Cart, letters, mended, test, trouble, until } from "../dashboard/support.ts"
 import { backends, layer, server } from "./support.ts"
 
-const store = ["--store", server.url, "--tenant", "shop/live"]
+const store = ["--store", server.url, "--tenant", "shop/1"]
 
 const said = (...args: ReadonlyArray<string>) => run([...args, ...store], { write: () => true })
 
@@ -74,7 +74,7 @@ describe("the program on PostgreSQL", () => {
         "pending",
         undefined
       ])
-      assert.include(yield* run(["tenants", "--store", server.url], { write: () => true }), "shop/live")
+      assert.include(yield* run(["tenants", "--store", server.url], { write: () => true }), "shop/1")
       assert.include(yield* run(["vacuum", "--store", server.url], { write: () => true }), "vacuumed")
       assert.include(yield* said("check"), "nothing is wrong")
     }),
