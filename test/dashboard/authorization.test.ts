@@ -101,10 +101,9 @@ describe("dashboard authorization", () => {
     })
   )
 
-  const texts = [
-    ...["", "%", "%zz", "%00", "%ed%a0%80", "\"\\ud800\"", "[\"\\ud800\"]", "null", "[]", "[1]", "\"letters\"", "01"],
-    ...["[".repeat(200), `[${"9".repeat(2_000)}]`, "9".repeat(2_000), "1e999", "uuid(00)", "float(1e99)", "__proto__"]
-  ]
+  const texts =
+    `|%|%zz|%00|%ed%a0%80|"\\ud800"|["\\ud800"]|null|[]|[1]|"letters"|01|1e999|uuid(00)|float(1e99)|__proto__`
+      .split("|").concat("[".repeat(200), `[${"9".repeat(2_000)}]`, "9".repeat(2_000))
   const value = Arbitrary.schema(Schema.Literals(texts))
   const names = ["definition", "tuid", "type", "id", "state", "after", "prefix", "name", "tag", "queue"]
   const request = {

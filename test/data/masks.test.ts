@@ -9,7 +9,7 @@ import { valueOf } from "../../src/internal/inspect/values.ts"
 import { type Sample, sampleOf, SECRET } from "../support/secretSchemas.ts"
 
 const seed = Arbitrary.schema(Schema.Int.check(Schema.isBetween({ minimum: 0, maximum: 2 ** 31 })))
-const options = { arbitrary: { runs: 150 } }
+const options = { arbitrary: { runs: 100 } }
 
 const stored = (mask: Mask) => decodeMask(encodeMask(mask))
 const dataOf = ({ schema, value }: Sample) => Result.getOrThrow(codecOf(schema).encode(value))

@@ -70,8 +70,14 @@ const reachesSecret = (roots: ReadonlyArray<SchemaAST.AST>): boolean => {
   return false
 }
 
+const secrecy = new WeakMap<SchemaAST.AST, boolean>()
+
 /** Whether values of a schema may contain a secret. */
-export const hasSecret = (schema: Schema.Top): boolean => reading(() => reachesSecret([schema.ast]), true)
+export const hasSecret = ({ ast }: Schema.Top): boolean => {
+  let found = secrecy.get(ast)
+  if (found === undefined) secrecy.set(ast, found = reading(() => reachesSecret([ast]), true))
+  return found
+}
 
 /** The mask of the JSON form of a schema. A message or an action without a payload has no schema. */
 export const maskOf = (schema: Schema.Top | undefined): Mask => schema === undefined ? UNKNOWN : maskOfAst(schema.ast)

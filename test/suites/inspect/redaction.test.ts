@@ -113,6 +113,29 @@ storeSuite((store, backend) => {
     )
 
     test(
+      "a field that only the sender's application version redacts is hidden",
+      Effect.gen(function*() {
+        const Plain = Schema.Struct({ name: Schema.String, password: Schema.String })
+        const value = { name: "Grace", password }
+        const sends: Record<string, (client: any) => Effect.Effect<unknown>> = {
+          Cast: (client) => client.cast("Cast", value),
+          Later: (client) => client.castLater("Later", value, { after: "1 hour" })
+        }
+        yield* version(Named, { Cast: Plain, Later: Plain }, { name: "Ada" }).start()
+        for (const [tag, send] of Object.entries(sends)) {
+          const newer = version(Named, { [tag]: WithPassword }, { name: "Ada" })
+          yield* send(yield* Effect.provideContext(newer.client, yield* elsewhere))
+        }
+        for (const view of [shown.queue, shown.timers]) assertRedacted(yield* view, "Grace")
+
+        yield* recordJobType(Plain)
+        const add = Jobs.make("signups", { data: WithPassword }).add("ada", value)
+        yield* Effect.provideContext(Tenant.transact(add), yield* elsewhere)
+        assertRedacted(yield* shown.jobs, "Grace")
+      })
+    )
+
+    test(
       "a secret stays hidden after an older application version rewrites the stored description",
       Effect.gen(function*() {
         const value = { name: "Ada", password }

@@ -9,10 +9,11 @@ import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../data/codec.ts"
 import { type Mask, SECRET, union, UNKNOWN } from "../../data/mask.ts"
-import { decodeMask, encodeMask } from "../../data/storedMask.ts"
+import { decodeMask, encodeMask, marksSecret } from "../../data/storedMask.ts"
 import { PIECE_BYTES } from "../../tenant/limits.ts"
+import { OncePerTenant } from "../../tenant/once.ts"
 import type { TransactionState } from "../../transactions/state.ts"
-import { elementText, keysOf, type Model } from "../definition/model.ts"
+import { keysOf, type Model } from "../definition/model.ts"
 
 const FORMAT = 1
 
@@ -33,20 +34,33 @@ const encode = (mask: Mask): Uint8Array => {
   return bytes.length <= PIECE_BYTES ? bytes : packValue([FORMAT, encodeMask(SECRET)])
 }
 
-/** The types whose records a tenant layer has seen to. */
-const kept = new WeakMap<object, Set<string>>()
+const recorded = new OncePerTenant()
 
 /** Keeps the record of a type. */
-export const keepRecord = (tenant: object, { mask, type }: Model): Effect.Effect<void, never, Transaction> =>
-  Effect.flatMap(Transaction, (state) => {
-    let types = kept.get(tenant)
-    if (types === undefined) kept.set(tenant, types = new Set())
-    const text = elementText(type)
-    if (types.has(text)) return Effect.void
-    const key = recordKey(state.prefix, type)
-    return Effect.map(state.get(key), (bytes) => {
-      const wanted = encode(union(decode(bytes) ?? UNKNOWN, mask()))
-      if (bytes === undefined || !Tuple.equalsBytes(bytes, wanted)) state.set(key, wanted)
-      state.onCommit.push(() => types.add(text))
-    })
+export const keepRecord = (model: Model): Effect.Effect<void, never, Transaction> =>
+  Effect.flatMap(Transaction, (state) => update(state, model, UNKNOWN))
+
+const secrecy = new WeakMap<Model["mask"], boolean>()
+
+const hasSecrets = ({ mask }: Model): boolean => {
+  let found = secrecy.get(mask)
+  if (found === undefined) secrecy.set(mask, found = marksSecret(mask()))
+  return found
+}
+
+/** Adds a producer's secrets to an existing record, since the producer may be newer than every worker. */
+export const declareSecrets = (state: TransactionState, model: Model): Effect.Effect<void> =>
+  hasSecrets(model) ? update(state, model, undefined) : Effect.void
+
+/** Merges the mask of a model into the record. A missing record counts as `missing`, and stays missing without that. */
+const update = (state: TransactionState, model: Model, missing: Mask | undefined): Effect.Effect<void> => {
+  if (recorded.isDone(state, model.mask)) return Effect.void
+  const key = recordKey(state.prefix, model.type)
+  return Effect.map(state.get(key), (bytes) => {
+    const before = decode(bytes) ?? missing
+    if (before === undefined) return
+    const wanted = encode(union(before, model.mask()))
+    if (bytes === undefined || !Tuple.equalsBytes(bytes, wanted)) state.set(key, wanted)
+    recorded.markDone(state, model.mask)
   })
+}

@@ -44,6 +44,7 @@ import * as Lifecycle from "../kept/lifecycle.ts"
 import { countOnCommit } from "../kept/metrics.ts"
 import { sameElement, sameKey } from "../kept/parents.ts"
 import * as Places from "../kept/places.ts"
+import { declareSecrets } from "../kept/record.ts"
 import * as Removal from "../kept/removal.ts"
 import { readData, type Row } from "../kept/row.ts"
 import { addChild, findParents } from "../kept/telling.ts"
@@ -165,6 +166,7 @@ export const addTo = Effect.fnUntracedEager(function*(
       ? PLAIN
       : yield* checkAll(model, id, input, now)
   const bytes = yield* encodeData(model, id, data)
+  yield* declareSecrets(place.state, model)
   const row = yield* Places.load(place, id)
   if (row === undefined) {
     const rows = parents.length === 0 ? [] : yield* findParents(place, id, parents)
@@ -250,6 +252,7 @@ const resubmitIn = Effect.fnUntraced(function*(
   const scheduledAt = yield* timeOf(model, "scheduledAt", options.scheduledAt)
   const data = options.data === undefined ? undefined : yield* encodeData(model, id, options.data)
   const row = yield* found(place, id)
+  if (data !== undefined) yield* declareSecrets(place.state, model)
   return (yield* Lifecycle.askAgain(place, id, row, { scheduledAt, data })).state
 })
 

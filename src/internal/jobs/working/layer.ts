@@ -107,7 +107,7 @@ const requireFunction = (model: Model, handler: unknown): Effect.Effect<void, In
     : Effect.fail(new InvalidOption({ type: model.type, option: "handler", problem: "must be a function" }))
 
 const keptRecord = (hub: Hub, model: Model): Effect.Effect<void> =>
-  Effect.catchCause(transact(hub.tenant, keepRecord(hub.tenant, model)), (cause) =>
+  Effect.catchCause(transact(hub.tenant, keepRecord(model)), (cause) =>
     Cause.hasInterruptsOnly(cause)
       ? Effect.void
       : logWarning(

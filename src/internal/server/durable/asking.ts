@@ -9,6 +9,7 @@ import * as Result from "effect/Result"
 import { codecOf, type Problem, roundTrip } from "../../data/codec.ts"
 import { traceOfSpan } from "../../data/trace.ts"
 import { DATA_LIMIT_BYTES } from "../../jobs/definition/model.ts"
+import { declareSecrets } from "../../jobs/kept/record.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import { InvalidPayload, PayloadTooLarge } from "../definition/errors.ts"
 import type { ActionRequest } from "../definition/model.ts"
@@ -84,5 +85,9 @@ export const keep = (
   if (prepared.length === 0) return Effect.void
   const commit = state.operationName
   const entries = prepared.map((action, index) => ({ ...action, id: `${commit}-${index}` }))
-  return append(state, server.definition.name, server.tuid, entries)
+  const models = Array.from(new Set(prepared.map(({ tag }) => tag)), (tag) => modelsOf(server.definition).get(tag)!)
+  return Effect.flatMap(
+    Effect.forEach(models, (model) => declareSecrets(state, model), { discard: true }),
+    () => append(state, server.definition.name, server.tuid, entries)
+  )
 }

@@ -8,17 +8,19 @@
  * 1. Who starts or hosts servers of a definition first in a tenant layer reads the record, and writes it where it differs.
  * 2. What one version of the application has redacted stays so for the tools, also beside one that does not: a record keeps what the
  *    one before it hid.
+ * 3. A sender may be newer than every host, so it adds the secrets of its payloads to an existing record.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../data/codec.ts"
 import { type Mask, SECRET, union, UNKNOWN } from "../../data/mask.ts"
-import { maskOf } from "../../data/redaction.ts"
+import { hasSecret, maskOf } from "../../data/redaction.ts"
 import { descriptionOf } from "../../data/schemaDescription.ts"
 import { decodeMask, encodeMask, marksSecret } from "../../data/storedMask.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import { PIECE_BYTES } from "../../tenant/limits.ts"
+import { OncePerTenant } from "../../tenant/once.ts"
 import type { TransactionState } from "../../transactions/state.ts"
 import type { Definition, Kind } from "../definition/model.ts"
 
@@ -157,23 +159,50 @@ const after = (before: DefinitionRecord | undefined, record: DefinitionRecord): 
   }
 }
 
-/** The definitions whose records a tenant layer has seen to (1). */
-const kept = new WeakMap<object, Set<string>>()
+const recorded = new OncePerTenant()
 
-/** Keeps the record of a definition, in the transaction that starts or hosts its servers. */
-export const keepRecord = (
+/** Keeps the record of a definition, in the transaction that starts or hosts its servers (1). */
+export const keepRecord = (state: TransactionState, definition: Definition): Effect.Effect<void> =>
+  update(state, definition, recorded, (before) => after(before, recordOf(definition)))
+
+const declared = new OncePerTenant()
+
+const secretPayloads = new WeakMap<Definition, boolean>()
+
+/** Whether any message of a definition may contain a secret. */
+export const sendsSecrets = (definition: Definition): boolean => {
+  let found = secretPayloads.get(definition)
+  if (found === undefined) {
+    found = [...definition.messages.values()].some(({ payload }) => payload !== undefined && hasSecret(payload))
+    secretPayloads.set(definition, found)
+  }
+  return found
+}
+
+/** Adds a sender's secrets to the record, in the transaction that stores its message (3). */
+export const declareSecrets = (state: TransactionState, definition: Definition): Effect.Effect<void> =>
+  !sendsSecrets(definition) ? Effect.void : update(state, definition, declared, (before) =>
+    before && {
+      ...before,
+      messages: before.messages.map((message) => ({
+        ...message,
+        mask: union(message.mask, maskOf(definition.messages.get(message.tag)?.payload))
+      }))
+    })
+
+const update = (
   state: TransactionState,
-  tenant: object,
-  definition: Definition
+  definition: Definition,
+  once: OncePerTenant,
+  change: (before: DefinitionRecord | undefined) => DefinitionRecord | undefined
 ): Effect.Effect<void> => {
-  const { name } = definition
-  let names = kept.get(tenant)
-  if (names === undefined) kept.set(tenant, names = new Set())
-  if (names.has(name)) return Effect.void
-  const key = recordKey(state.prefix, name)
+  if (once.isDone(state, definition)) return Effect.void
+  const key = recordKey(state.prefix, definition.name)
   return Effect.map(state.get(key), (bytes) => {
-    const wanted = encode(after(decode(bytes), recordOf(definition)))
+    const record = change(decode(bytes))
+    if (record === undefined) return
+    const wanted = encode(record)
     if (bytes === undefined || !Tuple.equalsBytes(bytes, wanted)) state.set(key, wanted)
-    state.onCommit.push(() => names.add(name))
+    once.markDone(state, definition)
   })
 }

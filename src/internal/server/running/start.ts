@@ -43,7 +43,7 @@ const initialise = Effect.fnUntraced(function*(
 ) {
   const { definition } = behaviour
   const state = yield* Transaction
-  yield* keepRecord(state, tenant, definition)
+  yield* keepRecord(state, definition)
   const runner = new PureRunner({ definition, keys: options }, state, yield* Effect.context<never>())
   const { logs } = runner
   const init = runner.run("init", Effect.suspend(() => behaviour.init({ tuid: options.tuid })))

@@ -39,7 +39,7 @@ import { markWaiting } from "./answering.ts"
 import type { Arriving } from "./arriving.ts"
 import { type Listen, unlessCut } from "./cutting.ts"
 import { awaitKey, result } from "./keyed.ts"
-import { check, type Checked, checkKey, encodeCasts, push, roomOf, sentBy, sentNow, toBytes } from "./messages.ts"
+import { beforePushOf, check, type Checked, checkKey, encodeCasts, push, sentBy, sentNow, toBytes } from "./messages.ts"
 import { deadlockIn } from "./within.ts"
 
 /** The keys of a server, or what is wrong with its tuid. */
@@ -144,7 +144,7 @@ export const queued = (located: Located, checked: Checked, call: OpenCall, attem
       markWaiting(state, keys, call.caller)
       push(state, keys, [item.success], attempts)
     }
-    const pushed = tenant.pushes.push(item.success.length, write, isTried ? undefined : roomOf(located, 1))
+    const pushed = tenant.pushes.push(item.success.length, write, isTried ? undefined : beforePushOf(located, 1))
     const answer = Effect.flatMap(
       located.arriving?.during(call.caller, pushed) ?? pushed,
       () => awaitAnswer(located, call)
@@ -202,7 +202,7 @@ export const make = (located: Located, call: Client["call"]): Client => {
           : tenant.pushes.push(
             items.success.reduce((bytes, item) => bytes + item.length, 0),
             (state) => push(state, keys, items.success),
-            roomOf(located, items.success.length)
+            beforePushOf(located, items.success.length)
           )
       })
     )

@@ -20,6 +20,7 @@ import type { TransactionState } from "../../transactions/state.ts"
 import { InvalidOption, InvalidPayload, PayloadTooLarge, QueueFull, UnknownMessage } from "../definition/errors.ts"
 import type { CastInput, Definition, Kind, Message } from "../definition/model.ts"
 import { identityOf, ServerKeys } from "../kept/layout.ts"
+import { declareSecrets, sendsSecrets } from "../kept/record.ts"
 
 /** The longest message: it leaves room in a transaction for the state it changes. */
 export const MESSAGE_LIMIT_BYTES = 50 * VALUE_LIMIT_BYTES
@@ -134,7 +135,7 @@ export const push = (
  * Refuses messages that a server has no room for. Nothing is read of a server without a limit; the look is by snapshot, so
  * pushes conflict with nobody. A handler is not refused by its own server's queue: it would wait for itself.
  */
-export const room = (
+const room = (
   state: TransactionState,
   who: Recipient,
   count: number
@@ -147,9 +148,15 @@ export const room = (
       : Effect.fail(new QueueFull({ ...identityOf(who), length, limit })))
 }
 
-/** What looks for room, of a server that has a limit. */
-export const roomOf = (who: Recipient, count: number) =>
-  who.definition.maxQueueLength === Infinity ? undefined : (state: TransactionState) => room(state, who, count)
+/** Precedes the push of `count` messages. */
+const beforePush = (state: TransactionState, who: Recipient, count: number): Effect.Effect<void, QueueFull> =>
+  Effect.flatMapEager(room(state, who, count), () => declareSecrets(state, who.definition))
+
+/** The same for the tenant's batcher; `undefined` if the push needs no read. */
+export const beforePushOf = (who: Recipient, count: number) =>
+  who.definition.maxQueueLength === Infinity && !sendsSecrets(who.definition)
+    ? undefined
+    : (state: TransactionState) => beforePush(state, who, count)
 
 /** Where and when a message is sent. */
 export type Sent = Pick<Envelopes.Envelope, "trace" | "millis">
@@ -222,7 +229,7 @@ export const castAllTx = (
       return Effect.flatMap(
         Effect.fromResult(encodeCasts(who, operation, messages, sent)),
         (items) =>
-          Effect.flatMap(room(state, who, items.length), () => {
+          Effect.flatMap(beforePush(state, who, items.length), () => {
             push(state, who.keys, items)
             return Queue.done(state)
           })

@@ -15,6 +15,7 @@ import { transact } from "../../transactions/loop.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
 import type { ServerKeys } from "../kept/layout.ts"
+import { declareSecrets } from "../kept/record.ts"
 import { check, checkKey, sentNow, toBytes } from "../sending/messages.ts"
 import { isId, timingOf } from "./options.ts"
 import type { Row } from "./rows.ts"
@@ -43,6 +44,7 @@ export const castLaterTx = (
     const timing = yield* Effect.fromResult(timingOf(definition.name, options))
     const key = yield* Effect.fromResult(checkKey(definition.name, options))
     const message = yield* Effect.fromResult(toBytes(who, { ...checked, key }, undefined, yield* sentNow))
+    yield* declareSecrets(state, definition)
     return yield* set(definition, who.keys, message, timing)
   })
 
