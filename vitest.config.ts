@@ -153,7 +153,8 @@ export default defineConfig(({ mode }) => {
       tags: [{ name: "slow", description: "Runs in the full tier, or when its file is named." }],
       ...projects === QUICK_TIER ? { tagsFilter: ["!slow"] } : {},
       fsModuleCache: true,
-      maxWorkers: 2,
+      // a third worker uses the core that another leaves idle while it waits for a disk or a child process
+      maxWorkers: fullTier ? 2 : 3,
       testTimeout: 120_000,
       hookTimeout: 120_000,
       retry: 0,
