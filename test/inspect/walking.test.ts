@@ -45,7 +45,7 @@ describe("a walk over servers", () => {
     "looks at many at a time, also when it wants few more",
     Effect.gen(function*() {
       const { store, tenant } = yield* counted
-      const stuck = walked({ server: "Nobody", stuck: true, olderThan: 0 })
+      const stuck = walked({ server: "Clerk", stuck: true, olderThan: 3_600_000 })
       const found = yield* gathered(tenant, new Pace(100), stuck, { ...all, limit: 1 })
       assert.deepStrictEqual([found.rows.length, found.looked, found.next], [0, SERVERS, undefined])
       assert.isAtMost(store.begun, SERVERS / 100 + 1)

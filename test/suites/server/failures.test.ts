@@ -1,6 +1,6 @@
 /** What becomes of messages whose handlers crash (rules R3, R12, R13). */
 import { assert, describe } from "@effect/vitest"
-import { Deferred, Effect, Fiber, Schedule, Schema } from "effect"
+import { Deferred, Effect, Fiber, Redacted, Schedule, Schema } from "effect"
 import { DurableQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
@@ -340,10 +340,11 @@ storeSuite((name, backend) => {
           assert.include(error.cause, "New")
           yield* until(logOf, (log) => log.length === 1)
           const letters = yield* deadLetters
-          assert.deepStrictEqual(letters.map(({ payload, tag }) => [tag, payload]), [
-            ["Grind", { kilos: 7 }],
-            ["New", null]
-          ])
+          assert.deepStrictEqual(letters.map(({ tag }) => tag), ["Grind", "New"])
+          // redaction fails closed for a field that the handling version does not know
+          const { kilos } = letters[0]!.payload as { readonly kilos: Redacted.Redacted<number> }
+          assert.strictEqual(Redacted.value(kilos), 7)
+          assert.isNull(letters[1]!.payload)
           assert.include(letters[0]!.cause, "item")
           // a later version can handle them
           yield* server.stop()
