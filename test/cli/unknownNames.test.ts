@@ -7,10 +7,8 @@ import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import { run } from "../../src/internal/cli/command.ts"
 import { codeOf } from "../../src/internal/cli/errors.ts"
-import { populate, rowsIn } from "../suites/inspect/populated.ts"
+import { allRows, populate } from "../suites/inspect/populated.ts"
 import { temporaryFolder } from "../support/temporary.ts"
-
-const allRows = rowsIn({ begin: new Uint8Array(), end: Uint8Array.of(0xff) })
 
 const failureOf = (args: ReadonlyArray<string>) =>
   Effect.map(Effect.flip(run(args, { write: () => {} })), (error) => ({ code: codeOf(error), message: error.message }))

@@ -2,9 +2,10 @@
 /** The command line on a store of PostgreSQL that a program uses. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
-import { Inspect, Tenant } from "effect-dgen"
+import { Inspect, PostgresBackend, Tenant } from "effect-dgen"
 import { run } from "../../src/internal/cli/command.ts"
 import { Cart, letters, mended, test, trouble, until } from "../dashboard/support.ts"
+import { allRows, populate } from "../suites/inspect/populated.ts"
 import { backends, layer, server } from "./support.ts"
 
 const store = ["--store", server.url, "--tenant", "shop/1"]
@@ -40,6 +41,17 @@ describe("the program on PostgreSQL", () => {
       }
       assert.isEmpty(yield* Effect.promise(() => server.run("SELECT 1 FROM pg_namespace WHERE nspname LIKE 'biling%'")))
     }))
+
+  it.live("a command with an unknown name leaves every row of a PostgreSQL store as it was", () =>
+    Effect.gen(function*() {
+      yield* populate(["shop"])
+      const before = yield* allRows
+      for (const command of ["pause lmm --tenant shop", "kill Cart aad --yes --tenant shop", "stats --tenant shpo"]) {
+        const args = [...command.split(" "), "--store", `${server.url}?schema=names`]
+        assert.include((yield* Effect.flip(run(args, { write: () => true }))).message, "The closest existing name is")
+      }
+      assert.deepStrictEqual(yield* allRows, before)
+    }).pipe(Effect.provide(PostgresBackend.layer({ url: server.url, schema: "names" }))))
 
   test(
     "shows what is there, and puts it in order",

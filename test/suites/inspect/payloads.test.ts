@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, identity, Layer, Schema } from "effect"
 import { DgenServer, Inspect, Tenant } from "effect-dgen"
+import { createHash } from "node:crypto"
 import { testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { tenantRows } from "./populated.ts"
@@ -124,6 +125,17 @@ storeSuite((store, backend) => {
         assert.strictEqual(waiting.deadLetters, 0)
         const importer = yield* start(newer, true)
         assert.strictEqual(yield* importer.call("Count") as Effect.Effect<number>, 1)
+      })
+    )
+
+    test(
+      "a description that is too large to store does not affect the definition's other messages",
+      Effect.gen(function*() {
+        const incompressible = createHash("shake256", { outputLength: 100_000 }).digest("base64")
+        const Huge = DgenServer.cast({ payload: Schema.String.check(Schema.isStartingWith(incompressible)) })
+        yield* Effect.scoped(start({ Huge, ...messages }, false))
+        assert.include((yield* Effect.flip(cast("Huge", incompressible))).message, "no usable description")
+        yield* cast("Import", { json: "{}" })
       })
     )
 

@@ -1,6 +1,7 @@
 /** A tenant that has one of everything that an operator can name, and in which no process runs. */
 import { Effect, Layer, Logger, Schema } from "effect"
 import { Backend, DgenServer, Inspect, Jobs, Tenant, Tuple } from "effect-dgen"
+import { processesPrefix } from "../../../src/internal/tenant/layout.ts"
 import { until } from "../server/support.ts"
 
 export class Cart extends DgenServer.Service<Cart>()("Cart", {
@@ -40,7 +41,7 @@ export const populate = (path: ReadonlyArray<string>) =>
   }).pipe(Effect.scoped, Effect.provide([Layer.fresh(Tenant.layer(path)), Logger.layer([])]))
 
 /** Every row in a range of the store, as hexadecimal text. */
-export const rowsIn = ({ begin, end }: Tuple.KeyRange) =>
+const rowsIn = ({ begin, end }: Tuple.KeyRange) =>
   Effect.flatMap(Backend.Backend, (backend) =>
     Effect.acquireUseRelease(
       backend.begin,
@@ -52,8 +53,14 @@ export const rowsIn = ({ begin, end }: Tuple.KeyRange) =>
       )
     )
 
-/** Every row of the current tenant. */
-export const tenantRows = Effect.flatMap(
-  Tenant.Tenant,
-  ({ prefix }) => rowsIn({ begin: prefix, end: Tuple.strinc(prefix) })
-)
+/** Every row of the current tenant, except the commit markers that an open tenant layer keeps until it closes. */
+export const tenantRows = Effect.flatMap(Tenant.Tenant, ({ prefix }) => {
+  const processes = Buffer.from(processesPrefix(prefix)).toString("hex")
+  return Effect.map(
+    rowsIn({ begin: prefix, end: Tuple.strinc(prefix) }),
+    (rows) => rows.filter(([key]) => !key!.startsWith(processes))
+  )
+})
+
+/** Every row of the store. */
+export const allRows = rowsIn({ begin: new Uint8Array(), end: Uint8Array.of(0xff) })

@@ -111,6 +111,8 @@ storeSuite((store, backend) => {
           }
         }
         assert.deepStrictEqual(yield* tenantRows, before)
+        // FoundationDB creates parent directories, but its fake does not
+        yield* Layer.build(Tenant.layer(["names"]))
         const below = yield* Effect.flip(Stream.runDrain(Inspect.tenants(["names", "shpo 1"])))
         assert.include(below.message, `The closest existing name is ["names","shop 1"]`)
       }))
