@@ -113,6 +113,10 @@ const configOf = (options: Options, millis: number, url: unknown): PgConfig => (
 /** The options that the driver and the server repeat in their errors, with the variables that stand in for them. */
 const REPEATED = [["host", "PGHOST"], ["database", "PGDATABASE"], ["user", "PGUSER"]] as const
 
+// `pg` reads the process's environment, whatever the `ConfigProvider` is
+const findMisplaced = (options: Options) =>
+  REPEATED.find(([option, variable]) => mayHoldCredentials(options[option] ?? process.env[variable] ?? ""))
+
 const misplaced = (option: string): string =>
   `${option} looks like a connection string: pass that as url. It is not shown, because it may hold a password`
 
@@ -130,11 +134,8 @@ const settingsOf = Effect.fnUntraced(function*(options: Options): Effect.fn.Retu
   const listen = options.listen === undefined ? url : plain(options.listen.url)
   if (url !== undefined && !isConnectionUrl(url)) return yield* invalid(`url ${URL_ADVICE}`)
   if (options.listen !== undefined && !isConnectionUrl(listen)) return yield* invalid(`listen.url ${URL_ADVICE}`)
-  for (const [option, variable] of url === undefined ? REPEATED : []) {
-    if (mayHoldCredentials(options[option] ?? process.env[variable] ?? "")) {
-      return yield* invalid(misplaced(`${option} (or ${variable})`))
-    }
-  }
+  const [option, variable] = (url === undefined ? findMisplaced(options) : undefined) ?? []
+  if (option !== undefined) return yield* invalid(misplaced(`${option} (or ${variable})`))
   const schema = options.schema ?? SCHEMA
   const problem = problemOfSchema(schema)
   if (problem !== undefined) return yield* invalid(problem)
