@@ -17,6 +17,7 @@ const readOf = (asked: Access, kind: Kind, name: Tuple.Element): Access => {
     case "server":
       return { ...read, operation: "server", tuid: name as Tuple.Tuple }
     case "dead letter":
+      return { ...read, operation: "server", deadLetter: name as string }
     case "timer":
       return { ...read, operation: "server" }
     case "job type":
@@ -24,7 +25,7 @@ const readOf = (asked: Access, kind: Kind, name: Tuple.Element): Access => {
     case "job":
       return { ...read, operation: "jobs", job: asked.job && { type: asked.job.type, id: name } }
     case "schedule":
-      return { ...read, operation: "schedules" }
+      return { ...read, operation: "schedules", schedule: name as string }
     case "tenant":
       return { ...read, operation: "page", tenant: name as ReadonlyArray<string> }
   }
