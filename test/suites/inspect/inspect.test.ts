@@ -6,9 +6,9 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Redacted, Schema, Stream } from "effect"
 import { DgenServer, Inspect, Jobs, Tenant, type Transaction, Tuple } from "effect-dgen"
 import { recordKey } from "../../../src/internal/server/kept/record.ts"
-import { processesPrefix } from "../../../src/internal/tenant/layout.ts"
 import { elsewhere, fast, inside, overwrite, rowsUnder, scan, testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
+import { tenantRows } from "./populated.ts"
 
 const payload = { text: Schema.String, pin: Schema.optionalKey(Schema.Redacted(Schema.String)) }
 const options = {
@@ -388,14 +388,9 @@ storeSuite((store, backend) => {
           [Inspect.jobs("letters", { state: "lost" as any }), "state"],
           [Inspect.jobs("x".repeat(2_000)), "type"]
         ]
+        const before = yield* tenantRows
         for (const [effect, option] of bad) assert.strictEqual(yield* refused(effect), `InvalidOption ${option}`)
-        const { prefix } = yield* Tenant.Tenant
-        const processes = Buffer.from(processesPrefix(prefix))
-        // what a process keeps for its transactions on a server is no change
-        const rows = (yield* rowsUnder(prefix)).filter(({ key }) =>
-          !processes.equals(key.subarray(0, processes.length))
-        )
-        assert.deepStrictEqual(rows, [])
+        assert.deepStrictEqual(yield* tenantRows, before)
       })
     )
     test(
