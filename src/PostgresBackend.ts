@@ -115,6 +115,7 @@ const REPEATED = [["host", "PGHOST"], ["database", "PGDATABASE"], ["user", "PGUS
 
 // `pg` reads the process's environment, whatever the `ConfigProvider` is
 const findMisplaced = (options: Options) =>
+  // @effect-diagnostics-next-line processEnv:off
   REPEATED.find(([option, variable]) => mayHoldCredentials(options[option] ?? process.env[variable] ?? ""))
 
 const misplaced = (option: string): string =>

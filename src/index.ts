@@ -36,7 +36,8 @@ export * as BackendError from "./BackendError.ts"
  * Looking conflicts with nobody, reads a bounded part, and stops when nobody looks.
  *
  * What you owe: an `authorize` that knows who asks, by a cookie that is `HttpOnly` and `SameSite`, or by a header; TLS
- * where the way from the browser is not your own; `hosts`, where `authorize` goes by where a request comes from.
+ * where the way from the browser is not your own; `hosts`, where `authorize` goes by where a request comes from. Browsers
+ * send a cookie to every port of its host, so do not use one on a host name that untrusted servers share.
  *
  * @since 0.1.0
  */
@@ -125,6 +126,8 @@ export * as FoundationDbBackend from "./FoundationDbBackend.ts"
  * is the `after` of the following one; `allServers`, `allJobs` and the like are streams over them. Times are milliseconds
  * since 1970. Texts come from the store: whoever shows them escapes them.
  *
+ * A server is addressed by the name of its definition and its tuid: `Inspect.server("Cart", ["ada"])`.
+ *
  * Programs that start or host servers, or work on jobs, keep a record of their definition in the tenant: which messages
  * there are, whether servers are hosted, what of states, payloads and data is redacted (`Schema.Redacted`). With it values
  * are shown without what is redacted, and servers can be woken. Without it values are hidden, unless `values` asks for
@@ -132,6 +135,10 @@ export * as FoundationDbBackend from "./FoundationDbBackend.ts"
  *
  * What is changed here is changed in one transaction with all that belongs to it, as the server or its host would do it. It
  * counts at once for the processes that run.
+ *
+ * A name that does not exist is an error, for reads and filters too: `NameNotFound` for a definition, a job type, a timer or a
+ * tenant, and `ServerNotFound`, `DeadLetterNotFound`, `JobNotFound` or `ScheduleNotFound` for the others. The error's
+ * `suggestions` has the closest existing names, and nothing is created or changed.
  *
  * @since 0.1.0
  */
