@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Clock, Effect, Fiber, Layer, Schedule } from "effect"
 import { Jobs, Tenant, Transaction } from "effect-dgen"
 import { idle } from "../../support/idle.ts"
+import { hasRemoteWatches } from "../time.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, elsewhere, opened, pass } from "./support.ts"
 
@@ -41,7 +42,9 @@ const untilFinished = (type: Jobs.JobType<any>, count: number) =>
     until: ({ finished }) => finished === count
   })
 
-jobsSuite("rates", ({ live, timed }) => {
+jobsSuite("rates", ({ live, timed: byClock }) => {
+  // advancing the clock while a watch is on its way would expire leases
+  const timed: typeof byClock = (...test) => hasRemoteWatches() ? undefined : byClock(...test)
   timed(
     "no more runs of a type begin in a window than its rate allows, in all processes together",
     100_000,

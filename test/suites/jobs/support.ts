@@ -6,7 +6,8 @@ import { processesPrefix } from "../../../src/internal/tenant/layout.ts"
 import * as Ranges from "../../../src/internal/tuple/ranges.ts"
 import { tracked } from "../../support/idle.ts"
 import { setClock } from "../../support/setClock.ts"
-import { withManualTime, withVirtualTime } from "../../support/virtualTime.ts"
+import { withManualTime } from "../../support/virtualTime.ts"
+import { withSuiteTime } from "../time.ts"
 
 export type BackendLayer = Layer.Layer<Backend.Backend, BackendError.BackendError>
 type Services = Tenant.Tenant | Backend.Backend | Scope.Scope
@@ -32,7 +33,7 @@ export const harness = (backend: BackendLayer) => {
     )
   const tagged =
     (tags: Array<string>) => (title: string, test: Effect.Effect<void, unknown, Services>, timeout?: number) =>
-      it.live(title, () => withVirtualTime(run(test)), timeout === undefined ? { tags } : { tags, timeout })
+      it.live(title, () => withSuiteTime(run(test)), timeout === undefined ? { tags } : { tags, timeout })
   return {
     /** `live.slow` declares a test of the full tier. */
     live: Object.assign(tagged([]), { slow: tagged(["slow"]) }),

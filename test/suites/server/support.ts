@@ -6,7 +6,7 @@ import * as Keys from "../../../src/internal/data/keys.ts"
 import { ServerKeys, serversPrefix } from "../../../src/internal/server/kept/layout.ts"
 import * as Ranges from "../../../src/internal/tuple/ranges.ts"
 import { tracked } from "../../support/idle.ts"
-import { withVirtualTime } from "../../support/virtualTime.ts"
+import { withSuiteTime } from "../time.ts"
 
 /** A store that the suites run on. */
 export type Store = Layer.Layer<Backend.Backend, BackendError.BackendError>
@@ -28,7 +28,7 @@ export interface Tests<R = Needs> extends Test<R> {
 }
 
 /** Makes tests, each in a tenant of its own under `area`, and by default in virtual time. */
-export const testsOf = (backend: Store, area: string, withClock = withVirtualTime): Tests => {
+export const testsOf = (backend: Store, area: string, withClock = withSuiteTime): Tests => {
   let paths = 0
   const tagged = (tags: Array<string>): Test<Needs> => (title, test) =>
     it.live(title, () =>
