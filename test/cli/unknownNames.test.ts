@@ -38,6 +38,7 @@ const mistakes = (letter: string): ReadonlyArray<readonly [closest: string, comm
   [`"nightly"`, scheduleCommands("llm nighty")],
   [`"Cart"`, [...serverCommands("Crat ada"), "servers --name Crat", "cast Crat ada Add"]],
   [`["ada"]`, serverCommands("Cart aad")],
+  [`["ada"]`, serverCommands(`Cart ["user:ada@example.com"]`)],
   [`["front desk"]`, ["cast Clerk front-desk Add"]],
   [`"reminder"`, ["cancel-timer Cart ada remainder", "cancel-timer Cart ada remainder --yes"]],
   [`"${letter}"`, [`requeue Cart ada ${letter.slice(1)}`, `discard Cart ada ${letter.slice(1)}`]]

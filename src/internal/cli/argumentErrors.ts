@@ -37,10 +37,10 @@ export const parserError = (error: CliError.CliError): UsageError => new UsageEr
 
 const STORE_FLAG = /^--(?:store|from|to)$/
 
-/** The arguments that other errors may repeat: all but store strings and JSON payloads. */
+/** The arguments that may be a misplaced store string: all but the values of store flags, JSON payloads and tuples. */
 const repeatable = (args: ReadonlyArray<string>): ReadonlyArray<string> =>
   args.filter((arg, at) =>
-    !STORE_FLAG.test(args[at - 1] ?? "") && !STORE_FLAG.test(arg.split("=")[0]!) && !arg.startsWith("{")
+    !STORE_FLAG.test(args[at - 1] ?? "") && !STORE_FLAG.test(arg.split("=")[0]!) && !/^[{[]/.test(arg)
   )
 
 /**
