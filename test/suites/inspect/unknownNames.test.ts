@@ -54,6 +54,7 @@ const mistakes = (letter: string): ReadonlyArray<readonly [string, string, Reado
   ]],
   ["JobNotFound", `"prompt-1"`, jobOperations("llm", "promt-1")],
   ["ScheduleNotFound", `"nightly"`, scheduleOperations("llm", "nighty")],
+  ["ScheduleNotFound", `"nightly"`, scheduleOperations("llm", "longer than any key".repeat(1_000))],
   ["NameNotFound", `"Cart"`, [
     ...serverOperations("Crat", ["ada"]),
     transact(Inspect.cast("Crat", ["ada"], "Add")),

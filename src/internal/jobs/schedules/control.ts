@@ -6,7 +6,7 @@ import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { InvalidOption, ScheduleNotFound } from "../definition/errors.ts"
-import { type Model, type Place, within } from "../definition/model.ts"
+import { elementProblem, type Model, type Place, within } from "../definition/model.ts"
 import { touchedOf } from "../kept/lateWrites.ts"
 import { tryLoad } from "../kept/places.ts"
 import * as Row from "./row.ts"
@@ -68,7 +68,7 @@ const change = <A>(
 ): Effect.Effect<A, Refused, Transaction> =>
   within(model, (place): Effect.Effect<A, Refused> => {
     const notFound = Effect.suspend(() => Effect.fail(new ScheduleNotFound({ type: model.type, name: String(name) })))
-    if (typeof name !== "string" || !name.isWellFormed()) return notFound
+    if (typeof name !== "string" || elementProblem(name) !== undefined) return notFound
     return Effect.flatMap(Row.read(place, name), (row): Effect.Effect<A, Refused> => {
       if (typeof row !== "object") return notFound
       return Effect.tap(use(place, row), () => Effect.sync(() => touchedOf(place.state).ring(place.keys.schedulesBell)))
