@@ -25,6 +25,14 @@ const secret = Redacted.make(SECRET)
 const schemas: Readonly<Record<string, readonly [Schema.Codec<any, any>, unknown, string]>> = {
   "the whole": [Schema.Redacted(Schema.String), secret, "redacted"],
   "from a value": [Schema.RedactedFromValue(Schema.String), secret, "redacted"],
+  "a type that the application declares": [
+    Schema.String.pipe(Schema.decodeTo(Schema.declare(Redacted.isRedacted), {
+      decode: SchemaGetter.transform((text: string) => Redacted.make(text)),
+      encode: SchemaGetter.transform((wrapped) => String(Redacted.value(wrapped)))
+    })),
+    secret,
+    "redacted"
+  ],
   "a field": [Schema.Struct({ card: Schema.Redacted(Schema.String), name: Schema.String }), {
     card: secret,
     name: "Ada"

@@ -7,6 +7,7 @@
  */
 import * as Option from "effect/Option"
 import * as Predicate from "effect/Predicate"
+import * as Redacted from "effect/Redacted"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import { ANY, type Container, isContainer, literal, type Mask, SECRET, union, UNKNOWN } from "./mask.ts"
@@ -23,7 +24,17 @@ const representationOf = (ast: SchemaAST.AST): unknown =>
     ? (ast.annotations?.["representation"] as { readonly id?: unknown } | undefined)?.id
     : undefined
 
-const isRedacted = (ast: SchemaAST.AST): boolean => representationOf(ast) === "effect/schema/Redacted"
+const isRedacted = (ast: SchemaAST.AST): boolean =>
+  representationOf(ast) === "effect/schema/Redacted" || declaresRedacted(ast)
+
+/** Whether the application declared `Redacted` as a type of its own, as in `Schema.declare(Redacted.isRedacted)`. */
+const declaresRedacted = (ast: SchemaAST.AST): boolean => {
+  if (!SchemaAST.isDeclaration(ast) || ast.typeParameters.length > 0 || representationOf(ast) !== undefined) {
+    return false
+  }
+  const accepts = Schema.is(Schema.make(new SchemaAST.Declaration([], ast.run)))
+  return reading(() => accepts(Redacted.make("")) && !accepts({}), false)
+}
 
 /**
  * The link from a declaration to its JSON form. `Schema.toCodecJson` passes the encoded type parameters, in which
