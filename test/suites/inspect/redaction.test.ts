@@ -135,6 +135,23 @@ storeSuite((store, backend) => {
       })
     )
 
+    describe.each(["update", "finish"] as const)("%s", (operation) => {
+      test(
+        "a field that only a lease owner's application version redacts is hidden",
+        Effect.gen(function*() {
+          const Plain = Schema.Struct({ name: Schema.String, password: Schema.optionalKey(Schema.String) })
+          yield* recordJobType(Plain)
+          yield* Tenant.transact(Jobs.make("signups", { data: Plain }).add("ada", { name: "Ada" }))
+          const Newer = Jobs.make("signups", {
+            data: Schema.Struct({ name: Schema.String, password: Schema.optionalKey(Password) })
+          })
+          const job = yield* Effect.flatMap(Newer.accept(), Effect.fromOption)
+          yield* Tenant.transact(Effect.asVoid(Newer[operation](job, { name: "Grace", password })))
+          assertRedacted(yield* shown.jobs, "Grace")
+        })
+      )
+    })
+
     test(
       "a secret stays hidden after an older application version rewrites the stored description",
       Effect.gen(function*() {

@@ -143,6 +143,16 @@ const PLAIN: Effect.Success<ReturnType<typeof checkAll>> = {
   scheduledAt: undefined
 }
 
+/** Encodes data for the store, and records its secrets: this process may be newer than every worker. */
+const encodeToStore = ({ model, state }: Place, id: Tuple.Element, data: unknown) =>
+  Effect.flatMapEager(
+    encodeData(model, id, data),
+    (bytes) => Effect.mapEager(declareSecrets(state, model), () => bytes)
+  )
+
+const encodeOptional = (place: Place, id: Tuple.Element, data: unknown) =>
+  data === undefined ? Effect.undefined : encodeToStore(place, id, data)
+
 export const add = (
   model: Model,
   id: Tuple.Element,
@@ -165,8 +175,7 @@ export const addTo = Effect.fnUntracedEager(function*(
     input === undefined && elementProblem(id) === undefined
       ? PLAIN
       : yield* checkAll(model, id, input, now)
-  const bytes = yield* encodeData(model, id, data)
-  yield* declareSecrets(place.state, model)
+  const bytes = yield* encodeToStore(place, id, data)
   const row = yield* Places.load(place, id)
   if (row === undefined) {
     const rows = parents.length === 0 ? [] : yield* findParents(place, id, parents)
@@ -250,9 +259,8 @@ const resubmitIn = Effect.fnUntraced(function*(
   const options = yield* optionsOf(model, input)
   yield* checkId(model, id)
   const scheduledAt = yield* timeOf(model, "scheduledAt", options.scheduledAt)
-  const data = options.data === undefined ? undefined : yield* encodeData(model, id, options.data)
+  const data = yield* encodeOptional(place, id, options.data)
   const row = yield* found(place, id)
-  if (data !== undefined) yield* declareSecrets(place.state, model)
   return (yield* Lifecycle.askAgain(place, id, row, { scheduledAt, data })).state
 })
 
@@ -337,9 +345,6 @@ const ending = <A, E>(
       return Effect.void
     }))
 
-const encodeOptional = (model: Model, id: Tuple.Element, data: unknown) =>
-  data === undefined ? Effect.undefined : encodeData(model, id, data)
-
 type HolderError = Halt | InvalidOption | InvalidData | JobTooLarge
 
 export const update = (
@@ -376,7 +381,7 @@ const renewWith = Effect.fnUntraced(function*(
   data: unknown
 ): Effect.fn.Return<Job<any>, HolderError> {
   const { model } = place
-  const bytes = yield* encodeData(model, job.id, data)
+  const bytes = yield* encodeToStore(place, job.id, data)
   const stored = yield* Effect.fromResult(
     Result.mapError(
       decodeData(model, job.id, bytes),
@@ -393,7 +398,7 @@ export const finish = (
 ): Effect.Effect<void, HolderError, Transaction> =>
   ending(model, job, ({ place, row }) =>
     Effect.flatMap(
-      encodeOptional(model, job.id, data),
+      encodeOptional(place, job.id, data),
       (bytes) =>
         Effect.andThen(
           Lifecycle.complete(place, job.id, row, bytes),
