@@ -7,7 +7,7 @@ import type { KeyValue } from "../../Backend.ts"
 import { Transaction } from "../../Transaction.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Keys from "../data/keys.ts"
-import { UNKNOWN } from "../data/mask.ts"
+import { union, UNKNOWN } from "../data/mask.ts"
 import { reading } from "../data/show.ts"
 import { printable } from "../data/text.ts"
 import * as DeadLetters from "../queue/deadLetters.ts"
@@ -431,7 +431,8 @@ const stateOf = Effect.fnUntraced(function*(
   }
   if (bytes > STATE_BYTES) return { _tag: "TooLarge", bytes }
   if (rows.length === 0) return { _tag: "Unreadable", problem: "it is missing", bytes }
-  const mask = record && (record.states[head.stateVersion - 1] ?? UNKNOWN)
+  // A field that a later state version redacts is already a secret before the state is migrated.
+  const mask = record && union(...record.states.slice(head.stateVersion - 1))
   if (mask === undefined && !values) return { _tag: "Hidden", reason: NO_RECORD, bytes }
   const plain = Result.try({
     try: () => plainOf(parseRows(rows, keys.state), []),

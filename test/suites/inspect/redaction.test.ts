@@ -153,6 +153,21 @@ storeSuite((store, backend) => {
     })
 
     test(
+      "a field that a later state version redacts is hidden in a state that is not migrated yet",
+      Effect.gen(function*() {
+        const Plain = Schema.Struct({ name: Schema.String, password: Schema.String })
+        yield* version(Plain, { Set: Named }, { name: "Ada", password: SECRET }).start()
+        const migrated = DgenServer.versions(Plain)
+          .to(WithPassword, ({ name, password }) => ({ name, password: Redacted.make(password) }))
+        yield* Effect.provideContext(
+          version(migrated as never, { Set: Named }, { name: "", password }).start({ tuid: ["bob"] } as never),
+          yield* elsewhere
+        )
+        assertRedacted(yield* shown.state, "Ada")
+      })
+    )
+
+    test(
       "a secret stays hidden after an older application version rewrites the stored description",
       Effect.gen(function*() {
         const value = { name: "Ada", password }
