@@ -156,7 +156,7 @@ export const checkerOf = (
 }
 
 /** Reports failures of a schema as problems. A schema runs application code, which can throw or quote a secret. */
-const problems =
+export const problems =
   (schema: AnySchema, run: (value: unknown) => Result.Result<unknown, Schema.SchemaError>) =>
   (value: unknown): Result.Result<unknown, Problem> => {
     try {

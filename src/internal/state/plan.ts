@@ -12,11 +12,10 @@
  * 4. Where a recursive schema comes back to itself, it is a term: keys do not grow with the depth of the data. So is
  *    what lies deeper than `NESTING_LIMIT`, or behind more suspended schemas than `SUSPENDED_LIMIT`.
  */
-import { flow } from "effect/Function"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
-import { type Codec, problemOf, reasonOfThrown, strictCodecOf } from "../data/codec.ts"
+import { type Codec, problems, reasonOfThrown, strictCodecOf } from "../data/codec.ts"
 import { type Path, Refused } from "../data/problem.ts"
 import { isA } from "../data/show.ts"
 import { isHashMap, withoutDefault } from "./defaults.ts"
@@ -244,7 +243,7 @@ const keyCheck = (indexes: ReadonlyArray<SchemaAST.IndexSignature>): AssignsPlan
 }
 
 const ofStruct = (struct: SchemaAST.Objects): Pick<AssignsPlan, "open" | "close"> => {
-  const check = checkOf(struct.checks)
+  const check = checkOf(struct)
   const whole = schemaOf(struct)
   return {
     open: (value, path) => {
@@ -284,8 +283,8 @@ const ofClass = (ast: SchemaAST.Declaration, struct: SchemaAST.Objects): Pick<As
       ast.encodingRun
     )
   )
-  const open = flow(Schema.encodeUnknownResult(schema, { onExcessProperty: "error" }), Result.mapError(problemOf))
-  const close = flow(Schema.decodeUnknownResult(schema), Result.mapError(problemOf))
+  const open = problems(schemaOf(ast), Schema.encodeUnknownResult(schema, { onExcessProperty: "error" }))
+  const close = problems(schemaOf(ast), Schema.decodeUnknownResult(schema))
   return {
     open: (value, path) => settle(open, value, path) as Record<string, unknown>,
     close: (entries, path) => settle(close, entries, path)
@@ -293,10 +292,11 @@ const ofClass = (ast: SchemaAST.Declaration, struct: SchemaAST.Objects): Pick<As
 }
 
 /** Runs checks of a whole on a value whose parts are known to be good. */
-const checkOf = (checks: SchemaAST.Checks | undefined): (value: unknown, path: Path) => void => {
-  if (checks === undefined) return () => {}
-  const codec = strictCodecOf(schemaOf(new SchemaAST.Any(undefined, checks)))
-  return (value, path) => void decode(codec, value, path)
+const checkOf = (ast: SchemaAST.AST): (value: unknown, path: Path) => void => {
+  if (ast.checks === undefined) return () => {}
+  // Only the full schema knows the secrets that a check may quote.
+  const check = problems(schemaOf(ast), Schema.decodeUnknownResult(schemaOf(new SchemaAST.Any(undefined, ast.checks))))
+  return (value, path) => void settle(check, value, path)
 }
 
 // --- components ---
@@ -336,7 +336,7 @@ const componentsOf = (ast: SchemaAST.AST, item: Plan, least: number): Components
     isMap: isHashMap(ast),
     item,
     least,
-    check: checkOf(ast.checks),
+    check: checkOf(ast),
     apart: true
   }
 }

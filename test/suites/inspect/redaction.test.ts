@@ -168,6 +168,42 @@ storeSuite((store, backend) => {
     )
 
     test(
+      "the dead letter of a rejected state omits the text of a check that can see a secret",
+      Effect.gen(function*() {
+        const quoting = Schema.makeFilter((value: any) =>
+          !JSON.stringify(value).includes("Grace") || `rejected ${Redacted.value([value].flat()[0].password)}`
+        )
+        const throwing = Schema.makeFilter(({ name, password }: any) => {
+          if (name === "Grace") throw new Error(Redacted.value(password))
+          return true
+        })
+        const Item = Schema.Struct({ id: Schema.String, ...WithPassword.fields })
+        class Checked extends Schema.Class<Checked>("Checked")(WithPassword.check(quoting)) {}
+        const states: ReadonlyArray<readonly [Schema.Codec<any, any>, (name: string) => unknown]> = [
+          [WithPassword.check(quoting), (name) => ({ name, password })],
+          [WithPassword.check(throwing), (name) => ({ name, password })],
+          [Schema.Array(Item).check(quoting), (name) => [{ id: "1", name, password }]],
+          [Checked, (name) => new Checked({ name, password }, { disableChecks: true })]
+        ]
+        for (const [index, [state, stateOf]] of states.entries()) {
+          const name = `Checked${index}`
+          const Account = (DgenServer.Service as any)()(name, { state, messages: { Rename: DgenServer.cast() } })
+          const behaviour = Account.behaviour({
+            init: Effect.succeed(stateOf("Ada")),
+            handlers: { Rename: () => DgenServer.noReply(stateOf("Grace")) }
+          })
+          const server = yield* Account.start(behaviour, { ...fast, tuid, deadLetterThreshold: 1 }) as Effect.Effect<
+            any
+          >
+          yield* server.cast("Rename") as Effect.Effect<void>
+          const read = Tenant.transact(Inspect.deadLetters(name, tuid))
+          const { letters } = yield* until(read, ({ letters }) => letters.length === 1)
+          assertRedacted(letters[0]!.cause, "redacted")
+        }
+      })
+    )
+
+    test(
       "a secret stays hidden after an older application version rewrites the stored description",
       Effect.gen(function*() {
         const value = { name: "Ada", password }
