@@ -74,7 +74,7 @@ const onStore = (store: Store, include: Array<string>, hosted = false): Project 
     ...store === "memory" ? [] : STORE_INDEPENDENT,
     // child processes open the store by its location
     ...store === "sqlite" || store === "foundationdb" ? [] : suites("hosting/processes"),
-    // these declare hosted definitions of its own
+    // these declare hosted definitions of their own
     ...hosted ? suites("server/roundTrips", "server/stateVersions") : []
   ],
   isolate: false,
@@ -88,16 +88,14 @@ const unit: Project = {
   include: ["test/**/*.test.ts"],
   exclude: ["test/suites/**", ...SLOW_FILES],
   isolate: false,
-  setupFiles: "test/support/resetModules.ts",
-  globalSetup: "test/support/page.ts"
+  setupFiles: "test/support/resetModules.ts"
 }
 
 /** Chaos, soak, leak and browser tests, and those of a driver against its server. Each file has a process of its own. */
 const system: Project = {
   name: "system",
   include: SLOW_FILES,
-  exclude: ["test/suites/**"],
-  globalSetup: "test/support/page.ts"
+  exclude: ["test/suites/**"]
 }
 
 const QUICK_TIER = [
@@ -150,6 +148,7 @@ export default defineConfig(({ mode }) => {
     test: {
       projects: projects.map((test) => ({ extends: true, test })),
       provide: { fullTier },
+      globalSetup: "test/support/page.ts",
       tags: [{ name: "slow", description: "Runs in the full tier, or when its file is named." }],
       ...projects === QUICK_TIER ? { tagsFilter: ["!slow"] } : {},
       fsModuleCache: true,
