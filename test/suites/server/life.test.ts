@@ -30,13 +30,12 @@ const handlers = {
   Name: (_: void, state: { readonly name: string }) => DgenServer.reply(state.name, state)
 }
 
-/** Everything that the store has of the test's tenant but answers on their way. */
-/** All that is in the tenant, but what its layers keep there for themselves. */
+/** The tenant's rows, without those of its processes and without FoundationDB's format marker, whose key is the prefix. */
 const written = Effect.gen(function*() {
   const { prefix } = yield* Tenant.Tenant
   const own = Tuple.pack(["p"], libraryPrefix(prefix))
   const rows = yield* rowsUnder(prefix)
-  return rows.filter((row) => Buffer.compare(row.key.subarray(0, own.length), own) !== 0)
+  return rows.filter(({ key }) => key.length > prefix.length && Buffer.compare(key.subarray(0, own.length), own) !== 0)
 })
 
 storeSuite((name, backend) => {
