@@ -135,6 +135,29 @@ storeSuite((store, backend) => {
       })
     )
 
+    test(
+      "a secret that is sent before any host or worker has run stays hidden",
+      Effect.gen(function*() {
+        const Plain = Schema.Struct({ name: Schema.String, password: Schema.String })
+        const value = { name: "Grace", password }
+        const send = (tag: string) =>
+          Effect.flatMap(
+            version(Named, { [tag]: WithPassword }, { name: "Ada" }).client,
+            (client) => client.cast(tag, value) as Effect.Effect<void>
+          )
+        yield* Effect.provideContext(send("First"), yield* elsewhere)
+        yield* Effect.provideContext(send("Second"), yield* elsewhere)
+        assertRedacted(yield* shown.queue, "Grace")
+        yield* version(Named, { First: Plain, Second: Plain }, { name: "Ada" }).start()
+        assertRedacted(yield* shown.queue, "Grace")
+
+        yield* Tenant.transact(Jobs.make("signups", { data: WithPassword }).add("ada", value))
+        assertRedacted(yield* shown.jobs, "Grace")
+        yield* recordJobType(Plain)
+        assertRedacted(yield* shown.jobs, "Grace")
+      })
+    )
+
     describe.each(["update", "finish"] as const)("%s", (operation) => {
       test(
         "a field that only a lease owner's application version redacts is hidden",

@@ -38,7 +38,7 @@ const recorded = new OncePerTenant()
 
 /** Keeps the record of a type. */
 export const keepRecord = (model: Model): Effect.Effect<void, never, Transaction> =>
-  Effect.flatMap(Transaction, (state) => update(state, model, UNKNOWN))
+  Effect.flatMap(Transaction, (state) => update(state, model))
 
 const secrecy = new WeakMap<Model["mask"], boolean>()
 
@@ -48,18 +48,16 @@ const hasSecrets = ({ mask }: Model): boolean => {
   return found
 }
 
-/** Adds a producer's secrets to an existing record, since the producer may be newer than every worker. */
+/** Adds a producer's secrets to the record, since the producer may be newer than every worker, or run before any. */
 export const declareSecrets = (state: TransactionState, model: Model): Effect.Effect<void> =>
-  hasSecrets(model) ? update(state, model, undefined) : Effect.void
+  hasSecrets(model) ? update(state, model) : Effect.void
 
-/** Merges the mask of a model into the record. A missing record counts as `missing`, and stays missing without that. */
-const update = (state: TransactionState, model: Model, missing: Mask | undefined): Effect.Effect<void> => {
+/** Merges the mask of a model into the record. */
+const update = (state: TransactionState, model: Model): Effect.Effect<void> => {
   if (recorded.isDone(state, model.mask)) return Effect.void
   const key = recordKey(state.prefix, model.type)
   return Effect.map(state.get(key), (bytes) => {
-    const before = decode(bytes) ?? missing
-    if (before === undefined) return
-    const wanted = encode(union(before, model.mask()))
+    const wanted = encode(union(decode(bytes) ?? UNKNOWN, model.mask()))
     if (bytes === undefined || !Tuple.equalsBytes(bytes, wanted)) state.set(key, wanted)
     recorded.markDone(state, model.mask)
   })

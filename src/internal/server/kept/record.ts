@@ -8,7 +8,8 @@
  * 1. Who starts or hosts servers of a definition first in a tenant layer reads the record, and writes it where it differs.
  * 2. What one version of the application has redacted stays so for the tools, also beside one that does not: a record keeps what the
  *    one before it hid.
- * 3. A sender may be newer than every host, so it adds the secrets of its payloads to an existing record.
+ * 3. A sender may be newer than every host, or run before any. If its payloads have secrets, it adds them to the record, or
+ *    writes the first record.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -138,32 +139,34 @@ const recordOf = (definition: Definition): DefinitionRecord => {
   return record
 }
 
-/** What a record becomes that is written after another one (2). */
-const after = (before: DefinitionRecord | undefined, record: DefinitionRecord): DefinitionRecord => {
-  if (before === undefined) return record
-  const masks = new Map(before.messages.map((message) => [message.tag, message.mask]))
-  const tags = new Set(record.messages.map(({ tag }) => tag))
-  return {
-    ...record,
-    messages: [
-      ...record.messages.map((message) => ({
-        ...message,
-        mask: union(message.mask, masks.get(message.tag) ?? UNKNOWN)
-      })),
-      ...before.messages.filter((message) => !tags.has(message.tag) && marksSecret(message.mask)).map(undescribed)
-    ],
-    states: Array.from(
-      { length: Math.max(record.states.length, before.states.length) },
-      (_, at) => union(record.states[at] ?? UNKNOWN, before.states[at] ?? UNKNOWN)
-    )
-  }
+/** The messages of `current`, which also hide what `other` hides, followed by the secret messages that only `other` has. */
+const withSecretsOf = (current: DefinitionRecord, other: DefinitionRecord): DefinitionRecord["messages"] => {
+  const masks = new Map(other.messages.map((message) => [message.tag, message.mask]))
+  const tags = new Set(current.messages.map(({ tag }) => tag))
+  return [
+    ...current.messages.map((message) => ({
+      ...message,
+      mask: union(message.mask, masks.get(message.tag) ?? UNKNOWN)
+    })),
+    ...other.messages.filter((message) => !tags.has(message.tag) && marksSecret(message.mask)).map(undescribed)
+  ]
 }
+
+/** The record that replaces `before` (2). */
+const after = (before: DefinitionRecord, record: DefinitionRecord): DefinitionRecord => ({
+  ...record,
+  messages: withSecretsOf(record, before),
+  states: Array.from(
+    { length: Math.max(record.states.length, before.states.length) },
+    (_, at) => union(record.states[at] ?? UNKNOWN, before.states[at] ?? UNKNOWN)
+  )
+})
 
 const recorded = new OncePerTenant()
 
 /** Keeps the record of a definition, in the transaction that starts or hosts its servers (1). */
 export const keepRecord = (state: TransactionState, definition: Definition): Effect.Effect<void> =>
-  update(state, definition, recorded, (before) => after(before, recordOf(definition)))
+  update(state, definition, recorded, after)
 
 const declared = new OncePerTenant()
 
@@ -181,27 +184,22 @@ export const sendsSecrets = (definition: Definition): boolean => {
 
 /** Adds a sender's secrets to the record, in the transaction that stores its message (3). */
 export const declareSecrets = (state: TransactionState, definition: Definition): Effect.Effect<void> =>
-  !sendsSecrets(definition) ? Effect.void : update(state, definition, declared, (before) =>
-    before && {
-      ...before,
-      messages: before.messages.map((message) => ({
-        ...message,
-        mask: union(message.mask, maskOf(definition.messages.get(message.tag)?.payload))
-      }))
-    })
+  sendsSecrets(definition)
+    ? update(state, definition, declared, (before, own) => ({ ...before, messages: withSecretsOf(before, own) }))
+    : Effect.void
 
 const update = (
   state: TransactionState,
   definition: Definition,
   once: OncePerTenant,
-  change: (before: DefinitionRecord | undefined) => DefinitionRecord | undefined
+  merge: (before: DefinitionRecord, own: DefinitionRecord) => DefinitionRecord
 ): Effect.Effect<void> => {
   if (once.isDone(state, definition)) return Effect.void
   const key = recordKey(state.prefix, definition.name)
   return Effect.map(state.get(key), (bytes) => {
-    const record = change(decode(bytes))
-    if (record === undefined) return
-    const wanted = encode(record)
+    const before = decode(bytes)
+    const own = recordOf(definition)
+    const wanted = encode(before === undefined ? own : merge(before, own))
     if (bytes === undefined || !Tuple.equalsBytes(bytes, wanted)) state.set(key, wanted)
     once.markDone(state, definition)
   })
