@@ -70,6 +70,7 @@ export const layerSimulation = (
         random,
         faults: options.faults,
         nowMillis: () => clock.currentTimeMillisUnsafe(),
+        clock,
         step: () => Effect.void,
         detach: (effect) => void Effect.runForkWith(context)(effect),
         callback: (run) => run()

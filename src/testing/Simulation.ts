@@ -228,6 +228,7 @@ const live = <A, E>(
         return world.faults
       },
       nowMillis: () => world.time.nowMillis,
+      clock: turns.clock,
       step,
       detach: (effect) => world.detach(effect),
       callback: (run) => turns.call(run)

@@ -1,6 +1,8 @@
 /** Servers under simulated failures, from seeds: a few here, many with `npm run simulate`. */
 import { assert, describe, it } from "@effect/vitest"
-import { Effect, Logger } from "effect"
+import { Effect, Logger, Schema } from "effect"
+import { DgenServer, Tenant, Transaction } from "effect-dgen"
+import { run } from "../../src/testing/Simulation.ts"
 import { byTier, SLOW } from "../support/tier.ts"
 import { scenarios } from "./scenarios.ts"
 
@@ -28,6 +30,25 @@ describe("seeds that once failed", SLOW, () => {
         assert.deepStrictEqual(problems, [], history.join("\n"))
       }).pipe(quiet))
   }
+})
+
+it.live("a simulated slow read does not make the handler that reads impure", () => {
+  class Reader extends DgenServer.Service<Reader>()("Reader", {
+    state: Schema.Int,
+    messages: { Read: DgenServer.call() }
+  }) {}
+  const behaviour = Reader.behaviour({
+    init: Effect.succeed(0),
+    handlers: { Read: (_, n) => Effect.as(Transaction.get(["key"]), DgenServer.reply(undefined, n)) }
+  })
+  const program = Effect.flatMap(Reader.start(behaviour, { tuid: [1] }), (reader) => reader.call("Read"))
+  return run(
+    { seed: 1, faults: { slowRead: 1 } },
+    (world) =>
+      world.spawn("reader", Effect.provide(Effect.scoped(program), Tenant.layer(["slow"]))).pipe(
+        Effect.flatMap(({ exit }) => Effect.flatten(exit))
+      )
+  ).pipe(quiet)
 })
 
 for (const scenario of scenarios) {

@@ -4,8 +4,10 @@
  * 1. A fault is decided before its step, from the node's own random numbers, so that one seed gives one history.
  * 2. Only what a store may do happens: a commit is refused or applied as a whole, also when its answer is lost; an answer
  *    "applied" is never wrong; a commit whose answer was lost may still arrive later, unless it conflicts.
- * 3. Delays pass by the `Clock` of whoever runs the step.
+ * 3. A delay uses the `Clock` of the calling fiber, except that of a read: a handler reads too, and its clock is frozen.
  */
+import type * as Clock from "effect/Clock"
+import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import type { Backend, CommitRequest, DriverTransaction, WatchRequest } from "../../Backend.ts"
 import { BackendError, CommitUnknown, Conflict, TransactionTooOld, Unavailable } from "../../BackendError.ts"
@@ -48,6 +50,8 @@ export interface Surroundings {
   readonly faults: Faults
   /** The time of the store, which no node's clock has. */
   readonly nowMillis: () => number
+  /** The clock of the node (3). */
+  readonly clock: Clock.Clock
   /** Called at each step of the node: it may die here, or stand still. */
   readonly step: (what: string) => Effect.Effect<void>
   /** Runs what goes on even if the node dies. */
@@ -72,7 +76,7 @@ export const withFaults = (
   processId: Uint8Array
 ): Backend["Service"] => {
   let outageUntilMillis = -Infinity
-  const { faults, nowMillis, random, step } = surroundings
+  const { clock, faults, nowMillis, random, step } = surroundings
   /** A step of the node: the store may be gone, or go here. */
   const reach = (what: string): Effect.Effect<void, BackendError> =>
     Effect.andThen(
@@ -88,7 +92,7 @@ export const withFaults = (
       Effect.suspend(() => {
         if (random.happens(faults.tooOld)) return Effect.fail(failure.tooOld())
         return random.happens(faults.slowRead)
-          ? Effect.andThen(Effect.sleep(random.between(1, SLOW_READ_MILLIS)), effect)
+          ? Effect.andThen(clock.sleep(Duration.millis(random.between(1, SLOW_READ_MILLIS))), effect)
           : effect
       })
     )
