@@ -145,6 +145,13 @@ describe("idempotency fingerprints", () => {
     return Object.assign(node, { self: node })
   }, (node: any) => node.n)
   const Lossy = converted(Schema.Int, Schema.Int, (n) => n, () => 0)
+  const subclass = (Base: new() => object) => {
+    class Labelled extends Base {
+      label = ""
+    }
+    const decode = (label: string) => Object.assign(new Labelled(), { label })
+    return converted(Schema.String, Schema.instanceOf(Labelled), decode, ({ label }) => label)
+  }
   const marked = (value: number) => ({ "~effect/data/Option": "~effect/data/Option", "~effect/Option": 1, value })
 
   const cases: Record<string, readonly [schema: AnySchema, data: unknown, same: unknown, other: unknown]> = {
@@ -158,6 +165,10 @@ describe("idempotency fingerprints", () => {
       tags: ["a", "b"]
     }],
     "a class without an encoding of its own": [Wrapped, 1, 1, 2],
+    "a subclass of Array": [subclass(Array), "a", "a", "b"],
+    "a subclass of Map": [subclass(Map), "a", "a", "b"],
+    "a subclass of Set": [subclass(Set), "a", "a", "b"],
+    "a subclass of Uint8Array": [subclass(Uint8Array), "a", "a", "b"],
     "a cyclic value": [Cyclic, 1, 1, 2],
     "a schema whose encoding loses information": [Lossy, 1, 1, 2],
     "a secret that must not be encoded": [Schema.Redacted(Schema.String, { disallowJsonEncode: true }), "a", "a", "b"],

@@ -53,7 +53,6 @@ const durationText = ({ value }: Duration.Duration): string =>
     : String(value._tag === "Nanos" ? value.nanos : value._tag)
 
 const containerOf = (value: object): Container | undefined => {
-  if (Array.isArray(value)) return ordered("", value)
   const prototype: { readonly constructor?: unknown } | null = Object.getPrototypeOf(value)
   // Effect's guards test for marker properties, which plain data can imitate: plain objects must be recognised first.
   if (prototype === Object.prototype || prototype === null) {
@@ -64,10 +63,12 @@ const containerOf = (value: object): Container | undefined => {
     const keys = Reflect.ownKeys(type.fields as object)
     return unordered(`Class${JSON.stringify(type.identifier)}`, propertiesOf(value, keys))
   }
-  if (value instanceof Uint8Array) return ordered("Bytes", [Keys.toHex(value)])
-  if (value instanceof Date) return ordered("Date", [value.getTime()])
-  if (value instanceof Map) return unordered("Map", value)
-  if (value instanceof Set) return unordered("Set", value)
+  // A subclass of a built-in class can add content, so it counts as any other class (3).
+  if (type === Array) return ordered("", value as Array<unknown>)
+  if (type === Uint8Array || type === Buffer) return ordered("Bytes", [Keys.toHex(value as Uint8Array)])
+  if (type === Date) return ordered("Date", [(value as Date).getTime()])
+  if (type === Map) return unordered("Map", value as Map<unknown, unknown>)
+  if (type === Set) return unordered("Set", value as Set<unknown>)
   return effectContainerOf(value)
 }
 
