@@ -106,6 +106,17 @@ const cases: Record<string, readonly [AnySchema, ReadonlyArray<unknown>, Readonl
     [{}, { n: 2 }],
     [[{ n: "" }, "n"]]
   ],
+  "a filter that counts a default": [
+    Schema.Struct({ n: Schema.Int.pipe(Schema.withDecodingDefaultKey(Effect.succeed(1))) })
+      .check(Schema.isMinProperties(1)),
+    [{}],
+    [[{ n: "" }, "n"]]
+  ],
+  "a fallback": [
+    Schema.Struct({ n: Schema.Int.pipe(Schema.catchDecoding(() => Effect.succeedSome(0))), id: Schema.Int }),
+    [{ n: "x", id: 1 }],
+    [[{ n: 1 }, "id"], [{ id: 1 }, "n"]]
+  ],
   "renamed keys": [Schema.Struct({ aB: Schema.Int }).pipe(Schema.encodeKeys({ aB: "a_b" })), [{ a_b: 1 }], [[
     {},
     "a_b"

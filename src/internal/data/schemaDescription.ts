@@ -77,6 +77,10 @@ const stepsOf = (ast: SchemaAST.AST): ReadonlyArray<readonly [link: SchemaAST.Li
 
 const encodedOf = (ast: SchemaAST.AST): SchemaAST.AST => stepsOf(ast)[0]?.[0].to ?? ast
 
+/** Middleware, such as `Schema.catchDecoding`, can accept a value that the schema inside it rejects. */
+const canRecover = (ast: SchemaAST.AST): boolean =>
+  stepsOf(ast).some(([link]) => link.transformation._tag === "Middleware")
+
 const PRIMITIVES: ReadonlySet<string> = new Set(["String", "Number", "BigInt"])
 
 /** The state of one description. Suspended schemas are described last, so that the limits cut off the deepest parts. */
@@ -86,7 +90,7 @@ interface Walk {
 }
 
 const represent = (ast: SchemaAST.AST, walk: Walk): Representation => {
-  if (walk.nodes++ > NODES_LIMIT) return ANY
+  if (walk.nodes++ > NODES_LIMIT || canRecover(ast)) return ANY
   let result = representNode(encodedOf(ast), walk) ?? representJsonForm(encodedOf(ast), walk)
   for (const [link, into] of stepsOf(ast)) {
     // a container may have parts that were left out, and then the description would decode it to another value
@@ -148,7 +152,8 @@ const representNode = (ast: SchemaAST.AST, walk: Walk): Representation | undefin
           parameter: child(parameter),
           type: child(type)
         })),
-        checks
+        // filters see the decoded object, to which a transformation may have added a property
+        checks: ast.propertySignatures.some(({ type }) => type.encoding !== undefined) ? [] : checks
       }
     case "Arrays":
       return { _tag: ast._tag, elements: ast.elements.map(member), rest: ast.rest.map(child), checks }
