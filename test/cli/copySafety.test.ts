@@ -76,6 +76,15 @@ describe("effect-dgen copy", () => {
       assert.deepStrictEqual(yield* store.contents, { ...before, "app/older": ["app/old"] })
     }))
 
+  it.live("copy refuses a target that is the log or another auxiliary file of a SQLite store", () =>
+    Effect.gen(function*() {
+      const store = yield* Effect.scoped(storeWith("app"))
+      for (const suffix of ["-wal", "-shm", "-journal", "-version"]) {
+        assert.match(yield* failureOf(command(store.url, store.url + suffix, "--tenant app")), /belongs to the store/)
+      }
+      yield* command(store.url, `${store.url}.copy-wal`, "--tenant app")
+    }))
+
   it.live("copy --restart clears the named target and no tenant below or beside it", () =>
     Effect.gen(function*() {
       const [from, to] = [yield* storeWith("app/old"), yield* storeWith("app/old", "app", "app\0", "apps")]

@@ -55,12 +55,19 @@ const postgresOf = (source: string, text: string, mustExist: boolean): Effect.Ef
 /** A path that no file has is understood only if it has none of the punctuation of a connection string. */
 const isPath = (text: string): boolean => fs.existsSync(text) || !/[=?;:]/.test(text.replace(/^[a-z]:[\\/]/i, ""))
 
+/** The endings of the files beside a SQLite store. Opening or closing the store overwrites or deletes them. */
+const AUXILIARY = /-(wal|shm|journal|version)$/
+
 const sqliteOf = (source: string, filename: string, mustExist: boolean): Effect.Effect<Store, UsageError> => {
+  const owner = filename.replace(AUXILIARY, "")
+  if (owner !== filename && reading(() => fs.statSync(owner).isFile(), false)) {
+    return usage(`${source}: the file ${filename} belongs to the store ${owner}: name that store, or another file`)
+  }
   // opening a file that is missing or empty would create a store in it
   const size = reading(() => fs.statSync(filename).size, undefined)
   if (mustExist && (size === undefined || size === 0)) {
     const folder = dirname(filename)
-    const files = reading(() => fs.readdirSync(folder), []).filter((name) => !/-(wal|shm|version)$/.test(name))
+    const files = reading(() => fs.readdirSync(folder), []).filter((name) => !AUXILIARY.test(name))
     const closest = closestNames(basename(filename), files).map((name) => join(folder, name))
     return usage(
       `${source}: the file ${filename} ${size === 0 ? "is empty" : "does not exist"}${suggestionText(closest)}`
