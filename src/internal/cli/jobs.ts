@@ -243,8 +243,12 @@ const schedules = Command.make(
       const change = Effect.asVoid<unknown, Effect.Error<ReturnType<typeof Inspect.resetSchedule>>, Transaction>(
         CHANGES[word](Arguments.elementOf(type), name)
       )
-      const question = `Forget the schedule ${name} of the type ${type}?`
-      yield* inTenant(options, word === "remove" ? confirmed(question, options.yes, change) : Tenant.transact(change))
+      const schedule = `the schedule ${name} of the type ${type}`
+      const question = word === "remove"
+        ? `Forget ${schedule}?`
+        : `Reset ${schedule}, and drop its missed ticks and requested runs?`
+      const deletes = word === "remove" || word === "reset"
+      yield* inTenant(options, deletes ? confirmed(question, options.yes, change) : Tenant.transact(change))
       return yield* done(options.json, `${word}: ${name}`, { [word]: name })
     }
     const of = word === "list" ? type : word
