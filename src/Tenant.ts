@@ -12,13 +12,14 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
 import * as Scope from "effect/Scope"
-import { Backend, KEY_LIMIT_BYTES, KEY_PREFIX_ALLOWANCE_BYTES } from "./Backend.ts"
+import { Backend } from "./Backend.ts"
 import { BackendError, InvalidArgument } from "./BackendError.ts"
 import { show } from "./internal/data/show.ts"
 import { Calls, CallsOf } from "./internal/tenant/calls.ts"
 import { LocalHostsOf } from "./internal/tenant/hosts.ts"
-import { isPathName, processPrefix, userPrefix } from "./internal/tenant/layout.ts"
+import { processPrefix, userPrefix } from "./internal/tenant/layout.ts"
 import { INSTANCE_BYTES } from "./internal/tenant/limits.ts"
+import { checkPath } from "./internal/tenant/path.ts"
 import { Presence, PresenceOf } from "./internal/tenant/presence.ts"
 import { Pushes } from "./internal/tenant/pushes.ts"
 import { refusalIn } from "./internal/transactions/callback.ts"
@@ -53,9 +54,6 @@ export class Tenant extends Context.Service<Tenant, {
   readonly scope: Scope.Scope
 }>()("effect-dgen/Tenant") {}
 
-/** A path is part of a key of the store; the rest is room for what the store puts before it. */
-const PATH_LIMIT_BYTES = KEY_LIMIT_BYTES - 2 * KEY_PREFIX_ALLOWANCE_BYTES
-
 /** Layers are numbered for each process id, which no other backend has. */
 const instances = new WeakMap<object, { next: number }>()
 
@@ -71,19 +69,6 @@ const makeInstance = (backend: Backend["Service"]): Uint8Array => {
 
 const refuse = (message: string): Effect.Effect<never, BackendError> =>
   Effect.fail(new BackendError({ reason: new InvalidArgument({ message }) }))
-
-const checkPath = (operation: string, path: ReadonlyArray<string>): Effect.Effect<void, BackendError> => {
-  // `every` would pass over the holes of an array
-  const ok = Array.isArray(path) && path.length > 0 &&
-    Array.from(path).every(isPathName)
-  if (!ok) {
-    return refuse(`${operation}: the path must be one or more non-empty strings, such as ["my-app", "counters"]`)
-  }
-  const bytes = Tuple.pack(path).length
-  return bytes <= PATH_LIMIT_BYTES
-    ? Effect.void
-    : refuse(`${operation}: the path has ${bytes} bytes, and at most ${PATH_LIMIT_BYTES} fit: shorten its names`)
-}
 
 /**
  * The tenant of a directory path, made when it does not exist: one or more non-empty strings. Requires a `Backend`.

@@ -7,12 +7,16 @@ import * as Stream from "effect/Stream"
 import { Backend } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
 import { CANDIDATES_LIMIT, closestNames } from "../data/closestNames.ts"
+import { checkPath } from "../tenant/path.ts"
 import { NameNotFound } from "./errors.ts"
 import { textOf } from "./texts.ts"
 
 /** Whether there is a tenant; `undefined` where the store does not say. */
 export const exists = (path: ReadonlyArray<string>): Effect.Effect<boolean | undefined, BackendError, Backend> =>
-  Effect.flatMap(Backend, ({ directory }) => directory.exists?.(path) ?? Effect.undefined)
+  Effect.andThen(
+    checkPath("Inspect.tenantExists", path),
+    Effect.flatMap(Backend, ({ directory }) => directory.exists?.(path) ?? Effect.undefined)
+  )
 
 const below = (
   directory: Backend["Service"]["directory"],
@@ -56,8 +60,9 @@ export const requireTenant = (path: ReadonlyArray<string>): Effect.Effect<void, 
 export const tenants = (
   under: ReadonlyArray<string> = []
 ): Stream.Stream<ReadonlyArray<string>, NameNotFound | BackendError, Backend> =>
-  Stream.unwrap(Effect.map(Backend, ({ directory }) =>
-    Stream.orElseIfEmpty(
-      below(directory, under),
-      () => under.length === 0 ? Stream.empty : Stream.fromEffectDrain(requireTenant(under))
-    )))
+  Stream.unwrap(Effect.gen(function*() {
+    const { directory } = yield* Backend
+    if (Array.isArray(under) && under.length === 0) return below(directory, under)
+    yield* checkPath("Inspect.tenants", under)
+    return Stream.orElseIfEmpty(below(directory, under), () => Stream.fromEffectDrain(requireTenant(under)))
+  }))
