@@ -290,8 +290,8 @@ export const kill: (
 ) => Effect.Effect<void, ServerLookupError | BackendError, Tenant> = Mending.kill
 
 /**
- * Casts a message to a server, its payload in the JSON form of its schema (`undefined` for a message that has none). It
- * creates a server of a hosted definition; any other server must exist.
+ * Casts a message to a server, its payload in the JSON form of its schema (`undefined` for a message that has none). The
+ * server must exist, so that a misspelt tuid creates nothing. With `create: true`, a server of a hosted definition is created.
  *
  * The tag and the payload are first checked against the definition's stored description. A mismatch, an excess property or a
  * missing description fails with `InvalidMessage`, which names the fields and none of their values. Custom filters and

@@ -166,7 +166,7 @@ describe("the program on a store in use", () => {
       yield* until(seven.state, (state) => (state as any)?.lines.length === 2)
       assert.strictEqual((yield* on("requeue", "Cart", "[\"cart\",7]", letter.id)).code, 3)
 
-      const cast = yield* on("cast", "Cart", "[\"cart\",9]", "Add", "{\"text\":\"by hand\"}")
+      const cast = yield* on("cast", "Cart", "[\"cart\",9]", "Add", "{\"text\":\"by hand\"}", "--create")
       assert.strictEqual(cast.code, 0, cast.err)
       const nine = yield* cart(9)
       yield* until(nine.state, (state) => (state as any)?.lines[0] === "by hand")

@@ -37,7 +37,7 @@ const mistakes = (letter: string): ReadonlyArray<readonly [closest: string, comm
   [`"prompt-1"`, jobCommands("llm promt-1")],
   [`"nightly"`, scheduleCommands("llm nighty")],
   [`"Cart"`, [...serverCommands("Crat ada"), "servers --name Crat", "cast Crat ada Add"]],
-  [`["ada"]`, serverCommands("Cart aad")],
+  [`["ada"]`, [...serverCommands("Cart aad"), "cast Cart aad Add"]],
   [`["ada"]`, serverCommands(`Cart ["user:ada@example.com"]`)],
   [`["front desk"]`, ["cast Clerk front-desk Add"]],
   [`"reminder"`, ["cancel-timer Cart ada remainder", "cancel-timer Cart ada remainder --yes"]],

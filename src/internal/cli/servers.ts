@@ -382,13 +382,14 @@ const cast = Command.make(
     ...Arguments.address,
     tag: Argument.String("message").pipe(Argument.withDescription("the name of the message")),
     payload: Argument.String("payload").pipe(Argument.withDescription("its payload, as JSON"), Argument.optional),
-    key: Arguments.text("key", "KEY", "the key of the message")
+    key: Arguments.text("key", "KEY", "the key of the message"),
+    create: Arguments.flag("create", "create the server if it does not exist and its definition is hosted")
   },
   Effect.fnUntraced(function*(options) {
     const tuid = yield* Arguments.tuidOf(options.tuid)
     const payload = yield* payloadOf(Option.getOrUndefined(options.payload))
-    const { key } = options
-    yield* inTenant(options, Tenant.transact(Inspect.cast(options.definition, tuid, options.tag, payload, { key })))
+    const { create, definition, key, tag } = options
+    yield* inTenant(options, Tenant.transact(Inspect.cast(definition, tuid, tag, payload, { create, key })))
     yield* done(options.json, "sent", { sent: true })
   })
 ).pipe(Command.withDescription("Send a message to a server"))

@@ -47,7 +47,7 @@ export class NameNotFound extends Schema.TaggedError<NameNotFound>("effect-dgen/
 
 /**
  * Nothing is stored at this address. `server` is the name of the definition, and `suggestions` has the closest tuids of its
- * servers.
+ * servers. `canCreate` is true if the operation was a cast that the option `create` would have let create the server.
  *
  * @since 0.1.0
  * @category errors
@@ -56,11 +56,13 @@ export class ServerNotFound
   extends Schema.TaggedError<ServerNotFound>("effect-dgen/Inspect/ServerNotFound")("ServerNotFound", {
     server: Schema.String,
     tuid: Schema.String,
-    suggestions: Suggestions
+    suggestions: Suggestions,
+    canCreate: Schema.optionalKey(Schema.Boolean)
   })
 {
   override get message(): string {
-    return `there is no server ${this.server} ${this.tuid}: it has ended, was killed, or has another address. List them again` +
+    const advice = this.canCreate === true ? "To create it, cast with --create or { create: true }" : "List them again"
+    return `there is no server ${this.server} ${this.tuid}: it has ended, was killed, or has another address. ${advice}` +
       suggestionText(this.suggestions)
   }
 }

@@ -99,11 +99,12 @@ export const requireDefinition = (state: TransactionState, name: string): Effect
 /** A server exists while any of its rows is stored. */
 export const requireServer = Effect.fnUntraced(function*(
   state: TransactionState,
-  { name, tuid }: Address
+  { name, tuid }: Address,
+  canCreate = false
 ): Effect.fn.Return<void, NameNotFound | ServerNotFound> {
   const servers = Tuple.pack([name], serversPrefix(state.prefix))
   if (yield* isStored(state, tuid, servers)) return
   yield* requireDefinition(state, name)
   const suggestions = yield* suggest(state, tuid, servers)
-  return yield* new ServerNotFound({ server: printable(name), tuid: textOf(tuid), suggestions })
+  return yield* new ServerNotFound({ server: printable(name), tuid: textOf(tuid), suggestions, canCreate })
 })

@@ -159,9 +159,12 @@ export const kill = Effect.fnUntraced(function*(
   yield* remove({ definition, tenant, keys: new ServerKeys(tenant.prefix, tuid, definition) })
 })
 
-/** The options of a cast: the message's key. */
+/** The options of a cast. */
 export interface CastOptions {
+  /** The message's idempotency key. */
   readonly key?: string | undefined
+  /** Whether the message may create a server of a hosted definition. Default: `false`. */
+  readonly create?: boolean | undefined
 }
 
 /** Casts a message, its payload as its schema encodes it to JSON. */
@@ -172,14 +175,14 @@ export const cast = Effect.fnUntraced(function*(
   payload?: unknown,
   input?: CastOptions
 ): Effect.fn.Return<void, ServerLookupError | DefinitionUnknown | InvalidMessage, Transaction> {
-  const { key } = yield* Paging.optionsOf(input)
+  const { create, key } = yield* Paging.optionsOf(input)
   if (key !== undefined && !Envelopes.isKey(key)) {
     return yield* Paging.refuse("key", `must be a text of 1 to ${Envelopes.KEY_LIMIT_BYTES} bytes, not ${show(key)}`)
   }
   const address = yield* checkAddress(name, tuid)
   const { keys, record, state } = yield* wakeable(address)
-  // the first message creates a hosted server, but nothing would ever consume it for one that was never started
-  if (!record.hosted) yield* requireServer(state, address)
+  // nothing would ever consume the message of a server that is not hosted and was never started
+  if (!record.hosted || create !== true) yield* requireServer(state, address, record.hosted)
   const refused = (problem: string) =>
     new InvalidMessage({ server: name, tag: typeof tag === "string" ? printable(tag) : show(tag), problem })
   const message = record.messages.find((one) => one.tag === tag)

@@ -270,7 +270,7 @@ storeSuite((store, backend) => {
           const clerk = yield* client
           const other = yield* elsewhere
           if (kind === "started") yield* until(row(), (found) => found !== undefined)
-          yield* inside(other)(look(Inspect.cast(name, tuid, "Write", { text: "by hand" })))
+          yield* inside(other)(look(Inspect.cast(name, tuid, "Write", { text: "by hand" }, { create: true })))
           yield* until(clerk.call("Read"), (lines) => lines.includes("by hand"))
           yield* inside(other)(look(Inspect.cast(name, tuid, "Bare", undefined, { key: "once" })))
           yield* inside(other)(look(Inspect.cast(name, tuid, "Bare", undefined, { key: "once" })))

@@ -61,9 +61,12 @@ const mistakes = (letter: string): ReadonlyArray<readonly [string, string, Reado
     transact(Inspect.servers({ server: "Crat" })),
     Stream.runDrain(Inspect.allServers({ server: "cart" }))
   ]],
-  ["ServerNotFound", `["ada"]`, serverOperations("Cart", ["aad"])],
-  ["ServerNotFound", `["front desk"]`, [transact(Inspect.cast("Clerk", ["front-desk"], "Add"))]],
-  ["InvalidMessage", `"Add"`, [transact(Inspect.cast("Cart", ["new"], "Ad"))]],
+  ["ServerNotFound", `["ada"]`, [...serverOperations("Cart", ["aad"]), transact(Inspect.cast("Cart", ["aad"], "Add"))]],
+  ["ServerNotFound", `["front desk"]`, [
+    transact(Inspect.cast("Clerk", ["front-desk"], "Add")),
+    transact(Inspect.cast("Clerk", ["front-desk"], "Add", undefined, { create: true }))
+  ]],
+  ["InvalidMessage", `"Add"`, [transact(Inspect.cast("Cart", ["new"], "Ad", undefined, { create: true }))]],
   ["NameNotFound", `"reminder"`, [transact(Inspect.cancelTimer("Cart", ["ada"], "remainder"))]],
   ["DeadLetterNotFound", `"${letter}"`, [
     transact(Inspect.requeue("Cart", ["ada"], letter.slice(1))),
@@ -83,6 +86,7 @@ const REQUESTS: ReadonlyArray<readonly [request: string | object, closest: strin
   ...["requeue-job", "remove-job"].map((operation) => [{ operation, type: `"lmm"`, state: "dead" }, `"llm"`] as const),
   ...["requeue", "discard"].map((operation) => [{ ...ada, operation, tuid: `["aad"]`, all: true }, `["ada"]`] as const),
   ...["unlock", "kill"].map((operation) => [{ ...ada, operation, tuid: `["aad"]` }, `["ada"]`] as const),
+  [{ ...ada, operation: "cast", tuid: `["aad"]`, tag: "Add" }, `["ada"]`],
   [{ ...ada, operation: "cast", definition: "Crat", tag: "Add" }, `"Cart"`],
   [{ operation: "remove-job", type: `"llm"`, id: `"promt-1"` }, `"prompt-1"`],
   [{ operation: "run-schedule", type: `"llm"`, name: "nighty" }, `"nightly"`]
@@ -118,6 +122,15 @@ storeSuite((store, backend) => {
         assert.include(below.message, `The closest existing name is ["names","shop 1"]`)
       }))
 
+    test("tenantExists and tenants reject a path that Tenant.layer rejects", () =>
+      Effect.gen(function*() {
+        for (const path of [["\ud800"], ["names", ""], [1], "names", ["x".repeat(100_000)]] as Array<Array<string>>) {
+          for (const read of [Effect.asVoid(Inspect.tenantExists(path)), Stream.runDrain(Inspect.tenants(path))]) {
+            assert.match((yield* Effect.flip(read)).message, /the path (must be|has \d+ bytes)/)
+          }
+        }
+      }))
+
     test("a suggestion is found among thousands of names", () =>
       Effect.gen(function*() {
         const Llm = jobType("llm")
@@ -130,12 +143,13 @@ storeSuite((store, backend) => {
         assert.include(error.message, `The closest existing name is "job-777-done"`)
       }))
 
-    test("a cast creates a hosted server, and a job type's definition pauses it before any job exists", () =>
+    test("a cast with create creates a hosted server, and a job type's definition pauses it before any job exists", () =>
       Effect.gen(function*() {
         yield* transact(jobType("unused").pause)
         yield* transact(Inspect.resume("unused"))
         yield* transact(Inspect.cast("Clerk", ["front desk"], "Add"))
-        yield* transact(Inspect.cast("Cart", ["new"], "Add"))
+        assert.include((yield* Effect.flip(transact(Inspect.cast("Cart", ["new"], "Add")))).message, "--create")
+        yield* transact(Inspect.cast("Cart", ["new"], "Add", undefined, { create: true }))
         yield* Layer.build(cartHost)
         yield* until((yield* Cart.client({ tuid: ["new"] })).state, (count) => count === 1)
       }))
