@@ -7,6 +7,7 @@ import { Backend, SqliteBackend } from "effect-dgen"
 import { fork } from "node:child_process"
 import * as fs from "node:fs"
 import { commit, get, put, range, within, write } from "../support/driver.ts"
+import { untilTrue } from "../support/until.ts"
 import { nameOf } from "./support.ts"
 
 /** Commits that are under way at one time. */
@@ -20,15 +21,31 @@ const [filename, commits, bytes, role] = process.argv.slice(2)
 const told = fs.openSync(`${filename}-told`, "a")
 const tell = (count: number) => fs.writeSync(told, `${count}\n`)
 
+/** The salt in the header of the write-ahead log, which changes when the log is restarted. */
+const walSalt = (): string => {
+  const salt = Buffer.alloc(8)
+  const wal = fs.openSync(`${filename}-wal`, "r")
+  fs.readSync(wal, salt, 0, salt.length, 16)
+  fs.closeSync(wal)
+  return salt.toString("hex")
+}
+
+/** The record must contain a restart of the log. The last commits wait for one, however slow the checkpointer thread is. */
+const awaitingRestart = (firstSalt: string) => (started: number) =>
+  started < Number(commits) * 0.9 ? Effect.void : untilTrue(() => walSalt() !== firstSalt)
+
 const writing = (backend: Backend.Backend["Service"]) =>
   Effect.gen(function*() {
     let next = 0
     let done = 0
+    const awaitRestart = awaitingRestart(walSalt())
     const one = Effect.suspend(() => {
       const i = next++
       return Effect.map(write(backend, put(nameOf(i), valueOf(i))), () => tell(done = Math.max(done, i + 1)))
     })
-    const later = Effect.suspend(() => Effect.delay(one, Math.random() * PAUSE_MILLIS))
+    const later = Effect.suspend(() =>
+      Effect.andThen(awaitRestart(next), Effect.delay(one, Math.random() * PAUSE_MILLIS))
+    )
     yield* Effect.all(Array.from({ length: Number(commits) }, () => later), { concurrency: AT_ONCE, discard: true })
   })
 
@@ -37,7 +54,9 @@ const writingAlone = (backend: Backend.Backend["Service"]) =>
   Effect.gen(function*() {
     let now = performance.now()
     performance.now = () => now
+    const awaitRestart = awaitingRestart(walSalt())
     for (let i = 0; i < Number(commits); i++, now += 0.2) {
+      yield* awaitRestart(i)
       yield* within(backend, (driver) => Effect.andThen(get(driver, "a"), commit(driver, [put(nameOf(i), valueOf(i))])))
       tell(i + 1)
     }
