@@ -55,7 +55,8 @@ describe("the log", () => {
         // its plans are made while it is short
         yield* Effect.replicateEffect(missing, 5)
         yield* run(
-          `INSERT INTO ${schema}.log SELECT '', n, 0, now() + interval '1 hour', '{}', '{}', '{}' FROM generate_series(100, ${rows}) n`
+          `INSERT INTO ${schema}.log (lane, version, origin, at, keys, begins, ends) ` +
+            `SELECT '', n, 0, now() + interval '1 hour', '{}', '{}', '{}' FROM generate_series(100, ${rows}) n`
         )
         yield* Effect.replicateEffect(missing, 5)
       }))
