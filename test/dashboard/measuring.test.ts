@@ -1,11 +1,22 @@
 /** What the overview is measured from, on virtual time: rounds while somebody looks, and nothing while nobody does. */
 import { assert, describe, it } from "@effect/vitest"
-import { Effect, Fiber, Layer, Logger } from "effect"
-import { BackendError, MemoryBackend, Tenant } from "effect-dgen"
+import { Effect, Fiber, Layer, Logger, Schema } from "effect"
+import { BackendError, DgenServer, DurableQueue, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import * as Measuring from "../../src/internal/dashboard/measuring.ts"
 import { idle } from "../support/idle.ts"
-import { Cart, cast, Letters } from "./support.ts"
+import { Cart, Letters } from "./support.ts"
+
+/** Not hosted: only the queues of started servers count their consumed messages. */
+class Till extends DgenServer.Service<Till>()("Till", {
+  state: Schema.Struct({}),
+  messages: { Scan: DgenServer.cast() }
+}) {}
+
+const tillBehaviour = Till.behaviour({
+  init: Effect.succeed({}),
+  handlers: { Scan: (_, state) => DgenServer.noReply(state) }
+})
 
 /** The measuring of a tenant whose transactions are counted, and fail while `failure` is set. */
 const counted = Effect.gen(function*() {
@@ -77,18 +88,19 @@ describe("the measuring of a dashboard", () => {
     Effect.gen(function*() {
       const { measuring } = yield* counted
       yield* TestClock.setTime(1_000_000)
-      yield* cast("Add", "one", ["cart", 1])
-      yield* cast("Add", "two", ["cart", 1])
+      for (const till of [1, 2]) yield* Till.start(tillBehaviour, { tuid: ["till", till], consume: false })
+      const scan = (till: number) => Tenant.transact(Till.castTx("Scan", undefined, { tuid: ["till", till] }))
+      yield* scan(1)
+      yield* scan(1)
       yield* pass(10)
-      yield* cast("Add", "three", ["cart", 1])
-      yield* cast("Add", "four", ["cart", 2])
+      yield* scan(1)
+      yield* scan(2)
       const one = yield* measuring.overview
       assert.isTrue(one.isWhole)
-      assert.deepInclude(one.definitions[0], { name: "Cart", looked: 2, waiting: 4, oldestAt: 1_000_000, dead: 0 })
+      assert.deepInclude(one.definitions[0], { name: "Till", looked: 2, waiting: 4, oldestAt: 1_000_000, dead: 0 })
       assert.strictEqual(one.history.oldestMillis.at(-1), 10_000)
       yield* Tenant.transact(Effect.gen(function*() {
-        const { consume } = yield* Effect.promise(() => import("../../src/DurableQueue.ts"))
-        yield* consume(Cart.queue({ tuid: ["cart", 1] }), 2)
+        yield* DurableQueue.consume(Till.queue({ tuid: ["till", 1] }), 2)
         yield* Letters.add("x", { text: "t" })
       }))
       yield* Letters.accept()

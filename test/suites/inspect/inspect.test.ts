@@ -441,7 +441,9 @@ storeSuite((store, backend) => {
       Effect.gen(function*() {
         yield* add("a")
         yield* add(["b", 1], Date.parse("2100-01-01"))
-        const hidden = yield* look(Inspect.job("letters", "a"))
+        // A producer writes the record only if its data has secrets.
+        yield* look(Jobs.make("notes", { data: Schema.String }).add("a", "text"))
+        const hidden = yield* look(Inspect.job("notes", "a"))
         assert.strictEqual(hidden.data._tag, "Hidden")
         yield* Effect.scoped(Effect.andThen(
           Layer.build(fail),
