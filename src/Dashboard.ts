@@ -63,7 +63,7 @@ export interface Options<E, R> {
   readonly readOnly?: boolean | undefined
   /**
    * Whether values are shown of which nothing in the tenant says what is redacted: states and messages of definitions that
-   * no program has started. `false` if absent.
+   * have no stored record. `false` if absent.
    */
   readonly values?: boolean | undefined
   /** What `Host` may be, such as `admin.example.com`: anything if absent. */

@@ -1,7 +1,7 @@
 /**
  * The record of a type of jobs: what of its data is redacted, for tools that do not have its definition. It lies at
- * `<library> "j" <type> "record"`. Who works on the type first in a tenant layer reads it, and writes it where it differs;
- * what one version of the application has redacted stays so, also beside one that does not.
+ * `<library> "j" <type> "record"`. A tenant layer's first worker, or its first producer of redacted data, writes it if
+ * it differs. What one version of the application has redacted stays so, also beside one that does not.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
