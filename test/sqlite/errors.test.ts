@@ -11,6 +11,7 @@ import { SqliteFile } from "../../src/internal/sqlite/file.ts"
 import { FORMAT } from "../../src/internal/stores/format.ts"
 import { commit, get, outcome, point, put, within, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
+import { until } from "../support/until.ts"
 
 const folder = temporaryFolder()
 
@@ -318,12 +319,13 @@ describe("SqliteBackend errors", () => {
         Effect.gen(function*() {
           const other = new DatabaseSync(filename)
           other.exec("BEGIN IMMEDIATE")
+          const execute = vi.spyOn(SqliteFile.prototype, "execute")
+          const rejected = () => execute.mock.results.filter(({ type }) => type === "throw").length
           const waiting = yield* Effect.forkChild(write(backend, put("a", "1")))
-          // reading goes on meanwhile, and sees what was accepted
-          for (let i = 0; i < 20; i++) {
-            yield* within(backend, (driver) => get(driver, "b"))
-            yield* Effect.sleep(5)
-          }
+          // Reads succeed while the writer retries.
+          yield* until(Effect.map(within(backend, (driver) => get(driver, "b")), rejected), (count) => count >= 5).pipe(
+            Effect.ensuring(Effect.sync(() => execute.mockRestore()))
+          )
           assert.strictEqual(waiting.pollUnsafe(), undefined)
           other.exec("COMMIT")
           yield* Fiber.join(waiting)

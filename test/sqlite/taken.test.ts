@@ -260,8 +260,11 @@ describe.skipIf(process.platform === "win32")("a file in a folder that has not c
   const settle = (file: SqliteFile): boolean => {
     const spy = vi.spyOn(Folder.prototype, "isUnchanged")
     const isSettled = () => spy.mock.results.at(-1)?.value === true
-    const end = performance.now() + 10 * TICK_MILLIS
-    while (!isSettled() && performance.now() < end) file.checkPresence(0)
+    // The kernel's clock must tick between checks. Counting checks instead of time keeps a stall from ending the loop early.
+    for (let checks = 0; checks < 20 && !isSettled(); checks++) {
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, TICK_MILLIS / 2)
+      file.checkPresence(0)
+    }
     const settled = isSettled()
     spy.mockRestore()
     return settled
