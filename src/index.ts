@@ -128,7 +128,7 @@ export * as FoundationDbBackend from "./FoundationDbBackend.ts"
  *
  * A server is addressed by the name of its definition and its tuid: `Inspect.server("Cart", ["ada"])`.
  *
- * Programs that start or host servers, or work on jobs, keep a record of their definition in the tenant: which messages
+ * Programs that start or host servers, work on jobs or send redacted values store a record of their definition: which messages
  * there are, whether servers are hosted, what of states, payloads and data is redacted (`Schema.Redacted`). With it values
  * are shown without what is redacted, and servers can be woken. Without it values are hidden, unless `values` asks for
  * them, and what must wake a server fails with `DefinitionUnknown`.
