@@ -44,12 +44,12 @@ const suites = (...names: Array<string>) => names.map((name) => `test/suites/${n
 /** Suites that do not depend on the store, and run on memory only. */
 const STORE_INDEPENDENT = suites(
   "server/badArguments",
-  "server/excess",
+  "server/excessProperties",
   "server/hostileErrors",
   "server/options",
   "server/purity",
   "server/throwingObservers",
-  "server/wrongOutcomes"
+  "server/invalidOutcomes"
 )
 
 /**
@@ -73,7 +73,7 @@ const onStore = (store: Store, include: Array<string>, hosted = false): Project 
   exclude: [
     ...store === "memory" ? [] : STORE_INDEPENDENT,
     // child processes open the store by its location
-    ...store === "sqlite" || store === "foundationdb" ? [] : suites("hosting/processes"),
+    ...store === "sqlite" || store === "foundationdb" ? [] : suites("host/processes"),
     // these declare hosted definitions of their own
     ...hosted ? suites("server/roundTrips", "server/stateVersions") : []
   ],
@@ -106,12 +106,12 @@ const QUICK_TIER = [
     "sqlite",
     suites(
       "backend/*",
-      "durable/durable",
-      "hosting/{gone,sharing}",
-      "inspect/{dashboard,inspect}",
-      "jobs/{cron,life,subscriptions,workers}",
-      "keys/keys",
-      "server/{actions,basics,calls,deadLetters,life,locks,order,state,stateVersions}",
+      "outbox/outbox",
+      "host/{placement,terminate}",
+      "admin/{admin,dashboard}",
+      "jobs/{cron,lifecycle,subscriptions,workers}",
+      "idempotency/idempotency",
+      "server/{actions,basics,calls,deadLetters,lifecycle,locks,order,state,stateVersions}",
       "timers/timers"
     )
   ),

@@ -7,8 +7,8 @@ import { Effect, type Scope } from "effect"
 import { Tenant } from "effect-dgen"
 import { type ChildProcess, fork } from "node:child_process"
 import * as path from "node:path"
-import { serve } from "../src/internal/dashboard/serving.ts"
-import * as Source from "../src/internal/dashboard/source.ts"
+import { serve } from "../src/internal/tools/dashboard/httpServer.ts"
+import * as Source from "../src/internal/tools/dashboard/source.ts"
 import { behaviour, Counter, folder, head, measure, type Measured, row, together } from "./support.ts"
 
 /** Servers that lie there, each with a message. */

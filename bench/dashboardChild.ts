@@ -1,8 +1,8 @@
 /** The other process of `dashboard.ts`: `node dashboardChild.ts serve <filename>` or `ask <filename>`, until its parent goes. */
 import { Effect, Fiber, Layer } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
-import { serve } from "../src/internal/dashboard/serving.ts"
-import * as Source from "../src/internal/dashboard/source.ts"
+import { serve } from "../src/internal/tools/dashboard/httpServer.ts"
+import * as Source from "../src/internal/tools/dashboard/source.ts"
 
 /** As the page does. */
 const POLL_MILLIS = 2_000

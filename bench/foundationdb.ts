@@ -8,7 +8,7 @@ import { Backend, type BackendError, DgenServer, FoundationDbBackend, Tenant } f
 import { fork } from "node:child_process"
 import { once } from "node:events"
 import { findFoundationDb, whySkipped } from "../scripts/foundationDb.mjs"
-import { type FdbPackage, type FdbTransaction, importPackage } from "../src/internal/foundationdb/package.ts"
+import { type FdbPackage, type FdbTransaction, importPackage } from "../src/internal/backend/foundationdb/fdbModule.ts"
 import { startCluster } from "../test/foundationdb/throwawayCluster.ts"
 import { median } from "./median.ts"
 

@@ -3,7 +3,7 @@ import { Effect, Fiber, HashMap, Layer, Schema, type Scope } from "effect"
 import { DgenServer, Jobs, SqliteBackend, StateCodec, Tenant, Transaction } from "effect-dgen"
 import { Simulation } from "effect-dgen/testing"
 import * as path from "node:path"
-import * as Ranges from "../src/internal/tuple/ranges.ts"
+import * as Ranges from "../src/internal/encoding/tuple/ranges.ts"
 import { among } from "./hosting.ts"
 import { behaviour, Counter, folder, handled, measure, options, times, together } from "./support.ts"
 

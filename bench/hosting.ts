@@ -1,7 +1,7 @@
 /** Hosted servers: what very many that sleep cost, what waking them costs, and whether those that never rest leave a place. */
 import { Effect, Layer, Logger, Schema } from "effect"
 import { DgenServer, Tenant, Transaction } from "effect-dgen"
-import { ServerKeys } from "../src/internal/server/kept/layout.ts"
+import { ServerKeys } from "../src/internal/server/storage/layout.ts"
 import { pauses, rested, watched } from "./idle.ts"
 import { options } from "./support.ts"
 

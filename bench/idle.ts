@@ -75,7 +75,7 @@ const at = (times: ReadonlyArray<number>, part: number) => times[Math.floor(part
 
 const foreign = Effect.acquireRelease(
   Effect.callback<ReturnType<typeof spawn>>((resume) => {
-    const script = path.join(import.meta.dirname, "foreignChild.ts")
+    const script = path.join(import.meta.dirname, "externalWriterChild.ts")
     const child = spawn(
       process.execPath,
       ["--conditions=effect-dgen-source", script, path.join(folder, "bench.db"), String(FOREIGN_COMMITS_A_SECOND)],

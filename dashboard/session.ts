@@ -1,4 +1,4 @@
-// Signing in to the dashboard of the command line; `src/internal/dashboard/session.ts` describes the protocol. A dashboard
+// Signing in to the dashboard of the command line; `src/internal/tools/dashboard/session.ts` describes the protocol. A dashboard
 // that an application mounts has no token, and its requests carry whatever the browser sends.
 
 const KEY = "effect-dgen-session"

@@ -151,7 +151,7 @@ for (const document of documents) {
   }
 }
 
-for (const blocked of ["effect-dgen/internal/data/keys", "effect-dgen/index"]) {
+for (const blocked of ["effect-dgen/internal/encoding/bytes", "effect-dgen/index"]) {
   const probe = spawnSync("node", ["--input-type=module", "-e", `await import(${JSON.stringify(blocked)})`], {
     cwd: consumer,
     encoding: "utf8"

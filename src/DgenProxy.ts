@@ -25,7 +25,7 @@ import * as RpcMiddleware from "effect/rpc/RpcMiddleware"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import { bodyErrors, callErrors, castErrors, declaredErrors } from "./internal/proxy/definition/errors.ts"
-import { Exposed, exposed, type Given, PUBLIC, type Request, type Shown } from "./internal/proxy/definition/exposure.ts"
+import { Exposed, exposed, type Given, PUBLIC, type Request, type Shown } from "./internal/proxy/definition/options.ts"
 import type * as D from "./internal/server/definition/protocol.ts"
 import type * as Tuple from "./Tuple.ts"
 

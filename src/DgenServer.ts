@@ -26,7 +26,7 @@ import type { ActionRequest, At, Lock, NoReply, Reply, Stop, Update } from "./in
 import type * as D from "./internal/server/definition/protocol.ts"
 import type { StateVersions } from "./internal/server/definition/versions.ts"
 import * as Versions from "./internal/server/definition/versions.ts"
-import * as Declaring from "./internal/server/durable/declaring.ts"
+import * as Declaring from "./internal/server/outbox/definition.ts"
 import * as Services from "./internal/server/service.ts"
 import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
@@ -83,7 +83,6 @@ export {
   UnknownMessage,
   WouldDeadlock
 } from "./internal/server/definition/errors.ts"
-export type { ActionsOf, DeadLettersOf, Hosted, LockedOf, Needs } from "./internal/server/definition/needs.ts"
 export type { HostOptions, Options, TimerOptions, Which, WhichHosted } from "./internal/server/definition/options.ts"
 export { gone, halt } from "./internal/server/definition/outcome.ts"
 export type {
@@ -105,6 +104,7 @@ export type {
   Info,
   LockedContext
 } from "./internal/server/definition/protocol.ts"
+export type { ActionsOf, DeadLettersOf, Hosted, LockedOf, Needs } from "./internal/server/definition/requirements.ts"
 
 export type { StateVersions } from "./internal/server/definition/versions.ts"
 export { call, cast, info } from "./Protocol.ts"
@@ -297,7 +297,7 @@ export {
    * @category limits
    */
   CONSUME_K_LIMIT
-} from "./internal/server/checks.ts"
+} from "./internal/server/validation.ts"
 
 /**
  * Defines a durable action: it is kept in the store from the commit that asks for it until its handler has succeeded. The

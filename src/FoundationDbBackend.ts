@@ -19,10 +19,10 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { Backend } from "./Backend.ts"
 import { BackendError, InvalidArgument } from "./BackendError.ts"
-import { mayHoldCredentials } from "./internal/data/credentials.ts"
-import { make } from "./internal/foundationdb/layer.ts"
-import { importPackage } from "./internal/foundationdb/package.ts"
-import type { Settings } from "./internal/foundationdb/session.ts"
+import { importPackage } from "./internal/backend/foundationdb/fdbModule.ts"
+import { make } from "./internal/backend/foundationdb/layer.ts"
+import type { Settings } from "./internal/backend/foundationdb/session.ts"
+import { mayHoldCredentials } from "./internal/diagnostics/credentials.ts"
 
 /**
  * How long the layer waits for a cluster's first answer, in milliseconds: longer than a recovery of a healthy cluster

@@ -29,8 +29,10 @@ import type * as Stream from "effect/Stream"
 import type { Backend } from "./Backend.ts"
 import type { BackendError } from "./BackendError.ts"
 import type { DeadLetterNotFound } from "./DurableQueue.ts"
-import type { CheckProgress, Finding } from "./internal/inspect/check/finding.ts"
-import * as Checking from "./internal/inspect/check/tenant.ts"
+import type { InvalidId, JobNotFound, ScheduleNotFound } from "./internal/jobs/definition/errors.ts"
+import type { State } from "./internal/jobs/definition/layout.ts"
+import type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
+import * as Checking from "./internal/tools/admin/check/tenant.ts"
 import type {
   DefinitionUnknown,
   InvalidMessage,
@@ -38,30 +40,28 @@ import type {
   JobTypeLookupError,
   NameNotFound,
   ServerLookupError
-} from "./internal/inspect/errors.ts"
-import { InvalidOption } from "./internal/inspect/errors.ts"
-import * as JobRows from "./internal/inspect/jobs.ts"
-import * as Mending from "./internal/inspect/mending.ts"
-import * as One from "./internal/inspect/server.ts"
-import * as Servers from "./internal/inspect/servers.ts"
-import * as Statistics from "./internal/inspect/stats.ts"
-import * as Tenants from "./internal/inspect/tenants.ts"
-import * as Texts from "./internal/inspect/texts.ts"
-import type { InvalidId, JobNotFound, ScheduleNotFound } from "./internal/jobs/definition/errors.ts"
-import type { State } from "./internal/jobs/definition/layout.ts"
+} from "./internal/tools/admin/errors.ts"
+import { InvalidOption } from "./internal/tools/admin/errors.ts"
+import * as JobRows from "./internal/tools/admin/jobs.ts"
+import * as Mending from "./internal/tools/admin/serverAdmin.ts"
+import * as One from "./internal/tools/admin/serverDetail.ts"
+import * as Servers from "./internal/tools/admin/serverList.ts"
+import * as Statistics from "./internal/tools/admin/stats.ts"
+import * as Tenants from "./internal/tools/admin/tenants.ts"
+import * as Texts from "./internal/tools/admin/tupleSyntax.ts"
 import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
 
-export type { CheckProgress, Finding, FindingKind } from "./internal/inspect/check/finding.ts"
+export type { CheckProgress, Finding, FindingKind } from "./internal/tools/admin/check/finding.ts"
 export {
   DefinitionUnknown,
   InvalidMessage,
   InvalidOption,
   NameNotFound,
   ServerNotFound
-} from "./internal/inspect/errors.ts"
-export type { JobTypeLookupError, ServerLookupError } from "./internal/inspect/errors.ts"
+} from "./internal/tools/admin/errors.ts"
+export type { JobTypeLookupError, ServerLookupError } from "./internal/tools/admin/errors.ts"
 export type {
   ElementRow,
   JobOptions,
@@ -70,7 +70,7 @@ export type {
   JobTypePage,
   JobTypeRow,
   ScheduleRow
-} from "./internal/inspect/jobs.ts"
+} from "./internal/tools/admin/jobs.ts"
 export type {
   DeadLetterPage,
   DeadLetterRow,
@@ -84,11 +84,11 @@ export type {
   ServerDetail,
   TimerPage,
   TimerRow
-} from "./internal/inspect/server.ts"
-export type { LockRow, ServerOptions, ServerPage, ServerRow, StuckReason } from "./internal/inspect/servers.ts"
-export type { Count, DefinitionRow, HostRow, Stats } from "./internal/inspect/stats.ts"
-export type { Tuid } from "./internal/inspect/texts.ts"
-export type { Value } from "./internal/inspect/values.ts"
+} from "./internal/tools/admin/serverDetail.ts"
+export type { LockRow, ServerOptions, ServerPage, ServerRow, StuckReason } from "./internal/tools/admin/serverList.ts"
+export type { Count, DefinitionRow, HostRow, Stats } from "./internal/tools/admin/stats.ts"
+export type { Tuid } from "./internal/tools/admin/tupleSyntax.ts"
+export type { Value } from "./internal/tools/admin/values.ts"
 
 // --- texts ---
 

@@ -9,7 +9,7 @@
  * @since 0.1.0
  */
 import type * as Schema from "effect/Schema"
-import * as Making from "./internal/server/definition/making.ts"
+import * as Making from "./internal/server/definition/compile.ts"
 import type * as D from "./internal/server/definition/protocol.ts"
 
 export type { Call, Cast, Info, Protocol } from "./internal/server/definition/protocol.ts"

@@ -19,12 +19,12 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { Backend } from "./Backend.ts"
 import { BackendError, InvalidArgument, isBackendError } from "./BackendError.ts"
-import { mayHoldCredentials } from "./internal/data/credentials.ts"
-import { isBusy, toBackendError } from "./internal/sqlite/errors.ts"
-import { SqliteFile } from "./internal/sqlite/file.ts"
-import { files, idOf, realPath, type Shared } from "./internal/sqlite/registry.ts"
-import { pause, SqliteStore } from "./internal/sqlite/store.ts"
-import * as Directory from "./internal/stores/directory.ts"
+import * as Directory from "./internal/backend/shared/directory.ts"
+import { SqliteFile } from "./internal/backend/sqlite/database.ts"
+import { isBusy, toBackendError } from "./internal/backend/sqlite/errors.ts"
+import { files, idOf, realPath, type Shared } from "./internal/backend/sqlite/openDatabases.ts"
+import { pause, SqliteStore } from "./internal/backend/sqlite/store.ts"
+import { mayHoldCredentials } from "./internal/diagnostics/credentials.ts"
 
 /** A file that another process is just making or recovering is tried again, this often. */
 const OPEN_RETRIES = 500

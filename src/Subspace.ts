@@ -7,8 +7,8 @@
  * @since 0.1.0
  */
 import * as Predicate from "effect/Predicate"
-import { assertBytes, TupleError } from "./internal/tuple/element.ts"
-import * as Ranges from "./internal/tuple/ranges.ts"
+import { assertBytes, TupleError } from "./internal/encoding/tuple/element.ts"
+import * as Ranges from "./internal/encoding/tuple/ranges.ts"
 import * as Tuple from "./Tuple.ts"
 
 const TypeId = "~effect-dgen/Subspace"

@@ -15,11 +15,11 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { Corrupt, InvalidArgument } from "./BackendError.ts"
-import { amountBytes } from "./internal/data/counters.ts"
-import { checkRead, checkValue, packKey, packRange, packVersionstamped } from "./internal/transactions/arguments.ts"
-import { Transaction } from "./internal/transactions/service.ts"
-import type { TransactionState } from "./internal/transactions/state.ts"
-import { changesOf, type Watch, watchKey } from "./internal/transactions/watching.ts"
+import { amountBytes } from "./internal/encoding/counters.ts"
+import type { TransactionState } from "./internal/transaction/attempt.ts"
+import { Transaction } from "./internal/transaction/service.ts"
+import { checkRead, checkValue, packKey, packRange, packVersionstamped } from "./internal/transaction/validation.ts"
+import { changesOf, type Watch, watchKey } from "./internal/transaction/watch.ts"
 import * as Tuple from "./Tuple.ts"
 
 export {

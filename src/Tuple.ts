@@ -18,10 +18,10 @@
  * @since 0.1.0
  */
 import * as Result from "effect/Result"
-import { type Element, TupleError } from "./internal/tuple/element.ts"
-import { orderBytes, orderTuples } from "./internal/tuple/order.ts"
-import { unpackTuple } from "./internal/tuple/reader.ts"
-import { packStampedTuple, packTuple } from "./internal/tuple/writer.ts"
+import { type Element, TupleError } from "./internal/encoding/tuple/element.ts"
+import { orderBytes, orderTuples } from "./internal/encoding/tuple/order.ts"
+import { unpackTuple } from "./internal/encoding/tuple/reader.ts"
+import { packStampedTuple, packTuple } from "./internal/encoding/tuple/writer.ts"
 
 export {
   Double,
@@ -31,8 +31,8 @@ export {
   type TupleErrorReason,
   Uuid,
   Versionstamp
-} from "./internal/tuple/element.ts"
-import * as Ranges from "./internal/tuple/ranges.ts"
+} from "./internal/encoding/tuple/element.ts"
+import * as Ranges from "./internal/encoding/tuple/ranges.ts"
 
 /**
  * An array of elements, each a `null`, boolean, number, bigint, string, `Uint8Array`, `Float`, `Double`, `Uuid`,

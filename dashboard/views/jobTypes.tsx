@@ -1,6 +1,6 @@
 // Types of jobs, with how many there are in each state.
-import type { JobState, JobTypeRow } from "../../src/internal/dashboard/wire.ts"
-import { Badge, Count, Table, type Tone } from "../parts.tsx"
+import type { JobState, JobTypeRow } from "../../src/internal/tools/dashboard/apiTypes.ts"
+import { Badge, Count, Table, type Tone } from "../components.tsx"
 import { to } from "../route.ts"
 
 export const STATES: ReadonlyArray<JobState> = ["pending", "running", "finished", "dead"]

@@ -1,9 +1,9 @@
 // Jobs by type and state, and what can be mended of them.
-import type { JobRow, JobsPage, JobState, JobTypeRow } from "../../src/internal/dashboard/wire.ts"
+import type { JobRow, JobsPage, JobState, JobTypeRow } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { pathOf, usePolled } from "../api.ts"
-import { ask } from "../asking.tsx"
+import { Badge, Button, Card, Page, Pager, Stale, Stored, Table, Waiting, When } from "../components.tsx"
+import { ask } from "../confirmDialog.tsx"
 import { exact } from "../format.ts"
-import { Badge, Button, Card, Page, Pager, Stale, Stored, Table, Waiting, When } from "../parts.tsx"
 import { type Route, to } from "../route.ts"
 import { JobTypes, STATES, TONES } from "./jobTypes.tsx"
 

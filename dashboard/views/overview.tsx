@@ -1,9 +1,9 @@
 // What runs, how fast, how old the oldest message is, and what somebody should look at.
-import type { Count as CountOf, Overview as Data } from "../../src/internal/dashboard/wire.ts"
+import type { Count as CountOf, Overview as Data } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { usePolled } from "../api.ts"
 import { Chart } from "../chart.tsx"
+import { Age, Card, Count, None, Page, Stale, Table, Tile, Waiting } from "../components.tsx"
 import { age, number, plural, rate, shortAge } from "../format.ts"
-import { Age, Card, Count, None, Page, Stale, Table, Tile, Waiting } from "../parts.tsx"
 import { to } from "../route.ts"
 import { JobTypes } from "./jobTypes.tsx"
 import { ServerTable } from "./serverTable.tsx"

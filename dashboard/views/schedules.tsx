@@ -1,8 +1,8 @@
 // Schedules: when they last came and come next.
-import type { ScheduleRow, SchedulesPage } from "../../src/internal/dashboard/wire.ts"
+import type { ScheduleRow, SchedulesPage } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { usePolled } from "../api.ts"
-import { ask } from "../asking.tsx"
-import { Badge, Button, Card, Page, Stale, Table, Waiting, When } from "../parts.tsx"
+import { Badge, Button, Card, Page, Stale, Table, Waiting, When } from "../components.tsx"
+import { ask } from "../confirmDialog.tsx"
 
 export const Schedules = ({ canMend }: { readonly canMend: boolean }) => {
   const { again, data, failed } = usePolled<SchedulesPage>("schedules")

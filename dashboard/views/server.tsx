@@ -1,11 +1,11 @@
 // One server: its head, state, lock, timers, keys, queue and dead letters, and what can be mended.
 import type { ComponentChildren } from "preact"
 import { useRef, useState } from "preact/hooks"
-import type { DeadLetter, Message, ServerList, ServerPage } from "../../src/internal/dashboard/wire.ts"
+import type { DeadLetter, Message, ServerList, ServerPage } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { pathOf, usePolled } from "../api.ts"
-import { ask } from "../asking.tsx"
+import { Age, Badge, Button, Card, Page, Pager, Stale, Stored, Table, Waiting, When } from "../components.tsx"
+import { ask } from "../confirmDialog.tsx"
 import { exact, plural } from "../format.ts"
-import { Age, Badge, Button, Card, Page, Pager, Stale, Stored, Table, Waiting, When } from "../parts.tsx"
 import { type Route, to } from "../route.ts"
 import { Problems } from "./serverTable.tsx"
 

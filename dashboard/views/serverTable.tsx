@@ -1,6 +1,6 @@
 // Servers as rows: where to look, and why.
-import type { ServerRow } from "../../src/internal/dashboard/wire.ts"
-import { Age, Badge, Count, Table } from "../parts.tsx"
+import type { ServerRow } from "../../src/internal/tools/dashboard/apiTypes.ts"
+import { Age, Badge, Count, Table } from "../components.tsx"
 import { to } from "../route.ts"
 
 export const Problems = ({ row }: { readonly row: ServerRow }) =>

@@ -1,9 +1,9 @@
 // All servers, a page at a time: searched by definition and by how their tuid begins.
 import { useEffect, useRef, useState } from "preact/hooks"
-import type { ServersPage } from "../../src/internal/dashboard/wire.ts"
+import type { ServersPage } from "../../src/internal/tools/dashboard/apiTypes.ts"
 import { pathOf, usePolled } from "../api.ts"
+import { Card, Page, Pager, Stale, Waiting } from "../components.tsx"
 import { plural } from "../format.ts"
-import { Card, Page, Pager, Stale, Waiting } from "../parts.tsx"
 import { go, type Route, to } from "../route.ts"
 import { ServerTable } from "./serverTable.tsx"
 

@@ -5,7 +5,7 @@
 import { Effect, Exit } from "effect"
 import { DgenServer } from "effect-dgen"
 import { CANCEL_AFTER, costOf, Mails, Order, type OrderState, REMIND_AFTER, Stock } from "./definitions.ts"
-import { Bank } from "./outside.ts"
+import { Bank } from "./externalServices.ts"
 import { NotPayable, orderOf, stockOf } from "./protocols.ts"
 
 export const stock = Stock.behaviour({

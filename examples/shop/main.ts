@@ -20,7 +20,7 @@ import { join } from "node:path"
 import { check } from "./check.ts"
 import { buy, type Customer, deliver } from "./customers.ts"
 import { Mails, Stock } from "./definitions.ts"
-import { mailsIn, takenIn } from "./outside.ts"
+import { mailsIn, takenIn } from "./externalServices.ts"
 import { stockOf } from "./protocols.ts"
 import { backendIn, storeIn, tenantPath } from "./store.ts"
 
@@ -83,7 +83,7 @@ const underWay = Effect.gen(function*() {
 })
 
 const day = Effect.gen(function*() {
-  const front = start("front.ts")
+  const front = start("httpServer.ts")
   const shop = yield* Effect.promise(() => front.there)
   yield* Console.log("the shop is open")
   yield* Effect.forEach(DELIVERIES, ([article, pieces]) => deliver(shop, article, pieces))

@@ -7,7 +7,7 @@ import { NodeRuntime } from "@effect/platform-node"
 import { Effect, Layer } from "effect"
 import * as behaviours from "./behaviours.ts"
 import { Mails, Order, Stock } from "./definitions.ts"
-import { bankIn, Post, postIn } from "./outside.ts"
+import { bankIn, Post, postIn } from "./externalServices.ts"
 import { folder, storeIn } from "./store.ts"
 
 const StockHost = Stock.hostLayer(behaviours.stock, { deadLetterThreshold: 10 })

@@ -7,7 +7,7 @@
  *
  * @since 0.1.0
  */
-import { canonicalText } from "../internal/data/canonical.ts"
+import { canonicalText } from "../internal/encoding/canonical.ts"
 
 /**
  * What senders know of their messages: those that they were told are sent (in each sender's order), and those that they

@@ -13,9 +13,9 @@
  * @since 0.1.0
  */
 import * as Layer from "effect/Layer"
-import { StrictMode } from "../internal/transactions/strictMode.ts"
+import { StrictMode } from "../internal/transaction/strictMode.ts"
 
-export { ImpureTransaction, StateChanged } from "../internal/transactions/strictMode.ts"
+export { ImpureTransaction, StateChanged } from "../internal/transaction/strictMode.ts"
 
 /**
  * Turns strict mode on for what is built or run with it.

@@ -3,9 +3,9 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import * as path from "node:path"
-import { run } from "../../src/internal/cli/command.ts"
+import { run } from "../../src/internal/tools/cli/command.ts"
 import { at, opened, test } from "../dashboard/support.ts"
-import { accounts } from "../suites/hosting/accounts.ts"
+import { accounts } from "../suites/host/accounts.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 
 const filename = path.join(temporaryFolder(), "addresses.db")

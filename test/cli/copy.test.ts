@@ -3,10 +3,10 @@ import { Context, Effect, Exit, Layer, Schema, type Scope } from "effect"
 import { Backend, type BackendError, DgenServer, MemoryBackend, SqliteBackend, Tenant, Transaction } from "effect-dgen"
 import { spawn } from "node:child_process"
 import * as path from "node:path"
-import { copy, type Place, type Progress } from "../../src/internal/cli/copy.ts"
-import * as Bars from "../../src/internal/cli/progress.ts"
-import { forEachPart } from "../../src/internal/cli/rows.ts"
 import { copyKey } from "../../src/internal/tenant/layout.ts"
+import { copy, type Place, type Progress } from "../../src/internal/tools/cli/copy.ts"
+import * as Bars from "../../src/internal/tools/cli/progress.ts"
+import { forEachPart } from "../../src/internal/tools/cli/tenantScan.ts"
 import { Ledger, ledger, ledgerActions } from "../suites/server/ledger.ts"
 import { within } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
@@ -233,7 +233,7 @@ class Note extends DgenServer.Service<Note>()("Note", {
 }) {}
 
 describe("the program effect-dgen", () => {
-  const main = path.join(import.meta.dirname, "../../src/internal/cli/main.ts")
+  const main = path.join(import.meta.dirname, "../../src/internal/tools/cli/main.ts")
 
   interface Ended {
     readonly code: number | null

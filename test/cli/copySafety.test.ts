@@ -5,8 +5,8 @@ import { Backend, Inspect, SqliteBackend, Tenant, Transaction } from "effect-dge
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { Readable } from "node:stream"
-import { runTo } from "../../src/internal/cli/command.ts"
-import { copy, type Progress } from "../../src/internal/cli/copy.ts"
+import { runTo } from "../../src/internal/tools/cli/command.ts"
+import { copy, type Progress } from "../../src/internal/tools/cli/copy.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 
 const folder = temporaryFolder()

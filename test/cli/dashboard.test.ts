@@ -9,7 +9,7 @@ import { temporaryFolder } from "../support/temporary.ts"
 import { SLOW } from "../support/tier.ts"
 
 const filename = path.join(temporaryFolder(), "app.db")
-const main = path.join(import.meta.dirname, "../../src/internal/cli/main.ts")
+const main = path.join(import.meta.dirname, "../../src/internal/tools/cli/main.ts")
 const store = Tenant.layer(["shop"]).pipe(Layer.provide(SqliteBackend.layer({ filename })))
 
 interface Running {

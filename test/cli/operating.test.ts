@@ -5,10 +5,10 @@ import { DgenServer, Inspect, Jobs, SqliteBackend, Tenant, Tuple } from "effect-
 import { spawn } from "node:child_process"
 import * as path from "node:path"
 import { PassThrough } from "node:stream"
-import { runTo } from "../../src/internal/cli/command.ts"
-import { codeOf } from "../../src/internal/cli/errors.ts"
-import { oneLine, tableOf } from "../../src/internal/cli/output.ts"
-import * as Ranges from "../../src/internal/tuple/ranges.ts"
+import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
+import { runTo } from "../../src/internal/tools/cli/command.ts"
+import { codeOf } from "../../src/internal/tools/cli/errors.ts"
+import { oneLine, tableOf } from "../../src/internal/tools/cli/output.ts"
 import { until } from "../suites/server/support.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { byTier, SLOW } from "../support/tier.ts"
@@ -16,7 +16,7 @@ import { byTier, SLOW } from "../support/tier.ts"
 const folder = temporaryFolder()
 const filename = path.join(folder, "app.db")
 const store = `sqlite:${filename}`
-const main = path.join(import.meta.dirname, "../../src/internal/cli/main.ts")
+const main = path.join(import.meta.dirname, "../../src/internal/tools/cli/main.ts")
 
 interface Ended {
   readonly code: number | null

@@ -5,8 +5,8 @@ import { FoundationDbBackend, PostgresBackend, SqliteBackend, Tenant } from "eff
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { inspect } from "node:util"
-import { runTo } from "../../src/internal/cli/command.ts"
-import { storeOf } from "../../src/internal/cli/stores.ts"
+import { runTo } from "../../src/internal/tools/cli/command.ts"
+import { storeOf } from "../../src/internal/tools/cli/stores.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 
 const folder = temporaryFolder()

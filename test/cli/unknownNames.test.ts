@@ -5,9 +5,9 @@ import { SqliteBackend } from "effect-dgen"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
-import { run } from "../../src/internal/cli/command.ts"
-import { codeOf } from "../../src/internal/cli/errors.ts"
-import { allRows, populate } from "../suites/inspect/populated.ts"
+import { run } from "../../src/internal/tools/cli/command.ts"
+import { codeOf } from "../../src/internal/tools/cli/errors.ts"
+import { allRows, populate } from "../suites/admin/populated.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 
 const failureOf = (args: ReadonlyArray<string>) =>

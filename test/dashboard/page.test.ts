@@ -1,7 +1,7 @@
 /** The page's files, as they are built and sent. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
-import * as Assets from "../../src/internal/dashboard/assets.ts"
+import * as Assets from "../../src/internal/tools/dashboard/assets.ts"
 
 const LIMIT_BYTES = 200_000
 

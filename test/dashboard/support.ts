@@ -7,8 +7,8 @@ import { DateTime, Effect, Layer, Logger, Redacted, Schedule, Schema, type Scope
 import { type Backend, type BackendError, Dashboard, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { HttpEffect, HttpRouter, type HttpServerRequest } from "effect/http"
 import * as http from "node:http"
-import { serve as serveSource } from "../../src/internal/dashboard/serving.ts"
-import * as Source from "../../src/internal/dashboard/source.ts"
+import { serve as serveSource } from "../../src/internal/tools/dashboard/httpServer.ts"
+import * as Source from "../../src/internal/tools/dashboard/source.ts"
 
 const CartState = Schema.Struct({ notes: Schema.Array(Schema.String), pin: Schema.Redacted(Schema.String) })
 

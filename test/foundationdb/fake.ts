@@ -4,10 +4,10 @@
  */
 import { Effect } from "effect"
 import type { Backend, BackendError } from "effect-dgen"
-import * as Keys from "../../src/internal/data/keys.ts"
-import type { FdbPackage, FdbTransaction, FdbWatch } from "../../src/internal/foundationdb/package.ts"
-import * as Directory from "../../src/internal/stores/directory.ts"
-import { makeStore } from "../../src/internal/stores/memory.ts"
+import { makeStore } from "../../src/internal/backend/embedded/memory.ts"
+import type { FdbPackage, FdbTransaction, FdbWatch } from "../../src/internal/backend/foundationdb/fdbModule.ts"
+import * as Directory from "../../src/internal/backend/shared/directory.ts"
+import * as Keys from "../../src/internal/encoding/bytes.ts"
 
 export const fdbError = (code: number, message = "an error of the cluster") =>
   Object.assign(new Error(message), { code })

@@ -2,9 +2,9 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Layer } from "effect"
 import { Backend, Tenant, Transaction, Tuple } from "effect-dgen"
-import { copy } from "../../src/internal/cli/copy.ts"
-import { make } from "../../src/internal/foundationdb/layer.ts"
-import { FORMAT } from "../../src/internal/stores/format.ts"
+import { make } from "../../src/internal/backend/foundationdb/layer.ts"
+import { FORMAT } from "../../src/internal/backend/shared/format.ts"
+import { copy } from "../../src/internal/tools/cli/copy.ts"
 import { overwrite, rowsUnder } from "../suites/server/support.ts"
 import { makeFake } from "./fake.ts"
 

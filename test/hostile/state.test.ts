@@ -2,7 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Result, Schema } from "effect"
 import { StateCodec, Transaction, Tuple } from "effect-dgen"
-import { packValue } from "../../src/internal/data/codec.ts"
+import { packValue } from "../../src/internal/encoding/codec.ts"
 import type { SeededRandom } from "../../src/internal/simulation/random.ts"
 import { testLayer, within } from "../state/support.ts"
 import { byTier } from "../support/tier.ts"

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { type Context, Effect, Fiber, Layer, Logger, Result, Schema } from "effect"
 import { type Backend, type BackendError, DgenServer, DurableQueue, MemoryBackend, Tenant, Tuple } from "effect-dgen"
-import { packValue } from "../../src/internal/data/codec.ts"
+import { packValue } from "../../src/internal/encoding/codec.ts"
 import * as Envelopes from "../../src/internal/queue/envelope.ts"
 import type { SeededRandom } from "../../src/internal/simulation/random.ts"
 import { libraryPrefix, processPrefix } from "../../src/internal/tenant/layout.ts"

@@ -1,8 +1,8 @@
 /** The run of a job in a batch, interrupted between any two of its operations. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Scheduler } from "effect"
-import type { Job } from "../../src/internal/jobs/kept/job.ts"
-import { Batches } from "../../src/internal/jobs/working/batching.ts"
+import type { Job } from "../../src/internal/jobs/storage/job.ts"
+import { Batches } from "../../src/internal/jobs/worker/batchWorker.ts"
 import { idle } from "../support/idle.ts"
 import { interruptedEverywhere } from "../support/interrupting.ts"
 

@@ -4,7 +4,7 @@ import type { Backend } from "effect-dgen"
 import { getHeapSpaceStatistics, setFlagsFromString } from "node:v8"
 import { runInNewContext } from "node:vm"
 import type { WatchRequest } from "../../src/Backend.ts"
-import { Signals } from "../../src/internal/stores/signals.ts"
+import { Signals } from "../../src/internal/backend/shared/localNotifier.ts"
 
 /** What is open now. */
 export interface Open {

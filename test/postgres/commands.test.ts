@@ -3,9 +3,9 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { Inspect, PostgresBackend, Tenant } from "effect-dgen"
-import { run } from "../../src/internal/cli/command.ts"
+import { run } from "../../src/internal/tools/cli/command.ts"
 import { Cart, letters, mended, test, trouble, until } from "../dashboard/support.ts"
-import { allRows, populate } from "../suites/inspect/populated.ts"
+import { allRows, populate } from "../suites/admin/populated.ts"
 import { backends, layer, server } from "./support.ts"
 
 const store = ["--store", server.url, "--tenant", "shop/1"]

@@ -4,8 +4,8 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import * as net from "node:net"
-import { guessAbsent } from "../suites/backend/guesses.ts"
-import { standingTime } from "../support/standingTime.ts"
+import { guessAbsent } from "../suites/backend/speculation.ts"
+import { standingTime } from "../support/frozenTime.ts"
 import { COMMITS, freshSchema, server } from "./support.ts"
 
 /** A way to the server that holds back the next commit: its client sees the connection end, the server nothing of it yet. */

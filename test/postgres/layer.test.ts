@@ -4,8 +4,8 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { types } from "pg"
-import { make } from "../../src/internal/postgres/layer.ts"
-import { FORMAT } from "../../src/internal/stores/format.ts"
+import { make } from "../../src/internal/backend/postgres/layer.ts"
+import { FORMAT } from "../../src/internal/backend/shared/format.ts"
 import { freshSchema, server } from "./support.ts"
 
 const failure = (options: PostgresBackend.Options) =>

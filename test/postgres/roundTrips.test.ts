@@ -7,7 +7,7 @@ import { Effect, Layer, Schema } from "effect"
 import { DgenServer, Jobs, PostgresBackend, Tenant } from "effect-dgen"
 import { Client } from "pg"
 import { afterAll } from "vitest"
-import { standingTime } from "../support/standingTime.ts"
+import { standingTime } from "../support/frozenTime.ts"
 import { COMMITS, freshSchema, server } from "./support.ts"
 
 const sent = { reads: 0, commits: 0 }

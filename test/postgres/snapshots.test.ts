@@ -4,7 +4,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import { Backend } from "effect-dgen"
 import { commit, get, outcome, point, put, range, within, write } from "../support/driver.ts"
-import { standingTime } from "../support/standingTime.ts"
+import { standingTime } from "../support/frozenTime.ts"
 import { backends, freshSchema, run, session, untilRows } from "./support.ts"
 
 /** So many transactions that have read "a" together. */

@@ -3,7 +3,7 @@ import { Context, Effect, Layer } from "effect"
 import { Backend, PostgresBackend } from "effect-dgen"
 import { Client } from "pg"
 import { afterAll } from "vitest"
-import { lockOf } from "../../src/internal/postgres/lanes.ts"
+import { lockOf } from "../../src/internal/backend/postgres/partitions.ts"
 import { until } from "../support/until.ts"
 import { startServer } from "./throwawayServer.ts"
 

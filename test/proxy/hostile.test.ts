@@ -2,7 +2,7 @@
 import { assert, describe, layer } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import { until } from "../support/until.ts"
-import { post, raw, writtenAndGone } from "./asking.ts"
+import { post, raw, writtenAndGone } from "./requests.ts"
 import { Desk, Lines, Seen, served, untilWaiting, waiting } from "./support.ts"
 
 const bearer = "Authorization: Bearer token-of-ada\r\n"

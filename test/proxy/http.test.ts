@@ -3,7 +3,7 @@ import { assert, describe, layer } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import { BackendError } from "effect-dgen"
 import { committing } from "../support/driver.ts"
-import { post } from "./asking.ts"
+import { post } from "./requests.ts"
 import { Desk, Lines, Seen, served, untilWaiting } from "./support.ts"
 
 const failing = { is: false }

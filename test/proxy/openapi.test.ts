@@ -2,7 +2,7 @@
 import { assert, describe, layer } from "@effect/vitest"
 import { Validator } from "@seriousme/openapi-schema-validator"
 import { Effect } from "effect"
-import { post } from "./asking.ts"
+import { post } from "./requests.ts"
 import { served } from "./support.ts"
 
 layer(served(), { excludeTestServices: true })("the OpenAPI document", (it) => {

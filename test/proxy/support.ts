@@ -16,7 +16,7 @@ import { HttpRouter, HttpServer } from "effect/http"
 import { HttpApi, HttpApiBuilder, HttpApiError, HttpApiMiddleware, HttpApiSecurity } from "effect/http-api"
 import { RpcMiddleware, RpcSerialization, RpcServer } from "effect/rpc"
 import { createServer } from "node:http"
-import { ServerKeys } from "../../src/internal/server/kept/layout.ts"
+import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
 import { until } from "../support/until.ts"
 import { deskAddress, DeskProtocol, Frozen, Overdrawn, PublicDesk } from "./protocols.ts"
 

@@ -1,4 +1,4 @@
-/** The recipes of docs/CHANGING.md: of each the program before and after, as hosts of one definition. */
+/** The recipes of docs/MIGRATIONS.md: of each the program before and after, as hosts of one definition. */
 import { Effect, Layer, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 

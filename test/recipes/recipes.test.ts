@@ -1,6 +1,6 @@
 // @module-tag slow
 /**
- * The recipes of docs/CHANGING.md: the old and the new program in two processes beside each other, on one file, and back
+ * The recipes of docs/MIGRATIONS.md: the old and the new program in two processes beside each other, on one file, and back
  * again. Each process hosts the servers, so that either may handle what the other sends.
  */
 import { type ChildProcess, fork } from "node:child_process"

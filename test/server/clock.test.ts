@@ -3,9 +3,9 @@ import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Layer, Logger, type Scope } from "effect"
 import { type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { TestClock } from "effect/testing"
-import * as Heads from "../../src/internal/server/kept/head.ts"
-import { Desk, done, held, type Locked, startDesk } from "../suites/server/desk.ts"
-import { grains, Mill, mill, type Run, startMill } from "../suites/server/mill.ts"
+import * as Heads from "../../src/internal/server/storage/header.ts"
+import { grains, Mill, mill, type Run, startMill } from "../suites/server/failureServer.ts"
+import { Desk, done, held, type Locked, startDesk } from "../suites/server/lockServer.ts"
 import {
   elsewhere,
   failureOf,

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Logger, Schema, type Scope } from "effect"
 import { type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
-import { indexesOf } from "../../src/internal/server/kept/indexes.ts"
+import { indexesOf } from "../../src/internal/server/storage/readyIndex.ts"
 import { inside, keysOf, tapped } from "../suites/server/support.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 

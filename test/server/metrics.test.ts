@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Metric, Schedule, Schema } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
-import { grains, startMill } from "../suites/server/mill.ts"
+import { grains, startMill } from "../suites/server/failureServer.ts"
 import { conflict, inside, keysOf, type Needs, tapped, touches, until } from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
 

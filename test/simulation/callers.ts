@@ -3,12 +3,12 @@
  */
 import { Effect, Random, Schema } from "effect"
 import { DgenServer, Tenant, Transaction, Tuple } from "effect-dgen"
-import { ServerKeys } from "../../src/internal/server/kept/layout.ts"
+import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
+import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
 import { libraryPrefix, processesPrefix } from "../../src/internal/tenant/layout.ts"
-import * as Ranges from "../../src/internal/tuple/ranges.ts"
 import type { World } from "../../src/testing/Simulation.ts"
-import { again } from "./again.ts"
 import { drained } from "./journal.ts"
+import { again } from "./retry.ts"
 
 export class Desk extends DgenServer.Service<Desk>()("Desk", {
   state: Schema.Int,

@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 import { by } from "../support/setClock.ts"
-import { Bee, host, swarm, tenant, test } from "./bees.ts"
+import { Bee, host, swarm, tenant, test } from "./counters.ts"
 
 const HOUR_MILLIS = 3_600_000
 const TWO_YEARS_MILLIS = 2 * 365 * 24 * HOUR_MILLIS

@@ -6,13 +6,13 @@
  */
 import { DateTime, Effect, Exit, Layer, Option, Random, Result, Schema } from "effect"
 import { BackendError, DgenServer, Tenant, Transaction, Tuple } from "effect-dgen"
-import * as Heads from "../../src/internal/server/kept/head.ts"
-import { IndexKeys, readWake } from "../../src/internal/server/kept/indexes.ts"
-import { ServerKeys, serversPrefix } from "../../src/internal/server/kept/layout.ts"
-import * as Ranges from "../../src/internal/tuple/ranges.ts"
+import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
+import * as Heads from "../../src/internal/server/storage/header.ts"
+import { ServerKeys, serversPrefix } from "../../src/internal/server/storage/layout.ts"
+import { IndexKeys, readWake } from "../../src/internal/server/storage/readyIndex.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { by } from "../support/setClock.ts"
-import { again } from "./again.ts"
+import { again } from "./retry.ts"
 
 const NAME = "Ward"
 

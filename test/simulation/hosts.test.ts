@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Duration, Effect, Exit, Fiber, Layer, Schema, Scope } from "effect"
 import { DgenServer } from "effect-dgen"
 import { inside, tapped } from "../suites/server/support.ts"
-import { host, hosting, swarm, tenant, test as simulated } from "./bees.ts"
+import { host, hosting, swarm, tenant, test as simulated } from "./counters.ts"
 
 const together = { concurrency: "unbounded" } as const
 const patient = { timeout: "10 minutes" } as const

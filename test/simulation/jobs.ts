@@ -4,9 +4,9 @@
  */
 import { Effect, Layer, Schema } from "effect"
 import { Jobs, Tenant, Transaction } from "effect-dgen"
-import * as Ranges from "../../src/internal/tuple/ranges.ts"
+import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
 import type { World } from "../../src/testing/Simulation.ts"
-import { again } from "./again.ts"
+import { again } from "./retry.ts"
 
 const Work = Jobs.make("work", {
   data: Schema.Struct({ millis: Schema.Number, holder: Schema.String }),

@@ -9,7 +9,7 @@ import { Effect, Exit, Option, Random, Schema } from "effect"
 import { BackendError, DgenServer, Tenant, Transaction } from "effect-dgen"
 import * as Check from "../../src/testing/Check.ts"
 import type { World } from "../../src/testing/Simulation.ts"
-import { again } from "./again.ts"
+import { again } from "./retry.ts"
 
 const Entry = Schema.Struct({
   id: Schema.String,

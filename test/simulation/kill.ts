@@ -3,10 +3,10 @@
  */
 import { Effect, Exit, Fiber, Random, Schema } from "effect"
 import { DgenServer, Tenant, Transaction, Tuple } from "effect-dgen"
-import { ServerKeys } from "../../src/internal/server/kept/layout.ts"
-import * as Ranges from "../../src/internal/tuple/ranges.ts"
+import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
+import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
 import type { World } from "../../src/testing/Simulation.ts"
-import { again } from "./again.ts"
+import { again } from "./retry.ts"
 
 export class Doomed extends DgenServer.Service<Doomed>()("Doomed", {
   state: Schema.Struct({ count: Schema.Int, text: Schema.String }),

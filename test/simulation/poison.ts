@@ -5,8 +5,8 @@ import { Effect, Exit, Schema } from "effect"
 import { DgenServer, DurableQueue, Tenant, Transaction } from "effect-dgen"
 import * as Check from "../../src/testing/Check.ts"
 import type { World } from "../../src/testing/Simulation.ts"
-import { again } from "./again.ts"
 import { drained } from "./journal.ts"
+import { again } from "./retry.ts"
 
 const THRESHOLD = 3
 

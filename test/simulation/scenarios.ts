@@ -6,12 +6,12 @@ import { allFaults, type Faults, run, type SimulationStuck, type World } from ".
 import * as Callers from "./callers.ts"
 import * as Contention from "./contention.ts"
 import * as Hosting from "./hosting.ts"
+import * as Tills from "./idempotency.ts"
 import * as Jobs from "./jobs.ts"
 import * as Journal from "./journal.ts"
 import * as Kill from "./kill.ts"
-import * as Linear from "./linear.ts"
+import * as Linear from "./linearizability.ts"
 import * as Poison from "./poison.ts"
-import * as Tills from "./tills.ts"
 
 /** How one seed of a scenario went. */
 export interface Outcome {

@@ -3,8 +3,8 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Hash, HashMap, Option, Random, Schema } from "effect"
 import { DgenServer, StateCodec, Transaction, Tuple } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
-import { packPlain } from "../../src/internal/data/plain.ts"
-import { difference } from "../../src/internal/state/hashMap.ts"
+import { packPlain } from "../../src/internal/encoding/msgpack.ts"
+import { difference } from "../../src/internal/state/hashMapDiff.ts"
 import { cell, rows, testLayer, within } from "./support.ts"
 
 const seed = Number(process.env.SEED ?? Date.now() % 1_000_000)

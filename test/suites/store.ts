@@ -4,7 +4,7 @@ import { Backend, FoundationDbBackend, MemoryBackend, PostgresBackend, SqliteBac
 import { randomBytes } from "node:crypto"
 import * as path from "node:path"
 import { afterAll, inject, type ProvidedContext } from "vitest"
-import { make } from "../../src/internal/foundationdb/layer.ts"
+import { make } from "../../src/internal/backend/foundationdb/layer.ts"
 import { makeFake } from "../foundationdb/fake.ts"
 import { pretendPlatform } from "../support/platform.ts"
 import { temporaryFolder } from "../support/temporary.ts"

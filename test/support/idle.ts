@@ -4,7 +4,7 @@
  */
 import { Context, Effect, type Fiber, Layer, Scope } from "effect"
 import { Backend, type BackendError } from "effect-dgen"
-import { immediate, isAnswered, takeStep } from "../../src/internal/stores/immediate.ts"
+import { immediate, isAnswered, takeStep } from "../../src/internal/runtime/eager.ts"
 
 /** Sequence numbers of the backend operations in flight, oldest first. */
 const inFlight = new Set<number>()

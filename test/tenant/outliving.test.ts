@@ -2,7 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Schema, Scope } from "effect"
 import { DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
-import { hosting } from "../simulation/bees.ts"
+import { hosting } from "../simulation/counters.ts"
 import { pass } from "../suites/jobs/support.ts"
 import { keptLogs } from "../suites/server/support.ts"
 

@@ -8,13 +8,13 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../Tuple.ts"
-import { packValue, unpackValue } from "../data/codec.ts"
-import * as Counters from "../data/counters.ts"
-import { printable } from "../data/text.ts"
+import { printable } from "../diagnostics/sanitize.ts"
+import { packValue, unpackValue } from "../encoding/codec.ts"
+import * as Counters from "../encoding/counters.ts"
 import { isCount, isTime } from "../tenant/limits.ts"
-import type { TransactionState } from "../transactions/state.ts"
+import type { TransactionState } from "../transaction/attempt.ts"
+import * as Pieces from "./chunks.ts"
 import type { QueueKeys } from "./layout.ts"
-import * as Pieces from "./pieces.ts"
 import * as Queue from "./queue.ts"
 
 const FORMAT = 1

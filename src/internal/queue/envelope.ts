@@ -3,8 +3,8 @@
  * Decoders refuse what they do not know with a problem: bytes in a store can be damaged.
  */
 import * as Result from "effect/Result"
-import { packData, packValue, type Problem, unpackValue } from "../data/codec.ts"
-import { plainTrace, readTrace, type Trace } from "../data/trace.ts"
+import { packData, packValue, type Problem, unpackValue } from "../encoding/codec.ts"
+import { plainTrace, readTrace, type Trace } from "../telemetry/traceContext.ts"
 import { INSTANCE_BYTES, isTime } from "../tenant/limits.ts"
 
 const FORMAT = 1

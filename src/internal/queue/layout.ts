@@ -2,7 +2,7 @@
 import type * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import type { KeyRange } from "../../Tuple.ts"
-import type { TransactionState } from "../transactions/state.ts"
+import type { TransactionState } from "../transaction/attempt.ts"
 
 export interface QueueKeys {
   /** Items: `<versionstamp> <piece> <pieces>`. */

@@ -9,14 +9,14 @@
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../Transaction.ts"
 import * as Tuple from "../../Tuple.ts"
-import * as Counters from "../data/counters.ts"
-import * as Keys from "../data/keys.ts"
-import { allReads } from "../stores/immediate.ts"
+import * as Keys from "../encoding/bytes.ts"
+import * as Counters from "../encoding/counters.ts"
+import { lengthOf } from "../encoding/tuple/element.ts"
+import { allReads } from "../runtime/eager.ts"
 import { isTime } from "../tenant/limits.ts"
-import type { TransactionState } from "../transactions/state.ts"
-import { lengthOf } from "../tuple/element.ts"
+import type { TransactionState } from "../transaction/attempt.ts"
+import * as Pieces from "./chunks.ts"
 import type { QueueKeys } from "./layout.ts"
-import * as Pieces from "./pieces.ts"
 
 /** The attempts; the highest bit says that the time of the first meeting follows. */
 const HEADER_BYTES = 4

@@ -7,10 +7,10 @@ import * as Equal from "effect/Equal"
 import * as HashMap from "effect/HashMap"
 import * as Option from "effect/Option"
 import type * as Schema from "effect/Schema"
-import { isSameDecoded } from "../data/canonical.ts"
-import type { Path } from "../data/problem.ts"
-import { difference, type Entries, mapOf } from "./hashMap.ts"
-import { type AssignsPlan, type ComponentsPlan, type Plan, planFor } from "./plan.ts"
+import { isSameDecoded } from "../encoding/canonical.ts"
+import type { Path } from "../encoding/codecError.ts"
+import { difference, type Entries, mapOf } from "./hashMapDiff.ts"
+import { type AssignsPlan, type ComponentsPlan, type Plan, planFor } from "./storagePlan.ts"
 
 /** In place of an entry that is not there. */
 const MISSING = Symbol("missing")

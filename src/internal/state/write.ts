@@ -12,12 +12,24 @@
  */
 import * as Result from "effect/Result"
 import * as Tuple from "../../Tuple.ts"
-import * as Keys from "../data/keys.ts"
-import { assign, packPlain } from "../data/plain.ts"
-import { type Path, Refused } from "../data/problem.ts"
+import * as Keys from "../encoding/bytes.ts"
+import { type Path, Refused } from "../encoding/codecError.ts"
+import { assign, packPlain } from "../encoding/msgpack.ts"
+import * as Ranges from "../encoding/tuple/ranges.ts"
 import { PIECE_BYTES } from "../tenant/limits.ts"
-import * as Ranges from "../tuple/ranges.ts"
-import * as ById from "./byId.ts"
+import { changeOfMap } from "./hashMapDiff.ts"
+import { changeOfList } from "./listDiff.ts"
+import * as ById from "./persistentMap.ts"
+import * as Layout from "./read.ts"
+import {
+  type AssignsPlan,
+  type ComponentsPlan,
+  decode,
+  encode,
+  type Plan,
+  planFor,
+  type TermPlan
+} from "./storagePlan.ts"
 import {
   type AssignsForm,
   type ComponentsForm,
@@ -31,13 +43,9 @@ import {
   type TermKeys,
   unknownIn,
   unknownOf
-} from "./form.ts"
-import { changeOfMap } from "./hashMap.ts"
-import { changeOfList } from "./list.ts"
-import { type AssignsPlan, type ComponentsPlan, decode, encode, type Plan, planFor, type TermPlan } from "./plan.ts"
-import * as Layout from "./stored.ts"
-import { carry } from "./unknown.ts"
-import { clearBelow, type Writes } from "./writes.ts"
+} from "./storedShape.ts"
+import { carry } from "./unknownFields.ts"
+import { clearBelow, type Writes } from "./writeSet.ts"
 
 const clearForm = (writes: Writes, prefix: Uint8Array, form: Form): void => {
   if (form.kind === "absent" || form.kind === "moved") return

@@ -3,21 +3,21 @@
  * (rule R6): whatever tuple a user packs, its key begins with `USER`.
  *
  * ```
- * (the prefix itself)                        on FoundationDB, the format version, see foundationdb/formatMarker.ts
+ * (the prefix itself)                        on FoundationDB, the format version, see backend/foundationdb/formatMarker.ts
  * USER    <tuple>                            a user's keys
- * LIBRARY "p" <layer> "beat"                 a layer's sign of life, see presence.ts
+ * LIBRARY "p" <layer> "beat"                 a layer's sign of life, see processHeartbeat.ts
  * LIBRARY "p" <layer> "slot" <n>             slots of the retry loop
- * LIBRARY "p" <layer> "answer" ... / "bell"  answers on their way to the layer, see calls.ts
- * LIBRARY "copy"                             how far an unfinished copy into the tenant has come, see cli/copy.ts
- * LIBRARY "h" <layer>                        a host's sign of life, see server/hosting/life.ts
- * LIBRARY "d" <name> ...                     indexes of a definition's servers, see server/kept/indexes.ts
- * LIBRARY "s" <name> (<tuid>) ...            servers, see server/kept/layout.ts
+ * LIBRARY "p" <layer> "answer" ... / "bell"  answers on their way to the layer, see pendingReplies.ts
+ * LIBRARY "copy"                             how far an unfinished copy into the tenant has come, see tools/cli/copy.ts
+ * LIBRARY "h" <layer>                        a host's sign of life, see server/host/membership.ts
+ * LIBRARY "d" <name> ...                     indexes of a definition's servers, see server/storage/readyIndex.ts
+ * LIBRARY "s" <name> (<tuid>) ...            servers, see server/storage/layout.ts
  * LIBRARY "j" <type> ...                     jobs, see jobs/definition/layout.ts
- * LIBRARY "a" <name> ...                     durable actions of servers, see server/durable/chain.ts
+ * LIBRARY "a" <name> ...                     durable actions of servers, see server/outbox/storage.ts
  * ```
  */
 import * as Tuple from "../../Tuple.ts"
-import * as Keys from "../data/keys.ts"
+import * as Keys from "../encoding/bytes.ts"
 
 const USER = Tuple.pack([0])
 const LIBRARY = Tuple.pack([1])

@@ -2,7 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Clock, Deferred, Duration, Effect, Exit, Fiber, Option } from "effect"
 import { Jobs, Tenant, Tuple } from "effect-dgen"
-import { packValue } from "../../../src/internal/data/codec.ts"
+import { packValue } from "../../../src/internal/encoding/codec.ts"
 import { JobKeys } from "../../../src/internal/jobs/definition/layout.ts"
 import { until } from "../../support/until.ts"
 import { overwrite } from "../server/support.ts"

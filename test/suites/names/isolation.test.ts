@@ -4,7 +4,7 @@ import { Effect, Layer, Option, Schema, Stream } from "effect"
 import { DgenServer, Inspect, Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
 import { SeededRandom } from "../../../src/internal/simulation/random.ts"
 import { libraryPrefix } from "../../../src/internal/tenant/layout.ts"
-import * as Neighbours from "../../support/neighbours.ts"
+import * as Neighbours from "../../support/similarNames.ts"
 import { overwrite, testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 

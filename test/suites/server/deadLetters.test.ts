@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Context, DateTime, Effect, Layer } from "effect"
 import { type DgenServer, DurableQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { grains, Mill, type Run, startMill } from "./mill.ts"
+import { grains, Mill, type Run, startMill } from "./failureServer.ts"
 import { elsewhere, failureOf, inside, keptLogs, scan, testsOf, until, waitingCalls } from "./support.ts"
 
 const queue = Mill.queue()

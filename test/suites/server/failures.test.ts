@@ -3,8 +3,8 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Redacted, Schedule, Schema } from "effect"
 import { DurableQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
+import { grains, Mill, type Run, startMill } from "./failureServer.ts"
 import * as DgenServer from "./hostable.ts"
-import { grains, Mill, type Run, startMill } from "./mill.ts"
 import { elsewhere, failureOf, fast, inside, keptLogs, keysOf, tapped, testsOf, touches, until } from "./support.ts"
 
 const deadLetters = Tenant.transact(DurableQueue.peekDeadLetters(Mill.queue()))

@@ -3,8 +3,8 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Schema, SchemaGetter } from "effect"
 import { DurableQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
+import { type Run, startMill } from "./failureServer.ts"
 import * as DgenServer from "./hostable.ts"
-import { type Run, startMill } from "./mill.ts"
 import { failureOf, fast, testsOf } from "./support.ts"
 
 /** A number, unless it is one of those that its schema throws at. */

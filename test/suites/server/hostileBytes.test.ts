@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Schema } from "effect"
 import { DurableQueue, Tenant, Tuple } from "effect-dgen"
-import { packValue } from "../../../src/internal/data/codec.ts"
+import { packValue } from "../../../src/internal/encoding/codec.ts"
 import { processPrefix } from "../../../src/internal/tenant/layout.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"

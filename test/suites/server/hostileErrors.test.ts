@@ -5,7 +5,7 @@ import { DurableQueue, Tenant, Transaction } from "effect-dgen"
 import { hostileNames, hostileValues, isPresentable } from "../../support/hostileValues.ts"
 import { byTier } from "../../support/tier.ts"
 import { storeSuite } from "../store.ts"
-import { Bomb, startBomb } from "./bomb.ts"
+import { Bomb, startBomb } from "./crashServer.ts"
 import * as DgenServer from "./hostable.ts"
 import { fast, testsOf, until, waitingCalls } from "./support.ts"
 

@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Option } from "effect"
 import { DgenServer, Tenant, Transaction } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { Desk, done, held, type Locked, logged, startDesk } from "./desk.ts"
+import { Desk, done, held, type Locked, logged, startDesk } from "./lockServer.ts"
 import { elsewhere, failureOf, inside, testsOf, until, waitingCalls } from "./support.ts"
 
 storeSuite((name, backend) => {

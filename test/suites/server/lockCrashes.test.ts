@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Schedule } from "effect"
 import { DgenServer, DurableQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { Desk, done, type Locked, startDesk } from "./desk.ts"
+import { Desk, done, type Locked, startDesk } from "./lockServer.ts"
 import { keptLogs, scan, testsOf, until } from "./support.ts"
 
 /** A locked handler that dies in as many attempts as it is told. */

@@ -6,7 +6,7 @@ import { assert, describe } from "@effect/vitest"
 import { Clock, Deferred, Effect, Exit, Fiber, Option, Scope } from "effect"
 import { type DgenServer, DurableQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { Desk, done, held, type Locked, startDesk } from "./desk.ts"
+import { Desk, done, held, type Locked, startDesk } from "./lockServer.ts"
 import { elsewhere, failureOf, inside, keptLogs, keysOf, scan, tapped, testsOf, touches, until } from "./support.ts"
 
 /**

@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Exit, Fiber, Option } from "effect"
 import { DgenServer, DurableQueue, Tenant, Transaction } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { Desk, done, held, logged, Refused, startDesk } from "./desk.ts"
+import { Desk, done, held, logged, Refused, startDesk } from "./lockServer.ts"
 import { scan, testsOf, until, waitingCalls } from "./support.ts"
 
 /** The ways in which a call gets the lock. */

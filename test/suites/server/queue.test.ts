@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Fiber } from "effect"
 import { DurableQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { Mill } from "./mill.ts"
+import { Mill } from "./failureServer.ts"
 import { elsewhere, inside, scan, testsOf } from "./support.ts"
 
 const queue = Mill.queue({ tuid: ["queue"] })

@@ -1,8 +1,8 @@
 /** States that do not fit their schema: when a server starts, and under a server that runs (rule R16). */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Schema } from "effect"
-import { packValue } from "../../../src/internal/data/codec.ts"
-import * as Heads from "../../../src/internal/server/kept/head.ts"
+import { packValue } from "../../../src/internal/encoding/codec.ts"
+import * as Heads from "../../../src/internal/server/storage/header.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { elsewhere, fast, inside, keptLogs, keysOf, overwrite, rowsUnder, testsOf, until } from "./support.ts"

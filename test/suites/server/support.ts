@@ -2,9 +2,9 @@
 import { inject, it } from "@effect/vitest"
 import { Cause, type Context, Effect, Exit, Fiber, Layer, Logger, Schedule, type Scope } from "effect"
 import { Backend, BackendError, Tenant, Tuple } from "effect-dgen"
-import * as Keys from "../../../src/internal/data/keys.ts"
-import { ServerKeys, serversPrefix } from "../../../src/internal/server/kept/layout.ts"
-import * as Ranges from "../../../src/internal/tuple/ranges.ts"
+import * as Keys from "../../../src/internal/encoding/bytes.ts"
+import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
+import { ServerKeys, serversPrefix } from "../../../src/internal/server/storage/layout.ts"
 import { tracked } from "../../support/idle.ts"
 import { withSuiteTime } from "../time.ts"
 

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, DateTime, Effect, Layer, Schema } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
-import { ServerKeys } from "../../../src/internal/server/kept/layout.ts"
+import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { elsewhere, inside, rowsUnder, tapped, testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 

@@ -2,7 +2,7 @@
  * What can go wrong with a job: typed errors that name the type, the job and the field, and say what to do.
  */
 import * as Schema from "effect/Schema"
-import { Suggestions, suggestionText } from "../../data/closestNames.ts"
+import { Suggestions, suggestionText } from "../../diagnostics/closestNames.ts"
 
 /** A type, an id or a key as people read it. */
 export const render = (element: unknown): string => {

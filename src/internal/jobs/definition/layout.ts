@@ -44,7 +44,7 @@
  */
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../data/keys.ts"
+import * as Keys from "../../encoding/bytes.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 
 /** Ten bytes of the commit, two of the place within it. */

@@ -15,9 +15,9 @@ import {
   type Place,
   within
 } from "../definition/model.ts"
-import { type ParentRow, readParents, readResult, sameElement } from "../kept/parents.ts"
-import { load } from "../kept/places.ts"
-import type { Parent as Named } from "../kept/telling.ts"
+import type { Parent as Named } from "../storage/dependents.ts"
+import { load } from "../storage/indexes.ts"
+import { type ParentRow, readParents, readResult, sameElement } from "../storage/parents.ts"
 
 /** More than this are a mistake: a job of its own can gather what others left. */
 const PARENTS_LIMIT = 1_000

@@ -9,9 +9,9 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { textOfThrown } from "../../data/thrown.ts"
-import { millisOfTime } from "../../data/times.ts"
-import { type Trace, traceOf } from "../../data/trace.ts"
+import { textOfThrown } from "../../diagnostics/formatError.ts"
+import { millisOfTime } from "../../encoding/timeInput.ts"
+import { type Trace, traceOf } from "../../telemetry/traceContext.ts"
 import {
   type Halt,
   InvalidData,
@@ -39,15 +39,15 @@ import {
   TIME_LIMIT_MILLIS,
   within
 } from "../definition/model.ts"
-import { type Job, lockOf, makeJob, settles } from "../kept/job.ts"
-import * as Lifecycle from "../kept/lifecycle.ts"
-import { countOnCommit } from "../kept/metrics.ts"
-import { sameElement, sameKey } from "../kept/parents.ts"
-import * as Places from "../kept/places.ts"
-import { declareSecrets } from "../kept/record.ts"
-import * as Removal from "../kept/removal.ts"
-import { readData, type Row } from "../kept/row.ts"
-import { addChild, findParents } from "../kept/telling.ts"
+import { addChild, findParents } from "../storage/dependents.ts"
+import * as Places from "../storage/indexes.ts"
+import { type Job, lockOf, makeJob, settles } from "../storage/job.ts"
+import { declareSecrets } from "../storage/manifest.ts"
+import { countOnCommit } from "../storage/metrics.ts"
+import { sameElement, sameKey } from "../storage/parents.ts"
+import * as Removal from "../storage/removal.ts"
+import { readData, type Row } from "../storage/row.ts"
+import * as Lifecycle from "../storage/stateMachine.ts"
 import { checkDependencies, type DependencyOptions } from "./dependencies.ts"
 
 /**

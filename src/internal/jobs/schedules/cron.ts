@@ -26,24 +26,24 @@ import * as Layer from "effect/Layer"
 import * as Result from "effect/Result"
 import type { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
-import { logError, logWarning } from "../../observing/logging.ts"
-import { keepRunning } from "../../observing/unforeseen.ts"
 import {
   CLOCK_DIFFERENCE_MILLIS,
   isBeyondReach,
   latestTick,
   startOfLatest,
   ticksBetween
-} from "../../schedules/ticks.ts"
+} from "../../recurrence/occurrences.ts"
+import { clockShows } from "../../runtime/clock.ts"
+import { keepRunning } from "../../telemetry/defects.ts"
+import { logError, logWarning } from "../../telemetry/logging.ts"
 import { scopeWithin } from "../../tenant/lifetime.ts"
-import { transact } from "../../transactions/loop.ts"
-import { type Hub, usedHub } from "../background/hub.ts"
-import { Bell, type Seen } from "../background/sharedWatch.ts"
-import { clockShows } from "../background/time.ts"
+import { transact } from "../../transaction/retryLoop.ts"
+import { Bell, type Seen } from "../../transaction/sharedWatch.ts"
 import { type InvalidOption, render } from "../definition/errors.ts"
 import { type Model, optionsOf, type Place } from "../definition/model.ts"
+import { type Hub, usedHub } from "../maintenance/typeRuntime.ts"
 import { addTo } from "../operations/operations.ts"
-import { type CronOptions, type Plan, planOf } from "./plan.ts"
+import { type CronOptions, type Plan, planOf } from "./options.ts"
 import * as Row from "./row.ts"
 
 /** A tick that is handled so late counts as missed: longer than a restart takes, shorter than most schedules' steps. */

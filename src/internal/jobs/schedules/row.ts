@@ -3,7 +3,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { packValue, unpackOwn } from "../../data/codec.ts"
+import { packValue, unpackOwn } from "../../encoding/codec.ts"
 import { isTime } from "../../tenant/limits.ts"
 import type { Place } from "../definition/model.ts"
 

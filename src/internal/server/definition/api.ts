@@ -19,10 +19,10 @@ import type * as Tuple from "../../../Tuple.ts"
 import type { DurableAction, DurableActions, DurableTag, DurableWorkerOptions } from "./durable.ts"
 import type * as Errors from "./errors.ts"
 import type * as Model from "./model.ts"
-import type { ActionsOf, DeadLettersOf, Hosted, LockedOf, Needs } from "./needs.ts"
 import type { HostOptions, Options, TimerOptions, Which, WhichArgs, WhichHosted } from "./options.ts"
 import type { ActionRequest } from "./outcome.ts"
 import type * as D from "./protocol.ts"
+import type { ActionsOf, DeadLettersOf, Hosted, LockedOf, Needs } from "./requirements.ts"
 
 /**
  * What a cast can fail with. Nothing was written then.

@@ -3,7 +3,7 @@
  */
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
-import { show } from "../../data/show.ts"
+import { show } from "../../diagnostics/formatValue.ts"
 
 /** A schema whose codec needs no service. */
 type PureSchema = Schema.Codec<any, any, never, never>

@@ -4,13 +4,13 @@
 import type * as Cron from "effect/Cron"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
-import { show } from "../../data/show.ts"
-import { millisOfDuration, millisOfTime } from "../../data/times.ts"
-import { expressionOf } from "../../schedules/expression.ts"
-import { every, type Ticks } from "../../schedules/ticks.ts"
+import { show } from "../../diagnostics/formatValue.ts"
+import { millisOfDuration, millisOfTime } from "../../encoding/timeInput.ts"
+import { expressionOf } from "../../recurrence/cronExpression.ts"
+import { every, type Ticks } from "../../recurrence/occurrences.ts"
 import { isTime } from "../../tenant/limits.ts"
 import { InvalidOption } from "../definition/errors.ts"
-import type { Missed, Recurrence } from "./rows.ts"
+import type { Missed, Recurrence } from "./storage.ts"
 
 /** An id stands in a key. */
 const ID_LIMIT_BYTES = 256

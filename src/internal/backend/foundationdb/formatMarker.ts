@@ -1,0 +1,43 @@
+/**
+ * The format version of a directory (`backend/shared/format.ts`). A cluster is shared with other applications and has no header of its
+ * own, so each directory records the version under the key that equals its prefix. No tuple packs to that key, and it is removed
+ * with the directory.
+ */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import type { DriverTransaction, KeyValue } from "../../../Backend.ts"
+import type { BackendError } from "../../../BackendError.ts"
+import * as Tuple from "../../../Tuple.ts"
+import * as Ranges from "../../encoding/tuple/ranges.ts"
+import { run } from "../shared/directory.ts"
+import { FORMAT, formatMismatch } from "../shared/format.ts"
+
+const formatIn = (first: KeyValue, prefix: Uint8Array): number | undefined => {
+  if (!Tuple.equalsBytes(first.key, prefix)) return undefined
+  const [format] = Result.getOrElse(Tuple.unpackResult(first.value), (): Tuple.Tuple => [])
+  return typeof format === "number" ? format : undefined
+}
+
+/** Marks an empty directory with the library's format. Rejects one that has another marker, or keys and no marker. */
+export const checkOrMark = (
+  begin: Effect.Effect<DriverTransaction, BackendError>,
+  path: ReadonlyArray<string>,
+  prefix: Uint8Array
+): Effect.Effect<void, BackendError> =>
+  run(
+    begin,
+    Effect.fnUntraced(function*(driver) {
+      const all = { begin: prefix, end: Ranges.endOfRawPrefix(prefix) }
+      const [first] = yield* driver.getRange(all.begin, all.end, { limit: 1, reverse: false })
+      if (first === undefined) {
+        return {
+          value: undefined,
+          mutations: [{ op: "set" as const, key: prefix, value: Tuple.pack([FORMAT]) }],
+          reads: [all]
+        }
+      }
+      const found = formatIn(first, prefix)
+      if (found !== FORMAT) return yield* formatMismatch(`The tenant ${JSON.stringify(path)}`, found)
+      return { value: undefined, mutations: [], reads: [] }
+    })
+  )

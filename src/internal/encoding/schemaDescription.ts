@@ -1,0 +1,219 @@
+/**
+ * A schema as bytes, so that a tool without the application's code can validate a JSON value against it. The format is
+ * Effect's `SchemaRepresentation`, as compressed JSON.
+ *
+ * `SchemaRepresentation.toRepresentation` is not used to build it: that keeps only the encoded side of a transformation,
+ * and its result cannot be stored when the schema has a custom filter. This module keeps the transformations that Effect
+ * exports, and leaves out user code and annotations. What is left out only makes the description accept more.
+ */
+import * as Predicate from "effect/Predicate"
+import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
+import * as SchemaAST from "effect/SchemaAST"
+import * as SchemaIssue from "effect/SchemaIssue"
+import * as SchemaRepresentation from "effect/SchemaRepresentation"
+import * as SchemaTransformation from "effect/SchemaTransformation"
+import { crc32, deflateRawSync, inflateRawSync } from "node:zlib"
+import { reading } from "../diagnostics/formatValue.ts"
+
+type AnySchema = Schema.Codec<any, any, never, never>
+type Representation = SchemaRepresentation.Representation
+type Transformation = SchemaTransformation.Transformation<any, any>
+
+/** A schema can generate new schemas without end. Parts beyond these limits accept any value. */
+const NODES_LIMIT = 10_000
+const REFERENCES_LIMIT = 100
+
+/** Maximum size of a description after decompression. */
+const JSON_LIMIT_BYTES = 16_000_000
+
+const ANY: Representation = { _tag: "Any", checks: [] }
+
+const JSON_STRING = "fromJsonString"
+
+/** The transformations that can be stored, by the name of the schema that Effect exports them in. */
+const TRANSFORMATIONS = new Map<string, Transformation>([
+  [JSON_STRING, SchemaTransformation.fromJsonString()],
+  ["passthrough", SchemaTransformation.passthrough()],
+  ...Object.entries<unknown>(Schema).flatMap(([name, value]) => {
+    const transformation = Schema.isSchema(value) ? value.ast.encoding?.[0].transformation : undefined
+    return transformation?._tag === "Transformation" ? [[name, transformation as Transformation] as const] : []
+  })
+])
+
+const TransformationReviver = SchemaRepresentation.makeReviverDeclaration(
+  "effect-dgen/Transformation",
+  Schema.Literals([...TRANSFORMATIONS.keys()]),
+  ({ payload, typeParameters: [from, to] }) => Schema.decodeTo(to!, TRANSFORMATIONS.get(payload)!)(from!)
+)
+
+const REVIVERS = [
+  TransformationReviver,
+  ...Object.values<unknown>(SchemaRepresentation).filter((value): value is SchemaRepresentation.AnyReviver =>
+    Predicate.hasProperty(value, "revive")
+  )
+]
+
+const REVIVER_IDS: ReadonlySet<unknown> = new Set(REVIVERS.map(({ id }) => id))
+
+/** Each `fromJsonString` is a new object. Effect's representation tells whether it only parses JSON. */
+const parsesJson = (transformation: Transformation): boolean => {
+  const { ast } = Schema.decodeTo(Schema.Unknown, transformation)(Schema.String)
+  const { representation } = SchemaRepresentation.toRepresentation(ast)
+  return representation._tag === "String" && representation.content?.mediaType === "application/json" &&
+    representation.content.schema !== undefined
+}
+
+const nameOf = ({ transformation }: SchemaAST.Link): string | undefined => {
+  if (transformation._tag !== "Transformation") return undefined
+  for (const [name, known] of TRANSFORMATIONS) if (known === transformation) return name
+  return parsesJson(transformation as Transformation) ? JSON_STRING : undefined
+}
+
+/** The steps of decoding, in order: each link leads from its `to` into the node beside it. */
+const stepsOf = (ast: SchemaAST.AST): ReadonlyArray<readonly [link: SchemaAST.Link, into: SchemaAST.AST]> =>
+  (ast.encoding ?? []).map((link, at, links) => [...stepsOf(link.to), [link, links[at - 1]?.to ?? ast] as const])
+    .toReversed().flat()
+
+const encodedOf = (ast: SchemaAST.AST): SchemaAST.AST => stepsOf(ast)[0]?.[0].to ?? ast
+
+/** Middleware, such as `Schema.catchDecoding`, can accept a value that the schema inside it rejects. */
+const canRecover = (ast: SchemaAST.AST): boolean =>
+  stepsOf(ast).some(([link]) => link.transformation._tag === "Middleware")
+
+const PRIMITIVES: ReadonlySet<string> = new Set(["String", "Number", "BigInt"])
+
+/** The state of one description. Suspended schemas are described last, so that the limits cut off the deepest parts. */
+interface Walk {
+  readonly suspended: Map<SchemaAST.AST, string>
+  nodes: number
+}
+
+const represent = (ast: SchemaAST.AST, walk: Walk): Representation => {
+  if (walk.nodes++ > NODES_LIMIT || canRecover(ast)) return ANY
+  let result = representNode(encodedOf(ast), walk) ?? representJsonForm(encodedOf(ast), walk)
+  for (const [link, into] of stepsOf(ast)) {
+    // a container may have parts that were left out, and then the description would decode it to another value
+    const name = PRIMITIVES.has(link.to._tag) ? nameOf(link) : undefined
+    if (name === undefined) break
+    result = {
+      _tag: "Declaration",
+      representation: { id: TransformationReviver.id, payload: name },
+      typeParameters: [result, representNode(into, walk) ?? ANY],
+      checks: []
+    }
+  }
+  return result
+}
+
+/** A type that the application declared is described by the JSON form that it declares. */
+const representJsonForm = (ast: SchemaAST.AST, walk: Walk): Representation => {
+  const json = Schema.toCodecJson(Schema.make<AnySchema>(ast)).ast.encoding?.at(-1)?.to
+  return json === undefined ? ANY : represent(json, walk)
+}
+
+const representChecks = (checks: SchemaAST.Checks | undefined, walk: Walk): Array<SchemaRepresentation.Check> =>
+  (checks ?? []).flatMap((check): Array<SchemaRepresentation.Check> => {
+    if (check._tag === "FilterGroup") return representChecks(check.checks, walk)
+    const known = check.annotations?.representation
+    if (known === undefined || !REVIVER_IDS.has(known.id)) return []
+    const schemas = (known.schemas ?? []).map((schema) => represent(SchemaAST.toType(schema), walk))
+    return [{ _tag: "Filter", representation: { ...known, schemas }, aborted: check.aborted }]
+  })
+
+/** One node without its own encoding; `undefined` for a declared type that Effect cannot restore. */
+const representNode = (ast: SchemaAST.AST, walk: Walk): Representation | undefined => {
+  const checks = representChecks(ast.checks, walk)
+  const child = (part: SchemaAST.AST) => represent(part, walk)
+  const member = (part: SchemaAST.AST) => ({ type: child(part), isOptional: SchemaAST.isOptional(encodedOf(part)) })
+  switch (ast._tag) {
+    case "Declaration": {
+      const representation = ast.annotations?.["representation"] as SchemaRepresentation.Declaration["representation"]
+      return REVIVER_IDS.has(representation?.id)
+        ? { _tag: ast._tag, representation, typeParameters: ast.typeParameters.map(child), checks }
+        : undefined
+    }
+    case "Suspend": {
+      const target = ast.thunk()
+      const { size } = walk.suspended
+      if (!walk.suspended.has(target) && size < REFERENCES_LIMIT) walk.suspended.set(target, `nested value ${size + 1}`)
+      const $ref = walk.suspended.get(target)
+      return $ref === undefined ? ANY : { _tag: ast._tag, thunk: { _tag: "Reference", $ref }, checks: [] }
+    }
+    case "Objects":
+      return {
+        _tag: ast._tag,
+        propertySignatures: ast.propertySignatures.map(({ name, type }) => ({
+          name,
+          isMutable: false,
+          ...member(type)
+        })),
+        indexSignatures: ast.indexSignatures.map(({ parameter, type }) => ({
+          parameter: child(parameter),
+          type: child(type)
+        })),
+        // filters see the decoded object, to which a transformation may have added a property
+        checks: ast.propertySignatures.some(({ type }) => type.encoding !== undefined) ? [] : checks
+      }
+    case "Arrays":
+      return { _tag: ast._tag, elements: ast.elements.map(member), rest: ast.rest.map(child), checks }
+    case "Union":
+      // without its custom filters, more than one member of a `oneOf` could match
+      return { _tag: ast._tag, types: ast.types.map(child), checks }
+    case "TemplateLiteral":
+      return { _tag: ast._tag, parts: ast.parts.map(child), checks }
+    case "Literal":
+      return { _tag: ast._tag, literal: ast.literal, checks }
+    case "Enum":
+      return { _tag: ast._tag, enums: ast.enums, checks }
+    case "UniqueSymbol":
+      return { _tag: ast._tag, symbol: ast.symbol, checks }
+    default:
+      return { _tag: ast._tag, checks }
+  }
+}
+
+const descriptions = new WeakMap<object, Uint8Array | undefined>()
+
+/** The description of a schema; `undefined` for one that has no JSON form. */
+export const descriptionOf = (schema: AnySchema): Uint8Array | undefined => {
+  if (!descriptions.has(schema)) descriptions.set(schema, reading(() => describe(schema), undefined))
+  return descriptions.get(schema)
+}
+
+const describe = (schema: AnySchema): Uint8Array => {
+  const walk: Walk = { suspended: new Map(), nodes: 0 }
+  const representation = represent(schema.ast, walk)
+  const references: Record<string, Representation> = {}
+  // the map grows while it is iterated
+  for (const [target, name] of walk.suspended) references[name] = represent(target, walk)
+  return new Uint8Array(deflateRawSync(JSON.stringify(SchemaRepresentation.toJson({ representation, references }))))
+}
+
+/** Tells descriptions apart: it differs between application versions whose schemas differ in a described part. */
+export const checksumOf = (description: Uint8Array | undefined): number | undefined => description && crc32(description)
+
+/** One way in which a value does not match a description. */
+export interface Mismatch {
+  readonly path: ReadonlyArray<string | number>
+  readonly problem: string
+}
+
+const formatIssue = SchemaIssue.makeFormatterStandardSchemaV1()
+
+/**
+ * All mismatches of a JSON value, excess properties included; `undefined` if the description cannot be used, because it is
+ * damaged or was written with a newer version of Effect.
+ */
+export const mismatchesOf = (description: Uint8Array, value: unknown): ReadonlyArray<Mismatch> | undefined =>
+  reading(() => {
+    const json = inflateRawSync(description, { maxOutputLength: JSON_LIMIT_BYTES }).toString()
+    const document = SchemaRepresentation.fromJson(JSON.parse(json))
+    const schema = SchemaRepresentation.fromRepresentation(document, { revivers: REVIVERS }) as AnySchema
+    const options = { errors: "all", onExcessProperty: "error" } as const
+    const decoded = Schema.decodeUnknownResult(Schema.toCodecJson(schema), options)(value)
+    return Result.isSuccess(decoded) ? [] : formatIssue(decoded.failure.issue).issues.map(({ message, path = [] }) => ({
+      path: path as Mismatch["path"],
+      problem: message
+    }))
+  }, undefined)

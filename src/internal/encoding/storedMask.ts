@@ -1,0 +1,115 @@
+/**
+ * The stored form of a redaction mask, for tools that do not have the schema: a table of nodes that refer to each other by
+ * index, with the root first. The table is minimal and canonical, so merging a mask with its own stored form changes
+ * nothing, and processes of different application versions converge on one record.
+ */
+import * as Option from "effect/Option"
+import * as Predicate from "effect/Predicate"
+import * as Schema from "effect/Schema"
+import { child, type Container, isContainer, type Mask, type Scalar, SECRET, union } from "./redactionMask.ts"
+
+/** Limits for a schema that is infinite because it builds a new schema at each level. Parts beyond them are secret. */
+const NODES_LIMIT = 2_000
+const DEPTH_LIMIT = 32
+
+const StoredScalar = Schema.declare((value): value is Scalar => Predicate.isString(value))
+
+/** `[isArray, discriminants, entries, rest]` */
+const StoredContainer = Schema.Tuple([
+  Schema.Boolean,
+  Schema.Array(Schema.Tuple([Schema.String, StoredScalar])),
+  Schema.Array(Schema.Tuple([Schema.String, Schema.Int])),
+  Schema.Int
+])
+
+const Node = Schema.Tuple([Schema.Array(StoredScalar), Schema.Array(StoredContainer)])
+type Node = typeof Node.Type
+
+const decodeTable = Schema.decodeUnknownOption(Schema.Array(Node))
+
+/** The mask of a stored table. A damaged table hides everything. */
+export const decodeMask = (data: unknown): Mask => {
+  const at = (index: number) => (): Mask => masks[index] ?? SECRET
+  const masks = Option.getOrElse(decodeTable(data), () => []).map(([scalars, containers]): Mask => [
+    ...scalars,
+    ...containers.map(([isArray, discriminants, entries, rest]) => ({
+      isArray,
+      discriminants,
+      entries: new Map(entries.map(([name, index]) => [name, at(index)])),
+      rest: at(rest)
+    }))
+  ])
+  return at(0)()
+}
+
+/** The table of a mask, as a JSON value. */
+export const encodeMask = (mask: Mask): ReadonlyArray<unknown> => minimize(tabulate(mask))
+
+/** Whether a mask marks any part as secret. */
+export const marksSecret = (mask: Mask): boolean => tabulate(mask).some(([scalars]) => scalars.includes("secret"))
+
+/** Subset construction, breadth first: one node for each set of alternatives that some position can have. */
+const tabulate = (root: Mask): ReadonlyArray<Node> => {
+  const ids = new Map<Mask[number], number>()
+  const idOf = (one: Mask[number]) => ids.get(one) ?? ids.set(one, ids.size).size - 1
+  const indexes = new Map<string, number>()
+  const pending: Array<{ readonly mask: Mask; readonly depth: number }> = []
+  const indexOf = (mask: Mask, depth: number): number => {
+    const key = mask.map(idOf).sort().join()
+    const known = indexes.get(key)
+    if (known !== undefined) return known
+    if (mask.some(isContainer) && (depth > DEPTH_LIMIT || pending.length >= NODES_LIMIT)) return indexOf(SECRET, depth)
+    indexes.set(key, pending.length)
+    return pending.push({ mask, depth }) - 1
+  }
+  indexOf(union(root), 0)
+  const table: Array<Node> = []
+  for (const { depth, mask } of pending) {
+    const scalars = mask.filter((one): one is Scalar => !isContainer(one)).sort()
+    table.push([scalars, groupsOf(mask).map((group) => mergeGroup(group, (inner) => indexOf(inner, depth + 1)))])
+  }
+  return table
+}
+
+const sortedDiscriminants = ({ discriminants }: Container) => discriminants.toSorted(([a], [b]) => a < b ? -1 : 1)
+
+/** The containers of a mask, grouped by the values that they match. */
+const groupsOf = (mask: Mask): ReadonlyArray<ReadonlyArray<Container>> => {
+  const groups = Map.groupBy(mask.filter(isContainer), (one) => JSON.stringify([one.isArray, sortedDiscriminants(one)]))
+  return [...groups.keys()].sort().map((key) => groups.get(key)!)
+}
+
+const mergeGroup = (group: ReadonlyArray<Container>, indexOf: (mask: Mask) => number): typeof StoredContainer.Type => [
+  group[0]!.isArray,
+  sortedDiscriminants(group[0]!),
+  [...new Set(group.flatMap(({ entries }) => [...entries.keys()]))].sort()
+    .map((name) => [name, indexOf(child(group, name))]),
+  indexOf(union(...group.map(({ rest }) => rest())))
+]
+
+/** Partition refinement: merges the nodes that describe the same values. */
+const minimize = (table: ReadonlyArray<Node>): ReadonlyArray<Node> => {
+  let classes = table.map(() => 0)
+  for (let count = 1;;) {
+    const distinct = new Map<string, { readonly index: number; readonly node: Node }>()
+    const refined = table.map((original) => {
+      const node = renumber(original, classes)
+      const key = JSON.stringify(node)
+      if (!distinct.has(key)) distinct.set(key, { index: distinct.size, node })
+      return distinct.get(key)!.index
+    })
+    if (distinct.size === count) return Array.from(distinct.values(), ({ node }) => node)
+    count = distinct.size
+    classes = refined
+  }
+}
+
+const renumber = ([scalars, containers]: Node, to: ReadonlyArray<number>): Node => [
+  scalars,
+  containers.map(([isArray, discriminants, entries, rest]) => [
+    isArray,
+    discriminants,
+    entries.map(([name, index]) => [name, to[index]!]),
+    to[rest]!
+  ])
+]

@@ -1,0 +1,59 @@
+/**
+ * Calls on their way from a handle into its own queue. Who is answered often calls again at once. On a store across a network a look
+ * of the consumer would overtake that push, find nothing, and arm a watch, which all takes longer than the push: so it waits for it.
+ * And it reads what says that these calls wait together with the queue, and not after it.
+ *
+ * Owner: a server. Nothing but time depends on it.
+ */
+import * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import type { Caller } from "../../queue/envelope.ts"
+import { EXACT, setAlarm } from "../../runtime/sharedTimers.ts"
+import { machineClock } from "../../runtime/timeSlice.ts"
+import { taking } from "../../runtime/withFinalizer.ts"
+
+/** So long what others have sent meanwhile waits for it at the most: a commit of a cluster that is well. */
+const ARRIVAL_LIMIT_MILLIS = 10
+
+/** So many are remembered: the consumer may stand still, or there is none. */
+const COME_LIMIT = 100
+
+export class Arriving {
+  #underWay = 0
+  /** The calls that have arrived since the consumer's last look began. */
+  readonly #come: Array<Caller> = []
+  #onCome: (() => void) | undefined
+
+  /** Runs the push of a call. */
+  during<E>(caller: Caller, push: Effect.Effect<void, E>): Effect.Effect<void, E> {
+    return taking((atEnd) => {
+      this.#underWay++
+      atEnd(() => {
+        this.#underWay--
+        if (this.#come.length < COME_LIMIT) this.#come.push(caller)
+        return void this.#onCome?.()
+      })
+      return push
+    })
+  }
+
+  /** A look begins: the calls that have arrived since the last one. */
+  take(): ReadonlyArray<Caller> {
+    return this.#come.splice(0)
+  }
+
+  /** Ends when a call has arrived, if one is under way. Nobody waits under a test's clock. */
+  get next(): Effect.Effect<void> {
+    if (this.#underWay === 0 || this.#come.length > 0) return Effect.void
+    return Effect.withFiber((fiber) =>
+      fiber.getRef(Clock.Clock) !== machineClock ? Effect.void : Effect.callback((resume) => {
+        const goOn = this.#onCome = () => {
+          cancel()
+          this.#onCome = undefined
+          resume(Effect.void)
+        }
+        const cancel = setAlarm(machineClock, fiber.context, ARRIVAL_LIMIT_MILLIS, EXACT, goOn)
+      })
+    )
+  }
+}

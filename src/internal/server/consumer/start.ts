@@ -1,0 +1,161 @@
+/**
+ * Starts a server in this process: initialises its durable state, runs its consumer, and gives the handle.
+ *
+ * 1. `init` runs at every start; its state is used only where none exists, or with `reset` (rule R24). When it fails,
+ *    nothing was written. A state that exists is read, so that one that cannot be read fails the start (rule R16).
+ * 2. The handle ends with its scope: no message is taken after that, and calls of the handle settle (rules R9, R25).
+ */
+import * as Effect from "effect/Effect"
+import * as Scope from "effect/Scope"
+import * as StateCodec from "../../../StateCodec.ts"
+import { Tenant } from "../../../Tenant.ts"
+import { Transaction } from "../../../Transaction.ts"
+import * as Keys from "../../encoding/bytes.ts"
+import * as Counters from "../../encoding/counters.ts"
+import { logWarning } from "../../telemetry/logging.ts"
+import type { TransactionState } from "../../transaction/attempt.ts"
+import { transact } from "../../transaction/retryLoop.ts"
+import * as Clients from "../client/client.ts"
+import { runningIn, type Within } from "../client/reentrancy.ts"
+import { InvalidOption } from "../definition/errors.ts"
+import type { Behaviour, Effects, Options } from "../definition/model.ts"
+import { make, type Server } from "../dispatch/instance.ts"
+import { PureRunner } from "../dispatch/purity.ts"
+import { startExpiry } from "../lifecycle/expiry.ts"
+import { share } from "../outbox/worker.ts"
+import { first, type Head, newest } from "../storage/header.ts"
+import type { ServerKeys } from "../storage/layout.ts"
+import { keepRecord } from "../storage/manifest.ts"
+import { moveWake, readWake } from "../storage/readyIndex.ts"
+import { addToList, headOf, named, readState, writeHead } from "../storage/state.ts"
+import { consume } from "./consumer.ts"
+import * as Handles from "./handle.ts"
+import { close } from "./shutdown.ts"
+
+export { castAllTx, castSelfTx } from "../client/enqueue.ts"
+
+/** Writes the first state, or finds that there is one. Succeeds with the keys of the tuid that counts. */
+const initialise = Effect.fnUntraced(function*(
+  behaviour: Behaviour,
+  options: Options,
+  tenant: Tenant["Service"],
+  own: ServerKeys
+) {
+  const { definition } = behaviour
+  const state = yield* Transaction
+  yield* keepRecord(state, definition)
+  const runner = new PureRunner({ definition, keys: options }, state, yield* Effect.context<never>())
+  const { logs } = runner
+  const init = runner.run("init", Effect.suspend(() => behaviour.init({ tuid: options.tuid })))
+  const initial = yield* Effect.tapCause(init, () => Effect.sync(() => logs.release()))
+  const keys = initial.tuid === undefined ? own : yield* Clients.keysOf(definition, tenant, initial.tuid)
+  const bytes = yield* state.get(keys.head)
+  const head = bytes === undefined ? undefined : yield* headOf(bytes)
+  if (head === undefined || options.reset) yield* writeFirst(behaviour, state, keys, head, initial.state)
+  else yield* readState(definition, keys, head)
+  state.onCommit.push(() => logs.release())
+  return keys
+})
+
+/** Writes the first state; a lock stays as it is. */
+const writeFirst = (
+  behaviour: Behaviour,
+  state: TransactionState,
+  keys: ServerKeys,
+  head: Head | undefined,
+  initial: unknown
+) =>
+  Effect.gen(function*() {
+    const { definition } = behaviour
+    addToList(state, keys)
+    yield* StateCodec.make(definition.state).write(keys.state, undefined, initial)
+    const version = Keys.toText(state.operationId)
+    // one that is reset has the newest version, too
+    const kept = head ?? { ...first(definition), isKeyed: yield* adoptRecords(state, keys) }
+    writeHead(state, keys, { ...kept, version, stateVersion: newest(definition) })
+    // whoever watches for pushes sees when the key goes, and with it the server
+    state.add(keys.push, Counters.amountBytes(0))
+  })
+
+/** Takes the expiry of an earlier incarnation's idempotency records back from `expiry.ts`. Succeeds with whether it has any. */
+const adoptRecords = (state: TransactionState, keys: ServerKeys): Effect.Effect<boolean> =>
+  keys.isHosted ? Effect.succeed(false) : Effect.map(state.get(keys.wake), (bytes) => {
+    if (bytes !== undefined) moveWake(state, keys, readWake(bytes), undefined)
+    return bytes !== undefined
+  })
+
+/** Two definitions with one name in one tenant layer would read each other's messages. */
+export const register = ({ definition }: Behaviour, tenant: Tenant["Service"]): Effect.Effect<void, InvalidOption> => {
+  const known = tenant.definitions.get(definition.name)
+  if (known !== undefined && known !== definition) {
+    return Effect.fail(
+      new InvalidOption({
+        server: definition.name,
+        option: "name",
+        problem: "is used by another definition in this tenant layer: give each definition its own name"
+      })
+    )
+  }
+  tenant.definitions.set(definition.name, definition)
+  return Effect.void
+}
+
+/** Whether a lock of a holder that died would be held for ever. */
+const isForever = ({ definition, options }: Server): boolean =>
+  options.lockTimeoutMillis === Infinity && [...definition.messages.values()].some((message) => message.locks)
+
+/** Runs the consumer until the handle ends, which waits for it. */
+const runConsumer = (server: Server): Effect.Effect<unknown> =>
+  Effect.suspend(() => {
+    server.inFlight.enter()
+    const within: Within = { place: server, holdsQueue: true, isOver: false }
+    return Effect.forkDetach(
+      Effect.ensuring(
+        runningIn(within, consume(server)),
+        Effect.sync(() => server.inFlight.leave())
+      )
+    )
+  })
+
+/** Starts a server. */
+export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: Effects, options: Options) {
+  const tenant = yield* Tenant
+  const { definition } = behaviour
+  const own = yield* Clients.keysOf(definition, tenant, options.tuid)
+  yield* register(behaviour, tenant)
+  const keys: ServerKeys = yield* named(
+    { definition, keys: options },
+    transact(tenant, initialise(behaviour, options, tenant, own))
+  )
+  const parent = yield* Scope.Scope
+  const scope = yield* Scope.fork(parent)
+  const context = yield* Effect.context<never>()
+  const server = make({
+    definition,
+    behaviour,
+    effects,
+    options,
+    tenant,
+    tuid: keys.tuid,
+    keys,
+    context
+  })
+  const closed = close(server, "the server's scope closed")
+  const worker = options.consume ? share(definition, effects.actions, options.graceMillis) : Effect.succeed(Effect.void)
+  // both together: there is one grace period for the whole end
+  yield* Effect.uninterruptible(
+    Effect.flatMap(
+      worker,
+      (leave) => Scope.addFinalizer(scope, Effect.all([closed, leave], { concurrency: "unbounded", discard: true }))
+    )
+  )
+  if (isForever(server)) {
+    yield* logWarning(
+      `${server.name}: has messages that lock, and no lockTimeout: if a process dies under the lock, the queue stands ` +
+        "still until an operator breaks it. Set lockTimeout"
+    )
+  }
+  if (!definition.hosted) yield* startExpiry(tenant, definition.name)
+  if (options.consume) yield* runConsumer(server)
+  return Handles.make(server)
+})

@@ -1,0 +1,161 @@
+/**
+ * A slow look for what no bell leads to: servers that have something to do and no entry, those with a timer and no wake-up,
+ * and wake-ups that a wrong clock has put further ahead than their timers can reach.
+ *
+ * Owner: one fiber a tenant layer, in its scope, from its first host on. It goes on after failures of the store.
+ *
+ * 1. A look costs a few reads, however many servers there are. Nothing depends on its hour. It goes on through the wake-ups
+ *    as long as it finds wrong ones, and through all of them when the clock of this process was set back.
+ * 2. How far the servers have been looked through is in the store and is read for conflict: of several processes one gets on
+ *    at a time, and each server's turn comes (rule H10).
+ * 3. It gives servers an entry, and changes nothing else: whoever runs them finds what there is to do. One that has nothing
+ *    to do costs its host an empty batch.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Random from "effect/Random"
+import * as Result from "effect/Result"
+import type { Tenant } from "../../../Tenant.ts"
+import { Transaction } from "../../../Transaction.ts"
+import * as Tuple from "../../../Tuple.ts"
+import * as Queue from "../../queue/queue.ts"
+import { CLOCK_DIFFERENCE_MILLIS } from "../../recurrence/occurrences.ts"
+import { keepRunning } from "../../telemetry/defects.ts"
+import { logWarning } from "../../telemetry/logging.ts"
+import { libraryPrefix } from "../../tenant/layout.ts"
+import { LocalHostsOf } from "../../tenant/localHosts.ts"
+import type { TransactionState } from "../../transaction/attempt.ts"
+import { transact } from "../../transaction/retryLoop.ts"
+import * as Heads from "../storage/header.ts"
+import { type Address, firstServer, ServerKeys, serversPrefix } from "../storage/layout.ts"
+import { giveWork, indexesOf, readWake, tuidOfKey, wakeUp } from "../storage/readyIndex.ts"
+import { beyondReach, firstTimer } from "../timers/fire.ts"
+
+/** A wrong clock costs about a minute (rule T2). Every process of a tenant looks so often, and up to half as long again. */
+const LOOK_MILLIS = 50_000
+
+/** Servers that one look goes through. */
+const SERVERS = 10
+
+/** Wake-ups of a definition that one look reads: at the far end, and further on. */
+const FAR_WAKES = 10
+
+const looking = new WeakSet<object>()
+
+/** Looks again and again, as long as the tenant's layer has hosts. */
+export const repair = (tenant: Tenant["Service"]): Effect.Effect<void> =>
+  Effect.suspend(() => {
+    if (looking.has(tenant)) return Effect.void
+    looking.add(tenant)
+    const run = keepRunning("hosts", "the look for servers without an entry", looks(tenant))
+    return Effect.asVoid(Effect.forkIn(Effect.interruptible(run), tenant.scope))
+  })
+
+/** Where the look at the wake-ups of each definition goes on. */
+type Cursors = Map<string, Uint8Array>
+
+const looks = Effect.fnUntraced(function*(tenant: Tenant["Service"]): Effect.fn.Return<never> {
+  const cursors: Cursors = new Map()
+  const hosts = Context.get(tenant.services, LocalHostsOf)
+  let setting = yield* clockSetting
+  const look = Effect.gen(function*() {
+    const hosted = [...hosts?.keys() ?? []]
+    if (hosted.length === 0) return
+    const now = yield* clockSetting
+    yield* transact(tenant, lookAtServers(new Set(hosted)))
+    for (const name of hosted) yield* lookAtWakes(tenant, name, cursors, setting - now > CLOCK_DIFFERENCE_MILLIS)
+    setting = now
+  })
+  const safe = Effect.catchCause(
+    look,
+    (cause) => logWarning("the look for servers without an entry failed, it is tried again", cause)
+  )
+  const pause = Effect.flatMap(Random.nextBetween(LOOK_MILLIS, 1.5 * LOOK_MILLIS), (millis) => Effect.sleep(millis))
+  return yield* Effect.forever(Effect.andThen(pause, safe))
+})
+
+/** What the clock shows, less the time that has passed: it changes when the clock is set. */
+const clockSetting = Effect.map(
+  Clock.Clock,
+  (clock) => clock.currentTimeMillisUnsafe() - Number(clock.monotonicTimeNanosUnsafe() / 1_000_000n)
+)
+
+const cursorKey = (tenant: Uint8Array): Uint8Array => Tuple.pack(["repair"], libraryPrefix(tenant))
+
+/** Goes through some servers (2). */
+const lookAtServers = Effect.fnUntraced(
+  function*(hosted: ReadonlySet<string>): Effect.fn.Return<void, never, Transaction> {
+    const state = yield* Transaction
+    const { begin, end } = Tuple.range([], serversPrefix(state.prefix))
+    let at = (yield* state.get(cursorKey(state.prefix))) ?? begin
+    for (let count = 0; count < SERVERS; count++) {
+      const found = yield* firstServer(state, { begin: at, end })
+      at = found?.next ?? begin
+      if (found === undefined) break
+      if (found.address !== undefined && hosted.has(found.address.name)) yield* lookAtServer(state, found.address)
+    }
+    state.set(cursorKey(state.prefix), at)
+  }
+)
+
+/** Gives a server an entry that it should have and has not. */
+const lookAtServer = Effect.fnUntraced(function*(state: TransactionState, { name, tuid }: Address) {
+  const keys = new ServerKeys(state.prefix, tuid, { name, hosted: true })
+  const [entry, head, [item], first] = yield* Effect.all([
+    state.get(keys.place.entry, true),
+    state.get(keys.head, true),
+    Queue.peek(state, keys, 1),
+    firstTimer(state, keys)
+  ], { concurrency: "unbounded" })
+  if (entry !== undefined) return
+  if (item !== undefined || hasLock(head)) return giveWork(state, keys.place)
+  if (first === undefined) return
+  const wake = readWake(yield* state.get(keys.wake, true))
+  const row = keys.place.indexes.wake(wake ?? 0, tuid)
+  const isWoken = wake !== undefined && wake <= first.due && (yield* state.get(row, true)) !== undefined
+  if (!isWoken) wakeUp(state, keys, row)
+})
+
+/** Whether a server is locked, or has messages that are kept beside its queue. */
+const hasLock = (bytes: Uint8Array | undefined): boolean => {
+  const head = bytes === undefined ? undefined : Result.getOrUndefined(Heads.decode(bytes))
+  return head !== undefined && Heads.kept(head) > 0
+}
+
+/** Wakes servers whose first timer lies further ahead than it can reach: at the far end first, and further on each time. */
+const lookAtWakes = Effect.fnUntraced(
+  function*(tenant: Tenant["Service"], name: string, cursors: Cursors, isWhole: boolean) {
+    const walk = Effect.fnUntraced(function*(from: Uint8Array | undefined) {
+      let page = yield* transact(tenant, pageOfWakes(name, from))
+      while (page.next !== undefined) {
+        if (!isWhole && !page.hasWrong) break
+        page = yield* transact(tenant, pageOfWakes(name, page.next))
+      }
+      return page.next
+    })
+    const far = yield* walk(undefined)
+    const on = far && (yield* walk(cursors.get(name) ?? far))
+    if (on === undefined) cursors.delete(name)
+    else cursors.set(name, on)
+  }
+)
+
+/** Does so for the wake-ups before one, or at the far end. Succeeds with where to go on, and whether it found some. */
+const pageOfWakes = Effect.fnUntraced(function*(name: string, until: Uint8Array | undefined) {
+  const state = yield* Transaction
+  const indexes = indexesOf(state.prefix, name)
+  const { begin, end } = Tuple.range([], indexes.wakes)
+  const rows = yield* state.getRange(begin, until ?? end, { limit: FAR_WAKES, reverse: true, snapshot: true })
+  let hasWrong = false
+  for (const { key } of rows) {
+    const tuid = tuidOfKey(key, indexes.wakes, 1)
+    if (tuid === undefined) continue
+    const keys = new ServerKeys(state.prefix, tuid, { name, hosted: true })
+    if ((yield* beyondReach(state, keys)).length === 0) continue
+    hasWrong = true
+    // as one that is due: it is gone if the server is, or was woken by another process
+    if ((yield* state.get(key)) !== undefined) wakeUp(state, keys, key)
+  }
+  return { hasWrong, next: rows.length < FAR_WAKES ? undefined : rows.at(-1)!.key }
+})

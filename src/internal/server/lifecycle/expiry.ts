@@ -1,0 +1,88 @@
+/**
+ * Deletes the expired idempotency records of terminated started servers, which have no consumer and no host to do it.
+ * Termination leaves a wake-up in the index of the definition, and the next start of the server takes it back.
+ *
+ * Owner: one fiber per started definition and tenant layer, in the layer's scope, from the definition's first start on.
+ *
+ * 1. A server's wake-up is read for conflict, so one of several processes handles it.
+ * 2. The wake-ups of a definition that is recorded as hosted belong to its hosts: they also stand for timers.
+ */
+import * as Effect from "effect/Effect"
+import * as Latch from "effect/Latch"
+import * as Result from "effect/Result"
+import type { Tenant } from "../../../Tenant.ts"
+import { Transaction } from "../../../Transaction.ts"
+import * as Tuple from "../../../Tuple.ts"
+import { keepRunning } from "../../telemetry/defects.ts"
+import { logWarning } from "../../telemetry/logging.ts"
+import type { TransactionState } from "../../transaction/attempt.ts"
+import { transact } from "../../transaction/retryLoop.ts"
+import { sweep } from "../storage/idempotencyRecords.ts"
+import { ServerKeys } from "../storage/layout.ts"
+import * as Records from "../storage/manifest.ts"
+import { indexesOf, moveWake, readWake, tuidOfKey } from "../storage/readyIndex.ts"
+
+/** How often the index is read for servers that terminated in other processes. */
+const POLL_MILLIS = 60_000
+
+/** Servers per transaction. Each deletes up to 100 records. */
+const BATCH_SERVERS = 20
+
+/** The latch that wakes each fiber, by tenant layer and definition name. */
+const latches = new WeakMap<object, Map<string, Latch.Latch>>()
+
+/** Starts the fiber of a definition, unless the tenant layer has it. */
+export const startExpiry = (tenant: Tenant["Service"], name: string): Effect.Effect<void> =>
+  Effect.suspend(() => {
+    let ofTenant = latches.get(tenant)
+    if (ofTenant === undefined) latches.set(tenant, ofTenant = new Map())
+    if (ofTenant.has(name)) return Effect.void
+    const latch = Latch.makeUnsafe(false)
+    ofTenant.set(name, latch)
+    const run = keepRunning("sweep", `${name}: the expiry of idempotency records`, loop(tenant, name, latch))
+    return Effect.asVoid(Effect.forkIn(Effect.interruptible(run), tenant.scope))
+  })
+
+/** Tells the fiber of a definition that this process has written a wake-up. */
+export const notifyExpiry = (tenant: Tenant["Service"], name: string): void =>
+  void latches.get(tenant)?.get(name)?.openUnsafe()
+
+const loop = Effect.fnUntraced(function*(tenant: Tenant["Service"], name: string, latch: Latch.Latch) {
+  for (;;) {
+    latch.closeUnsafe()
+    const waitMillis = yield* Effect.catch(
+      transact(tenant, expireBatch(name)),
+      (error) =>
+        Effect.as(logWarning(`${name}: deleting expired idempotency records failed, and is retried`, error), Infinity)
+    )
+    if (waitMillis > 0) yield* Effect.timeoutOption(latch.await, Math.min(waitMillis, POLL_MILLIS))
+  }
+})
+
+/** Handles the first wake-ups that are due. Succeeds with the time until there is more to do. */
+const expireBatch = Effect.fnUntraced(function*(name: string): Effect.fn.Return<number, never, Transaction> {
+  const state = yield* Transaction
+  const { wakes } = indexesOf(state.prefix, name)
+  const { begin, end } = Tuple.range([], wakes)
+  const rows = yield* state.getRange(begin, end, { limit: BATCH_SERVERS, snapshot: true })
+  if (rows.length === 0) return Infinity
+  if (Records.decode(yield* state.get(Records.recordKey(state.prefix, name), true))?.hosted === true) return Infinity
+  for (const [index, { key }] of rows.entries()) {
+    const millis = Result.getOrUndefined(Tuple.unpackResult(key, wakes.length))?.[0]
+    if (typeof millis === "number" && millis > state.timeMillis) return index === 0 ? millis - state.timeMillis : 0
+    state.clear(key)
+    const tuid = tuidOfKey(key, wakes, 1)
+    if (tuid !== undefined) yield* expire(state, new ServerKeys(state.prefix, tuid, { name, hosted: false }))
+  }
+  return 0
+})
+
+/** Deletes expired records of one server, and moves its wake-up to the next expiry (1). */
+const expire = Effect.fnUntraced(function*(state: TransactionState, keys: ServerKeys) {
+  const known = readWake(yield* state.get(keys.wake))
+  if (known === undefined) return
+  const { done, dueMillis } = yield* sweep(state, keys)
+  // A damaged row can be overdue and never be swept: it must not keep the loop busy.
+  const earliest = state.timeMillis + (done === 0 ? POLL_MILLIS : 0)
+  moveWake(state, keys, known, dueMillis === Infinity ? undefined : Math.max(dueMillis, earliest))
+})

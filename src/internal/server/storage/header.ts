@@ -1,0 +1,96 @@
+/**
+ * The head of a server: the version of its state, and its lock. One small key, so that a batch learns all of it with one
+ * read (rule R17).
+ *
+ * `<version: 22 bytes>`, followed by `[stateVersion, isKeyed, lock]` as MessagePack.
+ *
+ * Versions and lock tokens are transaction attempt ids, not counters. A server that is deleted and created again therefore
+ * never repeats one, and no cached state or lock holder of an earlier incarnation is taken for current.
+ */
+import * as Result from "effect/Result"
+import * as Keys from "../../encoding/bytes.ts"
+import { packValue, unpackValue } from "../../encoding/codec.ts"
+import { isCount, isTime } from "../../tenant/limits.ts"
+import type { Kind } from "../definition/model.ts"
+
+const VERSION_BYTES = 22
+
+/** The operation that acquired a lock. What a token names must fit a key. */
+const TOKEN_BYTES = 20
+
+/** A lock that is held. */
+export interface Lock {
+  /** Unique to the acquisition: the operation that wrote it. */
+  readonly token: Uint8Array
+  /** When it was acquired, or last renewed. */
+  readonly millis: number
+  readonly tag: string
+  readonly kind: Kind
+  /** How often handling its message failed before; `undefined` for one that came past the queue. */
+  readonly attempts: number | undefined
+}
+
+/** A server's head. */
+export interface Head {
+  /** Unique to the try that wrote the state, as text. */
+  readonly version: string
+  readonly lock: Lock | undefined
+  /** Whether it has met messages with keys: of a server that is started, it says that there is something to sweep. */
+  readonly isKeyed: boolean
+  /** Which version of its schema the state has. */
+  readonly stateVersion: number
+}
+
+/** What a definition says of heads. */
+interface Owner {
+  readonly earlier: ReadonlyArray<unknown>
+}
+
+/** The number of the newest version that a definition knows. */
+export const newest = ({ earlier }: Owner): number => earlier.length + 1
+
+/** How many messages are stored outside the queue: that of the lock, unless it bypassed the queue. */
+export const kept = ({ lock }: Head): number => lock?.attempts === undefined ? 0 : 1
+
+/** The head of a server that nobody has written yet. */
+export const first = (definition: Owner): Head => ({
+  version: "",
+  lock: undefined,
+  stateVersion: newest(definition),
+  isKeyed: false
+})
+
+/** The bytes of a head. */
+export const encode = ({ isKeyed, lock, stateVersion, version }: Head): Uint8Array =>
+  Keys.concat(
+    Keys.fromText(version),
+    packValue([
+      stateVersion,
+      isKeyed,
+      lock === undefined ? null : [lock.token, lock.millis, lock.tag, lock.kind, lock.attempts ?? null]
+    ])
+  )
+
+/** The head of bytes, or what is wrong with them. */
+export const decode = (bytes: Uint8Array): Result.Result<Head, string> => {
+  if (bytes.length <= VERSION_BYTES) return Result.fail("the server's head is cut off")
+  return Result.flatMap(unpackValue(Keys.part(bytes, VERSION_BYTES)), (data): Result.Result<Head, string> => {
+    if (!Array.isArray(data) || typeof data[1] !== "boolean") return Result.fail("the server's head cannot be read")
+    const [stateVersion, isKeyed, storedLock] = data as [unknown, boolean, unknown]
+    if (!isCount(stateVersion) || stateVersion < 1) return Result.fail("the version of the state cannot be read")
+    const lock = lockOf(storedLock)
+    if (lock === undefined && storedLock !== null) return Result.fail("the lock in the server's head cannot be read")
+    return Result.succeed({ version: Keys.textUpTo(bytes, VERSION_BYTES), lock, stateVersion, isKeyed })
+  })
+}
+
+const isToken = (value: unknown): value is Uint8Array => value instanceof Uint8Array && value.length === TOKEN_BYTES
+
+const lockOf = (data: unknown): Lock | undefined => {
+  if (!Array.isArray(data)) return undefined
+  const [token, millis, tag, kind, attempts] = data as Array<unknown>
+  if (!isToken(token) || !isTime(millis) || typeof tag !== "string") return undefined
+  if (kind !== "call" && kind !== "cast" && kind !== "info") return undefined
+  if (attempts !== null && !isCount(attempts)) return undefined
+  return { token, millis, tag, kind, attempts: attempts ?? undefined }
+}

@@ -1,0 +1,204 @@
+/**
+ * What belongs to one server, looked at in one snapshot: whether its parts fit each other. The rules are those of the rooms
+ * that write them: `queue/chunks.ts`, `server/storage/header.ts`, `server/storage/idempotencyRecords.ts`, `server/timers/storage.ts`.
+ */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import { messageOfThrown } from "../../../diagnostics/formatError.ts"
+import * as Keys from "../../../encoding/bytes.ts"
+import * as Counters from "../../../encoding/counters.ts"
+import * as Pieces from "../../../queue/chunks.ts"
+import * as DeadLetters from "../../../queue/deadLetters.ts"
+import * as Envelopes from "../../../queue/envelope.ts"
+import * as Queue from "../../../queue/queue.ts"
+import * as Heads from "../../../server/storage/header.ts"
+import type { Address } from "../../../server/storage/layout.ts"
+import { readWake } from "../../../server/storage/readyIndex.ts"
+import { parseRows, plainOf } from "../../../state/read.ts"
+import type { TransactionState } from "../../../transaction/attempt.ts"
+import { bareKeys, recordOf } from "../serverList.ts"
+import { textOfAddress } from "../tupleSyntax.ts"
+import { type Finding, Findings } from "./finding.ts"
+import { checkKeyed } from "./idempotency.ts"
+import { byKind, type Row, rowsOf } from "./rows.ts"
+import type { Checked, Message } from "./serverSnapshot.ts"
+import { checkTimers } from "./timers.ts"
+
+/** What a server's keys begin with. */
+const KINDS: ReadonlySet<unknown> = new Set([
+  "head",
+  "state",
+  "item",
+  "push",
+  "pop",
+  "wait",
+  "lock",
+  "dead",
+  "deads",
+  "key",
+  "keyRest",
+  "keyEnd",
+  "keyOpen",
+  "keys",
+  "timer",
+  "timerId",
+  "timers",
+  "wake"
+])
+
+/** Checks a server in the transaction at hand. */
+export const checkServer = Effect.fnUntraced(function*(
+  state: TransactionState,
+  address: Address
+): Effect.fn.Return<ReadonlyArray<Finding>> {
+  const findings = new Findings("server", textOfAddress(address.name, address.tuid))
+  const keys = bareKeys(state, address)
+  const rows = yield* rowsOf(state, keys.prefix)
+  if (rows === undefined) {
+    findings.add("skipped", "it has too many rows to be looked at in one transaction")
+    return findings.all
+  }
+  const kinds = byKind(rows)
+  const of = (kind: string) => kinds.get(kind) ?? []
+  for (const [kind, some] of kinds) {
+    if (!KINDS.has(kind)) findings.add("unknown", `${some.length} rows with keys that no server has`)
+  }
+  const head = headOf(of("head")[0], findings)
+  const messages = [
+    ...checkPieces(of("item"), keys.items, "message", findings, (whole) => Queue.messageOf(whole.bytes)),
+    ...checkPieces(of("dead"), keys.dead, "dead letter", findings, (whole) => DeadLetters.decode(whole.bytes)?.message),
+    ...checkLock(of("lock"), head, findings)
+  ]
+  const checked: Checked = { keys, of, findings, head, messages }
+  checkCounters(checked)
+  checkState(checked)
+  checkWaiting(checked)
+  checkKeyed(checked)
+  checkTimers(checked)
+  yield* checkPlaces(state, checked)
+  return findings.all
+})
+
+const headOf = (row: Row | undefined, findings: Findings): Heads.Head | undefined => {
+  if (row === undefined) return undefined
+  const head = Heads.decode(row.value)
+  if (Result.isFailure(head)) findings.add("unreadable", head.failure)
+  return Result.getOrUndefined(head)
+}
+
+/** Byte strings in pieces: each whole, and a message. */
+const checkPieces = (
+  rows: ReadonlyArray<Row>,
+  prefix: Uint8Array,
+  what: string,
+  findings: Findings,
+  messageOf: (whole: Pieces.Whole) => Uint8Array | undefined
+): ReadonlyArray<Message> =>
+  Pieces.assemble(prefix, rows, Infinity, true).flatMap((whole) => {
+    const name = Pieces.nameOf(prefix, whole)
+    const problem = Pieces.problemOf(prefix, whole)
+    if (problem !== undefined) {
+      findings.add("pieces", `${what} ${name}: ${problem}`)
+      return []
+    }
+    const bytes = messageOf(whole)
+    const envelope = bytes === undefined ? Result.fail("its row cannot be read") : Envelopes.decode(bytes)
+    if (Result.isSuccess(envelope)) return [{ id: envelope.success.id ?? name, envelope: envelope.success }]
+    findings.add("unreadable", `${what} ${name}: ${envelope.failure}`)
+    return []
+  })
+
+/** The message of a lock is stored under the token that the head names, and nothing else is. */
+const checkLock = (
+  rows: ReadonlyArray<Row>,
+  head: Heads.Head | undefined,
+  findings: Findings
+): ReadonlyArray<Message> => {
+  const byToken = new Map<string, Array<Row>>()
+  for (const row of rows) {
+    const token = row.elements?.[1]
+    const text = token instanceof Uint8Array ? Keys.toText(token) : ""
+    byToken.set(text, [...byToken.get(text) ?? [], row])
+  }
+  // one that came past the queue leaves no message
+  const lock = head?.lock?.attempts === undefined ? undefined : head.lock
+  const held = lock && Keys.toText(lock.token)
+  if (held !== undefined && !byToken.has(held)) {
+    findings.add("missing", "the message of its lock is not there: it is lost")
+  }
+  return Array.from(byToken, ([token, pieces]): ReadonlyArray<Message> => {
+    if (token !== held) findings.add("owner", "a message of a lock that nobody holds")
+    if (!pieces.every(({ elements }, at) => elements?.[2] === at)) {
+      findings.add("pieces", "the message of a lock: not all of its pieces are there")
+      return []
+    }
+    const envelope = Envelopes.decode(Keys.concatAll(pieces.map(({ value }) => value)))
+    if (Result.isFailure(envelope)) {
+      findings.add("unreadable", `the message of a lock: ${envelope.failure}`)
+      return []
+    }
+    return [{ id: envelope.success.id ?? "", envelope: envelope.success }]
+  }).flat()
+}
+
+const checkCounters = ({ findings, keys, of }: Checked): void => {
+  const counter = (kind: string): bigint => {
+    const [row] = of(kind)
+    if (row !== undefined && row.value.length !== 8) findings.add("counter", `the counter "${kind}" is none`)
+    return Counters.readBigint(row?.value)
+  }
+  const is = (what: string, said: bigint, found: number) => {
+    if (said !== BigInt(found)) findings.add("counter", `its counter says ${said} ${what}, and there are ${found}`)
+  }
+  const wholes = (rows: ReadonlyArray<Row>, prefix: Uint8Array) => Pieces.assemble(prefix, rows, Infinity, true).length
+  is("messages", counter("push") - counter("pop"), wholes(of("item"), keys.items))
+  is("dead letters", counter("deads"), wholes(of("dead"), keys.dead))
+}
+
+const checkState = ({ findings, head, keys, of }: Checked): void => {
+  const rows = of("state")
+  const hasHead = of("head").length > 0
+  if (!hasHead && rows.length > 0) findings.add("owner", "rows of a state without a head")
+  if (head === undefined) return
+  if (rows.length === 0) return findings.add("missing", "its state is not there")
+  const read = Result.try({
+    try: () => plainOf(parseRows(rows, keys.state), []),
+    catch: (thrown) => (thrown as { readonly problem?: string }).problem ?? messageOfThrown(thrown)
+  })
+  if (Result.isFailure(read)) findings.add("unreadable", `its state: ${read.failure}`)
+}
+
+/** Keys of calls that wait name the layer that waits. */
+const checkWaiting = ({ findings, of }: Checked): void => {
+  const isCall = ({ elements }: Row) =>
+    elements?.length === 4 && typeof elements[1] === "number" && elements[2] instanceof Uint8Array &&
+    typeof elements[3] === "number"
+  const others = of("wait").filter((row) => !isCall(row)).length
+  if (others > 0) findings.add("unknown", `${others} rows among the calls that wait that are none`)
+}
+
+/** Its places in the indexes of its definition. */
+const checkPlaces = Effect.fnUntraced(function*(
+  state: TransactionState,
+  { findings, head, keys, of }: Checked
+): Effect.fn.Return<void> {
+  const { indexes, name, tuid } = keys.place
+  const has = (key: Uint8Array) => Effect.map(state.get(key, true), (value) => value !== undefined)
+  if (of("head").length > 0 && !(yield* has(keys.place.listed))) {
+    findings.add("missing", "it does not stand in the list of its definition")
+  }
+  if ((yield* recordOf(state, name))?.hosted !== true) return
+  const hasEntry = yield* has(keys.place.entry)
+  const isWaiting = of("item").length > 0 || (head !== undefined && Heads.kept(head) > 0)
+  if (isWaiting && !hasEntry) findings.add("missing", "it has messages, and no entry that leads a host to it")
+  const [wake] = of("wake")
+  const millis = readWake(wake?.value)
+  if (wake !== undefined && millis === undefined) findings.add("unreadable", "the time of its wake-up")
+  if (hasEntry) return
+  const due = of("timer")[0]?.elements?.[1]
+  if (typeof due === "number" && (millis === undefined || millis > due)) {
+    findings.add("missing", "it has timers, and nothing that wakes it for the first one")
+  } else if (millis !== undefined && !(yield* has(indexes.wake(millis, tuid)))) {
+    findings.add("missing", "its wake-up does not stand in the index of its definition")
+  }
+})

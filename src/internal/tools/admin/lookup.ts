@@ -1,0 +1,110 @@
+/**
+ * Lookup of the names that an operator gives. An operation on a name that does not exist fails before it writes, and its
+ * error suggests the closest existing names. All reads are snapshot reads, and those for suggestions are bounded.
+ */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import * as Tuple from "../../../Tuple.ts"
+import { closestNames } from "../../diagnostics/closestNames.ts"
+import { printable } from "../../diagnostics/sanitize.ts"
+import * as Keys from "../../encoding/bytes.ts"
+import * as Ranges from "../../encoding/tuple/ranges.ts"
+import { STAMP_BYTES } from "../../jobs/definition/layout.ts"
+import { type Address, serversPrefix } from "../../server/storage/layout.ts"
+import { libraryPrefix } from "../../tenant/layout.ts"
+import type { TransactionState } from "../../transaction/attempt.ts"
+import { NameNotFound, ServerNotFound } from "./errors.ts"
+import { textOf } from "./tupleSyntax.ts"
+
+/** Limits of the scan for suggestions, in each direction from the missing name. It finds up to 512 names. */
+const READS_LIMIT = 64
+const ROWS_PER_READ = 8
+const BYTES_LIMIT = 4_000_000
+
+/** The prefix of all job types of a tenant. */
+export const typesPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["j"], libraryPrefix(tenant))
+
+/** The prefix of the records and indexes of all definitions of a tenant. */
+export const definitionsPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["d"], libraryPrefix(tenant))
+
+/** The elements of a key after a prefix; empty for a damaged key. */
+const elementsOf = (key: Uint8Array, prefix: Uint8Array): Tuple.Tuple =>
+  Result.getOrElse(Tuple.unpackResult(key, prefix.length), (): Tuple.Tuple => [])
+
+/** The name that follows a prefix in a key. The key of a running job's heartbeat ends with a raw versionstamp. */
+const nameIn = (key: Uint8Array, prefix: Uint8Array): Tuple.Element | undefined =>
+  [...elementsOf(key, prefix), ...elementsOf(key.subarray(0, -STAMP_BYTES), prefix)][0]
+
+/** A skip scan for the names under a prefix, from one end of a range. */
+const scanNames = Effect.fnUntraced(function*(
+  state: TransactionState,
+  prefix: Uint8Array,
+  { begin, end }: Tuple.KeyRange,
+  reverse: boolean
+): Effect.fn.Return<ReadonlyArray<string>> {
+  const names = new Set<string>()
+  for (let reads = 0, bytes = 0; reads < READS_LIMIT && bytes < BYTES_LIMIT; reads++) {
+    const rows = yield* state.getRange(begin, end, { limit: ROWS_PER_READ, reverse, snapshot: true })
+    for (const { key, value } of rows) {
+      bytes += key.length + value.length
+      const name = nameIn(key, prefix)
+      if (name !== undefined) names.add(textOf(name))
+      const passed = name === undefined ? Keys.single(key) : Ranges.subtree(Tuple.pack([name], prefix))
+      if (reverse) end = passed.begin
+      else begin = passed.end
+    }
+    if (rows.length < ROWS_PER_READ) break
+  }
+  return [...names]
+})
+
+/** The existing names that are closest to a missing one, among its neighbours in key order under the prefixes. */
+export const suggest = Effect.fnUntraced(function*(
+  state: TransactionState,
+  wanted: Tuple.Element,
+  ...prefixes: ReadonlyArray<Uint8Array>
+): Effect.fn.Return<ReadonlyArray<string>> {
+  const scans = prefixes.flatMap((prefix) => {
+    const { begin, end } = Ranges.descendants(prefix)
+    const at = Tuple.pack([wanted], prefix)
+    return [scanNames(state, prefix, { begin, end: at }, true), scanNames(state, prefix, { begin: at, end }, false)]
+  })
+  return closestNames(textOf(wanted), (yield* Effect.all(scans, { concurrency: "unbounded" })).flat())
+})
+
+const isStored = (state: TransactionState, name: Tuple.Element, prefix: Uint8Array): Effect.Effect<boolean> => {
+  const { begin, end } = Ranges.subtree(Tuple.pack([name], prefix))
+  return Effect.map(state.getRange(begin, end, { limit: 1, snapshot: true }), (rows) => rows.length > 0)
+}
+
+/** Fails unless a row is stored for the name under one of the prefixes. */
+export const requireName = Effect.fnUntraced(function*(
+  state: TransactionState,
+  kind: NameNotFound["kind"],
+  name: Tuple.Element,
+  ...prefixes: ReadonlyArray<Uint8Array>
+): Effect.fn.Return<void, NameNotFound> {
+  for (const prefix of prefixes) if (yield* isStored(state, name, prefix)) return
+  return yield* new NameNotFound({ kind, missing: textOf(name), suggestions: yield* suggest(state, name, ...prefixes) })
+})
+
+/** A job type exists once a job was added, a worker or a schedule was started, or the application changed a setting. */
+export const requireJobType = (state: TransactionState, type: Tuple.Element): Effect.Effect<void, NameNotFound> =>
+  requireName(state, "job type", type, typesPrefix(state.prefix))
+
+/** A definition exists once a server of it was started or hosted, or was sent a message. */
+export const requireDefinition = (state: TransactionState, name: string): Effect.Effect<void, NameNotFound> =>
+  requireName(state, "definition", name, definitionsPrefix(state.prefix), serversPrefix(state.prefix))
+
+/** A server exists while any of its rows is stored. */
+export const requireServer = Effect.fnUntraced(function*(
+  state: TransactionState,
+  { name, tuid }: Address,
+  canCreate = false
+): Effect.fn.Return<void, NameNotFound | ServerNotFound> {
+  const servers = Tuple.pack([name], serversPrefix(state.prefix))
+  if (yield* isStored(state, tuid, servers)) return
+  yield* requireDefinition(state, name)
+  const suggestions = yield* suggest(state, tuid, servers)
+  return yield* new ServerNotFound({ server: printable(name), tuid: textOf(tuid), suggestions, canCreate })
+})

@@ -1,0 +1,54 @@
+/** Validation of a message that is cast without its definition, against the definition's stored record. */
+import { closestNames, suggestionText } from "../../diagnostics/closestNames.ts"
+import { show } from "../../diagnostics/formatValue.ts"
+import { printable } from "../../diagnostics/sanitize.ts"
+import { child, type Mask } from "../../encoding/redactionMask.ts"
+import { type Mismatch, mismatchesOf } from "../../encoding/schemaDescription.ts"
+import type { DefinitionRecord, MessageRecord } from "../../server/storage/manifest.ts"
+import { textOf } from "./tupleSyntax.ts"
+
+/** Maximum number of mismatches that an error lists, and the maximum length of each part of one. */
+const MISMATCHES_LIMIT = 5
+const PART_CHARS = 300
+
+const NO_DESCRIPTION = "the tenant has no usable description of its payload, so the payload cannot be checked. Start " +
+  "a program that declares the message and try again, or send the message from the application"
+
+/** Why the record has no cast of this tag. */
+export const problemOfTag = ({ messages }: DefinitionRecord, tag: string): string => {
+  const casts = messages.filter(({ kind }) => kind === "cast").map((message) => message.tag)
+  const kind = messages.find((message) => message.tag === tag)?.kind
+  const closest = kind === undefined ? suggestionText(closestNames(show(tag), casts.map(textOf))) : ""
+  const problem = kind === undefined
+    ? "there is no such message"
+    : `it is ${kind === "info" ? "an info message" : "a call"}`
+  return `${problem}. Its casts are: ${printable(casts.join(", ")) || "none"}${closest}`
+}
+
+/** A mismatch as text. Its path stops at a redacted or unknown part, because the keys inside one may be secret too. */
+export const mismatchText = (root: Mask, { path, problem }: Mismatch): string => {
+  const names: Array<string> = []
+  let mask = root
+  for (const name of path) {
+    if (mask.length === 0 || mask.includes("secret")) break
+    names.push(String(name))
+    mask = child(mask, String(name))
+  }
+  const where = names.length === 0 ? "the payload" : `"${printable(names.join("."), PART_CHARS)}"`
+  return `${where}${mask.includes("secret") ? " (redacted)" : ""}: ${printable(problem, PART_CHARS)}`
+}
+
+/** Why a payload cannot be sent with a message; `undefined` if it can. The text has no value from the payload. */
+export const problemOfPayload = (
+  { description, hasPayload, mask }: MessageRecord,
+  payload: unknown
+): string | undefined => {
+  if (!hasPayload) return payload === undefined ? undefined : "it takes no payload"
+  if (payload === undefined) return "it takes a payload"
+  const mismatches = description && mismatchesOf(description, payload)
+  if (mismatches === undefined) return NO_DESCRIPTION
+  if (mismatches.length === 0) return undefined
+  const listed = new Set(mismatches.slice(0, MISMATCHES_LIMIT).map((mismatch) => mismatchText(mask, mismatch)))
+  const more = mismatches.length > MISMATCHES_LIMIT ? `; and ${mismatches.length - MISMATCHES_LIMIT} more` : ""
+  return `its payload does not match its schema: ${[...listed].join("; ")}${more}`
+}

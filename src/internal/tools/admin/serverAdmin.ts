@@ -1,0 +1,219 @@
+/**
+ * What an operator does to a server that he has no definition of. What wakes a server needs the record of its definition:
+ * who is hosted is woken by the index of its definition, others by their own bells.
+ */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import type { BackendError } from "../../../BackendError.ts"
+import { DeadLetterNotFound } from "../../../DurableQueue.ts"
+import { Tenant } from "../../../Tenant.ts"
+import { Transaction } from "../../../Transaction.ts"
+import type * as Tuple from "../../../Tuple.ts"
+import { closestNames } from "../../diagnostics/closestNames.ts"
+import { show } from "../../diagnostics/formatValue.ts"
+import { printable } from "../../diagnostics/sanitize.ts"
+import { checksumOf } from "../../encoding/schemaDescription.ts"
+import * as DeadLetters from "../../queue/deadLetters.ts"
+import * as Envelopes from "../../queue/envelope.ts"
+import * as Queue from "../../queue/queue.ts"
+import { MESSAGE_LIMIT_BYTES, push, sentNow } from "../../server/client/enqueue.ts"
+import { remove } from "../../server/lifecycle/kill.ts"
+import * as Operating from "../../server/recovery/lockAdmin.ts"
+import { type Address, ServerKeys } from "../../server/storage/layout.ts"
+import type { DefinitionRecord } from "../../server/storage/manifest.ts"
+import { isId as isTimerId } from "../../server/timers/options.ts"
+import { cancel } from "../../server/timers/set.ts"
+import type { TransactionState } from "../../transaction/attempt.ts"
+import { transact } from "../../transaction/retryLoop.ts"
+import { DefinitionUnknown, InvalidMessage, type NameNotFound, type ServerLookupError } from "./errors.ts"
+import { requireDefinition, requireName, requireServer } from "./lookup.ts"
+import { mismatchText, problemOfPayload, problemOfTag } from "./messageCheck.ts"
+import * as Paging from "./pagination.ts"
+import { bareKeys, checkAddress, findServer, recordOf } from "./serverList.ts"
+import { textOf } from "./tupleSyntax.ts"
+
+/** Dead letters that one pass requeues. */
+const PASS_LETTERS = 100
+
+/** A server, with all that is needed to wake it. */
+interface Wakeable {
+  readonly state: TransactionState
+  readonly keys: ServerKeys
+  readonly record: DefinitionRecord
+}
+
+const wakeable = Effect.fnUntraced(function*(
+  { name, tuid }: Address
+): Effect.fn.Return<Wakeable, NameNotFound | DefinitionUnknown, Transaction> {
+  const state = yield* Transaction
+  const record = yield* recordOf(state, name)
+  if (record === undefined) {
+    yield* requireDefinition(state, name)
+    return yield* new DefinitionUnknown({
+      server: printable(name),
+      tuid: textOf(tuid),
+      problem:
+        `the tenant has no record of the definition ${show(name)}. A program writes one when it starts or hosts ` +
+        "a server of it: start one, and try again"
+    })
+  }
+  return { state, record, keys: new ServerKeys(state.prefix, tuid, { name, hosted: record.hosted }) }
+})
+
+/** The error for a missing dead letter, with suggestions from the oldest ones. */
+const deadLetterNotFound = (
+  state: TransactionState,
+  keys: ServerKeys,
+  id: string
+): Effect.Effect<never, DeadLetterNotFound> =>
+  Effect.flatMap(DeadLetters.peek(state, keys, PASS_LETTERS, undefined), (rows) => {
+    const suggestions = closestNames(show(id), rows.map((row) => textOf(row.id)))
+    return Effect.fail(new DeadLetterNotFound({ id: show(id), suggestions }))
+  })
+
+/** Puts a dead letter back at the end of the queue. */
+export const requeue = Effect.fnUntraced(function*(
+  name: string,
+  tuid: Tuple.Tuple,
+  id: string
+): Effect.fn.Return<void, ServerLookupError | DefinitionUnknown | DeadLetterNotFound, Transaction> {
+  const { keys, state } = yield* wakeable(yield* findServer(yield* Transaction, name, tuid))
+  if (!(yield* DeadLetters.requeue(state, keys, id))) return yield* deadLetterNotFound(state, keys, id)
+})
+
+/** The version of the commit that a dead letter's name is of; -1 for a row that none wrote. */
+const versionOf = (id: string): bigint => /^[0-9a-f]{24}$/.test(id) ? BigInt(`0x${id.slice(0, 16)}`) : -1n
+
+/** Puts all dead letters back that there were when it began, in passes. Succeeds with how many. */
+export const requeueAll = Effect.fnUntraced(function*(
+  name: string,
+  tuid: Tuple.Tuple
+): Effect.fn.Return<number, ServerLookupError | DefinitionUnknown | BackendError, Tenant> {
+  const tenant = yield* Tenant
+  const [address, until] = yield* transact(
+    tenant,
+    Effect.flatMap(Transaction, (state) => Effect.zip(findServer(state, name, tuid), state.readVersion))
+  )
+  const pass = Effect.flatMap(
+    wakeable(address),
+    ({ keys, state }) =>
+      Effect.flatMap(DeadLetters.peek(state, keys, PASS_LETTERS, undefined), (rows) => {
+        // one that died again meanwhile stays
+        const due = rows.filter(({ id }) => versionOf(id) <= until)
+        return Effect.as(
+          Effect.forEach(due, ({ id }) => DeadLetters.requeue(state, keys, id), { discard: true }),
+          due.length
+        )
+      })
+  )
+  let total = 0
+  for (;;) {
+    const done = yield* transact(tenant, pass)
+    total += done
+    if (done === 0) return total
+  }
+})
+
+/** Deletes a dead letter for good. */
+export const discard = Effect.fnUntraced(function*(
+  name: string,
+  tuid: Tuple.Tuple,
+  id: string
+): Effect.fn.Return<void, ServerLookupError | DeadLetterNotFound, Transaction> {
+  const state = yield* Transaction
+  const keys = bareKeys(state, yield* findServer(state, name, tuid))
+  if ((yield* DeadLetters.remove(state, keys, id)) === undefined) return yield* deadLetterNotFound(state, keys, id)
+})
+
+/** Deletes all dead letters for good. Succeeds with how many there were. */
+export const discardAll = Effect.fnUntraced(function*(
+  name: string,
+  tuid: Tuple.Tuple
+): Effect.fn.Return<number, ServerLookupError, Transaction> {
+  const state = yield* Transaction
+  const keys = bareKeys(state, yield* findServer(state, name, tuid))
+  const count = yield* Queue.count(state, keys.deadCount)
+  DeadLetters.purge(state, keys)
+  yield* Queue.done(state)
+  return count
+})
+
+/** Breaks the lock of a server: its message is queued again. Succeeds with whether it was held. */
+export const unlock = Effect.fnUntraced(function*(
+  name: string,
+  tuid: Tuple.Tuple
+): Effect.fn.Return<boolean, ServerLookupError | DefinitionUnknown, Transaction> {
+  const { record } = yield* wakeable(yield* findServer(yield* Transaction, name, tuid))
+  return yield* Operating.unlock({ name, hosted: record.hosted }, tuid)
+})
+
+/** Ends a server for good, with all that is kept of it. */
+export const kill = Effect.fnUntraced(function*(
+  name: string,
+  tuid: Tuple.Tuple
+): Effect.fn.Return<void, ServerLookupError | BackendError, Tenant> {
+  const tenant = yield* Tenant
+  yield* transact(tenant, Effect.flatMap(Transaction, (state) => findServer(state, name, tuid)))
+  // what only a hosted server has is taken away of each: nobody has to know of what kind it is
+  const definition = { name, hosted: true }
+  yield* remove({ definition, tenant, keys: new ServerKeys(tenant.prefix, tuid, definition) })
+})
+
+/** The options of a cast. */
+export interface CastOptions {
+  /** The message's idempotency key. */
+  readonly key?: string | undefined
+  /** Whether the message may create a server of a hosted definition. Default: `false`. */
+  readonly create?: boolean | undefined
+}
+
+/** Casts a message, its payload as its schema encodes it to JSON. */
+export const cast = Effect.fnUntraced(function*(
+  name: string,
+  tuid: Tuple.Tuple,
+  tag: string,
+  payload?: unknown,
+  input?: CastOptions
+): Effect.fn.Return<void, ServerLookupError | DefinitionUnknown | InvalidMessage, Transaction> {
+  const { create, key } = yield* Paging.optionsOf(input)
+  if (key !== undefined && !Envelopes.isKey(key)) {
+    return yield* Paging.refuse("key", `must be a text of 1 to ${Envelopes.KEY_LIMIT_BYTES} bytes, not ${show(key)}`)
+  }
+  const address = yield* checkAddress(name, tuid)
+  const { keys, record, state } = yield* wakeable(address)
+  // nothing would ever consume the message of a server that is not hosted and was never started
+  if (!record.hosted || create !== true) yield* requireServer(state, address, record.hosted)
+  const refused = (problem: string) =>
+    new InvalidMessage({ server: name, tag: typeof tag === "string" ? printable(tag) : show(tag), problem })
+  const message = record.messages.find((one) => one.tag === tag)
+  if (message?.kind !== "cast") return yield* refused(problemOfTag(record, tag))
+  const checkedWith = checksumOf(message.description)
+  const bytes = Envelopes.tryEncode({ tag, payload, caller: undefined, key, checkedWith, ...(yield* sentNow) })
+  if (Result.isFailure(bytes)) {
+    const { field, problem } = bytes.failure
+    const path = field === "" ? [] : field.split(".")
+    return yield* refused(`its payload cannot be kept: ${mismatchText(message.mask, { path, problem })}`)
+  }
+  if (bytes.success.length > MESSAGE_LIMIT_BYTES) {
+    return yield* refused(`it has ${bytes.success.length} bytes, and at most ${MESSAGE_LIMIT_BYTES} fit`)
+  }
+  const invalid = problemOfPayload(message, payload)
+  if (invalid !== undefined) return yield* refused(invalid)
+  push(state, keys, [bytes.success])
+  yield* Queue.done(state)
+})
+
+/** Cancels a timer, also one whose message is queued and has not been handled. */
+export const cancelTimer = Effect.fnUntraced(function*(
+  name: string,
+  tuid: Tuple.Tuple,
+  id: string
+): Effect.fn.Return<void, ServerLookupError, Transaction> {
+  if (!isTimerId(id)) {
+    return yield* Paging.refuse("id", `must be a timer's id, not ${show(id)}`)
+  }
+  const state = yield* Transaction
+  const keys = bareKeys(state, yield* findServer(state, name, tuid))
+  yield* requireName(state, "timer", id, keys.timerIds)
+  yield* cancel(keys, id)
+})

@@ -1,0 +1,68 @@
+/**
+ * The tenants of a store, by the directories that it has. A path that only stands before others is none, where the store
+ * tells them apart.
+ */
+import * as Effect from "effect/Effect"
+import * as Stream from "effect/Stream"
+import { Backend } from "../../../Backend.ts"
+import type { BackendError } from "../../../BackendError.ts"
+import { CANDIDATES_LIMIT, closestNames } from "../../diagnostics/closestNames.ts"
+import { checkPath } from "../../tenant/path.ts"
+import { NameNotFound } from "./errors.ts"
+import { textOf } from "./tupleSyntax.ts"
+
+/** Whether there is a tenant; `undefined` where the store does not say. */
+export const exists = (path: ReadonlyArray<string>): Effect.Effect<boolean | undefined, BackendError, Backend> =>
+  Effect.andThen(
+    checkPath("Inspect.tenantExists", path),
+    Effect.flatMap(Backend, ({ directory }) => directory.exists?.(path) ?? Effect.undefined)
+  )
+
+const below = (
+  directory: Backend["Service"]["directory"],
+  path: ReadonlyArray<string>
+): Stream.Stream<ReadonlyArray<string>, BackendError> =>
+  Stream.flatMap(
+    Stream.fromIterableEffect(directory.list?.(path) ?? Effect.succeed([])),
+    (name) => {
+      const own = [...path, name]
+      const found = Effect.map(directory.exists?.(own) ?? Effect.succeed(true), (is) => is ? [own] : [])
+      return Stream.concat(Stream.fromIterableEffect(found), Stream.suspend(() => below(directory, own)))
+    }
+  )
+
+/** A directory lists all names below a path at once, so the search for suggestions is bounded by time as well. */
+const SUGGESTION_MILLIS = 2_000
+
+const notFound = Effect.fnUntraced(function*(
+  path: ReadonlyArray<string>
+): Effect.fn.Return<never, NameNotFound | BackendError, Backend> {
+  const { directory } = yield* Backend
+  const siblings = path.length > 1 ? below(directory, path.slice(0, -1)) : Stream.empty
+  const candidates = yield* Stream.concat(siblings, below(directory, [])).pipe(
+    Stream.take(CANDIDATES_LIMIT),
+    Stream.interruptWhen(Effect.sleep(SUGGESTION_MILLIS)),
+    Stream.runCollect
+  )
+  const missing = textOf(path)
+  return yield* new NameNotFound({
+    kind: "tenant",
+    missing,
+    suggestions: closestNames(missing, candidates.map(textOf))
+  })
+})
+
+/** Fails if the store says that there is no such tenant. `Tenant.layer` would create it. */
+export const requireTenant = (path: ReadonlyArray<string>): Effect.Effect<void, NameNotFound | BackendError, Backend> =>
+  Effect.flatMap(exists(path), (isThere) => isThere === false ? notFound(path) : Effect.void)
+
+/** The paths of all tenants, or of those below a path, in the order of their names. */
+export const tenants = (
+  under: ReadonlyArray<string> = []
+): Stream.Stream<ReadonlyArray<string>, NameNotFound | BackendError, Backend> =>
+  Stream.unwrap(Effect.gen(function*() {
+    const { directory } = yield* Backend
+    if (Array.isArray(under) && under.length === 0) return below(directory, under)
+    yield* checkPath("Inspect.tenants", under)
+    return Stream.orElseIfEmpty(below(directory, under), () => Stream.fromEffectDrain(requireTenant(under)))
+  }))

@@ -1,0 +1,21 @@
+/** Deletions that ask for confirmation. A misspelt name is reported before the question is asked. */
+import * as Effect from "effect/Effect"
+import type { BackendError } from "../../../BackendError.ts"
+import * as Tenant from "../../../Tenant.ts"
+import type { Transaction } from "../../../Transaction.ts"
+import type { Refused } from "./errors.ts"
+import { confirm, type Output } from "./output.ts"
+
+const ROLLBACK = Symbol("effect-dgen/cli/rollback")
+
+/** Runs a transaction once without committing it, asks the question, and then runs and commits it. */
+export const confirmed = <A, E>(
+  question: string,
+  yes: boolean,
+  deletion: Effect.Effect<A, E, Transaction>
+): Effect.Effect<A, E | BackendError | Refused, Tenant.Tenant | Output> =>
+  Tenant.transact(Effect.andThen(deletion, Effect.fail(ROLLBACK))).pipe(
+    Effect.catch((error) => error === ROLLBACK ? Effect.void : Effect.fail(error as E | BackendError)),
+    Effect.andThen(confirm(question, yes)),
+    Effect.andThen(Tenant.transact(deletion))
+  )

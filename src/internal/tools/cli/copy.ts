@@ -1,0 +1,250 @@
+/**
+ * Copies a tenant from one store into another, byte for byte under the other's prefix.
+ *
+ * 1. The source's checksum is taken first. After the copy, both the source and the target must have that checksum, so a
+ *    concurrent write on either side makes the copy fail.
+ * 2. Each part is committed together with a checkpoint, from which an interrupted copy resumes if neither side has
+ *    changed. Verification removes the checkpoint. Every commit has a read conflict on it, so a commit whose reply was
+ *    lost, and which arrives after its retry, writes nothing.
+ * 3. A target with other contents is cleared only on request, after confirmation and after every check. Only its own
+ *    keys are cleared: tenants below its path have other prefixes.
+ * 4. Versionstamps are copied as they are. So the target's later commits must have greater ones than the source ever
+ *    gave, or new messages would come before old ones: the target is advanced, or the copy refused.
+ */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
+import { randomBytes } from "node:crypto"
+import type { Backend, Mutation } from "../../../Backend.ts"
+import type { BackendError } from "../../../BackendError.ts"
+import * as Tuple from "../../../Tuple.ts"
+import * as Keys from "../../encoding/bytes.ts"
+import { copyKey, processPrefix } from "../../tenant/layout.ts"
+import { INSTANCE_BYTES } from "../../tenant/limits.ts"
+import { TryRequest } from "../../transaction/commitRequest.ts"
+import { contents, forEachPart, inTransaction, isEmpty, type Sum, sum } from "./tenantScan.ts"
+
+/** A tenant in a store; `name` is what messages call it. */
+export interface Place {
+  readonly backend: Backend["Service"]
+  readonly path: ReadonlyArray<string>
+  readonly name: string
+}
+
+/** What a copy is doing, with how much of it is done. */
+export interface Progress {
+  readonly phase: "counting" | "copying" | "reading" | "verifying"
+  readonly rows: number
+  readonly bytes: number
+  /** Unknown while the source is counted. */
+  readonly totalRows: number | undefined
+}
+
+/** The copy cannot be made, or is not what the source is. `message` says what to do. */
+export class CopyFailed extends Schema.TaggedError<CopyFailed>("effect-dgen/CopyFailed")("CopyFailed", {
+  message: Schema.String
+}) {}
+
+/** A tenant that exists. */
+interface Opened extends Place {
+  readonly prefix: Uint8Array
+}
+
+type Failure = BackendError | CopyFailed
+
+/** The source's name and checksum, and the last key that was copied, in hexadecimal. */
+const Checkpoint = Schema.fromJsonString(Schema.Struct({
+  from: Schema.String,
+  checksum: Schema.String,
+  lastKey: Schema.String
+}))
+type Checkpoint = typeof Checkpoint.Type
+
+const RESTART = "use --restart to delete the target's contents and start again"
+
+const failed = (message: string) => Effect.fail(new CopyFailed({ message }))
+
+const open = (place: Place): Effect.Effect<Opened, BackendError> =>
+  Effect.map(place.backend.directory.open(place.path), (prefix) => ({ ...place, prefix }))
+
+/** Opens a tenant without creating it. */
+const find = (place: Place): Effect.Effect<Opened | undefined, BackendError> =>
+  Effect.flatMap(
+    place.backend.directory.exists?.(place.path) ?? Effect.succeed(true),
+    (exists) => exists ? open(place) : Effect.undefined
+  )
+
+const get = ({ backend }: Place, key: Uint8Array) => inTransaction(backend, (driver) => driver.get(key))
+
+/** See (2) for the read conflict. */
+const commit = (
+  { backend }: Place,
+  mutations: ReadonlyArray<Mutation>,
+  conflict: Uint8Array
+): Effect.Effect<void, BackendError> => {
+  const request = new TryRequest(mutations, [Keys.single(conflict)], [])
+  return Effect.asVoid(inTransaction(backend, (driver) => driver.commit(request, () => {})))
+}
+
+/** Opens the source, and fails unless it is a complete tenant with contents. Creates nothing. */
+export const openSource = Effect.fnUntraced(function*(from: Place): Effect.fn.Return<Opened, Failure> {
+  const source = yield* find(from)
+  if (source === undefined || (yield* isEmpty(source.backend, source.prefix))) {
+    return yield* failed(`${from.name} holds nothing: check the store and the path with \`effect-dgen tenants\``)
+  }
+  if ((yield* get(source, copyKey(source.prefix))) !== undefined) {
+    return yield* failed(`${from.name} is an unfinished copy: finish that copy first, or copy its source`)
+  }
+  return source
+})
+
+/**
+ * Whether both are in one store and one path starts with the other. A store has many spellings (links, host aliases,
+ * poolers), so it is identified by writing a random key through one connection and reading it through the other. The key
+ * is a process's, which is not part of a tenant's contents and is cleaned up if this process crashes.
+ */
+const overlaps = Effect.fnUntraced(function*(source: Opened, to: Place): Effect.fn.Return<boolean, BackendError> {
+  if (source.path.slice(0, to.path.length).some((name, at) => name !== to.path[at])) return false
+  const twin = yield* find({ ...to, path: source.path })
+  if (twin === undefined || !Tuple.equalsBytes(twin.prefix, source.prefix)) return false
+  const key = processPrefix(twin.prefix, randomBytes(INSTANCE_BYTES))
+  return yield* Effect.ensuring(
+    Effect.andThen(
+      commit(twin, [{ op: "set", key, value: Uint8Array.of(1) }], key),
+      Effect.map(get(source, key), (value) => value !== undefined)
+    ),
+    Effect.ignore(commit(twin, [{ op: "clear", key }], key))
+  )
+})
+
+/** What the target holds: nothing, an unfinished copy, or other contents. */
+const inspectTarget = Effect.fnUntraced(
+  function*(to: Place): Effect.fn.Return<"empty" | "occupied" | Checkpoint, BackendError> {
+    const target = yield* find(to)
+    if (target === undefined) return "empty"
+    const stored = yield* get(target, copyKey(target.prefix))
+    if (stored === undefined) return (yield* isEmpty(target.backend, target.prefix)) ? "empty" : "occupied"
+    return Result.getOrElse(Schema.decodeResult(Checkpoint)(Buffer.from(stored).toString()), () => "occupied" as const)
+  }
+)
+
+/** How far a copy has come. `lastKey` has no tenant prefix. */
+interface Position {
+  readonly rows: number
+  readonly bytes: number
+  readonly lastKey: Uint8Array | undefined
+}
+
+const START: Position = { rows: 0, bytes: 0, lastKey: undefined }
+
+/** Where to resume. Fails unless the target holds exactly the first rows of this same source (2). */
+const resume = Effect.fnUntraced(function*(
+  source: Opened,
+  target: Opened,
+  checkpoint: Checkpoint,
+  expected: Sum
+): Effect.fn.Return<Position, Failure> {
+  const refuse = (reason: string) =>
+    failed(
+      `${target.name} holds an unfinished copy of ${checkpoint.from} that cannot be resumed, ${reason}: ${RESTART}`
+    )
+  if (checkpoint.from !== source.name) return yield* refuse(`because the source is now ${source.name}`)
+  if (checkpoint.checksum !== expected.checksum) return yield* refuse("because the source's contents have changed")
+  const lastKey = new Uint8Array(Buffer.from(checkpoint.lastKey, "hex"))
+  const copied = yield* sum(target.backend, target.prefix, () => Effect.void)
+  const original = yield* sum(source.backend, source.prefix, () => Effect.void, lastKey)
+  if (copied.checksum !== original.checksum) return yield* refuse("because the target has been written to since")
+  return { ...copied, lastKey }
+})
+
+/** See (4). */
+const advance = (from: Place, to: Place): Effect.Effect<void, BackendError | CopyFailed> =>
+  Effect.gen(function*() {
+    const versionOf = (backend: Backend["Service"]) => inTransaction(backend, (driver) => driver.readVersion)
+    const needed = yield* versionOf(from.backend)
+    if (to.backend.advance !== undefined) return yield* to.backend.advance(needed)
+    const version = yield* versionOf(to.backend)
+    if (version > needed) return
+    return yield* failed(
+      `the versions of ${to.name} are at ${version}, behind those of ${from.name}: new messages would come before those ` +
+        `that wait. Advance the cluster first: fdbcli --exec "advanceversion ${needed}"`
+    )
+  })
+
+/** See (3). */
+const clear = (target: Opened): Effect.Effect<void, BackendError> => {
+  const key = copyKey(target.prefix)
+  const ranges = contents(target.prefix).map((range): Mutation => ({ op: "clearRange", ...range }))
+  return commit(target, [...ranges, { op: "clear", key }], key)
+}
+
+/** Writes the parts that are missing, each with the checkpoint (2). */
+const write = (
+  source: Opened,
+  target: Opened,
+  { checksum }: Sum,
+  start: Position,
+  progress: (rows: number, bytes: number) => Effect.Effect<void>
+): Effect.Effect<void, BackendError> =>
+  Effect.suspend(() => {
+    let { bytes, rows } = start
+    const key = copyKey(target.prefix)
+    return forEachPart(source.backend, source.prefix, { after: start.lastKey }, (part) => {
+      rows += part.length
+      for (const row of part) bytes += row.key.length + row.value.length
+      const lastKey = Keys.toHex(part[part.length - 1]!.key)
+      const checkpoint = Buffer.from(Schema.encodeSync(Checkpoint)({ from: source.name, checksum, lastKey }))
+      const mutations = part.map((row): Mutation => ({
+        op: "set",
+        key: Keys.concat(target.prefix, row.key),
+        value: row.value
+      }))
+      mutations.push({ op: "set", key, value: new Uint8Array(checkpoint) })
+      return Effect.andThen(commit(target, mutations, key), () => progress(rows, bytes))
+    })
+  })
+
+/** Copies, verifies, and gives what was copied. With `restart`, `confirm` runs before a target's contents are deleted. */
+export const copy = Effect.fnUntraced(function*<E = never>(
+  from: Place,
+  to: Place,
+  { progress, restart }: {
+    readonly restart: false | { readonly confirm: Effect.Effect<void, E> }
+    readonly progress: (progress: Progress) => Effect.Effect<void>
+  }
+): Effect.fn.Return<Sum, Failure | E> {
+  const source = yield* openSource(from)
+  if (yield* overlaps(source, to)) {
+    return yield* failed(
+      `${from.name} and ${to.name} overlap: they are in one store, and one path starts with the other. ` +
+        "Choose another --to or --to-tenant"
+    )
+  }
+  const found = yield* inspectTarget(to)
+  const mustClear = restart !== false && found !== "empty"
+  if (mustClear) yield* restart.confirm
+  else if (found === "occupied") return yield* failed(`${to.name} is not empty: choose another path, or ${RESTART}`)
+
+  const report = (phase: Progress["phase"], totalRows: number | undefined) => (rows: number, bytes: number) =>
+    progress({ phase, rows, bytes, totalRows })
+  const expected = yield* sum(source.backend, source.prefix, report("counting", undefined))
+  // The source may have been emptied while the confirmation was pending.
+  if (expected.rows === 0) return yield* failed(`${from.name} was emptied during the copy: stop what uses it`)
+  yield* advance(from, to)
+  const target = yield* open(to)
+  if (mustClear) yield* clear(target)
+  const start = mustClear || typeof found === "string" ? START : yield* resume(source, target, found, expected)
+  yield* write(source, target, expected, start, report("copying", expected.rows))
+
+  for (const [side, phase] of [[source, "reading"], [target, "verifying"]] as const) {
+    const actual = yield* sum(side.backend, side.prefix, report(phase, expected.rows))
+    if (actual.checksum === expected.checksum) continue
+    return yield* failed(
+      `${side.name} has ${actual.rows} rows with checksum ${actual.checksum}, but the source had ${expected.rows} with ` +
+        `${expected.checksum} before the copy: something wrote to one of them meanwhile. Stop it, and ${RESTART}`
+    )
+  }
+  const key = copyKey(target.prefix)
+  yield* commit(target, [{ op: "clear", key }], key)
+  return expected
+})

@@ -1,0 +1,183 @@
+/**
+ * Stores and tenants, as arguments or the environment name them. A store string that was not understood is never echoed,
+ * and the name of one that was understood leaves out its password and its query.
+ */
+import * as Config from "effect/Config"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Layer from "effect/Layer"
+import type * as Scope from "effect/Scope"
+import * as fs from "node:fs"
+import { basename, dirname, join } from "node:path"
+import { Backend } from "../../../Backend.ts"
+import type { BackendError } from "../../../BackendError.ts"
+import * as FoundationDbBackend from "../../../FoundationDbBackend.ts"
+import * as PostgresBackend from "../../../PostgresBackend.ts"
+import * as SqliteBackend from "../../../SqliteBackend.ts"
+import * as Tenant from "../../../Tenant.ts"
+import { isConnectionUrl, URL_ADVICE } from "../../backend/postgres/url.ts"
+import { closestNames, suggestionText } from "../../diagnostics/closestNames.ts"
+import { reading } from "../../diagnostics/formatValue.ts"
+import { isPathName } from "../../tenant/layout.ts"
+import { NameNotFound } from "../admin/errors.ts"
+import { requireTenant } from "../admin/tenants.ts"
+import { usage, type UsageError } from "./errors.ts"
+
+/** Where a store and a tenant can be named instead of in the arguments. */
+export const STORE_VARIABLE = "EFFECT_DGEN_STORE"
+export const TENANT_VARIABLE = "EFFECT_DGEN_TENANT"
+
+/** A store, as an argument names it. */
+export interface Store {
+  readonly name: string
+  readonly layer: Layer.Layer<Backend, BackendError>
+  readonly kind: "sqlite" | "foundationdb" | "postgres"
+  /** The file of SQLite; how to connect to PostgreSQL. */
+  readonly filename?: string
+  readonly postgres?: PostgresBackend.Options
+}
+
+/** A PostgreSQL server, named by a URL or, without one, by the environment. */
+const postgresOf = (source: string, text: string, mustExist: boolean): Effect.Effect<Store, UsageError> => {
+  const storeWith = (name: string, postgres: PostgresBackend.Options): Effect.Effect<Store> => {
+    const layer = PostgresBackend.layer({ ...postgres, migrate: !mustExist })
+    return Effect.succeed({ name, kind: "postgres", layer, postgres })
+  }
+  if (/^\w+:$/.test(text)) return storeWith(text, {})
+  if (!isConnectionUrl(text)) return usage(`${source}: the URL ${URL_ADVICE}`)
+  // `new URL` would reject the URL of a socket, which has a user and no host
+  const [address = "", ...query] = text.trimEnd().split("?")
+  const schema = new URLSearchParams(query.join("?")).get("schema") ?? undefined
+  const name = address.replace(/^(\w+:\/\/[^:/]*):[^/]*@/, "$1@")
+  return storeWith(schema === undefined ? name : `${name}, schema ${schema}`, { url: text, schema })
+}
+
+/** A path that no file has is understood only if it has none of the punctuation of a connection string. */
+const isPath = (text: string): boolean => fs.existsSync(text) || !/[=?;:]/.test(text.replace(/^[a-z]:[\\/]/i, ""))
+
+/** The endings of the files beside a SQLite store. Opening or closing the store overwrites or deletes them. */
+const AUXILIARY = /-(wal|shm|journal|version)$/
+
+const sqliteOf = (source: string, filename: string, mustExist: boolean): Effect.Effect<Store, UsageError> => {
+  const owner = filename.replace(AUXILIARY, "")
+  if (owner !== filename && reading(() => fs.statSync(owner).isFile(), false)) {
+    return usage(`${source}: the file ${filename} belongs to the store ${owner}: name that store, or another file`)
+  }
+  // opening a file that is missing or empty would create a store in it
+  const size = reading(() => fs.statSync(filename).size, undefined)
+  if (mustExist && (size === undefined || size === 0)) {
+    const folder = dirname(filename)
+    const files = reading(() => fs.readdirSync(folder), []).filter((name) => !AUXILIARY.test(name))
+    const closest = closestNames(basename(filename), files).map((name) => join(folder, name))
+    return usage(
+      `${source}: the file ${filename} ${size === 0 ? "is empty" : "does not exist"}${suggestionText(closest)}`
+    )
+  }
+  const layer = SqliteBackend.layer({ filename })
+  return Effect.succeed({ name: `sqlite:${filename}`, kind: "sqlite", layer, filename })
+}
+
+/** The store that a flag or a variable names. With `mustExist`, opening it creates nothing. */
+export const storeOf = (
+  option: string,
+  text: string | undefined,
+  mustExist: boolean
+): Effect.Effect<Store, UsageError> => {
+  const source = option === STORE_VARIABLE ? option : `--${option}`
+  const [, kind, rest = ""] = /^(\w+):(.*)$/s.exec(text ?? "") ?? []
+  if (kind === "sqlite" && rest !== "" && isPath(rest)) return sqliteOf(source, rest, mustExist)
+  if (kind === "foundationdb" && isPath(rest)) {
+    const layer = FoundationDbBackend.layer(rest === "" ? {} : { clusterFile: rest })
+    return Effect.succeed({ name: text!, kind, layer })
+  }
+  if (kind === "postgres" || kind === "postgresql") return postgresOf(source, text!, mustExist)
+  const withheld = text === undefined ? "" : ". Its value is not shown, because it may hold a password"
+  return usage(`${source} must be sqlite:FILE, foundationdb:CLUSTERFILE or postgres://HOST/DATABASE${withheld}`)
+}
+
+/** The path of a tenant: names with / between them, or a JSON array of them. */
+export const pathOf = (option: string, text: string): Effect.Effect<ReadonlyArray<string>, UsageError> => {
+  let names: unknown = text.split("/")
+  if (text.startsWith("[")) {
+    try {
+      names = JSON.parse(text)
+    } catch {
+      return usage(`--${option}: ${text} is no JSON array`)
+    }
+  }
+  return Array.isArray(names) && names.length > 0 && names.every(isPathName)
+    ? Effect.succeed(names)
+    : usage(`--${option} must be one or more names, such as my-app/counters`)
+}
+
+/** A path as `pathOf` takes it. */
+export const pathText = (path: ReadonlyArray<string>): string =>
+  path.some((name) => name.includes("/") || name.startsWith("[") || !/^[\x20-\x7e]*$/.test(name))
+    ? JSON.stringify(path)
+    : path.join("/")
+
+/** What names a store and a tenant. */
+export interface Where {
+  readonly store: string | undefined
+  readonly tenant: string | undefined
+}
+
+/** The value of an environment variable; empty if it is not set. */
+export const variableOf = (name: string): Effect.Effect<string> =>
+  Effect.orDie(Config.String(name).pipe(Config.withDefault("")))
+
+/** What an argument says, or else a variable of the environment. */
+const said = (argument: string | undefined, option: string, variable: string): Effect.Effect<string, UsageError> =>
+  Effect.flatMap(
+    argument === undefined ? variableOf(variable) : Effect.succeed(argument),
+    (text) => text === "" ? usage(`--${option}, or the variable ${variable}`) : Effect.succeed(text)
+  )
+
+/** The store that is meant. */
+export const chosenStore = ({ store }: Where): Effect.Effect<Store, UsageError> =>
+  Effect.flatMap(
+    said(store, "store must name the store", STORE_VARIABLE),
+    (text) => storeOf(store === undefined ? STORE_VARIABLE : "store", text, true)
+  )
+
+/** Builds a store. */
+export const build = (store: Store): Effect.Effect<Backend["Service"], BackendError, Scope.Scope> =>
+  Effect.map(Layer.build(store.layer), (context) => Context.get(context, Backend))
+
+/** The store that is meant, opened. */
+export const openStore = (
+  where: Where
+): Effect.Effect<Backend["Service"], BackendError | UsageError, Scope.Scope> =>
+  Effect.flatMap(chosenStore(where), build)
+
+/** Fails unless the tenant exists. The error names paths as `--tenant` takes them. */
+export const findTenant = (
+  backend: Backend["Service"],
+  path: ReadonlyArray<string>
+): Effect.Effect<void, BackendError | NameNotFound> =>
+  requireTenant(path).pipe(
+    Effect.provideService(Backend, backend),
+    Effect.catchTag("NameNotFound", (error) => Effect.fail(withPathTexts(error)))
+  )
+
+/** The error for a missing tenant, with its paths written as `pathOf` takes them. */
+export const withPathTexts = ({ kind, missing, suggestions = [] }: NameNotFound): NameNotFound => {
+  const shown = (json: string) => pathText(JSON.parse(json))
+  return new NameNotFound({ kind, missing: shown(missing), suggestions: suggestions.map(shown) })
+}
+
+/** Runs in the tenant that is meant, which is not made. */
+export const inTenant = <A, E, R>(
+  where: Where,
+  use: Effect.Effect<A, E, R>
+): Effect.Effect<A, E | BackendError | UsageError | NameNotFound, Exclude<R, Tenant.Tenant>> =>
+  Effect.scoped(Effect.gen(function*() {
+    const path = yield* pathOf(
+      "tenant",
+      yield* said(where.tenant, "tenant must name the tenant's path", TENANT_VARIABLE)
+    )
+    const backend = yield* openStore(where)
+    yield* findTenant(backend, path)
+    const layer = Layer.provide(Tenant.layer(path), Layer.succeed(Backend, backend))
+    return yield* Effect.provide(use, layer)
+  }))

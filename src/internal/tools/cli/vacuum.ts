@@ -1,0 +1,100 @@
+/**
+ * Giving room back to the disk, while programs run: SQLite's file some pages at a time, so that its lock is held for
+ * milliseconds; PostgreSQL's tables by its own `VACUUM`. FoundationDB does it by itself.
+ */
+import * as Effect from "effect/Effect"
+import { DatabaseSync } from "node:sqlite"
+import type { BackendError } from "../../../BackendError.ts"
+import * as PostgresBackend from "../../../PostgresBackend.ts"
+import { messageOfThrown } from "../../diagnostics/formatError.ts"
+import { VacuumFailed } from "./errors.ts"
+import { build, type Store } from "./stores.ts"
+
+/** Less at a time keeps the lock for less long. */
+const STEP_BYTES = 4_194_304
+
+/** Between two parts others get the lock. */
+const PAUSE_MILLIS = 10
+
+/** Who writes holds the file's lock for no longer. */
+const BUSY_MILLIS = 10_000
+
+/** What was given back. */
+export interface Vacuumed {
+  readonly store: string
+  readonly freedBytes: number | undefined
+  readonly note: string
+}
+
+const failed = (store: Store, thrown: unknown) =>
+  new VacuumFailed({ message: `${store.name}: ${messageOfThrown(thrown)}` })
+
+const number = (database: DatabaseSync, pragma: string): number =>
+  Number(Object.values(database.prepare(`PRAGMA ${pragma}`).get() ?? { none: 0 })[0])
+
+const sqlite = (store: Store, show: (text: string) => void): Effect.Effect<Vacuumed, VacuumFailed> => {
+  const open = Effect.try({
+    try: () => {
+      const database = new DatabaseSync(store.filename!, { timeout: BUSY_MILLIS })
+      return database
+    },
+    catch: (thrown) => failed(store, thrown)
+  })
+  const step = (database: DatabaseSync, pages: number, whole: number) =>
+    Effect.try({
+      try: () => {
+        database.exec(`PRAGMA incremental_vacuum(${pages})`)
+        const left = number(database, "freelist_count")
+        show(`${whole - left} of ${whole} free pages given back`)
+        return left
+      },
+      catch: (thrown) => failed(store, thrown)
+    })
+  return Effect.acquireUseRelease(
+    open,
+    (database) =>
+      Effect.gen(function*() {
+        const page = number(database, "page_size")
+        const whole = number(database, "freelist_count")
+        let left = whole
+        for (let before = Infinity; left > 0 && left < before;) {
+          before = left
+          left = yield* step(database, STEP_BYTES / page, whole)
+          yield* Effect.sleep(PAUSE_MILLIS)
+        }
+        yield* Effect.try({
+          try: () => database.exec("PRAGMA wal_checkpoint(PASSIVE)"),
+          catch: (thrown) => failed(store, thrown)
+        })
+        const note = "the file becomes shorter with its next checkpoint"
+        return { store: store.name, freedBytes: (whole - left) * page, note }
+      }),
+    (database) => Effect.sync(() => database.close())
+  )
+}
+
+/** Vacuuming bypasses the driver, so the driver first checks that the store is the library's and has its format. */
+const checkStore = (store: Store): Effect.Effect<unknown, BackendError> => Effect.scoped(build(store))
+
+/** Gives room back. */
+export const vacuum = (
+  store: Store,
+  show: (text: string) => void
+): Effect.Effect<Vacuumed, VacuumFailed | BackendError> => {
+  switch (store.kind) {
+    case "sqlite":
+      return Effect.andThen(checkStore(store), sqlite(store, show))
+    case "postgres":
+      return Effect.as(Effect.andThen(checkStore(store), PostgresBackend.vacuum(store.postgres!)), {
+        store: store.name,
+        freedBytes: undefined,
+        note: "its tables were vacuumed"
+      })
+    case "foundationdb":
+      return Effect.succeed({
+        store: store.name,
+        freedBytes: undefined,
+        note: "FoundationDB gives room back by itself"
+      })
+  }
+}

@@ -1,0 +1,36 @@
+/** Reads the JSON body of a change. The body names the subject to authorize, so a little of it is read before that. */
+import * as Effect from "effect/Effect"
+import type { HttpServerRequest } from "effect/http/HttpServerRequest"
+import * as Stream from "effect/Stream"
+import { Refused } from "./authorization.ts"
+
+/** Enough for any address. Only the payload of a cast makes a body longer. */
+const UNAUTHORIZED_LIMIT_BYTES = 64 * 1024
+
+const LIMIT_BYTES = 8 * 1024 * 1024
+
+/** `checkRequester` must succeed before more than `UNAUTHORIZED_LIMIT_BYTES` are read. */
+export const readBody = Effect.fnUntraced(function*(
+  request: HttpServerRequest,
+  checkRequester: Effect.Effect<void, Refused>
+): Effect.fn.Return<unknown, Refused> {
+  if (!/^application\/json\b/i.test(request.headers["content-type"] ?? "")) {
+    return yield* new Refused({ status: 415, message: "A change is asked for as application/json." })
+  }
+  const invalid = () => new Refused({ status: 400, message: "The body is not valid JSON." })
+  const chunks: Array<Uint8Array> = []
+  let bytes = 0
+  yield* Stream.runForEach(
+    Stream.mapError(request.stream, invalid),
+    Effect.fnUntraced(function*(chunk) {
+      const wasShort = bytes <= UNAUTHORIZED_LIMIT_BYTES
+      bytes += chunk.length
+      if (wasShort && bytes > UNAUTHORIZED_LIMIT_BYTES) yield* checkRequester
+      if (bytes > LIMIT_BYTES) {
+        return yield* new Refused({ status: 413, message: `The body is longer than ${LIMIT_BYTES} bytes.` })
+      }
+      chunks.push(chunk)
+    })
+  )
+  return yield* Effect.try({ try: (): unknown => JSON.parse(Buffer.concat(chunks).toString()), catch: invalid })
+})

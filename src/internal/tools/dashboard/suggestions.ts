@@ -1,0 +1,53 @@
+/** Adds the closest existing name to a 404, but only a name that `authorize` lets the requester read. */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import type * as Tuple from "../../../Tuple.ts"
+import { suggestionText } from "../../diagnostics/closestNames.ts"
+import { parseElement } from "../admin/tupleSyntax.ts"
+import { type Access, type Gate, Refused } from "./authorization.ts"
+
+type Kind = NonNullable<Refused["suggestions"]>["kind"]
+
+/** The read that would show a suggested name, given the request that misspelt it. */
+const readOf = (asked: Access, kind: Kind, name: Tuple.Element): Access => {
+  const read = { ...asked, isWrite: false, tag: undefined, deadLetter: undefined, schedule: undefined }
+  switch (kind) {
+    case "definition":
+      return { ...read, operation: asked.tuid === undefined ? "servers" : "server", definition: name as string }
+    case "server":
+      return { ...read, operation: "server", tuid: name as Tuple.Tuple }
+    case "dead letter":
+      return { ...read, operation: "server", deadLetter: name as string }
+    case "timer":
+      return { ...read, operation: "server" }
+    case "job type":
+      return { ...read, operation: "jobs", job: { type: name, id: undefined } }
+    case "job":
+      return { ...read, operation: "jobs", job: asked.job && { type: asked.job.type, id: name } }
+    case "schedule":
+      return { ...read, operation: "schedules", schedule: name as string }
+    case "tenant":
+      return { ...read, operation: "page", tenant: name as ReadonlyArray<string> }
+  }
+}
+
+/** Runs the operation of a request that was authorized as `asked`. */
+export const withSuggestion = <A>(
+  gate: Gate,
+  asked: Access,
+  operation: Effect.Effect<A, Refused>
+): Effect.Effect<A, Refused> =>
+  Effect.catch(
+    operation,
+    Effect.fnUntraced(function*(refused) {
+      const { message, status, suggestions } = refused
+      if (suggestions === undefined) return yield* refused
+      for (const text of suggestions.names) {
+        const name = parseElement(text)
+        if (Result.isSuccess(name) && (yield* gate.admit(readOf(asked, suggestions.kind, name.success))) === true) {
+          return yield* new Refused({ status, message: message + suggestionText([text]) })
+        }
+      }
+      return yield* refused
+    })
+  )

@@ -1,0 +1,35 @@
+/** The text of a name, as the CLI and the dashboard show it, stands for that name and no other. */
+import { assert, it } from "@effect/vitest"
+import { Result } from "effect"
+import { Inspect, Tuple } from "effect-dgen"
+import { SeededRandom } from "../../src/internal/simulation/random.ts"
+import { elementOfArgument } from "../../src/internal/tools/admin/tupleSyntax.ts"
+import { identity, tuples } from "../support/similarNames.ts"
+
+const NUMBERS: Tuple.Tuple = [
+  -0,
+  1e21,
+  2 ** 53,
+  2n ** 53n,
+  NaN,
+  new Tuple.Double(1),
+  new Tuple.Float(0.1),
+  Tuple.Double.fromBits(0xfff8000000000001n),
+  Tuple.Float.fromBits(0x7fc00001)
+]
+
+it("the text of a tuid is parsed back to the same tuid", () => {
+  for (let seed = 1; seed <= 200; seed++) {
+    for (const tuid of [NUMBERS, ...tuples(new SeededRandom(seed))]) {
+      const text = Inspect.textOfTuid(tuid)
+      assert.strictEqual(identity(Result.getOrThrow(Inspect.parseTuid(text))), identity(tuid), `seed ${seed}: ${text}`)
+    }
+  }
+})
+
+it("an argument that only resembles a number never names that number's job or server", () => {
+  for (const text of ["1.0", "1e3", "1.50", " 1", "1e999", "00000000000000000000012345678901234567890"]) {
+    assert.strictEqual(elementOfArgument(text), text)
+  }
+  assert.deepStrictEqual(["1", "-1.5", "\"1\"", "[ 1 ]"].map(elementOfArgument), [1, -1.5, "1", [1]])
+})

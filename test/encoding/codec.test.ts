@@ -1,0 +1,20 @@
+/** The codec of what is sent leaves out no property that tells the members of a union apart, wherever the union lies. */
+import { assert, it } from "@effect/vitest"
+import { Result, Schema } from "effect"
+import { codecOf } from "../../src/internal/encoding/codec.ts"
+
+const Form = Schema.Union([Schema.Struct({ a: Schema.Int }), Schema.Struct({ a: Schema.Int, b: Schema.Int })])
+const form = { a: 1, b: 2 }
+
+const places = {
+  "at the top": [Form, form],
+  "in an array": [Schema.Array(Form), [form]],
+  "in a tuple": [Schema.Tuple([Form]), [form]],
+  "in a struct": [Schema.Struct({ form: Form }), { form }],
+  "in a record": [Schema.Record(Schema.String, Form), { form }]
+} as const
+
+for (const [where, [schema, value]] of Object.entries(places)) {
+  it(`the wider member of a union is encoded whole ${where}`, () =>
+    assert.deepStrictEqual(Result.getOrThrow(codecOf(schema).encode(value)), value))
+}

@@ -1,0 +1,68 @@
+/** Guesses, and versions that are borrowed. Their keys lie in no directory, so the cluster is one of their own. */
+import { assert, describe, it } from "@effect/vitest"
+import { Effect } from "effect"
+import { afterAll } from "vitest"
+import { findFoundationDb, whySkipped } from "../../scripts/foundationDb.mjs"
+import { type FdbPackage, importPackage } from "../../src/internal/backend/foundationdb/fdbModule.ts"
+import { make } from "../../src/internal/backend/foundationdb/layer.ts"
+import { LENT_MILLIS } from "../../src/internal/backend/foundationdb/readVersionCache.ts"
+import { guessing, writing, wrongGuesses } from "../suites/backend/speculation.ts"
+import { clear, commit, get, outcome, put, within, write } from "../support/driver.ts"
+import { live, standingTime } from "../support/frozenTime.ts"
+import { fdbError, makeFake } from "./fake.ts"
+import { startCluster } from "./throwawayCluster.ts"
+
+const backend = (from: () => Promise<FdbPackage>, clusterFile?: string) =>
+  make({ clusterFile, connectLimitMillis: 10_000, transactionLimitMillis: 10_000, maxWatches: 100 }, from)
+
+describe("a transaction that guesses, on a client in memory,", () => {
+  const { fdb } = makeFake()
+  wrongGuesses(live, Effect.replicateEffect(backend(() => Promise.resolve(fdb)), 2))
+})
+
+it.live("a version is borrowed by who has read nothing, soon after the cluster gave one, and not after a failure", () =>
+  Effect.gen(function*() {
+    const pass = yield* standingTime
+    const fake = makeFake()
+    const one = yield* backend(() => Promise.resolve(fake.fdb))
+    const borrows = (effect = write(one, put("a", ""))) =>
+      Effect.map(outcome(effect), () => fake.calls.splice(0).includes("setReadVersion"))
+    assert.deepStrictEqual([yield* borrows(), yield* borrows()], [false, true])
+    assert.isFalse(
+      yield* borrows(within(one, (driver) => Effect.andThen(get(driver, "a"), commit(driver, [put("a", "")]))))
+    )
+    pass(0.6 * LENT_MILLIS)
+    assert.isTrue(yield* borrows())
+    pass(0.6 * LENT_MILLIS)
+    assert.isFalse(yield* borrows())
+    fake.onCommit = () => Promise.reject(fdbError(1020))
+    assert.deepStrictEqual([yield* borrows(), yield* borrows()], [true, false])
+  }))
+
+const found = findFoundationDb()
+const skipped = whySkipped(found) ??
+  (found.clusterFile === undefined ? undefined : "the cluster is not a throwaway one")
+
+if (skipped !== undefined) it.skip(`guesses on FoundationDB: ${skipped}`, () => {})
+else {
+  const cluster = await startCluster(found)
+  afterAll(() => cluster.stop())
+  const two = Effect.replicateEffect(backend(importPackage, cluster.clusterFile), 2)
+  describe("a transaction that guesses, on FoundationDB,", () => {
+    wrongGuesses(live, two)
+    for (const [key, expected] of [["a", "Conflict"], ["q1", "Conflict"], ["z", "success"]] as const) {
+      live(`what was right at the borrowed version ends with ${expected} when "${key}" was written since`, function*() {
+        const [one, other] = yield* two
+        yield* write(one!, put("a", "1"), clear("q1"))
+        yield* write(other!, put(key, "2"))
+        assert.strictEqual(yield* guessing(one!, writing), expected)
+      })
+    }
+    live("and writes nothing is not answered from the past", function*() {
+      const [one, other] = yield* two
+      yield* write(one!, put("a", "1"), clear("q1"))
+      yield* write(other!, put("a", "2"))
+      assert.strictEqual(yield* guessing(one!, (driver) => outcome(commit(driver, []))), "Conflict")
+    })
+  })
+}

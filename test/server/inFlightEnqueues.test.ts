@@ -1,0 +1,92 @@
+/** A consumer and the calls of its own handle, on a store across a network. Timers stand, so no limit of time ends a wait. */
+import { assert, describe, it } from "@effect/vitest"
+import { Effect, Fiber, Latch, Layer, Schema } from "effect"
+import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+import { afterEach, beforeEach, vi } from "vitest"
+import { Arriving } from "../../src/internal/server/client/inFlightEnqueues.ts"
+import { live } from "../support/frozenTime.ts"
+import { interruptedEverywhere } from "../support/interrupting.ts"
+
+beforeEach(() => void vi.useFakeTimers({ toFake: ["setTimeout", "clearTimeout", "Date"] }))
+afterEach(() => void vi.useRealTimers())
+
+class Counter extends DgenServer.Service<Counter>()("Arriving", {
+  state: Schema.Int,
+  messages: { Next: DgenServer.call({ success: Schema.Int }) }
+}) {}
+
+const counting = Counter.behaviour({
+  init: Effect.succeed(0),
+  handlers: { Next: (_, count) => DgenServer.reply(count + 1, count + 1) }
+})
+
+/** The way to the store: a read goes it once, and a commit that writes takes as long as many. */
+const way = Effect.callback<void>((resume) => void setImmediate(() => resume(Effect.void)))
+const COMMIT_WAYS = 10
+
+/** A store that counts watches, and reads: those of a transaction that travel together are one. */
+const distant = (memory: Backend.Backend["Service"], sent: { reads: number; watches: number }) => ({
+  ...memory,
+  commitCanBeUnknown: true,
+  begin: Effect.map(memory.begin, (driver): Backend.DriverTransaction => {
+    let travelling = 0
+    const far = Effect.fnUntraced(function*<A, E>(read: Effect.Effect<A, E>) {
+      if (travelling++ === 0) sent.reads++
+      yield* way
+      travelling--
+      return yield* read
+    })
+    return {
+      readVersion: driver.readVersion,
+      get: (key) => far(driver.get(key)),
+      getRange: (begin, end, options) => far(driver.getRange(begin, end, options)),
+      commit: Effect.fnUntraced(function*(request) {
+        sent.watches += request.watches.length
+        if (request.mutations.length > 0) yield* Effect.replicateEffect(way, COMMIT_WAYS)
+        return yield* driver.commit(request, () => {})
+      }),
+      close: () => driver.close()
+    }
+  })
+})
+
+live("one queued call after another costs one read each, and no watch", function*() {
+  const sent = { reads: 0, watches: 0 }
+  const store = Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (memory) => distant(memory, sent)))
+  const tenant = yield* Layer.build(
+    Layer.provide(Tenant.layer(["arriving"]), Layer.provide(store, MemoryBackend.layer))
+  )
+  const counter = yield* Effect.provide(Counter.start(counting, { tuid: ["counter"], consumeK: 10 }), tenant)
+  yield* Effect.replicateEffect(counter.call("Next"), 5)
+  sent.reads = sent.watches = 0
+  const answers = yield* Effect.replicateEffect(counter.call("Next"), 20)
+  assert.deepStrictEqual([answers.at(-1), sent], [25, { reads: 20, watches: 0 }])
+})
+
+describe("the wait for a call", () => {
+  const caller = { instance: new Uint8Array(16), id: 1, millis: 0 }
+  const begin = <E>(effect: Effect.Effect<void, E>) => Effect.forkChild(effect, { startImmediately: true })
+
+  for (const end of ["fails", "takes too long"]) {
+    it.live(`ends when its push ${end}, and leaves no timer`, () =>
+      Effect.gen(function*() {
+        const arriving = new Arriving()
+        const fails = yield* Latch.make()
+        const push = yield* begin(arriving.during(caller, Effect.andThen(fails.await, Effect.fail("refused"))))
+        const waiting = yield* begin(arriving.next)
+        assert.isUndefined(waiting.pollUnsafe())
+        if (end === "fails") yield* Effect.andThen(fails.open, Fiber.await(push))
+        else vi.advanceTimersByTime(10)
+        assert.isDefined(waiting.pollUnsafe())
+        assert.strictEqual(vi.getTimerCount(), 0)
+      }))
+  }
+
+  it.live("does not begin for a push that was interrupted", () => {
+    const arriving = new Arriving()
+    return interruptedEverywhere(arriving.during(caller, Effect.void), () => {
+      arriving.take()
+      return Effect.map(begin(arriving.next), (waiting) => assert.isDefined(waiting.pollUnsafe()))
+    })
+  })
+})

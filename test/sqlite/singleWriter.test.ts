@@ -1,0 +1,196 @@
+/** Who commits alone on a fast disk does not wait for the event loop each time, and has the guarantees of everybody else. */
+import { assert, describe, it } from "@effect/vitest"
+import { Effect, Fiber, type Scope } from "effect"
+import type { Backend } from "effect-dgen"
+import nodeFs from "node:fs"
+import { syncBuiltinESMExports } from "node:module"
+import * as path from "node:path"
+import { DatabaseSync } from "node:sqlite"
+import { vi } from "vitest"
+import { SqliteFile } from "../../src/internal/backend/sqlite/database.ts"
+import { ALONE_FLUSHES, ALONE_IN_ROW, ALONE_MILLIS, Gathering } from "../../src/internal/backend/sqlite/groupCommit.ts"
+import { between, bytes, commit, get, outcome, point, put, within, write } from "../support/driver.ts"
+import { standingTime } from "../support/frozenTime.ts"
+import { temporaryFolder } from "../support/temporary.ts"
+import { inFile, nameOf, unsynced, withBackend, writeKeys } from "./support.ts"
+
+const folder = temporaryFolder()
+let files = 0
+
+/** After so many a disk is known to be fast. */
+const FIRST_COMMITS = 40
+
+const loopRound = Effect.callback<void>((resume) => void setImmediate(() => resume(Effect.void)))
+
+/** Whether the event loop went round during an effect. */
+const waits = <E>(effect: Effect.Effect<unknown, E>) =>
+  Effect.suspend(() => {
+    let wentRound = false
+    setImmediate(() => wentRound = true)
+    return Effect.map(effect, () => wentRound)
+  })
+
+interface Alone {
+  readonly backend: Backend.Backend["Service"]
+  readonly filename: string
+  readonly pass: (millis: number) => void
+  /** Reads the key "a", and writes it when something else has happened. */
+  readonly change: (value: string, meanwhile?: () => void) => Effect.Effect<string>
+}
+
+const alone = (title: string, test: (given: Alone) => Effect.gen.Return<void, unknown, Scope.Scope>) =>
+  it.live(title, () =>
+    Effect.flatMap(standingTime, (pass) => {
+      const filename = path.join(folder, `${files++}.db`)
+      return withBackend(filename, (backend) =>
+        Effect.scoped(Effect.gen(function*() {
+          const change: Alone["change"] = (value, meanwhile) =>
+            outcome(within(backend, (driver) =>
+              Effect.flatMap(get(driver, "a"), () => {
+                meanwhile?.()
+                return commit(driver, [put("a", value)], { reads: [point("a")] })
+              })))
+          yield* writeKeys(backend, 0, FIRST_COMMITS)
+          assert.isFalse(yield* waits(change("1")))
+          yield* test({ backend, change, filename, pass })
+        })))
+    }))
+
+/** Puts something in the place of the syncs of this thread. */
+const onSync = (instead: () => void) =>
+  Effect.acquireRelease(
+    Effect.sync(() => {
+      const spy = vi.spyOn(nodeFs, "fdatasyncSync").mockImplementation(instead)
+      syncBuiltinESMExports()
+      return spy
+    }),
+    (spy) =>
+      Effect.sync(() => {
+        spy.mockRestore()
+        syncBuiltinESMExports()
+      })
+  )
+
+const connection = (filename: string) =>
+  Effect.acquireRelease(Effect.sync(() => new DatabaseSync(filename)), (db) => Effect.sync(() => db.close()))
+
+const fileOf = (filename: string) =>
+  Effect.acquireRelease(Effect.sync(() => SqliteFile.open(filename)), (file) => Effect.sync(() => file.close()))
+
+/** Leaves rows to be swept. */
+const clearLong = (backend: Alone["backend"]) =>
+  Effect.andThen(
+    write(backend, ...Array.from({ length: 2_000 }, (_, i) => put(nameOf(i), "1"))),
+    write(backend, { op: "clearRange", ...between("k", "l") })
+  )
+
+describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () => {
+  alone("is answered after a sync of what he wrote", function*({ change, filename }) {
+    const synced: Array<string | undefined> = []
+    yield* onSync(() => synced.push(inFile(filename, "a")))
+    yield* change("2")
+    yield* change("3")
+    assert.deepStrictEqual(synced, ["2", "3"])
+  })
+
+  alone("lets the event loop go round after a millisecond", function*({ change, pass }) {
+    pass(2 * ALONE_MILLIS)
+    assert.deepStrictEqual([yield* waits(change("2")), yield* waits(change("3"))], [true, false])
+  })
+
+  alone("lets it go round under a clock that stands, too", function*({ backend }) {
+    assert.isTrue(yield* waits(writeKeys(backend, 0, ALONE_FLUSHES + 1)))
+  })
+
+  alone("writes in the transaction that he read in", function*({ change }) {
+    const execute = vi.spyOn(SqliteFile.prototype, "execute")
+    yield* Effect.addFinalizer(() => Effect.sync(() => execute.mockRestore()))
+    yield* change("2")
+    assert.deepStrictEqual(execute.mock.calls, [["COMMIT"]])
+  })
+
+  alone("waits for others again once he has met some", function*({ backend, change, pass }) {
+    pass(2 * ALONE_MILLIS)
+    yield* Effect.all([change("2"), write(backend, put("b", "1"))], { concurrency: 2 })
+    for (let i = 0; i < ALONE_IN_ROW; i++) assert.isTrue(yield* waits(change("3")))
+    assert.isFalse(yield* waits(change("4")))
+  })
+
+  alone("conflicts with another process that wrote what he read, and with no other", function*({ change, filename }) {
+    assert.strictEqual(yield* change("2", () => unsynced(filename, "a", "theirs")), "Conflict")
+    assert.strictEqual(inFile(filename, "a"), "theirs")
+    assert.strictEqual(yield* change("3", () => unsynced(filename, "b", "theirs")), "success")
+    assert.deepStrictEqual([inFile(filename, "a"), inFile(filename, "b")], ["3", "theirs"])
+  })
+
+  alone("conflicts with it also when a later read has seen its commit", function*({ backend, change, filename }) {
+    const changing = yield* Effect.forkChild(change("2"), { startImmediately: true })
+    unsynced(filename, "a", "theirs")
+    yield* within(backend, (driver) => get(driver, "b"))
+    assert.strictEqual(yield* Fiber.join(changing), "Conflict")
+    assert.strictEqual(inFile(filename, "a"), "theirs")
+  })
+
+  alone("waits for a process that has the lock", function*({ change, filename }) {
+    const other = yield* connection(filename)
+    other.exec("BEGIN IMMEDIATE")
+    const changing = yield* Effect.forkChild(change("2"), { startImmediately: true })
+    yield* loopRound
+    other.exec("ROLLBACK")
+    assert.strictEqual(yield* Fiber.join(changing), "success")
+    assert.strictEqual(inFile(filename, "a"), "2")
+  })
+
+  alone("holds no snapshot when the event loop goes on", function*({ backend, filename }) {
+    yield* within(backend, (driver) => get(driver, "b"))
+    yield* loopRound
+    assert.strictEqual((yield* connection(filename)).prepare("PRAGMA wal_checkpoint(RESTART)").get()!.busy, 0)
+  })
+
+  alone("holds none after a flush that was put off", function*({ filename }) {
+    const file = yield* fileOf(filename)
+    file.hold()
+    file.soon(() => {})
+    yield* loopRound
+    assert.isFalse(file.inTransaction)
+  })
+
+  alone("does not find again what he has cleared of a long range", function*({ backend, change }) {
+    yield* clearLong(backend)
+    yield* change("2")
+    assert.isUndefined(yield* within(backend, (driver) => driver.get(bytes(nameOf(1_999)))))
+  })
+
+  alone("keeps what he writes into a range that another process has just swept", function*({ backend, filename }) {
+    yield* clearLong(backend)
+    const other = yield* fileOf(filename)
+    other.execute("BEGIN IMMEDIATE")
+    other.sweep(10_000)
+    other.setVersion(other.version())
+    other.execute("COMMIT")
+    yield* write(backend, put(nameOf(1), "2"))
+    assert.strictEqual(inFile(filename, nameOf(1)), "2")
+  })
+
+  alone("leaves no mark of a cleared range once it is swept", function*({ backend, filename }) {
+    yield* clearLong(backend)
+    const db = yield* connection(filename)
+    while (db.prepare("SELECT 1 FROM cleared").get() !== undefined) yield* loopRound
+    assert.isAbove(Number(db.prepare("SELECT value FROM meta WHERE name = 'version'").get()!.value), 0)
+  })
+
+  it.live("is not flushed early where syncs are long", () =>
+    Effect.scoped(Effect.gen(function*() {
+      yield* standingTime
+      const owner = { pending: () => 1, flush: () => {}, flushSoon: () => assert.fail("flushed early") }
+      const gathering = new Gathering({ isShort: false, isWorthWaiting: () => false }, owner)
+      for (let i = 0; i <= ALONE_IN_ROW; i++) {
+        gathering.start()
+        yield* loopRound
+      }
+    })))
+
+  alone("is refused when the file was taken away after his read", function*({ change, filename }) {
+    assert.strictEqual(yield* change("2", () => nodeFs.rmSync(filename)), "Corrupt")
+  })
+})

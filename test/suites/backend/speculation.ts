@@ -1,0 +1,65 @@
+/** What every driver that takes guesses does with wrong ones. */
+import { assert } from "@effect/vitest"
+import { Effect, Fiber, type Scope } from "effect"
+import { type Backend, Transaction, Tuple } from "effect-dgen"
+import * as Keys from "../../../src/internal/encoding/bytes.ts"
+import { guess } from "../../../src/internal/transaction/speculation.ts"
+import { between, bytes, commit, get, outcome, point, put, range, within, write } from "../../support/driver.ts"
+
+type Service = Backend.Backend["Service"]
+type Driver = Backend.DriverTransaction
+
+export const stored = (backend: Service, key: string) => within(backend, (driver) => get(driver, key))
+
+/** A transaction that guesses, and reads, that "a" is 1 and that nothing begins with "q". */
+export const guessing = <A, E>(backend: Service, end: (driver: Driver) => Effect.Effect<A, E>) =>
+  within(backend, (driver) =>
+    Effect.gen(function*() {
+      assert.isTrue(driver.guesses!.guess(point("a"), bytes("1")))
+      assert.isTrue(driver.guesses!.guess(between("q", "r"), undefined))
+      assert.deepStrictEqual([yield* get(driver, "a"), yield* range(driver, "q", "r")], ["1", []])
+      return yield* end(driver)
+    }))
+
+/** Guesses that a user's key is absent, as an inline call guesses an empty queue, and tells whether the read agrees. */
+export const guessAbsent = (key: Tuple.Tuple) =>
+  Effect.flatMap(Transaction.Transaction, (state) => {
+    const packed = Tuple.pack(key, state.target.userPrefix)
+    guess(state, Keys.single(packed), undefined)
+    assert.strictEqual(state.hasGuessed, state.mayGuess)
+    return Effect.map(state.get(packed), (value) => value === undefined)
+  })
+
+export const writing = (driver: Driver) => outcome(commit(driver, [put("out", "1")], { reads: [point("a")] }))
+
+/** Defines the tests, on two layers of one store. */
+export const wrongGuesses = (
+  live: (title: string, test: () => Effect.gen.Return<void, unknown, Scope.Scope>) => void,
+  twoBackends: Effect.Effect<ReadonlyArray<Service>, unknown, Scope.Scope>
+) => {
+  const watch = () => ({ key: bytes("a"), fire: () => {}, fail: () => {}, onCancel: undefined })
+  const ends: Record<string, (driver: Driver) => Effect.Effect<string>> = {
+    "writes": writing,
+    "writes nothing": (driver) => outcome(commit(driver, [])),
+    "arms a watch": (driver) => outcome(commit(driver, [put("out", "1")], { watches: [watch()] })),
+    "reads on": (driver) => outcome(get(driver, "b")),
+    "gives a read up, and writes": (driver) =>
+      Effect.forkChild(get(driver, "b"), { startImmediately: true }).pipe(
+        Effect.flatMap(Fiber.interrupt),
+        Effect.andThen(writing(driver))
+      )
+  }
+  const empty: Backend.Mutation = { op: "clearRange", begin: bytes("a"), end: bytes("z") }
+  for (const [title, end] of Object.entries(ends)) {
+    live(`and ${title} is refused unless it was right`, function*() {
+      const [one, two] = yield* twoBackends
+      for (const change of [put("a", "2"), empty, put("q1", ""), put("q".repeat(3_000), ""), undefined]) {
+        yield* write(two!, empty, put("a", "1"), change ?? put("r", ""))
+        // it knows a version after the change: no conflict gives it away
+        yield* write(one!, put("b", ""))
+        assert.strictEqual(yield* guessing(one!, end), change === undefined ? "success" : "Conflict")
+        if (change !== undefined) assert.isUndefined(yield* stored(two!, "out"))
+      }
+    })
+  }
+}

@@ -1,0 +1,25 @@
+/**
+ * A process that hosts servers until it is ended: `node child.ts <store> <root> <consumeK>`. It sends a message when it does;
+ * SIGTERM ends it in good order.
+ */
+import { Effect, Layer, Logger } from "effect"
+import { hosting, makeTold, tenant } from "../../simulation/hosting.ts"
+import { backendOf, Who, whoBehaviour } from "./shared.ts"
+
+const [, , store, root, consumeK] = process.argv
+const told = makeTold()
+told.now = Date.now
+
+const hosts = Layer.merge(hosting(told, { consumeK: Number(consumeK) }), Who.hostLayer(whoBehaviour))
+
+const untilEnded = Effect.callback<void>((resume) => {
+  process.once("SIGTERM", () => resume(Effect.void))
+  process.send!("hosts")
+})
+
+process.once("disconnect", () => process.exit())
+await Effect.runPromise(untilEnded.pipe(
+  Effect.provide(hosts.pipe(Layer.provide(tenant), Layer.provide(backendOf(store!, root!)))),
+  Effect.provide(Logger.layer([]))
+))
+process.disconnect!()

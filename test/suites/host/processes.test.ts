@@ -1,0 +1,112 @@
+// @module-tag slow
+/** Hosts in processes of their own: they share, end, are killed, and stand still for longer than every lease. */
+import { assert, describe, it } from "@effect/vitest"
+import { Effect, Fiber, Logger, Schedule } from "effect"
+import { Tenant, Tuple } from "effect-dgen"
+import { fork } from "node:child_process"
+import { once } from "node:events"
+import * as path from "node:path"
+import { libraryPrefix } from "../../../src/internal/tenant/layout.ts"
+import { check, found, makeTold, send, setTick, tenant } from "../../simulation/hosting.ts"
+import { rowsUnder } from "../server/support.ts"
+import { storeSuite } from "../store.ts"
+import { backendOf, Who } from "./shared.ts"
+
+const KILLS = 6
+
+/** Longer than the lease of a host, which is 10 seconds, and than the time limit of a lock. */
+const STILL = "14 seconds"
+
+/** So many that each of three hosts has some. */
+const SERVERS = 60
+
+const together = { concurrency: "unbounded" } as const
+const LOOKS = Schedule.spaced("300 millis")
+
+/** A process that hosts, once it does, and for as long as the test at the most. */
+const start = Effect.fnUntraced(function*(store: string, root: string, consumeK: number) {
+  const child = fork(path.join(import.meta.dirname, "child.ts"), [store, root, String(consumeK)])
+  const exited = once(child, "exit")
+  const signal = (name: NodeJS.Signals) => Effect.sync(() => child.kill(name))
+  const end = (name: NodeJS.Signals) => Effect.andThen(signal(name), Effect.promise(() => exited))
+  yield* Effect.addFinalizer(() => end("SIGKILL"))
+  const [said] = yield* Effect.promise(() => Promise.race([once(child, "message"), exited]))
+  assert.strictEqual(said, "hosts")
+  return { pid: child.pid!, signal, end }
+})
+
+const three = (store: string, root: string) =>
+  Effect.all([start(store, root, 7), start(store, root, 1), start(store, root, 7)], together)
+
+/** Asks all servers, round by round, until these processes answer, each for the same servers as in the round before. */
+const sharing = Effect.gen(function*() {
+  const servers = yield* Effect.all(Array.from({ length: SERVERS }, (_, id) => Who.client({ tuid: ["who", id] })))
+  let rounds = 0
+  let before = ""
+  return (hosts: ReadonlyArray<{ readonly pid: number }>) =>
+    Effect.gen(function*() {
+      const answers = yield* Effect.forEach(servers, (one) => one.call("Ask", { timeout: "90 seconds" }), together)
+      assert.deepStrictEqual(new Set(answers.map(({ count }) => count)), new Set([++rounds]))
+      const pids = answers.map(({ pid }) => pid)
+      const isSteady = before === pids.join()
+      before = pids.join()
+      return isSteady && hosts.every(({ pid }) => pids.includes(pid))
+    }).pipe(Effect.repeat({ schedule: LOOKS, until: (isShared) => isShared }))
+})
+
+const rowsOfHosts = Effect.flatMap(Tenant.Tenant, ({ prefix }) => rowsUnder(Tuple.pack(["h"], libraryPrefix(prefix))))
+
+const handingOver = Effect.fnUntraced(function*(store: string, root: string) {
+  const sharedBy = yield* sharing
+  const [leaves, dies, stays] = yield* three(store, root)
+  yield* sharedBy([leaves, dies, stays])
+  const [[code]] = yield* Effect.all([leaves.end("SIGTERM"), sharedBy([dies, stays])], together)
+  assert.strictEqual(code, 0)
+  // nobody has to wait for its lease
+  assert.lengthOf(yield* rowsOfHosts, 2)
+  yield* dies.end("SIGKILL")
+  yield* sharedBy([stays])
+})
+
+const surviving = Effect.fnUntraced(function*(store: string, root: string) {
+  const told = makeTold()
+  told.now = Date.now
+  const sharedBy = yield* sharing
+  const [still, ...mortal] = yield* three(store, root)
+  yield* sharedBy([still, ...mortal])
+  yield* setTick
+  const senders = yield* Effect.forkChild(Effect.forEach(["a", "b", "c"], (name) => send(told, name, 14), together))
+  // in the middle of its work
+  yield* Effect.repeat(found(told), { schedule: LOOKS, until: ({ did }) => did.size >= 3 })
+  yield* still.signal("SIGSTOP")
+  const goesOn = yield* Effect.forkChild(Effect.delay(still.signal("SIGCONT"), STILL))
+  for (let i = 0; i < KILLS; i++) {
+    yield* Effect.delay(mortal[i % 2]!.end("SIGKILL"), "1 second")
+    // on SQLite the one that stands still may hold the file: a supervisor tries again
+    const next = Effect.sandbox(start(store, root, i % 2 === 0 ? 1 : 7))
+    mortal[i % 2] = yield* Effect.retry(next, { times: KILLS })
+  }
+  yield* Effect.all([Fiber.join(senders), Fiber.join(goesOn)])
+  yield* sharedBy([still, ...mortal])
+  const all = yield* Effect.repeat(found(told), {
+    schedule: LOOKS,
+    until: ({ did, isDone, ticks }) => isDone && ticks.size >= 2 && [...told.acknowledged].every((id) => did.has(id))
+  })
+  assert.deepStrictEqual(check(told, { ...all, left: [] }, 2), [])
+})
+
+storeSuite((name, _, { location: store, root }) => {
+  const tests = {
+    "hosts share the servers, hand them over when they end, and take them over from one that is killed": handingOver,
+    "hosts that are killed and stand still lose no message and double none, and each timer is sent once": surviving
+  }
+  describe(`${name}: in several processes`, () => {
+    for (const [index, [title, test]] of Object.entries(tests).entries()) {
+      const own = `${root}/processes-${index}`
+      it.live(title, () =>
+        Effect.gen(function*() {
+          yield* test(store, own)
+        }).pipe(Effect.scoped, Effect.provide(tenant), Effect.provide([backendOf(store, own), Logger.layer([])])))
+    }
+  })
+})

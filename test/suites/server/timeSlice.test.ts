@@ -1,0 +1,122 @@
+/** While handlers compute, the event loop goes round: timers fire, and calls end at their time limits. */
+import { assert, describe } from "@effect/vitest"
+import { Effect, Exit, Fiber, identity, Schema } from "effect"
+import { Tenant, Transaction } from "effect-dgen"
+import { standingTime } from "../../support/frozenTime.ts"
+import { idle } from "../../support/idle.ts"
+import { until } from "../../support/until.ts"
+import { storeSuite } from "../store.ts"
+import * as DgenServer from "./hostable.ts"
+import { testsOf } from "./support.ts"
+
+class Miner extends DgenServer.Service<Miner>()("Miner", {
+  state: Schema.Struct({ dug: Schema.Int }),
+  messages: {
+    Dig: DgenServer.call({ success: Schema.Int }),
+    Drill: DgenServer.cast()
+  }
+}) {}
+
+const DIG_MILLIS = 10
+
+/**
+ * Counts the handlers that run in one iteration of the event loop. Each one advances `performance.now`, which the
+ * library's time slices are measured by and which otherwise stands still.
+ */
+const counted = Effect.gen(function*() {
+  // ends the time slice of the previous test
+  yield* idle
+  const advance = yield* standingTime
+  let since = 0
+  let most = 0
+  const reset = () => {
+    since = 0
+    next = setImmediate(reset)
+  }
+  let next = setImmediate(reset)
+  yield* Effect.addFinalizer(() => Effect.sync(() => clearImmediate(next)))
+  return {
+    work: () => {
+      advance(DIG_MILLIS)
+      most = Math.max(most, ++since)
+    },
+    most: () => most
+  }
+})
+
+/** A time slice has room for two handlers, and one iteration may end a slice and begin others. */
+const MOST = 6
+
+storeSuite((name, backend) => {
+  describe(`${name}: turns of the event loop`, () => {
+    // time slicing is active on the live clock only
+    const test = testsOf(backend, "turns", identity)
+    const mine = (count: { readonly work: () => void }) =>
+      Miner.behaviour({
+        init: Effect.succeed({ dug: 0 }),
+        handlers: {
+          Dig: (_, { dug }) => {
+            count.work()
+            return DgenServer.reply(dug + 1, { dug: dug + 1 })
+          },
+          Drill: (_, { dug }) => {
+            count.work()
+            return DgenServer.noReply({ dug: dug + 1 })
+          }
+        }
+      })
+
+    for (const consumeK of [1, 8]) {
+      test(
+        `64 callers whose handlers compute, consumeK ${consumeK}`,
+        Effect.gen(function*() {
+          const count = yield* counted
+          const server = yield* Miner.start(mine(count), { tuid: ["mine"], consumeK })
+          yield* Effect.replicateEffect(server.call("Dig", undefined, { timeout: "1 hour" }), 64, {
+            concurrency: 64
+          })
+          assert.isAtMost(count.most(), MOST)
+        })
+      )
+    }
+
+    test(
+      "a consumer with a full queue",
+      Effect.gen(function*() {
+        const count = yield* counted
+        const server = yield* Miner.start(mine(count), { tuid: ["queue"], consumeK: 50 })
+        yield* server.castAll(Array.from({ length: 40 }, () => ["Drill"] as const))
+        yield* until(server.state, (state) => state?.dug === 40)
+        assert.isAtMost(count.most(), MOST)
+      })
+    )
+
+    test(
+      "transactions of a program, one after another and beside each other",
+      Effect.gen(function*() {
+        const count = yield* counted
+        const run = Tenant.transact(
+          Effect.flatMap(Effect.sync(count.work), () => Transaction.set(["dug"], Uint8Array.of(1)))
+        )
+        yield* Effect.replicateEffect(run, 32, { concurrency: 8 })
+        assert.isAtMost(count.most(), MOST)
+      })
+    )
+
+    test(
+      "a call ends at its time limit while others keep the server busy",
+      Effect.gen(function*() {
+        // Blocks the thread: the deadline is a native timer, and a slower machine only passes it sooner.
+        const work = () => void Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, DIG_MILLIS)
+        const server = yield* Miner.start(mine({ work }), { tuid: ["busy"] })
+        const busy = yield* Effect.forkChild(
+          Effect.replicateEffect(Effect.forever(Effect.ignore(server.call("Dig"))), 64, { concurrency: 64 }),
+          { startImmediately: true }
+        )
+        const exit = yield* Effect.exit(server.call("Dig", undefined, { timeout: "100 millis" }))
+        assert.isTrue(Exit.isFailure(exit))
+        yield* Fiber.interrupt(busy)
+      })
+    )
+  })
+})

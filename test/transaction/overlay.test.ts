@@ -1,0 +1,47 @@
+import { assert, it } from "@effect/vitest"
+import { Effect, Random } from "effect"
+import { fromText } from "../../src/internal/encoding/bytes.ts"
+import { Overlay } from "../../src/internal/transaction/overlay.ts"
+
+const keys = Array.from({ length: 300 }, (_, n) => `${100 + n}`)
+
+it.effect("an overlay is its model, among many cleared ranges and whatever is taken back", () =>
+  Effect.gen(function*() {
+    const overlay = new Overlay()
+    let model = { written: new Set<string>(), cleared: new Set<string>() }
+    for (let round = 0; round < 30; round++) {
+      const [mark, before] = [overlay.mark(), structuredClone(model)]
+      for (let step = 0; step < 40; step++) {
+        const from = yield* Random.nextIntBetween(0, 290)
+        const some = keys.slice(from, from + (yield* Random.nextIntBetween(1, 8)))
+        const [begin, end] = [keys[from]!, keys[from + some.length]!]
+        const { cleared, written } = model
+        assert.strictEqual(overlay.touches(begin, end), some.some((key) => written.has(key) || cleared.has(key)))
+        if (step % 5 === 0) {
+          overlay.clearRange(begin, end)
+          for (const key of some) written.delete(key)
+          for (const key of some) cleared.add(key)
+        } else {
+          overlay.set({ op: "clear", key: fromText(begin), text: begin })
+          written.add(begin)
+        }
+      }
+      if (round % 2 === 0) {
+        overlay.restore(mark)
+        model = before
+      }
+      assert.deepStrictEqual(overlay.keysBetween("0", "9"), [...model.written].sort())
+      assert.deepStrictEqual(keys.filter((key) => overlay.isCleared(key)), [...model.cleared].sort())
+    }
+  }).pipe(Random.withSeed(1)))
+
+it("a write is there again when it is taken back that its range was cleared and its key written anew", () => {
+  const overlay = new Overlay()
+  const entry = (value: string) => ({ op: "set", key: fromText("k"), value: fromText(value), text: "k" }) as const
+  overlay.set(entry("kept"))
+  const mark = overlay.mark()
+  overlay.clearRange("a", "z")
+  overlay.set(entry("taken back"))
+  overlay.restore(mark)
+  assert.deepStrictEqual(overlay.mutations(), [entry("kept")])
+})
