@@ -26,7 +26,7 @@ import type { ActionRequest, At, Lock, NoReply, Reply, Stop, Update } from "./in
 import type * as D from "./internal/server/definition/protocol.ts"
 import type { StateVersions } from "./internal/server/definition/versions.ts"
 import * as Versions from "./internal/server/definition/versions.ts"
-import * as Declaring from "./internal/server/outbox/definition.ts"
+import * as OutboxDefinition from "./internal/server/outbox/definition.ts"
 import * as Services from "./internal/server/service.ts"
 import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
@@ -362,7 +362,7 @@ export {
  */
 export const durable = <const P extends D.PayloadInput = undefined>(
   options: Durables.DurableOptions & { readonly payload?: P } = {}
-): Durables.Durable<D.PayloadSchema<P>> => Declaring.durable(options) as any
+): Durables.Durable<D.PayloadSchema<P>> => OutboxDefinition.durable(options) as any
 
 /**
  * The outcome that answers a call, keeps a state, and asks for actions after the commit.

@@ -18,12 +18,12 @@ import { InvalidArgument } from "./BackendError.ts"
 import { Suggestions, suggestionText } from "./internal/diagnostics/closestNames.ts"
 import { messageOfThrown } from "./internal/diagnostics/formatError.ts"
 import { show } from "./internal/diagnostics/formatValue.ts"
-import * as Pieces from "./internal/queue/chunks.ts"
+import * as Chunks from "./internal/queue/chunks.ts"
 import * as DeadLetters from "./internal/queue/deadLetters.ts"
 import * as Envelopes from "./internal/queue/envelope.ts"
 import { isLocated, keysOf, type Located, type QueueKeys, type Shown, shownOf } from "./internal/queue/layout.ts"
 import * as Queue from "./internal/queue/queue.ts"
-import type { TransactionState } from "./internal/transaction/attempt.ts"
+import type { Attempt } from "./internal/transaction/attempt.ts"
 import { changesOf, watchKey } from "./internal/transaction/watch.ts"
 import { Transaction, type Watch } from "./Transaction.ts"
 
@@ -95,27 +95,27 @@ export class DeadLetterNotFound
 
 const using = <A, E>(
   queue: DurableQueue,
-  use: (state: TransactionState, keys: QueueKeys) => Effect.Effect<A, E>
+  use: (tx: Attempt, keys: QueueKeys) => Effect.Effect<A, E>
 ): Effect.Effect<A, E, Transaction> =>
-  Effect.flatMap(Transaction, (state) => {
-    if (!isLocated(queue)) return refuse(state, "the first argument must be a queue of a server")
-    const keys = Result.try({ try: () => keysOf(queue, state.prefix), catch: messageOfThrown })
-    return Result.isFailure(keys) ? refuse(state, keys.failure) : use(state, keys.success)
+  Effect.flatMap(Transaction, (tx) => {
+    if (!isLocated(queue)) return refuse(tx, "the first argument must be a queue of a server")
+    const keys = Result.try({ try: () => keysOf(queue, tx.prefix), catch: messageOfThrown })
+    return Result.isFailure(keys) ? refuse(tx, keys.failure) : use(tx, keys.success)
   })
 
-const refuse = (state: TransactionState, problem: string, operation = ""): Effect.Effect<never> => {
-  state.fail(new InvalidArgument({ message: `DurableQueue${operation}: ${problem}` }))
-  return Effect.die(state.failure)
+const refuse = (tx: Attempt, problem: string, operation = ""): Effect.Effect<never> => {
+  tx.fail(new InvalidArgument({ message: `DurableQueue${operation}: ${problem}` }))
+  return Effect.die(tx.failure)
 }
 
 /** Runs what only writes; what is refused fails the try. */
 const writing = (
   queue: DurableQueue,
-  use: (state: TransactionState, keys: QueueKeys) => void
+  use: (tx: Attempt, keys: QueueKeys) => void
 ): Effect.Effect<void, never, Transaction> =>
-  using(queue, (state, keys) => {
-    use(state, keys)
-    return state.failure === undefined ? Effect.void : Effect.die(state.failure)
+  using(queue, (tx, keys) => {
+    use(tx, keys)
+    return tx.failure === undefined ? Effect.void : Effect.die(tx.failure)
   })
 
 /** What is wrong with a limit, if it is none. */
@@ -134,13 +134,13 @@ export const pushAll = (
   queue: DurableQueue,
   items: ReadonlyArray<Uint8Array>
 ): Effect.Effect<void, never, Transaction> =>
-  using(queue, (state, keys) => {
+  using(queue, (tx, keys) => {
     if (!Array.isArray(items) || !Array.from(items).every((item) => item instanceof Uint8Array)) {
-      return refuse(state, "the items must be an array of Uint8Arrays", ".pushAll")
+      return refuse(tx, "the items must be an array of Uint8Arrays", ".pushAll")
     }
-    for (const item of items) Queue.push(state, keys, item)
-    if (items.length > 0) keys.ring(state)
-    return state.failure === undefined ? Effect.void : Effect.die(state.failure)
+    for (const item of items) Queue.push(tx, keys, item)
+    if (items.length > 0) keys.ring(tx)
+    return tx.failure === undefined ? Effect.void : Effect.die(tx.failure)
   })
 
 /**
@@ -153,17 +153,17 @@ export const consume = (
   queue: DurableQueue,
   limit: number
 ): Effect.Effect<ReadonlyArray<Item>, never, Transaction> =>
-  using(queue, (state, keys) => {
+  using(queue, (tx, keys) => {
     const problem = problemOfLimit(limit)
-    if (problem !== undefined) return refuse(state, problem, ".consume")
-    return Effect.flatMap(Queue.peek(state, keys, limit), (items) => {
-      Queue.take(state, keys, items)
+    if (problem !== undefined) return refuse(tx, problem, ".consume")
+    return Effect.flatMap(Queue.peek(tx, keys, limit), (items) => {
+      Queue.take(tx, keys, items)
       const taken = items.map(({ attempts, message, stamp }): Item => ({
-        id: Pieces.stampText(stamp),
+        id: Chunks.stampText(stamp),
         attempts,
         bytes: new Uint8Array(message)
       }))
-      return items.length === 0 ? Effect.succeed(taken) : Effect.as(keys.afterConsume(state), taken)
+      return items.length === 0 ? Effect.succeed(taken) : Effect.as(keys.afterConsume(tx), taken)
     })
   })
 
@@ -183,7 +183,7 @@ export const length = (queue: DurableQueue): Effect.Effect<number, never, Transa
  * @category looking
  */
 export const watchPush = (queue: DurableQueue): Effect.Effect<Watch, never, Transaction> =>
-  using(queue, (state, keys) => Effect.sync(() => changesOf(watchKey(state, keys.push))))
+  using(queue, (tx, keys) => Effect.sync(() => changesOf(watchKey(tx, keys.push))))
 
 const delete_ = (queue: DurableQueue): Effect.Effect<void, never, Transaction> => writing(queue, Queue.remove)
 
@@ -238,11 +238,11 @@ export const peekDeadLetters = (
   queue: DurableQueue,
   options: { readonly limit?: number | undefined; readonly after?: string | undefined } = {}
 ): Effect.Effect<ReadonlyArray<DeadLetter>, never, Transaction> =>
-  using(queue, (state, keys) => {
+  using(queue, (tx, keys) => {
     const problem = Predicate.isObject(options) ? problemOfPeek(keys, options) : `the options must be an object`
-    if (problem !== undefined) return refuse(state, problem, ".peekDeadLetters")
+    if (problem !== undefined) return refuse(tx, problem, ".peekDeadLetters")
     const { after, limit = LIMIT_DEFAULT } = options
-    return Effect.map(DeadLetters.peek(state, keys, limit, after), (rows) =>
+    return Effect.map(DeadLetters.peek(tx, keys, limit, after), (rows) =>
       rows.map((row) => deadLetterOf(row, shownOf(queue))))
   })
 
@@ -277,7 +277,7 @@ const deadLetterOf = (row: DeadLetters.DeadRow, shown: Shown): DeadLetter => {
  * @category dead letters
  */
 export const deadLetterCount = (queue: DurableQueue): Effect.Effect<number, never, Transaction> =>
-  using(queue, (state, keys) => Queue.count(state, keys.deadCount))
+  using(queue, (tx, keys) => Queue.count(tx, keys.deadCount))
 
 /**
  * Moves a dead letter back to the end of the queue, with no attempts behind it, for when the cause is fixed. Fails with
@@ -328,7 +328,7 @@ export const requeueDeadLetter = (
 ): Effect.Effect<void, DeadLetterNotFound, Transaction> =>
   using(
     queue,
-    (state, keys) => Effect.flatMap(DeadLetters.requeue(state, keys, id), (isFound) => unlessMissing(isFound, id))
+    (tx, keys) => Effect.flatMap(DeadLetters.requeue(tx, keys, id), (isFound) => unlessMissing(isFound, id))
   )
 
 const unlessMissing = (isFound: boolean, id: string): Effect.Effect<void, DeadLetterNotFound> =>
@@ -346,7 +346,7 @@ export const deleteDeadLetter = (
 ): Effect.Effect<void, DeadLetterNotFound, Transaction> =>
   using(
     queue,
-    (state, keys) => Effect.flatMap(DeadLetters.remove(state, keys, id), (row) => unlessMissing(row !== undefined, id))
+    (tx, keys) => Effect.flatMap(DeadLetters.remove(tx, keys, id), (row) => unlessMissing(row !== undefined, id))
   )
 
 /**

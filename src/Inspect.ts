@@ -32,7 +32,7 @@ import type { DeadLetterNotFound } from "./DurableQueue.ts"
 import type { InvalidId, JobNotFound, ScheduleNotFound } from "./internal/jobs/definition/errors.ts"
 import type { State } from "./internal/jobs/definition/layout.ts"
 import type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
-import * as Checking from "./internal/tools/admin/check/tenant.ts"
+import * as TenantCheck from "./internal/tools/admin/check/tenant.ts"
 import type {
   DefinitionUnknown,
   InvalidMessage,
@@ -43,7 +43,7 @@ import type {
 } from "./internal/tools/admin/errors.ts"
 import { InvalidOption } from "./internal/tools/admin/errors.ts"
 import * as JobRows from "./internal/tools/admin/jobs.ts"
-import * as Mending from "./internal/tools/admin/serverAdmin.ts"
+import * as ServerAdmin from "./internal/tools/admin/serverAdmin.ts"
 import * as One from "./internal/tools/admin/serverDetail.ts"
 import * as Servers from "./internal/tools/admin/serverList.ts"
 import * as Statistics from "./internal/tools/admin/stats.ts"
@@ -230,7 +230,7 @@ export const requeue: (
   definition: string,
   tuid: Tuple.Tuple,
   id: string
-) => Effect.Effect<void, ServerLookupError | DefinitionUnknown | DeadLetterNotFound, Transaction> = Mending.requeue
+) => Effect.Effect<void, ServerLookupError | DefinitionUnknown | DeadLetterNotFound, Transaction> = ServerAdmin.requeue
 
 /**
  * Puts all dead letters of a server back that there were when it began, in passes. Succeeds with how many.
@@ -241,7 +241,7 @@ export const requeue: (
 export const requeueAll: (
   definition: string,
   tuid: Tuple.Tuple
-) => Effect.Effect<number, ServerLookupError | DefinitionUnknown | BackendError, Tenant> = Mending.requeueAll
+) => Effect.Effect<number, ServerLookupError | DefinitionUnknown | BackendError, Tenant> = ServerAdmin.requeueAll
 
 /**
  * Deletes a dead letter for good.
@@ -253,7 +253,7 @@ export const discard: (
   definition: string,
   tuid: Tuple.Tuple,
   id: string
-) => Effect.Effect<void, ServerLookupError | DeadLetterNotFound, Transaction> = Mending.discard
+) => Effect.Effect<void, ServerLookupError | DeadLetterNotFound, Transaction> = ServerAdmin.discard
 
 /**
  * Deletes all dead letters of a server for good. Succeeds with how many there were.
@@ -264,7 +264,7 @@ export const discard: (
 export const discardAll: (
   definition: string,
   tuid: Tuple.Tuple
-) => Effect.Effect<number, ServerLookupError, Transaction> = Mending.discardAll
+) => Effect.Effect<number, ServerLookupError, Transaction> = ServerAdmin.discardAll
 
 /**
  * Breaks the lock of a server: the message under it is queued again, with one more attempt, and who held it writes nothing
@@ -276,7 +276,7 @@ export const discardAll: (
 export const unlock: (
   definition: string,
   tuid: Tuple.Tuple
-) => Effect.Effect<boolean, ServerLookupError | DefinitionUnknown, Transaction> = Mending.unlock
+) => Effect.Effect<boolean, ServerLookupError | DefinitionUnknown, Transaction> = ServerAdmin.unlock
 
 /**
  * Ends a server for good, with its state, queue, dead letters, timers and keys. Calls that wait fail with `ServerKilled`.
@@ -287,7 +287,7 @@ export const unlock: (
 export const kill: (
   definition: string,
   tuid: Tuple.Tuple
-) => Effect.Effect<void, ServerLookupError | BackendError, Tenant> = Mending.kill
+) => Effect.Effect<void, ServerLookupError | BackendError, Tenant> = ServerAdmin.kill
 
 /**
  * Casts a message to a server, its payload in the JSON form of its schema (`undefined` for a message that has none). The
@@ -305,8 +305,8 @@ export const cast: (
   tuid: Tuple.Tuple,
   tag: string,
   payload?: unknown,
-  options?: Mending.CastOptions
-) => Effect.Effect<void, ServerLookupError | DefinitionUnknown | InvalidMessage, Transaction> = Mending.cast
+  options?: ServerAdmin.CastOptions
+) => Effect.Effect<void, ServerLookupError | DefinitionUnknown | InvalidMessage, Transaction> = ServerAdmin.cast
 
 /**
  * Cancels a timer. Fails with `NameNotFound` if the server has no timer of that id.
@@ -318,7 +318,7 @@ export const cancelTimer: (
   definition: string,
   tuid: Tuple.Tuple,
   id: string
-) => Effect.Effect<void, ServerLookupError, Transaction> = Mending.cancelTimer
+) => Effect.Effect<void, ServerLookupError, Transaction> = ServerAdmin.cancelTimer
 
 // --- jobs ---
 
@@ -541,4 +541,4 @@ export const stats: (
  */
 export const check: (
   options?: { readonly onProgress?: ((progress: CheckProgress) => void) | undefined }
-) => Stream.Stream<Finding, BackendError, Tenant> = Checking.check
+) => Stream.Stream<Finding, BackendError, Tenant> = TenantCheck.check

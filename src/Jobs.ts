@@ -38,11 +38,11 @@ import type {
 } from "./internal/jobs/definition/errors.ts"
 import type { State } from "./internal/jobs/definition/layout.ts"
 import * as Model from "./internal/jobs/definition/model.ts"
-import * as Many from "./internal/jobs/operations/bulk.ts"
+import * as Bulk from "./internal/jobs/operations/bulk.ts"
 import * as Dependencies from "./internal/jobs/operations/dependencies.ts"
 import * as Listing from "./internal/jobs/operations/list.ts"
 import * as Operations from "./internal/jobs/operations/operations.ts"
-import * as Control from "./internal/jobs/schedules/admin.ts"
+import * as ScheduleAdmin from "./internal/jobs/schedules/admin.ts"
 import * as Cron from "./internal/jobs/schedules/cron.ts"
 import type { CronOptions } from "./internal/jobs/schedules/options.ts"
 import type * as Reports from "./internal/jobs/storage/failureEvents.ts"
@@ -54,7 +54,7 @@ import type { BatchResult } from "./internal/jobs/worker/batchWorker.ts"
 import * as Accept from "./internal/jobs/worker/claim.ts"
 import type { HandlerContext } from "./internal/jobs/worker/context.ts"
 import * as DeadJobs from "./internal/jobs/worker/deadJobListener.ts"
-import * as Working from "./internal/jobs/worker/layer.ts"
+import * as WorkerLayer from "./internal/jobs/worker/layer.ts"
 import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
@@ -353,7 +353,7 @@ export interface JobType<in out A> {
   // --- schedules (transaction effects) ---
 
   /** The schedules that `cronLayer` has begun, by name, with their last and their next tick. */
-  readonly schedules: Effect.Effect<ReadonlyArray<Control.Scheduled>, InvalidOption, Transaction>
+  readonly schedules: Effect.Effect<ReadonlyArray<ScheduleAdmin.Scheduled>, InvalidOption, Transaction>
 
   /** Ticks of the schedule pass without a job until it is resumed, in all processes and over restarts. */
   pauseSchedule(name: string): Effect.Effect<void, ScheduleNotFound | InvalidOption, Transaction>
@@ -384,13 +384,13 @@ export interface JobType<in out A> {
    * Removes all jobs of the type, or those of a `state`, or those that `where` says yes to, in bounded transactions one
    * after the other; succeeds with how many they were. Jobs that come meanwhile can be met or not.
    */
-  removeAll(options?: Many.ManyOptions<A>): Effect.Effect<number, InvalidOption | BackendError, Tenant>
+  removeAll(options?: Bulk.ManyOptions<A>): Effect.Effect<number, InvalidOption | BackendError, Tenant>
 
   /**
    * The same to run jobs again, their attempts back to 0: dead ones, or with `state: "finished"` finished ones, that
    * `where` says yes to.
    */
-  retryAll(options?: Many.ManyOptions<A>): Effect.Effect<number, InvalidOption | BackendError, Tenant>
+  retryAll(options?: Bulk.ManyOptions<A>): Effect.Effect<number, InvalidOption | BackendError, Tenant>
 
   /**
    * Takes a job, and waits for one if none is due: for good, or until `timeout` has passed, then with `Option.none()`.
@@ -430,7 +430,7 @@ export interface JobType<in out A> {
    */
   workerLayer<E, R>(
     handler: (job: Job<A>, context: HandlerContext<A>) => Effect.Effect<A | void, E, R>,
-    options?: Working.WorkerOptions
+    options?: WorkerLayer.WorkerOptions
   ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>>
 
   /**
@@ -470,9 +470,9 @@ export interface JobType<in out A> {
   batchWorkerLayer<E, R>(
     handler: (
       jobs: ReadonlyArray<Job<A>>,
-      context: Working.BatchContext
+      context: WorkerLayer.BatchContext
     ) => Effect.Effect<ReadonlyArray<BatchResult<A>> | void, E, R>,
-    options?: Working.BatchWorkerOptions
+    options?: WorkerLayer.BatchWorkerOptions
   ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>>
 
   /**
@@ -551,21 +551,21 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
     results: (id, of) => Dependencies.results(model, id, of),
     requeueDead: (id) => Operations.requeueDead(model, id),
     purgeDead: (options) => Listing.purgeDead(model, options),
-    removeAll: (options) => Many.removeAll(model, options),
-    retryAll: (options) => Many.retryAll(model, options),
+    removeAll: (options) => Bulk.removeAll(model, options),
+    retryAll: (options) => Bulk.retryAll(model, options),
     accept: (options) => Accept.accept(model, options),
     subscribe: (id) => Subscriptions.subscribe(model, id),
     changes: (id) => Subscriptions.changes(model, id),
-    workerLayer: (handler, options) => Working.workerLayer(model, handler, options),
-    batchWorkerLayer: (handler, options) => Working.batchWorkerLayer(model, handler, options),
+    workerLayer: (handler, options) => WorkerLayer.workerLayer(model, handler, options),
+    batchWorkerLayer: (handler, options) => WorkerLayer.batchWorkerLayer(model, handler, options),
     deadJobLayer: (handler) => DeadJobs.deadJobLayer(model, handler),
     cronLayer: (name, options) => Cron.cronLayer(model, name, options),
-    schedules: Control.list(model),
-    pauseSchedule: (name) => Control.pause(model, name),
-    resumeSchedule: (name) => Control.resume(model, name),
-    resetSchedule: (name) => Control.reset(model, name),
-    runSchedule: (name) => Control.run(model, name),
-    removeSchedule: (name) => Control.remove(model, name)
+    schedules: ScheduleAdmin.list(model),
+    pauseSchedule: (name) => ScheduleAdmin.pause(model, name),
+    resumeSchedule: (name) => ScheduleAdmin.resume(model, name),
+    resetSchedule: (name) => ScheduleAdmin.reset(model, name),
+    runSchedule: (name) => ScheduleAdmin.run(model, name),
+    removeSchedule: (name) => ScheduleAdmin.remove(model, name)
   }, model)
 }
 

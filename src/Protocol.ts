@@ -9,7 +9,7 @@
  * @since 0.1.0
  */
 import type * as Schema from "effect/Schema"
-import * as Making from "./internal/server/definition/compile.ts"
+import * as Compile from "./internal/server/definition/compile.ts"
 import type * as D from "./internal/server/definition/protocol.ts"
 
 export type { Call, Cast, Info, Protocol } from "./internal/server/definition/protocol.ts"
@@ -71,7 +71,7 @@ export const call = <
   readonly success?: S
   readonly error?: E
   readonly locks?: L
-} = {}): D.Call<D.PayloadSchema<P>, S, E, L> => Making.message("call", options) as any
+} = {}): D.Call<D.PayloadSchema<P>, S, E, L> => Compile.message("call", options) as any
 
 /**
  * Defines a cast: a message that is queued and not answered. With `locks: true` its handler may return `lock`.
@@ -81,7 +81,7 @@ export const call = <
  */
 export const cast = <const P extends D.PayloadInput = undefined, const L extends boolean = false>(
   options: { readonly payload?: P; readonly locks?: L } = {}
-): D.Cast<D.PayloadSchema<P>, L> => Making.message("cast", options) as any
+): D.Cast<D.PayloadSchema<P>, L> => Compile.message("cast", options) as any
 
 /**
  * Defines an info message: handled at once, past the queue, and not answered. One that crashes is lost. With
@@ -92,7 +92,7 @@ export const cast = <const P extends D.PayloadInput = undefined, const L extends
  */
 export const info = <const P extends D.PayloadInput = undefined, const L extends boolean = false>(
   options: { readonly payload?: P; readonly locks?: L } = {}
-): D.Info<D.PayloadSchema<P>, L> => Making.message("info", options) as any
+): D.Info<D.PayloadSchema<P>, L> => Compile.message("info", options) as any
 
 /**
  * Names a server, and what can be said to it. `DgenServer.Service` takes it in place of a name and messages.
@@ -143,4 +143,4 @@ export const info = <const P extends D.PayloadInput = undefined, const L extends
 export const make = <const Name extends string, const M extends D.Messages>(
   name: Name,
   options: { readonly messages: M }
-): D.Protocol<Name, M> => Making.protocol(name, options) as D.Protocol<Name, M>
+): D.Protocol<Name, M> => Compile.protocol(name, options) as D.Protocol<Name, M>

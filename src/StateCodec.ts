@@ -110,7 +110,7 @@ export interface StateCodec<A> {
    * @internal
    */
   readonly writeIn: (
-    state: typeof Transaction.Service,
+    tx: typeof Transaction.Service,
     prefix: Uint8Array,
     previous: Stored<A> | undefined,
     value: A
@@ -155,13 +155,13 @@ export const make = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec
 const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> => {
   const plan = planOf(schema)
   const whole = strictCodecOf(schema)
-  const writeIn: StateCodec<A>["writeIn"] = (state, prefix, previous, value) => {
+  const writeIn: StateCodec<A>["writeIn"] = (tx, prefix, previous, value) => {
     try {
-      const writes = new Writes(state.prefix)
+      const writes = new Writes(tx.prefix)
       if (previous === undefined) clearBelow(writes, prefix)
       const before = previous?.[TypeId] as Form | undefined
       const form = writeValue(writes, plan, prefix, before, value, [])
-      writes.apply(state)
+      writes.apply(tx)
       return Result.succeed(form === before ? previous! : storedOf<A>(form))
     } catch (cause) {
       return Result.fail(errorOf("encode", cause))
@@ -169,9 +169,9 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
   }
   return {
     read: (prefix) =>
-      Effect.flatMap(Transaction, (state) => {
+      Effect.flatMap(Transaction, (tx) => {
         const { begin, end } = Tuple.range([], prefix)
-        return Effect.flatMap(state.getRange(begin, end), (rows) => {
+        return Effect.flatMap(tx.getRange(begin, end), (rows) => {
           if (rows.length === 0) return Effect.undefined
           return settle("decode", () => {
             const stored = parseRows(rows, prefix)
@@ -180,20 +180,20 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
         })
       }),
     write: (prefix, previous, value) =>
-      Effect.flatMap(Transaction, (state) => Effect.fromResult(writeIn(state, prefix, previous, value))),
+      Effect.flatMap(Transaction, (tx) => Effect.fromResult(writeIn(tx, prefix, previous, value))),
     writeIn,
     preview: (prefix, previous, value) => {
       const before = previous?.[TypeId] as Form | undefined
       return reading(() => storedOf<A>(writeValue(new Writes(prefix), plan, prefix, before, value, [])), undefined)
     },
     replace: (prefix, value) =>
-      Effect.flatMap(Transaction, (state) => {
+      Effect.flatMap(Transaction, (tx) => {
         const { begin, end } = Tuple.range([], prefix)
-        return Effect.flatMap(state.getRange(begin, end), (rows) =>
+        return Effect.flatMap(tx.getRange(begin, end), (rows) =>
           settle("encode", () => {
-            const writes = new Writes(state.prefix)
+            const writes = new Writes(tx.prefix)
             const form = writeValue(writes, plan, prefix, undefined, value, [])
-            return writes.replace(state, rows, REPLACED_LIMIT_BYTES) ? storedOf<A>(form) : undefined
+            return writes.replace(tx, rows, REPLACED_LIMIT_BYTES) ? storedOf<A>(form) : undefined
           }))
       }),
     merge: (base, mine, fresh) => settle("encode", () => merge(schema, plan, base, mine, fresh, []) as Option.Option<A>)

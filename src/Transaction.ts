@@ -16,7 +16,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { Corrupt, InvalidArgument } from "./BackendError.ts"
 import { amountBytes } from "./internal/encoding/counters.ts"
-import type { TransactionState } from "./internal/transaction/attempt.ts"
+import type { Attempt } from "./internal/transaction/attempt.ts"
 import { Transaction } from "./internal/transaction/service.ts"
 import { checkRead, checkValue, packKey, packRange, packVersionstamped } from "./internal/transaction/validation.ts"
 import { changesOf, type Watch, watchKey } from "./internal/transaction/watch.ts"
@@ -67,26 +67,26 @@ export type {
 const withKey = <A>(
   operation: string,
   key: Tuple.Tuple,
-  use: (state: TransactionState, key: Uint8Array) => Effect.Effect<A>
+  use: (tx: Attempt, key: Uint8Array) => Effect.Effect<A>
 ): Effect.Effect<A, never, Transaction> =>
-  Effect.flatMap(Transaction, (state) => {
-    const packed = packKey(state, operation, key)
-    return packed === undefined ? refuse(state) : use(state, packed)
+  Effect.flatMap(Transaction, (tx) => {
+    const packed = packKey(tx, operation, key)
+    return packed === undefined ? refuse(tx) : use(tx, packed)
   })
 
 /** What is refused fails the try: the loop answers with its reason, whatever this effect ends with. */
-const refuse = (state: TransactionState): Effect.Effect<never> => Effect.die(state.failure)
+const refuse = (tx: Attempt): Effect.Effect<never> => Effect.die(tx.failure)
 
 const write = (
   operation: string,
   key: Tuple.Tuple,
   value: unknown,
-  use: (state: TransactionState, key: Uint8Array, value: Uint8Array) => void
+  use: (tx: Attempt, key: Uint8Array, value: Uint8Array) => void
 ): Effect.Effect<void, never, Transaction> =>
-  withKey(operation, key, (state, packed) => {
-    const bytes = checkValue(state, operation, value)
-    if (bytes !== undefined) use(state, packed, bytes)
-    return state.failure === undefined ? Effect.void : refuse(state)
+  withKey(operation, key, (tx, packed) => {
+    const bytes = checkValue(tx, operation, value)
+    if (bytes !== undefined) use(tx, packed, bytes)
+    return tx.failure === undefined ? Effect.void : refuse(tx)
   })
 
 /**
@@ -118,10 +118,10 @@ export const get = (
   key: Tuple.Tuple,
   options?: { readonly snapshot?: boolean | undefined }
 ): Effect.Effect<Uint8Array | undefined, never, Transaction> =>
-  withKey("Transaction.get", key, (state, packed) => {
-    const checked = checkRead(state, "Transaction.get", options)
-    if (checked === undefined) return refuse(state)
-    const read = state.get(packed, checked.snapshot)
+  withKey("Transaction.get", key, (tx, packed) => {
+    const checked = checkRead(tx, "Transaction.get", options)
+    if (checked === undefined) return refuse(tx)
+    const read = tx.get(packed, checked.snapshot)
     return Effect.map(read, (value) => value === undefined ? undefined : copy(value))
   })
 
@@ -165,25 +165,25 @@ export const getRange = (
     readonly snapshot?: boolean | undefined
   }
 ): Effect.Effect<ReadonlyArray<KeyValue>, never, Transaction> =>
-  Effect.flatMap(Transaction, (state) => {
-    const bounds = packRange(state, "Transaction.getRange", range)
-    const checked = checkRead(state, "Transaction.getRange", options)
-    if (bounds === undefined || checked === undefined) return refuse(state)
-    return Effect.flatMap(state.getRange(bounds.begin, bounds.end, checked), (rows) => keyValues(state, rows))
+  Effect.flatMap(Transaction, (tx) => {
+    const bounds = packRange(tx, "Transaction.getRange", range)
+    const checked = checkRead(tx, "Transaction.getRange", options)
+    if (bounds === undefined || checked === undefined) return refuse(tx)
+    return Effect.flatMap(tx.getRange(bounds.begin, bounds.end, checked), (rows) => keyValues(tx, rows))
   })
 
 const keyValues = (
-  state: TransactionState,
+  tx: Attempt,
   rows: ReadonlyArray<{ readonly key: Uint8Array; readonly value: Uint8Array }>
 ): Effect.Effect<ReadonlyArray<KeyValue>> => {
-  const offset = state.target.userPrefix.length
+  const offset = tx.target.userPrefix.length
   const out: Array<KeyValue> = []
   for (const row of rows) {
     const key = Tuple.unpackResult(row.key, offset)
     if (Result.isFailure(key)) {
       const { message } = key.failure
-      state.fail(new Corrupt({ message: `Transaction.getRange: the store has a key that is no tuple: ${message}` }))
-      return refuse(state)
+      tx.fail(new Corrupt({ message: `Transaction.getRange: the store has a key that is no tuple: ${message}` }))
+      return refuse(tx)
     }
     out.push({ key: key.success, value: copy(row.value) })
   }
@@ -198,7 +198,7 @@ const keyValues = (
  * @category writing
  */
 export const set = (key: Tuple.Tuple, value: Uint8Array): Effect.Effect<void, never, Transaction> =>
-  write("Transaction.set", key, value, (state, packed, bytes) => state.set(packed, bytes))
+  write("Transaction.set", key, value, (tx, packed, bytes) => tx.set(packed, bytes))
 
 /**
  * Removes a key. Nothing happens where there is none.
@@ -207,9 +207,9 @@ export const set = (key: Tuple.Tuple, value: Uint8Array): Effect.Effect<void, ne
  * @category writing
  */
 export const clear = (key: Tuple.Tuple): Effect.Effect<void, never, Transaction> =>
-  withKey("Transaction.clear", key, (state, packed) => {
-    state.clear(packed)
-    return state.failure === undefined ? Effect.void : refuse(state)
+  withKey("Transaction.clear", key, (tx, packed) => {
+    tx.clear(packed)
+    return tx.failure === undefined ? Effect.void : refuse(tx)
   })
 
 /**
@@ -238,11 +238,11 @@ export const clear = (key: Tuple.Tuple): Effect.Effect<void, never, Transaction>
  * @category writing
  */
 export const clearRange = (range: Range): Effect.Effect<void, never, Transaction> =>
-  Effect.flatMap(Transaction, (state) => {
-    const bounds = packRange(state, "Transaction.clearRange", range)
-    if (bounds === undefined) return refuse(state)
-    state.clearRange(bounds.begin, bounds.end)
-    return state.failure === undefined ? Effect.void : refuse(state)
+  Effect.flatMap(Transaction, (tx) => {
+    const bounds = packRange(tx, "Transaction.clearRange", range)
+    if (bounds === undefined) return refuse(tx)
+    tx.clearRange(bounds.begin, bounds.end)
+    return tx.failure === undefined ? Effect.void : refuse(tx)
   })
 
 /**
@@ -273,13 +273,13 @@ export const clearRange = (range: Range): Effect.Effect<void, never, Transaction
  * @category writing
  */
 export const add = (key: Tuple.Tuple, amount: number | bigint): Effect.Effect<void, never, Transaction> =>
-  withKey("Transaction.add", key, (state, packed) => {
+  withKey("Transaction.add", key, (tx, packed) => {
     if (typeof amount !== "bigint" && !Number.isSafeInteger(amount)) {
-      state.fail(new InvalidArgument({ message: "Transaction.add: the amount must be a safe integer or a bigint" }))
-      return refuse(state)
+      tx.fail(new InvalidArgument({ message: "Transaction.add: the amount must be a safe integer or a bigint" }))
+      return refuse(tx)
     }
-    state.add(packed, amountBytes(amount))
-    return state.failure === undefined ? Effect.void : refuse(state)
+    tx.add(packed, amountBytes(amount))
+    return tx.failure === undefined ? Effect.void : refuse(tx)
   })
 
 /**
@@ -314,13 +314,13 @@ export const setVersionstampedKey = (
   key: Tuple.Tuple,
   value: Uint8Array
 ): Effect.Effect<void, never, Transaction> =>
-  Effect.flatMap(Transaction, (state) => {
-    const bytes = checkValue(state, "Transaction.setVersionstampedKey", value)
-    if (bytes === undefined) return refuse(state)
-    const packed = packVersionstamped(state, "Transaction.setVersionstampedKey", key, state.target.userPrefix)
-    if (packed === undefined) return refuse(state)
-    state.setVersionstampedKey(packed.bytes, packed.position, bytes)
-    return state.failure === undefined ? Effect.void : refuse(state)
+  Effect.flatMap(Transaction, (tx) => {
+    const bytes = checkValue(tx, "Transaction.setVersionstampedKey", value)
+    if (bytes === undefined) return refuse(tx)
+    const packed = packVersionstamped(tx, "Transaction.setVersionstampedKey", key, tx.target.userPrefix)
+    if (packed === undefined) return refuse(tx)
+    tx.setVersionstampedKey(packed.bytes, packed.position, bytes)
+    return tx.failure === undefined ? Effect.void : refuse(tx)
   })
 
 /**
@@ -335,11 +335,11 @@ export const setVersionstampedValue = (
   key: Tuple.Tuple,
   value: Tuple.Tuple
 ): Effect.Effect<void, never, Transaction> =>
-  withKey("Transaction.setVersionstampedValue", key, (state, packed) => {
-    const stamped = packVersionstamped(state, "Transaction.setVersionstampedValue", value)
-    if (stamped === undefined) return refuse(state)
-    state.setVersionstampedValue(packed, stamped.bytes, stamped.position)
-    return state.failure === undefined ? Effect.void : refuse(state)
+  withKey("Transaction.setVersionstampedValue", key, (tx, packed) => {
+    const stamped = packVersionstamped(tx, "Transaction.setVersionstampedValue", value)
+    if (stamped === undefined) return refuse(tx)
+    tx.setVersionstampedValue(packed, stamped.bytes, stamped.position)
+    return tx.failure === undefined ? Effect.void : refuse(tx)
   })
 
 /**
@@ -369,9 +369,9 @@ export const setVersionstampedValue = (
  * @category watching
  */
 export const watch = (key: Tuple.Tuple): Effect.Effect<Watch, never, Transaction> =>
-  withKey("Transaction.watch", key, (state, packed) => {
-    const armed = watchKey(state, packed)
-    return state.failure === undefined ? Effect.succeed(changesOf(armed)) : refuse(state)
+  withKey("Transaction.watch", key, (tx, packed) => {
+    const armed = watchKey(tx, packed)
+    return tx.failure === undefined ? Effect.succeed(changesOf(armed)) : refuse(tx)
   })
 
 /**
@@ -382,5 +382,5 @@ export const watch = (key: Tuple.Tuple): Effect.Effect<Watch, never, Transaction
  */
 export const currentTimeMillis: Effect.Effect<number, never, Transaction> = Effect.flatMap(
   Transaction,
-  (state) => state.isRefused() ? refuse(state) : Effect.succeed(state.timeMillis)
+  (tx) => tx.isRefused() ? refuse(tx) : Effect.succeed(tx.timeMillis)
 )

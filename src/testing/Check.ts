@@ -92,7 +92,7 @@ export const actions = (
  * @since 0.1.0
  * @category models
  */
-export interface Keyed {
+export interface IdempotencyRecords {
   readonly answers: ReadonlyMap<string, Iterable<string>>
   readonly effects: Iterable<string>
 }
@@ -113,7 +113,7 @@ export interface Keyed {
  * @since 0.1.0
  * @category checks
  */
-export const keys = ({ answers, effects }: Keyed): ReadonlyArray<string> => {
+export const keys = ({ answers, effects }: IdempotencyRecords): ReadonlyArray<string> => {
   const problems: Array<string> = []
   const seen = new Set<string>()
   for (const key of effects) {

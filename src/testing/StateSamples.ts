@@ -16,7 +16,7 @@ import { join } from "node:path"
 import { messageOfThrown } from "../internal/diagnostics/formatError.ts"
 import type { Definition } from "../internal/server/definition/model.ts"
 import { DefinitionOf } from "../internal/server/service.ts"
-import * as Heads from "../internal/server/storage/header.ts"
+import * as Header from "../internal/server/storage/header.ts"
 import { ServerKeys } from "../internal/server/storage/layout.ts"
 import { readState } from "../internal/server/storage/state.ts"
 import * as MemoryBackend from "../MemoryBackend.ts"
@@ -92,16 +92,16 @@ export const write = (
 ): Effect.Effect<string, SampleError> =>
   Effect.gen(function*() {
     const definition = definitionOf(service)
-    const version = Heads.newest(definition)
+    const version = Header.newest(definition)
     const file = join(options.folder, `version-${version}.json`)
     const rows = yield* inEmptyStore(
       file,
       Effect.gen(function*() {
-        const state = yield* Transaction
-        const keys = keysIn(state.prefix, definition)
+        const tx = yield* Transaction
+        const keys = keysIn(tx.prefix, definition)
         yield* StateCodec.make(definition.state).write(keys.state, undefined, options.state)
         const { begin, end } = Tuple.range([], keys.state)
-        const written = yield* state.getRange(begin, end)
+        const written = yield* tx.getRange(begin, end)
         return written.map(({ key, value }) => [hex(key.subarray(keys.state.length)), hex(value)] as const)
       })
     )
@@ -132,7 +132,7 @@ export const check = (
       samples.push(yield* read(definition, join(folder, name)))
     }
     samples.sort((a, b) => a.version - b.version)
-    for (let version = 1; version <= Heads.newest(definition); version++) {
+    for (let version = 1; version <= Header.newest(definition); version++) {
       if (!samples.some((sample) => sample.version === version)) {
         return yield* new SampleError({ file: folder, problem: `there is no sample of version ${version}: write one` })
       }
@@ -157,7 +157,7 @@ const read = (definition: Definition, file: string): Effect.Effect<Sample, Sampl
         for (const [key, value] of rows) {
           transaction.set(Buffer.concat([keys.state, Buffer.from(key, "hex")]), Buffer.from(value, "hex"))
         }
-        const head = { ...Heads.first(definition), stateVersion: version }
+        const head = { ...Header.first(definition), stateVersion: version }
         return (yield* readState(definition, keys, head)).state
       })
     )

@@ -5,7 +5,7 @@ import { Effect, Equal, Layer, Option, Random, Result, Schema, SchemaTransformat
 import { DgenServer, Jobs, MemoryBackend, StateCodec, Tenant } from "effect-dgen"
 import { Check } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
-import * as Keys from "../../src/internal/encoding/bytes.ts"
+import * as Bytes from "../../src/internal/encoding/bytes.ts"
 import { codecOf } from "../../src/internal/encoding/codec.ts"
 import type { Message } from "../../src/internal/server/definition/model.ts"
 import { digestOf } from "../../src/internal/server/idempotency/fingerprint.ts"
@@ -17,7 +17,7 @@ type AnySchema = Schema.Codec<any, any>
 /** Decodes data as a consumer does, and fingerprints the result. */
 const receive = (schema: AnySchema, data: unknown, tag = "Pay") => {
   const value = Result.getOrThrow(codecOf(schema).decode(data))
-  return { value, fingerprint: Keys.toHex(digestOf({ tag, payload: schema } as Message, value, data)) }
+  return { value, fingerprint: Bytes.toHex(digestOf({ tag, payload: schema } as Message, value, data)) }
 }
 
 const send = (schema: AnySchema, value: unknown) => receive(schema, Result.getOrThrow(codecOf(schema).encode(value)))

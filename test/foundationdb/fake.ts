@@ -7,7 +7,7 @@ import type { Backend, BackendError } from "effect-dgen"
 import { makeStore } from "../../src/internal/backend/embedded/memory.ts"
 import type { FdbPackage, FdbTransaction, FdbWatch } from "../../src/internal/backend/foundationdb/fdbModule.ts"
 import * as Directory from "../../src/internal/backend/shared/directory.ts"
-import * as Keys from "../../src/internal/encoding/bytes.ts"
+import * as Bytes from "../../src/internal/encoding/bytes.ts"
 
 export const fdbError = (code: number, message = "an error of the cluster") =>
   Object.assign(new Error(message), { code })
@@ -70,7 +70,7 @@ export const makeFake = (): Fake => {
         ? [{ begin: mutation.begin, end: mutation.end }]
         : mutation.op === "versionstampedKey"
         ? []
-        : [Keys.single(mutation.key)]
+        : [Bytes.single(mutation.key)]
     const commit = () =>
       isPast && reads.length > 0 ? Promise.reject(fdbError(1007)) : ofStore(driver.commit(
         { mutations, readConflicts: reads, writeConflicts: mutations.flatMap(conflictOf), watches },

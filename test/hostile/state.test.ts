@@ -41,19 +41,19 @@ interface Row {
 }
 
 const rowsBelow = (prefix: Uint8Array) =>
-  Effect.flatMap(Transaction.Transaction, (state) => {
+  Effect.flatMap(Transaction.Transaction, (tx) => {
     const { begin, end } = Tuple.range([], prefix)
     return Effect.map(
-      state.getRange(begin, end),
+      tx.getRange(begin, end),
       (rows) => rows.map(({ key, value }): Row => ({ key: key.subarray(prefix.length), value }))
     )
   })
 
 const replace = (prefix: Uint8Array, rows: ReadonlyArray<Row>) =>
-  Effect.map(Transaction.Transaction, (state) => {
+  Effect.map(Transaction.Transaction, (tx) => {
     const { begin, end } = Tuple.range([], prefix)
-    state.clearRange(begin, end)
-    for (const { key, value } of rows) state.set(new Uint8Array(Buffer.concat([prefix, key])), value)
+    tx.clearRange(begin, end)
+    for (const { key, value } of rows) tx.set(new Uint8Array(Buffer.concat([prefix, key])), value)
   })
 
 const hostile = (random: SeededRandom, rows: ReadonlyArray<Row>): ReadonlyArray<Row> => {

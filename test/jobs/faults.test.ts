@@ -98,7 +98,7 @@ describe("a store that fails", () => {
         const hub = yield* hubOf(model)
         const wanted = { limit: 500, maxScheduledTime: undefined }
         const taken = yield* Effect.replicateEffect(
-          claiming(hub, (state, claimed) => take(hub, model, state, wanted, claimed), () => {}),
+          claiming(hub, (tx, claimed) => take(hub, model, tx, wanted, claimed), () => {}),
           COUNT / 500
         )
         const last = taken.at(-1)!.jobs.at(-1)!.id

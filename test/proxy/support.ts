@@ -71,7 +71,7 @@ export const waiting = Effect.fnUntraced(function*(tuid: Tuple.Tuple) {
   const keys = new ServerKeys(tenant.prefix, tuid, { name: "Desk", hosted: true } as never)
   const { begin, end } = Tuple.range([], keys.waiting)
   const rows = yield* Tenant.transact(
-    Effect.flatMap(Transaction.Transaction, (state) => state.getRange(begin, end, { limit: 100 }))
+    Effect.flatMap(Transaction.Transaction, (tx) => tx.getRange(begin, end, { limit: 100 }))
   )
   const calls = Array.from({ length: 10_000 }, (_, id) => id).filter((id) => tenant.calls.has(tenant.instance, id))
   return { calls: calls.length, rows: rows.length }

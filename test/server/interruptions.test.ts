@@ -93,7 +93,7 @@ describe("wherever it is interrupted", () => {
     Effect.gen(function*() {
       const tenant = yield* Tenant.Tenant
       const watch = yield* Tenant.transact(
-        Effect.map(Transaction.Transaction, (state) => watchKey(state, tenant.prefix))
+        Effect.map(Transaction.Transaction, (tx) => watchKey(tx, tenant.prefix))
       )
       watch.wake()
       yield* interruptedEverywhere(

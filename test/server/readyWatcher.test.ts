@@ -18,9 +18,9 @@ const ROOM = 300
 
 /** Writes the entries of servers, as somebody in another process. */
 const enter = (entered: ReadonlyArray<Tuple.Tuple>) =>
-  Tenant.transact(Effect.map(Transaction.Transaction, (state) => {
-    const entries = indexesOf(state.prefix, "Hive").entries(BELL)
-    for (const tuid of entered) state.set(Tuple.pack([tuid], entries), Uint8Array.of(1))
+  Tenant.transact(Effect.map(Transaction.Transaction, (tx) => {
+    const entries = indexesOf(tx.prefix, "Hive").entries(BELL)
+    for (const tuid of entered) tx.set(Tuple.pack([tuid], entries), Uint8Array.of(1))
   }))
 
 describe("a host without room", () => {
@@ -85,7 +85,7 @@ describe("a host whose own ring was seen and dropped, because another process wa
           }
         })
         const rings = Tenant.transact(
-          Effect.map(Transaction.Transaction, (state) => state.add(indexes.bell(BELL), Counters.PLUS_ONE))
+          Effect.map(Transaction.Transaction, (tx) => tx.add(indexes.bell(BELL), Counters.PLUS_ONE))
         )
         yield* Effect.andThen(enter([first!]), rings)
         yield* Effect.forkScoped(bells.listen)

@@ -98,9 +98,9 @@ const owned = Effect.gen(function*() {
   const processes = processesPrefix(prefix)
   return yield* Tenant.transact(
     Effect.gen(function*() {
-      const state = yield* Transaction.Transaction
-      const waits = yield* state.getRange(waiting, Ranges.endOf(waiting))
-      const rows = yield* state.getRange(processes, Ranges.endOf(processes))
+      const tx = yield* Transaction.Transaction
+      const waits = yield* tx.getRange(waiting, Ranges.endOf(waiting))
+      const rows = yield* tx.getRange(processes, Ranges.endOf(processes))
       const owners = rows.map(({ key }) => ownerOf(key, libraryPrefix(prefix).length))
       return { waits: waits.length, processes: new Set(owners.map((owner) => Buffer.from(owner).toString("hex"))).size }
     })

@@ -228,10 +228,10 @@ interface Seen {
 
 /** Reads a tenant at one moment: entries, wake-ups, and what the servers have to do. */
 const look = Effect.gen(function*() {
-  const state = yield* Transaction.Transaction
-  const indexes = new IndexKeys(state.prefix, NAME)
-  const under = (prefix: Uint8Array) => state.getRange(prefix, Ranges.endOf(prefix), { snapshot: true })
-  const own = Tuple.pack([NAME], serversPrefix(state.prefix))
+  const tx = yield* Transaction.Transaction
+  const indexes = new IndexKeys(tx.prefix, NAME)
+  const under = (prefix: Uint8Array) => tx.getRange(prefix, Ranges.endOf(prefix), { snapshot: true })
+  const own = Tuple.pack([NAME], serversPrefix(tx.prefix))
   const [work, wakes, rows] = yield* Effect.all([
     under(indexes.work),
     under(indexes.wakes),
@@ -240,7 +240,7 @@ const look = Effect.gen(function*() {
   const servers = new Map<string, Seen>()
   for (const { key, value } of rows) {
     const [tuid, part, due] = Tuple.unpack(key, own.length) as [Tuple.Tuple, string, number]
-    const keys = new ServerKeys(state.prefix, tuid, { name: NAME, hosted: true })
+    const keys = new ServerKeys(tx.prefix, tuid, { name: NAME, hosted: true })
     const seen = servers.get(keys.text) ?? { tuid, hasWork: false, firstTimer: undefined, wake: undefined }
     servers.set(keys.text, seen)
     if (part === "item") seen.hasWork = true
@@ -253,13 +253,13 @@ const look = Effect.gen(function*() {
   }
   const entries = new Set(work.map(({ key }) => Buffer.from(key).toString("hex")))
   const due = new Set(wakes.map(({ key }) => Buffer.from(key).toString("hex")))
-  return { servers, entries, due, indexes, prefix: state.prefix }
+  return { servers, entries, due, indexes, prefix: tx.prefix }
 })
 
 type Looked = Effect.Success<typeof look>
 
 const hasEntry = ({ entries, prefix }: Looked, tuid: Tuple.Tuple): boolean =>
-  entries.has(Buffer.from(new ServerKeys(prefix, tuid, { name: NAME, hosted: true }).place.entry).toString("hex"))
+  entries.has(Buffer.from(new ServerKeys(prefix, tuid, { name: NAME, hosted: true }).ref.entry).toString("hex"))
 
 const hasWake = ({ due, indexes }: Looked, { tuid, wake }: Seen): boolean =>
   wake !== undefined && due.has(Buffer.from(indexes.wake(wake, tuid)).toString("hex"))

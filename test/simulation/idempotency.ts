@@ -248,7 +248,7 @@ export const settle = (world: World, told: Told, isHosted: boolean) =>
       const fronts = yield* Tenant.transact(
         Effect.flatMap(
           Transaction.Transaction,
-          (state) => state.getRange(chains.prefix, chains.count, { snapshot: true })
+          (tx) => tx.getRange(chains.prefix, chains.count, { snapshot: true })
         )
       )
       return {

@@ -111,7 +111,7 @@ export const settle = (world: World, known: Known) =>
       const jobs = (yield* Tenant.transact(Work.list({ limit: 1_000 }))).jobs
       const done = yield* Tenant.transact(Transaction.getRange(["finishes"]))
       const rows = yield* Tenant.transact(
-        Effect.flatMap(Transaction.Transaction, (state) => state.getRange(state.prefix, Ranges.endOf(state.prefix)))
+        Effect.flatMap(Transaction.Transaction, (tx) => tx.getRange(tx.prefix, Ranges.endOf(tx.prefix)))
       )
       return {
         states: jobs.map(({ id, state }) => [id as string, state] as const),

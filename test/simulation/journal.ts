@@ -92,9 +92,9 @@ const append = (state: State, id: string, how: typeof Entry.Type["how"], batch: 
 const did = (id: string) => [Journal.action("Did", id)]
 
 const behaviourOf = (told: Told) => {
-  const batch = Effect.map(Transaction.Transaction, (state) => {
-    if (!told.batches.has(state)) told.batches.set(state, ++told.lastBatch)
-    return told.batches.get(state)!
+  const batch = Effect.map(Transaction.Transaction, (tx) => {
+    if (!told.batches.has(tx)) told.batches.set(tx, ++told.lastBatch)
+    return told.batches.get(tx)!
   })
   return Journal.behaviour({
     init: Effect.succeed({ entries: [], notes: 0, urgent: [] }),

@@ -105,8 +105,7 @@ export const settle = (world: World) =>
     const rows = Tenant.transact(
       Effect.flatMap(
         Transaction.Transaction,
-        (state) =>
-          Effect.map(state.getRange(keys.prefix, Ranges.endOf(keys.prefix)), (rows) => rows.map(({ key }) => key))
+        (tx) => Effect.map(tx.getRange(keys.prefix, Ranges.endOf(keys.prefix)), (rows) => rows.map(({ key }) => key))
       )
     )
     const nameOf = (key: Uint8Array) => String(Tuple.unpack(key, keys.prefix.length)[0])

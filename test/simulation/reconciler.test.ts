@@ -16,8 +16,8 @@ describe("a host that looks", () => {
       const bees = yield* Effect.forEach([0, 1, 2], (bee) => Bee.client({ tuid: tuidOf(bee) }))
       for (const [bee, client] of bees.entries()) {
         yield* client.cast("Fly")
-        const { place } = yield* keysOf(tuidOf(bee))
-        yield* Tenant.transact(Effect.map(Transaction.Transaction, (state) => state.clear(place.entry)))
+        const { ref } = yield* keysOf(tuidOf(bee))
+        yield* Tenant.transact(Effect.map(Transaction.Transaction, (tx) => tx.clear(ref.entry)))
       }
       yield* world.spawn("host", host)
       yield* Effect.sleep("40 seconds")
@@ -30,9 +30,9 @@ describe("a host that looks", () => {
     Effect.gen(function*() {
       const bee = yield* Bee.client({ tuid: tuidOf(1) })
       yield* bee.castLater("Fly", { after: "1 second" })
-      const { place } = yield* keysOf(tuidOf(1))
-      yield* Tenant.transact(Effect.map(Transaction.Transaction, (state) => {
-        state.clearRange(place.indexes.wake(0, place.tuid), place.indexes.wake(1e14, place.tuid))
+      const { ref } = yield* keysOf(tuidOf(1))
+      yield* Tenant.transact(Effect.map(Transaction.Transaction, (tx) => {
+        tx.clearRange(ref.indexes.wake(0, ref.tuid), ref.indexes.wake(1e14, ref.tuid))
       }))
       yield* world.spawn("host", host)
       yield* Effect.sleep("100 seconds")
@@ -59,18 +59,18 @@ const putAhead = (millis: number) =>
   Effect.gen(function*() {
     const keys = yield* keysOf(tuidOf(1))
     yield* Tenant.transact(Effect.gen(function*() {
-      const state = yield* Transaction.Transaction
+      const tx = yield* Transaction.Transaction
       const id = Rows.idKey(keys, "often")
-      const held = Rows.decodeHeld(yield* state.get(id))!
-      const rows = yield* state.getRange(
+      const held = Rows.decodeHeld(yield* tx.get(id))!
+      const rows = yield* tx.getRange(
         keys.timers,
-        new ServerKeys(state.prefix, tuidOf(2), { name: "Bee", hosted: true }).prefix
+        new ServerKeys(tx.prefix, tuidOf(2), { name: "Bee", hosted: true }).prefix
       )
       const [row] = Rows.assemble(keys, rows.slice(0, 1), true)
       const place = { ...held.place!, due: held.place!.due + millis }
-      Rows.clear(state, keys, held.place!, held.mark)
-      Rows.write(state, keys, { ...row!.timer!, ...place })
-      state.set(id, Rows.encodeHeld({ mark: held.mark, place }))
-      moveWake(state, keys, held.place!.due, place.due)
+      Rows.clear(tx, keys, held.place!, held.mark)
+      Rows.write(tx, keys, { ...row!.timer!, ...place })
+      tx.set(id, Rows.encodeHeld({ mark: held.mark, place }))
+      moveWake(tx, keys, held.place!.due, place.due)
     }))
   })

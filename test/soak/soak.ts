@@ -289,9 +289,9 @@ const isAtRest = Effect.gen(function*() {
   const { prefix } = yield* Tenant.Tenant
   const keys = new ServerKeys(prefix, ["Journal"], { name: "Journal", hosted: false })
   return yield* Tenant.transact(Effect.gen(function*() {
-    const state = yield* Transaction.Transaction
+    const tx = yield* Transaction.Transaction
     const { begin, end } = Tuple.range([], keys.items)
-    const [items, bytes] = yield* Effect.all([state.getRange(begin, end, { limit: 1 }), state.get(keys.head)])
+    const [items, bytes] = yield* Effect.all([tx.getRange(begin, end, { limit: 1 }), tx.get(keys.head)])
     if (items.length > 0 || bytes === undefined) return false
     const head = yield* Effect.fromResult(Heads.decode(bytes)).pipe(Effect.orDie)
     return head.lock === undefined

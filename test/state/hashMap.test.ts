@@ -151,7 +151,7 @@ describe("a HashMap as components", () => {
   it.effect("refuses rows that no map has", () =>
     Effect.gen(function*() {
       const put = (key: Tuple.Tuple, value: Uint8Array) =>
-        within((at) => Effect.map(Transaction.Transaction, (state) => state.set(Tuple.pack(key, at), value)))
+        within((at) => Effect.map(Transaction.Transaction, (tx) => tx.set(Tuple.pack(key, at), value)))
       const state = cell(Apart)
       for (const data of [["c", { n: 1 }], ["b", { n: 1 }], ["a"], { id: "a", n: 1 }, null]) {
         yield* cell(Apart).write(mapOf({ a: 1, b: 2 }))

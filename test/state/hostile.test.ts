@@ -19,12 +19,12 @@ const pack = (value: unknown) => packPlain(value, [])
 /** Reads a state that these rows are. */
 const readRows = (all: ReadonlyArray<Row>) =>
   within((prefix) =>
-    Effect.flatMap(Transaction.Transaction, (state) => {
+    Effect.flatMap(Transaction.Transaction, (tx) => {
       const { begin, end } = Tuple.range([], prefix)
-      state.clearRange(begin, end)
+      tx.clearRange(begin, end)
       for (const [key, value] of all) {
         const packed = key instanceof Uint8Array ? Buffer.concat([prefix, key]) : Tuple.pack(key, prefix)
-        state.set(new Uint8Array(packed), new Uint8Array(bytes(value)))
+        tx.set(new Uint8Array(packed), new Uint8Array(bytes(value)))
       }
       return codec.read(prefix)
     })
@@ -133,9 +133,9 @@ describe("StateCodec", () => {
       assert.strictEqual(error._tag, "StateError")
       const json = Buffer.alloc(90_000, 0x91)
       yield* within((prefix) =>
-        Effect.flatMap(Transaction.Transaction, (state) => {
-          state.set(Tuple.pack([1], prefix), new Uint8Array(0))
-          return Effect.sync(() => state.set(Tuple.pack([1, "json", 0, 0], prefix), new Uint8Array(json)))
+        Effect.flatMap(Transaction.Transaction, (tx) => {
+          tx.set(Tuple.pack([1], prefix), new Uint8Array(0))
+          return Effect.sync(() => tx.set(Tuple.pack([1, "json", 0, 0], prefix), new Uint8Array(json)))
         })
       )
       assert.strictEqual((yield* Effect.flip(cell(schema).read))._tag, "StateError")

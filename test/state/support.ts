@@ -38,17 +38,17 @@ export const prefixIn = (state: { readonly prefix: Uint8Array }): Uint8Array => 
 
 /** One transaction on the state's prefix. */
 export const within = <A, E>(body: (prefix: Uint8Array) => Effect.Effect<A, E, Transaction.Transaction>) =>
-  Tenant.transact(Effect.flatMap(Transaction.Transaction, (state) => body(prefixIn(state))))
+  Tenant.transact(Effect.flatMap(Transaction.Transaction, (tx) => body(prefixIn(tx))))
 
 /** What the transactions since the last call wrote and cleared. */
 export const take = Effect.map(Recorder, ({ mutations }) => mutations.splice(0))
 
 /** All rows of the state. */
-export const rows = Tenant.transact(Effect.flatMap(Transaction.Transaction, (state) => {
-  const prefix = prefixIn(state)
+export const rows = Tenant.transact(Effect.flatMap(Transaction.Transaction, (tx) => {
+  const prefix = prefixIn(tx)
   const { begin, end } = Tuple.range([], prefix)
   return Effect.map(
-    state.getRange(begin, end),
+    tx.getRange(begin, end),
     (found) => found.map(({ key, value }) => ({ key: Tuple.unpack(key, prefix.length), value }))
   )
 }))

@@ -70,7 +70,7 @@ describe("pushes", () => {
       })
       const key = (name: string) => Tuple.pack(["pushed", name], prefix)
       const write = (name: string) =>
-        pushes.push(1, (state) => state.set(key(name), new Uint8Array(name === "long" ? 100_001 : 1)))
+        pushes.push(1, (tx) => tx.set(key(name), new Uint8Array(name === "long" ? 100_001 : 1)))
       const exits = yield* Effect.forEach(
         ["first", "second", "long", "third"],
         (name) => Effect.exit(write(name)),
@@ -97,7 +97,7 @@ describe("pushes", () => {
       }).pipe(Scope.provide(scope))
       const key = Tuple.pack(["late"], prefix)
       const first = yield* Effect.forkChild(pushes.push(1, () => {}), { startImmediately: true })
-      const late = yield* Effect.forkChild(Effect.flip(pushes.push(1, (state) => state.set(key, new Uint8Array(1)))), {
+      const late = yield* Effect.forkChild(Effect.flip(pushes.push(1, (tx) => tx.set(key, new Uint8Array(1)))), {
         startImmediately: true
       })
       yield* Scope.close(scope, Exit.void)

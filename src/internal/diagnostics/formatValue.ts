@@ -29,10 +29,10 @@ export const isA = <A>(value: unknown, type: abstract new(...args: Array<any>) =
 
 /** The text of a value; a string is its own. */
 export const show = (value: unknown): string =>
-  typeof value === "string" ? printable(value) : printable(new Looking().at(value, 0), SHOWN_CHARACTERS)
+  typeof value === "string" ? printable(value) : printable(new Queries().at(value, 0), SHOWN_CHARACTERS)
 
 /** One look at a value: it has a bound, and knows what it is within. */
-class Looking {
+class Queries {
   #left = PARTS_LIMIT
   readonly #within: Array<unknown> = []
 

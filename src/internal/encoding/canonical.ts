@@ -21,7 +21,7 @@ import * as Redacted from "effect/Redacted"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import type * as SchemaAST from "effect/SchemaAST"
-import * as Keys from "./bytes.ts"
+import * as Bytes from "./bytes.ts"
 import { type Codec, strictCodecOf } from "./codec.ts"
 
 /** Stored data nests at most 500 deep, and a property counts twice here. A deeper value is almost certainly cyclic. */
@@ -65,7 +65,7 @@ const containerOf = (value: object): Container | undefined => {
   }
   // A subclass of a built-in class can add content, so it counts as any other class (3).
   if (type === Array) return ordered("", value as Array<unknown>)
-  if (type === Uint8Array || type === Buffer) return ordered("Bytes", [Keys.toHex(value as Uint8Array)])
+  if (type === Uint8Array || type === Buffer) return ordered("Bytes", [Bytes.toHex(value as Uint8Array)])
   if (type === Date) return ordered("Date", [(value as Date).getTime()])
   if (type === Map) return unordered("Map", value as Map<unknown, unknown>)
   if (type === Set) return unordered("Set", value as Set<unknown>)

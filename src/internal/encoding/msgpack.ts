@@ -7,7 +7,7 @@
  * cut off or left over bytes, lengths beyond the end, text that is not UTF-8, keys that are not text or come twice,
  * integers that a number cannot hold, other types. It never reserves more than the bytes at hand can fill.
  */
-import * as Keys from "./bytes.ts"
+import * as Bytes from "./bytes.ts"
 import { type Path, Refused } from "./codecError.ts"
 import { lengthOf } from "./tuple/element.ts"
 
@@ -42,7 +42,7 @@ class Writer {
 
   /** A copy of what was written. The next writer gets the buffer. */
   finish(): Uint8Array {
-    const copy = Keys.copyOf(this.buffer, this.at)
+    const copy = Bytes.copyOf(this.buffer, this.at)
     if (this.buffer.length === KEPT_BYTES) kept = this.buffer
     return copy
   }
@@ -119,7 +119,7 @@ class Writer {
       if (value >= -0x80000000 && value < 0x80000000) {
         const at = this.take(5)
         this.buffer[at] = 0xd2
-        Keys.writeUint32(this.buffer, at + 1, value)
+        Bytes.writeUint32(this.buffer, at + 1, value)
         return
       }
     }
@@ -217,7 +217,7 @@ class Reader {
   }
 
   view(width: number): DataView {
-    return Keys.viewAt(this.bytes, this.take(width), width)
+    return Bytes.viewAt(this.bytes, this.take(width), width)
   }
 
   text(length: number): string {
@@ -244,7 +244,7 @@ class Reader {
 
   binary(length: number): Uint8Array {
     const begin = this.take(length)
-    if (this.givesViews) return Keys.part(this.bytes, begin, this.at)
+    if (this.givesViews) return Bytes.part(this.bytes, begin, this.at)
     // the `slice` of a buffer is a view
     return Buffer.isBuffer(this.bytes)
       ? new Uint8Array(this.bytes.subarray(begin, this.at))
@@ -341,7 +341,7 @@ class Reader {
       case 0xd1:
         return this.view(2).getInt16(0)
       case 0xd2:
-        return Keys.readUint32(this.bytes, this.take(4)) | 0
+        return Bytes.readUint32(this.bytes, this.take(4)) | 0
       case 0xd3:
         return this.integer(this.view(8).getBigInt64(0))
       default:

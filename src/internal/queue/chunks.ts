@@ -4,10 +4,10 @@
  */
 import type { KeyValue } from "../../Backend.ts"
 import * as Tuple from "../../Tuple.ts"
-import * as Keys from "../encoding/bytes.ts"
+import * as Bytes from "../encoding/bytes.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
 import { PIECE_BYTES } from "../tenant/limits.ts"
-import type { TransactionState } from "../transaction/attempt.ts"
+import type { Attempt } from "../transaction/attempt.ts"
 
 /** More than a transaction can write: a key that says so is none of ours, and nobody looks for all those pieces. */
 const PIECES_LIMIT = 1_000
@@ -21,12 +21,12 @@ export interface Whole {
 }
 
 /** Writes a byte string after all that earlier commits, and this one so far, wrote under the prefix. */
-export const append = (state: TransactionState, prefix: Uint8Array, bytes: Uint8Array): void => {
-  const stamp = Tuple.Versionstamp.incomplete(state.nextUserVersion() & 0xffff)
+export const append = (tx: Attempt, prefix: Uint8Array, bytes: Uint8Array): void => {
+  const stamp = Tuple.Versionstamp.incomplete(tx.nextUserVersion() & 0xffff)
   const pieces = Math.max(1, Math.ceil(bytes.length / PIECE_BYTES))
   for (let i = 0; i < pieces; i++) {
     const packed = Tuple.packVersionstamped([stamp, i, pieces], prefix)
-    state.setVersionstampedKey(packed.bytes, packed.position, Keys.part(bytes, i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
+    tx.setVersionstampedKey(packed.bytes, packed.position, Bytes.part(bytes, i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
   }
 }
 
@@ -48,7 +48,7 @@ export const assemble = (
     found.push({
       stamp,
       keys: own.map((row) => row.key),
-      bytes: Keys.concatAll(own.map((row) => row.value))
+      bytes: Bytes.concatAll(own.map((row) => row.value))
     })
     at += own.length
   }
@@ -100,7 +100,7 @@ export const problemOf = (prefix: Uint8Array, { keys, stamp }: Whole): string | 
 
 /** The name of a versionstamp in texts: 20 digits for the commit and 4 for the place in it. */
 export const stampText = (stamp: Tuple.Versionstamp): string =>
-  Keys.toHex(stamp.bytes) + stamp.userVersion.toString(16).padStart(4, "0")
+  Bytes.toHex(stamp.bytes) + stamp.userVersion.toString(16).padStart(4, "0")
 
 const FOREIGN = "key-"
 
@@ -114,7 +114,7 @@ export const nameOf = (prefix: Uint8Array, { keys, stamp }: Whole): string =>
 export const rangeOfName = (prefix: Uint8Array, name: string): Tuple.KeyRange | undefined => {
   if (name.startsWith(FOREIGN)) {
     const hex = name.slice(FOREIGN.length)
-    return /^([0-9a-f]{2})+$/.test(hex) ? Keys.single(Keys.concat(prefix, Buffer.from(hex, "hex"))) : undefined
+    return /^([0-9a-f]{2})+$/.test(hex) ? Bytes.single(Bytes.concat(prefix, Buffer.from(hex, "hex"))) : undefined
   }
   const stamp = stampOfText(name)
   if (stamp === undefined) return undefined

@@ -12,8 +12,8 @@ import { printable } from "../diagnostics/sanitize.ts"
 import { packValue, unpackValue } from "../encoding/codec.ts"
 import * as Counters from "../encoding/counters.ts"
 import { isCount, isTime } from "../tenant/limits.ts"
-import type { TransactionState } from "../transaction/attempt.ts"
-import * as Pieces from "./chunks.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import * as Chunks from "./chunks.ts"
 import type { QueueKeys } from "./layout.ts"
 import * as Queue from "./queue.ts"
 
@@ -31,17 +31,17 @@ export interface DeadRow {
 
 /** Writes a dead letter; taking the message off the queue is the caller's. */
 export const write = (
-  state: TransactionState,
+  tx: Attempt,
   keys: QueueKeys,
   letter: { readonly attempts: number; readonly cause: string; readonly message: Uint8Array }
 ): void => {
   const cause = printable(letter.cause)
-  Pieces.append(
-    state,
+  Chunks.append(
+    tx,
     keys.dead,
-    packValue([FORMAT, letter.attempts, state.timeMillis, cause, letter.message])
+    packValue([FORMAT, letter.attempts, tx.timeMillis, cause, letter.message])
   )
-  state.add(keys.deadCount, Counters.PLUS_ONE)
+  tx.add(keys.deadCount, Counters.PLUS_ONE)
 }
 
 /** What the bytes of a row say, unless they are damaged. */
@@ -54,8 +54,8 @@ export const decode = (bytes: Uint8Array): Omit<DeadRow, "id"> | undefined => {
     : undefined
 }
 
-const rowOf = (keys: QueueKeys, whole: Pieces.Whole): DeadRow => ({
-  id: Pieces.nameOf(keys.dead, whole),
+const rowOf = (keys: QueueKeys, whole: Chunks.Whole): DeadRow => ({
+  id: Chunks.nameOf(keys.dead, whole),
   ...decode(whole.bytes) ?? {
     attempts: 0,
     millis: 0,
@@ -66,68 +66,68 @@ const rowOf = (keys: QueueKeys, whole: Pieces.Whole): DeadRow => ({
 
 /** Whether a text can be the name of a dead letter. */
 export const isName = (keys: QueueKeys, id: unknown): id is string =>
-  typeof id === "string" && Pieces.rangeOfName(keys.dead, id) !== undefined
+  typeof id === "string" && Chunks.rangeOfName(keys.dead, id) !== undefined
 
 /** The first dead letters, oldest first, after the one with a name if it is given. */
 export const peek = (
-  state: TransactionState,
+  tx: Attempt,
   keys: QueueKeys,
   limit: number,
   after: string | undefined
 ): Effect.Effect<ReadonlyArray<DeadRow>> =>
   Effect.map(
     Queue.peekWhole(
-      state,
+      tx,
       keys.dead,
       limit,
-      after === undefined ? undefined : Pieces.rangeOfName(keys.dead, after)?.end
+      after === undefined ? undefined : Chunks.rangeOfName(keys.dead, after)?.end
     ),
     (found) => found.map((whole) => rowOf(keys, whole))
   )
 
 const find = (
-  state: TransactionState,
+  tx: Attempt,
   keys: QueueKeys,
   id: string
-): Effect.Effect<Pieces.Whole | undefined> => {
-  const range = isName(keys, id) ? Pieces.rangeOfName(keys.dead, id) : undefined
+): Effect.Effect<Chunks.Whole | undefined> => {
+  const range = isName(keys, id) ? Chunks.rangeOfName(keys.dead, id) : undefined
   if (range === undefined) return Effect.undefined
   return Effect.map(
-    state.getRange(range.begin, range.end),
-    (rows) => Pieces.assemble(keys.dead, rows, Infinity, true).find((whole) => Pieces.nameOf(keys.dead, whole) === id)
+    tx.getRange(range.begin, range.end),
+    (rows) => Chunks.assemble(keys.dead, rows, Infinity, true).find((whole) => Chunks.nameOf(keys.dead, whole) === id)
   )
 }
 
 /** Takes a dead letter out. Succeeds with it, or with `undefined` when there is none of that name. */
 export const remove = (
-  state: TransactionState,
+  tx: Attempt,
   keys: QueueKeys,
   id: string
 ): Effect.Effect<DeadRow | undefined> =>
-  Effect.flatMap(find(state, keys, id), (whole) => {
+  Effect.flatMap(find(tx, keys, id), (whole) => {
     if (whole === undefined) return Effect.undefined
-    for (const key of whole.keys) state.clear(key)
+    for (const key of whole.keys) tx.clear(key)
     const { begin, end } = Tuple.range([], keys.dead)
     // The counter goes with the last one. Reading the counter instead would conflict with every new dead letter.
-    return Effect.map(state.getRange(begin, end, { limit: 1 }), (others) => {
-      if (others.length === 0) state.clear(keys.deadCount)
-      else state.add(keys.deadCount, Counters.MINUS_ONE)
+    return Effect.map(tx.getRange(begin, end, { limit: 1 }), (others) => {
+      if (others.length === 0) tx.clear(keys.deadCount)
+      else tx.add(keys.deadCount, Counters.MINUS_ONE)
       return rowOf(keys, whole)
     })
   })
 
 /** Puts a dead letter back at the end of the queue, with no attempts behind it. */
-export const requeue = (state: TransactionState, keys: QueueKeys, id: string): Effect.Effect<boolean> =>
-  Effect.map(remove(state, keys, id), (row) => {
+export const requeue = (tx: Attempt, keys: QueueKeys, id: string): Effect.Effect<boolean> =>
+  Effect.map(remove(tx, keys, id), (row) => {
     if (row === undefined) return false
-    Queue.push(state, keys, row.message)
-    keys.ring(state)
+    Queue.push(tx, keys, row.message)
+    keys.ring(tx)
     return true
   })
 
 /** Removes all dead letters. */
-export const purge = (state: TransactionState, keys: QueueKeys): void => {
+export const purge = (tx: Attempt, keys: QueueKeys): void => {
   const { begin, end } = Tuple.range([], keys.dead)
-  state.clearRange(begin, end)
-  state.clear(keys.deadCount)
+  tx.clearRange(begin, end)
+  tx.clear(keys.deadCount)
 }

@@ -2,7 +2,7 @@
 import type * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import type { KeyRange } from "../../Tuple.ts"
-import type { TransactionState } from "../transaction/attempt.ts"
+import type { Attempt } from "../transaction/attempt.ts"
 
 export interface QueueKeys {
   /** Items: `<versionstamp> <piece> <pieces>`. */
@@ -15,11 +15,11 @@ export interface QueueKeys {
   readonly dead: Uint8Array
   readonly deadCount: Uint8Array
   /** How many messages were taken off the queue and still belong to it, by snapshot; absent where there are none ever. */
-  readonly countBeside?: (state: TransactionState) => Effect.Effect<number>
+  readonly countBeside?: (tx: Attempt) => Effect.Effect<number>
   /** Runs after something other than the queue's consumer has taken messages. */
-  readonly afterConsume: (state: TransactionState) => Effect.Effect<void>
+  readonly afterConsume: (tx: Attempt) => Effect.Effect<void>
   /** Wakes who takes messages, with the commit of a push. */
-  readonly ring: (state: TransactionState) => void
+  readonly ring: (tx: Attempt) => void
 }
 
 const TypeId = "~effect-dgen/DurableQueue"

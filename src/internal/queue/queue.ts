@@ -9,13 +9,13 @@
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../Transaction.ts"
 import * as Tuple from "../../Tuple.ts"
-import * as Keys from "../encoding/bytes.ts"
+import * as Bytes from "../encoding/bytes.ts"
 import * as Counters from "../encoding/counters.ts"
 import { lengthOf } from "../encoding/tuple/element.ts"
 import { allReads } from "../runtime/eager.ts"
 import { isTime } from "../tenant/limits.ts"
-import type { TransactionState } from "../transaction/attempt.ts"
-import * as Pieces from "./chunks.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import * as Chunks from "./chunks.ts"
 import type { QueueKeys } from "./layout.ts"
 
 /** The attempts; the highest bit says that the time of the first meeting follows. */
@@ -28,7 +28,7 @@ const ATTEMPTS_LIMIT = MET - 1
 const MET_HEADER_BYTES = HEADER_BYTES + 8
 
 /** An item of a queue. */
-export interface Item extends Pieces.Whole {
+export interface Item extends Chunks.Whole {
   /** How often handling it has failed. */
   readonly attempts: number
   /** When a consumer that cannot read it first met it, if that has happened. */
@@ -46,7 +46,7 @@ interface Header {
 /** The header of bytes; those that nobody pushed have no room for one. */
 const headerOf = (bytes: Uint8Array): Header => {
   if (bytes.length < HEADER_BYTES) return { attempts: 0, metMillis: undefined, bytes: 0 }
-  const first = Keys.readUint32(bytes, 0)
+  const first = Bytes.readUint32(bytes, 0)
   if (first < MET) return { attempts: first, metMillis: undefined, bytes: HEADER_BYTES }
   if (bytes.length < MET_HEADER_BYTES) return { attempts: 0, metMillis: undefined, bytes: 0 }
   const millis = new DataView(bytes.buffer, bytes.byteOffset).getFloat64(HEADER_BYTES)
@@ -55,15 +55,15 @@ const headerOf = (bytes: Uint8Array): Header => {
 
 const withHeader = (message: Uint8Array, attempts: number, metMillis: number | undefined): Uint8Array => {
   const length = metMillis === undefined ? HEADER_BYTES : MET_HEADER_BYTES
-  const bytes = Keys.reserve(length + lengthOf(message))
+  const bytes = Bytes.reserve(length + lengthOf(message))
   const count = Math.min(ATTEMPTS_LIMIT, attempts)
-  Keys.writeUint32(bytes, 0, metMillis === undefined ? count : count + MET)
+  Bytes.writeUint32(bytes, 0, metMillis === undefined ? count : count + MET)
   if (metMillis !== undefined) new DataView(bytes.buffer, bytes.byteOffset).setFloat64(HEADER_BYTES, metMillis)
   bytes.set(message, length)
   return bytes
 }
 
-const itemOf = (whole: Pieces.Whole): Item => {
+const itemOf = (whole: Chunks.Whole): Item => {
   const { attempts, bytes, metMillis } = headerOf(whole.bytes)
   return {
     stamp: whole.stamp,
@@ -71,41 +71,41 @@ const itemOf = (whole: Pieces.Whole): Item => {
     bytes: whole.bytes,
     attempts,
     metMillis,
-    message: Keys.part(whole.bytes, bytes)
+    message: Bytes.part(whole.bytes, bytes)
   }
 }
 
 /** The message of an item's bytes. */
-export const messageOf = (bytes: Uint8Array): Uint8Array => Keys.part(bytes, headerOf(bytes).bytes)
+export const messageOf = (bytes: Uint8Array): Uint8Array => Bytes.part(bytes, headerOf(bytes).bytes)
 
 /** Adds a message at the end, with the attempts that it has behind it. */
-export const push = (state: TransactionState, keys: QueueKeys, message: Uint8Array, attempts = 0): void => {
-  Pieces.append(state, keys.items, withHeader(message, attempts, undefined))
-  state.add(keys.push, Counters.PLUS_ONE)
+export const push = (tx: Attempt, keys: QueueKeys, message: Uint8Array, attempts = 0): void => {
+  Chunks.append(tx, keys.items, withHeader(message, attempts, undefined))
+  tx.add(keys.push, Counters.PLUS_ONE)
 }
 
 /** The first items, at most `limit`, from a key on if it is given, by snapshot. */
 export const peek = (
-  state: TransactionState,
+  tx: Attempt,
   keys: QueueKeys,
   limit: number,
   first?: Uint8Array
 ): Effect.Effect<ReadonlyArray<Item>> =>
-  Effect.mapEager(peekWhole(state, keys.items, limit, first, keys.allItems), (found) => found.map(itemOf))
+  Effect.mapEager(peekWhole(tx, keys.items, limit, first, keys.allItems), (found) => found.map(itemOf))
 
 /** The first byte strings under a prefix, from a key on if it is given. */
 export const peekWhole = (
-  state: TransactionState,
+  tx: Attempt,
   prefix: Uint8Array,
   limit: number,
   first: Uint8Array | undefined,
   { begin, end } = Tuple.range([], prefix)
-): Effect.Effect<ReadonlyArray<Pieces.Whole>> => {
+): Effect.Effect<ReadonlyArray<Chunks.Whole>> => {
   const from = first ?? begin
-  const look = (rows: number): Effect.Effect<ReadonlyArray<Pieces.Whole>> =>
-    Effect.flatMapEager(state.getRange(from, end, { limit: rows, snapshot: true }), (found) => {
+  const look = (rows: number): Effect.Effect<ReadonlyArray<Chunks.Whole>> =>
+    Effect.flatMapEager(tx.getRange(from, end, { limit: rows, snapshot: true }), (found) => {
       const isEnd = found.length < rows
-      const items = Pieces.assemble(prefix, found, limit, isEnd)
+      const items = Chunks.assemble(prefix, found, limit, isEnd)
       // a long item can need more rows than were asked for: ask again, for twice as many
       return items.length >= Math.min(limit, 1) || isEnd ? Effect.succeed(items) : look(rows * 2)
     })
@@ -113,27 +113,27 @@ export const peekWhole = (
 }
 
 /** Takes items that a `peek` of the same transaction showed: each key is a read conflict, so nobody else takes it. */
-export const take = (state: TransactionState, keys: QueueKeys, items: ReadonlyArray<Item>): void => {
+export const take = (tx: Attempt, keys: QueueKeys, items: ReadonlyArray<Item>): void => {
   if (items.length === 0) return
-  for (const item of items) clearWhole(state, item)
-  state.add(keys.pop, Counters.amountBytes(items.length))
+  for (const item of items) clearWhole(tx, item)
+  tx.add(keys.pop, Counters.amountBytes(items.length))
 }
 
 /** Clears a byte string that was read by snapshot, if nobody else did. */
-export const clearWhole = (state: TransactionState, whole: Pieces.Whole): void => {
+export const clearWhole = (tx: Attempt, whole: Chunks.Whole): void => {
   for (const key of whole.keys) {
-    state.addReadConflict(Keys.single(key))
-    state.clear(key)
+    tx.addReadConflict(Bytes.single(key))
+    tx.clear(key)
   }
 }
 
 /** How many messages wait or are kept beside the queue: the difference of two counters, and those, by snapshot. */
-export const length = (state: TransactionState, keys: QueueKeys): Effect.Effect<number> =>
+export const length = (tx: Attempt, keys: QueueKeys): Effect.Effect<number> =>
   Effect.map(
     allReads([
-      state.get(keys.push, true),
-      state.get(keys.pop, true),
-      keys.countBeside?.(state) ?? Effect.succeed(0)
+      tx.get(keys.push, true),
+      tx.get(keys.pop, true),
+      keys.countBeside?.(tx) ?? Effect.succeed(0)
     ]),
     ([pushed, popped, beside]) => Number(Counters.readBigint(pushed) - Counters.readBigint(popped)) + beside
   )
@@ -142,56 +142,55 @@ export const length = (state: TransactionState, keys: QueueKeys): Effect.Effect<
  * Deletes the counters of a queue that is empty. A concurrent push conflicts only if the queue is empty, so a stream of
  * pushes cannot starve the transaction.
  */
-export const clearCountersIfEmpty = (state: TransactionState, keys: QueueKeys): Effect.Effect<void> =>
-  Effect.map(allReads([state.get(keys.push, true), state.get(keys.pop)]), ([pushed, popped]) => {
+export const clearCountersIfEmpty = (tx: Attempt, keys: QueueKeys): Effect.Effect<void> =>
+  Effect.map(allReads([tx.get(keys.push, true), tx.get(keys.pop)]), ([pushed, popped]) => {
     if (pushed === undefined || Counters.readBigint(pushed) !== Counters.readBigint(popped)) return
-    state.addReadConflict(Keys.single(keys.push))
-    state.clear(keys.push)
-    state.clear(keys.pop)
+    tx.addReadConflict(Bytes.single(keys.push))
+    tx.clear(keys.push)
+    tx.clear(keys.pop)
   })
 
 /** A counter, by snapshot. */
-export const count = (state: TransactionState, key: Uint8Array): Effect.Effect<number> =>
-  Effect.map(state.get(key, true), Counters.read)
+export const count = (tx: Attempt, key: Uint8Array): Effect.Effect<number> =>
+  Effect.map(tx.get(key, true), Counters.read)
 
 /**
  * Counts one more failure of an item, if the store still has the item as it was seen (rule R12). Succeeds with whether
  * it did.
  */
-export const charge = (state: TransactionState, item: Item): Effect.Effect<boolean> =>
-  rewrite(state, item, item.attempts + 1, item.metMillis)
+export const charge = (tx: Attempt, item: Item): Effect.Effect<boolean> =>
+  rewrite(tx, item, item.attempts + 1, item.metMillis)
 
 /** Writes into an item that a consumer which cannot read it has met it now, if the store still has it as it was seen. */
-export const meet = (state: TransactionState, item: Item): Effect.Effect<boolean> =>
-  rewrite(state, item, item.attempts, state.timeMillis)
+export const meet = (tx: Attempt, item: Item): Effect.Effect<boolean> => rewrite(tx, item, item.attempts, tx.timeMillis)
 
 /** Gives an item another header, if the store still has it as it was seen. Succeeds with whether it has. */
 const rewrite = (
-  state: TransactionState,
+  tx: Attempt,
   item: Item,
   attempts: number,
   metMillis: number | undefined
 ): Effect.Effect<boolean> => {
   const key = item.keys[0]!
-  return Effect.map(state.get(key), (value) => {
+  return Effect.map(tx.get(key), (value) => {
     const expected = item.keys.length === 1 ? item.bytes.length : undefined
     if (value === undefined || (expected !== undefined && value.length !== expected)) return false
     const seen = headerOf(value)
     if (seen.attempts !== item.attempts || seen.metMillis !== item.metMillis) return false
-    state.set(key, withHeader(seen.bytes === 0 ? value : value.subarray(seen.bytes), attempts, metMillis))
+    tx.set(key, withHeader(seen.bytes === 0 ? value : value.subarray(seen.bytes), attempts, metMillis))
     return true
   })
 }
 
 /** Removes all items, dead letters and counters. */
-export const remove = (state: TransactionState, keys: QueueKeys): void => {
+export const remove = (tx: Attempt, keys: QueueKeys): void => {
   for (const prefix of [keys.items, keys.dead]) {
     const { begin, end } = Tuple.range([], prefix)
-    state.clearRange(begin, end)
+    tx.clearRange(begin, end)
   }
-  for (const key of [keys.push, keys.pop, keys.deadCount]) state.clear(key)
+  for (const key of [keys.push, keys.pop, keys.deadCount]) tx.clear(key)
 }
 
 /** What a transaction effect ends with when its try cannot commit. */
-export const done = (state: TransactionState): Effect.Effect<void, never, Transaction> =>
-  state.failure === undefined ? Effect.void : Effect.die(state.failure)
+export const done = (tx: Attempt): Effect.Effect<void, never, Transaction> =>
+  tx.failure === undefined ? Effect.void : Effect.die(tx.failure)

@@ -31,7 +31,7 @@ import { remove } from "./lifecycle/kill.ts"
 import { list } from "./lifecycle/list.ts"
 import { operationsOf } from "./outbox/admin.ts"
 import { open } from "./outbox/worker.ts"
-import * as Operating from "./recovery/lockAdmin.ts"
+import * as LockAdmin from "./recovery/lockAdmin.ts"
 import type { Lock } from "./storage/header.ts"
 import { queueOf, ServerKeys } from "./storage/layout.ts"
 import { argumentsOf, cancelTimerTx, castLaterTx, timersOf } from "./timers/client.ts"
@@ -238,8 +238,8 @@ const make = (definition: Model.Definition): object => {
     replyTo: (from: Model.From, exit: any) => replyTo(definition, from, exit),
     queue: (which?: Which) => queueOf(definition, lenientTuidOf(definition, which)),
     lock: (which?: Which) =>
-      withTuid(definition, which, (tuid) => Effect.map(Operating.lock(definition, tuid), Option.map(lockInfo))),
-    unlock: (which?: Which) => withTuid(definition, which, (tuid) => Operating.unlock(definition, tuid))
+      withTuid(definition, which, (tuid) => Effect.map(LockAdmin.lock(definition, tuid), Option.map(lockInfo))),
+    unlock: (which?: Which) => withTuid(definition, which, (tuid) => LockAdmin.unlock(definition, tuid))
   })
 }
 

@@ -62,7 +62,7 @@ interface Orders {
   readonly get: (at: number) => string | undefined
 }
 
-interface Keyed {
+interface IdempotencyRecords {
   readonly keys: ReadonlyArray<string>
   readonly low: number
 }
@@ -74,13 +74,13 @@ const runFrom = (orders: Orders, at: number): number => {
   return end
 }
 
-const keysFor = (orders: Orders, low: number, high: number): Keyed => ({
+const keysFor = (orders: Orders, low: number, high: number): IdempotencyRecords => ({
   keys: generateNKeysBetween(orders.get(low - 1) ?? null, orders.get(high) ?? null, high - low),
   low
 })
 
 /** New keys for a run and as many neighbours as it takes to make them short. */
-const renewed = (orders: Orders, at: number, run: number): Keyed => {
+const renewed = (orders: Orders, at: number, run: number): IdempotencyRecords => {
   for (let take = FIRST_NEIGHBOURS;; take *= 2) {
     const low = Math.max(0, at - take)
     const high = runFrom(orders, Math.min(orders.length, run + take))

@@ -5,7 +5,7 @@
  * A tree by the hashes of ids, with small maps for leaves: Effect's `HashMap` takes four times the memory.
  */
 import { randomUUID } from "node:crypto"
-import * as Keys from "../encoding/bytes.ts"
+import * as Bytes from "../encoding/bytes.ts"
 
 export interface ById<A> {
   readonly root: Node<A>
@@ -21,7 +21,7 @@ const LEVEL_BITS = 4
 const LEVELS = 32 / LEVEL_BITS
 
 /** Ids come from outside, and many with one hash are easily made where that is known. Nothing depends on the order. */
-const SALT = Keys.hash(randomUUID())
+const SALT = Bytes.hash(randomUUID())
 
 /** The high bits first: they are the better mixed. */
 const branchOf = (hash: number, level: number): number => (hash << (level * LEVEL_BITS)) >>> (32 - LEVEL_BITS)
@@ -29,7 +29,7 @@ const branchOf = (hash: number, level: number): number => (hash << (level * LEVE
 export const empty: ById<never> = { root: undefined, size: 0 }
 
 export const get = <A>(all: ById<A>, id: string): A | undefined => {
-  const hash = Keys.hash(id, SALT)
+  const hash = Bytes.hash(id, SALT)
   let node = all.root
   for (let level = 0; Array.isArray(node); level++) node = node[branchOf(hash, level)]
   return node?.get(id)
@@ -54,12 +54,12 @@ export const changed = <A>(all: ById<A>, change: (put: (id: string, one: A | und
     if (leaf.size === 0) return undefined
     return leaf.size < LEAF_IDS || level === LEVELS ? leaf : split(leaf, level)
   }
-  change((id, one) => root = put(root, all.root, 0, Keys.hash(id, SALT), id, one))
+  change((id, one) => root = put(root, all.root, 0, Bytes.hash(id, SALT), id, one))
   return { root, size }
 }
 
 const split = <A>(leaf: ReadonlyMap<string, A>, level: number): Node<A> => {
   const branches = Array.from<Map<string, A> | undefined>({ length: 2 ** LEVEL_BITS })
-  leaf.forEach((one, id) => (branches[branchOf(Keys.hash(id, SALT), level)] ??= new Map()).set(id, one))
+  leaf.forEach((one, id) => (branches[branchOf(Bytes.hash(id, SALT), level)] ??= new Map()).set(id, one))
   return branches
 }

@@ -17,7 +17,7 @@
 import * as Result from "effect/Result"
 import type { KeyValue } from "../../Backend.ts"
 import * as Tuple from "../../Tuple.ts"
-import * as Keys from "../encoding/bytes.ts"
+import * as Bytes from "../encoding/bytes.ts"
 import { type Path, Refused } from "../encoding/codecError.ts"
 import { assign, unpackPlain } from "../encoding/msgpack.ts"
 import { isOrderKey } from "./fractionalIndex.ts"
@@ -114,7 +114,7 @@ const place = (root: Holder, elements: ReadonlyArray<Tuple.Element>, value: Uint
     else {
       const item = inside(stored.items, name, (): StoredItem => ({ stored: undefined, order: undefined }))
       if (isLast) {
-        item.order = Keys.toText(value)
+        item.order = Bytes.toText(value)
         return
       }
       holder = item
@@ -165,7 +165,7 @@ export const itemsInOrder = (
 export const plainOf = (stored: Stored, path: Path): unknown => {
   if (stored.tag === TERM) {
     const { pieces } = stored
-    return stored.plain ??= unpackPlain(Keys.concatAll(pieces), path)
+    return stored.plain ??= unpackPlain(Bytes.concatAll(pieces), path)
   }
   if (!stored.head) throw new Refused(path, "entries without what they are entries of")
   if (stored.tag === COMPONENTS) {

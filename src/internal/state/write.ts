@@ -12,7 +12,7 @@
  */
 import * as Result from "effect/Result"
 import * as Tuple from "../../Tuple.ts"
-import * as Keys from "../encoding/bytes.ts"
+import * as Bytes from "../encoding/bytes.ts"
 import { type Path, Refused } from "../encoding/codecError.ts"
 import { assign, packPlain } from "../encoding/msgpack.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
@@ -99,7 +99,7 @@ const writeTerm = (
 const keysOf = (plan: TermPlan, prefix: Uint8Array, previous: TermForm | undefined): TermKeys | undefined =>
   previous === undefined || !plan.isOfFew
     ? undefined
-    : previous.keys ?? { prefix: Keys.alone(prefix), first: Keys.lasting(Keys.alone(Layout.pieceKey(prefix, 0))) }
+    : previous.keys ?? { prefix: Bytes.alone(prefix), first: Bytes.lasting(Bytes.alone(Layout.pieceKey(prefix, 0))) }
 
 /** Data with what was unknown in the part whose place it takes (5), unless that would make it say something else. */
 const withUnknown = (plan: TermPlan, unknown: unknown, data: unknown, path: Path): unknown => {
@@ -107,7 +107,7 @@ const withUnknown = (plan: TermPlan, unknown: unknown, data: unknown, path: Path
   const carried = carry(plan.shape, unknown, data)
   const again = Result.flatMap(plan.codec.decode(carried), plan.codec.encode)
   if (Result.isFailure(again)) return data
-  return Keys.toText(packPlain(again.success, path)) === Keys.toText(packPlain(data, path)) ? carried : data
+  return Bytes.toText(packPlain(again.success, path)) === Bytes.toText(packPlain(data, path)) ? carried : data
 }
 
 const writeData = (
@@ -121,7 +121,7 @@ const writeData = (
   const bytes = packPlain(data, path)
   const pieces = Math.ceil(bytes.length / PIECE_BYTES)
   for (let i = 0; i < pieces; i++) {
-    const piece = Keys.part(bytes, i * PIECE_BYTES, (i + 1) * PIECE_BYTES)
+    const piece = Bytes.part(bytes, i * PIECE_BYTES, (i + 1) * PIECE_BYTES)
     writes.set(i === 0 && keys !== undefined ? keys.first : Layout.pieceKey(prefix, i), piece, path)
   }
   if (previous !== undefined && previous.pieces > pieces) {
@@ -286,7 +286,7 @@ const writeComponents = (
       const old = ById.get(before, id)
       const here = [...path, id]
       const at = Layout.itemPrefix(prefix, id, here)
-      if (order !== undefined && order !== old?.order) writes.set(at, Keys.fromText(order), here)
+      if (order !== undefined && order !== old?.order) writes.set(at, Bytes.fromText(order), here)
       const form = writeValue(writes, plan.item, at, old?.form ?? movedFrom(moved, id), value, here)
       if (order !== undefined || form !== old!.form) put(id, { order: order ?? old!.order, form })
       read.push(form.value)

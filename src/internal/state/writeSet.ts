@@ -1,9 +1,9 @@
 /** The writes of one state: collected, and given to the transaction when all of them are known. */
 import { KEY_LIMIT_BYTES, KEY_PREFIX_ALLOWANCE_BYTES, type KeyValue } from "../../Backend.ts"
 import * as Tuple from "../../Tuple.ts"
-import * as Keys from "../encoding/bytes.ts"
+import * as Bytes from "../encoding/bytes.ts"
 import { type Path, Refused } from "../encoding/codecError.ts"
-import type { TransactionState } from "../transaction/attempt.ts"
+import type { Attempt } from "../transaction/attempt.ts"
 
 type Write =
   | { readonly op: "set"; readonly key: Uint8Array; readonly value: Uint8Array }
@@ -40,12 +40,12 @@ export class Writes {
   }
 
   /** Replaces what lies there; what is the same is not written. Whether the difference fits: if not, nothing is written. */
-  replace(state: TransactionState, rows: ReadonlyArray<KeyValue>, limitBytes: number): boolean {
+  replace(tx: Attempt, rows: ReadonlyArray<KeyValue>, limitBytes: number): boolean {
     const gone: Array<Uint8Array> = []
     const left = new Map<string, KeyValue>()
-    for (const write of this.#writes) if (write.op === "set") left.set(Keys.toText(write.key), write)
+    for (const write of this.#writes) if (write.op === "set") left.set(Bytes.toText(write.key), write)
     for (const { key, value } of rows) {
-      const text = Keys.toText(key)
+      const text = Bytes.toText(key)
       const next = left.get(text)
       if (next === undefined) gone.push(key)
       else if (Tuple.equalsBytes(next.value, value)) left.delete(text)
@@ -53,16 +53,16 @@ export class Writes {
     let bytes = gone.reduce((sum, key) => sum + 4 * key.length, 0)
     for (const { key, value } of left.values()) bytes += 3 * key.length + value.length
     if (bytes > limitBytes) return false
-    for (const key of gone) state.clear(key)
-    for (const { key, value } of left.values()) state.set(key, value)
+    for (const key of gone) tx.clear(key)
+    for (const { key, value } of left.values()) tx.set(key, value)
     return true
   }
 
-  apply(state: TransactionState): void {
+  apply(tx: Attempt): void {
     for (const write of this.#writes) {
-      if (write.op === "set") state.set(write.key, write.value)
-      else if (write.op === "clear") state.clear(write.key)
-      else state.clearRange(write.begin, write.end)
+      if (write.op === "set") tx.set(write.key, write.value)
+      else if (write.op === "clear") tx.clear(write.key)
+      else tx.clearRange(write.begin, write.end)
     }
   }
 }

@@ -17,9 +17,9 @@ import type * as Scope from "effect/Scope"
 import { BackendError, Closed } from "../../BackendError.ts"
 import { taking } from "../runtime/withFinalizer.ts"
 import { report } from "../telemetry/defects.ts"
-import type { TransactionState } from "../transaction/attempt.ts"
+import type { Attempt } from "../transaction/attempt.ts"
 import { type Target, transact } from "../transaction/retryLoop.ts"
-import { withTry } from "../transaction/service.ts"
+import { withAttempt } from "../transaction/service.ts"
 
 /** Pushes that share a transaction: below what a transaction's two bytes for order, and a batch's patience, allow. */
 const BATCH_LIMIT = 1_000
@@ -33,8 +33,8 @@ interface Refusal {
 
 /** A push: what it writes, and what it looks at before, if it looks (5). */
 interface Push {
-  readonly write: (state: TransactionState) => void
-  readonly look: ((state: TransactionState) => Effect.Effect<void, Refusal>) | undefined
+  readonly write: (tx: Attempt) => void
+  readonly look: ((tx: Attempt) => Effect.Effect<void, Refusal>) | undefined
 }
 
 interface Waiting extends Push {
@@ -71,7 +71,7 @@ export class Pushes {
   push<E extends Refusal = never>(
     bytes: number,
     write: Push["write"],
-    look?: (state: TransactionState) => Effect.Effect<void, E>
+    look?: (tx: Attempt) => Effect.Effect<void, E>
   ): Effect.Effect<void, BackendError | E> {
     return taking((atEnd): Effect.Effect<void, BackendError | E> => {
       if (this.#closed) return Effect.fail(closed())
@@ -115,10 +115,10 @@ export class Pushes {
   #commit(pushes: ReadonlyArray<Push>): Effect.Effect<Refusals, BackendError> {
     return transact(
       this.#target,
-      withTry((state) =>
+      withAttempt((tx) =>
         Effect.flatMapEager(
-          writeAll(state, pushes),
-          (refusals) => state.failure === undefined ? Effect.succeed(refusals) : Effect.die(state.failure)
+          writeAll(tx, pushes),
+          (refusals) => tx.failure === undefined ? Effect.succeed(refusals) : Effect.die(tx.failure)
         )
       )
     )
@@ -171,19 +171,19 @@ export class Pushes {
 }
 
 /** Writes pushes in their order; those that look are written when they were not refused (5). */
-const writeAll = (state: TransactionState, pushes: ReadonlyArray<Push>): Effect.Effect<Refusals> => {
+const writeAll = (tx: Attempt, pushes: ReadonlyArray<Push>): Effect.Effect<Refusals> => {
   if (pushes.every(({ look }) => look === undefined)) {
-    for (const { write } of pushes) write(state)
+    for (const { write } of pushes) write(tx)
     return Effect.succeed(NONE)
   }
   const refusals = new Map<Push, Refusal>()
   return Effect.as(
     Effect.forEach(pushes, (push) =>
       push.look === undefined
-        ? Effect.sync(() => push.write(state))
-        : Effect.match(push.look(state), {
+        ? Effect.sync(() => push.write(tx))
+        : Effect.match(push.look(tx), {
           onFailure: (refusal) => void refusals.set(push, refusal),
-          onSuccess: () => push.write(state)
+          onSuccess: () => push.write(tx)
         }), { discard: true }),
     refusals
   )

@@ -17,16 +17,16 @@
  * ```
  */
 import * as Tuple from "../../Tuple.ts"
-import * as Keys from "../encoding/bytes.ts"
+import * as Bytes from "../encoding/bytes.ts"
 
 const USER = Tuple.pack([0])
 const LIBRARY = Tuple.pack([1])
 
 /** The prefix of all of a user's keys. */
-export const userPrefix = (tenant: Uint8Array): Uint8Array => Keys.concat(tenant, USER)
+export const userPrefix = (tenant: Uint8Array): Uint8Array => Bytes.concat(tenant, USER)
 
 /** The prefix of all of the library's keys. */
-export const libraryPrefix = (tenant: Uint8Array): Uint8Array => Keys.concat(tenant, LIBRARY)
+export const libraryPrefix = (tenant: Uint8Array): Uint8Array => Bytes.concat(tenant, LIBRARY)
 
 /** The prefix of what all processes keep in the tenant for themselves. */
 export const processesPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["p"], libraryPrefix(tenant))

@@ -23,12 +23,12 @@ import type { KeyValue } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
 import { Transaction } from "../../Transaction.ts"
 import * as Tuple from "../../Tuple.ts"
-import * as Keys from "../encoding/bytes.ts"
+import * as Bytes from "../encoding/bytes.ts"
 import { packValue, unpackValue } from "../encoding/codec.ts"
 import * as Counters from "../encoding/counters.ts"
 import { keepRunning } from "../telemetry/defects.ts"
 import { logWarning } from "../telemetry/logging.ts"
-import type { TransactionState } from "../transaction/attempt.ts"
+import type { Attempt } from "../transaction/attempt.ts"
 import { type Target, transact } from "../transaction/retryLoop.ts"
 import { type Armed, awaitWatch, watchKey } from "../transaction/watch.ts"
 import { processPrefix } from "./layout.ts"
@@ -57,28 +57,28 @@ const answerPrefix = (prefix: Uint8Array, instance: Uint8Array): Uint8Array =>
   Tuple.pack(["answer"], processPrefix(prefix, instance))
 
 /** Writes an answer for a call of another process, and rings its bell. */
-export const writeAnswer = (state: TransactionState, instance: Uint8Array, id: number, answer: Uint8Array): void => {
-  const prefix = answerPrefix(state.prefix, instance)
+export const writeAnswer = (tx: Attempt, instance: Uint8Array, id: number, answer: Uint8Array): void => {
+  const prefix = answerPrefix(tx.prefix, instance)
   const chunks = Math.max(1, Math.ceil(answer.length / PIECE_BYTES))
   for (let i = 0; i < chunks; i++) {
-    state.set(Tuple.pack([id, i, chunks], prefix), Keys.part(answer, i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
+    tx.set(Tuple.pack([id, i, chunks], prefix), Bytes.part(answer, i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
   }
-  state.add(bellKey(state.prefix, instance), Counters.PLUS_ONE)
+  tx.add(bellKey(tx.prefix, instance), Counters.PLUS_ONE)
 }
 
 /** Writes one short answer for any number of calls of another process, and rings its bell. */
 export const writeAnswers = (
-  state: TransactionState,
+  tx: Attempt,
   instance: Uint8Array,
   ids: ReadonlyArray<number>,
   answer: Uint8Array
 ): void => {
-  for (const id of ids.slice(0, SINGLE_LIMIT)) writeAnswer(state, instance, id, answer)
-  const prefix = answerPrefix(state.prefix, instance)
+  for (const id of ids.slice(0, SINGLE_LIMIT)) writeAnswer(tx, instance, id, answer)
+  const prefix = answerPrefix(tx.prefix, instance)
   for (let from = SINGLE_LIMIT; from < ids.length; from += SHARING_LIMIT) {
     const sharing = ids.slice(from, from + SHARING_LIMIT)
     // a call is answered once, so no other row has its number
-    state.set(Tuple.pack([SHARED, sharing[0]!], prefix), packValue([answer, sharing]))
+    tx.set(Tuple.pack([SHARED, sharing[0]!], prefix), packValue([answer, sharing]))
   }
 }
 
@@ -175,10 +175,10 @@ export class Calls {
     let armed: Armed | undefined
     const read = Effect.flatMap(
       Transaction,
-      (state) =>
-        Effect.map(state.getRange(begin, end, { limit: ANSWERS_LIMIT }), (rows) => {
+      (tx) =>
+        Effect.map(tx.getRange(begin, end, { limit: ANSWERS_LIMIT }), (rows) => {
           armed = undefined
-          return rows.length === 0 ? armed = watchKey(state, key) : this.#collect(rows)
+          return rows.length === 0 ? armed = watchKey(tx, key) : this.#collect(rows)
         })
     )
     const look = Effect.flatMap(
@@ -192,8 +192,8 @@ export class Calls {
   /** Tells answers, which are durable once their reading is, and then takes them out of the store. */
   #take({ complete, taken }: Answers): Effect.Effect<void, BackendError> {
     for (const [id, bytes] of complete) this.settle(id, Exit.succeed(bytes))
-    const clear = Effect.map(Transaction, (state) => {
-      for (const row of taken) state.clear(row.key)
+    const clear = Effect.map(Transaction, (tx) => {
+      for (const row of taken) tx.clear(row.key)
     })
     return transact(this.#target, clear)
   }
@@ -224,7 +224,7 @@ export class Calls {
       const isCut = id === last && rows.length === ANSWERS_LIMIT && pieces.length < Math.min(chunks, ANSWERS_LIMIT)
       if (isCut) continue
       taken.push(...pieces)
-      complete.push([id, Keys.concatAll(pieces.map((row) => row.value))])
+      complete.push([id, Bytes.concatAll(pieces.map((row) => row.value))])
     }
     return { taken, complete }
   }

@@ -17,10 +17,10 @@ import * as Result from "effect/Result"
 import type * as Scope from "effect/Scope"
 import { Transaction } from "../../Transaction.ts"
 import * as Tuple from "../../Tuple.ts"
-import * as Keys from "../encoding/bytes.ts"
+import * as Bytes from "../encoding/bytes.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
 import { logDebug } from "../telemetry/logging.ts"
-import type { Place, TransactionState } from "../transaction/attempt.ts"
+import type { Attempt, Keyspace } from "../transaction/attempt.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { libraryPrefix, processPrefix } from "./layout.ts"
 import { CALL_TIMEOUT_LIMIT_MILLIS, INSTANCE_BYTES } from "./limits.ts"
@@ -63,14 +63,18 @@ export const PresenceOf = Context.Reference<Presence | undefined>("effect-dgen/t
 /** A layer's presence in its tenant. */
 export class Presence {
   readonly key: Uint8Array
-  readonly #target: Place & { readonly slots: undefined }
+  readonly #target: Keyspace & { readonly slots: undefined }
   readonly #prefix: Uint8Array
   readonly #fork: (effect: Effect.Effect<void>) => Fiber.Fiber<void>
   #markedMillis = -Infinity
   #cursor: Uint8Array | undefined
   #looking: Fiber.Fiber<void> | undefined
 
-  private constructor(target: Place, instance: Uint8Array, fork: (effect: Effect.Effect<void>) => Fiber.Fiber<void>) {
+  private constructor(
+    target: Keyspace,
+    instance: Uint8Array,
+    fork: (effect: Effect.Effect<void>) => Fiber.Fiber<void>
+  ) {
     this.#fork = fork
     // what it writes may be written twice: it needs no slot, and must leave none behind
     this.#target = { ...target, slots: undefined }
@@ -78,7 +82,7 @@ export class Presence {
     this.key = beatKey(target.prefix, instance)
   }
 
-  static make(target: Place, instance: Uint8Array): Effect.Effect<Presence, never, Scope.Scope> {
+  static make(target: Keyspace, instance: Uint8Array): Effect.Effect<Presence, never, Scope.Scope> {
     return Effect.contextWith((context) => {
       const presence = new Presence(target, instance, Effect.runForkWith(context))
       return Effect.as(Effect.addFinalizer(() => presence.#leave), presence)
@@ -86,11 +90,11 @@ export class Presence {
   }
 
   /** Adds the sign of life to a transaction that writes under the layer's prefix, when there is none yet (1). */
-  mark(state: TransactionState): void {
-    const { timeMillis } = state
+  mark(tx: Attempt): void {
+    const { timeMillis } = tx
     if (timeMillis - this.#markedMillis < BEAT_MILLIS) return
-    state.set(this.key, millisBytes(timeMillis))
-    state.onCommit.push(() => this.marked(timeMillis))
+    tx.set(this.key, millisBytes(timeMillis))
+    tx.onCommit.push(() => this.marked(timeMillis))
   }
 
   /** The bytes of the sign of life, for who writes it without a transaction of ours; `marked` follows its commit. */
@@ -106,42 +110,42 @@ export class Presence {
   /** Looks for the dead once (3); a look that fails is worth no more than a line: there will be another. */
   #look(): void {
     if (this.#looking !== undefined && this.#looking.pollUnsafe() === undefined) return
-    const look = transact(this.#target, Effect.flatMap(Transaction, (state) => this.#pass(state)))
+    const look = transact(this.#target, Effect.flatMap(Transaction, (tx) => this.#pass(tx)))
     this.#looking = this.#fork(
       Effect.catchCause(look, (cause) => logDebug("sweeping what dead processes left failed", cause))
     )
   }
 
-  #pass(state: TransactionState): Effect.Effect<void> {
-    const { begin, end } = Tuple.range(["p"], libraryPrefix(state.prefix))
+  #pass(tx: Attempt): Effect.Effect<void> {
+    const { begin, end } = Tuple.range(["p"], libraryPrefix(tx.prefix))
     const from = this.#cursor ?? begin
     const step = (at: Uint8Array, left: number): Effect.Effect<Uint8Array | undefined> => {
       if (left === 0) return Effect.succeed(at)
-      return Effect.flatMap(state.getRange(at, end, { limit: 1, snapshot: true }), (rows) => {
+      return Effect.flatMap(tx.getRange(at, end, { limit: 1, snapshot: true }), (rows) => {
         if (rows.length === 0) return Effect.undefined
         const { key } = rows[0]!
-        const instance = instanceOf(key, libraryPrefix(state.prefix).length)
+        const instance = instanceOf(key, libraryPrefix(tx.prefix).length)
         // a key that no layer has must not end every look
-        if (instance === undefined) return step(Keys.next(key), left - 1)
-        const prefix = processPrefix(state.prefix, instance)
-        return Effect.flatMap(this.#visit(state, instance), () => step(Ranges.endOf(prefix), left - 1))
+        if (instance === undefined) return step(Bytes.next(key), left - 1)
+        const prefix = processPrefix(tx.prefix, instance)
+        return Effect.flatMap(this.#visit(tx, instance), () => step(Ranges.endOf(prefix), left - 1))
       })
     }
     return Effect.map(step(from, PASS_LIMIT), (next) => {
-      state.onCommit.push(() => {
+      tx.onCommit.push(() => {
         this.#cursor = next
       })
     })
   }
 
   /** Takes away what a dead layer left; one without a sign of life gets one, and time to show another. */
-  #visit(state: TransactionState, instance: Uint8Array): Effect.Effect<void> {
-    const key = beatKey(state.prefix, instance)
-    return Effect.map(state.get(key), (beat) => {
-      if (beat === undefined) return state.set(key, millisBytes(state.timeMillis))
-      if (state.timeMillis - readMillis(beat) <= DEAD_MILLIS) return
-      const prefix = processPrefix(state.prefix, instance)
-      state.clearRange(prefix, Ranges.endOf(prefix))
+  #visit(tx: Attempt, instance: Uint8Array): Effect.Effect<void> {
+    const key = beatKey(tx.prefix, instance)
+    return Effect.map(tx.get(key), (beat) => {
+      if (beat === undefined) return tx.set(key, millisBytes(tx.timeMillis))
+      if (tx.timeMillis - readMillis(beat) <= DEAD_MILLIS) return
+      const prefix = processPrefix(tx.prefix, instance)
+      tx.clearRange(prefix, Ranges.endOf(prefix))
     })
   }
 
@@ -151,7 +155,7 @@ export class Presence {
       const ended = this.#looking === undefined ? Effect.void : Fiber.interrupt(this.#looking)
       const clear = transact(
         this.#target,
-        Effect.map(Transaction, (state) => state.clearRange(this.#prefix, Ranges.endOf(this.#prefix)))
+        Effect.map(Transaction, (tx) => tx.clearRange(this.#prefix, Ranges.endOf(this.#prefix)))
       )
       return Effect.ignore(Effect.timeoutOption(Effect.interruptible(Effect.andThen(ended, clear)), FAREWELL_MILLIS))
     })

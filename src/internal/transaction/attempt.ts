@@ -29,7 +29,7 @@ import {
   type WatchRequest
 } from "../../Backend.ts"
 import * as BackendError from "../../BackendError.ts"
-import * as Keys from "../encoding/bytes.ts"
+import * as Bytes from "../encoding/bytes.ts"
 import { addBytes } from "../encoding/counters.ts"
 import { allReads, isAnswered, takeStep } from "../runtime/eager.ts"
 import { TryRequest } from "./commitRequest.ts"
@@ -62,7 +62,7 @@ interface Unreadable {
 const error = (reason: BackendError.Reason) => new BackendError.BackendError({ reason })
 
 /** Where transactions run: a tenant, or the root that holds the directories. */
-export interface Place {
+export interface Keyspace {
   readonly backend: Backend["Service"]
   readonly prefix: Uint8Array
   /** The prefix of a user's own keys. */
@@ -81,7 +81,7 @@ export class Aborted extends Error {
   }
 }
 
-export class TransactionState {
+export class Attempt {
   failure: BackendError.BackendError | undefined
   size = 0
   /** Reads of the store that have not answered yet: why a body may suspend. */
@@ -117,12 +117,12 @@ export class TransactionState {
   readonly operationId: Uint8Array
   readonly attempt: number
   readonly timeMillis: number
-  readonly target: Place
+  readonly target: Keyspace
 
   constructor(
     driver: DriverTransaction,
     options: {
-      readonly target: Place
+      readonly target: Keyspace
       readonly operationId: Uint8Array
       readonly attempt: number
       readonly timeMillis: number
@@ -138,7 +138,7 @@ export class TransactionState {
 
   /** A name that every try of this operation has, and no other. */
   get operationName(): string {
-    return Keys.toHex(this.operationId, OPERATION_BYTES)
+    return Bytes.toHex(this.operationId, OPERATION_BYTES)
   }
 
   /** Keeps the first failure; nothing of this try can commit any more (1). */
@@ -187,7 +187,7 @@ export class TransactionState {
 
   get(key: Uint8Array, snapshot = false): Effect.Effect<Uint8Array | undefined> {
     if (this.isRefused()) return this.#die()
-    const text = Keys.toText(key)
+    const text = Bytes.toText(key)
     const entry = this.#overlay.entries.get(text)
     if (entry !== undefined && entry.op !== "add") {
       if (entry.op === "set") return Effect.succeed(entry.value)
@@ -213,12 +213,12 @@ export class TransactionState {
     if (!this.target.backend.commitCanBeUnknown) return Effect.void
     if (this.isRefused()) return this.#die()
     const fetched = this.#fetched ??= new Map()
-    const missing = keys().filter((key) => !fetched.has(Keys.toText(key)))
+    const missing = keys().filter((key) => !fetched.has(Bytes.toText(key)))
     if (missing.length === 0) return Effect.void
     if (!missing.every((key) => this.#checkKey(key))) return this.#die()
     return Effect.asVoid(allReads(
       missing.map((key) =>
-        Effect.mapEager(this.#guard(this.driver.get(key)), (value) => fetched.set(Keys.toText(key), value))
+        Effect.mapEager(this.#guard(this.driver.get(key)), (value) => fetched.set(Bytes.toText(key), value))
       )
     ))
   }
@@ -235,8 +235,8 @@ export class TransactionState {
     if (this.isRefused()) return this.#die()
     const limit = options.limit ?? Infinity
     const reverse = options.reverse ?? false
-    const low = Keys.toText(begin)
-    const high = Keys.toText(end)
+    const low = Bytes.toText(begin)
+    const high = Bytes.toText(end)
     if (limit <= 0 || low >= high) return Effect.succeed([])
     const snapshot = options.snapshot ?? false
     if (!this.#overlay.touches(low, high) && !this.#unreadable.some((range) => range.begin < high && low < range.end)) {
@@ -250,25 +250,25 @@ export class TransactionState {
 
   set(key: Uint8Array, value: Uint8Array): void {
     if (!this.#checkWrite(key, value)) return
-    this.#overlay.set({ op: "set", key, value, text: Keys.toText(key) })
+    this.#overlay.set({ op: "set", key, value, text: Bytes.toText(key) })
     this.#charge(3 * charged(this, key) + 1 + value.length)
   }
 
   clear(key: Uint8Array): void {
     if (!this.#checkWrite(key, undefined)) return
-    this.#overlay.set({ op: "clear", key, text: Keys.toText(key) })
+    this.#overlay.set({ op: "clear", key, text: Bytes.toText(key) })
     this.#charge(4 * charged(this, key) + 2)
   }
 
   clearRange(begin: Uint8Array, end: Uint8Array): void {
     if (!this.#checkWrite(begin, undefined) || !this.#checkWrite(end, undefined)) return
-    this.#overlay.clearRange(Keys.toText(begin), Keys.toText(end))
+    this.#overlay.clearRange(Bytes.toText(begin), Bytes.toText(end))
     this.#charge(2 * (charged(this, begin) + charged(this, end)))
   }
 
   add(key: Uint8Array, operand: Uint8Array): void {
     if (!this.#checkWrite(key, operand)) return
-    const text = Keys.toText(key)
+    const text = Bytes.toText(key)
     if (this.#overlay.entries.get(text)?.op === "versionstampedValue") {
       return this.fail(unreadable("adding to"))
     }
@@ -278,7 +278,7 @@ export class TransactionState {
 
   setVersionstampedKey(key: Uint8Array, position: number, value: Uint8Array): void {
     if (!this.#checkWrite(key, value)) return
-    const text = Keys.toText(key)
+    const text = Bytes.toText(key)
     const before = text.slice(0, position)
     const after = text.slice(position + STAMP_BYTES)
     this.#unreadable.push({
@@ -292,7 +292,7 @@ export class TransactionState {
 
   setVersionstampedValue(key: Uint8Array, value: Uint8Array, position: number): void {
     if (!this.#checkWrite(key, value, STAMP_POSITION_BYTES)) return
-    this.#overlay.set({ op: "versionstampedValue", key, value, position, text: Keys.toText(key) })
+    this.#overlay.set({ op: "versionstampedValue", key, value, position, text: Bytes.toText(key) })
     this.#charge(3 * charged(this, key) + 1 + value.length)
   }
 
@@ -314,9 +314,9 @@ export class TransactionState {
   }
 
   addReadConflict(range: KeyRange): void {
-    if (range instanceof Keys.Single) return this.#addReadKey(range.text, range.begin)
-    const begin = Keys.toText(range.begin)
-    const end = Keys.toText(range.end)
+    if (range instanceof Bytes.Single) return this.#addReadKey(range.text, range.begin)
+    const begin = Bytes.toText(range.begin)
+    const end = Bytes.toText(range.end)
     if (end === `${begin}\0`) return this.#addReadKey(begin, range.begin)
     const text = `${begin} ${end}`
     this.#readRanges ??= new Map()
@@ -343,7 +343,7 @@ export class TransactionState {
     const mutations = this.#overlay.mutations()
     for (const stamped of this.#stamped) mutations.push(stamped)
     const readConflicts = this.#readRanges === undefined ? [] : [...this.#readRanges.values()]
-    this.#readKeys.forEach((key, text) => readConflicts.push(new Keys.Single(key, text)))
+    this.#readKeys.forEach((key, text) => readConflicts.push(new Bytes.Single(key, text)))
     return new TryRequest(mutations, readConflicts, this.#watches)
   }
 
@@ -440,7 +440,7 @@ export class TransactionState {
   ): void {
     if (rows.length < limit) return this.addReadConflict({ begin, end })
     const last = rows[rows.length - 1]!.key
-    this.addReadConflict(reverse ? { begin: last, end } : { begin, end: Keys.next(last) })
+    this.addReadConflict(reverse ? { begin: last, end } : { begin, end: Bytes.next(last) })
   }
 
   /** Forward and reverse: the store's rows of the uncleared parts, with the entries laid over them. */
@@ -465,21 +465,21 @@ export class TransactionState {
     let reached = reverse ? from : to
     for (const part of parts) {
       const left = wanted - rows.size
-      const begin = Keys.fromText(part.begin)
-      const end = Keys.fromText(part.end)
+      const begin = Bytes.fromText(part.begin)
+      const end = Bytes.fromText(part.end)
       const found = yield* this.#guard(this.driver.getRange(begin, end, { limit: left, reverse }))
       if (!snapshot) this.#addRangeConflict(begin, end, found, left, reverse)
-      for (const row of found) rows.set(Keys.toText(row.key), row.value)
+      for (const row of found) rows.set(Bytes.toText(row.key), row.value)
       if (found.length >= left) {
         complete = false
-        reached = Keys.toText(found[found.length - 1]!.key)
+        reached = Bytes.toText(found[found.length - 1]!.key)
         break
       }
     }
     for (const key of keys) {
       if (!complete && (reverse ? key < reached : key > reached)) continue
       const entry = overlay.entries.get(key)!
-      if (entry.op === "versionstampedValue") return yield* this.#unreadableKey(Keys.fromText(key))
+      if (entry.op === "versionstampedValue") return yield* this.#unreadableKey(Bytes.fromText(key))
       if (entry.op === "clear") rows.delete(key)
       else rows.set(key, entry.op === "set" ? entry.value : addBytes(rows.get(key), entry.operand))
     }
@@ -487,9 +487,9 @@ export class TransactionState {
     if (reverse) out.reverse()
     if (out.length > limit) out.length = limit
     if (out.length < limit && (reverse ? bound !== low : bound !== high)) {
-      return yield* this.#unreadableKey(Keys.fromText(bound))
+      return yield* this.#unreadableKey(Bytes.fromText(bound))
     }
-    return out.map((key): KeyValue => ({ key: Keys.fromText(key), value: rows.get(key)! }))
+    return out.map((key): KeyValue => ({ key: Bytes.fromText(key), value: rows.get(key)! }))
   }
 
   /** How far a range can be read before it meets what this transaction writes with a versionstamp (3). */
@@ -499,9 +499,9 @@ export class TransactionState {
     return Effect.map(this.#guard(this.driver.readVersion), (version) => {
       let bound = reverse ? low : high
       for (const range of overlapping) {
-        const begin = Keys.fromText(range.begin)
+        const begin = Bytes.fromText(range.begin)
         new DataView(begin.buffer, begin.byteOffset).setBigUint64(range.position, version + 1n)
-        const from = Keys.toText(begin)
+        const from = Bytes.toText(begin)
         const to = range.end
         if (reverse) {
           if (to > bound) bound = to < high ? to : high
@@ -514,8 +514,8 @@ export class TransactionState {
 
 const covers = ({ begin, end }: Unreadable, text: string): boolean => begin <= text && text < end
 
-const charged = (state: TransactionState, key: Uint8Array): number =>
-  Math.max(0, key.length - state.prefix.length) + KEY_PREFIX_ALLOWANCE_BYTES
+const charged = (tx: Attempt, key: Uint8Array): number =>
+  Math.max(0, key.length - tx.prefix.length) + KEY_PREFIX_ALLOWANCE_BYTES
 
 const unreadable = (what: string) =>
   new BackendError.AccessedUnreadable({

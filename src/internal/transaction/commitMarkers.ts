@@ -19,9 +19,9 @@ import * as Effect from "effect/Effect"
 import type { CommitRequest } from "../../Backend.ts"
 import { type BackendError, CommitUnknown } from "../../BackendError.ts"
 import { equalsBytes } from "../../Tuple.ts"
-import * as Keys from "../encoding/bytes.ts"
+import * as Bytes from "../encoding/bytes.ts"
 import { taking } from "../runtime/withFinalizer.ts"
-import { OPERATION_BYTES, type Place, type TransactionState } from "./attempt.ts"
+import { type Attempt, type Keyspace, OPERATION_BYTES } from "./attempt.ts"
 
 /** A tenth of the time after which a silent process counts as dead. */
 const SLOT_REFRESH_MILLIS = 10 * 60_000
@@ -40,27 +40,27 @@ export class Slot {
   isAwaited = false
 
   constructor(key: Uint8Array) {
-    this.key = Keys.lasting(key)
+    this.key = Bytes.lasting(key)
   }
 
   /** Adds the slot to a try (2). */
-  write(state: TransactionState): void {
-    state.addReadConflict(Keys.single(this.key))
-    state.set(this.key, state.operationId)
+  write(tx: Attempt): void {
+    tx.addReadConflict(Bytes.single(this.key))
+    tx.set(this.key, tx.operationId)
   }
 
   /** A commit that writes to the slot alone, so that no earlier one is applied after it (3). */
   fence(operationId: Uint8Array): CommitRequest {
-    const conflicts = [Keys.single(this.key)]
+    const conflicts = [Bytes.single(this.key)]
     const mutations = [{ op: "set" as const, key: this.key, value: operationId }]
     return { mutations, readConflicts: conflicts, writeConflicts: conflicts, watches: [] }
   }
 
   /** The number of the earlier try that was applied, or 0; the try must have none applied to run its body. */
-  applied(state: TransactionState, operationId: Uint8Array): Effect.Effect<number, never> {
-    return Effect.map(state.get(this.key), (value) => {
+  applied(tx: Attempt, operationId: Uint8Array): Effect.Effect<number, never> {
+    return Effect.map(tx.get(this.key), (value) => {
       if (value === undefined) {
-        state.fail(new CommitUnknown({ message: "the process was taken for dead while its commit was under way" }))
+        tx.fail(new CommitUnknown({ message: "the process was taken for dead while its commit was under way" }))
         return 0
       }
       if (value.length !== operationId.length) return 0
@@ -95,7 +95,7 @@ export class Slots {
 
   /** Runs with a slot, and gives it back unless it could not be made, or a commit of it may still arrive (3). */
   withSlot<A, E>(
-    target: Place,
+    target: Keyspace,
     clock: Clock.Clock,
     use: (slot: Slot) => Effect.Effect<A, E>
   ): Effect.Effect<A, E | BackendError> {
@@ -116,13 +116,13 @@ export class Slots {
   #nextKey(): Uint8Array {
     const suffix = new Uint8Array(4)
     new DataView(suffix.buffer).setUint32(0, this.#made++)
-    return Keys.concat(this.#prefix, suffix)
+    return Bytes.concat(this.#prefix, suffix)
   }
 }
 
 /** Writes an empty slot, with its owner's sign of life: to do that twice is as good as once, unless one comes late (1). */
 const create = (
-  { backend }: Place,
+  { backend }: Keyspace,
   owner: Sign,
   slot: Slot,
   nowMillis: number
@@ -133,8 +133,8 @@ const create = (
   ]
   const request = {
     mutations: rows.map(({ key, value }) => ({ op: "set" as const, key, value })),
-    readConflicts: [Keys.single(slot.key)],
-    writeConflicts: rows.map(({ key }) => Keys.single(key)),
+    readConflicts: [Bytes.single(slot.key)],
+    writeConflicts: rows.map(({ key }) => Bytes.single(key)),
     watches: []
   }
   const attempt = Effect.flatMap(

@@ -2,7 +2,7 @@
  * What a try asks its driver to commit. Owner: the try; the driver reads it, once.
  */
 import type { CommitRequest, KeyRange, Mutation, WatchRequest } from "../../Backend.ts"
-import * as Keys from "../encoding/bytes.ts"
+import * as Bytes from "../encoding/bytes.ts"
 
 /** What a try asks its driver to commit; not every driver has to be told the write conflicts. */
 export class TryRequest implements CommitRequest {
@@ -28,5 +28,5 @@ export class TryRequest implements CommitRequest {
 /** What a mutation writes; of a versionstamped key only the driver knows it. */
 const writeConflict = (mutation: Mutation): ReadonlyArray<KeyRange> => {
   if (mutation.op === "clearRange") return [{ begin: mutation.begin, end: mutation.end }]
-  return mutation.op === "versionstampedKey" ? [] : [Keys.single(mutation.key)]
+  return mutation.op === "versionstampedKey" ? [] : [Bytes.single(mutation.key)]
 }

@@ -25,12 +25,12 @@ import type * as Fiber from "effect/Fiber"
 import { type CommitRequest, type DriverTransaction, TRANSACTION_LIMIT_MILLIS } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
 import { badGuess } from "../backend/shared/speculation.ts"
-import * as Keys from "../encoding/bytes.ts"
+import * as Bytes from "../encoding/bytes.ts"
 import { isAnswered, takeStep } from "../runtime/eager.ts"
 import { isDeep, nested } from "../runtime/stackDepth.ts"
 import { isTurnOver, nextTurn } from "../runtime/timeSlice.ts"
 import { report } from "../telemetry/defects.ts"
-import { type Place, TransactionState } from "./attempt.ts"
+import { Attempt, type Keyspace } from "./attempt.ts"
 import type { Slot, Slots } from "./commitMarkers.ts"
 import { refusalIn } from "./handlerGuard.ts"
 import { Transaction } from "./service.ts"
@@ -49,7 +49,7 @@ const BACKOFF_FIRST_MILLIS = 1
 const BACKOFF_LIMIT_MILLIS = 200
 
 /** Where transactions run, with the slots that make them idempotent where a commit can be unknown. */
-export interface Target extends Place {
+export interface Target extends Keyspace {
   readonly slots: Slots | undefined
 }
 
@@ -76,7 +76,7 @@ const nextOperation = (processId: Uint8Array): number => {
 const operationId = (processId: Uint8Array, operation: number, tries: number): Uint8Array => {
   const id = new Uint8Array(22)
   id.set(processId)
-  Keys.writeUint32(id, 16, operation)
+  Bytes.writeUint32(id, 16, operation)
   id[20] = Math.min(tries, 0xffff) >>> 8
   id[21] = Math.min(tries, 0xffff)
   return id
@@ -191,7 +191,7 @@ const backoffMillis = (error: BackendError, tries: number): number => {
 
 interface Done<A> {
   readonly value: A
-  readonly state: TransactionState
+  readonly tx: Attempt
 }
 
 type Try<A, E> =
@@ -234,33 +234,33 @@ const runOn = <A, E>(
   const { body, computed, isStrict, observer, slot, target, tries } = operation
   const id = operationId(target.backend.processId, operation.number, tries)
   const options = { target, operationId: id, attempt: tries, timeMillis }
-  const state = new TransactionState(driver, options)
-  state.mayGuess = operation.mayGuess && !isStrict
-  const counted = inTry(body, state)
-  const run = Effect.matchCauseEffect(restore(isStrict ? twice(driver, options, state, body, counted) : counted), {
-    onSuccess: (value) => finish(state, value, operation),
-    onFailure: (cause) => settleFailure<A, E>(state, cause, slot)
+  const tx = new Attempt(driver, options)
+  tx.mayGuess = operation.mayGuess && !isStrict
+  const counted = inTry(body, tx)
+  const run = Effect.matchCauseEffect(restore(isStrict ? twice(driver, options, tx, body, counted) : counted), {
+    onSuccess: (value) => finish(tx, value, operation),
+    onFailure: (cause) => settleFailure<A, E>(tx, cause, slot)
   })
   return Effect.onExitPrimitive(
     slot === undefined || tries === 1
       ? run
-      : lookBack(state, slot, restore(slot.applied(state, id)), run, observer, computed),
+      : lookBack(tx, slot, restore(slot.applied(tx, id)), run, observer, computed),
     () => {
-      operation.hasGuessed = state.hasGuessed
-      return void state.close()
+      operation.hasGuessed = tx.hasGuessed
+      return void tx.close()
     }
   )
 }
 
-const inTry = <A, E>(body: Effect.Effect<A, E, Transaction>, state: TransactionState): Effect.Effect<A, E> =>
-  Effect.updateContext(body, (context: Context.Context<never>) => Context.add(context, Transaction, state))
+const inTry = <A, E>(body: Effect.Effect<A, E, Transaction>, tx: Attempt): Effect.Effect<A, E> =>
+  Effect.updateContext(body, (context: Context.Context<never>) => Context.add(context, Transaction, tx))
 
 /**
  * Runs a body once, as a part of what somebody else commits or not: nothing is told of it, and no hook runs. The driver's
  * commit hands over what there is to commit.
  */
 export const runOnce = <A, E>(
-  target: Place,
+  target: Keyspace,
   driver: DriverTransaction,
   body: Effect.Effect<A, E, Transaction>
 ): Effect.Effect<A, E | BackendError> =>
@@ -268,37 +268,37 @@ export const runOnce = <A, E>(
     Effect.flatMap(Effect.all([Clock.currentTimeMillis, StrictMode]), ([timeMillis, isStrict]) => {
       const id = operationId(target.backend.processId, nextOperation(target.backend.processId), 1)
       const options = { target, operationId: id, attempt: 1, timeMillis }
-      const state = new TransactionState(driver, options)
-      const counted = inTry(body, state)
-      const run = Effect.exit(restore(isStrict ? twice(driver, options, state, body, counted) : counted))
+      const tx = new Attempt(driver, options)
+      const counted = inTry(body, tx)
+      const run = Effect.exit(restore(isStrict ? twice(driver, options, tx, body, counted) : counted))
       const finished = Effect.flatMap(run, (exit): Effect.Effect<A, E | BackendError> => {
-        if (state.failure !== undefined) return Effect.fail(state.failure)
+        if (tx.failure !== undefined) return Effect.fail(tx.failure)
         if (Exit.isFailure(exit)) return exit
-        for (const hook of state.beforeCommit) hook()
-        if (state.failure !== undefined) return Effect.fail(state.failure)
-        return Effect.as(driver.commit(state.request(), () => {}), exit.value)
+        for (const hook of tx.beforeCommit) hook()
+        if (tx.failure !== undefined) return Effect.fail(tx.failure)
+        return Effect.as(driver.commit(tx.request(), () => {}), exit.value)
       })
-      return Effect.ensuring(finished, Effect.sync(() => state.close()))
+      return Effect.ensuring(finished, Effect.sync(() => tx.close()))
     })
   )
 
 /** Runs a body after a rehearsal, and holds what they wrote against each other. */
 const twice = <A, E>(
   driver: DriverTransaction,
-  options: ConstructorParameters<typeof TransactionState>[1],
-  state: TransactionState,
+  options: ConstructorParameters<typeof Attempt>[1],
+  tx: Attempt,
   body: Effect.Effect<A, E, Transaction>,
   run: Effect.Effect<A, E>
 ): Effect.Effect<A, E> =>
   Effect.flatMap(rehearse(driver, options, body), (first) =>
     Effect.tap(run, () => {
-      const impure = difference(first, written(state))
+      const impure = difference(first, written(tx))
       return impure === undefined ? Effect.void : Effect.die(impure)
     }))
 
 /** What an earlier try computed, if it was applied after all; else the next one runs (4). */
 const lookBack = <A, E>(
-  state: TransactionState,
+  tx: Attempt,
   slot: Slot,
   applied: Effect.Effect<number>,
   run: Effect.Effect<Try<A, E>>,
@@ -306,7 +306,7 @@ const lookBack = <A, E>(
   computed: ReadonlyArray<Done<A>>
 ): Effect.Effect<Try<A, E>> =>
   Effect.flatMap(Effect.exit(applied), (found): Effect.Effect<Try<A, E>> => {
-    if (state.failure !== undefined) return Effect.succeed(failed(state.failure, false))
+    if (tx.failure !== undefined) return Effect.succeed(failed(tx.failure, false))
     if (Exit.isFailure(found)) return Effect.failCause(found.cause)
     const done = computed[found.value]
     if (done === undefined) {
@@ -315,18 +315,18 @@ const lookBack = <A, E>(
     slot.isAwaited = false
     const thrown: Array<unknown> = []
     accepted(done, observer, thrown)
-    committed(done.state, thrown)
+    committed(done.tx, thrown)
     return told(thrown, { _tag: "Done", exit: Exit.succeed(done.value) })
   })
 
 const accepted = <A>(done: Done<A>, observer: Observer<A>, thrown: Array<unknown>): void => {
   // whom the observer lets go finds the caches filled
-  for (const hook of done.state.onAccepted) runHook(hook, thrown)
+  for (const hook of done.tx.onAccepted) runHook(hook, thrown)
   if (observer.accepted !== undefined) runHook(() => observer.accepted!(done.value), thrown)
 }
 
-const committed = (state: TransactionState, thrown: Array<unknown>): void => {
-  for (const hook of state.onCommit) runHook(hook, thrown)
+const committed = (tx: Attempt, thrown: Array<unknown>): void => {
+  for (const hook of tx.onCommit) runHook(hook, thrown)
 }
 
 /** A hook is nobody else's fault: what it throws is kept for the report (3). */
@@ -350,18 +350,18 @@ const told = <A, E>(thrown: ReadonlyArray<unknown>, outcome: Try<A, E>): Effect.
  * by an earlier one (4).
  */
 const settleFailure = <A, E>(
-  state: TransactionState,
+  tx: Attempt,
   cause: Cause.Cause<E>,
   slot: Slot | undefined
 ): Effect.Effect<Try<A, E>> => {
-  if (state.failure !== undefined) return Effect.succeed(failed(state.failure, false))
+  if (tx.failure !== undefined) return Effect.succeed(failed(tx.failure, false))
   const exit = Exit.failCause(cause)
   if (Cause.hasInterrupts(cause)) {
     // a body may have interrupted itself for a wrong guess; a fiber that another one interrupts ends before its next try
-    return Effect.succeed(state.hasGuessed ? failed(badGuess(), false) : { _tag: "Done", exit })
+    return Effect.succeed(tx.hasGuessed ? failed(badGuess(), false) : { _tag: "Done", exit })
   }
-  const fence = slot?.isAwaited === true ? slot.fence(state.operationId) : undefined
-  return Effect.match(state.driver.commit(fence ?? EMPTY, () => {}), {
+  const fence = slot?.isAwaited === true ? slot.fence(tx.operationId) : undefined
+  return Effect.match(tx.driver.commit(fence ?? EMPTY, () => {}), {
     onSuccess: (): Try<A, E> => {
       if (slot !== undefined) slot.isAwaited = false
       return { _tag: "Done", exit }
@@ -373,15 +373,15 @@ const settleFailure = <A, E>(
 const EMPTY: CommitRequest = { mutations: [], readConflicts: [], writeConflicts: [], watches: [] }
 
 const finish = <A, E>(
-  state: TransactionState,
+  tx: Attempt,
   value: A,
   { computed, observer, slot, tries }: Operation<A, E>
 ): Effect.Effect<Try<A, E>> => {
-  if (state.failure !== undefined) return Effect.succeed(failed(state.failure, false))
-  for (const hook of state.beforeCommit) hook()
-  if (state.hasWrites || slot?.isAwaited === true) slot?.write(state)
-  if (state.failure !== undefined) return Effect.succeed(failed(state.failure, false))
-  const done: Done<A> = { value, state }
+  if (tx.failure !== undefined) return Effect.succeed(failed(tx.failure, false))
+  for (const hook of tx.beforeCommit) hook()
+  if (tx.hasWrites || slot?.isAwaited === true) slot?.write(tx)
+  if (tx.failure !== undefined) return Effect.succeed(failed(tx.failure, false))
+  const done: Done<A> = { value, tx }
   if (slot !== undefined) computed[tries] = done
   let isAccepted = false
   const thrown: Array<unknown> = []
@@ -393,10 +393,10 @@ const finish = <A, E>(
   const onSuccess = () => {
     if (slot !== undefined) slot.isAwaited = false
     accept()
-    committed(state, thrown)
+    committed(tx, thrown)
     return told<A, E>(thrown, { _tag: "Done", exit: Exit.succeed(value) })
   }
-  const commit = takeStep(state.driver.commit(state.request(), accept))
+  const commit = takeStep(tx.driver.commit(tx.request(), accept))
   return isAnswered(commit)
     ? onSuccess()
     : Effect.matchEffect(commit, { onSuccess, onFailure: (error) => told(thrown, failed(error, true)) })

@@ -4,7 +4,7 @@
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
-import type { TransactionState } from "./attempt.ts"
+import type { Attempt } from "./attempt.ts"
 
 /**
  * The one service that a transaction effect may require. Only `Tenant.transact` provides it, and a server to its
@@ -18,10 +18,10 @@ export interface Transaction<out Hint extends string = "run it with Tenant.trans
   readonly "a transaction body may require only Transaction: it can run many times": { readonly hint: Hint }
 }
 
-export const Transaction: Context.Service<Transaction, TransactionState> = Context.Service("effect-dgen/Transaction")
+export const Transaction: Context.Service<Transaction, Attempt> = Context.Service("effect-dgen/Transaction")
 
 /** Runs with the try that the fiber is in, and with the fiber's context. */
-export const withTry = <A, E, R>(
-  use: (state: TransactionState, context: Context.Context<never>) => Effect.Effect<A, E, R>
+export const withAttempt = <A, E, R>(
+  use: (tx: Attempt, context: Context.Context<never>) => Effect.Effect<A, E, R>
 ): Effect.Effect<A, E, R | Transaction> =>
   Effect.withFiber(({ context }) => use(Context.getUnsafe(context, Transaction), context))

@@ -16,7 +16,7 @@ import type * as Fiber from "effect/Fiber"
 import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../BackendError.ts"
-import * as Keys from "../encoding/bytes.ts"
+import * as Bytes from "../encoding/bytes.ts"
 import { report } from "../telemetry/defects.ts"
 import { type Target, transact } from "./retryLoop.ts"
 import { Transaction } from "./service.ts"
@@ -37,7 +37,7 @@ export interface Seen {
   readonly epoch: number
 }
 
-const textOf = (value: Uint8Array | undefined): string => value === undefined ? "" : Keys.toText(value)
+const textOf = (value: Uint8Array | undefined): string => value === undefined ? "" : Bytes.toText(value)
 
 export class Bell {
   readonly #target: Target
@@ -72,7 +72,7 @@ export class Bell {
         if (this.#epoch !== seen.epoch) return resume(Effect.void)
         const listener: Listener = { seen, wake: () => resume(Effect.void) }
         this.#listeners.add(listener)
-        this.#stopSignals ??= this.#target.backend.signals.listen(Keys.toText(this.#key), () => this.wakeAll())
+        this.#stopSignals ??= this.#target.backend.signals.listen(Bytes.toText(this.#key), () => this.wakeAll())
         this.#needed.openUnsafe()
         if (this.#armed !== undefined && this.#armed.value !== seen.value) this.#armed.lookAgain()
         return Effect.sync(() => this.#drop(listener))
@@ -130,7 +130,7 @@ export class Bell {
   get #look(): Effect.Effect<void, BackendError> {
     const read = Effect.flatMap(
       Transaction,
-      (state) => Effect.map(state.get(this.#key, true), (value) => ({ value, watch: watchKey(state, this.#key) }))
+      (tx) => Effect.map(tx.get(this.#key, true), (value) => ({ value, watch: watchKey(tx, this.#key) }))
     )
     return Effect.flatMap(transact(this.#target, read), ({ value, watch }) => {
       const text = textOf(value)

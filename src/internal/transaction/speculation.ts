@@ -8,12 +8,12 @@
  * 3. Whoever guesses does so where it would have been right many times in a row.
  */
 import type { KeyRange } from "../../Backend.ts"
-import type { TransactionState } from "./attempt.ts"
+import type { Attempt } from "./attempt.ts"
 
 /** So often in a row a guess would have been right before it is made (3). */
 export const RIGHT_IN_ROW = 8
 
 /** Says what a read that follows is likely to find: nothing in a range, or the value of a key. */
-export const guess = (state: TransactionState, range: KeyRange, value: Uint8Array | undefined): void => {
-  if (state.mayGuess && state.driver.guesses?.guess(range, value) === true) state.hasGuessed = true
+export const guess = (tx: Attempt, range: KeyRange, value: Uint8Array | undefined): void => {
+  if (tx.mayGuess && tx.driver.guesses?.guess(range, value) === true) tx.hasGuessed = true
 }

@@ -10,7 +10,7 @@ import * as Exit from "effect/Exit"
 import * as Schema from "effect/Schema"
 import type { DriverTransaction, Mutation } from "../../Backend.ts"
 import * as Tuple from "../../Tuple.ts"
-import { TransactionState } from "./attempt.ts"
+import { Attempt } from "./attempt.ts"
 import { Transaction } from "./service.ts"
 
 /** Whether bodies run twice; only tests turn it on. */
@@ -55,20 +55,20 @@ export class StateChanged extends Schema.TaggedError<StateChanged>("effect-dgen/
 /** What a rehearsal wrote; `undefined` where it did not come to an end that counts. */
 export const rehearse = <A, E>(
   driver: DriverTransaction,
-  options: ConstructorParameters<typeof TransactionState>[1],
+  options: ConstructorParameters<typeof Attempt>[1],
   body: Effect.Effect<A, E, Transaction>
 ): Effect.Effect<ReadonlyArray<string> | undefined> => {
-  const state = new TransactionState(driver, options)
+  const tx = new Attempt(driver, options)
   return Effect.map(
-    Effect.exit(Effect.provideService(body, Transaction, state)),
-    (exit) => Exit.isSuccess(exit) ? written(state) : undefined
+    Effect.exit(Effect.provideService(body, Transaction, tx)),
+    (exit) => Exit.isSuccess(exit) ? written(tx) : undefined
   )
 }
 
 /** What a run wrote that counts; `undefined` when it does not. */
-export const written = (state: TransactionState): ReadonlyArray<string> | undefined =>
-  state.failure === undefined
-    ? state.request().mutations.map((mutation) => describe(state.prefix, mutation))
+export const written = (tx: Attempt): ReadonlyArray<string> | undefined =>
+  tx.failure === undefined
+    ? tx.request().mutations.map((mutation) => describe(tx.prefix, mutation))
     : undefined
 
 /** What is wrong between a rehearsal and the run that counts. */

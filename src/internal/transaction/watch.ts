@@ -16,11 +16,11 @@ import * as Exit from "effect/Exit"
 import * as Metric from "effect/Metric"
 import type { WatchRequest } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
-import * as Keys from "../encoding/bytes.ts"
+import * as Bytes from "../encoding/bytes.ts"
 import { EXACT, setAlarm } from "../runtime/sharedTimers.ts"
 import { taking } from "../runtime/withFinalizer.ts"
 import { record } from "../telemetry/metrics.ts"
-import type { Place, TransactionState } from "./attempt.ts"
+import type { Attempt, Keyspace } from "./attempt.ts"
 
 /** A lost watch costs this much waiting at the most. */
 const WATCH_LIMIT_MILLIS = 30_000
@@ -63,7 +63,7 @@ export interface Armed {
 }
 
 /** Asks the commit of a try to arm a watch. */
-export const watchKey = (state: TransactionState, key: Uint8Array): Armed => {
+export const watchKey = (tx: Attempt, key: Uint8Array): Armed => {
   const deferred = Deferred.makeUnsafe<void, BackendError>()
   const wake = () => void Deferred.doneUnsafe(deferred, Exit.void)
   const request: WatchRequest = {
@@ -73,13 +73,13 @@ export const watchKey = (state: TransactionState, key: Uint8Array): Armed => {
     onCancel: undefined,
     isKept: false
   }
-  state.watch(request)
+  tx.watch(request)
   const cancel = () => {
     const { onCancel } = request
     request.onCancel = undefined
     onCancel?.()
   }
-  return { text: Keys.toText(key), deferred, wake, cancel, isKept: () => request.isKept === true }
+  return { text: Bytes.toText(key), deferred, wake, cancel, isKept: () => request.isKept === true }
 }
 
 /** A watch as users await it. */
@@ -88,21 +88,21 @@ export const changesOf = (armed: Armed): Watch => ({
 })
 
 /** Tells this process, once others can read it, that a key has changed. */
-export const signalKey = (target: Pick<Place, "backend">, state: TransactionState, key: Uint8Array): void => {
-  const text = Keys.toText(key)
-  state.onAccepted.push(() => target.backend.signals.notify(text))
+export const signalKey = (target: Pick<Keyspace, "backend">, tx: Attempt, key: Uint8Array): void => {
+  const text = Bytes.toText(key)
+  tx.onAccepted.push(() => target.backend.signals.notify(text))
 }
 
 /** When a wait looks again though nothing woke it: the later half of the limit, by the key, so that not all look at once. */
 const limitMillisOf = (watch: Armed): number => {
   const limit = watch.isKept() ? KEPT_WATCH_LIMIT_MILLIS : WATCH_LIMIT_MILLIS
   const half = limit / 2
-  return limit - (Keys.hash(watch.text) % half)
+  return limit - (Bytes.hash(watch.text) % half)
 }
 
 /** Ends when the watch fires, when it is woken, when this process signals its key, or when the time is over. */
 export const awaitWatch = (
-  target: Pick<Place, "backend">,
+  target: Pick<Keyspace, "backend">,
   watch: Armed,
   dueMillis = Infinity
 ): Effect.Effect<void, BackendError> =>

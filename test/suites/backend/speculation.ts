@@ -2,7 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Effect, Fiber, type Scope } from "effect"
 import { type Backend, Transaction, Tuple } from "effect-dgen"
-import * as Keys from "../../../src/internal/encoding/bytes.ts"
+import * as Bytes from "../../../src/internal/encoding/bytes.ts"
 import { guess } from "../../../src/internal/transaction/speculation.ts"
 import { between, bytes, commit, get, outcome, point, put, range, within, write } from "../../support/driver.ts"
 
@@ -23,11 +23,11 @@ export const guessing = <A, E>(backend: Service, end: (driver: Driver) => Effect
 
 /** Guesses that a user's key is absent, as an inline call guesses an empty queue, and tells whether the read agrees. */
 export const guessAbsent = (key: Tuple.Tuple) =>
-  Effect.flatMap(Transaction.Transaction, (state) => {
-    const packed = Tuple.pack(key, state.target.userPrefix)
-    guess(state, Keys.single(packed), undefined)
-    assert.strictEqual(state.hasGuessed, state.mayGuess)
-    return Effect.map(state.get(packed), (value) => value === undefined)
+  Effect.flatMap(Transaction.Transaction, (tx) => {
+    const packed = Tuple.pack(key, tx.target.userPrefix)
+    guess(tx, Bytes.single(packed), undefined)
+    assert.strictEqual(tx.hasGuessed, tx.mayGuess)
+    return Effect.map(tx.get(packed), (value) => value === undefined)
   })
 
 export const writing = (driver: Driver) => outcome(commit(driver, [put("out", "1")], { reads: [point("a")] }))

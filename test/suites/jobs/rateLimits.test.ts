@@ -193,7 +193,7 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
       const fiber = yield* Effect.forkChild(Rated.accept({ maxScheduledTime: 1e12 }))
       const version = Effect.andThen(
         pass(1),
-        transact(Effect.flatMap(Transaction.Transaction, (state) => state.readVersion))
+        transact(Effect.flatMap(Transaction.Transaction, (tx) => tx.readVersion))
       )
       // two looks give all of them their slots
       for (let i = 0; i < 10; i++) yield* version

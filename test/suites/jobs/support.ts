@@ -73,11 +73,11 @@ export const opened = <E, R>(layer: Layer.Layer<never, E, R>) =>
 
 /** Every row of the tenant but what processes keep for themselves, such as the slots of their transactions. */
 export const allKeys = Tenant.transact(
-  Effect.flatMap(Transaction.Transaction, (state) => {
-    const processes = Buffer.from(processesPrefix(state.prefix))
+  Effect.flatMap(Transaction.Transaction, (tx) => {
+    const processes = Buffer.from(processesPrefix(tx.prefix))
     return Effect.map(
       // The prefix itself is the key of FoundationDB's format marker.
-      state.getRange(Ranges.descendants(state.prefix).begin, Ranges.endOf(state.prefix)),
+      tx.getRange(Ranges.descendants(tx.prefix).begin, Ranges.endOf(tx.prefix)),
       (rows) => rows.filter((row) => !processes.equals(row.key.subarray(0, processes.length)))
     )
   })

@@ -25,10 +25,10 @@ const oldestSign = (type: string) =>
   Effect.flatMap(
     Tenant.Tenant,
     ({ prefix }) =>
-      transact(Effect.flatMap(Transaction.Transaction, (state) => {
+      transact(Effect.flatMap(Transaction.Transaction, (tx) => {
         const { activity } = new JobKeys(prefix, type)
         return Effect.map(
-          state.getRange(activity, Ranges.endOf(activity), { limit: 1 }),
+          tx.getRange(activity, Ranges.endOf(activity), { limit: 1 }),
           ([oldest]) => oldest === undefined ? "none" : Buffer.from(oldest.key).toString("hex")
         )
       }))
@@ -385,7 +385,7 @@ jobsSuite("workers", ({ live, timed }) => {
       const hub = yield* hubOf(model)
       const wanted = { limit: 500, maxScheduledTime: undefined }
       const dead = yield* Effect.replicateEffect(
-        claiming(hub, (state, claimed) => take(hub, model, state, wanted, claimed), () => {}),
+        claiming(hub, (tx, claimed) => take(hub, model, tx, wanted, claimed), () => {}),
         40
       )
       assert.strictEqual(dead.flatMap(({ jobs }) => jobs).length, 20_000)

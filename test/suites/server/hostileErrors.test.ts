@@ -195,9 +195,9 @@ storeSuite((name, backend) => {
           const dies = (): never => {
             throw hostileValues[kind]!()
           }
-          yield* Tenant.transact(Effect.flatMap(Transaction.Transaction, (state) => {
-            state.onAccepted.push(dies, () => ran.push("accepted"))
-            state.onCommit.push(dies, () => ran.push("committed"))
+          yield* Tenant.transact(Effect.flatMap(Transaction.Transaction, (tx) => {
+            tx.onAccepted.push(dies, () => ran.push("accepted"))
+            tx.onCommit.push(dies, () => ran.push("committed"))
             return Transaction.set(["hooks"], Uint8Array.of(1))
           })).pipe(Effect.provide(log.layer))
           assert.deepStrictEqual(ran, ["accepted", "committed"], kind)

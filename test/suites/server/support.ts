@@ -2,7 +2,7 @@
 import { inject, it } from "@effect/vitest"
 import { Cause, type Context, Effect, Exit, Fiber, Layer, Logger, Schedule, type Scope } from "effect"
 import { Backend, BackendError, Tenant, Tuple } from "effect-dgen"
-import * as Keys from "../../../src/internal/encoding/bytes.ts"
+import * as Bytes from "../../../src/internal/encoding/bytes.ts"
 import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
 import { ServerKeys, serversPrefix } from "../../../src/internal/server/storage/layout.ts"
 import { tracked } from "../../support/idle.ts"
@@ -110,7 +110,7 @@ export const overwrite = (mutations: ReadonlyArray<Backend.Mutation>) =>
           mutations,
           readConflicts: [],
           writeConflicts: mutations.map((mutation) =>
-            mutation.op === "clearRange" ? mutation : Keys.single(mutation.key)
+            mutation.op === "clearRange" ? mutation : Bytes.single(mutation.key)
           ),
           watches: []
         }, () => {}),

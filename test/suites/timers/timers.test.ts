@@ -68,7 +68,7 @@ const kinds = {
 const timerRows = (hosted: boolean) =>
   Effect.flatMap(Tenant.Tenant, ({ prefix }) => {
     const keys = new ServerKeys(prefix, tuid, { name: hosted ? "Hosted" : "Started", hosted })
-    return Effect.all([rowsUnder(keys.timers), rowsUnder(keys.timerIds), rowsUnder(keys.place.indexes.wakes)])
+    return Effect.all([rowsUnder(keys.timers), rowsUnder(keys.timerIds), rowsUnder(keys.ref.indexes.wakes)])
   })
 
 storeSuite((name, backend) => {

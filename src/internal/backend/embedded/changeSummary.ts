@@ -2,7 +2,7 @@
  * What commits changed, in a few bytes whatever they wrote: for whoever did not see them, and wants to know which of very
  * many keys to read again. More may be named than was changed, never less.
  */
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import type { Range, Value } from "./pendingCommit.ts"
 
 /** Changed keys by their hashes, and ranges of keys that may have been changed. */
@@ -25,7 +25,7 @@ export const changesOf = (writes: ReadonlyMap<string, Value>, clears: ReadonlyAr
   const ranges = clears.map(short)
   if (writes.size > HASHES_LIMIT) return { hashes: [], ranges: joined([...ranges, ...around([...writes.keys()])]) }
   const hashes: Array<number> = []
-  for (const key of writes.keys()) hashes.push(Keys.hash(key))
+  for (const key of writes.keys()) hashes.push(Bytes.hash(key))
   return { hashes, ranges: joined(ranges) }
 }
 

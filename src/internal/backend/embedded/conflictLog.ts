@@ -2,7 +2,7 @@
  * The commits that a running transaction may conflict with: which keys and ranges they wrote. Owner: the store.
  */
 import type { CommitRequest, KeyRange } from "../../../Backend.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import type { Range, Value } from "./pendingCommit.ts"
 
 /** One accepted commit. */
@@ -16,9 +16,9 @@ export interface LoggedCommit {
 
 /** A range as text. */
 export const toRange = (range: KeyRange): Range =>
-  range instanceof Keys.Single
+  range instanceof Bytes.Single
     ? { begin: range.text, end: `${range.text}\0` }
-    : { begin: Keys.toText(range.begin), end: Keys.toText(range.end) }
+    : { begin: Bytes.toText(range.begin), end: Bytes.toText(range.end) }
 
 export class CommitLog {
   readonly #commits: Array<LoggedCommit> = []

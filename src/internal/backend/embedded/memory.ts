@@ -5,7 +5,7 @@
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
 import { Backend } from "../../../Backend.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Directory from "../shared/directory.ts"
 import { Signals } from "../shared/localNotifier.ts"
 import { OptimisticStore } from "./optimisticStore.ts"
@@ -13,15 +13,15 @@ import { SortedMap } from "./sortedMap.ts"
 
 /** An empty store. What is accepted is as durable as it gets, at once. */
 export const makeStore = (): OptimisticStore => {
-  const rows = new SortedMap<Keys.Kept>()
+  const rows = new SortedMap<Bytes.Kept>()
   const store: OptimisticStore = new OptimisticStore({
     base: {
       get: (key) => {
         const kept = rows.get(key)
-        return kept === undefined ? undefined : Keys.fromKept(kept)
+        return kept === undefined ? undefined : Bytes.fromKept(kept)
       },
       range: (begin, end, limit, reverse) =>
-        rows.range(begin, end, limit, reverse).map((row) => [row[0], Keys.fromKept(row[1])]),
+        rows.range(begin, end, limit, reverse).map((row) => [row[0], Bytes.fromKept(row[1])]),
       unconfirmed: () => false,
       look: () => undefined,
       durable: () => undefined
@@ -33,7 +33,7 @@ export const makeStore = (): OptimisticStore => {
       for (const { begin, end } of commit.clears) rows.deleteRange(begin, end)
       commit.writes.forEach((value, key) => {
         if (value === undefined) rows.delete(key)
-        else rows.set(key, Keys.toKept(value))
+        else rows.set(key, Bytes.toKept(value))
       })
       store.applied()
       commit.done(undefined)

@@ -28,7 +28,7 @@ import {
   TRANSACTION_LIMIT_MILLIS
 } from "../../../Backend.ts"
 import { BackendError, Closed, Conflict, type Reason } from "../../../BackendError.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { immediate } from "../../runtime/eager.ts"
 import { LinkedList, type Spot } from "../../runtime/linkedList.ts"
 import { nested } from "../../runtime/stackDepth.ts"
@@ -171,7 +171,7 @@ export class OptimisticStore {
         readVersion: attempt((version) => BigInt(version)),
         get: (key) =>
           attempt((version) => {
-            const text = Keys.toText(key)
+            const text = Bytes.toText(key)
             const value = this.#history.get(text, version)
             if (this.#shared) {
               running.seen.push({ begin: text, end: `${text}\0`, rows: value === undefined ? [] : [[text, value]] })
@@ -180,10 +180,10 @@ export class OptimisticStore {
           }),
         getRange: (begin, end, { limit, reverse }) =>
           attempt((version) => {
-            const range = { begin: Keys.toText(begin), end: Keys.toText(end) }
+            const range = { begin: Bytes.toText(begin), end: Bytes.toText(end) }
             const rows = this.#history.range(range.begin, range.end, limit, reverse, version)
             if (this.#shared) running.seen.push({ ...reached(range, rows, limit, reverse), rows })
-            return rows.map(([key, value]): KeyValue => ({ key: Keys.lasting(Keys.fromText(key), key), value }))
+            return rows.map(([key, value]): KeyValue => ({ key: Bytes.lasting(Bytes.fromText(key), key), value }))
           }),
         commit: (request, accepted) => retryBusy(() => this.#commit(running, request, accepted)),
         close: () => {
@@ -384,14 +384,14 @@ export class OptimisticStore {
   // --- watches ---
 
   #expected(request: CommitRequest, version: number): ReadonlyArray<Value> {
-    return request.watches.map((watch) => this.#history.get(Keys.toText(watch.key), version))
+    return request.watches.map((watch) => this.#history.get(Bytes.toText(watch.key), version))
   }
 
   /** Arms the watches of a commit. */
   #arm(request: CommitRequest, expected: ReadonlyArray<Value>, effects?: Effects): void {
     if (request.watches.length === 0) return
     request.watches.forEach((watch, index) => {
-      const key = Keys.toText(watch.key)
+      const key = Bytes.toText(watch.key)
       const isCleared = effects?.clears.some((range) => holds(range, key)) ?? false
       const found = isCleared ? undefined : expected[index]
       this.#watches.arm(watch, effects?.writes.has(key) ? effects.writes.get(key) : found)

@@ -5,7 +5,7 @@
 import type { CommitRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { addBytes } from "../../encoding/counters.ts"
 
 /** A value, or `undefined` for none. */
@@ -44,8 +44,8 @@ export interface Accepted {
 /** The ten bytes of a version. */
 export const stampOf = (version: number): Uint8Array => {
   const stamp = new Uint8Array(10)
-  Keys.writeUint32(stamp, 0, Math.floor(version / 2 ** 32))
-  Keys.writeUint32(stamp, 4, version)
+  Bytes.writeUint32(stamp, 0, Math.floor(version / 2 ** 32))
+  Bytes.writeUint32(stamp, 4, version)
   return stamp
 }
 
@@ -55,7 +55,7 @@ export const sameValue = (a: Value, b: Value): boolean =>
 
 /** The key of a mutation as text; those of our own transactions bring it with them. */
 const textOf = (mutation: { readonly key: Uint8Array; readonly text?: string }): string =>
-  mutation.text ?? Keys.toText(mutation.key)
+  mutation.text ?? Bytes.toText(mutation.key)
 
 /** A cleared range with more keys is cleared as a range: its rows are not read, and nothing is kept for each of them. */
 export const CLEAR_LIMIT_KEYS = 128
@@ -103,7 +103,7 @@ export const resolve = (
         writes.set(textOf(mutation), undefined)
         break
       case "clearRange":
-        clearRange({ begin: Keys.toText(mutation.begin), end: Keys.toText(mutation.end) })
+        clearRange({ begin: Bytes.toText(mutation.begin), end: Bytes.toText(mutation.end) })
         break
       case "add": {
         const key = textOf(mutation)
@@ -111,7 +111,7 @@ export const resolve = (
         break
       }
       case "versionstampedKey":
-        writes.set(Keys.toText(stamped(mutation.key, mutation.position)), mutation.value)
+        writes.set(Bytes.toText(stamped(mutation.key, mutation.position)), mutation.value)
         break
       case "versionstampedValue":
         writes.set(textOf(mutation), stamped(mutation.value, mutation.position))

@@ -9,7 +9,7 @@
  */
 import type { WatchRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import type { Changes } from "./changeSummary.ts"
 import { type Range, sameValue, type Value } from "./pendingCommit.ts"
 
@@ -45,8 +45,8 @@ export class Watches {
 
   /** Arms a watch that fires as soon as the key's value is not `expected`. */
   arm(watch: WatchRequest, expected: Value): void {
-    const key = Keys.toText(watch.key)
-    const hash = Keys.hash(key)
+    const key = Bytes.toText(watch.key)
+    const hash = Bytes.hash(key)
     if (this.#count++ === 0) this.#some(true)
     const entry: Entry = { key, request: watch, expected }
     const entries = this.#entries.get(hash)
@@ -102,7 +102,7 @@ export class Watches {
 
   #of(key: string): ReadonlyArray<Entry> {
     if (this.#count === 0) return NONE
-    return this.#entries.get(Keys.hash(key))?.filter((entry) => entry.key === key) ?? NONE
+    return this.#entries.get(Bytes.hash(key))?.filter((entry) => entry.key === key) ?? NONE
   }
 
   #within({ begin, end }: Range): ReadonlyArray<string> {

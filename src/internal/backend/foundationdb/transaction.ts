@@ -27,7 +27,7 @@ import type {
   WatchRequest
 } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { sameValue } from "../embedded/pendingCommit.ts"
 import { badGuess, type Guess, guessAt, isGuessedEmpty } from "../shared/speculation.ts"
 import { toBackendError } from "./errors.ts"
@@ -140,7 +140,7 @@ class FoundationDbTransaction implements DriverTransaction, Guesses {
     if (this.#startedMillis !== undefined || this.#session.recent.version === undefined) return false
     if (guessAt(this.#guesses, range.begin) !== undefined) return false
     this.#guesses ??= new Map()
-    this.#guesses.set(Keys.toText(range.begin), { range, value })
+    this.#guesses.set(Bytes.toText(range.begin), { range, value })
     return true
   }
 
@@ -238,7 +238,7 @@ class FoundationDbTransaction implements DriverTransaction, Guesses {
       if (!more || left <= 0 || last === undefined) return Effect.succeed(before)
       return reverse
         ? this.#rows(begin, last, left, reverse, part + 1, before)
-        : this.#rows(Keys.next(last), end, left, reverse, part + 1, before)
+        : this.#rows(Bytes.next(last), end, left, reverse, part + 1, before)
     })
   }
 

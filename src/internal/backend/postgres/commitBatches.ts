@@ -8,7 +8,7 @@
  *    their additions to a key are then one.
  */
 import type { KeyRange } from "../../../Backend.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { addBytes } from "../../encoding/counters.ts"
 import type { Guess } from "../shared/speculation.ts"
 import * as Literals from "./literals.ts"
@@ -31,8 +31,8 @@ interface TextRange {
 }
 
 const textRange = ({ begin, end }: KeyRange, step: number): TextRange => ({
-  begin: Keys.toText(begin),
-  end: Keys.toText(end),
+  begin: Bytes.toText(begin),
+  end: Bytes.toText(end),
   step
 })
 
@@ -61,7 +61,7 @@ class Written {
     }
     for (const text of readKeys) key(text, false)
     for (const [text, point] of points) key(text, point.op === "add")
-    for (const one of stamped) if (one.op === "versionstampedValue") key(Keys.toText(one.key), false)
+    for (const one of stamped) if (one.op === "versionstampedValue") key(Bytes.toText(one.key), false)
     for (const asked of readRanges) range(asked)
     for (const asked of clears) range(asked)
     return step
@@ -73,7 +73,7 @@ class Written {
       else this.#sets.set(text, step)
     }
     for (const one of stamped) {
-      if (one.op === "versionstampedValue") this.#sets.set(Keys.toText(one.key), step)
+      if (one.op === "versionstampedValue") this.#sets.set(Bytes.toText(one.key), step)
       else this.#ranges.push(textRange(rangeOf(one), step))
     }
     for (const range of clears) this.#ranges.push(textRange(range, step))
@@ -136,7 +136,7 @@ export const requestArguments = (step: ReadonlyArray<Asked>): ReadonlyArray<stri
   return [
     bigints(step.map(({ readVersion }) => readVersion)),
     readOf,
-    byteas(reads.map(Keys.fromText)),
+    byteas(reads.map(Bytes.fromText)),
     rangeNumbers,
     beginsOf(ranges),
     endsOf(ranges),
@@ -185,7 +185,7 @@ const plainArguments = (step: ReadonlyArray<Asked>): ReadonlyArray<string> => {
 export const stepText = (place: Place, step: ReadonlyArray<Asked>): string => {
   const args = [
     Literals.bigints(place.locks),
-    Literals.byteas(place.lanes.map(Keys.fromText)),
+    Literals.byteas(place.lanes.map(Bytes.fromText)),
     `'${place.origin}'`,
     ...requestArguments(step),
     ...guessArguments(step),

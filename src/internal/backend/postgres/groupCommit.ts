@@ -15,7 +15,7 @@ import { randomBytes } from "node:crypto"
 import type { BackendError } from "../../../BackendError.ts"
 import { TransactionTooOld } from "../../../BackendError.ts"
 import * as Errors from "../../../BackendError.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { type Asked, stepsOf, stepText } from "./commitBatches.ts"
 import type { Texts } from "./connection.ts"
 import { conflict, isLost, toBackendError } from "./errors.ts"
@@ -66,9 +66,9 @@ const STAMP_BYTES = 10
 
 const stampOf = (version: bigint, place: number): Uint8Array => {
   const stamp = new Uint8Array(STAMP_BYTES)
-  Keys.writeUint32(stamp, 0, Number(version >> 32n))
-  Keys.writeUint32(stamp, 4, Number(BigInt.asUintN(32, version)))
-  Keys.writeUint16(stamp, 8, place)
+  Bytes.writeUint32(stamp, 0, Number(version >> 32n))
+  Bytes.writeUint32(stamp, 4, Number(BigInt.asUintN(32, version)))
+  Bytes.writeUint16(stamp, 8, place)
   return stamp
 }
 

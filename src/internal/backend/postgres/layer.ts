@@ -10,7 +10,7 @@ import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
 import { Backend } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Directory from "../shared/directory.ts"
 import { Signals } from "../shared/localNotifier.ts"
 import { Connection } from "./connection.ts"
@@ -106,7 +106,7 @@ const look =
     try {
       const answers = await connection.query(
         `${first}SELECT version, whole, keys, begins, ends FROM ` +
-          `${schema}.look(${Literals.bytea(Keys.fromText(lane))}, ${since}::bigint, ${origin()}::bigint)`
+          `${schema}.look(${Literals.bytea(Bytes.fromText(lane))}, ${since}::bigint, ${origin()}::bigint)`
       )
       const [head, ...rows] = answers[0] as unknown as [[string, boolean], ...Array<Row>]
       return {
@@ -114,8 +114,8 @@ const look =
         isWhole: head[1],
         events: rows.map(([version, , keys, begins, ends]) => ({
           version: BigInt(version),
-          keys: keys.map((key) => Keys.toText(key)),
-          ranges: begins.map((begin, i) => ({ begin: Keys.toText(begin), end: Keys.toText(ends[i]!) }))
+          keys: keys.map((key) => Bytes.toText(key)),
+          ranges: begins.map((begin, i) => ({ begin: Bytes.toText(begin), end: Bytes.toText(ends[i]!) }))
         }))
       }
     } finally {

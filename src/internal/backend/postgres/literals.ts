@@ -4,18 +4,18 @@
  * ever read as SQL; the `E` makes backslashes mean the same under every setting of the server. Arrays have the types of the
  * arguments that they are.
  */
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 
 /** An array without elements. */
 export const EMPTY = "'{}'"
 
-export const bytea = (bytes: Uint8Array): string => `E'\\\\x${Keys.toHex(bytes)}'::bytea`
+export const bytea = (bytes: Uint8Array): string => `E'\\\\x${Bytes.toHex(bytes)}'::bytea`
 
 /** `undefined` is NULL. */
 export const byteas = (values: ReadonlyArray<Uint8Array | undefined>): string => {
   if (values.length === 0) return EMPTY
   let text = ""
-  for (const value of values) text += value === undefined ? ",NULL" : `,"\\\\\\\\x${Keys.toHex(value)}"`
+  for (const value of values) text += value === undefined ? ",NULL" : `,"\\\\\\\\x${Bytes.toHex(value)}"`
   return `E'{${text.slice(1)}}'`
 }
 

@@ -8,7 +8,7 @@ import { createHash } from "node:crypto"
 import type { KeyRange } from "../../../Backend.ts"
 import { BackendError, InvalidArgument } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 
 /** A lane, as the text of the prefix of its keys. */
@@ -32,19 +32,19 @@ export const laneOf = (key: Uint8Array): Lane => {
   const bytes = isNumber(key[0]) ? Math.min(key.length, 2 + key[0] - NUMBER_FIRST) : 0
   let isLast = last.length === bytes
   for (let i = 0; isLast && i < bytes; i++) isLast = last.charCodeAt(i) === key[i]
-  return isLast ? last : last = Keys.textUpTo(key, bytes)
+  return isLast ? last : last = Bytes.textUpTo(key, bytes)
 }
 
 /** Whether a range that begins in a lane ends in it. */
 export const isWithin = (lane: Lane, { begin, end }: KeyRange): boolean => {
   if (laneOf(end) === lane) return lane !== "" || !((begin[0] ?? 0) < NUMBER_FIRST && (end[0] ?? 0) > NUMBER_LAST)
-  return lane !== "" && Tuple.equalsBytes(end, Ranges.endOfRawPrefix(Keys.fromText(lane)))
+  return lane !== "" && Tuple.equalsBytes(end, Ranges.endOfRawPrefix(Bytes.fromText(lane)))
 }
 
 /** The lane of a range (1). */
 export const laneOfRange = (range: KeyRange): Lane => {
   const lane = laneOf(range.begin)
-  if (range instanceof Keys.Single || isWithin(lane, range)) return lane
+  if (range instanceof Bytes.Single || isWithin(lane, range)) return lane
   throw new BackendError({
     reason: new InvalidArgument({
       message: "a range of keys spans several directories: read or clear one after the other"

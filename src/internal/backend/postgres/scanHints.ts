@@ -12,7 +12,7 @@
  *    without, and loses it if that was quick.
  */
 import type { KeyRange } from "../../../Backend.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Literals from "./literals.ts"
 import { isWithin, type Lane, laneOf } from "./partitions.ts"
 
@@ -63,21 +63,21 @@ export class Floors {
   }
 
   has({ begin }: KeyRange): boolean {
-    return this.#floors.size > 0 && this.#floors.has(Keys.toText(begin))
+    return this.#floors.size > 0 && this.#floors.has(Bytes.toText(begin))
   }
 
   /** Whether a range was slow time after time. */
   isSlow({ begin }: KeyRange): boolean {
-    return this.#floors.size > 0 && (this.#floors.get(Keys.toText(begin))?.credit ?? 0) > GROWTH
+    return this.#floors.size > 0 && (this.#floors.get(Bytes.toText(begin))?.credit ?? 0) > GROWTH
   }
 
   /** The expression for where a read of a range begins, if it has a floor that is to be used. */
   frontOf({ begin }: KeyRange): string | undefined {
-    const floor = this.#floors.get(Keys.toText(begin))
+    const floor = this.#floors.get(Bytes.toText(begin))
     if (floor === undefined || floor.reads >= floor.credit) return undefined
     const { bytea } = Literals
     const { time, version } = floor.moment
-    const args = [bytea(Keys.fromText(laneOf(begin))), version, bytea(time), bytea(begin), bytea(floor.key)]
+    const args = [bytea(Bytes.fromText(laneOf(begin))), version, bytea(time), bytea(begin), bytea(floor.key)]
     return `${this.#schema}.front(${args.join(",")})`
   }
 
@@ -92,9 +92,9 @@ export class Floors {
       readonly isSlow: boolean
     }
   ): void {
-    const text = Keys.toText(range.begin)
+    const text = Bytes.toText(range.begin)
     // its end would be a floor below its beginning
-    if (Keys.toText(range.end) < text) return
+    if (Bytes.toText(range.end) < text) return
     const before = this.#floors.get(text)
     const reads = hadFloor ? (before?.reads ?? 0) + 1 : 0
     // one slow read may be that of a busy machine

@@ -12,7 +12,7 @@
  */
 import { type KeyRange, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import type { Connection } from "./connection.ts"
 import { closedError, isLost, overTime, toBackendError } from "./errors.ts"
 import * as Literals from "./literals.ts"
@@ -64,7 +64,7 @@ const readText = (schema: string, asks: ReadonlyArray<Ask>, fronts: Fronts, lane
     Literals.byteas(ranges.map(({ range }) => range.end)),
     Literals.bigints(ranges.map(({ limit }) => toLimit(limit))),
     Literals.booleans(ranges.map(({ reverse }) => reverse)),
-    lane === undefined ? "NULL::bytea" : Literals.bytea(Keys.fromText(lane))
+    lane === undefined ? "NULL::bytea" : Literals.bytea(Bytes.fromText(lane))
   ]
   return `SELECT i, k, v FROM ${schema}.read(${args.join(",")})`
 }

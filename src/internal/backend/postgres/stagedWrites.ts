@@ -10,7 +10,7 @@
  * 4. The trigger tells of the commit within it, since nobody else would know of it.
  * 5. A row is no one else's to see: it comes and goes within one transaction.
  */
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { type Asked, requestArguments } from "./commitBatches.ts"
 import { CHANNEL_PREFIX, CHANNELS } from "./listener.ts"
 import * as Literals from "./literals.ts"
@@ -163,7 +163,7 @@ export const readJoined = (answer: string): Joined => JSON.parse(answer)
 
 /** What a transaction holds of a lane. */
 export const heldOf = ({ held }: Joined, lane: Lane): Held => {
-  const row = held.find((one) => Keys.toText(bytesOf(one.lane)) === lane)
+  const row = held.find((one) => Bytes.toText(bytesOf(one.lane)) === lane)
   if (row === undefined) return NOTHING
   const reads = row.versions.map((version, at): Asked => {
     const mine = <A>(of: ReadonlyArray<number>, values: ReadonlyArray<A>) => values.filter((_, i) => of[i] === at + 1)
@@ -173,7 +173,7 @@ export const heldOf = ({ held }: Joined, lane: Lane): Held => {
         clears: [],
         points: new Map(),
         stamped: [],
-        readKeys: mine(row.read_of, row.reads).map((key) => Keys.toText(bytesOf(key))),
+        readKeys: mine(row.read_of, row.reads).map((key) => Bytes.toText(bytesOf(key))),
         readRanges: mine(row.range_of, row.begins).map((begin, i) => ({
           begin: bytesOf(begin),
           end: bytesOf(ends[i])
@@ -215,7 +215,7 @@ export const holdText = (
     Literals.text(begun),
     requests.length - 1,
     `${lockOf(store, lane)}::bigint`,
-    Literals.bytea(Keys.fromText(lane)),
+    Literals.bytea(Bytes.fromText(lane)),
     stamps,
     ...requestArguments(requests)
   ]

@@ -16,7 +16,7 @@ import * as Effect from "effect/Effect"
 import type { CommitRequest, DriverTransaction, Guesses, KeyRange, KeyValue, WatchRequest } from "../../../Backend.ts"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import { BackendError, InvalidArgument } from "../../../BackendError.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { immediate } from "../../runtime/eager.ts"
 import { sameValue } from "../embedded/pendingCommit.ts"
 import { type Guess, guessAt, isGuessedEmpty } from "../shared/speculation.ts"
@@ -74,7 +74,7 @@ export class PostgresTransaction implements DriverTransaction, Guesses {
   guess(range: KeyRange, value: Uint8Array | undefined): boolean {
     // the commit would walk through what a read steps over
     if (this.#shared.snapshots.floors.isSlow(range)) return false
-    const text = Keys.toText(range.begin)
+    const text = Bytes.toText(range.begin)
     if (text.length >= KEY_BYTES || this.#guesses?.has(text) || !this.#takesGuess(laneOf(range.begin))) return false
     this.#guesses ??= new Map()
     this.#guesses.set(text, { range, value })
@@ -262,10 +262,10 @@ export class PostgresTransaction implements DriverTransaction, Guesses {
 
   /** A watch is about what was written, or else about what was seen. */
   #arm(watch: WatchRequest, effects: Effects, { version }: Committed): void {
-    const text = Keys.toText(watch.key)
+    const text = Bytes.toText(watch.key)
     const isWritten = effects.points.has(text) ||
-      effects.clears.some(({ begin, end }) => Keys.toText(begin) <= text && text < Keys.toText(end)) ||
-      effects.stamped.some((one) => one.op === "versionstampedValue" && Keys.toText(one.key) === text)
+      effects.clears.some(({ begin, end }) => Bytes.toText(begin) <= text && text < Bytes.toText(end)) ||
+      effects.stamped.some((one) => one.op === "versionstampedValue" && Bytes.toText(one.key) === text)
     this.#shared.watching.arm(watch, isWritten ? version : this.#version ?? version)
   }
 }

@@ -13,7 +13,7 @@
  */
 import type { WatchRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { type Lane, laneOf } from "./partitions.ts"
 import type { Effects } from "./writeSet.ts"
 
@@ -106,7 +106,7 @@ export class Watching {
   /** Arms a watch. */
   arm(request: WatchRequest, base: bigint): void {
     const lane = laneOf(request.key)
-    const key = Keys.toText(request.key)
+    const key = Bytes.toText(request.key)
     const place = this.#placeOf(lane)
     if (place.entries.size === 0) {
       place.seen = base
@@ -132,8 +132,8 @@ export class Watching {
     const ranges: Array<Range> = []
     for (const { clears, points, stamped } of effects) {
       for (const text of points.keys()) keys.push(text)
-      for (const one of stamped) if (one.op === "versionstampedValue") keys.push(Keys.toText(one.key))
-      for (const { begin, end } of clears) ranges.push({ begin: Keys.toText(begin), end: Keys.toText(end) })
+      for (const one of stamped) if (one.op === "versionstampedValue") keys.push(Bytes.toText(one.key))
+      for (const { begin, end } of clears) ranges.push({ begin: Bytes.toText(begin), end: Bytes.toText(end) })
     }
     const event = { version, keys, ranges }
     place.own.add(event)

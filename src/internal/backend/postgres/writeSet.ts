@@ -4,7 +4,7 @@
  */
 import type { CommitRequest, KeyRange, Mutation } from "../../../Backend.ts"
 import { BackendError, InvalidArgument } from "../../../BackendError.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { addBytes } from "../../encoding/counters.ts"
 import { type Lane, laneOf, laneOfRange } from "./partitions.ts"
 
@@ -33,7 +33,7 @@ const STAMP_BYTES = 10
 /** All keys that a versionstamped one can become. */
 export const rangeOf = (mutation: Extract<Stamped, { readonly op: "versionstampedKey" }>): KeyRange => {
   const begin = mutation.key.slice().fill(0, mutation.position, mutation.position + STAMP_BYTES)
-  return { begin, end: Keys.next(mutation.key.slice().fill(0xff, mutation.position, mutation.position + STAMP_BYTES)) }
+  return { begin, end: Bytes.next(mutation.key.slice().fill(0xff, mutation.position, mutation.position + STAMP_BYTES)) }
 }
 
 class Writes {
@@ -49,14 +49,14 @@ class Writes {
         this.stamped.push(mutation)
         return
       case "versionstampedValue":
-        this.points.delete(Keys.toText(mutation.key))
-        this.#unstamp(Keys.toText(mutation.key))
+        this.points.delete(Bytes.toText(mutation.key))
+        this.#unstamp(Bytes.toText(mutation.key))
         this.stamped.push(mutation)
         return
       case "add":
         return this.#add(mutation.key, mutation.operand)
       default: {
-        const text = Keys.toText(mutation.key)
+        const text = Bytes.toText(mutation.key)
         this.#unstamp(text)
         this.points.set(text, mutation)
       }
@@ -65,16 +65,16 @@ class Writes {
 
   #unstamp(text: string): void {
     if (this.stamped.length === 0) return
-    this.stamped = this.stamped.filter((one) => one.op === "versionstampedKey" || Keys.toText(one.key) !== text)
+    this.stamped = this.stamped.filter((one) => one.op === "versionstampedKey" || Bytes.toText(one.key) !== text)
   }
 
   #clearRange(range: KeyRange): void {
-    const begin = Keys.toText(range.begin)
-    const end = Keys.toText(range.end)
+    const begin = Bytes.toText(range.begin)
+    const end = Bytes.toText(range.end)
     for (const text of this.points.keys()) if (begin <= text && text < end) this.points.delete(text)
     this.stamped = this.stamped.filter((one) => {
-      const keys = one.op === "versionstampedKey" ? rangeOf(one) : Keys.single(one.key)
-      const [first, last] = [Keys.toText(keys.begin), Keys.toText(keys.end)]
+      const keys = one.op === "versionstampedKey" ? rangeOf(one) : Bytes.single(one.key)
+      const [first, last] = [Bytes.toText(keys.begin), Bytes.toText(keys.end)]
       if (last <= begin || end <= first) return true
       if (begin <= first && last <= end) return false
       return refuse("a range is cleared that may hold a key whose versionstamp is not known yet")
@@ -83,8 +83,8 @@ class Writes {
   }
 
   #add(key: Uint8Array, operand: Uint8Array): void {
-    const text = Keys.toText(key)
-    if (this.stamped.some((one) => one.op === "versionstampedValue" && Keys.toText(one.key) === text)) {
+    const text = Bytes.toText(key)
+    if (this.stamped.some((one) => one.op === "versionstampedValue" && Bytes.toText(one.key) === text)) {
       return refuse("what is written with a versionstamp cannot be added to in the same transaction")
     }
     const known = this.points.get(text)
@@ -108,8 +108,8 @@ export const effectsOf = (request: CommitRequest): Effects => {
   let size = 0
   for (const range of request.readConflicts) {
     lanes.add(laneOfRange(range))
-    const isKey = range instanceof Keys.Single || Keys.toText(range.end) === `${Keys.toText(range.begin)}\0`
-    if (isKey) readKeys.push(Keys.toText(range.begin))
+    const isKey = range instanceof Bytes.Single || Bytes.toText(range.end) === `${Bytes.toText(range.begin)}\0`
+    if (isKey) readKeys.push(Bytes.toText(range.begin))
     else readRanges.push(range)
     size += range.begin.length + (isKey ? 0 : range.end.length)
   }

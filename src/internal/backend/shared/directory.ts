@@ -15,7 +15,7 @@ import * as Effect from "effect/Effect"
 import type { Directory, DriverTransaction, KeyRange, Mutation } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 
 const ROOT = Uint8Array.of(0xfe)
@@ -36,7 +36,7 @@ interface Plan<A> {
 }
 
 const writeRange = (mutation: Mutation): KeyRange =>
-  mutation.op === "clearRange" ? { begin: mutation.begin, end: mutation.end } : Keys.single(mutation.key)
+  mutation.op === "clearRange" ? { begin: mutation.begin, end: mutation.end } : Bytes.single(mutation.key)
 
 /** Reads, then writes what the plan says, as one transaction. */
 export const run = <A>(
@@ -97,7 +97,7 @@ export const make = (begin: Effect.Effect<DriverTransaction, BackendError>): Dir
             { op: "set", key, value: prefix },
             { op: "set", key: NEXT, value: prefix }
           ],
-          reads: [Keys.single(key), Keys.single(NEXT)]
+          reads: [Bytes.single(key), Bytes.single(NEXT)]
         }
       })),
   exists: (path) =>
@@ -127,7 +127,7 @@ export const make = (begin: Effect.Effect<DriverTransaction, BackendError>): Dir
             mutations.push({ op: "clear", key }, { op: "clearRange", begin: below.begin, end: below.end })
           }
           found ||= prefixes.length > 0
-          return { value: found, mutations, reads: [Keys.single(key), below] }
+          return { value: found, mutations, reads: [Bytes.single(key), below] }
         }))
     })
 })

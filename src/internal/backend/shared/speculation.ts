@@ -2,7 +2,7 @@
 import type { KeyRange } from "../../../Backend.ts"
 import { BackendError, Conflict } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 
 /** That a range is empty, or the value of the one key that it is. */
 export interface Guess {
@@ -15,7 +15,7 @@ type Guessed = ReadonlyMap<string, Guess>
 
 /** The guess that says what a key holds, if there is one. */
 export const guessAt = (guessed: Guessed | undefined, key: Uint8Array): Guess | undefined =>
-  guessed?.get(Keys.toText(key))
+  guessed?.get(Bytes.toText(key))
 
 /** Whether exactly this range is guessed to be empty. */
 export const isGuessedEmpty = (guessed: Guessed | undefined, { begin, end }: KeyRange): boolean => {

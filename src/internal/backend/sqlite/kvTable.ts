@@ -14,7 +14,7 @@
  *    when a transaction of SQLite is taken back.
  */
 import type { DatabaseSync, StatementSync } from "node:sqlite"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { holds, type Range, without } from "../embedded/pendingCommit.ts"
 
 /** So many rows are deleted with the commit that clears them, in a few milliseconds. */
@@ -50,7 +50,7 @@ const prepare = (db: DatabaseSync, table: string): Table => ({
 })
 
 const bytes = (key: string): Buffer => Buffer.from(key, "latin1")
-const text = (key: unknown): string => Keys.toText(key as Uint8Array)
+const text = (key: unknown): string => Bytes.toText(key as Uint8Array)
 
 /** Most keys and many values are shorter. */
 const LENT_BYTES = 128

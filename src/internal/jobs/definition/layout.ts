@@ -44,7 +44,7 @@
  */
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 
 /** Ten bytes of the commit, two of the place within it. */
@@ -61,14 +61,14 @@ export const isState = (value: unknown): value is State => STATES.includes(value
  * A position in the pending queue: the order in which jobs are taken. The priority is negated by a subtraction: `-0` is
  * another element than `0`.
  */
-export interface Place {
+export interface Position {
   readonly priority: number
   readonly scheduledAt: number
   readonly id: Tuple.Element
 }
 
 /** The position of a job that was due at once when it came: the version that its commit began with, instead of a clock. */
-export interface NowPlace extends Place {
+export interface ImmediatePosition extends Position {
   readonly order: number
 }
 
@@ -118,9 +118,9 @@ export class JobKeys {
     this.ended = under("ended")
     this.moves = under("moves")
     this.runMoves = under("moves", "run")
-    this.pendingBell = Keys.lasting(under("bell", "pending"))
-    this.changedBell = Keys.lasting(under("bell", "changed"))
-    this.revokedBell = Keys.lasting(under("bell", "revoked"))
+    this.pendingBell = Bytes.lasting(under("bell", "pending"))
+    this.changedBell = Bytes.lasting(under("bell", "changed"))
+    this.revokedBell = Bytes.lasting(under("bell", "revoked"))
     this.settings = under("settings")
   }
 
@@ -158,7 +158,7 @@ export class JobKeys {
 
   job(id: Tuple.Element): Uint8Array {
     this.#turnTo(id)
-    return this.#lastJob ??= Keys.lasting(Tuple.pack([id], this.jobs))
+    return this.#lastJob ??= Bytes.lasting(Tuple.pack([id], this.jobs))
   }
 
   /** What happens to a job asks for its keys again and again. An id that its owner can change is another one each time. */
@@ -176,11 +176,11 @@ export class JobKeys {
     return Tuple.range([id], this.pieces)
   }
 
-  pendingJob({ id, priority, scheduledAt }: Place): Uint8Array {
+  pendingJob({ id, priority, scheduledAt }: Position): Uint8Array {
     return Tuple.pack([0 - priority, scheduledAt, id], this.pending)
   }
 
-  nowJob({ id, order, priority, scheduledAt }: NowPlace): Uint8Array {
+  nowJob({ id, order, priority, scheduledAt }: ImmediatePosition): Uint8Array {
     return Tuple.pack([0 - priority, order, scheduledAt, id], this.now)
   }
 
@@ -190,7 +190,7 @@ export class JobKeys {
   }
 
   /** `undefined` for a key that is no position. */
-  placeOf(pendingKey: Uint8Array): Place | undefined {
+  placeOf(pendingKey: Uint8Array): Position | undefined {
     const place = Tuple.unpackResult(pendingKey, this.pending.length)
     if (Result.isFailure(place) || place.success.length !== 3) return undefined
     const [negated, scheduledAt, id] = place.success
@@ -200,7 +200,7 @@ export class JobKeys {
   }
 
   /** The same of a job that was due at once. */
-  nowPlaceOf(nowKey: Uint8Array): Place | undefined {
+  nowPlaceOf(nowKey: Uint8Array): Position | undefined {
     const place = Tuple.unpackResult(nowKey, this.now.length)
     if (Result.isFailure(place) || place.success.length !== 4) return undefined
     const [negated, , scheduledAt, id] = place.success
@@ -209,7 +209,7 @@ export class JobKeys {
       : undefined
   }
 
-  parkedJob(key: Tuple.Element, { id, priority, scheduledAt }: Place): Uint8Array {
+  parkedJob(key: Tuple.Element, { id, priority, scheduledAt }: Position): Uint8Array {
     return Tuple.pack([key, 0 - priority, scheduledAt, id], this.parked)
   }
 
@@ -221,7 +221,7 @@ export class JobKeys {
     return Tuple.pack(["pending-parked-now"], this.prefix)
   }
 
-  parkedNowJob(key: Tuple.Element, { id, order, priority, scheduledAt }: NowPlace): Uint8Array {
+  parkedNowJob(key: Tuple.Element, { id, order, priority, scheduledAt }: ImmediatePosition): Uint8Array {
     return Tuple.pack(["pending-parked-now", key, 0 - priority, order, scheduledAt, id], this.prefix)
   }
 
@@ -230,7 +230,7 @@ export class JobKeys {
   }
 
   /** `undefined` for a key that is no position of a parked job, of either kind. */
-  parkedPlaceOf(key: Uint8Array): Place | undefined {
+  parkedPlaceOf(key: Uint8Array): Position | undefined {
     const elements = Result.getOrElse(Tuple.unpackResult(key, this.prefix.length), () => [])
     const [scheduledAt, id] = elements.slice(-2)
     const negated = elements[2]
@@ -297,11 +297,11 @@ export class JobKeys {
 
   seq(id: Tuple.Element): Uint8Array {
     this.#turnTo(id)
-    return this.#lastSeq ??= Keys.lasting(Tuple.pack([id], this.seqs))
+    return this.#lastSeq ??= Bytes.lasting(Tuple.pack([id], this.seqs))
   }
 
   activityEntry(stamp: Uint8Array): Uint8Array {
-    return Keys.concat(this.activity, stamp)
+    return Bytes.concat(this.activity, stamp)
   }
 
   endedJob(state: State, endedAt: number, id: Tuple.Element): Uint8Array {
@@ -326,7 +326,7 @@ export class JobKeys {
   /** The counter of one change of state; `none` is no job at all. */
   move(from: State | "none", to: State | "none"): Uint8Array {
     const group = from === "running" || to === "running" ? "run" : "rest"
-    return (this.#moves[from] ??= {})[to] ??= Keys.lasting(Tuple.pack([group, from, to], this.moves))
+    return (this.#moves[from] ??= {})[to] ??= Bytes.lasting(Tuple.pack([group, from, to], this.moves))
   }
 
   schedule(name: string): Uint8Array {

@@ -10,15 +10,15 @@ import * as Schedule from "effect/Schedule"
 import * as Schema from "effect/Schema"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { type Codec, codecOf, packData, unpackValue } from "../../encoding/codec.ts"
 import { maskOf } from "../../encoding/redaction.ts"
 import { type Mask, SECRET } from "../../encoding/redactionMask.ts"
 import { millisOfDuration } from "../../encoding/timeInput.ts"
 import { isAnswered } from "../../runtime/eager.ts"
 import { logError } from "../../telemetry/logging.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
-import { withTry } from "../../transaction/service.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+import { withAttempt } from "../../transaction/service.ts"
 import { InvalidData, InvalidId, InvalidOption, JobTooLarge, render, UnreadableData } from "./errors.ts"
 import { JobKeys } from "./layout.ts"
 
@@ -52,7 +52,7 @@ export const RATE_LIMIT = 1_000
 /** A window is no longer than this: longer ones are schedules. */
 const RATE_WINDOW_LIMIT_MILLIS = 366 * 86_400_000
 
-export interface Model {
+export interface JobTypeModel {
   readonly type: Tuple.Element
   readonly schema: Schema.Constraint
   readonly codec: Codec
@@ -78,7 +78,7 @@ export interface Model {
    * What follows, in the same transaction, when a job has finished, died, or is removed before it did either: `data` is what
    * is stored of it.
    */
-  readonly ended: ((place: Place, id: Tuple.Element, data: Uint8Array) => Effect.Effect<void>) | undefined
+  readonly ended: ((jobScope: JobScope, id: Tuple.Element, data: Uint8Array) => Effect.Effect<void>) | undefined
   /** Why the definition cannot be used: every operation fails with it, nothing is written. */
   readonly problem: InvalidOption | undefined
 }
@@ -173,7 +173,7 @@ interface Urgent {
  * Which of two due jobs is taken first, as a sort has it. With aging a job that is due for one step of it longer is as
  * urgent as one of the next higher priority: as both age alike, their order does not change while they wait.
  */
-export const byUrgency = ({ agingMillis }: Model) => (a: Urgent, b: Urgent): number =>
+export const byUrgency = ({ agingMillis }: JobTypeModel) => (a: Urgent, b: Urgent): number =>
   agingMillis === Infinity || a.priority === b.priority
     ? b.priority - a.priority || a.scheduledAt - b.scheduledAt
     : (a.scheduledAt - a.priority * agingMillis) - (b.scheduledAt - b.priority * agingMillis) || b.priority - a.priority
@@ -229,20 +229,20 @@ const problemOf = (type: Tuple.Element, options: Options): InvalidOption | undef
     count("maxRunningPerKey")
 }
 
-const models = new WeakMap<object, Model>()
+const models = new WeakMap<object, JobTypeModel>()
 
 /** Remembers whose model it is. */
-export const defines = <D extends object>(definition: D, model: Model): D => {
+export const defines = <D extends object>(definition: D, model: JobTypeModel): D => {
   models.set(definition, model)
   return definition
 }
 
 /** The model of what `Jobs.make` gave; `undefined` for what it did not give. */
-export const modelOf = (definition: unknown): Model | undefined =>
+export const modelOf = (definition: unknown): JobTypeModel | undefined =>
   typeof definition === "object" && definition !== null ? models.get(definition) : undefined
 
 /** The model of a definition. */
-export const make = (type: Tuple.Element, input: Options): Model => {
+export const make = (type: Tuple.Element, input: Options): JobTypeModel => {
   const options: Options = typeof input === "object" && input !== null ? input : { data: undefined as any }
   const problem = problemOf(type, options)
   const schema = problem?.option === "data" ? Schema.Never : options.data
@@ -268,19 +268,28 @@ export const make = (type: Tuple.Element, input: Options): Model => {
   }
 }
 
-let bare: Model | undefined
+let bare: JobTypeModel | undefined
 
 /** The model of a type to those who have no definition of it: they know its jobs, and neither their data nor its options. */
-export const bareModel = (type: Tuple.Element): Model => ({ ...bare ??= make("", { data: Schema.Unknown }), type })
+export const bareModel = (type: Tuple.Element): JobTypeModel => ({
+  ...bare ??= make("", { data: Schema.Unknown }),
+  type
+})
 
 /** The options of an operation: an object, or none. */
-export const optionsOf = <O extends object>(model: Model, options: O | undefined): Effect.Effect<O, InvalidOption> =>
+export const optionsOf = <O extends object>(
+  model: JobTypeModel,
+  options: O | undefined
+): Effect.Effect<O, InvalidOption> =>
   options === undefined || (typeof options === "object" && options !== null)
     ? Effect.succeed(options ?? {} as O)
     : Effect.fail(new InvalidOption({ type: model.type, option: "options", problem: "must be an object" }))
 
 /** How long a caller is ready to wait, in milliseconds. */
-export const patienceOf = (model: Model, timeout: Duration.Input | undefined): Effect.Effect<number, InvalidOption> => {
+export const patienceOf = (
+  model: JobTypeModel,
+  timeout: Duration.Input | undefined
+): Effect.Effect<number, InvalidOption> => {
   const millis = timeout === undefined ? Infinity : millisOf(timeout)
   return millis === undefined
     ? Effect.fail(new InvalidOption({ type: model.type, option: "timeout", problem: "must be a duration" }))
@@ -296,7 +305,7 @@ export const elementText = (element: Tuple.Element): string => {
   const isNumber = typeof element === "number" || typeof element === "bigint"
   return isNumber && Number.isSafeInteger(Number(element)) && !Object.is(element, -0)
     ? `n${element}`
-    : Keys.toText(Tuple.pack([element]))
+    : Bytes.toText(Tuple.pack([element]))
 }
 
 /** Types of a tenant whose keys are remembered: a program can have any number, and use each once. */
@@ -322,30 +331,30 @@ export const keysOf = (tenantPrefix: Uint8Array, type: Tuple.Element): JobKeys =
 }
 
 /** Where an operation works. */
-export interface Place {
-  readonly model: Model
-  readonly state: TransactionState
+export interface JobScope {
+  readonly model: JobTypeModel
+  readonly tx: Attempt
   readonly keys: JobKeys
 }
 
 /** Runs an operation in the surrounding transaction; a write that was refused ends the try. */
-export const within = <A, E>(
-  model: Model,
-  use: (place: Place, context: Context.Context<never>) => Effect.Effect<A, E>
+export const withJobScope = <A, E>(
+  model: JobTypeModel,
+  use: (jobScope: JobScope, context: Context.Context<never>) => Effect.Effect<A, E>
 ): Effect.Effect<A, E | InvalidOption, Transaction> =>
-  withTry((state, context): Effect.Effect<A, E | InvalidOption> => {
+  withAttempt((tx, context): Effect.Effect<A, E | InvalidOption> => {
     if (model.problem !== undefined) return Effect.fail(model.problem)
-    const place = { model, state, keys: keysOf(state.prefix, model.type) }
+    const place = { model, tx, keys: keysOf(tx.prefix, model.type) }
     const used = use(place, context)
-    if (isAnswered(used) && state.failure === undefined) return used
+    if (isAnswered(used) && tx.failure === undefined) return used
     return Effect.flatMap(
       used,
-      (value) => state.failure === undefined ? Effect.succeed(value) : Effect.die(state.failure)
+      (value) => tx.failure === undefined ? Effect.succeed(value) : Effect.die(tx.failure)
     )
   })
 
 /** Refuses an id that cannot be a key. */
-export const checkId = (model: Model, id: Tuple.Element): Effect.Effect<void, InvalidId> => {
+export const checkId = (model: JobTypeModel, id: Tuple.Element): Effect.Effect<void, InvalidId> => {
   const problem = elementProblem(id)
   return problem === undefined ? Effect.void : Effect.fail(new InvalidId({ type: model.type, problem }))
 }
@@ -362,7 +371,7 @@ export const elementProblem = (element: Tuple.Element): string | undefined => {
 
 /** Data as it is stored. */
 export const encodeData = (
-  model: Model,
+  model: JobTypeModel,
   id: Tuple.Element,
   data: unknown
 ): Effect.Effect<Uint8Array, InvalidData | JobTooLarge> => {
@@ -380,7 +389,7 @@ export const encodeData = (
 
 /** Data as its schema has it. */
 export const decodeData = (
-  model: Model,
+  model: JobTypeModel,
   id: Tuple.Element,
   bytes: Uint8Array
 ): Result.Result<any, UnreadableData> =>
@@ -418,7 +427,7 @@ const replay = Effect.fnUntraced(function*(
  * process comes to the same answer.
  */
 export const retryDelay = (
-  model: Model,
+  model: JobTypeModel,
   attempts: number,
   nowMillis: number,
   failure: unknown

@@ -26,16 +26,16 @@ import * as Random from "effect/Random"
 import type { BackendError } from "../../../BackendError.ts"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { clockShows, passedMillis } from "../../runtime/clock.ts"
 import { logWarning } from "../../telemetry/logging.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import type { Seen } from "../../transaction/sharedWatch.ts"
 import { render } from "../definition/errors.ts"
 import { type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
-import { type Model, type Place, retryDelay } from "../definition/model.ts"
+import { type JobScope, type JobTypeModel, retryDelay } from "../definition/model.ts"
 import { PartLimit, Share } from "../storage/batchLimits.ts"
 import { touchedOf } from "../storage/deferredWrites.ts"
 import { hasUntold, startTelling } from "../storage/dependents.ts"
@@ -75,7 +75,7 @@ interface Memory {
 
 interface Look {
   /** Whose options the whole turn goes by, whoever is followed by its end. */
-  readonly model: Model
+  readonly model: JobTypeModel
   readonly timeoutMillis: number
   /** The newest activity entry; `undefined` when nothing runs. */
   readonly stamp: Uint8Array | undefined
@@ -93,52 +93,52 @@ interface Look {
 const look = (hub: Hub): Effect.Effect<Look, BackendError> =>
   Effect.suspend(() => {
     const sees = [hub.changed.see(), hub.revoked.see()] as const
-    return transact(hub.tenant, Effect.flatMap(Transaction, (state) => lookIn(state, hub, sees)))
+    return transact(hub.tenant, Effect.flatMap(Transaction, (tx) => lookIn(tx, hub, sees)))
   })
 
 /** Whether the longest silent holder was heard of last before the timeout was changed. */
-const isBefore = ({ keys, state }: Omit<Place, "model">, changed: Uint8Array): Effect.Effect<boolean> =>
+const isBefore = ({ keys, tx }: Omit<JobScope, "model">, changed: Uint8Array): Effect.Effect<boolean> =>
   Effect.map(
-    state.getRange(keys.activity, Ranges.endOf(keys.activity), { limit: 1, snapshot: true }),
+    tx.getRange(keys.activity, Ranges.endOf(keys.activity), { limit: 1, snapshot: true }),
     ([oldest]) => oldest !== undefined && Tuple.compareBytes(oldest.key.subarray(keys.activity.length), changed) < 0
   )
 
 const ENDS = ["finished", "dead"] as const
 type End = (typeof ENDS)[number]
 
-const retentionOf = (model: Model, end: End): number =>
+const retentionOf = (model: JobTypeModel, end: End): number =>
   end === "dead" ? model.deadRetentionMillis : model.retentionMillis
 
 /** When the first job that ended so has stayed long enough; `Infinity` when there is none. */
-const firstRemoval = (state: TransactionState, keys: JobKeys, model: Model, end: End): Effect.Effect<number> => {
+const firstRemoval = (tx: Attempt, keys: JobKeys, model: JobTypeModel, end: End): Effect.Effect<number> => {
   const retentionMillis = retentionOf(model, end)
   if (retentionMillis === Infinity) return Effect.succeed(Infinity)
   const range = keys.endedOf(end)
   return Effect.map(
-    state.getRange(range.begin, range.end, { limit: 1, snapshot: true }),
+    tx.getRange(range.begin, range.end, { limit: 1, snapshot: true }),
     ([oldest]) => oldest === undefined ? Infinity : keys.endedAt(oldest.key) + retentionMillis
   )
 }
 
 const lookIn = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   { followed: model, keys }: Hub,
   [see, seeRevoked]: readonly [(bell: Uint8Array | undefined) => Seen, (bell: Uint8Array | undefined) => Seen]
 ): Effect.fn.Return<Look> {
-  const bell = yield* state.get(keys.changedBell, true)
-  const revoked = yield* state.get(keys.revokedBell, true)
-  const { timeoutMillis } = yield* Settings.read({ model, state, keys })
-  const changed = yield* state.get(keys.timeoutChanged, true)
+  const bell = yield* tx.get(keys.changedBell, true)
+  const revoked = yield* tx.get(keys.revokedBell, true)
+  const { timeoutMillis } = yield* Settings.read({ model, tx, keys })
+  const changed = yield* tx.get(keys.timeoutChanged, true)
   const end = Ranges.endOf(keys.activity)
-  const [newest] = yield* state.getRange(keys.activity, end, { limit: 1, reverse: true, snapshot: true })
-  const removals = yield* Effect.forEach(ENDS, (end) => firstRemoval(state, keys, model, end), { concurrency: 2 })
+  const [newest] = yield* tx.getRange(keys.activity, end, { limit: 1, reverse: true, snapshot: true })
+  const removals = yield* Effect.forEach(ENDS, (end) => firstRemoval(tx, keys, model, end), { concurrency: 2 })
   return {
     model,
     timeoutMillis,
     stamp: newest?.key.slice(keys.activity.length),
-    changedStamp: changed !== undefined && (yield* isBefore({ state, keys }, changed)) ? changed : undefined,
+    changedStamp: changed !== undefined && (yield* isBefore({ tx, keys }, changed)) ? changed : undefined,
     removalAt: Math.min(...removals),
-    areUntold: yield* hasUntold({ state, keys }),
+    areUntold: yield* hasUntold({ tx, keys }),
     seen: see(bell),
     revoked: seeRevoked(revoked)
   }
@@ -154,7 +154,7 @@ interface Passed {
 const NOTHING: Passed = { done: 0, left: 0 }
 
 /** A step of a sweep: does its work for at most so many rows of a range, behind `skip` others. */
-type Pass = (place: Place, limit: number, skip: number) => Effect.Effect<Passed>
+type Pass = (jobScope: JobScope, limit: number, skip: number) => Effect.Effect<Passed>
 
 /** A row of a range, and the id that it names: `undefined` when it names none. */
 interface Entry {
@@ -165,17 +165,17 @@ interface Entry {
 /** Runs `use` on the job of each entry, until the transaction has done its share. */
 const passOver = Effect.fnUntraced(function*(
   hub: Hub,
-  place: Place,
+  jobScope: JobScope,
   entries: ReadonlyArray<Entry>,
   areRunning: boolean,
   use: (id: Tuple.Element, row: Row | undefined, entry: Uint8Array) => Effect.Effect<unknown>
 ): Effect.fn.Return<Passed> {
-  yield* prefetch(place, () => entries.flatMap(({ id }) => id === undefined ? [] : [id]), areRunning)
+  yield* prefetch(jobScope, () => entries.flatMap(({ id }) => id === undefined ? [] : [id]), areRunning)
   let done = 0
   let left = 0
-  const share = new Share(place.state)
+  const share = new Share(jobScope.tx)
   for (const { id, key } of entries) {
-    const row = id === undefined ? "unreadable" : yield* tryLoad(place, id)
+    const row = id === undefined ? "unreadable" : yield* tryLoad(jobScope, id)
     if (id === undefined || row === "unreadable") {
       if (id !== undefined) yield* hub.tellUnreadable(id)
       left++
@@ -189,45 +189,45 @@ const passOver = Effect.fnUntraced(function*(
   return { done, left }
 })
 
-const expirePass = (hub: Hub, upTo: Uint8Array): Pass => (place, limit, skip) => {
-  const { keys, model, state } = place
-  const end = Keys.next(keys.activityEntry(upTo))
+const expirePass = (hub: Hub, upTo: Uint8Array): Pass => (jobScope, limit, skip) => {
+  const { keys, model, tx } = jobScope
+  const end = Bytes.next(keys.activityEntry(upTo))
   const expireOne = (id: Tuple.Element, row: Row | undefined, entry: Uint8Array) => {
-    const stored = touchedOf(state).storedEntry(keys, id)
+    const stored = touchedOf(tx).storedEntry(keys, id)
     const isOwn = stored !== undefined && Tuple.equalsBytes(stored, entry.subarray(entry.length - STAMP_BYTES))
-    if (row?.state !== "running" || !isOwn) return Effect.sync(() => state.clear(entry))
+    if (row?.state !== "running" || !isOwn) return Effect.sync(() => tx.clear(entry))
     const silent = new Error(`job ${render(id)}: its holder gave no sign of life`)
     return Effect.flatMap(
-      retryDelay(model, row.attempts, state.timeMillis, silent),
-      (delay) => expire(place, id, row, delay !== undefined)
+      retryDelay(model, row.attempts, tx.timeMillis, silent),
+      (delay) => expire(jobScope, id, row, delay !== undefined)
     )
   }
-  return Effect.flatMap(state.getRange(keys.activity, end, { limit: skip + limit, snapshot: true }), (rows) => {
+  return Effect.flatMap(tx.getRange(keys.activity, end, { limit: skip + limit, snapshot: true }), (rows) => {
     const entries = rows.slice(skip).map(({ key, value }) => ({ key, id: keys.unpackId(value) }))
-    return passOver(hub, place, entries, true, expireOne)
+    return passOver(hub, jobScope, entries, true, expireOne)
   })
 }
 
-const retentionPass = (hub: Hub, ended: End): Pass => (place, limit, skip) => {
-  const { keys, model, state } = place
-  const upTo = Math.floor(state.timeMillis - retentionOf(model, ended))
+const retentionPass = (hub: Hub, ended: End): Pass => (jobScope, limit, skip) => {
+  const { keys, model, tx } = jobScope
+  const upTo = Math.floor(tx.timeMillis - retentionOf(model, ended))
   if (!Number.isSafeInteger(upTo)) return Effect.succeed(NOTHING)
   const { begin } = keys.endedOf(ended)
   const end = keys.endedBefore(ended, upTo)
-  return Effect.flatMap(state.getRange(begin, end, { limit: skip + limit, snapshot: true }), (rows) => {
+  return Effect.flatMap(tx.getRange(begin, end, { limit: skip + limit, snapshot: true }), (rows) => {
     const entries = rows.slice(skip).map(({ key }) => ({ key, id: keys.lastOf(key, keys.ended) }))
-    return passOver(hub, place, entries, false, (id, row, entry) => removeEnded(place, id, row, entry, ended))
+    return passOver(hub, jobScope, entries, false, (id, row, entry) => removeEnded(jobScope, id, row, entry, ended))
   })
 }
 
 /** Repeats a pass until it finds nothing (3). A row that always fails is passed over, so that others are not held up. */
-const sweep = Effect.fnUntraced(function*(hub: Hub, model: Model, pass: Pass) {
+const sweep = Effect.fnUntraced(function*(hub: Hub, model: JobTypeModel, pass: Pass) {
   const limit = new PartLimit()
   let skip = 0
   for (;;) {
     const body = Effect.flatMap(
       Transaction,
-      (state) => pass({ model, state, keys: hub.keys }, limit.jobs, skip)
+      (tx) => pass({ model, tx, keys: hub.keys }, limit.jobs, skip)
     )
     const exit = yield* Effect.exit(transact(hub.tenant, body))
     if (Exit.isSuccess(exit)) {

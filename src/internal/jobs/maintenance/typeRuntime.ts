@@ -20,7 +20,7 @@ import { logWarning } from "../../telemetry/logging.ts"
 import { Bell } from "../../transaction/sharedWatch.ts"
 import { type InvalidOption, render, unreadable } from "../definition/errors.ts"
 import type { JobKeys } from "../definition/layout.ts"
-import { elementText, keysOf, type Model } from "../definition/model.ts"
+import { elementText, type JobTypeModel, keysOf } from "../definition/model.ts"
 
 /** Processes that meet at the head of the queue spread over so many due jobs at the most. */
 const SPREAD_LIMIT = 64
@@ -46,7 +46,7 @@ export class Hub {
   readonly #unreadable = new Set<string>()
   readonly #background = new Map<string, Fiber.Fiber<unknown, unknown>>()
   /** The open workers, as they were opened: several can have one model. */
-  readonly #workers: Array<{ readonly model: Model }> = []
+  readonly #workers: Array<{ readonly model: JobTypeModel }> = []
   /** So many use it, besides its monitor (3). */
   #users = 0
   #uses = 0
@@ -55,9 +55,9 @@ export class Hub {
   /** Opened, and made anew, when another definition is followed. */
   #followedOther = Latch.makeUnsafe(false)
   /** What the monitor follows while no worker is open. */
-  #definition: Model
+  #definition: JobTypeModel
 
-  constructor(tenant: Tenant["Service"], model: Model) {
+  constructor(tenant: Tenant["Service"], model: JobTypeModel) {
     this.tenant = tenant
     this.type = model.type
     this.#definition = model
@@ -102,19 +102,19 @@ export class Hub {
   }
 
   /** Whose options the monitor follows (2). */
-  get followed(): Model {
+  get followed(): JobTypeModel {
     return this.#workers.at(-1)?.model ?? this.#definition
   }
 
   /** Somebody takes jobs by this definition (2). */
-  follow(definition: Model): void {
+  follow(definition: JobTypeModel): void {
     this.#following(() => {
       this.#definition = definition
     })
   }
 
   /** A worker is open from here to the end of the scope (2). */
-  followWorker(model: Model): Effect.Effect<void, never, Scope.Scope> {
+  followWorker(model: JobTypeModel): Effect.Effect<void, never, Scope.Scope> {
     const worker = { model }
     return Effect.acquireRelease(
       Effect.sync(() => this.#following(() => void this.#workers.push(worker))),
@@ -123,7 +123,7 @@ export class Hub {
   }
 
   /** Ends when another definition is followed: it may not wait for what this one waits for. */
-  otherFollowed(model: Model): Effect.Effect<void> {
+  otherFollowed(model: JobTypeModel): Effect.Effect<void> {
     return Effect.suspend(() => this.followed === model ? this.#followedOther.await : Effect.void)
   }
 
@@ -197,7 +197,7 @@ export class Hub {
 const hubs = new WeakMap<Tenant["Service"], Map<string, Hub>>()
 
 /** The hub of a type in the tenant at hand. */
-export const hubOf = (model: Model): Effect.Effect<Hub, InvalidOption, Tenant> =>
+export const hubOf = (model: JobTypeModel): Effect.Effect<Hub, InvalidOption, Tenant> =>
   Effect.flatMap(Tenant, (tenant) => {
     if (model.problem !== undefined) return Effect.fail(model.problem)
     let byType = hubs.get(tenant)
@@ -215,7 +215,7 @@ export const hubOf = (model: Model): Effect.Effect<Hub, InvalidOption, Tenant> =
   })
 
 /** The hub of a type in the tenant at hand, which is used from here to the end of the scope (3). */
-export const usedHub = (model: Model): Effect.Effect<Hub, InvalidOption, Tenant | Scope.Scope> =>
+export const usedHub = (model: JobTypeModel): Effect.Effect<Hub, InvalidOption, Tenant | Scope.Scope> =>
   Effect.acquireRelease(
     Effect.tap(hubOf(model), (hub) => Effect.sync(() => hub.used())),
     (hub) => Effect.sync(() => hub.left())

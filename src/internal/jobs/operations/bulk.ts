@@ -11,7 +11,7 @@ import { problemOfOptions } from "../../encoding/filterOptions.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import { type State, STATES } from "../definition/layout.ts"
-import { type Model, type Place, within } from "../definition/model.ts"
+import { type JobScope, type JobTypeModel, withJobScope } from "../definition/model.ts"
 import { Share } from "../storage/batchLimits.ts"
 import { tryLoad } from "../storage/indexes.ts"
 import { removeJob } from "../storage/removal.ts"
@@ -47,32 +47,32 @@ type Refused = InvalidOption | BackendError
 
 /** One pass over a page, or the first part of one: succeeds with how many jobs it changed, and where the next one begins. */
 const passOver = (
-  model: Model,
+  model: JobTypeModel,
   { state, where }: { readonly state: State | undefined; readonly where: ManyOptions<any>["where"] },
   part: { readonly after: string | undefined; readonly upTo: string },
-  use: (place: Place, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
+  use: (jobScope: JobScope, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
 ) =>
   Effect.flatMap(
     pageOf(model, { state, limit: PASS_JOBS_LIMIT, ...part }),
     ({ next, rows }) =>
-      within(model, (place) =>
+      withJobScope(model, (jobScope) =>
         Effect.gen(function*() {
-          const share = new Share(place.state)
+          const share = new Share(jobScope.tx)
           let count = 0
           for (const [index, job] of rows.entries()) {
-            if (share.isDone) return { count, next: cursorOf(place, rows[index - 1]!.key) }
+            if (share.isDone) return { count, next: cursorOf(jobScope, rows[index - 1]!.key) }
             const isMeant: unknown = where === undefined || where(listed(model, job))
             if (!isMeant) continue
             if (isMeant !== true) {
               const problem = "must return a boolean, not a promise, an effect or another value"
               return yield* new InvalidOption({ type: model.type, option: "where", problem })
             }
-            const row = yield* tryLoad(place, job.id)
+            const row = yield* tryLoad(jobScope, job.id)
             // the page looks by snapshot, and one that went can have ended others of it: what counts is the row
             if (
               row === undefined || row === "unreadable" || (state !== undefined && row.state !== job.row.state)
             ) continue
-            yield* use(place, job.id, row)
+            yield* use(jobScope, job.id, row)
             share.did(row.parents?.count ?? 0)
             count++
           }
@@ -81,11 +81,11 @@ const passOver = (
   )
 
 const overAll = Effect.fnUntraced(function*(
-  model: Model,
+  model: JobTypeModel,
   given: ManyOptions<any> & Watched,
   fallback: State | undefined,
   states: ReadonlyArray<State>,
-  use: (place: Place, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
+  use: (jobScope: JobScope, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
 ): Effect.fn.Return<number, Refused, Tenant> {
   const tenant = yield* Tenant
   const invalid = problemOfOptions(given, OPTIONS)
@@ -117,18 +117,18 @@ const overAll = Effect.fnUntraced(function*(
 
 /** Removes all that are meant. */
 export const removeAll = (
-  model: Model,
+  model: JobTypeModel,
   options: ManyOptions<any> & Watched = {}
 ): Effect.Effect<number, Refused, Tenant> => overAll(model, options, undefined, STATES, removeJob)
 
 /** What is done to a job that has ended, so that it runs again. */
-export type Again = (place: Place, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
+export type Again = (jobScope: JobScope, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
 
-const runAgain: Again = (place, id, row) => askAgain(place, id, row, { scheduledAt: undefined, data: undefined })
+const runAgain: Again = (jobScope, id, row) => askAgain(jobScope, id, row, { scheduledAt: undefined, data: undefined })
 
 /** Runs all again that are meant: dead ones, unless finished ones are asked for. */
 export const retryAll = (
-  model: Model,
+  model: JobTypeModel,
   options: ManyOptions<any> & Watched = {},
   again = runAgain
 ): Effect.Effect<number, Refused, Tenant> => overAll(model, options, "dead", ["dead", "finished"], again)

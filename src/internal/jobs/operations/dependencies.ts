@@ -10,10 +10,10 @@ import {
   decodeData,
   elementProblem,
   elementText,
-  type Model,
+  type JobScope,
+  type JobTypeModel,
   modelOf,
-  type Place,
-  within
+  withJobScope
 } from "../definition/model.ts"
 import type { Parent as Named } from "../storage/dependents.ts"
 import { load } from "../storage/indexes.ts"
@@ -86,12 +86,12 @@ export interface DefinitionOf<out A> {
   getData(id: Tuple.Element): Effect.Effect<A, unknown, Transaction>
 }
 
-const invalid = (model: Model, option: string, problem: string) =>
+const invalid = (model: JobTypeModel, option: string, problem: string) =>
   Effect.fail(new InvalidOption({ type: model.type, option, problem }))
 
 /** What is asked for, checked: each job once. */
 export const checkDependencies = (
-  model: Model,
+  model: JobTypeModel,
   { after, ifExists, onParentDeath = "die" }: DependencyOptions & { readonly ifExists?: unknown }
 ): Effect.Effect<{ readonly parents: ReadonlyArray<Named>; readonly dies: boolean }, InvalidOption> => {
   if (onParentDeath !== "die" && onParentDeath !== "run") {
@@ -132,47 +132,47 @@ const NONE: ReadonlyArray<unknown> = []
 type LookError = JobNotFound | InvalidId | InvalidOption
 
 const found = Effect.fnUntraced(function*(
-  place: Place,
+  jobScope: JobScope,
   id: Tuple.Element
 ): Effect.fn.Return<ReadonlyArray<ParentRow & { readonly index: number }>, InvalidId | JobNotFound> {
-  yield* checkId(place.model, id)
-  const row = yield* load(place, id)
-  if (row === undefined) return yield* new JobNotFound({ type: place.model.type, id })
-  return row.parents === undefined ? [] : yield* readParents(place, id)
+  yield* checkId(jobScope.model, id)
+  const row = yield* load(jobScope, id)
+  if (row === undefined) return yield* new JobNotFound({ type: jobScope.model.type, id })
+  return row.parents === undefined ? [] : yield* readParents(jobScope, id)
 })
 
 export const parents = (
-  model: Model,
+  model: JobTypeModel,
   id: Tuple.Element
 ): Effect.Effect<ReadonlyArray<Parent>, LookError, Transaction> =>
-  within(
+  withJobScope(
     model,
-    (place) =>
-      Effect.map(found(place, id), (rows) => rows.map(({ error, id, state, type }) => ({ type, id, state, error })))
+    (jobScope) =>
+      Effect.map(found(jobScope, id), (rows) => rows.map(({ error, id, state, type }) => ({ type, id, state, error })))
   )
 
 export const results = <B>(
-  model: Model,
+  model: JobTypeModel,
   id: Tuple.Element,
   of: DefinitionOf<B>
 ): Effect.Effect<ReadonlyArray<ParentResult<B>>, LookError | UnreadableData, Transaction> =>
-  within(model, (place) =>
+  withJobScope(model, (jobScope) =>
     Effect.gen(function*() {
       const parent = modelOf(of)
       if (parent === undefined) return yield* invalid(model, "of", "must be what Jobs.make gave")
-      const rows = (yield* found(place, id)).filter(({ type }) => sameElement(type, parent.type))
-      return yield* Effect.forEach(rows, (row) => resultOf<B>(place, id, parent, row))
+      const rows = (yield* found(jobScope, id)).filter(({ type }) => sameElement(type, parent.type))
+      return yield* Effect.forEach(rows, (row) => resultOf<B>(jobScope, id, parent, row))
     }))
 
 const resultOf = Effect.fnUntraced(function*<B>(
-  place: Place,
+  jobScope: JobScope,
   id: Tuple.Element,
-  parent: Model,
+  parent: JobTypeModel,
   row: ParentRow & { readonly index: number }
 ): Effect.fn.Return<ParentResult<B>, UnreadableData> {
   const named = { type: row.type, id: row.id, error: row.error }
   if (row.state !== "finished") return { ...named, state: row.state, data: undefined }
-  const bytes = yield* readResult(place, id, row)
+  const bytes = yield* readResult(jobScope, id, row)
   if (bytes === undefined) return { ...named, state: "removed", data: undefined }
   return { ...named, state: "finished", data: yield* Effect.fromResult(decodeData(parent, row.id, bytes)) }
 })

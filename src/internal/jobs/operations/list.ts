@@ -6,12 +6,12 @@ import type * as Result from "effect/Result"
 import type { KeyValue } from "../../../Backend.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { problemOfOptions } from "../../encoding/filterOptions.ts"
 import { InvalidOption, type UnreadableData } from "../definition/errors.ts"
 import { isState, type State, STATES } from "../definition/layout.ts"
-import { decodeData, type Model, optionsOf, type Place, within } from "../definition/model.ts"
+import { decodeData, type JobScope, type JobTypeModel, optionsOf, withJobScope } from "../definition/model.ts"
 import { Share } from "../storage/batchLimits.ts"
 import { isEntryOf, isWaiting, tryLoad } from "../storage/indexes.ts"
 import { removeEnded } from "../storage/removal.ts"
@@ -38,10 +38,10 @@ const PAGE_BYTES_LIMIT = 5_000_000
  */
 export type Counts = { readonly [S in State]: number }
 
-export const counts = (model: Model): Effect.Effect<Counts, InvalidOption, Transaction> =>
-  within(model, ({ keys, state }) => {
+export const counts = (model: JobTypeModel): Effect.Effect<Counts, InvalidOption, Transaction> =>
+  withJobScope(model, ({ keys, tx }) => {
     const { begin, end } = Tuple.range([], keys.moves)
-    return Effect.map(state.getRange(begin, end, { snapshot: true }), (rows) => {
+    return Effect.map(tx.getRange(begin, end, { snapshot: true }), (rows) => {
       const sums: Record<string, number> = Object.fromEntries(STATES.map((name) => [name, 0]))
       for (const row of rows) {
         const [, from, to] = Tuple.unpack(row.key, keys.moves.length) as [string, string, string]
@@ -54,10 +54,10 @@ export const counts = (model: Model): Effect.Effect<Counts, InvalidOption, Trans
   })
 
 /** How many runs have begun since the type was used first. */
-export const runs = (model: Model): Effect.Effect<number, InvalidOption, Transaction> =>
-  within(model, ({ keys, state }) => {
+export const runs = (model: JobTypeModel): Effect.Effect<number, InvalidOption, Transaction> =>
+  withJobScope(model, ({ keys, tx }) => {
     const { begin, end } = Tuple.range([], keys.runMoves)
-    return Effect.map(state.getRange(begin, end, { snapshot: true }), (rows) =>
+    return Effect.map(tx.getRange(begin, end, { snapshot: true }), (rows) =>
       rows.reduce((sum, { key, value }) => {
         const [, to] = Tuple.unpack(key, keys.runMoves.length)
         return to === "running" ? sum + Counters.read(value) : sum
@@ -117,7 +117,7 @@ export interface ListOptions {
 
 /** The ranges that hold the jobs of a state, one after the other. */
 const rangesOf = (
-  { keys }: Place,
+  { keys }: JobScope,
   state: State | undefined
 ): ReadonlyArray<Tuple.KeyRange & { prefix: Uint8Array }> => {
   const whole = (prefix: Uint8Array) => ({ ...Tuple.range([], prefix), prefix })
@@ -133,7 +133,7 @@ const rangesOf = (
   }
 }
 
-const checkOptions = (model: Model, options: ListOptions): InvalidOption | undefined => {
+const checkOptions = (model: JobTypeModel, options: ListOptions): InvalidOption | undefined => {
   const problem = (option: string, text: string) => new InvalidOption({ type: model.type, option, problem: text })
   const { after, limit = PAGE_DEFAULT, state } = options
   if (state !== undefined && !isState(state)) return problem("state", `must be one of ${STATES.join(", ")}`)
@@ -147,11 +147,11 @@ const checkOptions = (model: Model, options: ListOptions): InvalidOption | undef
 }
 
 /** A row of a page as pages name it: its key, without the type's prefix. */
-export const cursorOf = ({ keys }: Place, key: Uint8Array): string =>
+export const cursorOf = ({ keys }: JobScope, key: Uint8Array): string =>
   Buffer.from(key.subarray(keys.prefix.length)).toString("hex")
 
-const keyOf = ({ keys }: Place, cursor: string | undefined): Uint8Array | undefined =>
-  cursor === undefined ? undefined : Keys.concat(keys.prefix, new Uint8Array(Buffer.from(cursor, "hex")))
+const keyOf = ({ keys }: JobScope, cursor: string | undefined): Uint8Array | undefined =>
+  cursor === undefined ? undefined : Bytes.concat(keys.prefix, new Uint8Array(Buffer.from(cursor, "hex")))
 
 /** Pages up to a row, and no further: more may come all the time. */
 interface BoundedListOptions extends ListOptions {
@@ -160,50 +160,57 @@ interface BoundedListOptions extends ListOptions {
 
 /** The last row of all pages of a state, or of all states, as they are now; `undefined` when they are empty. */
 export const lastRow = (
-  model: Model,
+  model: JobTypeModel,
   of: State | undefined
 ): Effect.Effect<string | undefined, InvalidOption, Transaction> =>
-  within(model, (place) =>
+  withJobScope(model, (jobScope) =>
     Effect.gen(function*() {
-      for (const { begin, end } of rangesOf(place, of).toReversed()) {
-        const [last] = yield* place.state.getRange(begin, end, { limit: 1, reverse: true, snapshot: true })
-        if (last !== undefined) return cursorOf(place, last.key)
+      for (const { begin, end } of rangesOf(jobScope, of).toReversed()) {
+        const [last] = yield* jobScope.tx.getRange(begin, end, { limit: 1, reverse: true, snapshot: true })
+        if (last !== undefined) return cursorOf(jobScope, last.key)
       }
       return undefined
     }))
 
 /** The rows of a page, over its ranges. */
-const pageRows = Effect.fnUntraced(function*(place: Place, options: BoundedListOptions, limit: number) {
-  const { keys, state } = place
-  const from = keyOf(place, options.after)
-  const last = keyOf(place, options.upTo)
+const pageRows = Effect.fnUntraced(function*(jobScope: JobScope, options: BoundedListOptions, limit: number) {
+  const { keys, tx } = jobScope
+  const from = keyOf(jobScope, options.after)
+  const last = keyOf(jobScope, options.upTo)
   const rows: Array<KeyValue & { readonly id: Tuple.Element | undefined }> = []
-  for (const range of rangesOf(place, options.state)) {
-    const begin = from !== undefined && Tuple.compareBytes(from, range.begin) >= 0 ? Keys.next(from) : range.begin
-    const end = last !== undefined && Tuple.compareBytes(last, range.end) < 0 ? Keys.next(last) : range.end
+  for (const range of rangesOf(jobScope, options.state)) {
+    const begin = from !== undefined && Tuple.compareBytes(from, range.begin) >= 0 ? Bytes.next(from) : range.begin
+    const end = last !== undefined && Tuple.compareBytes(last, range.end) < 0 ? Bytes.next(last) : range.end
     if (rows.length > limit || Tuple.compareBytes(begin, end) >= 0) continue
-    const found = yield* state.getRange(begin, end, { limit: limit + 1 - rows.length, snapshot: true })
+    const found = yield* tx.getRange(begin, end, { limit: limit + 1 - rows.length, snapshot: true })
     for (const row of found) rows.push({ ...row, id: keys.lastOf(row.key, range.prefix) })
   }
   return rows
 })
 
 /** Whether a key in the range of a state is its job's: damage can leave entries behind. */
-const isListed = ({ keys }: Place, state: State | undefined, id: Tuple.Element, row: Row, key: Uint8Array): boolean =>
-  state === undefined || (state === "running" ? row.state === state : isEntryOf(keys, id, row, key))
+const isListed = (
+  { keys }: JobScope,
+  state: State | undefined,
+  id: Tuple.Element,
+  row: Row,
+  key: Uint8Array
+): boolean => state === undefined || (state === "running" ? row.state === state : isEntryOf(keys, id, row, key))
 
-export const list = (model: Model, input?: BoundedListOptions): Effect.Effect<Page<any>, InvalidOption, Transaction> =>
-  within(model, (place) => listIn(place, input))
+export const list = (
+  model: JobTypeModel,
+  input?: BoundedListOptions
+): Effect.Effect<Page<any>, InvalidOption, Transaction> => withJobScope(model, (jobScope) => listIn(jobScope, input))
 
 const listIn = Effect.fnUntraced(
-  function*(place: Place, input: BoundedListOptions | undefined): Effect.fn.Return<Page<any>, InvalidOption> {
-    const { next, rows } = yield* pageIn(place, input)
-    return { next, jobs: rows.map((job) => listed(place.model, job)) }
+  function*(jobScope: JobScope, input: BoundedListOptions | undefined): Effect.fn.Return<Page<any>, InvalidOption> {
+    const { next, rows } = yield* pageIn(jobScope, input)
+    return { next, jobs: rows.map((job) => listed(jobScope.model, job)) }
   }
 )
 
 /** A stored job as a list shows it. */
-export const listed = (model: Model, { data, id, row }: StoredJob): Listed<any> => ({
+export const listed = (model: JobTypeModel, { data, id, row }: StoredJob): Listed<any> => ({
   id,
   state: row.state,
   data: decodeData(model, id, data),
@@ -233,33 +240,33 @@ export interface StoredPage {
 }
 
 export const pageOf = (
-  model: Model,
+  model: JobTypeModel,
   input?: BoundedListOptions
-): Effect.Effect<StoredPage, InvalidOption, Transaction> => within(model, (place) => pageIn(place, input))
+): Effect.Effect<StoredPage, InvalidOption, Transaction> => withJobScope(model, (jobScope) => pageIn(jobScope, input))
 
 const pageIn = Effect.fnUntraced(
-  function*(place: Place, input: BoundedListOptions | undefined): Effect.fn.Return<StoredPage, InvalidOption> {
-    const { model } = place
+  function*(jobScope: JobScope, input: BoundedListOptions | undefined): Effect.fn.Return<StoredPage, InvalidOption> {
+    const { model } = jobScope
     const options = yield* optionsOf(model, input)
     const problem = checkOptions(model, options)
     if (problem !== undefined) return yield* problem
     const limit = options.limit ?? PAGE_DEFAULT
-    const { keys, state } = place
-    const entries = yield* pageRows(place, options, limit)
+    const { keys, tx } = jobScope
+    const entries = yield* pageRows(jobScope, options, limit)
     const rows: Array<StoredJob> = []
     let bytes = 0
     let at = 0
     for (; at < Math.min(limit, entries.length) && bytes < PAGE_BYTES_LIMIT; at++) {
       const { id, key } = entries[at]!
-      const stored = id === undefined ? undefined : yield* state.get(keys.job(id), true)
+      const stored = id === undefined ? undefined : yield* tx.get(keys.job(id), true)
       const row = stored === undefined ? undefined : decode(stored)
-      if (id === undefined || row === undefined || !isListed(place, options.state, id, row, key)) continue
-      const { data } = yield* readData(state, keys, id, row)
+      if (id === undefined || row === undefined || !isListed(jobScope, options.state, id, row, key)) continue
+      const { data } = yield* readData(tx, keys, id, row)
       bytes += data.length
       rows.push({ key, id, row, data })
     }
     const last = entries[at - 1]
-    const next = at < entries.length && last !== undefined ? cursorOf(place, last.key) : undefined
+    const next = at < entries.length && last !== undefined ? cursorOf(jobScope, last.key) : undefined
     return { rows, looked: at, next }
   }
 )
@@ -270,27 +277,27 @@ interface PurgeOptions {
 
 /** Removes the dead jobs that died first, a bounded number; succeeds with how many they were. */
 export const purgeDead = (
-  model: Model,
+  model: JobTypeModel,
   options: PurgeOptions = {}
-): Effect.Effect<number, InvalidOption, Transaction> => within(model, (place) => purgeIn(place, options))
+): Effect.Effect<number, InvalidOption, Transaction> => withJobScope(model, (jobScope) => purgeIn(jobScope, options))
 
 const purgeIn = Effect.fnUntraced(
-  function*(place: Place, options: PurgeOptions): Effect.fn.Return<number, InvalidOption> {
-    const { model } = place
+  function*(jobScope: JobScope, options: PurgeOptions): Effect.fn.Return<number, InvalidOption> {
+    const { model } = jobScope
     const invalid = problemOfOptions(options, ["limit"])
     if (invalid !== undefined) return yield* new InvalidOption({ type: model.type, ...invalid })
     const problem = checkOptions(model, { limit: options.limit })
     if (problem !== undefined) return yield* problem
-    const { keys, state } = place
+    const { keys, tx } = jobScope
     const { begin, end } = keys.endedOf("dead")
-    const rows = yield* state.getRange(begin, end, { limit: options.limit ?? PAGE_LIMIT })
+    const rows = yield* tx.getRange(begin, end, { limit: options.limit ?? PAGE_LIMIT })
     let count = 0
-    const share = new Share(state)
+    const share = new Share(tx)
     for (const entry of rows) {
       const id = keys.lastOf(entry.key, keys.ended)
-      const row = id === undefined ? "unreadable" : yield* tryLoad(place, id)
+      const row = id === undefined ? "unreadable" : yield* tryLoad(jobScope, id)
       if (id === undefined || row === "unreadable") continue
-      yield* removeEnded(place, id, row, entry.key, "dead")
+      yield* removeEnded(jobScope, id, row, entry.key, "dead")
       count++
       share.did(row?.parents?.count ?? 0)
       if (share.isDone) break

@@ -30,14 +30,14 @@ import {
   elementProblem,
   encodeData,
   isPriority,
+  type JobScope,
+  type JobTypeModel,
   millisOf,
-  type Model,
   optionsOf,
-  type Place,
   PRIORITY_LIMIT,
   retryDelay,
   TIME_LIMIT_MILLIS,
-  within
+  withJobScope
 } from "../definition/model.ts"
 import { addChild, findParents } from "../storage/dependents.ts"
 import * as Places from "../storage/indexes.ts"
@@ -82,12 +82,12 @@ export type AddError = InvalidId | InvalidOption | InvalidData | JobTooLarge | J
 
 type BadInput = InvalidId | InvalidOption
 
-const invalid = (model: Model, option: string, problem: string) =>
+const invalid = (model: JobTypeModel, option: string, problem: string) =>
   Effect.fail(new InvalidOption({ type: model.type, option, problem }))
 
 /** A time in milliseconds, or `undefined` where none is given. */
 export const timeOf = (
-  model: Model,
+  model: JobTypeModel,
   option: string,
   input: DateTime.DateTime.Input | undefined
 ): Effect.Effect<number | undefined, InvalidOption> => {
@@ -98,7 +98,7 @@ export const timeOf = (
     : invalid(model, option, "must be a time: a DateTime, a Date, milliseconds since 1970 or an ISO string")
 }
 
-const scheduleOf = Effect.fnUntraced(function*(model: Model, options: AddOptions, now: number) {
+const scheduleOf = Effect.fnUntraced(function*(model: JobTypeModel, options: AddOptions, now: number) {
   const at = yield* timeOf(model, "scheduledAt", options.scheduledAt)
   if (options.delay === undefined) return at
   if (at !== undefined) return yield* invalid(model, "delay", "cannot be used together with scheduledAt")
@@ -109,7 +109,7 @@ const scheduleOf = Effect.fnUntraced(function*(model: Model, options: AddOptions
     : Math.round(now + millis)
 })
 
-const checkAdd = Effect.fnUntraced(function*(model: Model, options: AddOptions) {
+const checkAdd = Effect.fnUntraced(function*(model: JobTypeModel, options: AddOptions) {
   const { ifExists = "error", key, priority = 0 } = options
   if (!["error", "resubmit", "ignore"].includes(ifExists)) {
     return yield* invalid(model, "ifExists", "must be \"error\", \"resubmit\" or \"ignore\"")
@@ -124,7 +124,7 @@ const checkAdd = Effect.fnUntraced(function*(model: Model, options: AddOptions) 
 
 /** All that an add asks for, checked. */
 const checkAll = Effect.fnUntraced(
-  function*(model: Model, id: Tuple.Element, input: AddOptions | undefined, now: number) {
+  function*(model: JobTypeModel, id: Tuple.Element, input: AddOptions | undefined, now: number) {
     const options = yield* optionsOf(model, input)
     yield* checkId(model, id)
     const asked = yield* checkAdd(model, options)
@@ -144,43 +144,43 @@ const PLAIN: Effect.Success<ReturnType<typeof checkAll>> = {
 }
 
 /** Encodes data for the store, and records its secrets: this process may be newer than every worker. */
-const encodeToStore = ({ model, state }: Place, id: Tuple.Element, data: unknown) =>
+const encodeToStore = ({ model, tx }: JobScope, id: Tuple.Element, data: unknown) =>
   Effect.flatMapEager(
     encodeData(model, id, data),
-    (bytes) => Effect.mapEager(declareSecrets(state, model), () => bytes)
+    (bytes) => Effect.mapEager(declareSecrets(tx, model), () => bytes)
   )
 
-const encodeOptional = (place: Place, id: Tuple.Element, data: unknown) =>
-  data === undefined ? Effect.undefined : encodeToStore(place, id, data)
+const encodeOptional = (jobScope: JobScope, id: Tuple.Element, data: unknown) =>
+  data === undefined ? Effect.undefined : encodeToStore(jobScope, id, data)
 
 export const add = (
-  model: Model,
+  model: JobTypeModel,
   id: Tuple.Element,
   data: unknown,
   input?: AddOptions
 ): Effect.Effect<Added, AddError, Transaction> =>
-  within(model, (place, context) => addTo(place, id, data, input, context))
+  withJobScope(model, (jobScope, context) => addTo(jobScope, id, data, input, context))
 
 /** The same in a transaction that is at hand, and in the context of its fiber. It begins at once. */
 export const addTo = Effect.fnUntracedEager(function*(
-  place: Place,
+  jobScope: JobScope,
   id: Tuple.Element,
   data: unknown,
   input: AddOptions | undefined,
   context: Context.Context<never>
 ): Effect.fn.Return<Added, AddError> {
-  const { model } = place
-  const now = place.state.timeMillis
+  const { model } = jobScope
+  const now = jobScope.tx.timeMillis
   const { dies, ifExists, key, parents, priority, scheduledAt } =
     input === undefined && elementProblem(id) === undefined
       ? PLAIN
       : yield* checkAll(model, id, input, now)
-  const bytes = yield* encodeToStore(place, id, data)
-  const row = yield* Places.load(place, id)
+  const bytes = yield* encodeToStore(jobScope, id, data)
+  const row = yield* Places.load(jobScope, id)
   if (row === undefined) {
-    const rows = parents.length === 0 ? [] : yield* findParents(place, id, parents)
+    const rows = parents.length === 0 ? [] : yield* findParents(jobScope, id, parents)
     const trace = traceOf(context)
-    const order = scheduledAt === undefined ? yield* Places.orderNow(place) : undefined
+    const order = scheduledAt === undefined ? yield* Places.orderNow(jobScope) : undefined
     const added = Lifecycle.newRow({
       data: bytes,
       priority,
@@ -190,13 +190,13 @@ export const addTo = Effect.fnUntracedEager(function*(
       addedAt: now,
       order
     })
-    if (parents.length === 0) Places.change(place, id, undefined, added)
-    else yield* addChild(place, id, added, { parents, rows, dies })
+    if (parents.length === 0) Places.change(jobScope, id, undefined, added)
+    else yield* addChild(jobScope, id, added, { parents, rows, dies })
     return "added"
   }
   if (ifExists === "ignore") return "ignored"
   if (ifExists === "error") return yield* new JobExists({ type: model.type, id })
-  yield* Lifecycle.askAgain(place, id, row, { scheduledAt, data: bytes })
+  yield* Lifecycle.askAgain(jobScope, id, row, { scheduledAt, data: bytes })
   return "resubmitted"
 })
 
@@ -205,37 +205,40 @@ export const addTo = Effect.fnUntracedEager(function*(
  * be new.
  */
 export const addStored = (
-  place: Place,
+  jobScope: JobScope,
   id: Tuple.Element,
   data: Uint8Array,
   trace: Trace | undefined
 ): Effect.Effect<void> =>
-  Effect.map(Places.orderNow(place), (order) => {
-    const now = place.state.timeMillis
+  Effect.map(Places.orderNow(jobScope), (order) => {
+    const now = jobScope.tx.timeMillis
     const row = { data, priority: 0, key: undefined, trace, scheduledAt: now, addedAt: now, order }
-    Places.change(place, id, undefined, Lifecycle.newRow(row))
+    Places.change(jobScope, id, undefined, Lifecycle.newRow(row))
   })
 
-const found = (place: Place, id: Tuple.Element): Effect.Effect<Row, InvalidId | JobNotFound> =>
+const found = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<Row, InvalidId | JobNotFound> =>
   Effect.flatMap(
-    Effect.andThen(checkId(place.model, id), Places.load(place, id)),
-    (row) => row === undefined ? Effect.fail(new JobNotFound({ type: place.model.type, id })) : Effect.succeed(row)
+    Effect.andThen(checkId(jobScope.model, id), Places.load(jobScope, id)),
+    (row) => row === undefined ? Effect.fail(new JobNotFound({ type: jobScope.model.type, id })) : Effect.succeed(row)
   )
 
 /** Removes a job, also one whose row is damaged: nobody could get rid of it otherwise. */
-export const remove = (model: Model, id: Tuple.Element): Effect.Effect<void, BadInput | JobNotFound, Transaction> =>
-  within(model, (place) => removeFrom(place, id))
+export const remove = (
+  model: JobTypeModel,
+  id: Tuple.Element
+): Effect.Effect<void, BadInput | JobNotFound, Transaction> =>
+  withJobScope(model, (jobScope) => removeFrom(jobScope, id))
 
 const removeFrom = Effect.fnUntraced(function*(
-  place: Place,
+  jobScope: JobScope,
   id: Tuple.Element
 ): Effect.fn.Return<void, BadInput | JobNotFound> {
-  yield* checkId(place.model, id)
-  const row = yield* Places.tryLoad(place, id)
-  if (row === undefined) return yield* new JobNotFound({ type: place.model.type, id })
-  if (row !== "unreadable") return yield* Removal.removeJob(place, id, row)
-  const bytes = yield* place.state.get(place.keys.job(id))
-  yield* Removal.removeDamaged(place, id, bytes!)
+  yield* checkId(jobScope.model, id)
+  const row = yield* Places.tryLoad(jobScope, id)
+  if (row === undefined) return yield* new JobNotFound({ type: jobScope.model.type, id })
+  if (row !== "unreadable") return yield* Removal.removeJob(jobScope, id, row)
+  const bytes = yield* jobScope.tx.get(jobScope.keys.job(id))
+  yield* Removal.removeDamaged(jobScope, id, bytes!)
 })
 
 interface ResubmitOptions {
@@ -244,75 +247,78 @@ interface ResubmitOptions {
 }
 
 export const resubmit = (
-  model: Model,
+  model: JobTypeModel,
   id: Tuple.Element,
   input?: ResubmitOptions
 ): Effect.Effect<State, BadInput | JobNotFound | InvalidData | JobTooLarge, Transaction> =>
-  within(model, (place) => resubmitIn(place, id, input))
+  withJobScope(model, (jobScope) => resubmitIn(jobScope, id, input))
 
 const resubmitIn = Effect.fnUntraced(function*(
-  place: Place,
+  jobScope: JobScope,
   id: Tuple.Element,
   input: ResubmitOptions | undefined
 ): Effect.fn.Return<State, BadInput | JobNotFound | InvalidData | JobTooLarge> {
-  const { model } = place
+  const { model } = jobScope
   const options = yield* optionsOf(model, input)
   yield* checkId(model, id)
   const scheduledAt = yield* timeOf(model, "scheduledAt", options.scheduledAt)
-  const data = yield* encodeOptional(place, id, options.data)
-  const row = yield* found(place, id)
-  return (yield* Lifecycle.askAgain(place, id, row, { scheduledAt, data })).state
+  const data = yield* encodeOptional(jobScope, id, options.data)
+  const row = yield* found(jobScope, id)
+  return (yield* Lifecycle.askAgain(jobScope, id, row, { scheduledAt, data })).state
 })
 
 /** A waiting job has another priority, another key, or both; succeeds with whether it was waiting. */
 export const move = (
-  model: Model,
+  model: JobTypeModel,
   id: Tuple.Element,
   input: Pick<AddOptions, "priority" | "key">
 ): Effect.Effect<boolean, BadInput | JobNotFound, Transaction> =>
-  within(model, (place) =>
+  withJobScope(model, (jobScope) =>
     Effect.gen(function*() {
       const options = yield* optionsOf(model, input)
-      const row = yield* found(place, id)
+      const row = yield* found(jobScope, id)
       const { key, priority } = yield* checkAdd(model, {
         priority: options.priority ?? row.priority,
         key: "key" in options ? options.key : row.key
       })
       if (row.state !== "pending") return false
       const isSame = priority === row.priority && sameKey(key, row.key)
-      if (!isSame) yield* Lifecycle.moveTo(place, id, row, { priority, key })
+      if (!isSame) yield* Lifecycle.moveTo(jobScope, id, row, { priority, key })
       return true
     }))
 
 /** A dead job is pending again, its attempts back to 0. */
 export const requeueDead = (
-  model: Model,
+  model: JobTypeModel,
   id: Tuple.Element
 ): Effect.Effect<boolean, BadInput | JobNotFound, Transaction> =>
-  within(model, (place) =>
-    Effect.flatMap(found(place, id), (row) =>
+  withJobScope(model, (jobScope) =>
+    Effect.flatMap(found(jobScope, id), (row) =>
       row.state === "dead"
-        ? Effect.as(Lifecycle.askAgain(place, id, row, { scheduledAt: undefined, data: undefined }), true)
+        ? Effect.as(Lifecycle.askAgain(jobScope, id, row, { scheduledAt: undefined, data: undefined }), true)
         : Effect.succeed(false)))
 
-export const getState = (model: Model, id: Tuple.Element): Effect.Effect<State, BadInput | JobNotFound, Transaction> =>
-  within(model, (place) => Effect.map(found(place, id), (row) => row.state))
+export const getState = (
+  model: JobTypeModel,
+  id: Tuple.Element
+): Effect.Effect<State, BadInput | JobNotFound, Transaction> =>
+  withJobScope(model, (jobScope) => Effect.map(found(jobScope, id), (row) => row.state))
 
-const readDecoded = (place: Place, id: Tuple.Element, row: Row): Effect.Effect<any, UnreadableData> =>
+const readDecoded = (jobScope: JobScope, id: Tuple.Element, row: Row): Effect.Effect<any, UnreadableData> =>
   Effect.flatMap(
-    readData(place.state, place.keys, id, row),
-    ({ data }) => Effect.fromResult(decodeData(place.model, id, data))
+    readData(jobScope.tx, jobScope.keys, id, row),
+    ({ data }) => Effect.fromResult(decodeData(jobScope.model, id, data))
   )
 
 export const getData = (
-  model: Model,
+  model: JobTypeModel,
   id: Tuple.Element
 ): Effect.Effect<any, BadInput | JobNotFound | UnreadableData, Transaction> =>
-  within(model, (place) => Effect.flatMap(found(place, id), (row) => readDecoded(place, id, row)))
+  withJobScope(model, (jobScope) => Effect.flatMap(found(jobScope, id), (row) => readDecoded(jobScope, id, row)))
 
 /** A job as its holder's operation finds it. */
 interface Holding {
-  readonly place: Place
+  readonly jobScope: JobScope
   readonly job: Job<unknown>
   readonly row: Row
   readonly lock: Uint8Array
@@ -320,46 +326,46 @@ interface Holding {
 
 /** Runs a holder's operation: the job must be of this type, and still be held. */
 const held = <A, E>(
-  model: Model,
+  model: JobTypeModel,
   job: Job<unknown>,
   use: (holding: Holding) => Effect.Effect<A, E>
 ): Effect.Effect<A, E | Halt | InvalidOption, Transaction> =>
-  within(model, (place): Effect.Effect<A, E | Halt | InvalidOption> => {
+  withJobScope(model, (jobScope): Effect.Effect<A, E | Halt | InvalidOption> => {
     const lock = lockOf(job)
     // a type can be an array: what counts is what it packs to
     if (lock === undefined || !sameElement(job.type, model.type)) {
       return invalid(model, "job", "must be a job of this type that accept gave, or a handler got")
     }
-    return Effect.flatMap(Places.loadHeld(place, job.id, lock), (row) => use({ place, job, row, lock }))
+    return Effect.flatMap(Places.loadHeld(jobScope, job.id, lock), (row) => use({ jobScope, job, row, lock }))
   })
 
 /** The same for an operation that ends the run. */
 const ending = <A, E>(
-  model: Model,
+  model: JobTypeModel,
   job: Job<unknown>,
   use: (holding: Holding) => Effect.Effect<A, E>
 ): Effect.Effect<A, E | Halt | InvalidOption, Transaction> =>
   held(model, job, (holding) =>
     Effect.tap(use(holding), () => {
-      settles(holding.place.state, holding.lock)
+      settles(holding.jobScope.tx, holding.lock)
       return Effect.void
     }))
 
 type HolderError = Halt | InvalidOption | InvalidData | JobTooLarge
 
 export const update = (
-  model: Model,
+  model: JobTypeModel,
   job: Job<unknown>,
   data?: unknown
 ): Effect.Effect<Job<any>, HolderError, Transaction> =>
   held(model, job, (holding) =>
     data !== undefined ? renewWith(holding, data) : Effect.map(
-      Lifecycle.renew(holding.place, job.id, holding.row, undefined),
+      Lifecycle.renew(holding.jobScope, job.id, holding.row, undefined),
       (after) => makeJob(model.type, job.id, holding.lock, after, job.data)
     ))
 
 export const updateProgress = (
-  model: Model,
+  model: JobTypeModel,
   job: Job<unknown>,
   change: (data: any) => unknown
 ): Effect.Effect<Job<any>, HolderError | UnreadableData, Transaction> =>
@@ -369,64 +375,64 @@ const changeData = Effect.fnUntraced(function*(
   holding: Holding,
   change: (data: any) => unknown
 ): Effect.fn.Return<Job<any>, HolderError | UnreadableData> {
-  const { job, place, row } = holding
-  const { model } = place
+  const { job, jobScope, row } = holding
+  const { model } = jobScope
   if (typeof change !== "function") return yield* invalid(model, "change", "must be a function")
-  return yield* renewWith(holding, change(yield* readDecoded(place, job.id, row)))
+  return yield* renewWith(holding, change(yield* readDecoded(jobScope, job.id, row)))
 })
 
 /** Renews a lease with new data. The returned job has the data as a reader of the store gets it. */
 const renewWith = Effect.fnUntraced(function*(
-  { job, lock, place, row }: Holding,
+  { job, lock, jobScope, row }: Holding,
   data: unknown
 ): Effect.fn.Return<Job<any>, HolderError> {
-  const { model } = place
-  const bytes = yield* encodeToStore(place, job.id, data)
+  const { model } = jobScope
+  const bytes = yield* encodeToStore(jobScope, job.id, data)
   const stored = yield* Effect.fromResult(
     Result.mapError(
       decodeData(model, job.id, bytes),
       ({ field, id, problem, type }) => new InvalidData({ type, id, field, problem })
     )
   )
-  return makeJob(model.type, job.id, lock, yield* Lifecycle.renew(place, job.id, row, bytes), stored)
+  return makeJob(model.type, job.id, lock, yield* Lifecycle.renew(jobScope, job.id, row, bytes), stored)
 })
 
 export const finish = (
-  model: Model,
+  model: JobTypeModel,
   job: Job<unknown>,
   data?: unknown
 ): Effect.Effect<void, HolderError, Transaction> =>
-  ending(model, job, ({ place, row }) =>
+  ending(model, job, ({ jobScope, row }) =>
     Effect.flatMap(
-      encodeOptional(place, job.id, data),
+      encodeOptional(jobScope, job.id, data),
       (bytes) =>
         Effect.andThen(
-          Lifecycle.complete(place, job.id, row, bytes),
-          countOnCommit(place.state, model.type, "finished", 1)
+          Lifecycle.complete(jobScope, job.id, row, bytes),
+          countOnCommit(jobScope.tx, model.type, "finished", 1)
         )
     ))
 
 export const resubmitJob = (
-  model: Model,
+  model: JobTypeModel,
   job: Job<unknown>,
   input?: { readonly scheduledAt?: DateTime.DateTime.Input | undefined }
 ): Effect.Effect<Job<any>, Halt | InvalidOption, Transaction> =>
   held(model, job, (holding) => resubmitHeld(holding, input))
 
 const resubmitHeld = Effect.fnUntraced(function*(
-  { job, lock, place, row }: Holding,
+  { job, lock, jobScope, row }: Holding,
   input: Pick<ResubmitOptions, "scheduledAt"> | undefined
 ): Effect.fn.Return<Job<any>, InvalidOption> {
-  const { model } = place
+  const { model } = jobScope
   const options = yield* optionsOf(model, input)
   const scheduledAt = yield* timeOf(model, "scheduledAt", options.scheduledAt)
-  const renewed = yield* Lifecycle.renew(place, job.id, row, undefined)
-  const after = yield* Lifecycle.askAgain(place, job.id, renewed, { scheduledAt, data: undefined })
+  const renewed = yield* Lifecycle.renew(jobScope, job.id, row, undefined)
+  const after = yield* Lifecycle.askAgain(jobScope, job.id, renewed, { scheduledAt, data: undefined })
   return makeJob(model.type, job.id, lock, after, job.data)
 })
 
 export const isResubmitted = (
-  model: Model,
+  model: JobTypeModel,
   job: Job<unknown>
 ): Effect.Effect<boolean, InvalidOption, Transaction> =>
   Effect.catchIf(
@@ -436,19 +442,22 @@ export const isResubmitted = (
   )
 
 export const fail = (
-  model: Model,
+  model: JobTypeModel,
   job: Job<unknown>,
   error: unknown
 ): Effect.Effect<State, Halt | InvalidOption, Transaction> =>
-  ending(model, job, ({ place, row }) =>
+  ending(model, job, ({ jobScope, row }) =>
     Effect.flatMap(
-      retryDelay(model, row.attempts, place.state.timeMillis, error),
+      retryDelay(model, row.attempts, jobScope.tx.timeMillis, error),
       (delay) =>
-        Lifecycle.failRun(place, job.id, row, {
+        Lifecycle.failRun(jobScope, job.id, row, {
           error: textOfThrown(error),
-          nextAt: delay === undefined ? undefined : place.state.timeMillis + delay
+          nextAt: delay === undefined ? undefined : jobScope.tx.timeMillis + delay
         })
     ))
 
-export const release = (model: Model, job: Job<unknown>): Effect.Effect<void, Halt | InvalidOption, Transaction> =>
-  ending(model, job, ({ place, row }) => Lifecycle.handBack(place, job.id, row))
+export const release = (
+  model: JobTypeModel,
+  job: Job<unknown>
+): Effect.Effect<void, Halt | InvalidOption, Transaction> =>
+  ending(model, job, ({ jobScope, row }) => Lifecycle.handBack(jobScope, job.id, row))

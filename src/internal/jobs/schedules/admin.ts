@@ -6,7 +6,7 @@ import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { InvalidOption, ScheduleNotFound } from "../definition/errors.ts"
-import { elementProblem, type Model, type Place, within } from "../definition/model.ts"
+import { elementProblem, type JobScope, type JobTypeModel, withJobScope } from "../definition/model.ts"
 import { touchedOf } from "../storage/deferredWrites.ts"
 import { tryLoad } from "../storage/indexes.ts"
 import * as Row from "./row.ts"
@@ -44,11 +44,11 @@ const shown = (name: string, row: Row.Row): Scheduled => ({
   nextTick: row.isPaused ? undefined : row.nextMillis
 })
 
-export const list = (model: Model): Effect.Effect<ReadonlyArray<Scheduled>, InvalidOption, Transaction> =>
-  within(model, ({ keys, state }) => {
+export const list = (model: JobTypeModel): Effect.Effect<ReadonlyArray<Scheduled>, InvalidOption, Transaction> =>
+  withJobScope(model, ({ keys, tx }) => {
     const { begin, end } = Tuple.range([], keys.schedules)
     return Effect.map(
-      state.getRange(begin, end, { limit: LIST_LIMIT, snapshot: true }),
+      tx.getRange(begin, end, { limit: LIST_LIMIT, snapshot: true }),
       (rows) =>
         rows.flatMap(({ key, value }) => {
           const name = keys.lastOf(key, keys.schedules)
@@ -62,25 +62,30 @@ type Refused = ScheduleNotFound | InvalidOption
 
 /** Changes a schedule, and tells the processes that run it. */
 const change = <A>(
-  model: Model,
+  model: JobTypeModel,
   name: string,
-  use: (place: Place, row: Row.Row) => Effect.Effect<A, InvalidOption>
+  use: (jobScope: JobScope, row: Row.Row) => Effect.Effect<A, InvalidOption>
 ): Effect.Effect<A, Refused, Transaction> =>
-  within(model, (place): Effect.Effect<A, Refused> => {
+  withJobScope(model, (jobScope): Effect.Effect<A, Refused> => {
     const notFound = Effect.suspend(() => Effect.fail(new ScheduleNotFound({ type: model.type, name: String(name) })))
     if (typeof name !== "string" || elementProblem(name) !== undefined) return notFound
-    return Effect.flatMap(Row.read(place, name), (row): Effect.Effect<A, Refused> => {
+    return Effect.flatMap(Row.read(jobScope, name), (row): Effect.Effect<A, Refused> => {
       if (typeof row !== "object") return notFound
-      return Effect.tap(use(place, row), () => Effect.sync(() => touchedOf(place.state).ring(place.keys.schedulesBell)))
+      return Effect.tap(use(jobScope, row), () =>
+        Effect.sync(() => touchedOf(jobScope.tx).ring(jobScope.keys.schedulesBell)))
     })
   })
 
 const rewrite = (
-  model: Model,
+  model: JobTypeModel,
   name: string,
   update: (row: Row.Row, nowMillis: number) => Row.Row
 ): Effect.Effect<void, Refused, Transaction> =>
-  change(model, name, (place, row) => Effect.sync(() => Row.write(place, name, update(row, place.state.timeMillis))))
+  change(
+    model,
+    name,
+    (jobScope, row) => Effect.sync(() => Row.write(jobScope, name, update(row, jobScope.tx.timeMillis)))
+  )
 
 /** The row of a schedule that begins now. */
 const anew = (row: Row.Row, nowMillis: number): Row.Row => ({
@@ -90,36 +95,36 @@ const anew = (row: Row.Row, nowMillis: number): Row.Row => ({
   seenMillis: nowMillis
 })
 
-export const pause = (model: Model, name: string) => rewrite(model, name, (row) => ({ ...row, isPaused: true }))
+export const pause = (model: JobTypeModel, name: string) => rewrite(model, name, (row) => ({ ...row, isPaused: true }))
 
-export const resume = (model: Model, name: string) =>
+export const resume = (model: JobTypeModel, name: string) =>
   rewrite(model, name, (row, now) => row.isPaused ? { ...anew(row, now), isPaused: false } : row)
 
-export const reset = (model: Model, name: string) =>
+export const reset = (model: JobTypeModel, name: string) =>
   rewrite(model, name, (row, now) => ({ ...anew(row, now), requests: [] }))
 
-export const remove = (model: Model, name: string): Effect.Effect<void, Refused, Transaction> =>
-  change(model, name, ({ keys, state }) => Effect.sync(() => state.clear(keys.schedule(name))))
+export const remove = (model: JobTypeModel, name: string): Effect.Effect<void, Refused, Transaction> =>
+  change(model, name, ({ keys, tx }) => Effect.sync(() => tx.clear(keys.schedule(name))))
 
 export const run = (
-  model: Model,
+  model: JobTypeModel,
   name: string
 ): Effect.Effect<readonly [name: string, millis: number], Refused, Transaction> =>
-  change(model, name, (place, row) => {
+  change(model, name, (jobScope, row) => {
     if (row.requests.length >= REQUESTS_LIMIT) {
       const problem =
         `names a schedule with ${REQUESTS_LIMIT} runs that were asked for and not begun: does a process run it?`
       return Effect.fail(new InvalidOption({ type: model.type, option: "name", problem }))
     }
-    return Effect.map(freeFrom(place, name, row), (millis) => {
-      Row.write(place, name, { ...row, requests: [...row.requests, millis] })
+    return Effect.map(freeFrom(jobScope, name, row), (millis) => {
+      Row.write(jobScope, name, { ...row, requests: [...row.requests, millis] })
       return [name, millis] as const
     })
   })
 
 /** A time of which there is no job, and that is no tick: now, or soon after. */
-const freeFrom = Effect.fnUntraced(function*(place: Place, name: string, { nextMillis, requests }: Row.Row) {
-  let millis = Math.max(place.state.timeMillis, 1 + (requests.at(-1) ?? -Infinity))
-  while (millis === nextMillis || (yield* tryLoad(place, [name, millis])) !== undefined) millis++
+const freeFrom = Effect.fnUntraced(function*(jobScope: JobScope, name: string, { nextMillis, requests }: Row.Row) {
+  let millis = Math.max(jobScope.tx.timeMillis, 1 + (requests.at(-1) ?? -Infinity))
+  while (millis === nextMillis || (yield* tryLoad(jobScope, [name, millis])) !== undefined) millis++
   return millis
 })

@@ -40,7 +40,7 @@ import { scopeWithin } from "../../tenant/lifetime.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { Bell, type Seen } from "../../transaction/sharedWatch.ts"
 import { type InvalidOption, render } from "../definition/errors.ts"
-import { type Model, optionsOf, type Place } from "../definition/model.ts"
+import { type JobScope, type JobTypeModel, optionsOf } from "../definition/model.ts"
 import { type Hub, usedHub } from "../maintenance/typeRuntime.ts"
 import { addTo } from "../operations/operations.ts"
 import { type CronOptions, type Plan, planOf } from "./options.ts"
@@ -159,7 +159,7 @@ const chosen = Effect.fnUntraced(function*(
 })
 
 /** Adds the job of a tick, or tells why there is none (5). */
-const addJob = (place: Place, plan: Plan, tick: number): Effect.Effect<Note | undefined> => {
+const addJob = (jobScope: JobScope, plan: Plan, tick: number): Effect.Effect<Note | undefined> => {
   const failed = (cause: Cause.Cause<unknown>): Note => ({
     text: `has no job for its tick ${tick} (${iso(tick)}): its data could not be had`,
     cause,
@@ -168,15 +168,15 @@ const addJob = (place: Place, plan: Plan, tick: number): Effect.Effect<Note | un
   const data = Result.try({ try: () => plan.dataOf(tick), catch: (defect) => defect })
   if (Result.isFailure(data)) return Effect.succeed(failed(Cause.die(data.failure)))
   const added = Effect.withFiber(({ context }) =>
-    addTo(place, [plan.name, tick], data.success, { priority: plan.priority, ifExists: "ignore" }, context)
+    addTo(jobScope, [plan.name, tick], data.success, { priority: plan.priority, ifExists: "ignore" }, context)
   )
   return Effect.match(added, { onFailure: (error) => failed(Cause.fail(error)), onSuccess: () => undefined })
 }
 
 /** One transaction: handles what is due. */
-const turn = Effect.fnUntraced(function*(place: Place, plan: Plan, memory: Memory, seen: Seen) {
-  const now = place.state.timeMillis
-  const stored = yield* Row.read(place, plan.name)
+const turn = Effect.fnUntraced(function*(jobScope: JobScope, plan: Plan, memory: Memory, seen: Seen) {
+  const now = jobScope.tx.timeMillis
+  const stored = yield* Row.read(jobScope, plan.name)
   const isFirst = memory.handledMillis === undefined
   // a row that is gone was removed (6)
   if (stored === undefined && !isFirst) return { ...memory, wakeAtMillis: now + seenEvery(plan), notes: [], seen }
@@ -190,12 +190,12 @@ const turn = Effect.fnUntraced(function*(place: Place, plan: Plan, memory: Memor
   const requests = row?.requests ?? []
   const isSeenTo = (tick: number) => tick === row?.lastMillis && tick <= row.handledMillis
   for (const tick of [...requests, ...due.ticks.filter((tick) => !isSeenTo(tick))]) {
-    const failed = yield* addJob(place, plan, tick)
+    const failed = yield* addJob(jobScope, plan, tick)
     if (failed !== undefined) notes.push(failed)
   }
   const nextMillis = plan.ticks.next(due.isCut ? due.handledMillis : Math.max(due.handledMillis, now))
   if (row === undefined || isNews(plan, row, isFirst, due, from, now)) {
-    Row.write(place, plan.name, {
+    Row.write(jobScope, plan.name, {
       identity: plan.identity,
       expression: plan.text,
       timeZone: plan.timeZone,
@@ -233,17 +233,17 @@ const bellOf = (hub: Hub): Bell => {
 }
 
 /** Runs a schedule for ever. */
-const runCron = (hub: Hub, model: Model, plan: Plan): Effect.Effect<never> => {
+const runCron = (hub: Hub, model: JobTypeModel, plan: Plan): Effect.Effect<never> => {
   const bell = bellOf(hub)
   const named = `jobs of type ${render(model.type)}: the schedule ${render(plan.name)}`
   let memory: Memory = { handledMillis: undefined, isCatchingUp: false }
   const told = ({ cause, isError, text }: Note) => (isError === true ? logError : logWarning)(`${named} ${text}`, cause)
   const step = Effect.suspend(() => {
     const see = bell.see()
-    const body = Effect.flatMap(Transaction, (state) =>
+    const body = Effect.flatMap(Transaction, (tx) =>
       Effect.flatMap(
-        state.get(hub.keys.schedulesBell, true),
-        (value) => turn({ model, state, keys: hub.keys }, plan, memory, see(value))
+        tx.get(hub.keys.schedulesBell, true),
+        (value) => turn({ model, tx, keys: hub.keys }, plan, memory, see(value))
       ))
     return transact(hub.tenant, body)
   })
@@ -262,7 +262,7 @@ const runCron = (hub: Hub, model: Model, plan: Plan): Effect.Effect<never> => {
 }
 
 export const cronLayer = (
-  model: Model,
+  model: JobTypeModel,
   name: string,
   input: CronOptions<any>
 ): Layer.Layer<never, InvalidOption, Tenant> =>

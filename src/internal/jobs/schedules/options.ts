@@ -6,7 +6,7 @@ import type * as Duration from "effect/Duration"
 import * as Result from "effect/Result"
 import { type Expression, expressionOf } from "../../recurrence/cronExpression.ts"
 import { InvalidOption } from "../definition/errors.ts"
-import { elementProblem, isPriority, millisOf, type Model, PRIORITY_LIMIT } from "../definition/model.ts"
+import { elementProblem, isPriority, type JobTypeModel, millisOf, PRIORITY_LIMIT } from "../definition/model.ts"
 
 /** So many missed ticks are made up for at the most unless a schedule says otherwise, and so many it can say. */
 const MISSED_DEFAULT = 1_000
@@ -72,7 +72,11 @@ export interface Plan extends Expression {
 /** A time that no tick is later than: for the length of an id. */
 const LATEST_MILLIS = Number.MAX_SAFE_INTEGER
 
-const problemOf = (model: Model, name: string, options: CronOptions<any>): readonly [string, string] | undefined => {
+const problemOf = (
+  model: JobTypeModel,
+  name: string,
+  options: CronOptions<any>
+): readonly [string, string] | undefined => {
   const { data, missed = "latest", missedLimit = 1, priority = 0, restLimit = REST_DEFAULT } = options
   if (typeof name !== "string" || name.length === 0 || !name.isWellFormed()) {
     return ["name", "must be a string that is not empty"]
@@ -93,7 +97,11 @@ const problemOf = (model: Model, name: string, options: CronOptions<any>): reado
 }
 
 /** A schedule with its options checked. */
-export const planOf = (model: Model, name: string, options: CronOptions<any>): Result.Result<Plan, InvalidOption> => {
+export const planOf = (
+  model: JobTypeModel,
+  name: string,
+  options: CronOptions<any>
+): Result.Result<Plan, InvalidOption> => {
   const problem = problemOf(model, name, options)
   if (problem !== undefined) {
     return Result.fail(new InvalidOption({ type: model.type, option: problem[0], problem: problem[1] }))

@@ -5,7 +5,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { packValue, unpackOwn } from "../../encoding/codec.ts"
 import { isTime } from "../../tenant/limits.ts"
-import type { Place } from "../definition/model.ts"
+import type { JobScope } from "../definition/model.ts"
 
 /** The first field of every row. */
 const FORMAT = 1
@@ -77,8 +77,7 @@ export const decode = (bytes: Uint8Array): Row | "damaged" => {
   }
 }
 
-export const read = ({ keys, state }: Place, name: string): Effect.Effect<Row | "damaged" | undefined> =>
-  Effect.map(state.get(keys.schedule(name)), (bytes) => bytes === undefined ? undefined : decode(bytes))
+export const read = ({ keys, tx }: JobScope, name: string): Effect.Effect<Row | "damaged" | undefined> =>
+  Effect.map(tx.get(keys.schedule(name)), (bytes) => bytes === undefined ? undefined : decode(bytes))
 
-export const write = ({ keys, state }: Place, name: string, row: Row): void =>
-  state.set(keys.schedule(name), encode(row))
+export const write = ({ keys, tx }: JobScope, name: string, row: Row): void => tx.set(keys.schedule(name), encode(row))

@@ -2,7 +2,7 @@
  * How much of a long piece of work one transaction does: so many jobs, and so many bytes.
  */
 
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 
 /** Jobs that one transaction renews, checks, settles, gives back or removes. */
 export const PART_JOBS_LIMIT = 500
@@ -16,10 +16,10 @@ export const PART_READS_LIMIT = 2_000
 /** Whether a transaction that does something to jobs one after another has done its share. */
 export class Share {
   #reads = 0
-  readonly #state: TransactionState
+  readonly #state: Attempt
 
-  constructor(state: TransactionState) {
-    this.#state = state
+  constructor(tx: Attempt) {
+    this.#state = tx
   }
 
   /** Something was done to a job that waits, or waited, for so many. */

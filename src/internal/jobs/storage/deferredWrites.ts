@@ -10,9 +10,9 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import { type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
 
@@ -29,14 +29,14 @@ interface Seq {
 const USER_VERSION_POSITION = 10
 
 export class Touched {
-  readonly #state: TransactionState
+  readonly #state: Attempt
   #seqs = new Map<string, Seq>()
   #bells = new Set<Uint8Array>()
 
-  constructor(state: TransactionState) {
-    this.#state = state
-    state.beforeCommit.push(() => this.#write())
-    state.participate(() => {
+  constructor(tx: Attempt) {
+    this.#state = tx
+    tx.beforeCommit.push(() => this.#write())
+    tx.participate(() => {
       // most try no more than once, and touch nothing before
       const seqs = this.#seqs.size === 0 ? undefined : new Map(this.#seqs)
       const bells = this.#bells.size === 0 ? undefined : new Set(this.#bells)
@@ -50,7 +50,7 @@ export class Touched {
   /** Reads which activity entry a running job has, before anything is done to the job. */
   prepare(keys: JobKeys, id: Tuple.Element): Effect.Effect<void> {
     const key = keys.seq(id)
-    const text = Keys.toText(key)
+    const text = Bytes.toText(key)
     if (this.#seqs.has(text)) return Effect.void
     return Effect.mapEager(this.#state.get(key), (stored) => {
       // another fiber may have read and marked it meanwhile
@@ -60,13 +60,13 @@ export class Touched {
 
   /** The activity entry that a prepared job had before this transaction. */
   storedEntry(keys: JobKeys, id: Tuple.Element): Uint8Array | undefined {
-    return this.#seqs.get(Keys.toText(keys.seq(id)))?.stored
+    return this.#seqs.get(Bytes.toText(keys.seq(id)))?.stored
   }
 
   /** A job begins to run, shows a sign of life, or ends to run. One that runs already was prepared. */
   mark(keys: JobKeys, id: Tuple.Element, isRunning: boolean): void {
     const key = keys.seq(id)
-    const text = Keys.toText(key)
+    const text = Bytes.toText(key)
     const seq = this.#seqs.get(text)
     this.#seqs.set(text, { keys, id, key, stored: seq?.stored, isRunning, isMarked: true })
   }
@@ -76,25 +76,25 @@ export class Touched {
   }
 
   #write(): void {
-    const state = this.#state
+    const tx = this.#state
     // in an order of their own: a transaction that reads many jobs at once meets them in another one each time
     for (const text of this.#seqs.size === 0 ? [] : [...this.#seqs.keys()].sort()) {
       const seq = this.#seqs.get(text)!
       if (!seq.isMarked) continue
-      if (seq.stored !== undefined) state.clear(seq.keys.activityEntry(seq.stored))
+      if (seq.stored !== undefined) tx.clear(seq.keys.activityEntry(seq.stored))
       if (!seq.isRunning) {
-        if (seq.stored !== undefined) state.clear(seq.key)
+        if (seq.stored !== undefined) tx.clear(seq.key)
         continue
       }
       const stamp = new Uint8Array(STAMP_BYTES).fill(0xff, 0, USER_VERSION_POSITION)
-      Keys.writeUint16(stamp, USER_VERSION_POSITION, state.nextUserVersion())
+      Bytes.writeUint16(stamp, USER_VERSION_POSITION, tx.nextUserVersion())
       const entry = seq.keys.activityEntry(stamp)
-      state.setVersionstampedKey(entry, seq.keys.activity.length, seq.keys.packId(seq.id))
-      state.setVersionstampedValue(seq.key, stamp, 0)
+      tx.setVersionstampedKey(entry, seq.keys.activity.length, seq.keys.packId(seq.id))
+      tx.setVersionstampedValue(seq.key, stamp, 0)
     }
     for (const bell of this.#bells) {
-      state.add(bell, Counters.PLUS_ONE)
-      signalKey(state.target, state, bell)
+      tx.add(bell, Counters.PLUS_ONE)
+      signalKey(tx.target, tx, bell)
     }
   }
 }
@@ -102,11 +102,11 @@ export class Touched {
 const TOUCHED = Symbol("effect-dgen/jobs/touched")
 
 /** The one of a transaction. */
-export const touchedOf = (state: TransactionState): Touched => {
-  let touched = state.kept<Touched>(TOUCHED)
+export const touchedOf = (tx: Attempt): Touched => {
+  let touched = tx.kept<Touched>(TOUCHED)
   if (touched === undefined) {
-    touched = new Touched(state)
-    state.keep(TOUCHED, touched)
+    touched = new Touched(tx)
+    tx.keep(TOUCHED, touched)
   }
   return touched
 }

@@ -21,14 +21,14 @@ import type { KeyValue } from "../../../Backend.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackOwn } from "../../encoding/codec.ts"
 import { logWarning } from "../../telemetry/logging.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { ParentNotFound, render } from "../definition/errors.ts"
 import type { Family, JobKeys } from "../definition/layout.ts"
-import { elementText, type Place } from "../definition/model.ts"
+import { elementText, type JobScope } from "../definition/model.ts"
 import { PART_BYTES_LIMIT, PartLimit } from "./batchLimits.ts"
 import { touchedOf } from "./deferredWrites.ts"
 import { reportFailure } from "./failureEvents.ts"
@@ -68,48 +68,50 @@ export interface Parent {
 const MARK_BYTES = 6
 
 /** Transactions that run at one time begin with one version: the mark tells their families apart. */
-const newFamily = (place: Place): Effect.Effect<Family> =>
-  Effect.map(orderNow(place), (version) => {
-    const digest = hash("sha256", `${place.state.operationName} ${place.state.nextUserVersion()}`, "buffer")
+const newFamily = (jobScope: JobScope): Effect.Effect<Family> =>
+  Effect.map(orderNow(jobScope), (version) => {
+    const digest = hash("sha256", `${jobScope.tx.operationName} ${jobScope.tx.nextUserVersion()}`, "buffer")
     return [version, digest.readUIntBE(0, MARK_BYTES)] as const
   })
 
 const sameFamily = (a: Family | undefined, b: Family): boolean => a !== undefined && a[0] === b[0] && a[1] === b[1]
 
 /** A job waits for another one, which has not ended. */
-const attach = Effect.fnUntraced(function*(child: Place, id: Tuple.Element, index: number, parent: Parent, row: Row) {
-  const place = placeOf(child.state, parent.type)
-  const family = row.family ?? (yield* newFamily(place))
-  if (row.family === undefined) {
-    change(place, parent.id, row, { ...row, family })
-    child.state.set(place.keys.family(parent.id), packValue(family))
+const attach = Effect.fnUntraced(
+  function*(child: JobScope, id: Tuple.Element, index: number, parent: Parent, row: Row) {
+    const jobScope = placeOf(child.tx, parent.type)
+    const family = row.family ?? (yield* newFamily(jobScope))
+    if (row.family === undefined) {
+      change(jobScope, parent.id, row, { ...row, family })
+      child.tx.set(jobScope.keys.family(parent.id), packValue(family))
+    }
+    child.tx.set(jobScope.keys.child(family, child.model.type, id), packValue(index))
+    writeParent(child, id, index, { ...parent, family, state: "waiting", error: "" })
   }
-  child.state.set(place.keys.child(family, child.model.type, id), packValue(index))
-  writeParent(child, id, index, { ...parent, family, state: "waiting", error: "" })
-})
+)
 
 /** A job waits for another one, or knows how it ended; succeeds with how, if it has. */
-const join = Effect.fnUntraced(function*(child: Place, id: Tuple.Element, index: number, parent: Parent, row: Row) {
+const join = Effect.fnUntraced(function*(child: JobScope, id: Tuple.Element, index: number, parent: Parent, row: Row) {
   if (!hasEnded(row.state)) {
     yield* attach(child, id, index, parent, row)
     return undefined
   }
   const { body, error, state } = row
-  const end = yield* endOf(placeOf(child.state, parent.type), parent.id, row, { state, error, body })
+  const end = yield* endOf(placeOf(child.tx, parent.type), parent.id, row, { state, error, body })
   writeEnd(child, id, index, { ...parent, family: undefined, state, error }, end)
   return end
 })
 
 /** The rows of jobs that a new one is to wait for; nothing is written. */
 export const findParents = (
-  child: Place,
+  child: JobScope,
   id: Tuple.Element,
   parents: ReadonlyArray<Parent>
 ): Effect.Effect<ReadonlyArray<Row>, ParentNotFound> =>
   Effect.forEach(
     parents,
     (parent) =>
-      Effect.flatMap(load(placeOf(child.state, parent.type), parent.id), (row) =>
+      Effect.flatMap(load(placeOf(child.tx, parent.type), parent.id), (row) =>
         row !== undefined ? Effect.succeed(row) : Effect.fail(
           new ParentNotFound({ type: child.model.type, id, parentType: parent.type, parentId: parent.id })
         )),
@@ -118,7 +120,7 @@ export const findParents = (
 
 /** A new job is added that waits for others, which were found: pending, or dead if it dies with one of them. */
 export const addChild = Effect.fnUntraced(function*(
-  child: Place,
+  child: JobScope,
   id: Tuple.Element,
   row: Row,
   options: { readonly parents: ReadonlyArray<Parent>; readonly rows: ReadonlyArray<Row>; readonly dies: boolean }
@@ -141,14 +143,14 @@ export const addChild = Effect.fnUntraced(function*(
  * them now. Others stay what they were to it.
  */
 export const rejoin = Effect.fnUntraced(function*(
-  child: Place,
+  child: JobScope,
   id: Tuple.Element,
   parents: Parents
 ): Effect.fn.Return<Parents> {
   let waits = 0
   for (const parent of yield* readParents(child, id)) {
     if (parent.state === "finished") continue
-    const row = parent.state === "waiting" ? undefined : yield* tryLoad(placeOf(child.state, parent.type), parent.id)
+    const row = parent.state === "waiting" ? undefined : yield* tryLoad(placeOf(child.tx, parent.type), parent.id)
     if (row === "unreadable" || (row === undefined && parent.state !== "waiting")) continue
     const { id: parentId, type } = parent
     const end = row === undefined ? undefined : yield* join(child, id, parent.index, { type, id: parentId }, row)
@@ -158,36 +160,39 @@ export const rejoin = Effect.fnUntraced(function*(
 })
 
 /** A job is gone: so is what it knew of its parents, and its place among their children. */
-export const forget = Effect.fnUntraced(function*(child: Place, id: Tuple.Element) {
-  const { keys, model, state } = child
+export const forget = Effect.fnUntraced(function*(child: JobScope, id: Tuple.Element) {
+  const { keys, model, tx } = child
   for (const { family, state: parentState, type } of yield* readParents(child, id)) {
     if (parentState === "waiting" && family !== undefined) {
-      state.clear(placeOf(state, type).keys.child(family, model.type, id))
+      tx.clear(placeOf(tx, type).keys.child(family, model.type, id))
     }
   }
   const parents = keys.parentsOf(id)
-  state.clearRange(parents.begin, parents.end)
+  tx.clearRange(parents.begin, parents.end)
   const data = keys.parentDataOf(id)
-  state.clearRange(data.begin, data.end)
+  tx.clearRange(data.begin, data.end)
 })
 
 /** A job has ended: `row` is that of its last run, or of its removal. What its type has follow comes first. */
 export const tellOfEnd = (
-  place: Place,
+  jobScope: JobScope,
   id: Tuple.Element,
   row: Row,
   end: { readonly state: End["state"]; readonly error: string; readonly body: Body }
 ): Effect.Effect<void> => {
-  const { ended } = place.model
-  const told = tellFamily(place, id, row, end)
+  const { ended } = jobScope.model
+  const told = tellFamily(jobScope, id, row, end)
   if (ended === undefined) return told
-  const followed = Effect.flatMap(readData(place.state, place.keys, id, row), ({ data }) => ended(place, id, data))
+  const followed = Effect.flatMap(
+    readData(jobScope.tx, jobScope.keys, id, row),
+    ({ data }) => ended(jobScope, id, data)
+  )
   return Effect.andThen(followed, told)
 }
 
 /** Tells those who wait for a job of its end. */
 const tellFamily = (
-  place: Place,
+  jobScope: JobScope,
   id: Tuple.Element,
   row: Row,
   end: { readonly state: End["state"]; readonly error: string; readonly body: Body }
@@ -195,30 +200,30 @@ const tellFamily = (
   const { family } = row
   if (family === undefined) return Effect.void
   return Effect.flatMap(
-    endOf(place, id, row, end),
-    (end) => tellAll(place.state, { type: place.model.type, id, family, end })
+    endOf(jobScope, id, row, end),
+    (end) => tellAll(jobScope.tx, { type: jobScope.model.type, id, family, end })
   )
 }
 
 /** A job whose row cannot be read is gone: who waits for it is found by its id. */
-export const tellOfDamage = (place: Place, id: Tuple.Element): Effect.Effect<void> => {
-  const { keys, model: { type }, state } = place
-  return Effect.flatMap(state.get(keys.family(id)), (bytes) => {
+export const tellOfDamage = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<void> => {
+  const { keys, model: { type }, tx } = jobScope
+  return Effect.flatMap(tx.get(keys.family(id)), (bytes) => {
     const family: unknown = bytes === undefined ? undefined : Result.getOrUndefined(unpackOwn(bytes))
     const end: End = { state: "removed", error: "", data: undefined }
-    return isFamily(family) ? tellAll(state, { type, id, family, end }) : Effect.void
+    return isFamily(family) ? tellAll(tx, { type, id, family, end }) : Effect.void
   })
 }
 
 /** Tells of an end, and of those that follow from it, as far as there is room (3). */
-const tellAll = Effect.fnUntraced(function*(state: TransactionState, first: Ended) {
+const tellAll = Effect.fnUntraced(function*(tx: Attempt, first: Ended) {
   const all = [first]
   // grows: children that die have ended, too
   for (const ended of all) {
-    state.clear(placeOf(state, ended.type).keys.family(ended.id))
-    const told = state.size > TELL_BYTES_LIMIT ? undefined : yield* tellSome(state, ended, TELL_LIMIT, 0)
+    tx.clear(placeOf(tx, ended.type).keys.family(ended.id))
+    const told = tx.size > TELL_BYTES_LIMIT ? undefined : yield* tellSome(tx, ended, TELL_LIMIT, 0)
     all.push(...told?.died ?? [])
-    if (told?.isDone !== true) yield* leaveRest(state, ended)
+    if (told?.isDone !== true) yield* leaveRest(tx, ended)
   }
 })
 
@@ -234,16 +239,16 @@ interface Told {
 
 /** Tells so many children, behind `skip` others. */
 const tellSome = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   ended: Ended,
   limit: number,
   skip: number
 ): Effect.fn.Return<Told> {
-  const { keys } = placeOf(state, ended.type)
+  const { keys } = placeOf(tx, ended.type)
   const { begin, end } = keys.childrenOf(ended.family)
-  const rows = yield* state.getRange(begin, end, { limit: skip + limit + 1 })
-  const children = rows.slice(skip, skip + limit).map((row) => childOf(state, keys, row))
-  yield* state.prefetch(() =>
+  const rows = yield* tx.getRange(begin, end, { limit: skip + limit + 1 })
+  const children = rows.slice(skip, skip + limit).map((row) => childOf(tx, keys, row))
+  yield* tx.prefetch(() =>
     children.flatMap(({ child, index = 0 }) =>
       child === undefined ? [] : [child.place.keys.job(child.id), child.place.keys.parent(child.id, index)]
     )
@@ -252,63 +257,63 @@ const tellSome = Effect.fnUntraced(function*(
   let told = 0
   let left = 0
   for (const { child, index, key } of children) {
-    if (child === undefined) state.clear(key)
+    if (child === undefined) tx.clear(key)
     const death = child === undefined ? undefined : yield* tellOne(child.place, child.id, index, key, ended)
     if (death === "unreadable") left++
     else told++
     if (typeof death === "object") died.push(death)
-    if (state.size > PART_BYTES_LIMIT) break
+    if (tx.size > PART_BYTES_LIMIT) break
   }
   return { died, told, left, isDone: skip + left === 0 && told === rows.length }
 })
 
 /** Whom an entry of a family names, and what number its job has among what the child waits for, as far as it tells (6). */
-const childOf = (state: TransactionState, keys: JobKeys, { key, value }: KeyValue) => {
+const childOf = (tx: Attempt, keys: JobKeys, { key, value }: KeyValue) => {
   const elements = Result.getOrElse(Tuple.unpackResult(key, keys.prefix.length), () => [])
   const [type, id] = elements.slice(-2)
   const index = Result.getOrUndefined(unpackOwn(value))
   return {
     key,
     index: isWhole(index, 0) ? index : undefined,
-    child: elements.length === CHILD_ELEMENTS ? { place: placeOf(state, type!), id: id! } : undefined
+    child: elements.length === CHILD_ELEMENTS ? { place: placeOf(tx, type!), id: id! } : undefined
   }
 }
 
 /** Tells a child; succeeds with its own end if it dies of it, and somebody waits for it. */
 const tellOne = Effect.fnUntraced(function*(
-  place: Place,
+  jobScope: JobScope,
   id: Tuple.Element,
   known: number | undefined,
   entry: Uint8Array,
   { end, family, id: parentId, type }: Ended
 ): Effect.fn.Return<Ended | "unreadable" | undefined> {
-  const row = yield* tryLoad(place, id)
+  const row = yield* tryLoad(jobScope, id)
   if (row === "unreadable") return "unreadable"
-  place.state.clear(entry)
+  jobScope.tx.clear(entry)
   const { parents } = row ?? {}
   if (row === undefined || parents === undefined) return undefined
-  const index = known ?? (yield* readParents(place, id)).find((parent) => sameFamily(parent.family, family))?.index
+  const index = known ?? (yield* readParents(jobScope, id)).find((parent) => sameFamily(parent.family, family))?.index
   if (index === undefined) return undefined
-  const stored = yield* readParent(place, id, index)
+  const stored = yield* readParent(jobScope, id, index)
   // the child was removed, and added anew, or told before (4)
   const isWaiting = stored === "damaged" || (stored?.state === "waiting" && sameFamily(stored.family, family))
   if (!isWaiting) return undefined
-  writeEnd(place, id, index, { type, id: parentId, family, state: "waiting", error: "" }, end)
+  writeEnd(jobScope, id, index, { type, id: parentId, family, state: "waiting", error: "" }, end)
   if (row.state !== "pending" || parents.waits === 0) return undefined
   if (parents.dies && end.state !== "finished") {
-    return yield* die(place, id, row, reasonOf({ type, id: parentId }, end))
+    return yield* die(jobScope, id, row, reasonOf({ type, id: parentId }, end))
   }
   const after: Row = { ...row, parents: { ...parents, waits: parents.waits - 1 } }
-  change(place, id, row, after.parents!.waits === 0 ? yield* comesDue(place, after) : after)
+  change(jobScope, id, row, after.parents!.waits === 0 ? yield* comesDue(jobScope, after) : after)
   return undefined
 })
 
 /** A job that waits for none any more: due now, unless its time is still to come. */
-const comesDue = (place: Place, row: Row): Effect.Effect<Row> => {
-  const now = place.state.timeMillis
+const comesDue = (jobScope: JobScope, row: Row): Effect.Effect<Row> => {
+  const now = jobScope.tx.timeMillis
   return row.order === undefined && row.scheduledAt > now
     ? Effect.succeed(row)
-    : Effect.map(orderNow(place), (order) => ({ ...row, order, scheduledAt: now }))
+    : Effect.map(orderNow(jobScope), (order) => ({ ...row, order, scheduledAt: now }))
 }
 
 const reasonOf = ({ id, type }: Parent, { error, state }: End): string => {
@@ -319,7 +324,7 @@ const reasonOf = ({ id, type }: Parent, { error, state }: End): string => {
 
 /** A waiting job dies of what it waited for; succeeds with its end, if somebody waits for it. */
 const die = Effect.fnUntraced(function*(
-  place: Place,
+  jobScope: JobScope,
   id: Tuple.Element,
   row: Row,
   error: string
@@ -330,30 +335,30 @@ const die = Effect.fnUntraced(function*(
     state: "dead",
     revision: row.revision + 1,
     order: undefined,
-    endedAt: place.state.timeMillis,
+    endedAt: jobScope.tx.timeMillis,
     error,
     family: undefined
   }
-  change(place, id, row, after)
-  yield* reportFailure(place, id, row, after, error)
+  change(jobScope, id, row, after)
+  yield* reportFailure(jobScope, id, row, after, error)
   const end: End = { state: "dead", error, data: undefined }
-  return family === undefined ? undefined : { type: place.model.type, id, family, end }
+  return family === undefined ? undefined : { type: jobScope.model.type, id, family, end }
 })
 
 /** Writes down that an end has still to be told, and tells of it after the commit (3). */
-const leaveRest = (state: TransactionState, { end, family, id, type }: Ended): Effect.Effect<void> =>
+const leaveRest = (tx: Attempt, { end, family, id, type }: Ended): Effect.Effect<void> =>
   Effect.withFiber(({ context }) => {
-    const { keys } = placeOf(state, type)
-    state.set(keys.end(family), packValue([Tuple.pack([id]), end.state, end.error, end.data ?? null]))
-    touchedOf(state).ring(keys.changedBell)
-    state.onCommit.push(() => startTelling(state.target as Tenant["Service"], type, context))
+    const { keys } = placeOf(tx, type)
+    tx.set(keys.end(family), packValue([Tuple.pack([id]), end.state, end.error, end.data ?? null]))
+    touchedOf(tx).ring(keys.changedBell)
+    tx.onCommit.push(() => startTelling(tx.target as Tenant["Service"], type, context))
     return Effect.void
   })
 
 /** Ends that nobody has told yet of a type. */
-export const hasUntold = ({ keys, state }: Pick<Place, "keys" | "state">): Effect.Effect<boolean> => {
+export const hasUntold = ({ keys, tx }: Pick<JobScope, "keys" | "tx">): Effect.Effect<boolean> => {
   const { begin, end } = Tuple.range([], keys.ends)
-  return Effect.map(state.getRange(begin, end, { limit: 1, snapshot: true }), (rows) => rows.length > 0)
+  return Effect.map(tx.getRange(begin, end, { limit: 1, snapshot: true }), (rows) => rows.length > 0)
 }
 
 /** By tenant layer, the types of which this process tells, and whether there is more since. */
@@ -429,18 +434,18 @@ const tellRest = Effect.fnUntraced(function*(tenant: Tenant["Service"], type: Tu
 
 /** One transaction of it; succeeds with where to go on. */
 const tellPart = (type: Tuple.Element, { after, skip }: Cursor, limit: number) =>
-  Effect.flatMap(Transaction, (state) =>
+  Effect.flatMap(Transaction, (tx) =>
     Effect.gen(function*() {
-      const { keys } = placeOf(state, type)
+      const { keys } = placeOf(tx, type)
       const range = Tuple.range([], keys.ends)
-      const begin = after.length === 0 ? range.begin : Keys.next(after)
-      const [item] = yield* state.getRange(begin, range.end, { limit: 1 })
+      const begin = after.length === 0 ? range.begin : Bytes.next(after)
+      const [item] = yield* tx.getRange(begin, range.end, { limit: 1 })
       if (item === undefined) return undefined
       const ended = endedOf(type, item.key.subarray(keys.ends.length), item.value)
       if (ended === undefined) return { after: item.key, skip: 0 }
-      const { died, isDone, left, told } = yield* tellSome(state, ended, limit, skip)
-      for (const one of died) yield* tellAll(state, one)
-      if (isDone) state.clear(item.key)
+      const { died, isDone, left, told } = yield* tellSome(tx, ended, limit, skip)
+      for (const one of died) yield* tellAll(tx, one)
+      if (isDone) tx.clear(item.key)
       return isDone || told + left === 0 ? { after: item.key, skip: 0 } : { after, skip: skip + left }
     }))
 

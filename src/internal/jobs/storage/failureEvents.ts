@@ -12,7 +12,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { record } from "../../telemetry/metrics.ts"
 import { render } from "../definition/errors.ts"
-import { elementText, type Place } from "../definition/model.ts"
+import { elementText, type JobScope } from "../definition/model.ts"
 import { metricsOf } from "./metrics.ts"
 import { readData, type Row } from "./row.ts"
 
@@ -73,43 +73,43 @@ export const listen = (
 }
 
 /** What is said of a run that failed. */
-const sentence = ({ model, state }: Place, id: Tuple.Element, row: Row, after: Row): string => {
+const sentence = ({ model, tx }: JobScope, id: Tuple.Element, row: Row, after: Row): string => {
   const which = `jobs of type ${render(model.type)}: job ${render(id)}`
   if (after.state === "dead") {
     // one that never began is dead for what it is
     return row.state === "running" ? `${which} is dead, attempt ${row.attempts} was its last` : `${which} is dead`
   }
-  const millis = Math.max(0, after.scheduledAt - state.timeMillis)
+  const millis = Math.max(0, after.scheduledAt - tx.timeMillis)
   return `${which} failed in attempt ${row.attempts}, and runs again ${millis === 0 ? "at once" : `in ${millis} ms`}`
 }
 
 /** A run has failed, and the job is what `after` says: told when that is durable (1). */
 export const reportFailure = (
-  place: Place,
+  jobScope: JobScope,
   id: Tuple.Element,
   row: Row,
   after: Row,
   error: string
 ): Effect.Effect<void> => {
-  const { keys, model, state } = place
+  const { keys, model, tx } = jobScope
   const isDead = after.state === "dead"
-  const told = isDead ? listenersOf(state.target, model.type) : undefined
-  const data = told === undefined ? Effect.undefined : readData(state, keys, id, after)
+  const told = isDead ? listenersOf(tx.target, model.type) : undefined
+  const data = told === undefined ? Effect.undefined : readData(tx, keys, id, after)
   return Effect.flatMap(data, (stored) =>
     Effect.withFiber(({ context }) => {
       const metrics = metricsOf(model.type)
-      const line = (isDead ? logError : logWarning)(sentence(place, id, row, after), error)
+      const line = (isDead ? logError : logWarning)(sentence(jobScope, id, row, after), error)
       const annotated = Effect.annotateLogs(line, {
         job: render(id),
         jobType: render(model.type),
         attempt: row.attempts
       })
-      state.onCommit.push(() => {
+      tx.onCommit.push(() => {
         record(metrics.failed, 1, context)
         if (isDead) record(metrics.dead, 1, context)
         Effect.runForkWith(context)(annotated)
       })
-      state.onCommit.push(() => {
+      tx.onCommit.push(() => {
         if (stored === undefined) return
         // a copy: what was read can be a part of something longer
         const packed = stored.data.slice()

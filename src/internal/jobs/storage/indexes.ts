@@ -17,12 +17,12 @@
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { Halt, unreadable } from "../definition/errors.ts"
 import type { JobKeys, State } from "../definition/layout.ts"
-import { byUrgency, type Place } from "../definition/model.ts"
+import { byUrgency, type JobScope } from "../definition/model.ts"
 import { touchedOf } from "./deferredWrites.ts"
 import { decode, type Row, writeRow } from "./row.ts"
 
@@ -30,29 +30,29 @@ import { decode, type Row, writeRow } from "./row.ts"
  * The row of a job, for those who look at many: one that cannot be read is `"unreadable"`, and not theirs to touch. One
  * that runs is prepared for whatever happens to it.
  */
-export const tryLoad = ({ keys, state }: Place, id: Tuple.Element): Effect.Effect<Row | undefined | "unreadable"> =>
-  Effect.flatMapEager(state.get(keys.job(id)), (bytes): Effect.Effect<Row | undefined | "unreadable"> => {
+export const tryLoad = ({ keys, tx }: JobScope, id: Tuple.Element): Effect.Effect<Row | undefined | "unreadable"> =>
+  Effect.flatMapEager(tx.get(keys.job(id)), (bytes): Effect.Effect<Row | undefined | "unreadable"> => {
     if (bytes === undefined) return Effect.undefined
     const row = decode(bytes)
     if (row === undefined) return Effect.succeed("unreadable" as const)
     return row.state === "running"
-      ? Effect.mapEager(touchedOf(state).prepare(keys, id), () => row)
+      ? Effect.mapEager(touchedOf(tx).prepare(keys, id), () => row)
       : Effect.succeed(row)
   })
 
 /** Asks a far store at once of jobs that are loaded one after another, and of what the running ones of them need. */
 export const prefetch = (
-  { keys, state }: Place,
+  { keys, tx }: JobScope,
   ids: () => ReadonlyArray<Tuple.Element>,
   areRunning: boolean
 ): Effect.Effect<void> =>
-  state.prefetch(() => ids().flatMap((id) => areRunning ? [keys.job(id), keys.seq(id)] : [keys.job(id)]))
+  tx.prefetch(() => ids().flatMap((id) => areRunning ? [keys.job(id), keys.seq(id)] : [keys.job(id)]))
 
 /** The row of a job that the caller names. One that cannot be read is a defect. */
-export const load = (place: Place, id: Tuple.Element): Effect.Effect<Row | undefined> =>
+export const load = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<Row | undefined> =>
   Effect.flatMapEager(
-    tryLoad(place, id),
-    (row) => row === "unreadable" ? Effect.die(unreadable(place.model.type, id)) : Effect.succeed(row)
+    tryLoad(jobScope, id),
+    (row) => row === "unreadable" ? Effect.die(unreadable(jobScope.model.type, id)) : Effect.succeed(row)
   )
 
 /** Whether a row is that of a job which runs under a lock (2). */
@@ -60,27 +60,27 @@ export const isHeld = (row: Row | undefined | "unreadable", lock: Uint8Array): r
   typeof row === "object" && row.state === "running" && row.lock !== undefined && Tuple.equalsBytes(row.lock, lock)
 
 /** The row of a job that its caller holds, or the refusal. */
-export const loadHeld = (place: Place, id: Tuple.Element, lock: Uint8Array): Effect.Effect<Row, Halt> =>
+export const loadHeld = (jobScope: JobScope, id: Tuple.Element, lock: Uint8Array): Effect.Effect<Row, Halt> =>
   Effect.flatMapEager(
-    tryLoad(place, id),
-    (row) => isHeld(row, lock) ? Effect.succeed(row) : Effect.fail(new Halt({ type: place.model.type, id }))
+    tryLoad(jobScope, id),
+    (row) => isHeld(row, lock) ? Effect.succeed(row) : Effect.fail(new Halt({ type: jobScope.model.type, id }))
   )
 
-const leave = (state: TransactionState, keys: JobKeys, id: Tuple.Element, row: Row): void => {
+const leave = (tx: Attempt, keys: JobKeys, id: Tuple.Element, row: Row): void => {
   const entry = entryOf(keys, id, row)
-  if (entry !== undefined) return state.clear(entry)
-  touchedOf(state).mark(keys, id, false)
-  if (row.key !== undefined) state.add(keys.held(row.key), Counters.MINUS_ONE)
+  if (entry !== undefined) return tx.clear(entry)
+  touchedOf(tx).mark(keys, id, false)
+  if (row.key !== undefined) tx.add(keys.held(row.key), Counters.MINUS_ONE)
 }
 
-const enter = (state: TransactionState, keys: JobKeys, id: Tuple.Element, row: Row): void => {
+const enter = (tx: Attempt, keys: JobKeys, id: Tuple.Element, row: Row): void => {
   const entry = entryOf(keys, id, row)
   if (entry !== undefined) {
-    if (row.state === "pending" && !row.isParked && !isWaiting(row)) touchedOf(state).ring(keys.pendingBell)
-    return state.set(entry, EMPTY)
+    if (row.state === "pending" && !row.isParked && !isWaiting(row)) touchedOf(tx).ring(keys.pendingBell)
+    return tx.set(entry, EMPTY)
   }
-  touchedOf(state).mark(keys, id, true)
-  if (row.key !== undefined) state.add(keys.held(row.key), Counters.PLUS_ONE)
+  touchedOf(tx).mark(keys, id, true)
+  if (row.key !== undefined) tx.add(keys.held(row.key), Counters.PLUS_ONE)
 }
 
 const EMPTY = new Uint8Array(0)
@@ -122,54 +122,56 @@ export const isEntryOf = (keys: JobKeys, id: Tuple.Element, row: Row | undefined
 }
 
 /** Clears an entry that is not its job's (4). Who reads the row and the entry does so once, whoever else meets it. */
-export const clearOrphan = ({ keys, state }: Place, entry: Uint8Array, from: State): Effect.Effect<void> =>
-  Effect.map(state.get(entry), (found) => {
+export const clearOrphan = ({ keys, tx }: JobScope, entry: Uint8Array, from: State): Effect.Effect<void> =>
+  Effect.map(tx.get(entry), (found) => {
     if (found === undefined) return
-    state.clear(entry)
-    state.add(keys.move(from, "none"), Counters.PLUS_ONE)
+    tx.clear(entry)
+    tx.add(keys.move(from, "none"), Counters.PLUS_ONE)
   })
 
 /** Brings a job from one row to another, with all that follows from it (1, 5). */
 export const change = (
-  { keys, model, state }: Place,
+  { keys, model, tx }: JobScope,
   id: Tuple.Element,
   before: Row | undefined,
   after: Row | undefined
 ): void => {
   const stays = before !== undefined && after !== undefined && samePlace(before, after)
   if (!stays) {
-    if (before !== undefined) leave(state, keys, id, before)
-    if (after !== undefined) enter(state, keys, id, after)
+    if (before !== undefined) leave(tx, keys, id, before)
+    if (after !== undefined) enter(tx, keys, id, after)
   }
   const from = before?.state ?? "none"
   const to = after?.state ?? "none"
-  if (from !== to) state.add(keys.move(from, to), Counters.PLUS_ONE)
-  writeRow(state, keys, id, before, after)
+  if (from !== to) tx.add(keys.move(from, to), Counters.PLUS_ONE)
+  writeRow(tx, keys, id, before, after)
   // nobody can wait for changes of a job that was not there
-  if (before !== undefined && before.revision !== after?.revision) touchedOf(state).ring(keys.changedBell)
-  if (from === "running" && to !== "running" && model.maxRunning !== Infinity) touchedOf(state).ring(keys.pendingBell)
+  if (before !== undefined && before.revision !== after?.revision) touchedOf(tx).ring(keys.changedBell)
+  if (from === "running" && to !== "running" && model.maxRunning !== Infinity) touchedOf(tx).ring(keys.pendingBell)
 }
 
 /** The same, and a parked job of the key gets its chance (3). */
 export const changeAndUnpark = (
-  place: Place,
+  jobScope: JobScope,
   id: Tuple.Element,
   before: Row,
   after: Row | undefined
 ): Effect.Effect<void> => {
-  change(place, id, before, after)
+  change(jobScope, id, before, after)
   const { key } = before
   if (key === undefined) return Effect.void
-  return before.state === "running" ? Effect.andThen(clearHeld(place, key), unpark(place, key)) : unpark(place, key)
+  return before.state === "running"
+    ? Effect.andThen(clearHeld(jobScope, key), unpark(jobScope, key))
+    : unpark(jobScope, key)
 }
 
 /**
  * The counter of a key of which nothing runs any more is cleared: keys may be as many as jobs. The read conflicts: of two
  * who end the last two runs at the same time, neither would clear it.
  */
-export const clearHeld = ({ keys, state }: Place, key: Tuple.Element): Effect.Effect<void> => {
+export const clearHeld = ({ keys, tx }: JobScope, key: Tuple.Element): Effect.Effect<void> => {
   const at = keys.held(key)
-  return Effect.map(state.get(at), (bytes) => Counters.read(bytes) <= 0 ? state.clear(at) : undefined)
+  return Effect.map(tx.get(at), (bytes) => Counters.read(bytes) <= 0 ? tx.clear(at) : undefined)
 }
 
 /** What is parked of a key, by kind: each is in its order. */
@@ -183,14 +185,14 @@ const parkedRanges = (keys: JobKeys, key: Tuple.Element): ReadonlyArray<Tuple.Ke
  * once stand in the order of their commits, those that were due at a time in that of their times; clocks decide only
  * between the two.
  */
-export const unpark = Effect.fnUntraced(function*(place: Place, key: Tuple.Element) {
-  const { keys, model, state } = place
+export const unpark = Effect.fnUntraced(function*(jobScope: JobScope, key: Tuple.Element) {
+  const { keys, model, tx } = jobScope
   const compare = byUrgency(model)
   const ranges = parkedRanges(keys, key).map(({ begin, end }) => ({ begin, end }))
   for (;;) {
     const firsts = yield* Effect.forEach(
       ranges,
-      (range) => Effect.map(state.getRange(range.begin, range.end, { limit: 1 }), ([first]) => ({ range, first })),
+      (range) => Effect.map(tx.getRange(range.begin, range.end, { limit: 1 }), ([first]) => ({ range, first })),
       { concurrency: "unbounded" }
     )
     const [next] = firsts.flatMap(({ first, range }) => {
@@ -199,12 +201,12 @@ export const unpark = Effect.fnUntraced(function*(place: Place, key: Tuple.Eleme
     }).sort((a, b) => a.at === undefined || b.at === undefined ? 0 : compare(a.at, b.at))
     if (next === undefined) return
     const { at, entry, range } = next
-    const row = at === undefined ? "unreadable" : yield* tryLoad(place, at.id)
+    const row = at === undefined ? "unreadable" : yield* tryLoad(jobScope, at.id)
     if (row !== "unreadable") {
-      if (isEntryOf(keys, at!.id, row, entry)) return change(place, at!.id, row, { ...row!, isParked: false })
-      yield* clearOrphan(place, entry, "pending")
+      if (isEntryOf(keys, at!.id, row, entry)) return change(jobScope, at!.id, row, { ...row!, isParked: false })
+      yield* clearOrphan(jobScope, entry, "pending")
     }
-    range.begin = Keys.next(entry)
+    range.begin = Bytes.next(entry)
   }
 })
 
@@ -212,4 +214,4 @@ export const unpark = Effect.fnUntraced(function*(place: Place, key: Tuple.Eleme
  * What a job that is due at once is ordered by: what was committed before this transaction began has a lower number, what
  * begins after its commit a higher one, whatever the clocks of their processes show.
  */
-export const orderNow = ({ state }: Place): Effect.Effect<number> => Effect.mapEager(state.readVersion, Number)
+export const orderNow = ({ tx }: JobScope): Effect.Effect<number> => Effect.mapEager(tx.readVersion, Number)

@@ -3,7 +3,7 @@
  * can make it up.
  */
 import type * as Tuple from "../../../Tuple.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import type { Row } from "./row.ts"
 
 const TypeId = "~effect-dgen/Jobs/Job"
@@ -48,17 +48,17 @@ const settledHere = new WeakSet<Uint8Array>()
  * Notes that a try settles the run of its holder: from when that can be seen, and no longer if its commit is dropped after
  * that.
  */
-export const settles = (state: TransactionState, lock: Uint8Array): void => {
+export const settles = (tx: Attempt, lock: Uint8Array): void => {
   let isInDoubt = false
-  state.onAccepted.push(() => {
+  tx.onAccepted.push(() => {
     isInDoubt = true
     settledHere.add(lock)
   })
-  state.onCommit.push(() => {
+  tx.onCommit.push(() => {
     isInDoubt = false
     settledHere.add(lock)
   })
-  state.onEnd.push(() => {
+  tx.onEnd.push(() => {
     if (isInDoubt) settledHere.delete(lock)
   })
 }

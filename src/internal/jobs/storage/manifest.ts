@@ -12,8 +12,8 @@ import { type Mask, SECRET, union, UNKNOWN } from "../../encoding/redactionMask.
 import { decodeMask, encodeMask, marksSecret } from "../../encoding/storedMask.ts"
 import { PIECE_BYTES } from "../../tenant/limits.ts"
 import { OncePerTenant } from "../../tenant/manifestCache.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
-import { keysOf, type Model } from "../definition/model.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+import { type JobTypeModel, keysOf } from "../definition/model.ts"
 
 const FORMAT = 1
 
@@ -21,8 +21,8 @@ const recordKey = (tenantPrefix: Uint8Array, type: Tuple.Element): Uint8Array =>
   Tuple.pack(["record"], keysOf(tenantPrefix, type).prefix)
 
 /** What is redacted of the data of a type; `undefined` where no record says it. */
-export const readRecord = (state: TransactionState, type: Tuple.Element): Effect.Effect<Mask | undefined> =>
-  Effect.map(state.get(recordKey(state.prefix, type), true), decode)
+export const readRecord = (tx: Attempt, type: Tuple.Element): Effect.Effect<Mask | undefined> =>
+  Effect.map(tx.get(recordKey(tx.prefix, type), true), decode)
 
 const decode = (bytes: Uint8Array | undefined): Mask | undefined => {
   const data = bytes === undefined ? undefined : Result.getOrUndefined(unpackValue(bytes))
@@ -37,28 +37,28 @@ const encode = (mask: Mask): Uint8Array => {
 const recorded = new OncePerTenant()
 
 /** Keeps the record of a type. */
-export const keepRecord = (model: Model): Effect.Effect<void, never, Transaction> =>
-  Effect.flatMap(Transaction, (state) => update(state, model))
+export const keepRecord = (model: JobTypeModel): Effect.Effect<void, never, Transaction> =>
+  Effect.flatMap(Transaction, (tx) => update(tx, model))
 
-const secrecy = new WeakMap<Model["mask"], boolean>()
+const secrecy = new WeakMap<JobTypeModel["mask"], boolean>()
 
-const hasSecrets = ({ mask }: Model): boolean => {
+const hasSecrets = ({ mask }: JobTypeModel): boolean => {
   let found = secrecy.get(mask)
   if (found === undefined) secrecy.set(mask, found = marksSecret(mask()))
   return found
 }
 
 /** Adds a producer's secrets to the record, since the producer may be newer than every worker, or run before any. */
-export const declareSecrets = (state: TransactionState, model: Model): Effect.Effect<void> =>
-  hasSecrets(model) ? update(state, model) : Effect.void
+export const declareSecrets = (tx: Attempt, model: JobTypeModel): Effect.Effect<void> =>
+  hasSecrets(model) ? update(tx, model) : Effect.void
 
 /** Merges the mask of a model into the record. */
-const update = (state: TransactionState, model: Model): Effect.Effect<void> => {
-  if (recorded.isDone(state, model.mask)) return Effect.void
-  const key = recordKey(state.prefix, model.type)
-  return Effect.map(state.get(key), (bytes) => {
+const update = (tx: Attempt, model: JobTypeModel): Effect.Effect<void> => {
+  if (recorded.isDone(tx, model.mask)) return Effect.void
+  const key = recordKey(tx.prefix, model.type)
+  return Effect.map(tx.get(key), (bytes) => {
     const wanted = encode(union(decode(bytes) ?? UNKNOWN, model.mask()))
-    if (bytes === undefined || !Tuple.equalsBytes(bytes, wanted)) state.set(key, wanted)
-    recorded.markDone(state, model.mask)
+    if (bytes === undefined || !Tuple.equalsBytes(bytes, wanted)) tx.set(key, wanted)
+    recorded.markDone(tx, model.mask)
   })
 }

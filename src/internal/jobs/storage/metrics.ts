@@ -5,7 +5,7 @@ import * as Effect from "effect/Effect"
 import * as Metric from "effect/Metric"
 import type * as Tuple from "../../../Tuple.ts"
 import { counter, record, series } from "../../telemetry/metrics.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { render } from "../definition/errors.ts"
 import { elementText } from "../definition/model.ts"
 
@@ -81,7 +81,7 @@ export const metricsOf = (type: Tuple.Element): JobMetrics => {
 
 /** Counts runs when the transaction is known to be durable. */
 export const countOnCommit = (
-  state: TransactionState,
+  tx: Attempt,
   type: Tuple.Element,
   metric: "taken" | "finished",
   runs: number
@@ -89,6 +89,6 @@ export const countOnCommit = (
   runs === 0 ?
     Effect.void :
     Effect.withFiber(({ context }) => {
-      state.onCommit.push(() => record(metricsOf(type)[metric], runs, context))
+      tx.onCommit.push(() => record(metricsOf(type)[metric], runs, context))
       return Effect.void
     })

@@ -7,7 +7,7 @@ import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackOwn } from "../../encoding/codec.ts"
 import type { Family, State } from "../definition/layout.ts"
-import { bareModel, elementText, keysOf, type Place } from "../definition/model.ts"
+import { bareModel, elementText, type JobScope, keysOf } from "../definition/model.ts"
 import { tryLoad } from "./indexes.ts"
 import { type Body, isFamily, isWhole, readData, type Row } from "./row.ts"
 
@@ -33,10 +33,10 @@ export interface ParentRow {
 }
 
 /** The place of a job of any type, to whoever has no definition of it. */
-export const placeOf = (state: Place["state"], type: Tuple.Element): Place => ({
-  state,
+export const placeOf = (tx: JobScope["tx"], type: Tuple.Element): JobScope => ({
+  tx,
   model: bareModel(type),
-  keys: keysOf(state.prefix, type)
+  keys: keysOf(tx.prefix, type)
 })
 
 export const sameElement = (a: Tuple.Element, b: Tuple.Element): boolean => a === b || elementText(a) === elementText(b)
@@ -47,28 +47,28 @@ export const sameKey = (a: Tuple.Element | undefined, b: Tuple.Element | undefin
 
 /** How a job ended that has a body. */
 export const endOf = (
-  { keys, state }: Place,
+  { keys, tx }: JobScope,
   id: Tuple.Element,
   row: Row,
   end: { readonly state: End["state"]; readonly error: string; readonly body: Body }
 ): Effect.Effect<End> => {
   const isKept = end.state === "finished" && end.body.dataBytes <= RESULT_LIMIT_BYTES
   return Effect.map(
-    isKept ? readData(state, keys, id, { ...row, body: end.body }) : Effect.undefined,
+    isKept ? readData(tx, keys, id, { ...row, body: end.body }) : Effect.undefined,
     (read) => ({ state: end.state, error: end.error, data: read?.data })
   )
 }
 
-export const writeParent = ({ keys, state }: Place, id: Tuple.Element, index: number, row: ParentRow): void =>
-  state.set(
+export const writeParent = ({ keys, tx }: JobScope, id: Tuple.Element, index: number, row: ParentRow): void =>
+  tx.set(
     keys.parent(id, index),
     packValue([Tuple.pack([row.type, row.id]), row.family ?? null, row.state, row.error])
   )
 
 /** The end of what a job waited for. */
-export const writeEnd = (place: Place, id: Tuple.Element, index: number, row: ParentRow, end: End): void => {
-  writeParent(place, id, index, { ...row, family: undefined, state: end.state, error: end.error })
-  if (end.data !== undefined) place.state.set(place.keys.parentData(id, index), end.data)
+export const writeEnd = (jobScope: JobScope, id: Tuple.Element, index: number, row: ParentRow, end: End): void => {
+  writeParent(jobScope, id, index, { ...row, family: undefined, state: end.state, error: end.error })
+  if (end.data !== undefined) jobScope.tx.set(jobScope.keys.parentData(id, index), end.data)
 }
 
 const ENDS: ReadonlySet<unknown> = new Set(["finished", "dead", "removed"])
@@ -90,22 +90,22 @@ const decodeParent = (bytes: Uint8Array): ParentRow | undefined => {
 
 /** `undefined` when there is none. */
 export const readParent = (
-  { keys, state }: Place,
+  { keys, tx }: JobScope,
   id: Tuple.Element,
   index: number
 ): Effect.Effect<ParentRow | "damaged" | undefined> =>
   Effect.map(
-    state.get(keys.parent(id, index)),
+    tx.get(keys.parent(id, index)),
     (bytes) => bytes === undefined ? undefined : decodeParent(bytes) ?? "damaged"
   )
 
 /** All of a job, in the order in which they were named. */
 export const readParents = (
-  { keys, state }: Place,
+  { keys, tx }: JobScope,
   id: Tuple.Element
 ): Effect.Effect<ReadonlyArray<ParentRow & { readonly index: number }>> => {
   const { begin, end } = keys.parentsOf(id)
-  return Effect.map(state.getRange(begin, end), (rows) =>
+  return Effect.map(tx.getRange(begin, end), (rows) =>
     rows.flatMap(({ key, value }) => {
       const row = decodeParent(value)
       const index = keys.lastOf(key, keys.prefix)
@@ -118,17 +118,17 @@ export const readParents = (
  * `undefined` when it is gone.
  */
 export const readResult = (
-  { keys, state }: Place,
+  { keys, tx }: JobScope,
   id: Tuple.Element,
   parent: ParentRow & { readonly index: number }
 ): Effect.Effect<Uint8Array | undefined> =>
-  Effect.flatMap(state.get(keys.parentData(id, parent.index)), (kept) => {
+  Effect.flatMap(tx.get(keys.parentData(id, parent.index)), (kept) => {
     if (kept !== undefined) return Effect.succeed(kept)
-    const place = placeOf(state, parent.type)
-    return Effect.flatMap(tryLoad(place, parent.id), (row) =>
+    const jobScope = placeOf(tx, parent.type)
+    return Effect.flatMap(tryLoad(jobScope, parent.id), (row) =>
       row === undefined || row === "unreadable"
         ? Effect.undefined
-        : Effect.map(readData(state, place.keys, parent.id, row), ({ data }) => data))
+        : Effect.map(readData(tx, jobScope.keys, parent.id, row), ({ data }) => data))
   })
 
 /** Whether a job in a state has ended. */

@@ -13,7 +13,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
-import type { Place, Rate } from "../definition/model.ts"
+import type { JobScope, Rate } from "../definition/model.ts"
 import type { Row } from "./row.ts"
 
 /** So many keys whose window is over one transaction clears besides as many as it has written of. */
@@ -31,11 +31,11 @@ interface Log {
 const timesOf = (value: unknown): ReadonlyArray<number> =>
   Array.isArray(value) ? value.filter((time) => Number.isSafeInteger(time)).sort((a, b) => a - b) : []
 
-const readLog = ({ state }: Place, at: Uint8Array, { windowMillis }: Rate): Effect.Effect<Log> =>
-  Effect.map(state.get(at), (bytes) => {
+const readLog = ({ tx }: JobScope, at: Uint8Array, { windowMillis }: Rate): Effect.Effect<Log> =>
+  Effect.map(tx.get(at), (bytes) => {
     const unpacked = bytes === undefined ? undefined : Result.getOrUndefined(unpackValue(bytes))
     const [starts, slots, writtenAt] = Array.isArray(unpacked) ? unpacked : []
-    const now = state.timeMillis
+    const now = tx.timeMillis
     return {
       starts: timesOf(starts).filter((time) => time > now - windowMillis && time <= now + windowMillis),
       slots: writtenAt > now + windowMillis ? [] : timesOf(slots).filter((time) => time > now)
@@ -52,62 +52,62 @@ export interface Allowed {
   readonly nextAt: number
 }
 
-export const allowed = (place: Place, rate: Rate): Effect.Effect<Allowed> =>
-  Effect.map(readLog(place, place.keys.rate, rate), ({ starts }) => {
+export const allowed = (jobScope: JobScope, rate: Rate): Effect.Effect<Allowed> =>
+  Effect.map(readLog(jobScope, jobScope.keys.rate, rate), ({ starts }) => {
     const jobs = Math.max(0, rate.limit - starts.length)
     return { jobs, nextAt: jobs > 0 ? Infinity : freeAt(starts, rate) }
   })
 
 /** So many runs of the type begin in this transaction, for which `allowed` had room. */
-export const began = (place: Place, rate: Rate, jobs: number): Effect.Effect<void> =>
-  Effect.map(readLog(place, place.keys.rate, rate), ({ starts }) => {
-    const now = place.state.timeMillis
-    place.state.set(place.keys.rate, packValue([[...starts, ...Array.from({ length: jobs }, () => now)], [], now]))
+export const began = (jobScope: JobScope, rate: Rate, jobs: number): Effect.Effect<void> =>
+  Effect.map(readLog(jobScope, jobScope.keys.rate, rate), ({ starts }) => {
+    const now = jobScope.tx.timeMillis
+    jobScope.tx.set(jobScope.keys.rate, packValue([[...starts, ...Array.from({ length: jobs }, () => now)], [], now]))
   })
 
 /** A run of a key begins now, or its job gets the slot that is given (2). */
 export const beginOfKey = (
-  place: Place,
+  jobScope: JobScope,
   rate: Rate,
   key: Tuple.Element,
   { hasSlot }: Row
 ): Effect.Effect<number | undefined> => {
-  const at = place.keys.rateOf(key)
-  return Effect.map(readLog(place, at, rate), ({ slots, starts }) => {
-    const now = place.state.timeMillis
+  const at = jobScope.keys.rateOf(key)
+  return Effect.map(readLog(jobScope, at, rate), ({ slots, starts }) => {
+    const now = jobScope.tx.timeMillis
     const isFree = starts.length < rate.limit
     if (isFree && (hasSlot || slots.length === 0)) {
-      writeLog(place, rate, key, at, { starts: [...starts, now], slots })
+      writeLog(jobScope, rate, key, at, { starts: [...starts, now], slots })
       return undefined
     }
     // who had a slot and came late to it, or whose run was handed back, is first of those who wait
     const taken = hasSlot ? starts : [...starts, ...slots].sort((a, b) => a - b)
     const slot = Math.max(now + 1, taken.length < rate.limit ? slots.at(-1) ?? 0 : freeAt(taken, rate))
-    if (!hasSlot) writeLog(place, rate, key, at, { starts, slots: [...slots, slot].slice(-rate.limit) })
+    if (!hasSlot) writeLog(jobScope, rate, key, at, { starts, slots: [...slots, slot].slice(-rate.limit) })
     return slot
   })
 }
 
-const writeLog = ({ keys, state }: Place, rate: Rate, key: Tuple.Element, at: Uint8Array, log: Log): void => {
-  state.set(at, packValue([log.starts, log.slots, state.timeMillis]))
+const writeLog = ({ keys, tx }: JobScope, rate: Rate, key: Tuple.Element, at: Uint8Array, log: Log): void => {
+  tx.set(at, packValue([log.starts, log.slots, tx.timeMillis]))
   const last = Math.max(...log.starts, ...log.slots)
-  state.set(keys.rateEnd(last + rate.windowMillis, key), EMPTY)
+  tx.set(keys.rateEnd(last + rate.windowMillis, key), EMPTY)
 }
 
 /** Clears what is written of keys whose window is over, by who has written of so many (3). */
-export const clearEnded = Effect.fnUntraced(function*(place: Place, rate: Rate, written: number) {
-  const { keys, state } = place
+export const clearEnded = Effect.fnUntraced(function*(jobScope: JobScope, rate: Rate, written: number) {
+  const { keys, tx } = jobScope
   const { begin } = Tuple.range([], keys.rateEnds)
-  const end = Tuple.pack([state.timeMillis], keys.rateEnds)
-  const ended = yield* state.getRange(begin, end, { limit: CLEAR_LIMIT + written, snapshot: true })
+  const end = Tuple.pack([tx.timeMillis], keys.rateEnds)
+  const ended = yield* tx.getRange(begin, end, { limit: CLEAR_LIMIT + written, snapshot: true })
   const logs = ended.flatMap((entry) => {
-    state.clear(entry.key)
+    tx.clear(entry.key)
     const key = keys.lastOf(entry.key, keys.rateEnds)
     return key === undefined ? [] : [keys.rateOf(key)]
   })
-  yield* state.prefetch(() => logs)
+  yield* tx.prefetch(() => logs)
   for (const at of logs) {
-    const { slots, starts } = yield* readLog(place, at, rate)
-    if (slots.length + starts.length === 0) state.clear(at)
+    const { slots, starts } = yield* readLog(jobScope, at, rate)
+    if (slots.length + starts.length === 0) tx.clear(at)
   }
 })

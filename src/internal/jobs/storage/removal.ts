@@ -6,7 +6,7 @@ import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import * as Counters from "../../encoding/counters.ts"
 import type { State } from "../definition/layout.ts"
-import type { Place } from "../definition/model.ts"
+import type { JobScope } from "../definition/model.ts"
 import { touchedOf } from "./deferredWrites.ts"
 import { forget, tellOfDamage, tellOfEnd } from "./dependents.ts"
 import { changeAndUnpark, clearHeld, clearOrphan, isEntryOf, unpark } from "./indexes.ts"
@@ -14,51 +14,51 @@ import { hasEnded } from "./parents.ts"
 import { keyOfDamaged, type Row } from "./row.ts"
 
 /** A job is gone, whoever holds it. */
-export const removeJob = (place: Place, id: Tuple.Element, row: Row): Effect.Effect<void> => {
-  if (row.state === "running") touchedOf(place.state).ring(place.keys.revokedBell)
+export const removeJob = (jobScope: JobScope, id: Tuple.Element, row: Row): Effect.Effect<void> => {
+  if (row.state === "running") touchedOf(jobScope.tx).ring(jobScope.keys.revokedBell)
   const { body, parents, state } = row
   // one that had ended has told of that
-  const told = hasEnded(state) ? Effect.void : tellOfEnd(place, id, row, { state: "removed", error: "", body })
-  const forgot = parents === undefined ? Effect.void : forget(place, id)
-  return Effect.andThen(Effect.andThen(told, forgot), changeAndUnpark(place, id, row, undefined))
+  const told = hasEnded(state) ? Effect.void : tellOfEnd(jobScope, id, row, { state: "removed", error: "", body })
+  const forgot = parents === undefined ? Effect.void : forget(jobScope, id)
+  return Effect.andThen(Effect.andThen(told, forgot), changeAndUnpark(jobScope, id, row, undefined))
 }
 
 /** The job of an entry of `ended` is gone, or the entry, if it is no job's (indexes.ts, 4). */
 export const removeEnded = (
-  place: Place,
+  jobScope: JobScope,
   id: Tuple.Element,
   row: Row | undefined,
   entry: Uint8Array,
   state: State
 ): Effect.Effect<void> =>
-  isEntryOf(place.keys, id, row, entry) ? removeJob(place, id, row!) : clearOrphan(place, entry, state)
+  isEntryOf(jobScope.keys, id, row, entry) ? removeJob(jobScope, id, row!) : clearOrphan(jobScope, entry, state)
 
 /**
  * A job whose row is damaged is gone, and what of it can be found without its row: its data, its activity entry, and the
  * place of its key if the row still tells the key. Other entries are left to who meets them (indexes.ts, 4).
  */
-export const removeDamaged = Effect.fnUntraced(function*(place: Place, id: Tuple.Element, bytes: Uint8Array) {
-  const { keys, model, state } = place
+export const removeDamaged = Effect.fnUntraced(function*(jobScope: JobScope, id: Tuple.Element, bytes: Uint8Array) {
+  const { keys, model, tx } = jobScope
   const key = keyOfDamaged(bytes)
-  const touched = touchedOf(state)
+  const touched = touchedOf(tx)
   yield* touched.prepare(keys, id)
   const wasRunning = touched.storedEntry(keys, id) !== undefined
   touched.mark(keys, id, false)
   touched.ring(keys.changedBell)
-  yield* tellOfDamage(place, id)
-  yield* forget(place, id)
-  state.clear(keys.job(id))
+  yield* tellOfDamage(jobScope, id)
+  yield* forget(jobScope, id)
+  tx.clear(keys.job(id))
   const pieces = keys.piecesOf(id)
-  state.clearRange(pieces.begin, pieces.end)
+  tx.clearRange(pieces.begin, pieces.end)
   if (wasRunning) {
-    state.add(keys.move("running", "none"), Counters.PLUS_ONE)
+    tx.add(keys.move("running", "none"), Counters.PLUS_ONE)
     touched.ring(keys.revokedBell)
     if (model.maxRunning !== Infinity) touched.ring(keys.pendingBell)
     if (key !== undefined) {
-      state.add(keys.held(key), Counters.MINUS_ONE)
-      yield* clearHeld(place, key)
+      tx.add(keys.held(key), Counters.MINUS_ONE)
+      yield* clearHeld(jobScope, key)
     }
   }
   // parked ones of the key waited for it, wherever it was
-  if (key !== undefined) yield* unpark(place, key)
+  if (key !== undefined) yield* unpark(jobScope, key)
 })

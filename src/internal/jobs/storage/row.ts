@@ -6,11 +6,11 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackOwn } from "../../encoding/codec.ts"
 import { plainTrace, readTrace, type Trace } from "../../telemetry/traceContext.ts"
 import { PIECE_BYTES } from "../../tenant/limits.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { type Family, type JobKeys, type State, STATES } from "../definition/layout.ts"
 import { ID_LIMIT_BYTES } from "../definition/model.ts"
 
@@ -88,7 +88,7 @@ export interface Row {
 export const bodyOf = (data: Uint8Array, next?: Uint8Array): Body => ({
   dataBytes: data.length,
   nextBytes: next === undefined ? -1 : next.length,
-  bytes: next === undefined ? data : Keys.concat(data, next)
+  bytes: next === undefined ? data : Bytes.concat(data, next)
 })
 
 const isInline = (body: Body): boolean => body.dataBytes + Math.max(0, body.nextBytes) <= INLINE_LIMIT_BYTES
@@ -268,7 +268,7 @@ export const keyOfDamaged = (bytes: Uint8Array): Tuple.Element | undefined => {
 
 /** Writes a row, and its data where that changed; clears both without a row. */
 export const writeRow = (
-  state: TransactionState,
+  tx: Attempt,
   keys: JobKeys,
   id: Tuple.Element,
   before: Row | undefined,
@@ -276,14 +276,14 @@ export const writeRow = (
 ): void => {
   if (before !== undefined && before.body !== after?.body && !isInline(before.body)) {
     const { begin, end } = keys.piecesOf(id)
-    state.clearRange(begin, end)
+    tx.clearRange(begin, end)
   }
-  if (after === undefined) return state.clear(keys.job(id))
-  state.set(keys.job(id), encode(after))
+  if (after === undefined) return tx.clear(keys.job(id))
+  tx.set(keys.job(id), encode(after))
   if (before?.body === after.body || isInline(after.body)) return
   const bytes = after.body.bytes!
   for (let i = 0; i * PIECE_BYTES < bytes.length; i++) {
-    state.set(keys.piece(id, i), Keys.part(bytes, i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
+    tx.set(keys.piece(id, i), Bytes.part(bytes, i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
   }
 }
 
@@ -295,17 +295,17 @@ export interface Data {
 
 /** Reads the data of a row that this transaction has read. */
 export const readData = (
-  state: TransactionState,
+  tx: Attempt,
   keys: JobKeys,
   id: Tuple.Element,
   row: Row
 ): Effect.Effect<Data> => {
   const { bytes, dataBytes, nextBytes } = row.body
   const split = (all: Uint8Array): Data => ({
-    data: Keys.part(all, 0, dataBytes),
-    next: nextBytes === -1 ? undefined : Keys.part(all, dataBytes, dataBytes + nextBytes)
+    data: Bytes.part(all, 0, dataBytes),
+    next: nextBytes === -1 ? undefined : Bytes.part(all, dataBytes, dataBytes + nextBytes)
   })
   if (bytes !== undefined) return Effect.succeed(split(bytes))
   const { begin, end } = keys.piecesOf(id)
-  return Effect.map(state.getRange(begin, end), (rows) => split(Keys.concatAll(rows.map((row) => row.value))))
+  return Effect.map(tx.getRange(begin, end), (rows) => split(Bytes.concatAll(rows.map((row) => row.value))))
 }

@@ -8,7 +8,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import { STAMP_BYTES } from "../definition/layout.ts"
-import { millisOf, type Model, type Place, timeoutProblem, within } from "../definition/model.ts"
+import { type JobScope, type JobTypeModel, millisOf, timeoutProblem, withJobScope } from "../definition/model.ts"
 import { touchedOf } from "./deferredWrites.ts"
 
 export interface Settings {
@@ -21,8 +21,8 @@ interface Stored {
   readonly isPaused: boolean
 }
 
-const readStored = ({ keys, state }: Place): Effect.Effect<Stored> =>
-  Effect.mapEager(state.get(keys.settings), (bytes) => {
+const readStored = ({ keys, tx }: JobScope): Effect.Effect<Stored> =>
+  Effect.mapEager(tx.get(keys.settings), (bytes) => {
     const unpacked = bytes === undefined ? undefined : unpackValue(bytes)
     const fields = unpacked !== undefined && Result.isSuccess(unpacked) ? unpacked.success : undefined
     if (!Array.isArray(fields)) return { timeoutMillis: null, isPaused: false }
@@ -32,54 +32,54 @@ const readStored = ({ keys, state }: Place): Effect.Effect<Stored> =>
   })
 
 /** The settings that hold now. */
-export const read = (place: Place): Effect.Effect<Settings> =>
-  Effect.mapEager(readStored(place), ({ isPaused, timeoutMillis }) => ({
-    timeoutMillis: timeoutMillis ?? place.model.timeoutMillis,
+export const read = (jobScope: JobScope): Effect.Effect<Settings> =>
+  Effect.mapEager(readStored(jobScope), ({ isPaused, timeoutMillis }) => ({
+    timeoutMillis: timeoutMillis ?? jobScope.model.timeoutMillis,
     isPaused
   }))
 
-const write = (place: Place, update: (stored: Stored) => Stored): Effect.Effect<void> =>
-  Effect.map(readStored(place), (stored) => {
+const write = (jobScope: JobScope, update: (stored: Stored) => Stored): Effect.Effect<void> =>
+  Effect.map(readStored(jobScope), (stored) => {
     const { isPaused, timeoutMillis } = update(stored)
-    place.state.set(place.keys.settings, packValue([timeoutMillis, isPaused]))
+    jobScope.tx.set(jobScope.keys.settings, packValue([timeoutMillis, isPaused]))
   })
 
 export const setTimeout = (
-  model: Model,
+  model: JobTypeModel,
   timeout: Duration.Input
 ): Effect.Effect<void, InvalidOption, Transaction> =>
-  within(model, (place) => {
+  withJobScope(model, (jobScope) => {
     const millis = millisOf(timeout)
     const problem = timeoutProblem(millis)
     if (problem !== undefined) {
       return Effect.fail(new InvalidOption({ type: model.type, option: "timeout", problem }))
     }
     return Effect.andThen(
-      Effect.sync(() => tellOfTimeout(place)),
-      write(place, (stored) => ({ ...stored, timeoutMillis: millis! }))
+      Effect.sync(() => tellOfTimeout(jobScope)),
+      write(jobScope, (stored) => ({ ...stored, timeoutMillis: millis! }))
     )
   })
 
 const NO_STAMP = new Uint8Array(STAMP_BYTES)
 
 /** Holders hear of another timeout, and the monitor can tell who has shown a sign of life since, and so has heard of it. */
-const tellOfTimeout = ({ keys, state }: Place): void => {
-  state.setVersionstampedValue(keys.timeoutChanged, NO_STAMP, 0)
-  touchedOf(state).ring(keys.revokedBell)
-  touchedOf(state).ring(keys.changedBell)
+const tellOfTimeout = ({ keys, tx }: JobScope): void => {
+  tx.setVersionstampedValue(keys.timeoutChanged, NO_STAMP, 0)
+  touchedOf(tx).ring(keys.revokedBell)
+  touchedOf(tx).ring(keys.changedBell)
 }
 
-export const getTimeout = (model: Model): Effect.Effect<Duration.Duration, InvalidOption, Transaction> =>
-  within(model, (place) => Effect.map(read(place), ({ timeoutMillis }) => Duration.millis(timeoutMillis)))
+export const getTimeout = (model: JobTypeModel): Effect.Effect<Duration.Duration, InvalidOption, Transaction> =>
+  withJobScope(model, (jobScope) => Effect.map(read(jobScope), ({ timeoutMillis }) => Duration.millis(timeoutMillis)))
 
-export const pause = (model: Model): Effect.Effect<void, InvalidOption, Transaction> =>
-  within(model, (place) => write(place, (stored) => ({ ...stored, isPaused: true })))
+export const pause = (model: JobTypeModel): Effect.Effect<void, InvalidOption, Transaction> =>
+  withJobScope(model, (jobScope) => write(jobScope, (stored) => ({ ...stored, isPaused: true })))
 
-export const resume = (model: Model): Effect.Effect<void, InvalidOption, Transaction> =>
-  within(model, (place) => {
-    touchedOf(place.state).ring(place.keys.pendingBell)
-    return write(place, (stored) => ({ ...stored, isPaused: false }))
+export const resume = (model: JobTypeModel): Effect.Effect<void, InvalidOption, Transaction> =>
+  withJobScope(model, (jobScope) => {
+    touchedOf(jobScope.tx).ring(jobScope.keys.pendingBell)
+    return write(jobScope, (stored) => ({ ...stored, isPaused: false }))
   })
 
-export const isPaused = (model: Model): Effect.Effect<boolean, InvalidOption, Transaction> =>
-  within(model, (place) => Effect.map(read(place), (settings) => settings.isPaused))
+export const isPaused = (model: JobTypeModel): Effect.Effect<boolean, InvalidOption, Transaction> =>
+  withJobScope(model, (jobScope) => Effect.map(read(jobScope), (settings) => settings.isPaused))

@@ -19,12 +19,12 @@ import { BackendError, Closed } from "../../../BackendError.ts"
 import { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { logWarning } from "../../telemetry/logging.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import type { Seen } from "../../transaction/sharedWatch.ts"
 import { type InvalidId, JobNotFound, render, unreadable } from "../definition/errors.ts"
 import type { State } from "../definition/layout.ts"
-import { checkId, elementText, type Model } from "../definition/model.ts"
+import { checkId, elementText, type JobTypeModel } from "../definition/model.ts"
 import type { Hub } from "../maintenance/typeRuntime.ts"
 import { decode, readData } from "../storage/row.ts"
 
@@ -45,7 +45,7 @@ const GONE: Snapshot = { state: "removed", data: undefined, version: "removed" }
 
 /** One subscription to one job. */
 export class Watcher {
-  readonly model: Model
+  readonly model: JobTypeModel
   readonly id: Tuple.Element
   latest: Snapshot = GONE
   /** Passes up to this one began before the first look ended. */
@@ -60,7 +60,7 @@ export class Watcher {
   look: Effect.Effect<void, BackendError> = Effect.void
   readonly #listeners = new Set<() => void>()
 
-  constructor(model: Model, id: Tuple.Element) {
+  constructor(model: JobTypeModel, id: Tuple.Element) {
     this.model = model
     this.id = id
   }
@@ -114,17 +114,17 @@ export class Watcher {
  */
 const snapshotOf = (
   hub: Hub,
-  state: TransactionState,
+  tx: Attempt,
   id: Tuple.Element,
   known?: Snapshot | undefined
 ): Effect.Effect<Snapshot | undefined> =>
-  Effect.flatMap(state.get(hub.keys.job(id), true), (bytes) => {
+  Effect.flatMap(tx.get(hub.keys.job(id), true), (bytes) => {
     if (bytes === undefined) return Effect.succeed(GONE)
     const row = decode(bytes)
     if (row === undefined) return Effect.undefined
     const version = `${row.addedAt}/${row.revision}`
     if (known?.version === version) return Effect.succeed(known)
-    return Effect.map(readData(state, hub.keys, id, row), ({ data }) => ({ state: row.state, data, version }))
+    return Effect.map(readData(tx, hub.keys, id, row), ({ data }) => ({ state: row.state, data, version }))
   })
 
 /** The subscriptions of a hub, by job. */
@@ -194,17 +194,17 @@ class Notifier {
     const see = this.#hub.changed.see()
     let seen = see(undefined)
     do {
-      const part = (state: TransactionState) =>
+      const part = (tx: Attempt) =>
         Effect.forEach(
           ids.slice(at, at + PASS_JOBS_LIMIT),
-          (id) => Effect.map(snapshotOf(this.#hub, state, id, this.#known(id)), (snapshot) => ({ id, snapshot })),
+          (id) => Effect.map(snapshotOf(this.#hub, tx, id, this.#known(id)), (snapshot) => ({ id, snapshot })),
           { concurrency: "unbounded" }
         )
-      const first = (state: TransactionState) =>
-        Effect.flatMap(state.get(this.#hub.keys.changedBell, true), (bell) => {
+      const first = (tx: Attempt) =>
+        Effect.flatMap(tx.get(this.#hub.keys.changedBell, true), (bell) => {
           seen = see(bell)
           ids = Array.from(this.#watchers.values(), ([watcher]) => watcher!.id)
-          return part(state)
+          return part(tx)
         })
       const body = Effect.flatMap(Transaction, at === 0 ? first : part)
       for (const { id, snapshot } of yield* transact(this.#hub.tenant, body)) {
@@ -260,7 +260,7 @@ export const unsubscribe = (hub: Hub, watcher: Watcher): Effect.Effect<void> =>
 /** Subscribes to a job that exists, for as long as the scope is open. */
 export const subscribe = Effect.fnUntraced(function*(
   hub: Hub,
-  model: Model,
+  model: JobTypeModel,
   id: Tuple.Element
 ): Effect.fn.Return<Watcher, InvalidId | JobNotFound | BackendError, Scope.Scope> {
   yield* checkId(model, id)
@@ -271,7 +271,7 @@ export const subscribe = Effect.fnUntraced(function*(
     () => unsubscribe(hub, watcher)
   )
   const passesBefore = notifier.isPassing ? -1 : notifier.passes
-  const body = Effect.flatMap(Transaction, (state) => snapshotOf(hub, state, id))
+  const body = Effect.flatMap(Transaction, (tx) => snapshotOf(hub, tx, id))
   const snapshot = yield* transact(hub.tenant, body)
   if (snapshot === undefined) return yield* Effect.die(unreadable(model.type, id))
   if (snapshot === GONE) {

@@ -13,7 +13,7 @@ import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { type InvalidId, InvalidOption, type JobNotFound, type UnreadableData } from "../definition/errors.ts"
 import { isState, type State, STATES } from "../definition/layout.ts"
-import { type Model, optionsOf, patienceOf } from "../definition/model.ts"
+import { type JobTypeModel, optionsOf, patienceOf } from "../definition/model.ts"
 import { startMonitor } from "../maintenance/rescuer.ts"
 import { usedHub } from "../maintenance/typeRuntime.ts"
 import * as Notifier from "./notifier.ts"
@@ -58,7 +58,7 @@ type SubscribeError = JobNotFound | UnreadableData | InvalidId | InvalidOption |
 
 /** A subscription has a scope of its own: with it ends the use of the hub, whether it is ended by hand or by its owner. */
 export const subscribe = (
-  model: Model,
+  model: JobTypeModel,
   id: Tuple.Element
 ): Effect.Effect<Subscription<any>, SubscribeError, Tenant | Scope.Scope> =>
   Effect.flatMap(
@@ -69,7 +69,7 @@ export const subscribe = (
   )
 
 const subscribing = Effect.fnUntraced(function*(
-  model: Model,
+  model: JobTypeModel,
   id: Tuple.Element,
   end: Effect.Effect<void>
 ): Effect.fn.Return<Subscription<any>, SubscribeError, Tenant | Scope.Scope> {
@@ -81,7 +81,7 @@ const subscribing = Effect.fnUntraced(function*(
 })
 
 export const changes = (
-  model: Model,
+  model: JobTypeModel,
   id: Tuple.Element
 ): Stream.Stream<Waiting.Change<any>, SubscribeError, Tenant> =>
   Stream.unwrap(Effect.map(subscribe(model, id), (subscription) => {
@@ -121,7 +121,7 @@ export const wait = (
   })
 
 const waitFor = Effect.fnUntraced(function*(
-  model: Model,
+  model: JobTypeModel,
   watchers: ReadonlyArray<Notifier.Watcher>,
   input: WaitOptions
 ): Effect.fn.Return<Option.Option<Waiting.Change<any>>, WaitError> {

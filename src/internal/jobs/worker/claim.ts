@@ -25,15 +25,15 @@ import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { clockShows, passedMillis } from "../../runtime/clock.ts"
 import { allReads } from "../../runtime/eager.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import type { Seen } from "../../transaction/sharedWatch.ts"
 import type { InvalidOption } from "../definition/errors.ts"
-import { decodeData, type Model, optionsOf, patienceOf, type Place } from "../definition/model.ts"
+import { decodeData, type JobScope, type JobTypeModel, optionsOf, patienceOf } from "../definition/model.ts"
 import { startMonitor } from "../maintenance/rescuer.ts"
 import { type Hub, usedHub } from "../maintenance/typeRuntime.ts"
 import { release, timeOf } from "../operations/operations.ts"
@@ -110,7 +110,7 @@ class Search {
   /** How often something was written of the rate of a key. */
   rated = 0
   bytes = 0
-  readonly place: Place
+  readonly jobScope: JobScope
   readonly hub: Hub
   readonly isBusy: boolean
   /** What this transaction has claimed so far. */
@@ -118,8 +118,8 @@ class Search {
   /** So many candidates are passed over at first. */
   skip: number
 
-  constructor(place: Place, hub: Hub, isBusy: boolean, claimed: Array<string>, skip: number) {
-    this.place = place
+  constructor(jobScope: JobScope, hub: Hub, isBusy: boolean, claimed: Array<string>, skip: number) {
+    this.jobScope = jobScope
     this.hub = hub
     this.isBusy = isBusy
     this.claimed = claimed
@@ -130,28 +130,28 @@ class Search {
   isFull(limit: number): boolean {
     return this.isAlone || this.jobs.length >= limit || this.setAside >= SET_ASIDE_LIMIT ||
       this.left >= LEAVE_LIMIT || this.bytes >= TAKE_BYTES_LIMIT ||
-      this.place.state.size >= WRITE_BYTES_LIMIT
+      this.jobScope.tx.size >= WRITE_BYTES_LIMIT
   }
 
   /** Whether a key has a free place, counting what this transaction took. */
   hasPlace(key: Tuple.Element): Effect.Effect<boolean> {
-    const limit = this.place.model.maxRunningPerKey
+    const limit = this.jobScope.model.maxRunningPerKey
     if (limit === Infinity) return Effect.succeed(true)
-    return Effect.map(this.place.state.get(this.place.keys.held(key)), (bytes) => Counters.read(bytes) < limit)
+    return Effect.map(this.jobScope.tx.get(this.jobScope.keys.held(key)), (bytes) => Counters.read(bytes) < limit)
   }
 }
 
 /** The fencing token of a run: the transaction's own number, and the run's place in it. */
-const makeLock = (state: TransactionState, index: number): Uint8Array => {
-  const lock = new Uint8Array(state.operationId.length + 2)
-  lock.set(state.operationId)
-  Keys.writeUint16(lock, state.operationId.length, index)
+const makeLock = (tx: Attempt, index: number): Uint8Array => {
+  const lock = new Uint8Array(tx.operationId.length + 2)
+  lock.set(tx.operationId)
+  Bytes.writeUint16(lock, tx.operationId.length, index)
   return lock
 }
 
-const running = ({ keys, state }: Place): Effect.Effect<number> => {
+const running = ({ keys, tx }: JobScope): Effect.Effect<number> => {
   const { begin, end } = Tuple.range([], keys.runMoves)
-  return Effect.map(state.getRange(begin, end), (rows) => {
+  return Effect.map(tx.getRange(begin, end), (rows) => {
     let count = 0
     for (const row of rows) {
       const [from, to] = Tuple.unpack(row.key, keys.runMoves.length)
@@ -164,21 +164,21 @@ const running = ({ keys, state }: Place): Effect.Effect<number> => {
 
 /** Takes one candidate, parks it, or leaves it, and begins at once. */
 const takeOne = Effect.fnUntracedEager(function*(search: Search, pendingKey: Uint8Array, id: Tuple.Element) {
-  const { place } = search
-  const row = yield* tryLoad(place, id)
+  const { jobScope } = search
+  const row = yield* tryLoad(jobScope, id)
   if (row === "unreadable") return yield* search.hub.tellUnreadable(id)
-  if (row === undefined || !isEntryOf(place.keys, id, row, pendingKey)) {
+  if (row === undefined || !isEntryOf(jobScope.keys, id, row, pendingKey)) {
     search.setAside++
-    return yield* clearOrphan(place, pendingKey, "pending")
+    return yield* clearOrphan(jobScope, pendingKey, "pending")
   }
   // whoever takes jobs before their time must not take this one up without a pause
-  if (row.unreadableSince !== undefined && row.scheduledAt > place.state.timeMillis) return
+  if (row.unreadableSince !== undefined && row.scheduledAt > jobScope.tx.timeMillis) return
   if (row.key !== undefined && !(yield* search.hasPlace(row.key))) {
-    change(place, id, row, { ...row, isParked: true })
+    change(jobScope, id, row, { ...row, isParked: true })
     search.setAside++
     return
   }
-  if (yield* isSuspect(place.model, row, place.state.timeMillis)) {
+  if (yield* isSuspect(jobScope.model, row, jobScope.tx.timeMillis)) {
     if (search.isBusy || search.jobs.length > 0) {
       search.suspect ??= { pendingKey, id }
       search.left++
@@ -186,35 +186,35 @@ const takeOne = Effect.fnUntracedEager(function*(search: Search, pendingKey: Uin
     }
     search.isAlone = true
   }
-  const rate = place.model.rateLimitPerKey
+  const rate = jobScope.model.rateLimitPerKey
   if (rate !== undefined && row.key !== undefined) {
-    const slot = yield* Rates.beginOfKey(place, rate, row.key, row)
+    const slot = yield* Rates.beginOfKey(jobScope, rate, row.key, row)
     search.rated++
     if (slot !== undefined) {
       search.isAlone = false
       // whoever takes jobs before their time gives none another slot for it
-      if (row.hasSlot && row.scheduledAt > place.state.timeMillis) {
+      if (row.hasSlot && row.scheduledAt > jobScope.tx.timeMillis) {
         search.left++
         return
       }
       search.setAside++
-      return change(place, id, row, { ...row, scheduledAt: slot, order: undefined, hasSlot: true })
+      return change(jobScope, id, row, { ...row, scheduledAt: slot, order: undefined, hasSlot: true })
     }
   }
-  const { data } = yield* readData(place.state, place.keys, id, row)
+  const { data } = yield* readData(jobScope.tx, jobScope.keys, id, row)
   search.bytes += data.length
-  const decoded = decodeData(place.model, id, data)
+  const decoded = decodeData(jobScope.model, id, data)
   if (Result.isFailure(decoded)) {
     search.isAlone = false
     search.setAside++
     const { message } = decoded.failure
     yield* search.hub.tellUnreadable(id, `${message}. It waits for a version of the program that can read it`)
-    yield* putOff(place, id, row, message)
+    yield* putOff(jobScope, id, row, message)
     return
   }
-  const lock = makeLock(place.state, search.jobs.length)
-  const started: Row = start(place, id, row, lock)
-  search.jobs.push(makeJob(place.model.type, id, lock, started, decoded.success))
+  const lock = makeLock(jobScope.tx, search.jobs.length)
+  const started: Row = start(jobScope, id, row, lock)
+  search.jobs.push(makeJob(jobScope.model.type, id, lock, started, decoded.success))
   search.rows.push(started)
 })
 
@@ -227,14 +227,14 @@ const walk = Effect.fnUntraced(function*(search: Search, limit: number, queue: Q
       const left = limit - search.jobs.length
       yield* queue.fill(Math.max(PAGE_ROWS_LIMIT, left + hub.spread + hub.claims.size) + 1)
       // the jobs that will be tried, as far as one can know
-      const isFree = ({ key }: Entry) => !hub.claims.has(Keys.toText(key))
+      const isFree = ({ key }: Entry) => !hub.claims.has(Bytes.toText(key))
       const candidates = () =>
-        queue.upcoming(search.skip + left, isFree).slice(search.skip).map(({ place }) => place.id)
-      yield* prefetch(search.place, candidates, false)
+        queue.upcoming(search.skip + left, isFree).slice(search.skip).map(({ place: position }) => position.id)
+      yield* prefetch(search.jobScope, candidates, false)
     }
     const entry = queue.shift()
     if (entry === undefined) break
-    if (hub.claims.has(Keys.toText(entry.key))) continue
+    if (hub.claims.has(Bytes.toText(entry.key))) continue
     if (search.skip > 0) {
       search.skip--
       passed.push(entry)
@@ -244,15 +244,15 @@ const walk = Effect.fnUntraced(function*(search: Search, limit: number, queue: Q
     if (search.isFull(limit)) return true
   }
   // fewer were there than the choice allowed for
-  for (const { key, place } of passed) {
+  for (const { key, place: position } of passed) {
     if (search.isFull(limit)) return true
-    if (!hub.claims.has(Keys.toText(key))) yield* claim(search, key, place.id)
+    if (!hub.claims.has(Bytes.toText(key))) yield* claim(search, key, position.id)
   }
   return search.isFull(limit)
 })
 
 const claim = (search: Search, key: Uint8Array, id: Tuple.Element): Effect.Effect<void> => {
-  const text = Keys.toText(key)
+  const text = Bytes.toText(key)
   search.hub.claims.add(text)
   search.claimed.push(text)
   return takeOne(search, key, id)
@@ -261,16 +261,16 @@ const claim = (search: Search, key: Uint8Array, id: Tuple.Element): Effect.Effec
 /** The step of a transaction that takes jobs. `claimed` is given back by whoever runs the transaction. */
 export const take = Effect.fnUntraced(function*(
   hub: Hub,
-  model: Model,
-  state: TransactionState,
+  model: JobTypeModel,
+  tx: Attempt,
   wanted: Wanted,
   claimed: Array<string>
 ): Effect.fn.Return<Taken> {
-  const place: Place = { model, state, keys: hub.keys }
+  const jobScope: JobScope = { model, tx, keys: hub.keys }
   const see = hub.pending.see()
   const [settings, bell] = yield* allReads([
-    Settings.read(place),
-    state.get(hub.keys.pendingBell, true)
+    Settings.read(jobScope),
+    tx.get(hub.keys.pendingBell, true)
   ])
   const { timeoutMillis } = settings
   const { isPaused } = settings
@@ -287,21 +287,21 @@ export const take = Effect.fnUntraced(function*(
   }
   if (isPaused) return none
   const { maxRunning } = model
-  const free = maxRunning === Infinity ? wanted.limit : Math.min(wanted.limit, maxRunning - (yield* running(place)))
+  const free = maxRunning === Infinity ? wanted.limit : Math.min(wanted.limit, maxRunning - (yield* running(jobScope)))
   if (free <= 0) return none
   const { rateLimit } = model
-  const rate = rateLimit === undefined ? UNLIMITED : yield* Rates.allowed(place, rateLimit)
+  const rate = rateLimit === undefined ? UNLIMITED : yield* Rates.allowed(jobScope, rateLimit)
   if (rate.jobs === 0) return { ...none, nextAt: rate.nextAt }
   const skip = hub.spread === 0 ? 0 : yield* Random.nextIntBetween(0, hub.spread)
-  const search = new Search(place, hub, wanted.isBusy === true, claimed, skip)
+  const search = new Search(jobScope, hub, wanted.isBusy === true, claimed, skip)
   if (wanted.suspect !== undefined) {
     const { id, pendingKey } = wanted.suspect
-    if (!hub.claims.has(Keys.toText(pendingKey))) yield* claim(search, pendingKey, id)
+    if (!hub.claims.has(Bytes.toText(pendingKey))) yield* claim(search, pendingKey, id)
     yield* countStarts(search)
     return { ...none, jobs: search.jobs, rows: search.rows, isCut: true, isAlone: search.isAlone }
   }
   const isFixed = wanted.maxScheduledTime !== undefined
-  const queue = new Queue(place, wanted.maxScheduledTime ?? state.timeMillis, isFixed)
+  const queue = new Queue(jobScope, wanted.maxScheduledTime ?? tx.timeMillis, isFixed)
   const isFull = yield* walk(search, Math.min(free, rate.jobs), queue)
   const isCut = isFull && search.left < LEAVE_LIMIT
   // a fixed limit does not move with the clock: what lies beyond it never becomes due
@@ -312,11 +312,11 @@ export const take = Effect.fnUntraced(function*(
 })
 
 /** Counts the runs that begin, also for the rates, and clears what those count no more. */
-const countStarts = Effect.fnUntraced(function*({ jobs, place, rated }: Search) {
-  const { rateLimit, rateLimitPerKey } = place.model
-  yield* countOnCommit(place.state, place.model.type, "taken", jobs.length)
-  if (rateLimit !== undefined && jobs.length > 0) yield* Rates.began(place, rateLimit, jobs.length)
-  if (rateLimitPerKey !== undefined) yield* Rates.clearEnded(place, rateLimitPerKey, rated)
+const countStarts = Effect.fnUntraced(function*({ jobs, jobScope, rated }: Search) {
+  const { rateLimit, rateLimitPerKey } = jobScope.model
+  yield* countOnCommit(jobScope.tx, jobScope.model.type, "taken", jobs.length)
+  if (rateLimit !== undefined && jobs.length > 0) yield* Rates.began(jobScope, rateLimit, jobs.length)
+  if (rateLimitPerKey !== undefined) yield* Rates.clearEnded(jobScope, rateLimitPerKey, rated)
 })
 
 /** Gives claims back. Who left one alone that was not taken is told to look again. */
@@ -330,15 +330,15 @@ export const unclaim = (hub: Hub, claimed: Array<string>, wereTaken: boolean): v
 /** Runs a transaction that takes jobs, besides what else `body` does in it. */
 export const claiming = <A>(
   hub: Hub,
-  body: (state: TransactionState, claimed: Array<string>) => Effect.Effect<A>,
+  body: (tx: Attempt, claimed: Array<string>) => Effect.Effect<A>,
   accepted: (value: A) => void
 ): Effect.Effect<A, BackendError> =>
   Effect.suspend(() => {
     const claimed: Array<string> = []
     let wasRetried = false
-    const run = Effect.flatMap(Transaction, (state) => {
+    const run = Effect.flatMap(Transaction, (tx) => {
       unclaim(hub, claimed, true)
-      return body(state, claimed)
+      return body(tx, claimed)
     })
     return Effect.onExit(
       transact(hub.tenant, run, {
@@ -366,7 +366,7 @@ export const waitForMore = (hub: Hub, { nextAt, seen }: Taken): Effect.Effect<vo
 /** One look for one job. A job that was taken for a caller who is gone meanwhile is handed back. */
 const lookForOne = (
   hub: Hub,
-  model: Model,
+  model: JobTypeModel,
   maxScheduledTime: number | undefined
 ): Effect.Effect<Taken, BackendError> =>
   Effect.suspend(() => {
@@ -374,7 +374,7 @@ const lookForOne = (
     return Effect.onInterrupt(
       claiming(
         hub,
-        (state, claimed) => take(hub, model, state, { limit: 1, maxScheduledTime }, claimed),
+        (tx, claimed) => take(hub, model, tx, { limit: 1, maxScheduledTime }, claimed),
         (value) => {
           taken = value.jobs
         }
@@ -386,7 +386,7 @@ const lookForOne = (
 /** Takes one job, waiting for one until the time limit is over; a look that began is not cut short by it. */
 const acceptOne = Effect.fnUntraced(function*(
   hub: Hub,
-  model: Model,
+  model: JobTypeModel,
   maxScheduledTime: number | undefined,
   timeoutMillis: number
 ): Effect.fn.Return<Option.Option<Job<any>>, BackendError> {
@@ -408,13 +408,13 @@ interface AcceptOptions {
 }
 
 export const accept = (
-  model: Model,
+  model: JobTypeModel,
   input: AcceptOptions | undefined
 ): Effect.Effect<Option.Option<Job<any>>, InvalidOption | BackendError, Tenant> =>
   Effect.scoped(accepting(model, input))
 
 const accepting = Effect.fnUntraced(function*(
-  model: Model,
+  model: JobTypeModel,
   input: AcceptOptions | undefined
 ): Effect.fn.Return<Option.Option<Job<any>>, InvalidOption | BackendError, Tenant | Scope.Scope> {
   const hub = yield* usedHub(model)

@@ -5,7 +5,7 @@ import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import { textOfCause, textOfThrown } from "../../diagnostics/formatError.ts"
-import { encodeData, type Model, type Place, retryDelay } from "../definition/model.ts"
+import { encodeData, type JobScope, type JobTypeModel, retryDelay } from "../definition/model.ts"
 import { isHeld, prefetch, tryLoad } from "../storage/indexes.ts"
 import { countOnCommit } from "../storage/metrics.ts"
 import type { Row } from "../storage/row.ts"
@@ -30,7 +30,7 @@ export const sizeOf = ({ held, outcome }: Ended): number => {
 }
 
 /** What follows from the end of a handler. */
-export const outcomeOf = (model: Model, held: Held, exit: Exit.Exit<unknown, unknown>): Outcome => {
+export const outcomeOf = (model: JobTypeModel, held: Held, exit: Exit.Exit<unknown, unknown>): Outcome => {
   if (Exit.isFailure(exit)) {
     if (held.interrupted !== undefined) return { _tag: "HandBack" }
     return { _tag: "Fail", failure: Cause.squash(exit.cause), text: textOfCause(exit.cause) }
@@ -42,34 +42,34 @@ export const outcomeOf = (model: Model, held: Held, exit: Exit.Exit<unknown, unk
   return { _tag: "Fail", failure, text: textOfThrown(failure) }
 }
 
-const settleOne = (place: Place, { held: { job }, outcome }: Ended, row: Row): Effect.Effect<unknown> => {
-  const { model, state } = place
+const settleOne = (jobScope: JobScope, { held: { job }, outcome }: Ended, row: Row): Effect.Effect<unknown> => {
+  const { model, tx } = jobScope
   switch (outcome._tag) {
     case "Finish":
-      return complete(place, job.id, row, outcome.data)
+      return complete(jobScope, job.id, row, outcome.data)
     case "HandBack":
-      return handBack(place, job.id, row)
+      return handBack(jobScope, job.id, row)
     case "Fail":
       return Effect.flatMap(
-        retryDelay(model, row.attempts, state.timeMillis, outcome.failure),
+        retryDelay(model, row.attempts, tx.timeMillis, outcome.failure),
         (delay) =>
-          failRun(place, job.id, row, {
+          failRun(jobScope, job.id, row, {
             error: outcome.text,
-            nextAt: delay === undefined ? undefined : state.timeMillis + delay
+            nextAt: delay === undefined ? undefined : tx.timeMillis + delay
           })
       )
   }
 }
 
 /** Settles what handlers have ended with; a job that somebody else has meanwhile is left alone. */
-export const settleAll = Effect.fnUntraced(function*(place: Place, batch: ReadonlyArray<Ended>) {
-  yield* prefetch(place, () => batch.map(({ held }) => held.job.id), true)
+export const settleAll = Effect.fnUntraced(function*(jobScope: JobScope, batch: ReadonlyArray<Ended>) {
+  yield* prefetch(jobScope, () => batch.map(({ held }) => held.job.id), true)
   let finished = 0
   for (const ended of batch) {
-    const row = yield* tryLoad(place, ended.held.job.id)
+    const row = yield* tryLoad(jobScope, ended.held.job.id)
     if (!isHeld(row, ended.held.lock)) continue
-    yield* settleOne(place, ended, row)
+    yield* settleOne(jobScope, ended, row)
     if (ended.outcome._tag === "Finish") finished++
   }
-  yield* countOnCommit(place.state, place.model.type, "finished", finished)
+  yield* countOnCommit(jobScope.tx, jobScope.model.type, "finished", finished)
 })

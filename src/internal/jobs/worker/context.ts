@@ -13,7 +13,7 @@ import type {
   JobTooLarge,
   UnreadableData
 } from "../definition/errors.ts"
-import type { Model } from "../definition/model.ts"
+import type { JobTypeModel } from "../definition/model.ts"
 import type { Hub } from "../maintenance/typeRuntime.ts"
 import * as Dependencies from "../operations/dependencies.ts"
 import { update, updateProgress } from "../operations/operations.ts"
@@ -83,7 +83,7 @@ const SIGNALS: PropertyDescriptorMap & ThisType<HasSignals> = {
 /** What a handler gets; most of it is made when it asks for it. */
 export const makeContext = <A>(
   { tenant }: Hub,
-  model: Model,
+  model: JobTypeModel,
   job: Job<A>,
   signals: Signals,
   stopping: Effect.Effect<void>

@@ -19,7 +19,7 @@ import { effectOf, keepRunning } from "../../telemetry/defects.ts"
 import { logError } from "../../telemetry/logging.ts"
 import { guarding } from "../../telemetry/userContext.ts"
 import { InvalidOption, render } from "../definition/errors.ts"
-import { decodeData, type Model } from "../definition/model.ts"
+import { decodeData, type JobTypeModel } from "../definition/model.ts"
 import { type DeadJob, type Died, listen } from "../storage/failureEvents.ts"
 import { INTERRUPT_LIMIT_MILLIS } from "./worker.ts"
 
@@ -43,7 +43,7 @@ const leaving = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R
     })))
 
 export const deadJobLayer = <A, R>(
-  model: Model,
+  model: JobTypeModel,
   handler: (dead: DeadJob<A>) => Effect.Effect<unknown, never, R>
 ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>> =>
   Layer.effectDiscard(Effect.gen(function*() {

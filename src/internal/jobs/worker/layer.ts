@@ -16,7 +16,7 @@ import { captured, guarded } from "../../telemetry/userContext.ts"
 import { whileOpen } from "../../tenant/lifetime.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { InvalidOption, render } from "../definition/errors.ts"
-import { isCount, millisOf, type Model, optionsOf } from "../definition/model.ts"
+import { isCount, type JobTypeModel, millisOf, optionsOf } from "../definition/model.ts"
 import { startMonitor } from "../maintenance/rescuer.ts"
 import { type Hub, usedHub } from "../maintenance/typeRuntime.ts"
 import type { Job } from "../storage/job.ts"
@@ -81,12 +81,12 @@ export interface BatchContext {
 }
 
 interface Checked {
-  readonly model: Model
+  readonly model: JobTypeModel
   readonly concurrency: number
   readonly graceMillis: number
 }
 
-const check = (model: Model, options: WorkerOptions): Effect.Effect<Checked, InvalidOption> => {
+const check = (model: JobTypeModel, options: WorkerOptions): Effect.Effect<Checked, InvalidOption> => {
   const invalid = (option: string, problem: string) =>
     Effect.fail(new InvalidOption({ type: model.type, option, problem }))
   const { concurrency = 1, grace = GRACE_DEFAULT, maxAttempts = model.maxAttempts, retry = model.retry } = options
@@ -101,12 +101,12 @@ const check = (model: Model, options: WorkerOptions): Effect.Effect<Checked, Inv
   return Effect.succeed({ model: own ? model : { ...model, maxAttempts, retry }, concurrency, graceMillis })
 }
 
-const requireFunction = (model: Model, handler: unknown): Effect.Effect<void, InvalidOption> =>
+const requireFunction = (model: JobTypeModel, handler: unknown): Effect.Effect<void, InvalidOption> =>
   typeof handler === "function"
     ? Effect.void
     : Effect.fail(new InvalidOption({ type: model.type, option: "handler", problem: "must be a function" }))
 
-const keptRecord = (hub: Hub, model: Model): Effect.Effect<void> =>
+const keptRecord = (hub: Hub, model: JobTypeModel): Effect.Effect<void> =>
   Effect.catchCause(transact(hub.tenant, keepRecord(model)), (cause) =>
     Cause.hasInterruptsOnly(cause)
       ? Effect.void
@@ -118,7 +118,7 @@ const keptRecord = (hub: Hub, model: Model): Effect.Effect<void> =>
 /** A worker from here to the end of the scope; `makeRun` gets what ends when a stop is coming. Runs have the present services. */
 const open = Effect.fnUntraced(function*<E, R>(
   hub: Hub,
-  model: Model,
+  model: JobTypeModel,
   checked: Checked,
   capacity: Capacity,
   makeRun: (stopping: Effect.Effect<void>) => (job: Job<any>, signals: Signals) => Effect.Effect<unknown, E, R>
@@ -151,7 +151,7 @@ const open = Effect.fnUntraced(function*<E, R>(
 
 /** The layer of a worker: it runs from when it is built until its scope closes. */
 export const workerLayer = <A, E, R>(
-  model: Model,
+  model: JobTypeModel,
   handler: (job: Job<A>, context: HandlerContext<A>) => Effect.Effect<A | void, E, R>,
   input?: WorkerOptions
 ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>> =>
@@ -169,7 +169,7 @@ export const workerLayer = <A, E, R>(
 
 /** The layer of a worker whose handler gets several jobs at once. */
 export const batchWorkerLayer = <A, E, R>(
-  model: Model,
+  model: JobTypeModel,
   handler: (
     jobs: ReadonlyArray<Job<A>>,
     context: BatchContext
@@ -197,7 +197,7 @@ export const batchWorkerLayer = <A, E, R>(
   }))
 
 const batchLimits = (
-  model: Model,
+  model: JobTypeModel,
   { maxJobs = BATCH_JOBS_DEFAULT, maxWait = BATCH_WAIT_DEFAULT }: BatchWorkerOptions,
   batches: number
 ): Effect.Effect<BatchLimits, InvalidOption> => {

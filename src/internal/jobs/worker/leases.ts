@@ -27,7 +27,7 @@ import { logWarning } from "../../telemetry/logging.ts"
 import type { Trace } from "../../telemetry/traceContext.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { render } from "../definition/errors.ts"
-import type { Model, Place } from "../definition/model.ts"
+import type { JobScope, JobTypeModel } from "../definition/model.ts"
 import type { Hub } from "../maintenance/typeRuntime.ts"
 import { PART_BYTES_LIMIT, PART_JOBS_LIMIT } from "../storage/batchLimits.ts"
 import { loadHeld, prefetch } from "../storage/indexes.ts"
@@ -80,7 +80,7 @@ export interface Owner {
 }
 
 /** What is done to a job that is still held. */
-type Renewal = (place: Place, held: Held, row: Row) => Effect.Effect<unknown>
+type Renewal = (jobScope: JobScope, held: Held, row: Row) => Effect.Effect<unknown>
 
 /** What a loop waits for: its time, or a lease that is older than those it knew of (3). */
 interface Alarm {
@@ -114,7 +114,7 @@ const canBeLost = ({ isOver, lock }: Held): boolean => !isOver && !wasSettledHer
 
 export class Leases {
   readonly #hub: Hub
-  readonly #model: Model
+  readonly #model: JobTypeModel
   readonly #owner: Owner
   #held = new Set<Held>()
   #timeoutMillis: number
@@ -128,7 +128,7 @@ export class Leases {
   /** Open while none is. */
   readonly #idle = Latch.makeUnsafe(true)
 
-  constructor(hub: Hub, model: Model, owner: Owner) {
+  constructor(hub: Hub, model: JobTypeModel, owner: Owner) {
     this.#hub = hub
     this.#model = model
     this.#owner = owner
@@ -212,7 +212,7 @@ export class Leases {
       const see = this.#hub.revoked.see()
       const bell = transact(
         this.#hub.tenant,
-        Effect.flatMap(Transaction, (state) => Effect.map(state.get(this.#hub.keys.revokedBell, true), see))
+        Effect.flatMap(Transaction, (tx) => Effect.map(tx.get(this.#hub.keys.revokedBell, true), see))
       )
       return Effect.tap(bell, () => this.#check(this.all.filter(({ isOver }) => !isOver)))
     })
@@ -261,16 +261,17 @@ export class Leases {
   ): Effect.fn.Return<void, BackendError> {
     for (const part of partsOf(all)) {
       let begunMillis = 0
-      const body = Effect.flatMap(Effect.zip(Transaction, passedMillis), ([state, now]) => {
+      const body = Effect.flatMap(Effect.zip(Transaction, passedMillis), ([tx, now]) => {
         begunMillis = now
-        const place: Place = { model: this.#model, state, keys: this.#hub.keys }
+        const jobScope: JobScope = { model: this.#model, tx, keys: this.#hub.keys }
         const looks = Effect.forEach(part, (held) =>
-          Effect.matchEffect(loadHeld(place, held.job.id, held.lock), {
+          Effect.matchEffect(loadHeld(jobScope, held.job.id, held.lock), {
             onFailure: () => Effect.undefined,
-            onSuccess: (row) => renewal === undefined ? Effect.succeed(row) : Effect.as(renewal(place, held, row), row)
+            onSuccess: (row) =>
+              renewal === undefined ? Effect.succeed(row) : Effect.as(renewal(jobScope, held, row), row)
           }))
-        const rows = prefetch(place, () => part.map((held) => held.job.id), true)
-        return Effect.zip(Effect.andThen(rows, looks), Settings.read(place), { concurrent: true })
+        const rows = prefetch(jobScope, () => part.map((held) => held.job.id), true)
+        return Effect.zip(Effect.andThen(rows, looks), Settings.read(jobScope), { concurrent: true })
       })
       const [rows, settings] = yield* transact(this.#hub.tenant, body)
       this.setTimeout(settings.timeoutMillis, yield* passedMillis)
@@ -287,7 +288,7 @@ export class Leases {
   /** Renews all leases (2). */
   get #beat(): Effect.Effect<void> {
     const renewed = Effect.suspend(() =>
-      this.#check(this.all, (place, held, row) => renew(place, held.job.id, row, undefined))
+      this.#check(this.all, (jobScope, held, row) => renew(jobScope, held.job.id, row, undefined))
     )
     this.#owner.beaten()
     const again = Effect.forever(

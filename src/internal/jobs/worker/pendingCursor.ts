@@ -11,10 +11,10 @@
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { allReads } from "../../runtime/eager.ts"
-import type { Place as Position } from "../definition/layout.ts"
-import { byUrgency, type Place } from "../definition/model.ts"
+import type { Position } from "../definition/layout.ts"
+import { byUrgency, type JobScope } from "../definition/model.ts"
 
 /** A job of the queue. */
 export interface Entry {
@@ -47,10 +47,10 @@ const makeSource = (begin: Uint8Array, end: Uint8Array, isTimed: boolean): Sourc
 const inTime = (entries: ReadonlyArray<Entry>): Array<Entry> => {
   const corrected = [...entries]
   for (let i = corrected.length - 2; i >= 0; i--) {
-    const { key, place } = corrected[i]!
+    const { key, place: position } = corrected[i]!
     const { priority, scheduledAt } = corrected[i + 1]!.place
-    if (priority === place.priority && scheduledAt < place.scheduledAt) {
-      corrected[i] = { key, place: { ...place, scheduledAt } }
+    if (priority === position.priority && scheduledAt < position.scheduledAt) {
+      corrected[i] = { key, place: { ...position, scheduledAt } }
     }
   }
   return corrected
@@ -59,7 +59,7 @@ const inTime = (entries: ReadonlyArray<Entry>): Array<Entry> => {
 export class Queue {
   /** When the next job will be due, `Infinity` if none is known. */
   nextAt = Infinity
-  readonly #place: Place
+  readonly #place: JobScope
   readonly #dueAt: number
   readonly #isFixed: boolean
   readonly #compare: (a: Position, b: Position) => number
@@ -67,9 +67,9 @@ export class Queue {
   #sources: ReadonlyArray<Source> | undefined
 
   /** Jobs due up to `dueAt`: by the clock, or, if it is fixed, by what the jobs say. */
-  constructor(place: Place, dueAt: number, isFixed: boolean) {
-    const { keys, model } = place
-    this.#place = place
+  constructor(jobScope: JobScope, dueAt: number, isFixed: boolean) {
+    const { keys, model } = jobScope
+    this.#place = jobScope
     this.#dueAt = dueAt
     this.#isFixed = isFixed
     this.#compare = byUrgency(model)
@@ -115,18 +115,18 @@ export class Queue {
 
   /** A source for each priority that is in use: a read for each. */
   *#byPriority(): Effect.fn.Return<ReadonlyArray<Source>> {
-    const { keys, state } = this.#place
+    const { keys, tx } = this.#place
     const sources: Array<Source> = []
     for (const prefix of [keys.now, keys.pending]) {
       const isTimed = prefix === keys.pending
       const { begin, end } = Tuple.range([], prefix)
       let from = begin
       for (;;) {
-        const [first] = yield* state.getRange(from, end, { limit: 1, snapshot: true })
+        const [first] = yield* tx.getRange(from, end, { limit: 1, snapshot: true })
         if (first === undefined) break
-        const place = isTimed ? keys.placeOf(first.key) : keys.nowPlaceOf(first.key)
-        from = place === undefined ? Keys.next(first.key) : keys.below(prefix, place.priority)
-        if (place !== undefined) sources.push(makeSource(first.key, from, isTimed))
+        const position = isTimed ? keys.placeOf(first.key) : keys.nowPlaceOf(first.key)
+        from = position === undefined ? Bytes.next(first.key) : keys.below(prefix, position.priority)
+        if (position !== undefined) sources.push(makeSource(first.key, from, isTimed))
       }
     }
     return sources
@@ -137,11 +137,11 @@ export class Queue {
     const isRead = () => source.isDone || source.at < source.entries.length
     if (isRead()) return Effect.void
     return Effect.flatMapEager(
-      this.#place.state.getRange(source.begin, source.end, { limit, snapshot: true }),
+      this.#place.tx.getRange(source.begin, source.end, { limit, snapshot: true }),
       (page) => {
         source.entries = []
         source.at = 0
-        source.begin = this.#passed(source, page) ?? (page.length < limit ? source.end : Keys.next(page.at(-1)!.key))
+        source.begin = this.#passed(source, page) ?? (page.length < limit ? source.end : Bytes.next(page.at(-1)!.key))
         source.isDone = Tuple.compareBytes(source.begin, source.end) >= 0
         if (!source.isTimed) source.entries = inTime(source.entries)
         return isRead() ? Effect.void : Effect.suspend(() => this.#read(source, limit))
@@ -154,12 +154,13 @@ export class Queue {
     const { keys } = this.#place
     const { isTimed } = source
     for (const { key } of page) {
-      const place = isTimed ? keys.placeOf(key) : keys.nowPlaceOf(key)
-      if (place === undefined) continue
-      if (place.scheduledAt <= this.#dueAt || (!isTimed && !this.#isFixed)) source.entries.push({ key, place })
-      else if (isTimed) {
-        this.nextAt = Math.min(this.nextAt, place.scheduledAt)
-        return keys.below(keys.pending, place.priority)
+      const position = isTimed ? keys.placeOf(key) : keys.nowPlaceOf(key)
+      if (position === undefined) continue
+      if (position.scheduledAt <= this.#dueAt || (!isTimed && !this.#isFixed)) {
+        source.entries.push({ key, place: position })
+      } else if (isTimed) {
+        this.nextAt = Math.min(this.nextAt, position.scheduledAt)
+        return keys.below(keys.pending, position.priority)
       }
     }
     return undefined

@@ -14,7 +14,7 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
-import { type Model, retryDelay } from "../definition/model.ts"
+import { type JobTypeModel, retryDelay } from "../definition/model.ts"
 import type { Hub } from "../maintenance/typeRuntime.ts"
 import type { Row } from "../storage/row.ts"
 
@@ -34,7 +34,7 @@ export interface Suspect {
 }
 
 /** Whether a pending job should run alone (1). */
-export const isSuspect = (model: Model, row: Row, nowMillis: number): Effect.Effect<boolean> =>
+export const isSuspect = (model: JobTypeModel, row: Row, nowMillis: number): Effect.Effect<boolean> =>
   row.silentEnds === 0 || row.silentEnds >= SUSPICIOUS_ENDS
     ? Effect.succeed(row.silentEnds > 0)
     : Effect.map(

@@ -11,7 +11,7 @@ import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { record } from "../../telemetry/metrics.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import type { Model, Place } from "../definition/model.ts"
+import type { JobScope, JobTypeModel } from "../definition/model.ts"
 import type { Hub } from "../maintenance/typeRuntime.ts"
 import { counts } from "../operations/list.ts"
 import { metricsOf } from "../storage/metrics.ts"
@@ -20,12 +20,12 @@ import { metricsOf } from "../storage/metrics.ts"
 const REST_MILLIS = 1_000
 
 /** When the job that is due the longest was due: one read a priority in use. */
-const oldestOf = Effect.fnUntraced(function*({ keys, state }: Place, prefix: Uint8Array) {
+const oldestOf = Effect.fnUntraced(function*({ keys, tx }: JobScope, prefix: Uint8Array) {
   const { begin, end } = Tuple.range([], prefix)
   let oldest = Infinity
   let from = begin
   for (;;) {
-    const [first] = yield* state.getRange(from, end, { limit: 1, snapshot: true })
+    const [first] = yield* tx.getRange(from, end, { limit: 1, snapshot: true })
     const position = first === undefined
       ? undefined
       : prefix === keys.now
@@ -37,18 +37,18 @@ const oldestOf = Effect.fnUntraced(function*({ keys, state }: Place, prefix: Uin
   }
 })
 
-const oldestDue = (place: Place) =>
-  Effect.zipWith(oldestOf(place, place.keys.now), oldestOf(place, place.keys.pending), Math.min)
+const oldestDue = (jobScope: JobScope) =>
+  Effect.zipWith(oldestOf(jobScope, jobScope.keys.now), oldestOf(jobScope, jobScope.keys.pending), Math.min)
 
 export class Depth {
   readonly #stirred = Latch.makeUnsafe(false)
   readonly #look: Effect.Effect<void>
 
-  constructor(hub: Hub, model: Model) {
+  constructor(hub: Hub, model: JobTypeModel) {
     const metrics = metricsOf(model.type)
     const read = Effect.flatMap(
       Transaction,
-      (state) => Effect.zip(counts(model), oldestDue({ model, state, keys: hub.keys }))
+      (tx) => Effect.zip(counts(model), oldestDue({ model, tx, keys: hub.keys }))
     )
     const look = Effect.flatMap(
       Effect.zip(transact(hub.tenant, read), Clock.currentTimeMillis),

@@ -29,8 +29,8 @@ import type { BackendError } from "../../../BackendError.ts"
 import { passedMillis } from "../../runtime/clock.ts"
 import { record } from "../../telemetry/metrics.ts"
 import type { Trace } from "../../telemetry/traceContext.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
-import { byUrgency, elementText, type Model } from "../definition/model.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+import { byUrgency, elementText, type JobTypeModel } from "../definition/model.ts"
 import type { Hub } from "../maintenance/typeRuntime.ts"
 import { PART_BYTES_LIMIT, PartLimit } from "../storage/batchLimits.ts"
 import { type Job, lockOf, wasSettledHere } from "../storage/job.ts"
@@ -78,7 +78,7 @@ const controllerOf = (held: Held): AbortController => {
 
 export class Worker<E> implements Taker {
   readonly #hub: Hub
-  readonly #model: Model
+  readonly #model: JobTypeModel
   readonly #run: Run<E>
   readonly #capacity: Capacity
   readonly #services: Context.Context<never>
@@ -105,7 +105,7 @@ export class Worker<E> implements Taker {
   readonly #work = Latch.makeUnsafe(false)
 
   /** Handlers run with the loggers, the tracer and the clock of `services`. */
-  constructor(hub: Hub, model: Model, run: Run<E>, capacity: Capacity, services: Context.Context<never>) {
+  constructor(hub: Hub, model: JobTypeModel, run: Run<E>, capacity: Capacity, services: Context.Context<never>) {
     const { maxAttempts, maxRunning, maxRunningPerKey, rateLimit, rateLimitPerKey } = model
     this.#hub = hub
     this.#model = model
@@ -188,12 +188,12 @@ export class Worker<E> implements Taker {
       const { untilMillis, wanted } = this.#wanted(batch.length)
       if (batch.length === 0 && wanted === undefined) return Effect.succeed(this.#pause(Effect.never, untilMillis))
       let begunMillis = 0
-      const body = (state: TransactionState, claimed: Array<string>) =>
+      const body = (tx: Attempt, claimed: Array<string>) =>
         Effect.flatMap(passedMillis, (now) => {
           begunMillis = now
           return Effect.andThen(
-            settleAll({ model: this.#model, state, keys: this.#hub.keys }, batch),
-            wanted === undefined ? Effect.undefined : take(this.#hub, this.#model, state, wanted, claimed)
+            settleAll({ model: this.#model, tx, keys: this.#hub.keys }, batch),
+            wanted === undefined ? Effect.undefined : take(this.#hub, this.#model, tx, wanted, claimed)
           )
         })
       return Effect.matchCauseEffect(claiming(this.#hub, body, () => {}), {

@@ -13,7 +13,7 @@ import { Transaction } from "../../../Transaction.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { type Armed, awaitWatch, watchKey } from "../../transaction/watch.ts"
 import type { Definition, KeyResult } from "../definition/model.ts"
-import * as Keyed from "../storage/idempotencyRecords.ts"
+import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 import * as Answers from "./replyCodec.ts"
 
@@ -29,12 +29,12 @@ export const awaitKey = ({ keys, tenant }: Located, key: string): Effect.Effect<
     tenant,
     Effect.flatMap(
       Transaction,
-      (state) =>
-        Effect.flatMap(Keyed.read(state, keys, key), (row): Effect.Effect<Uint8Array | Armed> => {
-          if (row?._tag === "Open") return Effect.sync(() => watchKey(state, Keyed.rowKey(keys, key)))
+      (tx) =>
+        Effect.flatMap(IdempotencyRecords.read(tx, keys, key), (row): Effect.Effect<Uint8Array | Armed> => {
+          if (row?._tag === "Open") return Effect.sync(() => watchKey(tx, IdempotencyRecords.rowKey(keys, key)))
           return row === undefined
             ? Effect.succeed(Answers.killed)
-            : Effect.map(Keyed.answerOf(state, keys, key, row), (answer) => answer ?? Answers.killed)
+            : Effect.map(IdempotencyRecords.answerOf(tx, keys, key, row), (answer) => answer ?? Answers.killed)
         })
     )
   )
@@ -51,16 +51,16 @@ export const awaitKey = ({ keys, tenant }: Located, key: string): Effect.Effect<
 export const result = (located: Located, key: string): Effect.Effect<KeyResult, BackendError> =>
   transact(
     located.tenant,
-    Effect.flatMap(Transaction, (state) =>
-      Effect.flatMap(Keyed.read(state, located.keys, key), (row): Effect.Effect<KeyResult> => {
+    Effect.flatMap(Transaction, (tx) =>
+      Effect.flatMap(IdempotencyRecords.read(tx, located.keys, key), (row): Effect.Effect<KeyResult> => {
         if (row?._tag === "Open") {
           return Effect.succeed({ _tag: "Waiting" })
         }
-        if (row?._tag !== "Done" || row.endMillis <= state.timeMillis) {
+        if (row?._tag !== "Done" || row.endMillis <= tx.timeMillis) {
           return Effect.succeed({ _tag: "Unknown" })
         }
         return Effect.map(
-          Keyed.answerOf(state, located.keys, key, row),
+          IdempotencyRecords.answerOf(tx, located.keys, key, row),
           (answer) => ({ _tag: "Done", exit: exitOf(located, row.tag, answer) })
         )
       }))

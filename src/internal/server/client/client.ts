@@ -19,7 +19,7 @@ import * as Queue from "../../queue/queue.ts"
 import { EXACT, setAlarm } from "../../runtime/sharedTimers.ts"
 import { taking } from "../../runtime/withFinalizer.ts"
 import { LocalHostsOf } from "../../tenant/localHosts.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { outside } from "../../transaction/handlerGuard.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import {
@@ -119,7 +119,7 @@ export const forget = (
 ): Effect.Effect<void, BackendError> =>
   transact(
     tenant,
-    Effect.map(Transaction, (state) => state.clear(keys.waitingKey(caller.millis, caller.instance, caller.id)))
+    Effect.map(Transaction, (tx) => tx.clear(keys.waitingKey(caller.millis, caller.instance, caller.id)))
   )
 
 /** Waits for the bytes of an answer. */
@@ -140,9 +140,9 @@ export const queued = (located: Located, checked: Checked, call: OpenCall, attem
     if (deadlock !== undefined) return Effect.fail(deadlock)
     const item = toBytes(located, checked, call.caller, sentBy(fiber))
     if (Result.isFailure(item)) return Effect.fail(item.failure)
-    const write = (state: TransactionState) => {
-      markWaiting(state, keys, call.caller)
-      push(state, keys, [item.success], attempts)
+    const write = (tx: Attempt) => {
+      markWaiting(tx, keys, call.caller)
+      push(tx, keys, [item.success], attempts)
     }
     const pushed = tenant.pushes.push(item.success.length, write, isTried ? undefined : beforePushOf(located, 1))
     const answer = Effect.flatMap(
@@ -169,20 +169,20 @@ export const withKey = (located: Located, key: string): Effect.Effect<Uint8Array
 export const exists = ({ keys, tenant }: Located): Effect.Effect<boolean, BackendError> =>
   transact(
     tenant,
-    Effect.flatMap(Transaction, (state) => Effect.map(state.get(keys.head), (head) => head !== undefined))
+    Effect.flatMap(Transaction, (tx) => Effect.map(tx.get(keys.head), (head) => head !== undefined))
   )
 
 const isLocked = (keys: ServerKeys) =>
-  Effect.flatMap(Transaction, (state) =>
+  Effect.flatMap(Transaction, (tx) =>
     Effect.flatMap(
-      state.get(keys.head),
+      tx.get(keys.head),
       (bytes) =>
         bytes === undefined ? Effect.succeed(false) : Effect.map(headOf(bytes), (head) => head.lock !== undefined)
     ))
 
 const stateOf = (definition: Definition, keys: ServerKeys) =>
-  Effect.flatMap(Transaction, (state) =>
-    Effect.flatMap(state.get(keys.head), (bytes) =>
+  Effect.flatMap(Transaction, (tx) =>
+    Effect.flatMap(tx.get(keys.head), (bytes) =>
       bytes === undefined
         ? Effect.undefined
         : Effect.flatMap(headOf(bytes), (head) => Effect.map(readState(definition, keys, head), (read) => read.state))))
@@ -201,7 +201,7 @@ export const make = (located: Located, call: Client["call"]): Client => {
           ? Effect.fail(items.failure)
           : tenant.pushes.push(
             items.success.reduce((bytes, item) => bytes + item.length, 0),
-            (state) => push(state, keys, items.success),
+            (tx) => push(tx, keys, items.success),
             beforePushOf(located, items.success.length)
           )
       })
@@ -216,7 +216,7 @@ export const make = (located: Located, call: Client["call"]): Client => {
         (checked) => result(located, checked!)
       ),
     // made when they are run: very many handles never look
-    queueLength: Effect.suspend(() => run(Effect.flatMap(Transaction, (state) => Queue.length(state, keys)))),
+    queueLength: Effect.suspend(() => run(Effect.flatMap(Transaction, (tx) => Queue.length(tx, keys)))),
     locked: Effect.suspend(() => named(located, run(isLocked(keys)))),
     state: Effect.suspend(() => named(located, run(stateOf(definition, keys))))
   }

@@ -24,7 +24,7 @@ export const replyTo = (
   from: From,
   exit: Exit.Exit<unknown, unknown>
 ): Effect.Effect<void, never, Transaction> =>
-  Effect.flatMap(Transaction, (state): Effect.Effect<unknown> => {
+  Effect.flatMap(Transaction, (tx): Effect.Effect<unknown> => {
     const wrong = (problem: string) => Effect.die(new TypeError(`${definition.name}.replyTo: ${problem}`))
     if (!isFrom(from)) return wrong(`a caller is what a handler of a call gets as its from, not ${show(from)}`)
     if (!Exit.isExit(exit)) return wrong(`an answer is an Exit, not ${show(exit)}`)
@@ -35,10 +35,10 @@ export const replyTo = (
     const { bytes, problem } = Answers.encodeChecked(message, exit)
     if (problem !== undefined) return wrong(problem)
     const caller = { instance: from.process, id: from.id, millis: from.millis }
-    const keys = new ServerKeys(state.prefix, from.tuid, definition)
-    const answered = answerCaller(keys, state, caller, bytes)
+    const keys = new ServerKeys(tx.prefix, from.tuid, definition)
+    const answered = answerCaller(keys, tx, caller, bytes)
     const { key, message: id } = from
     return key === undefined || id === undefined
       ? answered
-      : Effect.andThen(answered, settle(state, definition, keys, { key, message: id, tag: from.tag, answer: bytes }))
+      : Effect.andThen(answered, settle(tx, definition, keys, { key, message: id, tag: from.tag, answer: bytes }))
   }).pipe(Effect.asVoid)

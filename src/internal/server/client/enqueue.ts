@@ -16,7 +16,7 @@ import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { traceOf } from "../../telemetry/traceContext.ts"
 import { PIECE_BYTES } from "../../tenant/limits.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { InvalidOption, InvalidPayload, PayloadTooLarge, QueueFull, UnknownMessage } from "../definition/errors.ts"
 import type { CastInput, Definition, Kind, Message } from "../definition/model.ts"
 import { identityOf, ServerKeys } from "../storage/layout.ts"
@@ -122,13 +122,13 @@ export const toBytes = (
 
 /** Pushes encoded messages and wakes this process's consumer. */
 export const push = (
-  state: TransactionState,
+  tx: Attempt,
   keys: ServerKeys,
   items: ReadonlyArray<Uint8Array>,
   attempts = 0
 ): void => {
-  for (const item of items) Queue.push(state, keys, item, attempts)
-  if (items.length > 0) keys.ring(state)
+  for (const item of items) Queue.push(tx, keys, item, attempts)
+  if (items.length > 0) keys.ring(tx)
 }
 
 /**
@@ -136,27 +136,27 @@ export const push = (
  * pushes conflict with nobody. A handler is not refused by its own server's queue: it would wait for itself.
  */
 const room = (
-  state: TransactionState,
+  tx: Attempt,
   who: Recipient,
   count: number
 ): Effect.Effect<void, QueueFull> => {
   const limit = who.definition.maxQueueLength
-  if (limit === Infinity || count === 0 || isSelf(state, who)) return Effect.void
-  return Effect.flatMap(Queue.length(state, who.keys), (length) =>
+  if (limit === Infinity || count === 0 || isSelf(tx, who)) return Effect.void
+  return Effect.flatMap(Queue.length(tx, who.keys), (length) =>
     length + count <= limit
       ? Effect.void
       : Effect.fail(new QueueFull({ ...identityOf(who), length, limit })))
 }
 
 /** Precedes the push of `count` messages. */
-const beforePush = (state: TransactionState, who: Recipient, count: number): Effect.Effect<void, QueueFull> =>
-  Effect.flatMapEager(room(state, who, count), () => declareSecrets(state, who.definition))
+const beforePush = (tx: Attempt, who: Recipient, count: number): Effect.Effect<void, QueueFull> =>
+  Effect.flatMapEager(room(tx, who, count), () => declareSecrets(tx, who.definition))
 
 /** The same for the tenant's batcher; `undefined` if the push needs no read. */
 export const beforePushOf = (who: Recipient, count: number) =>
   who.definition.maxQueueLength === Infinity && !sendsSecrets(who.definition)
     ? undefined
-    : (state: TransactionState) => beforePush(state, who, count)
+    : (tx: Attempt) => beforePush(tx, who, count)
 
 /** Where and when a message is sent. */
 export type Sent = Pick<Envelopes.Envelope, "trace" | "millis">
@@ -223,15 +223,15 @@ export const castAllTx = (
   operation: string,
   messages: ReadonlyArray<CastInput>
 ): Effect.Effect<void, Refused | PayloadTooLarge | QueueFull, Transaction> =>
-  Effect.flatMap(Transaction, (state) =>
+  Effect.flatMap(Transaction, (tx) =>
     Effect.flatMap(sentNow, (sent) => {
-      const who = { definition, keys: new ServerKeys(state.prefix, tuid, definition) }
+      const who = { definition, keys: new ServerKeys(tx.prefix, tuid, definition) }
       return Effect.flatMap(
         Effect.fromResult(encodeCasts(who, operation, messages, sent)),
         (items) =>
-          Effect.flatMap(beforePush(state, who, items.length), () => {
-            push(state, who.keys, items)
-            return Queue.done(state)
+          Effect.flatMap(beforePush(tx, who, items.length), () => {
+            push(tx, who.keys, items)
+            return Queue.done(tx)
           })
       )
     }))
@@ -239,8 +239,8 @@ export const castAllTx = (
 const SELF = Symbol("effect-dgen/server/self")
 
 /** Says whose handlers a transaction runs. */
-export const runsFor = (state: TransactionState, definition: Definition, tuid: Tuple.Tuple): void =>
-  state.keep(SELF, { definition, tuid } satisfies Self)
+export const runsFor = (tx: Attempt, definition: Definition, tuid: Tuple.Tuple): void =>
+  tx.keep(SELF, { definition, tuid } satisfies Self)
 
 interface Self {
   readonly definition: Definition
@@ -248,8 +248,8 @@ interface Self {
 }
 
 /** Whether a transaction runs the handlers of this very server. */
-const isSelf = (state: TransactionState, { definition, keys }: Recipient): boolean => {
-  const running = state.kept<Self>(SELF)
+const isSelf = (tx: Attempt, { definition, keys }: Recipient): boolean => {
+  const running = tx.kept<Self>(SELF)
   return running?.definition === definition && Tuple.equalsBytes(Tuple.pack(running.tuid), Tuple.pack(keys.tuid))
 }
 
@@ -258,8 +258,8 @@ export const self = (
   definition: Definition,
   operation: string
 ): Effect.Effect<Tuple.Tuple, never, Transaction> =>
-  Effect.flatMap(Transaction, (state) => {
-    const running = state.kept<Self>(SELF)
+  Effect.flatMap(Transaction, (tx) => {
+    const running = tx.kept<Self>(SELF)
     return running?.definition === definition
       ? Effect.succeed(running.tuid)
       : Effect.die(new TypeError(`${definition.name}.${operation}: only a handler of ${definition.name} has a self`))

@@ -11,12 +11,12 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import type { Caller } from "../../queue/envelope.ts"
 import { processPrefix } from "../../tenant/layout.ts"
 import { CallsOf, writeAnswer, writeAnswers } from "../../tenant/pendingReplies.ts"
 import { PresenceOf } from "../../tenant/processHeartbeat.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 
@@ -34,76 +34,76 @@ interface OpenCall {
 
 const OPEN_CALL = Symbol("effect-dgen/server/openCall")
 
-const openCallOf = (state: TransactionState): OpenCall | undefined => state.kept<OpenCall>(OPEN_CALL)
+const openCallOf = (tx: Attempt): OpenCall | undefined => tx.kept<OpenCall>(OPEN_CALL)
 
 const isCaller = (a: Caller, b: Caller): boolean => a.id === b.id && Tuple.equalsBytes(a.instance, b.instance)
 
 /** Says that a call waits for its answer. */
-export const markWaiting = (state: TransactionState, keys: ServerKeys, caller: Caller, isOpen = false): void => {
-  Context.get(state.target.services, PresenceOf)?.mark(state)
-  state.set(keys.waitingKey(caller.millis, caller.instance, caller.id), isOpen ? IS_OPEN : WAITS)
+export const markWaiting = (tx: Attempt, keys: ServerKeys, caller: Caller, isOpen = false): void => {
+  Context.get(tx.target.services, PresenceOf)?.mark(tx)
+  tx.set(keys.waitingKey(caller.millis, caller.instance, caller.id), isOpen ? IS_OPEN : WAITS)
 }
 
 /** Says that a call was handled and left open, if it still waits. */
-export const leaveOpen = (state: TransactionState, keys: ServerKeys, caller: Caller): Effect.Effect<void> => {
+export const leaveOpen = (tx: Attempt, keys: ServerKeys, caller: Caller): Effect.Effect<void> => {
   const key = keys.waitingKey(caller.millis, caller.instance, caller.id)
-  return Effect.map(state.get(key), (waiting) => waiting === undefined ? undefined : state.set(key, IS_OPEN))
+  return Effect.map(tx.get(key), (waiting) => waiting === undefined ? undefined : tx.set(key, IS_OPEN))
 }
 
 /** The rows of the calls that were left open. */
-export const openCalls = (state: TransactionState, keys: ServerKeys): Effect.Effect<ReadonlyArray<KeyValue>> => {
+export const openCalls = (tx: Attempt, keys: ServerKeys): Effect.Effect<ReadonlyArray<KeyValue>> => {
   const { begin, end } = Tuple.range([], keys.waiting)
   return Effect.map(
-    state.getRange(begin, end, { limit: OPEN_LIMIT }),
+    tx.getRange(begin, end, { limit: OPEN_LIMIT }),
     (rows) => rows.filter(({ value }) => value[0] === IS_OPEN[0])
   )
 }
 
 /** Says that a call is handled in this very transaction (2). */
-export const openInline = (state: TransactionState, caller: Caller | undefined): void => {
-  if (caller !== undefined) state.keep(OPEN_CALL, { caller, answer: undefined } satisfies OpenCall)
+export const openInline = (tx: Attempt, caller: Caller | undefined): void => {
+  if (caller !== undefined) tx.keep(OPEN_CALL, { caller, answer: undefined } satisfies OpenCall)
 }
 
 /** The answer that this transaction gave to the call that it handles, if it did. */
-export const inlineAnswer = (state: TransactionState): Uint8Array | undefined => openCallOf(state)?.answer
+export const inlineAnswer = (tx: Attempt): Uint8Array | undefined => openCallOf(tx)?.answer
 
 /** Answers a call with the commit of a transaction, if it still waits. */
 export const answerCaller = (
   keys: ServerKeys,
-  state: TransactionState,
+  tx: Attempt,
   caller: Caller,
   answer: Uint8Array
 ): Effect.Effect<void> => {
-  const open = openCallOf(state)
+  const open = openCallOf(tx)
   if (open !== undefined && isCaller(open.caller, caller)) {
     open.answer ??= answer
     return Effect.void
   }
   const key = keys.waitingKey(caller.millis, caller.instance, caller.id)
-  return Effect.mapEager(state.get(key), (waiting) => {
+  return Effect.mapEager(tx.get(key), (waiting) => {
     if (waiting === undefined) return
-    state.clear(key)
-    sendAnswer(state, caller, answer)
+    tx.clear(key)
+    sendAnswer(tx, caller, answer)
   })
 }
 
 /** Sends an answer to a call whose waiting key is taken care of. */
 export const sendAnswer = (
-  state: TransactionState,
+  tx: Attempt,
   caller: Pick<Caller, "instance" | "id">,
   answer: Uint8Array
 ): void => {
-  const calls = Context.get(state.target.services, CallsOf)
+  const calls = Context.get(tx.target.services, CallsOf)
   if (calls !== undefined && calls.has(caller.instance, caller.id)) {
-    state.onCommit.push(() => calls.settle(caller.id, Exit.succeed(answer)))
+    tx.onCommit.push(() => calls.settle(caller.id, Exit.succeed(answer)))
     return
   }
-  writeAnswer(state, caller.instance, caller.id, answer)
-  ring(state, caller.instance)
+  writeAnswer(tx, caller.instance, caller.id, answer)
+  ring(tx, caller.instance)
 }
 
-const ring = (state: TransactionState, instance: Uint8Array): void =>
-  signalKey(state.target, state, Tuple.pack(["bell"], processPrefix(state.prefix, instance)))
+const ring = (tx: Attempt, instance: Uint8Array): void =>
+  signalKey(tx.target, tx, Tuple.pack(["bell"], processPrefix(tx.prefix, instance)))
 
 /** The calls of one layer. */
 interface OfLayer {
@@ -116,25 +116,25 @@ export class Callers {
   readonly #layers = new Map<string, OfLayer>()
 
   add({ id, instance }: Pick<Caller, "instance" | "id">): void {
-    const key = Keys.toText(instance)
+    const key = Bytes.toText(instance)
     const known = this.#layers.get(key)
     if (known === undefined) this.#layers.set(key, { instance, ids: [id] })
     else known.ids.push(id)
   }
 
   /** Sends all of them the same short answer, as `sendAnswer` does; any number fits a transaction. */
-  send(state: TransactionState, answer: Uint8Array): void {
-    const calls = Context.get(state.target.services, CallsOf)
+  send(tx: Attempt, answer: Uint8Array): void {
+    const calls = Context.get(tx.target.services, CallsOf)
     for (const { ids, instance } of this.#layers.values()) {
       const away = calls === undefined ? ids : ids.filter((id) => !calls.has(instance, id))
       if (calls !== undefined && away.length < ids.length) {
-        state.onCommit.push(() => {
+        tx.onCommit.push(() => {
           for (const id of ids) calls.settle(id, Exit.succeed(answer))
         })
       }
       if (away.length === 0) continue
-      writeAnswers(state, instance, away, answer)
-      ring(state, instance)
+      writeAnswers(tx, instance, away, answer)
+      ring(tx, instance)
     }
   }
 }

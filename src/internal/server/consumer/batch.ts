@@ -18,14 +18,14 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import { show } from "../../diagnostics/formatValue.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { stampText } from "../../queue/chunks.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { allReads, isAnswered } from "../../runtime/eager.ts"
 import { isTurnOver, nextTurn } from "../../runtime/timeSlice.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
-import { withTry } from "../../transaction/service.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+import { withAttempt } from "../../transaction/service.ts"
 import { type Armed, signalKey, watchKey } from "../../transaction/watch.ts"
 import { runsFor } from "../client/enqueue.ts"
 import * as Answers from "../client/replyCodec.ts"
@@ -37,7 +37,7 @@ import {
   type HeadChange,
   isEnded,
   loadOrInit,
-  type LockPlace,
+  type LockPermit,
   readableHead,
   save,
   type Server,
@@ -109,7 +109,7 @@ export interface Pace extends Held {
   /** Whether a batch that sees the end of a hosted server's queue takes its entry away. */
   mayRest: boolean
   /** What a message that may lock needs first, where places are limited. */
-  lockPlace: LockPlace | undefined
+  lockPlace: LockPermit | undefined
   /** When it last began timers anew that a wrong clock had set. */
   anewMillis: number
   /** When the server's timers have to be looked at, and when they were. */
@@ -128,19 +128,19 @@ export interface Pace extends Held {
 
 /** The body of a batch. */
 export const batchBody = (server: Server, pace: Pace): Effect.Effect<Batch, Crash | Unreadable, Transaction> =>
-  withTry((state, context) => runBatch(server, state, context, pace))
+  withAttempt((tx, context) => runBatch(server, tx, context, pace))
 
 const runBatch = Effect.fnUntracedEager(function*(
   server: Server,
-  state: TransactionState,
+  tx: Attempt,
   context: Context.Context<never>,
   pace: Pace
 ): Effect.fn.Return<Batch, Crash | Unreadable, Transaction> {
   const [bytes, peeked] = yield* allReads([
-    state.get(server.keys.head),
+    tx.get(server.keys.head),
     // one more than it takes shows whether these are the last ones
-    Queue.peek(state, server.keys, server.isHosted ? pace.limit + 1 : pace.limit),
-    state.prefetch(() =>
+    Queue.peek(tx, server.keys, server.isHosted ? pace.limit + 1 : pace.limit),
+    tx.prefetch(() =>
       server.arriving?.take().slice(0, pace.limit).map(({ id, instance, millis }) =>
         server.keys.waitingKey(millis, instance, id)
       ) ?? []
@@ -149,27 +149,27 @@ const runBatch = Effect.fnUntracedEager(function*(
   if (bytes === undefined && !server.isHosted) return { _tag: "Gone" }
   // it was told to end while this was read: what waits is for the next one who runs it
   if (isEnded(server)) return { _tag: "Again", died: undefined }
-  if (state.timeMillis - pace.measuredMillis >= MEASURE_MILLIS) yield* measure(server, state, pace)
+  if (tx.timeMillis - pace.measuredMillis >= MEASURE_MILLIS) yield* measure(server, tx, pace)
   const head = bytes && (yield* readableHead(bytes))
   const isWaiting = head?.lock !== undefined || peeked.length === 0
-  if (isWaiting || isTimeForTimers(pace, state.timeMillis)) {
-    const { done, dueMillis, keysDueMillis } = yield* fire(server, state, head?.isKeyed === true, pace)
-    pace.timers = { dueMillis: done > 0 ? 0 : dueMillis, lookedMillis: state.timeMillis }
+  if (isWaiting || isTimeForTimers(pace, tx.timeMillis)) {
+    const { done, dueMillis, keysDueMillis } = yield* fire(server, tx, head?.isKeyed === true, pace)
+    pace.timers = { dueMillis: done > 0 ? 0 : dueMillis, lookedMillis: tx.timeMillis }
     server.keysDueMillis = keysDueMillis
     if (done > 0) return { _tag: "Again", died: undefined }
   }
-  if (head?.lock !== undefined) return yield* watchLock(server, state, pace, head, head.lock)
+  if (head?.lock !== undefined) return yield* watchLock(server, tx, pace, head, head.lock)
   if (peeked.length === 0) atRest(server)
   if (peeked.length === 0 && server.isHosted) {
-    return { _tag: "Empty", rests: yield* rest(server, state, pace, undefined) }
+    return { _tag: "Empty", rests: yield* rest(server, tx, pace, undefined) }
   }
   if (peeked.length === 0) {
-    const dueMillis = Math.min(untilTimer(pace, state.timeMillis), untilKeys(server, head, state.timeMillis))
-    return { _tag: "Idle", watch: watchKey(state, server.keys.push), dueMillis }
+    const dueMillis = Math.min(untilTimer(pace, tx.timeMillis), untilKeys(server, head, tx.timeMillis))
+    return { _tag: "Idle", watch: watchKey(tx, server.keys.push), dueMillis }
   }
   const items = untilFailed(peeked.slice(0, pace.limit))
   return yield* Effect.catchDefect(
-    runItems(server, state, new PureRunner(server, state, context), pace, head, items, peeked.length),
+    runItems(server, tx, new PureRunner(server, tx, context), pace, head, items, peeked.length),
     // whatever it was of: one message alone is charged, and a batch comes down to that
     (defect) => {
       const tags = items.flatMap((item) => tagsOf(Envelopes.decode(item.message)))
@@ -198,43 +198,43 @@ const note = (server: Server, measures: Partial<Measures>): void => {
 }
 
 /** Measures the queue's length. */
-const measure = (server: Server, state: TransactionState, pace: Pace): Effect.Effect<void> =>
-  Effect.map(Queue.length(state, server.keys), (length) => {
-    pace.measuredMillis = state.timeMillis
+const measure = (server: Server, tx: Attempt, pace: Pace): Effect.Effect<void> =>
+  Effect.map(Queue.length(tx, server.keys), (length) => {
+    pace.measuredMillis = tx.timeMillis
     note(server, { queueLength: length })
   })
 
 /** Breaks the lock if it is over its time (2); else there is nothing to do until it ends, or until then. */
 const watchLock = (
   server: Server,
-  state: TransactionState,
+  tx: Attempt,
   pace: Pace,
   head: Head,
   lock: Lock
 ): Effect.Effect<Batch> =>
   Effect.flatMap(Clock.monotonicTimeNanos, (nanos): Effect.Effect<Batch> => {
-    const wait = leftMillis(server, pace, lock, Number(nanos / 1_000_000n), state.timeMillis)
+    const wait = leftMillis(server, pace, lock, Number(nanos / 1_000_000n), tx.timeMillis)
     if (wait > 0) {
       // an earlier timer is told of by the bell of pushes: it is sent although the server is locked
-      const also = watchKey(state, server.keys.push)
-      const dueMillis = Math.min(wait, untilTimer(pace, state.timeMillis))
-      return Effect.succeed({ _tag: "Idle", watch: watchKey(state, server.keys.head), also, dueMillis })
+      const also = watchKey(tx, server.keys.push)
+      const dueMillis = Math.min(wait, untilTimer(pace, tx.timeMillis))
+      return Effect.succeed({ _tag: "Idle", watch: watchKey(tx, server.keys.head), also, dueMillis })
     }
-    signalKey(server.tenant, state, server.keys.head)
-    return Effect.map(putBack(server, state, { ...head, lock: undefined }, lock), (died) => ({ _tag: "Again", died }))
+    signalKey(server.tenant, tx, server.keys.head)
+    return Effect.map(putBack(server, tx, { ...head, lock: undefined }, lock), (died) => ({ _tag: "Again", died }))
   })
 
 /** Writes the head without a lock that is broken, and puts its message back, if it has one. */
 const putBack = (
   server: Server,
-  state: TransactionState,
+  tx: Attempt,
   head: Head,
   { attempts, token }: Pick<Lock, "token" | "attempts">
 ): Effect.Effect<Died | undefined> => {
-  writeHead(state, server.keys, head)
+  writeHead(tx, server.keys, head)
   if (attempts === undefined) return Effect.undefined
   const threshold = server.options.deadLetterThreshold
-  return requeue(state, server.keys, token, { attempts: attempts + 1, threshold, cause: BROKEN })
+  return requeue(tx, server.keys, token, { attempts: attempts + 1, threshold, cause: BROKEN })
 }
 
 /** How long a lock may still be left alone: by its own time, or by our own clock. */
@@ -256,7 +256,7 @@ const untilFailed = (items: ReadonlyArray<Queue.Item>): ReadonlyArray<Queue.Item
 
 const runItems = Effect.fnUntracedEager(function*(
   server: Server,
-  state: TransactionState,
+  tx: Attempt,
   runner: PureRunner,
   pace: Pace,
   head: Head | undefined,
@@ -265,14 +265,14 @@ const runItems = Effect.fnUntracedEager(function*(
   seen: number
 ): Effect.fn.Return<Batch, Crash | Unreadable, Transaction> {
   const { logs } = runner
-  runsFor(state, server.definition, server.tuid)
+  runsFor(tx, server.definition, server.tuid)
   pace.seen = items
   pace.logs = logs
   const loaded = yield* loadOrInit(server, runner, head)
   const decoded: Array<Result.Result<Envelopes.Envelope, string>> = []
   // once each, and only those that the batch comes to: it may end at its first message
   const envelopeOf = (index: number) => decoded[index] ??= Envelopes.decode(items[index]!.message)
-  yield* state.prefetch(() => keysToRead(server, items.length, envelopeOf))
+  yield* tx.prefetch(() => keysToRead(server, items.length, envelopeOf))
   const actions: Array<Asked> = []
   const durable: Array<Prepared> = []
   const outcomes: Array<Handled["outcome"] | "void" | "repeated"> = []
@@ -289,32 +289,32 @@ const runItems = Effect.fnUntracedEager(function*(
     const message = read(server, item, envelope)
     if (Result.isFailure(message) && message.failure.isInvalid === true) {
       if (index > 0) break
-      return yield* deadLetter(server, state, item, envelope, message.failure.problem)
+      return yield* deadLetter(server, tx, item, envelope, message.failure.problem)
     }
     if (Result.isFailure(message) && message.failure.isForeign) {
       if (index > 0) break
-      const back = yield* stepBack(server, state, pace, item, message.failure)
+      const back = yield* stepBack(server, tx, pace, item, message.failure)
       if (back !== undefined) return back
     }
-    if (mayLock(server, envelope) && pace.lockPlace?.take() === false) {
+    if (mayLock(server, envelope) && pace.lockPlace?.tryAcquire() === false) {
       if (index === 0) return { _tag: "Full" }
       break
     }
     const { timer } = Result.getOrElse(envelope, () => ({ timer: undefined }))
     const key = Result.isSuccess(message) ? message.success.key : undefined
     const takeBack = timer === undefined && key === undefined ? undefined : runner.mark()
-    if (timer !== undefined && !(yield* counts(state, server.keys, timer))) {
+    if (timer !== undefined && !(yield* counts(tx, server.keys, timer))) {
       taken++
       outcomes.push("void")
       continue
     }
     if (key !== undefined && Result.isSuccess(message)) {
-      const met = yield* meetItem(server, state, message.success, envelope)
+      const met = yield* meetItem(server, tx, message.success, envelope)
       if (met === "bury" && index > 0) {
         takeBack?.()
         break
       }
-      if (met === "bury") return yield* deadLetter(server, state, item, envelope, tooManyKeys(server))
+      if (met === "bury") return yield* deadLetter(server, tx, item, envelope, tooManyKeys(server))
       if (met === "known") {
         taken++
         outcomes.push("repeated")
@@ -324,7 +324,7 @@ const runItems = Effect.fnUntracedEager(function*(
     }
     if (index > 0 && isTurnOver(runner.clock)) yield* nextTurn
     current = asStored(current)
-    const running = runItem(server, state, runner, envelope, message, index, current)
+    const running = runItem(server, tx, runner, envelope, message, index, current)
     const ran = isAnswered(running) ? running.value : yield* Effect.catch(
       Effect.catchDefect(
         running,
@@ -349,14 +349,14 @@ const runItems = Effect.fnUntracedEager(function*(
       break
     }
   }
-  Queue.take(state, server.keys, items.slice(0, taken))
-  const lock = last?.handled.locks ? acquire(server, state, last.input, last.item) : undefined
+  Queue.take(tx, server.keys, items.slice(0, taken))
+  const lock = last?.handled.locks ? acquire(server, tx, last.input, last.item) : undefined
   const saved = last?.handled.isGone === true
-    ? yield* end(server, state, current)
+    ? yield* end(server, tx, current)
     : yield* Effect.mapErrorEager(
       save(
         server,
-        state,
+        tx,
         loaded,
         current,
         changeOf(lock, keyedChange(server, loaded.head, hasKeys)),
@@ -368,16 +368,16 @@ const runItems = Effect.fnUntracedEager(function*(
         return new Crash(tags, Cause.die(error), logs, taken === 1 ? 0 : undefined)
       }
     )
-  yield* keep(server, state, durable)
+  yield* keep(server, tx, durable)
   const rests = lock === undefined && taken === seen &&
-    (yield* rest(server, state, pace, items[taken - 1]))
-  state.onCommit.push(() => {
+    (yield* rest(server, tx, pace, items[taken - 1]))
+  tx.onCommit.push(() => {
     for (const outcome of outcomes) record(server, server.metrics.outcome(outcome), 1)
   })
   // before the answers: who has one finds the lines written, and the handle stopped
-  state.onCommit.unshift(() => logs.release())
-  if (last?.handled.isGone === true && !server.isHosted) state.onCommit.unshift(() => gone(server))
-  if (last?.handled.stopped) state.onCommit.unshift(() => stop(server, show(last.handled.stop)))
+  tx.onCommit.unshift(() => logs.release())
+  if (last?.handled.isGone === true && !server.isHosted) tx.onCommit.unshift(() => gone(server))
+  if (last?.handled.stopped) tx.onCommit.unshift(() => stop(server, show(last.handled.stop)))
   return {
     _tag: "Done",
     state: saved.state,
@@ -396,16 +396,16 @@ const changeOf = (lock: Lock | undefined, keyed: HeadChange | undefined): HeadCh
 /** Looks at the key of a message. A call that is not handled is answered, a cast there is no place for is to be buried. */
 const meetItem = Effect.fnUntraced(function*(
   server: Server,
-  state: TransactionState,
+  tx: Attempt,
   input: Incoming,
   envelope: Result.Result<Envelopes.Envelope, string>
 ): Effect.fn.Return<"fresh" | "known" | "bury"> {
   const sent = Result.getOrUndefined(envelope)?.payload
-  const met = yield* meet(server, state, { ...input, key: input.key! }, input.id, sent)
+  const met = yield* meet(server, tx, { ...input, key: input.key! }, input.id, sent)
   if (met._tag === "Fresh") return "fresh"
   if (met._tag === "TooMany" && input.message.kind !== "call") return "bury"
   const answer = met._tag === "TooMany" ? Answers.tooManyKeys(server.definition.maxKeys) : met.answer
-  if (input.caller !== undefined) yield* answerCaller(server.keys, state, input.caller, answer)
+  if (input.caller !== undefined) yield* answerCaller(server.keys, tx, input.caller, answer)
   return "known"
 })
 
@@ -415,28 +415,28 @@ const tooManyKeys = ({ definition: { maxKeys } }: Server): string =>
 /** Dead-letters the first message without an attempt, whatever the threshold. */
 const deadLetter = (
   server: Server,
-  state: TransactionState,
+  tx: Attempt,
   item: Queue.Item,
   envelope: Result.Result<Envelopes.Envelope, string>,
   cause: string
 ): Effect.Effect<Batch> => {
   const id = Result.getOrUndefined(envelope)?.id ?? stampText(item.stamp)
   const died = { id, message: Envelopes.withId(item.message, id), attempts: item.attempts, cause }
-  Queue.take(state, server.keys, [item])
-  return Effect.as(bury(state, server.keys, died), { _tag: "Again", died })
+  Queue.take(tx, server.keys, [item])
+  return Effect.as(bury(tx, server.keys, died), { _tag: "Again", died })
 }
 
 /** What becomes of a first message that is none of this version's (5); `undefined` when it fails like any other. */
 const stepBack = (
   server: Server,
-  state: TransactionState,
+  tx: Attempt,
   pace: Pace,
   item: Queue.Item,
   unread: Unread
 ): Effect.Effect<Batch | undefined> =>
-  Effect.map(graceLeft(server, state, pace, item), (left): Batch | undefined =>
+  Effect.map(graceLeft(server, tx, pace, item), (left): Batch | undefined =>
     left > 0
-      ? { _tag: "Idle", watch: watchKey(state, item.keys[0]!), dueMillis: Math.min(left, pauseOf(pace)), unread }
+      ? { _tag: "Idle", watch: watchKey(tx, item.keys[0]!), dueMillis: Math.min(left, pauseOf(pace)), unread }
       : undefined)
 
 /** Whether the handler of a message may ask for the lock. */
@@ -449,23 +449,23 @@ const mayLock = (server: Server, envelope: Result.Result<Envelopes.Envelope, str
  */
 const rest = (
   server: Server,
-  state: TransactionState,
+  tx: Attempt,
   pace: Pace,
   last: Queue.Item | undefined
 ): Effect.Effect<boolean> => {
   if (!server.isHosted || !pace.mayRest) return Effect.succeed(false)
   const { keys } = server
   const all = keys.allItems
-  state.addReadConflict({ begin: last === undefined ? all.begin : Keys.next(last.keys.at(-1)!), end: all.end })
+  tx.addReadConflict({ begin: last === undefined ? all.begin : Bytes.next(last.keys.at(-1)!), end: all.end })
   // a timer whose wake-up has come has to be sent first; one that is set meanwhile makes this transaction conflict
-  const isDue = Effect.map(state.get(keys.wake), (bytes) => (readWake(bytes) ?? Infinity) <= state.timeMillis)
+  const isDue = Effect.map(tx.get(keys.wake), (bytes) => (readWake(bytes) ?? Infinity) <= tx.timeMillis)
   return Effect.flatMap(
     isDue,
     (due) =>
-      due ? Effect.succeed(false) : Effect.map(takeWork(state, keys.place), (taken) => {
+      due ? Effect.succeed(false) : Effect.map(takeWork(tx, keys.ref), (taken) => {
         if (taken) {
-          state.clear(keys.push)
-          state.clear(keys.pop)
+          tx.clear(keys.push)
+          tx.clear(keys.pop)
         }
         return taken
       })
@@ -496,7 +496,7 @@ const tagsOf = (envelope: Result.Result<Envelopes.Envelope, string>): ReadonlyAr
 
 const runItem = Effect.fnUntracedEager(function*(
   server: Server,
-  state: TransactionState,
+  tx: Attempt,
   runner: PureRunner,
   envelope: Result.Result<Envelopes.Envelope, string>,
   message: Result.Result<Incoming, Unread>,
@@ -505,7 +505,7 @@ const runItem = Effect.fnUntracedEager(function*(
 ) {
   const { logs } = runner
   if (index === 0 && Result.isSuccess(envelope)) {
-    note(server, { oldestMillis: Math.max(0, state.timeMillis - envelope.success.millis) })
+    note(server, { oldestMillis: Math.max(0, tx.timeMillis - envelope.success.millis) })
   }
   if (Result.isFailure(message)) {
     return yield* Effect.fail(new Crash(tagsOf(envelope), Cause.die(new Error(message.failure.problem)), logs, index))
@@ -514,11 +514,11 @@ const runItem = Effect.fnUntracedEager(function*(
   const handled = yield* handle(server, runner, input, current, index)
   const prepared = yield* prepare(server, handled, { tag: input.message.tag, logs, index })
   const answer = answerOf(input.message, handled)
-  if (input.key !== undefined) yield* conclude(server, state, input, handled, answer)
+  if (input.key !== undefined) yield* conclude(server, tx, input, handled, answer)
   if (input.caller !== undefined && !handled.locks) {
     yield* answer === undefined
-      ? leaveOpen(state, server.keys, input.caller)
-      : answerCaller(server.keys, state, input.caller, answer)
+      ? leaveOpen(tx, server.keys, input.caller)
+      : answerCaller(server.keys, tx, input.caller, answer)
   }
   return { handled, input, prepared }
 })

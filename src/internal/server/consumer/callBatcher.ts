@@ -22,7 +22,7 @@ import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import { Transaction } from "../../../Transaction.ts"
 import { yieldTurn } from "../../runtime/timeSlice.ts"
-import { OPERATION_BYTES, type TransactionState } from "../../transaction/attempt.ts"
+import { type Attempt, OPERATION_BYTES } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { runsFor } from "../client/enqueue.ts"
 import { inlineAnswer, openInline } from "../client/replyDelivery.ts"
@@ -111,14 +111,14 @@ const body = Effect.fnUntraced(function*(
   server: Server,
   calls: ReadonlyArray<Waiting>
 ): Effect.fn.Return<Outcomes, Apart, Transaction> {
-  const state = yield* Transaction
-  const [bytes, queued] = yield* frontOf(server, state)
+  const tx = yield* Transaction
+  const [bytes, queued] = yield* frontOf(server, tx)
   if (bytes === undefined) return yield* Effect.fail(APART)
   if (queued.length > 0) return undefined
   const head = yield* apart(headOf(bytes))
   if (head.lock !== undefined) return undefined
   const loaded = yield* apart(loadState(server, head))
-  runsFor(state, server.definition, server.tuid)
+  runsFor(tx, server.definition, server.tuid)
   const begunNanos = yield* Clock.monotonicTimeNanos
   const lines: Array<HeldLogs> = []
   const durable: Array<Prepared> = []
@@ -131,7 +131,7 @@ const body = Effect.fnUntraced(function*(
       yield* yieldTurn
     }
     const { logs, prepared, ran } = yield* Effect.updateContext<One, Apart, never, never>(
-      one(server, state, call, index, asStored(current)),
+      one(server, tx, call, index, asStored(current)),
       () => call.context
     )
     current = ran.handled.state
@@ -139,9 +139,9 @@ const body = Effect.fnUntraced(function*(
     durable.push(...prepared)
     handled.push(ran)
   }
-  const saved = yield* apart(save(server, state, loaded, current))
-  yield* keep(server, state, durable)
-  state.onCommit.push(() => {
+  const saved = yield* apart(save(server, tx, loaded, current))
+  yield* keep(server, tx, durable)
+  tx.onCommit.push(() => {
     for (const logs of lines) logs.release()
     for (const ran of handled) record(server, server.metrics.outcome(ran.handled.outcome), 1)
   })
@@ -151,19 +151,19 @@ const body = Effect.fnUntraced(function*(
 /** One of the calls, on the state that the one before left. */
 const one = Effect.fnUntraced(function*(
   server: Server,
-  state: TransactionState,
+  tx: Attempt,
   { context, direct }: Waiting,
   index: number,
   current: unknown
 ): Effect.fn.Return<One, Apart> {
   const { caller, message } = direct
-  const bytes = idOf(state.operationId, index)
+  const bytes = idOf(tx.operationId, index)
   const id = bytes.toString("hex")
-  const runner = new PureRunner(server, state, context, bytes)
+  const runner = new PureRunner(server, tx, context, bytes)
   const { logs } = runner
-  openInline(state, caller)
+  openInline(tx, caller)
   const handled = yield* apart(handle(server, runner, { ...direct, id }, current, undefined))
-  const answer = answerOf(message, handled) ?? inlineAnswer(state)
+  const answer = answerOf(message, handled) ?? inlineAnswer(tx)
   if (handled.stopped || handled.locks || handled.isGone === true || answer === undefined) {
     return yield* Effect.fail(APART)
   }

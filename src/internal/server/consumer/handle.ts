@@ -132,10 +132,10 @@ type Way = (server: Server, checked: Checked, call: Clients.OpenCall) => Effect.
 /** An inline call that may lock needs a place of its host; it waits for one in the queue. */
 const runInPlace: typeof runInline = (server, input, progress) => {
   if (server.host === undefined || !input.message.locks) return runInline(server, input, progress)
-  const place = server.host.sparePlace()
-  return place === undefined
+  const permit = server.host.sparePlace()
+  return permit === undefined
     ? Effect.sync(() => progress(TO_QUEUE))
-    : Effect.ensuring(runInline(server, input, progress), Effect.sync(place.leave))
+    : Effect.ensuring(runInline(server, input, progress), Effect.sync(permit.release))
 }
 
 const inline: Way = (server, checked, call) =>

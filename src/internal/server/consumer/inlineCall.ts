@@ -28,9 +28,9 @@ import { isA, show } from "../../diagnostics/formatValue.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { allReads } from "../../runtime/eager.ts"
 import { logError } from "../../telemetry/logging.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import { withTry } from "../../transaction/service.ts"
+import { withAttempt } from "../../transaction/service.ts"
 import { ImpureTransaction } from "../../transaction/strictMode.ts"
 import { exists, forget } from "../client/client.ts"
 import { runsFor, sentNow } from "../client/enqueue.ts"
@@ -69,14 +69,14 @@ type Failure = BackendError | ServerKilled | ServerStopped | HandlerCrashed | Lo
 const TRIED: Progress = { _tag: "Queue", attempts: 0, isTried: true }
 
 const body = (server: Server, direct: Direct, inline: boolean, held: Held) =>
-  withTry((state, context) => {
-    const runner = new PureRunner(server, state, context)
+  withAttempt((tx, context) => {
+    const runner = new PureRunner(server, tx, context)
     held.logs = runner.logs
-    return handleIn(state, runner, server, direct, inline)
+    return handleIn(tx, runner, server, direct, inline)
   })
 
 const handleIn = Effect.fnUntracedEager(function*(
-  state: TransactionState,
+  tx: Attempt,
   runner: PureRunner,
   server: Server,
   direct: Direct,
@@ -84,12 +84,12 @@ const handleIn = Effect.fnUntracedEager(function*(
 ): Effect.fn.Return<Ran | Progress | undefined, Crash | Unreadable | ServerKilled | Locked, Transaction> {
   const { logs } = runner
   const { key } = direct
-  const front = inline ? frontOf(server, state) : allReads([state.get(server.keys.head), Effect.succeed([])])
+  const front = inline ? frontOf(server, tx) : allReads([tx.get(server.keys.head), Effect.succeed([])])
   const [bytes, waiting] = key === undefined
     ? yield* front
-    : (yield* allReads([front, state.prefetch(() => rowsOf(server, [{ key }]))]))[0]
+    : (yield* allReads([front, tx.prefetch(() => rowsOf(server, [{ key }]))]))[0]
   if (bytes === undefined && !server.isHosted) return yield* new ServerKilled(identityOf(server))
-  const id = state.operationName
+  const id = tx.operationName
   if (waiting.length > 0) return undefined
   const { tag } = direct.message
   const wrong = (error: StateError | Unreadable) =>
@@ -100,19 +100,19 @@ const handleIn = Effect.fnUntracedEager(function*(
   const isLocked = loaded.head.lock !== undefined
   if (inline && isLocked) return undefined
   if (key !== undefined) {
-    const met = yield* meet(server, state, { ...direct, key }, id, direct.data)
+    const met = yield* meet(server, tx, { ...direct, key }, id, direct.data)
     if (met._tag !== "Fresh") return progressOf(server, met)
   }
-  runsFor(state, server.definition, server.tuid)
-  openInline(state, direct.caller)
+  runsFor(tx, server.definition, server.tuid)
+  openInline(tx, direct.caller)
   const input: Incoming = { ...direct, id }
   const handled = yield* handle(server, runner, input, loaded.state, undefined)
   if ((handled.locks || handled.isGone) && isLocked) return yield* new Locked({ ...identityOf(server), tag })
   const { durable, ordinary } = yield* prepare(server, handled, { tag, logs, index: undefined })
-  const kept = handled.locks && inline ? { message: yield* envelopeOf(direct, state), attempts: 0 } : undefined
-  const lock = handled.locks ? acquire(server, state, input, kept) : undefined
-  const answer = answerOf(input.message, handled) ?? inlineAnswer(state)
-  if (key !== undefined) yield* conclude(server, state, input, handled, answer)
+  const kept = handled.locks && inline ? { message: yield* envelopeOf(direct, tx), attempts: 0 } : undefined
+  const lock = handled.locks ? acquire(server, tx, input, kept) : undefined
+  const answer = answerOf(input.message, handled) ?? inlineAnswer(tx)
+  if (key !== undefined) yield* conclude(server, tx, input, handled, answer)
   // a server that terminates cannot answer later
   const reply = answer ?? (handled.isGone === true ? Answers.killed : undefined)
   const isWaiting = reply === undefined && input.caller !== undefined
@@ -120,17 +120,17 @@ const handleIn = Effect.fnUntracedEager(function*(
   const keyed = keyedChange(server, loaded.head, key !== undefined)
   const change = lock === undefined ? keyed : { lock, ...keyed }
   const saved = handled.isGone === true
-    ? yield* end(server, state, handled.state)
-    : yield* Effect.mapErrorEager(save(server, state, loaded, handled.state, change, isNeeded), wrong)
-  if (durable.length > 0) yield* keep(server, state, durable)
-  state.onCommit.push(() => {
+    ? yield* end(server, tx, handled.state)
+    : yield* Effect.mapErrorEager(save(server, tx, loaded, handled.state, change, isNeeded), wrong)
+  if (durable.length > 0) yield* keep(server, tx, durable)
+  tx.onCommit.push(() => {
     logs.release()
     record(server, server.metrics.outcome(handled.outcome), 1)
   })
   // before the answer: who has it finds the handle stopped
-  if (handled.stopped) state.onCommit.push(() => stop(server, show(handled.stop)))
-  if (handled.isGone === true && !server.isHosted) state.onCommit.push(() => gone(server))
-  if (isWaiting) markWaiting(state, server.keys, input.caller, lock === undefined)
+  if (handled.stopped) tx.onCommit.push(() => stop(server, show(handled.stop)))
+  if (handled.isGone === true && !server.isHosted) tx.onCommit.push(() => gone(server))
+  if (isWaiting) markWaiting(tx, server.keys, input.caller, lock === undefined)
   return {
     handled: { ...handled, state: saved.state, actions: ordinary },
     progress: isWaiting ? { _tag: "Waits" } : { _tag: "Handled", answer: reply },
@@ -147,11 +147,11 @@ const progressOf = ({ definition }: Server, met: Exclude<Met, { readonly _tag: "
 }
 
 /** The message of an inline call, as if it had been queued. */
-const envelopeOf = ({ caller, data, key, message }: Direct, state: TransactionState): Effect.Effect<Uint8Array> =>
+const envelopeOf = ({ caller, data, key, message }: Direct, tx: Attempt): Effect.Effect<Uint8Array> =>
   Effect.map(
     sentNow,
     ({ trace }) =>
-      Envelopes.encode({ tag: message.tag, payload: data, caller, trace, millis: Math.floor(state.timeMillis), key })
+      Envelopes.encode({ tag: message.tag, payload: data, caller, trace, millis: Math.floor(tx.timeMillis), key })
   )
 
 /** What comes after the commit: the answer, the actions, the lock. */

@@ -7,32 +7,32 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Queue from "../../queue/queue.ts"
 import { allReads } from "../../runtime/eager.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { guess, RIGHT_IN_ROW } from "../../transaction/speculation.ts"
 import type { Server } from "../dispatch/instance.ts"
-import * as Heads from "../storage/header.ts"
+import * as Header from "../storage/header.ts"
 
 type Front = readonly [head: Uint8Array | undefined, queued: ReadonlyArray<Queue.Item>]
 
 /** Of servers whose last calls found what they would have guessed: how many did, and the last one's head. */
-const calm = new WeakMap<Server, { readonly calls: number; readonly head: Heads.Head }>()
+const calm = new WeakMap<Server, { readonly calls: number; readonly head: Header.Head }>()
 
 /** Reads a server's head and first message, or guesses them (1). */
-export const frontOf = (server: Server, state: TransactionState): Effect.Effect<Front> => {
+export const frontOf = (server: Server, tx: Attempt): Effect.Effect<Front> => {
   const { cache, keys } = server
-  const read = () => allReads([state.get(keys.head), Queue.peek(state, keys, 1)])
-  if (state.driver.guesses === undefined || cache === undefined) return read()
+  const read = () => allReads([tx.get(keys.head), Queue.peek(tx, keys, 1)])
+  if (tx.driver.guesses === undefined || cache === undefined) return read()
   const before = calm.get(server)
   if (before !== undefined && before.calls >= RIGHT_IN_ROW) {
-    guess(state, Keys.single(keys.head), Heads.encode({ ...before.head, version: cache.version }))
-    guess(state, keys.allItems, undefined)
+    guess(tx, Bytes.single(keys.head), Header.encode({ ...before.head, version: cache.version }))
+    guess(tx, keys.allItems, undefined)
   }
   return Effect.mapEager(read(), (front) => {
-    const head = front[0] && Result.getOrUndefined(Heads.decode(front[0]))
-    const isCalm = state.mayGuess && head?.version === cache.version && head.lock === undefined && front[1].length === 0
+    const head = front[0] && Result.getOrUndefined(Header.decode(front[0]))
+    const isCalm = tx.mayGuess && head?.version === cache.version && head.lock === undefined && front[1].length === 0
     if (isCalm) calm.set(server, { calls: (before?.calls ?? 0) + 1, head })
     else calm.delete(server)
     return front

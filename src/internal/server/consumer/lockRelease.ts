@@ -17,7 +17,7 @@ import { equalsBytes } from "../../../Tuple.ts"
 import { textOfCause } from "../../diagnostics/formatError.ts"
 import { show } from "../../diagnostics/formatValue.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import { runsFor } from "../client/enqueue.ts"
@@ -183,9 +183,9 @@ const finishBody = Effect.fnUntraced(function*(
   acquired: Acquired,
   run: Run
 ): Effect.fn.Return<Finished, Crash | StateError | Unreadable, Transaction> {
-  const state = yield* Transaction
+  const tx = yield* Transaction
   const { keys } = server
-  const bytes = yield* state.get(keys.head)
+  const bytes = yield* tx.get(keys.head)
   if (bytes === undefined) return { _tag: "Done", ended: { _tag: "Killed" } }
   const head = yield* Effect.mapError(headOf(bytes), (error) => new Unreadable(error))
   const { token } = acquired.lock
@@ -194,113 +194,113 @@ const finishBody = Effect.fnUntraced(function*(
   }
   if (Exit.isFailure(run.exit) && !Cause.hasFails(run.exit.cause)) {
     const { cause } = run.exit
-    if (Cause.hasInterruptsOnly(cause)) return yield* letGo(server, state, acquired, head)
+    if (Cause.hasInterruptsOnly(cause)) return yield* letGo(server, tx, acquired, head)
     if (acquired.lock.attempts !== undefined && fullIn(cause) !== undefined) {
-      return yield* waitForRoom(server, state, acquired, head, cause)
+      return yield* waitForRoom(server, tx, acquired, head, cause)
     }
-    if (isTriedAgain(server, acquired.lock)) return yield* tryAgain(server, state, acquired, head, cause)
+    if (isTriedAgain(server, acquired.lock)) return yield* tryAgain(server, tx, acquired, head, cause)
   }
   const found = yield* Effect.result(loadState(server, head))
   if (Result.isFailure(found)) {
-    const released = yield* letGo(server, state, acquired, head)
+    const released = yield* letGo(server, tx, acquired, head)
     return { ...released, unreadable: new Unreadable(found.failure) }
   }
   const loaded = found.success
-  const handled = yield* outcomeOf(server, state, acquired, run, loaded)
+  const handled = yield* outcomeOf(server, tx, acquired, run, loaded)
   if (handled === undefined) {
-    if (run.isLast) return yield* giveUp(server, state, acquired, loaded)
-    yield* save(server, state, loaded, loaded.state, { lock: { ...head.lock, millis: state.timeMillis } })
+    if (run.isLast) return yield* giveUp(server, tx, acquired, loaded)
+    yield* save(server, tx, loaded, loaded.state, { lock: { ...head.lock, millis: tx.timeMillis } })
     return { _tag: "Again", state: loaded.state, version: loaded.head.version }
   }
   const { tag } = acquired.input.message
   const { durable, ordinary } = yield* prepare(server, handled, { tag, logs: run.held.logs, index: undefined })
-  const keyed = conclude(server, state, acquired.input, handled, answerOf(acquired.input.message, handled))
+  const keyed = conclude(server, tx, acquired.input, handled, answerOf(acquired.input.message, handled))
   let committed = handled.state
   let ended: Ended
   if (handled.isGone === true) {
-    keys.ring(state)
+    keys.ring(tx)
     // before the end, which fails the keys and calls that are still open
     yield* keyed
-    ended = yield* answer(server, state, acquired, handled)
-    yield* end(server, state, handled.state)
-    if (!server.isHosted) state.onCommit.unshift(() => gone(server))
+    ended = yield* answer(server, tx, acquired, handled)
+    yield* end(server, tx, handled.state)
+    if (!server.isHosted) tx.onCommit.unshift(() => gone(server))
   } else {
-    const written = yield* Effect.result(unlock(server, state, loaded, handled.state))
+    const written = yield* Effect.result(unlock(server, tx, loaded, handled.state))
     if (Result.isFailure(written)) {
       if (!(written.failure instanceof Unreadable)) return yield* Effect.fail(written.failure)
-      return { ...yield* letGo(server, state, acquired, head), unreadable: written.failure }
+      return { ...yield* letGo(server, tx, acquired, head), unreadable: written.failure }
     }
     committed = written.success.state
     yield* keyed
-    ended = yield* answer(server, state, acquired, handled)
+    ended = yield* answer(server, tx, acquired, handled)
   }
-  yield* keep(server, state, durable)
-  forget(state, keys, token)
+  yield* keep(server, tx, durable)
+  forget(tx, keys, token)
   return { _tag: "Done", ended, handled: { ...handled, state: committed, actions: ordinary } }
 })
 
 /** Ends a lock whose message has to be handled anew, and not by its own fault: no attempt is counted. */
-const letGo = (server: Server, state: TransactionState, { lock }: Acquired, head: Head) =>
+const letGo = (server: Server, tx: Attempt, { lock }: Acquired, head: Head) =>
   Effect.map(
-    free(server, state, head, lock, lock.attempts, ""),
+    free(server, tx, head, lock, lock.attempts, ""),
     (died) => ({ _tag: "Done", ended: { _tag: "Interrupted" }, died } as const)
   )
 
 /** Ends the lock of a handler that died: the state stays what it is, the message has one attempt more (4). */
 const tryAgain = (
   server: Server,
-  state: TransactionState,
+  tx: Attempt,
   { lock }: Acquired,
   head: Head,
   cause: Cause.Cause<unknown>
 ) =>
   Effect.map(
-    free(server, state, head, lock, lock.attempts! + 1, textOfCause(cause), server.options.deadLetterThreshold),
+    free(server, tx, head, lock, lock.attempts! + 1, textOfCause(cause), server.options.deadLetterThreshold),
     (died) => ({ _tag: "Done", ended: { _tag: "Crashed", cause }, died } as const)
   )
 
 /** Ends the lock of a handler that met a full queue: no attempt is counted. */
 const waitForRoom = (
   server: Server,
-  state: TransactionState,
+  tx: Attempt,
   { lock }: Acquired,
   head: Head,
   cause: Cause.Cause<unknown>
 ) =>
   Effect.map(
-    free(server, state, head, lock, lock.attempts, ""),
+    free(server, tx, head, lock, lock.attempts, ""),
     (died) => ({ _tag: "Done", ended: { _tag: "Crashed", cause }, died } as const)
   )
 
 /** Writes the head without the lock, and puts its message back. */
 const free = (
   server: Server,
-  state: TransactionState,
+  tx: Attempt,
   head: Head,
   { token }: Lock,
   attempts: number | undefined,
   cause: string,
   threshold = Infinity
 ): Effect.Effect<Died | undefined> => {
-  signalKey(server.tenant, state, server.keys.head)
-  server.keys.ring(state)
-  writeHead(state, server.keys, { ...head, lock: undefined })
+  signalKey(server.tenant, tx, server.keys.head)
+  server.keys.ring(tx)
+  writeHead(tx, server.keys, { ...head, lock: undefined })
   return attempts === undefined
     ? Effect.undefined
-    : requeue(state, server.keys, token, { attempts, threshold, cause })
+    : requeue(tx, server.keys, token, { attempts, threshold, cause })
 }
 
 /** Writes the state, and the head without the lock; wakes those of this process who wait. */
-const unlock = (server: Server, state: TransactionState, loaded: Loaded, value: unknown, change: HeadChange = {}) => {
-  signalKey(server.tenant, state, server.keys.head)
-  server.keys.ring(state)
-  return save(server, state, loaded, value, { lock: undefined, ...change })
+const unlock = (server: Server, tx: Attempt, loaded: Loaded, value: unknown, change: HeadChange = {}) => {
+  signalKey(server.tenant, tx, server.keys.head)
+  server.keys.ring(tx)
+  return save(server, tx, loaded, value, { lock: undefined, ...change })
 }
 
 /** What the handling of the message comes to on the fresh state; `undefined` when the handler must run again (3). */
 const outcomeOf = Effect.fnUntraced(function*(
   server: Server,
-  state: TransactionState,
+  tx: Attempt,
   { input }: Acquired,
   run: Run,
   loaded: Loaded
@@ -312,15 +312,15 @@ const outcomeOf = Effect.fnUntraced(function*(
       : { ...nothing(loaded.state), answer: Exit.fail(failure.error) }
   }
   const outcome = run.exit.value
-  const runner = new PureRunner(server, state, yield* Effect.context<never>())
+  const runner = new PureRunner(server, tx, yield* Effect.context<never>())
   const logs = run.held.logs = runner.logs
   const problem = problemOfLocked(server, input.message, outcome)
   if (problem !== undefined) {
     return yield* Effect.fail(new Crash([input.message.tag], Cause.die(new TypeError(problem)), logs, undefined))
   }
   if (outcome._tag === "Update") {
-    runsFor(state, server.definition, server.tuid)
-    state.onCommit.push(() => logs.release())
+    runsFor(tx, server.definition, server.tuid)
+    tx.onCommit.push(() => logs.release())
     const callback = Effect.suspend(() => {
       const result = outcome.apply(loaded.state)
       return (Effect.isEffect(result) ? result : Effect.succeed(result)) as Effect.Effect<
@@ -340,14 +340,14 @@ const outcomeOf = Effect.fnUntraced(function*(
 
 /** Answers the call behind the lock, if there is one. */
 const answer = Effect.fnUntraced(
-  function*(server: Server, state: TransactionState, acquired: Acquired, handled: Handled): Effect.fn.Return<Ended> {
+  function*(server: Server, tx: Attempt, acquired: Acquired, handled: Handled): Effect.fn.Return<Ended> {
     const { input } = acquired
     const bytes = handled.crashed === undefined ? answerOf(input.message, handled) : Answers.crashed(handled.crashed)
-    if (handled.stopped) state.onCommit.unshift(() => stop(server, show(handled.stop)))
+    if (handled.stopped) tx.onCommit.unshift(() => stop(server, show(handled.stop)))
     if (input.caller !== undefined) {
       yield* bytes === undefined
-        ? leaveOpen(state, server.keys, input.caller)
-        : answerCaller(server.keys, state, input.caller, bytes)
+        ? leaveOpen(tx, server.keys, input.caller)
+        : answerCaller(server.keys, tx, input.caller, bytes)
     }
     return { _tag: "Answered", answer: bytes, crashed: handled.crashed }
   }
@@ -356,18 +356,18 @@ const answer = Effect.fnUntraced(
 /** The handler ran as often as it may: it counts as fenced (3). */
 const giveUp = Effect.fnUntraced(function*(
   server: Server,
-  state: TransactionState,
+  tx: Attempt,
   { lock }: Acquired,
   loaded: Loaded
 ): Effect.fn.Return<Finished, StateError | Unreadable, Transaction> {
-  yield* unlock(server, state, loaded, loaded.state)
+  yield* unlock(server, tx, loaded, loaded.state)
   const ended = { _tag: "Fenced", requeued: lock.attempts !== undefined } as const
   if (lock.attempts === undefined) return { _tag: "Done", ended }
   const { deadLetterThreshold } = server.options
   return {
     _tag: "Done",
     ended,
-    died: yield* requeue(state, server.keys, lock.token, {
+    died: yield* requeue(tx, server.keys, lock.token, {
       attempts: lock.attempts + 1,
       threshold: deadLetterThreshold,
       cause: `others changed what its locked handler changes, ${RERUNS_LIMIT + 1} times in a row`

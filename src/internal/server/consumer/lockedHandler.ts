@@ -29,7 +29,7 @@ import { equalsBytes } from "../../../Tuple.ts"
 import { begun, withId } from "../../queue/envelope.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { traced, under } from "../../telemetry/tracing.ts"
-import { OPERATION_BYTES, type TransactionState } from "../../transaction/attempt.ts"
+import { type Attempt, OPERATION_BYTES } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { awaitWatch, watchKey } from "../../transaction/watch.ts"
 import type { LockedOutcome } from "../definition/model.ts"
@@ -44,7 +44,7 @@ import { runOutside } from "../dispatch/sideEffectRunner.ts"
 import { afterDeath } from "../recovery/attempts.ts"
 import { keep } from "../recovery/requeue.ts"
 import type { Lock } from "../storage/header.ts"
-import * as Heads from "../storage/header.ts"
+import * as Header from "../storage/header.ts"
 import { identityOf } from "../storage/layout.ts"
 import { giveWork } from "../storage/readyIndex.ts"
 import { type Acquired, type Ended, finish, LOOK_AGAIN_MILLIS, RERUNS_LIMIT } from "./lockRelease.ts"
@@ -54,16 +54,16 @@ export type { Acquired } from "./lockRelease.ts"
 /** Makes a lock in the transaction that runs; `queued` is the message to keep, with its failed attempts (2). */
 export const acquire = (
   server: Server,
-  state: TransactionState,
+  tx: Attempt,
   input: Incoming,
   queued: { readonly message: Uint8Array; readonly attempts: number } | undefined
 ): Lock => {
-  const token = state.operationId.slice(0, OPERATION_BYTES)
-  if (queued !== undefined) keep(state, server.keys, token, begun(withId(queued.message, input.id)))
+  const token = tx.operationId.slice(0, OPERATION_BYTES)
+  if (queued !== undefined) keep(tx, server.keys, token, begun(withId(queued.message, input.id)))
   const { kind, tag } = input.message
   // its entry stays while it is locked: whoever takes the server over sees the lock, and breaks it in time
-  if (server.definition.hosted) giveWork(state, server.keys.place)
-  return { token, millis: state.timeMillis, tag, kind, attempts: queued?.attempts }
+  if (server.definition.hosted) giveWork(tx, server.keys.ref)
+  return { token, millis: tx.timeMillis, tag, kind, attempts: queued?.attempts }
 }
 
 /** Runs the locked handler of a lock, and gives the lock back. */
@@ -141,11 +141,11 @@ const runHandler = (
 const untilBroken = (server: Server, { token }: Lock): Effect.Effect<void> => {
   const look = transact(
     server.tenant,
-    Effect.flatMap(Transaction, (state) =>
-      Effect.map(state.get(server.keys.head), (bytes) => {
-        const head = bytes === undefined ? undefined : Result.getOrUndefined(Heads.decode(bytes))
+    Effect.flatMap(Transaction, (tx) =>
+      Effect.map(tx.get(server.keys.head), (bytes) => {
+        const head = bytes === undefined ? undefined : Result.getOrUndefined(Header.decode(bytes))
         const isHeld = head?.lock !== undefined && equalsBytes(head.lock.token, token)
-        return isHeld ? watchKey(state, server.keys.head) : undefined
+        return isHeld ? watchKey(tx, server.keys.head) : undefined
       }))
   )
   const wait = Effect.uninterruptibleMask((restore) =>

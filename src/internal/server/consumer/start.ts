@@ -10,10 +10,10 @@ import * as Scope from "effect/Scope"
 import * as StateCodec from "../../../StateCodec.ts"
 import { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { logWarning } from "../../telemetry/logging.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import * as Clients from "../client/client.ts"
 import { runningIn, type Within } from "../client/reentrancy.ts"
@@ -42,45 +42,45 @@ const initialise = Effect.fnUntraced(function*(
   own: ServerKeys
 ) {
   const { definition } = behaviour
-  const state = yield* Transaction
-  yield* keepRecord(state, definition)
-  const runner = new PureRunner({ definition, keys: options }, state, yield* Effect.context<never>())
+  const tx = yield* Transaction
+  yield* keepRecord(tx, definition)
+  const runner = new PureRunner({ definition, keys: options }, tx, yield* Effect.context<never>())
   const { logs } = runner
   const init = runner.run("init", Effect.suspend(() => behaviour.init({ tuid: options.tuid })))
   const initial = yield* Effect.tapCause(init, () => Effect.sync(() => logs.release()))
   const keys = initial.tuid === undefined ? own : yield* Clients.keysOf(definition, tenant, initial.tuid)
-  const bytes = yield* state.get(keys.head)
+  const bytes = yield* tx.get(keys.head)
   const head = bytes === undefined ? undefined : yield* headOf(bytes)
-  if (head === undefined || options.reset) yield* writeFirst(behaviour, state, keys, head, initial.state)
+  if (head === undefined || options.reset) yield* writeFirst(behaviour, tx, keys, head, initial.state)
   else yield* readState(definition, keys, head)
-  state.onCommit.push(() => logs.release())
+  tx.onCommit.push(() => logs.release())
   return keys
 })
 
 /** Writes the first state; a lock stays as it is. */
 const writeFirst = (
   behaviour: Behaviour,
-  state: TransactionState,
+  tx: Attempt,
   keys: ServerKeys,
   head: Head | undefined,
   initial: unknown
 ) =>
   Effect.gen(function*() {
     const { definition } = behaviour
-    addToList(state, keys)
+    addToList(tx, keys)
     yield* StateCodec.make(definition.state).write(keys.state, undefined, initial)
-    const version = Keys.toText(state.operationId)
+    const version = Bytes.toText(tx.operationId)
     // one that is reset has the newest version, too
-    const kept = head ?? { ...first(definition), isKeyed: yield* adoptRecords(state, keys) }
-    writeHead(state, keys, { ...kept, version, stateVersion: newest(definition) })
+    const kept = head ?? { ...first(definition), isKeyed: yield* adoptRecords(tx, keys) }
+    writeHead(tx, keys, { ...kept, version, stateVersion: newest(definition) })
     // whoever watches for pushes sees when the key goes, and with it the server
-    state.add(keys.push, Counters.amountBytes(0))
+    tx.add(keys.push, Counters.amountBytes(0))
   })
 
 /** Takes the expiry of an earlier incarnation's idempotency records back from `expiry.ts`. Succeeds with whether it has any. */
-const adoptRecords = (state: TransactionState, keys: ServerKeys): Effect.Effect<boolean> =>
-  keys.isHosted ? Effect.succeed(false) : Effect.map(state.get(keys.wake), (bytes) => {
-    if (bytes !== undefined) moveWake(state, keys, readWake(bytes), undefined)
+const adoptRecords = (tx: Attempt, keys: ServerKeys): Effect.Effect<boolean> =>
+  keys.isHosted ? Effect.succeed(false) : Effect.map(tx.get(keys.wake), (bytes) => {
+    if (bytes !== undefined) moveWake(tx, keys, readWake(bytes), undefined)
     return bytes !== undefined
   })
 

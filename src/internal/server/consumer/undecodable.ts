@@ -10,7 +10,7 @@ import * as Result from "effect/Result"
 import { nameOf, stampText } from "../../queue/chunks.ts"
 import type * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import type { Server } from "../dispatch/instance.ts"
 import { type Incoming, incoming, type Unread } from "../dispatch/invoke.ts"
 
@@ -40,7 +40,7 @@ export const read = (
 /** For how long a message is still left alone (1). */
 export const graceLeft = (
   server: Server,
-  state: TransactionState,
+  tx: Attempt,
   seen: { met: Met | undefined },
   item: Queue.Item
 ): Effect.Effect<number> =>
@@ -49,9 +49,9 @@ export const graceLeft = (
     const now = Number(nanos / 1_000_000n)
     const name = nameOf(server.keys.items, item)
     if (seen.met?.name !== name) seen.met = { name, millis: now, told: false, pauseMillis: PAUSE_FIRST_MILLIS }
-    const since = item.metMillis ?? state.timeMillis
-    const left = unreadableGraceMillis - Math.max(0, state.timeMillis - since, now - seen.met.millis)
-    return left <= 0 || item.metMillis !== undefined ? Effect.succeed(left) : Effect.as(Queue.meet(state, item), left)
+    const since = item.metMillis ?? tx.timeMillis
+    const left = unreadableGraceMillis - Math.max(0, tx.timeMillis - since, now - seen.met.millis)
+    return left <= 0 || item.metMillis !== undefined ? Effect.succeed(left) : Effect.as(Queue.meet(tx, item), left)
   })
 
 /** How long to wait before the next look: longer each time. */

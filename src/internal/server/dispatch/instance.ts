@@ -22,16 +22,16 @@ import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { messageOfThrown } from "../../diagnostics/formatError.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { immediate } from "../../runtime/eager.ts"
 import type { LinkedList } from "../../runtime/linkedList.ts"
 import { CHANGED_IN_PLACE } from "../../state/listDiff.ts"
 import { logError } from "../../telemetry/logging.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { Arriving } from "../client/inFlightEnqueues.ts"
 import { ServerKilled, ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Definition, Effects, Options } from "../definition/model.ts"
-import * as Heads from "../storage/header.ts"
+import * as Header from "../storage/header.ts"
 import { identityOf, type ServerKeys } from "../storage/layout.ts"
 import { addToList, headOf, Outdated, readState, writeHead } from "../storage/state.ts"
 import { atRest } from "./gauges.ts"
@@ -73,10 +73,10 @@ export interface Server extends Ending {
 }
 
 /** A claim to one of a host's places for locked handlers. */
-export interface LockPlace {
+export interface LockPermit {
   /** Whether it has a place: one that it had, or one that was free. */
-  readonly take: () => boolean
-  readonly leave: () => void
+  readonly tryAcquire: () => boolean
+  readonly release: () => void
 }
 
 /** What calls wait until: the end of a handle, or of a host. */
@@ -96,7 +96,7 @@ export const tellEnd = (ending: Ending, why: End): boolean => {
 /** What a server has of its host. Calls wait until the host's end: a server that stops is loaded again for them. */
 export interface Lent extends Ending {
   /** A place for the lock of an inline call, if one is free. */
-  readonly sparePlace: () => LockPlace | undefined
+  readonly sparePlace: () => LockPermit | undefined
 }
 
 /** Why a handle takes no messages any more. */
@@ -213,24 +213,24 @@ export class Unreadable {
 
 /** The state of a server within a transaction, and its head. */
 export interface Loaded {
-  readonly head: Heads.Head
+  readonly head: Header.Head
   readonly state: unknown
   /** Absent of a server that `init` has just made. */
   readonly stored: Stored | Outdated | undefined
 }
 
 /** The head of its bytes, for who runs the server. */
-export const readableHead = (bytes: Uint8Array): Effect.Effect<Heads.Head, Unreadable> =>
+export const readableHead = (bytes: Uint8Array): Effect.Effect<Header.Head, Unreadable> =>
   Effect.mapErrorEager(headOf(bytes), (error) => new Unreadable(error))
 
 /** The state that belongs to a head, if the cache has that version (1). */
-export const cachedState = ({ cache, options }: Server, head: Heads.Head): Loaded | undefined =>
+export const cachedState = ({ cache, options }: Server, head: Header.Head): Loaded | undefined =>
   options.cache && cache?.version === head.version ? { head, state: cache.state, stored: cache.stored } : undefined
 
 /** The state that belongs to a head, from the cache or the store. */
 export const loadState = (
   server: Server,
-  head: Heads.Head
+  head: Header.Head
 ): Effect.Effect<Loaded, StateCodec.StateError, Transaction> => {
   const cached = cachedState(server, head)
   return cached === undefined
@@ -242,14 +242,14 @@ export const loadState = (
 export const loadOrInit = (
   server: Server,
   runner: PureRunner,
-  head: Heads.Head | undefined
+  head: Header.Head | undefined
 ): Effect.Effect<Loaded, Unreadable, Transaction> =>
   head === undefined
     ? newborn(server, runner)
     : Effect.mapErrorEager(loadState(server, head), (error) => new Unreadable(error))
 
 /** What a transaction changes of the head besides the version. */
-export type HeadChange = Partial<Pick<Heads.Head, "lock" | "isKeyed">>
+export type HeadChange = Partial<Pick<Header.Head, "lock" | "isKeyed">>
 
 /** A state as the store has it after a commit, and its version. */
 export interface Saved {
@@ -264,7 +264,7 @@ export interface Saved {
  */
 export const save = (
   server: Server,
-  transaction: TransactionState,
+  transaction: Attempt,
   loaded: Loaded,
   state: unknown,
   change?: HeadChange,
@@ -285,9 +285,9 @@ export const save = (
       )
       : writeOver(server, transaction, loaded.stored, state)
   return Effect.mapEager(written, (stored) => {
-    const version = Keys.toText(transaction.operationId)
+    const version = Bytes.toText(transaction.operationId)
     if (loaded.stored === undefined) addToList(transaction, keys)
-    writeHead(transaction, keys, { ...loaded.head, ...change, version, stateVersion: Heads.newest(definition) })
+    writeHead(transaction, keys, { ...loaded.head, ...change, version, stateVersion: Header.newest(definition) })
     return cacheAt(server, transaction, { version, state: stored.value, stored })
   })
 }
@@ -308,20 +308,20 @@ export const storedView = ({ codec, keys }: Server, loaded: Loaded): (state: unk
 }
 
 /** A cached state that is found changed in place is forgotten: no later message could be written over it (1). */
-const writeOver = (server: Server, transaction: TransactionState, stored: Stored | undefined, state: unknown) => {
+const writeOver = (server: Server, transaction: Attempt, stored: Stored | undefined, state: unknown) => {
   const written = server.codec.writeIn(transaction, server.keys.state, stored, state)
   if (written._tag === "Failure" && written.failure.problem === CHANGED_IN_PLACE) server.cache = undefined
   return Effect.fromResult(written)
 }
 
 /** The first write of a state in its newest shape is more than a transaction takes: that is the fault of no message. */
-const tooLarge = ({ stateVersion }: Heads.Head, definition: Definition): Unreadable =>
+const tooLarge = ({ stateVersion }: Header.Head, definition: Definition): Unreadable =>
   new Unreadable(
     new StateCodec.StateError({
       operation: "encode",
       field: "",
       problem:
-        `it has version ${stateVersion}, and what changes with version ${Heads.newest(definition)} does not fit one ` +
+        `it has version ${stateVersion}, and what changes with version ${Header.newest(definition)} does not fit one ` +
         "transaction: make a version between them that changes less"
     })
   )
@@ -334,13 +334,13 @@ const newborn = (
   Effect.map(
     Effect.orDie(runner.run("init", immediate(() => server.behaviour.init({ tuid: server.tuid })))),
     ({ state }) => ({
-      head: Heads.first(server.definition),
+      head: Header.first(server.definition),
       state: (server.codec.preview(server.keys.state, undefined, state) ?? { value: state }).value,
       stored: undefined
     })
   )
 
-const cacheAt = (server: Server, transaction: TransactionState, saved: Saved): Saved => {
+const cacheAt = (server: Server, transaction: Attempt, saved: Saved): Saved => {
   if (server.options.cache && saved.stored !== undefined) {
     transaction.onAccepted.push(() => {
       server.cache = saved

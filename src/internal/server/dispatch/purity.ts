@@ -28,7 +28,7 @@ import { Transaction } from "../../../Transaction.ts"
 import { takeStep } from "../../runtime/eager.ts"
 import { writeLine } from "../../telemetry/logging.ts"
 import { guardedTracer, isTraced } from "../../telemetry/tracing.ts"
-import { OPERATION_BYTES, type TransactionState } from "../../transaction/attempt.ts"
+import { type Attempt, OPERATION_BYTES } from "../../transaction/attempt.ts"
 import { Callback } from "../../transaction/handlerGuard.ts"
 import { StrictMode } from "../../transaction/strictMode.ts"
 import { CallbackTooLong, ImpureCallback } from "../definition/errors.ts"
@@ -185,7 +185,7 @@ class CountingScheduler implements Scheduler.Scheduler {
 
 /** Runs the callbacks of one try. */
 export class PureRunner {
-  readonly #state: TransactionState
+  readonly #state: Attempt
   #counting: CountingScheduler | undefined
   readonly #server: Addressed
   readonly logs: HeldLogs
@@ -203,9 +203,9 @@ export class PureRunner {
   #tag = ""
 
   /** A runner for a try, in the context of its fiber; where a try has several, each needs a seed of its own. */
-  constructor(server: Addressed, state: TransactionState, outer: Context.Context<never>, seed?: Uint8Array) {
+  constructor(server: Addressed, tx: Attempt, outer: Context.Context<never>, seed?: Uint8Array) {
     this.#server = server
-    this.#state = state
+    this.#state = tx
     this.#outer = outer
     this.#seed = seed
     this.logs = new HeldLogs(outer)

@@ -5,9 +5,9 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { Transaction } from "../../../Transaction.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import type { Behaviour } from "../definition/model.ts"
-import * as Heads from "../storage/header.ts"
+import * as Header from "../storage/header.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import { type IndexKeys, tuidOfKey, wakeUp } from "../storage/readyIndex.ts"
 import { fire } from "../timers/fire.ts"
@@ -24,34 +24,34 @@ export const sendDueTimers = Effect.fnUntraced(function*(
   indexes: IndexKeys,
   rows: ReadonlyArray<Uint8Array>
 ): Effect.fn.Return<void, never, Transaction> {
-  const state = yield* Transaction
+  const tx = yield* Transaction
   // one read tells which of them other hosts have left
   const range = { limit: 2 * rows.length, snapshot: true }
-  const found = yield* state.getRange(rows[0]!, Keys.next(rows.at(-1)!), range)
-  const left = new Set(found.map(({ key }) => Keys.toText(key)))
-  const known = rows.filter((row) => left.has(Keys.toText(row))).map((row) => {
-    state.addReadConflict(Keys.single(row))
+  const found = yield* tx.getRange(rows[0]!, Bytes.next(rows.at(-1)!), range)
+  const left = new Set(found.map(({ key }) => Bytes.toText(key)))
+  const known = rows.filter((row) => left.has(Bytes.toText(row))).map((row) => {
+    tx.addReadConflict(Bytes.single(row))
     const tuid = tuidOfKey(row, indexes.wakes, 1)
-    return { row, keys: tuid && new ServerKeys(state.prefix, tuid, definition) }
+    return { row, keys: tuid && new ServerKeys(tx.prefix, tuid, definition) }
   })
-  yield* state.prefetch(() => known.flatMap(({ keys }) => keys ? [keys.head, keys.wake] : []))
+  yield* tx.prefetch(() => known.flatMap(({ keys }) => keys ? [keys.head, keys.wake] : []))
   let bytes = 0
   for (const { keys, row } of known) {
     if (keys === undefined) {
-      state.clear(row)
+      tx.clear(row)
       continue
     }
-    const head = yield* state.get(keys.head)
-    const isReadable = head === undefined || Result.isSuccess(Heads.decode(head))
-    if (!isReadable || bytes > DUE_LIMIT_BYTES) wakeUp(state, keys, row)
+    const head = yield* tx.get(keys.head)
+    const isReadable = head === undefined || Result.isSuccess(Header.decode(head))
+    if (!isReadable || bytes > DUE_LIMIT_BYTES) wakeUp(tx, keys, row)
     else {
-      state.clear(row)
-      const looked = yield* fire({ definition, keys, name: definition.name }, state, false)
+      tx.clear(row)
+      const looked = yield* fire({ definition, keys, name: definition.name }, tx, false)
       bytes += looked.bytes
       // the rest of very many, or a clock that was set back: overdue, so that whoever runs it writes the next wake-up
       const dueMillis = Math.min(looked.dueMillis, looked.keysDueMillis)
-      if (dueMillis <= state.timeMillis || looked.done === 0 && dueMillis < Infinity) {
-        wakeUp(state, keys, indexes.wake(dueMillis, keys.tuid))
+      if (dueMillis <= tx.timeMillis || looked.done === 0 && dueMillis < Infinity) {
+        wakeUp(tx, keys, indexes.wake(dueMillis, keys.tuid))
       }
     }
   }

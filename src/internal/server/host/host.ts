@@ -31,7 +31,7 @@ import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { nested } from "../../runtime/stackDepth.ts"
 import { taking } from "../../runtime/withFinalizer.ts"
 import { keepRunning, report } from "../../telemetry/defects.ts"
@@ -49,7 +49,7 @@ import { atRest } from "../dispatch/gauges.ts"
 import {
   isEnded,
   type Lent,
-  type LockPlace,
+  type LockPermit,
   make,
   type Server,
   stop,
@@ -63,7 +63,7 @@ import { indexesOf, type IndexKeys } from "../storage/readyIndex.ts"
 import { isInUse, type Known, newlyKnown, type Resident } from "./activation.ts"
 import { sendDueTimers } from "./dueTimers.ts"
 import { Resting } from "./idleCache.ts"
-import { LockPlaces } from "./lockPermits.ts"
+import { LockPermits } from "./lockPermits.ts"
 import { Life } from "./membership.ts"
 import { Bells } from "./readyWatcher.ts"
 import { Line } from "./runQueue.ts"
@@ -114,7 +114,7 @@ export class Host implements LocalHost {
   /** The known servers at rest whose state is kept (6). */
   readonly #resting: Resting
   readonly #line = new Line<Known>()
-  readonly #places: LockPlaces<Known>
+  readonly #places: LockPermits<Known>
   readonly #lent: Lent = { ended: Deferred.makeUnsafe(), sparePlace: () => this.#places.spare() }
   readonly #idle = Latch.makeUnsafe(true)
   readonly #closing = Latch.makeUnsafe(false)
@@ -127,13 +127,13 @@ export class Host implements LocalHost {
     this.#parts = { ...parts, context: guarded(parts.context) }
     this.#name = behaviour.definition.name
     this.#resting = new Resting(parts.options, (known) => this.#forget(known))
-    this.#places = new LockPlaces(parts.options.maxLocked, (known) => this.#enter(known, known.entry))
+    this.#places = new LockPermits(parts.options.maxLocked, (known) => this.#enter(known, known.entry))
     this.#life = Life.of(tenant)
     this.#indexes = indexesOf(tenant.prefix, this.#name)
     this.#bells = new Bells({
       tenant,
       indexes: this.#indexes,
-      offer: (tuid, entry) => this.#offer(tuid, Keys.toText(entry)),
+      offer: (tuid, entry) => this.#offer(tuid, Bytes.toText(entry)),
       due: (keys) => sendDueTimers(behaviour.definition, this.#indexes, keys)
     })
   }
@@ -161,13 +161,13 @@ export class Host implements LocalHost {
 
   wake(packed: Uint8Array, entry: Uint8Array, bell: number): boolean {
     if (this.#isClosed || !this.#life.isMine(this.#name, packed)) return false
-    if (!this.#offer(Tuple.unpack(packed), Keys.toText(entry), packed)) this.#bells.missed(bell)
+    if (!this.#offer(Tuple.unpack(packed), Bytes.toText(entry), packed)) this.#bells.missed(bell)
     return true
   }
 
   /** A server has something to do. Whether there was room for it, or it is not this host's. */
   #offer(tuid: Tuple.Tuple, entry: string, packed = Tuple.pack(tuid)): boolean {
-    const text = Keys.toText(packed)
+    const text = Bytes.toText(packed)
     const known = this.#known.get(text)
     if (known === undefined) {
       if (this.#isClosed || !this.#life.isMine(this.#name, packed)) return true
@@ -250,18 +250,18 @@ export class Host implements LocalHost {
       const resident = this.#residentOf(known)
       const { pace, server } = resident
       pace.mayRest = true
-      const place = pace.lockPlace = this.#places.claim()
+      const permit = pace.lockPlace = this.#places.claim()
       let hasLocked = false
       const run = turn(server, pace, (acquired) => {
         // the place is the section's from here on
         hasLocked = true
-        return this.#section(known, resident, acquired, place)
+        return this.#section(known, resident, acquired, permit)
       })
       const settled = Effect.flatMap(
         Effect.exit(counted(server, run)),
         (exit) => Exit.isSuccess(exit) ? this.#settle(known, resident, exit.value) : this.#failed(known, resident, exit)
       )
-      return Effect.ensuring(settled, Effect.sync(() => hasLocked || place.leave()))
+      return Effect.ensuring(settled, Effect.sync(() => hasLocked || permit.release()))
     })
   }
 
@@ -339,7 +339,7 @@ export class Host implements LocalHost {
   }
 
   /** The locked section of a server: it holds a place for locks, and none of those who work (2, 5). */
-  #section(known: Known, resident: Resident, acquired: Acquired, place: LockPlace): Effect.Effect<void> {
+  #section(known: Known, resident: Resident, acquired: Acquired, permit: LockPermit): Effect.Effect<void> {
     return Effect.sync(() => {
       const { server } = resident
       known.holds++
@@ -350,7 +350,7 @@ export class Host implements LocalHost {
       )
       this.#run(Effect.flatMap(section, (ended) => {
         known.holds--
-        place.leave()
+        permit.release()
         const pause = ended?._tag === "Crashed" ? this.#pause(resident, "lockStep", ended.cause) : Effect.void
         if (ended?._tag === "Answered") resident.lockStep = undefined
         return Effect.ensuring(pause, Effect.sync(() => this.#letGo(known)))
@@ -418,7 +418,7 @@ export class Host implements LocalHost {
   /** A server for what goes past its queue, held until `release`; `undefined` where another host works on it first. */
   hold(tuid: Tuple.Tuple): { readonly server: Server; readonly release: () => void } {
     const packed = Tuple.pack(tuid)
-    const text = Keys.toText(packed)
+    const text = Bytes.toText(packed)
     let known = this.#known.get(text)
     if (known === undefined) {
       known = newlyKnown(text, tuid, "resting")

@@ -7,30 +7,30 @@
  *    back with a lock. It is left when the message did not lock, or when its locked handler has ended.
  * 2. Whoever leaves lets the next one try, also one that took no place: it may have been let in for a message that is gone.
  */
-import type { LockPlace } from "../dispatch/instance.ts"
+import type { LockPermit } from "../dispatch/instance.ts"
 
-export class LockPlaces<A> {
+export class LockPermits<A> {
   /** Those who found no place, in their order. */
   readonly waiting = new Set<A>()
   readonly #admit: (one: A) => void
   #free: number
 
   /** `admit` lets one try again, and takes it out of `waiting`. */
-  constructor(places: number, admit: (one: A) => void) {
-    this.#free = places
+  constructor(permits: number, admit: (one: A) => void) {
+    this.#free = permits
     this.#admit = admit
   }
 
   /** The claim of one turn, or of one inline call (1). */
-  claim(): LockPlace {
+  claim(): LockPermit {
     let isTaken = false
     return {
-      take: () => {
+      tryAcquire: () => {
         if (isTaken || this.#free === 0) return isTaken
         this.#free--
         return isTaken = true
       },
-      leave: () => {
+      release: () => {
         if (isTaken) this.#free++
         isTaken = false
         if (this.#free > 0 && this.waiting.size > 0) this.#admit(this.waiting.values().next().value!)
@@ -39,8 +39,8 @@ export class LockPlaces<A> {
   }
 
   /** A place for who has not waited: none while others do. */
-  spare(): LockPlace | undefined {
-    const place = this.claim()
-    return this.waiting.size === 0 && place.take() ? place : undefined
+  spare(): LockPermit | undefined {
+    const permit = this.claim()
+    return this.waiting.size === 0 && permit.tryAcquire() ? permit : undefined
   }
 }

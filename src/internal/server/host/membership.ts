@@ -19,7 +19,7 @@ import * as Semaphore from "effect/Semaphore"
 import type { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import { keepRunning } from "../../telemetry/defects.ts"
 import { logDebug } from "../../telemetry/logging.ts"
@@ -78,7 +78,7 @@ export class Life {
   private constructor(tenant: Tenant["Service"]) {
     this.#tenant = tenant
     this.#key = Tuple.pack([tenant.instance], rowsPrefix(tenant.prefix))
-    this.#self = Keys.toText(tenant.instance)
+    this.#self = Bytes.toText(tenant.instance)
   }
 
   static #lives = new WeakMap<object, Life>()
@@ -120,7 +120,7 @@ export class Life {
       const fiber = this.#fiber
       this.#fiber = undefined
       this.#isBeating = false
-      const clear = transact(this.#tenant, Effect.map(Transaction, (state) => state.clear(this.#key)))
+      const clear = transact(this.#tenant, Effect.map(Transaction, (tx) => tx.clear(this.#key)))
       const farewell = Effect.andThen(
         fiber === undefined ? Effect.void : Fiber.interrupt(fiber),
         this.#turn.withPermit(clear)
@@ -149,7 +149,7 @@ export class Life {
   #seedsOf(name: string): ReadonlyArray<readonly [string, number]> {
     const layers = [this.#self]
     for (const [layer, other] of this.#others) if (other.renewed && other.names.has(name)) layers.push(layer)
-    return layers.map((layer) => [layer, hash(Keys.fromText(layer))] as const)
+    return layers.map((layer) => [layer, hash(Bytes.fromText(layer))] as const)
   }
 
   /** A sign of life, and a look at the others', again and again; a store that is away is asked again at the next beat. */
@@ -163,9 +163,9 @@ export class Life {
 
   get #look() {
     const { begin, end } = Tuple.range([], rowsPrefix(this.#tenant.prefix))
-    const body = Effect.flatMap(Transaction, (state) => {
-      state.set(this.#key, packValue([++this.#beat, [...this.#own.keys()]]))
-      return state.getRange(begin, end, { limit: ROWS_LIMIT, snapshot: true })
+    const body = Effect.flatMap(Transaction, (tx) => {
+      tx.set(this.#key, packValue([++this.#beat, [...this.#own.keys()]]))
+      return tx.getRange(begin, end, { limit: ROWS_LIMIT, snapshot: true })
     })
     const sign = Effect.suspend(() => this.#own.size === 0 ? Effect.succeed([]) : transact(this.#tenant, body))
     return this.#turn.withPermit(Effect.flatMap(sign, (rows) =>
@@ -178,7 +178,7 @@ export class Life {
             Result.getOrElse(Tuple.unpackResult(key, rowsPrefix(this.#tenant.prefix).length), () => [])[0]
           const row = rowOf(value)
           if (!(instance instanceof Uint8Array) || instance.length !== INSTANCE_BYTES || row === undefined) continue
-          const layer = Keys.toText(instance)
+          const layer = Bytes.toText(instance)
           if (layer === this.#self) continue
           seen.add(layer)
           this.#see(layer, row, now)
@@ -186,7 +186,7 @@ export class Life {
         const forgotten: Array<Uint8Array> = []
         for (const [layer, other] of this.#others) {
           if (!seen.has(layer)) this.#others.delete(layer)
-          else if (now - other.sinceMillis > FORGOTTEN_MILLIS) forgotten.push(Keys.fromText(layer))
+          else if (now - other.sinceMillis > FORGOTTEN_MILLIS) forgotten.push(Bytes.fromText(layer))
           else if (now - other.sinceMillis > LEASE_MILLIS && other.renewed) {
             this.#others.set(layer, { ...other, renewed: false })
           }
@@ -225,12 +225,12 @@ export class Life {
   /** Clears rows that nobody renews (4), if they are still as they were. */
   #forget(layers: ReadonlyArray<Uint8Array>) {
     if (layers.length === 0) return Effect.void
-    const body = Effect.flatMap(Transaction, (state) =>
+    const body = Effect.flatMap(Transaction, (tx) =>
       Effect.forEach(layers, (instance) => {
-        const key = Tuple.pack([instance], rowsPrefix(state.prefix))
-        return Effect.map(state.get(key), (value) => {
+        const key = Tuple.pack([instance], rowsPrefix(tx.prefix))
+        return Effect.map(tx.get(key), (value) => {
           const row = value === undefined ? undefined : rowOf(value)
-          if (row?.beat === this.#others.get(Keys.toText(instance))?.beat) state.clear(key)
+          if (row?.beat === this.#others.get(Bytes.toText(instance))?.beat) tx.clear(key)
         })
       }, { discard: true }))
     return transact(this.#tenant, body)

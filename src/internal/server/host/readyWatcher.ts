@@ -21,7 +21,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { allReads } from "../../runtime/eager.ts"
@@ -201,14 +201,14 @@ export class Bells {
     const { begin, end } = Tuple.range([], prefix)
     const read = Effect.flatMap(
       Transaction,
-      (state) => state.getRange(cursor ?? begin, end, { limit: PAGE_ROWS, snapshot: true })
+      (tx) => tx.getRange(cursor ?? begin, end, { limit: PAGE_ROWS, snapshot: true })
     )
     return Effect.map(transact(this.#host.tenant, read), (rows) => {
       for (const { key, value } of rows) {
         const tuid = tuidOfKey(key, prefix, 0)
         if (tuid !== undefined && !this.#host.offer(tuid, value)) return { from: key, isFull: true }
       }
-      return rows.length < PAGE_ROWS ? undefined : { from: Keys.next(rows.at(-1)!.key), isFull: false }
+      return rows.length < PAGE_ROWS ? undefined : { from: Bytes.next(rows.at(-1)!.key), isFull: false }
     })
   }
 
@@ -272,7 +272,7 @@ export class Bells {
       const stops = Array.from(
         { length: BELLS },
         (_, bell) =>
-          tenant.backend.signals.listen(Keys.toText(indexes.bell(bell)), () => {
+          tenant.backend.signals.listen(Bytes.toText(indexes.bell(bell)), () => {
             for (const stop of stops) stop()
             resume(Effect.void)
           })
@@ -287,33 +287,33 @@ export class Bells {
   get #arm() {
     const { indexes } = this.#host
     return Effect.gen({ self: this }, function*() {
-      const state = yield* Transaction
+      const tx = yield* Transaction
       const bells = Tuple.range([], indexes.bells)
       const wakes = Tuple.range([], indexes.wakes)
       const own = this.#counts.map((count) => count.own)
       const [rows, first] = yield* allReads([
-        state.getRange(bells.begin, bells.end, { limit: BELLS, snapshot: true }),
-        state.getRange(wakes.begin, wakes.end, { limit: 1, snapshot: true })
+        tx.getRange(bells.begin, bells.end, { limit: BELLS, snapshot: true }),
+        tx.getRange(wakes.begin, wakes.end, { limit: 1, snapshot: true })
       ])
-      const found = new Map(rows.map((row) => [Keys.toText(row.key), Counters.readBigint(row.value)]))
+      const found = new Map(rows.map((row) => [Bytes.toText(row.key), Counters.readBigint(row.value)]))
       const keys = Array.from({ length: BELLS }, (_, bell) => indexes.bell(bell))
-      const values = keys.map((key) => found.get(Keys.toText(key)) ?? 0n)
-      const armed = this.#armed = keys.map((key) => watchKey(state, key))
+      const values = keys.map((key) => found.get(Bytes.toText(key)) ?? 0n)
+      const armed = this.#armed = keys.map((key) => watchKey(tx, key))
       const due = first.length === 0 ? Infinity : dueOf(first[0]!.key, indexes)
-      return { armed, first, shown: { values, own }, dueMillis: Math.max(0, due - state.timeMillis) }
+      return { armed, first, shown: { values, own }, dueMillis: Math.max(0, due - tx.timeMillis) }
     })
   }
 
   /** Does what wake-ups are due for: whoever works on their servers hears of it like of any other message. */
   #wakeDue(first: Uint8Array): Effect.Effect<void, BackendError> {
     const { due, indexes, tenant } = this.#host
-    const look = Effect.flatMap(Transaction, (state) => {
-      const later = Tuple.pack([Math.floor(state.timeMillis) + 1], indexes.wakes)
+    const look = Effect.flatMap(Transaction, (tx) => {
+      const later = Tuple.pack([Math.floor(tx.timeMillis) + 1], indexes.wakes)
       // one whose key says no time may lie anywhere
       const end = Tuple.compareBytes(first, later) < 0 ? later : Ranges.endOf(indexes.wakes)
       return Effect.map(
-        state.getRange(first, end, { limit: WAKES_ROWS, snapshot: true }),
-        (rows) => rows.map((row) => row.key).filter((key) => dueOf(key, indexes) <= state.timeMillis)
+        tx.getRange(first, end, { limit: WAKES_ROWS, snapshot: true }),
+        (rows) => rows.map((row) => row.key).filter((key) => dueOf(key, indexes) <= tx.timeMillis)
       )
     })
     return Effect.flatMap(

@@ -25,9 +25,9 @@ import { keepRunning } from "../../telemetry/defects.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import { LocalHostsOf } from "../../tenant/localHosts.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import * as Heads from "../storage/header.ts"
+import * as Header from "../storage/header.ts"
 import { type Address, firstServer, ServerKeys, serversPrefix } from "../storage/layout.ts"
 import { giveWork, indexesOf, readWake, tuidOfKey, wakeUp } from "../storage/readyIndex.ts"
 import { beyondReach, firstTimer } from "../timers/fire.ts"
@@ -86,41 +86,41 @@ const cursorKey = (tenant: Uint8Array): Uint8Array => Tuple.pack(["repair"], lib
 /** Goes through some servers (2). */
 const lookAtServers = Effect.fnUntraced(
   function*(hosted: ReadonlySet<string>): Effect.fn.Return<void, never, Transaction> {
-    const state = yield* Transaction
-    const { begin, end } = Tuple.range([], serversPrefix(state.prefix))
-    let at = (yield* state.get(cursorKey(state.prefix))) ?? begin
+    const tx = yield* Transaction
+    const { begin, end } = Tuple.range([], serversPrefix(tx.prefix))
+    let at = (yield* tx.get(cursorKey(tx.prefix))) ?? begin
     for (let count = 0; count < SERVERS; count++) {
-      const found = yield* firstServer(state, { begin: at, end })
+      const found = yield* firstServer(tx, { begin: at, end })
       at = found?.next ?? begin
       if (found === undefined) break
-      if (found.address !== undefined && hosted.has(found.address.name)) yield* lookAtServer(state, found.address)
+      if (found.address !== undefined && hosted.has(found.address.name)) yield* lookAtServer(tx, found.address)
     }
-    state.set(cursorKey(state.prefix), at)
+    tx.set(cursorKey(tx.prefix), at)
   }
 )
 
 /** Gives a server an entry that it should have and has not. */
-const lookAtServer = Effect.fnUntraced(function*(state: TransactionState, { name, tuid }: Address) {
-  const keys = new ServerKeys(state.prefix, tuid, { name, hosted: true })
+const lookAtServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }: Address) {
+  const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: true })
   const [entry, head, [item], first] = yield* Effect.all([
-    state.get(keys.place.entry, true),
-    state.get(keys.head, true),
-    Queue.peek(state, keys, 1),
-    firstTimer(state, keys)
+    tx.get(keys.ref.entry, true),
+    tx.get(keys.head, true),
+    Queue.peek(tx, keys, 1),
+    firstTimer(tx, keys)
   ], { concurrency: "unbounded" })
   if (entry !== undefined) return
-  if (item !== undefined || hasLock(head)) return giveWork(state, keys.place)
+  if (item !== undefined || hasLock(head)) return giveWork(tx, keys.ref)
   if (first === undefined) return
-  const wake = readWake(yield* state.get(keys.wake, true))
-  const row = keys.place.indexes.wake(wake ?? 0, tuid)
-  const isWoken = wake !== undefined && wake <= first.due && (yield* state.get(row, true)) !== undefined
-  if (!isWoken) wakeUp(state, keys, row)
+  const wake = readWake(yield* tx.get(keys.wake, true))
+  const row = keys.ref.indexes.wake(wake ?? 0, tuid)
+  const isWoken = wake !== undefined && wake <= first.due && (yield* tx.get(row, true)) !== undefined
+  if (!isWoken) wakeUp(tx, keys, row)
 })
 
 /** Whether a server is locked, or has messages that are kept beside its queue. */
 const hasLock = (bytes: Uint8Array | undefined): boolean => {
-  const head = bytes === undefined ? undefined : Result.getOrUndefined(Heads.decode(bytes))
-  return head !== undefined && Heads.kept(head) > 0
+  const head = bytes === undefined ? undefined : Result.getOrUndefined(Header.decode(bytes))
+  return head !== undefined && Header.kept(head) > 0
 }
 
 /** Wakes servers whose first timer lies further ahead than it can reach: at the far end first, and further on each time. */
@@ -143,19 +143,19 @@ const lookAtWakes = Effect.fnUntraced(
 
 /** Does so for the wake-ups before one, or at the far end. Succeeds with where to go on, and whether it found some. */
 const pageOfWakes = Effect.fnUntraced(function*(name: string, until: Uint8Array | undefined) {
-  const state = yield* Transaction
-  const indexes = indexesOf(state.prefix, name)
+  const tx = yield* Transaction
+  const indexes = indexesOf(tx.prefix, name)
   const { begin, end } = Tuple.range([], indexes.wakes)
-  const rows = yield* state.getRange(begin, until ?? end, { limit: FAR_WAKES, reverse: true, snapshot: true })
+  const rows = yield* tx.getRange(begin, until ?? end, { limit: FAR_WAKES, reverse: true, snapshot: true })
   let hasWrong = false
   for (const { key } of rows) {
     const tuid = tuidOfKey(key, indexes.wakes, 1)
     if (tuid === undefined) continue
-    const keys = new ServerKeys(state.prefix, tuid, { name, hosted: true })
-    if ((yield* beyondReach(state, keys)).length === 0) continue
+    const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: true })
+    if ((yield* beyondReach(tx, keys)).length === 0) continue
     hasWrong = true
     // as one that is due: it is gone if the server is, or was woken by another process
-    if ((yield* state.get(key)) !== undefined) wakeUp(state, keys, key)
+    if ((yield* tx.get(key)) !== undefined) wakeUp(tx, keys, key)
   }
   return { hasWrong, next: rows.length < FAR_WAKES ? undefined : rows.at(-1)!.key }
 })

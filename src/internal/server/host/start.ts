@@ -49,7 +49,7 @@ export const host = Effect.fnUntraced(function*(behaviour: Behaviour, effects: E
   const tenant = yield* Tenant
   const hosts = Context.get(tenant.services, LocalHostsOf)!
   yield* register(behaviour, tenant)
-  yield* transact(tenant, Effect.flatMap(Transaction, (state) => keepRecord(state, definition)))
+  yield* transact(tenant, Effect.flatMap(Transaction, (tx) => keepRecord(tx, definition)))
   const context = yield* Effect.context<never>()
   const parent = yield* scopeWithin(tenant)
   if (hosts.has(name)) {

@@ -14,11 +14,11 @@ import * as Tuple from "../../../Tuple.ts"
 import type { Envelope } from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { logWarning } from "../../telemetry/logging.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import * as Answers from "../client/replyCodec.ts"
 import type { Server } from "../dispatch/instance.ts"
 import type { Handled, Incoming } from "../dispatch/invoke.ts"
-import * as Keyed from "../storage/idempotencyRecords.ts"
+import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
 import { digestOf } from "./fingerprint.ts"
 
 /** A message with its key. */
@@ -38,18 +38,18 @@ const FRESH: Met = { _tag: "Fresh" }
 /** Looks at the key of a message that is about to be handled, and opens it if it is to be (1, 2). */
 export const meet = Effect.fnUntraced(function*(
   server: Server,
-  state: TransactionState,
+  tx: Attempt,
   input: WithKey,
   id: string,
   sent: unknown
 ): Effect.fn.Return<Met> {
   const { definition, keys } = server
   const { key, message } = input
-  const row = yield* Keyed.read(state, keys, key)
+  const row = yield* IdempotencyRecords.read(tx, keys, key)
   const digest = digestOf(message, input.payload, sent)
   // under a lock that was broken, also where it was answered before: its handling has not ended
   if (row !== undefined && row._tag !== "Free" && row.message === id) return FRESH
-  const counts = row?._tag === "Open" || row?._tag === "Done" && row.endMillis > state.timeMillis
+  const counts = row?._tag === "Open" || row?._tag === "Done" && row.endMillis > tx.timeMillis
   if (counts) {
     if (!Tuple.equalsBytes(row.digest, digest)) {
       if (message.kind !== "call") {
@@ -60,19 +60,19 @@ export const meet = Effect.fnUntraced(function*(
       return { _tag: "Known", answer: Answers.keyReused(key) }
     }
     if (row._tag === "Open") return { _tag: "Known", answer: Answers.waits }
-    const answer = yield* Keyed.answerOf(state, keys, key, row)
+    const answer = yield* IdempotencyRecords.answerOf(tx, keys, key, row)
     return { _tag: "Known", answer: answer ?? Answers.keyReused(key) }
   }
   const isAnother = row?._tag !== "Done"
-  if (isAnother && (yield* Queue.count(state, keys.keyed.count)) >= definition.maxKeys) return { _tag: "TooMany" }
-  Keyed.open(state, keys, key, id, digest, row)
+  if (isAnother && (yield* Queue.count(tx, keys.keyed.count)) >= definition.maxKeys) return { _tag: "TooMany" }
+  IdempotencyRecords.open(tx, keys, key, id, digest, row)
   return FRESH
 })
 
 /** Says what the handling of a message came to: its row is settled, or left open (2). */
 export const conclude = (
   server: Server,
-  state: TransactionState,
+  tx: Attempt,
   input: Incoming,
   handled: Handled,
   answer: Uint8Array | undefined
@@ -81,21 +81,21 @@ export const conclude = (
   if (key === undefined) return Effect.void
   if (handled.crashed !== undefined) {
     const error = Answers.crashed(handled.crashed)
-    return Keyed.free(state, server.keys, { key, message: id, tag: message.tag, answer: error })
+    return IdempotencyRecords.free(tx, server.keys, { key, message: id, tag: message.tag, answer: error })
   }
   if (handled.locks || message.kind === "call" && answer === undefined) {
-    return Keyed.leaveOpen(state, server.keys, key, id)
+    return IdempotencyRecords.leaveOpen(tx, server.keys, key, id)
   }
   return Effect.map(
-    Keyed.settle(state, server.definition, server.keys, { key, message: id, tag: message.tag, answer }),
-    (endMillis) => endMillis === undefined ? undefined : tellConsumer(server, state, endMillis)
+    IdempotencyRecords.settle(tx, server.definition, server.keys, { key, message: id, tag: message.tag, answer }),
+    (endMillis) => endMillis === undefined ? undefined : tellConsumer(server, tx, endMillis)
   )
 }
 
 /** A consumer that waits hears of the first key that will end. */
-const tellConsumer = (server: Server, state: TransactionState, endMillis: number): void => {
+const tellConsumer = (server: Server, tx: Attempt, endMillis: number): void => {
   if (server.definition.hosted) return
-  state.onCommit.push(() => {
+  tx.onCommit.push(() => {
     if (endMillis >= server.keysDueMillis) return
     server.keysDueMillis = endMillis
     server.wakeIdle?.()
@@ -115,6 +115,6 @@ export const rowsOf = (
   { keys }: Server,
   envelopes: ReadonlyArray<Pick<Envelope, "key">>
 ): ReadonlyArray<Uint8Array> => {
-  const named = envelopes.flatMap(({ key }) => key === undefined ? [] : [Keyed.rowKey(keys, key)])
+  const named = envelopes.flatMap(({ key }) => key === undefined ? [] : [IdempotencyRecords.rowKey(keys, key)])
   return named.length === 0 ? named : [...named, keys.keyed.count, ...(keys.isHosted ? [keys.wake] : [])]
 }

@@ -15,7 +15,7 @@ import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { keepRunning } from "../../telemetry/defects.ts"
 import { logWarning } from "../../telemetry/logging.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { sweep } from "../storage/idempotencyRecords.ts"
 import { ServerKeys } from "../storage/layout.ts"
@@ -61,28 +61,28 @@ const loop = Effect.fnUntraced(function*(tenant: Tenant["Service"], name: string
 
 /** Handles the first wake-ups that are due. Succeeds with the time until there is more to do. */
 const expireBatch = Effect.fnUntraced(function*(name: string): Effect.fn.Return<number, never, Transaction> {
-  const state = yield* Transaction
-  const { wakes } = indexesOf(state.prefix, name)
+  const tx = yield* Transaction
+  const { wakes } = indexesOf(tx.prefix, name)
   const { begin, end } = Tuple.range([], wakes)
-  const rows = yield* state.getRange(begin, end, { limit: BATCH_SERVERS, snapshot: true })
+  const rows = yield* tx.getRange(begin, end, { limit: BATCH_SERVERS, snapshot: true })
   if (rows.length === 0) return Infinity
-  if (Records.decode(yield* state.get(Records.recordKey(state.prefix, name), true))?.hosted === true) return Infinity
+  if (Records.decode(yield* tx.get(Records.recordKey(tx.prefix, name), true))?.hosted === true) return Infinity
   for (const [index, { key }] of rows.entries()) {
     const millis = Result.getOrUndefined(Tuple.unpackResult(key, wakes.length))?.[0]
-    if (typeof millis === "number" && millis > state.timeMillis) return index === 0 ? millis - state.timeMillis : 0
-    state.clear(key)
+    if (typeof millis === "number" && millis > tx.timeMillis) return index === 0 ? millis - tx.timeMillis : 0
+    tx.clear(key)
     const tuid = tuidOfKey(key, wakes, 1)
-    if (tuid !== undefined) yield* expire(state, new ServerKeys(state.prefix, tuid, { name, hosted: false }))
+    if (tuid !== undefined) yield* expire(tx, new ServerKeys(tx.prefix, tuid, { name, hosted: false }))
   }
   return 0
 })
 
 /** Deletes expired records of one server, and moves its wake-up to the next expiry (1). */
-const expire = Effect.fnUntraced(function*(state: TransactionState, keys: ServerKeys) {
-  const known = readWake(yield* state.get(keys.wake))
+const expire = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys) {
+  const known = readWake(yield* tx.get(keys.wake))
   if (known === undefined) return
-  const { done, dueMillis } = yield* sweep(state, keys)
+  const { done, dueMillis } = yield* sweep(tx, keys)
   // A damaged row can be overdue and never be swept: it must not keep the loop busy.
-  const earliest = state.timeMillis + (done === 0 ? POLL_MILLIS : 0)
-  moveWake(state, keys, known, dueMillis === Infinity ? undefined : Math.max(dueMillis, earliest))
+  const earliest = tx.timeMillis + (done === 0 ? POLL_MILLIS : 0)
+  moveWake(tx, keys, known, dueMillis === Infinity ? undefined : Math.max(dueMillis, earliest))
 })

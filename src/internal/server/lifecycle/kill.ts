@@ -15,10 +15,10 @@ import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { yieldTurn } from "../../runtime/timeSlice.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import * as Answers from "../client/replyCodec.ts"
@@ -59,47 +59,47 @@ export const remove = (server: Located): Effect.Effect<void, BackendError> =>
  * it reads nothing itself (invariant 4).
  */
 const takeAway = (server: Located): Effect.Effect<void, never, Transaction> =>
-  Effect.map(Transaction, (state) => {
+  Effect.map(Transaction, (tx) => {
     const { keys } = server
-    state.clearRange(keys.prefix, keys.waiting)
-    state.clearRange(Ranges.endOf(keys.waiting), keys.wake)
-    state.clearRange(Keys.next(keys.wake), Ranges.endOf(keys.prefix))
-    signalEnd(server, state)
+    tx.clearRange(keys.prefix, keys.waiting)
+    tx.clearRange(Ranges.endOf(keys.waiting), keys.wake)
+    tx.clearRange(Bytes.next(keys.wake), Ranges.endOf(keys.prefix))
+    signalEnd(server, tx)
   })
 
 /** Wakes all who run the server, and all who send to it: it is gone. */
-export const signalEnd = ({ keys, tenant }: Located, state: TransactionState): void => {
-  for (const key of [keys.head, keys.push]) signalKey(tenant, state, key)
+export const signalEnd = ({ keys, tenant }: Located, tx: Attempt): void => {
+  for (const key of [keys.head, keys.push]) signalKey(tenant, tx, key)
 }
 
 /** The transaction that removes the server. */
 const removal = Effect.fnUntraced(function*(server: Located): Effect.fn.Return<void, never, Transaction> {
   const { definition, keys } = server
-  const state = yield* Transaction
-  yield* keys.forgetWake(state)
-  const callers = yield* waitingCallers(state, keys.waiting)
-  state.clearRange(keys.prefix, Ranges.endOf(keys.prefix))
-  callers.send(state, Answers.killed)
-  state.clear(keys.place.listed)
-  if (definition.hosted) state.clear(keys.place.entry)
-  signalEnd(server, state)
+  const tx = yield* Transaction
+  yield* keys.forgetWake(tx)
+  const callers = yield* waitingCallers(tx, keys.waiting)
+  tx.clearRange(keys.prefix, Ranges.endOf(keys.prefix))
+  callers.send(tx, Answers.killed)
+  tx.clear(keys.ref.listed)
+  if (definition.hosted) tx.clear(keys.ref.entry)
+  signalEnd(server, tx)
 })
 
 /** All calls that wait, page by page. */
 const waitingCallers = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   prefix: Uint8Array
 ): Effect.fn.Return<Callers> {
   const callers = new Callers()
   const { begin, end } = Tuple.range([], prefix)
   for (let at = begin;;) {
-    const rows = yield* state.getRange(at, end, { limit: PAGE_LIMIT })
+    const rows = yield* tx.getRange(at, end, { limit: PAGE_LIMIT })
     for (const { key } of rows) {
       const caller = callerOf(key, prefix.length)
       if (caller !== undefined) callers.add(caller)
     }
     if (rows.length < PAGE_LIMIT) return callers
-    at = Keys.next(rows.at(-1)!.key)
+    at = Bytes.next(rows.at(-1)!.key)
     yield* yieldTurn
   }
 })

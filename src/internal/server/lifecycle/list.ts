@@ -4,7 +4,7 @@
 import * as Effect from "effect/Effect"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import type { Definition } from "../definition/model.ts"
 import { indexesOf, tuidOfKey } from "../storage/readyIndex.ts"
@@ -22,13 +22,13 @@ export const list = (
   { after, limit, prefix }: Page
 ): Effect.Effect<ReadonlyArray<Tuple.Tuple>, never, Transaction> =>
   Effect.gen(function*() {
-    const state = yield* Transaction
-    const indexes = indexesOf(state.prefix, definition.name)
+    const tx = yield* Transaction
+    const indexes = indexesOf(tx.prefix, definition.name)
     const all = Ranges.nestedSubtree(prefix ?? [], indexes.list)
-    const from = after === undefined ? undefined : Keys.next(Tuple.pack([after], indexes.list))
+    const from = after === undefined ? undefined : Bytes.next(Tuple.pack([after], indexes.list))
     const begin = from !== undefined && Buffer.compare(from, all.begin) > 0 ? from : all.begin
     return yield* Effect.map(
-      state.getRange(begin, all.end, { limit, snapshot: true }),
+      tx.getRange(begin, all.end, { limit, snapshot: true }),
       (rows) =>
         rows.flatMap(({ key }) => {
           const tuid = tuidOfKey(key, indexes.list, 0)

@@ -9,7 +9,7 @@ import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { clearCountersIfEmpty } from "../../queue/queue.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import * as Answers from "../client/replyCodec.ts"
 import { Callers, openCalls } from "../client/replyDelivery.ts"
 import type { Saved, Server } from "../dispatch/instance.ts"
@@ -20,7 +20,7 @@ import { callerOf, signalEnd } from "./kill.ts"
 /** Ends the life of a server with this commit. `state` is what its actions get: the last one before the end. */
 export const end = Effect.fnUntraced(function*(
   server: Server,
-  transaction: TransactionState,
+  transaction: Attempt,
   state: unknown
 ): Effect.fn.Return<Saved, never, Transaction> {
   const { keys } = server
@@ -35,7 +35,7 @@ export const end = Effect.fnUntraced(function*(
   transaction.clear(keys.head)
   for (const prefix of [keys.state, keys.timers, keys.timerIds]) transaction.clearRange(prefix, Ranges.endOf(prefix))
   transaction.clear(keys.timerCount)
-  transaction.clear(keys.place.listed)
+  transaction.clear(keys.ref.listed)
   const hasRecords = yield* wakeAtFirstEnd(transaction, keys)
   // A host does both for its own servers.
   if (!keys.isHosted) {

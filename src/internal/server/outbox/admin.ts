@@ -8,17 +8,17 @@ import * as Result from "effect/Result"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { show } from "../../diagnostics/formatValue.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { unpackValue } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { problemOfOptions } from "../../encoding/filterOptions.ts"
 import { isState } from "../../jobs/definition/layout.ts"
-import { keysOf, type Place } from "../../jobs/definition/model.ts"
+import { type JobScope, keysOf } from "../../jobs/definition/model.ts"
 import * as Listing from "../../jobs/operations/list.ts"
 import { tryLoad } from "../../jobs/storage/indexes.ts"
 import { removeJob } from "../../jobs/storage/removal.ts"
 import { decode, readData, type Row } from "../../jobs/storage/row.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import type {
   DurableAction,
   DurableActions,
@@ -43,11 +43,11 @@ const PIECES_LIMIT = 100
 type Action = DurableAction<string, unknown>
 
 /** The tags that there have been jobs of, also those that this version does not declare. */
-export const tagsIn = (state: TransactionState, name: string): Effect.Effect<ReadonlyArray<string>> => {
-  const { tags } = new ChainKeys(state.prefix, name)
+export const tagsIn = (tx: Attempt, name: string): Effect.Effect<ReadonlyArray<string>> => {
+  const { tags } = new ChainKeys(tx.prefix, name)
   const { begin, end } = Tuple.range([], tags)
   return Effect.map(
-    state.getRange(begin, end, { limit: TAGS_LIMIT, snapshot: true }),
+    tx.getRange(begin, end, { limit: TAGS_LIMIT, snapshot: true }),
     (rows) =>
       rows.flatMap(({ key }) => {
         const [tag] = Result.getOrElse(Tuple.unpackResult(key, tags.length), () => [])
@@ -56,30 +56,30 @@ export const tagsIn = (state: TransactionState, name: string): Effect.Effect<Rea
   )
 }
 
-const placeOf = (state: TransactionState, definition: Definition, tag: string): Place => {
+const placeOf = (tx: Attempt, definition: Definition, tag: string): JobScope => {
   const model = modelOfTag(definition, tag)
-  return { model, state, keys: keysOf(state.prefix, model.type) }
+  return { model, tx, keys: keysOf(tx.prefix, model.type) }
 }
 
 /** All tags of a definition, declared or not, in one order for every version that knows the same. */
 const placesOf = (
-  state: TransactionState,
+  tx: Attempt,
   definition: Definition
-): Effect.Effect<ReadonlyArray<readonly [string, Place]>> =>
+): Effect.Effect<ReadonlyArray<readonly [string, JobScope]>> =>
   Effect.map(
-    tagsIn(state, definition.name),
+    tagsIn(tx, definition.name),
     (stored) =>
       [...new Set([...stored, ...modelsOf(definition).keys()])].toSorted().map((tag) => [
         tag,
-        placeOf(state, definition, tag)
+        placeOf(tx, definition, tag)
       ])
   )
 
 const counts = (definition: Definition): Effect.Effect<DurableCounts, never, Transaction> =>
   Effect.gen(function*() {
-    const state = yield* Transaction
-    const places = yield* placesOf(state, definition)
-    const waiting = Counters.read(yield* state.get(new ChainKeys(state.prefix, definition.name).count, true))
+    const tx = yield* Transaction
+    const places = yield* placesOf(tx, definition)
+    const waiting = Counters.read(yield* tx.get(new ChainKeys(tx.prefix, definition.name).count, true))
     const sums = { pending: waiting, running: 0, finished: 0, dead: 0 }
     const all = yield* Effect.forEach(places, ([, { model }]) => Effect.orDie(Listing.counts(model)), {
       concurrency: "unbounded"
@@ -156,12 +156,12 @@ const shown = (
   })
 
 /** Whose action a job is, also where its payload cannot be read. */
-const tuidOfJob = ({ keys, state }: Place, id: Tuple.Element): Effect.Effect<Tuple.Tuple> =>
-  Effect.flatMap(state.get(keys.job(id), true), (bytes) => {
+const tuidOfJob = ({ keys, tx }: JobScope, id: Tuple.Element): Effect.Effect<Tuple.Tuple> =>
+  Effect.flatMap(tx.get(keys.job(id), true), (bytes) => {
     const row = bytes && decode(bytes)
     if (row === undefined) return Effect.succeed([])
     return Effect.map(
-      readData(state, keys, id, row),
+      readData(tx, keys, id, row),
       ({ data }) => tuidOf(Result.getOrUndefined(unpackValue(data))) ?? []
     )
   })
@@ -170,15 +170,15 @@ const tuidOfJob = ({ keys, state }: Place, id: Tuple.Element): Effect.Effect<Tup
 const jobsPage = Effect.fnUntraced(function*(
   definition: Definition,
   tag: string,
-  place: Place,
+  jobScope: JobScope,
   { limit, state }: Pick<Asked, "limit" | "state">,
   after: string | null
 ) {
   const options = { state, limit, after: after ?? undefined }
-  const { jobs, next } = yield* Effect.orDie(Listing.list(place.model, options))
+  const { jobs, next } = yield* Effect.orDie(Listing.list(jobScope.model, options))
   const actions: Array<Action> = []
   for (const { attempts, data, endedAt, error, id, scheduledAt, state } of jobs) {
-    const tuid = Result.isSuccess(data) ? (data.success as Data).tuid : yield* tuidOfJob(place, id)
+    const tuid = Result.isSuccess(data) ? (data.success as Data).tuid : yield* tuidOfJob(jobScope, id)
     actions.push({
       id: String(id),
       tuid,
@@ -196,15 +196,15 @@ const jobsPage = Effect.fnUntraced(function*(
 
 /** A page of what waits behind the fronts. */
 const rowsPage = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   definition: Definition,
   limit: number,
   after: string | null
 ) {
-  const keys = new ChainKeys(state.prefix, definition.name)
+  const keys = new ChainKeys(tx.prefix, definition.name)
   const { begin, end } = Tuple.range([], keys.rows)
-  const from = after === null ? begin : Keys.next(Keys.concat(keys.rows, Buffer.from(after, "hex")))
-  const rows = yield* state.getRange(from, end, { limit: PIECES_LIMIT, snapshot: true })
+  const from = after === null ? begin : Bytes.next(Bytes.concat(keys.rows, Buffer.from(after, "hex")))
+  const rows = yield* tx.getRange(from, end, { limit: PIECES_LIMIT, snapshot: true })
   const isLast = rows.length < PIECES_LIMIT
   const whole = rowsIn(keys, rows, isLast).slice(0, limit)
   const actions = whole.map(({ entry, tuid }): Action => {
@@ -236,17 +236,17 @@ const list = Effect.fnUntraced(function*(
   options: unknown
 ): Effect.fn.Return<DurablePage<Action>, InvalidOption, Transaction> {
   const asked = yield* Effect.fromResult(checkList(definition.name, options))
-  const state = yield* Transaction
+  const tx = yield* Transaction
   const actions: Array<Action> = []
   const { cursor, limit } = asked
   const page = (next: Cursor | undefined) => ({ actions, next: next && writeCursor(next) })
   if (cursor[0] === "jobs") {
     const [, from, behind] = cursor
-    for (const [tag, place] of yield* placesOf(state, definition)) {
+    for (const [tag, jobScope] of yield* placesOf(tx, definition)) {
       if (tag < from) continue
       if (actions.length >= limit) return page(["jobs", tag, null])
       const rest = { limit: limit - actions.length, state: asked.state }
-      const part = yield* jobsPage(definition, tag, place, rest, tag === from ? behind : null)
+      const part = yield* jobsPage(definition, tag, jobScope, rest, tag === from ? behind : null)
       actions.push(...part.actions)
       if (part.next !== undefined) return page(["jobs", tag, part.next])
     }
@@ -254,7 +254,7 @@ const list = Effect.fnUntraced(function*(
   if (asked.state !== undefined && asked.state !== "pending") return page(undefined)
   if (actions.length >= limit) return page(["rows", null])
   const after = cursor[0] === "rows" ? cursor[1] : null
-  const part = yield* rowsPage(state, definition, limit - actions.length, after)
+  const part = yield* rowsPage(tx, definition, limit - actions.length, after)
   actions.push(...part.actions)
   return page(part.next === undefined ? undefined : ["rows", part.next])
 })
@@ -266,11 +266,11 @@ const requeueDead = Effect.fnUntraced(function*(
   if (typeof id !== "string" || id === "" || id.length > ID_LIMIT_CHARS || !id.isWellFormed()) {
     return yield* invalid(definition.name, "id", `must be the id of a durable action, not ${show(id)}`)
   }
-  const state = yield* Transaction
-  for (const [tag, place] of yield* placesOf(state, definition)) {
-    const row = yield* tryLoad(place, id)
+  const tx = yield* Transaction
+  for (const [tag, jobScope] of yield* placesOf(tx, definition)) {
+    const row = yield* tryLoad(jobScope, id)
     if (row === undefined || row === "unreadable" || row.state !== "dead") continue
-    return yield* putBack(place, definition.name, tag, id, row)
+    return yield* putBack(jobScope, definition.name, tag, id, row)
   }
   return false
 })
@@ -279,15 +279,17 @@ const requeueDead = Effect.fnUntraced(function*(
  * Puts an action that has ended behind all that its server has waiting. Succeeds with whether it could: one that does not say
  * whose it is cannot be put anywhere.
  */
-export const putBack = Effect.fnUntraced(function*(place: Place, name: string, tag: string, id: string, row: Row) {
-  const { keys, state } = place
-  const { data } = yield* readData(state, keys, id, row)
-  const tuid = tuidOf(Result.getOrUndefined(unpackValue(data)))
-  if (tuid === undefined) return false
-  yield* removeJob(place, id, row)
-  yield* append(state, name, tuid, [{ id, tag, data, trace: row.trace }])
-  return true
-})
+export const putBack = Effect.fnUntraced(
+  function*(jobScope: JobScope, name: string, tag: string, id: string, row: Row) {
+    const { keys, tx } = jobScope
+    const { data } = yield* readData(tx, keys, id, row)
+    const tuid = tuidOf(Result.getOrUndefined(unpackValue(data)))
+    if (tuid === undefined) return false
+    yield* removeJob(jobScope, id, row)
+    yield* append(tx, name, tuid, [{ id, tag, data, trace: row.trace }])
+    return true
+  }
+)
 
 /** Longer than any id of ours. */
 const ID_LIMIT_CHARS = 200
@@ -301,9 +303,9 @@ const purgeDead = Effect.fnUntraced(function*(
   const { limit = Listing.PAGE_LIMIT } = options as { readonly limit?: unknown }
   const problem = checkLimit(definition.name, limit)
   if (problem !== undefined) return yield* problem
-  const state = yield* Transaction
+  const tx = yield* Transaction
   let count = 0
-  for (const [, { model }] of yield* placesOf(state, definition)) {
+  for (const [, { model }] of yield* placesOf(tx, definition)) {
     const left = limit as number - count
     if (left > 0) count += yield* Effect.orDie(Listing.purgeDead(model, { limit: left }))
   }

@@ -10,7 +10,7 @@ import { codecOf, type Problem, roundTrip } from "../../encoding/codec.ts"
 import { DATA_LIMIT_BYTES } from "../../jobs/definition/model.ts"
 import { declareSecrets } from "../../jobs/storage/manifest.ts"
 import { traceOfSpan } from "../../telemetry/traceContext.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { InvalidPayload, PayloadTooLarge } from "../definition/errors.ts"
 import type { ActionRequest } from "../definition/model.ts"
 import type { Server } from "../dispatch/instance.ts"
@@ -79,15 +79,15 @@ export const prepare = (
 /** Writes them, with this commit: their ids are its own, and their number in it. */
 export const keep = (
   server: Server,
-  state: TransactionState,
+  tx: Attempt,
   prepared: ReadonlyArray<Prepared>
 ): Effect.Effect<void> => {
   if (prepared.length === 0) return Effect.void
-  const commit = state.operationName
+  const commit = tx.operationName
   const entries = prepared.map((action, index) => ({ ...action, id: `${commit}-${index}` }))
   const models = Array.from(new Set(prepared.map(({ tag }) => tag)), (tag) => modelsOf(server.definition).get(tag)!)
   return Effect.flatMap(
-    Effect.forEach(models, (model) => declareSecrets(state, model), { discard: true }),
-    () => append(state, server.definition.name, server.tuid, entries)
+    Effect.forEach(models, (model) => declareSecrets(tx, model), { discard: true }),
+    () => append(tx, server.definition.name, server.tuid, entries)
   )
 }

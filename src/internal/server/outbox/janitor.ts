@@ -16,9 +16,9 @@ import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
-import { keysOf, type Place } from "../../jobs/definition/model.ts"
+import { type JobScope, keysOf } from "../../jobs/definition/model.ts"
 import { list } from "../../jobs/operations/list.ts"
 import { tryLoad } from "../../jobs/storage/indexes.ts"
 import { hasEnded } from "../../jobs/storage/parents.ts"
@@ -26,7 +26,7 @@ import { decode } from "../../jobs/storage/row.ts"
 import { failRun } from "../../jobs/storage/stateMachine.ts"
 import { passedMillis } from "../../runtime/clock.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import type { Definition } from "../definition/model.ts"
 import { textOfTuid } from "../storage/layout.ts"
@@ -52,31 +52,31 @@ interface Sighting {
   readonly sinceMillis: number
 }
 
-const placeOf = (state: TransactionState, definition: Definition, tag: string): Place => ({
+const placeOf = (tx: Attempt, definition: Definition, tag: string): JobScope => ({
   model: modelOfTag(definition, tag),
-  state,
-  keys: keysOf(state.prefix, typeOf(definition.name, tag))
+  tx,
+  keys: keysOf(tx.prefix, typeOf(definition.name, tag))
 })
 
 /** The first jobs of a tag that are due, and wait to be taken. */
 const dueOf = (
-  { model, state }: Place,
+  { model, tx }: JobScope,
   limit: number
 ): Effect.Effect<ReadonlyArray<Tuple.Element>, never, Transaction> =>
   Effect.map(
     Effect.orDie(list(model, { state: "pending", limit })),
-    ({ jobs }) => jobs.filter(({ scheduledAt }) => scheduledAt <= state.timeMillis).map(({ id }) => id)
+    ({ jobs }) => jobs.filter(({ scheduledAt }) => scheduledAt <= tx.timeMillis).map(({ id }) => id)
   )
 
 /** How many jobs of a tag were ever taken, if some wait to be taken and none runs; else `undefined`. */
 const stands = Effect.fnUntraced(
-  function*(place: Place): Effect.fn.Return<number | undefined, never, Transaction> {
-    const { keys, state } = place
+  function*(jobScope: JobScope): Effect.fn.Return<number | undefined, never, Transaction> {
+    const { keys, tx } = jobScope
     const running = Tuple.range([], keys.seqs)
     const [runs, due, taken] = yield* Effect.all([
-      state.getRange(running.begin, running.end, { limit: 1, snapshot: true }),
-      dueOf(place, 1),
-      state.get(keys.move("pending", "running"), true)
+      tx.getRange(running.begin, running.end, { limit: 1, snapshot: true }),
+      dueOf(jobScope, 1),
+      tx.get(keys.move("pending", "running"), true)
     ], { concurrency: "unbounded" })
     return runs.length > 0 || due.length === 0 ? undefined : Counters.read(taken)
   }
@@ -85,17 +85,17 @@ const stands = Effect.fnUntraced(
 /** Makes dead jobs of those of a tag that are due, a bounded number; succeeds with how many. */
 const bury = Effect.fnUntraced(
   function*(definition: Definition, tag: string): Effect.fn.Return<number, never, Transaction> {
-    const state = yield* Transaction
-    const place = placeOf(state, definition, tag)
+    const tx = yield* Transaction
+    const jobScope = placeOf(tx, definition, tag)
     const error = `nobody has taken it for ${UNKNOWN_GRACE_MILLIS / 60_000} minutes: ` +
       (tag === DAMAGED
         ? "its row could not be read"
         : `no version of ${definition.name} that runs has the durable action "${tag}". Put it back when one does`)
-    const ids = yield* dueOf(place, BURY_LIMIT)
+    const ids = yield* dueOf(jobScope, BURY_LIMIT)
     for (const id of ids) {
-      const row = yield* tryLoad(place, id)
+      const row = yield* tryLoad(jobScope, id)
       if (row === undefined || row === "unreadable" || row.state !== "pending") continue
-      yield* failRun(place, id, row, { error, nextAt: undefined })
+      yield* failRun(jobScope, id, row, { error, nextAt: undefined })
     }
     return ids.length
   }
@@ -112,11 +112,11 @@ const lookAfterUnknown = Effect.fnUntraced(function*(
     tenant,
     Effect.flatMap(
       Transaction,
-      (state) =>
-        Effect.flatMap(tagsIn(state, definition.name), (tags) =>
+      (tx) =>
+        Effect.flatMap(tagsIn(tx, definition.name), (tags) =>
           Effect.forEach(
             tags.filter((tag) => !known.has(tag)),
-            (tag) => Effect.map(stands(placeOf(state, definition, tag)), (taken) => ({ tag, taken }))
+            (tag) => Effect.map(stands(placeOf(tx, definition, tag)), (taken) => ({ tag, taken }))
           ))
     )
   )
@@ -139,16 +139,16 @@ const lookAfterUnknown = Effect.fnUntraced(function*(
 /** Looks at a page of fronts (2); succeeds with where the next one begins. */
 const lookAtFronts = (definition: Definition, from: Uint8Array | undefined) =>
   Effect.gen(function*() {
-    const state = yield* Transaction
-    const keys = new ChainKeys(state.prefix, definition.name)
+    const tx = yield* Transaction
+    const keys = new ChainKeys(tx.prefix, definition.name)
     const { begin, end } = Tuple.range([], keys.fronts)
-    const rows = yield* state.getRange(from ?? begin, end, { limit: PAGE_LIMIT, snapshot: true })
+    const rows = yield* tx.getRange(from ?? begin, end, { limit: PAGE_LIMIT, snapshot: true })
     const lost: Array<Tuple.Tuple> = []
     for (const { key } of rows) {
       const tuid = tuidOfFront(keys, key)
-      if (tuid !== undefined && (yield* isLost(state, definition, tuid, key))) lost.push(tuid)
+      if (tuid !== undefined && (yield* isLost(tx, definition, tuid, key))) lost.push(tuid)
     }
-    return { lost, next: rows.length < PAGE_LIMIT ? undefined : Keys.next(rows.at(-1)!.key) }
+    return { lost, next: rows.length < PAGE_LIMIT ? undefined : Bytes.next(rows.at(-1)!.key) }
   })
 
 const tuidOfFront = (keys: ChainKeys, key: Uint8Array): Tuple.Tuple | undefined => {
@@ -159,23 +159,23 @@ const tuidOfFront = (keys: ChainKeys, key: Uint8Array): Tuple.Tuple | undefined 
 
 /** Whether a front leads nowhere. By snapshot at first: almost none does. */
 const isLost = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   definition: Definition,
   tuid: Tuple.Tuple,
   key: Uint8Array
 ): Effect.fn.Return<boolean> {
   const look = Effect.fnUntraced(function*(isSnapshot: boolean): Effect.fn.Return<boolean> {
-    const bytes = yield* state.get(key, isSnapshot)
+    const bytes = yield* tx.get(key, isSnapshot)
     if (bytes === undefined) return false
     const front = readFront(bytes)
     if (front === undefined) return true
-    const place = placeOf(state, definition, front.tag)
-    const stored = yield* state.get(place.keys.job(front.id), isSnapshot)
+    const jobScope = placeOf(tx, definition, front.tag)
+    const stored = yield* tx.get(jobScope.keys.job(front.id), isSnapshot)
     const row = stored && decode(stored)
     return stored === undefined || row !== undefined && hasEnded(row.state)
   })
   if (!(yield* look(true)) || !(yield* look(false))) return false
-  yield* step(state, definition.name, tuid)
+  yield* step(tx, definition.name, tuid)
   return true
 })
 

@@ -45,17 +45,17 @@ const dataCodec = ({ payload }: Action): Codec => {
   }
 }
 
-const modelOf = (name: string, action: Action): Jobs.Model => ({
+const modelOf = (name: string, action: Action): Jobs.JobTypeModel => ({
   ...Jobs.make(typeOf(name, action.tag), { ...action.durable, data: Schema.Unknown, retention: RETENTION }),
   codec: dataCodec(action),
   mask: () => tuple(ANY, maskOf(action.payload)),
   ended: advance(name, action.tag)
 })
 
-const models = new WeakMap<Definition, ReadonlyMap<string, Jobs.Model>>()
+const models = new WeakMap<Definition, ReadonlyMap<string, Jobs.JobTypeModel>>()
 
 /** The jobs of each durable action of a definition, by its tag. */
-export const modelsOf = (definition: Definition): ReadonlyMap<string, Jobs.Model> => {
+export const modelsOf = (definition: Definition): ReadonlyMap<string, Jobs.JobTypeModel> => {
   let byTag = models.get(definition)
   if (byTag === undefined) {
     const durable = [...definition.actions.values()].filter((action) => action.durable !== undefined)
@@ -66,7 +66,7 @@ export const modelsOf = (definition: Definition): ReadonlyMap<string, Jobs.Model
 }
 
 /** The jobs of a tag, also of one that this version does not declare: nothing of those can be read. */
-export const modelOfTag = (definition: Definition, tag: string): Jobs.Model => {
+export const modelOfTag = (definition: Definition, tag: string): Jobs.JobTypeModel => {
   const known = modelsOf(definition).get(tag)
   if (known !== undefined) return known
   const problem = tag === ""

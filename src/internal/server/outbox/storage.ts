@@ -21,15 +21,15 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackOwn } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
-import { bareModel, keysOf, type Place } from "../../jobs/definition/model.ts"
+import { bareModel, type JobScope, keysOf } from "../../jobs/definition/model.ts"
 import { addStored } from "../../jobs/operations/operations.ts"
 import { plainTrace, readTrace, type Trace } from "../../telemetry/traceContext.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import { isCount, PIECE_BYTES } from "../../tenant/limits.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 
 /** The tag of rows that cannot be read. */
 export const DAMAGED = ""
@@ -125,10 +125,10 @@ interface Row {
   readonly bytes: Uint8Array
 }
 
-const write = (state: TransactionState, prefix: Uint8Array, number: number, bytes: Uint8Array): void => {
+const write = (tx: Attempt, prefix: Uint8Array, number: number, bytes: Uint8Array): void => {
   const pieces = Math.max(1, Math.ceil(bytes.length / PIECE_BYTES))
   for (let i = 0; i < pieces; i++) {
-    state.set(Tuple.pack([number, i, pieces], prefix), bytes.subarray(i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
+    tx.set(Tuple.pack([number, i, pieces], prefix), bytes.subarray(i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
   }
 }
 
@@ -140,16 +140,16 @@ const piecesOf = (prefix: Uint8Array, key: Uint8Array): number => {
 
 /** The first row of a server. What is not whole counts as it is: bytes that say nothing. */
 const first = Effect.fnUntraced(
-  function*(state: TransactionState, prefix: Uint8Array): Effect.fn.Return<Row | undefined> {
+  function*(tx: Attempt, prefix: Uint8Array): Effect.fn.Return<Row | undefined> {
     const { begin, end } = Tuple.range([], prefix)
-    const [found] = yield* state.getRange(begin, end, { limit: 1 })
+    const [found] = yield* tx.getRange(begin, end, { limit: 1 })
     if (found === undefined) return undefined
     const pieces = piecesOf(prefix, found.key)
     if (pieces === 1) return { keys: [found.key], bytes: found.value }
     const [number] = Tuple.unpack(found.key, prefix.length)
     const own = Tuple.range([number!], prefix)
-    const rows = yield* state.getRange(own.begin, own.end, { limit: pieces })
-    return { keys: rows.map(({ key }) => key), bytes: Keys.concatAll(rows.map(({ value }) => value)) }
+    const rows = yield* tx.getRange(own.begin, own.end, { limit: pieces })
+    return { keys: rows.map(({ key }) => key), bytes: Bytes.concatAll(rows.map(({ value }) => value)) }
   }
 )
 
@@ -172,7 +172,7 @@ export const rowsIn = (
     const own = rows.slice(at, at + count)
     found.push({
       tuid: Array.isArray(tuid) ? tuid : [],
-      entry: decode(Keys.concatAll(own.map(({ value }) => value))),
+      entry: decode(Bytes.concatAll(own.map(({ value }) => value))),
       last: own.at(-1)!.key
     })
     at += count
@@ -182,29 +182,29 @@ export const rowsIn = (
 
 /** Makes a job of an action, and the front of it (1). */
 const begin = (
-  state: TransactionState,
+  tx: Attempt,
   name: string,
   keys: ChainKeys,
   tuid: Tuple.Tuple,
   { data, id, tag, trace }: Entry
 ): Effect.Effect<void> => {
   const type = typeOf(name, tag)
-  const place: Place = { model: bareModel(type), state, keys: keysOf(state.prefix, type) }
-  state.set(keys.front(tuid), packValue([tag, id]))
-  state.set(Tuple.pack([tag], keys.tags), EMPTY)
-  return addStored(place, id, data, trace)
+  const jobScope: JobScope = { model: bareModel(type), tx, keys: keysOf(tx.prefix, type) }
+  tx.set(keys.front(tuid), packValue([tag, id]))
+  tx.set(Tuple.pack([tag], keys.tags), EMPTY)
+  return addStored(jobScope, id, data, trace)
 }
 
 /** The number of the next row: one that cannot be read is that behind the last row. */
 const nextOf = (
-  state: TransactionState,
+  tx: Attempt,
   prefix: Uint8Array,
   bytes: Uint8Array
 ): Effect.Effect<number> => {
   const next = Result.getOrUndefined(unpackOwn(bytes))
   if (isCount(next)) return Effect.succeed(next)
   const { begin, end } = Tuple.range([], prefix)
-  return Effect.map(state.getRange(begin, end, { limit: 1, reverse: true }), ([last]) => {
+  return Effect.map(tx.getRange(begin, end, { limit: 1, reverse: true }), ([last]) => {
     const [number] = last === undefined ? [] : Result.getOrElse(Tuple.unpackResult(last.key, prefix.length), () => [])
     return isCount(number) ? number + 1 : 0
   })
@@ -212,62 +212,62 @@ const nextOf = (
 
 /** Puts actions behind those of a server that wait, in their order (3). */
 export const append = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   name: string,
   tuid: Tuple.Tuple,
   entries: ReadonlyArray<Entry>
 ): Effect.fn.Return<void> {
-  const keys = new ChainKeys(state.prefix, name)
+  const keys = new ChainKeys(tx.prefix, name)
   const rows = keys.rowsOf(tuid)
-  const bytes = yield* state.get(keys.next(tuid))
-  let next = bytes === undefined ? undefined : yield* nextOf(state, rows, bytes)
+  const bytes = yield* tx.get(keys.next(tuid))
+  let next = bytes === undefined ? undefined : yield* nextOf(tx, rows, bytes)
   for (const entry of entries) {
     if (next === undefined) {
-      yield* begin(state, name, keys, tuid, entry)
+      yield* begin(tx, name, keys, tuid, entry)
       next = 0
     } else {
-      write(state, rows, next++, encode(entry))
-      state.add(keys.count, Counters.PLUS_ONE)
+      write(tx, rows, next++, encode(entry))
+      tx.add(keys.count, Counters.PLUS_ONE)
     }
   }
-  state.set(keys.next(tuid), packValue(next))
+  tx.set(keys.next(tuid), packValue(next))
 })
 
 /** Makes a job of a server's first row, or takes away what there is no use for any more (2). */
 export const step = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   name: string,
   tuid: Tuple.Tuple
 ): Effect.fn.Return<void> {
-  const keys = new ChainKeys(state.prefix, name)
+  const keys = new ChainKeys(tx.prefix, name)
   const prefix = keys.rowsOf(tuid)
-  const row = yield* first(state, prefix)
+  const row = yield* first(tx, prefix)
   if (row === undefined) {
-    state.clear(keys.front(tuid))
-    state.clear(keys.next(tuid))
+    tx.clear(keys.front(tuid))
+    tx.clear(keys.next(tuid))
     return
   }
-  for (const key of row.keys) state.clear(key)
-  state.add(keys.count, Counters.MINUS_ONE)
+  for (const key of row.keys) tx.clear(key)
+  tx.add(keys.count, Counters.MINUS_ONE)
   const place = Buffer.from(row.keys[0]!.subarray(keys.prefix.length)).toString("hex")
   const damaged: Entry = {
-    id: `damaged-${Keys.hash(place).toString(16)}-${state.operationName}`,
+    id: `damaged-${Bytes.hash(place).toString(16)}-${tx.operationName}`,
     tag: DAMAGED,
     data: packValue(dataOf(tuid, row.bytes)),
     trace: undefined
   }
-  yield* begin(state, name, keys, tuid, decode(row.bytes) ?? damaged)
+  yield* begin(tx, name, keys, tuid, decode(row.bytes) ?? damaged)
 })
 
 /** What follows from the end of a job: its server's next action (2). One that is no front any more has nothing to follow. */
 export const advance =
-  (name: string, tag: string) => (place: Place, id: Tuple.Element, data: Uint8Array): Effect.Effect<void> => {
-    const { state } = place
+  (name: string, tag: string) => (jobScope: JobScope, id: Tuple.Element, data: Uint8Array): Effect.Effect<void> => {
+    const { tx } = jobScope
     const tuid = tuidOf(Result.getOrUndefined(unpackOwn(data)))
     // whose it was is not known: the keeper finds the front that leads nowhere
     if (tuid === undefined) return Effect.void
-    return Effect.flatMap(state.get(new ChainKeys(state.prefix, name).front(tuid)), (bytes) => {
+    return Effect.flatMap(tx.get(new ChainKeys(tx.prefix, name).front(tuid)), (bytes) => {
       const front = readFront(bytes)
-      return front?.id === id && front.tag === tag ? step(state, name, tuid) : Effect.void
+      return front?.id === id && front.tag === tag ? step(tx, name, tuid) : Effect.void
     })
   }

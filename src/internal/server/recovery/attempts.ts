@@ -41,8 +41,8 @@ export const isOfMessage = (error: BackendError): boolean => REASONS_OF_MESSAGE.
 
 /** Counts a failed attempt of an item; at the threshold the item dies. */
 export const charge = (server: Server, item: Queue.Item, cause: string): Effect.Effect<void, BackendError> => {
-  const run = Effect.flatMap(Transaction, (state): Effect.Effect<Died | undefined> => {
-    return Effect.flatMap(Queue.charge(state, item), (counted) => {
+  const run = Effect.flatMap(Transaction, (tx): Effect.Effect<Died | undefined> => {
+    return Effect.flatMap(Queue.charge(tx, item), (counted) => {
       if (!counted) return Effect.undefined
       const attempts = item.attempts + 1
       if (attempts < server.options.deadLetterThreshold) return Effect.undefined
@@ -53,8 +53,8 @@ export const charge = (server: Server, item: Queue.Item, cause: string): Effect.
         attempts,
         cause: printable(cause)
       }
-      Queue.take(state, server.keys, [item])
-      return Effect.as(bury(state, server.keys, died), died)
+      Queue.take(tx, server.keys, [item])
+      return Effect.as(bury(tx, server.keys, died), died)
     })
   })
   return Effect.flatMap(
@@ -70,10 +70,10 @@ export const buryDirect = (
 ): Effect.Effect<Died, BackendError> =>
   transact(
     server.tenant,
-    Effect.flatMap(Transaction, (state) => {
-      const id = state.operationName
+    Effect.flatMap(Transaction, (tx) => {
+      const id = tx.operationName
       const died = { ...letter, id, cause: printable(letter.cause) }
-      return Effect.as(bury(state, server.keys, died), died)
+      return Effect.as(bury(tx, server.keys, died), died)
     })
   )
 

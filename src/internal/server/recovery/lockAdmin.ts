@@ -7,9 +7,9 @@ import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
-import * as Heads from "../storage/header.ts"
+import * as Header from "../storage/header.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import { writeHead } from "../storage/state.ts"
 import { BROKEN, requeue } from "./requeue.ts"
@@ -20,35 +20,35 @@ interface Owner {
   readonly hosted: boolean
 }
 
-const readHead = (state: TransactionState, keys: ServerKeys): Effect.Effect<Heads.Head | undefined> =>
+const readHead = (tx: Attempt, keys: ServerKeys): Effect.Effect<Header.Head | undefined> =>
   Effect.map(
-    state.get(keys.head),
-    (bytes) => bytes === undefined ? undefined : Result.getOrUndefined(Heads.decode(bytes))
+    tx.get(keys.head),
+    (bytes) => bytes === undefined ? undefined : Result.getOrUndefined(Header.decode(bytes))
   )
 
 /** The lock of a server, if it is held. */
 export const lock = (
   definition: Owner,
   tuid: Tuple.Tuple
-): Effect.Effect<Option.Option<Heads.Lock>, never, Transaction> =>
-  Effect.flatMap(Transaction, (state) =>
+): Effect.Effect<Option.Option<Header.Lock>, never, Transaction> =>
+  Effect.flatMap(Transaction, (tx) =>
     Effect.map(
-      readHead(state, new ServerKeys(state.prefix, tuid, definition)),
+      readHead(tx, new ServerKeys(tx.prefix, tuid, definition)),
       (head) => Option.fromUndefinedOr(head?.lock)
     ))
 
 /** Breaks the lock of a server. Succeeds with whether it was held. */
 export const unlock = (definition: Owner, tuid: Tuple.Tuple): Effect.Effect<boolean, never, Transaction> =>
-  Effect.flatMap(Transaction, (state) => {
-    const keys = new ServerKeys(state.prefix, tuid, definition)
-    return Effect.flatMap(readHead(state, keys), (head) => {
+  Effect.flatMap(Transaction, (tx) => {
+    const keys = new ServerKeys(tx.prefix, tuid, definition)
+    return Effect.flatMap(readHead(tx, keys), (head) => {
       if (head?.lock === undefined) return Effect.succeed(false)
       const { attempts, token } = head.lock
-      writeHead(state, keys, { ...head, lock: undefined })
-      signalKey(state.target, state, keys.head)
-      keys.ring(state)
+      writeHead(tx, keys, { ...head, lock: undefined })
+      signalKey(tx.target, tx, keys.head)
+      keys.ring(tx)
       return attempts === undefined
         ? Effect.succeed(true)
-        : Effect.as(requeue(state, keys, token, { attempts: attempts + 1, threshold: Infinity, cause: BROKEN }), true)
+        : Effect.as(requeue(tx, keys, token, { attempts: attempts + 1, threshold: Infinity, cause: BROKEN }), true)
     })
   })

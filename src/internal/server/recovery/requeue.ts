@@ -9,12 +9,12 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import { printable } from "../../diagnostics/sanitize.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as DeadLetters from "../../queue/deadLetters.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { PIECE_BYTES } from "../../tenant/limits.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import * as Answers from "../client/replyCodec.ts"
 import { answerCaller } from "../client/replyDelivery.ts"
 import { free } from "../storage/idempotencyRecords.ts"
@@ -30,17 +30,17 @@ export interface Died {
 }
 
 /** Keeps the message of a lock that is being acquired. */
-export const keep = (state: TransactionState, keys: ServerKeys, token: Uint8Array, message: Uint8Array): void => {
+export const keep = (tx: Attempt, keys: ServerKeys, token: Uint8Array, message: Uint8Array): void => {
   const prefix = keys.lockMessage(token)
   for (let i = 0; i * PIECE_BYTES < message.length; i++) {
-    state.set(Tuple.pack([i], prefix), message.subarray(i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
+    tx.set(Tuple.pack([i], prefix), message.subarray(i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
   }
 }
 
 /** Forgets the message of a lock that has been handled. */
-export const forget = (state: TransactionState, keys: ServerKeys, token: Uint8Array): void => {
+export const forget = (tx: Attempt, keys: ServerKeys, token: Uint8Array): void => {
   const { begin, end } = Tuple.range([], keys.lockMessage(token))
-  state.clearRange(begin, end)
+  tx.clearRange(begin, end)
 }
 
 /** How the message of a lock is put back. */
@@ -58,42 +58,42 @@ export const BROKEN = "its lock was broken before its handler ended"
 
 /** Puts the message of a lock back at the end of the queue, or among the dead letters when its attempts reach the threshold. */
 export const requeue = (
-  state: TransactionState,
+  tx: Attempt,
   keys: ServerKeys,
   token: Uint8Array,
   { attempts, cause, threshold }: PutBack
 ): Effect.Effect<Died | undefined> => {
   const { begin, end } = Tuple.range([], keys.lockMessage(token))
-  return Effect.flatMap(state.getRange(begin, end), (rows) => {
+  return Effect.flatMap(tx.getRange(begin, end), (rows) => {
     if (rows.length === 0) return Effect.undefined
-    state.clearRange(begin, end)
-    const message = Keys.concatAll(rows.map((row) => row.value))
+    tx.clearRange(begin, end)
+    const message = Bytes.concatAll(rows.map((row) => row.value))
     if (attempts < threshold) {
-      Queue.push(state, keys, message, attempts)
+      Queue.push(tx, keys, message, attempts)
       // it was counted as taken when it was locked
-      keys.ring(state)
+      keys.ring(tx)
       return Effect.undefined
     }
     const id = Result.getOrUndefined(Envelopes.decode(message))?.id ?? Buffer.from(token).toString("hex")
     const died = { id, message, attempts, cause: printable(cause) }
-    return Effect.as(bury(state, keys, died), died)
+    return Effect.as(bury(tx, keys, died), died)
   })
 }
 
 /** Writes a dead letter, answers the call that waits for the message, and leaves its key free. */
 export const bury = (
-  state: TransactionState,
+  tx: Attempt,
   keys: ServerKeys,
   died: Died,
   answer = Answers.deadLettered(died.attempts, died.cause)
 ): Effect.Effect<void> => {
-  DeadLetters.write(state, keys, died)
+  DeadLetters.write(tx, keys, died)
   const { caller, key, tag = "" } = Result.getOrElse(
     Envelopes.decode(died.message),
     (): Partial<Envelopes.Envelope> => ({})
   )
-  const answered = caller === undefined ? Effect.void : answerCaller(keys, state, caller, answer)
+  const answered = caller === undefined ? Effect.void : answerCaller(keys, tx, caller, answer)
   return key === undefined
     ? answered
-    : Effect.andThen(answered, free(state, keys, { key, message: died.id, tag, answer }))
+    : Effect.andThen(answered, free(tx, keys, { key, message: died.id, tag, answer }))
 }

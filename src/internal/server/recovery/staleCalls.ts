@@ -18,12 +18,12 @@ const PASS_LIMIT = 500
 export const sweepWaiting = (server: Server): Effect.Effect<void> =>
   Effect.ignore(transact(
     server.tenant,
-    Effect.flatMap(Transaction, (state) => {
-      const oldest = state.timeMillis - CALL_TIMEOUT_LIMIT_MILLIS - CLOCK_SKEW_MILLIS
+    Effect.flatMap(Transaction, (tx) => {
+      const oldest = tx.timeMillis - CALL_TIMEOUT_LIMIT_MILLIS - CLOCK_SKEW_MILLIS
       const { begin } = Tuple.range([], server.keys.waiting)
       const end = Tuple.pack([Math.max(0, oldest)], server.keys.waiting)
-      return Effect.map(state.getRange(begin, end, { limit: PASS_LIMIT, snapshot: true }), (rows) => {
-        for (const row of rows) state.clear(row.key)
+      return Effect.map(tx.getRange(begin, end, { limit: PASS_LIMIT, snapshot: true }), (rows) => {
+        for (const row of rows) tx.clear(row.key)
       })
     })
   ))

@@ -8,7 +8,7 @@
  * never repeats one, and no cached state or lock holder of an earlier incarnation is taken for current.
  */
 import * as Result from "effect/Result"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import { isCount, isTime } from "../../tenant/limits.ts"
 import type { Kind } from "../definition/model.ts"
@@ -62,8 +62,8 @@ export const first = (definition: Owner): Head => ({
 
 /** The bytes of a head. */
 export const encode = ({ isKeyed, lock, stateVersion, version }: Head): Uint8Array =>
-  Keys.concat(
-    Keys.fromText(version),
+  Bytes.concat(
+    Bytes.fromText(version),
     packValue([
       stateVersion,
       isKeyed,
@@ -74,13 +74,13 @@ export const encode = ({ isKeyed, lock, stateVersion, version }: Head): Uint8Arr
 /** The head of bytes, or what is wrong with them. */
 export const decode = (bytes: Uint8Array): Result.Result<Head, string> => {
   if (bytes.length <= VERSION_BYTES) return Result.fail("the server's head is cut off")
-  return Result.flatMap(unpackValue(Keys.part(bytes, VERSION_BYTES)), (data): Result.Result<Head, string> => {
+  return Result.flatMap(unpackValue(Bytes.part(bytes, VERSION_BYTES)), (data): Result.Result<Head, string> => {
     if (!Array.isArray(data) || typeof data[1] !== "boolean") return Result.fail("the server's head cannot be read")
     const [stateVersion, isKeyed, storedLock] = data as [unknown, boolean, unknown]
     if (!isCount(stateVersion) || stateVersion < 1) return Result.fail("the version of the state cannot be read")
     const lock = lockOf(storedLock)
     if (lock === undefined && storedLock !== null) return Result.fail("the lock in the server's head cannot be read")
-    return Result.succeed({ version: Keys.textUpTo(bytes, VERSION_BYTES), lock, stateVersion, isKeyed })
+    return Result.succeed({ version: Bytes.textUpTo(bytes, VERSION_BYTES), lock, stateVersion, isKeyed })
   })
 }
 

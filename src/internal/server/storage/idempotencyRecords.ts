@@ -20,12 +20,12 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { allReads } from "../../runtime/eager.ts"
 import { isCount, isTime, PIECE_BYTES } from "../../tenant/limits.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import type { ServerKeys } from "./layout.ts"
 import { moveWake, readWake } from "./readyIndex.ts"
@@ -98,12 +98,12 @@ export const decode = (bytes: Uint8Array | undefined): Row | undefined => {
 }
 
 /** The row of a key, read for conflict (2). */
-export const read = (state: TransactionState, keys: ServerKeys, key: string): Effect.Effect<Row | undefined> =>
-  Effect.map(state.get(rowKey(keys, key)), decode)
+export const read = (tx: Attempt, keys: ServerKeys, key: string): Effect.Effect<Row | undefined> =>
+  Effect.map(tx.get(rowKey(keys, key)), decode)
 
 /** The whole answer of a row. */
 export const answerOf = (
-  state: TransactionState,
+  tx: Attempt,
   keys: ServerKeys,
   key: string,
   row: Extract<Row, { readonly _tag: "Done" | "Free" }>
@@ -111,53 +111,53 @@ export const answerOf = (
   if (row.answer === undefined || row.rest === 0) return Effect.succeed(row.answer)
   const { begin, end } = Tuple.range([key], keys.keyed.rests)
   return Effect.map(
-    state.getRange(begin, end),
-    (rows) => Keys.concatAll([row.answer!, ...rows.map(({ value }) => value)])
+    tx.getRange(begin, end),
+    (rows) => Bytes.concatAll([row.answer!, ...rows.map(({ value }) => value)])
   )
 }
 
-const write = (state: TransactionState, keys: ServerKeys, key: string, data: ReadonlyArray<unknown>): void => {
+const write = (tx: Attempt, keys: ServerKeys, key: string, data: ReadonlyArray<unknown>): void => {
   const place = rowKey(keys, key)
-  state.set(place, packValue([FORMAT, ...data]))
-  signalKey(state.target, state, place)
+  tx.set(place, packValue([FORMAT, ...data]))
+  signalKey(tx.target, tx, place)
 }
 
 /** Opens a key for a message; `before` is the row that it had, whose time was over, or that was free. */
 export const open = (
-  state: TransactionState,
+  tx: Attempt,
   keys: ServerKeys,
   key: string,
   message: string,
   digest: Uint8Array,
   before: Row | undefined
 ): void => {
-  if (before !== undefined && before._tag !== "Open") forget(state, keys, key, before)
-  if (before?._tag !== "Done") state.add(keys.keyed.count, Counters.PLUS_ONE)
-  state.set(rowKey(keys, key), packValue([FORMAT, OPEN, digest, message]))
+  if (before !== undefined && before._tag !== "Open") forget(tx, keys, key, before)
+  if (before?._tag !== "Done") tx.add(keys.keyed.count, Counters.PLUS_ONE)
+  tx.set(rowKey(keys, key), packValue([FORMAT, OPEN, digest, message]))
 }
 
 /** Takes away what belongs to a row that had an end. */
 const forget = (
-  state: TransactionState,
+  tx: Attempt,
   keys: ServerKeys,
   key: string,
   { endMillis, rest }: Extract<Row, { readonly _tag: "Done" | "Free" }>
 ): void => {
-  state.clear(endKey(keys, endMillis, key))
-  for (let index = 0; index < rest; index++) state.clear(restKey(keys, key, index))
+  tx.clear(endKey(keys, endMillis, key))
+  for (let index = 0; index < rest; index++) tx.clear(restKey(keys, key, index))
 }
 
 /** Leaves a key open at the end of its message's handling: somebody settles it later, or frees it. */
 export const leaveOpen = (
-  state: TransactionState,
+  tx: Attempt,
   keys: ServerKeys,
   key: string,
   message: string
 ): Effect.Effect<void> =>
-  Effect.map(read(state, keys, key), (row) => {
+  Effect.map(read(tx, keys, key), (row) => {
     if (row?._tag !== "Open" || row.message !== message || row.isLeft) return
-    state.set(rowKey(keys, key), packValue([FORMAT, OPEN, row.digest, message, true]))
-    state.set(openKey(keys, key), new Uint8Array(0))
+    tx.set(rowKey(keys, key), packValue([FORMAT, OPEN, row.digest, message, true]))
+    tx.set(openKey(keys, key), new Uint8Array(0))
   })
 
 /** What a key's message came to. */
@@ -172,59 +172,59 @@ export interface End {
 
 /** Settles the key of a message that was handled (3). Succeeds with when its row ends, if it was this message's to settle. */
 export const settle = (
-  state: TransactionState,
+  tx: Attempt,
   { keyRetentionMillis }: { readonly keyRetentionMillis: number },
   keys: ServerKeys,
   end: End
-): Effect.Effect<number | undefined> => finish(state, keys, end, DONE, keyRetentionMillis)
+): Effect.Effect<number | undefined> => finish(tx, keys, end, DONE, keyRetentionMillis)
 
 /** Frees the key of a message that ended without being handled; `end.answer` is the error for those who wait. */
-export const free = (state: TransactionState, keys: ServerKeys, end: End): Effect.Effect<void> =>
-  Effect.asVoid(finish(state, keys, end, FREE, FREE_MILLIS))
+export const free = (tx: Attempt, keys: ServerKeys, end: End): Effect.Effect<void> =>
+  Effect.asVoid(finish(tx, keys, end, FREE, FREE_MILLIS))
 
 const finish = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   keys: ServerKeys,
   { answer, key, message, tag }: End,
   kind: number,
   keptMillis: number
 ): Effect.fn.Return<number | undefined> {
-  const row = yield* read(state, keys, key)
+  const row = yield* read(tx, keys, key)
   if (row?._tag !== "Open" || row.message !== message) return undefined
-  const endMillis = Math.ceil(state.timeMillis + keptMillis)
+  const endMillis = Math.ceil(tx.timeMillis + keptMillis)
   const bytes = answer ?? new Uint8Array(0)
   const rest = Math.max(0, Math.ceil(bytes.length / PIECE_BYTES) - 1)
-  const first = answer === undefined ? null : Keys.part(bytes, 0, PIECE_BYTES)
-  write(state, keys, key, [kind, row.digest, endMillis, tag, first, rest, message])
+  const first = answer === undefined ? null : Bytes.part(bytes, 0, PIECE_BYTES)
+  write(tx, keys, key, [kind, row.digest, endMillis, tag, first, rest, message])
   for (let i = 0; i < rest; i++) {
-    state.set(restKey(keys, key, i), Keys.part(bytes, (i + 1) * PIECE_BYTES, (i + 2) * PIECE_BYTES))
+    tx.set(restKey(keys, key, i), Bytes.part(bytes, (i + 1) * PIECE_BYTES, (i + 2) * PIECE_BYTES))
   }
-  if (row.isLeft) state.clear(openKey(keys, key))
-  state.set(endKey(keys, endMillis, key), new Uint8Array(0))
-  if (kind === FREE) state.add(keys.keyed.count, Counters.MINUS_ONE)
-  if (keys.isHosted) yield* wakeBy(state, keys, endMillis)
+  if (row.isLeft) tx.clear(openKey(keys, key))
+  tx.set(endKey(keys, endMillis, key), new Uint8Array(0))
+  if (kind === FREE) tx.add(keys.keyed.count, Counters.MINUS_ONE)
+  if (keys.isHosted) yield* wakeBy(tx, keys, endMillis)
   return endMillis
 })
 
 /** Lets the index wake a hosted server by the end of a row (5). */
-const wakeBy = (state: TransactionState, keys: ServerKeys, endMillis: number): Effect.Effect<void> =>
-  Effect.map(state.get(keys.wake), (bytes) => {
+const wakeBy = (tx: Attempt, keys: ServerKeys, endMillis: number): Effect.Effect<void> =>
+  Effect.map(tx.get(keys.wake), (bytes) => {
     const known = readWake(bytes)
-    if (known === undefined || endMillis < known) moveWake(state, keys, known, endMillis)
+    if (known === undefined || endMillis < known) moveWake(tx, keys, known, endMillis)
   })
 
 /** Frees all keys that are open: of a server that ends, whose messages nobody will answer. */
 export const freeOpen = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   keys: ServerKeys,
   answer: Uint8Array
 ) {
   const { begin, end } = Tuple.range([], keys.keyed.open)
-  for (const row of yield* state.getRange(begin, end, { limit: OPEN_LIMIT })) {
+  for (const row of yield* tx.getRange(begin, end, { limit: OPEN_LIMIT })) {
     const key = keyOf(row.key, keys.keyed.open, 0)
-    const open = key === undefined ? undefined : yield* read(state, keys, key)
-    if (key === undefined || open?._tag !== "Open") state.clear(row.key)
-    else yield* free(state, keys, { key, message: open.message, tag: "", answer })
+    const open = key === undefined ? undefined : yield* read(tx, keys, key)
+    if (key === undefined || open?._tag !== "Open") tx.clear(row.key)
+    else yield* free(tx, keys, { key, message: open.message, tag: "", answer })
   }
 })
 
@@ -239,20 +239,20 @@ const endOf = (bytes: Uint8Array, prefix: Uint8Array): number | undefined => {
 }
 
 /** When the first row ends; `Infinity` where there is none. */
-export const firstEnd = (state: TransactionState, keys: ServerKeys): Effect.Effect<number> => {
+export const firstEnd = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> => {
   const { begin, end } = Tuple.range([], keys.keyed.ends)
   return Effect.map(
-    state.getRange(begin, end, { limit: 1 }),
+    tx.getRange(begin, end, { limit: 1 }),
     ([row]) => row === undefined ? Infinity : endOf(row.key, keys.keyed.ends) ?? -Infinity
   )
 }
 
 /** Sets the wake-up of a server without timers to the expiry of its first record. Succeeds with whether it has one. */
-export const wakeAtFirstEnd = (state: TransactionState, keys: ServerKeys): Effect.Effect<boolean> =>
-  Effect.map(allReads([state.get(keys.wake), firstEnd(state, keys)]), ([bytes, end]) => {
+export const wakeAtFirstEnd = (tx: Attempt, keys: ServerKeys): Effect.Effect<boolean> =>
+  Effect.map(allReads([tx.get(keys.wake), firstEnd(tx, keys)]), ([bytes, end]) => {
     const known = readWake(bytes)
     const next = end === Infinity ? undefined : Math.max(0, end)
-    if (known !== next) moveWake(state, keys, known, next)
+    if (known !== next) moveWake(tx, keys, known, next)
     return next !== undefined
   })
 
@@ -265,30 +265,30 @@ export interface Swept {
 
 /** Takes rows away whose time is over, as many as one pass may (5). */
 export const sweep = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   keys: ServerKeys
 ): Effect.fn.Return<Swept> {
-  const first = yield* firstEnd(state, keys)
-  if (first > state.timeMillis) return { done: 0, dueMillis: first }
+  const first = yield* firstEnd(tx, keys)
+  if (first > tx.timeMillis) return { done: 0, dueMillis: first }
   const { begin } = Tuple.range([], keys.keyed.ends)
-  const until = Tuple.pack([Math.floor(state.timeMillis) + 1], keys.keyed.ends)
-  const due = yield* state.getRange(begin, until, { limit: PASS_ROWS })
+  const until = Tuple.pack([Math.floor(tx.timeMillis) + 1], keys.keyed.ends)
+  const due = yield* tx.getRange(begin, until, { limit: PASS_ROWS })
   const named = due.map(({ key }) => keyOf(key, keys.keyed.ends, 1))
-  yield* state.prefetch(() => named.flatMap((key) => key === undefined ? [] : [rowKey(keys, key)]))
+  yield* tx.prefetch(() => named.flatMap((key) => key === undefined ? [] : [rowKey(keys, key)]))
   let counted = 0
   for (const [index, { key: place }] of due.entries()) {
-    state.clear(place)
+    tx.clear(place)
     const key = named[index]
-    const row = key === undefined ? undefined : yield* read(state, keys, key)
+    const row = key === undefined ? undefined : yield* read(tx, keys, key)
     if (key === undefined || row === undefined || row._tag === "Open") continue
     if (row.endMillis !== endOf(place, keys.keyed.ends)) continue
-    forget(state, keys, key, row)
-    state.clear(rowKey(keys, key))
+    forget(tx, keys, key, row)
+    tx.clear(rowKey(keys, key))
     if (row._tag === "Done") counted++
   }
-  if (counted > 0) state.add(keys.keyed.count, Counters.amountBytes(-counted))
-  const dueMillis = yield* firstEnd(state, keys)
+  if (counted > 0) tx.add(keys.keyed.count, Counters.amountBytes(-counted))
+  const dueMillis = yield* firstEnd(tx, keys)
   // the last one leaves nothing; read for conflict, so that nobody's key is forgotten
-  if (dueMillis === Infinity && Counters.read(yield* state.get(keys.keyed.count)) === 0) state.clear(keys.keyed.count)
+  if (dueMillis === Infinity && Counters.read(yield* tx.get(keys.keyed.count)) === 0) tx.clear(keys.keyed.count)
   return { done: due.length, dueMillis }
 })

@@ -21,17 +21,17 @@ import type * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
 import { show } from "../../diagnostics/formatValue.ts"
 import { printable } from "../../diagnostics/sanitize.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { maskOf } from "../../encoding/redaction.ts"
 import { redact } from "../../encoding/redactionMask.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { locate, type Located, type QueueKeys } from "../../queue/layout.ts"
 import { clearCountersIfEmpty } from "../../queue/queue.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
-import * as Heads from "./header.ts"
-import { giveWork, indexesOf, moveWake, Place, readWake } from "./readyIndex.ts"
+import * as Header from "./header.ts"
+import { giveWork, indexesOf, moveWake, readWake, ServerRef } from "./readyIndex.ts"
 
 /** What the keys of a server say of its definition. */
 interface Owner {
@@ -60,17 +60,17 @@ export interface ScanStep {
 
 /** The first server in a range under `serversPrefix`, by snapshot. */
 export const firstServer = (
-  state: TransactionState,
+  tx: Attempt,
   { begin, end }: Tuple.KeyRange
 ): Effect.Effect<ScanStep | undefined> =>
-  Effect.map(state.getRange(begin, end, { limit: 1, snapshot: true }), ([row]) => {
+  Effect.map(tx.getRange(begin, end, { limit: 1, snapshot: true }), ([row]) => {
     if (row === undefined) return undefined
     const { key } = row
-    const prefix = serversPrefix(state.prefix)
+    const prefix = serversPrefix(tx.prefix)
     const [name, tuid] = Result.getOrElse(Tuple.unpackResult(key, prefix.length), (): Tuple.Tuple => [])
     return typeof name === "string" && Array.isArray(tuid) && tuid.length > 0
       ? { key, address: { name, tuid }, next: Ranges.endOf(Tuple.pack([name, tuid], prefix)) }
-      : { key, address: undefined, next: Keys.next(key) }
+      : { key, address: undefined, next: Bytes.next(key) }
   })
 
 /** A tuid for people to read; long ones are cut. */
@@ -109,7 +109,7 @@ interface KeyedKeys {
 
 const lastingRange = (prefix: Uint8Array): Tuple.KeyRange => {
   const { begin, end } = Tuple.range([], prefix)
-  return { begin: Keys.lasting(begin), end: Keys.lasting(end) }
+  return { begin: Bytes.lasting(begin), end: Bytes.lasting(end) }
 }
 
 /** The keys of one server, each made when it is first asked for: very many servers use few of them. */
@@ -133,7 +133,7 @@ export class ServerKeys implements QueueKeys {
   #keyed: KeyedKeys | undefined
   readonly #tenantPrefix: Uint8Array
   readonly #definition: Owner
-  #place: Place | undefined
+  #place: ServerRef | undefined
   #text: string | undefined
   #tuidText: string | undefined
 
@@ -151,7 +151,7 @@ export class ServerKeys implements QueueKeys {
   }
 
   get head(): Uint8Array {
-    return this.#head ??= Keys.lasting(this.#at("head"))
+    return this.#head ??= Bytes.lasting(this.#at("head"))
   }
 
   get state(): Uint8Array {
@@ -167,11 +167,11 @@ export class ServerKeys implements QueueKeys {
   }
 
   get push(): Uint8Array {
-    return this.#push ??= Keys.lasting(this.#at("push"))
+    return this.#push ??= Bytes.lasting(this.#at("push"))
   }
 
   get pop(): Uint8Array {
-    return this.#pop ??= Keys.lasting(this.#at("pop"))
+    return this.#pop ??= Bytes.lasting(this.#at("pop"))
   }
 
   get waiting(): Uint8Array {
@@ -222,28 +222,28 @@ export class ServerKeys implements QueueKeys {
   }
 
   /** Where the server stands in the indexes of its definition. */
-  get place(): Place {
+  get ref(): ServerRef {
     const { name } = this.#definition
-    return this.#place ??= new Place(indexesOf(this.#tenantPrefix, name), name, this.tuid)
+    return this.#place ??= new ServerRef(indexesOf(this.#tenantPrefix, name), name, this.tuid)
   }
 
   /** Wakes who runs the server: it has something to do. */
-  ring(state: TransactionState): void {
-    signalKey(state.target, state, this.push)
-    if (this.#definition.hosted) giveWork(state, this.place)
+  ring(tx: Attempt): void {
+    signalKey(tx.target, tx, this.push)
+    if (this.#definition.hosted) giveWork(tx, this.ref)
   }
 
   /** A server without a state has no consumer that would use or delete the counters of its queue. */
-  afterConsume(state: TransactionState): Effect.Effect<void> {
+  afterConsume(tx: Attempt): Effect.Effect<void> {
     return Effect.flatMap(
-      state.get(this.head),
-      (head) => head === undefined ? clearCountersIfEmpty(state, this) : Effect.void
+      tx.get(this.head),
+      (head) => head === undefined ? clearCountersIfEmpty(tx, this) : Effect.void
     )
   }
 
   /** Where the server lies in its store, as a text. */
   get text(): string {
-    return this.#text ??= Keys.toText(this.prefix)
+    return this.#text ??= Bytes.toText(this.prefix)
   }
 
   /** The tuid for people to read. */
@@ -252,20 +252,20 @@ export class ServerKeys implements QueueKeys {
   }
 
   /** Deletes the wake-up of the server, if it has one. */
-  forgetWake(state: TransactionState): Effect.Effect<void> {
-    return Effect.map(state.get(this.wake), (bytes) => moveWake(state, this, readWake(bytes), undefined))
+  forgetWake(tx: Attempt): Effect.Effect<void> {
+    return Effect.map(tx.get(this.wake), (bytes) => moveWake(tx, this, readWake(bytes), undefined))
   }
 
   waitingKey(millis: number, caller: Uint8Array, id: number): Uint8Array {
-    return Keys.lasting(Tuple.pack([millis, caller, id], this.waiting))
+    return Bytes.lasting(Tuple.pack([millis, caller, id], this.waiting))
   }
 
   /** The messages that are under a lock. */
-  countBeside(state: TransactionState): Effect.Effect<number> {
+  countBeside(tx: Attempt): Effect.Effect<number> {
     return Effect.map(
-      state.get(this.head, true),
+      tx.get(this.head, true),
       (bytes) =>
-        bytes === undefined ? 0 : Result.match(Heads.decode(bytes), { onFailure: () => 0, onSuccess: Heads.kept })
+        bytes === undefined ? 0 : Result.match(Header.decode(bytes), { onFailure: () => 0, onSuccess: Header.kept })
     )
   }
 

@@ -22,7 +22,7 @@ import { decodeMask, encodeMask, marksSecret } from "../../encoding/storedMask.t
 import { libraryPrefix } from "../../tenant/layout.ts"
 import { PIECE_BYTES } from "../../tenant/limits.ts"
 import { OncePerTenant } from "../../tenant/manifestCache.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import type { Definition, Kind } from "../definition/model.ts"
 
 const FORMAT = 1
@@ -165,8 +165,8 @@ const after = (before: DefinitionRecord, record: DefinitionRecord): DefinitionRe
 const recorded = new OncePerTenant()
 
 /** Keeps the record of a definition, in the transaction that starts or hosts its servers (1). */
-export const keepRecord = (state: TransactionState, definition: Definition): Effect.Effect<void> =>
-  update(state, definition, recorded, after)
+export const keepRecord = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
+  update(tx, definition, recorded, after)
 
 const declared = new OncePerTenant()
 
@@ -183,24 +183,24 @@ export const sendsSecrets = (definition: Definition): boolean => {
 }
 
 /** Adds a sender's secrets to the record, in the transaction that stores its message (3). */
-export const declareSecrets = (state: TransactionState, definition: Definition): Effect.Effect<void> =>
+export const declareSecrets = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
   sendsSecrets(definition)
-    ? update(state, definition, declared, (before, own) => ({ ...before, messages: withSecretsOf(before, own) }))
+    ? update(tx, definition, declared, (before, own) => ({ ...before, messages: withSecretsOf(before, own) }))
     : Effect.void
 
 const update = (
-  state: TransactionState,
+  tx: Attempt,
   definition: Definition,
   once: OncePerTenant,
   merge: (before: DefinitionRecord, own: DefinitionRecord) => DefinitionRecord
 ): Effect.Effect<void> => {
-  if (once.isDone(state, definition)) return Effect.void
-  const key = recordKey(state.prefix, definition.name)
-  return Effect.map(state.get(key), (bytes) => {
+  if (once.isDone(tx, definition)) return Effect.void
+  const key = recordKey(tx.prefix, definition.name)
+  return Effect.map(tx.get(key), (bytes) => {
     const before = decode(bytes)
     const own = recordOf(definition)
     const wanted = encode(before === undefined ? own : merge(before, own))
-    if (bytes === undefined || !Tuple.equalsBytes(bytes, wanted)) state.set(key, wanted)
-    once.markDone(state, definition)
+    if (bytes === undefined || !Tuple.equalsBytes(bytes, wanted)) tx.set(key, wanted)
+    once.markDone(tx, definition)
   })
 }

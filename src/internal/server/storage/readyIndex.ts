@@ -19,12 +19,12 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import { isTime } from "../../tenant/limits.ts"
 import { LocalHostsOf } from "../../tenant/localHosts.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
 
 /** Bells of a definition: a host reads all of them with one range, and a foreign ring leads it to a part of the entries. */
@@ -48,7 +48,7 @@ export class IndexKeys {
   }
 
   bell(bell: number): Uint8Array {
-    return this.#bells[bell] ??= Keys.lasting(Tuple.pack([bell], this.bells))
+    return this.#bells[bell] ??= Bytes.lasting(Tuple.pack([bell], this.bells))
   }
 
   /** The entries that one bell rings for. */
@@ -85,7 +85,7 @@ export const hash = (bytes: Uint8Array, seed = 0x811c9dc5): number => {
 }
 
 /** A server in the indexes of its definition; a hosted one uses more than its place in the list. */
-export class Place {
+export class ServerRef {
   readonly indexes: IndexKeys
   readonly name: string
   readonly tuid: Tuple.Tuple
@@ -119,12 +119,12 @@ export class Place {
 const GIVEN = Symbol("effect-dgen/server/given")
 
 /** The servers that a transaction has given something to do, as the texts of their entries; less those that it takes back. */
-const givenBy = (state: TransactionState): Set<string> => {
-  const known = state.kept<Set<string>>(GIVEN)
+const givenBy = (tx: Attempt): Set<string> => {
+  const known = tx.kept<Set<string>>(GIVEN)
   if (known !== undefined) return known
   const given = new Set<string>()
-  state.keep(GIVEN, given)
-  state.participate(() => {
+  tx.keep(GIVEN, given)
+  tx.participate(() => {
     const before = [...given]
     return () => {
       given.clear()
@@ -135,65 +135,65 @@ const givenBy = (state: TransactionState): Set<string> => {
 }
 
 /** Says that a hosted server has something to do (1). */
-export const giveWork = (state: TransactionState, place: Place): void => {
-  const given = givenBy(state)
-  const text = Keys.toText(place.entry)
-  state.set(place.entry, state.operationId)
+export const giveWork = (tx: Attempt, ref: ServerRef): void => {
+  const given = givenBy(tx)
+  const text = Bytes.toText(ref.entry)
+  tx.set(ref.entry, tx.operationId)
   if (given.has(text)) return
   given.add(text)
-  const bell = place.indexes.bell(place.bell)
-  state.add(bell, Counters.PLUS_ONE)
-  const { services } = state.target
-  const hostOf = () => Context.get(services, LocalHostsOf)?.get(place.name)
-  const ring = hostOf()?.ringing(place.bell)
+  const bell = ref.indexes.bell(ref.bell)
+  tx.add(bell, Counters.PLUS_ONE)
+  const { services } = tx.target
+  const hostOf = () => Context.get(services, LocalHostsOf)?.get(ref.name)
+  const ring = hostOf()?.ringing(ref.bell)
   if (ring !== undefined) {
-    state.onCommit.push(ring.stayed)
-    state.onEnd.push(ring.ended)
+    tx.onCommit.push(ring.stayed)
+    tx.onEnd.push(ring.ended)
   }
-  state.onAccepted.push(() => {
+  tx.onAccepted.push(() => {
     ring?.rang()
-    if (hostOf()?.wake(place.packed, state.operationId, place.bell) !== true) {
-      state.target.backend.signals.notify(Keys.toText(bell))
+    if (hostOf()?.wake(ref.packed, tx.operationId, ref.bell) !== true) {
+      tx.target.backend.signals.notify(Bytes.toText(bell))
     }
   })
 }
 
 /** Takes the entry of a server away whose queue's end this transaction has seen (2). Succeeds with whether it did. */
-export const takeWork = (state: TransactionState, place: Place): Effect.Effect<boolean> => {
-  if (givenBy(state).has(Keys.toText(place.entry))) return Effect.succeed(false)
-  return Effect.map(state.get(place.entry), (value) => {
-    if (value !== undefined) state.clear(place.entry)
+export const takeWork = (tx: Attempt, ref: ServerRef): Effect.Effect<boolean> => {
+  if (givenBy(tx).has(Bytes.toText(ref.entry))) return Effect.succeed(false)
+  return Effect.map(tx.get(ref.entry), (value) => {
+    if (value !== undefined) tx.clear(ref.entry)
     return true
   })
 }
 
 /** Notifies the hosts of a server that its wake-up has moved: they may be waiting for a later time. */
-const notifyHosts = (state: TransactionState, place: Place): void => {
-  const bell = place.indexes.bell(place.bell)
-  state.add(bell, Counters.PLUS_ONE)
-  signalKey(state.target, state, bell)
+const notifyHosts = (tx: Attempt, ref: ServerRef): void => {
+  const bell = ref.indexes.bell(ref.bell)
+  tx.add(bell, Counters.PLUS_ONE)
+  signalKey(tx.target, tx, bell)
 }
 
 /** When the index wakes the server, as the server knows it. */
 export const readWake = (bytes: Uint8Array | undefined): number | undefined => {
   if (bytes?.length !== 8) return undefined
-  const millis = Keys.viewAt(bytes, 0).getFloat64(0)
+  const millis = Bytes.viewAt(bytes, 0).getFloat64(0)
   return isTime(millis) ? millis : undefined
 }
 
 /** Moves the wake-up of a server from one time to another, or takes it away. */
 export const moveWake = (
-  state: TransactionState,
-  keys: { readonly place: Place; readonly wake: Uint8Array; readonly isHosted: boolean },
+  tx: Attempt,
+  keys: { readonly ref: ServerRef; readonly wake: Uint8Array; readonly isHosted: boolean },
   from: number | undefined,
   to: number | undefined
 ): void => {
-  const { place } = keys
-  if (from !== undefined) state.clear(place.indexes.wake(from, place.tuid))
-  if (to === undefined) return state.clear(keys.wake)
-  state.set(place.indexes.wake(to, place.tuid), state.operationId)
-  if (keys.isHosted) notifyHosts(state, place)
-  state.set(keys.wake, wakeBytes(to))
+  const { ref } = keys
+  if (from !== undefined) tx.clear(ref.indexes.wake(from, ref.tuid))
+  if (to === undefined) return tx.clear(keys.wake)
+  tx.set(ref.indexes.wake(to, ref.tuid), tx.operationId)
+  if (keys.isHosted) notifyHosts(tx, ref)
+  tx.set(keys.wake, wakeBytes(to))
 }
 
 const wakeBytes = (millis: number): Uint8Array => {
@@ -207,13 +207,13 @@ const wakeBytes = (millis: number): Uint8Array => {
  * whatever clock, looks at its timers and writes the next one down.
  */
 export const wakeUp = (
-  state: TransactionState,
-  keys: { readonly place: Place; readonly wake: Uint8Array },
+  tx: Attempt,
+  keys: { readonly ref: ServerRef; readonly wake: Uint8Array },
   row: Uint8Array
 ): void => {
-  state.clear(row)
-  state.set(keys.wake, wakeBytes(0))
-  giveWork(state, keys.place)
+  tx.clear(row)
+  tx.set(keys.wake, wakeBytes(0))
+  giveWork(tx, keys.ref)
 }
 
 /** The tuid that a key of an index ends with, behind what stands before it. */

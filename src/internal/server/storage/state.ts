@@ -9,9 +9,9 @@ import type { Transaction } from "../../../Transaction.ts"
 import { messageOfThrown } from "../../diagnostics/formatError.ts"
 import { isA } from "../../diagnostics/formatValue.ts"
 import { codecOf } from "../../encoding/codec.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import type { Definition } from "../definition/model.ts"
-import * as Heads from "./header.ts"
+import * as Header from "./header.ts"
 import { type Addressed, identityOf, type ServerKeys } from "./layout.ts"
 
 /** Says whose state it is that does not fit. */
@@ -30,10 +30,10 @@ export const named = <A, E, R>(who: Addressed, effect: Effect.Effect<A, E, R>): 
   )
 
 /** The head of its bytes. */
-export const headOf = (bytes: Uint8Array): Effect.Effect<Heads.Head, StateCodec.StateError> =>
+export const headOf = (bytes: Uint8Array): Effect.Effect<Header.Head, StateCodec.StateError> =>
   Effect.fromResult(
     Result.mapError(
-      Heads.decode(bytes),
+      Header.decode(bytes),
       (problem) => new StateCodec.StateError({ operation: "decode", field: "", problem })
     )
   )
@@ -61,7 +61,7 @@ const unreadable = (problem: string) => new StateCodec.StateError({ operation: "
 export const readState = (
   definition: Pick<Definition, "state" | "earlier">,
   keys: ServerKeys,
-  { stateVersion }: Heads.Head
+  { stateVersion }: Header.Head
 ): Effect.Effect<Read, StateCodec.StateError, Transaction> => {
   const { earlier, state } = definition
   if (stateVersion > earlier.length + 1) {
@@ -113,11 +113,11 @@ export const upgraded = (
 }
 
 /** Writes a head. */
-export const writeHead = (transaction: TransactionState, keys: ServerKeys, head: Heads.Head): void => {
-  transaction.set(keys.head, Heads.encode(head))
+export const writeHead = (transaction: Attempt, keys: ServerKeys, head: Header.Head): void => {
+  transaction.set(keys.head, Header.encode(head))
 }
 
 /** Adds a server to the list of its definition, in the commit that writes its first state. */
-export const addToList = (transaction: TransactionState, keys: ServerKeys): void => {
-  transaction.set(keys.place.listed, new Uint8Array(0))
+export const addToList = (transaction: Attempt, keys: ServerKeys): void => {
+  transaction.set(keys.ref.listed, new Uint8Array(0))
 }

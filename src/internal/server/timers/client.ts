@@ -37,14 +37,14 @@ export const castLaterTx = (
   args: ReadonlyArray<unknown>
 ): Effect.Effect<string, unknown, Transaction> =>
   Effect.gen(function*() {
-    const state = yield* Transaction
-    const who = { definition, keys: keysOf(state.prefix) }
+    const tx = yield* Transaction
+    const who = { definition, keys: keysOf(tx.prefix) }
     const [payload, options] = argumentsOf(definition, tag, args)
     const checked = yield* Effect.fromResult(check(who, ["cast"], operation, tag, payload))
     const timing = yield* Effect.fromResult(timingOf(definition.name, options))
     const key = yield* Effect.fromResult(checkKey(definition.name, options))
     const message = yield* Effect.fromResult(toBytes(who, { ...checked, key }, undefined, yield* sentNow))
-    yield* declareSecrets(state, definition)
+    yield* declareSecrets(tx, definition)
     return yield* set(definition, who.keys, message, timing)
   })
 
@@ -64,9 +64,9 @@ export const cancelTimerTx = (
   keysOf: (prefix: Uint8Array) => ServerKeys,
   id: unknown
 ): Effect.Effect<boolean, InvalidOption, Transaction> =>
-  Effect.flatMap(Transaction, (state) =>
+  Effect.flatMap(Transaction, (tx) =>
     isId(id)
-      ? cancel(keysOf(state.prefix), id)
+      ? cancel(keysOf(tx.prefix), id)
       : Effect.fail(
         new InvalidOption({ server: definition.name, option: "id", problem: `must be a timer's id, not ${show(id)}` })
       ))

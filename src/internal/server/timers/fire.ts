@@ -16,7 +16,7 @@ import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { isBeyondReach, latestTick, type Ticks } from "../../recurrence/occurrences.ts"
 import { logWarning } from "../../telemetry/logging.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import type { Server } from "../dispatch/instance.ts"
 import { sweep } from "../storage/idempotencyRecords.ts"
 import type { ServerKeys } from "../storage/layout.ts"
@@ -64,13 +64,13 @@ export interface Looked {
 }
 
 /** The first timer of a server, as far as one row says what it is. */
-export const firstTimer = (state: TransactionState, keys: ServerKeys): Effect.Effect<Rows.Row | undefined> => {
+export const firstTimer = (tx: Attempt, keys: ServerKeys): Effect.Effect<Rows.Row | undefined> => {
   const { begin, end } = Tuple.range([], keys.timers)
-  return Effect.map(state.getRange(begin, end, { limit: 1 }), (rows) => Rows.assemble(keys, rows, true)[0])
+  return Effect.map(tx.getRange(begin, end, { limit: 1 }), (rows) => Rows.assemble(keys, rows, true)[0])
 }
 
-const firstDue = (state: TransactionState, keys: ServerKeys): Effect.Effect<number> =>
-  Effect.map(firstTimer(state, keys), (row) => row === undefined ? Infinity : row.due)
+const firstDue = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> =>
+  Effect.map(firstTimer(tx, keys), (row) => row === undefined ? Infinity : row.due)
 
 /** The first timers of a server; all of them where they are few. */
 interface First {
@@ -78,10 +78,10 @@ interface First {
   readonly areAll: boolean
 }
 
-const firstTimers = (state: TransactionState, keys: ServerKeys): Effect.Effect<First> => {
+const firstTimers = (tx: Attempt, keys: ServerKeys): Effect.Effect<First> => {
   const { begin, end } = Tuple.range([], keys.timers)
   return Effect.mapEager(
-    state.getRange(begin, end, { limit: FIRST_ROWS }),
+    tx.getRange(begin, end, { limit: FIRST_ROWS }),
     (rows) => ({ rows: Rows.assemble(keys, rows, true), areAll: rows.length < FIRST_ROWS })
   )
 }
@@ -93,25 +93,25 @@ const firstTimers = (state: TransactionState, keys: ServerKeys): Effect.Effect<F
  */
 export const fire = Effect.fnUntraced(function*(
   server: Pick<Server, "definition" | "keys" | "name">,
-  state: TransactionState,
+  tx: Attempt,
   isKeyed: boolean,
   memory: Memory = { anewMillis: -Infinity }
 ): Effect.fn.Return<Looked> {
   const { keys } = server
   const problems: Array<string> = []
-  const found = yield* firstTimers(state, keys)
+  const found = yield* firstTimers(tx, keys)
   const first = found.rows[0]?.due ?? Infinity
-  const { bytes, done, dueMillis: left } = first <= state.timeMillis
-    ? yield* sendDue(state, keys, found, problems)
+  const { bytes, done, dueMillis: left } = first <= tx.timeMillis
+    ? yield* sendDue(tx, keys, found, problems)
     : { bytes: 0, done: 0, dueMillis: first }
-  const isOther = done === 0 && first < Infinity && (yield* farOnes(server, state, memory, problems))
-  const dueMillis = isOther || left === undefined ? yield* firstDue(state, keys) : left
-  if (done > 0 && dueMillis === Infinity) state.clear(keys.timerCount)
+  const isOther = done === 0 && first < Infinity && (yield* farOnes(server, tx, memory, problems))
+  const dueMillis = isOther || left === undefined ? yield* firstDue(tx, keys) : left
+  if (done > 0 && dueMillis === Infinity) tx.clear(keys.timerCount)
   const { hosted } = server.definition
-  const known = hosted ? readWake(yield* state.get(keys.wake)) : undefined
+  const known = hosted ? readWake(yield* tx.get(keys.wake)) : undefined
   const looks = hosted ? known !== undefined && (known !== dueMillis || done > 0) : isKeyed
-  const swept = looks ? yield* sweep(state, keys) : { done: 0, dueMillis: Infinity }
-  if (hosted) wake(state, keys, known, Math.min(dueMillis, swept.dueMillis))
+  const swept = looks ? yield* sweep(tx, keys) : { done: 0, dueMillis: Infinity }
+  if (hosted) wake(tx, keys, known, Math.min(dueMillis, swept.dueMillis))
   for (const problem of problems) {
     yield* logWarning(`${server.name}: ${problem}`)
   }
@@ -124,13 +124,13 @@ export const fire = Effect.fnUntraced(function*(
 })
 
 /** The timers that are due, as many as one look reads. */
-const dueTimers = (state: TransactionState, keys: ServerKeys, { areAll, rows }: First) => {
-  const now = state.timeMillis
+const dueTimers = (tx: Attempt, keys: ServerKeys, { areAll, rows }: First) => {
+  const now = tx.timeMillis
   if (areAll) return Effect.succeed(rows.filter(({ due }) => due <= now))
   const { begin } = Tuple.range([], keys.timers)
   const until = Tuple.pack([Math.floor(now) + 1], keys.timers)
   return Effect.map(
-    state.getRange(begin, until, { limit: PAGE_ROWS }),
+    tx.getRange(begin, until, { limit: PAGE_ROWS }),
     (found) => Rows.assemble(keys, found, found.length < PAGE_ROWS)
   )
 }
@@ -140,29 +140,29 @@ type Sent = Pick<Looked, "bytes" | "done"> & { readonly dueMillis: number | unde
 
 /** Sends the first of the timers that are due. */
 const sendDue = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   keys: ServerKeys,
   first: First,
   problems: Array<string>
 ): Effect.fn.Return<Sent> {
-  const now = state.timeMillis
+  const now = tx.timeMillis
   let bytes = 0
   let sent = 0
   let done = 0
   let dueMillis = first.rows.find(({ due }) => due > now)?.due ?? Infinity
   let isAll = first.areAll
-  for (const { keys: pieces, timer } of yield* dueTimers(state, keys, first)) {
+  for (const { keys: pieces, timer } of yield* dueTimers(tx, keys, first)) {
     if (done >= SENT_LIMIT || bytes > SENT_LIMIT_BYTES) {
       isAll = false
       break
     }
     done++
-    for (const key of pieces) state.clear(key)
+    for (const key of pieces) tx.clear(key)
     if (timer === undefined) {
       problems.push("a timer could not be read and was taken away")
       continue
     }
-    const held = Rows.decodeHeld(yield* state.get(Rows.idKey(keys, timer.id)))
+    const held = Rows.decodeHeld(yield* tx.get(Rows.idKey(keys, timer.id)))
     if (held?.place === undefined || !Tuple.equalsBytes(held.mark, timer.mark)) continue
     bytes += timer.message.length
     const ticks = timer.recurrence && ticksOf(timer.recurrence)
@@ -172,17 +172,17 @@ const sendDue = Effect.fnUntraced(function*(
     const tick = tickOf(timer, ticks, now)
     if (tick !== undefined) {
       sent++
-      send(state, keys, timer, tick)
+      send(tx, keys, timer, tick)
     }
     const next = ticks?.next(now)
     if (next === undefined) {
-      finish(state, keys, timer, tick !== undefined)
+      finish(tx, keys, timer, tick !== undefined)
       continue
     }
-    yield* again(state, keys, timer, next, done)
+    yield* again(tx, keys, timer, next, done)
     dueMillis = Math.min(dueMillis, next)
   }
-  if (sent > 0) keys.ring(state)
+  if (sent > 0) keys.ring(tx)
   return { bytes, done, dueMillis: isAll ? dueMillis : undefined }
 })
 
@@ -194,36 +194,36 @@ const tickOf = (timer: Rows.Timer, ticks: Ticks | undefined, now: number): numbe
 }
 
 /** Puts the message of a timer into the queue. */
-const send = (state: TransactionState, keys: ServerKeys, timer: Rows.Timer, due: number): void => {
+const send = (tx: Attempt, keys: ServerKeys, timer: Rows.Timer, due: number): void => {
   const sentBy = { id: timer.id, due, mark: timer.mark }
   const message = Result.match(Envelopes.decode(timer.message), {
     // nobody can read it: it ends like any such message
     onFailure: () => timer.message,
-    onSuccess: (envelope) => Envelopes.encode({ ...envelope, timer: sentBy, millis: state.timeMillis })
+    onSuccess: (envelope) => Envelopes.encode({ ...envelope, timer: sentBy, millis: tx.timeMillis })
   })
-  Queue.push(state, keys, message)
+  Queue.push(tx, keys, message)
 }
 
 /** A timer has sent its last message: its mark stays until that is handled. */
-const finish = (state: TransactionState, keys: ServerKeys, { id, mark }: Rows.Timer, isSent: boolean): void => {
-  state.add(keys.timerCount, Counters.MINUS_ONE)
+const finish = (tx: Attempt, keys: ServerKeys, { id, mark }: Rows.Timer, isSent: boolean): void => {
+  tx.add(keys.timerCount, Counters.MINUS_ONE)
   const key = Rows.idKey(keys, id)
-  if (isSent) state.set(key, Rows.encodeHeld({ mark, place: undefined }))
-  else state.clear(key)
+  if (isSent) tx.set(key, Rows.encodeHeld({ mark, place: undefined }))
+  else tx.clear(key)
 }
 
 /** Writes the next time of a timer that comes again, with the mark that it has. */
 const again = (
-  state: TransactionState,
+  tx: Attempt,
   keys: ServerKeys,
   timer: Rows.Timer,
   due: number,
   index: number
 ): Effect.Effect<void> =>
-  Effect.map(state.readVersion, (version) => {
+  Effect.map(tx.readVersion, (version) => {
     const place = { due, version, index }
-    Rows.write(state, keys, { ...timer, ...place })
-    state.set(Rows.idKey(keys, timer.id), Rows.encodeHeld({ mark: timer.mark, place }))
+    Rows.write(tx, keys, { ...timer, ...place })
+    tx.set(Rows.idKey(keys, timer.id), Rows.encodeHeld({ mark: timer.mark, place }))
   })
 
 /** A timer that comes again, and the ticks that it has. */
@@ -234,16 +234,16 @@ interface Recurring {
 
 /** The timers at the far end that a wrong clock has put further ahead than they can reach (3). */
 export const beyondReach = (
-  state: TransactionState,
+  tx: Attempt,
   keys: ServerKeys
 ): Effect.Effect<ReadonlyArray<Recurring>> => {
   const { begin, end } = Tuple.range([], keys.timers)
   return Effect.map(
-    state.getRange(begin, end, { limit: FAR_ROWS, reverse: true, snapshot: true }),
+    tx.getRange(begin, end, { limit: FAR_ROWS, reverse: true, snapshot: true }),
     (found) =>
       Rows.assemble(keys, found.toReversed(), true).flatMap(({ timer }) => {
         const ticks = timer?.recurrence && ticksOf(timer.recurrence)
-        const isBeyond = ticks !== undefined && isBeyondReach(ticks, timer!.due, state.timeMillis)
+        const isBeyond = ticks !== undefined && isBeyondReach(ticks, timer!.due, tx.timeMillis)
         return isBeyond ? [{ timer: timer!, ticks }] : []
       })
   )
@@ -252,35 +252,35 @@ export const beyondReach = (
 /** Begins timers anew that a wrong clock has put too far ahead (3). Succeeds with whether it did. */
 const farOnes = Effect.fnUntraced(function*(
   { keys }: Pick<Server, "keys">,
-  state: TransactionState,
+  tx: Attempt,
   memory: Memory,
   problems: Array<string>
 ): Effect.fn.Return<boolean> {
-  const now = state.timeMillis
+  const now = tx.timeMillis
   if (Math.abs(now - memory.anewMillis) < ANEW_MILLIS) return false
   let count = 0
   let bytes = 0
   // those that begin anew leave the far end to others
   for (let before = -1; before < count && count < SENT_LIMIT && bytes <= SENT_LIMIT_BYTES;) {
     before = count
-    for (const { ticks, timer } of yield* beyondReach(state, keys)) {
+    for (const { ticks, timer } of yield* beyondReach(tx, keys)) {
       const next = ticks.next(now)
-      const held = Rows.decodeHeld(yield* state.get(Rows.idKey(keys, timer.id)))
+      const held = Rows.decodeHeld(yield* tx.get(Rows.idKey(keys, timer.id)))
       if (next === undefined || held === undefined || !Tuple.equalsBytes(held.mark, timer.mark)) continue
-      Rows.clear(state, keys, timer, timer.mark)
-      yield* again(state, keys, timer, next, SENT_LIMIT + count++)
+      Rows.clear(tx, keys, timer, timer.mark)
+      yield* again(tx, keys, timer, next, SENT_LIMIT + count++)
       bytes += timer.message.length
       problems.push(`the timer "${timer.id}" was set by a clock that was wrong, it begins anew`)
     }
   }
-  if (count > 0) state.onCommit.push(() => void (memory.anewMillis = now))
+  if (count > 0) tx.onCommit.push(() => void (memory.anewMillis = now))
   return count > 0
 })
 
 /** Moves the wake-up of a hosted server to its first timer, or the end of its first key. */
-const wake = (state: TransactionState, keys: ServerKeys, known: number | undefined, dueMillis: number): void => {
+const wake = (tx: Attempt, keys: ServerKeys, known: number | undefined, dueMillis: number): void => {
   const due = dueMillis === Infinity ? undefined : dueMillis
-  if (known !== due) moveWake(state, keys, known, due)
+  if (known !== due) moveWake(tx, keys, known, due)
 }
 
 /**
@@ -288,17 +288,17 @@ const wake = (state: TransactionState, keys: ServerKeys, known: number | undefin
  * mark of a timer that comes no more goes with it.
  */
 export const counts = (
-  state: TransactionState,
+  tx: Attempt,
   keys: ServerKeys,
   { id, mark }: NonNullable<Envelopes.Envelope["timer"]>
 ): Effect.Effect<boolean> => {
   // its handling has begun before: what was under a lock is not void
   if (mark === undefined) return Effect.succeed(true)
   const key = Rows.idKey(keys, id)
-  return Effect.map(state.get(key), (bytes) => {
+  return Effect.map(tx.get(key), (bytes) => {
     const held = Rows.decodeHeld(bytes)
     if (held === undefined || !Tuple.equalsBytes(held.mark, mark)) return false
-    if (held.place === undefined) state.clear(key)
+    if (held.place === undefined) tx.clear(key)
     return true
   })
 }

@@ -9,11 +9,11 @@
 import * as Effect from "effect/Effect"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import * as Queue from "../../queue/queue.ts"
 import { allReads } from "../../runtime/eager.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import { TooManyTimers } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
@@ -27,9 +27,9 @@ import * as Rows from "./storage.ts"
 const SETTINGS = Symbol("effect-dgen/server/timerSettings")
 
 /** The number of a setting within its transaction. */
-const nextIndex = (state: TransactionState): number => {
-  const index = state.kept<number>(SETTINGS) ?? 0
-  state.keep(SETTINGS, index + 1)
+const nextIndex = (tx: Attempt): number => {
+  const index = tx.kept<number>(SETTINGS) ?? 0
+  tx.keep(SETTINGS, index + 1)
   return index
 }
 
@@ -40,44 +40,44 @@ export const set = Effect.fnUntraced(function*(
   message: Uint8Array,
   timing: Timing
 ): Effect.fn.Return<string, TooManyTimers, Transaction> {
-  const state = yield* Transaction
-  const index = nextIndex(state)
-  const mark = Keys.concat(state.operationId, Uint8Array.of(index >>> 24, index >>> 16, index >>> 8, index))
+  const tx = yield* Transaction
+  const index = nextIndex(tx)
+  const mark = Bytes.concat(tx.operationId, Uint8Array.of(index >>> 24, index >>> 16, index >>> 8, index))
   const id = timing.id ?? Buffer.from(mark).toString("hex")
   const idKey = Rows.idKey(keys, id)
-  const held = timing.id === undefined ? undefined : Rows.decodeHeld(yield* state.get(idKey))
-  if (held?.place !== undefined) Rows.clear(state, keys, held.place, held.mark)
+  const held = timing.id === undefined ? undefined : Rows.decodeHeld(yield* tx.get(idKey))
+  if (held?.place !== undefined) Rows.clear(tx, keys, held.place, held.mark)
   else {
-    if ((yield* Queue.count(state, keys.timerCount)) >= definition.maxTimers) {
+    if ((yield* Queue.count(tx, keys.timerCount)) >= definition.maxTimers) {
       return yield* new TooManyTimers({ ...identityOf({ definition, keys }), limit: definition.maxTimers })
     }
-    state.add(keys.timerCount, Counters.PLUS_ONE)
+    tx.add(keys.timerCount, Counters.PLUS_ONE)
   }
-  const { due, recurrence } = timing.at(state.timeMillis)
-  const place = { due, version: yield* state.readVersion, index }
-  Rows.write(state, keys, { ...place, id, mark, recurrence, message })
-  state.set(idKey, Rows.encodeHeld({ mark, place }))
-  yield* announce(definition, state, keys, due)
+  const { due, recurrence } = timing.at(tx.timeMillis)
+  const place = { due, version: yield* tx.readVersion, index }
+  Rows.write(tx, keys, { ...place, id, mark, recurrence, message })
+  tx.set(idKey, Rows.encodeHeld({ mark, place }))
+  yield* announce(definition, tx, keys, due)
   return id
 })
 
 /** Lets whoever runs the server know that a timer is due at a time (2). */
 export const announce = (
   definition: Definition,
-  state: TransactionState,
+  tx: Attempt,
   keys: ServerKeys,
   due: number
 ): Effect.Effect<void> => {
   if (!definition.hosted) {
     // a consumer waits for this counter to change, and the queue is as long as before
-    state.add(keys.push, Counters.PLUS_ONE)
-    state.add(keys.pop, Counters.PLUS_ONE)
-    signalKey(state.target, state, keys.push)
+    tx.add(keys.push, Counters.PLUS_ONE)
+    tx.add(keys.pop, Counters.PLUS_ONE)
+    signalKey(tx.target, tx, keys.push)
     return Effect.void
   }
-  return Effect.map(state.get(keys.wake), (bytes) => {
+  return Effect.map(tx.get(keys.wake), (bytes) => {
     const known = readWake(bytes)
-    if (known === undefined || due < known) moveWake(state, keys, known, due)
+    if (known === undefined || due < known) moveWake(tx, keys, known, due)
   })
 }
 
@@ -86,21 +86,21 @@ export const cancel = Effect.fnUntraced(function*(
   keys: ServerKeys,
   id: string
 ): Effect.fn.Return<boolean, never, Transaction> {
-  const state = yield* Transaction
+  const tx = yield* Transaction
   const idKey = Rows.idKey(keys, id)
   // The head is read by snapshot: a concurrent termination conflicts on the timer's id.
-  const [bytes, head] = yield* allReads([state.get(idKey), state.get(keys.head, true)])
+  const [bytes, head] = yield* allReads([tx.get(idKey), tx.get(keys.head, true)])
   const held = Rows.decodeHeld(bytes)
   if (held === undefined) return false
-  state.clear(idKey)
+  tx.clear(idKey)
   if (held.place === undefined) return true
-  Rows.clear(state, keys, held.place, held.mark)
-  state.add(keys.timerCount, Counters.MINUS_ONE)
+  Rows.clear(tx, keys, held.place, held.mark)
+  tx.add(keys.timerCount, Counters.MINUS_ONE)
   // The last timer of a server without a state takes the rows with it that `set` wrote.
-  if (head === undefined && (yield* firstTimer(state, keys)) === undefined) {
-    state.clear(keys.timerCount)
-    yield* Queue.clearCountersIfEmpty(state, keys)
-    yield* wakeAtFirstEnd(state, keys)
+  if (head === undefined && (yield* firstTimer(tx, keys)) === undefined) {
+    tx.clear(keys.timerCount)
+    yield* Queue.clearCountersIfEmpty(tx, keys)
+    yield* wakeAtFirstEnd(tx, keys)
   }
   return true
 })
@@ -117,12 +117,12 @@ export const page = (
   never,
   Transaction
 > =>
-  Effect.flatMap(Transaction, (state) => {
+  Effect.flatMap(Transaction, (tx) => {
     const { begin, end } = Tuple.range([], keys.timers)
-    return Effect.map(state.getRange(from ?? begin, end, { limit: PAGE_ROWS, snapshot: true }), (found) => {
+    return Effect.map(tx.getRange(from ?? begin, end, { limit: PAGE_ROWS, snapshot: true }), (found) => {
       const isEnd = found.length < PAGE_ROWS
       const rows = Rows.assemble(keys, found, isEnd)
       const last = rows.at(-1)?.keys.at(-1)
-      return { rows, next: isEnd || last === undefined ? undefined : Keys.next(last) }
+      return { rows, next: isEnd || last === undefined ? undefined : Bytes.next(last) }
     })
   })

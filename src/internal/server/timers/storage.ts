@@ -17,11 +17,11 @@
 import * as Result from "effect/Result"
 import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { isTime, PIECE_BYTES } from "../../tenant/limits.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 
 const FORMAT = 1
@@ -79,19 +79,19 @@ const recurrenceOf = (data: unknown): Recurrence | undefined | "unknown" => {
 }
 
 /** Writes a timer. */
-export const write = (state: TransactionState, keys: ServerKeys, timer: Timer): void => {
+export const write = (tx: Attempt, keys: ServerKeys, timer: Timer): void => {
   const { id, mark, message, recurrence } = timer
   const bytes = packValue([FORMAT, id, mark, dataOfRecurrence(recurrence), message])
   const prefix = prefixOf(keys, timer, mark)
   for (let piece = 0; piece * PIECE_BYTES < bytes.length; piece++) {
-    state.set(Tuple.pack([piece], prefix), Keys.part(bytes, piece * PIECE_BYTES, (piece + 1) * PIECE_BYTES))
+    tx.set(Tuple.pack([piece], prefix), Bytes.part(bytes, piece * PIECE_BYTES, (piece + 1) * PIECE_BYTES))
   }
 }
 
 /** Clears a timer's row, however many pieces it has. */
-export const clear = (state: TransactionState, keys: ServerKeys, place: Place, mark: Uint8Array): void => {
+export const clear = (tx: Attempt, keys: ServerKeys, place: Place, mark: Uint8Array): void => {
   const begin = prefixOf(keys, place, mark)
-  state.clearRange(begin, Ranges.endOf(begin))
+  tx.clearRange(begin, Ranges.endOf(begin))
 }
 
 /** What a key says of its timer. */
@@ -121,7 +121,7 @@ export const assemble = (keys: ServerKeys, rows: ReadonlyArray<KeyValue>, isEnd:
     if (end === rows.length && !isEnd && at > 0) break
     const own = rows.slice(at, end)
     found.push({
-      timer: place && timerOf(place, Keys.concatAll(own.map((row) => row.value))),
+      timer: place && timerOf(place, Bytes.concatAll(own.map((row) => row.value))),
       due: place?.due ?? -Infinity,
       keys: own.map((row) => row.key)
     })

@@ -8,7 +8,7 @@ import { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { printable } from "../../diagnostics/sanitize.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import type { Mask } from "../../encoding/redactionMask.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import {
@@ -21,16 +21,16 @@ import { STAMP_BYTES, type State, STATES } from "../../jobs/definition/layout.ts
 import {
   bareModel,
   checkId,
+  type JobScope,
+  type JobTypeModel,
   keysOf,
-  type Model,
-  type Place,
   TYPE_LIMIT_BYTES,
-  within
+  withJobScope
 } from "../../jobs/definition/model.ts"
-import * as Many from "../../jobs/operations/bulk.ts"
+import * as Bulk from "../../jobs/operations/bulk.ts"
 import * as Listing from "../../jobs/operations/list.ts"
 import * as Operations from "../../jobs/operations/operations.ts"
-import * as Control from "../../jobs/schedules/admin.ts"
+import * as ScheduleAdmin from "../../jobs/schedules/admin.ts"
 import { isWaiting, tryLoad } from "../../jobs/storage/indexes.ts"
 import { readRecord } from "../../jobs/storage/manifest.ts"
 import { hasEnded } from "../../jobs/storage/parents.ts"
@@ -38,7 +38,7 @@ import { decode, readData, type Row } from "../../jobs/storage/row.ts"
 import * as Settings from "../../jobs/storage/settings.ts"
 import { putBack } from "../../server/outbox/admin.ts"
 import { advance, ownerOf } from "../../server/outbox/storage.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { InvalidOption, type JobTypeLookupError } from "./errors.ts"
 import { requireJobType, suggest, typesPrefix } from "./lookup.ts"
@@ -152,7 +152,7 @@ export interface JobOptions extends LookOptions {
  * @since 0.1.0
  * @category models
  */
-export interface ScheduleRow extends Control.Scheduled {
+export interface ScheduleRow extends ScheduleAdmin.Scheduled {
   readonly type: ElementRow
 }
 
@@ -160,19 +160,19 @@ export interface ScheduleRow extends Control.Scheduled {
  * Runs may be limited: who makes room for one rings, as if they were. From the end of a durable action of a server follows
  * what does where its definition is at hand.
  */
-const modelOf = (type: Tuple.Element): Model => {
+const modelOf = (type: Tuple.Element): JobTypeModel => {
   const owner = ownerOf(type)
   const ended = owner && advance(owner.name, owner.tag)
   return { ...bareModel(type), maxRunning: Number.MAX_SAFE_INTEGER, ended }
 }
 
 /** A durable action goes to the end of those of its server: two of them never run together. */
-const againOf = (type: Tuple.Element): Many.Again | undefined => {
+const againOf = (type: Tuple.Element): Bulk.Again | undefined => {
   const owner = ownerOf(type)
-  return owner && ((place, id, row) => putBack(place, owner.name, owner.tag, String(id), row))
+  return owner && ((jobScope, id, row) => putBack(jobScope, owner.name, owner.tag, String(id), row))
 }
 
-const checkType = (type: unknown): Effect.Effect<Model, InvalidOption> => {
+const checkType = (type: unknown): Effect.Effect<JobTypeModel, InvalidOption> => {
   const packed = type === undefined ? undefined : Tuple.packResult([type as Tuple.Element])
   if (packed === undefined || Result.isFailure(packed)) return Paging.refuse("type", "must be an element of a tuple")
   return packed.success.length > TYPE_LIMIT_BYTES
@@ -183,7 +183,7 @@ const checkType = (type: unknown): Effect.Effect<Model, InvalidOption> => {
 /** Runs an operation of jobs; what it says of options it says in this module's words. */
 const withModel = <A, E, R>(
   type: Tuple.Element,
-  use: (model: Model) => Effect.Effect<A, E | InvalidJobOption, R>
+  use: (model: JobTypeModel) => Effect.Effect<A, E | InvalidJobOption, R>
 ): Effect.Effect<A, E | InvalidOption, R> =>
   Effect.flatMap(checkType(type), (model) =>
     Effect.mapError(
@@ -194,31 +194,31 @@ const withModel = <A, E, R>(
 /** Runs an operation on a type that exists, and adds suggestions to the error for a missing job or schedule. */
 const withType = <A, E>(
   type: Tuple.Element,
-  use: (model: Model) => Effect.Effect<A, E | InvalidJobOption, Transaction>
+  use: (model: JobTypeModel) => Effect.Effect<A, E | InvalidJobOption, Transaction>
 ): Effect.Effect<A, E | JobTypeLookupError, Transaction> =>
-  Effect.flatMap(Transaction, (state) =>
+  Effect.flatMap(Transaction, (tx) =>
     withModel(type, (model) =>
       Effect.andThen(
-        requireJobType(state, type),
-        Effect.catch(use(model), (error) => Effect.flip(withSuggestions(state, type, error)))
+        requireJobType(tx, type),
+        Effect.catch(use(model), (error) => Effect.flip(withSuggestions(tx, type, error)))
       )))
 
-const withSuggestions = Effect.fnUntraced(function*<E>(state: TransactionState, type: Tuple.Element, error: E) {
-  const keys = keysOf(state.prefix, type)
+const withSuggestions = Effect.fnUntraced(function*<E>(tx: Attempt, type: Tuple.Element, error: E) {
+  const keys = keysOf(tx.prefix, type)
   if (error instanceof JobNotFound) {
     const { id } = error
-    return new JobNotFound({ type, id, suggestions: yield* suggest(state, id as Tuple.Element, keys.jobs) }) as E
+    return new JobNotFound({ type, id, suggestions: yield* suggest(tx, id as Tuple.Element, keys.jobs) }) as E
   }
   if (!(error instanceof ScheduleNotFound)) return error
   const { name } = error
-  const suggestions = yield* suggest(state, name.slice(0, TYPE_LIMIT_BYTES).toWellFormed(), keys.schedules)
+  const suggestions = yield* suggest(tx, name.slice(0, TYPE_LIMIT_BYTES).toWellFormed(), keys.schedules)
   return new ScheduleNotFound({ type, name, suggestions }) as E
 })
 
 /** Runs an operation that makes its own transactions on a type that exists. */
 const inPasses = (
   type: Tuple.Element,
-  use: (model: Model) => Effect.Effect<number, InvalidJobOption | BackendError, Tenant>
+  use: (model: JobTypeModel) => Effect.Effect<number, InvalidJobOption | BackendError, Tenant>
 ): Effect.Effect<number, JobTypeLookupError | BackendError, Tenant> =>
   Effect.andThen(
     Effect.flatMap(Tenant, (tenant) => transact(tenant, withType(type, () => Effect.void))),
@@ -244,16 +244,16 @@ export const typeOfKey = (
 }
 
 /** The types that have anything, from a key on. */
-export const typesFrom = Effect.fnUntraced(function*(state: TransactionState, from: Uint8Array, limit: number) {
-  const prefix = typesPrefix(state.prefix)
+export const typesFrom = Effect.fnUntraced(function*(tx: Attempt, from: Uint8Array, limit: number) {
+  const prefix = typesPrefix(tx.prefix)
   const { end } = Tuple.range([], prefix)
   const types: Array<Tuple.Element> = []
   let at = from
   for (let looked = 0; looked < limit; looked++) {
-    const [row] = yield* state.getRange(at, end, { limit: 1, snapshot: true })
+    const [row] = yield* tx.getRange(at, end, { limit: 1, snapshot: true })
     if (row === undefined) return { types, next: undefined }
     const found = typeOfKey(row.key, prefix)
-    if (found === undefined) at = Keys.next(row.key)
+    if (found === undefined) at = Bytes.next(row.key)
     else {
       types.push(found.type)
       at = Ranges.endOf(Tuple.pack([found.type], prefix))
@@ -264,7 +264,7 @@ export const typesFrom = Effect.fnUntraced(function*(state: TransactionState, fr
 
 /** The counts and settings of one type. */
 export const typeRow = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   type: Tuple.Element
 ): Effect.fn.Return<JobTypeRow, InvalidOption, Transaction> {
   const [counts, runs, isPaused, schedules, mask, oldestDueAt] = yield* withModel(type, (model) =>
@@ -272,8 +272,8 @@ export const typeRow = Effect.fnUntraced(function*(
       Listing.counts(model),
       Listing.runs(model),
       Settings.isPaused(model),
-      Control.list(model),
-      readRecord(state, type),
+      ScheduleAdmin.list(model),
+      readRecord(tx, type),
       oldestOf(model)
     ], { concurrency: "unbounded" }))
   return {
@@ -288,15 +288,15 @@ export const typeRow = Effect.fnUntraced(function*(
 })
 
 /** When the first of the jobs that wait was due. */
-const oldestOf = (model: Model) =>
-  within(model, ({ keys, state }) => {
+const oldestOf = (model: JobTypeModel) =>
+  withJobScope(model, ({ keys, tx }) => {
     const first = (prefix: Uint8Array) => {
       const { begin, end } = Tuple.range([], prefix)
-      return state.getRange(begin, end, { limit: 1, snapshot: true })
+      return tx.getRange(begin, end, { limit: 1, snapshot: true })
     }
     return Effect.map(Effect.zip(first(keys.now), first(keys.pending)), ([[now], [pending]]) => {
-      const times = [now && keys.nowPlaceOf(now.key), pending && keys.placeOf(pending.key)].flatMap((place) =>
-        place === undefined ? [] : [place.scheduledAt]
+      const times = [now && keys.nowPlaceOf(now.key), pending && keys.placeOf(pending.key)].flatMap((position) =>
+        position === undefined ? [] : [position.scheduledAt]
       )
       return times.length === 0 ? undefined : Math.min(...times)
     })
@@ -308,12 +308,12 @@ export const jobTypes = Effect.fnUntraced(function*(
 ): Effect.fn.Return<JobTypePage, InvalidOption, Transaction> {
   const options = yield* Paging.optionsOf(input)
   const limit = yield* Paging.limitOf(options.limit, TYPES_DEFAULT, TYPES_LIMIT)
-  const state = yield* Transaction
-  const prefix = typesPrefix(state.prefix)
+  const tx = yield* Transaction
+  const prefix = typesPrefix(tx.prefix)
   const from = yield* Paging.beginOf(Tuple.range([], prefix), prefix, options.after)
-  const { next, types } = yield* typesFrom(state, from, limit)
+  const { next, types } = yield* typesFrom(tx, from, limit)
   return {
-    types: yield* Effect.forEach(types, (type) => typeRow(state, type), { concurrency: 8 }),
+    types: yield* Effect.forEach(types, (type) => typeRow(tx, type), { concurrency: 8 }),
     next: next === undefined ? undefined : Paging.cursorAt(next, prefix)
   }
 })
@@ -347,11 +347,11 @@ export const jobs = Effect.fnUntraced(function*(
   if (options.state !== undefined && !STATES.includes(options.state)) {
     return yield* Paging.refuse("state", `must be one of ${STATES.join(", ")}`)
   }
-  const state = yield* Transaction
+  const tx = yield* Transaction
   const { after, limit } = options
   return yield* withType(type, (model) =>
     Effect.gen(function*() {
-      const mask = yield* readRecord(state, type)
+      const mask = yield* readRecord(tx, type)
       const { looked, next, rows } = yield* Listing.pageOf(model, { state: options.state, limit, after })
       return {
         looked,
@@ -379,33 +379,33 @@ export const job = Effect.fnUntraced(function*(
   input?: LookOptions
 ): Effect.fn.Return<JobRow, JobTypeLookupError | InvalidId | JobNotFound, Transaction> {
   const options = yield* Paging.optionsOf(input)
-  const state = yield* Transaction
+  const tx = yield* Transaction
   return yield* withType(type, (model) =>
     Effect.gen(function*() {
       yield* checkId(model, id)
-      const keys = keysOf(state.prefix, type)
-      const bytes = yield* state.get(keys.job(id), true)
+      const keys = keysOf(tx.prefix, type)
+      const bytes = yield* tx.get(keys.job(id), true)
       if (bytes === undefined) return yield* new JobNotFound({ type, id })
       const row = decode(bytes)
       if (row === undefined) return yield* new InvalidOption({ option: "id", problem: DAMAGED })
-      const { data } = yield* readData(state, keys, id, row)
-      return jobRow(type, id, row, valueOfBytes(data, showing(yield* readRecord(state, type), options)))
+      const { data } = yield* readData(tx, keys, id, row)
+      return jobRow(type, id, row, valueOfBytes(data, showing(yield* readRecord(tx, type), options)))
     }))
 })
 
 const DAMAGED = "names a job whose row cannot be read: it is damaged. Removing it takes it away"
 
 /** Asks for another run. */
-const resubmit = (model: Model, id: Tuple.Element) =>
+const resubmit = (model: JobTypeModel, id: Tuple.Element) =>
   Effect.gen(function*() {
     const again = againOf(model.type)
     if (again !== undefined) {
-      const state = yield* Transaction
-      const place: Place = { model, state, keys: keysOf(state.prefix, model.type) }
+      const tx = yield* Transaction
+      const jobScope: JobScope = { model, tx, keys: keysOf(tx.prefix, model.type) }
       yield* checkId(model, id)
-      const row = yield* tryLoad(place, id)
+      const row = yield* tryLoad(jobScope, id)
       if (row !== undefined && row !== "unreadable" && hasEnded(row.state)) {
-        yield* again(place, id, row)
+        yield* again(jobScope, id, row)
         return "pending" as const
       }
     }
@@ -444,14 +444,14 @@ export const requeueJobs = (
   type: Tuple.Element,
   options: ManyJobs = {}
 ): Effect.Effect<number, JobTypeLookupError | BackendError, Tenant> =>
-  inPasses(type, (model) => Many.retryAll(model, options, againOf(type)))
+  inPasses(type, (model) => Bulk.retryAll(model, options, againOf(type)))
 
 /** Removes all jobs, or all of a state, in passes. Succeeds with how many. */
 export const removeJobs = (
   type: Tuple.Element,
   options: ManyJobs = {}
 ): Effect.Effect<number, JobTypeLookupError | BackendError, Tenant> =>
-  inPasses(type, (model) => Many.removeAll(model, options))
+  inPasses(type, (model) => Bulk.removeAll(model, options))
 
 /** Lets nobody take jobs of a type any more. */
 export const pause = (type: Tuple.Element): Effect.Effect<void, JobTypeLookupError, Transaction> =>
@@ -468,17 +468,17 @@ export const schedules = (
   type: Tuple.Element
 ): Effect.Effect<ReadonlyArray<ScheduleRow>, JobTypeLookupError, Transaction> =>
   Effect.map(
-    withType(type, Control.list),
+    withType(type, ScheduleAdmin.list),
     (found) => found.map((one): ScheduleRow => ({ ...one, type: elementOf(type) }))
   )
 
 const ofSchedule =
-  <A>(use: (model: Model, name: string) => Effect.Effect<A, ScheduleNotFound | InvalidJobOption, Transaction>) =>
+  <A>(use: (model: JobTypeModel, name: string) => Effect.Effect<A, ScheduleNotFound | InvalidJobOption, Transaction>) =>
   (type: Tuple.Element, name: string): Effect.Effect<A, ScheduleNotFound | JobTypeLookupError, Transaction> =>
     withType(type, (model) => use(model, name))
 
-export const pauseSchedule = ofSchedule(Control.pause)
-export const resumeSchedule = ofSchedule(Control.resume)
-export const resetSchedule = ofSchedule(Control.reset)
-export const removeSchedule = ofSchedule(Control.remove)
-export const runSchedule = ofSchedule(Control.run)
+export const pauseSchedule = ofSchedule(ScheduleAdmin.pause)
+export const resumeSchedule = ofSchedule(ScheduleAdmin.resume)
+export const resetSchedule = ofSchedule(ScheduleAdmin.reset)
+export const removeSchedule = ofSchedule(ScheduleAdmin.remove)
+export const runSchedule = ofSchedule(ScheduleAdmin.run)

@@ -7,12 +7,12 @@ import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import { closestNames } from "../../diagnostics/closestNames.ts"
 import { printable } from "../../diagnostics/sanitize.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { STAMP_BYTES } from "../../jobs/definition/layout.ts"
 import { type Address, serversPrefix } from "../../server/storage/layout.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { NameNotFound, ServerNotFound } from "./errors.ts"
 import { textOf } from "./tupleSyntax.ts"
 
@@ -37,19 +37,19 @@ const nameIn = (key: Uint8Array, prefix: Uint8Array): Tuple.Element | undefined 
 
 /** A skip scan for the names under a prefix, from one end of a range. */
 const scanNames = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   prefix: Uint8Array,
   { begin, end }: Tuple.KeyRange,
   reverse: boolean
 ): Effect.fn.Return<ReadonlyArray<string>> {
   const names = new Set<string>()
   for (let reads = 0, bytes = 0; reads < READS_LIMIT && bytes < BYTES_LIMIT; reads++) {
-    const rows = yield* state.getRange(begin, end, { limit: ROWS_PER_READ, reverse, snapshot: true })
+    const rows = yield* tx.getRange(begin, end, { limit: ROWS_PER_READ, reverse, snapshot: true })
     for (const { key, value } of rows) {
       bytes += key.length + value.length
       const name = nameIn(key, prefix)
       if (name !== undefined) names.add(textOf(name))
-      const passed = name === undefined ? Keys.single(key) : Ranges.subtree(Tuple.pack([name], prefix))
+      const passed = name === undefined ? Bytes.single(key) : Ranges.subtree(Tuple.pack([name], prefix))
       if (reverse) end = passed.begin
       else begin = passed.end
     }
@@ -60,51 +60,51 @@ const scanNames = Effect.fnUntraced(function*(
 
 /** The existing names that are closest to a missing one, among its neighbours in key order under the prefixes. */
 export const suggest = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   wanted: Tuple.Element,
   ...prefixes: ReadonlyArray<Uint8Array>
 ): Effect.fn.Return<ReadonlyArray<string>> {
   const scans = prefixes.flatMap((prefix) => {
     const { begin, end } = Ranges.descendants(prefix)
     const at = Tuple.pack([wanted], prefix)
-    return [scanNames(state, prefix, { begin, end: at }, true), scanNames(state, prefix, { begin: at, end }, false)]
+    return [scanNames(tx, prefix, { begin, end: at }, true), scanNames(tx, prefix, { begin: at, end }, false)]
   })
   return closestNames(textOf(wanted), (yield* Effect.all(scans, { concurrency: "unbounded" })).flat())
 })
 
-const isStored = (state: TransactionState, name: Tuple.Element, prefix: Uint8Array): Effect.Effect<boolean> => {
+const isStored = (tx: Attempt, name: Tuple.Element, prefix: Uint8Array): Effect.Effect<boolean> => {
   const { begin, end } = Ranges.subtree(Tuple.pack([name], prefix))
-  return Effect.map(state.getRange(begin, end, { limit: 1, snapshot: true }), (rows) => rows.length > 0)
+  return Effect.map(tx.getRange(begin, end, { limit: 1, snapshot: true }), (rows) => rows.length > 0)
 }
 
 /** Fails unless a row is stored for the name under one of the prefixes. */
 export const requireName = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   kind: NameNotFound["kind"],
   name: Tuple.Element,
   ...prefixes: ReadonlyArray<Uint8Array>
 ): Effect.fn.Return<void, NameNotFound> {
-  for (const prefix of prefixes) if (yield* isStored(state, name, prefix)) return
-  return yield* new NameNotFound({ kind, missing: textOf(name), suggestions: yield* suggest(state, name, ...prefixes) })
+  for (const prefix of prefixes) if (yield* isStored(tx, name, prefix)) return
+  return yield* new NameNotFound({ kind, missing: textOf(name), suggestions: yield* suggest(tx, name, ...prefixes) })
 })
 
 /** A job type exists once a job was added, a worker or a schedule was started, or the application changed a setting. */
-export const requireJobType = (state: TransactionState, type: Tuple.Element): Effect.Effect<void, NameNotFound> =>
-  requireName(state, "job type", type, typesPrefix(state.prefix))
+export const requireJobType = (tx: Attempt, type: Tuple.Element): Effect.Effect<void, NameNotFound> =>
+  requireName(tx, "job type", type, typesPrefix(tx.prefix))
 
 /** A definition exists once a server of it was started or hosted, or was sent a message. */
-export const requireDefinition = (state: TransactionState, name: string): Effect.Effect<void, NameNotFound> =>
-  requireName(state, "definition", name, definitionsPrefix(state.prefix), serversPrefix(state.prefix))
+export const requireDefinition = (tx: Attempt, name: string): Effect.Effect<void, NameNotFound> =>
+  requireName(tx, "definition", name, definitionsPrefix(tx.prefix), serversPrefix(tx.prefix))
 
 /** A server exists while any of its rows is stored. */
 export const requireServer = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   { name, tuid }: Address,
   canCreate = false
 ): Effect.fn.Return<void, NameNotFound | ServerNotFound> {
-  const servers = Tuple.pack([name], serversPrefix(state.prefix))
-  if (yield* isStored(state, tuid, servers)) return
-  yield* requireDefinition(state, name)
-  const suggestions = yield* suggest(state, tuid, servers)
+  const servers = Tuple.pack([name], serversPrefix(tx.prefix))
+  if (yield* isStored(tx, tuid, servers)) return
+  yield* requireDefinition(tx, name)
+  const suggestions = yield* suggest(tx, tuid, servers)
   return yield* new ServerNotFound({ server: printable(name), tuid: textOf(tuid), suggestions, canCreate })
 })

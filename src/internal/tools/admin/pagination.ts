@@ -7,7 +7,7 @@ import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Tuple from "../../../Tuple.ts"
 import { show } from "../../diagnostics/formatValue.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { millisOfDuration } from "../../encoding/timeInput.ts"
 import { InvalidOption } from "./errors.ts"
 
@@ -55,7 +55,7 @@ export const beginOf = (
   if (typeof after !== "string" || !/^([0-9a-f]{2})*$/.test(after) || after.length > 2 * KEY_LIMIT_BYTES) {
     return refuse("after", `must be the "next" of a page, not ${show(after)}`)
   }
-  const from = Keys.concat(prefix, new Uint8Array(Buffer.from(after, "hex")))
+  const from = Bytes.concat(prefix, new Uint8Array(Buffer.from(after, "hex")))
   if (Tuple.compareBytes(from, begin) < 0) return Effect.succeed(begin)
   return Effect.succeed(Tuple.compareBytes(from, end) < 0 ? from : end)
 }

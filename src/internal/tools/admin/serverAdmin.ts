@@ -18,12 +18,12 @@ import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { MESSAGE_LIMIT_BYTES, push, sentNow } from "../../server/client/enqueue.ts"
 import { remove } from "../../server/lifecycle/kill.ts"
-import * as Operating from "../../server/recovery/lockAdmin.ts"
+import * as LockAdmin from "../../server/recovery/lockAdmin.ts"
 import { type Address, ServerKeys } from "../../server/storage/layout.ts"
 import type { DefinitionRecord } from "../../server/storage/manifest.ts"
 import { isId as isTimerId } from "../../server/timers/options.ts"
 import { cancel } from "../../server/timers/set.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { DefinitionUnknown, InvalidMessage, type NameNotFound, type ServerLookupError } from "./errors.ts"
 import { requireDefinition, requireName, requireServer } from "./lookup.ts"
@@ -37,7 +37,7 @@ const PASS_LETTERS = 100
 
 /** A server, with all that is needed to wake it. */
 interface Wakeable {
-  readonly state: TransactionState
+  readonly tx: Attempt
   readonly keys: ServerKeys
   readonly record: DefinitionRecord
 }
@@ -45,10 +45,10 @@ interface Wakeable {
 const wakeable = Effect.fnUntraced(function*(
   { name, tuid }: Address
 ): Effect.fn.Return<Wakeable, NameNotFound | DefinitionUnknown, Transaction> {
-  const state = yield* Transaction
-  const record = yield* recordOf(state, name)
+  const tx = yield* Transaction
+  const record = yield* recordOf(tx, name)
   if (record === undefined) {
-    yield* requireDefinition(state, name)
+    yield* requireDefinition(tx, name)
     return yield* new DefinitionUnknown({
       server: printable(name),
       tuid: textOf(tuid),
@@ -57,16 +57,16 @@ const wakeable = Effect.fnUntraced(function*(
         "a server of it: start one, and try again"
     })
   }
-  return { state, record, keys: new ServerKeys(state.prefix, tuid, { name, hosted: record.hosted }) }
+  return { tx, record, keys: new ServerKeys(tx.prefix, tuid, { name, hosted: record.hosted }) }
 })
 
 /** The error for a missing dead letter, with suggestions from the oldest ones. */
 const deadLetterNotFound = (
-  state: TransactionState,
+  tx: Attempt,
   keys: ServerKeys,
   id: string
 ): Effect.Effect<never, DeadLetterNotFound> =>
-  Effect.flatMap(DeadLetters.peek(state, keys, PASS_LETTERS, undefined), (rows) => {
+  Effect.flatMap(DeadLetters.peek(tx, keys, PASS_LETTERS, undefined), (rows) => {
     const suggestions = closestNames(show(id), rows.map((row) => textOf(row.id)))
     return Effect.fail(new DeadLetterNotFound({ id: show(id), suggestions }))
   })
@@ -77,8 +77,8 @@ export const requeue = Effect.fnUntraced(function*(
   tuid: Tuple.Tuple,
   id: string
 ): Effect.fn.Return<void, ServerLookupError | DefinitionUnknown | DeadLetterNotFound, Transaction> {
-  const { keys, state } = yield* wakeable(yield* findServer(yield* Transaction, name, tuid))
-  if (!(yield* DeadLetters.requeue(state, keys, id))) return yield* deadLetterNotFound(state, keys, id)
+  const { keys, tx } = yield* wakeable(yield* findServer(yield* Transaction, name, tuid))
+  if (!(yield* DeadLetters.requeue(tx, keys, id))) return yield* deadLetterNotFound(tx, keys, id)
 })
 
 /** The version of the commit that a dead letter's name is of; -1 for a row that none wrote. */
@@ -92,16 +92,16 @@ export const requeueAll = Effect.fnUntraced(function*(
   const tenant = yield* Tenant
   const [address, until] = yield* transact(
     tenant,
-    Effect.flatMap(Transaction, (state) => Effect.zip(findServer(state, name, tuid), state.readVersion))
+    Effect.flatMap(Transaction, (tx) => Effect.zip(findServer(tx, name, tuid), tx.readVersion))
   )
   const pass = Effect.flatMap(
     wakeable(address),
-    ({ keys, state }) =>
-      Effect.flatMap(DeadLetters.peek(state, keys, PASS_LETTERS, undefined), (rows) => {
+    ({ keys, tx }) =>
+      Effect.flatMap(DeadLetters.peek(tx, keys, PASS_LETTERS, undefined), (rows) => {
         // one that died again meanwhile stays
         const due = rows.filter(({ id }) => versionOf(id) <= until)
         return Effect.as(
-          Effect.forEach(due, ({ id }) => DeadLetters.requeue(state, keys, id), { discard: true }),
+          Effect.forEach(due, ({ id }) => DeadLetters.requeue(tx, keys, id), { discard: true }),
           due.length
         )
       })
@@ -120,9 +120,9 @@ export const discard = Effect.fnUntraced(function*(
   tuid: Tuple.Tuple,
   id: string
 ): Effect.fn.Return<void, ServerLookupError | DeadLetterNotFound, Transaction> {
-  const state = yield* Transaction
-  const keys = bareKeys(state, yield* findServer(state, name, tuid))
-  if ((yield* DeadLetters.remove(state, keys, id)) === undefined) return yield* deadLetterNotFound(state, keys, id)
+  const tx = yield* Transaction
+  const keys = bareKeys(tx, yield* findServer(tx, name, tuid))
+  if ((yield* DeadLetters.remove(tx, keys, id)) === undefined) return yield* deadLetterNotFound(tx, keys, id)
 })
 
 /** Deletes all dead letters for good. Succeeds with how many there were. */
@@ -130,11 +130,11 @@ export const discardAll = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple
 ): Effect.fn.Return<number, ServerLookupError, Transaction> {
-  const state = yield* Transaction
-  const keys = bareKeys(state, yield* findServer(state, name, tuid))
-  const count = yield* Queue.count(state, keys.deadCount)
-  DeadLetters.purge(state, keys)
-  yield* Queue.done(state)
+  const tx = yield* Transaction
+  const keys = bareKeys(tx, yield* findServer(tx, name, tuid))
+  const count = yield* Queue.count(tx, keys.deadCount)
+  DeadLetters.purge(tx, keys)
+  yield* Queue.done(tx)
   return count
 })
 
@@ -144,7 +144,7 @@ export const unlock = Effect.fnUntraced(function*(
   tuid: Tuple.Tuple
 ): Effect.fn.Return<boolean, ServerLookupError | DefinitionUnknown, Transaction> {
   const { record } = yield* wakeable(yield* findServer(yield* Transaction, name, tuid))
-  return yield* Operating.unlock({ name, hosted: record.hosted }, tuid)
+  return yield* LockAdmin.unlock({ name, hosted: record.hosted }, tuid)
 })
 
 /** Ends a server for good, with all that is kept of it. */
@@ -153,7 +153,7 @@ export const kill = Effect.fnUntraced(function*(
   tuid: Tuple.Tuple
 ): Effect.fn.Return<void, ServerLookupError | BackendError, Tenant> {
   const tenant = yield* Tenant
-  yield* transact(tenant, Effect.flatMap(Transaction, (state) => findServer(state, name, tuid)))
+  yield* transact(tenant, Effect.flatMap(Transaction, (tx) => findServer(tx, name, tuid)))
   // what only a hosted server has is taken away of each: nobody has to know of what kind it is
   const definition = { name, hosted: true }
   yield* remove({ definition, tenant, keys: new ServerKeys(tenant.prefix, tuid, definition) })
@@ -180,9 +180,9 @@ export const cast = Effect.fnUntraced(function*(
     return yield* Paging.refuse("key", `must be a text of 1 to ${Envelopes.KEY_LIMIT_BYTES} bytes, not ${show(key)}`)
   }
   const address = yield* checkAddress(name, tuid)
-  const { keys, record, state } = yield* wakeable(address)
+  const { keys, record, tx } = yield* wakeable(address)
   // nothing would ever consume the message of a server that is not hosted and was never started
-  if (!record.hosted || create !== true) yield* requireServer(state, address, record.hosted)
+  if (!record.hosted || create !== true) yield* requireServer(tx, address, record.hosted)
   const refused = (problem: string) =>
     new InvalidMessage({ server: name, tag: typeof tag === "string" ? printable(tag) : show(tag), problem })
   const message = record.messages.find((one) => one.tag === tag)
@@ -199,8 +199,8 @@ export const cast = Effect.fnUntraced(function*(
   }
   const invalid = problemOfPayload(message, payload)
   if (invalid !== undefined) return yield* refused(invalid)
-  push(state, keys, [bytes.success])
-  yield* Queue.done(state)
+  push(tx, keys, [bytes.success])
+  yield* Queue.done(tx)
 })
 
 /** Cancels a timer, also one whose message is queued and has not been handled. */
@@ -212,8 +212,8 @@ export const cancelTimer = Effect.fnUntraced(function*(
   if (!isTimerId(id)) {
     return yield* Paging.refuse("id", `must be a timer's id, not ${show(id)}`)
   }
-  const state = yield* Transaction
-  const keys = bareKeys(state, yield* findServer(state, name, tuid))
-  yield* requireName(state, "timer", id, keys.timerIds)
+  const tx = yield* Transaction
+  const keys = bareKeys(tx, yield* findServer(tx, name, tuid))
+  yield* requireName(tx, "timer", id, keys.timerIds)
   yield* cancel(keys, id)
 })

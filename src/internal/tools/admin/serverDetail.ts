@@ -8,22 +8,22 @@ import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { reading } from "../../diagnostics/formatValue.ts"
 import { printable } from "../../diagnostics/sanitize.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { union, UNKNOWN } from "../../encoding/redactionMask.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import * as Pieces from "../../queue/chunks.ts"
+import * as Chunks from "../../queue/chunks.ts"
 import * as DeadLetters from "../../queue/deadLetters.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
-import * as Heads from "../../server/storage/header.ts"
-import * as Keyed from "../../server/storage/idempotencyRecords.ts"
+import * as Header from "../../server/storage/header.ts"
+import * as IdempotencyRecords from "../../server/storage/idempotencyRecords.ts"
 import type { Address, ServerKeys } from "../../server/storage/layout.ts"
 import type { DefinitionRecord } from "../../server/storage/manifest.ts"
 import { readWake } from "../../server/storage/readyIndex.ts"
 import type { Recurrence } from "../../server/timers/storage.ts"
 import * as TimerRows from "../../server/timers/storage.ts"
 import { parseRows, plainOf } from "../../state/read.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import type { InvalidOption, ServerLookupError } from "./errors.ts"
 import * as Paging from "./pagination.ts"
 import { bareKeys, findServer, lookAt, recordOf, type ServerRow } from "./serverList.ts"
@@ -220,7 +220,7 @@ export const infoOf = (name: string, { hosted, messages }: DefinitionRecord): De
 
 /** A server that is looked at. */
 interface Seen {
-  readonly state: TransactionState
+  readonly tx: Attempt
   readonly keys: ServerKeys
   readonly record: DefinitionRecord | undefined
   readonly address: Address
@@ -232,10 +232,10 @@ const see = Effect.fnUntraced(function*(
   tuid: Tuple.Tuple,
   options: LookOptions
 ): Effect.fn.Return<Seen, ServerLookupError, Transaction> {
-  const state = yield* Transaction
-  const address = yield* findServer(state, name, tuid)
-  const record = yield* recordOf(state, name)
-  return { state, keys: bareKeys(state, address), address, record, values: options.values === true }
+  const tx = yield* Transaction
+  const address = yield* findServer(tx, name, tuid)
+  const record = yield* recordOf(tx, name)
+  return { tx, keys: bareKeys(tx, address), address, record, values: options.values === true }
 })
 
 const payloadMask = (record: DefinitionRecord | undefined, tag: string) =>
@@ -264,15 +264,15 @@ const messageRow = ({ record, values }: Pick<Seen, "record" | "values">, bytes: 
 const UNREADABLE = { tag: undefined, sentAt: undefined, isCall: false, key: undefined, timer: undefined }
 
 const itemRow = (seen: Seen, item: Queue.Item): MessageRow => ({
-  id: Pieces.nameOf(seen.keys.items, item),
+  id: Chunks.nameOf(seen.keys.items, item),
   ...messageRow(seen, item.message),
   attempts: item.attempts,
   unreadableSince: item.metMillis
 })
 
 /** Whether anything lies behind a key of a range. */
-const hasMore = (state: TransactionState, last: Uint8Array, end: Uint8Array): Effect.Effect<boolean> =>
-  Effect.map(state.getRange(Keys.next(last), end, { limit: 1, snapshot: true }), (rows) => rows.length > 0)
+const hasMore = (tx: Attempt, last: Uint8Array, end: Uint8Array): Effect.Effect<boolean> =>
+  Effect.map(tx.getRange(Bytes.next(last), end, { limit: 1, snapshot: true }), (rows) => rows.length > 0)
 
 const pageOptions = Effect.fnUntraced(function*(input: PageOptions | undefined) {
   const options = yield* Paging.optionsOf(input)
@@ -282,7 +282,7 @@ const pageOptions = Effect.fnUntraced(function*(input: PageOptions | undefined) 
 /** Where a page of byte strings begins: behind the one that a cursor names. */
 const behind = (prefix: Uint8Array, after: unknown): Effect.Effect<Uint8Array | undefined, InvalidOption> => {
   if (after === undefined) return Effect.undefined
-  const range = typeof after === "string" ? Pieces.rangeOfName(prefix, after) : undefined
+  const range = typeof after === "string" ? Chunks.rangeOfName(prefix, after) : undefined
   return range === undefined ? Paging.refuse("after", "must be the \"next\" of a page") : Effect.succeed(range.end)
 }
 
@@ -291,12 +291,12 @@ const messagePageOptions = (input: PageOptions | undefined) =>
   Effect.tap(pageOptions(input), ({ after }) => behind(new Uint8Array(), after))
 
 /** What a page of byte strings ends with: the name of the last one, if something follows. */
-const nextOf = (state: TransactionState, prefix: Uint8Array, last: Pieces.Whole | undefined) =>
+const nextOf = (tx: Attempt, prefix: Uint8Array, last: Chunks.Whole | undefined) =>
   last === undefined
     ? Effect.undefined
     : Effect.map(
-      hasMore(state, last.keys.at(-1)!, Tuple.range([], prefix).end),
-      (more) => more ? Pieces.nameOf(prefix, last) : undefined
+      hasMore(tx, last.keys.at(-1)!, Tuple.range([], prefix).end),
+      (more) => more ? Chunks.nameOf(prefix, last) : undefined
     )
 
 /** A page of the messages that wait. */
@@ -307,11 +307,11 @@ export const queue = Effect.fnUntraced(function*(
 ): Effect.fn.Return<QueuePage, ServerLookupError, Transaction> {
   const { after, limit, ...options } = yield* messagePageOptions(input)
   const seen = yield* see(name, tuid, options)
-  const { keys, state } = seen
-  const items = yield* Queue.peek(state, keys, limit, yield* behind(keys.items, after))
+  const { keys, tx } = seen
+  const items = yield* Queue.peek(tx, keys, limit, yield* behind(keys.items, after))
   return {
     messages: items.map((item) => itemRow(seen, item)),
-    next: yield* nextOf(state, keys.items, items.at(-1))
+    next: yield* nextOf(tx, keys.items, items.at(-1))
   }
 })
 
@@ -323,10 +323,10 @@ export const deadLetters = Effect.fnUntraced(function*(
 ): Effect.fn.Return<DeadLetterPage, ServerLookupError, Transaction> {
   const { after, limit, ...options } = yield* messagePageOptions(input)
   const seen = yield* see(name, tuid, options)
-  const { keys, state } = seen
-  const rows = yield* DeadLetters.peek(state, keys, limit, after)
+  const { keys, tx } = seen
+  const rows = yield* DeadLetters.peek(tx, keys, limit, after)
   const last = rows.at(-1)
-  const isMore = last !== undefined && (yield* DeadLetters.peek(state, keys, 1, last.id)).length > 0
+  const isMore = last !== undefined && (yield* DeadLetters.peek(tx, keys, 1, last.id)).length > 0
   return {
     letters: rows.map(({ attempts, cause, id, message, millis }) => ({
       id,
@@ -355,10 +355,10 @@ export const timers = Effect.fnUntraced(function*(
 ): Effect.fn.Return<TimerPage, ServerLookupError, Transaction> {
   const { after, limit, ...options } = yield* pageOptions(input)
   const seen = yield* see(name, tuid, options)
-  const { keys, state } = seen
+  const { keys, tx } = seen
   const range = Tuple.range([], keys.timers)
   const begin = yield* Paging.beginOf(range, keys.timers, after)
-  const found = yield* state.getRange(begin, range.end, { limit: limit + 1, snapshot: true })
+  const found = yield* tx.getRange(begin, range.end, { limit: limit + 1, snapshot: true })
   const isEnd = found.length <= limit
   const rows = TimerRows.assemble(keys, isEnd ? found : found.slice(0, limit), isEnd)
   const last = rows.at(-1)?.keys.at(-1)
@@ -372,13 +372,13 @@ export const timers = Effect.fnUntraced(function*(
       const { payload, problem, tag } = messageRow(seen, timer.message)
       return { id: timer.id, due, tag, payload, recurrence: recurrenceOf(timer.recurrence), problem }
     }),
-    next: isEnd || last === undefined ? undefined : Paging.cursorAt(Keys.next(last), keys.timers)
+    next: isEnd || last === undefined ? undefined : Paging.cursorAt(Bytes.next(last), keys.timers)
   }
 })
 
 const keyRow = (keys: ServerKeys, { key: at, value }: KeyValue): KeyRow => {
   const key = Result.getOrUndefined(Tuple.unpackResult(at, keys.keyed.rows.length))?.[0]
-  const row = Keyed.decode(value)
+  const row = IdempotencyRecords.decode(value)
   if (row === undefined || typeof key !== "string") {
     const text = typeof key === "string" ? key : textOf(new Uint8Array(at.subarray(keys.keyed.rows.length)))
     return { key: text, state: "damaged", tag: undefined, message: undefined, until: undefined }
@@ -400,34 +400,34 @@ export const keys = Effect.fnUntraced(function*(
   input?: PageOptions
 ): Effect.fn.Return<KeyPage, ServerLookupError, Transaction> {
   const { after, limit } = yield* pageOptions(input)
-  const state = yield* Transaction
-  const keys = bareKeys(state, yield* findServer(state, name, tuid))
+  const tx = yield* Transaction
+  const keys = bareKeys(tx, yield* findServer(tx, name, tuid))
   const prefix = keys.keyed.rows
   const range = Tuple.range([], prefix)
   const begin = yield* Paging.beginOf(range, prefix, after)
-  const rows = yield* state.getRange(begin, range.end, { limit: limit + 1, snapshot: true })
+  const rows = yield* tx.getRange(begin, range.end, { limit: limit + 1, snapshot: true })
   const shown = rows.slice(0, limit)
   return {
     keys: shown.map((row) => keyRow(keys, row)),
-    next: rows.length > limit ? Paging.cursorAt(Keys.next(shown.at(-1)!.key), prefix) : undefined
+    next: rows.length > limit ? Paging.cursorAt(Bytes.next(shown.at(-1)!.key), prefix) : undefined
   }
 })
 
 /** The state of a server, as far as anybody reads it to look. */
 const stateOf = Effect.fnUntraced(function*(
-  { keys, record, state, values }: Seen,
-  head: Heads.Head
+  { keys, record, tx, values }: Seen,
+  head: Header.Head
 ): Effect.fn.Return<Value> {
   const { begin } = Tuple.range([], keys.state)
   const end = Ranges.endOf(keys.state)
   const rows: Array<KeyValue> = []
   let bytes = 0
   for (let at = begin; bytes <= STATE_BYTES;) {
-    const found = yield* state.getRange(at, end, { limit: STATE_ROWS, snapshot: true })
+    const found = yield* tx.getRange(at, end, { limit: STATE_ROWS, snapshot: true })
     for (const row of found) bytes += row.key.length - keys.state.length + row.value.length
     rows.push(...found)
     if (found.length < STATE_ROWS) break
-    at = Keys.next(found.at(-1)!.key)
+    at = Bytes.next(found.at(-1)!.key)
   }
   if (bytes > STATE_BYTES) return { _tag: "TooLarge", bytes }
   if (rows.length === 0) return { _tag: "Unreadable", problem: "it is missing", bytes }
@@ -446,12 +446,12 @@ const stateOf = Effect.fnUntraced(function*(
 })
 
 /** The message under a lock. */
-const lockedRow = (seen: Seen, { attempts = 0, token }: Heads.Lock): Effect.Effect<MessageRow | undefined> => {
+const lockedRow = (seen: Seen, { attempts = 0, token }: Header.Lock): Effect.Effect<MessageRow | undefined> => {
   const { begin, end } = Tuple.range([], seen.keys.lockMessage(token))
-  return Effect.map(seen.state.getRange(begin, end, { snapshot: true }), (rows) =>
+  return Effect.map(seen.tx.getRange(begin, end, { snapshot: true }), (rows) =>
     rows.length === 0 ? undefined : {
       id: Buffer.from(token).toString("hex"),
-      ...messageRow(seen, Keys.concatAll(rows.map(({ value }) => value))),
+      ...messageRow(seen, Bytes.concatAll(rows.map(({ value }) => value))),
       attempts,
       unreadableSince: undefined
     })
@@ -464,19 +464,19 @@ export const server = Effect.fnUntraced(function*(
   input?: LookOptions
 ): Effect.fn.Return<ServerDetail, ServerLookupError, Transaction> {
   const seen = yield* see(name, tuid, yield* Paging.optionsOf(input))
-  const { address, keys, record, state } = seen
-  const looked = yield* lookAt(state, address)
-  const bytes = yield* state.get(keys.head, true)
-  const head = bytes && Result.getOrUndefined(Heads.decode(bytes))
+  const { address, keys, record, tx } = seen
+  const looked = yield* lookAt(tx, address)
+  const bytes = yield* tx.get(keys.head, true)
+  const head = bytes && Result.getOrUndefined(Header.decode(bytes))
   const waiting = Tuple.range([], keys.waiting)
-  const calls = yield* state.getRange(waiting.begin, waiting.end, { limit: WAITING_LIMIT, snapshot: true })
+  const calls = yield* tx.getRange(waiting.begin, waiting.end, { limit: WAITING_LIMIT, snapshot: true })
   return {
     ...looked.row,
     state: head && (yield* stateOf(seen, head)),
     stateVersion: head?.stateVersion,
     locked: head?.lock && (yield* lockedRow(seen, head.lock)),
     waitingCalls: calls.length,
-    wakeAt: readWake(yield* state.get(keys.wake, true)),
+    wakeAt: readWake(yield* tx.get(keys.wake, true)),
     definition: record && infoOf(name, record)
   }
 })

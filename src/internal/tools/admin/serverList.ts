@@ -15,10 +15,10 @@ import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { problemOfName } from "../../server/definition/compile.ts"
 import type { Kind } from "../../server/definition/model.ts"
-import * as Heads from "../../server/storage/header.ts"
+import * as Header from "../../server/storage/header.ts"
 import { type Address, firstServer, problemOfTuid, ServerKeys, serversPrefix } from "../../server/storage/layout.ts"
 import { decode, type DefinitionRecord, recordKey } from "../../server/storage/manifest.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import type { InvalidOption, NameNotFound, ServerLookupError } from "./errors.ts"
 import { requireDefinition, requireServer } from "./lookup.ts"
 import * as Paging from "./pagination.ts"
@@ -148,22 +148,22 @@ const RECORDS = Symbol("effect-dgen/inspect/records")
 
 /** The record of a definition; each is read once in a transaction. */
 export const recordOf = (
-  state: TransactionState,
+  tx: Attempt,
   name: string
 ): Effect.Effect<DefinitionRecord | undefined> => {
-  const known = state.kept<Map<string, DefinitionRecord | undefined>>(RECORDS) ?? new Map()
+  const known = tx.kept<Map<string, DefinitionRecord | undefined>>(RECORDS) ?? new Map()
   if (known.has(name)) return Effect.succeed(known.get(name))
-  return Effect.map(state.get(recordKey(state.prefix, name), true), (bytes) => {
+  return Effect.map(tx.get(recordKey(tx.prefix, name), true), (bytes) => {
     const record = decode(bytes)
     known.set(name, record)
-    state.keep(RECORDS, known)
+    tx.keep(RECORDS, known)
     return record
   })
 }
 
 /** The keys of a server, for operations that do not wake it and so need not know whether it is hosted. */
-export const bareKeys = (state: TransactionState, { name, tuid }: Address): ServerKeys =>
-  new ServerKeys(state.prefix, tuid, { name, hosted: false })
+export const bareKeys = (tx: Attempt, { name, tuid }: Address): ServerKeys =>
+  new ServerKeys(tx.prefix, tuid, { name, hosted: false })
 
 /** Validates the two arguments that address a server. */
 export const checkAddress = (name: string, tuid: Tuple.Tuple): Effect.Effect<Address, InvalidOption> => {
@@ -175,11 +175,11 @@ export const checkAddress = (name: string, tuid: Tuple.Tuple): Effect.Effect<Add
 
 /** The address of a server that exists. */
 export const findServer = (
-  state: TransactionState,
+  tx: Attempt,
   name: string,
   tuid: Tuple.Tuple
 ): Effect.Effect<Address, ServerLookupError> =>
-  Effect.tap(checkAddress(name, tuid), (address) => requireServer(state, address))
+  Effect.tap(checkAddress(name, tuid), (address) => requireServer(tx, address))
 
 /** A server, and how many bytes were read of it. */
 interface Looked {
@@ -189,22 +189,22 @@ interface Looked {
 
 /** Reads the summary of a server that exists. */
 export const lookAt = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   address: Address,
   olderMillis: number = STUCK_MILLIS
 ): Effect.fn.Return<Looked> {
-  const keys = bareKeys(state, address)
-  const counter = (key: Uint8Array) => Effect.map(state.get(key, true), Counters.read)
+  const keys = bareKeys(tx, address)
+  const counter = (key: Uint8Array) => Effect.map(tx.get(key, true), Counters.read)
   const [head, [first], pushed, taken, dead, timers, keyed] = yield* Effect.all([
-    state.get(keys.head, true),
-    Queue.peek(state, keys, 1),
+    tx.get(keys.head, true),
+    Queue.peek(tx, keys, 1),
     counter(keys.push),
     counter(keys.pop),
     counter(keys.deadCount),
     counter(keys.timerCount),
     counter(keys.keyed.count)
   ], { concurrency: "unbounded" })
-  const record = yield* recordOf(state, address.name)
+  const record = yield* recordOf(tx, address.name)
   const row = rowOf(
     {
       server: address.name,
@@ -220,7 +220,7 @@ export const lookAt = Effect.fnUntraced(function*(
     head,
     first
   )
-  return { row: { ...row, stuck: stuckBy(row, state.timeMillis - olderMillis) }, bytes: first?.bytes.length ?? 0 }
+  return { row: { ...row, stuck: stuckBy(row, tx.timeMillis - olderMillis) }, bytes: first?.bytes.length ?? 0 }
 })
 
 type Counted = Pick<
@@ -230,7 +230,7 @@ type Counted = Pick<
 
 const rowOf = (counted: Counted, bytes: Uint8Array | undefined, first: Queue.Item | undefined): ServerRow => {
   const problems: Array<string> = []
-  const decoded = bytes === undefined ? undefined : Heads.decode(bytes)
+  const decoded = bytes === undefined ? undefined : Header.decode(bytes)
   if (decoded !== undefined && Result.isFailure(decoded)) problems.push(decoded.failure)
   const head = decoded && Result.getOrUndefined(decoded)
   const envelope = first && Envelopes.decode(first.message)
@@ -239,7 +239,7 @@ const rowOf = (counted: Counted, bytes: Uint8Array | undefined, first: Queue.Ite
   const lock = head?.lock
   return {
     ...counted,
-    queueLength: counted.pushed - counted.taken + (head === undefined ? 0 : Heads.kept(head)),
+    queueLength: counted.pushed - counted.taken + (head === undefined ? 0 : Header.kept(head)),
     oldestAt: sent === 0 ? undefined : sent,
     attempts: first?.attempts ?? 0,
     unreadableSince: first?.metMillis,
@@ -270,7 +270,7 @@ interface Found {
 
 /** At most `limit` steps of a scan over the servers in a range. It seeks to the tuids with `prefix` in each definition. */
 const scan = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   { begin, end }: Tuple.KeyRange,
   prefix: Tuple.Tuple,
   limit: number
@@ -279,10 +279,10 @@ const scan = Effect.fnUntraced(function*(
   let looked = 0
   let at = begin
   for (let step = 0; step < limit; step++) {
-    const found = yield* firstServer(state, { begin: at, end })
+    const found = yield* firstServer(tx, { begin: at, end })
     if (found === undefined) return { addresses, looked, next: undefined }
     const { address, key, next } = found
-    const seek = address && seekFrom(key, Tuple.pack([address.name], serversPrefix(state.prefix)), prefix)
+    const seek = address && seekFrom(key, Tuple.pack([address.name], serversPrefix(tx.prefix)), prefix)
     at = seek ?? next
     if (Tuple.compareBytes(at, end) > 0) at = end
     if (seek !== undefined) continue
@@ -335,15 +335,15 @@ const check = Effect.fnUntraced(function*(input: ServerOptions | undefined): Eff
 export const servers = (
   input?: ServerOptions
 ): Effect.Effect<ServerPage, InvalidOption | NameNotFound, Transaction> =>
-  Effect.flatMap(Transaction, (state) => Effect.flatMap(check(input), (checked) => pageOf(state, checked)))
+  Effect.flatMap(Transaction, (tx) => Effect.flatMap(check(input), (checked) => pageOf(tx, checked)))
 
 const pageOf = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   checked: Checked
 ): Effect.fn.Return<ServerPage, InvalidOption | NameNotFound> {
   const { prefix = [], server, stuck } = checked
-  if (server !== undefined) yield* requireDefinition(state, server)
-  const under = serversPrefix(state.prefix)
+  if (server !== undefined) yield* requireDefinition(tx, server)
+  const under = serversPrefix(tx.prefix)
   const range = server === undefined
     ? Ranges.descendants(under)
     : Ranges.nestedSubtree(prefix, Tuple.pack([server], under))
@@ -355,8 +355,8 @@ const pageOf = Effect.fnUntraced(function*(
   while (at !== undefined && found.length < checked.limit && looked < checked.look && bytes < PAGE_BYTES) {
     if ((yield* Clock.currentTimeMillis) > until) break
     const limit = Math.min(TOGETHER, checked.limit - found.length, checked.look - looked)
-    const some: Found = yield* scan(state, { begin: at, end: range.end }, prefix, limit)
-    const seen = yield* Effect.forEach(some.addresses, (address) => lookAt(state, address, checked.olderMillis), {
+    const some: Found = yield* scan(tx, { begin: at, end: range.end }, prefix, limit)
+    const seen = yield* Effect.forEach(some.addresses, (address) => lookAt(tx, address, checked.olderMillis), {
       concurrency: TOGETHER
     })
     for (const one of seen) {

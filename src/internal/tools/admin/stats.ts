@@ -6,13 +6,13 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { unpackValue } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { BELLS, indexesOf } from "../../server/storage/readyIndex.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
-import type { TransactionState } from "../../transaction/attempt.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
 import type { InvalidOption } from "./errors.ts"
 import { definitionsPrefix } from "./lookup.ts"
 import * as Paging from "./pagination.ts"
@@ -87,19 +87,19 @@ export interface HostRow {
   readonly definitions: ReadonlyArray<string>
 }
 
-const countOf = (state: TransactionState, prefix: Uint8Array): Effect.Effect<Count> => {
+const countOf = (tx: Attempt, prefix: Uint8Array): Effect.Effect<Count> => {
   const { begin, end } = Tuple.range([], prefix)
-  return Effect.map(state.getRange(begin, end, { limit: COUNT_LIMIT + 1, snapshot: true }), (rows) => ({
+  return Effect.map(tx.getRange(begin, end, { limit: COUNT_LIMIT + 1, snapshot: true }), (rows) => ({
     count: Math.min(COUNT_LIMIT, rows.length),
     isAtLeast: rows.length > COUNT_LIMIT
   }))
 }
 
-const hostsOf = (state: TransactionState): Effect.Effect<ReadonlyArray<HostRow>> => {
-  const prefix = Tuple.pack(["h"], libraryPrefix(state.prefix))
+const hostsOf = (tx: Attempt): Effect.Effect<ReadonlyArray<HostRow>> => {
+  const prefix = Tuple.pack(["h"], libraryPrefix(tx.prefix))
   const { begin, end } = Tuple.range([], prefix)
   return Effect.map(
-    state.getRange(begin, end, { limit: HOSTS_LIMIT, snapshot: true }),
+    tx.getRange(begin, end, { limit: HOSTS_LIMIT, snapshot: true }),
     (rows) =>
       rows.flatMap(({ key, value }): ReadonlyArray<HostRow> => {
         const data = Result.getOrUndefined(unpackValue(value))
@@ -115,16 +115,16 @@ const hostsOf = (state: TransactionState): Effect.Effect<ReadonlyArray<HostRow>>
 }
 
 /** The names of the definitions that have anything, from a key on. */
-const namesFrom = Effect.fnUntraced(function*(state: TransactionState, from: Uint8Array) {
-  const prefix = definitionsPrefix(state.prefix)
+const namesFrom = Effect.fnUntraced(function*(tx: Attempt, from: Uint8Array) {
+  const prefix = definitionsPrefix(tx.prefix)
   const { end } = Tuple.range([], prefix)
   const names: Array<string> = []
   let at = from
   for (let looked = 0; looked < NAMES_LIMIT; looked++) {
-    const [row] = yield* state.getRange(at, end, { limit: 1, snapshot: true })
+    const [row] = yield* tx.getRange(at, end, { limit: 1, snapshot: true })
     if (row === undefined) return { names, next: undefined }
     const [name] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
-    if (typeof name !== "string") at = Keys.next(row.key)
+    if (typeof name !== "string") at = Bytes.next(row.key)
     else {
       names.push(name)
       at = Ranges.endOf(Tuple.pack([name], prefix))
@@ -134,20 +134,20 @@ const namesFrom = Effect.fnUntraced(function*(state: TransactionState, from: Uin
 })
 
 const rowOf = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   name: string,
   hosts: ReadonlyArray<HostRow>
 ): Effect.fn.Return<DefinitionRow> {
-  const indexes = indexesOf(state.prefix, name)
+  const indexes = indexesOf(tx.prefix, name)
   const bells = Tuple.range([], indexes.bells)
   const wakes = Tuple.range([], indexes.wakes)
   const [record, servers, working, sleeping, rung, [wake]] = yield* Effect.all([
-    recordOf(state, name),
-    countOf(state, indexes.list),
-    countOf(state, indexes.work),
-    countOf(state, indexes.wakes),
-    state.getRange(bells.begin, bells.end, { limit: BELLS, snapshot: true }),
-    state.getRange(wakes.begin, wakes.end, { limit: 1, snapshot: true })
+    recordOf(tx, name),
+    countOf(tx, indexes.list),
+    countOf(tx, indexes.work),
+    countOf(tx, indexes.wakes),
+    tx.getRange(bells.begin, bells.end, { limit: BELLS, snapshot: true }),
+    tx.getRange(wakes.begin, wakes.end, { limit: 1, snapshot: true })
   ], { concurrency: "unbounded" })
   const next = wake && Result.getOrUndefined(Tuple.unpackResult(wake.key, indexes.wakes.length))?.[0]
   return {
@@ -167,16 +167,16 @@ export const stats = Effect.fnUntraced(function*(
   input?: { readonly after?: string | undefined }
 ): Effect.fn.Return<Stats, InvalidOption, Transaction> {
   const { after } = yield* Paging.optionsOf(input)
-  const state = yield* Transaction
-  const prefix = definitionsPrefix(state.prefix)
+  const tx = yield* Transaction
+  const prefix = definitionsPrefix(tx.prefix)
   const from = yield* Paging.beginOf(Tuple.range([], prefix), prefix, after)
   const [hosts, { names, next }] = yield* Effect.all([
-    hostsOf(state),
-    namesFrom(state, from)
+    hostsOf(tx),
+    namesFrom(tx, from)
   ], { concurrency: "unbounded" })
   return {
-    at: state.timeMillis,
-    definitions: yield* Effect.forEach(names, (name) => rowOf(state, name, hosts), { concurrency: 8 }),
+    at: tx.timeMillis,
+    definitions: yield* Effect.forEach(names, (name) => rowOf(tx, name, hosts), { concurrency: 8 }),
     next,
     hosts
   }

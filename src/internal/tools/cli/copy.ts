@@ -18,7 +18,7 @@ import { randomBytes } from "node:crypto"
 import type { Backend, Mutation } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import { copyKey, processPrefix } from "../../tenant/layout.ts"
 import { INSTANCE_BYTES } from "../../tenant/limits.ts"
 import { TryRequest } from "../../transaction/commitRequest.ts"
@@ -82,7 +82,7 @@ const commit = (
   mutations: ReadonlyArray<Mutation>,
   conflict: Uint8Array
 ): Effect.Effect<void, BackendError> => {
-  const request = new TryRequest(mutations, [Keys.single(conflict)], [])
+  const request = new TryRequest(mutations, [Bytes.single(conflict)], [])
   return Effect.asVoid(inTransaction(backend, (driver) => driver.commit(request, () => {})))
 }
 
@@ -192,11 +192,11 @@ const write = (
     return forEachPart(source.backend, source.prefix, { after: start.lastKey }, (part) => {
       rows += part.length
       for (const row of part) bytes += row.key.length + row.value.length
-      const lastKey = Keys.toHex(part[part.length - 1]!.key)
+      const lastKey = Bytes.toHex(part[part.length - 1]!.key)
       const checkpoint = Buffer.from(Schema.encodeSync(Checkpoint)({ from: source.name, checksum, lastKey }))
       const mutations = part.map((row): Mutation => ({
         op: "set",
-        key: Keys.concat(target.prefix, row.key),
+        key: Bytes.concat(target.prefix, row.key),
         value: row.value
       }))
       mutations.push({ op: "set", key, value: new Uint8Array(checkpoint) })

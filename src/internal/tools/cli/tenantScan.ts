@@ -11,7 +11,7 @@ import { createHash } from "node:crypto"
 import type { Backend, DriverTransaction, KeyRange, KeyValue } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
-import * as Keys from "../../encoding/bytes.ts"
+import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { copyKey, processesPrefix } from "../../tenant/layout.ts"
 
@@ -41,8 +41,8 @@ export const contents = (prefix: Uint8Array): ReadonlyArray<KeyRange> => {
   const record = copyKey(prefix)
   const processes = processesPrefix(prefix)
   return [
-    { begin: Keys.next(prefix), end: record },
-    { begin: Keys.next(record), end: processes },
+    { begin: Bytes.next(prefix), end: record },
+    { begin: Bytes.next(record), end: processes },
     { begin: Ranges.endOf(processes), end: Ranges.endOfRawPrefix(prefix) }
   ]
 }
@@ -74,7 +74,7 @@ export const forEachPart = <E>(
 ): Effect.Effect<void, E | BackendError> =>
   Effect.gen(function*() {
     let limit = FIRST_PART_ROWS
-    const [start, stop] = [after, upTo].map((key) => key && Keys.next(Keys.concat(prefix, key)))
+    const [start, stop] = [after, upTo].map((key) => key && Bytes.next(Bytes.concat(prefix, key)))
     for (const range of contents(prefix)) {
       const end = stop !== undefined && Tuple.compareBytes(stop, range.end) < 0 ? stop : range.end
       let begin = start !== undefined && Tuple.compareBytes(start, range.begin) > 0 ? start : range.begin
@@ -89,7 +89,7 @@ export const forEachPart = <E>(
         if (rows.length === 0) break
         yield* use(rows.map((row) => ({ key: row.key.subarray(prefix.length), value: row.value })))
         if (rows.length === found.length && found.length < wanted) break
-        begin = Keys.next(rows[rows.length - 1]!.key)
+        begin = Bytes.next(rows[rows.length - 1]!.key)
         const fitting = Math.floor(PART_BYTES / (bytesOf(found) / found.length))
         limit = Math.max(1, Math.min(PART_ROWS_LIMIT, limit * 4, fitting))
       }

@@ -4,11 +4,11 @@ import type * as Scope from "effect/Scope"
 import { Tenant } from "../../../Tenant.ts"
 import { told } from "./errors.ts"
 import { mend } from "./mutations.ts"
-import * as Looking from "./queries.ts"
+import * as Queries from "./queries.ts"
 import type { Source } from "./routes.ts"
 import * as Measuring from "./sampler.ts"
 
-export interface SourceOptions extends Looking.Showing {
+export interface SourceOptions extends Queries.Showing {
   /** The store as people may see it; empty where a program serves the page. */
   readonly store: string
 }
@@ -30,14 +30,14 @@ export const make = Effect.fnUntraced(function*(
         case "servers": {
           // A requester may be authorized for one definition only.
           const names = query.definition === undefined ? measuring.names : Effect.succeed([])
-          return told(Effect.flatMap(names, (definitions) => on(Looking.servers(query, definitions))))
+          return told(Effect.flatMap(names, (definitions) => on(Queries.servers(query, definitions))))
         }
         case "server":
-          return told(on(Looking.server(query, options)))
+          return told(on(Queries.server(query, options)))
         case "jobs":
-          return told(on(Looking.jobs(query, options)))
+          return told(on(Queries.jobs(query, options)))
         case "schedules":
-          return told(on(Looking.schedules))
+          return told(on(Queries.schedules))
       }
     },
     mend: (wanted) => told(on(mend(wanted)))

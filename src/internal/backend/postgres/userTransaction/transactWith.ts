@@ -17,7 +17,7 @@ import type { Tenant } from "../../../../Tenant.ts"
 import { Transaction } from "../../../../Transaction.ts"
 import { LocalHostsOf } from "../../../tenant/localHosts.ts"
 import { CallsOf } from "../../../tenant/pendingReplies.ts"
-import type { TransactionState } from "../../../transaction/attempt.ts"
+import type { Attempt } from "../../../transaction/attempt.ts"
 import { runOnce } from "../../../transaction/retryLoop.ts"
 import { type Inside, insideOf } from "../layer.ts"
 import { laneOf } from "../partitions.ts"
@@ -41,18 +41,18 @@ const problemOf = ({ isSettled, isolation, readOnly, store }: Joined, inside: In
 }
 
 /** What earlier calls of the transaction wrote is written again, and so it can be read. */
-const writeAgain = (state: TransactionState, held: Held): void => {
-  for (const { begin, end } of held.clears) state.clearRange(begin, end)
+const writeAgain = (tx: Attempt, held: Held): void => {
+  for (const { begin, end } of held.clears) tx.clearRange(begin, end)
   for (const { key, value } of held.writes) {
-    if (value === undefined) state.clear(key)
-    else state.set(key, value)
+    if (value === undefined) tx.clear(key)
+    else tx.set(key, value)
   }
-  for (const { key, operand } of held.adds) state.add(key, operand)
+  for (const { key, operand } of held.adds) tx.add(key, operand)
   for (const { key, keyPlace, value, valuePlace } of held.stamped) {
-    if (keyPlace >= 0) state.setVersionstampedKey(key, keyPlace, value)
-    else state.setVersionstampedValue(key, value, valuePlace)
+    if (keyPlace >= 0) tx.setVersionstampedKey(key, keyPlace, value)
+    else tx.setVersionstampedValue(key, value, valuePlace)
   }
-  for (let given = 0; given < held.stamps; given++) state.nextUserVersion()
+  for (let given = 0; given < held.stamps; given++) tx.nextUserVersion()
 }
 
 /** A driver's transaction whose commit is the user's. */
@@ -94,10 +94,10 @@ export const join = Effect.fnUntraced(function*<A, E>(
   const lane = laneOf(tenant.prefix)
   const held = heldOf(joined, lane)
   const own = new PostgresTransaction(shared)
-  let written: TransactionState | undefined
-  const body = Effect.flatMap(Transaction, (state) => {
-    written = state
-    writeAgain(state, held)
+  let written: Attempt | undefined
+  const body = Effect.flatMap(Transaction, (tx) => {
+    written = tx
+    writeAgain(tx, held)
     return effect
   })
   const hold = Effect.fnUntraced(function*(request: CommitRequest): Effect.fn.Return<void, BackendError> {

@@ -5,12 +5,12 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../../Tuple.ts"
-import * as Keys from "../../../encoding/bytes.ts"
+import * as Bytes from "../../../encoding/bytes.ts"
 import { ServerKeys } from "../../../server/storage/layout.ts"
 import { decode, recordKey } from "../../../server/storage/manifest.ts"
 import { indexesOf, readWake, tuidOfKey } from "../../../server/storage/readyIndex.ts"
 import { libraryPrefix } from "../../../tenant/layout.ts"
-import type { TransactionState } from "../../../transaction/attempt.ts"
+import type { Attempt } from "../../../transaction/attempt.ts"
 import { textOf } from "../tupleSyntax.ts"
 import { type Finding, Findings } from "./finding.ts"
 
@@ -25,23 +25,23 @@ export interface Paged {
 
 /** Looks at entries of all definitions, from a key on. */
 export const checkDefinitions = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   from: Uint8Array | undefined,
   limit: number
 ): Effect.fn.Return<Paged> {
-  const prefix = Tuple.pack(["d"], libraryPrefix(state.prefix))
+  const prefix = Tuple.pack(["d"], libraryPrefix(tx.prefix))
   const { begin, end } = Tuple.range([], prefix)
-  const rows = yield* state.getRange(from ?? begin, end, { limit, snapshot: true })
-  const found = yield* Effect.forEach(rows, ({ key }) => checkEntry(state, key, prefix), { concurrency: 16 })
+  const rows = yield* tx.getRange(from ?? begin, end, { limit, snapshot: true })
+  const found = yield* Effect.forEach(rows, ({ key }) => checkEntry(tx, key, prefix), { concurrency: 16 })
   return {
     findings: found.flat(),
     looked: rows.length,
-    next: rows.length < limit ? undefined : Keys.next(rows.at(-1)!.key)
+    next: rows.length < limit ? undefined : Bytes.next(rows.at(-1)!.key)
   }
 })
 
 const checkEntry = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   key: Uint8Array,
   prefix: Uint8Array
 ): Effect.fn.Return<ReadonlyArray<Finding>> {
@@ -51,10 +51,10 @@ const checkEntry = Effect.fnUntraced(function*(
     findings.add("unknown", "a key that no index has")
     return findings.all
   }
-  const indexes = indexesOf(state.prefix, name)
+  const indexes = indexesOf(tx.prefix, name)
   if (kind === "list") {
     const tuid = tuidOfKey(key, indexes.list, 0)
-    const head = tuid && (yield* state.get(new ServerKeys(state.prefix, tuid, { name, hosted: true }).head, true))
+    const head = tuid && (yield* tx.get(new ServerKeys(tx.prefix, tuid, { name, hosted: true }).head, true))
     if (head === undefined) {
       findings.add(
         "owner",
@@ -66,7 +66,7 @@ const checkEntry = Effect.fnUntraced(function*(
       Result.getOrUndefined(Tuple.unpackResult(key, indexes.wakes.length))?.[0],
       tuidOfKey(key, indexes.wakes, 1)
     ]
-    const wake = tuid && (yield* state.get(new ServerKeys(state.prefix, tuid, { name, hosted: true }).wake, true))
+    const wake = tuid && (yield* tx.get(new ServerKeys(tx.prefix, tuid, { name, hosted: true }).wake, true))
     const known = readWake(wake)
     if (known === undefined || Math.floor(known) !== millis) {
       findings.add(
@@ -75,7 +75,7 @@ const checkEntry = Effect.fnUntraced(function*(
       )
     }
   } else if (kind === "record") {
-    const bytes = yield* state.get(recordKey(state.prefix, name), true)
+    const bytes = yield* tx.get(recordKey(tx.prefix, name), true)
     if (decode(bytes) === undefined) findings.add("unreadable", "its record: tools hide values of its servers")
   }
   return findings.all

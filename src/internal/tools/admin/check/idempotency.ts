@@ -1,6 +1,6 @@
 /** Whether the keys of a server's messages fit each other: rows, their ends, the rests of answers, the counter. */
 import * as Counters from "../../../encoding/counters.ts"
-import * as Keyed from "../../../server/storage/idempotencyRecords.ts"
+import * as IdempotencyRecords from "../../../server/storage/idempotencyRecords.ts"
 import type { Row } from "./rows.ts"
 import type { Checked } from "./serverSnapshot.ts"
 
@@ -24,7 +24,7 @@ const endText = (millis: unknown, key: string): string => `${String(millis)} ${k
 /** See `server/storage/idempotencyRecords.ts`. */
 export const checkKeyed = (checked: Checked): void => {
   const { findings, messages, of } = checked
-  const rows = new Map(of("key").map((row) => [keyAt(row, 1), Keyed.decode(row.value)]))
+  const rows = new Map(of("key").map((row) => [keyAt(row, 1), IdempotencyRecords.decode(row.value)]))
   const rests = new Map<string, Array<unknown>>()
   for (const rest of of("keyRest")) {
     const known = rests.get(keyAt(rest, 1))
@@ -47,7 +47,7 @@ export const checkKeyed = (checked: Checked): void => {
   if (said !== counted) findings.add("counter", `its counter says ${said} keys of messages, and there are ${counted}`)
 }
 
-const checkRow = ({ findings }: Checked, key: string, row: Keyed.Row, beside: Beside): void => {
+const checkRow = ({ findings }: Checked, key: string, row: IdempotencyRecords.Row, beside: Beside): void => {
   const text = JSON.stringify(key)
   if (row._tag === "Open") {
     if (row.isLeft !== beside.open.has(key)) {
@@ -68,7 +68,10 @@ const checkRow = ({ findings }: Checked, key: string, row: Keyed.Row, beside: Be
 }
 
 /** What belongs to rows that are not there. */
-const checkOwners = ({ findings, of }: Checked, rows: ReadonlyMap<string, Keyed.Row | undefined>): void => {
+const checkOwners = (
+  { findings, of }: Checked,
+  rows: ReadonlyMap<string, IdempotencyRecords.Row | undefined>
+): void => {
   for (const one of of("keyEnd")) {
     const row = rows.get(keyAt(one, 2))
     const isOf = row !== undefined && row._tag !== "Open" && row.endMillis === one.elements?.[1]

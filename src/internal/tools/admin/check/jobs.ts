@@ -6,7 +6,7 @@ import * as Effect from "effect/Effect"
 import type { KeyValue } from "../../../../Backend.ts"
 import { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
-import * as Keys from "../../../encoding/bytes.ts"
+import * as Bytes from "../../../encoding/bytes.ts"
 import * as Counters from "../../../encoding/counters.ts"
 import * as Ranges from "../../../encoding/tuple/ranges.ts"
 import { STAMP_BYTES } from "../../../jobs/definition/layout.ts"
@@ -16,7 +16,7 @@ import { decode as decodeSchedule } from "../../../jobs/schedules/row.ts"
 import { entryOf, isEntryOf } from "../../../jobs/storage/indexes.ts"
 import { decode, readData, type Row } from "../../../jobs/storage/row.ts"
 import { libraryPrefix } from "../../../tenant/layout.ts"
-import type { TransactionState } from "../../../transaction/attempt.ts"
+import type { Attempt } from "../../../transaction/attempt.ts"
 import { typeOfKey } from "../jobs.ts"
 import { textOf } from "../tupleSyntax.ts"
 import type { Paged } from "./definitions.ts"
@@ -56,23 +56,23 @@ const ENTRIES: ReadonlySet<unknown> = new Set([
 
 /** Looks at rows of all types, from a key on. */
 export const checkJobs = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   from: Uint8Array | undefined,
   limit: number
 ): Effect.fn.Return<Paged> {
-  const prefix = Tuple.pack(["j"], libraryPrefix(state.prefix))
+  const prefix = Tuple.pack(["j"], libraryPrefix(tx.prefix))
   const { begin, end } = Tuple.range([], prefix)
-  const rows = yield* state.getRange(from ?? begin, end, { limit, snapshot: true })
-  const found = yield* Effect.forEach(rows, (row) => checkRow(state, row, prefix), { concurrency: 16 })
+  const rows = yield* tx.getRange(from ?? begin, end, { limit, snapshot: true })
+  const found = yield* Effect.forEach(rows, (row) => checkRow(tx, row, prefix), { concurrency: 16 })
   return {
     findings: found.flat(),
     looked: rows.length,
-    next: rows.length < limit ? undefined : Keys.next(rows.at(-1)!.key)
+    next: rows.length < limit ? undefined : Bytes.next(rows.at(-1)!.key)
   }
 })
 
 const checkRow = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   row: KeyValue,
   prefix: Uint8Array
 ): Effect.fn.Return<ReadonlyArray<Finding>> {
@@ -83,7 +83,7 @@ const checkRow = Effect.fnUntraced(function*(
     return findings.all
   }
   const { rest, type } = found
-  const look = { state, type, keys: keysOf(state.prefix, type), findings: new Findings("jobs", textOf(type)) }
+  const look = { tx, type, keys: keysOf(tx.prefix, type), findings: new Findings("jobs", textOf(type)) }
   const activity = look.keys.activity
   // what follows the prefix of activity entries can look like an element
   const isActivity = row.key.length === activity.length + STAMP_BYTES &&
@@ -95,7 +95,7 @@ const checkRow = Effect.fnUntraced(function*(
 
 /** A type that is looked at. */
 interface Look {
-  readonly state: TransactionState
+  readonly tx: Attempt
   readonly type: Tuple.Element
   readonly keys: ReturnType<typeof keysOf>
   readonly findings: Findings
@@ -117,33 +117,33 @@ const checkKind = (look: Look, row: KeyValue, [kind, ...rest]: Tuple.Tuple): Eff
   })
 }
 
-const load = ({ keys, state }: Look, id: Tuple.Element): Effect.Effect<Row | undefined | "unreadable"> =>
+const load = ({ keys, tx }: Look, id: Tuple.Element): Effect.Effect<Row | undefined | "unreadable"> =>
   Effect.map(
-    state.get(keys.job(id), true),
+    tx.get(keys.job(id), true),
     (bytes) => bytes === undefined ? undefined : decode(bytes) ?? "unreadable"
   )
 
 const checkJob = Effect.fnUntraced(function*(look: Look, id: Tuple.Element, bytes: Uint8Array): Effect.fn.Return<void> {
-  const { findings, keys, state } = look
+  const { findings, keys, tx } = look
   const row = decode(bytes)
   const name = `the job ${textOf(id)}`
   if (row === undefined) return findings.add("unreadable", name)
   const { dataBytes, nextBytes } = row.body
   if (row.body.bytes === undefined) {
-    const { data, next } = yield* readData(state, keys, id, row)
+    const { data, next } = yield* readData(tx, keys, id, row)
     const isWhole = data.length === dataBytes && (next?.length ?? -1) === nextBytes
     if (!isWhole) findings.add("pieces", `${name}: pieces of its data are missing`)
   }
-  yield* checkFirst(state, look.type, id, row, findings)
+  yield* checkFirst(tx, look.type, id, row, findings)
   const entry = entryOf(keys, id, row)
   if (entry !== undefined) {
-    if ((yield* state.get(entry, true)) === undefined) {
+    if ((yield* tx.get(entry, true)) === undefined) {
       findings.add("missing", `${name} is ${row.state}, and does not stand among those`)
     }
     return
   }
-  const stamp = yield* state.get(keys.seq(id), true)
-  const activity = stamp && (yield* state.get(keys.activityEntry(stamp), true))
+  const stamp = yield* tx.get(keys.seq(id), true)
+  const activity = stamp && (yield* tx.get(keys.activityEntry(stamp), true))
   if (activity === undefined) findings.add("missing", `${name} runs, and nobody can notice when its holder is silent`)
 })
 
@@ -163,10 +163,10 @@ const checkSeq = (look: Look, id: Tuple.Element, stamp: Uint8Array) =>
   })
 
 const checkActivity = (look: Look, { key, value }: KeyValue) => {
-  const { findings, keys, state } = look
+  const { findings, keys, tx } = look
   const id = keys.unpackId(value)
   const stamp = key.subarray(keys.activity.length)
-  const seq = id === undefined ? Effect.undefined : state.get(keys.seq(id), true)
+  const seq = id === undefined ? Effect.undefined : tx.get(keys.seq(id), true)
   return Effect.map(seq, (found) => {
     if (found === undefined || !Tuple.equalsBytes(found, stamp)) {
       findings.add(
@@ -190,8 +190,8 @@ const checkBeside = (look: Look, kind: string, id: Tuple.Element) =>
   })
 
 /** Who waits for a job can be of another type. */
-const checkChild = ({ findings, state }: Look, type: Tuple.Element, id: Tuple.Element) =>
-  Effect.map(state.get(keysOf(state.prefix, type).job(id), true), (bytes) => {
+const checkChild = ({ findings, tx }: Look, type: Tuple.Element, id: Tuple.Element) =>
+  Effect.map(tx.get(keysOf(tx.prefix, type).job(id), true), (bytes) => {
     if (bytes === undefined) findings.add("owner", `the job ${textOf(id)} of type ${textOf(type)} waits, and is gone`)
   })
 
@@ -200,9 +200,9 @@ const checkChild = ({ findings, state }: Look, type: Tuple.Element, id: Tuple.El
 /** Whether the counters of a type say what there is. */
 export const checkCounts = (type: Tuple.Element): Effect.Effect<ReadonlyArray<Finding>, never, Transaction> =>
   Effect.gen(function*() {
-    const state = yield* Transaction
+    const tx = yield* Transaction
     const findings = new Findings("jobs", textOf(type))
-    const keys = keysOf(state.prefix, type)
+    const keys = keysOf(tx.prefix, type)
     const whole = (prefix: Uint8Array) => Tuple.range([], prefix)
     const ranges = {
       pending: [whole(keys.now), whole(keys.pending), whole(keys.parked), whole(keys.parkedNow), whole(keys.waits)],
@@ -214,22 +214,22 @@ export const checkCounts = (type: Tuple.Element): Effect.Effect<ReadonlyArray<Fi
     for (const [name, some] of Object.entries(ranges) as Array<[keyof typeof ranges, ReadonlyArray<Tuple.KeyRange>]>) {
       let found = 0
       for (const { begin, end } of some) {
-        found += (yield* state.getRange(begin, end, { limit: COUNT_LIMIT, snapshot: true })).length
+        found += (yield* tx.getRange(begin, end, { limit: COUNT_LIMIT, snapshot: true })).length
       }
       if (found >= COUNT_LIMIT) findings.add("skipped", `it has too many ${name} jobs to be counted in one transaction`)
       else if (found !== said[name]) {
         findings.add("counter", `its counters say ${said[name]} ${name} jobs, and there are ${found}`)
       }
     }
-    yield* checkHeld({ state, type, keys, findings })
+    yield* checkHeld({ tx, type, keys, findings })
     return findings.all
   })
 
 /** How many run of each key. */
 const checkHeld = Effect.fnUntraced(function*(look: Look): Effect.fn.Return<void> {
-  const { findings, keys, state } = look
+  const { findings, keys, tx } = look
   const seqs = Tuple.range([], keys.seqs)
-  const running = yield* state.getRange(seqs.begin, seqs.end, { limit: RUNNING_LIMIT, snapshot: true })
+  const running = yield* tx.getRange(seqs.begin, seqs.end, { limit: RUNNING_LIMIT, snapshot: true })
   if (running.length === RUNNING_LIMIT) {
     return findings.add("skipped", "it has too many running jobs to be counted by their keys")
   }
@@ -243,7 +243,7 @@ const checkHeld = Effect.fnUntraced(function*(look: Look): Effect.fn.Return<void
   }
   const prefix = Tuple.pack(["held"], keys.prefix)
   const { begin, end } = Tuple.range([], prefix)
-  const held = yield* state.getRange(begin, end, { limit: COUNT_LIMIT, snapshot: true })
+  const held = yield* tx.getRange(begin, end, { limit: COUNT_LIMIT, snapshot: true })
   for (const { key, value } of held) {
     const counted = keys.lastOf(key, prefix)
     const found = counted === undefined ? 0 : byKey.get(elementText(counted)) ?? 0

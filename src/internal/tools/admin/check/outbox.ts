@@ -6,7 +6,7 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../../Tuple.ts"
-import * as Keys from "../../../encoding/bytes.ts"
+import * as Bytes from "../../../encoding/bytes.ts"
 import { unpackOwn } from "../../../encoding/codec.ts"
 import * as Counters from "../../../encoding/counters.ts"
 import * as Ranges from "../../../encoding/tuple/ranges.ts"
@@ -16,7 +16,7 @@ import { decode, readData, type Row } from "../../../jobs/storage/row.ts"
 import { ChainKeys, ownerOf, readFront, rowsIn, tuidOf, typeOf } from "../../../server/outbox/storage.ts"
 import { libraryPrefix } from "../../../tenant/layout.ts"
 import { isCount } from "../../../tenant/limits.ts"
-import type { TransactionState } from "../../../transaction/attempt.ts"
+import type { Attempt } from "../../../transaction/attempt.ts"
 import { textOf, textOfAddress } from "../tupleSyntax.ts"
 import type { Paged } from "./definitions.ts"
 import { type Finding, Findings } from "./finding.ts"
@@ -29,35 +29,35 @@ const PIECES_LIMIT = 1_000
 
 /** A definition's durable actions that are looked at. */
 interface Look {
-  readonly state: TransactionState
+  readonly tx: Attempt
   readonly name: string
   readonly keys: ChainKeys
 }
 
-const chainsPrefix = (state: TransactionState): Uint8Array => Tuple.pack(["a"], libraryPrefix(state.prefix))
+const chainsPrefix = (tx: Attempt): Uint8Array => Tuple.pack(["a"], libraryPrefix(tx.prefix))
 
 /** Looks at rows of the durable actions of all definitions, from a key on. */
 export const checkDurable = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   from: Uint8Array | undefined,
   limit: number
 ): Effect.fn.Return<Paged> {
-  const prefix = chainsPrefix(state)
+  const prefix = chainsPrefix(tx)
   const { begin, end } = Tuple.range([], prefix)
-  const rows = yield* state.getRange(from ?? begin, end, { limit, snapshot: true })
+  const rows = yield* tx.getRange(from ?? begin, end, { limit, snapshot: true })
   const found = yield* Effect.forEach(
     rows,
     ({ key, value }) => {
       const [name, kind, ...rest] = Result.getOrElse(Tuple.unpackResult(key, prefix.length), (): Tuple.Tuple => [])
       if (typeof name !== "string") return Effect.succeed([unknown(textOf(new Uint8Array(key)))])
-      return checkRow({ state, name, keys: new ChainKeys(state.prefix, name) }, String(kind), rest, value)
+      return checkRow({ tx, name, keys: new ChainKeys(tx.prefix, name) }, String(kind), rest, value)
     },
     { concurrency: 16 }
   )
   return {
     findings: found.flat(),
     looked: rows.length,
-    next: rows.length < limit ? undefined : Keys.next(rows.at(-1)!.key)
+    next: rows.length < limit ? undefined : Bytes.next(rows.at(-1)!.key)
   }
 })
 
@@ -88,9 +88,9 @@ const checkRow = (
   return Effect.as(check, findings.all)
 }
 
-const jobOf = ({ state }: Look, name: string, tag: string, id: string): Effect.Effect<Row | "unreadable" | undefined> =>
+const jobOf = ({ tx }: Look, name: string, tag: string, id: string): Effect.Effect<Row | "unreadable" | undefined> =>
   Effect.map(
-    state.get(keysOf(state.prefix, typeOf(name, tag)).job(id), true),
+    tx.get(keysOf(tx.prefix, typeOf(name, tag)).job(id), true),
     (bytes) => bytes === undefined ? undefined : decode(bytes) ?? "unreadable"
   )
 
@@ -100,19 +100,19 @@ const checkFront = Effect.fnUntraced(function*(
   value: Uint8Array,
   findings: Findings
 ): Effect.fn.Return<void> {
-  const { keys, name, state } = look
+  const { keys, name, tx } = look
   const front = readFront(value)
   if (front === undefined) return findings.add("unreadable", "which of its durable actions is the first")
   const [job, number, tag] = yield* Effect.all([
     jobOf(look, name, front.tag, front.id),
-    state.get(keys.next(tuid), true),
-    state.get(Tuple.pack([front.tag], keys.tags), true)
+    tx.get(keys.next(tuid), true),
+    tx.get(Tuple.pack([front.tag], keys.tags), true)
   ], { concurrency: "unbounded" })
   const action = `its durable action ${JSON.stringify(front.tag)}`
   if (job === undefined) findings.add("missing", `${action} has no job: what waits behind it stands`)
   else if (job !== "unreadable") {
     if (hasEnded(job.state)) findings.add("owner", `${action} has ended, and what waits behind it stands`)
-    const data = yield* readData(state, keysOf(state.prefix, typeOf(name, front.tag)), front.id, job)
+    const data = yield* readData(tx, keysOf(tx.prefix, typeOf(name, front.tag)), front.id, job)
     const owner = tuidOf(Result.getOrUndefined(unpackOwn(data.data)))
     if (owner === undefined || !isSame(owner, tuid)) findings.add("owner", `${action} is of another server, or of none`)
   }
@@ -128,20 +128,20 @@ const numberIn = (value: Uint8Array | undefined): number | undefined => {
 }
 
 const checkNext = Effect.fnUntraced(function*(
-  { keys, state }: Look,
+  { keys, tx }: Look,
   tuid: Tuple.Tuple,
   value: Uint8Array,
   findings: Findings
 ): Effect.fn.Return<void> {
   if (numberIn(value) === undefined) findings.add("unreadable", "where its next durable action goes")
-  if ((yield* state.get(keys.front(tuid), true)) === undefined) {
+  if ((yield* tx.get(keys.front(tuid), true)) === undefined) {
     findings.add("owner", "where its next durable action goes is said, and none is the first: none will run")
   }
 })
 
 /** A piece of an action that waits. The first piece is looked at for all of them. */
 const checkWaiting = Effect.fnUntraced(function*(
-  { keys, state }: Look,
+  { keys, tx }: Look,
   tuid: Tuple.Tuple,
   [number, index, pieces]: Tuple.Tuple,
   findings: Findings
@@ -152,15 +152,15 @@ const checkWaiting = Effect.fnUntraced(function*(
   const action = `its durable action ${number}`
   const prefix = keys.rowsOf(tuid)
   if (index > 0) {
-    const first = yield* state.get(Tuple.pack([number, 0, pieces], prefix), true)
+    const first = yield* tx.get(Tuple.pack([number, 0, pieces], prefix), true)
     if (first === undefined) findings.add("pieces", `${action} has no beginning`)
     return
   }
   const { begin, end } = Tuple.range([number], prefix)
   const [rows, front, next] = yield* Effect.all([
-    state.getRange(begin, end, { limit: PIECES_LIMIT, snapshot: true }),
-    state.get(keys.front(tuid), true),
-    state.get(keys.next(tuid), true)
+    tx.getRange(begin, end, { limit: PIECES_LIMIT, snapshot: true }),
+    tx.get(keys.front(tuid), true),
+    tx.get(keys.next(tuid), true)
   ], { concurrency: "unbounded" })
   if (rows.length !== pieces) findings.add("pieces", `${action} has ${rows.length} of ${pieces} pieces`)
   else {
@@ -178,7 +178,7 @@ const checkWaiting = Effect.fnUntraced(function*(
 
 /** What the jobs that durable actions are have beside other jobs: one that has not ended is the first of its server. */
 export const checkFirst = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   type: Tuple.Element,
   id: Tuple.Element,
   row: Row,
@@ -186,10 +186,10 @@ export const checkFirst = Effect.fnUntraced(function*(
 ): Effect.fn.Return<void> {
   const owner = ownerOf(type)
   if (owner === undefined || hasEnded(row.state)) return
-  const { data } = yield* readData(state, keysOf(state.prefix, type), id, row)
+  const { data } = yield* readData(tx, keysOf(tx.prefix, type), id, row)
   const tuid = tuidOf(Result.getOrUndefined(unpackOwn(data)))
   if (tuid === undefined) return findings.add("unreadable", `the job ${textOf(id)}: whose durable action it is`)
-  const front = readFront(yield* state.get(new ChainKeys(state.prefix, owner.name).front(tuid), true))
+  const front = readFront(yield* tx.get(new ChainKeys(tx.prefix, owner.name).front(tuid), true))
   if (front?.id !== id || front.tag !== owner.tag) {
     findings.add("owner", `the job ${textOf(id)} is a durable action of ${textOf(tuid)}, and not its first one`)
   }
@@ -197,30 +197,30 @@ export const checkFirst = Effect.fnUntraced(function*(
 
 /** Looks at the durable actions of the next definition from a key on. */
 export const atNextDurable = (
-  look: (state: TransactionState, name: string) => Effect.Effect<ReadonlyArray<Finding>>
+  look: (tx: Attempt, name: string) => Effect.Effect<ReadonlyArray<Finding>>
 ) =>
   Effect.fnUntraced(
-    function*(state: TransactionState, from: Uint8Array | undefined): Effect.fn.Return<Paged> {
-      const prefix = chainsPrefix(state)
+    function*(tx: Attempt, from: Uint8Array | undefined): Effect.fn.Return<Paged> {
+      const prefix = chainsPrefix(tx)
       const { begin, end } = Tuple.range([], prefix)
-      const [row] = yield* state.getRange(from ?? begin, end, { limit: 1, snapshot: true })
+      const [row] = yield* tx.getRange(from ?? begin, end, { limit: 1, snapshot: true })
       if (row === undefined) return { findings: [], looked: 0, next: undefined }
       const [name] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
       // what has no name was found with the rows
-      if (typeof name !== "string") return { findings: [], looked: 0, next: Keys.next(row.key) }
-      return { findings: yield* look(state, name), looked: 0, next: Ranges.endOf(Tuple.pack([name], prefix)) }
+      if (typeof name !== "string") return { findings: [], looked: 0, next: Bytes.next(row.key) }
+      return { findings: yield* look(tx, name), looked: 0, next: Ranges.endOf(Tuple.pack([name], prefix)) }
     }
   )
 
 /** Whether the counter of a definition says how many durable actions wait. */
 export const checkDurableCount = Effect.fnUntraced(
-  function*(state: TransactionState, name: string): Effect.fn.Return<ReadonlyArray<Finding>> {
-    const keys = new ChainKeys(state.prefix, name)
+  function*(tx: Attempt, name: string): Effect.fn.Return<ReadonlyArray<Finding>> {
+    const keys = new ChainKeys(tx.prefix, name)
     const findings = new Findings("definition", name)
     const { begin, end } = Tuple.range([], keys.rows)
     const [said, rows] = yield* Effect.all([
-      state.get(keys.count, true),
-      state.getRange(begin, end, { limit: COUNT_LIMIT, snapshot: true })
+      tx.get(keys.count, true),
+      tx.getRange(begin, end, { limit: COUNT_LIMIT, snapshot: true })
     ], { concurrency: "unbounded" })
     if (rows.length === COUNT_LIMIT) findings.add("skipped", "it has too many durable actions that wait to count them")
     else {

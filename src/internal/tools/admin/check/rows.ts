@@ -3,9 +3,9 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { KeyValue } from "../../../../Backend.ts"
 import * as Tuple from "../../../../Tuple.ts"
-import * as Keys from "../../../encoding/bytes.ts"
+import * as Bytes from "../../../encoding/bytes.ts"
 import * as Ranges from "../../../encoding/tuple/ranges.ts"
-import type { TransactionState } from "../../../transaction/attempt.ts"
+import type { Attempt } from "../../../transaction/attempt.ts"
 
 /** Rows of one read. */
 const READ_ROWS = 1_000
@@ -21,21 +21,21 @@ export interface Row extends KeyValue {
 
 /** All rows that begin with a prefix; `undefined` where there are too many. */
 export const rowsOf = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   prefix: Uint8Array
 ): Effect.fn.Return<ReadonlyArray<Row> | undefined> {
   const end = Ranges.endOf(prefix)
   const rows: Array<Row> = []
   let bytes = 0
   for (let at = prefix;;) {
-    const found = yield* state.getRange(at, end, { limit: READ_ROWS, snapshot: true })
+    const found = yield* tx.getRange(at, end, { limit: READ_ROWS, snapshot: true })
     for (const row of found) {
       bytes += row.key.length + row.value.length
       rows.push({ ...row, elements: Result.getOrUndefined(Tuple.unpackResult(row.key, prefix.length)) })
     }
     if (found.length < READ_ROWS) return rows
     if (rows.length > ROWS_LIMIT || bytes > BYTES_LIMIT) return undefined
-    at = Keys.next(found.at(-1)!.key)
+    at = Bytes.next(found.at(-1)!.key)
   }
 })
 

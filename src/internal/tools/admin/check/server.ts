@@ -5,17 +5,17 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { messageOfThrown } from "../../../diagnostics/formatError.ts"
-import * as Keys from "../../../encoding/bytes.ts"
+import * as Bytes from "../../../encoding/bytes.ts"
 import * as Counters from "../../../encoding/counters.ts"
-import * as Pieces from "../../../queue/chunks.ts"
+import * as Chunks from "../../../queue/chunks.ts"
 import * as DeadLetters from "../../../queue/deadLetters.ts"
 import * as Envelopes from "../../../queue/envelope.ts"
 import * as Queue from "../../../queue/queue.ts"
-import * as Heads from "../../../server/storage/header.ts"
+import * as Header from "../../../server/storage/header.ts"
 import type { Address } from "../../../server/storage/layout.ts"
 import { readWake } from "../../../server/storage/readyIndex.ts"
 import { parseRows, plainOf } from "../../../state/read.ts"
-import type { TransactionState } from "../../../transaction/attempt.ts"
+import type { Attempt } from "../../../transaction/attempt.ts"
 import { bareKeys, recordOf } from "../serverList.ts"
 import { textOfAddress } from "../tupleSyntax.ts"
 import { type Finding, Findings } from "./finding.ts"
@@ -48,12 +48,12 @@ const KINDS: ReadonlySet<unknown> = new Set([
 
 /** Checks a server in the transaction at hand. */
 export const checkServer = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   address: Address
 ): Effect.fn.Return<ReadonlyArray<Finding>> {
   const findings = new Findings("server", textOfAddress(address.name, address.tuid))
-  const keys = bareKeys(state, address)
-  const rows = yield* rowsOf(state, keys.prefix)
+  const keys = bareKeys(tx, address)
+  const rows = yield* rowsOf(tx, keys.prefix)
   if (rows === undefined) {
     findings.add("skipped", "it has too many rows to be looked at in one transaction")
     return findings.all
@@ -75,13 +75,13 @@ export const checkServer = Effect.fnUntraced(function*(
   checkWaiting(checked)
   checkKeyed(checked)
   checkTimers(checked)
-  yield* checkPlaces(state, checked)
+  yield* checkPlaces(tx, checked)
   return findings.all
 })
 
-const headOf = (row: Row | undefined, findings: Findings): Heads.Head | undefined => {
+const headOf = (row: Row | undefined, findings: Findings): Header.Head | undefined => {
   if (row === undefined) return undefined
-  const head = Heads.decode(row.value)
+  const head = Header.decode(row.value)
   if (Result.isFailure(head)) findings.add("unreadable", head.failure)
   return Result.getOrUndefined(head)
 }
@@ -92,11 +92,11 @@ const checkPieces = (
   prefix: Uint8Array,
   what: string,
   findings: Findings,
-  messageOf: (whole: Pieces.Whole) => Uint8Array | undefined
+  messageOf: (whole: Chunks.Whole) => Uint8Array | undefined
 ): ReadonlyArray<Message> =>
-  Pieces.assemble(prefix, rows, Infinity, true).flatMap((whole) => {
-    const name = Pieces.nameOf(prefix, whole)
-    const problem = Pieces.problemOf(prefix, whole)
+  Chunks.assemble(prefix, rows, Infinity, true).flatMap((whole) => {
+    const name = Chunks.nameOf(prefix, whole)
+    const problem = Chunks.problemOf(prefix, whole)
     if (problem !== undefined) {
       findings.add("pieces", `${what} ${name}: ${problem}`)
       return []
@@ -111,18 +111,18 @@ const checkPieces = (
 /** The message of a lock is stored under the token that the head names, and nothing else is. */
 const checkLock = (
   rows: ReadonlyArray<Row>,
-  head: Heads.Head | undefined,
+  head: Header.Head | undefined,
   findings: Findings
 ): ReadonlyArray<Message> => {
   const byToken = new Map<string, Array<Row>>()
   for (const row of rows) {
     const token = row.elements?.[1]
-    const text = token instanceof Uint8Array ? Keys.toText(token) : ""
+    const text = token instanceof Uint8Array ? Bytes.toText(token) : ""
     byToken.set(text, [...byToken.get(text) ?? [], row])
   }
   // one that came past the queue leaves no message
   const lock = head?.lock?.attempts === undefined ? undefined : head.lock
-  const held = lock && Keys.toText(lock.token)
+  const held = lock && Bytes.toText(lock.token)
   if (held !== undefined && !byToken.has(held)) {
     findings.add("missing", "the message of its lock is not there: it is lost")
   }
@@ -132,7 +132,7 @@ const checkLock = (
       findings.add("pieces", "the message of a lock: not all of its pieces are there")
       return []
     }
-    const envelope = Envelopes.decode(Keys.concatAll(pieces.map(({ value }) => value)))
+    const envelope = Envelopes.decode(Bytes.concatAll(pieces.map(({ value }) => value)))
     if (Result.isFailure(envelope)) {
       findings.add("unreadable", `the message of a lock: ${envelope.failure}`)
       return []
@@ -150,7 +150,7 @@ const checkCounters = ({ findings, keys, of }: Checked): void => {
   const is = (what: string, said: bigint, found: number) => {
     if (said !== BigInt(found)) findings.add("counter", `its counter says ${said} ${what}, and there are ${found}`)
   }
-  const wholes = (rows: ReadonlyArray<Row>, prefix: Uint8Array) => Pieces.assemble(prefix, rows, Infinity, true).length
+  const wholes = (rows: ReadonlyArray<Row>, prefix: Uint8Array) => Chunks.assemble(prefix, rows, Infinity, true).length
   is("messages", counter("push") - counter("pop"), wholes(of("item"), keys.items))
   is("dead letters", counter("deads"), wholes(of("dead"), keys.dead))
 }
@@ -179,17 +179,17 @@ const checkWaiting = ({ findings, of }: Checked): void => {
 
 /** Its places in the indexes of its definition. */
 const checkPlaces = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   { findings, head, keys, of }: Checked
 ): Effect.fn.Return<void> {
-  const { indexes, name, tuid } = keys.place
-  const has = (key: Uint8Array) => Effect.map(state.get(key, true), (value) => value !== undefined)
-  if (of("head").length > 0 && !(yield* has(keys.place.listed))) {
+  const { indexes, name, tuid } = keys.ref
+  const has = (key: Uint8Array) => Effect.map(tx.get(key, true), (value) => value !== undefined)
+  if (of("head").length > 0 && !(yield* has(keys.ref.listed))) {
     findings.add("missing", "it does not stand in the list of its definition")
   }
-  if ((yield* recordOf(state, name))?.hosted !== true) return
-  const hasEntry = yield* has(keys.place.entry)
-  const isWaiting = of("item").length > 0 || (head !== undefined && Heads.kept(head) > 0)
+  if ((yield* recordOf(tx, name))?.hosted !== true) return
+  const hasEntry = yield* has(keys.ref.entry)
+  const isWaiting = of("item").length > 0 || (head !== undefined && Header.kept(head) > 0)
   if (isWaiting && !hasEntry) findings.add("missing", "it has messages, and no entry that leads a host to it")
   const [wake] = of("wake")
   const millis = readWake(wake?.value)

@@ -1,6 +1,6 @@
 /** A server whose rows were read in one snapshot, for the parts of its check. */
 import type * as Envelopes from "../../../queue/envelope.ts"
-import type * as Heads from "../../../server/storage/header.ts"
+import type * as Header from "../../../server/storage/header.ts"
 import type { ServerKeys } from "../../../server/storage/layout.ts"
 import type { Findings } from "./finding.ts"
 import type { Row } from "./rows.ts"
@@ -10,7 +10,7 @@ export interface Checked {
   readonly keys: ServerKeys
   readonly of: (kind: string) => ReadonlyArray<Row>
   readonly findings: Findings
-  readonly head: Heads.Head | undefined
+  readonly head: Header.Head | undefined
   /** The messages that it has anywhere: in the queue, under locks, among the dead letters. */
   readonly messages: ReadonlyArray<Message>
 }

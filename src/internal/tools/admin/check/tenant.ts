@@ -13,12 +13,12 @@ import type { BackendError } from "../../../../BackendError.ts"
 import { Tenant } from "../../../../Tenant.ts"
 import { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
-import * as Keys from "../../../encoding/bytes.ts"
+import * as Bytes from "../../../encoding/bytes.ts"
 import * as Ranges from "../../../encoding/tuple/ranges.ts"
 import { type Address, firstServer, serversPrefix } from "../../../server/storage/layout.ts"
 import { libraryPrefix, processesPrefix } from "../../../tenant/layout.ts"
 import { beatKey } from "../../../tenant/processHeartbeat.ts"
-import type { TransactionState } from "../../../transaction/attempt.ts"
+import type { Attempt } from "../../../transaction/attempt.ts"
 import { transact } from "../../../transaction/retryLoop.ts"
 import { typesFrom } from "../jobs.ts"
 import { isTooOld, Pace, paced } from "../scan.ts"
@@ -39,7 +39,7 @@ const LAYERS = 100
 const FOREIGN_ROWS = 100
 
 type Step = (
-  state: TransactionState,
+  tx: Attempt,
   from: Uint8Array | undefined,
   limit: number
 ) => Effect.Effect<Paged, never, Transaction>
@@ -62,13 +62,13 @@ interface Part {
 }
 
 /** Keys in the library's subspace that the library does not write. */
-const checkHeads = Effect.fnUntraced(function*(state: TransactionState): Effect.fn.Return<Paged> {
-  const prefix = libraryPrefix(state.prefix)
+const checkHeads = Effect.fnUntraced(function*(tx: Attempt): Effect.fn.Return<Paged> {
+  const prefix = libraryPrefix(tx.prefix)
   const { end } = Tuple.range([], prefix)
   const findings = new Findings("tenant", "")
   let at = prefix
   for (let looked = 0; looked < FOREIGN_ROWS; looked++) {
-    const [row] = yield* state.getRange(at, end, { limit: 1, snapshot: true })
+    const [row] = yield* tx.getRange(at, end, { limit: 1, snapshot: true })
     if (row === undefined) break
     const [head] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
     // keys that end with bytes that are no element are of jobs
@@ -79,7 +79,7 @@ const checkHeads = Effect.fnUntraced(function*(state: TransactionState): Effect.
         `a key that the library does not write: ${textOf(new Uint8Array(row.key.subarray(prefix.length)))}`
       )
     }
-    at = known === undefined ? Keys.next(row.key) : Ranges.endOf(Tuple.pack([known], prefix))
+    at = known === undefined ? Bytes.next(row.key) : Ranges.endOf(Tuple.pack([known], prefix))
   }
   return { findings: findings.all, looked: 0, next: undefined }
 })
@@ -93,25 +93,25 @@ const knownHead = (key: Uint8Array, prefix: Uint8Array): Tuple.Element | undefin
 
 /** What processes keep for themselves stands beside their signs of life. */
 const checkLayers = Effect.fnUntraced(function*(
-  state: TransactionState,
+  tx: Attempt,
   from: Uint8Array | undefined
 ): Effect.fn.Return<Paged> {
-  const prefix = processesPrefix(state.prefix)
+  const prefix = processesPrefix(tx.prefix)
   const { begin, end } = Tuple.range([], prefix)
   const findings = new Findings("tenant", "")
   let at = from ?? begin
   for (let looked = 0; looked < LAYERS; looked++) {
-    const [row] = yield* state.getRange(at, end, { limit: 1, snapshot: true })
+    const [row] = yield* tx.getRange(at, end, { limit: 1, snapshot: true })
     if (row === undefined) return { findings: findings.all, looked, next: undefined }
     const [layer] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
     if (layer instanceof Uint8Array) {
-      if ((yield* state.get(beatKey(state.prefix, layer), true)) === undefined) {
+      if ((yield* tx.get(beatKey(tx.prefix, layer), true)) === undefined) {
         findings.add("owner", `rows of the process ${textOf(layer)} without a sign of life`)
       }
       at = Ranges.endOf(Tuple.pack([layer], prefix))
     } else {
       findings.add("unknown", "a key among those of processes that none has")
-      at = Keys.next(row.key)
+      at = Bytes.next(row.key)
     }
   }
   return { findings: findings.all, looked: LAYERS, next: at }
@@ -122,15 +122,15 @@ const restless = (of: Finding["of"], subject: string): ReadonlyArray<Finding> =>
 ]
 
 /** Looks at the next server from a key on. */
-const atNextServer = (look: (state: TransactionState, address: Address) => Effect.Effect<ReadonlyArray<Finding>>) =>
+const atNextServer = (look: (tx: Attempt, address: Address) => Effect.Effect<ReadonlyArray<Finding>>) =>
   Effect.fnUntraced(
-    function*(state: TransactionState, from: Uint8Array | undefined): Effect.fn.Return<Paged> {
-      const prefix = serversPrefix(state.prefix)
+    function*(tx: Attempt, from: Uint8Array | undefined): Effect.fn.Return<Paged> {
+      const prefix = serversPrefix(tx.prefix)
       const { begin, end } = Tuple.range([], prefix)
-      const found = yield* firstServer(state, { begin: from ?? begin, end })
+      const found = yield* firstServer(tx, { begin: from ?? begin, end })
       if (found === undefined) return { findings: [], looked: 0, next: undefined }
       const { address, key, next } = found
-      if (address !== undefined) return { findings: yield* look(state, address), looked: 1, next }
+      if (address !== undefined) return { findings: yield* look(tx, address), looked: 1, next }
       const findings = new Findings("tenant", "")
       findings.add(
         "unknown",
@@ -143,9 +143,9 @@ const atNextServer = (look: (state: TransactionState, address: Address) => Effec
 /** Looks at the counters of the next type from a key on. */
 const atNextType = (look: (type: Tuple.Element) => Effect.Effect<ReadonlyArray<Finding>, never, Transaction>) =>
   Effect.fnUntraced(
-    function*(state: TransactionState, from: Uint8Array | undefined): Effect.fn.Return<Paged, never, Transaction> {
-      const { begin } = Tuple.range([], Tuple.pack(["j"], libraryPrefix(state.prefix)))
-      const { next, types } = yield* typesFrom(state, from ?? begin, 1)
+    function*(tx: Attempt, from: Uint8Array | undefined): Effect.fn.Return<Paged, never, Transaction> {
+      const { begin } = Tuple.range([], Tuple.pack(["j"], libraryPrefix(tx.prefix)))
+      const { next, types } = yield* typesFrom(tx, from ?? begin, 1)
       const [type] = types
       return { findings: type === undefined ? [] : yield* look(type), looked: 0, next }
     }
@@ -175,7 +175,7 @@ const PARTS: ReadonlyArray<Part> = [
 
 /** Runs a step of a part, with a page that is short enough. */
 const run = (tenant: Tenant["Service"], pace: Pace, { passOver, step }: Part, from: Uint8Array | undefined) => {
-  const page = (rows: number, it: Step) => Effect.flatMap(Transaction, (state) => it(state, from, rows))
+  const page = (rows: number, it: Step) => Effect.flatMap(Transaction, (tx) => it(tx, from, rows))
   if (passOver === undefined) return paced(tenant, pace, (rows) => page(rows, step))
   return Effect.catchIf(
     transact(tenant, page(1, step), { tries: WHOLE_TRIES }),
