@@ -1,0 +1,11 @@
+/**
+ * One page of a list. To read the next page, pass `cursor` to the operation that returned this one.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface Page<out A, out Cursor = string> {
+  readonly items: ReadonlyArray<A>
+  /** The position after the last item, or `undefined` on the last page. */
+  readonly cursor: Cursor | undefined
+}
