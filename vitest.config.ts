@@ -12,22 +12,22 @@ import { whySkipped, withLibrary } from "./scripts/foundationDb.mjs"
 
 const src = path.join(import.meta.dirname, "src")
 
-/** Where a report for programs goes, besides the one for people. */
+/** The path of an optional JSON report, written in addition to the console output. */
 const report = process.env.VITEST_JSON
 
-// the workers inherit these, and so does each process that a test starts: it runs the sources, never what was built
+// Workers and the child processes of tests inherit these variables, so they run the sources and never `dist`.
 Object.assign(process.env, withLibrary(process.env))
 process.env.NODE_OPTIONS = `${process.env.NODE_OPTIONS ?? ""} --conditions=effect-dgen-source`
-// halves the start-up time of those processes
+// The compile cache halves the start-up time of those processes.
 process.env.NODE_COMPILE_CACHE ??= path.join(import.meta.dirname, "node_modules", ".cache", "node")
 
-/** Says last which suites did not run, and why. */
-const skipped = (isQuickTier: boolean): Reporter => ({
+/** Prints at the end of the run which suites were skipped, and why. */
+const skipReporter = (isQuickTier: boolean): Reporter => ({
   onTestRunEnd: (modules: ReadonlyArray<TestModule>) => {
     if (isQuickTier) {
       process.stdout.write("This was the quick tier. npm run test:all adds the slow tests and all stores.\n")
     }
-    const reasons = [["FoundationDB suites", whySkipped()], ["Tests in a browser", whyNoBrowser()]] as const
+    const reasons = [["FoundationDB suites", whySkipped()], ["Browser tests", whyNoBrowser()]] as const
     for (const [what, why] of reasons) {
       if (why === undefined) continue
       const tests = modules.flatMap((module) => [...module.children.allTests("skipped")])
@@ -65,16 +65,16 @@ const GLOBAL_SETUP: Partial<Record<Store, string>> = {
   foundationdb: "test/foundationdb/globalSetup.ts"
 }
 
-/** The suites in `include` on one store. A worker runs many files, and loads the library once. */
+/** A project that runs the suites in `include` on one store. Files share a worker, so the library loads once. */
 const onStore = (store: Store, include: Array<string>, hosted = false): Project => ({
   name: hosted ? `${store}-hosted` : store,
   provide: { store, hosted },
   include,
   exclude: [
     ...store === "memory" ? [] : STORE_INDEPENDENT,
-    // child processes open the store by its location
+    // This suite needs a store that its child processes can open from a file path.
     ...store === "sqlite" || store === "foundationdb" ? [] : suites("host/processes"),
-    // these declare hosted definitions of their own
+    // These suites declare their own hosted definitions.
     ...hosted ? suites("server/roundTrips", "server/stateVersions") : []
   ],
   isolate: false,
@@ -91,7 +91,7 @@ const unit: Project = {
   setupFiles: "test/support/resetModules.ts"
 }
 
-/** Chaos, soak, leak and browser tests, and those of a driver against its server. Each file has a process of its own. */
+/** Chaos, soak, leak and browser tests, and backend tests against a real database. Each file runs in its own process. */
 const system: Project = {
   name: "system",
   include: SLOW_FILES,
@@ -101,7 +101,7 @@ const system: Project = {
 const QUICK_TIER = [
   unit,
   ...startedAndHosted("memory"),
-  // the main suites of each module
+  // The main suites of each module.
   onStore(
     "sqlite",
     suites(
@@ -119,7 +119,7 @@ const QUICK_TIER = [
   onStore("foundationdb-fake", suites("backend/backend"))
 ].map((project) => ({ ...project, exclude: [...project.exclude ?? [], ...SLOW_FILES] }))
 
-/** What `npm test -- <path>` chooses from: every test, on the stores that need no server. */
+/** The projects for `npm test -- <path>`: every test, on the stores that need no database server. */
 const BY_PATH = [unit, system, ...startedAndHosted("memory"), onStore("sqlite", suites("**/*"))]
 
 const FULL_TIER = [
@@ -152,12 +152,12 @@ export default defineConfig(({ mode }) => {
       tags: [{ name: "slow", description: "Runs in the full tier, or when its file is named." }],
       ...projects === QUICK_TIER ? { tagsFilter: ["!slow"] } : {},
       fsModuleCache: true,
-      // a third worker uses the core that another leaves idle while it waits for a disk or a child process
+      // On two cores, a third worker uses the CPU while another waits for the disk or a child process.
       maxWorkers: fullTier ? 2 : 3,
       testTimeout: 120_000,
       hookTimeout: 120_000,
       retry: 0,
-      reporters: ["default", ...report === undefined ? [] : ["json"], skipped(projects === QUICK_TIER)],
+      reporters: ["default", ...report === undefined ? [] : ["json"], skipReporter(projects === QUICK_TIER)],
       outputFile: report === undefined ? {} : { json: report }
     }
   }

@@ -1,2 +1,2 @@
-/** Builds the dashboard's page into dist/dashboard. Succeeds with the folder. */
+/** Builds the dashboard's page into dist/dashboard. Resolves to the path of that folder. */
 export const build: () => Promise<string>

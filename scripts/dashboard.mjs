@@ -1,5 +1,5 @@
-// Builds the dashboard's page from dashboard/ into dist/dashboard: one script, one style sheet, all that they need in
-// them. Nothing is fetched from elsewhere, neither here nor in the browser. `build` is what tests call.
+// Bundles the dashboard's page from dashboard/ into dist/dashboard. The script and the style sheet are self-contained, so
+// neither the build nor the browser downloads anything from a third party. The tests import `build`.
 import { build as bundle } from "esbuild"
 import { mkdirSync, readFileSync, renameSync, writeFileSync } from "node:fs"
 import { dirname, join } from "node:path"
@@ -27,11 +27,11 @@ export const build = async () => {
   const files = new Map(outputFiles.map(({ contents, path }) => [path, contents]))
   for (const name of ["index.html", "icon.svg"]) files.set(join(target, name), readFileSync(join(source, name)))
   mkdirSync(target, { recursive: true })
-  // several processes may build at one time, and one may read meanwhile
+  // Replace each file atomically: other processes may be building or reading it at the same time.
   for (const [path, contents] of files) {
-    const begun = `${path}.${process.pid}`
-    writeFileSync(begun, contents)
-    renameSync(begun, path)
+    const temporary = `${path}.${process.pid}`
+    writeFileSync(temporary, contents)
+    renameSync(temporary, path)
   }
   return target
 }

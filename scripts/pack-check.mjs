@@ -1,5 +1,5 @@
-// The package as a user gets it: packed, checked by publint and attw, installed into a project of its own, compiled
-// there with every declaration checked, and run.
+// Tests the published package: packs it, lints it with publint and attw, and installs it into a temporary project. That
+// project is then compiled without `skipLibCheck`, and run.
 import { spawnSync } from "node:child_process"
 import { existsSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs"
 import { tmpdir } from "node:os"
@@ -21,14 +21,14 @@ const tarball = join(folder, readdirSync(folder).find((name) => name.endsWith(".
 run("publint", "publint", [tarball, "--strict"])
 run("attw", "attw", [tarball, "--profile", "esm-only"])
 
-const consumer = join(folder, "consumer")
-mkdirSync(consumer)
-writeFileSync(join(consumer, "package.json"), JSON.stringify({ name: "consumer", type: "module", private: true }))
+const project = join(folder, "project")
+mkdirSync(project)
+writeFileSync(join(project, "package.json"), JSON.stringify({ name: "pack-check", type: "module", private: true }))
 const { devDependencies } = JSON.parse(readFileSync("package.json", "utf8"))
-const beside = ["effect", "@types/node"].map((name) => `${name}@${devDependencies[name]}`)
-run("npm install", "npm", ["install", "--no-audit", "--no-fund", "--loglevel=error", tarball, ...beside], consumer)
+const peers = ["effect", "@types/node"].map((name) => `${name}@${devDependencies[name]}`)
+run("npm install", "npm", ["install", "--no-audit", "--no-fund", "--loglevel=error", tarball, ...peers], project)
 writeFileSync(
-  join(consumer, "tsconfig.json"),
+  join(project, "tsconfig.json"),
   JSON.stringify({
     compilerOptions: {
       target: "ES2024",
@@ -44,7 +44,7 @@ writeFileSync(
   })
 )
 writeFileSync(
-  join(consumer, "main.ts"),
+  join(project, "main.ts"),
   `import { Effect, Layer, Schema } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import * as Tuple from "effect-dgen/Tuple"
@@ -61,7 +61,7 @@ const behaviour = Counter.behaviour({
 })
 
 const live = Counter.layer(behaviour).pipe(
-  Layer.provide(Tenant.layer(["consumer"])),
+  Layer.provide(Tenant.layer(["pack-check"])),
   Layer.provide(MemoryBackend.layer)
 )
 
@@ -69,9 +69,9 @@ const program = Effect.flatMap(Counter, (counter) => counter.call("Add", { by: 4
 console.log(await Effect.runPromise(program), Tuple.unpack(Tuple.pack(["ok"]))[0], page.requests.size)
 `
 )
-// what a browser imports, where there are no types of Node
+// The browser-safe modules must compile without Node's types.
 writeFileSync(
-  join(consumer, "page.ts"),
+  join(project, "page.ts"),
   `import * as DgenProxy from "effect-dgen/DgenProxy"
 import * as Protocol from "effect-dgen/Protocol"
 import { Schema } from "effect"
@@ -83,52 +83,52 @@ export const page = DgenProxy.toRpcGroup(
 `
 )
 writeFileSync(
-  join(consumer, "page.json"),
+  join(project, "page.json"),
   JSON.stringify({
     extends: "./tsconfig.json",
     compilerOptions: { module: "ESNext", moduleResolution: "Bundler", lib: ["ES2024", "DOM"], types: [] },
     include: ["page.ts"]
   })
 )
-// by its path: the TypeScript of the type tests has a `tsc` too
+// Use the full path, because `typescript-6` also provides a `tsc`.
 const tsc = join(process.cwd(), "node_modules", "typescript", "bin", "tsc")
-run("compiling the consumer", "node", [tsc, "-p", "."], consumer)
-run("compiling the page of the consumer", "node", [tsc, "-p", "page.json"], consumer)
-const printed = run("running the consumer", "node", ["main.ts"], consumer).trim()
+run("compiling the test project", "node", [tsc, "-p", "."], project)
+run("compiling the browser modules", "node", [tsc, "-p", "page.json"], project)
+const printed = run("running the test project", "node", ["main.ts"], project).trim()
 if (printed !== "41 ok 1") {
-  console.error(`the consumer printed ${JSON.stringify(printed)}`)
+  console.error(`The test project printed ${JSON.stringify(printed)}, expected "41 ok 1"`)
   process.exit(1)
 }
 writeFileSync(
-  join(consumer, "dashboard.ts"),
+  join(project, "dashboard.ts"),
   `import { Effect, Layer } from "effect"
 import { HttpRouter, HttpServer } from "effect/http"
 import { Dashboard, MemoryBackend, Tenant } from "effect-dgen"
 
 const dashboard = Dashboard.layer({ authorize: () => Effect.succeed(true) }).pipe(
-  Layer.provide(Tenant.layer(["consumer"])),
+  Layer.provide(Tenant.layer(["pack-check"])),
   Layer.provide(MemoryBackend.layer)
 )
 const { dispose, handler } = HttpRouter.toWebHandler(Layer.provide(dashboard, HttpServer.layerServices), {
   disableLogger: true
 })
 for (const path of ["", "app.js", "style.css", "icon.svg", "api/overview"]) {
-  const answer = await handler(new Request("http://localhost/dgen/" + path))
-  console.log(path, answer.status, (await answer.text()).length > 100)
+  const response = await handler(new Request("http://localhost/dgen/" + path))
+  console.log(path, response.status, (await response.text()).length > 100)
 }
 await dispose()
 `
 )
-const shown = run("running the dashboard", "node", ["dashboard.ts"], consumer).trim().split("\n")
-if (shown.length !== 5 || !shown.every((line) => line.endsWith("200 true"))) {
-  console.error(`the dashboard of the package answered ${shown.join(", ")}`)
+const responses = run("running the dashboard", "node", ["dashboard.ts"], project).trim().split("\n")
+if (responses.length !== 5 || !responses.every((line) => line.endsWith("200 true"))) {
+  console.error(`The packaged dashboard returned unexpected responses: ${responses.join(", ")}`)
   process.exit(1)
 }
-run("the program effect-dgen", "npx", ["effect-dgen", "--help"], consumer)
+run("running the CLI", "npx", ["effect-dgen", "--help"], project)
 
-// what the documents link to comes with the package, headings included
-const installed = join(consumer, "node_modules", "effect-dgen")
-const documents = ["README.md", "CHANGELOG.md"].concat(
+// Every file and heading that the packaged documents link to must be in the package.
+const installed = join(project, "node_modules", "effect-dgen")
+const documents = readdirSync(installed).filter((name) => name.endsWith(".md")).concat(
   readdirSync(join(installed, "docs"), { recursive: true }).filter((name) => name.endsWith(".md")).map((name) =>
     join("docs", name)
   )
@@ -145,7 +145,7 @@ for (const document of documents) {
     const target = path === "" ? join(installed, document) : join(installed, dirname(document), path)
     const found = existsSync(target) && (anchor === undefined || anchorsOf(target).includes(anchor))
     if (!found) {
-      console.error(`${document} links to ${link}, which the package does not have`)
+      console.error(`${document} links to ${link}, which is not in the package`)
       process.exit(1)
     }
   }
@@ -153,13 +153,13 @@ for (const document of documents) {
 
 for (const blocked of ["effect-dgen/internal/encoding/bytes", "effect-dgen/index"]) {
   const probe = spawnSync("node", ["--input-type=module", "-e", `await import(${JSON.stringify(blocked)})`], {
-    cwd: consumer,
+    cwd: project,
     encoding: "utf8"
   })
   if (!probe.stderr.includes("ERR_PACKAGE_PATH_NOT_EXPORTED")) {
-    console.error(`${blocked} can be imported, and must not`)
+    console.error(`${blocked} can be imported: block it in the exports of package.json`)
     process.exit(1)
   }
 }
 rmSync(folder, { recursive: true, force: true })
-console.log("the package installs, compiles and runs")
+console.log("The package installs, compiles and runs")

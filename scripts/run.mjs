@@ -1,5 +1,5 @@
-// Runs a command of this project on a machine that may have only some Node and npm: installs what is missing, then
-// starts the command with the project's own Node (the npm package `node`) first on the PATH.
+// Installs missing dependencies, then runs a command with the project's Node version (the npm package `node`) first on
+// the PATH. The machine therefore needs only npm and Node 18 or newer.
 //
 //   node scripts/run.mjs vitest run
 import { spawnSync } from "node:child_process"
@@ -16,19 +16,19 @@ const projectNode = join(bin, process.platform === "win32" ? "node.cmd" : "node"
 const run = (command, args, env) =>
   spawnSync(command, args, { cwd: root, env, stdio: "inherit", shell: process.platform === "win32" })
 
-const stale = () =>
+const needsInstall = () =>
   !existsSync(installed) || !existsSync(projectNode) ||
   statSync(installed).mtimeMs < statSync(join(root, "package-lock.json")).mtimeMs
 
-// not `npm ci`: that fails where a registry lacks the packages of some other platform
-if (stale()) {
-  console.log("Installing what is missing ...")
+// `npm ci` would fail on a registry that lacks the optional packages of other platforms.
+if (needsInstall()) {
+  console.log("Installing missing dependencies ...")
   const result = run("npm", ["install", "--no-save", "--no-audit", "--no-fund", "--loglevel=error"], process.env)
   if (result.status !== 0) process.exit(result.status ?? 1)
 }
 
-// npm does not install an optional peer dependency here, so the package lies in a folder of its own. Its binary comes
-// with it; its install script only looks whether that loads, and would build it if not
+// npm does not install optional peer dependencies, so `foundationdb` is installed in a separate folder and linked. Its
+// install script is skipped: the package ships a prebuilt binary, and the script only rebuilds it if it does not load.
 const found = findFoundationDb()
 if (found.missing === undefined && found.needsPackage) {
   const folder = join(root, "node_modules", ".cache", "foundationdb")
@@ -37,7 +37,7 @@ if (found.missing === undefined && found.needsPackage) {
   const result = run("npm", ["install", "--prefix", folder, ...flags, "foundationdb@2"], process.env)
   if (result.status === 0) {
     const link = join(root, "node_modules", "foundationdb")
-    // one that leads nowhere
+    // Remove a dangling link from an earlier installation.
     rmSync(link, { force: true, recursive: true })
     symlinkSync(join(folder, "node_modules", "foundationdb"), link, "junction")
   }
@@ -50,9 +50,9 @@ const result = run(
   withLibrary({
     ...process.env,
     PATH: `${bin}${delimiter}${process.env.PATH ?? ""}`,
-    // the type tests need a TypeScript that can be called, which 7 cannot: without this one they download another
+    // TSTyche needs the compiler API, which TypeScript 7 lacks. Without this setting it downloads another version.
     TSTYCHE_TYPESCRIPT_MODULE: "typescript-6"
   })
 )
-if (result.error) console.error(`cannot run ${command}: ${result.error.message}`)
+if (result.error) console.error(`Cannot run ${command}: ${result.error.message}`)
 process.exit(result.status ?? 1)
