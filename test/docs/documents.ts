@@ -21,8 +21,7 @@ const filesUnder = (folder: string, extension: string): ReadonlyArray<string> =>
 export const sources = filesUnder("src", ".ts")
 export const suites = filesUnder(path.join("test", "suites"), ".ts")
 export const markdown = [
-  "README.md",
-  "CHANGELOG.md",
+  ...fs.readdirSync(root).filter((name) => name.endsWith(".md")).sort(),
   ...["docs", "src", "test"].flatMap((folder) => filesUnder(folder, ".md"))
 ]
 
