@@ -3,15 +3,11 @@
  */
 import * as Schema from "effect/Schema"
 import { Suggestions, suggestionText } from "../../diagnostics/closestNames.ts"
+import { render } from "../../diagnostics/formatElement.ts"
 
-/** A type, an id or a key as people read it. */
-export const render = (element: unknown): string => {
-  if (typeof element === "string") return JSON.stringify(element)
-  if (typeof element === "bigint") return `${element}n`
-  if (Array.isArray(element)) return `[${element.map(render).join(", ")}]`
-  if (element instanceof Uint8Array) return `0x${Buffer.from(element).toString("hex")}`
-  return String(element)
-}
+export { InvalidOption } from "../../diagnostics/invalidOption.ts"
+
+export { render }
 
 const job = { type: Schema.Unknown, id: Schema.Unknown }
 
@@ -152,26 +148,6 @@ export class InvalidId extends Schema.TaggedError<InvalidId>("effect-dgen/Jobs/I
 }) {
   override get message(): string {
     return `type ${render(this.type)}: the id cannot be used: ${this.problem}`
-  }
-}
-
-/**
- * An option, or the definition of a type, cannot be used. Nothing was written. `type` is `undefined` where nothing
- * tells it.
- *
- * @since 0.1.0
- * @category errors
- */
-export class InvalidOption
-  extends Schema.TaggedError<InvalidOption>("effect-dgen/Jobs/InvalidOption")("InvalidOption", {
-    type: Schema.Unknown,
-    option: Schema.String,
-    problem: Schema.String
-  })
-{
-  override get message(): string {
-    const of = this.type === undefined ? "" : ` of type ${render(this.type)}`
-    return `jobs${of}: the option "${this.option}" ${this.problem}`
   }
 }
 

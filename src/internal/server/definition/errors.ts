@@ -4,6 +4,8 @@
  */
 import * as Schema from "effect/Schema"
 
+export { InvalidOption } from "../../diagnostics/invalidOption.ts"
+
 /**
  * A call had no answer within its time limit. What became of its message is not known: it may have been handled, or be
  * under way. One that waits in the queue stays there until a process runs the server.
@@ -207,24 +209,6 @@ export class InvalidTuid extends Schema.TaggedError<InvalidTuid>("effect-dgen/Dg
 }) {
   override get message(): string {
     return `${this.server}: the tuid cannot be used: ${this.problem}`
-  }
-}
-
-/**
- * An option cannot be used. Nothing was started.
- *
- * @since 0.1.0
- * @category errors
- */
-export class InvalidOption
-  extends Schema.TaggedError<InvalidOption>("effect-dgen/DgenServer/InvalidOption")("InvalidOption", {
-    server: Schema.String,
-    option: Schema.String,
-    problem: Schema.String
-  })
-{
-  override get message(): string {
-    return `${this.server}: the option "${this.option}" ${this.problem}`
   }
 }
 

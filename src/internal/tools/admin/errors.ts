@@ -3,23 +3,9 @@
  */
 import * as Schema from "effect/Schema"
 import { Suggestions, suggestionText } from "../../diagnostics/closestNames.ts"
+import { InvalidOption } from "../../diagnostics/invalidOption.ts"
 
-/**
- * An option, or an argument, cannot be used. Nothing was read or written.
- *
- * @since 0.1.0
- * @category errors
- */
-export class InvalidOption
-  extends Schema.TaggedError<InvalidOption>("effect-dgen/Inspect/InvalidOption")("InvalidOption", {
-    option: Schema.String,
-    problem: Schema.String
-  })
-{
-  override get message(): string {
-    return `"${this.option}" ${this.problem}`
-  }
-}
+export { InvalidOption }
 
 const ADVICE = {
   "tenant": "`effect-dgen tenants` lists the tenants of a store",

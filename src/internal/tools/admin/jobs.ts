@@ -13,7 +13,6 @@ import type { Mask } from "../../encoding/redactionMask.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import {
   type InvalidId,
-  InvalidOption as InvalidJobOption,
   JobNotFound,
   ScheduleNotFound
 } from "../../jobs/definition/errors.ts"
@@ -180,21 +179,17 @@ const checkType = (type: unknown): Effect.Effect<JobTypeModel, InvalidOption> =>
     : Effect.succeed(modelOf(type as Tuple.Element))
 }
 
-/** Runs an operation of jobs; what it says of options it says in this module's words. */
+/** Validates a job type and runs an operation on its model. */
 const withModel = <A, E, R>(
   type: Tuple.Element,
-  use: (model: JobTypeModel) => Effect.Effect<A, E | InvalidJobOption, R>
+  use: (model: JobTypeModel) => Effect.Effect<A, E | InvalidOption, R>
 ): Effect.Effect<A, E | InvalidOption, R> =>
-  Effect.flatMap(checkType(type), (model) =>
-    Effect.mapError(
-      use(model),
-      (error): E | InvalidOption => error instanceof InvalidJobOption ? new InvalidOption(error) : error
-    ))
+  Effect.flatMap(checkType(type), use)
 
 /** Runs an operation on a type that exists, and adds suggestions to the error for a missing job or schedule. */
 const withType = <A, E>(
   type: Tuple.Element,
-  use: (model: JobTypeModel) => Effect.Effect<A, E | InvalidJobOption, Transaction>
+  use: (model: JobTypeModel) => Effect.Effect<A, E | InvalidOption, Transaction>
 ): Effect.Effect<A, E | JobTypeLookupError, Transaction> =>
   Effect.flatMap(Transaction, (tx) =>
     withModel(type, (model) =>
@@ -218,7 +213,7 @@ const withSuggestions = Effect.fnUntraced(function*<E>(tx: Attempt, type: Tuple.
 /** Runs an operation that makes its own transactions on a type that exists. */
 const inPasses = (
   type: Tuple.Element,
-  use: (model: JobTypeModel) => Effect.Effect<number, InvalidJobOption | BackendError, Tenant>
+  use: (model: JobTypeModel) => Effect.Effect<number, InvalidOption | BackendError, Tenant>
 ): Effect.Effect<number, JobTypeLookupError | BackendError, Tenant> =>
   Effect.andThen(
     Effect.flatMap(Tenant, (tenant) => transact(tenant, withType(type, () => Effect.void))),
@@ -473,7 +468,7 @@ export const schedules = (
   )
 
 const ofSchedule =
-  <A>(use: (model: JobTypeModel, name: string) => Effect.Effect<A, ScheduleNotFound | InvalidJobOption, Transaction>) =>
+  <A>(use: (model: JobTypeModel, name: string) => Effect.Effect<A, ScheduleNotFound | InvalidOption, Transaction>) =>
   (type: Tuple.Element, name: string): Effect.Effect<A, ScheduleNotFound | JobTypeLookupError, Transaction> =>
     withType(type, (model) => use(model, name))
 
