@@ -29,7 +29,7 @@ import { Exposed, exposed, type Given, PUBLIC, type Request, type Shown } from "
 import type * as D from "./internal/server/definition/protocol.ts"
 import type * as Tuple from "./Tuple.ts"
 
-export { BodyTimeout, BodyTooLarge, StoreUnavailable, Unforeseen } from "./internal/proxy/definition/errors.ts"
+export { BodyTimeout, BodyTooLarge, StoreUnavailable, InternalError } from "./internal/proxy/definition/errors.ts"
 
 /**
  * What a cast from outside can fail with.

@@ -164,7 +164,7 @@ layer(served(store), { excludeTestServices: true })("servers behind HTTP", (it) 
     it.effect("an address whose function throws", () =>
       Effect.gen(function*() {
         const { body, status, text } = yield* post("/full/push/throws")
-        assert.deepStrictEqual([status, body._tag, body.server, body.tag], [500, "Unforeseen", "Full", "Push"])
+        assert.deepStrictEqual([status, body._tag, body.server, body.tag], [500, "InternalError", "Full", "Push"])
         assert.notInclude(text, "secret")
         assert.include(yield* lineWith(body.id), "a secret of the inside")
       }))

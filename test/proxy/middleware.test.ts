@@ -129,7 +129,7 @@ layer(Front, { excludeTestServices: true })("an authorization", (it) => {
         assert.notInclude(text, "\"Success\"")
         assert.notInclude(text, "secret")
         const [, id] = /"id":"(\w{18})"/.exec(text)!
-        assert.include(text, "\"Unforeseen\"")
+        assert.include(text, "\"InternalError\"")
         assert.include((yield* Lines).find((line) => line.includes(id!)), "a secret of the inside")
         assert.isUndefined(yield* sumOf("dies"))
       }))

@@ -12,7 +12,7 @@ import { record } from "./metrics.ts"
 /** Work that fails at once every time must not keep a core busy. */
 const PAUSE_MILLIS = 500
 
-const counter = Metric.counter("effect_dgen_unforeseen", {
+const counter = Metric.counter("effect_dgen_internal_errors", {
   description: "Background work that ended as nobody foresaw and began again, and hooks of commits that threw",
   incremental: true
 })

@@ -168,7 +168,7 @@ storeSuite((name, backend) => {
         const log = curious()
         const ends = Effect.map(Metric.snapshot, (metrics): number => {
           const found = metrics.find(({ attributes, id }) =>
-            id === "effect_dgen_unforeseen" && (attributes as any)?.where === "consumer"
+            id === "effect_dgen_internal_errors" && (attributes as any)?.where === "consumer"
           )
           return (found?.state as any)?.count ?? 0
         })

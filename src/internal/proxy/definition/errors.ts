@@ -14,8 +14,8 @@ const about = { server: Schema.String, tag: Schema.String, id: Schema.String }
  * @since 0.1.0
  * @category errors
  */
-export class Unforeseen
-  extends Schema.TaggedError<Unforeseen>("effect-dgen/DgenProxy/Unforeseen")("Unforeseen", about)
+export class InternalError
+  extends Schema.TaggedError<InternalError>("effect-dgen/DgenProxy/InternalError")("InternalError", about)
 {
   override get message(): string {
     return `${this.server}: "${this.tag}" went wrong. The log of its process says more: look there for ${this.id}`
@@ -76,14 +76,14 @@ export class BodyTimeout extends Schema.TaggedError<BodyTimeout>("effect-dgen/Dg
 const withStatus = <S extends Schema.Top>(status: number, schema: S, description?: string): S["Rebuild"] =>
   schema.annotate({ httpApiStatus: status, ...(description === undefined ? {} : { description }) } as never)
 
-/** What a cast can fail with: nothing was sent then, but for `StoreUnavailable` and `Unforeseen`. */
+/** What a cast can fail with: nothing was sent then, but for `StoreUnavailable` and `InternalError`. */
 export const castErrors = [
   withStatus(400, Errors.InvalidPayload, "The payload does not fit its schema."),
   withStatus(400, Errors.InvalidTuid, "No server can have this address."),
   withStatus(400, Errors.InvalidOption, "The key cannot be used."),
   withStatus(413, Errors.PayloadTooLarge, "The message is larger than the store takes."),
   withStatus(429, Errors.QueueFull, "Too many messages wait for the server."),
-  withStatus(500, Unforeseen, "Something went wrong, and is in the log under this id."),
+  withStatus(500, InternalError, "Something went wrong, and is in the log under this id."),
   withStatus(503, StoreUnavailable, "The store is away. What became of the message is not known.")
 ] as const
 

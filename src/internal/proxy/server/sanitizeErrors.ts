@@ -8,7 +8,7 @@ import { BackendError } from "../../../BackendError.ts"
 import { isA, show } from "../../diagnostics/formatValue.ts"
 import * as Errors from "../../server/definition/errors.ts"
 import { logError } from "../../telemetry/logging.ts"
-import { StoreUnavailable, Unforeseen } from "../definition/errors.ts"
+import { StoreUnavailable, InternalError } from "../definition/errors.ts"
 
 /** The request that went wrong. */
 export interface Asked {
@@ -44,7 +44,7 @@ export const outward = (asked: Asked, cause: Cause.Cause<unknown>): Effect.Effec
 }
 
 const unforeseen = (asked: Asked, cause: Cause.Cause<unknown>): Effect.Effect<unknown> =>
-  logged(asked, cause, (id) => new Unforeseen({ ...whose(asked), id }))
+  logged(asked, cause, (id) => new InternalError({ ...whose(asked), id }))
 
 const whose = ({ server, tag }: Asked) => ({ server, tag })
 
