@@ -36,7 +36,7 @@ const LAYERS = [
   ["internal/state", "storing a state as keys: storage plan, diff, read and merge"],
   ["StateCodec.ts", "public API: state codecs"],
   ["internal/queue", "durable queue and dead letters"],
-  ["DurableQueue.ts", "public API: queues"],
+  ["DgenQueue.ts", "public API: queues"],
   ["internal/jobs/definition", "options, key layout and errors of a job type"],
   ["internal/jobs/storage", "job rows, indexes, state machine, dependents and rate limits"],
   ["internal/jobs/operations", "transaction effects on jobs, listing and bulk operations"],

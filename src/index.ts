@@ -71,6 +71,19 @@ export * as DgenProxy from "./DgenProxy.ts"
 export * as DgenProxyServer from "./DgenProxyServer.ts"
 
 /**
+ * A durable first-in-first-out queue with its dead letters: what a server's messages lie in. All operations are
+ * transaction effects, so that a push or a take commits with whatever else its transaction writes.
+ *
+ * Items are ordered by the commits that pushed them, and within one commit by the order of the pushes. Pushes never
+ * conflict with each other, nor with a consumer; two consumers that take the same item conflict, and one of them runs
+ * again. A server's queue is named by the server's `queue`; what you push there yourself must be messages of that
+ * server, so for sending use `cast` and `castTx`, and this module for looking and for its dead letters.
+ *
+ * @since 0.1.0
+ */
+export * as DgenQueue from "./DgenQueue.ts"
+
+/**
  * Durable, distributed servers in the `gen_server` model. A server is state plus a queue of messages in the store of a
  * tenant. It exists as long as they do: processes that run it come and go. Any number of processes can send to it, and
  * any number can consume.
@@ -88,19 +101,6 @@ export * as DgenProxyServer from "./DgenProxyServer.ts"
  * @since 0.1.0
  */
 export * as DgenServer from "./DgenServer.ts"
-
-/**
- * A durable first-in-first-out queue with its dead letters: what a server's messages lie in. All operations are
- * transaction effects, so that a push or a take commits with whatever else its transaction writes.
- *
- * Items are ordered by the commits that pushed them, and within one commit by the order of the pushes. Pushes never
- * conflict with each other, nor with a consumer; two consumers that take the same item conflict, and one of them runs
- * again. A server's queue is named by the server's `queue`; what you push there yourself must be messages of that
- * server, so for sending use `cast` and `castTx`, and this module for looking and for its dead letters.
- *
- * @since 0.1.0
- */
-export * as DurableQueue from "./DurableQueue.ts"
 
 /**
  * The distributed backend: a FoundationDB cluster, shared by any number of processes of any number of machines. A commit

@@ -1,6 +1,6 @@
 /** What running a server requires, its options, its clients, and its operations within transactions. */
 import { Effect, Exit, Layer, type Option, Schedule, Schema, type Scope } from "effect"
-import { type BackendError, DgenServer, DurableQueue, Tenant, type Transaction } from "effect-dgen"
+import { type BackendError, DgenServer, DgenQueue, Tenant, type Transaction } from "effect-dgen"
 import { describe, expect, it } from "tstyche"
 import { behaviour, Counter, handlers, init, Other, Overflow, type State } from "./counter.ts"
 
@@ -299,9 +299,9 @@ describe("replyTo", () => {
 
 describe("for operators", () => {
   it("queue is a queue", () => {
-    expect(Counter.queue()).type.toBe<DurableQueue.DurableQueue>()
-    expect(Counter.queue({ tuid: ["counter", 1] })).type.toBe<DurableQueue.DurableQueue>()
-    expect(DurableQueue.length(Counter.queue())).type.toBe<Effect.Effect<number, never, Transaction.Transaction>>()
+    expect(Counter.queue()).type.toBe<DgenQueue.DgenQueue>()
+    expect(Counter.queue({ tuid: ["counter", 1] })).type.toBe<DgenQueue.DgenQueue>()
+    expect(DgenQueue.length(Counter.queue())).type.toBe<Effect.Effect<number, never, Transaction.Transaction>>()
   })
 
   it("lock and unlock are transaction effects", () => {

@@ -1,7 +1,7 @@
 /** What the overview is measured from, on virtual time: rounds while somebody looks, and nothing while nobody does. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Logger, Schema } from "effect"
-import { BackendError, DgenServer, DurableQueue, MemoryBackend, Tenant } from "effect-dgen"
+import { BackendError, DgenServer, DgenQueue, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import * as Measuring from "../../src/internal/tools/dashboard/sampler.ts"
 import { idle } from "../support/idle.ts"
@@ -100,7 +100,7 @@ describe("the measuring of a dashboard", () => {
       assert.deepInclude(one.definitions[0], { name: "Till", looked: 2, waiting: 4, oldestAt: 1_000_000, dead: 0 })
       assert.strictEqual(one.history.oldestMillis.at(-1), 10_000)
       yield* Tenant.transact(Effect.gen(function*() {
-        yield* DurableQueue.consume(Till.queue({ tuid: ["till", 1] }), 2)
+        yield* DgenQueue.consume(Till.queue({ tuid: ["till", 1] }), 2)
         yield* Letters.add("x", { text: "t" })
       }))
       yield* Letters.accept()

@@ -1,7 +1,7 @@
 /** Rows in the store that nobody wrote on purpose: a server, its callers and its operators go on beside them. */
 import { assert, describe } from "@effect/vitest"
 import { type Context, Effect, Fiber, Layer, Logger, Result, Schema } from "effect"
-import { type Backend, type BackendError, DgenServer, DurableQueue, MemoryBackend, Tenant, Tuple } from "effect-dgen"
+import { type Backend, type BackendError, DgenServer, DgenQueue, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../src/internal/encoding/codec.ts"
 import * as Envelopes from "../../src/internal/queue/envelope.ts"
 import type { SeededRandom } from "../../src/internal/simulation/random.ts"
@@ -114,12 +114,12 @@ const put = (rows: ReadonlyArray<readonly [Uint8Array, Uint8Array]>) =>
 const several = <A>(make: () => A): Array<A> => Array.from({ length: ROWS }, make)
 
 const peek = (limit: number, after?: string) =>
-  Tenant.transact(DurableQueue.peekDeadLetters(Log.queue(), { limit, after }))
+  Tenant.transact(DgenQueue.peekDeadLetters(Log.queue(), { limit, after }))
 
 /** All dead letters, page by page; more pages than rows are pages without end. */
 const listed = (random: SeededRandom, most: number) =>
   Effect.gen(function*() {
-    const found: Array<DurableQueue.DeadLetter> = []
+    const found: Array<DgenQueue.DeadLetter> = []
     for (let after: string | undefined, pages = 0;; pages++) {
       assert.isAtMost(pages, most)
       const page = yield* peek(random.between(1, 5), after)
@@ -135,11 +135,11 @@ const emptied = (random: SeededRandom) =>
     for (let left = (yield* rowsUnder(dead)).length; left > 0;) {
       for (const { id } of yield* peek(100)) {
         // rows of one commit can share a name: each call takes one of them
-        const taking = random.happens(0.5) ? DurableQueue.deleteDeadLetter : DurableQueue.requeueDeadLetter
+        const taking = random.happens(0.5) ? DgenQueue.remove : DgenQueue.requeue
         const taken = yield* Effect.result(Tenant.transact(taking(Log.queue(), id)))
         assert.isTrue(Result.isSuccess(taken), id)
         assert.strictEqual(
-          (yield* Effect.flip(Tenant.transact(DurableQueue.deleteDeadLetter(Log.queue(), `${id}0`))))._tag,
+          (yield* Effect.flip(Tenant.transact(DgenQueue.remove(Log.queue(), `${id}0`))))._tag,
           "DeadLetterNotFound"
         )
       }
@@ -165,7 +165,7 @@ describe(`hostile rows (seed ${seed})`, () => {
       }
       yield* emptied(random)
       assert.deepStrictEqual(yield* peek(10), [])
-      yield* Tenant.transact(DurableQueue.purgeDeadLetters(Log.queue()))
+      yield* Tenant.transact(DgenQueue.removeAll(Log.queue()))
     }))
 
   itVirtual("names that are none are refused", () =>
@@ -176,7 +176,7 @@ describe(`hostile rows (seed ${seed})`, () => {
         ) {
           const error = yield* Effect.flip(peek(1, after as any)) as Effect.Effect<BackendError.BackendError>
           assert.strictEqual(error.reason._tag, "InvalidArgument")
-          for (const taking of [DurableQueue.deleteDeadLetter, DurableQueue.requeueDeadLetter]) {
+          for (const taking of [DgenQueue.remove, DgenQueue.requeue]) {
             const missing = yield* Effect.flip(Tenant.transact(taking(Log.queue(), after as any)))
             assert.strictEqual(missing._tag, "DeadLetterNotFound")
           }

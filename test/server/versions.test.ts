@@ -4,7 +4,7 @@
  */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Fiber, Layer, Logger, Schema, Scope } from "effect"
-import { type Backend, DgenServer, DurableQueue, MemoryBackend, Tenant } from "effect-dgen"
+import { type Backend, DgenServer, DgenQueue, MemoryBackend, Tenant } from "effect-dgen"
 import { elsewhere, fast, inside, keptLogs } from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
 import { byTier } from "../support/tier.ts"
@@ -74,7 +74,7 @@ const tuid = ["Till"]
 const startOld = (options: DgenServer.Options = {}) =>
   Old.start(old, { tuid, ...fast, deadLetterThreshold: 3, ...options })
 
-const letters = Tenant.transact(DurableQueue.peekDeadLetters(Old.queue()))
+const letters = Tenant.transact(DgenQueue.peekDeadLetters(Old.queue()))
 
 /** A message as a version after this one may write it, before all that is pushed. */
 const foreign: { readonly [what: string]: Effect.Effect<unknown, any, Tenant.Tenant | Backend.Backend> } = {

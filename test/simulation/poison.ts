@@ -2,7 +2,7 @@
  * Messages that cannot be handled, among others (rule R12): what became of each, and how often it was tried.
  */
 import { Effect, Exit, Schema } from "effect"
-import { DgenServer, DurableQueue, Tenant, Transaction } from "effect-dgen"
+import { DgenServer, DgenQueue, Tenant, Transaction } from "effect-dgen"
 import * as Check from "../../src/testing/Check.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { drained } from "./journal.ts"
@@ -109,12 +109,12 @@ export const settle = (world: World, told: Told) =>
     return yield* Effect.gen(function*() {
       const sieve = yield* Sieve.client()
       const isDone = yield* drained(sieve)
-      const letters = yield* Tenant.transact(DurableQueue.peekDeadLetters(Sieve.queue(), { limit: 100 }))
+      const letters = yield* Tenant.transact(DgenQueue.peekDeadLetters(Sieve.queue(), { limit: 100 }))
       return {
         isDone,
         state: (yield* sieve.state)!,
         letters: letters.map(({ attempts, payload }) => ({ attempts, id: payload as string })),
-        count: yield* Tenant.transact(DurableQueue.deadLetterCount(Sieve.queue()))
+        count: yield* Tenant.transact(DgenQueue.deadLetterCount(Sieve.queue()))
       }
     }).pipe(Effect.provide(Tenant.layer(["sieve"])))
   })

@@ -4,7 +4,7 @@
  * letters and are put back, and a server is killed again and again.
  */
 import { Cause, Effect, Exit, Schema } from "effect"
-import { DgenServer, DurableQueue, Tenant } from "effect-dgen"
+import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
 
 export const ACCOUNTS = [0, 1, 2]
 
@@ -129,10 +129,10 @@ export const sendBank = (told: BankTold, sender: string, options: DgenServer.Opt
 export const redrive = Effect.forEach(ACCOUNTS, (account) => {
   const queue = Account.queue({ tuid: tuidOf(account) })
   return Effect.flatMap(
-    Tenant.transact(DurableQueue.peekDeadLetters(queue, { limit: 20 })),
+    Tenant.transact(DgenQueue.peekDeadLetters(queue, { limit: 20 })),
     (letters) =>
       Effect.as(
-        Effect.forEach(letters, ({ id }) => Tenant.transact(DurableQueue.requeueDeadLetter(queue, id)), {
+        Effect.forEach(letters, ({ id }) => Tenant.transact(DgenQueue.requeue(queue, id)), {
           discard: true
         }),
         letters.length

@@ -22,8 +22,8 @@ export interface QueueKeys {
   readonly ring: (tx: Attempt) => void
 }
 
-const TypeId = "~effect-dgen/DurableQueue"
-const ShownId = "~effect-dgen/DurableQueue/shown"
+const TypeId = "~effect-dgen/DgenQueue"
+const ShownId = "~effect-dgen/DgenQueue/shown"
 
 /** A queue by where it lies in a tenant. */
 export interface Located {

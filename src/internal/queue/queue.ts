@@ -1,5 +1,5 @@
 /**
- * The operations of a queue on the keys where it lies. `DurableQueue` is what users see of it.
+ * The operations of a queue on the keys where it lies. `DgenQueue` is what users see of it.
  *
  * 1. An item is its message with a header: how often handling it has failed, and, where a consumer could not read it, since
  *    when. A change of it rewrites the first piece alone, so that the item keeps its place.

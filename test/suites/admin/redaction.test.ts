@@ -1,7 +1,7 @@
 /** Tools show no secret, whatever the schema and whichever application version wrote the value. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Redacted, Schema } from "effect"
-import { DgenServer, DurableQueue, Inspect, Jobs, Tenant } from "effect-dgen"
+import { DgenServer, DgenQueue, Inspect, Jobs, Tenant } from "effect-dgen"
 import * as util from "node:util"
 import { SECRET } from "../../support/secretSchemas.ts"
 import { elsewhere, fast, testsOf, until } from "../server/support.ts"
@@ -35,7 +35,7 @@ const version = (state: Schema.Codec<any, any>, payloads: Record<string, Schema.
     start: (options: DgenServer.Options = { consume: false }): Effect.Effect<any, never, Tenant.Tenant> =>
       Account.start(behaviour, { ...fast, tuid, ...options }),
     client: Account.client({ tuid }) as Effect.Effect<any, never, Tenant.Tenant>,
-    queue: Account.queue({ tuid }) as DurableQueue.DurableQueue
+    queue: Account.queue({ tuid }) as DgenQueue.DgenQueue
   }
 }
 
@@ -80,7 +80,7 @@ storeSuite((store, backend) => {
         for (const view of [shown.state, shown.queue, shown.timers]) assertRedacted(yield* view, "Grace")
         yield* account.start({ deadLetterThreshold: 1 })
         assertRedacted(yield* until(shown.deadLetters, (text) => text.includes("crash")), "Grace")
-        assertRedacted(yield* printed(Tenant.transact(DurableQueue.peekDeadLetters(account.queue))), "Grace")
+        assertRedacted(yield* printed(Tenant.transact(DgenQueue.peekDeadLetters(account.queue))), "Grace")
 
         const Signups = Jobs.make("signups", { data: User })
         yield* recordJobType(User)
@@ -101,7 +101,7 @@ storeSuite((store, backend) => {
         assertRedacted(yield* shown.queue, "Grace")
 
         yield* older.start({ deadLetterThreshold: 1, unreadableGrace: 0 })
-        const peek = Tenant.transact(DurableQueue.peekDeadLetters(older.queue))
+        const peek = Tenant.transact(DgenQueue.peekDeadLetters(older.queue))
         assertRedacted(yield* printed(until(peek, (letters) => letters.length === 2)), "Grace")
         assertRedacted(yield* shown.deadLetters, "Grace")
 

@@ -5,7 +5,7 @@ import {
   type Backend,
   type BackendError,
   DgenServer,
-  DurableQueue,
+  DgenQueue,
   Jobs,
   Tenant,
   Transaction,
@@ -72,8 +72,8 @@ storeSuite((name, backend) => {
           setVersionstampedValue: Transaction.setVersionstampedValue(["k"], [Tuple.Versionstamp.incomplete()]),
           watch: Transaction.watch(["k"]),
           currentTimeMillis: Transaction.currentTimeMillis,
-          "a push": DurableQueue.pushAll(Log.queue(), [bytes(1)]),
-          "a length": DurableQueue.length(Log.queue()),
+          "a push": DgenQueue.pushAll(Log.queue(), [bytes(1)]),
+          "a length": DgenQueue.length(Log.queue()),
           "a cast": Log.castTx("Add"),
           "a job": Work.add("a", "data")
         }

@@ -1,7 +1,7 @@
 /** A server's address is its definition's name and its tuid: definitions that share a tuid share nothing else. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Stream } from "effect"
-import { DurableQueue, Inspect, Tenant, type Tuple } from "effect-dgen"
+import { DgenQueue, Inspect, Tenant, type Tuple } from "effect-dgen"
 import { testsOf } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { type Accounts, accounts } from "./accounts.ts"
@@ -67,7 +67,7 @@ storeSuite((store, backend) => {
           yield* transact(Inspect.cast("Cart", tuid, "Add", "by hand"))
           assert.deepStrictEqual(yield* cart.call("Append", "last"), ["Cart", "by hand", "last"])
           assert.strictEqual(yield* transact(Inspect.discardAll("Cart", tuid)), 1)
-          assert.deepStrictEqual(yield* transact(DurableQueue.consume(carts.Account.queue({ tuid }), 10)), [])
+          assert.deepStrictEqual(yield* transact(DgenQueue.consume(carts.Account.queue({ tuid }), 10)), [])
           yield* cart.call("Close")
           yield* (yield* carts.open(tuid)).kill
           yield* (yield* carts.open(tuid)).call("Append", "again")

@@ -1,7 +1,7 @@
 /** Hosts of an older version beside what a newer one sends: it waits, and nothing else does. Run on every backend. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
-import { DgenServer, DurableQueue, Tenant } from "effect-dgen"
+import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { elsewhere, inside, testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
@@ -48,7 +48,7 @@ storeSuite((name, backend) => {
         const first = yield* Old.client(tuid(1))
         yield* until(first.state, (found) => found?.items.length === 1)
         assert.strictEqual(yield* first.queueLength, 2)
-        assert.deepStrictEqual(yield* Tenant.transact(DurableQueue.peekDeadLetters(Old.queue(tuid(1)))), [])
+        assert.deepStrictEqual(yield* Tenant.transact(DgenQueue.peekDeadLetters(Old.queue(tuid(1)))), [])
         yield* inside(others)(Layer.build(Layer.fresh(young)))
         yield* until(first.state, (found) => found?.items.length === 2)
         assert.deepStrictEqual((yield* first.state)!.items, ["cleared", "pen"])

@@ -1,7 +1,7 @@
 /** Hosted servers under their locks, and the end of a host whose handlers run: as for servers that are started. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Option, Schedule, Schema, Scope } from "effect"
-import { DgenServer, DurableQueue, Tenant } from "effect-dgen"
+import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { idle } from "../../support/idle.ts"
 import { elsewhere, inside, testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
@@ -166,7 +166,7 @@ storeSuite((name, backend) => {
         const stall = yield* Stall.client(seven)
         const error: any = yield* Effect.flip(stall.call("Work"))
         assert.deepStrictEqual([error._tag, error.attempts], ["DeadLettered", 2])
-        const letters = yield* Tenant.transact(DurableQueue.peekDeadLetters(Stall.queue(seven)))
+        const letters = yield* Tenant.transact(DgenQueue.peekDeadLetters(Stall.queue(seven)))
         assert.deepStrictEqual(letters.map(({ attempts, tag }) => [tag, attempts]), [["Work", 2]])
       })
     )

@@ -1,7 +1,7 @@
 /** Ways in which a server ends. After each, and after all retention periods, the server must have no row. */
 import { assert } from "@effect/vitest"
 import { Effect } from "effect"
-import { DurableQueue, Inspect, Tenant, type Tuple } from "effect-dgen"
+import { DgenQueue, Inspect, Tenant, type Tuple } from "effect-dgen"
 import { type Needs, until } from "../server/support.ts"
 import type { Accounts } from "./accounts.ts"
 
@@ -69,7 +69,7 @@ export const terminations: Record<string, Termination> = {
   "before a message is queued and taken by an operator": Effect.fnUntraced(function*({ Account, open }, tuid) {
     yield* (yield* open(tuid)).call("Close")
     yield* Tenant.transact(Account.castTx("Ignore", undefined, { tuid }))
-    yield* Tenant.transact(DurableQueue.consume(Account.queue({ tuid }), 1))
+    yield* Tenant.transact(DgenQueue.consume(Account.queue({ tuid }), 1))
   }),
   "after a call timed out": Effect.fnUntraced(function*({ open }, tuid) {
     const account = yield* open(tuid)

@@ -1,7 +1,7 @@
 /** Messages with a key: one effect and one answer for each, whatever became of the first. Run on every backend. */
 import { assert, describe } from "@effect/vitest"
 import { Cause, Effect, Exit, Fiber, Scope } from "effect"
-import { type DgenServer, DurableQueue, Tenant } from "effect-dgen"
+import { type DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { elsewhere, failureOf, inside, testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { gate, keyRows, kinds, poison, waitsWith } from "./support.ts"
@@ -155,8 +155,8 @@ storeSuite((name, backend) => {
             poison.isMended = true
             assert.strictEqual(yield* till.call("Pay", poisoned, { key }), "die 1")
             // the dead one comes back, and its key is used: it is dropped
-            const [letter] = yield* Tenant.transact(DurableQueue.peekDeadLetters(queue))
-            yield* Tenant.transact(DurableQueue.requeueDeadLetter(queue, letter!.id))
+            const [letter] = yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))
+            yield* Tenant.transact(DgenQueue.requeue(queue, letter!.id))
             yield* until(till.queueLength, (length) => length === 0)
             assert.strictEqual(yield* till.call("Pay", poisoned, { key }), "die 1")
             assert.deepStrictEqual(yield* done, ["die"])
@@ -170,8 +170,8 @@ storeSuite((name, backend) => {
             const till = yield* client
             assert.strictEqual(yield* endOf(till.call("Pay", { item: "die" }, { key })), "DeadLettered")
             poison.isMended = true
-            const [letter] = yield* Tenant.transact(DurableQueue.peekDeadLetters(queue))
-            yield* Tenant.transact(DurableQueue.requeueDeadLetter(queue, letter!.id))
+            const [letter] = yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))
+            yield* Tenant.transact(DgenQueue.requeue(queue, letter!.id))
             yield* until(till.result(key), (result) => result._tag === "Done")
             assert.strictEqual(yield* till.call("Pay", { item: "die" }, { key }), "die 1")
             assert.deepStrictEqual(yield* done, ["die"])
@@ -252,7 +252,7 @@ storeSuite((name, backend) => {
             yield* till.cast("Note", { item: "b", times: 1 })
             yield* until(till.queueLength, (length) => length === 0)
             yield* until(done, (items) => items.length === 4)
-            const letters = yield* Tenant.transact(DurableQueue.peekDeadLetters(queue))
+            const letters = yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))
             assert.deepStrictEqual(letters.map(({ attempts }) => attempts), [0])
             assert.include(letters[0]!.cause, "3 keys already")
             assert.strictEqual(yield* till.call("Pay", pay, { key: "1" }), "pay 1")

@@ -1,7 +1,7 @@
 /** What programs without types can pass to servers: typed errors that name the server, and nothing written. */
 import { assert, describe, inject, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Schema, SchemaGetter } from "effect"
-import { DurableQueue, Tenant } from "effect-dgen"
+import { DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { defectOf, fast, scan, type Tests, testsOf } from "./support.ts"
@@ -180,7 +180,7 @@ storeSuite((name, backend) => {
               loose.unlock(which)
             ]
           ) assert.deepStrictEqual(told(yield* Effect.flip(Tenant.transact(transaction))), expected)
-          const error: any = yield* Effect.flip(Tenant.transact(DurableQueue.length(loose.queue(which))))
+          const error: any = yield* Effect.flip(Tenant.transact(DgenQueue.length(loose.queue(which))))
           assert.strictEqual(error.reason._tag, "InvalidArgument")
         }
         for (const bad of [undefined, null, "Till", [], [{}], long]) {
@@ -252,7 +252,7 @@ storeSuite((name, backend) => {
       "what no queue can do is refused",
       Effect.gen(function*() {
         const queue = Till.queue({ tuid })
-        const operations: any = DurableQueue
+        const operations: any = DgenQueue
         const items = [undefined, "abc", ["abc"], [5], [null], [new Uint16Array(2)], {}]
         const refused = [
           ...items.map((all) => operations.pushAll(queue, all)),
@@ -265,7 +265,7 @@ storeSuite((name, backend) => {
           assert.strictEqual(error.reason._tag, "InvalidArgument")
         }
         for (const id of [undefined, 5, bare, "x"]) {
-          const error: any = yield* Effect.flip(Tenant.transact(operations.requeueDeadLetter(queue, id)))
+          const error: any = yield* Effect.flip(Tenant.transact(operations.requeue(queue, id)))
           assert.strictEqual(error._tag, "DeadLetterNotFound")
         }
         assert.deepStrictEqual(yield* scan(tuid), [])

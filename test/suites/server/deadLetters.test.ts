@@ -1,20 +1,20 @@
 /** Dead letters: how messages become some, who is told, and what operators do with them (rule R12). */
 import { assert, describe } from "@effect/vitest"
 import { Context, DateTime, Effect, Layer } from "effect"
-import { type DgenServer, DurableQueue, Tenant } from "effect-dgen"
+import { type DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import { grains, Mill, type Run, startMill } from "./failureServer.ts"
 import { elsewhere, failureOf, inside, keptLogs, scan, testsOf, until, waitingCalls } from "./support.ts"
 
 const queue = Mill.queue()
-const peek = (options?: Parameters<typeof DurableQueue.peekDeadLetters>[1]) =>
-  Tenant.transact(DurableQueue.peekDeadLetters(queue, options))
-const count = Tenant.transact(DurableQueue.deadLetterCount(queue))
-const requeue = (id: string) => Tenant.transact(DurableQueue.requeueDeadLetter(queue, id))
-const remove = (id: string) => Tenant.transact(DurableQueue.deleteDeadLetter(queue, id))
+const peek = (options?: Parameters<typeof DgenQueue.peekDeadLetters>[1]) =>
+  Tenant.transact(DgenQueue.peekDeadLetters(queue, options))
+const count = Tenant.transact(DgenQueue.deadLetterCount(queue))
+const requeue = (id: string) => Tenant.transact(DgenQueue.requeue(queue, id))
+const remove = (id: string) => Tenant.transact(DgenQueue.remove(queue, id))
 const logOf = Effect.map(Effect.flatMap(Mill.client(), (client) => client.state), (state) => state?.log ?? [])
 
-const names = (letters: ReadonlyArray<DurableQueue.DeadLetter>) =>
+const names = (letters: ReadonlyArray<DgenQueue.DeadLetter>) =>
   letters.map(({ payload }) => (payload as { readonly item: string }).item)
 
 /** Makes dead letters of so many messages, and waits until they are. */
@@ -128,7 +128,7 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const letters: Array<DgenServer.DeadLetter> = []
           yield* startMill({ deadLetterThreshold: 1 }).pipe(Effect.provide(told(letters)))
-          yield* Tenant.transact(DurableQueue.pushAll(queue, [Uint8Array.of(0xc1)]))
+          yield* Tenant.transact(DgenQueue.pushAll(queue, [Uint8Array.of(0xc1)]))
           yield* until(Effect.sync(() => letters.length), (length) => length === 1)
           assert.strictEqual(letters[0]!.attempts, 1)
           assert.isUndefined(letters[0]!.payload)
@@ -248,8 +248,8 @@ storeSuite((name, backend) => {
           yield* kill(["a", "b"])
           const [a, b] = yield* peek()
           const both = Effect.andThen(
-            DurableQueue.requeueDeadLetter(queue, a!.id),
-            DurableQueue.deleteDeadLetter(queue, b!.id)
+            DgenQueue.requeue(queue, a!.id),
+            DgenQueue.remove(queue, b!.id)
           )
           yield* Effect.flip(Tenant.transact(Effect.andThen(both, Effect.fail("no"))))
           assert.strictEqual(yield* count, 2)
@@ -267,7 +267,7 @@ storeSuite((name, backend) => {
           yield* remove(a!.id)
           assert.deepStrictEqual(names(yield* peek()), ["b", "c"])
           assert.strictEqual(yield* count, 2)
-          yield* Tenant.transact(DurableQueue.purgeDeadLetters(queue))
+          yield* Tenant.transact(DgenQueue.removeAll(queue))
           assert.deepStrictEqual(yield* peek(), [])
           assert.strictEqual(yield* count, 0)
           assert.isFalse((yield* scan(["Mill"])).some(([kind]) => kind === "dead" || kind === "deads"))
@@ -289,7 +289,7 @@ storeSuite((name, backend) => {
           }
           isNotFound(
             yield* Effect.flip(
-              Tenant.transact(DurableQueue.requeueDeadLetter(Mill.queue({ tuid: ["other"] }), a!.id))
+              Tenant.transact(DgenQueue.requeue(Mill.queue({ tuid: ["other"] }), a!.id))
             )
           )
           assert.deepStrictEqual(yield* scan(["other"]), [])
@@ -319,7 +319,7 @@ storeSuite((name, backend) => {
       live(
         "of a queue that is none are refused",
         Effect.gen(function*() {
-          const error = yield* Effect.flip(Tenant.transact(DurableQueue.deadLetterCount({} as any)))
+          const error = yield* Effect.flip(Tenant.transact(DgenQueue.deadLetterCount({} as any)))
           assert.strictEqual(error.reason._tag, "InvalidArgument")
         })
       )

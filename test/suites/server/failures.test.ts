@@ -1,13 +1,13 @@
 /** What becomes of messages whose handlers crash (rules R3, R12, R13). */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Redacted, Schedule, Schema } from "effect"
-import { DurableQueue, Tenant } from "effect-dgen"
+import { DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import { grains, Mill, type Run, startMill } from "./failureServer.ts"
 import * as DgenServer from "./hostable.ts"
 import { elsewhere, failureOf, fast, inside, keptLogs, keysOf, tapped, testsOf, touches, until } from "./support.ts"
 
-const deadLetters = Tenant.transact(DurableQueue.peekDeadLetters(Mill.queue()))
+const deadLetters = Tenant.transact(DgenQueue.peekDeadLetters(Mill.queue()))
 
 /** The log of the state in the store. */
 const logOf = Effect.map(Effect.flatMap(Mill.client(), (client) => client.state), (state) => state?.log ?? [])
@@ -314,7 +314,7 @@ storeSuite((name, backend) => {
           const logs = keptLogs()
           const server = yield* startMill({ consumeK: 3, deadLetterThreshold: 2 }).pipe(Effect.provide(logs.layer))
           const garbage = [new Uint8Array(0), Uint8Array.of(1, 2, 3), Uint8Array.of(0xc1), new Uint8Array(300_000)]
-          yield* Tenant.transact(DurableQueue.pushAll(Mill.queue(), garbage))
+          yield* Tenant.transact(DgenQueue.pushAll(Mill.queue(), garbage))
           yield* server.castAll(grains("a"))
           yield* until(logOf, (log) => log.length === 1)
           const letters = yield* deadLetters
@@ -349,7 +349,7 @@ storeSuite((name, backend) => {
           // a later version can handle them
           yield* server.stop()
           for (const { id } of letters) {
-            yield* Tenant.transact(DurableQueue.requeueDeadLetter(Mill.queue(), id))
+            yield* Tenant.transact(DgenQueue.requeue(Mill.queue(), id))
           }
           assert.strictEqual(yield* later.queueLength, 2)
         })

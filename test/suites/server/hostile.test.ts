@@ -1,7 +1,7 @@
 /** What handlers, schemas and senders do to a server that they should not, and what must hold nevertheless. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Schema, SchemaGetter } from "effect"
-import { DurableQueue, Tenant } from "effect-dgen"
+import { DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import { type Run, startMill } from "./failureServer.ts"
 import * as DgenServer from "./hostable.ts"
@@ -51,7 +51,7 @@ storeSuite((name, backend) => {
           const server = yield* startBlunt({ consumeK, deadLetterThreshold: 2 })
           yield* server.castAll([["Put", 7], ["Put", 2], ["Put", 8]])
           assert.deepStrictEqual(yield* server.call("Log"), [7, 8])
-          const [letter] = yield* Tenant.transact(DurableQueue.peekDeadLetters(Blunt.queue()))
+          const [letter] = yield* Tenant.transact(DgenQueue.peekDeadLetters(Blunt.queue()))
           assert.include(letter!.cause, "no 2 here")
           assert.strictEqual(letter!.attempts, 2)
           const error = yield* Effect.flip(server.call("Ask", 2))

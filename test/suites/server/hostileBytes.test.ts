@@ -1,7 +1,7 @@
 /** Bytes in the store that nobody here wrote: each costs its own message or its own call, and no other waits for ever. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Schema } from "effect"
-import { DurableQueue, Tenant, Tuple } from "effect-dgen"
+import { DgenQueue, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../../src/internal/encoding/codec.ts"
 import { processPrefix } from "../../../src/internal/tenant/layout.ts"
 import { storeSuite } from "../store.ts"
@@ -92,7 +92,7 @@ storeSuite((name, backend) => {
           yield* sender.cast("Add", { amount: 7 })
           const server = yield* startLedger({ unreadableGrace: 0 })
           assert.strictEqual(yield* server.call("Sum", undefined, { timeout: "20 seconds" }), 7)
-          const letters = yield* Tenant.transact(DurableQueue.peekDeadLetters(Ledger.queue({ tuid })))
+          const letters = yield* Tenant.transact(DgenQueue.peekDeadLetters(Ledger.queue({ tuid })))
           assert.strictEqual(letters.length, 1)
         })
       )
@@ -120,14 +120,14 @@ storeSuite((name, backend) => {
           const { dead } = yield* keysOf(tuid)
           yield* put(Tuple.pack([first, 0, 1], dead), packValue(data))
           const queue = Ledger.queue({ tuid })
-          const [letter] = yield* Tenant.transact(DurableQueue.peekDeadLetters(queue))
+          const [letter] = yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))
           assert.include(letter!.cause, "delete it")
           const listed = letter!.bytes.slice()
           letter!.bytes.fill(9)
-          const [again] = yield* Tenant.transact(DurableQueue.peekDeadLetters(queue))
+          const [again] = yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))
           assert.deepStrictEqual(again!.bytes, listed)
-          yield* Tenant.transact(DurableQueue.deleteDeadLetter(queue, letter!.id))
-          assert.deepStrictEqual(yield* Tenant.transact(DurableQueue.peekDeadLetters(queue)), [])
+          yield* Tenant.transact(DgenQueue.remove(queue, letter!.id))
+          assert.deepStrictEqual(yield* Tenant.transact(DgenQueue.peekDeadLetters(queue)), [])
         })
       )
     }

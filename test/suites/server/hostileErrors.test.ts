@@ -1,7 +1,7 @@
 /** Handlers die of things that throw when they are read: what is counted, logged, answered and kept all the same. */
 import { assert, describe } from "@effect/vitest"
 import { Cause, Effect, Exit, Logger, Metric, Schedule, Schema } from "effect"
-import { DurableQueue, Tenant, Transaction } from "effect-dgen"
+import { DgenQueue, Tenant, Transaction } from "effect-dgen"
 import { hostileNames, hostileValues, isPresentable } from "../../support/hostileValues.ts"
 import { byTier } from "../../support/tier.ts"
 import { storeSuite } from "../store.ts"
@@ -24,7 +24,7 @@ type BombServer = Effect.Success<ReturnType<typeof startBomb>>
 
 const odd = Odd.behaviour({ init: Effect.succeed(0), handlers: oddHandlers })
 
-const letters = Tenant.transact(DurableQueue.peekDeadLetters(Bomb.queue()))
+const letters = Tenant.transact(DgenQueue.peekDeadLetters(Bomb.queue()))
 
 const kinds = byTier({ quick: hostileNames.filter((_, index) => index % 4 === 0), full: hostileNames })
 
@@ -290,7 +290,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const log = curious()
         yield* Odd.start(odd, { tuid: ["Odd"], deadLetterThreshold: 1, ...fast }).pipe(Effect.provide(log.layer))
-        yield* Tenant.transact(DurableQueue.pushAll(Odd.queue(), [Uint8Array.of(0xc1)]))
+        yield* Tenant.transact(DgenQueue.pushAll(Odd.queue(), [Uint8Array.of(0xc1)]))
         yield* until(
           Effect.sync(() => log.count("handling a message that cannot be read crashed")),
           (told) => told === 1

@@ -1,7 +1,7 @@
 /** What handlers of programs without types return: a crash of their own message, which is counted, and of no other. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
-import { DurableQueue, Tenant } from "effect-dgen"
+import { DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { fast, testsOf, until } from "./support.ts"
@@ -62,7 +62,7 @@ const outcomes: { readonly [name: string]: readonly [Returns, string] } = {
   "an undeclared failure": [() => Effect.fail("torn"), "torn"]
 }
 
-const letters = Tenant.transact(DurableQueue.peekDeadLetters(Press.queue({ tuid: ["Press"] })))
+const letters = Tenant.transact(DgenQueue.peekDeadLetters(Press.queue({ tuid: ["Press"] })))
 
 storeSuite((name, backend) => {
   const live = testsOf(backend, "outcomes")

@@ -1,7 +1,7 @@
 /** How servers begin and end: init, tuids, reset, scopes, kill (rules R9, R24 to R26). */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Option, Schema, Scope } from "effect"
-import { DurableQueue, Tenant, Transaction, Tuple } from "effect-dgen"
+import { DgenQueue, Tenant, Transaction, Tuple } from "effect-dgen"
 import { libraryPrefix } from "../../../src/internal/tenant/layout.ts"
 import { storeSuite } from "../store.ts"
 import { grains, Mill, type Run, startMill } from "./failureServer.ts"
@@ -222,8 +222,8 @@ storeSuite((name, backend) => {
         const { begun, go, locked } = yield* held
         // a dead letter first
         const mortal = yield* startDesk(locked, { deadLetterThreshold: 1 })
-        yield* Tenant.transact(DurableQueue.pushAll(Desk.queue(), [Uint8Array.of(0xc1)]))
-        yield* until(Tenant.transact(DurableQueue.deadLetterCount(Desk.queue())), (count) => count === 1)
+        yield* Tenant.transact(DgenQueue.pushAll(Desk.queue(), [Uint8Array.of(0xc1)]))
+        yield* until(Tenant.transact(DgenQueue.deadLetterCount(Desk.queue())), (count) => count === 1)
         yield* mortal.stop()
         // a lock that is held elsewhere
         const holder = yield* Effect.flatMap(elsewhere, (context) => inside(context)(startDesk(locked)))
@@ -281,7 +281,7 @@ storeSuite((name, backend) => {
         const again = yield* startDesk(locked)
         assert.deepStrictEqual(yield* again.state, { log: [], count: 0 })
         assert.strictEqual(yield* again.call("Count", { by: 5 }), 5)
-        assert.deepStrictEqual(yield* Tenant.transact(DurableQueue.peekDeadLetters(Desk.queue())), [])
+        assert.deepStrictEqual(yield* Tenant.transact(DgenQueue.peekDeadLetters(Desk.queue())), [])
         assert.isFalse(yield* again.locked)
       })
     )

@@ -1,7 +1,7 @@
 /** What becomes of a message whose locked handler dies: it is tried again like one whose handler died, or it is lost and the log says so. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Schedule } from "effect"
-import { DgenServer, DurableQueue, Tenant } from "effect-dgen"
+import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import { Desk, done, type Locked, startDesk } from "./lockServer.ts"
 import { keptLogs, scan, testsOf, until } from "./support.ts"
@@ -19,7 +19,7 @@ const dying = (times: number, die: Effect.Effect<never> = Effect.die(new Error("
   return { attempts, ids, locked }
 }
 
-const letters = Tenant.transact(DurableQueue.peekDeadLetters(Desk.queue()))
+const letters = Tenant.transact(DgenQueue.peekDeadLetters(Desk.queue()))
 
 /** The message is nowhere but where it is looked for. */
 const nothingKept = Effect.gen(function*() {
@@ -122,7 +122,7 @@ storeSuite((name, backend) => {
         const counts: Array<number> = []
         const look = Effect.gen(function*() {
           const queue = Desk.queue()
-          return (yield* DurableQueue.length(queue)) + (yield* DurableQueue.deadLetterCount(queue))
+          return (yield* DgenQueue.length(queue)) + (yield* DgenQueue.deadLetterCount(queue))
         })
         const sender = yield* startDesk(locked, { consume: false })
         yield* sender.cast("WorkCast", { item: "a" })

@@ -4,7 +4,7 @@
  */
 import { assert, describe } from "@effect/vitest"
 import { Clock, Deferred, Effect, Exit, Fiber, Option, Scope } from "effect"
-import { type DgenServer, DurableQueue, Tenant } from "effect-dgen"
+import { type DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import { Desk, done, held, type Locked, startDesk } from "./lockServer.ts"
 import { elsewhere, failureOf, inside, keptLogs, keysOf, scan, tapped, testsOf, touches, until } from "./support.ts"
@@ -175,7 +175,7 @@ storeSuite((name, backend) => {
         const error: any = yield* Effect.flip(one.call("Work", { item: "a" }, { timeout: "20 seconds" }))
         assert.deepStrictEqual([error._tag, error.attempts], ["DeadLettered", 2])
         assert.deepStrictEqual(attempts, [1, 2])
-        const letters = yield* Tenant.transact(DurableQueue.peekDeadLetters(Desk.queue()))
+        const letters = yield* Tenant.transact(DgenQueue.peekDeadLetters(Desk.queue()))
         assert.deepStrictEqual(letters.map(({ attempts, payload, tag }) => [tag, payload, attempts]), [
           ["Work", { item: "a" }, 2]
         ])

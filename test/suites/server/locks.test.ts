@@ -1,7 +1,7 @@
 /** What a lock does while it is held, and how it ends when all goes well (rules R18, R20, R21). */
 import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Exit, Fiber, Option } from "effect"
-import { DgenServer, DurableQueue, Tenant, Transaction } from "effect-dgen"
+import { DgenServer, DgenQueue, Tenant, Transaction } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import { Desk, done, held, logged, Refused, startDesk } from "./lockServer.ts"
 import { scan, testsOf, until, waitingCalls } from "./support.ts"
@@ -32,7 +32,7 @@ storeSuite((name, backend) => {
             // what is under the lock counts, unless it came past the queue
             const length = way === "priority" ? 2 : 3
             yield* until(server.queueLength, (now) => now === length)
-            assert.strictEqual(yield* Tenant.transact(DurableQueue.length(Desk.queue())), length)
+            assert.strictEqual(yield* Tenant.transact(DgenQueue.length(Desk.queue())), length)
             yield* server.priorityCast("Note", { item: "priority" })
             yield* server.info("NoteInfo", { item: "info" })
             assert.strictEqual(yield* server.priorityCall("Count", { by: 1 }), 1)

@@ -1,17 +1,17 @@
 /** The queue's own operations: pushing, taking, watching, deleting. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Fiber } from "effect"
-import { DurableQueue, Tenant } from "effect-dgen"
+import { DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import { Mill } from "./failureServer.ts"
 import { elsewhere, inside, scan, testsOf } from "./support.ts"
 
 const queue = Mill.queue({ tuid: ["queue"] })
 const bytes = (...numbers: ReadonlyArray<number>) => numbers.map((number) => Uint8Array.of(number))
-const push = (...numbers: ReadonlyArray<number>) => DurableQueue.pushAll(queue, bytes(...numbers))
+const push = (...numbers: ReadonlyArray<number>) => DgenQueue.pushAll(queue, bytes(...numbers))
 const take = (limit: number) =>
-  Effect.map(DurableQueue.consume(queue, limit), (items) => items.map((item) => item.bytes[0]))
-const length = Tenant.transact(DurableQueue.length(queue))
+  Effect.map(DgenQueue.consume(queue, limit), (items) => items.map((item) => item.bytes[0]))
+const length = Tenant.transact(DgenQueue.length(queue))
 
 storeSuite((name, backend) => {
   const live = testsOf(backend, "queue")
@@ -34,7 +34,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         yield* Tenant.transact(push(1, 2))
         yield* Tenant.transact(push(3))
-        const items = yield* Tenant.transact(DurableQueue.consume(queue, 3))
+        const items = yield* Tenant.transact(DgenQueue.consume(queue, 3))
         const ids = items.map(({ id }) => id)
         assert.deepStrictEqual(ids, [...new Set(ids)].sort())
         assert.deepStrictEqual(items.map(({ attempts }) => attempts), [0, 0, 0])
@@ -59,13 +59,13 @@ storeSuite((name, backend) => {
       "gives items that are their taker's own, whatever becomes of the transaction",
       Effect.gen(function*() {
         const pushed = [Uint8Array.of(1, 2), new Uint8Array(100).fill(3)]
-        yield* Tenant.transact(DurableQueue.pushAll(queue, pushed))
-        const spoiled = Effect.flatMap(DurableQueue.consume(queue, 2), (items) => {
+        yield* Tenant.transact(DgenQueue.pushAll(queue, pushed))
+        const spoiled = Effect.flatMap(DgenQueue.consume(queue, 2), (items) => {
           for (const { bytes } of items) bytes.fill(9)
           return Effect.fail("no")
         })
         assert.strictEqual(yield* Effect.flip(Tenant.transact(spoiled)), "no")
-        const items = yield* Tenant.transact(DurableQueue.consume(queue, 2))
+        const items = yield* Tenant.transact(DgenQueue.consume(queue, 2))
         assert.deepStrictEqual(items.map((item) => item.bytes), pushed)
         assert.deepStrictEqual(items.map((item) => item.bytes.buffer.byteLength), [2, 100])
       })
@@ -74,8 +74,8 @@ storeSuite((name, backend) => {
       "holds of an item what is in it, whatever length it says that it has",
       Effect.gen(function*() {
         const boastful = Object.defineProperty(Uint8Array.of(1, 2), "length", { value: 500 })
-        yield* Tenant.transact(DurableQueue.pushAll(queue, [boastful]))
-        const [item] = yield* Tenant.transact(DurableQueue.consume(queue, 1))
+        yield* Tenant.transact(DgenQueue.pushAll(queue, [boastful]))
+        const [item] = yield* Tenant.transact(DgenQueue.consume(queue, 1))
         assert.deepStrictEqual(item!.bytes, Uint8Array.of(1, 2))
       })
     )
@@ -93,9 +93,9 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const long = Uint8Array.from({ length: 3_000_000 }, (_, i) => i)
         const items = [new Uint8Array(0), Uint8Array.of(1), long, Uint8Array.of(2)]
-        yield* Tenant.transact(DurableQueue.pushAll(queue, items))
+        yield* Tenant.transact(DgenQueue.pushAll(queue, items))
         const taken = []
-        for (let i = 0; i < items.length; i++) taken.push(...yield* Tenant.transact(DurableQueue.consume(queue, 1)))
+        for (let i = 0; i < items.length; i++) taken.push(...yield* Tenant.transact(DgenQueue.consume(queue, 1)))
         assert.isTrue(taken.every((item, i) => Buffer.compare(item.bytes, items[i]!) === 0))
         assert.strictEqual(taken.length, 4)
       })
@@ -103,7 +103,7 @@ storeSuite((name, backend) => {
     live(
       "tells who watches of a push",
       Effect.gen(function*() {
-        const watch = yield* Tenant.transact(DurableQueue.watchPush(queue))
+        const watch = yield* Tenant.transact(DgenQueue.watchPush(queue))
         const changed = yield* Effect.forkChild(watch.changed, { startImmediately: true })
         assert.isUndefined(changed.pollUnsafe())
         yield* Effect.flatMap(elsewhere, (context) => inside(context)(Tenant.transact(push(1))))
@@ -115,7 +115,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         yield* Tenant.transact(push(1, 2))
         yield* Tenant.transact(take(1))
-        yield* Tenant.transact(DurableQueue.delete(queue))
+        yield* Tenant.transact(DgenQueue.delete(queue))
         assert.deepStrictEqual(yield* scan(["queue"]), [])
         assert.strictEqual(yield* length, 0)
         yield* Tenant.transact(push(3))

@@ -1,7 +1,7 @@
 /** What actions, locked handlers and dead-letter handlers may ask of their own server. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber } from "effect"
-import { DgenServer, DurableQueue, Tenant } from "effect-dgen"
+import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import { Desk, deskHandlers, done, type Locked, logged } from "./lockServer.ts"
 import { fast, testsOf, until } from "./support.ts"
@@ -76,7 +76,7 @@ storeSuite((name, backend) => {
             if (from === "a locked handler") yield* client.cast("WorkCast", { item: "a" })
             if (inline) assert.strictEqual(yield* server.call("Work", { item: "a" }), "a 1")
             if (from === "a dead-letter handler") {
-              yield* Tenant.transact(DurableQueue.pushAll(Desk.queue(), [Uint8Array.of(0xc1)]))
+              yield* Tenant.transact(DgenQueue.pushAll(Desk.queue(), [Uint8Array.of(0xc1)]))
             }
             const error = errorOf(yield* asked)
             assert.deepStrictEqual([error?._tag, error?.server, error?.tag], ["WouldDeadlock", "Desk", "Log"])

@@ -1,7 +1,7 @@
 /** What a handler that fails takes back, and what a message keeps when it is put back. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Option, Schema } from "effect"
-import { DurableQueue, Tenant, Transaction } from "effect-dgen"
+import { DgenQueue, Tenant, Transaction } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { testsOf } from "./support.ts"
@@ -120,8 +120,8 @@ storeSuite((name, backend) => {
         )
         yield* server.cast("Poison")
         yield* Deferred.await(died[0])
-        const [letter] = yield* Tenant.transact(DurableQueue.peekDeadLetters(Till.queue()))
-        yield* Tenant.transact(DurableQueue.requeueDeadLetter(Till.queue(), letter!.id))
+        const [letter] = yield* Tenant.transact(DgenQueue.peekDeadLetters(Till.queue()))
+        yield* Tenant.transact(DgenQueue.requeue(Till.queue(), letter!.id))
         yield* Deferred.await(died[1])
         assert.isTrue(letters[0] !== "" && letters[0] === letters[1])
         assert.isTrue(Option.isNone(yield* Tenant.transact(Till.lock())))

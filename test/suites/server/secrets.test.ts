@@ -1,7 +1,7 @@
 /** Payloads with redacted parts: what they hide is handled, and shown nowhere. */
 import { assert, describe } from "@effect/vitest"
 import { Cause, Effect, Logger, Redacted, Schema } from "effect"
-import { DurableQueue, Tenant } from "effect-dgen"
+import { DgenQueue, Tenant } from "effect-dgen"
 import * as util from "node:util"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
@@ -51,7 +51,7 @@ storeSuite((name, backend) => {
         const error = yield* Effect.flip(
           Effect.provide(server.call("Pay", { card: Redacted.make(SECRET), name: "Ada" }), log)
         )
-        const peek = Tenant.transact(DurableQueue.peekDeadLetters(Till.queue()))
+        const peek = Tenant.transact(DgenQueue.peekDeadLetters(Till.queue()))
         const [kept] = yield* peek
         yield* until(Effect.sync(() => letters.length), (length) => length === 1)
         for (const shown of [kept, error, letters[0], ...lines]) assert.notInclude(printed(shown), SECRET)
@@ -59,7 +59,7 @@ storeSuite((name, backend) => {
         assert.strictEqual(Redacted.value((kept!.payload as any).card), SECRET)
         assert.strictEqual(Redacted.value((letters[0]!.payload as any).card), SECRET)
         isBroken = false
-        yield* Tenant.transact(DurableQueue.requeueDeadLetter(Till.queue(), kept!.id))
+        yield* Tenant.transact(DgenQueue.requeue(Till.queue(), kept!.id))
         yield* until(peek, (all) => all.length === 0)
         assert.strictEqual(yield* server.call("Pay", { card: Redacted.make(SECRET), name: "Ada" }), SECRET.length)
       })

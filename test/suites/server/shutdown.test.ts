@@ -1,7 +1,7 @@
 /** The end of a handle whose actions and locked handlers run: they have the grace period, and it ends in bounded time. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Scope } from "effect"
-import { DgenServer, DurableQueue, Tenant } from "effect-dgen"
+import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import { Desk, desk, deskHandlers, done, held, type Locked, logged, startDesk } from "./lockServer.ts"
 import { failureOf, fast, keptLogs, testsOf, until } from "./support.ts"
@@ -65,7 +65,7 @@ storeSuite((name, backend) => {
             if (way === "cast") yield* server.cast("Note", { item: "a" })
             if (way === "call") yield* server.call("Count", { by: 1 })
             if (way === "info") yield* Effect.forkChild(server.info("NoteInfo", { item: "a" }))
-            if (way === "dead letter") yield* Tenant.transact(DurableQueue.pushAll(Desk.queue(), [Uint8Array.of(0xc1)]))
+            if (way === "dead letter") yield* Tenant.transact(DgenQueue.pushAll(Desk.queue(), [Uint8Array.of(0xc1)]))
             yield* Deferred.await(begun)
             yield* close
             // what comes next is handled by the next one

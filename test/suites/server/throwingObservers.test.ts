@@ -1,7 +1,7 @@
 /** Loggers, tracers and metrics of users that throw: everything goes on as if they did not. */
 import { assert, describe } from "@effect/vitest"
 import { Context, Effect, Layer, Logger, Metric, Schema, Tracer } from "effect"
-import { DurableQueue, Jobs, Tenant } from "effect-dgen"
+import { DgenQueue, Jobs, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { type Needs, testsOf, until } from "./support.ts"
@@ -63,7 +63,7 @@ const everyWay = Effect.fnUntraced(function*(consumeK: number) {
   assert.deepStrictEqual(told, [1, 5])
   assert.isFalse(yield* server.locked)
   assert.strictEqual(yield* server.queueLength, 0)
-  assert.strictEqual(yield* Tenant.transact(DurableQueue.deadLetterCount(Seen.queue())), 1)
+  assert.strictEqual(yield* Tenant.transact(DgenQueue.deadLetterCount(Seen.queue())), 1)
   yield* server.stop()
 })
 

@@ -11,7 +11,7 @@ import type * as Layer from "effect/Layer"
 import type * as Option from "effect/Option"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
-import type { DurableQueue } from "../../../DurableQueue.ts"
+import type { DgenQueue } from "../../../DgenQueue.ts"
 import type { StateError } from "../../../StateCodec.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
@@ -575,8 +575,8 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    * failure; a caller of another server, or an answer of another type, is a defect.
    */
   readonly replyTo: <C = any>(from: D.From<C>, exit: D.AnswerTo<M, C>) => Effect.Effect<void, never, Transaction>
-  /** The queue of a server, for `DurableQueue`. */
-  readonly queue: (...which: WhichArgs<IsHosted>) => DurableQueue
+  /** The queue of a server, for `DgenQueue`. */
+  readonly queue: (...which: WhichArgs<IsHosted>) => DgenQueue
   /** The lock of a server, if it is held: for operators. */
   readonly lock: (
     ...which: WhichArgs<IsHosted>

@@ -5,7 +5,7 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
-import { DeadLetterNotFound } from "../../../DurableQueue.ts"
+import { DeadLetterNotFound } from "../../../DgenQueue.ts"
 import { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"

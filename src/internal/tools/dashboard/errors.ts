@@ -1,7 +1,7 @@
 /** What may be said of a failure to who looks: the library's own words, and of a store's only its kind. */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
-import type { DeadLetterNotFound } from "../../../DurableQueue.ts"
+import type { DeadLetterNotFound } from "../../../DgenQueue.ts"
 import { suggestionText } from "../../diagnostics/closestNames.ts"
 import type { InvalidId, JobNotFound, ScheduleNotFound } from "../../jobs/definition/errors.ts"
 import { logWarning } from "../../telemetry/logging.ts"

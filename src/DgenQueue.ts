@@ -40,7 +40,7 @@ const SHOWN_CHARACTERS = 60
  * @since 0.1.0
  * @category models
  */
-export interface DurableQueue extends Located {}
+export interface DgenQueue extends Located {}
 
 /**
  * An item that was taken: `id` tells it from all others of its queue, and later items have greater ones; `attempts` is
@@ -81,7 +81,7 @@ export interface DeadLetter {
  * @category errors
  */
 export class DeadLetterNotFound
-  extends Schema.TaggedError<DeadLetterNotFound>("effect-dgen/DurableQueue/DeadLetterNotFound")("DeadLetterNotFound", {
+  extends Schema.TaggedError<DeadLetterNotFound>("effect-dgen/DgenQueue/DeadLetterNotFound")("DeadLetterNotFound", {
     id: Schema.String,
     /** The closest existing ids, when `Inspect` reports the error. */
     suggestions: Suggestions
@@ -94,7 +94,7 @@ export class DeadLetterNotFound
 }
 
 const using = <A, E>(
-  queue: DurableQueue,
+  queue: DgenQueue,
   use: (tx: Attempt, keys: QueueKeys) => Effect.Effect<A, E>
 ): Effect.Effect<A, E, Transaction> =>
   Effect.flatMap(Transaction, (tx) => {
@@ -104,13 +104,13 @@ const using = <A, E>(
   })
 
 const refuse = (tx: Attempt, problem: string, operation = ""): Effect.Effect<never> => {
-  tx.fail(new InvalidArgument({ message: `DurableQueue${operation}: ${problem}` }))
+  tx.fail(new InvalidArgument({ message: `DgenQueue${operation}: ${problem}` }))
   return Effect.die(tx.failure)
 }
 
 /** Runs what only writes; what is refused fails the try. */
 const writing = (
-  queue: DurableQueue,
+  queue: DgenQueue,
   use: (tx: Attempt, keys: QueueKeys) => void
 ): Effect.Effect<void, never, Transaction> =>
   using(queue, (tx, keys) => {
@@ -131,7 +131,7 @@ const problemOfLimit = (limit: unknown): string | undefined =>
  * @category pushing
  */
 export const pushAll = (
-  queue: DurableQueue,
+  queue: DgenQueue,
   items: ReadonlyArray<Uint8Array>
 ): Effect.Effect<void, never, Transaction> =>
   using(queue, (tx, keys) => {
@@ -150,7 +150,7 @@ export const pushAll = (
  * @category taking
  */
 export const consume = (
-  queue: DurableQueue,
+  queue: DgenQueue,
   limit: number
 ): Effect.Effect<ReadonlyArray<Item>, never, Transaction> =>
   using(queue, (tx, keys) => {
@@ -173,7 +173,7 @@ export const consume = (
  * @since 0.1.0
  * @category looking
  */
-export const length = (queue: DurableQueue): Effect.Effect<number, never, Transaction> => using(queue, Queue.length)
+export const length = (queue: DgenQueue): Effect.Effect<number, never, Transaction> => using(queue, Queue.length)
 
 /**
  * A watch that fires when something is pushed, armed when this transaction commits: await its `changed` afterwards.
@@ -182,10 +182,10 @@ export const length = (queue: DurableQueue): Effect.Effect<number, never, Transa
  * @since 0.1.0
  * @category looking
  */
-export const watchPush = (queue: DurableQueue): Effect.Effect<Watch, never, Transaction> =>
+export const watchPush = (queue: DgenQueue): Effect.Effect<Watch, never, Transaction> =>
   using(queue, (tx, keys) => Effect.sync(() => changesOf(watchKey(tx, keys.push))))
 
-const delete_ = (queue: DurableQueue): Effect.Effect<void, never, Transaction> => writing(queue, Queue.remove)
+const delete_ = (queue: DgenQueue): Effect.Effect<void, never, Transaction> => writing(queue, Queue.remove)
 
 export {
   /**
@@ -206,7 +206,7 @@ export {
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer, Logger, Schema } from "effect"
- * import { DgenServer, DurableQueue, MemoryBackend, Tenant } from "effect-dgen"
+ * import { DgenServer, DgenQueue, MemoryBackend, Tenant } from "effect-dgen"
  *
  * class Parser extends DgenServer.Service<Parser>()("Parser", {
  *   state: Schema.Array(Schema.Int),
@@ -222,7 +222,7 @@ export {
  * const program = Effect.gen(function*() {
  *   const parser = yield* Parser.start(behaviour, { tuid: ["Parser"], deadLetterThreshold: 2 })
  *   const error = yield* Effect.flip(parser.call("Parse", { text: "one" }))
- *   const letters = yield* Tenant.transact(DurableQueue.peekDeadLetters(Parser.queue()))
+ *   const letters = yield* Tenant.transact(DgenQueue.peekDeadLetters(Parser.queue()))
  *   return [error._tag, letters.map(({ attempts, payload, tag }) => ({ tag, payload, attempts }))]
  * })
  *
@@ -235,7 +235,7 @@ export {
  * @category dead letters
  */
 export const peekDeadLetters = (
-  queue: DurableQueue,
+  queue: DgenQueue,
   options: { readonly limit?: number | undefined; readonly after?: string | undefined } = {}
 ): Effect.Effect<ReadonlyArray<DeadLetter>, never, Transaction> =>
   using(queue, (tx, keys) => {
@@ -276,7 +276,7 @@ const deadLetterOf = (row: DeadLetters.DeadRow, shown: Shown): DeadLetter => {
  * @since 0.1.0
  * @category dead letters
  */
-export const deadLetterCount = (queue: DurableQueue): Effect.Effect<number, never, Transaction> =>
+export const deadLetterCount = (queue: DgenQueue): Effect.Effect<number, never, Transaction> =>
   using(queue, (tx, keys) => Queue.count(tx, keys.deadCount))
 
 /**
@@ -287,7 +287,7 @@ export const deadLetterCount = (queue: DurableQueue): Effect.Effect<number, neve
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer, Logger, Schema } from "effect"
- * import { DgenServer, DurableQueue, MemoryBackend, Tenant } from "effect-dgen"
+ * import { DgenServer, DgenQueue, MemoryBackend, Tenant } from "effect-dgen"
  *
  * class Parser extends DgenServer.Service<Parser>()("Parser", {
  *   state: Schema.Array(Schema.Int),
@@ -306,8 +306,8 @@ export const deadLetterCount = (queue: DurableQueue): Effect.Effect<number, neve
  *   yield* Effect.scoped(Effect.flatMap(broken, (parser) => Effect.flip(parser.call("Parse", { text: "one" }))))
  *
  *   const queue = Parser.queue()
- *   const [letter] = yield* Tenant.transact(DurableQueue.peekDeadLetters(queue))
- *   yield* Tenant.transact(DurableQueue.requeueDeadLetter(queue, letter!.id))
+ *   const [letter] = yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))
+ *   yield* Tenant.transact(DgenQueue.requeue(queue, letter!.id))
  *
  *   const parser = yield* Parser.start(parsing((text) => text.length), options)
  *   yield* parser.call("Parse", { text: "twelve" })
@@ -322,8 +322,8 @@ export const deadLetterCount = (queue: DurableQueue): Effect.Effect<number, neve
  * @since 0.1.0
  * @category dead letters
  */
-export const requeueDeadLetter = (
-  queue: DurableQueue,
+export const requeue = (
+  queue: DgenQueue,
   id: string
 ): Effect.Effect<void, DeadLetterNotFound, Transaction> =>
   using(
@@ -340,8 +340,8 @@ const unlessMissing = (isFound: boolean, id: string): Effect.Effect<void, DeadLe
  * @since 0.1.0
  * @category dead letters
  */
-export const deleteDeadLetter = (
-  queue: DurableQueue,
+export const remove = (
+  queue: DgenQueue,
   id: string
 ): Effect.Effect<void, DeadLetterNotFound, Transaction> =>
   using(
@@ -355,5 +355,5 @@ export const deleteDeadLetter = (
  * @since 0.1.0
  * @category dead letters
  */
-export const purgeDeadLetters = (queue: DurableQueue): Effect.Effect<void, never, Transaction> =>
+export const removeAll = (queue: DgenQueue): Effect.Effect<void, never, Transaction> =>
   writing(queue, DeadLetters.purge)
