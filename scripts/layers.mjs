@@ -65,7 +65,7 @@ const LAYERS = [
   ["DgenProxyServer.ts", "public API: RPC and HTTP handlers"],
   ["internal/tools/admin", "admin operations, which work without the application's definitions"],
   ["internal/tools/admin/check", "consistency check: orphaned keys, wrong counters and missing index entries"],
-  ["Inspect.ts", "public API: admin operations"],
+  ["Admin.ts", "public API: admin operations"],
   ["internal/tools/dashboard", "the dashboard's HTTP API, authorization and statistics (the page is in dashboard/)"],
   ["Dashboard.ts", "public API: dashboard"],
   ["testing", "public API: test helpers and the simulator"],

@@ -83,7 +83,7 @@ export interface DeadLetter {
 export class DeadLetterNotFound
   extends Schema.TaggedError<DeadLetterNotFound>("effect-dgen/DgenQueue/DeadLetterNotFound")("DeadLetterNotFound", {
     id: Schema.String,
-    /** The closest existing ids, when `Inspect` reports the error. */
+    /** The closest existing ids, when `Admin` reports the error. */
     suggestions: Suggestions
   })
 {

@@ -1,6 +1,33 @@
 // @barrel: Auto-generated exports. Do not edit manually.
 
 /**
+ * Looking at what a tenant holds, and putting it in order, without the definitions of its servers and jobs: what the
+ * command line and the dashboard stand on, and what a program can use that is an operator's.
+ *
+ * All looks are transaction effects by snapshot: run them with `Tenant.transact`, beside whatever else runs on the store.
+ * They conflict with nobody, read a bounded part, and give plain data that JSON can say. Lists come in pages, whose `next`
+ * is the `after` of the following one; `allServers`, `allJobs` and the like are streams over them. Times are milliseconds
+ * since 1970. Texts come from the store: whoever shows them escapes them.
+ *
+ * A server is addressed by the name of its definition and its tuid: `Admin.servers.get("Cart", ["ada"])`.
+ *
+ * Programs that start or host servers, work on jobs or send redacted values store a record of their definition: which messages
+ * there are, whether servers are hosted, what of states, payloads and data is redacted (`Schema.Redacted`). With it values
+ * are shown without what is redacted, and servers can be woken. Without it values are hidden, unless `values` asks for
+ * them, and what must wake a server fails with `DefinitionUnknown`.
+ *
+ * What is changed here is changed in one transaction with all that belongs to it, as the server or its host would do it. It
+ * counts at once for the processes that run.
+ *
+ * A name that does not exist is an error, for reads and filters too: `NameNotFound` for a definition, a job type, a timer or a
+ * tenant, and `ServerNotFound`, `DeadLetterNotFound`, `JobNotFound` or `ScheduleNotFound` for the others. The error's
+ * `suggestions` has the closest existing names, and nothing is created or changed.
+ *
+ * @since 0.1.0
+ */
+export * as Admin from "./Admin.ts"
+
+/**
  * The seam between this library and a store.
  *
  * A backend is an ordered key-value store with optimistic transactions: every read sees one snapshot, a commit is
@@ -116,33 +143,6 @@ export * as DgenServer from "./DgenServer.ts"
  * @since 0.1.0
  */
 export * as FoundationDbBackend from "./FoundationDbBackend.ts"
-
-/**
- * Looking at what a tenant holds, and putting it in order, without the definitions of its servers and jobs: what the
- * command line and the dashboard stand on, and what a program can use that is an operator's.
- *
- * All looks are transaction effects by snapshot: run them with `Tenant.transact`, beside whatever else runs on the store.
- * They conflict with nobody, read a bounded part, and give plain data that JSON can say. Lists come in pages, whose `next`
- * is the `after` of the following one; `allServers`, `allJobs` and the like are streams over them. Times are milliseconds
- * since 1970. Texts come from the store: whoever shows them escapes them.
- *
- * A server is addressed by the name of its definition and its tuid: `Inspect.server("Cart", ["ada"])`.
- *
- * Programs that start or host servers, work on jobs or send redacted values store a record of their definition: which messages
- * there are, whether servers are hosted, what of states, payloads and data is redacted (`Schema.Redacted`). With it values
- * are shown without what is redacted, and servers can be woken. Without it values are hidden, unless `values` asks for
- * them, and what must wake a server fails with `DefinitionUnknown`.
- *
- * What is changed here is changed in one transaction with all that belongs to it, as the server or its host would do it. It
- * counts at once for the processes that run.
- *
- * A name that does not exist is an error, for reads and filters too: `NameNotFound` for a definition, a job type, a timer or a
- * tenant, and `ServerNotFound`, `DeadLetterNotFound`, `JobNotFound` or `ScheduleNotFound` for the others. The error's
- * `suggestions` has the closest existing names, and nothing is created or changed.
- *
- * @since 0.1.0
- */
-export * as Inspect from "./Inspect.ts"
 
 /**
  * Background jobs: durable, scheduled, leased work. A job has a type, an id and data. Its creator adds it, in the same

@@ -2,7 +2,7 @@
 /** Looks come to their end beside a process that writes to the same file without a pause. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Stream } from "effect"
-import { Inspect, SqliteBackend, Tenant } from "effect-dgen"
+import { Admin, SqliteBackend, Tenant } from "effect-dgen"
 import { type ChildProcess, fork } from "node:child_process"
 import * as path from "node:path"
 import { run } from "../../src/internal/tools/cli/command.ts"
@@ -35,10 +35,10 @@ describe("beside a process that writes without a pause", () => {
         )
         yield* busy
         for (const stuck of [false, true]) {
-          const rows = yield* Stream.runCollect(Inspect.allServers({ stuck, olderThan: 0 }))
+          const rows = yield* Stream.runCollect(Admin.servers.listAll({ stuck, olderThan: 0 }))
           assert.strictEqual(new Set(Array.from(rows, ({ tuid }) => tuid.text)).size, SERVERS)
         }
-        const found = Array.from(yield* Stream.runCollect(Inspect.check()))
+        const found = Array.from(yield* Stream.runCollect(Admin.tenants.check()))
         assert.deepStrictEqual(found.filter(({ kind }) => kind !== "skipped"), [])
         const args = ["servers", "--stuck", "--older-than", "0 millis", "--all", "--json"]
         const text = yield* run([...args, "--store", `sqlite:${filename}`, "--tenant", "busy"], { write: () => true })

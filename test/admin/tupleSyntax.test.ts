@@ -1,7 +1,7 @@
 /** The text of a name, as the CLI and the dashboard show it, stands for that name and no other. */
 import { assert, it } from "@effect/vitest"
 import { Result } from "effect"
-import { Inspect, Tuple } from "effect-dgen"
+import { Admin, Tuple } from "effect-dgen"
 import { SeededRandom } from "../../src/internal/simulation/random.ts"
 import { elementOfArgument } from "../../src/internal/tools/admin/tupleSyntax.ts"
 import { identity, tuples } from "../support/similarNames.ts"
@@ -21,8 +21,8 @@ const NUMBERS: Tuple.Tuple = [
 it("the text of a tuid is parsed back to the same tuid", () => {
   for (let seed = 1; seed <= 200; seed++) {
     for (const tuid of [NUMBERS, ...tuples(new SeededRandom(seed))]) {
-      const text = Inspect.textOfTuid(tuid)
-      assert.strictEqual(identity(Result.getOrThrow(Inspect.parseTuid(text))), identity(tuid), `seed ${seed}: ${text}`)
+      const text = Admin.formatTuid(tuid)
+      assert.strictEqual(identity(Result.getOrThrow(Admin.parseTuid(text))), identity(tuid), `seed ${seed}: ${text}`)
     }
   }
 })

@@ -1,7 +1,7 @@
 /** What `effect-dgen copy` may delete, and what it may report as verified. */
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Layer, Stream } from "effect"
-import { Backend, Inspect, SqliteBackend, Tenant, Transaction } from "effect-dgen"
+import { Admin, Backend, SqliteBackend, Tenant, Transaction } from "effect-dgen"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { Readable } from "node:stream"
@@ -23,7 +23,7 @@ const storeWith = Effect.fnUntraced(function*(...tenants: ReadonlyArray<string>)
   /** The keys of every tenant. */
   const contents = Effect.gen(function*() {
     const found: Record<string, unknown> = {}
-    for (const names of yield* provided(Stream.runCollect(Inspect.tenants()))) {
+    for (const names of yield* provided(Stream.runCollect(Admin.tenants.list()))) {
       const tenant = names.join("/")
       found[tenant] = (yield* transact(tenant, Transaction.getRange([]))).map(({ key }) => key[0])
     }

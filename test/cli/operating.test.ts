@@ -1,7 +1,7 @@
 /** The program on a store that a running program uses: as a process of its own, its output in a pipe. */
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Deferred, Effect, Layer, Logger, Redacted, Schedule, Schema } from "effect"
-import { DgenServer, Inspect, Jobs, SqliteBackend, Tenant, Tuple } from "effect-dgen"
+import { Admin, DgenServer, Jobs, SqliteBackend, Tenant, Tuple } from "effect-dgen"
 import { spawn } from "node:child_process"
 import * as path from "node:path"
 import { PassThrough } from "node:stream"
@@ -127,7 +127,7 @@ describe("the program on a store in use", () => {
       const cart = (id: number) => inside(Cart.client({ tuid: ["cart", id] }))
       const row = (id: number) =>
         inside(Effect.map(
-          Tenant.transact(Inspect.servers({ prefix: ["cart", id] })),
+          Tenant.transact(Admin.servers.list({ prefix: ["cart", id] })),
           ({ servers }) => servers[0]
         ))
       const seven = yield* cart(7)
@@ -237,7 +237,7 @@ describe("the program on a store in use", () => {
       })
       const begun = Effect.andThen(
         Layer.build(cron),
-        until(Tenant.transact(Inspect.schedules("mail")), (found) => found.length === 1)
+        until(Tenant.transact(Admin.schedules.list("mail")), (found) => found.length === 1)
       )
       yield* Effect.scoped(inside(begun as any))
       assert.match((yield* on("schedules")).out, /"mail" +nightly +0 3 \* \* \*/)

@@ -3,7 +3,7 @@
 import { assert, describe } from "@effect/vitest"
 import axe from "axe-core"
 import { Deferred, Effect, Layer, Schedule, Schema } from "effect"
-import { Inspect, Jobs, Tenant } from "effect-dgen"
+import { Admin, Jobs, Tenant } from "effect-dgen"
 import * as http from "node:http"
 import type { AddressInfo } from "node:net"
 import type { Page } from "playwright-core"
@@ -13,7 +13,7 @@ import { ask, at, Cart, cast, hosted, HTML, Letters, letters, mended, serve, tro
 useBrowser()
 
 const rowOf = (n: number) =>
-  Effect.map(Tenant.transact(Inspect.servers({ prefix: ["cart", n] })), ({ servers }) => servers[0])
+  Effect.map(Tenant.transact(Admin.servers.list({ prefix: ["cart", n] })), ({ servers }) => servers[0])
 
 /** A cart with a dead letter, one with a lock, jobs in each state. */
 const shop = (note?: string) =>
@@ -449,7 +449,7 @@ describe("the dashboard in a browser", () => {
       const tuid = JSON.stringify(["cart", HTML])
       const type = JSON.stringify(HTML)
       yield* until(
-        Effect.map(Tenant.transact(Inspect.servers()), ({ servers }) => servers[0]),
+        Effect.map(Tenant.transact(Admin.servers.list()), ({ servers }) => servers[0]),
         (row) => row?.deadLetters === 1 && row.lock !== undefined
       )
       for (const view of ["overview", "servers", "jobs", "schedules"]) {

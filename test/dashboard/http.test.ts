@@ -1,7 +1,7 @@
 /** Who may ask, and what is answered: the dashboard over HTTP, without a browser. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Fiber, Layer, Scope } from "effect"
-import { Backend, BackendError, type Dashboard, Inspect, MemoryBackend, Tenant } from "effect-dgen"
+import { Admin, Backend, BackendError, type Dashboard, MemoryBackend, Tenant } from "effect-dgen"
 import { HttpServerRequest } from "effect/http"
 import { TestClock } from "effect/testing"
 import { setImmediate } from "node:timers/promises"
@@ -475,7 +475,7 @@ describe("Dashboard.layer", () => {
       const link = { "sec-fetch-site": "cross-site", "sec-fetch-mode": "navigate" }
       assert.strictEqual((yield* asked("/dgen/", { headers: link })).status, 200)
       assert.strictEqual((yield* look(link)).status, 403)
-      assert.strictEqual((yield* Tenant.transact(Inspect.servers())).servers.length, 2)
+      assert.strictEqual((yield* Tenant.transact(Admin.servers.list())).servers.length, 2)
     })
   )
 })

@@ -2,7 +2,7 @@
 /** The command line on a store of PostgreSQL that a program uses. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
-import { Inspect, PostgresBackend, Tenant } from "effect-dgen"
+import { Admin, PostgresBackend, Tenant } from "effect-dgen"
 import { run } from "../../src/internal/tools/cli/command.ts"
 import { Cart, letters, mended, test, trouble, until } from "../dashboard/support.ts"
 import { allRows, populate } from "../suites/admin/populated.ts"
@@ -16,7 +16,7 @@ const rows = (...args: ReadonlyArray<string>) =>
   Effect.map(said(...args, "--json"), (text) => text.trim().split("\n").map((line): any => JSON.parse(line)))
 
 const rowOf = (n: number) =>
-  Effect.map(Tenant.transact(Inspect.servers({ prefix: ["cart", n] })), ({ servers }) => servers[0])
+  Effect.map(Tenant.transact(Admin.servers.list({ prefix: ["cart", n] })), ({ servers }) => servers[0])
 
 describe("the program on PostgreSQL", () => {
   it.live("prints no statements for a schema whose name would end the text of a function", () =>

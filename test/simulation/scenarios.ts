@@ -1,6 +1,6 @@
 /** What is simulated: each scenario runs from a seed and says what does not hold. */
 import { Clock, Effect, Stream } from "effect"
-import { type Backend, Inspect, Tenant } from "effect-dgen"
+import { Admin, type Backend, Tenant } from "effect-dgen"
 import type * as Scope from "effect/Scope"
 import { allFaults, type Faults, run, type SimulationStuck, type World } from "../../src/testing/Simulation.ts"
 import * as Callers from "./callers.ts"
@@ -30,7 +30,7 @@ const died = (history: ReadonlyArray<string>): boolean => history.some((line) =>
 
 /** What does not belong in a tenant, when all is over. */
 const foreign = (tenant: string) =>
-  Stream.runCollect(Inspect.check()).pipe(
+  Stream.runCollect(Admin.tenants.check()).pipe(
     Effect.map((found) => Array.from(found, ({ kind, problem, subject }) => `${subject}, ${kind}: ${problem}`)),
     Effect.provide(Tenant.layer([tenant]))
   )

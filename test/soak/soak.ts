@@ -11,7 +11,7 @@
  *    layer counts as dead, so that all that the dead left must be swept.
  */
 import { Clock, Effect, Exit, Result, type Scope, Stream } from "effect"
-import { type Backend, Inspect, Tenant, Transaction, Tuple } from "effect-dgen"
+import { Admin, type Backend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { type ChildProcess, fork } from "node:child_process"
 import * as path from "node:path"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
@@ -326,7 +326,7 @@ const settle = (told: Told, later: Later, sweeps: number) =>
   }).pipe(Effect.scoped, Effect.provide(Tenant.layer(["journal"])))
 
 /** What does not belong in the tenant. */
-const foreign = Stream.runCollect(Inspect.check()).pipe(
+const foreign = Stream.runCollect(Admin.tenants.check()).pipe(
   Effect.map((found) => Array.from(found, ({ kind, problem, subject }) => `${subject}, ${kind}: ${problem}`)),
   Effect.provide(Tenant.layer(["journal"]))
 )

@@ -4,7 +4,7 @@
  */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Redacted, Schema, Stream } from "effect"
-import { DgenServer, Inspect, Jobs, Tenant, type Transaction, Tuple } from "effect-dgen"
+import { Admin, DgenServer, Jobs, Tenant, type Transaction, Tuple } from "effect-dgen"
 import { recordKey } from "../../../src/internal/server/storage/manifest.ts"
 import { elsewhere, fast, inside, overwrite, rowsUnder, scan, testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
@@ -78,7 +78,7 @@ const kinds = {
 }
 
 const look = <A, E>(effect: Effect.Effect<A, E, Transaction.Transaction>) => Tenant.transact(effect)
-const row = (of: Inspect.ServerOptions = {}) => Effect.map(look(Inspect.servers(of)), ({ servers }) => servers[0])
+const row = (of: Admin.ServerOptions = {}) => Effect.map(look(Admin.servers.list(of)), ({ servers }) => servers[0])
 const json = <A>(value: A): A => {
   assert.deepStrictEqual(JSON.parse(JSON.stringify(value)), JSON.parse(JSON.stringify(value)))
   return value
@@ -112,7 +112,7 @@ storeSuite((store, backend) => {
             problems: []
           })
           for (const values of [false, true]) {
-            const { definition, state } = yield* look(Inspect.server(name, tuid, { values }))
+            const { definition, state } = yield* look(Admin.servers.get(name, tuid, { values }))
             assert.deepInclude(json(state), {
               _tag: "Shown",
               value: { lines: ["a"], pins: { a: "<redacted>" } },
@@ -127,13 +127,13 @@ storeSuite((store, backend) => {
               "cast Work"
             ])
           }
-          assert.deepStrictEqual((yield* look(Inspect.servers({ server: name }))).servers, [listed!])
-          assert.deepStrictEqual((yield* look(Inspect.servers({ prefix: ["clerk"] }))).servers, [listed!])
-          assert.strictEqual((yield* Effect.flip(look(Inspect.servers({ server: "Other" }))))._tag, "NameNotFound")
+          assert.deepStrictEqual((yield* look(Admin.servers.list({ server: name }))).servers, [listed!])
+          assert.deepStrictEqual((yield* look(Admin.servers.list({ prefix: ["clerk"] }))).servers, [listed!])
+          assert.strictEqual((yield* Effect.flip(look(Admin.servers.list({ server: "Other" }))))._tag, "NameNotFound")
           for (const none of [{ prefix: ["clerk", 8] }, { stuck: true }]) {
-            assert.deepStrictEqual((yield* look(Inspect.servers(none))).servers, [])
+            assert.deepStrictEqual((yield* look(Admin.servers.list(none))).servers, [])
           }
-          const stats = yield* look(Inspect.stats())
+          const stats = yield* look(Admin.tenants.stats())
           assert.deepInclude(stats.definitions.find((one) => one.name === name), {
             servers: { count: 1, isAtLeast: false },
             hosts: kind === "hosted" ? 1 : 0
@@ -150,20 +150,20 @@ storeSuite((store, backend) => {
           yield* clerk.cast("Write", { text: "b" })
           const { prefix } = yield* Tenant.Tenant
           yield* overwrite([{ op: "clear", key: recordKey(prefix, name) }])
-          assert.strictEqual((yield* look(Inspect.server(name, tuid))).state?._tag, "Hidden")
-          const [hidden] = (yield* look(Inspect.queue(name, tuid))).messages
+          assert.strictEqual((yield* look(Admin.servers.get(name, tuid))).state?._tag, "Hidden")
+          const [hidden] = (yield* look(Admin.servers.queue(name, tuid))).messages
           assert.strictEqual(hidden?.payload._tag, "Hidden")
           assert.strictEqual(hidden?.tag, "Write")
-          const [shown] = (yield* look(Inspect.queue(name, tuid, { values: true }))).messages
+          const [shown] = (yield* look(Admin.servers.queue(name, tuid, { values: true }))).messages
           assert.deepInclude(shown?.payload, { _tag: "Shown", value: { text: "b" } })
           const before = yield* scan(tuid)
-          const refused = yield* Effect.flip(look(Inspect.cast(name, tuid, "Bare")))
+          const refused = yield* Effect.flip(look(Admin.servers.cast(name, tuid, "Bare")))
           assert.strictEqual(refused._tag, "DefinitionUnknown")
           assert.include(String(refused.message), "start one, and try again")
           assert.deepStrictEqual(yield* scan(tuid), before)
           // who starts or hosts it writes the record anew
           yield* Effect.scoped(inside(yield* elsewhere)(run()))
-          assert.strictEqual((yield* look(Inspect.server(name, tuid))).state?._tag, "Shown")
+          assert.strictEqual((yield* look(Admin.servers.get(name, tuid))).state?._tag, "Shown")
         })
       )
       test(
@@ -173,10 +173,10 @@ storeSuite((store, backend) => {
           const clerk = yield* client
           const texts = Array.from({ length: 25 }, (_, i) => `${i}`.padEnd(i === 7 ? 250_000 : 1))
           yield* clerk.castAll(texts.map((text) => ["Write", { text }] as const))
-          const found: Array<Inspect.MessageRow> = []
+          const found: Array<Admin.MessageRow> = []
           let after: string | undefined
           do {
-            const page: Inspect.QueuePage = yield* look(Inspect.queue(name, tuid, { limit: 4, after }))
+            const page: Admin.QueuePage = yield* look(Admin.servers.queue(name, tuid, { limit: 4, after }))
             assert.isAtMost(page.messages.length, 4)
             found.push(...page.messages)
             after = page.next
@@ -203,8 +203,8 @@ storeSuite((store, backend) => {
             )
             yield* until(row(), (found) => found?.deadLetters === 4 && found.queueLength === 0)
             assert.deepStrictEqual((yield* row({ stuck: true }))?.stuck, ["deadLetters"])
-            const first = yield* look(Inspect.deadLetters(name, tuid, { limit: 3 }))
-            const rest = yield* look(Inspect.deadLetters(name, tuid, { limit: 3, after: first.next }))
+            const first = yield* look(Admin.deadLetters.list(name, tuid, { limit: 3 }))
+            const rest = yield* look(Admin.deadLetters.list(name, tuid, { limit: 3, after: first.next }))
             const letters = [...first.letters, ...rest.letters]
             assert.strictEqual(rest.next, undefined)
             assert.deepStrictEqual(letters.map(({ attempts, tag }) => `${tag} ${attempts}`), Array(4).fill("Fail 1"))
@@ -214,20 +214,20 @@ storeSuite((store, backend) => {
             )
             assert.include(letters[0]!.cause, "it fails")
             mended.is = true
-            yield* look(Inspect.requeue(name, tuid, letters[1]!.id))
+            yield* look(Admin.deadLetters.requeue(name, tuid, letters[1]!.id))
             yield* until(clerk.call("Read"), (lines) => lines.includes("b"))
-            yield* look(Inspect.discard(name, tuid, letters[0]!.id))
+            yield* look(Admin.deadLetters.remove(name, tuid, letters[0]!.id))
             for (const gone of [letters[0]!.id, letters[1]!.id, "none", "key-00"]) {
-              const discarded = yield* Effect.flip(look(Inspect.discard(name, tuid, gone)))
-              const requeued = yield* Effect.flip(look(Inspect.requeue(name, tuid, gone)))
+              const discarded = yield* Effect.flip(look(Admin.deadLetters.remove(name, tuid, gone)))
+              const requeued = yield* Effect.flip(look(Admin.deadLetters.requeue(name, tuid, gone)))
               assert.deepStrictEqual([discarded._tag, requeued._tag], ["DeadLetterNotFound", "DeadLetterNotFound"])
             }
-            assert.strictEqual(yield* Inspect.requeueAll(name, tuid), 2)
+            assert.strictEqual(yield* Admin.deadLetters.requeueAll(name, tuid), 2)
             yield* until(clerk.call("Read"), (lines) => lines.length === 3)
             mended.is = false
             yield* clerk.cast("Fail", { text: "e" })
             yield* until(row(), (found) => found?.deadLetters === 1 && found.queueLength === 0)
-            assert.strictEqual(yield* look(Inspect.discardAll(name, tuid)), 1)
+            assert.strictEqual(yield* look(Admin.deadLetters.removeAll(name, tuid)), 1)
             assert.strictEqual((yield* row())?.deadLetters, 0)
           })
         })
@@ -240,7 +240,7 @@ storeSuite((store, backend) => {
           const clerk = yield* client
           yield* clerk.castAll(Array.from({ length: 120 }, () => ["Fail", { text: "a" }] as const))
           yield* until(row(), (found) => found?.deadLetters === 120)
-          assert.strictEqual(yield* Inspect.requeueAll(name, tuid), 120)
+          assert.strictEqual(yield* Admin.deadLetters.requeueAll(name, tuid), 120)
           yield* until(row(), (found) => found?.deadLetters === 120 && found.queueLength === 0)
         })
       )
@@ -252,12 +252,12 @@ storeSuite((store, backend) => {
           yield* clerk.cast("Work", { text: "w", pin: Redacted.make("1") })
           yield* clerk.cast("Write", { text: "behind" })
           yield* until(row(), (found) => found?.lock !== undefined)
-          const detail = yield* look(Inspect.server(name, tuid))
+          const detail = yield* look(Admin.servers.get(name, tuid))
           assert.deepInclude(detail.lock, { tag: "Work", kind: "cast", attempts: 0 })
           assert.deepInclude(detail.locked?.payload, { value: { text: "w", pin: "<redacted>" } })
           assert.strictEqual(detail.queueLength, 2)
           assert.include((yield* row({ olderThan: 0 }))!.stuck, "longLock")
-          assert.isTrue(yield* look(Inspect.unlock(name, tuid)))
+          assert.isTrue(yield* look(Admin.servers.unlock(name, tuid)))
           // it goes to the end of the queue, and is locked again with one more attempt
           yield* until(row(), (found) => found?.lock?.attempts === 1)
           assert.deepStrictEqual(yield* clerk.state.pipe(Effect.map((state) => state?.lines)), ["behind"])
@@ -270,13 +270,13 @@ storeSuite((store, backend) => {
           const clerk = yield* client
           const other = yield* elsewhere
           if (kind === "started") yield* until(row(), (found) => found !== undefined)
-          yield* inside(other)(look(Inspect.cast(name, tuid, "Write", { text: "by hand" }, { create: true })))
+          yield* inside(other)(look(Admin.servers.cast(name, tuid, "Write", { text: "by hand" }, { create: true })))
           yield* until(clerk.call("Read"), (lines) => lines.includes("by hand"))
-          yield* inside(other)(look(Inspect.cast(name, tuid, "Bare", undefined, { key: "once" })))
-          yield* inside(other)(look(Inspect.cast(name, tuid, "Bare", undefined, { key: "once" })))
+          yield* inside(other)(look(Admin.servers.cast(name, tuid, "Bare", undefined, { key: "once" })))
+          yield* inside(other)(look(Admin.servers.cast(name, tuid, "Bare", undefined, { key: "once" })))
           yield* until(row(), (found) => found?.queueLength === 0)
           assert.deepStrictEqual(yield* clerk.call("Read"), ["by hand", "bare"])
-          const [key] = (yield* look(Inspect.keys(name, tuid))).keys
+          const [key] = (yield* look(Admin.servers.idempotencyKeys(name, tuid))).keys
           assert.deepInclude(key, { key: "once", state: "done", tag: "Bare" })
           const refusals: ReadonlyArray<readonly [string, unknown, string]> = [
             ["Read", undefined, "it is a call"],
@@ -287,19 +287,19 @@ storeSuite((store, backend) => {
             ["Write", "x".repeat(6_000_000), "at most"]
           ]
           for (const [tag, payload, problem] of refusals) {
-            const error = yield* Effect.flip(look(Inspect.cast(name, tuid, tag, payload)))
+            const error = yield* Effect.flip(look(Admin.servers.cast(name, tuid, tag, payload)))
             assert.strictEqual(error._tag, "InvalidMessage")
             assert.include(error.message, problem)
           }
-          assert.isFalse(yield* look(Inspect.unlock(name, tuid)))
-          yield* inside(other)(Inspect.kill(name, tuid))
+          assert.isFalse(yield* look(Admin.servers.unlock(name, tuid)))
+          yield* inside(other)(Admin.servers.kill(name, tuid))
           assert.deepStrictEqual(yield* scan(tuid), [])
           for (
-            const none of [look(Inspect.server(name, tuid)), look(Inspect.unlock(name, tuid)), Inspect.kill(name, tuid)]
+            const none of [look(Admin.servers.get(name, tuid)), look(Admin.servers.unlock(name, tuid)), Admin.servers.kill(name, tuid)]
           ) {
             assert.strictEqual((yield* Effect.flip(none as Effect.Effect<unknown, any>))._tag, "ServerNotFound")
           }
-          assert.deepStrictEqual((yield* look(Inspect.servers({ server: name }))).servers, [])
+          assert.deepStrictEqual((yield* look(Admin.servers.list({ server: name }))).servers, [])
         })
       )
       test(
@@ -309,15 +309,15 @@ storeSuite((store, backend) => {
           const clerk = yield* client
           yield* clerk.castLater("Write", { text: "t", pin: Redacted.make("1") }, { after: "1 hour", id: "one" })
           yield* clerk.castLater("Bare", undefined, { every: "2 hours", id: "two" })
-          const first = yield* look(Inspect.timers(name, tuid, { limit: 1 }))
-          const second = yield* look(Inspect.timers(name, tuid, { limit: 1, after: first.next }))
+          const first = yield* look(Admin.servers.timers(name, tuid, { limit: 1 }))
+          const second = yield* look(Admin.servers.timers(name, tuid, { limit: 1, after: first.next }))
           assert.deepInclude(json(first.timers[0]), { id: "one", tag: "Write", recurrence: undefined })
           assert.deepInclude(first.timers[0]?.payload, { value: { text: "t", pin: "<redacted>" } })
           assert.deepInclude(second.timers[0], { id: "two", tag: "Bare", recurrence: { everyMillis: 7_200_000 } })
           assert.strictEqual(second.next, undefined)
           assert.strictEqual((yield* row())?.timers, 2)
-          yield* look(Inspect.cancelTimer(name, tuid, "one"))
-          assert.strictEqual((yield* Effect.flip(look(Inspect.cancelTimer(name, tuid, "one"))))._tag, "NameNotFound")
+          yield* look(Admin.servers.cancelTimer(name, tuid, "one"))
+          assert.strictEqual((yield* Effect.flip(look(Admin.servers.cancelTimer(name, tuid, "one"))))._tag, "NameNotFound")
           assert.strictEqual((yield* clerk.timers).length, 1)
         })
       )
@@ -338,24 +338,24 @@ storeSuite((store, backend) => {
           { concurrency: 8 }
         )
         for (
-          const  of of[{}, { server: "Clerk" }, { prefix: ["many"] }] satisfies ReadonlyArray<Inspect.ServerOptions>
+          const  of of[{}, { server: "Clerk" }, { prefix: ["many"] }] satisfies ReadonlyArray<Admin.ServerOptions>
         ) {
           let looked = 0
           const found: Array<string> = []
           let after: string | undefined
           do {
-            const page: Inspect.ServerPage = yield* look(Inspect.servers({ ...of, limit: 7, after }))
+            const page: Admin.ServerPage = yield* look(Admin.servers.list({ ...of, limit: 7, after }))
             assert.isAtMost(page.servers.length, 7)
             looked += page.looked
             found.push(...page.servers.map(({ tuid }) => tuid.text))
             after = page.next
           } while (after !== undefined)
-          assert.deepStrictEqual(found, clerks.map((tuid) => Inspect.textOfTuid(tuid)))
+          assert.deepStrictEqual(found, clerks.map((tuid) => Admin.formatTuid(tuid)))
           assert.strictEqual(looked, 60)
         }
-        const all = yield* Stream.runCollect(Inspect.allServers({ limit: 9 }))
+        const all = yield* Stream.runCollect(Admin.servers.listAll({ limit: 9 }))
         assert.strictEqual(all.length, 60)
-        const none = yield* look(Inspect.servers({ stuck: true }))
+        const none = yield* look(Admin.servers.list({ stuck: true }))
         assert.deepStrictEqual([none.servers.length, none.looked, none.next], [0, 60, undefined])
       })
     )
@@ -365,28 +365,28 @@ storeSuite((store, backend) => {
         const refused = (effect: Effect.Effect<unknown, any, any>) =>
           Effect.map(Effect.flip(look(effect as any)), (error: any) => `${error._tag} ${error.option}`)
         const bad: ReadonlyArray<readonly [Effect.Effect<unknown, any, any>, string]> = [
-          [Inspect.servers({ limit: 0 }), "limit"],
-          [Inspect.servers({ limit: 1_001 }), "limit"],
-          [Inspect.servers({ after: "xyz" }), "after"],
-          [Inspect.servers({ after: 7 as any }), "after"],
-          [Inspect.servers({ server: "" }), "server"],
-          [Inspect.servers({ prefix: "clerk" as any }), "prefix"],
-          [Inspect.servers({ olderThan: "soon" as any }), "olderThan"],
-          [Inspect.servers(7 as any), "options"],
-          [Inspect.server("Clerk", []), "tuid"],
-          [Inspect.server("", tuid), "definition"],
-          [Inspect.server("x".repeat(257), tuid), "definition"],
-          [Inspect.server(tuid as any, tuid), "definition"],
-          [Inspect.server("Clerk", "clerk" as any), "tuid"],
-          [Inspect.server("Clerk", ["x".repeat(10_000)]), "tuid"],
-          [Inspect.queue("Clerk", tuid, { limit: 201 }), "limit"],
-          [Inspect.queue("Clerk", tuid, { after: "'; DROP TABLE servers; --" }), "after"],
-          [Inspect.deadLetters("Clerk", tuid, { after: "$(reboot)" }), "after"],
-          [Inspect.cast("Clerk", tuid, "Bare", undefined, { key: "" }), "key"],
-          [Inspect.cancelTimer("Clerk", tuid, ""), "id"],
-          [Inspect.jobs(undefined as any), "type"],
-          [Inspect.jobs("letters", { state: "lost" as any }), "state"],
-          [Inspect.jobs("x".repeat(2_000)), "type"]
+          [Admin.servers.list({ limit: 0 }), "limit"],
+          [Admin.servers.list({ limit: 1_001 }), "limit"],
+          [Admin.servers.list({ after: "xyz" }), "after"],
+          [Admin.servers.list({ after: 7 as any }), "after"],
+          [Admin.servers.list({ server: "" }), "server"],
+          [Admin.servers.list({ prefix: "clerk" as any }), "prefix"],
+          [Admin.servers.list({ olderThan: "soon" as any }), "olderThan"],
+          [Admin.servers.list(7 as any), "options"],
+          [Admin.servers.get("Clerk", []), "tuid"],
+          [Admin.servers.get("", tuid), "definition"],
+          [Admin.servers.get("x".repeat(257), tuid), "definition"],
+          [Admin.servers.get(tuid as any, tuid), "definition"],
+          [Admin.servers.get("Clerk", "clerk" as any), "tuid"],
+          [Admin.servers.get("Clerk", ["x".repeat(10_000)]), "tuid"],
+          [Admin.servers.queue("Clerk", tuid, { limit: 201 }), "limit"],
+          [Admin.servers.queue("Clerk", tuid, { after: "'; DROP TABLE servers; --" }), "after"],
+          [Admin.deadLetters.list("Clerk", tuid, { after: "$(reboot)" }), "after"],
+          [Admin.servers.cast("Clerk", tuid, "Bare", undefined, { key: "" }), "key"],
+          [Admin.servers.cancelTimer("Clerk", tuid, ""), "id"],
+          [Admin.jobs.list(undefined as any), "type"],
+          [Admin.jobs.list("letters", { state: "lost" as any }), "state"],
+          [Admin.jobs.list("x".repeat(2_000)), "type"]
         ]
         const before = yield* tenantRows
         for (const [effect, option] of bad) assert.strictEqual(yield* refused(effect), `InvalidOption ${option}`)
@@ -417,16 +417,16 @@ storeSuite((store, backend) => {
         const found = yield* row()
         assert.include(found!.stuck, "damaged")
         assert.isAtLeast(found!.problems.length, 2)
-        const detail = yield* look(Inspect.server("Clerk", tuid, { values: true }))
+        const detail = yield* look(Admin.servers.get("Clerk", tuid, { values: true }))
         assert.strictEqual(detail.state, undefined)
-        const { messages } = yield* look(Inspect.queue("Clerk", tuid, { values: true }))
+        const { messages } = yield* look(Admin.servers.queue("Clerk", tuid, { values: true }))
         assert.deepStrictEqual(messages.map(({ payload }) => payload._tag), ["Unreadable", "Shown"])
-        assert.strictEqual((yield* look(Inspect.deadLetters("Clerk", tuid))).letters[0]?.payload._tag, "Unreadable")
-        assert.isDefined((yield* look(Inspect.timers("Clerk", tuid))).timers[0]?.problem)
-        assert.strictEqual((yield* look(Inspect.keys("Clerk", tuid))).keys[0]?.state, "damaged")
-        const { letters } = yield* look(Inspect.deadLetters("Clerk", tuid))
-        yield* look(Inspect.discard("Clerk", tuid, letters[0]!.id))
-        yield* Inspect.kill("Clerk", tuid)
+        assert.strictEqual((yield* look(Admin.deadLetters.list("Clerk", tuid))).letters[0]?.payload._tag, "Unreadable")
+        assert.isDefined((yield* look(Admin.servers.timers("Clerk", tuid))).timers[0]?.problem)
+        assert.strictEqual((yield* look(Admin.servers.idempotencyKeys("Clerk", tuid))).keys[0]?.state, "damaged")
+        const { letters } = yield* look(Admin.deadLetters.list("Clerk", tuid))
+        yield* look(Admin.deadLetters.remove("Clerk", tuid, letters[0]!.id))
+        yield* Admin.servers.kill("Clerk", tuid)
         assert.deepStrictEqual(yield* scan(tuid), [])
       })
     )
@@ -443,30 +443,30 @@ storeSuite((store, backend) => {
         yield* add(["b", 1], Date.parse("2100-01-01"))
         // A producer writes the record only if its data has secrets.
         yield* look(Jobs.make("notes", { data: Schema.String }).add("a", "text"))
-        const hidden = yield* look(Inspect.job("notes", "a"))
+        const hidden = yield* look(Admin.jobs.get("notes", "a"))
         assert.strictEqual(hidden.data._tag, "Hidden")
         yield* Effect.scoped(Effect.andThen(
           Layer.build(fail),
-          until(look(Inspect.jobs("letters", { state: "dead" })), ({ jobs }) => jobs.length === 1)
+          until(look(Admin.jobs.list("letters", { state: "dead" })), ({ jobs }) => jobs.length === 1)
         ))
-        const [type] = (yield* look(Inspect.jobTypes())).types
+        const [type] = (yield* look(Admin.jobs.types())).types
         assert.deepInclude(json(type), {
           type: { text: "\"letters\"", json: "letters" },
           counts: { pending: 1, running: 0, finished: 0, dead: 1 },
           isPaused: false,
           hasRecord: true
         })
-        const first = yield* look(Inspect.jobs("letters", { limit: 1, values: true }))
-        const second = yield* look(Inspect.jobs("letters", { limit: 1, after: first.next, values: true }))
+        const first = yield* look(Admin.jobs.list("letters", { limit: 1, values: true }))
+        const second = yield* look(Admin.jobs.list("letters", { limit: 1, after: first.next, values: true }))
         assert.strictEqual(second.next, undefined)
         const [a, b] = [...first.jobs, ...second.jobs]
         assert.deepInclude(json(a), { state: "dead", attempts: 1, id: { text: "\"a\"", json: "a" } })
         assert.deepInclude(a!.data, { value: { to: "a@b", code: "<redacted>" } })
         assert.include(a!.error, "no stamp")
         assert.deepInclude(b, { state: "pending", id: { text: "[\"b\",1]", json: ["b", 1] } })
-        assert.deepStrictEqual(yield* look(Inspect.job("letters", ["b", 1], { values: true })), b)
-        assert.strictEqual((yield* Effect.flip(look(Inspect.job("letters", "c"))))._tag, "JobNotFound")
-        assert.strictEqual((yield* Stream.runCollect(Inspect.allJobs("letters", { limit: 1 }))).length, 2)
+        assert.deepStrictEqual(yield* look(Admin.jobs.get("letters", ["b", 1], { values: true })), b)
+        assert.strictEqual((yield* Effect.flip(look(Admin.jobs.get("letters", "c"))))._tag, "JobNotFound")
+        assert.strictEqual((yield* Stream.runCollect(Admin.jobs.listAll("letters", { limit: 1 }))).length, 2)
       })
     )
     test(
@@ -475,23 +475,23 @@ storeSuite((store, backend) => {
         yield* Effect.forEach(["a", "b", "c"], (id) => add(id))
         yield* Effect.scoped(Effect.andThen(
           Layer.build(fail),
-          until(look(Inspect.jobs("letters", { state: "dead" })), ({ jobs }) => jobs.length === 3)
+          until(look(Admin.jobs.list("letters", { state: "dead" })), ({ jobs }) => jobs.length === 3)
         ))
-        yield* look(Inspect.pause("letters"))
-        assert.strictEqual((yield* look(Inspect.jobTypes())).types[0]?.isPaused, true)
-        assert.strictEqual(yield* look(Inspect.requeueJob("letters", "a")), "pending")
+        yield* look(Admin.jobs.pause("letters"))
+        assert.strictEqual((yield* look(Admin.jobs.types())).types[0]?.isPaused, true)
+        assert.strictEqual(yield* look(Admin.jobs.requeue("letters", "a")), "pending")
         const told: Array<number> = []
-        assert.strictEqual(yield* Inspect.requeueJobs("letters", { onProgress: (count) => void told.push(count) }), 2)
+        assert.strictEqual(yield* Admin.jobs.requeueAll("letters", { onProgress: (count) => void told.push(count) }), 2)
         assert.deepStrictEqual(told, [2])
         const sent = yield* Deferred.make<string>()
         yield* Layer.build(Letters.workerLayer((job) => Effect.asVoid(Deferred.succeed(sent, String(job.id)))))
-        yield* look(Inspect.resume("letters"))
+        yield* look(Admin.jobs.resume("letters"))
         assert.strictEqual(yield* Deferred.await(sent), "a")
-        yield* until(look(Inspect.jobTypes()), ({ types }) => types[0]?.counts.finished === 3)
-        yield* look(Inspect.removeJob("letters", "a"))
-        assert.strictEqual((yield* Effect.flip(look(Inspect.removeJob("letters", "a"))))._tag, "JobNotFound")
-        assert.strictEqual(yield* Inspect.removeJobs("letters", { state: "finished" }), 2)
-        assert.deepStrictEqual((yield* look(Inspect.jobs("letters"))).jobs, [])
+        yield* until(look(Admin.jobs.types()), ({ types }) => types[0]?.counts.finished === 3)
+        yield* look(Admin.jobs.remove("letters", "a"))
+        assert.strictEqual((yield* Effect.flip(look(Admin.jobs.remove("letters", "a"))))._tag, "JobNotFound")
+        assert.strictEqual(yield* Admin.jobs.removeAll("letters", { state: "finished" }), 2)
+        assert.deepStrictEqual((yield* look(Admin.jobs.list("letters"))).jobs, [])
       })
     )
     test(
@@ -511,7 +511,7 @@ storeSuite((store, backend) => {
         yield* Deferred.await(began)
         yield* look(One.add("b", 2))
         const other = yield* elsewhere
-        yield* inside(other)(look(Inspect.removeJob("one", "a")))
+        yield* inside(other)(look(Admin.jobs.remove("one", "a")))
         yield* Deferred.await(second)
       })
     )
@@ -523,14 +523,14 @@ storeSuite((store, backend) => {
           timeZone: "Europe/Berlin",
           data: () => ({ to: "all", code: Redacted.make("top") })
         }))
-        yield* until(look(Inspect.jobTypes()), ({ types }) => types[0]?.schedules === 1)
-        const [schedule] = yield* look(Inspect.schedules("letters"))
+        yield* until(look(Admin.jobs.types()), ({ types }) => types[0]?.schedules === 1)
+        const [schedule] = yield* look(Admin.schedules.list("letters"))
         assert.deepInclude(json(schedule), { name: "nightly", cron: "0 3 * * *", timeZone: "Europe/Berlin" })
-        yield* look(Inspect.pauseSchedule("letters", "nightly"))
-        assert.isTrue((yield* look(Inspect.schedules("letters")))[0]?.isPaused)
-        yield* look(Inspect.resumeSchedule("letters", "nightly"))
-        yield* look(Inspect.resetSchedule("letters", "nightly"))
-        const error = yield* Effect.flip(look(Inspect.resetSchedule("letters", "none")))
+        yield* look(Admin.schedules.pause("letters", "nightly"))
+        assert.isTrue((yield* look(Admin.schedules.list("letters")))[0]?.isPaused)
+        yield* look(Admin.schedules.resume("letters", "nightly"))
+        yield* look(Admin.schedules.reset("letters", "nightly"))
+        const error = yield* Effect.flip(look(Admin.schedules.reset("letters", "none")))
         assert.strictEqual(error._tag, "ScheduleNotFound")
       })
     )

@@ -4,7 +4,7 @@
  */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Schema, Stream } from "effect"
-import { type Backend, DgenServer, Inspect, Jobs, Tenant, Tuple } from "effect-dgen"
+import { Admin, type Backend, DgenServer, Jobs, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../../src/internal/encoding/codec.ts"
 import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
 import { fast, overwrite, rowsUnder, testsOf, until } from "../server/support.ts"
@@ -64,8 +64,8 @@ const kinds = {
   }
 }
 
-const findings = Effect.map(Stream.runCollect(Inspect.check()), (found) => Array.from(found))
-const shown = ({ kind, of, problem }: Inspect.Finding) => `${of} ${kind}: ${problem}`
+const findings = Effect.map(Stream.runCollect(Admin.tenants.check()), (found) => Array.from(found))
+const shown = ({ kind, of, problem }: Admin.Finding) => `${of} ${kind}: ${problem}`
 const healthy = Effect.map(findings, (found) => assert.deepStrictEqual(found.map(shown), []))
 
 /** Where the library's rows of the tenant lie. */
@@ -145,7 +145,7 @@ storeSuite((store, backend) => {
             yield* clerk.castLater("Write", { text: "t" }, { after: "1 hour", id: "timer" })
             yield* clerk.cast("Fail", { text: long })
             yield* clerk.cast("Fail", { text: "short" })
-            const row = Effect.map(Tenant.transact(Inspect.servers()), ({ servers }) => servers[0])
+            const row = Effect.map(Tenant.transact(Admin.servers.list()), ({ servers }) => servers[0])
             yield* until(row, (found) => found?.deadLetters === 2)
             yield* clerk.cast("Work", { text: long }, { key: "locked" })
             yield* until(row, (found) => found?.lock !== undefined)
@@ -256,7 +256,7 @@ storeSuite((store, backend) => {
                 : Effect.void,
             { concurrency: 3, grace: 0 }
           ))
-          const counted = Effect.map(Tenant.transact(Inspect.jobTypes()), ({ types }) => types[0]!.counts)
+          const counted = Effect.map(Tenant.transact(Admin.jobs.types()), ({ types }) => types[0]!.counts)
           yield* until(counted, ({ dead, finished }) => dead === 1 && finished === 1)
           yield* add("running", long, { key: "k", priority: 5 })
           yield* Deferred.await(began)
@@ -265,7 +265,7 @@ storeSuite((store, backend) => {
           yield* add("child", "", { after: { job: Letters, id: "later" } })
           yield* until(counted, ({ running }) => running === 1)
           yield* Layer.build(Letters.cronLayer("yearly", { cron: "0 0 1 1 *", data: () => "" }))
-          yield* until(Tenant.transact(Inspect.schedules("letters")), (found) => found.length === 1)
+          yield* until(Tenant.transact(Admin.schedules.list("letters")), (found) => found.length === 1)
           // a worker looks at it once before it waits for a place of its key
           yield* until(parkedOf(type), (row) => row !== undefined)
         }))

@@ -1,12 +1,12 @@
 /** The dashboard over HTTP: every look, and every change that is asked for, on a store. Run on every backend. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer } from "effect"
-import { Inspect, Tenant } from "effect-dgen"
+import { Admin, Tenant } from "effect-dgen"
 import { at, Cart, cast, Letters, letters, mended, opened, test, trouble, until } from "../../dashboard/support.ts"
 import { storeSuite } from "../store.ts"
 
 const rowOf = (n: number) =>
-  Effect.map(Tenant.transact(Inspect.servers({ prefix: ["cart", n] })), ({ servers }) => servers[0])
+  Effect.map(Tenant.transact(Admin.servers.list({ prefix: ["cart", n] })), ({ servers }) => servers[0])
 
 storeSuite((store, backend) => {
   describe(`${store}: a dashboard`, () => {

@@ -1,7 +1,7 @@
 /** Messages that are cast without their definition are checked against its stored description. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, identity, Layer, Schema } from "effect"
-import { DgenServer, Inspect, Tenant } from "effect-dgen"
+import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { createHash } from "node:crypto"
 import { testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
@@ -46,7 +46,7 @@ const start = (declared: object, consume: boolean) =>
     return yield* Effect.provide(started, context)
   })
 
-const cast = (tag: string, payload?: unknown) => transact(Inspect.cast("Importer", tuid, tag, payload))
+const cast = (tag: string, payload?: unknown) => transact(Admin.servers.cast("Importer", tuid, tag, payload))
 
 const due = "2030-01-01T00:00:00Z"
 
@@ -106,7 +106,7 @@ storeSuite((store, backend) => {
         yield* cast("Even", 1)
         yield* cast("Even", 2)
         assert.strictEqual(yield* importer.call("Count") as Effect.Effect<number>, 1)
-        const { letters } = yield* transact(Inspect.deadLetters("Importer", tuid))
+        const { letters } = yield* transact(Admin.deadLetters.list("Importer", tuid))
         assert.deepStrictEqual(letters.map(({ cause }) => cause.includes("must be even")), [true])
       })
     )
@@ -119,7 +119,7 @@ storeSuite((store, backend) => {
         yield* Effect.scoped(start(newer, false))
         yield* cast("Import", { json: 1 })
         const waiting = yield* until(
-          transact(Inspect.server("Importer", tuid)),
+          transact(Admin.servers.get("Importer", tuid)),
           ({ unreadableSince }) => unreadableSince !== undefined
         )
         assert.strictEqual(waiting.deadLetters, 0)

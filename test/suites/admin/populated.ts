@@ -1,6 +1,6 @@
 /** A tenant that has one of everything that an operator can name, and in which no process runs. */
 import { Effect, Layer, Logger, Schema } from "effect"
-import { Backend, DgenServer, Inspect, Jobs, Tenant, Tuple } from "effect-dgen"
+import { Admin, Backend, DgenServer, Jobs, Tenant, Tuple } from "effect-dgen"
 import { processesPrefix } from "../../../src/internal/tenant/layout.ts"
 import { until } from "../server/support.ts"
 
@@ -32,9 +32,9 @@ export const populate = (path: ReadonlyArray<string>) =>
     yield* ada.cast("Crash")
     for (const name of ["emails", "llm", "reports"]) yield* Tenant.transact(jobType(name).add("prompt-1", null))
     yield* Layer.build(jobType("llm").cronLayer("nightly", { cron: "0 3 29 2 *", data: () => null }))
-    yield* until(Tenant.transact(Inspect.schedules("llm")), (found) => found.length === 1)
+    yield* until(Tenant.transact(Admin.schedules.list("llm")), (found) => found.length === 1)
     const page = yield* until(
-      Tenant.transact(Inspect.deadLetters("Cart", ["ada"])),
+      Tenant.transact(Admin.deadLetters.list("Cart", ["ada"])),
       ({ letters }) => letters.length > 0
     )
     return page.letters[0]!.id

@@ -1,7 +1,7 @@
 /** Tools show no secret, whatever the schema and whichever application version wrote the value. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Redacted, Schema } from "effect"
-import { DgenServer, DgenQueue, Inspect, Jobs, Tenant } from "effect-dgen"
+import { Admin, DgenServer, DgenQueue, Jobs, Tenant } from "effect-dgen"
 import * as util from "node:util"
 import { SECRET } from "../../support/secretSchemas.ts"
 import { elsewhere, fast, testsOf, until } from "../server/support.ts"
@@ -44,11 +44,11 @@ const printed = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
 
 const options = { values: true }
 const shown = {
-  state: printed(Tenant.transact(Inspect.server("Account", tuid, options))),
-  queue: printed(Tenant.transact(Inspect.queue("Account", tuid, options))),
-  deadLetters: printed(Tenant.transact(Inspect.deadLetters("Account", tuid, options))),
-  timers: printed(Tenant.transact(Inspect.timers("Account", tuid, options))),
-  jobs: printed(Tenant.transact(Inspect.jobs("signups", options)))
+  state: printed(Tenant.transact(Admin.servers.get("Account", tuid, options))),
+  queue: printed(Tenant.transact(Admin.servers.queue("Account", tuid, options))),
+  deadLetters: printed(Tenant.transact(Admin.deadLetters.list("Account", tuid, options))),
+  timers: printed(Tenant.transact(Admin.servers.timers("Account", tuid, options))),
+  jobs: printed(Tenant.transact(Admin.jobs.list("signups", options)))
 }
 
 const assertRedacted = (text: string, visible: string) => {
@@ -60,7 +60,7 @@ const assertRedacted = (text: string, visible: string) => {
 const recordJobType = (data: Schema.Codec<any, any>) =>
   Effect.scoped(Effect.andThen(
     Layer.build(Jobs.make("signups", { data }).workerLayer(() => Effect.void)),
-    until(Tenant.transact(Inspect.jobTypes()), ({ types }) => types[0]?.hasRecord === true)
+    until(Tenant.transact(Admin.jobs.types()), ({ types }) => types[0]?.hasRecord === true)
   ))
 
 const Named = Schema.Struct({ name: Schema.String })
@@ -219,7 +219,7 @@ storeSuite((store, backend) => {
             any
           >
           yield* server.cast("Rename") as Effect.Effect<void>
-          const read = Tenant.transact(Inspect.deadLetters(name, tuid))
+          const read = Tenant.transact(Admin.deadLetters.list(name, tuid))
           const { letters } = yield* until(read, ({ letters }) => letters.length === 1)
           assertRedacted(letters[0]!.cause, "redacted")
         }

@@ -1,7 +1,7 @@
-/** Operations of `Inspect` and requests of the dashboard that name something that does not exist. */
+/** Operations of `Admin` and requests of the dashboard that name something that does not exist. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger, type Scope, Stream } from "effect"
-import { type Backend, Inspect, Tenant } from "effect-dgen"
+import { Admin, type Backend, Tenant } from "effect-dgen"
 import { until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { Cart, cartHost, jobType, populate, tenantRows } from "./populated.ts"
@@ -12,43 +12,43 @@ const { transact } = Tenant
 type Operation = Effect.Effect<unknown, { readonly _tag: string; readonly message: string }, Tenant.Tenant>
 
 const serverOperations = (name: string, tuid: ReadonlyArray<string>): ReadonlyArray<Operation> => [
-  transact(Inspect.server(name, tuid)),
-  transact(Inspect.queue(name, tuid)),
-  transact(Inspect.deadLetters(name, tuid)),
-  transact(Inspect.timers(name, tuid)),
-  transact(Inspect.keys(name, tuid)),
-  transact(Inspect.requeue(name, tuid, "0")),
-  Inspect.requeueAll(name, tuid),
-  transact(Inspect.discard(name, tuid, "0")),
-  transact(Inspect.discardAll(name, tuid)),
-  transact(Inspect.unlock(name, tuid)),
-  Inspect.kill(name, tuid),
-  transact(Inspect.cancelTimer(name, tuid, "reminder"))
+  transact(Admin.servers.get(name, tuid)),
+  transact(Admin.servers.queue(name, tuid)),
+  transact(Admin.deadLetters.list(name, tuid)),
+  transact(Admin.servers.timers(name, tuid)),
+  transact(Admin.servers.idempotencyKeys(name, tuid)),
+  transact(Admin.deadLetters.requeue(name, tuid, "0")),
+  Admin.deadLetters.requeueAll(name, tuid),
+  transact(Admin.deadLetters.remove(name, tuid, "0")),
+  transact(Admin.deadLetters.removeAll(name, tuid)),
+  transact(Admin.servers.unlock(name, tuid)),
+  Admin.servers.kill(name, tuid),
+  transact(Admin.servers.cancelTimer(name, tuid, "reminder"))
 ]
 
 const jobOperations = (type: string, id: string): ReadonlyArray<Operation> => [
-  transact(Inspect.job(type, id)),
-  transact(Inspect.requeueJob(type, id)),
-  transact(Inspect.removeJob(type, id))
+  transact(Admin.jobs.get(type, id)),
+  transact(Admin.jobs.requeue(type, id)),
+  transact(Admin.jobs.remove(type, id))
 ]
 
 const scheduleOperations = (type: string, name: string): ReadonlyArray<Operation> =>
-  [Inspect.pauseSchedule, Inspect.resumeSchedule, Inspect.resetSchedule, Inspect.removeSchedule, Inspect.runSchedule]
+  [Admin.schedules.pause, Admin.schedules.resume, Admin.schedules.reset, Admin.schedules.remove, Admin.schedules.run]
     .map((operation) => transact<unknown, Effect.Error<ReturnType<typeof operation>>>(operation(type, name)))
 
 /** The error's tag, the name that it must suggest, and the operations that must fail so. */
 const mistakes = (letter: string): ReadonlyArray<readonly [string, string, ReadonlyArray<Operation>]> => [
   ["NameNotFound", `"llm"`, [
-    transact(Inspect.pause("lmm")),
-    transact(Inspect.resume("lmm")),
-    transact(Inspect.pause("ll")),
-    transact(Inspect.pause("LLM")),
-    transact(Inspect.pause(["llm"])),
-    transact(Inspect.jobs("lmm")),
-    transact(Inspect.schedules("lmm")),
-    Stream.runDrain(Inspect.allJobs("lmm")),
-    Inspect.requeueJobs("lmm"),
-    Inspect.removeJobs("lmm"),
+    transact(Admin.jobs.pause("lmm")),
+    transact(Admin.jobs.resume("lmm")),
+    transact(Admin.jobs.pause("ll")),
+    transact(Admin.jobs.pause("LLM")),
+    transact(Admin.jobs.pause(["llm"])),
+    transact(Admin.jobs.list("lmm")),
+    transact(Admin.schedules.list("lmm")),
+    Stream.runDrain(Admin.jobs.listAll("lmm")),
+    Admin.jobs.requeueAll("lmm"),
+    Admin.jobs.removeAll("lmm"),
     ...jobOperations("lmm", "prompt-1"),
     ...scheduleOperations("lmm", "nightly")
   ]],
@@ -57,20 +57,20 @@ const mistakes = (letter: string): ReadonlyArray<readonly [string, string, Reado
   ["ScheduleNotFound", `"nightly"`, scheduleOperations("llm", "longer than any key".repeat(1_000))],
   ["NameNotFound", `"Cart"`, [
     ...serverOperations("Crat", ["ada"]),
-    transact(Inspect.cast("Crat", ["ada"], "Add")),
-    transact(Inspect.servers({ server: "Crat" })),
-    Stream.runDrain(Inspect.allServers({ server: "cart" }))
+    transact(Admin.servers.cast("Crat", ["ada"], "Add")),
+    transact(Admin.servers.list({ server: "Crat" })),
+    Stream.runDrain(Admin.servers.listAll({ server: "cart" }))
   ]],
-  ["ServerNotFound", `["ada"]`, [...serverOperations("Cart", ["aad"]), transact(Inspect.cast("Cart", ["aad"], "Add"))]],
+  ["ServerNotFound", `["ada"]`, [...serverOperations("Cart", ["aad"]), transact(Admin.servers.cast("Cart", ["aad"], "Add"))]],
   ["ServerNotFound", `["front desk"]`, [
-    transact(Inspect.cast("Clerk", ["front-desk"], "Add")),
-    transact(Inspect.cast("Clerk", ["front-desk"], "Add", undefined, { create: true }))
+    transact(Admin.servers.cast("Clerk", ["front-desk"], "Add")),
+    transact(Admin.servers.cast("Clerk", ["front-desk"], "Add", undefined, { create: true }))
   ]],
-  ["InvalidMessage", `"Add"`, [transact(Inspect.cast("Cart", ["new"], "Ad", undefined, { create: true }))]],
-  ["NameNotFound", `"reminder"`, [transact(Inspect.cancelTimer("Cart", ["ada"], "remainder"))]],
+  ["InvalidMessage", `"Add"`, [transact(Admin.servers.cast("Cart", ["new"], "Ad", undefined, { create: true }))]],
+  ["NameNotFound", `"reminder"`, [transact(Admin.servers.cancelTimer("Cart", ["ada"], "remainder"))]],
   ["DeadLetterNotFound", `"${letter}"`, [
-    transact(Inspect.requeue("Cart", ["ada"], letter.slice(1))),
-    transact(Inspect.discard("Cart", ["ada"], letter.slice(1)))
+    transact(Admin.deadLetters.requeue("Cart", ["ada"], letter.slice(1))),
+    transact(Admin.deadLetters.remove("Cart", ["ada"], letter.slice(1)))
   ]]
 ]
 
@@ -105,7 +105,7 @@ storeSuite((store, backend) => {
     })
 
   describe(`${store}: unknown names`, () => {
-    test("every Inspect operation rejects an unknown name, suggests the closest one, and changes no row", (letter) =>
+    test("every Admin operation rejects an unknown name, suggests the closest one, and changes no row", (letter) =>
       Effect.gen(function*() {
         const before = yield* tenantRows
         for (const [tag, closest, operations] of mistakes(letter)) {
@@ -118,14 +118,14 @@ storeSuite((store, backend) => {
         assert.deepStrictEqual(yield* tenantRows, before)
         // FoundationDB creates parent directories, but its fake does not
         yield* Layer.build(Tenant.layer(["names"]))
-        const below = yield* Effect.flip(Stream.runDrain(Inspect.tenants(["names", "shpo 1"])))
+        const below = yield* Effect.flip(Stream.runDrain(Admin.tenants.list(["names", "shpo 1"])))
         assert.include(below.message, `The closest existing name is ["names","shop 1"]`)
       }))
 
     test("tenantExists and tenants reject a path that Tenant.layer rejects", () =>
       Effect.gen(function*() {
         for (const path of [["\ud800"], ["names", ""], [1], "names", ["x".repeat(100_000)]] as Array<Array<string>>) {
-          for (const read of [Effect.asVoid(Inspect.tenantExists(path)), Stream.runDrain(Inspect.tenants(path))]) {
+          for (const read of [Effect.asVoid(Admin.tenants.exists(path)), Stream.runDrain(Admin.tenants.list(path))]) {
             assert.match((yield* Effect.flip(read)).message, /the path (must be|has \d+ bytes)/)
           }
         }
@@ -139,17 +139,17 @@ storeSuite((store, backend) => {
             Effect.forEach(Array.from({ length: 500 }, (_, n) => `job-${from + n}-done`), (id) => Llm.add(id, null))
           )
         }
-        const error = yield* Effect.flip(transact(Inspect.job("llm", "job-777-doen")))
+        const error = yield* Effect.flip(transact(Admin.jobs.get("llm", "job-777-doen")))
         assert.include(error.message, `The closest existing name is "job-777-done"`)
       }))
 
     test("a cast with create creates a hosted server, and a job type's definition pauses it before any job exists", () =>
       Effect.gen(function*() {
         yield* transact(jobType("unused").pause)
-        yield* transact(Inspect.resume("unused"))
-        yield* transact(Inspect.cast("Clerk", ["front desk"], "Add"))
-        assert.include((yield* Effect.flip(transact(Inspect.cast("Cart", ["new"], "Add")))).message, "--create")
-        yield* transact(Inspect.cast("Cart", ["new"], "Add", undefined, { create: true }))
+        yield* transact(Admin.jobs.resume("unused"))
+        yield* transact(Admin.servers.cast("Clerk", ["front desk"], "Add"))
+        assert.include((yield* Effect.flip(transact(Admin.servers.cast("Cart", ["new"], "Add")))).message, "--create")
+        yield* transact(Admin.servers.cast("Cart", ["new"], "Add", undefined, { create: true }))
         yield* Layer.build(cartHost)
         yield* until((yield* Cart.client({ tuid: ["new"] })).state, (count) => count === 1)
       }))

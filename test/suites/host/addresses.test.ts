@@ -1,7 +1,7 @@
 /** A server's address is its definition's name and its tuid: definitions that share a tuid share nothing else. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Stream } from "effect"
-import { DgenQueue, Inspect, Tenant, type Tuple } from "effect-dgen"
+import { Admin, DgenQueue, Tenant, type Tuple } from "effect-dgen"
 import { testsOf } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { type Accounts, accounts } from "./accounts.ts"
@@ -9,14 +9,14 @@ import { type Accounts, accounts } from "./accounts.ts"
 const tuid = ["ada"]
 const { transact } = Tenant
 
-/** Everything that `Inspect` shows of a server, without the counters that a resting host resets. */
+/** Everything that `Admin` shows of a server, without the counters that a resting host resets. */
 const snapshot = (name: string) =>
   transact(Effect.all([
-    Effect.map(Inspect.server(name, tuid), (server) => ({ ...server, pushed: 0, taken: 0 })),
-    Inspect.queue(name, tuid),
-    Inspect.deadLetters(name, tuid),
-    Inspect.timers(name, tuid),
-    Inspect.keys(name, tuid)
+    Effect.map(Admin.servers.get(name, tuid), (server) => ({ ...server, pushed: 0, taken: 0 })),
+    Admin.servers.queue(name, tuid),
+    Admin.deadLetters.list(name, tuid),
+    Admin.servers.timers(name, tuid),
+    Admin.servers.idempotencyKeys(name, tuid)
   ]))
 
 /** Gives a server a state, an idempotency record, a dead letter and a timer. */
@@ -47,7 +47,7 @@ storeSuite((store, backend) => {
           yield* Deferred.await(began)
           yield* neighbour.cast("Add", "queued")
           const before = yield* snapshot(neighbours.name)
-          const [{ id }] = before[2].letters as [Inspect.DeadLetterRow]
+          const [{ id }] = before[2].letters as [Admin.DeadLetterRow]
 
           const carts = accounts("Cart", own === "hosted")
           const client = yield* carts.Account.client({ tuid })
@@ -55,27 +55,27 @@ storeSuite((store, backend) => {
             yield* Effect.all([client.state, client.locked, client.queueLength, client.timers, client.result("same")]),
             [undefined, false, 0, [], { _tag: "Unknown" }]
           )
-          assert.strictEqual((yield* Effect.flip(Inspect.kill("Cart", tuid)))._tag, "NameNotFound")
+          assert.strictEqual((yield* Effect.flip(Admin.servers.kill("Cart", tuid)))._tag, "NameNotFound")
           const cart = yield* populate(carts)
           assert.strictEqual(
-            (yield* Effect.flip(transact(Inspect.discard("Cart", tuid, id))))._tag,
+            (yield* Effect.flip(transact(Admin.deadLetters.remove("Cart", tuid, id))))._tag,
             "DeadLetterNotFound"
           )
-          assert.isFalse(yield* transact(Inspect.unlock("Cart", tuid)))
-          yield* transact(Inspect.cancelTimer("Cart", tuid, "same"))
-          assert.strictEqual(yield* Inspect.requeueAll("Cart", tuid), 1)
-          yield* transact(Inspect.cast("Cart", tuid, "Add", "by hand"))
+          assert.isFalse(yield* transact(Admin.servers.unlock("Cart", tuid)))
+          yield* transact(Admin.servers.cancelTimer("Cart", tuid, "same"))
+          assert.strictEqual(yield* Admin.deadLetters.requeueAll("Cart", tuid), 1)
+          yield* transact(Admin.servers.cast("Cart", tuid, "Add", "by hand"))
           assert.deepStrictEqual(yield* cart.call("Append", "last"), ["Cart", "by hand", "last"])
-          assert.strictEqual(yield* transact(Inspect.discardAll("Cart", tuid)), 1)
+          assert.strictEqual(yield* transact(Admin.deadLetters.removeAll("Cart", tuid)), 1)
           assert.deepStrictEqual(yield* transact(DgenQueue.consume(carts.Account.queue({ tuid }), 10)), [])
           yield* cart.call("Close")
           yield* (yield* carts.open(tuid)).kill
           yield* (yield* carts.open(tuid)).call("Append", "again")
-          yield* Inspect.kill("Cart", tuid)
+          yield* Admin.servers.kill("Cart", tuid)
 
           assert.deepStrictEqual(yield* snapshot(neighbours.name), before)
           assert.isUndefined(waiting.pollUnsafe())
-          assert.deepStrictEqual(yield* Stream.runCollect(Inspect.check()), [])
+          assert.deepStrictEqual(yield* Stream.runCollect(Admin.tenants.check()), [])
           yield* Fiber.interrupt(waiting)
         })
       )
@@ -128,13 +128,13 @@ storeSuite((store, backend) => {
           for (const tuid of tuids) yield* (yield* open(tuid)).call("Append", name)
           assert.deepStrictEqual(yield* transact(Account.list()), tuids)
         }
-        const listed = (options: Inspect.ServerOptions) =>
+        const listed = (options: Admin.ServerOptions) =>
           Effect.map(
-            Stream.runCollect(Inspect.allServers(options)),
+            Stream.runCollect(Admin.servers.listAll(options)),
             (rows) => rows.map(({ server, tuid }) => [server, tuid.text])
           )
         const addresses = (names: ReadonlyArray<string>, tuids: ReadonlyArray<Tuple.Tuple>) =>
-          names.flatMap((name) => tuids.map((tuid) => [name, Inspect.textOfTuid(tuid)]))
+          names.flatMap((name) => tuids.map((tuid) => [name, Admin.formatTuid(tuid)]))
         for (const page of [{ limit: 1 }, { look: 1 }, { limit: 2 }, {}]) {
           assert.deepStrictEqual(yield* listed(page), addresses(names, tuids))
           assert.deepStrictEqual(yield* listed({ ...page, server: "A" }), addresses(["A"], tuids))

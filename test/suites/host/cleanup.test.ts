@@ -1,7 +1,7 @@
 /** A terminated server leaves no row in its tenant. Retention periods are in `test/server/terminated.test.ts`. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Stream } from "effect"
-import { Inspect, Tenant, type Tuple } from "effect-dgen"
+import { Admin, Tenant, type Tuple } from "effect-dgen"
 import { elsewhere, testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { accounts, serverRows } from "./accounts.ts"
@@ -29,9 +29,9 @@ storeSuite((store, backend) => {
           const { open } = accounts("Account", hosted)
           const account = yield* open(tuid)
           yield* account.call("Close", { key: "close" })
-          assert.deepStrictEqual(yield* Stream.runCollect(Inspect.check()), [])
+          assert.deepStrictEqual(yield* Stream.runCollect(Admin.tenants.check()), [])
           assert.strictEqual((yield* account.result("close"))._tag, "Done")
-          yield* Inspect.kill("Account", tuid)
+          yield* Admin.servers.kill("Account", tuid)
           assert.deepStrictEqual(yield* serverRows, [])
         })
       )
@@ -75,7 +75,7 @@ storeSuite((store, backend) => {
             return { account, call }
           })
           const first = yield* holder(gates.old)
-          assert.isTrue(yield* Tenant.transact(Inspect.unlock("Account", tuid)))
+          assert.isTrue(yield* Tenant.transact(Admin.servers.unlock("Account", tuid)))
           yield* first.account.priorityCall("Close")
           const second = yield* holder(gates.new)
           yield* Deferred.succeed(gates.old, undefined)

@@ -1,7 +1,7 @@
 /** Ways in which a server ends. After each, and after all retention periods, the server must have no row. */
 import { assert } from "@effect/vitest"
 import { Effect } from "effect"
-import { DgenQueue, Inspect, Tenant, type Tuple } from "effect-dgen"
+import { Admin, DgenQueue, Tenant, type Tuple } from "effect-dgen"
 import { type Needs, until } from "../server/support.ts"
 import type { Accounts } from "./accounts.ts"
 
@@ -15,7 +15,7 @@ const withDeadLetters = Effect.fnUntraced(function*({ name, open }: Accounts, tu
   const account = yield* open(tuid)
   yield* account.castAll([["Add", "a"], ["Crash"], ["Crash"]])
   yield* account.call("Close")
-  const { letters } = yield* Tenant.transact(Inspect.deadLetters(name, tuid))
+  const { letters } = yield* Tenant.transact(Admin.deadLetters.list(name, tuid))
   assert.lengthOf(letters, 2)
   return letters.map(({ id }) => id)
 })
@@ -59,12 +59,12 @@ export const terminations: Record<string, Termination> = {
     assert.isTrue(yield* client.cancelTimer(yield* client.castLater("Add", "a", { after: "1000 days" })))
   }),
   "with dead letters that are discarded one by one": Effect.fnUntraced(function*(accounts, tuid) {
-    const discard = (id: string) => Tenant.transact(Inspect.discard(accounts.name, tuid, id))
+    const discard = (id: string) => Tenant.transact(Admin.deadLetters.remove(accounts.name, tuid, id))
     yield* Effect.forEach(yield* withDeadLetters(accounts, tuid), discard, { concurrency: "unbounded" })
   }),
   "with dead letters that are discarded together": Effect.fnUntraced(function*(accounts, tuid) {
     yield* withDeadLetters(accounts, tuid)
-    assert.strictEqual(yield* Tenant.transact(Inspect.discardAll(accounts.name, tuid)), 2)
+    assert.strictEqual(yield* Tenant.transact(Admin.deadLetters.removeAll(accounts.name, tuid)), 2)
   }),
   "before a message is queued and taken by an operator": Effect.fnUntraced(function*({ Account, open }, tuid) {
     yield* (yield* open(tuid)).call("Close")

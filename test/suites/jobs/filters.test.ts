@@ -1,7 +1,7 @@
 /** A bulk operation deletes what its filter names. A filter that cannot be understood never means all jobs. */
 import { assert } from "@effect/vitest"
 import { Effect, Option } from "effect"
-import { Inspect, Jobs, Tenant } from "effect-dgen"
+import { Admin, Jobs, Tenant } from "effect-dgen"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, Data, data } from "./support.ts"
 
@@ -44,7 +44,7 @@ jobsSuite("filters", ({ live }) => {
   live(
     "removeAll and retryAll reject an undefined, null or malformed filter and change nothing",
     rejectsAll(
-      filters.flatMap((filter) => [Once.removeAll(filter), Once.retryAll(filter), Inspect.removeJobs("once", filter)])
+      filters.flatMap((filter) => [Once.removeAll(filter), Once.retryAll(filter), Admin.jobs.removeAll("once", filter)])
     )
   )
 

@@ -1,7 +1,7 @@
 /** For any two distinct names, no operation on one reads, lists, skips or changes the other (R6). */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Option, Schema, Stream } from "effect"
-import { DgenServer, Inspect, Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
+import { Admin, DgenServer, Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
 import { SeededRandom } from "../../../src/internal/simulation/random.ts"
 import { libraryPrefix } from "../../../src/internal/tenant/layout.ts"
 import * as Neighbours from "../../support/similarNames.ts"
@@ -27,7 +27,7 @@ interface Kind<Name, R> {
   readonly listings: ReadonlyArray<Effect.Effect<ReadonlyArray<Tuple.Element>, unknown, R>>
 }
 
-const findings = Stream.runCollect(Inspect.check())
+const findings = Stream.runCollect(Admin.tenants.check())
 
 /** Creates an object for each name, then destroys one after the other and checks all that are left. */
 const isolated = <Name extends Tuple.Element, R>(
@@ -60,7 +60,7 @@ const forEachSeed = <R>(property: (random: SeededRandom) => Effect.Effect<void, 
     }
   })
 
-const parsed = (text: string) => Effect.fromResult(Inspect.parseElement(text))
+const parsed = (text: string) => Effect.fromResult(Admin.parseElement(text))
 
 // --- servers ---
 
@@ -95,7 +95,7 @@ const replyOf = (client: Effect.Success<typeof box>, key: string) =>
   Effect.flatMap(client.result(key), (result) => result._tag === "Done" ? result.exit : Effect.succeed(result._tag))
 
 const allServers = (options?: { readonly prefix: Tuple.Tuple }) =>
-  Effect.flatMap(Stream.runCollect(Inspect.allServers(options)), Effect.forEach(({ tuid }) => parsed(tuid.text)))
+  Effect.flatMap(Stream.runCollect(Admin.servers.listAll(options)), Effect.forEach(({ tuid }) => parsed(tuid.text)))
 
 const servers = forEachSeed(Effect.fnUntraced(function*(random) {
   const left = yield* Effect.forEach(
@@ -139,8 +139,8 @@ const definitionNames = isolated(Neighbours.strings, {
   read: (name) =>
     Effect.flatMap(clientNamed(name), (client) => Effect.map(client.timers, (all) => all.map(({ id }) => id))),
   expected: (id) => [id],
-  destroy: (name) => Inspect.kill(name, ["one"]),
-  listings: [Stream.runCollect(Stream.map(Inspect.allServers(), ({ server }) => server))]
+  destroy: (name) => Admin.servers.kill(name, ["one"]),
+  listings: [Stream.runCollect(Stream.map(Admin.servers.listAll(), ({ server }) => server))]
 })
 
 const missingTuid = Effect.gen(function*() {
@@ -195,7 +195,7 @@ const accept = (jobs: typeof Work) => Effect.map(jobs.accept({ timeout: 0 }), Op
 const jobTypes = forEachSeed(Effect.fnUntraced(function*(random) {
   const types = Neighbours.elements(random)
   for (const type of types) yield* transact(jobsOf(type).add("id", identity(type)))
-  const listed = yield* Effect.forEach((yield* transact(Inspect.jobTypes())).types, ({ type }) => parsed(type.text))
+  const listed = yield* Effect.forEach((yield* transact(Admin.jobs.types())).types, ({ type }) => parsed(type.text))
   assert.sameMembers(listed.map(identity), types.map(identity))
   for (const type of types) {
     const jobs = jobsOf(type)
@@ -216,7 +216,7 @@ const damagedNeighbour = Effect.gen(function*() {
     key: Uint8Array.of(...Tuple.pack(name, library), ...new Uint8Array(12).fill(0xff)),
     value: Uint8Array.of(1)
   })))
-  const { types } = yield* transact(Inspect.jobTypes())
+  const { types } = yield* transact(Admin.jobs.types())
   assert.deepStrictEqual(types.map(({ type }) => type.json), ["a", "b"])
   assert.deepStrictEqual((yield* findings).map(({ kind }) => kind), ["unknown", "unknown"])
 })
@@ -282,7 +282,7 @@ const tenants = isolated(Neighbours.strings, {
   expected: (label) => [{ key: [label], value: encoded(label) }],
   destroy: (name) => Effect.flatMap(Tenant.Tenant, ({ path }) => Tenant.remove([...path, name])),
   listings: [
-    Effect.flatMap(Tenant.Tenant, ({ path }) => Stream.runCollect(Stream.map(Inspect.tenants(path), (p) => p.at(-1)!)))
+    Effect.flatMap(Tenant.Tenant, ({ path }) => Stream.runCollect(Stream.map(Admin.tenants.list(path), (p) => p.at(-1)!)))
   ]
 })
 

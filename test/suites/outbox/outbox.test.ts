@@ -1,7 +1,7 @@
 /** Durable actions: kept until they have run, in order, at least once, whatever dies. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Scope } from "effect"
-import { type DgenServer, Inspect, Tenant } from "effect-dgen"
+import { Admin, type DgenServer, Tenant } from "effect-dgen"
 import { elsewhere, inside, keptLogs, scan, testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { countsOf, kinds, nameOf, newDesk, signOf, tuid, workerOf } from "./support.ts"
@@ -312,7 +312,7 @@ storeSuite((name, backend) => {
           yield* clerk.call("Do", { item: "bill me" })
           yield* settled(own)
           const billed = yield* until(
-            Tenant.transact(Inspect.jobs(typeOf("Bill"), { values: true })),
+            Tenant.transact(Admin.jobs.list(typeOf("Bill"), { values: true })),
             ({ jobs: [job] }) => job?.data._tag === "Shown"
           )
           assert.notInclude(JSON.stringify(billed), "hush")
@@ -322,10 +322,10 @@ storeSuite((name, backend) => {
           yield* clerk.call("Do", { item: "wait+gone+last" })
           yield* until(Effect.sync(() => itemsOf(desk).includes("wait")), (is) => is)
           isMended = true
-          assert.strictEqual(yield* Tenant.transact(Inspect.requeueJob(typeOf("Send"), dead!.id)), "pending")
+          assert.strictEqual(yield* Tenant.transact(Admin.jobs.requeue(typeOf("Send"), dead!.id)), "pending")
           // the one that runs is taken away: the next one goes on
           const running = (yield* Tenant.transact(own.durable.list({ state: "running" }))).actions
-          yield* Tenant.transact(Inspect.removeJob(typeOf("Send"), running[0]!.id))
+          yield* Tenant.transact(Admin.jobs.remove(typeOf("Send"), running[0]!.id))
           yield* settled(own)
           assert.deepStrictEqual(itemsOf(desk).slice(-3), ["gone", "last", "bad"])
           assert.deepStrictEqual(yield* countsOf(own), { pending: 0, running: 0, finished: 4, dead: 0 })

@@ -38,7 +38,7 @@ export class JobExists extends Schema.TaggedError<JobExists>("effect-dgen/Jobs/J
  */
 export class JobNotFound extends Schema.TaggedError<JobNotFound>("effect-dgen/Jobs/JobNotFound")("JobNotFound", {
   ...job,
-  /** The closest existing ids, when `Inspect` reports the error. */
+  /** The closest existing ids, when `Admin` reports the error. */
   suggestions: Suggestions
 }) {
   override get message(): string {
@@ -161,7 +161,7 @@ export class ScheduleNotFound
   extends Schema.TaggedError<ScheduleNotFound>("effect-dgen/Jobs/ScheduleNotFound")("ScheduleNotFound", {
     type: Schema.Unknown,
     name: Schema.String,
-    /** The closest existing names, when `Inspect` reports the error. */
+    /** The closest existing names, when `Admin` reports the error. */
     suggestions: Suggestions
   })
 {

@@ -21,7 +21,7 @@ const ADVICE = {
  * @since 0.1.0
  * @category errors
  */
-export class NameNotFound extends Schema.TaggedError<NameNotFound>("effect-dgen/Inspect/NameNotFound")("NameNotFound", {
+export class NameNotFound extends Schema.TaggedError<NameNotFound>("effect-dgen/Admin/NameNotFound")("NameNotFound", {
   kind: Schema.Literals(["tenant", "definition", "job type", "timer"]),
   missing: Schema.String,
   suggestions: Suggestions
@@ -39,7 +39,7 @@ export class NameNotFound extends Schema.TaggedError<NameNotFound>("effect-dgen/
  * @category errors
  */
 export class ServerNotFound
-  extends Schema.TaggedError<ServerNotFound>("effect-dgen/Inspect/ServerNotFound")("ServerNotFound", {
+  extends Schema.TaggedError<ServerNotFound>("effect-dgen/Admin/ServerNotFound")("ServerNotFound", {
     server: Schema.String,
     tuid: Schema.String,
     suggestions: Suggestions,
@@ -76,7 +76,7 @@ export type JobTypeLookupError = InvalidOption | NameNotFound
  * @category errors
  */
 export class DefinitionUnknown
-  extends Schema.TaggedError<DefinitionUnknown>("effect-dgen/Inspect/DefinitionUnknown")("DefinitionUnknown", {
+  extends Schema.TaggedError<DefinitionUnknown>("effect-dgen/Admin/DefinitionUnknown")("DefinitionUnknown", {
     tuid: Schema.String,
     server: Schema.String,
     problem: Schema.String
@@ -95,7 +95,7 @@ export class DefinitionUnknown
  * @category errors
  */
 export class InvalidMessage
-  extends Schema.TaggedError<InvalidMessage>("effect-dgen/Inspect/InvalidMessage")("InvalidMessage", {
+  extends Schema.TaggedError<InvalidMessage>("effect-dgen/Admin/InvalidMessage")("InvalidMessage", {
     server: Schema.String,
     tag: Schema.String,
     problem: Schema.String

@@ -55,7 +55,7 @@ const TYPES_DEFAULT = 100
 const WALK_ROWS = 100
 
 /**
- * A type or an id: as a text that `Inspect.parseElement` takes, and as JSON has it.
+ * A type or an id: as a text that `Admin.parseElement` takes, and as JSON has it.
  *
  * @since 0.1.0
  * @category models

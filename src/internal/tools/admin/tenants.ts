@@ -14,7 +14,7 @@ import { textOf } from "./tupleSyntax.ts"
 /** Whether there is a tenant; `undefined` where the store does not say. */
 export const exists = (path: ReadonlyArray<string>): Effect.Effect<boolean | undefined, BackendError, Backend> =>
   Effect.andThen(
-    checkPath("Inspect.tenantExists", path),
+    checkPath("Admin.tenants.exists", path),
     Effect.flatMap(Backend, ({ directory }) => directory.exists?.(path) ?? Effect.undefined)
   )
 
@@ -63,6 +63,6 @@ export const tenants = (
   Stream.unwrap(Effect.gen(function*() {
     const { directory } = yield* Backend
     if (Array.isArray(under) && under.length === 0) return below(directory, under)
-    yield* checkPath("Inspect.tenants", under)
+    yield* checkPath("Admin.tenants.list", under)
     return Stream.orElseIfEmpty(below(directory, under), () => Stream.fromEffectDrain(requireTenant(under)))
   }))

@@ -21,7 +21,7 @@ import { printable } from "../../diagnostics/sanitize.ts"
  * @category models
  */
 export interface Tuid {
-  /** What `Inspect.parseTuid` takes. */
+  /** What `Admin.parseTuid` takes. */
   readonly text: string
   /** Its elements; one that JSON cannot say is `{ text }`. */
   readonly elements: ReadonlyArray<unknown>

@@ -5,7 +5,7 @@ import * as Flag from "effect/cli/Flag"
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
-import * as Inspect from "../../../Inspect.ts"
+import * as Admin from "../../../Admin.ts"
 import * as Tenant from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
@@ -30,7 +30,7 @@ const state = Flag.Literals("state", STATES).pipe(
   Flag.map(Option.getOrUndefined)
 )
 
-const typeColumns = (now: number): ReadonlyArray<Column<Inspect.JobTypeRow>> => [
+const typeColumns = (now: number): ReadonlyArray<Column<Admin.JobTypeRow>> => [
   ["TYPE", ({ type }) => type.text],
   ["PENDING", ({ counts }) => counts.pending],
   ["RUNNING", ({ counts }) => counts.running],
@@ -41,7 +41,7 @@ const typeColumns = (now: number): ReadonlyArray<Column<Inspect.JobTypeRow>> => 
   ["", ({ isPaused }) => isPaused ? "paused" : ""]
 ]
 
-const jobColumns = (now: number): ReadonlyArray<Column<Inspect.JobRow>> => [
+const jobColumns = (now: number): ReadonlyArray<Column<Admin.JobRow>> => [
   ["ID", ({ id }) => id.text],
   ["STATE", ({ state }) => state],
   ["TRIED", ({ attempts }) => attempts],
@@ -74,7 +74,7 @@ const jobs = Command.make(
           pageLimit: PAGE_DEFAULT,
           page: (limit, after) =>
             Effect.map(
-              Inspect.jobTypes({ limit, after }),
+              Admin.jobs.types({ limit, after }),
               ({ next, types }) => ({ rows: types, looked: types.length, next })
             )
         })
@@ -102,7 +102,7 @@ const job = Command.make(
     const { values } = options
     const found = yield* inTenant(
       options,
-      Tenant.transact(Inspect.job(Arguments.elementOf(options.type), Arguments.elementOf(options.id), { values }))
+      Tenant.transact(Admin.jobs.get(Arguments.elementOf(options.type), Arguments.elementOf(options.id), { values }))
     )
     if (options.json) return yield* writeJson(found)
     const lines: ReadonlyArray<readonly [string, string]> = [
@@ -158,8 +158,8 @@ const requeueJob = Command.make(
       inTenant(
         options,
         id === undefined
-          ? Inspect.requeueJobs(type, { ...stateFilter(options), onProgress })
-          : Effect.as(Tenant.transact(Inspect.requeueJob(type, id)), 1)
+          ? Admin.jobs.requeueAll(type, { ...stateFilter(options), onProgress })
+          : Effect.as(Tenant.transact(Admin.jobs.requeue(type, id)), 1)
       ),
       bar.end
     )
@@ -178,18 +178,18 @@ const removeJob = Command.make(
     const what = id === undefined ? `all ${options.state ?? ""} jobs`.replace("  ", " ") : `the job ${textOf(id)}`
     const question = `Remove ${what} of the type ${textOf(type)} for good?`
     const removal = Effect.gen(function*() {
-      if (id !== undefined) return yield* Effect.as(confirmed(question, options.yes, Inspect.removeJob(type, id)), 1)
+      if (id !== undefined) return yield* Effect.as(confirmed(question, options.yes, Admin.jobs.remove(type, id)), 1)
       // fails for a misspelt type before the question is asked
-      yield* Tenant.transact(Inspect.jobs(type, { limit: 1 }))
+      yield* Tenant.transact(Admin.jobs.list(type, { limit: 1 }))
       yield* confirm(question, options.yes)
-      return yield* Inspect.removeJobs(type, { ...stateFilter(options), onProgress })
+      return yield* Admin.jobs.removeAll(type, { ...stateFilter(options), onProgress })
     })
     const count = yield* Effect.ensuring(inTenant(options, removal), bar.end)
     yield* done(options.json, `${count} removed`, { removed: count })
   })
 ).pipe(Command.withDescription("Remove jobs, whatever they do"))
 
-const scheduleColumns: ReadonlyArray<Column<Inspect.ScheduleRow>> = [
+const scheduleColumns: ReadonlyArray<Column<Admin.ScheduleRow>> = [
   ["TYPE", ({ type }) => type.text],
   ["NAME", ({ name }) => name],
   ["CRON", ({ cron }) => cron],
@@ -201,13 +201,13 @@ const scheduleColumns: ReadonlyArray<Column<Inspect.ScheduleRow>> = [
 /** The schedules of all types, or of one. */
 const allSchedules = (type: Tuple.Element | undefined) =>
   Effect.gen(function*() {
-    if (type !== undefined) return yield* Tenant.transact(Inspect.schedules(type))
-    const rows: Array<Inspect.ScheduleRow> = []
+    if (type !== undefined) return yield* Tenant.transact(Admin.schedules.list(type))
+    const rows: Array<Admin.ScheduleRow> = []
     let after: string | undefined
     do {
-      const page: Inspect.JobTypePage = yield* Tenant.transact(Inspect.jobTypes({ after }))
+      const page: Admin.JobTypePage = yield* Tenant.transact(Admin.jobs.types({ after }))
       for (const { schedules, type } of page.types) {
-        if (schedules > 0) rows.push(...(yield* Tenant.transact(Inspect.schedules(Arguments.elementOf(type.text)))))
+        if (schedules > 0) rows.push(...(yield* Tenant.transact(Admin.schedules.list(Arguments.elementOf(type.text)))))
       }
       after = page.next
     } while (after !== undefined)
@@ -215,11 +215,11 @@ const allSchedules = (type: Tuple.Element | undefined) =>
   })
 
 const CHANGES = {
-  reset: Inspect.resetSchedule,
-  pause: Inspect.pauseSchedule,
-  resume: Inspect.resumeSchedule,
-  run: Inspect.runSchedule,
-  remove: Inspect.removeSchedule
+  reset: Admin.schedules.reset,
+  pause: Admin.schedules.pause,
+  resume: Admin.schedules.resume,
+  run: Admin.schedules.run,
+  remove: Admin.schedules.remove
 } as const
 
 const isChange = (word: string): word is keyof typeof CHANGES => Object.hasOwn(CHANGES, word)
@@ -240,7 +240,7 @@ const schedules = Command.make(
       if (type === undefined || name === undefined || more.length > 0) {
         return yield* usage(`schedules ${word} takes the type and the name of a schedule`)
       }
-      const change = Effect.asVoid<unknown, Effect.Error<ReturnType<typeof Inspect.resetSchedule>>, Transaction>(
+      const change = Effect.asVoid<unknown, Effect.Error<ReturnType<typeof Admin.schedules.reset>>, Transaction>(
         CHANGES[word](Arguments.elementOf(type), name)
       )
       const schedule = `the schedule ${name} of the type ${type}`
@@ -261,7 +261,7 @@ const schedules = Command.make(
 const ofType = <const Name extends string>(
   name: Name,
   description: string,
-  change: typeof Inspect.pause
+  change: typeof Admin.jobs.pause
 ) =>
   Command.make(
     name,
@@ -278,6 +278,6 @@ export const jobCommands = [
   requeueJob,
   removeJob,
   schedules,
-  ofType("pause", "Let nobody take jobs of a type any more", Inspect.pause),
-  ofType("resume", "Let jobs of a type be taken again", Inspect.resume)
+  ofType("pause", "Let nobody take jobs of a type any more", Admin.jobs.pause),
+  ofType("resume", "Let jobs of a type be taken again", Admin.jobs.resume)
 ] as const

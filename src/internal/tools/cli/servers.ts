@@ -5,7 +5,7 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import type { BackendError } from "../../../BackendError.ts"
-import * as Inspect from "../../../Inspect.ts"
+import * as Admin from "../../../Admin.ts"
 import * as Tenant from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { gathered, Pace, type Page, type PageAfter } from "../admin/scan.ts"
@@ -82,7 +82,7 @@ export const wanted = (
     ? usage("--limit must be 1 or more")
     : Effect.succeed(all ? Infinity : limit ?? fallback)
 
-const serverColumns = (now: number): ReadonlyArray<Column<Inspect.ServerRow>> => [
+const serverColumns = (now: number): ReadonlyArray<Column<Admin.ServerRow>> => [
   ["DEFINITION", ({ server }) => server],
   ["TUID", ({ tuid }) => tuid.text],
   ["QUEUE", ({ queueLength }) => queueLength],
@@ -122,7 +122,7 @@ const servers = Command.make(
   })
 ).pipe(Command.withDescription("List servers, and what each has to do"))
 
-const lines = (found: Inspect.ServerDetail, now: number): ReadonlyArray<readonly [string, string]> => [
+const lines = (found: Admin.ServerDetail, now: number): ReadonlyArray<readonly [string, string]> => [
   ["tuid", found.tuid.text],
   [
     "server",
@@ -167,7 +167,7 @@ const server = Command.make(
     const tuid = yield* Arguments.tuidOf(options.tuid)
     const found = yield* inTenant(
       options,
-      Tenant.transact(Inspect.server(options.definition, tuid, { values: options.values }))
+      Tenant.transact(Admin.servers.get(options.definition, tuid, { values: options.values }))
     )
     if (options.json) return yield* writeJson(found)
     for (const [title, text] of lines(found, yield* Clock.currentTimeMillis)) yield* say(`${title.padEnd(10)} ${text}`)
@@ -176,7 +176,7 @@ const server = Command.make(
   })
 ).pipe(Command.withDescription("Show one server: its lock, its state, what waits"))
 
-const messageColumns = (now: number): ReadonlyArray<Column<Inspect.MessageRow>> => [
+const messageColumns = (now: number): ReadonlyArray<Column<Admin.MessageRow>> => [
   ["ID", ({ id }) => id],
   ["MESSAGE", ({ tag }) => tag ?? "?"],
   ["SENT", ({ sentAt }) => sentAt === undefined ? "" : `${ageText(sentAt, now)} ago`],
@@ -185,7 +185,7 @@ const messageColumns = (now: number): ReadonlyArray<Column<Inspect.MessageRow>> 
   ["PAYLOAD", ({ payload }) => shortValue(payload)]
 ]
 
-const deadColumns = (now: number): ReadonlyArray<Column<Inspect.DeadLetterRow>> => [
+const deadColumns = (now: number): ReadonlyArray<Column<Admin.DeadLetterRow>> => [
   ["ID", ({ id }) => id],
   ["MESSAGE", ({ tag }) => tag ?? "?"],
   ["DIED", ({ diedAt }) => diedAt === 0 ? "" : `${ageText(diedAt, now)} ago`],
@@ -194,7 +194,7 @@ const deadColumns = (now: number): ReadonlyArray<Column<Inspect.DeadLetterRow>> 
   ["PAYLOAD", ({ payload }) => shortValue(payload)]
 ]
 
-const timerColumns: ReadonlyArray<Column<Inspect.TimerRow>> = [
+const timerColumns: ReadonlyArray<Column<Admin.TimerRow>> = [
   ["ID", ({ id, problem }) => id ?? problem],
   ["DUE", ({ due }) => timeText(due)],
   ["MESSAGE", ({ tag }) => tag ?? "?"],
@@ -210,7 +210,7 @@ const timerColumns: ReadonlyArray<Column<Inspect.TimerRow>> = [
   ["PAYLOAD", ({ payload }) => shortValue(payload)]
 ]
 
-const keyColumns: ReadonlyArray<Column<Inspect.KeyRow>> = [
+const keyColumns: ReadonlyArray<Column<Admin.KeyRow>> = [
   ["KEY", ({ key }) => key],
   ["STATE", ({ state }) => state],
   ["MESSAGE", ({ tag }) => tag],
@@ -223,10 +223,10 @@ const ofServer = <const Name extends string, Row>(
   description: string,
   columns: (now: number) => ReadonlyArray<Column<Row>>,
   page: (
-    ...args: Parameters<typeof Inspect.queue>
+    ...args: Parameters<typeof Admin.servers.queue>
   ) => Effect.Effect<
     { readonly rows: ReadonlyArray<Row>; readonly next: string | undefined },
-    Inspect.ServerLookupError,
+    Admin.ServerLookupError,
     Transaction
   >
 ) =>
@@ -259,28 +259,28 @@ const queue = ofServer(
   "queue",
   "List the messages that wait in a server's queue",
   messageColumns,
-  (...args) => Effect.map(Inspect.queue(...args), ({ messages, next }) => ({ rows: messages, next }))
+  (...args) => Effect.map(Admin.servers.queue(...args), ({ messages, next }) => ({ rows: messages, next }))
 )
 
 const dead = ofServer(
   "dead",
   "List the dead letters of a server",
   deadColumns,
-  (...args) => Effect.map(Inspect.deadLetters(...args), ({ letters, next }) => ({ rows: letters, next }))
+  (...args) => Effect.map(Admin.deadLetters.list(...args), ({ letters, next }) => ({ rows: letters, next }))
 )
 
 const timers = ofServer(
   "timers",
   "List the timers of a server",
   () => timerColumns,
-  (...args) => Effect.map(Inspect.timers(...args), ({ next, timers }) => ({ rows: timers, next }))
+  (...args) => Effect.map(Admin.servers.timers(...args), ({ next, timers }) => ({ rows: timers, next }))
 )
 
 const keys = ofServer(
   "keys",
   "List the keys of a server's messages",
   () => keyColumns,
-  (...args) => Effect.map(Inspect.keys(...args), ({ keys, next }) => ({ rows: keys, next }))
+  (...args) => Effect.map(Admin.servers.idempotencyKeys(...args), ({ keys, next }) => ({ rows: keys, next }))
 )
 
 /** Says what was done: to people in words, to programs as an object. */
@@ -306,8 +306,8 @@ const requeue = Command.make(
     const count = yield* inTenant(
       options,
       id === undefined
-        ? Inspect.requeueAll(options.definition, tuid)
-        : Effect.as(Tenant.transact(Inspect.requeue(options.definition, tuid, id)), 1)
+        ? Admin.deadLetters.requeueAll(options.definition, tuid)
+        : Effect.as(Tenant.transact(Admin.deadLetters.requeue(options.definition, tuid, id)), 1)
     )
     yield* done(options.json, `${count} put back into the queue`, { requeued: count })
   })
@@ -332,8 +332,8 @@ const discard = Command.make(
         `Delete ${what} of ${options.definition} ${options.tuid} for good?`,
         options.yes,
         id === undefined
-          ? Inspect.discardAll(options.definition, tuid)
-          : Effect.as(Inspect.discard(options.definition, tuid, id), 1)
+          ? Admin.deadLetters.removeAll(options.definition, tuid)
+          : Effect.as(Admin.deadLetters.remove(options.definition, tuid, id), 1)
       )
     )
     yield* done(options.json, `${count} deleted`, { discarded: count })
@@ -345,7 +345,7 @@ const unlock = Command.make(
   { ...Arguments.where, ...Arguments.address },
   Effect.fnUntraced(function*(options) {
     const tuid = yield* Arguments.tuidOf(options.tuid)
-    const wasLocked = yield* inTenant(options, Tenant.transact(Inspect.unlock(options.definition, tuid)))
+    const wasLocked = yield* inTenant(options, Tenant.transact(Admin.servers.unlock(options.definition, tuid)))
     yield* done(
       options.json,
       wasLocked ? "unlocked: the message under the lock is queued again" : "it was not locked",
@@ -362,13 +362,13 @@ const kill = Command.make(
     yield* inTenant(
       options,
       Effect.gen(function*() {
-        const found = yield* Tenant.transact(Inspect.server(options.definition, tuid))
+        const found = yield* Tenant.transact(Admin.servers.get(options.definition, tuid))
         const has = `${found.queueLength} messages, ${found.deadLetters} dead letters, ${found.timers} timers`
         yield* confirm(
           `End ${found.server} ${found.tuid.text} for good, with its state, ${has}?`,
           options.yes
         )
-        yield* Inspect.kill(options.definition, tuid)
+        yield* Admin.servers.kill(options.definition, tuid)
       })
     )
     yield* done(options.json, "killed", { killed: true })
@@ -389,7 +389,7 @@ const cast = Command.make(
     const tuid = yield* Arguments.tuidOf(options.tuid)
     const payload = yield* payloadOf(Option.getOrUndefined(options.payload))
     const { create, definition, key, tag } = options
-    yield* inTenant(options, Tenant.transact(Inspect.cast(definition, tuid, tag, payload, { create, key })))
+    yield* inTenant(options, Tenant.transact(Admin.servers.cast(definition, tuid, tag, payload, { create, key })))
     yield* done(options.json, "sent", { sent: true })
   })
 ).pipe(Command.withDescription("Send a message to a server"))
@@ -413,7 +413,7 @@ const cancelTimer = Command.make(
       confirmed(
         `Take the timer ${options.id} of ${options.definition} ${options.tuid} away?`,
         options.yes,
-        Inspect.cancelTimer(options.definition, tuid, options.id)
+        Admin.servers.cancelTimer(options.definition, tuid, options.id)
       )
     )
     yield* done(options.json, "cancelled", { cancelled: true })

@@ -4,7 +4,7 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Stream from "effect/Stream"
 import { Backend } from "../../../Backend.ts"
-import * as Inspect from "../../../Inspect.ts"
+import * as Admin from "../../../Admin.ts"
 import * as Tenant from "../../../Tenant.ts"
 import * as Arguments from "./arguments.ts"
 import { Found } from "./errors.ts"
@@ -23,7 +23,7 @@ const tenants = Command.make(
       const under = options.under === undefined ? [] : yield* pathOf("under", options.under)
       const backend = yield* openStore({ store: options.store, tenant: undefined })
       yield* Stream.runForEach(
-        Inspect.tenants(under),
+        Admin.tenants.list(under),
         (path) => options.json ? writeJson({ tenant: path }) : say(pathText(path))
       ).pipe(
         Effect.provideService(Backend, backend),
@@ -32,10 +32,10 @@ const tenants = Command.make(
     }))
 ).pipe(Command.withDescription("List the tenants of a store"))
 
-const countText = ({ count, isAtLeast }: Inspect.Count): string =>
+const countText = ({ count, isAtLeast }: Admin.Count): string =>
   `${count.toLocaleString("en")}${isAtLeast ? "+" : ""}`
 
-const definitionColumns: ReadonlyArray<Column<Inspect.DefinitionRow>> = [
+const definitionColumns: ReadonlyArray<Column<Admin.DefinitionRow>> = [
   ["DEFINITION", ({ name }) => name],
   ["KIND", ({ definition }) => definition === undefined ? "?" : definition.hosted ? "hosted" : "started"],
   ["SERVERS", ({ servers }) => countText(servers)],
@@ -45,7 +45,7 @@ const definitionColumns: ReadonlyArray<Column<Inspect.DefinitionRow>> = [
   ["HOSTS", ({ hosts }) => hosts]
 ]
 
-const typeColumns: ReadonlyArray<Column<Inspect.JobTypeRow>> = [
+const typeColumns: ReadonlyArray<Column<Admin.JobTypeRow>> = [
   ["JOBS", ({ type }) => type.text],
   ["PENDING", ({ counts }) => counts.pending],
   ["RUNNING", ({ counts }) => counts.running],
@@ -61,12 +61,12 @@ const stats = Command.make(
     const { at, definitions, hosts, types } = yield* inTenant(
       options,
       Effect.gen(function*() {
-        const { types } = yield* Tenant.transact(Inspect.jobTypes({ limit: 1_000 }))
-        const first = yield* Tenant.transact(Inspect.stats())
+        const { types } = yield* Tenant.transact(Admin.jobs.types({ limit: 1_000 }))
+        const first = yield* Tenant.transact(Admin.tenants.stats())
         const definitions = [...first.definitions]
         let { next } = first
         while (next !== undefined) {
-          const more: Inspect.Stats = yield* Tenant.transact(Inspect.stats({ after: next }))
+          const more: Admin.Stats = yield* Tenant.transact(Admin.tenants.stats({ after: next }))
           definitions.push(...more.definitions)
           next = more.next
         }
@@ -82,7 +82,7 @@ const stats = Command.make(
   })
 ).pipe(Command.withDescription("Show a tenant at a glance"))
 
-const findingColumns: ReadonlyArray<Column<Inspect.Finding>> = [
+const findingColumns: ReadonlyArray<Column<Admin.Finding>> = [
   ["KIND", ({ kind }) => kind],
   ["OF", ({ of }) => of],
   ["WHICH", ({ subject }) => subject],
@@ -96,14 +96,14 @@ const check = Command.make(
     const bar = yield* progress
     const begun = yield* Clock.currentTimeMillis
     let looked = ""
-    const onProgress = ({ definitions, jobs, servers }: Inspect.CheckProgress) => {
+    const onProgress = ({ definitions, jobs, servers }: Admin.CheckProgress) => {
       const count = (of: number, what: string) => `${of.toLocaleString("en")} ${what}`
       looked = `${count(servers, "servers")}, ${count(definitions, "entries")}, ${count(jobs, "rows of jobs")}`
       bar.show(`looked at ${looked}`)
     }
     const { out } = yield* OutputOf
     let problems = 0
-    const run = Stream.runForEachArray(Inspect.check({ onProgress }), (found) => {
+    const run = Stream.runForEachArray(Admin.tenants.check({ onProgress }), (found) => {
       problems += found.filter(({ kind }) => kind !== "skipped").length
       return Effect.andThen(bar.end, writeRows(found, findingColumns, options.json))
     })

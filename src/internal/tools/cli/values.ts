@@ -1,9 +1,9 @@
 /** Stored values in the lines of tables, and at length. */
-import type * as Inspect from "../../../Inspect.ts"
+import type * as Admin from "../../../Admin.ts"
 import { jsonText } from "./output.ts"
 
 /** A value on one line. */
-export const shortValue = (value: Inspect.Value | undefined): string => {
+export const shortValue = (value: Admin.Value | undefined): string => {
   if (value === undefined) return ""
   switch (value._tag) {
     case "Shown":
@@ -18,7 +18,7 @@ export const shortValue = (value: Inspect.Value | undefined): string => {
 }
 
 /** A value at length, and what it lacks. */
-export const longValue = (value: Inspect.Value): string => {
+export const longValue = (value: Admin.Value): string => {
   if (value._tag === "Shown") return `${jsonText(value.value, 2)}${value.isCut ? "\n(it was cut)" : ""}`
   return value._tag === "Hidden" ? `(hidden: ${value.reason})` : shortValue(value)
 }

@@ -1,7 +1,7 @@
 /**
  * What the dashboard's server and its page say to each other: plain JSON, of bounded size. The page is built from these
  * types alone. Times are milliseconds since 1970; what something is ago is counted from the answer's `now`. Tuids, types
- * and ids are texts that name them exactly, in the form of `Inspect.parseTuid`.
+ * and ids are texts that name them exactly, in the form of `Admin.parseTuid`.
  */
 
 /** What can be asked for. `page` is the page itself, with its script. */

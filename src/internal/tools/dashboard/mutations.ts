@@ -1,6 +1,6 @@
 /** What the page changes, each with the words for what came of it. */
 import * as Effect from "effect/Effect"
-import * as Inspect from "../../../Inspect.ts"
+import * as Admin from "../../../Admin.ts"
 import { type Tenant, transact } from "../../../Tenant.ts"
 import { textOfAddress } from "../admin/tupleSyntax.ts"
 import type { Failure } from "./errors.ts"
@@ -17,26 +17,26 @@ const mendServer = (mend: MendServer): Mended => {
     case "requeue":
       return "all" in mend
         ? Effect.map(
-          Inspect.requeueAll(definition, at),
+          Admin.deadLetters.requeueAll(definition, at),
           (count) => `Requeued ${counted(count, "dead letter")} of ${name}.`
         )
-        : Effect.as(transact(Inspect.requeue(definition, at, mend.id)), `Requeued a dead letter of ${name}.`)
+        : Effect.as(transact(Admin.deadLetters.requeue(definition, at, mend.id)), `Requeued a dead letter of ${name}.`)
     case "discard":
       return "all" in mend
         ? Effect.map(
-          transact(Inspect.discardAll(definition, at)),
+          transact(Admin.deadLetters.removeAll(definition, at)),
           (count) => `Discarded ${counted(count, "dead letter")} of ${name}.`
         )
-        : Effect.as(transact(Inspect.discard(definition, at, mend.id)), `Discarded a dead letter of ${name}.`)
+        : Effect.as(transact(Admin.deadLetters.remove(definition, at, mend.id)), `Discarded a dead letter of ${name}.`)
     case "unlock":
       return Effect.map(
-        transact(Inspect.unlock(definition, at)),
+        transact(Admin.servers.unlock(definition, at)),
         (wasHeld) => wasHeld ? `Unlocked ${name}.` : `${name} was not locked any more.`
       )
     case "kill":
-      return Effect.as(Inspect.kill(definition, at), `Killed ${name}.`)
+      return Effect.as(Admin.servers.kill(definition, at), `Killed ${name}.`)
     case "cast":
-      return Effect.as(transact(Inspect.cast(definition, at, mend.tag, mend.payload)), `Cast ${mend.tag} to ${name}.`)
+      return Effect.as(transact(Admin.servers.cast(definition, at, mend.tag, mend.payload)), `Cast ${mend.tag} to ${name}.`)
   }
 }
 
@@ -45,24 +45,24 @@ const mendJobs = (mend: MendJobs): Mended => {
   switch (mend.operation) {
     case "requeue-job":
       return "state" in mend
-        ? Effect.map(Inspect.requeueJobs(of, { state: mend.state }), (count) => `Requeued ${counted(count, "job")}.`)
-        : Effect.as(transact(Inspect.requeueJob(of, one!)), `Requeued the job ${mend.id}.`)
+        ? Effect.map(Admin.jobs.requeueAll(of, { state: mend.state }), (count) => `Requeued ${counted(count, "job")}.`)
+        : Effect.as(transact(Admin.jobs.requeue(of, one!)), `Requeued the job ${mend.id}.`)
     case "remove-job":
       return "state" in mend
-        ? Effect.map(Inspect.removeJobs(of, { state: mend.state }), (count) => `Removed ${counted(count, "job")}.`)
-        : Effect.as(transact(Inspect.removeJob(of, one!)), `Removed the job ${mend.id}.`)
+        ? Effect.map(Admin.jobs.removeAll(of, { state: mend.state }), (count) => `Removed ${counted(count, "job")}.`)
+        : Effect.as(transact(Admin.jobs.remove(of, one!)), `Removed the job ${mend.id}.`)
     case "pause":
-      return Effect.as(transact(Inspect.pause(of)), `Paused ${mend.type}.`)
+      return Effect.as(transact(Admin.jobs.pause(of)), `Paused ${mend.type}.`)
     case "resume":
-      return Effect.as(transact(Inspect.resume(of)), `Resumed ${mend.type}.`)
+      return Effect.as(transact(Admin.jobs.resume(of)), `Resumed ${mend.type}.`)
     case "pause-schedule":
-      return Effect.as(transact(Inspect.pauseSchedule(of, mend.name)), `Paused the schedule ${mend.name}.`)
+      return Effect.as(transact(Admin.schedules.pause(of, mend.name)), `Paused the schedule ${mend.name}.`)
     case "resume-schedule":
-      return Effect.as(transact(Inspect.resumeSchedule(of, mend.name)), `Resumed the schedule ${mend.name}.`)
+      return Effect.as(transact(Admin.schedules.resume(of, mend.name)), `Resumed the schedule ${mend.name}.`)
     case "reset-schedule":
-      return Effect.as(transact(Inspect.resetSchedule(of, mend.name)), `Reset the schedule ${mend.name}.`)
+      return Effect.as(transact(Admin.schedules.reset(of, mend.name)), `Reset the schedule ${mend.name}.`)
     case "run-schedule":
-      return Effect.as(transact(Inspect.runSchedule(of, mend.name)), `Asked for a run of the schedule ${mend.name}.`)
+      return Effect.as(transact(Admin.schedules.run(of, mend.name)), `Asked for a run of the schedule ${mend.name}.`)
   }
 }
 

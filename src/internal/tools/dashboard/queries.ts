@@ -1,8 +1,8 @@
-/** What the page shows, from what `Inspect` says: bounded pages, values as texts. */
+/** What the page shows, from what `Admin` says: bounded pages, values as texts. */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import * as Inspect from "../../../Inspect.ts"
+import * as Admin from "../../../Admin.ts"
 import { Tenant, transact } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
@@ -36,7 +36,7 @@ export interface Showing {
   readonly values: boolean
 }
 
-const WORDS: { readonly [reason in Inspect.StuckReason]: string } = {
+const WORDS: { readonly [reason in Admin.StuckReason]: string } = {
   oldQueue: "old messages",
   longLock: "locked for long",
   crashing: "crashing",
@@ -45,7 +45,7 @@ const WORDS: { readonly [reason in Inspect.StuckReason]: string } = {
   damaged: "damaged"
 }
 
-export const rowOf = (row: Inspect.ServerRow): ServerRow => ({
+export const rowOf = (row: Admin.ServerRow): ServerRow => ({
   tuid: row.tuid.text,
   definition: row.server,
   waiting: row.queueLength,
@@ -61,7 +61,7 @@ const jsonOf = (value: unknown): string =>
   JSON.stringify(value, (_key, one) => typeof one === "bigint" ? String(one) : one, 2) ?? "undefined"
 
 /** A stored value as a text; what is hidden says why. */
-const textOf = (value: Inspect.Value): string => {
+const textOf = (value: Admin.Value): string => {
   switch (value._tag) {
     case "Shown":
       return `${jsonOf(value.value)}${value.isCut ? `\n… the whole has ${value.bytes} bytes` : ""}`
@@ -74,7 +74,7 @@ const textOf = (value: Inspect.Value): string => {
   }
 }
 
-const messageOf = (row: Inspect.MessageRow): Message => ({
+const messageOf = (row: Admin.MessageRow): Message => ({
   id: row.id,
   tag: row.tag,
   attempts: row.attempts,
@@ -82,11 +82,11 @@ const messageOf = (row: Inspect.MessageRow): Message => ({
   payload: textOf(row.payload)
 })
 
-const letterOf = (row: Inspect.DeadLetterRow): DeadLetter => ({ ...messageOf(row), at: row.diedAt, cause: row.cause })
+const letterOf = (row: Admin.DeadLetterRow): DeadLetter => ({ ...messageOf(row), at: row.diedAt, cause: row.cause })
 
 const SECOND_MILLIS = 1000
 
-const againOf = (recurrence: Inspect.TimerRow["recurrence"]): string =>
+const againOf = (recurrence: Admin.TimerRow["recurrence"]): string =>
   recurrence === undefined
     ? ""
     : "cron" in recurrence
@@ -97,17 +97,17 @@ const againOf = (recurrence: Inspect.TimerRow["recurrence"]): string =>
 const prefixOf = (text: string | undefined): Tuple.Tuple | undefined => {
   if (text === undefined || text.trim() === "") return undefined
   // an array that is not closed yet
-  const parsed = [text, `${text}]`].map(Inspect.parseElement).find(Result.isSuccess)
+  const parsed = [text, `${text}]`].map(Admin.parseElement).find(Result.isSuccess)
   if (parsed === undefined) return [text]
   return Array.isArray(parsed.success) ? parsed.success : [parsed.success]
 }
 
 /** A page of servers, in transactions as short as the store needs them. */
 export const serversIn = Effect.fnUntraced(function*(
-  options: Inspect.ServerOptions,
+  options: Admin.ServerOptions,
   bounds: Bounds,
   pace = new Pace(TOGETHER)
-): Effect.fn.Return<Page<Inspect.ServerRow>, Failure, Tenant> {
+): Effect.fn.Return<Page<Admin.ServerRow>, Failure, Tenant> {
   const tenant = yield* Tenant
   return yield* gathered(tenant, pace, walked(options), { ...bounds, after: options.after })
 })
@@ -143,10 +143,10 @@ export const server = (
   Effect.gen(function*() {
     const page = (list: ServerList, limit: number) => ({ ...showing, limit, after: cursors[list] })
     const [one, queue, letters, timers] = yield* transact(Effect.all([
-      Inspect.server(name, tuid, showing),
-      Inspect.queue(name, tuid, page("queue", MESSAGES_LIMIT)),
-      Inspect.deadLetters(name, tuid, page("dead", MESSAGES_LIMIT)),
-      Inspect.timers(name, tuid, page("timers", TIMERS_LIMIT))
+      Admin.servers.get(name, tuid, showing),
+      Admin.servers.queue(name, tuid, page("queue", MESSAGES_LIMIT)),
+      Admin.deadLetters.list(name, tuid, page("dead", MESSAGES_LIMIT)),
+      Admin.servers.timers(name, tuid, page("timers", TIMERS_LIMIT))
     ]))
     const { definition, lock, locked, state } = one
     return {
@@ -170,14 +170,14 @@ export const server = (
     }
   })
 
-export const typeOf = ({ counts, isPaused, oldestDueAt, type }: Inspect.JobTypeRow): JobTypeRow => ({
+export const typeOf = ({ counts, isPaused, oldestDueAt, type }: Admin.JobTypeRow): JobTypeRow => ({
   type: type.text,
   counts,
   isPaused,
   oldestDueAt
 })
 
-const jobOf = (row: Inspect.JobRow): JobRow => ({
+const jobOf = (row: Admin.JobRow): JobRow => ({
   id: row.id.text,
   state: row.state,
   data: textOf(row.data),
@@ -198,22 +198,22 @@ export const jobs = (
   Effect.gen(function*() {
     const now = yield* Clock.currentTimeMillis
     if (type === undefined) {
-      const { types } = yield* transact(Inspect.jobTypes({ limit: TYPES_LIMIT }))
+      const { types } = yield* transact(Admin.jobs.types({ limit: TYPES_LIMIT }))
       return { now, types: types.map(typeOf), jobs: [], next: undefined }
     }
-    const options = { values, state: state as Inspect.JobOptions["state"], limit: JOBS_LIMIT, after }
-    const page = yield* transact(Inspect.jobs(type, options))
+    const options = { values, state: state as Admin.JobOptions["state"], limit: JOBS_LIMIT, after }
+    const page = yield* transact(Admin.jobs.list(type, options))
     const row = yield* transact(Effect.flatMap(Transaction, (transaction) => typeRow(transaction, type)))
     return { now, types: [typeOf(row)], jobs: page.jobs.map(jobOf), next: page.next }
   })
 
 /** The schedules of all types. */
 export const schedules: Effect.Effect<SchedulesPage, Failure, Tenant> = Effect.gen(function*() {
-  const { types } = yield* transact(Inspect.jobTypes({ limit: TYPES_LIMIT }))
+  const { types } = yield* transact(Admin.jobs.types({ limit: TYPES_LIMIT }))
   const found = yield* Effect.forEach(types.filter((row) => row.schedules > 0), ({ type }) =>
     Effect.flatMap(
-      Effect.fromResult(Inspect.parseElement(type.text)),
-      (element) => transact(Inspect.schedules(element))
+      Effect.fromResult(Admin.parseElement(type.text)),
+      (element) => transact(Admin.schedules.list(element))
     ))
   return {
     now: yield* Clock.currentTimeMillis,

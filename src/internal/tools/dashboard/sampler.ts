@@ -15,7 +15,7 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
-import * as Inspect from "../../../Inspect.ts"
+import * as Admin from "../../../Admin.ts"
 import { type Tenant, transact } from "../../../Tenant.ts"
 import { keepRunning } from "../../telemetry/defects.ts"
 import { Pace } from "../admin/scan.ts"
@@ -46,8 +46,8 @@ export interface Measuring {
 
 /** What the rounds have found. */
 class Found {
-  stats: Inspect.Stats | undefined
-  types: ReadonlyArray<Inspect.JobTypeRow> = []
+  stats: Admin.Stats | undefined
+  types: ReadonlyArray<Admin.JobTypeRow> = []
   failure: Failure | undefined
   lookAt = -Infinity
   /** The pass that is under way, where it goes on, and the last one that is whole (3). */
@@ -83,8 +83,8 @@ class Found {
 /** One round. */
 const round = Effect.fnUntraced(function*(found: Found) {
   const began = yield* Clock.currentTimeMillis
-  found.stats = yield* transact(Inspect.stats())
-  found.types = (yield* transact(Inspect.jobTypes({ limit: TYPES_LIMIT }))).types
+  found.stats = yield* transact(Admin.tenants.stats())
+  found.types = (yield* transact(Admin.jobs.types({ limit: TYPES_LIMIT }))).types
   const page = yield* serversIn({ after: found.after }, PAGE, found.pace)
   const now = yield* Clock.currentTimeMillis
   found.pass.add(page.rows)
@@ -118,7 +118,7 @@ const measure = (found: Found, now: number): void => {
   found.failure = undefined
 }
 
-const rowOf = (found: Found, row: Inspect.DefinitionRow): DefinitionRow => {
+const rowOf = (found: Found, row: Admin.DefinitionRow): DefinitionRow => {
   const { definition, hosts, name, servers, working } = row
   const hosted = definition?.hosted
   return {

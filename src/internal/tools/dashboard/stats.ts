@@ -2,7 +2,7 @@
  * The figures of a tenant's servers, gathered over a pass that looks at all of them page by page, and what was measured
  * over the last minutes. Nothing here reads a store.
  */
-import type * as Inspect from "../../../Inspect.ts"
+import type * as Admin from "../../../Admin.ts"
 import type { History, ServerRow } from "./apiTypes.ts"
 import { rowOf } from "./queries.ts"
 
@@ -33,7 +33,7 @@ export class Pass {
   readonly troubled: Array<ServerRow> = []
   readonly tallies = new Map<string, Tally>()
 
-  add(rows: ReadonlyArray<Inspect.ServerRow>): void {
+  add(rows: ReadonlyArray<Admin.ServerRow>): void {
     for (const row of rows) {
       this.looked++
       if (row.hosted !== true) this.taken += row.taken
@@ -42,7 +42,7 @@ export class Pass {
     }
   }
 
-  #count(row: Inspect.ServerRow): void {
+  #count(row: Admin.ServerRow): void {
     const name = row.server
     let tally = this.tallies.get(name)
     if (tally === undefined) this.tallies.set(name, tally = { ...NOTHING })
