@@ -18,7 +18,7 @@ import * as HttpRouter from "effect/http/HttpRouter"
 import { HttpServerRequest } from "effect/http/HttpServerRequest"
 import * as Layer from "effect/Layer"
 import type * as Scope from "effect/Scope"
-import { captured, withCaptured } from "./internal/telemetry/userContext.ts"
+import { captureContext, withCapturedContext } from "./internal/telemetry/userContext.ts"
 import type * as Wire from "./internal/tools/dashboard/apiTypes.ts"
 import { answered } from "./internal/tools/dashboard/authorization.ts"
 import type * as GateRules from "./internal/tools/dashboard/authorization.ts"
@@ -111,13 +111,13 @@ export const layer = <E = never, R = never>(
   Layer.effectDiscard(Effect.gen(function*() {
     const { authorize, hosts, path = "/dgen", readOnly = false, values = false } = options
     const router = yield* HttpRouter.HttpRouter
-    const context = captured(yield* Effect.context<Exclude<R, HttpServerRequest | Scope.Scope>>())
+    const context = captureContext(yield* Effect.context<Exclude<R, HttpServerRequest | Scope.Scope>>())
     const source = yield* Source.make({ values, store: "" })
     const gate: GateRules.Gate = {
       hosts: hosts === undefined ? undefined : new Set(hosts.map((host) => host.toLowerCase())),
       readOnly,
       admit: (access) =>
-        withCaptured(
+        withCapturedContext(
           Effect.scoped(answered(Effect.suspend(() => authorize(access)))),
           Context.add(context, HttpServerRequest, access.request) as Context.Context<Exclude<R, Scope.Scope>>
         )

@@ -15,16 +15,16 @@ import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import { InvalidArgument } from "./BackendError.ts"
-import { Suggestions, suggestionText } from "./internal/diagnostics/closestNames.ts"
-import { messageOfThrown } from "./internal/diagnostics/formatError.ts"
-import { show } from "./internal/diagnostics/formatValue.ts"
+import { Suggestions, formatSuggestion } from "./internal/diagnostics/closestNames.ts"
+import { formatThrownMessage } from "./internal/diagnostics/formatError.ts"
+import { formatValue } from "./internal/diagnostics/formatValue.ts"
 import * as Chunks from "./internal/queue/chunks.ts"
 import * as DeadLetters from "./internal/queue/deadLetters.ts"
 import * as Envelopes from "./internal/queue/envelope.ts"
-import { isLocated, keysOf, type Located, type QueueKeys, type Shown, shownOf } from "./internal/queue/layout.ts"
+import { isQueueRef, queueKeys, type QueueRef, type QueueKeys, type RedactPayload, payloadRedactor } from "./internal/queue/layout.ts"
 import * as Queue from "./internal/queue/queue.ts"
 import type { Attempt } from "./internal/transaction/attempt.ts"
-import { changesOf, watchKey } from "./internal/transaction/watch.ts"
+import { toPublicWatch, watchKey } from "./internal/transaction/watch.ts"
 import { Transaction, type Watch } from "./Transaction.ts"
 
 /** So many items fit a transaction that takes or lists them. */
@@ -40,7 +40,7 @@ const SHOWN_CHARACTERS = 60
  * @since 0.1.0
  * @category models
  */
-export interface DgenQueue extends Located {}
+export interface DgenQueue extends QueueRef {}
 
 /**
  * An item that was taken: `id` tells it from all others of its queue, and later items have greater ones; `attempts` is
@@ -89,7 +89,7 @@ export class DeadLetterNotFound
 {
   override get message(): string {
     return `there is no dead letter ${this.id}: it was requeued or deleted, or it is another queue's. List them again` +
-      suggestionText(this.suggestions)
+      formatSuggestion(this.suggestions)
   }
 }
 
@@ -98,8 +98,8 @@ const using = <A, E>(
   use: (tx: Attempt, keys: QueueKeys) => Effect.Effect<A, E>
 ): Effect.Effect<A, E, Transaction> =>
   Effect.flatMap(Transaction, (tx) => {
-    if (!isLocated(queue)) return refuse(tx, "the first argument must be a queue of a server")
-    const keys = Result.try({ try: () => keysOf(queue, tx.prefix), catch: messageOfThrown })
+    if (!isQueueRef(queue)) return refuse(tx, "the first argument must be a queue of a server")
+    const keys = Result.try({ try: () => queueKeys(queue, tx.prefix), catch: formatThrownMessage })
     return Result.isFailure(keys) ? refuse(tx, keys.failure) : use(tx, keys.success)
   })
 
@@ -122,7 +122,7 @@ const writing = (
 const problemOfLimit = (limit: unknown): string | undefined =>
   Number.isInteger(limit) && (limit as number) >= 1 && (limit as number) <= LIMIT_LIMIT
     ? undefined
-    : `the limit must be a whole number from 1 to ${LIMIT_LIMIT}, not ${show(limit)}`
+    : `the limit must be a whole number from 1 to ${LIMIT_LIMIT}, not ${formatValue(limit)}`
 
 /**
  * Adds items at the end, in their order.
@@ -139,7 +139,7 @@ export const pushAll = (
       return refuse(tx, "the items must be an array of Uint8Arrays", ".pushAll")
     }
     for (const item of items) Queue.push(tx, keys, item)
-    if (items.length > 0) keys.ring(tx)
+    if (items.length > 0) keys.notify(tx)
     return tx.failure === undefined ? Effect.void : Effect.die(tx.failure)
   })
 
@@ -159,7 +159,7 @@ export const consume = (
     return Effect.flatMap(Queue.peek(tx, keys, limit), (items) => {
       Queue.take(tx, keys, items)
       const taken = items.map(({ attempts, message, stamp }): Item => ({
-        id: Chunks.stampText(stamp),
+        id: Chunks.formatStamp(stamp),
         attempts,
         bytes: new Uint8Array(message)
       }))
@@ -183,7 +183,7 @@ export const length = (queue: DgenQueue): Effect.Effect<number, never, Transacti
  * @category looking
  */
 export const watchPush = (queue: DgenQueue): Effect.Effect<Watch, never, Transaction> =>
-  using(queue, (tx, keys) => Effect.sync(() => changesOf(watchKey(tx, keys.push))))
+  using(queue, (tx, keys) => Effect.sync(() => toPublicWatch(watchKey(tx, keys.push))))
 
 const delete_ = (queue: DgenQueue): Effect.Effect<void, never, Transaction> => writing(queue, Queue.remove)
 
@@ -243,18 +243,18 @@ export const peekDeadLetters = (
     if (problem !== undefined) return refuse(tx, problem, ".peekDeadLetters")
     const { after, limit = LIMIT_DEFAULT } = options
     return Effect.map(DeadLetters.peek(tx, keys, limit, after), (rows) =>
-      rows.map((row) => deadLetterOf(row, shownOf(queue))))
+      rows.map((row) => deadLetterOf(row, payloadRedactor(queue))))
   })
 
 const problemOfPeek = (
   keys: QueueKeys,
   { after, limit = LIMIT_DEFAULT }: { readonly limit?: unknown; readonly after?: unknown }
 ) =>
-  after === undefined || (typeof after === "string" && DeadLetters.isName(keys, after))
+  after === undefined || (typeof after === "string" && DeadLetters.isId(keys, after))
     ? problemOfLimit(limit)
-    : `after must be the id of a dead letter of an earlier list, not ${show(after).slice(0, SHOWN_CHARACTERS)}`
+    : `after must be the id of a dead letter of an earlier list, not ${formatValue(after).slice(0, SHOWN_CHARACTERS)}`
 
-const deadLetterOf = (row: DeadLetters.DeadRow, shown: Shown): DeadLetter => {
+const deadLetterOf = (row: DeadLetters.DeadLetterRow, shown: RedactPayload): DeadLetter => {
   const envelope = Result.getOrUndefined(Envelopes.decode(row.message))
   const payload = shown(envelope?.tag, envelope?.payload)
   const letter = {
@@ -332,7 +332,7 @@ export const requeue = (
   )
 
 const unlessMissing = (isFound: boolean, id: string): Effect.Effect<void, DeadLetterNotFound> =>
-  isFound ? Effect.void : Effect.fail(new DeadLetterNotFound({ id: show(id) }))
+  isFound ? Effect.void : Effect.fail(new DeadLetterNotFound({ id: formatValue(id) }))
 
 /**
  * Removes a dead letter for good. Fails with `DeadLetterNotFound`.

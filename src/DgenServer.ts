@@ -286,7 +286,7 @@ export {
    * @since 0.1.0
    * @category limits
    */
-  CALL_TIMEOUT_LIMIT_MILLIS
+  MAX_CALL_TIMEOUT_MILLIS as CALL_TIMEOUT_LIMIT_MILLIS
 } from "./internal/tenant/limits.ts"
 
 export {

@@ -22,7 +22,7 @@ import { BackendError, InvalidArgument } from "./BackendError.ts"
 import { importPackage } from "./internal/backend/foundationdb/fdbModule.ts"
 import { make } from "./internal/backend/foundationdb/layer.ts"
 import type { Settings } from "./internal/backend/foundationdb/session.ts"
-import { mayHoldCredentials } from "./internal/diagnostics/credentials.ts"
+import { mayContainCredentials } from "./internal/diagnostics/credentials.ts"
 
 /**
  * How long the layer waits for a cluster's first answer, in milliseconds: longer than a recovery of a healthy cluster
@@ -87,7 +87,7 @@ const settingsOf = Effect.fnUntraced(function*(options: Options): Effect.fn.Retu
     return yield* invalid(`clusterFile must be the path of a file, not ${JSON.stringify(clusterFile)}`)
   }
   if (typeof clusterFile === "string" && !fs.existsSync(clusterFile)) {
-    const shown = mayHoldCredentials(clusterFile) ? "(not shown: it may hold a password)" : path.resolve(clusterFile)
+    const shown = mayContainCredentials(clusterFile) ? "(not shown: it may hold a password)" : path.resolve(clusterFile)
     return yield* invalid(
       `the cluster file ${shown} does not exist. Copy it from a server of the cluster, often ` +
         "/etc/foundationdb/fdb.cluster"

@@ -25,9 +25,9 @@ import { isConnectionUrl, URL_ADVICE } from "./internal/backend/postgres/url.ts"
 import type { Client } from "./internal/backend/postgres/userTransaction/clientAdapter.ts"
 import { join } from "./internal/backend/postgres/userTransaction/transactWith.ts"
 import * as Vacuum from "./internal/backend/postgres/vacuum.ts"
-import { mayHoldCredentials } from "./internal/diagnostics/credentials.ts"
-import { show } from "./internal/diagnostics/formatValue.ts"
-import { outside } from "./internal/transaction/handlerGuard.ts"
+import { mayContainCredentials } from "./internal/diagnostics/credentials.ts"
+import { formatValue } from "./internal/diagnostics/formatValue.ts"
+import { forbidInHandler } from "./internal/transaction/handlerGuard.ts"
 import { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
 
@@ -116,13 +116,13 @@ const REPEATED = [["host", "PGHOST"], ["database", "PGDATABASE"], ["user", "PGUS
 // `pg` reads the process's environment, whatever the `ConfigProvider` is
 const findMisplaced = (options: Options) =>
   // @effect-diagnostics-next-line processEnv:off
-  REPEATED.find(([option, variable]) => mayHoldCredentials(options[option] ?? process.env[variable] ?? ""))
+  REPEATED.find(([option, variable]) => mayContainCredentials(options[option] ?? process.env[variable] ?? ""))
 
 const misplaced = (option: string): string =>
   `${option} looks like a connection string: pass that as url. It is not shown, because it may hold a password`
 
 const problemOfSchema = (schema: unknown): string | undefined =>
-  typeof schema === "string" && mayHoldCredentials(schema)
+  typeof schema === "string" && mayContainCredentials(schema)
     ? misplaced("schema")
     : typeof schema !== "string" || schema === "" || Buffer.byteLength(schema) > NAME_BYTES ||
         /[\0\\]|\$\w*\$|^pg_/.test(schema)
@@ -271,11 +271,11 @@ export const transactWith = <A, E>(
 ): Effect.Effect<A, E | BackendError, Tenant> =>
   Effect.flatMap(Tenant, (tenant) =>
     Effect.isEffect(effect)
-      ? outside("PostgresBackend.transactWith", join(tenant, client, effect))
+      ? forbidInHandler("PostgresBackend.transactWith", join(tenant, client, effect))
       : Effect.fail(
         new BackendError({
           reason: new InvalidArgument({
-            message: `PostgresBackend.transactWith: a transaction must be an Effect, not ${show(effect)}`
+            message: `PostgresBackend.transactWith: a transaction must be an Effect, not ${formatValue(effect)}`
           })
         })
       ))

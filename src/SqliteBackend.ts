@@ -24,7 +24,7 @@ import { SqliteFile } from "./internal/backend/sqlite/database.ts"
 import { isBusy, toBackendError } from "./internal/backend/sqlite/errors.ts"
 import { files, idOf, realPath, type Shared } from "./internal/backend/sqlite/openDatabases.ts"
 import { pause, SqliteStore } from "./internal/backend/sqlite/store.ts"
-import { mayHoldCredentials } from "./internal/diagnostics/credentials.ts"
+import { mayContainCredentials } from "./internal/diagnostics/credentials.ts"
 
 /** A file that another process is just making or recovering is tried again, this often. */
 const OPEN_RETRIES = 500
@@ -130,7 +130,7 @@ export const layer = (options: { readonly filename: string }): Layer.Layer<Backe
           })
         })
       }
-      if (mayHoldCredentials(filename) && !fs.existsSync(path.dirname(filename))) {
+      if (mayContainCredentials(filename) && !fs.existsSync(path.dirname(filename))) {
         const message = "SqliteBackend.layer: the filename looks like a connection string: pass the path of a file. " +
           "It is not shown, because it may hold a password"
         return yield* new BackendError({ reason: new InvalidArgument({ message }) })

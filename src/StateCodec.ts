@@ -32,8 +32,8 @@ import * as Effect from "effect/Effect"
 import type * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
-import { messageOfThrown } from "./internal/diagnostics/formatError.ts"
-import { isA, reading } from "./internal/diagnostics/formatValue.ts"
+import { formatThrownMessage } from "./internal/diagnostics/formatError.ts"
+import { isInstanceOf, tryOr } from "./internal/diagnostics/formatValue.ts"
 import { strictCodecOf } from "./internal/encoding/codec.ts"
 import { Refused } from "./internal/encoding/codecError.ts"
 import { merge } from "./internal/state/merge.ts"
@@ -184,7 +184,7 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
     writeIn,
     preview: (prefix, previous, value) => {
       const before = previous?.[TypeId] as Form | undefined
-      return reading(() => storedOf<A>(writeValue(new Writes(prefix), plan, prefix, before, value, [])), undefined)
+      return tryOr(() => storedOf<A>(writeValue(new Writes(prefix), plan, prefix, before, value, [])), undefined)
     },
     replace: (prefix, value) =>
       Effect.flatMap(Transaction, (tx) => {
@@ -206,10 +206,10 @@ const settle = <A>(operation: "encode" | "decode", evaluate: () => A): Effect.Ef
   Effect.fromResult(Result.try({ try: evaluate, catch: (cause) => errorOf(operation, cause) }))
 
 const errorOf = (operation: "encode" | "decode", cause: unknown): StateError => {
-  if (isA(cause, Refused)) return new StateError({ operation, field: cause.field, problem: cause.problem })
+  if (isInstanceOf(cause, Refused)) return new StateError({ operation, field: cause.field, problem: cause.problem })
   // what is read then is ours; what is written is a program's, and can throw when it is looked at
   if (operation === "decode") throw cause
-  return new StateError({ operation, field: "", problem: `it threw when it was read: ${messageOfThrown(cause)}` })
+  return new StateError({ operation, field: "", problem: `it threw when it was read: ${formatThrownMessage(cause)}` })
 }
 
 const override = (kind: Override) => <S extends Schema.Top>(schema: S): S["Rebuild"] =>

@@ -14,16 +14,16 @@ import * as Layer from "effect/Layer"
 import * as Scope from "effect/Scope"
 import { Backend } from "./Backend.ts"
 import { BackendError, InvalidArgument } from "./BackendError.ts"
-import { show } from "./internal/diagnostics/formatValue.ts"
-import { Pushes } from "./internal/tenant/enqueueBatcher.ts"
+import { formatValue } from "./internal/diagnostics/formatValue.ts"
+import { EnqueueBatcher } from "./internal/tenant/enqueueBatcher.ts"
 import { processPrefix, userPrefix } from "./internal/tenant/layout.ts"
 import { INSTANCE_BYTES } from "./internal/tenant/limits.ts"
-import { LocalHostsOf } from "./internal/tenant/localHosts.ts"
+import { CurrentLocalHosts } from "./internal/tenant/localHosts.ts"
 import { checkPath } from "./internal/tenant/path.ts"
-import { Calls, CallsOf } from "./internal/tenant/pendingReplies.ts"
-import { Presence, PresenceOf } from "./internal/tenant/processHeartbeat.ts"
-import { Slots } from "./internal/transaction/commitMarkers.ts"
-import { refusalIn } from "./internal/transaction/handlerGuard.ts"
+import { PendingReplies, CurrentPendingReplies } from "./internal/tenant/pendingReplies.ts"
+import { ProcessHeartbeat, CurrentProcessHeartbeat } from "./internal/tenant/processHeartbeat.ts"
+import { CommitMarkerPool } from "./internal/transaction/commitMarkers.ts"
+import { dieIfInHandler } from "./internal/transaction/handlerGuard.ts"
 import { transactIn } from "./internal/transaction/retryLoop.ts"
 import type { Transaction } from "./Transaction.ts"
 import * as Tuple from "./Tuple.ts"
@@ -41,15 +41,15 @@ export class Tenant extends Context.Service<Tenant, {
   readonly prefix: Uint8Array
   readonly userPrefix: Uint8Array
   readonly services: Context.Context<never>
-  readonly slots: Slots | undefined
+  readonly commitMarkers: CommitMarkerPool | undefined
   /** Tells this layer from every other one on the same store, in any process. */
   readonly instance: Uint8Array
   /** The definitions that run here, by name: two with one name are refused. */
   readonly definitions: Map<string, object>
   /** The calls of this layer that wait for an answer. */
-  readonly calls: Calls
+  readonly pendingReplies: PendingReplies
   /** The pushes of this layer: those that come at the same time share a transaction. */
-  readonly pushes: Pushes
+  readonly enqueueBatcher: EnqueueBatcher
   /** Closes with the layer: what runs in the background for the tenant ends then. */
   readonly scope: Scope.Scope
 }>()("effect-dgen/Tenant") {}
@@ -109,26 +109,26 @@ export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendE
       const backend = yield* Backend
       const prefix = yield* backend.directory.open(path)
       const instance = makeInstance(backend)
-      const place = { backend, prefix, userPrefix: userPrefix(prefix), services: Context.empty() }
-      const presence = yield* Presence.make(place, instance)
-      const slots = backend.commitCanBeUnknown
-        ? new Slots(Tuple.pack(["slot"], processPrefix(prefix, instance)), presence)
+      const keyspace = { backend, prefix, userPrefix: userPrefix(prefix), services: Context.empty() }
+      const heartbeat = yield* ProcessHeartbeat.make(keyspace, instance)
+      const commitMarkers = backend.commitCanBeUnknown
+        ? new CommitMarkerPool(Tuple.pack(["slot"], processPrefix(prefix, instance)), heartbeat)
         : undefined
-      const calls = yield* Calls.make({ ...place, slots }, instance)
+      const pendingReplies = yield* PendingReplies.make({ ...keyspace, commitMarkers }, instance)
       const services = Context.empty().pipe(
-        Context.add(LocalHostsOf, new Map()),
-        Context.add(PresenceOf, presence),
-        Context.add(CallsOf, calls)
+        Context.add(CurrentLocalHosts, new Map()),
+        Context.add(CurrentProcessHeartbeat, heartbeat),
+        Context.add(CurrentPendingReplies, pendingReplies)
       )
-      const target = { ...place, services, slots }
-      const pushes = yield* Pushes.make(target)
+      const target = { ...keyspace, services, commitMarkers }
+      const enqueueBatcher = yield* EnqueueBatcher.make(target)
       return Tenant.of({
         ...target,
         path: [...path],
         instance,
         definitions: new Map(),
-        calls,
-        pushes,
+        pendingReplies,
+        enqueueBatcher,
         scope: yield* Scope.Scope
       })
     })
@@ -171,8 +171,8 @@ export const transact = <A, E>(
   Effect.withFiber((fiber) => {
     const tenant = Context.getUnsafe(fiber.context, Tenant)
     return Effect.isEffect(effect)
-      ? refusalIn(fiber, "Tenant.transact") ?? transactIn(fiber, tenant, effect)
-      : refuse(`Tenant.transact: a transaction must be an Effect, not ${show(effect)}`)
+      ? dieIfInHandler(fiber, "Tenant.transact") ?? transactIn(fiber, tenant, effect)
+      : refuse(`Tenant.transact: a transaction must be an Effect, not ${formatValue(effect)}`)
   })
 
 /**

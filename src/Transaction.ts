@@ -18,8 +18,8 @@ import { Corrupt, InvalidArgument } from "./BackendError.ts"
 import { amountBytes } from "./internal/encoding/counters.ts"
 import type { Attempt } from "./internal/transaction/attempt.ts"
 import { Transaction } from "./internal/transaction/service.ts"
-import { checkRead, checkValue, packKey, packRange, packVersionstamped } from "./internal/transaction/validation.ts"
-import { changesOf, type Watch, watchKey } from "./internal/transaction/watch.ts"
+import { checkReadOptions, checkValue, packKey, packRange, packVersionstamped } from "./internal/transaction/validation.ts"
+import { toPublicWatch, type Watch, watchKey } from "./internal/transaction/watch.ts"
 import * as Tuple from "./Tuple.ts"
 
 export {
@@ -119,7 +119,7 @@ export const get = (
   options?: { readonly snapshot?: boolean | undefined }
 ): Effect.Effect<Uint8Array | undefined, never, Transaction> =>
   withKey("Transaction.get", key, (tx, packed) => {
-    const checked = checkRead(tx, "Transaction.get", options)
+    const checked = checkReadOptions(tx, "Transaction.get", options)
     if (checked === undefined) return refuse(tx)
     const read = tx.get(packed, checked.snapshot)
     return Effect.map(read, (value) => value === undefined ? undefined : copy(value))
@@ -167,7 +167,7 @@ export const getRange = (
 ): Effect.Effect<ReadonlyArray<KeyValue>, never, Transaction> =>
   Effect.flatMap(Transaction, (tx) => {
     const bounds = packRange(tx, "Transaction.getRange", range)
-    const checked = checkRead(tx, "Transaction.getRange", options)
+    const checked = checkReadOptions(tx, "Transaction.getRange", options)
     if (bounds === undefined || checked === undefined) return refuse(tx)
     return Effect.flatMap(tx.getRange(bounds.begin, bounds.end, checked), (rows) => keyValues(tx, rows))
   })
@@ -176,7 +176,7 @@ const keyValues = (
   tx: Attempt,
   rows: ReadonlyArray<{ readonly key: Uint8Array; readonly value: Uint8Array }>
 ): Effect.Effect<ReadonlyArray<KeyValue>> => {
-  const offset = tx.target.userPrefix.length
+  const offset = tx.keyspace.userPrefix.length
   const out: Array<KeyValue> = []
   for (const row of rows) {
     const key = Tuple.unpackResult(row.key, offset)
@@ -317,7 +317,7 @@ export const setVersionstampedKey = (
   Effect.flatMap(Transaction, (tx) => {
     const bytes = checkValue(tx, "Transaction.setVersionstampedKey", value)
     if (bytes === undefined) return refuse(tx)
-    const packed = packVersionstamped(tx, "Transaction.setVersionstampedKey", key, tx.target.userPrefix)
+    const packed = packVersionstamped(tx, "Transaction.setVersionstampedKey", key, tx.keyspace.userPrefix)
     if (packed === undefined) return refuse(tx)
     tx.setVersionstampedKey(packed.bytes, packed.position, bytes)
     return tx.failure === undefined ? Effect.void : refuse(tx)
@@ -371,7 +371,7 @@ export const setVersionstampedValue = (
 export const watch = (key: Tuple.Tuple): Effect.Effect<Watch, never, Transaction> =>
   withKey("Transaction.watch", key, (tx, packed) => {
     const armed = watchKey(tx, packed)
-    return tx.failure === undefined ? Effect.succeed(changesOf(armed)) : refuse(tx)
+    return tx.failure === undefined ? Effect.succeed(toPublicWatch(armed)) : refuse(tx)
   })
 
 /**
@@ -382,5 +382,5 @@ export const watch = (key: Tuple.Tuple): Effect.Effect<Watch, never, Transaction
  */
 export const currentTimeMillis: Effect.Effect<number, never, Transaction> = Effect.flatMap(
   Transaction,
-  (tx) => tx.isRefused() ? refuse(tx) : Effect.succeed(tx.timeMillis)
+  (tx) => tx.isAborted() ? refuse(tx) : Effect.succeed(tx.timeMillis)
 )

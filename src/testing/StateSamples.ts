@@ -13,7 +13,7 @@ import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import { mkdir, readdir, readFile, writeFile } from "node:fs/promises"
 import { join } from "node:path"
-import { messageOfThrown } from "../internal/diagnostics/formatError.ts"
+import { formatThrownMessage } from "../internal/diagnostics/formatError.ts"
 import type { Definition } from "../internal/server/definition/model.ts"
 import { DefinitionOf } from "../internal/server/service.ts"
 import * as Header from "../internal/server/storage/header.ts"
@@ -69,7 +69,7 @@ const File = Schema.Struct({ server: Schema.String, version: Schema.Int, rows: R
 const inEmptyStore = <A, E>(file: string, effect: Effect.Effect<A, E, Transaction>): Effect.Effect<A, SampleError> =>
   Tenant.transact(effect).pipe(
     Effect.provide(Tenant.layer(["samples"]).pipe(Layer.provide(MemoryBackend.layer))),
-    Effect.mapError((error) => new SampleError({ file, problem: messageOfThrown(error) }))
+    Effect.mapError((error) => new SampleError({ file, problem: formatThrownMessage(error) }))
   )
 
 const keysIn = (prefix: Uint8Array, definition: Definition) => new ServerKeys(prefix, ["sample"], definition)
@@ -77,7 +77,7 @@ const keysIn = (prefix: Uint8Array, definition: Definition) => new ServerKeys(pr
 const hex = (bytes: Uint8Array): string => Buffer.from(bytes).toString("hex")
 
 const io = <A>(file: string, run: () => Promise<A>): Effect.Effect<A, SampleError> =>
-  Effect.tryPromise({ try: run, catch: (thrown) => new SampleError({ file, problem: messageOfThrown(thrown) }) })
+  Effect.tryPromise({ try: run, catch: (thrown) => new SampleError({ file, problem: formatThrownMessage(thrown) }) })
 
 /**
  * Writes a state of the newest version as a sample into a folder, over the one that is there, and succeeds with its file.

@@ -1,9 +1,9 @@
 /** Whatever was thrown becomes text that can be kept and shown, and a cause that a logger can be given. */
 import { assert, describe, it } from "@effect/vitest"
 import { Cause, Effect, Logger, Redacted } from "effect"
-import { messageOfThrown, tameCause, textOfCause, textOfThrown } from "../../src/internal/diagnostics/formatError.ts"
-import { show } from "../../src/internal/diagnostics/formatValue.ts"
-import { printable } from "../../src/internal/diagnostics/sanitize.ts"
+import { formatThrownMessage, sanitizeCause, formatCause, formatThrown } from "../../src/internal/diagnostics/formatError.ts"
+import { formatValue } from "../../src/internal/diagnostics/formatValue.ts"
+import { sanitizeText } from "../../src/internal/diagnostics/sanitize.ts"
 import { hostileValues, isPresentable } from "../support/hostileValues.ts"
 
 describe("what was thrown", () => {
@@ -11,13 +11,13 @@ describe("what was thrown", () => {
     it(`is text: ${name}`, () => {
       for (
         const text of [
-          textOfThrown(make()),
-          messageOfThrown(make()),
-          show(make()),
-          textOfCause(Cause.die(make())),
-          textOfCause(Cause.fail(make())),
-          textOfCause(Cause.die(new Error("outer", { cause: make() }))),
-          textOfCause(Cause.die(new AggregateError([make()], "outer")))
+          formatThrown(make()),
+          formatThrownMessage(make()),
+          formatValue(make()),
+          formatCause(Cause.die(make())),
+          formatCause(Cause.fail(make())),
+          formatCause(Cause.die(new Error("outer", { cause: make() }))),
+          formatCause(Cause.die(new AggregateError([make()], "outer")))
         ]
       ) {
         assert.isTrue(isPresentable(text), JSON.stringify(text).slice(0, 200))
@@ -28,7 +28,7 @@ describe("what was thrown", () => {
       const formats = [Logger.formatJson, Logger.formatLogFmt, Logger.formatSimple]
       const loggers = formats.map((format) => Logger.map(format, (text: string) => void texts.push(text)))
       const own = Logger.make(({ cause }) => void texts.push(JSON.stringify(cause), String(cause), Cause.pretty(cause)))
-      return Effect.logError("it crashed", tameCause(Cause.die(make()))).pipe(
+      return Effect.logError("it crashed", sanitizeCause(Cause.die(make()))).pipe(
         Effect.provide(Logger.layer([...loggers, own])),
         Effect.map(() => assert.strictEqual(texts.length, 6))
       )
@@ -41,27 +41,27 @@ describe("what was thrown", () => {
       readonly code = 42
     }
     const error = new Overdrawn("no money", { cause: new Error("the bank is closed") })
-    const text = textOfCause(Cause.die(error))
+    const text = formatCause(Cause.die(error))
     assert.include(text, "Overdrawn: no money\n")
     assert.include(text, "[cause]: Error: the bank is closed")
     assert.include(text, "formatError.test.ts")
-    const tame: any = Cause.squash(tameCause(Cause.die(error)))
+    const tame: any = Cause.squash(sanitizeCause(Cause.die(error)))
     assert.deepInclude({ ...tame }, { _tag: "Overdrawn", code: 42 })
-    assert.strictEqual(messageOfThrown(error), "no money")
+    assert.strictEqual(formatThrownMessage(error), "no money")
   })
   it("names every error of several", () => {
-    const text = textOfCause(Cause.die(new AggregateError([new Error("left"), "right"], "both")))
+    const text = formatCause(Cause.die(new AggregateError([new Error("left"), "right"], "both")))
     for (const part of ["both", "Error: left", "right"]) assert.include(text, part)
   })
   it("tells interruptions from failures", () => {
-    assert.include(textOfCause(Cause.interrupt(1)), "interrupted")
-    assert.isTrue(Cause.hasInterruptsOnly(tameCause(Cause.interrupt(1))))
+    assert.include(formatCause(Cause.interrupt(1)), "interrupted")
+    assert.isTrue(Cause.hasInterruptsOnly(sanitizeCause(Cause.interrupt(1))))
   })
   it("hides what is redacted", () => {
     for (const value of [Redacted.make("4111"), { card: Redacted.make("4111") }, [Redacted.make("4111")]]) {
-      assert.notInclude(show(value), "4111")
-      assert.notInclude(textOfThrown(value), "4111")
-      assert.notInclude(textOfThrown(new Error("failed", { cause: value })), "4111")
+      assert.notInclude(formatValue(value), "4111")
+      assert.notInclude(formatThrown(value), "4111")
+      assert.notInclude(formatThrown(new Error("failed", { cause: value })), "4111")
     }
   })
 })
@@ -69,13 +69,13 @@ describe("what was thrown", () => {
 describe("text", () => {
   it("is cut within its limit, and never through a character", () => {
     for (const limit of [1, 2, 3, 10, 11]) {
-      const text = printable("😀".repeat(20), limit)
+      const text = sanitizeText("😀".repeat(20), limit)
       assert.isAtMost(text.length, limit)
       assert.isTrue(text.isWellFormed())
     }
-    assert.strictEqual(printable("short", 5), "short")
+    assert.strictEqual(sanitizeText("short", 5), "short")
   })
   it("shows control characters as what they are, and keeps lines", () => {
-    assert.strictEqual(printable("a\tb\nc\r\nd\0"), "a\tb\nc\nd\\u0000")
+    assert.strictEqual(sanitizeText("a\tb\nc\r\nd\0"), "a\tb\nc\nd\\u0000")
   })
 })

@@ -55,7 +55,7 @@ const counted = (open: Open) => {
 /** The calls of a tenant layer that wait, of all that it can have made. */
 const waitingHere = Effect.map(
   Tenant.Tenant,
-  ({ calls, instance }) => Array.from({ length: 30_000 }, (_, id) => calls.has(instance, id)).filter(Boolean).length
+  ({ pendingReplies, instance }) => Array.from({ length: 30_000 }, (_, id) => pendingReplies.has(instance, id)).filter(Boolean).length
 )
 
 const answersHere = Effect.flatMap(

@@ -3,7 +3,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Cause, Deferred, Effect, Exit, Fiber, Layer, Schema } from "effect"
 import { type Backend, DgenServer, PostgresBackend, Tenant, Transaction } from "effect-dgen"
-import { RIGHT_IN_ROW } from "../../src/internal/transaction/speculation.ts"
+import { MIN_HIT_STREAK } from "../../src/internal/transaction/speculation.ts"
 import { guessAbsent, guessing, stored, writing, wrongGuesses } from "../suites/backend/speculation.ts"
 import { bytes, commit, outcome, point, put, write } from "../support/driver.ts"
 import { live } from "../support/frozenTime.ts"
@@ -11,7 +11,7 @@ import { backends, freshSchema, run, server, session, turnOf, untilRows } from "
 
 /** Repeats a call until the next one guesses its reads. */
 const often = <E, R>(effect: (index: number) => Effect.Effect<unknown, E, R>) =>
-  Effect.forEach(Array.from({ length: 4 * RIGHT_IN_ROW }), (_, index) => effect(index), { discard: true })
+  Effect.forEach(Array.from({ length: 4 * MIN_HIT_STREAK }), (_, index) => effect(index), { discard: true })
 
 describe("a transaction that guesses", () => {
   wrongGuesses(live, Effect.suspend(() => backends(2)))

@@ -73,7 +73,7 @@ export const waiting = Effect.fnUntraced(function*(tuid: Tuple.Tuple) {
   const rows = yield* Tenant.transact(
     Effect.flatMap(Transaction.Transaction, (tx) => tx.getRange(begin, end, { limit: 100 }))
   )
-  const calls = Array.from({ length: 10_000 }, (_, id) => id).filter((id) => tenant.calls.has(tenant.instance, id))
+  const calls = Array.from({ length: 10_000 }, (_, id) => id).filter((id) => tenant.pendingReplies.has(tenant.instance, id))
   return { calls: calls.length, rows: rows.length }
 })
 

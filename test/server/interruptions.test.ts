@@ -6,7 +6,7 @@ import { afterEach, vi } from "vitest"
 import type { Signals } from "../../src/internal/backend/shared/localNotifier.ts"
 import { LinkedList } from "../../src/internal/runtime/linkedList.ts"
 import { Host } from "../../src/internal/server/host/host.ts"
-import { Calls } from "../../src/internal/tenant/pendingReplies.ts"
+import { PendingReplies } from "../../src/internal/tenant/pendingReplies.ts"
 import { awaitWatch, watchKey } from "../../src/internal/transaction/watch.ts"
 import { interruptedEverywhere } from "../support/interrupting.ts"
 
@@ -67,9 +67,9 @@ describe("wherever it is interrupted", () => {
     for (const what of ["cast", "call"]) {
       it.live(`a ${what} of ${who} happens once at the most, and leaves the way free`, () =>
         Effect.gen(function*() {
-          const calls = lentBy(Calls.prototype, "open", "end")
+          const calls = lentBy(PendingReplies.prototype, "register", "unregister")
           const holds = lentBy(Host.prototype, "hold", "release")
-          const entered = vi.spyOn(LinkedList.prototype, "enter")
+          const entered = vi.spyOn(LinkedList.prototype, "append")
           const server = yield* make
           let sent = 0
           const cast = Effect.suspend(() => server.cast("Tell", ++sent))
@@ -98,7 +98,7 @@ describe("wherever it is interrupted", () => {
       watch.wake()
       yield* interruptedEverywhere(
         awaitWatch(tenant, watch),
-        () => Effect.sync(() => assert.strictEqual((tenant.backend.signals as Signals).count(watch.text), 0))
+        () => Effect.sync(() => assert.strictEqual((tenant.backend.signals as Signals).count(watch.keyString), 0))
       )
     }).pipe(Effect.provide(Layer.provide(Tenant.layer(["interruptions"]), store))))
 })

@@ -92,9 +92,9 @@ describe("a host whose own ring was seen and dropped, because another process wa
         yield* Deferred.await(heard.get(JSON.stringify(first))!)
         const own = bells.ringing(BELL)
         if (!drops) yield* rings
-        own.rang()
-        if (!drops) own.stayed()
-        own.ended()
+        own.onPreCommitted()
+        if (!drops) own.onCommit()
+        own.onEnd()
         yield* Effect.andThen(enter([second!]), rings)
         yield* Deferred.await(heard.get(JSON.stringify(second))!)
       }).pipe(

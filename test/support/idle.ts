@@ -4,7 +4,7 @@
  */
 import { Context, Effect, type Fiber, Layer, Scope } from "effect"
 import { Backend, type BackendError } from "effect-dgen"
-import { immediate, isAnswered, takeStep } from "../../src/internal/runtime/eager.ts"
+import { suspendEager, isResolved, evaluateEager } from "../../src/internal/runtime/eager.ts"
 
 /** Sequence numbers of the backend operations in flight, oldest first. */
 const inFlight = new Set<number>()
@@ -82,9 +82,9 @@ const whileInFlight = <A, R>(operation: Effect.Effect<A, BackendError.BackendErr
 
 /** An operation that completes synchronously still does, so that the library's synchronous paths stay under test. */
 const track = <A>(operation: Effect.Effect<A, BackendError.BackendError>): typeof operation =>
-  isAnswered(operation) ? operation : immediate(() => {
-    const rest = takeStep(operation)
-    return isAnswered(rest) ? rest : whileInFlight(rest)
+  isResolved(operation) ? operation : suspendEager(() => {
+    const rest = evaluateEager(operation)
+    return isResolved(rest) ? rest : whileInFlight(rest)
   })
 
 const trackDriver = (driver: Backend.DriverTransaction): Backend.DriverTransaction => ({
@@ -102,7 +102,7 @@ const trackBackend = (backend: Backend.Backend["Service"]): Backend.Backend["Ser
   const { advance, directory: { exists, list, open, remove } } = backend
   return {
     ...backend,
-    begin: immediate(() => Effect.mapEager(takeStep(track(backend.begin)), trackDriver)),
+    begin: suspendEager(() => Effect.mapEager(evaluateEager(track(backend.begin)), trackDriver)),
     directory: {
       open: (path) => track(open(path)),
       remove: (path) => track(remove(path)),

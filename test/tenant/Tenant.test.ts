@@ -3,9 +3,9 @@ import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Exit, Fiber, Layer, Schema, Scope } from "effect"
 import { Backend, BackendError, DgenServer, MemoryBackend, Tenant, Transaction } from "effect-dgen"
 import { TestClock } from "effect/testing"
-import { Pushes } from "../../src/internal/tenant/enqueueBatcher.ts"
+import { EnqueueBatcher } from "../../src/internal/tenant/enqueueBatcher.ts"
 import { libraryPrefix, processPrefix } from "../../src/internal/tenant/layout.ts"
-import { beatKey } from "../../src/internal/tenant/processHeartbeat.ts"
+import { heartbeatKey } from "../../src/internal/tenant/processHeartbeat.ts"
 import * as Tuple from "../../src/Tuple.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { until } from "../support/until.ts"
@@ -61,16 +61,16 @@ describe("pushes", () => {
   itVirtual("that the store refuses fail alone", () =>
     Effect.gen(function*() {
       const { backend, prefix } = yield* Tenant.Tenant
-      const pushes = yield* Pushes.make({
+      const pushes = yield* EnqueueBatcher.make({
         backend,
         prefix,
         userPrefix: prefix,
         services: Context.empty(),
-        slots: undefined
+        commitMarkers: undefined
       })
       const key = (name: string) => Tuple.pack(["pushed", name], prefix)
       const write = (name: string) =>
-        pushes.push(1, (tx) => tx.set(key(name), new Uint8Array(name === "long" ? 100_001 : 1)))
+        pushes.enqueue(1, (tx) => tx.set(key(name), new Uint8Array(name === "long" ? 100_001 : 1)))
       const exits = yield* Effect.forEach(
         ["first", "second", "long", "third"],
         (name) => Effect.exit(write(name)),
@@ -88,22 +88,22 @@ describe("pushes", () => {
     Effect.gen(function*() {
       const { backend, prefix } = yield* Tenant.Tenant
       const scope = yield* Scope.fork(yield* Effect.scope)
-      const pushes = yield* Pushes.make({
+      const pushes = yield* EnqueueBatcher.make({
         backend,
         prefix,
         userPrefix: prefix,
         services: Context.empty(),
-        slots: undefined
+        commitMarkers: undefined
       }).pipe(Scope.provide(scope))
       const key = Tuple.pack(["late"], prefix)
-      const first = yield* Effect.forkChild(pushes.push(1, () => {}), { startImmediately: true })
-      const late = yield* Effect.forkChild(Effect.flip(pushes.push(1, (tx) => tx.set(key, new Uint8Array(1)))), {
+      const first = yield* Effect.forkChild(pushes.enqueue(1, () => {}), { startImmediately: true })
+      const late = yield* Effect.forkChild(Effect.flip(pushes.enqueue(1, (tx) => tx.set(key, new Uint8Array(1)))), {
         startImmediately: true
       })
       yield* Scope.close(scope, Exit.void)
       yield* Fiber.join(first)
       assert.strictEqual((yield* Fiber.join(late)).reason._tag, "Closed")
-      assert.strictEqual((yield* Effect.flip(pushes.push(1, () => {}))).reason._tag, "Closed")
+      assert.strictEqual((yield* Effect.flip(pushes.enqueue(1, () => {}))).reason._tag, "Closed")
       const driver = yield* backend.begin
       assert.isUndefined(yield* driver.get(key))
       driver.close()
@@ -133,7 +133,7 @@ const leave = (instance: Uint8Array, beatMillis: number) =>
     const beat = new Uint8Array(8)
     new DataView(beat.buffer).setFloat64(0, beatMillis)
     const rows = [
-      { key: beatKey(prefix, instance), value: beat },
+      { key: heartbeatKey(prefix, instance), value: beat },
       ...[1, 2, 3].map((n) => ({
         key: Tuple.pack(["answer", n, 0, 1], processPrefix(prefix, instance)),
         value: new Uint8Array(1)

@@ -10,7 +10,7 @@ it.effect("an overlay is its model, among many cleared ranges and whatever is ta
     const overlay = new Overlay()
     let model = { written: new Set<string>(), cleared: new Set<string>() }
     for (let round = 0; round < 30; round++) {
-      const [mark, before] = [overlay.mark(), structuredClone(model)]
+      const [mark, before] = [overlay.savepoint(), structuredClone(model)]
       for (let step = 0; step < 40; step++) {
         const from = yield* Random.nextIntBetween(0, 290)
         const some = keys.slice(from, from + (yield* Random.nextIntBetween(1, 8)))
@@ -27,7 +27,7 @@ it.effect("an overlay is its model, among many cleared ranges and whatever is ta
         }
       }
       if (round % 2 === 0) {
-        overlay.restore(mark)
+        overlay.rollbackTo(mark)
         model = before
       }
       assert.deepStrictEqual(overlay.keysBetween("0", "9"), [...model.written].sort())
@@ -39,9 +39,9 @@ it("a write is there again when it is taken back that its range was cleared and 
   const overlay = new Overlay()
   const entry = (value: string) => ({ op: "set", key: fromText("k"), value: fromText(value), text: "k" }) as const
   overlay.set(entry("kept"))
-  const mark = overlay.mark()
+  const mark = overlay.savepoint()
   overlay.clearRange("a", "z")
   overlay.set(entry("taken back"))
-  overlay.restore(mark)
+  overlay.rollbackTo(mark)
   assert.deepStrictEqual(overlay.mutations(), [entry("kept")])
 })

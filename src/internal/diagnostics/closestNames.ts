@@ -2,10 +2,10 @@
 import * as Schema from "effect/Schema"
 
 /** Maximum number of names that are compared. */
-export const CANDIDATES_LIMIT = 2_500
+export const MAX_CANDIDATES = 2_500
 
 /** More than one is kept, because the dashboard leaves out those that the requester may not see. */
-const SUGGESTIONS_LIMIT = 5
+const MAX_SUGGESTIONS = 5
 
 /** The distance is quadratic in the length, so only this many characters after the common prefix are compared. */
 const COMPARED_CHARS = 64
@@ -36,15 +36,15 @@ const distance = (a: string, b: string): number => {
 
 /** The names that are closest to `wanted`, the closest first. Case is ignored. */
 export const closestNames = (wanted: string, names: ReadonlyArray<string>): ReadonlyArray<string> =>
-  Array.from(new Set(names.slice(0, CANDIDATES_LIMIT)), (name) => ({ name, distance: distance(wanted, name) }))
+  Array.from(new Set(names.slice(0, MAX_CANDIDATES)), (name) => ({ name, distance: distance(wanted, name) }))
     .filter(({ name }) => name !== wanted)
     .toSorted((a, b) => a.distance - b.distance)
-    .slice(0, SUGGESTIONS_LIMIT)
+    .slice(0, MAX_SUGGESTIONS)
     .map(({ name }) => name)
 
 /** The field of an error that holds the result of `closestNames`. */
 export const Suggestions = Schema.optionalKey(Schema.Array(Schema.String))
 
 /** The end of an error message: it names the first suggestion, and is empty without one. */
-export const suggestionText = (suggestions: ReadonlyArray<string> | undefined): string =>
+export const formatSuggestion = (suggestions: ReadonlyArray<string> | undefined): string =>
   suggestions?.[0] === undefined ? "" : `. The closest existing name is ${suggestions[0]}`

@@ -3,4 +3,4 @@
 const CREDENTIALS = /:[^\s@\\"]*@|(?:password|passwd|pass|pwd|secret|token)\s*=|postgres(?:ql)?:/i
 
 /** Whether a text looks like a URL with credentials, or like a list of `key=value` settings with a password. */
-export const mayHoldCredentials = (text: string): boolean => CREDENTIALS.test(text)
+export const mayContainCredentials = (text: string): boolean => CREDENTIALS.test(text)

@@ -5,134 +5,134 @@
  */
 import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
-import { reading, show } from "./formatValue.ts"
-import { printable } from "./sanitize.ts"
+import { tryOr, formatValue } from "./formatValue.ts"
+import { sanitizeText } from "./sanitize.ts"
 
 /** Causes within causes, and errors within an `AggregateError`, are shown so deep. */
-const DEPTH_LIMIT = 4
+const MAX_DEPTH = 4
 
 /** Errors of an `AggregateError` that are shown, and own fields of an error that are kept. */
-const PARTS_LIMIT = 10
+const MAX_PARTS = 10
 
 /** Each error within an `AggregateError` is shown with so many characters. */
-const PART_LIMIT_CHARS = 1_000
+const MAX_PART_CHARS = 1_000
 
 /** So many reasons of a cause are shown: more are one fault many times. */
-const REASONS_LIMIT = 20
+const MAX_REASONS = 20
 
 const UNREADABLE = "an error that cannot be shown: reading it throws"
 
 /** The text of whatever was thrown. */
-export const textOfThrown = (thrown: unknown): string => {
-  const tame = tamed(thrown, 0)
-  return tame instanceof Error ? printable(tame.stack!) : show(tame)
+export const formatThrown = (thrown: unknown): string => {
+  const sanitized = sanitizeThrown(thrown, 0)
+  return sanitized instanceof Error ? sanitizeText(sanitized.stack!) : formatValue(sanitized)
 }
 
 /** What was thrown without where: its message, for who says in its own words what failed. */
-export const messageOfThrown = (thrown: unknown): string => {
-  const tame = tamed(thrown, 0)
-  return tame instanceof Error ? tame.message || tame.name : show(tame)
+export const formatThrownMessage = (thrown: unknown): string => {
+  const sanitized = sanitizeThrown(thrown, 0)
+  return sanitized instanceof Error ? sanitized.message || sanitized.name : formatValue(sanitized)
 }
 
 /** The text of a cause: every reason, with stacks and the causes behind it. */
-export const textOfCause = (cause: Cause.Cause<unknown>): string => {
-  const tame = tameCause(cause)
-  return printable(reading(() => Cause.pretty(tame), UNREADABLE))
+export const formatCause = (cause: Cause.Cause<unknown>): string => {
+  const sanitized = sanitizeCause(cause)
+  return sanitizeText(tryOr(() => Cause.pretty(sanitized), UNREADABLE))
 }
 
 /** The cause that says the same in plain errors and primitives: what a user's logger can be given. */
-export const tameCause = (cause: Cause.Cause<unknown>): Cause.Cause<unknown> =>
-  reading(
+export const sanitizeCause = (cause: Cause.Cause<unknown>): Cause.Cause<unknown> =>
+  tryOr(
     () =>
       Cause.fromReasons(
-        cause.reasons.slice(0, REASONS_LIMIT).map((reason): Cause.Reason<unknown> => {
+        cause.reasons.slice(0, MAX_REASONS).map((reason): Cause.Reason<unknown> => {
           if (reason._tag === "Interrupt") return reason
-          const made = reason._tag === "Fail"
-            ? Cause.makeFailReason(tamed(reason.error, 0))
-            : Cause.makeDieReason(tamed(reason.defect, 0))
+          const copy = reason._tag === "Fail"
+            ? Cause.makeFailReason(sanitizeThrown(reason.error, 0))
+            : Cause.makeDieReason(sanitizeThrown(reason.defect, 0))
           // where it was thrown, as Effect noted it
-          return reading(() => made.annotate(Context.makeUnsafe(new Map(reason.annotations))), made)
+          return tryOr(() => copy.annotate(Context.makeUnsafe(new Map(reason.annotations))), copy)
         })
       ),
     Cause.die(new Error(UNREADABLE))
   )
 
 /** The plain value that stands for what was thrown: an error, or a primitive that any encoder takes. */
-const tamed = (thrown: unknown, depth: number): unknown => {
+const sanitizeThrown = (thrown: unknown, depth: number): unknown => {
   switch (typeof thrown) {
     case "string":
-      return printable(thrown)
+      return sanitizeText(thrown)
     case "number":
     case "boolean":
     case "undefined":
       return thrown
     case "object":
-      return thrown === null ? null : reading(() => plain(thrown, depth), new Error(UNREADABLE))
+      return thrown === null ? null : tryOr(() => toPlainError(thrown, depth), new Error(UNREADABLE))
     default:
-      return show(thrown)
+      return formatValue(thrown)
   }
 }
 
-const plain = (thrown: object, depth: number): Error => {
-  if (reading(() => Cause.isCause(thrown), false)) {
-    return errorOf("Cause", textOfCause(thrown as Cause.Cause<unknown>), "", undefined)
+const toPlainError = (thrown: object, depth: number): Error => {
+  if (tryOr(() => Cause.isCause(thrown), false)) {
+    return makeError("Cause", formatCause(thrown as Cause.Cause<unknown>), "", undefined)
   }
-  const read = (key: string) => reading(() => Reflect.get(thrown, key), undefined)
-  const isDeep = depth >= DEPTH_LIMIT
+  const read = (key: string) => tryOr(() => Reflect.get(thrown, key), undefined)
+  const isAtMaxDepth = depth >= MAX_DEPTH
   const name = read("name")
-  const message = messageOf(thrown)
-  const error = errorOf(
-    typeof name === "string" ? printable(name, PART_LIMIT_CHARS) : "Error",
+  const message = readMessage(thrown)
+  const error = makeError(
+    typeof name === "string" ? sanitizeText(name, MAX_PART_CHARS) : "Error",
     message,
-    isDeep ? "" : errorsOf(read("errors"), depth),
+    isAtMaxDepth ? "" : formatNestedErrors(read("errors"), depth),
     read("stack")
   )
-  keepFields(thrown, error)
-  const cause = isDeep ? undefined : read("cause")
-  if (cause !== undefined && cause !== thrown) define(error, "cause", tamed(cause, depth + 1))
+  copyPrimitiveFields(thrown, error)
+  const cause = isAtMaxDepth ? undefined : read("cause")
+  if (cause !== undefined && cause !== thrown) defineHidden(error, "cause", sanitizeThrown(cause, depth + 1))
   return error
 }
 
-const messageOf = (thrown: object): string => {
-  const found = reading((): unknown => Reflect.get(thrown, "message"), new Unread())
-  if (typeof found === "string") return printable(found)
-  if (found instanceof Unread) return UNREADABLE
-  return show(thrown)
+const readMessage = (thrown: object): string => {
+  const message = tryOr((): unknown => Reflect.get(thrown, "message"), new ReadFailed())
+  if (typeof message === "string") return sanitizeText(message)
+  if (message instanceof ReadFailed) return UNREADABLE
+  return formatValue(thrown)
 }
 
 /** What reading a message that throws comes to. */
-class Unread {}
+class ReadFailed {}
 
-const headOf = (name: string, message: string): string => message === "" ? name : `${name}: ${message}`
+const formatHeader = (name: string, message: string): string => message === "" ? name : `${name}: ${message}`
 
-const define = (error: Error, key: string, value: unknown): void =>
+const defineHidden = (error: Error, key: string, value: unknown): void =>
   void Object.defineProperty(error, key, { value, enumerable: false, configurable: true, writable: true })
 
 /** A plain error; `within` tells of the errors in it, and stands behind the message, where no stack is cut off. */
-const errorOf = (name: string, message: string, within: string, thrownStack: unknown): Error => {
-  const error = new Error(message + within)
-  const head = headOf(name, message)
-  const stack = typeof thrownStack === "string" ? printable(thrownStack) : head
-  define(error, "name", name)
-  define(error, "stack", stack.startsWith(head) ? head + within + stack.slice(head.length) : stack + within)
+const makeError = (name: string, message: string, nestedErrors: string, thrownStack: unknown): Error => {
+  const error = new Error(message + nestedErrors)
+  const header = formatHeader(name, message)
+  const stack = typeof thrownStack === "string" ? sanitizeText(thrownStack) : header
+  defineHidden(error, "name", name)
+  defineHidden(error, "stack", stack.startsWith(header) ? header + nestedErrors + stack.slice(header.length) : stack + nestedErrors)
   return error
 }
 
 /** Own fields that are primitives tell errors apart for whoever filters them, as `_tag` and `code` do. */
-const keepFields = (thrown: object, error: Error): void => {
-  for (const key of reading(() => Object.keys(thrown), []).slice(0, PARTS_LIMIT)) {
-    const value = key in error ? undefined : reading(() => Reflect.get(thrown, key), undefined)
-    if (typeof value === "string") Object.assign(error, { [key]: printable(value, PART_LIMIT_CHARS) })
+const copyPrimitiveFields = (thrown: object, error: Error): void => {
+  for (const key of tryOr(() => Object.keys(thrown), []).slice(0, MAX_PARTS)) {
+    const value = key in error ? undefined : tryOr(() => Reflect.get(thrown, key), undefined)
+    if (typeof value === "string") Object.assign(error, { [key]: sanitizeText(value, MAX_PART_CHARS) })
     if (typeof value === "number" || typeof value === "boolean") Object.assign(error, { [key]: value })
   }
 }
 
 /** The errors within an `AggregateError`, behind its message. */
-const errorsOf = (errors: unknown, depth: number): string => {
-  if (!reading(() => Array.isArray(errors), false)) return ""
-  const some = reading(() => (errors as ReadonlyArray<unknown>).slice(0, PARTS_LIMIT), [UNREADABLE])
-  return some.map((each) => {
-    const tame = tamed(each, depth + 1)
-    return `\n  [errors]: ${printable(tame instanceof Error ? tame.stack! : show(tame), PART_LIMIT_CHARS)}`
+const formatNestedErrors = (errors: unknown, depth: number): string => {
+  if (!tryOr(() => Array.isArray(errors), false)) return ""
+  const firstErrors = tryOr(() => (errors as ReadonlyArray<unknown>).slice(0, MAX_PARTS), [UNREADABLE])
+  return firstErrors.map((error) => {
+    const sanitized = sanitizeThrown(error, depth + 1)
+    return `\n  [errors]: ${sanitizeText(sanitized instanceof Error ? sanitized.stack! : formatValue(sanitized), MAX_PART_CHARS)}`
   }).join("")
 }

@@ -8,9 +8,9 @@ import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import type * as SchemaAST from "effect/SchemaAST"
 import type * as SchemaIssue from "effect/SchemaIssue"
-import { messageOfThrown } from "../diagnostics/formatError.ts"
-import { isA, reading } from "../diagnostics/formatValue.ts"
-import { printable } from "../diagnostics/sanitize.ts"
+import { formatThrownMessage } from "../diagnostics/formatError.ts"
+import { isInstanceOf, tryOr } from "../diagnostics/formatValue.ts"
+import { sanitizeText } from "../diagnostics/sanitize.ts"
 import { Refused } from "./codecError.ts"
 import { packPlain, unpackPlain } from "./msgpack.ts"
 import { hasSecret, maskOf } from "./redaction.ts"
@@ -44,9 +44,9 @@ const unpack = (bytes: Uint8Array, givesViews: boolean): Result.Result<unknown, 
 }
 
 const problemOfThrown = (cause: unknown): Problem =>
-  isA(cause, Refused)
+  isInstanceOf(cause, Refused)
     ? { field: cause.field, problem: cause.problem }
-    : { field: "", problem: `it threw when it was read: ${messageOfThrown(cause)}` }
+    : { field: "", problem: `it threw when it was read: ${formatThrownMessage(cause)}` }
 
 /** Where in a value something is wrong, and what. */
 export interface Problem {
@@ -135,8 +135,8 @@ const hasOneShape = (ast: SchemaAST.AST): boolean => {
 
 /** What was thrown, also where Effect's adapter for schemas has wrapped it. */
 export const reasonOfThrown = (thrown: unknown): string =>
-  messageOfThrown(
-    reading(() => thrown instanceof Error && Cause.isCause(thrown.cause), false)
+  formatThrownMessage(
+    tryOr(() => thrown instanceof Error && Cause.isCause(thrown.cause), false)
       ? Cause.squash((thrown as Error).cause as Cause.Cause<unknown>)
       : thrown
   )
@@ -185,7 +185,7 @@ const redactedProblem = (root: Mask, error: Schema.SchemaError): Problem => {
   }
   const isSafe = STRUCTURAL_ISSUES.has(issue._tag) || (mask.length > 0 && !marksSecret(mask))
   return {
-    field: printable(visible.join("."), SHOWN_CHARS),
+    field: sanitizeText(visible.join("."), SHOWN_CHARS),
     problem: isSafe ? problemOf(new Schema.SchemaError(issue)).problem : "it is redacted, and does not fit its schema"
   }
 }
@@ -216,5 +216,5 @@ const SHOWN_CHARS = 1_000
 export const problemOf = (error: { readonly message: string }): Problem => {
   const at = /\n\s+at (.*)$/.exec(error.message)
   const path = at?.[1]?.replace(/^\[|\]$/g, "").replaceAll("][", ".").replaceAll("\"", "")
-  return { field: printable(path ?? "", SHOWN_CHARS), problem: printable(error.message.split("\n")[0]!, SHOWN_CHARS) }
+  return { field: sanitizeText(path ?? "", SHOWN_CHARS), problem: sanitizeText(error.message.split("\n")[0]!, SHOWN_CHARS) }
 }

@@ -1,12 +1,12 @@
 /** Options that select what an operation deletes. One that was ignored would widen the selection, so none is ignored. */
-import { show } from "../diagnostics/formatValue.ts"
+import { formatValue } from "../diagnostics/formatValue.ts"
 
 /** What is wrong with `options`, unless it is a plain object whose properties are all `known`. */
 export const problemOfOptions = (
   options: unknown,
   known: ReadonlyArray<string>
 ): { readonly option: string; readonly problem: string } | undefined => {
-  if (!isPlainObject(options)) return { option: "options", problem: `must be a plain object, not ${show(options)}` }
+  if (!isPlainObject(options)) return { option: "options", problem: `must be a plain object, not ${formatValue(options)}` }
   const option = Object.keys(options).find((name) => !known.includes(name))
   return option === undefined ? undefined : { option, problem: `is unknown: the options are ${known.join(", ")}` }
 }

@@ -10,7 +10,7 @@ import * as Predicate from "effect/Predicate"
 import * as Redacted from "effect/Redacted"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
-import { reading } from "../diagnostics/formatValue.ts"
+import { tryOr } from "../diagnostics/formatValue.ts"
 import { ANY, type Container, isContainer, literal, type Mask, SECRET, union, UNKNOWN } from "./redactionMask.ts"
 
 /** A suspended schema can build a new schema on each call, so cycle detection alone does not end a traversal. */
@@ -33,7 +33,7 @@ const declaresRedacted = (ast: SchemaAST.AST): boolean => {
     return false
   }
   const accepts = Schema.is(Schema.make(new SchemaAST.Declaration([], ast.run)))
-  return reading(() => accepts(Redacted.make("")) && !accepts({}), false)
+  return tryOr(() => accepts(Redacted.make("")) && !accepts({}), false)
 }
 
 /**
@@ -86,7 +86,7 @@ const secrecy = new WeakMap<SchemaAST.AST, boolean>()
 /** Whether values of a schema may contain a secret. */
 export const hasSecret = ({ ast }: Schema.Top): boolean => {
   let found = secrecy.get(ast)
-  if (found === undefined) secrecy.set(ast, found = reading(() => reachesSecret([ast]), true))
+  if (found === undefined) secrecy.set(ast, found = tryOr(() => reachesSecret([ast]), true))
   return found
 }
 
@@ -97,7 +97,7 @@ const masks = new WeakMap<SchemaAST.AST, Mask>()
 
 const maskOfAst = (ast: SchemaAST.AST): Mask => {
   let mask = masks.get(ast)
-  if (mask === undefined) masks.set(ast, mask = reading(() => derive(ast, 0), SECRET))
+  if (mask === undefined) masks.set(ast, mask = tryOr(() => derive(ast, 0), SECRET))
   return mask
 }
 
@@ -203,7 +203,7 @@ const isPassthrough = (link: SchemaAST.Link): boolean => encoderOf(link)?._tag =
 
 /** Runs the encoder of a link on placeholders, to see where it puts them. `undefined` if it is effectful or throws. */
 const probe = (link: SchemaAST.Link, input: unknown): unknown =>
-  reading(() => {
+  tryOr(() => {
     const encoder = encoderOf(link)
     if (encoder?._tag === "Transform") return encoder.transform(input)
     return encoder?._tag === "TransformOptional"

@@ -5,7 +5,7 @@
  */
 import * as Predicate from "effect/Predicate"
 import * as Redacted from "effect/Redacted"
-import { reading } from "../diagnostics/formatValue.ts"
+import { tryOr } from "../diagnostics/formatValue.ts"
 
 /** The alternatives for one position in a value. The empty mask describes nothing. */
 export type Mask = ReadonlyArray<Scalar | Container>
@@ -72,7 +72,7 @@ const isNested = (data: unknown): data is Record<string, unknown> =>
 
 /** Wraps each hidden part of `data` in `Redacted`. Returns `data` itself if no part is hidden. */
 export const redact = (mask: Mask, data: unknown): unknown =>
-  data === undefined ? undefined : reading(() => redactParts(mask, data), Redacted.make(data))
+  data === undefined ? undefined : tryOr(() => redactParts(mask, data), Redacted.make(data))
 
 const redactParts = (mask: Mask, data: unknown): unknown => {
   const matching = match(mask, data)

@@ -14,7 +14,7 @@ import * as SchemaIssue from "effect/SchemaIssue"
 import * as SchemaRepresentation from "effect/SchemaRepresentation"
 import * as SchemaTransformation from "effect/SchemaTransformation"
 import { crc32, deflateRawSync, inflateRawSync } from "node:zlib"
-import { reading } from "../diagnostics/formatValue.ts"
+import { tryOr } from "../diagnostics/formatValue.ts"
 
 type AnySchema = Schema.Codec<any, any, never, never>
 type Representation = SchemaRepresentation.Representation
@@ -177,7 +177,7 @@ const descriptions = new WeakMap<object, Uint8Array | undefined>()
 
 /** The description of a schema; `undefined` for one that has no JSON form. */
 export const descriptionOf = (schema: AnySchema): Uint8Array | undefined => {
-  if (!descriptions.has(schema)) descriptions.set(schema, reading(() => describe(schema), undefined))
+  if (!descriptions.has(schema)) descriptions.set(schema, tryOr(() => describe(schema), undefined))
   return descriptions.get(schema)
 }
 
@@ -206,7 +206,7 @@ const formatIssue = SchemaIssue.makeFormatterStandardSchemaV1()
  * damaged or was written with a newer version of Effect.
  */
 export const mismatchesOf = (description: Uint8Array, value: unknown): ReadonlyArray<Mismatch> | undefined =>
-  reading(() => {
+  tryOr(() => {
     const json = inflateRawSync(description, { maxOutputLength: JSON_LIMIT_BYTES }).toString()
     const document = SchemaRepresentation.fromJson(JSON.parse(json))
     const schema = SchemaRepresentation.fromRepresentation(document, { revivers: REVIVERS }) as AnySchema

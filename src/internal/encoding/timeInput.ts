@@ -4,7 +4,7 @@
  */
 import * as DateTime from "effect/DateTime"
 import * as Duration from "effect/Duration"
-import { reading } from "../diagnostics/formatValue.ts"
+import { tryOr } from "../diagnostics/formatValue.ts"
 
 const UNITS = new Set(["weeks", "days", "hours", "minutes", "seconds", "milliseconds", "microseconds", "nanoseconds"])
 
@@ -34,14 +34,14 @@ const saysTime = (input: unknown): boolean => {
 
 /** A duration in milliseconds, which can be negative or infinite; `NaN` for what is none. */
 export const millisOfDuration = (input: unknown): number =>
-  reading(
+  tryOr(
     () => saysDuration(input) ? Duration.toMillis(Duration.fromInputUnsafe(input as Duration.Input)) : Number.NaN,
     Number.NaN
   )
 
 /** A time in milliseconds since 1970; `NaN` for what is none. */
 export const millisOfTime = (input: unknown): number =>
-  reading(
+  tryOr(
     () => saysTime(input) ? DateTime.toEpochMillis(DateTime.makeUnsafe(input as DateTime.DateTime.Input)) : Number.NaN,
     Number.NaN
   )

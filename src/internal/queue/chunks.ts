@@ -6,14 +6,14 @@ import type { KeyValue } from "../../Backend.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
-import { PIECE_BYTES } from "../tenant/limits.ts"
+import { CHUNK_BYTES } from "../tenant/limits.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 
 /** More than a transaction can write: a key that says so is none of ours, and nobody looks for all those pieces. */
-const PIECES_LIMIT = 1_000
+const MAX_CHUNKS = 1_000
 
 /** A whole byte string, and the keys of its pieces. */
-export interface Whole {
+export interface ChunkedValue {
   /** Of no commit, where the key is none of ours. */
   readonly stamp: Tuple.Versionstamp
   readonly keys: ReadonlyArray<Uint8Array>
@@ -23,10 +23,10 @@ export interface Whole {
 /** Writes a byte string after all that earlier commits, and this one so far, wrote under the prefix. */
 export const append = (tx: Attempt, prefix: Uint8Array, bytes: Uint8Array): void => {
   const stamp = Tuple.Versionstamp.incomplete(tx.nextUserVersion() & 0xffff)
-  const pieces = Math.max(1, Math.ceil(bytes.length / PIECE_BYTES))
-  for (let i = 0; i < pieces; i++) {
-    const packed = Tuple.packVersionstamped([stamp, i, pieces], prefix)
-    tx.setVersionstampedKey(packed.bytes, packed.position, Bytes.part(bytes, i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
+  const count = Math.max(1, Math.ceil(bytes.length / CHUNK_BYTES))
+  for (let i = 0; i < count; i++) {
+    const packed = Tuple.packVersionstamped([stamp, i, count], prefix)
+    tx.setVersionstampedKey(packed.bytes, packed.position, Bytes.part(bytes, i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES))
   }
 }
 
@@ -39,90 +39,90 @@ export const assemble = (
   rows: ReadonlyArray<KeyValue>,
   limit: number,
   isEnd: boolean
-): Array<Whole> => {
-  const found: Array<Whole> = []
-  for (let at = 0; at < rows.length && found.length < limit;) {
-    const { index, pieces, stamp } = placeOf(prefix, rows[at]!.key)
-    if (index === 0 && pieces > 1 && at + pieces > rows.length && !isEnd) break
-    const own = index === 0 && isWhole(prefix, rows, at, pieces) ? rows.slice(at, at + pieces) : [rows[at]!]
-    found.push({
+): Array<ChunkedValue> => {
+  const values: Array<ChunkedValue> = []
+  for (let offset = 0; offset < rows.length && values.length < limit;) {
+    const { index, count, stamp } = decodeKey(prefix, rows[offset]!.key)
+    if (index === 0 && count > 1 && offset + count > rows.length && !isEnd) break
+    const chunkRows = index === 0 && hasAllChunks(prefix, rows, offset, count) ? rows.slice(offset, offset + count) : [rows[offset]!]
+    values.push({
       stamp,
-      keys: own.map((row) => row.key),
-      bytes: Bytes.concatAll(own.map((row) => row.value))
+      keys: chunkRows.map((row) => row.key),
+      bytes: Bytes.concatAll(chunkRows.map((row) => row.value))
     })
-    at += own.length
+    offset += chunkRows.length
   }
-  return found
+  return values
 }
 
-interface Place {
+interface ChunkKey {
   readonly stamp: Tuple.Versionstamp
   readonly index: number
-  readonly pieces: number
+  readonly count: number
 }
 
-const NOWHERE: Place = { stamp: new Tuple.Versionstamp(new Uint8Array(10)), index: 0, pieces: 1 }
+const INVALID_KEY: ChunkKey = { stamp: new Tuple.Versionstamp(new Uint8Array(10)), index: 0, count: 1 }
 
-const placeOf = (prefix: Uint8Array, key: Uint8Array): Place => {
+const decodeKey = (prefix: Uint8Array, key: Uint8Array): ChunkKey => {
   try {
-    const [stamp, index, pieces] = Tuple.unpack(key, prefix.length)
-    if (stamp instanceof Tuple.Versionstamp && stamp.isComplete && isNumber(index, 0) && isNumber(pieces, 1)) {
-      return { stamp, index, pieces }
+    const [stamp, index, count] = Tuple.unpack(key, prefix.length)
+    if (stamp instanceof Tuple.Versionstamp && stamp.isComplete && isChunkNumber(index, 0) && isChunkNumber(count, 1)) {
+      return { stamp, index, count }
     }
   } catch {
     // a key that this library did not write
   }
-  return NOWHERE
+  return INVALID_KEY
 }
 
-const isNumber = (value: unknown, least: number): value is number =>
-  Number.isInteger(value) && (value as number) >= least && (value as number) <= PIECES_LIMIT
+const isChunkNumber = (value: unknown, min: number): value is number =>
+  Number.isInteger(value) && (value as number) >= min && (value as number) <= MAX_CHUNKS
 
-const isWhole = (prefix: Uint8Array, rows: ReadonlyArray<KeyValue>, at: number, pieces: number): boolean => {
-  if (pieces === 1) return true
-  if (at + pieces > rows.length) return false
-  const first = placeOf(prefix, rows[at]!.key)
-  for (let i = 1; i < pieces; i++) {
-    const place = placeOf(prefix, rows[at + i]!.key)
-    if (place.index !== i || place.pieces !== pieces || stampText(place.stamp) !== stampText(first.stamp)) return false
+const hasAllChunks = (prefix: Uint8Array, rows: ReadonlyArray<KeyValue>, offset: number, count: number): boolean => {
+  if (count === 1) return true
+  if (offset + count > rows.length) return false
+  const first = decodeKey(prefix, rows[offset]!.key)
+  for (let i = 1; i < count; i++) {
+    const chunk = decodeKey(prefix, rows[offset + i]!.key)
+    if (chunk.index !== i || chunk.count !== count || formatStamp(chunk.stamp) !== formatStamp(first.stamp)) return false
   }
   return true
 }
 
 /** What is wrong with what `assemble` gave as whole, if something is. */
-export const problemOf = (prefix: Uint8Array, { keys, stamp }: Whole): string | undefined => {
-  if (stamp === NOWHERE.stamp) return "its key is none"
-  const { index, pieces } = placeOf(prefix, keys[0]!)
-  return index === 0 && pieces === keys.length
+export const findProblem = (prefix: Uint8Array, { keys, stamp }: ChunkedValue): string | undefined => {
+  if (stamp === INVALID_KEY.stamp) return "its key is none"
+  const { index, count } = decodeKey(prefix, keys[0]!)
+  return index === 0 && count === keys.length
     ? undefined
-    : `piece ${index + 1} of ${pieces} is there, and not all of the others`
+    : `piece ${index + 1} of ${count} is there, and not all of the others`
 }
 
 /** The name of a versionstamp in texts: 20 digits for the commit and 4 for the place in it. */
-export const stampText = (stamp: Tuple.Versionstamp): string =>
+export const formatStamp = (stamp: Tuple.Versionstamp): string =>
   Bytes.toHex(stamp.bytes) + stamp.userVersion.toString(16).padStart(4, "0")
 
-const FOREIGN = "key-"
+const INVALID_KEY_ID_PREFIX = "key-"
 
 /** The name of a byte string under a prefix: its versionstamp's, or its key where that is none of ours. */
-export const nameOf = (prefix: Uint8Array, { keys, stamp }: Whole): string =>
-  stamp === NOWHERE.stamp
-    ? FOREIGN + Buffer.from(keys[0]!.subarray(prefix.length)).toString("hex")
-    : stampText(stamp)
+export const formatId = (prefix: Uint8Array, { keys, stamp }: ChunkedValue): string =>
+  stamp === INVALID_KEY.stamp
+    ? INVALID_KEY_ID_PREFIX + Buffer.from(keys[0]!.subarray(prefix.length)).toString("hex")
+    : formatStamp(stamp)
 
 /** The keys that a name stands for under a prefix; `undefined` when the text is no name. */
-export const rangeOfName = (prefix: Uint8Array, name: string): Tuple.KeyRange | undefined => {
-  if (name.startsWith(FOREIGN)) {
-    const hex = name.slice(FOREIGN.length)
+export const rangeForId = (prefix: Uint8Array, id: string): Tuple.KeyRange | undefined => {
+  if (id.startsWith(INVALID_KEY_ID_PREFIX)) {
+    const hex = id.slice(INVALID_KEY_ID_PREFIX.length)
     return /^([0-9a-f]{2})+$/.test(hex) ? Bytes.single(Bytes.concat(prefix, Buffer.from(hex, "hex"))) : undefined
   }
-  const stamp = stampOfText(name)
+  const stamp = parseStamp(id)
   if (stamp === undefined) return undefined
   return Ranges.subtree(Tuple.pack([stamp], prefix))
 }
 
 /** The versionstamp of its name, or `undefined` when the text is none; the one of no commit is none. */
-const stampOfText = (text: string): Tuple.Versionstamp | undefined =>
+const parseStamp = (text: string): Tuple.Versionstamp | undefined =>
   /^(?!f{20})[0-9a-f]{24}$/.test(text)
     ? new Tuple.Versionstamp(new Uint8Array(Buffer.from(text.slice(0, 20), "hex")), Number.parseInt(text.slice(20), 16))
     : undefined

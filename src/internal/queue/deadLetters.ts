@@ -8,7 +8,7 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../Tuple.ts"
-import { printable } from "../diagnostics/sanitize.ts"
+import { sanitizeText } from "../diagnostics/sanitize.ts"
 import { packValue, unpackValue } from "../encoding/codec.ts"
 import * as Counters from "../encoding/counters.ts"
 import { isCount, isTime } from "../tenant/limits.ts"
@@ -20,7 +20,7 @@ import * as Queue from "./queue.ts"
 const FORMAT = 1
 
 /** A dead letter as it lies in the store. */
-export interface DeadRow {
+export interface DeadLetterRow {
   /** Its name: tells it from every other one of its queue. */
   readonly id: string
   readonly attempts: number
@@ -35,7 +35,7 @@ export const write = (
   keys: QueueKeys,
   letter: { readonly attempts: number; readonly cause: string; readonly message: Uint8Array }
 ): void => {
-  const cause = printable(letter.cause)
+  const cause = sanitizeText(letter.cause)
   Chunks.append(
     tx,
     keys.dead,
@@ -45,7 +45,7 @@ export const write = (
 }
 
 /** What the bytes of a row say, unless they are damaged. */
-export const decode = (bytes: Uint8Array): Omit<DeadRow, "id"> | undefined => {
+export const decode = (bytes: Uint8Array): Omit<DeadLetterRow, "id"> | undefined => {
   const data = Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data) || data[0] !== FORMAT) return undefined
   const [, attempts, millis, cause, message] = data as Array<unknown>
@@ -54,19 +54,19 @@ export const decode = (bytes: Uint8Array): Omit<DeadRow, "id"> | undefined => {
     : undefined
 }
 
-const rowOf = (keys: QueueKeys, whole: Chunks.Whole): DeadRow => ({
-  id: Chunks.nameOf(keys.dead, whole),
-  ...decode(whole.bytes) ?? {
+const toRow = (keys: QueueKeys, value: Chunks.ChunkedValue): DeadLetterRow => ({
+  id: Chunks.formatId(keys.dead, value),
+  ...decode(value.bytes) ?? {
     attempts: 0,
     millis: 0,
     cause: "this row cannot be read: delete it",
-    message: new Uint8Array(whole.bytes)
+    message: new Uint8Array(value.bytes)
   }
 })
 
 /** Whether a text can be the name of a dead letter. */
-export const isName = (keys: QueueKeys, id: unknown): id is string =>
-  typeof id === "string" && Chunks.rangeOfName(keys.dead, id) !== undefined
+export const isId = (keys: QueueKeys, id: unknown): id is string =>
+  typeof id === "string" && Chunks.rangeForId(keys.dead, id) !== undefined
 
 /** The first dead letters, oldest first, after the one with a name if it is given. */
 export const peek = (
@@ -74,27 +74,27 @@ export const peek = (
   keys: QueueKeys,
   limit: number,
   after: string | undefined
-): Effect.Effect<ReadonlyArray<DeadRow>> =>
+): Effect.Effect<ReadonlyArray<DeadLetterRow>> =>
   Effect.map(
-    Queue.peekWhole(
+    Queue.peekChunked(
       tx,
       keys.dead,
       limit,
-      after === undefined ? undefined : Chunks.rangeOfName(keys.dead, after)?.end
+      after === undefined ? undefined : Chunks.rangeForId(keys.dead, after)?.end
     ),
-    (found) => found.map((whole) => rowOf(keys, whole))
+    (values) => values.map((value) => toRow(keys, value))
   )
 
 const find = (
   tx: Attempt,
   keys: QueueKeys,
   id: string
-): Effect.Effect<Chunks.Whole | undefined> => {
-  const range = isName(keys, id) ? Chunks.rangeOfName(keys.dead, id) : undefined
+): Effect.Effect<Chunks.ChunkedValue | undefined> => {
+  const range = isId(keys, id) ? Chunks.rangeForId(keys.dead, id) : undefined
   if (range === undefined) return Effect.undefined
   return Effect.map(
     tx.getRange(range.begin, range.end),
-    (rows) => Chunks.assemble(keys.dead, rows, Infinity, true).find((whole) => Chunks.nameOf(keys.dead, whole) === id)
+    (rows) => Chunks.assemble(keys.dead, rows, Infinity, true).find((value) => Chunks.formatId(keys.dead, value) === id)
   )
 }
 
@@ -103,16 +103,16 @@ export const remove = (
   tx: Attempt,
   keys: QueueKeys,
   id: string
-): Effect.Effect<DeadRow | undefined> =>
-  Effect.flatMap(find(tx, keys, id), (whole) => {
-    if (whole === undefined) return Effect.undefined
-    for (const key of whole.keys) tx.clear(key)
+): Effect.Effect<DeadLetterRow | undefined> =>
+  Effect.flatMap(find(tx, keys, id), (value) => {
+    if (value === undefined) return Effect.undefined
+    for (const key of value.keys) tx.clear(key)
     const { begin, end } = Tuple.range([], keys.dead)
     // The counter goes with the last one. Reading the counter instead would conflict with every new dead letter.
     return Effect.map(tx.getRange(begin, end, { limit: 1 }), (others) => {
       if (others.length === 0) tx.clear(keys.deadCount)
       else tx.add(keys.deadCount, Counters.MINUS_ONE)
-      return rowOf(keys, whole)
+      return toRow(keys, value)
     })
   })
 
@@ -121,7 +121,7 @@ export const requeue = (tx: Attempt, keys: QueueKeys, id: string): Effect.Effect
   Effect.map(remove(tx, keys, id), (row) => {
     if (row === undefined) return false
     Queue.push(tx, keys, row.message)
-    keys.ring(tx)
+    keys.notify(tx)
     return true
   })
 

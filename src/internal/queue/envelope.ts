@@ -4,7 +4,7 @@
  */
 import * as Result from "effect/Result"
 import { packData, packValue, type Problem, unpackValue } from "../encoding/codec.ts"
-import { plainTrace, readTrace, type Trace } from "../telemetry/traceContext.ts"
+import { encodeTraceContext, decodeTraceContext, type TraceContext } from "../telemetry/traceContext.ts"
 import { INSTANCE_BYTES, isTime } from "../tenant/limits.ts"
 
 const FORMAT = 1
@@ -22,7 +22,7 @@ export interface Envelope {
   readonly payload: unknown
   readonly caller: Caller | undefined
   /** The span that it was sent in. */
-  readonly trace: Trace | undefined
+  readonly trace: TraceContext | undefined
   /** When it was sent, by its sender's clock; 0 where that cannot be read. */
   readonly millis: number
   /** The id that it had when it was first queued, of a message that was put back. */
@@ -31,7 +31,7 @@ export interface Envelope {
    * The timer that sent it, and the time that it was sent for. The mark is that of the timer's setting, as long as nobody
    * has begun to handle the message.
    */
-  readonly timer?: { readonly id: string; readonly due: number; readonly mark: Uint8Array | undefined } | undefined
+  readonly timer?: { readonly id: string; readonly due: number; readonly generation: Uint8Array | undefined } | undefined
   /** What tells it from every other message of its server that means something else. */
   readonly key?: string | undefined
   /** For a message that was cast without its definition: the checksum of the description that its payload matched. */
@@ -39,33 +39,33 @@ export interface Envelope {
 }
 
 /** A key stands in keys of the store. */
-export const KEY_LIMIT_BYTES = 256
+export const MAX_IDEMPOTENCY_KEY_BYTES = 256
 
 /** Whether a value can be the key of a message. */
-export const isKey = (value: unknown): value is string =>
-  typeof value === "string" && value !== "" && value.isWellFormed() && Buffer.byteLength(value) <= KEY_LIMIT_BYTES
+export const isIdempotencyKey = (value: unknown): value is string =>
+  typeof value === "string" && value !== "" && value.isWellFormed() && Buffer.byteLength(value) <= MAX_IDEMPOTENCY_KEY_BYTES
 
-const dataOf = (
+const toArray = (
   { caller, checkedWith, id, key, millis, payload, tag, timer, trace }: Envelope
 ): ReadonlyArray<unknown> => [
   FORMAT,
   tag,
   payload ?? null,
   caller === undefined ? null : [caller.instance, caller.id, caller.millis],
-  trace === undefined ? null : plainTrace(trace),
+  trace === undefined ? null : encodeTraceContext(trace),
   millis,
   id ?? null,
-  timer === undefined ? null : [timer.id, timer.due, timer.mark ?? null],
+  timer === undefined ? null : [timer.id, timer.due, timer.generation ?? null],
   key ?? null,
   checkedWith ?? null
 ]
 
 /** The bytes of a message, or what cannot be kept of its payload. */
 export const tryEncode = (envelope: Envelope): Result.Result<Uint8Array, Problem> =>
-  Result.mapError(packData(dataOf(envelope)), ({ field, problem }) => ({ field: field.replace(/^2\.?/, ""), problem }))
+  Result.mapError(packData(toArray(envelope)), ({ field, problem }) => ({ field: field.replace(/^2\.?/, ""), problem }))
 
 /** The bytes of a message whose payload is known to be kept. */
-export const encode = (envelope: Envelope): Uint8Array => packValue(dataOf(envelope))
+export const encode = (envelope: Envelope): Uint8Array => packValue(toArray(envelope))
 
 /** A message that leaves its place in the queue takes its id with it. */
 export const withId = (bytes: Uint8Array, id: string): Uint8Array =>
@@ -79,20 +79,20 @@ export const withId = (bytes: Uint8Array, id: string): Uint8Array =>
 export const decode = (bytes: Uint8Array): Result.Result<Envelope, string> =>
   Result.flatMap(unpackValue(bytes), (data): Result.Result<Envelope, string> => {
     if (!Array.isArray(data) || data[0] !== FORMAT) return Result.fail("not a message")
-    const [, tag, sentPayload, caller, trace, sent, named, sentBy, keyed, checksum] = data as Array<unknown>
-    const payload = sentPayload ?? null
-    const id = typeof named === "string" ? named : undefined
-    const millis = isCount(sent) ? sent : 0
-    const timer = timerOf(sentBy)
-    const key = isKey(keyed) ? keyed : undefined
+    const [, tag, rawPayload, caller, trace, rawMillis, rawId, rawTimer, rawKey, checksum] = data as Array<unknown>
+    const payload = rawPayload ?? null
+    const id = typeof rawId === "string" ? rawId : undefined
+    const millis = isSafeInteger(rawMillis) ? rawMillis : 0
+    const timer = decodeTimer(rawTimer)
+    const key = isIdempotencyKey(rawKey) ? rawKey : undefined
     if (typeof tag !== "string") return Result.fail("a message without a name")
     if (caller === null || caller === undefined) {
-      const checkedWith = isCount(checksum) ? checksum : undefined
+      const checkedWith = isSafeInteger(checksum) ? checksum : undefined
       return Result.succeed({
         tag,
         payload,
         caller: undefined,
-        trace: readTrace(trace),
+        trace: decodeTraceContext(trace),
         millis,
         id,
         timer,
@@ -101,17 +101,17 @@ export const decode = (bytes: Uint8Array): Result.Result<Envelope, string> =>
       })
     }
     if (!Array.isArray(caller)) return Result.fail("a message with an unknown caller")
-    const [instance, number, called] = caller as Array<unknown>
+    const [instance, callId, callMillis] = caller as Array<unknown>
     // a longer one has no key under which to answer it
     const isInstance = instance instanceof Uint8Array && instance.length === INSTANCE_BYTES
-    if (!isInstance || !isCount(number) || !isCount(called)) {
+    if (!isInstance || !isSafeInteger(callId) || !isSafeInteger(callMillis)) {
       return Result.fail("a message with an unknown caller")
     }
     return Result.succeed({
       tag,
       payload,
-      caller: { instance, id: number, millis: called },
-      trace: readTrace(trace),
+      caller: { instance, id: callId, millis: callMillis },
+      trace: decodeTraceContext(trace),
       millis,
       id,
       timer,
@@ -119,17 +119,17 @@ export const decode = (bytes: Uint8Array): Result.Result<Envelope, string> =>
     })
   })
 
-const timerOf = (data: unknown): Envelope["timer"] => {
+const decodeTimer = (data: unknown): Envelope["timer"] => {
   if (!Array.isArray(data)) return undefined
-  const [id, due, mark] = data as Array<unknown>
+  const [id, due, generation] = data as Array<unknown>
   if (typeof id !== "string" || !isTime(due)) return undefined
-  return { id, due, mark: mark instanceof Uint8Array ? mark : undefined }
+  return { id, due, generation: generation instanceof Uint8Array ? generation : undefined }
 }
 
 /** A message whose handling has begun leaves its place in the queue: it counts from now on, whatever becomes of its timer. */
-export const begun = (bytes: Uint8Array): Uint8Array => {
+export const detachFromTimer = (bytes: Uint8Array): Uint8Array => {
   const envelope = Result.getOrUndefined(decode(bytes))
-  return envelope?.timer === undefined ? bytes : encode({ ...envelope, timer: { ...envelope.timer, mark: undefined } })
+  return envelope?.timer === undefined ? bytes : encode({ ...envelope, timer: { ...envelope.timer, generation: undefined } })
 }
 
-const isCount = (value: unknown): value is number => Number.isSafeInteger(value)
+const isSafeInteger = (value: unknown): value is number => Number.isSafeInteger(value)

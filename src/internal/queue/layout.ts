@@ -15,34 +15,34 @@ export interface QueueKeys {
   readonly dead: Uint8Array
   readonly deadCount: Uint8Array
   /** How many messages were taken off the queue and still belong to it, by snapshot; absent where there are none ever. */
-  readonly countBeside?: (tx: Attempt) => Effect.Effect<number>
+  readonly countDetached?: (tx: Attempt) => Effect.Effect<number>
   /** Runs after something other than the queue's consumer has taken messages. */
   readonly afterConsume: (tx: Attempt) => Effect.Effect<void>
   /** Wakes who takes messages, with the commit of a push. */
-  readonly ring: (tx: Attempt) => void
+  readonly notify: (tx: Attempt) => void
 }
 
 const TypeId = "~effect-dgen/DgenQueue"
-const ShownId = "~effect-dgen/DgenQueue/shown"
+const RedactId = "~effect-dgen/DgenQueue/shown"
 
 /** A queue by where it lies in a tenant. */
-export interface Located {
+export interface QueueRef {
   readonly [TypeId]: (tenantPrefix: Uint8Array) => QueueKeys
   /** The payload of a message as it may be shown: with what is redacted hidden. */
-  readonly [ShownId]: Shown
+  readonly [RedactId]: RedactPayload
 }
 
 /** A payload as it may be shown. */
-export type Shown = (tag: string | undefined, payload: unknown) => unknown
+export type RedactPayload = (tag: string | undefined, payload: unknown) => unknown
 
 /** A queue from where it lies. */
-export const locate = (keys: (tenantPrefix: Uint8Array) => QueueKeys, shown: Shown): Located => ({
+export const makeQueueRef = (keys: (tenantPrefix: Uint8Array) => QueueKeys, redact: RedactPayload): QueueRef => ({
   [TypeId]: keys,
-  [ShownId]: shown
+  [RedactId]: redact
 })
 
-export const isLocated = (value: unknown): value is Located => Predicate.hasProperty(value, TypeId)
+export const isQueueRef = (value: unknown): value is QueueRef => Predicate.hasProperty(value, TypeId)
 
-export const keysOf = (queue: Located, tenantPrefix: Uint8Array): QueueKeys => queue[TypeId](tenantPrefix)
+export const queueKeys = (queue: QueueRef, tenantPrefix: Uint8Array): QueueKeys => queue[TypeId](tenantPrefix)
 
-export const shownOf = (queue: Located): Shown => queue[ShownId]
+export const payloadRedactor = (queue: QueueRef): RedactPayload => queue[RedactId]

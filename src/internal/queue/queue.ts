@@ -21,62 +21,62 @@ import type { QueueKeys } from "./layout.ts"
 /** The attempts; the highest bit says that the time of the first meeting follows. */
 const HEADER_BYTES = 4
 
-const MET = 0x8000_0000
+const FIRST_SEEN_FLAG = 0x8000_0000
 
-const ATTEMPTS_LIMIT = MET - 1
+const MAX_ATTEMPTS = FIRST_SEEN_FLAG - 1
 
-const MET_HEADER_BYTES = HEADER_BYTES + 8
+const EXTENDED_HEADER_BYTES = HEADER_BYTES + 8
 
 /** An item of a queue. */
-export interface Item extends Chunks.Whole {
+export interface Item extends Chunks.ChunkedValue {
   /** How often handling it has failed. */
   readonly attempts: number
   /** When a consumer that cannot read it first met it, if that has happened. */
-  readonly metMillis: number | undefined
+  readonly firstSeenMillis: number | undefined
   /** The message without its header. */
   readonly message: Uint8Array
 }
 
 interface Header {
   readonly attempts: number
-  readonly metMillis: number | undefined
+  readonly firstSeenMillis: number | undefined
   readonly bytes: number
 }
 
 /** The header of bytes; those that nobody pushed have no room for one. */
-const headerOf = (bytes: Uint8Array): Header => {
-  if (bytes.length < HEADER_BYTES) return { attempts: 0, metMillis: undefined, bytes: 0 }
+const decodeHeader = (bytes: Uint8Array): Header => {
+  if (bytes.length < HEADER_BYTES) return { attempts: 0, firstSeenMillis: undefined, bytes: 0 }
   const first = Bytes.readUint32(bytes, 0)
-  if (first < MET) return { attempts: first, metMillis: undefined, bytes: HEADER_BYTES }
-  if (bytes.length < MET_HEADER_BYTES) return { attempts: 0, metMillis: undefined, bytes: 0 }
+  if (first < FIRST_SEEN_FLAG) return { attempts: first, firstSeenMillis: undefined, bytes: HEADER_BYTES }
+  if (bytes.length < EXTENDED_HEADER_BYTES) return { attempts: 0, firstSeenMillis: undefined, bytes: 0 }
   const millis = new DataView(bytes.buffer, bytes.byteOffset).getFloat64(HEADER_BYTES)
-  return { attempts: first - MET, metMillis: isTime(millis) ? millis : undefined, bytes: MET_HEADER_BYTES }
+  return { attempts: first - FIRST_SEEN_FLAG, firstSeenMillis: isTime(millis) ? millis : undefined, bytes: EXTENDED_HEADER_BYTES }
 }
 
-const withHeader = (message: Uint8Array, attempts: number, metMillis: number | undefined): Uint8Array => {
-  const length = metMillis === undefined ? HEADER_BYTES : MET_HEADER_BYTES
+const withHeader = (message: Uint8Array, attempts: number, firstSeenMillis: number | undefined): Uint8Array => {
+  const length = firstSeenMillis === undefined ? HEADER_BYTES : EXTENDED_HEADER_BYTES
   const bytes = Bytes.reserve(length + lengthOf(message))
-  const count = Math.min(ATTEMPTS_LIMIT, attempts)
-  Bytes.writeUint32(bytes, 0, metMillis === undefined ? count : count + MET)
-  if (metMillis !== undefined) new DataView(bytes.buffer, bytes.byteOffset).setFloat64(HEADER_BYTES, metMillis)
+  const cappedAttempts = Math.min(MAX_ATTEMPTS, attempts)
+  Bytes.writeUint32(bytes, 0, firstSeenMillis === undefined ? cappedAttempts : cappedAttempts + FIRST_SEEN_FLAG)
+  if (firstSeenMillis !== undefined) new DataView(bytes.buffer, bytes.byteOffset).setFloat64(HEADER_BYTES, firstSeenMillis)
   bytes.set(message, length)
   return bytes
 }
 
-const itemOf = (whole: Chunks.Whole): Item => {
-  const { attempts, bytes, metMillis } = headerOf(whole.bytes)
+const toItem = (value: Chunks.ChunkedValue): Item => {
+  const { attempts, bytes, firstSeenMillis } = decodeHeader(value.bytes)
   return {
-    stamp: whole.stamp,
-    keys: whole.keys,
-    bytes: whole.bytes,
+    stamp: value.stamp,
+    keys: value.keys,
+    bytes: value.bytes,
     attempts,
-    metMillis,
-    message: Bytes.part(whole.bytes, bytes)
+    firstSeenMillis,
+    message: Bytes.part(value.bytes, bytes)
   }
 }
 
 /** The message of an item's bytes. */
-export const messageOf = (bytes: Uint8Array): Uint8Array => Bytes.part(bytes, headerOf(bytes).bytes)
+export const stripHeader = (bytes: Uint8Array): Uint8Array => Bytes.part(bytes, decodeHeader(bytes).bytes)
 
 /** Adds a message at the end, with the attempts that it has behind it. */
 export const push = (tx: Attempt, keys: QueueKeys, message: Uint8Array, attempts = 0): void => {
@@ -91,37 +91,37 @@ export const peek = (
   limit: number,
   first?: Uint8Array
 ): Effect.Effect<ReadonlyArray<Item>> =>
-  Effect.mapEager(peekWhole(tx, keys.items, limit, first, keys.allItems), (found) => found.map(itemOf))
+  Effect.mapEager(peekChunked(tx, keys.items, limit, first, keys.allItems), (values) => values.map(toItem))
 
 /** The first byte strings under a prefix, from a key on if it is given. */
-export const peekWhole = (
+export const peekChunked = (
   tx: Attempt,
   prefix: Uint8Array,
   limit: number,
   first: Uint8Array | undefined,
   { begin, end } = Tuple.range([], prefix)
-): Effect.Effect<ReadonlyArray<Chunks.Whole>> => {
+): Effect.Effect<ReadonlyArray<Chunks.ChunkedValue>> => {
   const from = first ?? begin
-  const look = (rows: number): Effect.Effect<ReadonlyArray<Chunks.Whole>> =>
-    Effect.flatMapEager(tx.getRange(from, end, { limit: rows, snapshot: true }), (found) => {
-      const isEnd = found.length < rows
-      const items = Chunks.assemble(prefix, found, limit, isEnd)
+  const scan = (rowLimit: number): Effect.Effect<ReadonlyArray<Chunks.ChunkedValue>> =>
+    Effect.flatMapEager(tx.getRange(from, end, { limit: rowLimit, snapshot: true }), (rows) => {
+      const isEnd = rows.length < rowLimit
+      const items = Chunks.assemble(prefix, rows, limit, isEnd)
       // a long item can need more rows than were asked for: ask again, for twice as many
-      return items.length >= Math.min(limit, 1) || isEnd ? Effect.succeed(items) : look(rows * 2)
+      return items.length >= Math.min(limit, 1) || isEnd ? Effect.succeed(items) : scan(rowLimit * 2)
     })
-  return look(limit)
+  return scan(limit)
 }
 
 /** Takes items that a `peek` of the same transaction showed: each key is a read conflict, so nobody else takes it. */
 export const take = (tx: Attempt, keys: QueueKeys, items: ReadonlyArray<Item>): void => {
   if (items.length === 0) return
-  for (const item of items) clearWhole(tx, item)
+  for (const item of items) clearChunked(tx, item)
   tx.add(keys.pop, Counters.amountBytes(items.length))
 }
 
 /** Clears a byte string that was read by snapshot, if nobody else did. */
-export const clearWhole = (tx: Attempt, whole: Chunks.Whole): void => {
-  for (const key of whole.keys) {
+export const clearChunked = (tx: Attempt, value: Chunks.ChunkedValue): void => {
+  for (const key of value.keys) {
     tx.addReadConflict(Bytes.single(key))
     tx.clear(key)
   }
@@ -133,9 +133,9 @@ export const length = (tx: Attempt, keys: QueueKeys): Effect.Effect<number> =>
     allReads([
       tx.get(keys.push, true),
       tx.get(keys.pop, true),
-      keys.countBeside?.(tx) ?? Effect.succeed(0)
+      keys.countDetached?.(tx) ?? Effect.succeed(0)
     ]),
-    ([pushed, popped, beside]) => Number(Counters.readBigint(pushed) - Counters.readBigint(popped)) + beside
+    ([pushed, popped, detached]) => Number(Counters.readBigint(pushed) - Counters.readBigint(popped)) + detached
   )
 
 /**
@@ -158,26 +158,26 @@ export const count = (tx: Attempt, key: Uint8Array): Effect.Effect<number> =>
  * Counts one more failure of an item, if the store still has the item as it was seen (rule R12). Succeeds with whether
  * it did.
  */
-export const charge = (tx: Attempt, item: Item): Effect.Effect<boolean> =>
-  rewrite(tx, item, item.attempts + 1, item.metMillis)
+export const recordFailedAttempt = (tx: Attempt, item: Item): Effect.Effect<boolean> =>
+  rewriteHeader(tx, item, item.attempts + 1, item.firstSeenMillis)
 
 /** Writes into an item that a consumer which cannot read it has met it now, if the store still has it as it was seen. */
-export const meet = (tx: Attempt, item: Item): Effect.Effect<boolean> => rewrite(tx, item, item.attempts, tx.timeMillis)
+export const recordFirstSeen = (tx: Attempt, item: Item): Effect.Effect<boolean> => rewriteHeader(tx, item, item.attempts, tx.timeMillis)
 
 /** Gives an item another header, if the store still has it as it was seen. Succeeds with whether it has. */
-const rewrite = (
+const rewriteHeader = (
   tx: Attempt,
   item: Item,
   attempts: number,
-  metMillis: number | undefined
+  firstSeenMillis: number | undefined
 ): Effect.Effect<boolean> => {
   const key = item.keys[0]!
   return Effect.map(tx.get(key), (value) => {
     const expected = item.keys.length === 1 ? item.bytes.length : undefined
     if (value === undefined || (expected !== undefined && value.length !== expected)) return false
-    const seen = headerOf(value)
-    if (seen.attempts !== item.attempts || seen.metMillis !== item.metMillis) return false
-    tx.set(key, withHeader(seen.bytes === 0 ? value : value.subarray(seen.bytes), attempts, metMillis))
+    const stored = decodeHeader(value)
+    if (stored.attempts !== item.attempts || stored.firstSeenMillis !== item.firstSeenMillis) return false
+    tx.set(key, withHeader(stored.bytes === 0 ? value : value.subarray(stored.bytes), attempts, firstSeenMillis))
     return true
   })
 }
@@ -192,5 +192,5 @@ export const remove = (tx: Attempt, keys: QueueKeys): void => {
 }
 
 /** What a transaction effect ends with when its try cannot commit. */
-export const done = (tx: Attempt): Effect.Effect<void, never, Transaction> =>
+export const dieIfAborted = (tx: Attempt): Effect.Effect<void, never, Transaction> =>
   tx.failure === undefined ? Effect.void : Effect.die(tx.failure)

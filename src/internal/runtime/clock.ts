@@ -7,25 +7,25 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 
 /** Who waits for a time looks at the clock at least so often: what is due is late by so much at the most. */
-const CLOCK_LOOK_MILLIS = 60_000
+const CLOCK_POLL_MILLIS = 60_000
 
 /**
  * The time that has passed, in whole milliseconds since some moment of this process: as fine as a timer, so that who sleeps
  * for what is left of a time finds that some of it has passed.
  */
-export const passedMillis: Effect.Effect<number> = Effect.map(
+export const monotonicTimeMillis: Effect.Effect<number> = Effect.map(
   Clock.monotonicTimeNanos,
   (nanos) => Number(nanos / 1_000_000n)
 )
 
 /** Ends when the clock shows a time, or is found to have been set back: then what is waited for may be wrong. */
-export const clockShows = (atMillis: number): Effect.Effect<void> => clockShowsAfter(atMillis, -Infinity)
+export const sleepUntil = (atMillis: number): Effect.Effect<void> => sleepUntilLoop(atMillis, -Infinity)
 
-const clockShowsAfter = (atMillis: number, beforeMillis: number): Effect.Effect<void> =>
+const sleepUntilLoop = (atMillis: number, previousMillis: number): Effect.Effect<void> =>
   Effect.flatMap(Clock.currentTimeMillis, (now) =>
-    now >= atMillis || now < beforeMillis
+    now >= atMillis || now < previousMillis
       ? Effect.void
       : Effect.flatMap(
-        Effect.sleep(Math.min(CLOCK_LOOK_MILLIS, atMillis - now)),
-        () => clockShowsAfter(atMillis, now)
+        Effect.sleep(Math.min(CLOCK_POLL_MILLIS, atMillis - now)),
+        () => sleepUntilLoop(atMillis, now)
       ))

@@ -4,42 +4,42 @@
  */
 
 /** Where somebody stands. */
-export interface Spot<A> {
+export interface ListNode<A> {
   readonly value: A
-  before: Spot<A> | undefined
-  behind: Spot<A> | undefined
+  previous: ListNode<A> | undefined
+  next: ListNode<A> | undefined
 }
 
 export class LinkedList<A> {
-  #first: Spot<A> | undefined
-  #last: Spot<A> | undefined
+  #first: ListNode<A> | undefined
+  #last: ListNode<A> | undefined
 
   get first(): A | undefined {
     return this.#first?.value
   }
 
   /** All who stand in it now. */
-  get all(): ReadonlyArray<A> {
-    const all: Array<A> = []
-    for (let spot = this.#first; spot !== undefined; spot = spot.behind) all.push(spot.value)
-    return all
+  get values(): ReadonlyArray<A> {
+    const values: Array<A> = []
+    for (let node = this.#first; node !== undefined; node = node.next) values.push(node.value)
+    return values
   }
 
-  enter(value: A): Spot<A> {
-    const spot: Spot<A> = { value, before: this.#last, behind: undefined }
-    if (this.#last === undefined) this.#first = spot
-    else this.#last.behind = spot
-    return this.#last = spot
+  append(value: A): ListNode<A> {
+    const node: ListNode<A> = { value, previous: this.#last, next: undefined }
+    if (this.#last === undefined) this.#first = node
+    else this.#last.next = node
+    return this.#last = node
   }
 
   /** Gives whether he stood in it. */
-  leave(spot: Spot<A> | undefined): boolean {
-    if (spot === undefined || (spot.before === undefined && spot !== this.#first)) return false
-    if (spot.before === undefined) this.#first = spot.behind
-    else spot.before.behind = spot.behind
-    if (spot.behind === undefined) this.#last = spot.before
-    else spot.behind.before = spot.before
-    spot.before = spot.behind = undefined
+  remove(node: ListNode<A> | undefined): boolean {
+    if (node === undefined || (node.previous === undefined && node !== this.#first)) return false
+    if (node.previous === undefined) this.#first = node.next
+    else node.previous.next = node.next
+    if (node.next === undefined) this.#last = node.previous
+    else node.next.previous = node.previous
+    node.previous = node.next = undefined
     return true
   }
 }

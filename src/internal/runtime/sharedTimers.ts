@@ -11,11 +11,11 @@ import type * as Clock from "effect/Clock"
 import type * as Context from "effect/Context"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
-import { reading } from "../diagnostics/formatValue.ts"
-import { machineClock } from "./timeSlice.ts"
+import { tryOr } from "../diagnostics/formatValue.ts"
+import { systemClock } from "./timeSlice.ts"
 
-interface Moment {
-  readonly waiting: Set<() => void>
+interface SharedTimer {
+  readonly callbacks: Set<() => void>
   readonly cancel: () => void
 }
 
@@ -23,67 +23,67 @@ interface Moment {
 export const EXACT = 1
 
 /** Node's timers take no more. */
-const TIMER_LIMIT_MILLIS = 2 ** 31 - 1
+const MAX_TIMEOUT_MILLIS = 2 ** 31 - 1
 
-const NANOS_A_MILLI = 1_000_000n
+const NANOS_PER_MILLI = 1_000_000n
 
 /** Moments by the millisecond of the clock that never jumps. */
-type Alarms = Map<number, Moment>
+type TimersByDeadline = Map<number, SharedTimer>
 
-const alarmsOf = new WeakMap<Clock.Clock, Alarms>()
+const timersByClock = new WeakMap<Clock.Clock, TimersByDeadline>()
 
 /** The moment in `delayMillis`, or up to `spreadMillis` earlier, where others may wait already. */
-const momentOf = (nowMillis: number, delayMillis: number, spreadMillis: number): number =>
-  spreadMillis <= EXACT
+const toDeadline = (nowMillis: number, delayMillis: number, resolutionMillis: number): number =>
+  resolutionMillis <= EXACT
     ? nowMillis + delayMillis
-    : Math.max(nowMillis, Math.floor((nowMillis + delayMillis) / spreadMillis) * spreadMillis)
+    : Math.max(nowMillis, Math.floor((nowMillis + delayMillis) / resolutionMillis) * resolutionMillis)
 
-const start = (
-  alarms: Alarms,
-  atMillis: number,
+const startTimer = (
+  timers: TimersByDeadline,
+  deadlineMillis: number,
   millis: number,
   clock: Clock.Clock,
   context: Context.Context<never>
-): Moment => {
-  const waiting = new Set<() => void>()
-  const ring = () => {
-    alarms.delete(atMillis)
+): SharedTimer => {
+  const callbacks = new Set<() => void>()
+  const fire = () => {
+    timers.delete(deadlineMillis)
     // nobody waits in vain because another's call throws
-    for (const run of waiting) reading(run, undefined)
+    for (const callback of callbacks) tryOr(callback, undefined)
   }
   // most are cancelled at once, and a fiber would cost more than the call that it is for
-  if (clock === machineClock && millis <= TIMER_LIMIT_MILLIS) {
+  if (clock === systemClock && millis <= MAX_TIMEOUT_MILLIS) {
     // @effect-diagnostics-next-line globalTimers:off
-    const timer = setTimeout(ring, millis)
+    const timer = setTimeout(fire, millis)
     // Node keeps its list of such timers when the last one held nothing alive, and the next call needs it
-    return { waiting, cancel: () => clearTimeout(timer.unref()) }
+    return { callbacks, cancel: () => clearTimeout(timer.unref()) }
   }
-  const fiber = Effect.runForkWith(context)(Effect.map(clock.sleep(Duration.millis(millis)), ring))
-  return { waiting, cancel: () => fiber.interruptUnsafe() }
+  const fiber = Effect.runForkWith(context)(Effect.map(clock.sleep(Duration.millis(millis)), fire))
+  return { callbacks, cancel: () => fiber.interruptUnsafe() }
 }
 
 /** Calls back in `delayMillis`, or up to `spreadMillis` earlier together with others; what it returns cancels that. */
-export const setAlarm = (
+export const setSharedTimeout = (
   clock: Clock.Clock,
   context: Context.Context<never>,
   delayMillis: number,
-  spreadMillis: number,
-  run: () => void
+  resolutionMillis: number,
+  callback: () => void
 ): () => void => {
-  let alarms = alarmsOf.get(clock)
-  if (alarms === undefined) alarmsOf.set(clock, alarms = new Map())
-  const nowMillis = Number(clock.monotonicTimeNanosUnsafe() / NANOS_A_MILLI)
-  const atMillis = momentOf(nowMillis, delayMillis, spreadMillis)
-  let moment = alarms.get(atMillis)
-  if (moment === undefined) {
-    moment = start(alarms, atMillis, atMillis - nowMillis, clock, context)
-    alarms.set(atMillis, moment)
+  let timers = timersByClock.get(clock)
+  if (timers === undefined) timersByClock.set(clock, timers = new Map())
+  const nowMillis = Number(clock.monotonicTimeNanosUnsafe() / NANOS_PER_MILLI)
+  const deadlineMillis = toDeadline(nowMillis, delayMillis, resolutionMillis)
+  let timer = timers.get(deadlineMillis)
+  if (timer === undefined) {
+    timer = startTimer(timers, deadlineMillis, deadlineMillis - nowMillis, clock, context)
+    timers.set(deadlineMillis, timer)
   }
-  const { cancel, waiting } = moment
-  waiting.add(run)
+  const { cancel, callbacks } = timer
+  callbacks.add(callback)
   return () => {
-    if (!waiting.delete(run) || waiting.size > 0 || alarms.get(atMillis)?.waiting !== waiting) return
-    alarms.delete(atMillis)
+    if (!callbacks.delete(callback) || callbacks.size > 0 || timers.get(deadlineMillis)?.callbacks !== callbacks) return
+    timers.delete(deadlineMillis)
     cancel()
   }
 }

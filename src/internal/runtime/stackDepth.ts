@@ -6,12 +6,12 @@
  */
 
 /** About a quarter of what Node's stack has room for. */
-const DEPTH_LIMIT = 100
+const MAX_DEPTH = 100
 
 let depth = 0
 
 /** Runs what may run other fibers. */
-export const nested = (run: () => unknown): void => {
+export const trackStackDepth = (run: () => unknown): void => {
   depth++
   try {
     run()
@@ -21,4 +21,4 @@ export const nested = (run: () => unknown): void => {
 }
 
 /** Whether who has more to do should yield first, and go on with an empty stack. */
-export const isDeep = (): boolean => depth >= DEPTH_LIMIT
+export const isStackDeep = (): boolean => depth >= MAX_DEPTH

@@ -16,67 +16,67 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 
 /** With a handler, the writing of its commits and a collection of garbage behind it, below the 50 that nobody notices. */
-const TURN_MILLIS = 10
+const TIME_SLICE_MILLIS = 10
 
 /** The clock that programs have unless a test or a simulation gives them another. */
-export const machineClock = Context.get(Context.empty(), Clock.Clock)
+export const systemClock = Context.get(Context.empty(), Clock.Clock)
 
 /** Milliseconds, with their fractions, by which a clock measures how long something takes. */
 export const monotonicMillis = (clock: Clock.Clock): number =>
-  clock === machineClock ? performance.now() : Number(clock.monotonicTimeNanosUnsafe()) / 1_000_000
+  clock === systemClock ? performance.now() : Number(clock.monotonicTimeNanosUnsafe()) / 1_000_000
 
-class Turns {
-  #beganMillis: number | undefined
-  readonly #waiting = new Set<() => void>()
+class TimeSlicer {
+  #startMillis: number | undefined
+  readonly #waiters = new Set<() => void>()
   #isScheduled = false
 
   /** Ends when the loop has gone round, and those who came earlier have had their turn. */
   readonly next: Effect.Effect<void> = Effect.callback((resume) => {
-    const goOn = () => resume(Effect.void)
-    this.#waiting.add(goOn)
+    const waiter = () => resume(Effect.void)
+    this.#waiters.add(waiter)
     this.#schedule()
-    return Effect.sync(() => this.#waiting.delete(goOn))
+    return Effect.sync(() => this.#waiters.delete(waiter))
   })
 
   /** Whether the turn has lasted too long, or others wait (1, 2). */
   isOver(): boolean {
     const now = performance.now()
-    if (this.#beganMillis === undefined) {
-      this.#beganMillis = now
+    if (this.#startMillis === undefined) {
+      this.#startMillis = now
       this.#schedule()
     }
-    return this.#waiting.size > 0 || now - this.#beganMillis > TURN_MILLIS
+    return this.#waiters.size > 0 || now - this.#startMillis > TIME_SLICE_MILLIS
   }
 
   #schedule(): void {
     if (this.#isScheduled) return
     this.#isScheduled = true
-    setImmediate(() => this.#round())
+    setImmediate(() => this.#onLoopIteration())
   }
 
-  #round(): void {
+  #onLoopIteration(): void {
     this.#isScheduled = false
-    if (this.#waiting.size === 0) {
-      this.#beganMillis = undefined
+    if (this.#waiters.size === 0) {
+      this.#startMillis = undefined
       return
     }
-    this.#beganMillis = performance.now()
+    this.#startMillis = performance.now()
     this.#schedule()
-    for (const goOn of this.#waiting) {
-      this.#waiting.delete(goOn)
-      goOn()
-      if (performance.now() - this.#beganMillis > TURN_MILLIS) return
+    for (const waiter of this.#waiters) {
+      this.#waiters.delete(waiter)
+      waiter()
+      if (performance.now() - this.#startMillis > TIME_SLICE_MILLIS) return
     }
   }
 }
 
-const turns = new Turns()
+const slicer = new TimeSlicer()
 
 /** Whether whoever has more to do should wait for `nextTurn` first. */
-export const isTurnOver = (clock: Clock.Clock): boolean => clock === machineClock && turns.isOver()
+export const isTimeSliceOver = (clock: Clock.Clock): boolean => clock === systemClock && slicer.isOver()
 
 /** Ends when the event loop has gone round, and those who came earlier have had their turn. */
-export const nextTurn: Effect.Effect<void> = turns.next
+export const nextTimeSlice: Effect.Effect<void> = slicer.next
 
 /** Lets the event loop go round, if this turn has lasted long enough. */
-export const yieldTurn: Effect.Effect<void> = Clock.clockWith((clock) => isTurnOver(clock) ? turns.next : Effect.void)
+export const yieldIfTimeSliceOver: Effect.Effect<void> = Clock.clockWith((clock) => isTimeSliceOver(clock) ? slicer.next : Effect.void)

@@ -6,14 +6,14 @@ import * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
 
-type GiveBack = (exit: Exit.Exit<unknown, unknown>) => Effect.Effect<void> | undefined
+type Finalizer = (exit: Exit.Exit<unknown, unknown>) => Effect.Effect<void> | undefined
 
 /** Like `Effect.withFiber`; what the step hands to `atEnd` runs however its effect ends, even if that never begins. */
-export const taking = <A, E, R>(
-  step: (atEnd: (giveBack: GiveBack) => void, fiber: Fiber.Fiber<unknown, unknown>) => Effect.Effect<A, E, R>
+export const withFinalizer = <A, E, R>(
+  acquire: (setFinalizer: (finalizer: Finalizer) => void, fiber: Fiber.Fiber<unknown, unknown>) => Effect.Effect<A, E, R>
 ): Effect.Effect<A, E, R> =>
   Effect.suspend(() => {
-    let giveBack: GiveBack | undefined
-    const run = Effect.withFiber((fiber) => step((given) => giveBack = given, fiber))
-    return Effect.onExitPrimitive(run, (exit) => giveBack?.(exit))
+    let finalizer: Finalizer | undefined
+    const run = Effect.withFiber((fiber) => acquire((release) => finalizer = release, fiber))
+    return Effect.onExitPrimitive(run, (exit) => finalizer?.(exit))
   })

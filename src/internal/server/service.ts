@@ -11,9 +11,9 @@ import * as Predicate from "effect/Predicate"
 import { Tenant } from "../../Tenant.ts"
 import type { Transaction } from "../../Transaction.ts"
 import type * as Tuple from "../../Tuple.ts"
-import { show } from "../diagnostics/formatValue.ts"
-import { captured, withCaptured } from "../telemetry/userContext.ts"
-import { refusalIn } from "../transaction/handlerGuard.ts"
+import { formatValue } from "../diagnostics/formatValue.ts"
+import { captureContext, withCapturedContext } from "../telemetry/userContext.ts"
+import { dieIfInHandler } from "../transaction/handlerGuard.ts"
 import * as Clients from "./client/client.ts"
 import { replyTo } from "./client/deferredReply.ts"
 import { checkKey, self } from "./client/enqueue.ts"
@@ -72,7 +72,7 @@ const servicesOf = (definition: Model.Definition) => {
 /** For handlers that run later: within their own server, also where a handler of another one builds their layer. */
 const servicesHere = Effect.map(
   Effect.context<any>(),
-  (context): Context.Context<any> => captured(Context.omit(RunsIn)(context))
+  (context): Context.Context<any> => captureContext(Context.omit(RunsIn)(context))
 )
 
 /** A layer of handlers, with the services of where it is built. */
@@ -92,7 +92,7 @@ const handlersLayer = (
           tag,
           (...args: ReadonlyArray<unknown>) => {
             const result = handlers[tag]!(...args)
-            return Effect.isEffect(result) ? withCaptured(result, context) : result
+            return Effect.isEffect(result) ? withCapturedContext(result, context) : result
           }
         ])
       ))
@@ -166,7 +166,7 @@ const make = (definition: Model.Definition): object => {
         DeadLetters,
         Effect.map(
           servicesHere,
-          (context) => (letter: Model.DeadMessage) => withCaptured(handler(letter), context)
+          (context) => (letter: Model.DeadMessage) => withCapturedContext(handler(letter), context)
         )
       )
     },
@@ -254,7 +254,7 @@ const makeBehaviour = (
   }
   const init = (options: { readonly tuid: Tuple.Tuple }): Effect.Effect<Model.Initial, unknown, Transaction> => {
     const made: unknown = Predicate.isFunction(input.init) ? input.init(options) : input.init
-    if (!Effect.isEffect(made)) throw new TypeError(`${definition.name}: init must return an Effect, not ${show(made)}`)
+    if (!Effect.isEffect(made)) throw new TypeError(`${definition.name}: init must return an Effect, not ${formatValue(made)}`)
     return Effect.mapEager(
       made as Effect.Effect<any, unknown, Transaction>,
       (first: any) => Predicate.isTagged(first, "At") ? first as any : { tuid: undefined, state: first }
@@ -284,7 +284,7 @@ const timed = (
     ? Effect.fromResult(checkKey(definition.name, options))
     : withoutKey(definition, operation, options)
   return Effect.withFiber((fiber) =>
-    refusalIn(fiber, operation) ??
+    dieIfInHandler(fiber, operation) ??
       Effect.flatMapEager(timeout, (millis) => Effect.flatMapEager(keyed, (key) => run(tag, payload, millis, key)))
   )
 }

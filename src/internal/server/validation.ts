@@ -7,10 +7,10 @@ import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Schedule from "effect/Schedule"
 import type * as Tuple from "../../Tuple.ts"
-import { show } from "../diagnostics/formatValue.ts"
+import { formatValue } from "../diagnostics/formatValue.ts"
 import { problemOfOptions } from "../encoding/filterOptions.ts"
 import { millisOfDuration } from "../encoding/timeInput.ts"
-import { CALL_TIMEOUT_LIMIT_MILLIS } from "../tenant/limits.ts"
+import { MAX_CALL_TIMEOUT_MILLIS } from "../tenant/limits.ts"
 import type { DurableWorkerOptions } from "./definition/durable.ts"
 import { InvalidOption, InvalidTuid } from "./definition/errors.ts"
 import type * as Model from "./definition/model.ts"
@@ -37,39 +37,39 @@ const invalid = (server: string, option: string, problem: string) =>
 
 /** The options of a start, with their defaults. */
 export const checkOptions = (server: string, options: Started): Effect.Effect<Model.Options, InvalidOption> => {
-  if (!Predicate.isObject(options)) return invalid(server, "options", `must be an object, not ${show(options)}`)
+  if (!Predicate.isObject(options)) return invalid(server, "options", `must be an object, not ${formatValue(options)}`)
   const { consumeK = 1, deadLetterThreshold = Infinity, lockTimeout = Duration.infinity } = options
   if (!Number.isInteger(consumeK) || consumeK < 1 || consumeK > CONSUME_K_LIMIT) {
-    return invalid(server, "consumeK", `must be a whole number from 1 to ${CONSUME_K_LIMIT}, not ${show(consumeK)}`)
+    return invalid(server, "consumeK", `must be a whole number from 1 to ${CONSUME_K_LIMIT}, not ${formatValue(consumeK)}`)
   }
   if (deadLetterThreshold !== Infinity && (!Number.isInteger(deadLetterThreshold) || deadLetterThreshold < 1)) {
-    const given = show(deadLetterThreshold)
+    const given = formatValue(deadLetterThreshold)
     return invalid(server, "deadLetterThreshold", `must be a whole number above zero, or Infinity, not ${given}`)
   }
   const lockTimeoutMillis = millisOfDuration(lockTimeout)
   if (!(lockTimeoutMillis > 0)) {
-    return invalid(server, "lockTimeout", `must be a duration above zero, not ${show(lockTimeout)}`)
+    return invalid(server, "lockTimeout", `must be a duration above zero, not ${formatValue(lockTimeout)}`)
   }
   const { actionTimeout = Duration.infinity, grace = GRACE_DEFAULT } = options
   const graceMillis = millisOfDuration(grace)
-  if (!(graceMillis >= 0)) return invalid(server, "grace", `must be a duration, not ${show(grace)}`)
+  if (!(graceMillis >= 0)) return invalid(server, "grace", `must be a duration, not ${formatValue(grace)}`)
   const actionTimeoutMillis = millisOfDuration(actionTimeout)
   if (!(actionTimeoutMillis > 0)) {
-    return invalid(server, "actionTimeout", `must be a duration above zero, not ${show(actionTimeout)}`)
+    return invalid(server, "actionTimeout", `must be a duration above zero, not ${formatValue(actionTimeout)}`)
   }
   const { unreadableGrace = UNREADABLE_GRACE_DEFAULT } = options
   const unreadableGraceMillis = millisOfDuration(unreadableGrace)
   if (!(unreadableGraceMillis >= 0)) {
-    return invalid(server, "unreadableGrace", `must be a duration, zero or more, not ${show(unreadableGrace)}`)
+    return invalid(server, "unreadableGrace", `must be a duration, zero or more, not ${formatValue(unreadableGrace)}`)
   }
   for (const option of ["consume", "reset", "cache"] as const) {
     const value: unknown = options[option]
     if (value !== undefined && typeof value !== "boolean") {
-      return invalid(server, option, `must be true or false, not ${show(value)}`)
+      return invalid(server, option, `must be true or false, not ${formatValue(value)}`)
     }
   }
   if (options.restart !== undefined && !Schedule.isSchedule(options.restart)) {
-    return invalid(server, "restart", `must be a Schedule, not ${show(options.restart)}`)
+    return invalid(server, "restart", `must be a Schedule, not ${formatValue(options.restart)}`)
   }
   return Effect.succeed({
     tuid: options.tuid,
@@ -100,13 +100,13 @@ export const checkHostOptions = (
   given: HostOptions | undefined
 ): Effect.Effect<Model.HostOptions, InvalidOption> => {
   const options: HostOptions = given ?? {}
-  if (!Predicate.isObject(given ?? {})) return invalid(server, "options", `must be an object, not ${show(given)}`)
+  if (!Predicate.isObject(given ?? {})) return invalid(server, "options", `must be an object, not ${formatValue(given)}`)
   const numbers = { ...HOST_DEFAULTS }
   for (const option of ["concurrency", "maxLocked", "maxResident"] as const) {
     const value = options[option] ?? HOST_DEFAULTS[option]
     const least = option === "maxResident" ? 0 : 1
     if (!Number.isInteger(value) || value < least || value > HOST_LIMIT) {
-      return invalid(server, option, `must be a whole number from ${least} to ${HOST_LIMIT}, not ${show(value)}`)
+      return invalid(server, option, `must be a whole number from ${least} to ${HOST_LIMIT}, not ${formatValue(value)}`)
     }
     numbers[option] = value
   }
@@ -116,7 +116,7 @@ export const checkHostOptions = (
   const { idleTimeToLive = IDLE_TIME_TO_LIVE_DEFAULT } = options
   const idleTimeToLiveMillis = millisOfDuration(idleTimeToLive)
   if (!(idleTimeToLiveMillis > 0)) {
-    return invalid(server, "idleTimeToLive", `must be a duration above zero, not ${show(idleTimeToLive)}`)
+    return invalid(server, "idleTimeToLive", `must be a duration above zero, not ${formatValue(idleTimeToLive)}`)
   }
   return Effect.map(
     checkOptions(server, { ...options, tuid: [server] }),
@@ -135,13 +135,13 @@ export const checkDurable = (
   server: string,
   options: DurableWorkerOptions | undefined = {}
 ): Effect.Effect<Required<DurableWorkerOptions>, InvalidOption> => {
-  if (!Predicate.isObject(options)) return invalid(server, "options", `must be an object, not ${show(options)}`)
+  if (!Predicate.isObject(options)) return invalid(server, "options", `must be an object, not ${formatValue(options)}`)
   const { concurrency = DURABLE_CONCURRENCY_DEFAULT, grace = GRACE_DEFAULT }: DurableWorkerOptions = options
   if (!Number.isInteger(concurrency) || concurrency < 1 || concurrency > DURABLE_CONCURRENCY_LIMIT) {
     const range = `from 1 to ${DURABLE_CONCURRENCY_LIMIT}`
-    return invalid(server, "concurrency", `must be a whole number ${range}, not ${show(concurrency)}`)
+    return invalid(server, "concurrency", `must be a whole number ${range}, not ${formatValue(concurrency)}`)
   }
-  if (!(millisOfDuration(grace) >= 0)) return invalid(server, "grace", `must be a duration, not ${show(grace)}`)
+  if (!(millisOfDuration(grace) >= 0)) return invalid(server, "grace", `must be a duration, not ${formatValue(grace)}`)
   return Effect.succeed({ concurrency, grace })
 }
 
@@ -151,10 +151,10 @@ const LIST_LIMIT = 1_000
 
 /** Which servers to list. */
 export const checkList = (server: string, options: unknown = {}): Effect.Effect<Page, InvalidOption> => {
-  if (!Predicate.isObject(options)) return invalid(server, "options", `must be an object, not ${show(options)}`)
+  if (!Predicate.isObject(options)) return invalid(server, "options", `must be an object, not ${formatValue(options)}`)
   const { after, limit = LIST_DEFAULT, prefix } = options as Record<string, unknown>
   if (!Number.isInteger(limit) || (limit as number) < 1 || (limit as number) > LIST_LIMIT) {
-    return invalid(server, "limit", `must be a whole number from 1 to ${LIST_LIMIT}, not ${show(limit)}`)
+    return invalid(server, "limit", `must be a whole number from 1 to ${LIST_LIMIT}, not ${formatValue(limit)}`)
   }
   for (const [option, value] of [["prefix", prefix], ["after", after]] as const) {
     const problem = value === undefined ? undefined : problemOfTuid(value)
@@ -177,12 +177,12 @@ export const checkTimeout = (
   server: string,
   options: { readonly timeout?: Duration.Input | undefined }
 ): Effect.Effect<number, InvalidOption> => {
-  if (!Predicate.isObject(options)) return invalid(server, "timeout", `must be in an object, not ${show(options)}`)
+  if (!Predicate.isObject(options)) return invalid(server, "timeout", `must be in an object, not ${formatValue(options)}`)
   const { timeout = CALL_TIMEOUT_DEFAULT } = options
   const millis = millisOfDuration(timeout)
-  return millis > 0 && millis <= CALL_TIMEOUT_LIMIT_MILLIS
+  return millis > 0 && millis <= MAX_CALL_TIMEOUT_MILLIS
     ? Effect.succeed(millis)
-    : invalid(server, "timeout", `must be a duration above zero, at most 24 hours, not ${show(timeout)}`)
+    : invalid(server, "timeout", `must be a duration above zero, at most 24 hours, not ${formatValue(timeout)}`)
 }
 
 /** The tuid of one of many servers; the default is the server's name. */

@@ -15,7 +15,7 @@
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
-import { isA } from "../diagnostics/formatValue.ts"
+import { isInstanceOf } from "../diagnostics/formatValue.ts"
 import { type Codec, problems, reasonOfThrown, strictCodecOf } from "../encoding/codec.ts"
 import { type Path, Refused } from "../encoding/codecError.ts"
 import { isHashMap, withoutDefault } from "./defaults.ts"
@@ -375,7 +375,7 @@ export const refusal = (codec: Codec, value: unknown, path: Path): Refused => {
   try {
     encode(codec, value, path)
   } catch (cause) {
-    if (isA(cause, Refused)) return cause
+    if (isInstanceOf(cause, Refused)) return cause
   }
   return new Refused(path, "the value does not fit its schema")
 }

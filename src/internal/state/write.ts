@@ -16,7 +16,7 @@ import * as Bytes from "../encoding/bytes.ts"
 import { type Path, Refused } from "../encoding/codecError.ts"
 import { assign, packPlain } from "../encoding/msgpack.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
-import { PIECE_BYTES } from "../tenant/limits.ts"
+import { CHUNK_BYTES } from "../tenant/limits.ts"
 import { changeOfMap } from "./hashMapDiff.ts"
 import { changeOfList } from "./listDiff.ts"
 import * as ById from "./persistentMap.ts"
@@ -119,9 +119,9 @@ const writeData = (
   path: Path
 ): number => {
   const bytes = packPlain(data, path)
-  const pieces = Math.ceil(bytes.length / PIECE_BYTES)
+  const pieces = Math.ceil(bytes.length / CHUNK_BYTES)
   for (let i = 0; i < pieces; i++) {
-    const piece = Bytes.part(bytes, i * PIECE_BYTES, (i + 1) * PIECE_BYTES)
+    const piece = Bytes.part(bytes, i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES)
     writes.set(i === 0 && keys !== undefined ? keys.first : Layout.pieceKey(prefix, i), piece, path)
   }
   if (previous !== undefined && previous.pieces > pieces) {

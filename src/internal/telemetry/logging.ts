@@ -9,28 +9,28 @@ import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Logger from "effect/Logger"
 import * as Predicate from "effect/Predicate"
-import { tameCause } from "../diagnostics/formatError.ts"
-import { reading, show } from "../diagnostics/formatValue.ts"
-import { printable } from "../diagnostics/sanitize.ts"
+import { sanitizeCause } from "../diagnostics/formatError.ts"
+import { tryOr, formatValue } from "../diagnostics/formatValue.ts"
+import { sanitizeText } from "../diagnostics/sanitize.ts"
 
 type Loggers = ReadonlySet<Logger.Logger<unknown, unknown>>
 
-type Line = Logger.Options<unknown>
+type LogEntry = Logger.Options<unknown>
 
 /** The lines of the library: a text, and what it is about. */
-export const logError = (text: string, about?: unknown): Effect.Effect<void> => line(Effect.logError, text, about)
-export const logWarning = (text: string, about?: unknown): Effect.Effect<void> => line(Effect.logWarning, text, about)
-export const logDebug = (text: string, about?: unknown): Effect.Effect<void> => line(Effect.logDebug, text, about)
+export const logError = (text: string, detail?: unknown): Effect.Effect<void> => writeLog(Effect.logError, text, detail)
+export const logWarning = (text: string, detail?: unknown): Effect.Effect<void> => writeLog(Effect.logWarning, text, detail)
+export const logDebug = (text: string, detail?: unknown): Effect.Effect<void> => writeLog(Effect.logDebug, text, detail)
 
-const line = (
+const writeLog = (
   log: (...message: ReadonlyArray<unknown>) => Effect.Effect<void>,
   text: string,
-  about: unknown
+  detail: unknown
 ): Effect.Effect<void> =>
   Effect.suspend(() => {
-    const message: Array<unknown> = [printable(text)]
-    if (typeof about === "string") message.push(printable(about))
-    else if (about !== undefined) message.push(tameCause(Cause.isCause(about) ? about : Cause.fail(about)))
+    const message: Array<unknown> = [sanitizeText(text)]
+    if (typeof detail === "string") message.push(sanitizeText(detail))
+    else if (detail !== undefined) message.push(sanitizeCause(Cause.isCause(detail) ? detail : Cause.fail(detail)))
     return Effect.ignoreCause(withGuardedLoggers(log(...message)))
   })
 
@@ -39,32 +39,32 @@ const withGuardedLoggers = (effect: Effect.Effect<void>): Effect.Effect<void> =>
     Effect.provideService(effect, Logger.CurrentLoggers, guardedLoggers(fiber.getRef(Logger.CurrentLoggers)))
   )
 
-const guards = new WeakMap<Loggers, Loggers>()
+const guardedCache = new WeakMap<Loggers, Loggers>()
 
 /** The same loggers, and whatever they throw is theirs alone. */
 export const guardedLoggers = (loggers: Loggers): Loggers => {
-  let guarded = guards.get(loggers)
+  let guarded = guardedCache.get(loggers)
   if (guarded === undefined) {
-    guarded = new Set(Array.from(loggers, (logger) => Logger.make<unknown, void>((line) => writeLine(logger, line))))
-    guards.set(loggers, guarded)
+    guarded = new Set(Array.from(loggers, (logger) => Logger.make<unknown, void>((entry) => logSafely(logger, entry))))
+    guardedCache.set(loggers, guarded)
     // what is guarded already is lent on as it is
-    guards.set(guarded, guarded)
+    guardedCache.set(guarded, guarded)
   }
   return guarded
 }
 
 /** Gives a line to a logger (2). */
-export const writeLine = (logger: Logger.Logger<unknown, unknown>, line: Line): void => {
-  if (takes(logger, line)) return
-  const parts = Array.isArray(line.message) ? line.message : [line.message]
-  if (parts.every((part) => typeof part === "string") && line.cause.reasons.length === 0) return
-  takes(logger, { ...line, message: parts.map(show), cause: tameCause(line.cause) })
+export const logSafely = (logger: Logger.Logger<unknown, unknown>, entry: LogEntry): void => {
+  if (tryLog(logger, entry)) return
+  const parts = Array.isArray(entry.message) ? entry.message : [entry.message]
+  if (parts.every((part) => typeof part === "string") && entry.cause.reasons.length === 0) return
+  tryLog(logger, { ...entry, message: parts.map(formatValue), cause: sanitizeCause(entry.cause) })
 }
 
-const takes = (logger: Logger.Logger<unknown, unknown>, line: Line): boolean =>
-  reading(() => {
-    const written = logger.log(line)
+const tryLog = (logger: Logger.Logger<unknown, unknown>, entry: LogEntry): boolean =>
+  tryOr(() => {
+    const result = logger.log(entry)
     // a rejection that nobody sees ends the process
-    if (Predicate.isPromiseLike(written)) Promise.resolve(written).catch(() => {})
+    if (Predicate.isPromiseLike(result)) Promise.resolve(result).catch(() => {})
     return true
   }, false)

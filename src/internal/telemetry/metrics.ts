@@ -3,11 +3,11 @@
  */
 import type * as Context from "effect/Context"
 import * as Metric from "effect/Metric"
-import { reading } from "../diagnostics/formatValue.ts"
+import { tryOr } from "../diagnostics/formatValue.ts"
 
 /** Adds a measurement; whatever a registry throws is its own. */
-export const record = <A>(metric: Metric.Metric<A, unknown>, value: A, context: Context.Context<never>): void =>
-  reading(() => metric.updateUnsafe(value, context), undefined)
+export const recordMetricSync = <A>(metric: Metric.Metric<A, unknown>, value: A, context: Context.Context<never>): void =>
+  tryOr(() => metric.updateUnsafe(value, context), undefined)
 
 /**
  * A series of a metric, which is made anew for it: a metric remembers the name of the last series alone, and would compute it

@@ -7,12 +7,12 @@
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Tracer from "effect/Tracer"
-import { reading } from "../diagnostics/formatValue.ts"
+import { tryOr } from "../diagnostics/formatValue.ts"
 
-const own = Context.get(Context.empty(), Tracer.Tracer)
+const defaultTracer = Context.get(Context.empty(), Tracer.Tracer)
 
 /** Whether there is a tracer that takes spans. */
-export const isTraced = (context: Context.Context<never>): boolean => Context.get(context, Tracer.Tracer) !== own
+export const isTraced = (context: Context.Context<never>): boolean => Context.get(context, Tracer.Tracer) !== defaultTracer
 
 /**
  * Wraps an effect in a span, if there is a tracer that takes it, and tells `began` of the span. What runs in it has the
@@ -22,13 +22,13 @@ export const traced = <A, E>(
   effect: Effect.Effect<A, E>,
   name: string,
   options: () => Omit<Tracer.SpanOptions, "captureStackTrace">,
-  began?: (span: Tracer.Span) => void
+  onStart?: (span: Tracer.Span) => void
 ): Effect.Effect<A, E> =>
   Effect.withFiber((fiber) => {
     const tracer = fiber.getRef(Tracer.Tracer)
-    return tracer === own ? effect : Effect.provideService(
+    return tracer === defaultTracer ? effect : Effect.provideService(
       Effect.useSpan(name, options(), (span) => {
-        began?.(span)
+        onStart?.(span)
         return Effect.withParentSpan(effect, span, { captureStackTrace: false })
       }),
       Tracer.Tracer,
@@ -37,34 +37,34 @@ export const traced = <A, E>(
   })
 
 /** A span under another one, where that is known: its place says more than that of the fiber that runs it. */
-export const under = (span: Tracer.AnySpan | undefined): Pick<Tracer.SpanOptions, "parent"> =>
+export const parentOption = (span: Tracer.AnySpan | undefined): Pick<Tracer.SpanOptions, "parent"> =>
   span === undefined ? {} : { parent: span }
 
-const guards = new WeakMap<Tracer.Tracer, Tracer.Tracer>()
+const guardedCache = new WeakMap<Tracer.Tracer, Tracer.Tracer>()
 
 /** The same tracer, whose spans cannot fail what runs in them. */
 export const guardedTracer = (tracer: Tracer.Tracer): Tracer.Tracer => {
-  if (tracer === own) return tracer
-  let guarded = guards.get(tracer)
+  if (tracer === defaultTracer) return tracer
+  let guarded = guardedCache.get(tracer)
   if (guarded === undefined) {
     guarded = Tracer.make({
-      span: (options) => reading(() => guardedSpan(tracer.span(options)), undefined) ?? new Tracer.NativeSpan(options),
+      span: (options) => tryOr(() => guardedSpan(tracer.span(options)), undefined) ?? new Tracer.NativeSpan(options),
       context: tracer.context
     })
-    guards.set(tracer, guarded)
-    guards.set(guarded, guarded)
+    guardedCache.set(tracer, guarded)
+    guardedCache.set(guarded, guarded)
   }
   return guarded
 }
 
-const METHODS: ReadonlySet<PropertyKey> = new Set(["end", "attribute", "event", "addLinks"])
+const GUARDED_METHODS: ReadonlySet<PropertyKey> = new Set(["end", "attribute", "event", "addLinks"])
 
 /** The span itself for whoever knows its class; what it throws when it is read, or when Effect calls it, is guarded. */
 const guardedSpan = (span: Tracer.Span): Tracer.Span =>
   new Proxy(span, {
     get: (target, key) => {
-      const value: unknown = reading(() => Reflect.get(target, key, target), undefined)
-      if (typeof value !== "function" || !METHODS.has(key)) return value
-      return (...args: ReadonlyArray<unknown>) => reading(() => Reflect.apply(value, target, args), undefined)
+      const value: unknown = tryOr(() => Reflect.get(target, key, target), undefined)
+      if (typeof value !== "function" || !GUARDED_METHODS.has(key)) return value
+      return (...args: ReadonlyArray<unknown>) => tryOr(() => Reflect.apply(value, target, args), undefined)
     }
   })

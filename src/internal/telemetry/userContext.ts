@@ -11,21 +11,21 @@ import { guardedLoggers } from "./logging.ts"
 import { guardedTracer } from "./tracing.ts"
 
 /** The context of a fiber that runs code of users. */
-export const guarded = <R>(context: Context.Context<R>): Context.Context<R> =>
-  under(under(context, Logger.CurrentLoggers, guardedLoggers), Tracer.Tracer, guardedTracer)
+export const guardContext = <R>(context: Context.Context<R>): Context.Context<R> =>
+  guardReference(guardReference(context, Logger.CurrentLoggers, guardedLoggers), Tracer.Tracer, guardedTracer)
 
-const under = <R, A>(context: Context.Context<R>, reference: Context.Reference<A>, guard: (bare: A) => A) => {
-  const bare = Context.get(context, reference)
-  const safe = guard(bare)
-  return safe === bare ? context : Context.add(context, reference, safe)
+const guardReference = <R, A>(context: Context.Context<R>, reference: Context.Reference<A>, guard: (original: A) => A) => {
+  const original = Context.get(context, reference)
+  const wrapped = guard(original)
+  return wrapped === original ? context : Context.add(context, reference, wrapped)
 }
 
 /** Runs code of users in such a context. */
-export const guarding = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
-  Effect.updateContext(effect, (context: Context.Context<R>) => guarded(context))
+export const withGuardedContext = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
+  Effect.updateContext(effect, (context: Context.Context<R>) => guardContext(context))
 
 /** The context that a layer was built in, for handlers that run later: under guard, and without the span of the building. */
-export const captured = <R>(context: Context.Context<R>): Context.Context<R> => {
+export const captureContext = <R>(context: Context.Context<R>): Context.Context<R> => {
   const services = new Map<string, unknown>(context.mapUnsafe)
   services.delete(Tracer.ParentSpan.key)
   const loggers = services.get(Logger.CurrentLoggers.key)
@@ -36,7 +36,7 @@ export const captured = <R>(context: Context.Context<R>): Context.Context<R> => 
 }
 
 /** Runs a handler with what was captured. Its lines say what both contexts say; of the same name, what the run says. */
-export const withCaptured = <A, E, R>(
+export const withCapturedContext = <A, E, R>(
   effect: Effect.Effect<A, E, R>,
   services: Context.Context<R>
 ): Effect.Effect<A, E> =>

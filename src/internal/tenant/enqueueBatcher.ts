@@ -15,191 +15,191 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Scope from "effect/Scope"
 import { BackendError, Closed } from "../../BackendError.ts"
-import { taking } from "../runtime/withFinalizer.ts"
-import { report } from "../telemetry/defects.ts"
+import { withFinalizer } from "../runtime/withFinalizer.ts"
+import { reportInternalError } from "../telemetry/defects.ts"
 import type { Attempt } from "../transaction/attempt.ts"
-import { type Target, transact } from "../transaction/retryLoop.ts"
+import { type TransactionTarget, transact } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
 
 /** Pushes that share a transaction: below what a transaction's two bytes for order, and a batch's patience, allow. */
-const BATCH_LIMIT = 1_000
+const MAX_BATCH_SIZE = 1_000
 
-const BATCH_LIMIT_BYTES = 1_000_000
+const MAX_BATCH_BYTES = 1_000_000
 
 /** Why a push was refused: an error of who looked. */
-interface Refusal {
+interface Rejection {
   readonly _tag: string
 }
 
 /** A push: what it writes, and what it looks at before, if it looks (5). */
-interface Push {
+interface EnqueueRequest {
   readonly write: (tx: Attempt) => void
-  readonly look: ((tx: Attempt) => Effect.Effect<void, Refusal>) | undefined
+  readonly precheck: ((tx: Attempt) => Effect.Effect<void, Rejection>) | undefined
 }
 
-interface Waiting extends Push {
+interface Waiter extends EnqueueRequest {
   readonly bytes: number
-  readonly done: (exit: Exit.Exit<void, BackendError | Refusal>) => void
+  readonly done: (exit: Exit.Exit<void, BackendError | Rejection>) => void
 }
 
 /** Why each push of a transaction was refused, at the place of those that were. */
-type Refusals = ReadonlyMap<Push, Refusal>
+type Rejections = ReadonlyMap<EnqueueRequest, Rejection>
 
-const NONE: Refusals = new Map()
+const NO_REJECTIONS: Rejections = new Map()
 
-export class Pushes {
-  #waiting: Array<Waiting> = []
+export class EnqueueBatcher {
+  #waiters: Array<Waiter> = []
   #busy = false
   #closed = false
-  readonly #target: Target
+  readonly #target: TransactionTarget
   readonly #run: (effect: Effect.Effect<void>) => void
 
-  private constructor(target: Target, run: (effect: Effect.Effect<void>) => void) {
+  private constructor(target: TransactionTarget, run: (effect: Effect.Effect<void>) => void) {
     this.#target = target
     this.#run = run
   }
 
-  static make(target: Target): Effect.Effect<Pushes, never, Scope.Scope> {
+  static make(target: TransactionTarget): Effect.Effect<EnqueueBatcher, never, Scope.Scope> {
     return Effect.contextWith((context) => {
       const run = Effect.runForkWith(context)
-      const pushes = new Pushes(target, (effect) => void run(effect))
-      return Effect.as(Effect.addFinalizer(() => Effect.sync(() => pushes.#close())), pushes)
+      const batcher = new EnqueueBatcher(target, (effect) => void run(effect))
+      return Effect.as(Effect.addFinalizer(() => Effect.sync(() => batcher.#close())), batcher)
     })
   }
 
   /** Makes a push of about so many bytes, unless it is refused when it looks. */
-  push<E extends Refusal = never>(
+  enqueue<E extends Rejection = never>(
     bytes: number,
-    write: Push["write"],
-    look?: (tx: Attempt) => Effect.Effect<void, E>
+    write: EnqueueRequest["write"],
+    precheck?: (tx: Attempt) => Effect.Effect<void, E>
   ): Effect.Effect<void, BackendError | E> {
-    return taking((atEnd): Effect.Effect<void, BackendError | E> => {
-      if (this.#closed) return Effect.fail(closed())
+    return withFinalizer((setFinalizer): Effect.Effect<void, BackendError | E> => {
+      if (this.#closed) return Effect.fail(closedError())
       if (!this.#busy) {
         this.#busy = true
-        atEnd(() => void this.#next())
-        const push: Push = { write, look }
-        const made = Effect.flatMap(this.#commit([push]), (refusals) => refusalOf(refusals, push))
-        return made as Effect.Effect<void, BackendError | E>
+        setFinalizer(() => void this.#startNextBatch())
+        const request: EnqueueRequest = { write, precheck }
+        const result = Effect.flatMap(this.#commit([request]), (rejections) => resultFor(rejections, request))
+        return result as Effect.Effect<void, BackendError | E>
       }
-      return this.#wait({ write, look }, bytes) as Effect.Effect<void, BackendError | E>
+      return this.#wait({ write, precheck }, bytes) as Effect.Effect<void, BackendError | E>
     })
   }
 
-  #wait(push: Push, bytes: number): Effect.Effect<void, BackendError | Refusal> {
+  #wait(request: EnqueueRequest, bytes: number): Effect.Effect<void, BackendError | Rejection> {
     return Effect.callback((resume) => {
-      let ended: Exit.Exit<void, BackendError | Refusal> | undefined
-      let told: (() => void) | undefined
-      const waiting: Waiting = {
-        write: push.write,
-        look: push.look,
+      let result: Exit.Exit<void, BackendError | Rejection> | undefined
+      let onDone: (() => void) | undefined
+      const waiter: Waiter = {
+        write: request.write,
+        precheck: request.precheck,
         bytes,
         done: (exit) => {
-          ended = exit
+          result = exit
           resume(exit)
-          told?.()
+          onDone?.()
         }
       }
-      this.#waiting.push(waiting)
+      this.#waiters.push(waiter)
       return Effect.suspend(() => {
-        const at = this.#waiting.indexOf(waiting)
-        if (at >= 0) this.#waiting.splice(at, 1)
-        if (at >= 0 || ended !== undefined) return Effect.void
-        return Effect.callback<void>((resumed) => {
-          told = () => resumed(Effect.void)
+        const index = this.#waiters.indexOf(waiter)
+        if (index >= 0) this.#waiters.splice(index, 1)
+        if (index >= 0 || result !== undefined) return Effect.void
+        return Effect.callback<void>((resumeInterrupt) => {
+          onDone = () => resumeInterrupt(Effect.void)
         })
       })
     })
   }
 
-  #commit(pushes: ReadonlyArray<Push>): Effect.Effect<Refusals, BackendError> {
+  #commit(requests: ReadonlyArray<EnqueueRequest>): Effect.Effect<Rejections, BackendError> {
     return transact(
       this.#target,
       withAttempt((tx) =>
         Effect.flatMapEager(
-          writeAll(tx, pushes),
-          (refusals) => tx.failure === undefined ? Effect.succeed(refusals) : Effect.die(tx.failure)
+          writeAll(tx, requests),
+          (rejections) => tx.failure === undefined ? Effect.succeed(rejections) : Effect.die(tx.failure)
         )
       )
     )
   }
 
   /** The pushes that waited go together. */
-  #next(): void {
-    if (this.#waiting.length === 0) {
+  #startNextBatch(): void {
+    if (this.#waiters.length === 0) {
       this.#busy = false
       return
     }
-    const batch = this.#take()
-    this.#run(Effect.flatMap(Effect.exit(this.#together(batch)), (exit) => {
+    const batch = this.#takeBatch()
+    this.#run(Effect.flatMap(Effect.exit(this.#runBatch(batch)), (exit) => {
       // whoever still waits then must hear of it; those who were told are told nothing more
-      if (Exit.isFailure(exit)) { for (const waiting of batch) waiting.done(exit) }
-      this.#next()
-      return Exit.isSuccess(exit) ? Effect.void : report("pushes", "messages could not be pushed", exit.cause)
+      if (Exit.isFailure(exit)) { for (const waiter of batch) waiter.done(exit) }
+      this.#startNextBatch()
+      return Exit.isSuccess(exit) ? Effect.void : reportInternalError("pushes", "messages could not be pushed", exit.cause)
     }))
   }
 
-  #take(): ReadonlyArray<Waiting> {
+  #takeBatch(): ReadonlyArray<Waiter> {
     let bytes = 0
     let count = 0
-    while (count < this.#waiting.length && count < BATCH_LIMIT) {
-      bytes += this.#waiting[count]!.bytes
-      if (bytes > BATCH_LIMIT_BYTES && count > 0) break
+    while (count < this.#waiters.length && count < MAX_BATCH_SIZE) {
+      bytes += this.#waiters[count]!.bytes
+      if (bytes > MAX_BATCH_BYTES && count > 0) break
       count++
     }
-    return this.#waiting.splice(0, count)
+    return this.#waiters.splice(0, count)
   }
 
-  #together(batch: ReadonlyArray<Waiting>): Effect.Effect<void> {
+  #runBatch(batch: ReadonlyArray<Waiter>): Effect.Effect<void> {
     return Effect.flatMap(Effect.exit(this.#commit(batch)), (exit) => {
       if (Exit.isSuccess(exit)) {
-        for (const waiting of batch) waiting.done(refusalOf(exit.value, waiting))
+        for (const waiter of batch) waiter.done(resultFor(exit.value, waiter))
         return Effect.void
       }
-      if (batch.length === 1 || isForAll(exit)) {
-        for (const waiting of batch) waiting.done(exit)
+      if (batch.length === 1 || isStoreFailure(exit)) {
+        for (const waiter of batch) waiter.done(exit)
         return Effect.void
       }
-      return Effect.forEach(batch, (waiting) => this.#together([waiting]), { discard: true })
+      return Effect.forEach(batch, (waiter) => this.#runBatch([waiter]), { discard: true })
     })
   }
 
   #close(): void {
     this.#closed = true
-    for (const waiting of this.#waiting.splice(0)) waiting.done(Exit.fail(closed()))
+    for (const waiter of this.#waiters.splice(0)) waiter.done(Exit.fail(closedError()))
   }
 }
 
 /** Writes pushes in their order; those that look are written when they were not refused (5). */
-const writeAll = (tx: Attempt, pushes: ReadonlyArray<Push>): Effect.Effect<Refusals> => {
-  if (pushes.every(({ look }) => look === undefined)) {
-    for (const { write } of pushes) write(tx)
-    return Effect.succeed(NONE)
+const writeAll = (tx: Attempt, requests: ReadonlyArray<EnqueueRequest>): Effect.Effect<Rejections> => {
+  if (requests.every(({ precheck }) => precheck === undefined)) {
+    for (const { write } of requests) write(tx)
+    return Effect.succeed(NO_REJECTIONS)
   }
-  const refusals = new Map<Push, Refusal>()
+  const rejections = new Map<EnqueueRequest, Rejection>()
   return Effect.as(
-    Effect.forEach(pushes, (push) =>
-      push.look === undefined
-        ? Effect.sync(() => push.write(tx))
-        : Effect.match(push.look(tx), {
-          onFailure: (refusal) => void refusals.set(push, refusal),
-          onSuccess: () => push.write(tx)
+    Effect.forEach(requests, (request) =>
+      request.precheck === undefined
+        ? Effect.sync(() => request.write(tx))
+        : Effect.match(request.precheck(tx), {
+          onFailure: (rejection) => void rejections.set(request, rejection),
+          onSuccess: () => request.write(tx)
         }), { discard: true }),
-    refusals
+    rejections
   )
 }
 
 /** What a push ended with in a transaction that committed. */
-const refusalOf = (refusals: Refusals, push: Push): Exit.Exit<void, Refusal> => {
-  const refusal = refusals.get(push)
-  return refusal === undefined ? Exit.void : Exit.fail(refusal)
+const resultFor = (rejections: Rejections, request: EnqueueRequest): Exit.Exit<void, Rejection> => {
+  const rejection = rejections.get(request)
+  return rejection === undefined ? Exit.void : Exit.fail(rejection)
 }
 
-const closed = (): BackendError =>
+const closedError = (): BackendError =>
   new BackendError({ reason: new Closed({ message: "the scope of the tenant's layer is closed" }) })
 
 /** Whether a failure is the store's, and no push's own (3). */
-const isForAll = (exit: Exit.Failure<unknown, BackendError>): boolean =>
+const isStoreFailure = (exit: Exit.Failure<unknown, BackendError>): boolean =>
   exit.cause.reasons.some((reason) =>
     reason._tag === "Fail" && (reason.error.isRetryable || reason.error.isMaybeCommitted)
   )

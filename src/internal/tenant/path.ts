@@ -6,9 +6,9 @@ import * as Tuple from "../../Tuple.ts"
 import { isPathName } from "./layout.ts"
 
 /** A path is part of a key of the store; the rest is room for what the store puts before it. */
-const PATH_LIMIT_BYTES = KEY_LIMIT_BYTES - 2 * KEY_PREFIX_ALLOWANCE_BYTES
+const MAX_PATH_BYTES = KEY_LIMIT_BYTES - 2 * KEY_PREFIX_ALLOWANCE_BYTES
 
-const refuse = (message: string): Effect.Effect<never, BackendError> =>
+const failInvalid = (message: string): Effect.Effect<never, BackendError> =>
   Effect.fail(new BackendError({ reason: new InvalidArgument({ message }) }))
 
 /** Fails with `InvalidArgument` unless a tenant can have this path. */
@@ -17,10 +17,10 @@ export const checkPath = (operation: string, path: ReadonlyArray<string>): Effec
   const ok = Array.isArray(path) && path.length > 0 &&
     Array.from(path).every(isPathName)
   if (!ok) {
-    return refuse(`${operation}: the path must be one or more non-empty strings, such as ["my-app", "counters"]`)
+    return failInvalid(`${operation}: the path must be one or more non-empty strings, such as ["my-app", "counters"]`)
   }
   const bytes = Tuple.pack(path).length
-  return bytes <= PATH_LIMIT_BYTES
+  return bytes <= MAX_PATH_BYTES
     ? Effect.void
-    : refuse(`${operation}: the path has ${bytes} bytes, and at most ${PATH_LIMIT_BYTES} fit: shorten its names`)
+    : failInvalid(`${operation}: the path has ${bytes} bytes, and at most ${MAX_PATH_BYTES} fit: shorten its names`)
 }

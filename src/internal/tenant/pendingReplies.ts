@@ -29,116 +29,116 @@ import * as Counters from "../encoding/counters.ts"
 import { keepRunning } from "../telemetry/defects.ts"
 import { logWarning } from "../telemetry/logging.ts"
 import type { Attempt } from "../transaction/attempt.ts"
-import { type Target, transact } from "../transaction/retryLoop.ts"
-import { type Armed, awaitWatch, watchKey } from "../transaction/watch.ts"
+import { type TransactionTarget, transact } from "../transaction/retryLoop.ts"
+import { type KeyWatch, awaitWatch, watchKey } from "../transaction/watch.ts"
 import { processPrefix } from "./layout.ts"
-import { PIECE_BYTES } from "./limits.ts"
+import { CHUNK_BYTES } from "./limits.ts"
 
 /** Rows of answers that one look takes: bounded, more are taken at the next look at once. */
-const ANSWERS_LIMIT = 1_000
+const MAX_ROWS_PER_POLL = 1_000
 
-const PAUSE_MILLIS = 500
+const RETRY_DELAY_MILLIS = 500
 
 /** The bytes of an answer, or that there will be none. */
-export type Settled = Exit.Exit<Uint8Array, "stopped">
+export type ReplyExit = Exit.Exit<Uint8Array, "stopped">
 
 /** Rows of answers that one commit writes for a layer; what more calls get lies in shared rows. */
-const SINGLE_LIMIT = 1_000
+const MAX_INDIVIDUAL_REPLIES = 1_000
 
 /** Calls that share a row: a number has nine bytes at the most, and so the row fits a value. */
-const SHARING_LIMIT = 9_000
+const MAX_CALLS_PER_SHARED_ROW = 9_000
 
 const SHARED = "shared"
 
-const bellKey = (prefix: Uint8Array, instance: Uint8Array): Uint8Array =>
+const replyWatchKey = (prefix: Uint8Array, instance: Uint8Array): Uint8Array =>
   Tuple.pack(["bell"], processPrefix(prefix, instance))
 
-const answerPrefix = (prefix: Uint8Array, instance: Uint8Array): Uint8Array =>
+const replyPrefix = (prefix: Uint8Array, instance: Uint8Array): Uint8Array =>
   Tuple.pack(["answer"], processPrefix(prefix, instance))
 
 /** Writes an answer for a call of another process, and rings its bell. */
-export const writeAnswer = (tx: Attempt, instance: Uint8Array, id: number, answer: Uint8Array): void => {
-  const prefix = answerPrefix(tx.prefix, instance)
-  const chunks = Math.max(1, Math.ceil(answer.length / PIECE_BYTES))
-  for (let i = 0; i < chunks; i++) {
-    tx.set(Tuple.pack([id, i, chunks], prefix), Bytes.part(answer, i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
+export const writeReply = (tx: Attempt, instance: Uint8Array, id: number, reply: Uint8Array): void => {
+  const prefix = replyPrefix(tx.prefix, instance)
+  const chunkCount = Math.max(1, Math.ceil(reply.length / CHUNK_BYTES))
+  for (let i = 0; i < chunkCount; i++) {
+    tx.set(Tuple.pack([id, i, chunkCount], prefix), Bytes.part(reply, i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES))
   }
-  tx.add(bellKey(tx.prefix, instance), Counters.PLUS_ONE)
+  tx.add(replyWatchKey(tx.prefix, instance), Counters.PLUS_ONE)
 }
 
 /** Writes one short answer for any number of calls of another process, and rings its bell. */
-export const writeAnswers = (
+export const writeSharedReply = (
   tx: Attempt,
   instance: Uint8Array,
   ids: ReadonlyArray<number>,
-  answer: Uint8Array
+  reply: Uint8Array
 ): void => {
-  for (const id of ids.slice(0, SINGLE_LIMIT)) writeAnswer(tx, instance, id, answer)
-  const prefix = answerPrefix(tx.prefix, instance)
-  for (let from = SINGLE_LIMIT; from < ids.length; from += SHARING_LIMIT) {
-    const sharing = ids.slice(from, from + SHARING_LIMIT)
+  for (const id of ids.slice(0, MAX_INDIVIDUAL_REPLIES)) writeReply(tx, instance, id, reply)
+  const prefix = replyPrefix(tx.prefix, instance)
+  for (let from = MAX_INDIVIDUAL_REPLIES; from < ids.length; from += MAX_CALLS_PER_SHARED_ROW) {
+    const sharedIds = ids.slice(from, from + MAX_CALLS_PER_SHARED_ROW)
     // a call is answered once, so no other row has its number
-    tx.set(Tuple.pack([SHARED, sharing[0]!], prefix), packValue([answer, sharing]))
+    tx.set(Tuple.pack([SHARED, sharedIds[0]!], prefix), packValue([reply, sharedIds]))
   }
 }
 
 /** The answers in a shared row; none in one that nobody wrote. */
-const sharedAnswers = (value: Uint8Array): ReadonlyArray<readonly [id: number, bytes: Uint8Array]> => {
+const decodeSharedRow = (value: Uint8Array): ReadonlyArray<readonly [id: number, bytes: Uint8Array]> => {
   const data = Result.getOrUndefined(unpackValue(value))
   if (!Array.isArray(data)) return []
-  const [answer, ids] = data as ReadonlyArray<unknown>
-  if (!(answer instanceof Uint8Array) || !Array.isArray(ids)) return []
-  return ids.filter((id) => typeof id === "number").map((id) => [id, answer] as const)
+  const [reply, ids] = data as ReadonlyArray<unknown>
+  if (!(reply instanceof Uint8Array) || !Array.isArray(ids)) return []
+  return ids.filter((id) => typeof id === "number").map((id) => [id, reply] as const)
 }
 
 /** The calls of the layer that a transaction runs in. */
-export const CallsOf = Context.Reference<Calls | undefined>("effect-dgen/tenant/Calls", {
+export const CurrentPendingReplies = Context.Reference<PendingReplies | undefined>("effect-dgen/tenant/Calls", {
   defaultValue: () => undefined
 })
 
 /** What a look found. */
-interface Answers {
-  readonly taken: ReadonlyArray<KeyValue>
+interface PollResult {
+  readonly rowsToClear: ReadonlyArray<KeyValue>
   readonly complete: ReadonlyArray<readonly [id: number, bytes: Uint8Array]>
 }
 
 /** The waiting calls of a tenant's layer. */
-export class Calls {
+export class PendingReplies {
   readonly #waiting = new Map<number, Deferred.Deferred<Uint8Array, "stopped">>()
-  readonly #target: Target
+  readonly #target: TransactionTarget
   readonly #instance: Uint8Array
-  readonly #needed = Latch.makeUnsafe(false)
+  readonly #hasWaiters = Latch.makeUnsafe(false)
   #nextId = 1
 
-  private constructor(target: Target, instance: Uint8Array) {
+  private constructor(target: TransactionTarget, instance: Uint8Array) {
     this.#target = target
     this.#instance = instance
   }
 
-  static make(target: Target, instance: Uint8Array): Effect.Effect<Calls, never, Scope.Scope> {
+  static make(target: TransactionTarget, instance: Uint8Array): Effect.Effect<PendingReplies, never, Scope.Scope> {
     return Effect.gen(function*() {
-      const calls = new Calls(target, instance)
-      yield* Effect.addFinalizer(() => Effect.sync(() => calls.#stopAll()))
-      yield* Effect.forkScoped(keepRunning("answers", "looking for answers", calls.#bell))
-      return calls
+      const pending = new PendingReplies(target, instance)
+      yield* Effect.addFinalizer(() => Effect.sync(() => pending.#stopAll()))
+      yield* Effect.forkScoped(keepRunning("answers", "looking for answers", pending.#pollLoop))
+      return pending
     })
   }
 
   /** Registers a call: await `answer`, then `end` it. */
-  open(): { readonly id: number; readonly answer: Effect.Effect<Uint8Array, "stopped">; readonly end: () => void } {
+  register(): { readonly id: number; readonly reply: Effect.Effect<Uint8Array, "stopped">; readonly unregister: () => void } {
     const id = this.#nextId++
     const deferred = Deferred.makeUnsafe<Uint8Array, "stopped">()
     this.#waiting.set(id, deferred)
     return {
       id,
-      answer: Effect.suspend(() => {
+      reply: Effect.suspend(() => {
         // an answer of this process comes directly; the bell is for the others
-        this.#needed.openUnsafe()
+        this.#hasWaiters.openUnsafe()
         return Deferred.await(deferred)
       }),
-      end: () => {
+      unregister: () => {
         this.#waiting.delete(id)
-        if (this.#waiting.size === 0) this.#needed.closeUnsafe()
+        if (this.#waiting.size === 0) this.#hasWaiters.closeUnsafe()
       }
     }
   }
@@ -148,52 +148,52 @@ export class Calls {
     return this.#waiting.has(id) && Tuple.equalsBytes(instance, this.#instance)
   }
 
-  settle(id: number, settled: Settled): void {
+  resolve(id: number, exit: ReplyExit): void {
     const deferred = this.#waiting.get(id)
-    if (deferred !== undefined) Deferred.doneUnsafe(deferred, settled)
+    if (deferred !== undefined) Deferred.doneUnsafe(deferred, exit)
   }
 
   #stopAll(): void {
     for (const deferred of this.#waiting.values()) Deferred.doneUnsafe(deferred, Exit.fail("stopped"))
   }
 
-  get #bell(): Effect.Effect<never> {
-    const step = Effect.flatMap(this.#needed.await, () => this.#look)
+  get #pollLoop(): Effect.Effect<never> {
+    const step = Effect.flatMap(this.#hasWaiters.await, () => this.#poll)
     return Effect.forever(
       Effect.catchCause(step, (cause) =>
         Effect.andThen(
           logWarning("looking for answers failed, trying again", cause),
-          Effect.sleep(PAUSE_MILLIS)
+          Effect.sleep(RETRY_DELAY_MILLIS)
         ))
     )
   }
 
   /** One look: takes the answers that are there, or waits for the bell. */
-  get #look(): Effect.Effect<void, BackendError> {
-    const { begin, end } = Tuple.range([], answerPrefix(this.#target.prefix, this.#instance))
-    const key = bellKey(this.#target.prefix, this.#instance)
-    let armed: Armed | undefined
+  get #poll(): Effect.Effect<void, BackendError> {
+    const { begin, end } = Tuple.range([], replyPrefix(this.#target.prefix, this.#instance))
+    const key = replyWatchKey(this.#target.prefix, this.#instance)
+    let watch: KeyWatch | undefined
     const read = Effect.flatMap(
       Transaction,
       (tx) =>
-        Effect.map(tx.getRange(begin, end, { limit: ANSWERS_LIMIT }), (rows) => {
-          armed = undefined
-          return rows.length === 0 ? armed = watchKey(tx, key) : this.#collect(rows)
+        Effect.map(tx.getRange(begin, end, { limit: MAX_ROWS_PER_POLL }), (rows) => {
+          watch = undefined
+          return rows.length === 0 ? watch = watchKey(tx, key) : this.#collect(rows)
         })
     )
-    const look = Effect.flatMap(
+    const poll = Effect.flatMap(
       transact(this.#target, read),
-      (found) => "taken" in found ? this.#take(found) : awaitWatch(this.#target, found)
+      (result) => "rowsToClear" in result ? this.#deliver(result) : awaitWatch(this.#target, result)
     )
     // an interruption can come between the commit that arms the watch and the wait
-    return Effect.onInterrupt(look, () => Effect.sync(() => armed?.cancel()))
+    return Effect.onInterrupt(poll, () => Effect.sync(() => watch?.cancel()))
   }
 
   /** Tells answers, which are durable once their reading is, and then takes them out of the store. */
-  #take({ complete, taken }: Answers): Effect.Effect<void, BackendError> {
-    for (const [id, bytes] of complete) this.settle(id, Exit.succeed(bytes))
+  #deliver({ complete, rowsToClear }: PollResult): Effect.Effect<void, BackendError> {
+    for (const [id, bytes] of complete) this.resolve(id, Exit.succeed(bytes))
     const clear = Effect.map(Transaction, (tx) => {
-      for (const row of taken) tx.clear(row.key)
+      for (const row of rowsToClear) tx.clear(row.key)
     })
     return transact(this.#target, clear)
   }
@@ -202,30 +202,30 @@ export class Calls {
    * The answers among rows; the pieces of one that the limit cut are taken at a later look. What is not whole though no
    * rows follow never will be: its call hears what there is. A row whose key is none of ours is taken away.
    */
-  #collect(rows: ReadonlyArray<KeyValue>): Answers {
-    const offset = answerPrefix(this.#target.prefix, this.#instance).length
-    const answers = new Map<number, { readonly chunks: number; readonly pieces: Array<KeyValue> }>()
-    const taken: Array<KeyValue> = []
+  #collect(rows: ReadonlyArray<KeyValue>): PollResult {
+    const offset = replyPrefix(this.#target.prefix, this.#instance).length
+    const replies = new Map<number, { readonly chunkCount: number; readonly chunkRows: Array<KeyValue> }>()
+    const rowsToClear: Array<KeyValue> = []
     const complete: Array<readonly [id: number, bytes: Uint8Array]> = []
-    let last: number | undefined
+    let lastId: number | undefined
     for (const row of rows) {
       const key = Result.getOrUndefined(Tuple.unpackResult(row.key, offset))
       if (key === undefined || typeof key[0] !== "number") {
-        taken.push(row)
-        if (key?.[0] === SHARED) complete.push(...sharedAnswers(row.value))
+        rowsToClear.push(row)
+        if (key?.[0] === SHARED) complete.push(...decodeSharedRow(row.value))
         continue
       }
-      last = key[0]
-      const answer = answers.get(last)
-      if (answer === undefined) answers.set(last, { chunks: Number(key[2]), pieces: [row] })
-      else answer.pieces.push(row)
+      lastId = key[0]
+      const reply = replies.get(lastId)
+      if (reply === undefined) replies.set(lastId, { chunkCount: Number(key[2]), chunkRows: [row] })
+      else reply.chunkRows.push(row)
     }
-    for (const [id, { chunks, pieces }] of answers) {
-      const isCut = id === last && rows.length === ANSWERS_LIMIT && pieces.length < Math.min(chunks, ANSWERS_LIMIT)
-      if (isCut) continue
-      taken.push(...pieces)
-      complete.push([id, Bytes.concatAll(pieces.map((row) => row.value))])
+    for (const [id, { chunkCount, chunkRows }] of replies) {
+      const isTruncated = id === lastId && rows.length === MAX_ROWS_PER_POLL && chunkRows.length < Math.min(chunkCount, MAX_ROWS_PER_POLL)
+      if (isTruncated) continue
+      rowsToClear.push(...chunkRows)
+      complete.push([id, Bytes.concatAll(chunkRows.map((row) => row.value))])
     }
-    return { taken, complete }
+    return { rowsToClear, complete }
   }
 }

@@ -23,52 +23,52 @@ import { logDebug } from "../telemetry/logging.ts"
 import type { Attempt, Keyspace } from "../transaction/attempt.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { libraryPrefix, processPrefix } from "./layout.ts"
-import { CALL_TIMEOUT_LIMIT_MILLIS, INSTANCE_BYTES } from "./limits.ts"
+import { MAX_CALL_TIMEOUT_MILLIS, INSTANCE_BYTES } from "./limits.ts"
 
-const BEAT_MILLIS = 10 * 60_000
+const HEARTBEAT_INTERVAL_MILLIS = 10 * 60_000
 
 /** The longest call, and an hour for clocks that differ and for signs that are not quite new. */
-const DEAD_MILLIS = CALL_TIMEOUT_LIMIT_MILLIS + 60 * 60_000
+const EXPIRY_MILLIS = MAX_CALL_TIMEOUT_MILLIS + 60 * 60_000
 
 /** Layers that one pass looks at. */
-const PASS_LIMIT = 100
+const MAX_LAYERS_PER_SWEEP = 100
 
 /** A store that does not answer must not hold up the end of a program. */
-const FAREWELL_MILLIS = 2_000
+const DEREGISTRATION_TIMEOUT_MILLIS = 2_000
 
-const millisBytes = (millis: number): Uint8Array => {
+const encodeMillis = (millis: number): Uint8Array => {
   const bytes = new Uint8Array(8)
   new DataView(bytes.buffer).setFloat64(0, millis)
   return bytes
 }
 
-const readMillis = (bytes: Uint8Array): number =>
+const decodeMillis = (bytes: Uint8Array): number =>
   bytes.length === 8 ? new DataView(bytes.buffer, bytes.byteOffset).getFloat64(0) : 0
 
 /** Where a layer's sign of life lies. */
-export const beatKey = (tenant: Uint8Array, instance: Uint8Array): Uint8Array =>
+export const heartbeatKey = (tenant: Uint8Array, instance: Uint8Array): Uint8Array =>
   Tuple.pack(["beat"], processPrefix(tenant, instance))
 
 /** The layer that a key belongs to; `undefined` for a key that none has, or whose sign of life would not fit a key. */
-const instanceOf = (key: Uint8Array, offset: number): Uint8Array | undefined => {
+const decodeInstance = (key: Uint8Array, offset: number): Uint8Array | undefined => {
   const [, instance] = Result.getOrElse(Tuple.unpackResult(key, offset), () => [])
   return instance instanceof Uint8Array && instance.length <= INSTANCE_BYTES ? instance : undefined
 }
 
 /** The presence of the layer that a transaction runs in. */
-export const PresenceOf = Context.Reference<Presence | undefined>("effect-dgen/tenant/Presence", {
+export const CurrentProcessHeartbeat = Context.Reference<ProcessHeartbeat | undefined>("effect-dgen/tenant/Presence", {
   defaultValue: () => undefined
 })
 
 /** A layer's presence in its tenant. */
-export class Presence {
+export class ProcessHeartbeat {
   readonly key: Uint8Array
-  readonly #target: Keyspace & { readonly slots: undefined }
+  readonly #target: Keyspace & { readonly commitMarkers: undefined }
   readonly #prefix: Uint8Array
   readonly #fork: (effect: Effect.Effect<void>) => Fiber.Fiber<void>
-  #markedMillis = -Infinity
+  #writtenMillis = -Infinity
   #cursor: Uint8Array | undefined
-  #looking: Fiber.Fiber<void> | undefined
+  #sweepFiber: Fiber.Fiber<void> | undefined
 
   private constructor(
     target: Keyspace,
@@ -77,61 +77,61 @@ export class Presence {
   ) {
     this.#fork = fork
     // what it writes may be written twice: it needs no slot, and must leave none behind
-    this.#target = { ...target, slots: undefined }
+    this.#target = { ...target, commitMarkers: undefined }
     this.#prefix = processPrefix(target.prefix, instance)
-    this.key = beatKey(target.prefix, instance)
+    this.key = heartbeatKey(target.prefix, instance)
   }
 
-  static make(target: Keyspace, instance: Uint8Array): Effect.Effect<Presence, never, Scope.Scope> {
+  static make(target: Keyspace, instance: Uint8Array): Effect.Effect<ProcessHeartbeat, never, Scope.Scope> {
     return Effect.contextWith((context) => {
-      const presence = new Presence(target, instance, Effect.runForkWith(context))
-      return Effect.as(Effect.addFinalizer(() => presence.#leave), presence)
+      const heartbeat = new ProcessHeartbeat(target, instance, Effect.runForkWith(context))
+      return Effect.as(Effect.addFinalizer(() => heartbeat.#deregister), heartbeat)
     })
   }
 
   /** Adds the sign of life to a transaction that writes under the layer's prefix, when there is none yet (1). */
-  mark(tx: Attempt): void {
+  renewIfDue(tx: Attempt): void {
     const { timeMillis } = tx
-    if (timeMillis - this.#markedMillis < BEAT_MILLIS) return
-    tx.set(this.key, millisBytes(timeMillis))
-    tx.onCommit.push(() => this.marked(timeMillis))
+    if (timeMillis - this.#writtenMillis < HEARTBEAT_INTERVAL_MILLIS) return
+    tx.set(this.key, encodeMillis(timeMillis))
+    tx.onCommit.push(() => this.onWritten(timeMillis))
   }
 
   /** The bytes of the sign of life, for who writes it without a transaction of ours; `marked` follows its commit. */
-  sign(timeMillis: number): Uint8Array {
-    return millisBytes(timeMillis)
+  encode(timeMillis: number): Uint8Array {
+    return encodeMillis(timeMillis)
   }
 
-  marked(timeMillis: number): void {
-    this.#markedMillis = timeMillis
-    this.#look()
+  onWritten(timeMillis: number): void {
+    this.#writtenMillis = timeMillis
+    this.#startSweep()
   }
 
   /** Looks for the dead once (3); a look that fails is worth no more than a line: there will be another. */
-  #look(): void {
-    if (this.#looking !== undefined && this.#looking.pollUnsafe() === undefined) return
-    const look = transact(this.#target, Effect.flatMap(Transaction, (tx) => this.#pass(tx)))
-    this.#looking = this.#fork(
-      Effect.catchCause(look, (cause) => logDebug("sweeping what dead processes left failed", cause))
+  #startSweep(): void {
+    if (this.#sweepFiber !== undefined && this.#sweepFiber.pollUnsafe() === undefined) return
+    const sweep = transact(this.#target, Effect.flatMap(Transaction, (tx) => this.#sweep(tx)))
+    this.#sweepFiber = this.#fork(
+      Effect.catchCause(sweep, (cause) => logDebug("sweeping what dead processes left failed", cause))
     )
   }
 
-  #pass(tx: Attempt): Effect.Effect<void> {
+  #sweep(tx: Attempt): Effect.Effect<void> {
     const { begin, end } = Tuple.range(["p"], libraryPrefix(tx.prefix))
     const from = this.#cursor ?? begin
-    const step = (at: Uint8Array, left: number): Effect.Effect<Uint8Array | undefined> => {
-      if (left === 0) return Effect.succeed(at)
-      return Effect.flatMap(tx.getRange(at, end, { limit: 1, snapshot: true }), (rows) => {
+    const step = (cursor: Uint8Array, remaining: number): Effect.Effect<Uint8Array | undefined> => {
+      if (remaining === 0) return Effect.succeed(cursor)
+      return Effect.flatMap(tx.getRange(cursor, end, { limit: 1, snapshot: true }), (rows) => {
         if (rows.length === 0) return Effect.undefined
         const { key } = rows[0]!
-        const instance = instanceOf(key, libraryPrefix(tx.prefix).length)
+        const instance = decodeInstance(key, libraryPrefix(tx.prefix).length)
         // a key that no layer has must not end every look
-        if (instance === undefined) return step(Bytes.next(key), left - 1)
+        if (instance === undefined) return step(Bytes.next(key), remaining - 1)
         const prefix = processPrefix(tx.prefix, instance)
-        return Effect.flatMap(this.#visit(tx, instance), () => step(Ranges.endOf(prefix), left - 1))
+        return Effect.flatMap(this.#removeIfExpired(tx, instance), () => step(Ranges.endOf(prefix), remaining - 1))
       })
     }
-    return Effect.map(step(from, PASS_LIMIT), (next) => {
+    return Effect.map(step(from, MAX_LAYERS_PER_SWEEP), (next) => {
       tx.onCommit.push(() => {
         this.#cursor = next
       })
@@ -139,25 +139,25 @@ export class Presence {
   }
 
   /** Takes away what a dead layer left; one without a sign of life gets one, and time to show another. */
-  #visit(tx: Attempt, instance: Uint8Array): Effect.Effect<void> {
-    const key = beatKey(tx.prefix, instance)
-    return Effect.map(tx.get(key), (beat) => {
-      if (beat === undefined) return tx.set(key, millisBytes(tx.timeMillis))
-      if (tx.timeMillis - readMillis(beat) <= DEAD_MILLIS) return
+  #removeIfExpired(tx: Attempt, instance: Uint8Array): Effect.Effect<void> {
+    const key = heartbeatKey(tx.prefix, instance)
+    return Effect.map(tx.get(key), (heartbeat) => {
+      if (heartbeat === undefined) return tx.set(key, encodeMillis(tx.timeMillis))
+      if (tx.timeMillis - decodeMillis(heartbeat) <= EXPIRY_MILLIS) return
       const prefix = processPrefix(tx.prefix, instance)
       tx.clearRange(prefix, Ranges.endOf(prefix))
     })
   }
 
-  get #leave(): Effect.Effect<void> {
+  get #deregister(): Effect.Effect<void> {
     return Effect.suspend(() => {
-      if (this.#markedMillis === -Infinity) return Effect.void
-      const ended = this.#looking === undefined ? Effect.void : Fiber.interrupt(this.#looking)
+      if (this.#writtenMillis === -Infinity) return Effect.void
+      const stopSweep = this.#sweepFiber === undefined ? Effect.void : Fiber.interrupt(this.#sweepFiber)
       const clear = transact(
         this.#target,
         Effect.map(Transaction, (tx) => tx.clearRange(this.#prefix, Ranges.endOf(this.#prefix)))
       )
-      return Effect.ignore(Effect.timeoutOption(Effect.interruptible(Effect.andThen(ended, clear)), FAREWELL_MILLIS))
+      return Effect.ignore(Effect.timeoutOption(Effect.interruptible(Effect.andThen(stopSweep, clear)), DEREGISTRATION_TIMEOUT_MILLIS))
     })
   }
 }

@@ -31,28 +31,28 @@ import {
 import * as BackendError from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { addBytes } from "../encoding/counters.ts"
-import { allReads, isAnswered, takeStep } from "../runtime/eager.ts"
-import { TryRequest } from "./commitRequest.ts"
+import { allReads, isResolved, evaluateEager } from "../runtime/eager.ts"
+import { AttemptCommitRequest } from "./commitRequest.ts"
 import { Overlay } from "./overlay.ts"
 
 /** Versionstamps have room for this many distinct keys in one transaction: two bytes. */
-const USER_VERSION_LIMIT = 65_535
+const MAX_USER_VERSIONS = 65_535
 
 /** What all tries of an operation share of their ids: the last two bytes tell them apart. */
-export const OPERATION_BYTES = 20
+export const TRANSACTION_ID_BYTES = 20
 
 const STAMP_BYTES = 10
-const LEAST_STAMP = "\0".repeat(STAMP_BYTES)
-const GREATEST_STAMP = "\xff".repeat(STAMP_BYTES)
+const MIN_STAMP = "\0".repeat(STAMP_BYTES)
+const MAX_STAMP = "\xff".repeat(STAMP_BYTES)
 
 /** FoundationDB takes the stamp's place in the last bytes of a value, and counts them. */
 const STAMP_POSITION_BYTES = 4
 
 /** Remembers what it holds at this moment: the function that it returns brings that back. */
-type Participant = () => () => void
+type SavepointParticipant = () => () => void
 
 /** Where a key with a versionstamp may come to lie, as texts: every read is held against all of these. */
-interface Unreadable {
+interface UnreadableRange {
   readonly begin: string
   readonly end: string
   /** Where the versionstamp begins. */
@@ -89,56 +89,56 @@ export class Attempt {
   /** Called after each of them. */
   onReadSettled: (() => void) | undefined
   /** Whether it may guess, and whether it has (`speculation.ts`). */
-  mayGuess = false
-  hasGuessed = false
+  maySpeculate = false
+  hasSpeculated = false
   /** Run once the body has succeeded: for writes with a versionstamp, which the body itself could not read again. */
   readonly beforeCommit: Array<() => void> = []
   /** Run when later transactions of this process read the writes: for wake-ups. The commit may still fail. */
-  readonly onAccepted: Array<() => void> = []
+  readonly onPreCommitted: Array<() => void> = []
   /** Run when the commit is known to be durable: for answers. */
   readonly onCommit: Array<() => void> = []
   /** Run when the try has ended, however it did, and whatever was taken back. */
   readonly onEnd: Array<() => void> = []
   readonly #overlay = new Overlay()
-  readonly #stamped: Array<Mutation> = []
-  readonly #unreadable: Array<Unreadable> = []
+  readonly #versionstampedKeys: Array<Mutation> = []
+  readonly #unreadableRanges: Array<UnreadableRange> = []
   readonly #readKeys = new Map<string, Uint8Array>()
   #readRanges: Map<string, KeyRange> | undefined
   readonly #watches: Array<WatchRequest> = []
-  #fetched: Map<string, Uint8Array | undefined> | undefined
-  #kept: Map<symbol, unknown> | undefined
-  readonly #participants: Array<Participant> = []
+  #prefetched: Map<string, Uint8Array | undefined> | undefined
+  #locals: Map<symbol, unknown> | undefined
+  readonly #participants: Array<SavepointParticipant> = []
   /** What takes participants back to the last mark. */
-  #taking: Array<() => void> = []
+  #participantRollbacks: Array<() => void> = []
   #userVersion = 0
   #closed = false
   readonly driver: DriverTransaction
   readonly prefix: Uint8Array
-  readonly operationId: Uint8Array
-  readonly attempt: number
+  readonly attemptId: Uint8Array
+  readonly attemptNumber: number
   readonly timeMillis: number
-  readonly target: Keyspace
+  readonly keyspace: Keyspace
 
   constructor(
     driver: DriverTransaction,
     options: {
-      readonly target: Keyspace
-      readonly operationId: Uint8Array
-      readonly attempt: number
+      readonly keyspace: Keyspace
+      readonly attemptId: Uint8Array
+      readonly attemptNumber: number
       readonly timeMillis: number
     }
   ) {
     this.driver = driver
-    this.target = options.target
-    this.prefix = options.target.prefix
-    this.operationId = options.operationId
-    this.attempt = options.attempt
+    this.keyspace = options.keyspace
+    this.prefix = options.keyspace.prefix
+    this.attemptId = options.attemptId
+    this.attemptNumber = options.attemptNumber
     this.timeMillis = options.timeMillis
   }
 
   /** A name that every try of this operation has, and no other. */
-  get operationName(): string {
-    return Bytes.toHex(this.operationId, OPERATION_BYTES)
+  get transactionId(): string {
+    return Bytes.toHex(this.attemptId, TRANSACTION_ID_BYTES)
   }
 
   /** Keeps the first failure; nothing of this try can commit any more (1). */
@@ -150,57 +150,57 @@ export class Attempt {
   close(): void {
     this.#closed = true
     this.driver.close()
-    if (this.onEnd.length > 0) { for (const ended of this.onEnd.splice(0)) ended() }
+    if (this.onEnd.length > 0) { for (const hook of this.onEnd.splice(0)) hook() }
   }
 
   /** What another module keeps for the length of this try. Weak maps beside the tries cost the collector more. */
-  kept<A>(name: symbol): A | undefined {
-    return this.#kept?.get(name) as A | undefined
+  getLocal<A>(name: symbol): A | undefined {
+    return this.#locals?.get(name) as A | undefined
   }
 
-  keep(name: symbol, value: unknown): void {
-    this.#kept ??= new Map()
-    this.#kept.set(name, value)
+  setLocal(name: symbol, value: unknown): void {
+    this.#locals ??= new Map()
+    this.#locals.set(name, value)
   }
 
   /** Whoever keeps what it will write until the end takes part in what is taken back. */
-  participate(participant: Participant): void {
+  addSavepointParticipant(participant: SavepointParticipant): void {
     this.#participants.push(participant)
-    this.#taking.push(participant())
+    this.#participantRollbacks.push(participant())
   }
 
   /** Remembers this moment: the function that it returns takes back all that was written, and asked for, since then. */
-  mark(): () => void {
-    const overlay = this.#overlay.mark()
-    const [stamped, accepted, committed] = [this.#stamped.length, this.onAccepted.length, this.onCommit.length]
-    const watches = this.#watches.length
-    const taking = this.#taking = this.#participants.map((participant) => participant())
+  savepoint(): () => void {
+    const overlaySavepoint = this.#overlay.savepoint()
+    const [versionstampedCount, preCommittedHookCount, commitHookCount] = [this.#versionstampedKeys.length, this.onPreCommitted.length, this.onCommit.length]
+    const watchCount = this.#watches.length
+    const rollbacks = this.#participantRollbacks = this.#participants.map((participant) => participant())
     return () => {
-      for (const takeBack of taking) takeBack()
-      this.#overlay.restore(overlay)
-      this.#stamped.length = this.#unreadable.length = stamped
-      this.onAccepted.length = accepted
-      this.onCommit.length = committed
-      for (const watch of this.#watches.splice(watches)) watch.onCancel?.()
+      for (const rollback of rollbacks) rollback()
+      this.#overlay.rollbackTo(overlaySavepoint)
+      this.#versionstampedKeys.length = this.#unreadableRanges.length = versionstampedCount
+      this.onPreCommitted.length = preCommittedHookCount
+      this.onCommit.length = commitHookCount
+      for (const watch of this.#watches.splice(watchCount)) watch.onCancel?.()
     }
   }
 
   get(key: Uint8Array, snapshot = false): Effect.Effect<Uint8Array | undefined> {
-    if (this.isRefused()) return this.#die()
-    const text = Bytes.toText(key)
-    const entry = this.#overlay.entries.get(text)
+    if (this.isAborted()) return this.#die()
+    const keyString = Bytes.toText(key)
+    const entry = this.#overlay.entries.get(keyString)
     if (entry !== undefined && entry.op !== "add") {
       if (entry.op === "set") return Effect.succeed(entry.value)
       if (entry.op === "clear") return Effect.undefined
-      return this.#unreadableKey(key)
+      return this.#abortUnreadable(key)
     }
-    if (this.#unreadable.some((range) => covers(range, text))) return this.#unreadableKey(key)
-    if (entry === undefined && this.#overlay.isCleared(text)) return Effect.undefined
+    if (this.#unreadableRanges.some((range) => covers(range, keyString))) return this.#abortUnreadable(key)
+    if (entry === undefined && this.#overlay.isCleared(keyString)) return Effect.undefined
     if (!this.#checkKey(key)) return this.#die()
-    if (!snapshot) this.#addReadKey(text, key)
-    const read = this.#fetched?.has(text) ?
-      Effect.succeed(this.#fetched.get(text))
-      : this.#guard(this.driver.get(key))
+    if (!snapshot) this.#addReadKey(keyString, key)
+    const read = this.#prefetched?.has(keyString) ?
+      Effect.succeed(this.#prefetched.get(keyString))
+      : this.#trackRead(this.driver.get(key))
     return entry === undefined ? read : Effect.mapEager(read, (value) => addBytes(value, entry.operand))
   }
 
@@ -210,15 +210,15 @@ export class Attempt {
    * once. Conflicts come with the `get` alone.
    */
   prefetch(keys: () => ReadonlyArray<Uint8Array>): Effect.Effect<void> {
-    if (!this.target.backend.commitCanBeUnknown) return Effect.void
-    if (this.isRefused()) return this.#die()
-    const fetched = this.#fetched ??= new Map()
-    const missing = keys().filter((key) => !fetched.has(Bytes.toText(key)))
+    if (!this.keyspace.backend.commitCanBeUnknown) return Effect.void
+    if (this.isAborted()) return this.#die()
+    const prefetched = this.#prefetched ??= new Map()
+    const missing = keys().filter((key) => !prefetched.has(Bytes.toText(key)))
     if (missing.length === 0) return Effect.void
     if (!missing.every((key) => this.#checkKey(key))) return this.#die()
     return Effect.asVoid(allReads(
       missing.map((key) =>
-        Effect.mapEager(this.#guard(this.driver.get(key)), (value) => fetched.set(Bytes.toText(key), value))
+        Effect.mapEager(this.#trackRead(this.driver.get(key)), (value) => prefetched.set(Bytes.toText(key), value))
       )
     ))
   }
@@ -232,15 +232,15 @@ export class Attempt {
       readonly snapshot?: boolean | undefined
     } = {}
   ): Effect.Effect<ReadonlyArray<KeyValue>> {
-    if (this.isRefused()) return this.#die()
+    if (this.isAborted()) return this.#die()
     const limit = options.limit ?? Infinity
     const reverse = options.reverse ?? false
     const low = Bytes.toText(begin)
     const high = Bytes.toText(end)
     if (limit <= 0 || low >= high) return Effect.succeed([])
     const snapshot = options.snapshot ?? false
-    if (!this.#overlay.touches(low, high) && !this.#unreadable.some((range) => range.begin < high && low < range.end)) {
-      return Effect.mapEager(this.#guard(this.driver.getRange(begin, end, { limit, reverse })), (rows) => {
+    if (!this.#overlay.touches(low, high) && !this.#unreadableRanges.some((range) => range.begin < high && low < range.end)) {
+      return Effect.mapEager(this.#trackRead(this.driver.getRange(begin, end, { limit, reverse })), (rows) => {
         if (!snapshot) this.#addRangeConflict(begin, end, rows, limit, reverse)
         return rows
       })
@@ -251,57 +251,57 @@ export class Attempt {
   set(key: Uint8Array, value: Uint8Array): void {
     if (!this.#checkWrite(key, value)) return
     this.#overlay.set({ op: "set", key, value, text: Bytes.toText(key) })
-    this.#charge(3 * charged(this, key) + 1 + value.length)
+    this.#addSize(3 * keySize(this, key) + 1 + value.length)
   }
 
   clear(key: Uint8Array): void {
     if (!this.#checkWrite(key, undefined)) return
     this.#overlay.set({ op: "clear", key, text: Bytes.toText(key) })
-    this.#charge(4 * charged(this, key) + 2)
+    this.#addSize(4 * keySize(this, key) + 2)
   }
 
   clearRange(begin: Uint8Array, end: Uint8Array): void {
     if (!this.#checkWrite(begin, undefined) || !this.#checkWrite(end, undefined)) return
     this.#overlay.clearRange(Bytes.toText(begin), Bytes.toText(end))
-    this.#charge(2 * (charged(this, begin) + charged(this, end)))
+    this.#addSize(2 * (keySize(this, begin) + keySize(this, end)))
   }
 
   add(key: Uint8Array, operand: Uint8Array): void {
     if (!this.#checkWrite(key, operand)) return
-    const text = Bytes.toText(key)
-    if (this.#overlay.entries.get(text)?.op === "versionstampedValue") {
-      return this.fail(unreadable("adding to"))
+    const keyString = Bytes.toText(key)
+    if (this.#overlay.entries.get(keyString)?.op === "versionstampedValue") {
+      return this.fail(unreadableError("adding to"))
     }
-    this.#overlay.add(text, key, operand)
-    this.#charge(3 * charged(this, key) + 1 + operand.length)
+    this.#overlay.add(keyString, key, operand)
+    this.#addSize(3 * keySize(this, key) + 1 + operand.length)
   }
 
   setVersionstampedKey(key: Uint8Array, position: number, value: Uint8Array): void {
     if (!this.#checkWrite(key, value)) return
-    const text = Bytes.toText(key)
-    const before = text.slice(0, position)
-    const after = text.slice(position + STAMP_BYTES)
-    this.#unreadable.push({
-      begin: before + LEAST_STAMP + after,
-      end: `${before}${GREATEST_STAMP}${after}\0`,
+    const keyString = Bytes.toText(key)
+    const before = keyString.slice(0, position)
+    const after = keyString.slice(position + STAMP_BYTES)
+    this.#unreadableRanges.push({
+      begin: before + MIN_STAMP + after,
+      end: `${before}${MAX_STAMP}${after}\0`,
       position
     })
-    this.#stamped.push({ op: "versionstampedKey", key, position, value })
-    this.#charge(3 * charged(this, key) + 1 + value.length)
+    this.#versionstampedKeys.push({ op: "versionstampedKey", key, position, value })
+    this.#addSize(3 * keySize(this, key) + 1 + value.length)
   }
 
   setVersionstampedValue(key: Uint8Array, value: Uint8Array, position: number): void {
     if (!this.#checkWrite(key, value, STAMP_POSITION_BYTES)) return
     this.#overlay.set({ op: "versionstampedValue", key, value, position, text: Bytes.toText(key) })
-    this.#charge(3 * charged(this, key) + 1 + value.length)
+    this.#addSize(3 * keySize(this, key) + 1 + value.length)
   }
 
   /** The next number that tells apart what this transaction writes with its versionstamp, in order. */
   nextUserVersion(): number {
-    if (this.#userVersion >= USER_VERSION_LIMIT) {
+    if (this.#userVersion >= MAX_USER_VERSIONS) {
       this.fail(
         new BackendError.TransactionTooLarge({
-          message: `a transaction can push ${USER_VERSION_LIMIT} messages at the most: split them`
+          message: `a transaction can push ${MAX_USER_VERSIONS} messages at the most: split them`
         })
       )
     }
@@ -309,7 +309,7 @@ export class Attempt {
   }
 
   watch(request: WatchRequest): void {
-    if (this.isRefused() || !this.#checkKey(request.key)) return
+    if (this.isAborted() || !this.#checkKey(request.key)) return
     this.#watches.push(request)
   }
 
@@ -318,44 +318,44 @@ export class Attempt {
     const begin = Bytes.toText(range.begin)
     const end = Bytes.toText(range.end)
     if (end === `${begin}\0`) return this.#addReadKey(begin, range.begin)
-    const text = `${begin} ${end}`
+    const rangeId = `${begin} ${end}`
     this.#readRanges ??= new Map()
-    if (this.#readRanges.has(text)) return
-    this.#readRanges.set(text, range)
-    this.#charge(charged(this, range.begin) + charged(this, range.end))
+    if (this.#readRanges.has(rangeId)) return
+    this.#readRanges.set(rangeId, range)
+    this.#addSize(keySize(this, range.begin) + keySize(this, range.end))
   }
 
-  #addReadKey(text: string, key: Uint8Array): void {
-    if (this.#readKeys.has(text)) return
-    this.#readKeys.set(text, key)
-    this.#charge(2 * charged(this, key) + 1)
+  #addReadKey(keyString: string, key: Uint8Array): void {
+    if (this.#readKeys.has(keyString)) return
+    this.#readKeys.set(keyString, key)
+    this.#addSize(2 * keySize(this, key) + 1)
   }
 
   get hasWrites(): boolean {
-    return !this.#overlay.isEmpty || this.#stamped.length > 0
+    return !this.#overlay.isEmpty || this.#versionstampedKeys.length > 0
   }
 
   cancelWatches(): void {
     for (const watch of this.#watches) watch.onCancel?.()
   }
 
-  request(): CommitRequest {
+  toCommitRequest(): CommitRequest {
     const mutations = this.#overlay.mutations()
-    for (const stamped of this.#stamped) mutations.push(stamped)
+    for (const mutation of this.#versionstampedKeys) mutations.push(mutation)
     const readConflicts = this.#readRanges === undefined ? [] : [...this.#readRanges.values()]
-    this.#readKeys.forEach((key, text) => readConflicts.push(new Bytes.Single(key, text)))
-    return new TryRequest(mutations, readConflicts, this.#watches)
+    this.#readKeys.forEach((key, keyString) => readConflicts.push(new Bytes.Single(key, keyString)))
+    return new AttemptCommitRequest(mutations, readConflicts, this.#watches)
   }
 
   /** The version of the snapshot: that of the newest commit that this try sees. */
   get readVersion(): Effect.Effect<bigint> {
-    return this.isRefused() ? this.#die() : this.#guard(this.driver.readVersion)
+    return this.isAborted() ? this.#die() : this.#trackRead(this.driver.readVersion)
   }
 
   // --- internal ---
 
   /** Whether nothing can be done with this try any more. */
-  isRefused(): boolean {
+  isAborted(): boolean {
     if (this.#closed) this.fail(new BackendError.Closed({ message: "this transaction has ended: nothing may use it" }))
     return this.failure !== undefined
   }
@@ -364,9 +364,9 @@ export class Attempt {
     return Effect.die(new Aborted(this.failure!))
   }
 
-  #guard<A>(asked: Effect.Effect<A, BackendError.BackendError>): Effect.Effect<A> {
-    const read = takeStep(asked)
-    if (isAnswered(read)) return read
+  #trackRead<A>(driverRead: Effect.Effect<A, BackendError.BackendError>): Effect.Effect<A> {
+    const read = evaluateEager(driverRead)
+    if (isResolved(read)) return read
     return Effect.suspend(() => {
       this.pendingReads++
       return Effect.matchCauseEffect(read, {
@@ -390,13 +390,13 @@ export class Attempt {
     })
   }
 
-  #unreadableKey(_key: Uint8Array): Effect.Effect<never> {
-    this.fail(unreadable("reading"))
+  #abortUnreadable(_key: Uint8Array): Effect.Effect<never> {
+    this.fail(unreadableError("reading"))
     return this.#die()
   }
 
   #checkKey(key: Uint8Array): boolean {
-    const length = charged(this, key)
+    const length = keySize(this, key)
     if (length <= KEY_LIMIT_BYTES) return true
     this.fail(
       new BackendError.KeyTooLarge({
@@ -408,9 +408,9 @@ export class Attempt {
     return false
   }
 
-  #checkWrite(key: Uint8Array, value: Uint8Array | undefined, kept = 0): boolean {
-    if (this.isRefused() || !this.#checkKey(key)) return false
-    const limit = VALUE_LIMIT_BYTES - kept
+  #checkWrite(key: Uint8Array, value: Uint8Array | undefined, reservedBytes = 0): boolean {
+    if (this.isAborted() || !this.#checkKey(key)) return false
+    const limit = VALUE_LIMIT_BYTES - reservedBytes
     if (value === undefined || value.length <= limit) return true
     this.fail(
       new BackendError.ValueTooLarge({
@@ -420,7 +420,7 @@ export class Attempt {
     return false
   }
 
-  #charge(bytes: number): void {
+  #addSize(bytes: number): void {
     this.size += bytes
     if (this.size > TRANSACTION_LIMIT_BYTES) {
       this.fail(
@@ -457,46 +457,46 @@ export class Attempt {
     const to = reverse ? high : bound
     const keys = overlay.keysBetween(from, to)
     // every written key can hide one row of the store at the most
-    const wanted = limit === Infinity ? Infinity : limit + keys.length
+    const fetchLimit = limit === Infinity ? Infinity : limit + keys.length
     const rows = new Map<string, Uint8Array>()
     const parts = overlay.uncleared(from, to)
     if (reverse) parts.reverse()
     let complete = true
-    let reached = reverse ? from : to
+    let lastKey = reverse ? from : to
     for (const part of parts) {
-      const left = wanted - rows.size
+      const remaining = fetchLimit - rows.size
       const begin = Bytes.fromText(part.begin)
       const end = Bytes.fromText(part.end)
-      const found = yield* this.#guard(this.driver.getRange(begin, end, { limit: left, reverse }))
-      if (!snapshot) this.#addRangeConflict(begin, end, found, left, reverse)
-      for (const row of found) rows.set(Bytes.toText(row.key), row.value)
-      if (found.length >= left) {
+      const storeRows = yield* this.#trackRead(this.driver.getRange(begin, end, { limit: remaining, reverse }))
+      if (!snapshot) this.#addRangeConflict(begin, end, storeRows, remaining, reverse)
+      for (const row of storeRows) rows.set(Bytes.toText(row.key), row.value)
+      if (storeRows.length >= remaining) {
         complete = false
-        reached = Bytes.toText(found[found.length - 1]!.key)
+        lastKey = Bytes.toText(storeRows[storeRows.length - 1]!.key)
         break
       }
     }
     for (const key of keys) {
-      if (!complete && (reverse ? key < reached : key > reached)) continue
+      if (!complete && (reverse ? key < lastKey : key > lastKey)) continue
       const entry = overlay.entries.get(key)!
-      if (entry.op === "versionstampedValue") return yield* this.#unreadableKey(Bytes.fromText(key))
+      if (entry.op === "versionstampedValue") return yield* this.#abortUnreadable(Bytes.fromText(key))
       if (entry.op === "clear") rows.delete(key)
       else rows.set(key, entry.op === "set" ? entry.value : addBytes(rows.get(key), entry.operand))
     }
-    const out = [...rows.keys()].sort()
-    if (reverse) out.reverse()
-    if (out.length > limit) out.length = limit
-    if (out.length < limit && (reverse ? bound !== low : bound !== high)) {
-      return yield* this.#unreadableKey(Bytes.fromText(bound))
+    const resultKeys = [...rows.keys()].sort()
+    if (reverse) resultKeys.reverse()
+    if (resultKeys.length > limit) resultKeys.length = limit
+    if (resultKeys.length < limit && (reverse ? bound !== low : bound !== high)) {
+      return yield* this.#abortUnreadable(Bytes.fromText(bound))
     }
-    return out.map((key): KeyValue => ({ key: Bytes.fromText(key), value: rows.get(key)! }))
+    return resultKeys.map((key): KeyValue => ({ key: Bytes.fromText(key), value: rows.get(key)! }))
   }
 
   /** How far a range can be read before it meets what this transaction writes with a versionstamp (3). */
   #readableBound(low: string, high: string, reverse: boolean): Effect.Effect<string> {
-    const overlapping = this.#unreadable.filter(({ begin, end }) => begin < high && end > low)
+    const overlapping = this.#unreadableRanges.filter(({ begin, end }) => begin < high && end > low)
     if (overlapping.length === 0) return Effect.succeed(reverse ? low : high)
-    return Effect.map(this.#guard(this.driver.readVersion), (version) => {
+    return Effect.map(this.#trackRead(this.driver.readVersion), (version) => {
       let bound = reverse ? low : high
       for (const range of overlapping) {
         const begin = Bytes.fromText(range.begin)
@@ -512,12 +512,12 @@ export class Attempt {
   }
 }
 
-const covers = ({ begin, end }: Unreadable, text: string): boolean => begin <= text && text < end
+const covers = ({ begin, end }: UnreadableRange, keyString: string): boolean => begin <= keyString && keyString < end
 
-const charged = (tx: Attempt, key: Uint8Array): number =>
+const keySize = (tx: Attempt, key: Uint8Array): number =>
   Math.max(0, key.length - tx.prefix.length) + KEY_PREFIX_ALLOWANCE_BYTES
 
-const unreadable = (what: string) =>
+const unreadableError = (operation: string) =>
   new BackendError.AccessedUnreadable({
-    message: `${what} a key that this transaction writes with a versionstamp: it is known only after the commit`
+    message: `${operation} a key that this transaction writes with a versionstamp: it is known only after the commit`
   })

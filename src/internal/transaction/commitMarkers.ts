@@ -20,24 +20,24 @@ import type { CommitRequest } from "../../Backend.ts"
 import { type BackendError, CommitUnknown } from "../../BackendError.ts"
 import { equalsBytes } from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
-import { taking } from "../runtime/withFinalizer.ts"
-import { type Attempt, type Keyspace, OPERATION_BYTES } from "./attempt.ts"
+import { withFinalizer } from "../runtime/withFinalizer.ts"
+import { type Attempt, type Keyspace, TRANSACTION_ID_BYTES } from "./attempt.ts"
 
 /** A tenth of the time after which a silent process counts as dead. */
-const SLOT_REFRESH_MILLIS = 10 * 60_000
+const MARKER_REFRESH_MILLIS = 10 * 60_000
 
-const CREATE_TRIES = 100
+const MAX_CREATE_RETRIES = 100
 
 /** A store that is away is asked again after so long: with the tries, for ten seconds. */
-const CREATE_PAUSE_MILLIS = 100
+const CREATE_RETRY_DELAY_MILLIS = 100
 
 /** One slot: a key of this process in the tenant. */
-export class Slot {
+export class CommitMarker {
   readonly key: Uint8Array
   writtenMillis = -Infinity
   retired = false
   /** Whether a commit of the operation was not answered, and nothing was written to the slot since (3). */
-  isAwaited = false
+  hasUnknownCommit = false
 
   constructor(key: Uint8Array) {
     this.key = Bytes.lasting(key)
@@ -46,26 +46,26 @@ export class Slot {
   /** Adds the slot to a try (2). */
   write(tx: Attempt): void {
     tx.addReadConflict(Bytes.single(this.key))
-    tx.set(this.key, tx.operationId)
+    tx.set(this.key, tx.attemptId)
   }
 
   /** A commit that writes to the slot alone, so that no earlier one is applied after it (3). */
-  fence(operationId: Uint8Array): CommitRequest {
+  fence(attemptId: Uint8Array): CommitRequest {
     const conflicts = [Bytes.single(this.key)]
-    const mutations = [{ op: "set" as const, key: this.key, value: operationId }]
+    const mutations = [{ op: "set" as const, key: this.key, value: attemptId }]
     return { mutations, readConflicts: conflicts, writeConflicts: conflicts, watches: [] }
   }
 
   /** The number of the earlier try that was applied, or 0; the try must have none applied to run its body. */
-  applied(tx: Attempt, operationId: Uint8Array): Effect.Effect<number, never> {
+  readAppliedAttempt(tx: Attempt, attemptId: Uint8Array): Effect.Effect<number, never> {
     return Effect.map(tx.get(this.key), (value) => {
       if (value === undefined) {
         tx.fail(new CommitUnknown({ message: "the process was taken for dead while its commit was under way" }))
         return 0
       }
-      if (value.length !== operationId.length) return 0
-      if (!equalsBytes(value.subarray(0, OPERATION_BYTES), operationId.subarray(0, OPERATION_BYTES))) return 0
-      return new DataView(value.buffer, value.byteOffset).getUint16(OPERATION_BYTES)
+      if (value.length !== attemptId.length) return 0
+      if (!equalsBytes(value.subarray(0, TRANSACTION_ID_BYTES), attemptId.subarray(0, TRANSACTION_ID_BYTES))) return 0
+      return new DataView(value.buffer, value.byteOffset).getUint16(TRANSACTION_ID_BYTES)
     })
   }
 
@@ -75,65 +75,65 @@ export class Slot {
 }
 
 /** The owner's sign of life, which stands beside its slots. */
-interface Sign {
+interface HeartbeatSource {
   readonly key: Uint8Array
-  readonly sign: (timeMillis: number) => Uint8Array
-  readonly marked: (timeMillis: number) => void
+  readonly encode: (timeMillis: number) => Uint8Array
+  readonly onWritten: (timeMillis: number) => void
 }
 
 /** The slots of one tenant's layer. */
-export class Slots {
-  readonly #free: Array<Slot> = []
+export class CommitMarkerPool {
+  readonly #free: Array<CommitMarker> = []
   readonly #prefix: Uint8Array
-  readonly #owner: Sign
-  #made = 0
+  readonly #heartbeat: HeartbeatSource
+  #nextIndex = 0
 
-  constructor(prefix: Uint8Array, owner: Sign) {
+  constructor(prefix: Uint8Array, heartbeat: HeartbeatSource) {
     this.#prefix = prefix
-    this.#owner = owner
+    this.#heartbeat = heartbeat
   }
 
   /** Runs with a slot, and gives it back unless it could not be made, or a commit of it may still arrive (3). */
-  withSlot<A, E>(
-    target: Keyspace,
+  withMarker<A, E>(
+    keyspace: Keyspace,
     clock: Clock.Clock,
-    use: (slot: Slot) => Effect.Effect<A, E>
+    use: (marker: CommitMarker) => Effect.Effect<A, E>
   ): Effect.Effect<A, E | BackendError> {
-    return taking((atEnd): Effect.Effect<A, E | BackendError> => {
+    return withFinalizer((setFinalizer): Effect.Effect<A, E | BackendError> => {
       const now = clock.currentTimeMillisUnsafe()
-      const slot = this.#free.pop() ?? new Slot(this.#nextKey())
-      const isFresh = () => now - slot.writtenMillis < SLOT_REFRESH_MILLIS
-      atEnd(() => {
-        if (isFresh() && !slot.retired && !slot.isAwaited) this.#free.push(slot)
+      const marker = this.#free.pop() ?? new CommitMarker(this.#nextKey())
+      const isFresh = () => now - marker.writtenMillis < MARKER_REFRESH_MILLIS
+      setFinalizer(() => {
+        if (isFresh() && !marker.retired && !marker.hasUnknownCommit) this.#free.push(marker)
         return undefined
       })
-      if (isFresh()) return use(slot)
-      const made = Effect.map(create(target, this.#owner, slot, now), () => slot.writtenMillis = now)
-      return Effect.flatMap(Effect.uninterruptible(made), () => use(slot))
+      if (isFresh()) return use(marker)
+      const created = Effect.map(createMarker(keyspace, this.#heartbeat, marker, now), () => marker.writtenMillis = now)
+      return Effect.flatMap(Effect.uninterruptible(created), () => use(marker))
     })
   }
 
   #nextKey(): Uint8Array {
     const suffix = new Uint8Array(4)
-    new DataView(suffix.buffer).setUint32(0, this.#made++)
+    new DataView(suffix.buffer).setUint32(0, this.#nextIndex++)
     return Bytes.concat(this.#prefix, suffix)
   }
 }
 
 /** Writes an empty slot, with its owner's sign of life: to do that twice is as good as once, unless one comes late (1). */
-const create = (
+const createMarker = (
   { backend }: Keyspace,
-  owner: Sign,
-  slot: Slot,
+  heartbeat: HeartbeatSource,
+  marker: CommitMarker,
   nowMillis: number
 ): Effect.Effect<void, BackendError> => {
   const rows = [
-    { key: slot.key, value: new Uint8Array(0) },
-    { key: owner.key, value: owner.sign(nowMillis) }
+    { key: marker.key, value: new Uint8Array(0) },
+    { key: heartbeat.key, value: heartbeat.encode(nowMillis) }
   ]
   const request = {
     mutations: rows.map(({ key, value }) => ({ op: "set" as const, key, value })),
-    readConflicts: [Bytes.single(slot.key)],
+    readConflicts: [Bytes.single(marker.key)],
     writeConflicts: rows.map(({ key }) => Bytes.single(key)),
     watches: []
   }
@@ -142,15 +142,15 @@ const create = (
     (driver) =>
       Effect.ensuring(
         // a driver whose commits are durable when they are accepted says only that they are
-        Effect.map(driver.commit(request, () => {}), () => owner.marked(nowMillis)),
+        Effect.map(driver.commit(request, () => {}), () => heartbeat.onWritten(nowMillis)),
         Effect.sync(() => driver.close())
       )
   )
   return Effect.retry(
     Effect.tapError(
       attempt,
-      (error) => error.reason._tag === "Unavailable" ? Effect.sleep(CREATE_PAUSE_MILLIS) : Effect.void
+      (error) => error.reason._tag === "Unavailable" ? Effect.sleep(CREATE_RETRY_DELAY_MILLIS) : Effect.void
     ),
-    { times: CREATE_TRIES, while: (error) => error.isRetryable || error.isMaybeCommitted }
+    { times: MAX_CREATE_RETRIES, while: (error) => error.isRetryable || error.isMaybeCommitted }
   )
 }

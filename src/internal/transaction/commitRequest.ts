@@ -5,7 +5,7 @@ import type { CommitRequest, KeyRange, Mutation, WatchRequest } from "../../Back
 import * as Bytes from "../encoding/bytes.ts"
 
 /** What a try asks its driver to commit; not every driver has to be told the write conflicts. */
-export class TryRequest implements CommitRequest {
+export class AttemptCommitRequest implements CommitRequest {
   readonly mutations: ReadonlyArray<Mutation>
   readonly readConflicts: ReadonlyArray<KeyRange>
   readonly watches: ReadonlyArray<WatchRequest>

@@ -8,20 +8,20 @@ import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
 
 /** Within a callback: what makes the defect of an operation that it must not use. */
-export const Callback = Context.Reference<((operation: string) => unknown) | undefined>(
+export const HandlerGuard = Context.Reference<((operation: string) => unknown) | undefined>(
   "effect-dgen/transactions/Callback",
   { defaultValue: () => undefined }
 )
 
 /** An operation that is not for callbacks. */
-export const outside = <A, E, R>(operation: string, effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
-  Effect.withFiber((fiber) => refusalIn(fiber, operation) ?? effect)
+export const forbidInHandler = <A, E, R>(operation: string, effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
+  Effect.withFiber((fiber) => dieIfInHandler(fiber, operation) ?? effect)
 
 /** What becomes of such an operation in a fiber that runs a callback; `undefined` in any other. */
-export const refusalIn = (
+export const dieIfInHandler = (
   fiber: Fiber.Fiber<unknown, unknown>,
   operation: string
 ): Effect.Effect<never> | undefined => {
-  const refuse = fiber.getRef(Callback)
-  return refuse && Effect.die(refuse(operation))
+  const makeDefect = fiber.getRef(HandlerGuard)
+  return makeDefect && Effect.die(makeDefect(operation))
 }

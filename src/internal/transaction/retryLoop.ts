@@ -26,233 +26,233 @@ import { type CommitRequest, type DriverTransaction, TRANSACTION_LIMIT_MILLIS } 
 import type { BackendError } from "../../BackendError.ts"
 import { badGuess } from "../backend/shared/speculation.ts"
 import * as Bytes from "../encoding/bytes.ts"
-import { isAnswered, takeStep } from "../runtime/eager.ts"
-import { isDeep, nested } from "../runtime/stackDepth.ts"
-import { isTurnOver, nextTurn } from "../runtime/timeSlice.ts"
-import { report } from "../telemetry/defects.ts"
+import { isResolved, evaluateEager } from "../runtime/eager.ts"
+import { isStackDeep, trackStackDepth } from "../runtime/stackDepth.ts"
+import { isTimeSliceOver, nextTimeSlice } from "../runtime/timeSlice.ts"
+import { reportInternalError } from "../telemetry/defects.ts"
 import { Attempt, type Keyspace } from "./attempt.ts"
-import type { Slot, Slots } from "./commitMarkers.ts"
-import { refusalIn } from "./handlerGuard.ts"
+import type { CommitMarker, CommitMarkerPool } from "./commitMarkers.ts"
+import { dieIfInHandler } from "./handlerGuard.ts"
 import { Transaction } from "./service.ts"
-import { difference, rehearse, StrictMode, written } from "./strictMode.ts"
+import { compareWrites, dryRun, StrictMode, formatWrites } from "./strictMode.ts"
 
 /** Longer than any store's own timeout, shorter than a person's patience. */
-const RETRY_LIMIT_MILLIS = 30_000
+const RETRY_BUDGET_MILLIS = 30_000
 
 /** What one try can spend: longer ones have stood still. */
-const TRY_LIMIT_MILLIS = 2 * TRANSACTION_LIMIT_MILLIS
+const MAX_ATTEMPT_MILLIS = 2 * TRANSACTION_LIMIT_MILLIS
 
 /** So many conflicts in a row are met by letting other fibers run: who conflicted lost to one that won. */
 const IMMEDIATE_RETRIES = 16
 
-const BACKOFF_FIRST_MILLIS = 1
-const BACKOFF_LIMIT_MILLIS = 200
+const BASE_BACKOFF_MILLIS = 1
+const MAX_BACKOFF_MILLIS = 200
 
 /** Where transactions run, with the slots that make them idempotent where a commit can be unknown. */
-export interface Target extends Keyspace {
-  readonly slots: Slots | undefined
+export interface TransactionTarget extends Keyspace {
+  readonly commitMarkers: CommitMarkerPool | undefined
 }
 
 /** What the loop tells whoever runs a transaction on behalf of a server. */
-export interface Observer<A> {
+export interface TransactionObserver<A> {
   /** The writes are visible to later transactions of this process; the commit may still fail. */
-  readonly accepted?: (value: A) => void
+  readonly onPreCommitted?: (value: A) => void
   /** A try failed and another one begins. */
-  readonly retried?: (error: BackendError, tries: number) => void
+  readonly onRetry?: (error: BackendError, attempts: number) => void
   /** How many tries there may be at all: the inline path has one. */
-  readonly tries?: number
+  readonly maxAttempts?: number
 }
 
 /** Operations are numbered for each process id, which no other backend has. */
-const operations = new WeakMap<object, { next: number }>()
+const transactionCounters = new WeakMap<object, { next: number }>()
 
-const nextOperation = (processId: Uint8Array): number => {
-  let counter = operations.get(processId)
-  if (counter === undefined) operations.set(processId, counter = { next: 0 })
+const nextTransactionNumber = (processId: Uint8Array): number => {
+  let counter = transactionCounters.get(processId)
+  if (counter === undefined) transactionCounters.set(processId, counter = { next: 0 })
   return counter.next++
 }
 
 /** Bytes no other try has: the process, the operation's number, and the try's. */
-const operationId = (processId: Uint8Array, operation: number, tries: number): Uint8Array => {
+const makeAttemptId = (processId: Uint8Array, transactionNumber: number, attempts: number): Uint8Array => {
   const id = new Uint8Array(22)
   id.set(processId)
-  Bytes.writeUint32(id, 16, operation)
-  id[20] = Math.min(tries, 0xffff) >>> 8
-  id[21] = Math.min(tries, 0xffff)
+  Bytes.writeUint32(id, 16, transactionNumber)
+  id[20] = Math.min(attempts, 0xffff) >>> 8
+  id[21] = Math.min(attempts, 0xffff)
   return id
 }
 
 /** Runs a body as one transaction. */
 export const transact = <A, E>(
-  target: Target,
+  target: TransactionTarget,
   body: Effect.Effect<A, E, Transaction>,
-  observer: Observer<A> = {}
+  observer: TransactionObserver<A> = {}
 ): Effect.Effect<A, E | BackendError> =>
-  Effect.withFiber((fiber) => refusalIn(fiber, "a transaction of its own") ?? transactIn(fiber, target, body, observer))
+  Effect.withFiber((fiber) => dieIfInHandler(fiber, "a transaction of its own") ?? transactIn(fiber, target, body, observer))
 
 /** The same, for a fiber that runs it next, and in no callback. */
 export const transactIn = <A, E>(
   fiber: Fiber.Fiber<unknown, unknown>,
-  target: Target,
+  target: TransactionTarget,
   body: Effect.Effect<A, E, Transaction>,
-  observer: Observer<A> = {}
+  observer: TransactionObserver<A> = {}
 ): Effect.Effect<A, E | BackendError> => {
   const clock = fiber.getRef(Clock.Clock)
-  const begin = (slot: Slot | undefined) =>
-    nextTry({
+  const begin = (marker: CommitMarker | undefined) =>
+    nextAttempt({
       target,
       body,
       observer,
-      slot,
+      marker,
       clock,
       isStrict: fiber.getRef(StrictMode),
-      number: nextOperation(target.backend.processId),
-      computed: [],
-      tries: 0,
+      transactionNumber: nextTransactionNumber(target.backend.processId),
+      results: [],
+      attempts: 0,
       startedMillis: 0,
       spentMillis: 0,
-      unknown: undefined,
-      wasUnknown: false,
-      hasGuessed: false,
-      mayGuess: true
+      unknownCommitError: undefined,
+      hadUnknownCommit: false,
+      hasSpeculated: false,
+      maySpeculate: true
     })
-  return target.slots === undefined ? begin(undefined) : target.slots.withSlot(target, clock, begin)
+  return target.commitMarkers === undefined ? begin(undefined) : target.commitMarkers.withMarker(target, clock, begin)
 }
 
 /** A transaction through all its tries. */
-interface Operation<A, E> {
-  readonly target: Target
+interface RetryState<A, E> {
+  readonly target: TransactionTarget
   readonly body: Effect.Effect<A, E, Transaction>
-  readonly observer: Observer<A>
-  readonly slot: Slot | undefined
+  readonly observer: TransactionObserver<A>
+  readonly marker: CommitMarker | undefined
   readonly clock: Clock.Clock
   readonly isStrict: boolean
-  readonly number: number
+  readonly transactionNumber: number
   /** What tries came to whose commits may have been applied, by their numbers. */
-  readonly computed: Array<Done<A>>
-  tries: number
+  readonly results: Array<BodyResult<A>>
+  attempts: number
   /** When the last try began. */
   startedMillis: number
   spentMillis: number
   /** The error of a try that may have been applied, until a later one has looked. */
-  unknown: BackendError | undefined
-  wasUnknown: boolean
+  unknownCommitError: BackendError | undefined
+  hadUnknownCommit: boolean
   /** Whether the last try has guessed, and whether the next one may (`speculation.ts`). */
-  hasGuessed: boolean
-  mayGuess: boolean
+  hasSpeculated: boolean
+  maySpeculate: boolean
 }
 
-const nextTry = <A, E>(operation: Operation<A, E>): Effect.Effect<A, E | BackendError> => {
-  const run = runTry(operation)
-  const pause = isTurnOver(operation.clock) ? nextTurn : isDeep() ? Effect.yieldNow : undefined
+const nextAttempt = <A, E>(state: RetryState<A, E>): Effect.Effect<A, E | BackendError> => {
+  const run = runAttempt(state)
+  const pause = isTimeSliceOver(state.clock) ? nextTimeSlice : isStackDeep() ? Effect.yieldNow : undefined
   return Effect.flatMap(
     pause === undefined ? run : Effect.andThen(pause, run),
-    (outcome) => outcome._tag === "Done" ? outcome.exit : afterFailure(operation, outcome)
+    (outcome) => outcome._tag === "Done" ? outcome.exit : retryOrFail(state, outcome)
   )
 }
 
 /** The next try, or the end (5). */
-const afterFailure = <A, E>(
-  operation: Operation<A, E>,
-  { error, hasLooked, inCommit }: Extract<Try<A, E>, { readonly _tag: "Failed" }>
+const retryOrFail = <A, E>(
+  state: RetryState<A, E>,
+  { error, checkedMarker, inCommit }: Extract<AttemptOutcome<A, E>, { readonly _tag: "Failed" }>
 ): Effect.Effect<A, E | BackendError> => {
-  const { clock, observer, slot, tries } = operation
-  const isVoid = operation.hasGuessed && !error.isMaybeCommitted
-  operation.mayGuess = operation.hasGuessed = false
-  if (isVoid) {
-    operation.tries--
-    return nextTry(operation)
+  const { clock, observer, marker, attempts } = state
+  const isSpeculationFailure = state.hasSpeculated && !error.isMaybeCommitted
+  state.maySpeculate = state.hasSpeculated = false
+  if (isSpeculationFailure) {
+    state.attempts--
+    return nextAttempt(state)
   }
-  if (hasLooked) operation.unknown = undefined
+  if (checkedMarker) state.unknownCommitError = undefined
   if (inCommit && error.isMaybeCommitted) {
-    operation.unknown = error
-    operation.wasUnknown = true
-    if (slot !== undefined) slot.isAwaited = true
+    state.unknownCommitError = error
+    state.hadUnknownCommit = true
+    if (marker !== undefined) marker.hasUnknownCommit = true
   }
-  operation.spentMillis += Math.min(TRY_LIMIT_MILLIS, clock.currentTimeMillisUnsafe() - operation.startedMillis)
-  const over = operation.spentMillis > RETRY_LIMIT_MILLIS ||
-    (!operation.wasUnknown && tries >= (observer.tries ?? Infinity))
-  const retryable = error.isRetryable || (error.isMaybeCommitted && slot !== undefined && inCommit)
-  if (over || !retryable) {
+  state.spentMillis += Math.min(MAX_ATTEMPT_MILLIS, clock.currentTimeMillisUnsafe() - state.startedMillis)
+  const isExhausted = state.spentMillis > RETRY_BUDGET_MILLIS ||
+    (!state.hadUnknownCommit && attempts >= (observer.maxAttempts ?? Infinity))
+  const retryable = error.isRetryable || (error.isMaybeCommitted && marker !== undefined && inCommit)
+  if (isExhausted || !retryable) {
     // what may have been applied must not be answered "failed" with an error that says it was not
-    if (slot !== undefined && inCommit) slot.retire()
-    return Effect.fail(operation.unknown ?? error)
+    if (marker !== undefined && inCommit) marker.retire()
+    return Effect.fail(state.unknownCommitError ?? error)
   }
-  observer.retried?.(error, tries)
-  const waitMillis = backoffMillis(error, tries)
-  operation.spentMillis += waitMillis
-  return Effect.flatMap(waitMillis === 0 ? Effect.yieldNow : Effect.sleep(waitMillis), () => nextTry(operation))
+  observer.onRetry?.(error, attempts)
+  const waitMillis = backoffMillis(error, attempts)
+  state.spentMillis += waitMillis
+  return Effect.flatMap(waitMillis === 0 ? Effect.yieldNow : Effect.sleep(waitMillis), () => nextAttempt(state))
 }
 
-const backoffMillis = (error: BackendError, tries: number): number => {
-  const waits = error.reason._tag === "Unavailable" ? tries : tries - IMMEDIATE_RETRIES
-  return waits <= 0 ? 0 : Math.min(BACKOFF_LIMIT_MILLIS, BACKOFF_FIRST_MILLIS * 2 ** Math.min(waits, 16))
+const backoffMillis = (error: BackendError, attempts: number): number => {
+  const exponent = error.reason._tag === "Unavailable" ? attempts : attempts - IMMEDIATE_RETRIES
+  return exponent <= 0 ? 0 : Math.min(MAX_BACKOFF_MILLIS, BASE_BACKOFF_MILLIS * 2 ** Math.min(exponent, 16))
 }
 
-interface Done<A> {
+interface BodyResult<A> {
   readonly value: A
   readonly tx: Attempt
 }
 
-type Try<A, E> =
+type AttemptOutcome<A, E> =
   | { readonly _tag: "Done"; readonly exit: Exit.Exit<A, E> }
   | {
     readonly _tag: "Failed"
     readonly error: BackendError
     readonly inCommit: boolean
     /** Whether it found that no earlier try had been applied. */
-    readonly hasLooked: boolean
+    readonly checkedMarker: boolean
   }
 
-const failed = (error: BackendError, inCommit: boolean): Try<never, never> => ({
+const failed = (error: BackendError, inCommit: boolean): AttemptOutcome<never, never> => ({
   _tag: "Failed",
   error,
   inCommit,
-  hasLooked: false
+  checkedMarker: false
 })
 
-const runTry = <A, E>(operation: Operation<A, E>): Effect.Effect<Try<A, E>> =>
+const runAttempt = <A, E>(state: RetryState<A, E>): Effect.Effect<AttemptOutcome<A, E>> =>
   Effect.uninterruptibleMask((restore) => {
-    operation.tries++
-    operation.startedMillis = operation.clock.currentTimeMillisUnsafe()
-    const begun = takeStep(operation.target.backend.begin)
-    return isAnswered(begun) ?
-      runOn(begun.value, operation, operation.startedMillis, restore) :
+    state.attempts++
+    state.startedMillis = state.clock.currentTimeMillisUnsafe()
+    const begun = evaluateEager(state.target.backend.begin)
+    return isResolved(begun) ?
+      runWithDriver(begun.value, state, state.startedMillis, restore) :
       Effect.matchEffect(begun, {
         onFailure: (error) => Effect.succeed(failed(error, false)),
-        onSuccess: (driver) => runOn(driver, operation, operation.clock.currentTimeMillisUnsafe(), restore)
+        onSuccess: (driver) => runWithDriver(driver, state, state.clock.currentTimeMillisUnsafe(), restore)
       })
   })
 
 /** A try from its driver's transaction on; `restore` lets it be interrupted where its caller may be. */
-const runOn = <A, E>(
+const runWithDriver = <A, E>(
   driver: DriverTransaction,
-  operation: Operation<A, E>,
+  state: RetryState<A, E>,
   timeMillis: number,
   restore: <B, F>(effect: Effect.Effect<B, F>) => Effect.Effect<B, F>
-): Effect.Effect<Try<A, E>> => {
-  const { body, computed, isStrict, observer, slot, target, tries } = operation
-  const id = operationId(target.backend.processId, operation.number, tries)
-  const options = { target, operationId: id, attempt: tries, timeMillis }
+): Effect.Effect<AttemptOutcome<A, E>> => {
+  const { body, results, isStrict, observer, marker, target, attempts } = state
+  const id = makeAttemptId(target.backend.processId, state.transactionNumber, attempts)
+  const options = { keyspace: target, attemptId: id, attemptNumber: attempts, timeMillis }
   const tx = new Attempt(driver, options)
-  tx.mayGuess = operation.mayGuess && !isStrict
-  const counted = inTry(body, tx)
-  const run = Effect.matchCauseEffect(restore(isStrict ? twice(driver, options, tx, body, counted) : counted), {
-    onSuccess: (value) => finish(tx, value, operation),
-    onFailure: (cause) => settleFailure<A, E>(tx, cause, slot)
+  tx.maySpeculate = state.maySpeculate && !isStrict
+  const attemptBody = provideAttempt(body, tx)
+  const run = Effect.matchCauseEffect(restore(isStrict ? runTwiceAndCompare(driver, options, tx, body, attemptBody) : attemptBody), {
+    onSuccess: (value) => commitAttempt(tx, value, state),
+    onFailure: (cause) => finishFailedBody<A, E>(tx, cause, marker)
   })
   return Effect.onExitPrimitive(
-    slot === undefined || tries === 1
+    marker === undefined || attempts === 1
       ? run
-      : lookBack(tx, slot, restore(slot.applied(tx, id)), run, observer, computed),
+      : recoverOrRun(tx, marker, restore(marker.readAppliedAttempt(tx, id)), run, observer, results),
     () => {
-      operation.hasGuessed = tx.hasGuessed
+      state.hasSpeculated = tx.hasSpeculated
       return void tx.close()
     }
   )
 }
 
-const inTry = <A, E>(body: Effect.Effect<A, E, Transaction>, tx: Attempt): Effect.Effect<A, E> =>
+const provideAttempt = <A, E>(body: Effect.Effect<A, E, Transaction>, tx: Attempt): Effect.Effect<A, E> =>
   Effect.updateContext(body, (context: Context.Context<never>) => Context.add(context, Transaction, tx))
 
 /**
@@ -266,82 +266,82 @@ export const runOnce = <A, E>(
 ): Effect.Effect<A, E | BackendError> =>
   Effect.uninterruptibleMask((restore) =>
     Effect.flatMap(Effect.all([Clock.currentTimeMillis, StrictMode]), ([timeMillis, isStrict]) => {
-      const id = operationId(target.backend.processId, nextOperation(target.backend.processId), 1)
-      const options = { target, operationId: id, attempt: 1, timeMillis }
+      const id = makeAttemptId(target.backend.processId, nextTransactionNumber(target.backend.processId), 1)
+      const options = { keyspace: target, attemptId: id, attemptNumber: 1, timeMillis }
       const tx = new Attempt(driver, options)
-      const counted = inTry(body, tx)
-      const run = Effect.exit(restore(isStrict ? twice(driver, options, tx, body, counted) : counted))
+      const attemptBody = provideAttempt(body, tx)
+      const run = Effect.exit(restore(isStrict ? runTwiceAndCompare(driver, options, tx, body, attemptBody) : attemptBody))
       const finished = Effect.flatMap(run, (exit): Effect.Effect<A, E | BackendError> => {
         if (tx.failure !== undefined) return Effect.fail(tx.failure)
         if (Exit.isFailure(exit)) return exit
         for (const hook of tx.beforeCommit) hook()
         if (tx.failure !== undefined) return Effect.fail(tx.failure)
-        return Effect.as(driver.commit(tx.request(), () => {}), exit.value)
+        return Effect.as(driver.commit(tx.toCommitRequest(), () => {}), exit.value)
       })
       return Effect.ensuring(finished, Effect.sync(() => tx.close()))
     })
   )
 
 /** Runs a body after a rehearsal, and holds what they wrote against each other. */
-const twice = <A, E>(
+const runTwiceAndCompare = <A, E>(
   driver: DriverTransaction,
   options: ConstructorParameters<typeof Attempt>[1],
   tx: Attempt,
   body: Effect.Effect<A, E, Transaction>,
   run: Effect.Effect<A, E>
 ): Effect.Effect<A, E> =>
-  Effect.flatMap(rehearse(driver, options, body), (first) =>
+  Effect.flatMap(dryRun(driver, options, body), (first) =>
     Effect.tap(run, () => {
-      const impure = difference(first, written(tx))
+      const impure = compareWrites(first, formatWrites(tx))
       return impure === undefined ? Effect.void : Effect.die(impure)
     }))
 
 /** What an earlier try computed, if it was applied after all; else the next one runs (4). */
-const lookBack = <A, E>(
+const recoverOrRun = <A, E>(
   tx: Attempt,
-  slot: Slot,
-  applied: Effect.Effect<number>,
-  run: Effect.Effect<Try<A, E>>,
-  observer: Observer<A>,
-  computed: ReadonlyArray<Done<A>>
-): Effect.Effect<Try<A, E>> =>
-  Effect.flatMap(Effect.exit(applied), (found): Effect.Effect<Try<A, E>> => {
+  marker: CommitMarker,
+  readApplied: Effect.Effect<number>,
+  run: Effect.Effect<AttemptOutcome<A, E>>,
+  observer: TransactionObserver<A>,
+  results: ReadonlyArray<BodyResult<A>>
+): Effect.Effect<AttemptOutcome<A, E>> =>
+  Effect.flatMap(Effect.exit(readApplied), (appliedAttempt): Effect.Effect<AttemptOutcome<A, E>> => {
     if (tx.failure !== undefined) return Effect.succeed(failed(tx.failure, false))
-    if (Exit.isFailure(found)) return Effect.failCause(found.cause)
-    const done = computed[found.value]
-    if (done === undefined) {
+    if (Exit.isFailure(appliedAttempt)) return Effect.failCause(appliedAttempt.cause)
+    const result = results[appliedAttempt.value]
+    if (result === undefined) {
       return Effect.map(run, (outcome) => outcome._tag === "Failed" ? { ...outcome, hasLooked: true } : outcome)
     }
-    slot.isAwaited = false
-    const thrown: Array<unknown> = []
-    accepted(done, observer, thrown)
-    committed(done.tx, thrown)
-    return told(thrown, { _tag: "Done", exit: Exit.succeed(done.value) })
+    marker.hasUnknownCommit = false
+    const hookErrors: Array<unknown> = []
+    runPreCommittedHooks(result, observer, hookErrors)
+    runCommitHooks(result.tx, hookErrors)
+    return reportHookErrors(hookErrors, { _tag: "Done", exit: Exit.succeed(result.value) })
   })
 
-const accepted = <A>(done: Done<A>, observer: Observer<A>, thrown: Array<unknown>): void => {
+const runPreCommittedHooks = <A>(result: BodyResult<A>, observer: TransactionObserver<A>, hookErrors: Array<unknown>): void => {
   // whom the observer lets go finds the caches filled
-  for (const hook of done.tx.onAccepted) runHook(hook, thrown)
-  if (observer.accepted !== undefined) runHook(() => observer.accepted!(done.value), thrown)
+  for (const hook of result.tx.onPreCommitted) runHook(hook, hookErrors)
+  if (observer.onPreCommitted !== undefined) runHook(() => observer.onPreCommitted!(result.value), hookErrors)
 }
 
-const committed = (tx: Attempt, thrown: Array<unknown>): void => {
-  for (const hook of tx.onCommit) runHook(hook, thrown)
+const runCommitHooks = (tx: Attempt, hookErrors: Array<unknown>): void => {
+  for (const hook of tx.onCommit) runHook(hook, hookErrors)
 }
 
 /** A hook is nobody else's fault: what it throws is kept for the report (3). */
-const runHook = (hook: () => void, thrown: Array<unknown>): void => {
+const runHook = (hook: () => void, hookErrors: Array<unknown>): void => {
   try {
-    nested(hook)
+    trackStackDepth(hook)
   } catch (error) {
-    thrown.push(error)
+    hookErrors.push(error)
   }
 }
 
 /** The outcome of a try, once its hooks that threw are reported. */
-const told = <A, E>(thrown: ReadonlyArray<unknown>, outcome: Try<A, E>): Effect.Effect<Try<A, E>> =>
-  thrown.length === 0 ? Effect.succeed(outcome) : Effect.as(
-    Effect.forEach(thrown, (error) => report("hook", "a hook of a commit threw", Cause.die(error)), { discard: true }),
+const reportHookErrors = <A, E>(hookErrors: ReadonlyArray<unknown>, outcome: AttemptOutcome<A, E>): Effect.Effect<AttemptOutcome<A, E>> =>
+  hookErrors.length === 0 ? Effect.succeed(outcome) : Effect.as(
+    Effect.forEach(hookErrors, (error) => reportInternalError("hook", "a hook of a commit threw", Cause.die(error)), { discard: true }),
     outcome
   )
 
@@ -349,55 +349,55 @@ const told = <A, E>(thrown: ReadonlyArray<unknown>, outcome: Try<A, E>): Effect.
  * A failure is an answer too: it is given when what the body read is durable, and nothing else is written, by this try or
  * by an earlier one (4).
  */
-const settleFailure = <A, E>(
+const finishFailedBody = <A, E>(
   tx: Attempt,
   cause: Cause.Cause<E>,
-  slot: Slot | undefined
-): Effect.Effect<Try<A, E>> => {
+  marker: CommitMarker | undefined
+): Effect.Effect<AttemptOutcome<A, E>> => {
   if (tx.failure !== undefined) return Effect.succeed(failed(tx.failure, false))
   const exit = Exit.failCause(cause)
   if (Cause.hasInterrupts(cause)) {
     // a body may have interrupted itself for a wrong guess; a fiber that another one interrupts ends before its next try
-    return Effect.succeed(tx.hasGuessed ? failed(badGuess(), false) : { _tag: "Done", exit })
+    return Effect.succeed(tx.hasSpeculated ? failed(badGuess(), false) : { _tag: "Done", exit })
   }
-  const fence = slot?.isAwaited === true ? slot.fence(tx.operationId) : undefined
-  return Effect.match(tx.driver.commit(fence ?? EMPTY, () => {}), {
-    onSuccess: (): Try<A, E> => {
-      if (slot !== undefined) slot.isAwaited = false
+  const fence = marker?.hasUnknownCommit === true ? marker.fence(tx.attemptId) : undefined
+  return Effect.match(tx.driver.commit(fence ?? EMPTY_COMMIT, () => {}), {
+    onSuccess: (): AttemptOutcome<A, E> => {
+      if (marker !== undefined) marker.hasUnknownCommit = false
       return { _tag: "Done", exit }
     },
-    onFailure: (error): Try<A, E> => failed(error, fence !== undefined)
+    onFailure: (error): AttemptOutcome<A, E> => failed(error, fence !== undefined)
   })
 }
 
-const EMPTY: CommitRequest = { mutations: [], readConflicts: [], writeConflicts: [], watches: [] }
+const EMPTY_COMMIT: CommitRequest = { mutations: [], readConflicts: [], writeConflicts: [], watches: [] }
 
-const finish = <A, E>(
+const commitAttempt = <A, E>(
   tx: Attempt,
   value: A,
-  { computed, observer, slot, tries }: Operation<A, E>
-): Effect.Effect<Try<A, E>> => {
+  { results, observer, marker, attempts }: RetryState<A, E>
+): Effect.Effect<AttemptOutcome<A, E>> => {
   if (tx.failure !== undefined) return Effect.succeed(failed(tx.failure, false))
   for (const hook of tx.beforeCommit) hook()
-  if (tx.hasWrites || slot?.isAwaited === true) slot?.write(tx)
+  if (tx.hasWrites || marker?.hasUnknownCommit === true) marker?.write(tx)
   if (tx.failure !== undefined) return Effect.succeed(failed(tx.failure, false))
-  const done: Done<A> = { value, tx }
-  if (slot !== undefined) computed[tries] = done
-  let isAccepted = false
-  const thrown: Array<unknown> = []
-  const accept = () => {
-    if (isAccepted) return
-    isAccepted = true
-    accepted(done, observer, thrown)
+  const result: BodyResult<A> = { value, tx }
+  if (marker !== undefined) results[attempts] = result
+  let isPreCommitted = false
+  const hookErrors: Array<unknown> = []
+  const onPreCommitted = () => {
+    if (isPreCommitted) return
+    isPreCommitted = true
+    runPreCommittedHooks(result, observer, hookErrors)
   }
   const onSuccess = () => {
-    if (slot !== undefined) slot.isAwaited = false
-    accept()
-    committed(tx, thrown)
-    return told<A, E>(thrown, { _tag: "Done", exit: Exit.succeed(value) })
+    if (marker !== undefined) marker.hasUnknownCommit = false
+    onPreCommitted()
+    runCommitHooks(tx, hookErrors)
+    return reportHookErrors<A, E>(hookErrors, { _tag: "Done", exit: Exit.succeed(value) })
   }
-  const commit = takeStep(tx.driver.commit(tx.request(), accept))
-  return isAnswered(commit)
+  const commit = evaluateEager(tx.driver.commit(tx.toCommitRequest(), onPreCommitted))
+  return isResolved(commit)
     ? onSuccess()
-    : Effect.matchEffect(commit, { onSuccess, onFailure: (error) => told(thrown, failed(error, true)) })
+    : Effect.matchEffect(commit, { onSuccess, onFailure: (error) => reportHookErrors(hookErrors, failed(error, true)) })
 }

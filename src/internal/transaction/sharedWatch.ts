@@ -17,65 +17,65 @@ import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
-import { report } from "../telemetry/defects.ts"
-import { type Target, transact } from "./retryLoop.ts"
+import { reportInternalError } from "../telemetry/defects.ts"
+import { type TransactionTarget, transact } from "./retryLoop.ts"
 import { Transaction } from "./service.ts"
 import { awaitWatch, watchKey } from "./watch.ts"
 
 /** After a failure of the store the fiber pauses for so long. */
-const PAUSE_MILLIS = 500
+const RETRY_DELAY_MILLIS = 500
 
 interface Listener {
-  readonly seen: Seen
+  readonly observed: ObservedValue
   readonly wake: () => void
 }
 
 /** What a look saw of a bell. */
-export interface Seen {
+export interface ObservedValue {
   readonly value: string
   /** How often all were woken before. */
   readonly epoch: number
 }
 
-const textOf = (value: Uint8Array | undefined): string => value === undefined ? "" : Bytes.toText(value)
+const valueToString = (value: Uint8Array | undefined): string => value === undefined ? "" : Bytes.toText(value)
 
-export class Bell {
-  readonly #target: Target
+export class SharedWatch {
+  readonly #target: TransactionTarget
   readonly #scope: Scope.Scope
   readonly #key: Uint8Array
   readonly #listeners = new Set<Listener>()
-  readonly #needed = Latch.makeUnsafe(false)
+  readonly #hasListeners = Latch.makeUnsafe(false)
   /** What the key held when the watch was armed that the fiber waits for now. */
-  #armed: { readonly value: string; readonly lookAgain: () => void } | undefined
+  #armed: { readonly value: string; readonly poll: () => void } | undefined
   #stopSignals: (() => void) | undefined
   #fiber: Fiber.Fiber<never> | undefined
   #epoch = 0
 
-  constructor(target: Target, scope: Scope.Scope, key: Uint8Array) {
+  constructor(target: TransactionTarget, scope: Scope.Scope, key: Uint8Array) {
     this.#target = target
     this.#scope = scope
     this.#key = key
   }
 
   /** Begins a look; what it gives takes the key's value in the look's snapshot. */
-  see(): (value: Uint8Array | undefined) => Seen {
+  beginRead(): (value: Uint8Array | undefined) => ObservedValue {
     const epoch = this.#epoch
-    return (value) => ({ value: textOf(value), epoch })
+    return (value) => ({ value: valueToString(value), epoch })
   }
 
   /** Ends when there may be something else than what was seen. */
-  changed(seen: Seen): Effect.Effect<void> {
+  awaitChange(observed: ObservedValue): Effect.Effect<void> {
     return Effect.andThen(
       this.#start,
       Effect.callback<void>((resume) => {
         // whoever looked before others were woken has missed that (1)
-        if (this.#epoch !== seen.epoch) return resume(Effect.void)
-        const listener: Listener = { seen, wake: () => resume(Effect.void) }
+        if (this.#epoch !== observed.epoch) return resume(Effect.void)
+        const listener: Listener = { observed, wake: () => resume(Effect.void) }
         this.#listeners.add(listener)
         this.#stopSignals ??= this.#target.backend.signals.listen(Bytes.toText(this.#key), () => this.wakeAll())
-        this.#needed.openUnsafe()
-        if (this.#armed !== undefined && this.#armed.value !== seen.value) this.#armed.lookAgain()
-        return Effect.sync(() => this.#drop(listener))
+        this.#hasListeners.openUnsafe()
+        if (this.#armed !== undefined && this.#armed.value !== observed.value) this.#armed.poll()
+        return Effect.sync(() => this.#removeListener(listener))
       })
     )
   }
@@ -87,7 +87,7 @@ export class Bell {
   }
 
   /** Nobody listens any more, for as long as anybody knows: the fiber ends, and a later listener starts another one. */
-  rest(): void {
+  stop(): void {
     this.#fiber?.interruptUnsafe()
     this.#fiber = undefined
   }
@@ -95,14 +95,14 @@ export class Bell {
   // --- internal ---
 
   #wake(listener: Listener): void {
-    this.#drop(listener)
+    this.#removeListener(listener)
     listener.wake()
   }
 
-  #drop(listener: Listener): void {
+  #removeListener(listener: Listener): void {
     this.#listeners.delete(listener)
     if (this.#listeners.size > 0) return
-    this.#needed.closeUnsafe()
+    this.#hasListeners.closeUnsafe()
     this.#stopSignals?.()
     this.#stopSignals = undefined
   }
@@ -117,31 +117,31 @@ export class Bell {
   }
 
   get #run(): Effect.Effect<never> {
-    const step = Effect.flatMap(this.#needed.await, () => this.#look)
+    const step = Effect.flatMap(this.#hasListeners.await, () => this.#poll)
     return Effect.forever(
       Effect.catchCause(step, (cause) =>
         Effect.andThen(
-          Cause.hasDies(cause) ? report("jobs", "a watch for jobs failed, looking again", cause) : Effect.void,
-          Effect.andThen(Effect.sync(() => this.wakeAll()), Effect.sleep(PAUSE_MILLIS))
+          Cause.hasDies(cause) ? reportInternalError("jobs", "a watch for jobs failed, looking again", cause) : Effect.void,
+          Effect.andThen(Effect.sync(() => this.wakeAll()), Effect.sleep(RETRY_DELAY_MILLIS))
         ))
     )
   }
 
-  get #look(): Effect.Effect<void, BackendError> {
+  get #poll(): Effect.Effect<void, BackendError> {
     const read = Effect.flatMap(
       Transaction,
       (tx) => Effect.map(tx.get(this.#key, true), (value) => ({ value, watch: watchKey(tx, this.#key) }))
     )
     return Effect.flatMap(transact(this.#target, read), ({ value, watch }) => {
-      const text = textOf(value)
+      const current = valueToString(value)
       for (const listener of Array.from(this.#listeners)) {
-        if (listener.seen.value !== text) this.#wake(listener)
+        if (listener.observed.value !== current) this.#wake(listener)
       }
       if (this.#listeners.size === 0) {
         watch.cancel()
         return Effect.void
       }
-      this.#armed = { value: text, lookAgain: watch.wake }
+      this.#armed = { value: current, poll: watch.wake }
       return Effect.ensuring(
         awaitWatch(this.#target, watch),
         Effect.sync(() => {

@@ -11,9 +11,9 @@ import type { KeyRange } from "../../Backend.ts"
 import type { Attempt } from "./attempt.ts"
 
 /** So often in a row a guess would have been right before it is made (3). */
-export const RIGHT_IN_ROW = 8
+export const MIN_HIT_STREAK = 8
 
 /** Says what a read that follows is likely to find: nothing in a range, or the value of a key. */
-export const guess = (tx: Attempt, range: KeyRange, value: Uint8Array | undefined): void => {
-  if (tx.mayGuess && tx.driver.guesses?.guess(range, value) === true) tx.hasGuessed = true
+export const speculate = (tx: Attempt, range: KeyRange, value: Uint8Array | undefined): void => {
+  if (tx.maySpeculate && tx.driver.guesses?.guess(range, value) === true) tx.hasSpeculated = true
 }

@@ -53,7 +53,7 @@ export class StateChanged extends Schema.TaggedError<StateChanged>("effect-dgen/
 }
 
 /** What a rehearsal wrote; `undefined` where it did not come to an end that counts. */
-export const rehearse = <A, E>(
+export const dryRun = <A, E>(
   driver: DriverTransaction,
   options: ConstructorParameters<typeof Attempt>[1],
   body: Effect.Effect<A, E, Transaction>
@@ -61,42 +61,42 @@ export const rehearse = <A, E>(
   const tx = new Attempt(driver, options)
   return Effect.map(
     Effect.exit(Effect.provideService(body, Transaction, tx)),
-    (exit) => Exit.isSuccess(exit) ? written(tx) : undefined
+    (exit) => Exit.isSuccess(exit) ? formatWrites(tx) : undefined
   )
 }
 
 /** What a run wrote that counts; `undefined` when it does not. */
-export const written = (tx: Attempt): ReadonlyArray<string> | undefined =>
+export const formatWrites = (tx: Attempt): ReadonlyArray<string> | undefined =>
   tx.failure === undefined
-    ? tx.request().mutations.map((mutation) => describe(tx.prefix, mutation))
+    ? tx.toCommitRequest().mutations.map((mutation) => formatMutation(tx.prefix, mutation))
     : undefined
 
 /** What is wrong between a rehearsal and the run that counts. */
-export const difference = (
+export const compareWrites = (
   first: ReadonlyArray<string> | undefined,
   second: ReadonlyArray<string> | undefined
 ): ImpureTransaction | undefined => {
   if (first === undefined || second === undefined) return undefined
-  const [known, again] = [new Set(first), new Set(second)]
-  const [left, right] = [first.filter((line) => !again.has(line)), second.filter((line) => !known.has(line))]
-  return left.length + right.length > 0 ? new ImpureTransaction({ first: left, second: right }) : undefined
+  const [firstSet, secondSet] = [new Set(first), new Set(second)]
+  const [onlyFirst, onlySecond] = [first.filter((line) => !secondSet.has(line)), second.filter((line) => !firstSet.has(line))]
+  return onlyFirst.length + onlySecond.length > 0 ? new ImpureTransaction({ first: onlyFirst, second: onlySecond }) : undefined
 }
 
 /** A mutation for people to read. */
-const describe = (prefix: Uint8Array, mutation: Mutation): string => {
+const formatMutation = (prefix: Uint8Array, mutation: Mutation): string => {
   if (mutation.op === "clearRange") {
-    return `clearRange ${keyText(prefix, mutation.begin)} ${keyText(prefix, mutation.end)}`
+    return `clearRange ${formatKey(prefix, mutation.begin)} ${formatKey(prefix, mutation.end)}`
   }
   const value = mutation.op === "clear" ? undefined : mutation.op === "add" ? mutation.operand : mutation.value
-  return `${mutation.op} ${keyText(prefix, mutation.key)}${value === undefined ? "" : ` = ${bytesText(value)}`}`
+  return `${mutation.op} ${formatKey(prefix, mutation.key)}${value === undefined ? "" : ` = ${formatBytes(value)}`}`
 }
 
-const keyText = (prefix: Uint8Array, key: Uint8Array): string => {
+const formatKey = (prefix: Uint8Array, key: Uint8Array): string => {
   try {
     return Tuple.unpack(key, prefix.length).map(String).join(" / ")
   } catch {
-    return bytesText(key)
+    return formatBytes(key)
   }
 }
 
-const bytesText = (bytes: Uint8Array): string => JSON.stringify(Buffer.from(bytes).toString("latin1"))
+const formatBytes = (bytes: Uint8Array): string => JSON.stringify(Buffer.from(bytes).toString("latin1"))

@@ -5,22 +5,22 @@
  */
 import { InvalidArgument } from "../../BackendError.ts"
 import * as Tuple from "../../Tuple.ts"
-import { messageOfThrown } from "../diagnostics/formatError.ts"
-import { show } from "../diagnostics/formatValue.ts"
+import { formatThrownMessage } from "../diagnostics/formatError.ts"
+import { formatValue } from "../diagnostics/formatValue.ts"
 import type { Attempt } from "./attempt.ts"
 
-const refused = (tx: Attempt, operation: string, problem: string): undefined => {
+const failInvalid = (tx: Attempt, operation: string, problem: string): undefined => {
   tx.fail(new InvalidArgument({ message: `${operation}: ${problem}` }))
   return undefined
 }
 
 /** The packed key of a user's tuple. */
 export const packKey = (tx: Attempt, operation: string, key: Tuple.Tuple): Uint8Array | undefined => {
-  if (!Array.isArray(key)) return refused(tx, operation, "the key must be an array of tuple elements")
+  if (!Array.isArray(key)) return failInvalid(tx, operation, "the key must be an array of tuple elements")
   try {
-    return Tuple.pack(key, tx.target.userPrefix)
+    return Tuple.pack(key, tx.keyspace.userPrefix)
   } catch (cause) {
-    return refused(tx, operation, messageOfThrown(cause))
+    return failInvalid(tx, operation, formatThrownMessage(cause))
   }
 }
 
@@ -35,7 +35,7 @@ export const packRange = (
     return begin === undefined ? undefined : Tuple.range([], begin)
   }
   if (typeof range !== "object" || range === null) {
-    return refused(tx, operation, "the range must be a tuple, or an object with begin and end")
+    return failInvalid(tx, operation, "the range must be a tuple, or an object with begin and end")
   }
   const { begin, end } = range as { readonly begin: Tuple.Tuple; readonly end: Tuple.Tuple }
   const low = packKey(tx, operation, begin)
@@ -45,7 +45,7 @@ export const packRange = (
 
 /** A value's own bytes: whoever wrote it may change what it passed (a `Buffer`'s `slice` would share the memory). */
 export const checkValue = (tx: Attempt, operation: string, value: unknown): Uint8Array | undefined =>
-  value instanceof Uint8Array ? new Uint8Array(value) : refused(tx, operation, "the value must be a Uint8Array")
+  value instanceof Uint8Array ? new Uint8Array(value) : failInvalid(tx, operation, "the value must be a Uint8Array")
 
 /** The options of a read, with their defaults. */
 interface ReadOptions {
@@ -55,20 +55,20 @@ interface ReadOptions {
 }
 
 /** The options of a read that a program passed. */
-export const checkRead = (
+export const checkReadOptions = (
   tx: Attempt,
   operation: string,
   options: Partial<{ readonly [K in keyof ReadOptions]: ReadOptions[K] | undefined }> | undefined
 ): ReadOptions | undefined => {
   if (options !== undefined && (typeof options !== "object" || options === null)) {
-    return refused(tx, operation, `the options must be an object, not ${show(options)}`)
+    return failInvalid(tx, operation, `the options must be an object, not ${formatValue(options)}`)
   }
   const { limit = Infinity, reverse = false, snapshot = false } = options ?? {}
   if (limit !== Infinity && !(Number.isInteger(limit) && limit >= 0)) {
-    return refused(tx, operation, `the limit must be a whole number from zero, not ${show(limit)}`)
+    return failInvalid(tx, operation, `the limit must be a whole number from zero, not ${formatValue(limit)}`)
   }
-  if (typeof reverse !== "boolean") return refused(tx, operation, `reverse must be true or false`)
-  if (typeof snapshot !== "boolean") return refused(tx, operation, `snapshot must be true or false`)
+  if (typeof reverse !== "boolean") return failInvalid(tx, operation, `reverse must be true or false`)
+  if (typeof snapshot !== "boolean") return failInvalid(tx, operation, `snapshot must be true or false`)
   return { limit, reverse, snapshot }
 }
 
@@ -82,6 +82,6 @@ export const packVersionstamped = (
   try {
     return Tuple.packVersionstamped(tuple, prefix)
   } catch (cause) {
-    return refused(tx, operation, messageOfThrown(cause))
+    return failInvalid(tx, operation, formatThrownMessage(cause))
   }
 }

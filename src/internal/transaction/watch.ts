@@ -17,19 +17,19 @@ import * as Metric from "effect/Metric"
 import type { WatchRequest } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
-import { EXACT, setAlarm } from "../runtime/sharedTimers.ts"
-import { taking } from "../runtime/withFinalizer.ts"
-import { record } from "../telemetry/metrics.ts"
+import { EXACT, setSharedTimeout } from "../runtime/sharedTimers.ts"
+import { withFinalizer } from "../runtime/withFinalizer.ts"
+import { recordMetricSync } from "../telemetry/metrics.ts"
 import type { Attempt, Keyspace } from "./attempt.ts"
 
 /** A lost watch costs this much waiting at the most. */
-const WATCH_LIMIT_MILLIS = 30_000
+const POLL_INTERVAL_MILLIS = 30_000
 
 /** Where a watch cannot be lost, looking again is for what nobody tells of: what dead callers left, and the unforeseen. */
-const KEPT_WATCH_LIMIT_MILLIS = 30 * 60_000
+const RELIABLE_POLL_INTERVAL_MILLIS = 30 * 60_000
 
 /** Waits of about the same time share a timer. */
-const SPREAD_MILLIS = 1_000
+const TIMER_RESOLUTION_MILLIS = 1_000
 
 const fallbacks = Metric.counter("effect_dgen_watch_fallbacks", {
   description: "Waits that the timer ended because no watch and no signal came",
@@ -51,19 +51,19 @@ export interface Watch {
 }
 
 /** A watch that a commit arms. */
-export interface Armed {
+export interface KeyWatch {
   /** The key as text. */
-  readonly text: string
+  readonly keyString: string
   readonly deferred: Deferred.Deferred<void, BackendError>
   /** Ends the wait, as if the key had changed. */
   readonly wake: () => void
   readonly cancel: () => void
   /** Whether the store cannot lose it; known when the commit is. */
-  readonly isKept: () => boolean
+  readonly isReliable: () => boolean
 }
 
 /** Asks the commit of a try to arm a watch. */
-export const watchKey = (tx: Attempt, key: Uint8Array): Armed => {
+export const watchKey = (tx: Attempt, key: Uint8Array): KeyWatch => {
   const deferred = Deferred.makeUnsafe<void, BackendError>()
   const wake = () => void Deferred.doneUnsafe(deferred, Exit.void)
   const request: WatchRequest = {
@@ -79,47 +79,47 @@ export const watchKey = (tx: Attempt, key: Uint8Array): Armed => {
     request.onCancel = undefined
     onCancel?.()
   }
-  return { text: Bytes.toText(key), deferred, wake, cancel, isKept: () => request.isKept === true }
+  return { keyString: Bytes.toText(key), deferred, wake, cancel, isReliable: () => request.isKept === true }
 }
 
 /** A watch as users await it. */
-export const changesOf = (armed: Armed): Watch => ({
-  changed: Effect.onInterrupt(Deferred.await(armed.deferred), () => Effect.sync(armed.cancel))
+export const toPublicWatch = (watch: KeyWatch): Watch => ({
+  changed: Effect.onInterrupt(Deferred.await(watch.deferred), () => Effect.sync(watch.cancel))
 })
 
 /** Tells this process, once others can read it, that a key has changed. */
 export const signalKey = (target: Pick<Keyspace, "backend">, tx: Attempt, key: Uint8Array): void => {
-  const text = Bytes.toText(key)
-  tx.onAccepted.push(() => target.backend.signals.notify(text))
+  const keyString = Bytes.toText(key)
+  tx.onPreCommitted.push(() => target.backend.signals.notify(keyString))
 }
 
 /** When a wait looks again though nothing woke it: the later half of the limit, by the key, so that not all look at once. */
-const limitMillisOf = (watch: Armed): number => {
-  const limit = watch.isKept() ? KEPT_WATCH_LIMIT_MILLIS : WATCH_LIMIT_MILLIS
-  const half = limit / 2
-  return limit - (Bytes.hash(watch.text) % half)
+const pollDelayMillis = (watch: KeyWatch): number => {
+  const interval = watch.isReliable() ? RELIABLE_POLL_INTERVAL_MILLIS : POLL_INTERVAL_MILLIS
+  const half = interval / 2
+  return interval - (Bytes.hash(watch.keyString) % half)
 }
 
 /** Ends when the watch fires, when it is woken, when this process signals its key, or when the time is over. */
 export const awaitWatch = (
   target: Pick<Keyspace, "backend">,
-  watch: Armed,
+  watch: KeyWatch,
   dueMillis = Infinity
 ): Effect.Effect<void, BackendError> =>
-  taking((atEnd, { context }) => {
+  withFinalizer((setFinalizer, { context }) => {
     const clock = Context.get(context, Clock.Clock)
-    const limitMillis = limitMillisOf(watch)
-    const stopListening = target.backend.signals.listen(watch.text, watch.wake)
-    const isDue = dueMillis < limitMillis
-    const cancelAlarm = isDue
-      ? setAlarm(clock, context, Math.max(1, dueMillis), EXACT, watch.wake)
-      : setAlarm(clock, context, limitMillis, SPREAD_MILLIS, () => {
-        record(fallbacks, 1, context)
+    const pollMillis = pollDelayMillis(watch)
+    const stopListening = target.backend.signals.listen(watch.keyString, watch.wake)
+    const isDue = dueMillis < pollMillis
+    const cancelTimer = isDue
+      ? setSharedTimeout(clock, context, Math.max(1, dueMillis), EXACT, watch.wake)
+      : setSharedTimeout(clock, context, pollMillis, TIMER_RESOLUTION_MILLIS, () => {
+        recordMetricSync(fallbacks, 1, context)
         watch.wake()
       })
-    atEnd(() => {
+    setFinalizer(() => {
       stopListening()
-      cancelAlarm()
+      cancelTimer()
       return void watch.cancel()
     })
     return Deferred.await(watch.deferred)

@@ -3,7 +3,7 @@ import { assert } from "@effect/vitest"
 import { Effect, Fiber, type Scope } from "effect"
 import { type Backend, Transaction, Tuple } from "effect-dgen"
 import * as Bytes from "../../../src/internal/encoding/bytes.ts"
-import { guess } from "../../../src/internal/transaction/speculation.ts"
+import { speculate } from "../../../src/internal/transaction/speculation.ts"
 import { between, bytes, commit, get, outcome, point, put, range, within, write } from "../../support/driver.ts"
 
 type Service = Backend.Backend["Service"]
@@ -24,9 +24,9 @@ export const guessing = <A, E>(backend: Service, end: (driver: Driver) => Effect
 /** Guesses that a user's key is absent, as an inline call guesses an empty queue, and tells whether the read agrees. */
 export const guessAbsent = (key: Tuple.Tuple) =>
   Effect.flatMap(Transaction.Transaction, (tx) => {
-    const packed = Tuple.pack(key, tx.target.userPrefix)
-    guess(tx, Bytes.single(packed), undefined)
-    assert.strictEqual(tx.hasGuessed, tx.mayGuess)
+    const packed = Tuple.pack(key, tx.keyspace.userPrefix)
+    speculate(tx, Bytes.single(packed), undefined)
+    assert.strictEqual(tx.hasSpeculated, tx.maySpeculate)
     return Effect.map(tx.get(packed), (value) => value === undefined)
   })
 

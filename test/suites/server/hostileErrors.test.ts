@@ -196,7 +196,7 @@ storeSuite((name, backend) => {
             throw hostileValues[kind]!()
           }
           yield* Tenant.transact(Effect.flatMap(Transaction.Transaction, (tx) => {
-            tx.onAccepted.push(dies, () => ran.push("accepted"))
+            tx.onPreCommitted.push(dies, () => ran.push("accepted"))
             tx.onCommit.push(dies, () => ran.push("committed"))
             return Transaction.set(["hooks"], Uint8Array.of(1))
           })).pipe(Effect.provide(log.layer))

@@ -29,9 +29,9 @@ import {
 } from "../../../Backend.ts"
 import { BackendError, Closed, Conflict, type Reason } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { immediate } from "../../runtime/eager.ts"
-import { LinkedList, type Spot } from "../../runtime/linkedList.ts"
-import { nested } from "../../runtime/stackDepth.ts"
+import { suspendEager } from "../../runtime/eager.ts"
+import { LinkedList, type ListNode } from "../../runtime/linkedList.ts"
+import { trackStackDepth } from "../../runtime/stackDepth.ts"
 import type { Changes } from "./changeSummary.ts"
 import { CommitLog, toRange } from "./conflictLog.ts"
 import {
@@ -98,7 +98,7 @@ class Running {
   startedMillis = 0
   stale = false
   /** Its place among the readers. */
-  spot: Spot<Running> | undefined
+  spot: ListNode<Running> | undefined
   readonly seen: Array<Seen> = []
   readonly clock: Clock.Clock
   constructor(clock: Clock.Clock) {
@@ -187,7 +187,7 @@ export class OptimisticStore {
           }),
         commit: (request, accepted) => retryBusy(() => this.#commit(running, request, accepted)),
         close: () => {
-          if (this.#readers.leave(running.spot)) this.#trim()
+          if (this.#readers.remove(running.spot)) this.#trim()
         }
       })
     })
@@ -244,7 +244,7 @@ export class OptimisticStore {
   #start(running: Running, version: number): void {
     running.readVersion = version
     running.startedMillis = running.clock.currentTimeMillisUnsafe()
-    running.spot = this.#readers.enter(running)
+    running.spot = this.#readers.append(running)
   }
 
   #check(running: Running): void {
@@ -281,13 +281,13 @@ export class OptimisticStore {
   }
 
   #expireReaders(): void {
-    for (const running of this.#readers.all) this.#expire(running)
+    for (const running of this.#readers.values) this.#expire(running)
     this.#trim()
   }
 
   #expire(running: Running): void {
     running.stale = true
-    this.#readers.leave(running.spot)
+    this.#readers.remove(running.spot)
   }
 
   // --- commits ---
@@ -310,7 +310,7 @@ export class OptimisticStore {
   /** A commit that writes nothing waits for what it read to be durable (3). */
   #commitRead(running: Running, request: CommitRequest, version: number): Effect.Effect<Uint8Array, BackendError> {
     this.#arm(request, this.#expected(request, version))
-    this.#readers.leave(running.spot)
+    this.#readers.remove(running.spot)
     if (version <= this.#history.applied) {
       this.#trim()
       const durable = this.#base.durable(version)
@@ -341,7 +341,7 @@ export class OptimisticStore {
     // nothing below throws: the commit is accepted whole
     this.version = version
     this.#history.accept(version, effects)
-    this.#readers.leave(running.spot)
+    this.#readers.remove(running.spot)
     // who begins later reads what this commit wrote
     if (this.#readers.first !== undefined) this.#log.add(version, request, effects.writes)
     this.#arm(request, expected, effects)
@@ -371,7 +371,7 @@ export class OptimisticStore {
     this.#accepted(commit)
     // whoever is woken runs at once, and may commit: the commit before it must be in its place
     accepted()
-    nested(() => {
+    trackStackDepth(() => {
       for (const range of parts.clears) this.#watches.cleared(range, parts.writes)
       this.#watches.written(parts.writes)
     })
@@ -426,7 +426,7 @@ const retryBusy = <A>(
   step: () => Effect.Effect<A, BackendError>,
   tries = BUSY_TRIES
 ): Effect.Effect<A, BackendError> =>
-  immediate(() => {
+  suspendEager(() => {
     try {
       return step()
     } catch (cause) {

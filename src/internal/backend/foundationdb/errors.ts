@@ -7,7 +7,7 @@
  */
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import * as BackendError from "../../../BackendError.ts"
-import { messageOfThrown } from "../../diagnostics/formatError.ts"
+import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import type { FdbError } from "./fdbModule.ts"
 
 /** What the cluster was asked to do when it failed. */
@@ -87,7 +87,7 @@ export const toBackendError = (cause: unknown, doing: Doing, elapsedMillis = 0):
   if (isFdbError(cause)) return new BackendError.BackendError({ reason: reasonOf(cause, doing, elapsedMillis) })
   return new BackendError.BackendError({
     reason: new BackendError.Unavailable({
-      message: `the client of FoundationDB failed: ${messageOfThrown(cause)}`,
+      message: `the client of FoundationDB failed: ${formatThrownMessage(cause)}`,
       cause
     })
   })
@@ -101,7 +101,7 @@ export const toConnectError = (
 ): BackendError.BackendError => {
   if (BackendError.isBackendError(cause)) return cause
   const code = isFdbError(cause) ? cause.code : undefined
-  const text = messageOfThrown(cause)
+  const text = formatThrownMessage(cause)
   const fields = { cause, ...(code === undefined ? {} : { code }) }
   if (code === TIMED_OUT) {
     return new BackendError.BackendError({

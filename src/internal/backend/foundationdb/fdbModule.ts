@@ -8,7 +8,7 @@
  */
 import * as Effect from "effect/Effect"
 import { BackendError, ClientMissing } from "../../../BackendError.ts"
-import { messageOfThrown } from "../../diagnostics/formatError.ts"
+import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 
 /** The API that is asked of the client library: that of FoundationDB 7.1, which later ones speak too. */
 export const API_VERSION = 710
@@ -116,7 +116,7 @@ const missing = (message: string, cause: unknown): BackendError =>
 /** Why the package could not be loaded, and what to do. */
 const loadError = (cause: unknown): BackendError => {
   const { code } = Object(cause) as { readonly code?: unknown }
-  const text = messageOfThrown(cause)
+  const text = formatThrownMessage(cause)
   if ((code === "ERR_MODULE_NOT_FOUND" || code === "MODULE_NOT_FOUND") && text.includes(PACKAGE)) {
     return missing("the package \"foundationdb\" is not installed. Run npm install foundationdb@2", cause)
   }
@@ -135,9 +135,9 @@ const selectApi = (fdb: FdbPackage): void => {
   try {
     fdb.setAPIVersion(API_VERSION, API_VERSION)
   } catch (cause) {
-    if (messageOfThrown(cause).includes("already initialized")) return
+    if (formatThrownMessage(cause).includes("already initialized")) return
     throw missing(
-      `FoundationDB's client library does not speak API version ${API_VERSION}: ${messageOfThrown(cause)}. ` +
+      `FoundationDB's client library does not speak API version ${API_VERSION}: ${formatThrownMessage(cause)}. ` +
         INSTALL_LIBRARY,
       cause
     )

@@ -7,7 +7,7 @@
  */
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import * as BackendError from "../../../BackendError.ts"
-import { messageOfThrown } from "../../diagnostics/formatError.ts"
+import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 
 /** What was asked for when it failed. */
 export type Doing = "connect" | "read" | "commit"
@@ -74,7 +74,7 @@ const invalid = new Set([
 
 const reasonOf = (cause: unknown, doing: Doing): BackendError.Reason => {
   const answer = answerOf(cause)
-  const text = messageOfThrown(cause)
+  const text = formatThrownMessage(cause)
   if (doing === "commit" && isLost(cause)) {
     return new BackendError.CommitUnknown({
       message: `${text}: look whether it was applied before you run it again`,

@@ -3,7 +3,7 @@
  * existing one is never altered.
  */
 import { BackendError, InvalidArgument, ReadOnly } from "../../../BackendError.ts"
-import { CANDIDATES_LIMIT, closestNames, suggestionText } from "../../diagnostics/closestNames.ts"
+import { MAX_CANDIDATES, closestNames, formatSuggestion } from "../../diagnostics/closestNames.ts"
 import { FORMAT, formatMismatch } from "../shared/format.ts"
 import type { Connection } from "./connection.ts"
 import * as Literals from "./literals.ts"
@@ -48,7 +48,7 @@ const closestStores = async (connection: Connection, schema: string): Promise<Re
   const [answer] = await connection.query(
     "SELECT n.nspname::text FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid " +
       "JOIN pg_namespace n ON n.oid = c.relnamespace " +
-      `WHERE c.relname = 'meta' AND a.attname = 'store' ORDER BY 1 LIMIT ${CANDIDATES_LIMIT}`
+      `WHERE c.relname = 'meta' AND a.attname = 'store' ORDER BY 1 LIMIT ${MAX_CANDIDATES}`
   )
   return closestNames(schema, answer!.map(([name]) => name as string))
 }
@@ -59,7 +59,7 @@ export const openStore = async (connection: Connection, schema: string, mayCreat
     if (!mayCreate) {
       return refuse(
         `there is no store in schema ${schema}, and migrate is false: correct the name, or run what npx effect-dgen sql ` +
-          `prints, as a role that may make tables${suggestionText(await closestStores(connection, schema))}`
+          `prints, as a role that may make tables${formatSuggestion(await closestStores(connection, schema))}`
       )
     }
     // Under another isolation level the script would not see a store that was created while it waited for its lock.

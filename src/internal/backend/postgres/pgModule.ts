@@ -4,7 +4,7 @@
  */
 import * as Effect from "effect/Effect"
 import { BackendError, ClientMissing } from "../../../BackendError.ts"
-import { messageOfThrown } from "../../diagnostics/formatError.ts"
+import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 
 /** One statement's answer; a text of several statements has one for each. */
 export interface PgResult {
@@ -59,7 +59,7 @@ export const importPackage = (): Promise<PgPackage> =>
 /** Why the package could not be loaded, and what to do. */
 const loadError = (cause: unknown): BackendError => {
   const { code } = Object(cause) as { readonly code?: unknown }
-  const text = messageOfThrown(cause)
+  const text = formatThrownMessage(cause)
   const message = (code === "ERR_MODULE_NOT_FOUND" || code === "MODULE_NOT_FOUND") && text.includes(`'${PACKAGE}'`)
     ? "the package \"pg\" is not installed. Run npm install pg@8"
     : `the package "pg" cannot be loaded: ${text.split("\n")[0]}. Run npm install pg@8`

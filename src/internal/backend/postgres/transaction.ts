@@ -17,7 +17,7 @@ import type { CommitRequest, DriverTransaction, Guesses, KeyRange, KeyValue, Wat
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import { BackendError, InvalidArgument } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { immediate } from "../../runtime/eager.ts"
+import { suspendEager } from "../../runtime/eager.ts"
 import { sameValue } from "../embedded/pendingCommit.ts"
 import { type Guess, guessAt, isGuessedEmpty } from "../shared/speculation.ts"
 import type { Asked } from "./commitBatches.ts"
@@ -126,7 +126,7 @@ export class PostgresTransaction implements DriverTransaction, Guesses {
   }
 
   commit(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
-    return immediate(() => {
+    return suspendEager(() => {
       const failure = this.#failure()
       if (failure !== undefined) return Effect.fail(failure)
       if (this.#mustCheck(request)) return Effect.flatMap(this.#ask(undefined, undefined), () => this.commit(request))
@@ -272,4 +272,4 @@ export class PostgresTransaction implements DriverTransaction, Guesses {
 
 /** Begins a transaction. */
 export const begin = (shared: Shared): Effect.Effect<DriverTransaction, BackendError> =>
-  immediate(() => shared.isClosed ? Effect.fail(closedError()) : Effect.succeed(new PostgresTransaction(shared)))
+  suspendEager(() => shared.isClosed ? Effect.fail(closedError()) : Effect.succeed(new PostgresTransaction(shared)))

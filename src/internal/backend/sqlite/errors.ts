@@ -5,7 +5,7 @@
 import * as fs from "node:fs"
 import * as path from "node:path"
 import * as BackendError from "../../../BackendError.ts"
-import { messageOfThrown } from "../../diagnostics/formatError.ts"
+import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import { versionFileOf } from "./versionFile.ts"
 
 const SQLITE_ERROR = 1
@@ -32,7 +32,7 @@ export const toBackendError = (filename: string, cause: unknown): BackendError.B
   const { code, errcode } = Object(cause) as { readonly code?: string; readonly errcode?: number }
   const primary = errcode === undefined ? undefined : errcode & 0xff
   const fields = (text: string) => ({
-    message: `${filename}: ${text} (${messageOfThrown(cause)})`,
+    message: `${filename}: ${text} (${formatThrownMessage(cause)})`,
     cause,
     ...(primary === undefined ? code === undefined ? {} : { code } : { code: primary })
   })
@@ -155,7 +155,7 @@ export const unsynced = (filename: string, cause: unknown) =>
   wrap(
     new BackendError.Corrupt({
       message:
-        `${filename}: syncing it failed (${messageOfThrown(cause)}): whether its newest commits are on the disk, ` +
+        `${filename}: syncing it failed (${formatThrownMessage(cause)}): whether its newest commits are on the disk, ` +
         "nobody knows. Nothing is read or committed any more. Look at the disk, and start again",
       cause
     })

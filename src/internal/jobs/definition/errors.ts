@@ -2,7 +2,7 @@
  * What can go wrong with a job: typed errors that name the type, the job and the field, and say what to do.
  */
 import * as Schema from "effect/Schema"
-import { Suggestions, suggestionText } from "../../diagnostics/closestNames.ts"
+import { Suggestions, formatSuggestion } from "../../diagnostics/closestNames.ts"
 import { render } from "../../diagnostics/formatElement.ts"
 
 export { InvalidOption } from "../../diagnostics/invalidOption.ts"
@@ -42,7 +42,7 @@ export class JobNotFound extends Schema.TaggedError<JobNotFound>("effect-dgen/Jo
   suggestions: Suggestions
 }) {
   override get message(): string {
-    return `${named(this)} does not exist: it was never added, or was removed${suggestionText(this.suggestions)}`
+    return `${named(this)} does not exist: it was never added, or was removed${formatSuggestion(this.suggestions)}`
   }
 }
 
@@ -167,6 +167,6 @@ export class ScheduleNotFound
 {
   override get message(): string {
     return `jobs of type ${render(this.type)}: there is no schedule ${render(this.name)}: ` +
-      `no process has started its cronLayer, or it was removed${suggestionText(this.suggestions)}`
+      `no process has started its cronLayer, or it was removed${formatSuggestion(this.suggestions)}`
   }
 }

@@ -15,7 +15,7 @@ import { type Codec, codecOf, packData, unpackValue } from "../../encoding/codec
 import { maskOf } from "../../encoding/redaction.ts"
 import { type Mask, SECRET } from "../../encoding/redactionMask.ts"
 import { millisOfDuration } from "../../encoding/timeInput.ts"
-import { isAnswered } from "../../runtime/eager.ts"
+import { isResolved } from "../../runtime/eager.ts"
 import { logError } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { withAttempt } from "../../transaction/service.ts"
@@ -346,7 +346,7 @@ export const withJobScope = <A, E>(
     if (model.problem !== undefined) return Effect.fail(model.problem)
     const place = { model, tx, keys: keysOf(tx.prefix, model.type) }
     const used = use(place, context)
-    if (isAnswered(used) && tx.failure === undefined) return used
+    if (isResolved(used) && tx.failure === undefined) return used
     return Effect.flatMap(
       used,
       (value) => tx.failure === undefined ? Effect.succeed(value) : Effect.die(tx.failure)

@@ -28,11 +28,11 @@ import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { clockShows, passedMillis } from "../../runtime/clock.ts"
+import { sleepUntil, monotonicTimeMillis } from "../../runtime/clock.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import type { Seen } from "../../transaction/sharedWatch.ts"
+import type { ObservedValue } from "../../transaction/sharedWatch.ts"
 import { render } from "../definition/errors.ts"
 import { type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
 import { type JobScope, type JobTypeModel, retryDelay } from "../definition/model.ts"
@@ -85,14 +85,14 @@ interface Look {
   readonly removalAt: number
   /** Some who wait for jobs that ended have not been told. */
   readonly areUntold: boolean
-  readonly seen: Seen
+  readonly seen: ObservedValue
   /** The same of the bell that rings when the timeout is changed. */
-  readonly revoked: Seen
+  readonly revoked: ObservedValue
 }
 
 const look = (hub: Hub): Effect.Effect<Look, BackendError> =>
   Effect.suspend(() => {
-    const sees = [hub.changed.see(), hub.revoked.see()] as const
+    const sees = [hub.changed.beginRead(), hub.revoked.beginRead()] as const
     return transact(hub.tenant, Effect.flatMap(Transaction, (tx) => lookIn(tx, hub, sees)))
   })
 
@@ -123,7 +123,7 @@ const firstRemoval = (tx: Attempt, keys: JobKeys, model: JobTypeModel, end: End)
 const lookIn = Effect.fnUntraced(function*(
   tx: Attempt,
   { followed: model, keys }: Hub,
-  [see, seeRevoked]: readonly [(bell: Uint8Array | undefined) => Seen, (bell: Uint8Array | undefined) => Seen]
+  [see, seeRevoked]: readonly [(bell: Uint8Array | undefined) => ObservedValue, (bell: Uint8Array | undefined) => ObservedValue]
 ): Effect.fn.Return<Look> {
   const bell = yield* tx.get(keys.changedBell, true)
   const revoked = yield* tx.get(keys.revokedBell, true)
@@ -257,7 +257,7 @@ const turn = Effect.fnUntraced(function*(
   const { areUntold, changedStamp, model, removalAt, revoked, seen, stamp, timeoutMillis } = yield* look(hub)
   if (areUntold) startTelling(hub.tenant, hub.type, yield* Effect.context<never>())
   const { notes } = memory
-  const passed = yield* passedMillis
+  const passed = yield* monotonicTimeMillis
   const now = yield* Clock.currentTimeMillis
   const latest = notes.at(-1)
   if (stamp !== undefined && (latest === undefined || Tuple.compareBytes(stamp, latest.stamp) > 0)) {
@@ -276,16 +276,16 @@ const turn = Effect.fnUntraced(function*(
   if (stamp === undefined && removalAt > now) {
     notes.length = 0
     if (!hub.isUsed && (removalAt === Infinity || !model.hasOwnRetention)) return isUnused() ? "over" : "again"
-    const change = Effect.raceAllFirst([hub.changed.changed(seen), hub.otherFollowed(model), leftAlone(hub)])
-    yield* removalAt === Infinity ? change : Effect.raceFirst(change, clockShows(removalAt))
+    const change = Effect.raceAllFirst([hub.changed.awaitChange(seen), hub.otherFollowed(model), leftAlone(hub)])
+    yield* removalAt === Infinity ? change : Effect.raceFirst(change, sleepUntil(removalAt))
   }
   const rest = (yield* Random.nextBetween(0.8, 1)) * timeoutMillis / NOTES_PER_TIMEOUT
   const oldest = notes[0]
   const due = oldest === undefined ? rest : Math.min(rest, Math.max(0, ripeAt(oldest) - passed))
   // both bells tell of another timeout
   const bell = hub.isUsed
-    ? hub.revoked.changed(revoked)
-    : Effect.delay(hub.changed.changed(seen), ALONE_MILLIS)
+    ? hub.revoked.awaitChange(revoked)
+    : Effect.delay(hub.changed.awaitChange(seen), ALONE_MILLIS)
   yield* Effect.raceAllFirst([Effect.sleep(due), hub.otherFollowed(model), bell])
   return "again"
 })

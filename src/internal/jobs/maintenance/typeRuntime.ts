@@ -17,7 +17,7 @@ import { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { keepRunning } from "../../telemetry/defects.ts"
 import { logWarning } from "../../telemetry/logging.ts"
-import { Bell } from "../../transaction/sharedWatch.ts"
+import { SharedWatch } from "../../transaction/sharedWatch.ts"
 import { type InvalidOption, render, unreadable } from "../definition/errors.ts"
 import type { JobKeys } from "../definition/layout.ts"
 import { elementText, type JobTypeModel, keysOf } from "../definition/model.ts"
@@ -34,11 +34,11 @@ export class Hub {
   readonly tenant: Tenant["Service"]
   readonly type: Tuple.Element
   readonly keys: JobKeys
-  readonly pending: Bell
-  readonly changed: Bell
-  readonly revoked: Bell
+  readonly pending: SharedWatch
+  readonly changed: SharedWatch
+  readonly revoked: SharedWatch
   /** All bells of the type: they rest when nobody uses the hub. */
-  readonly bells: Array<Bell>
+  readonly bells: Array<SharedWatch>
   /** Pending keys that a transaction of this process is about to take: others here leave them alone. */
   readonly claims = new Set<string>()
   /** Among so many jobs beyond the first a candidate is chosen: grows with conflicts, shrinks without them. */
@@ -62,9 +62,9 @@ export class Hub {
     this.type = model.type
     this.#definition = model
     this.keys = keysOf(tenant.prefix, model.type)
-    this.pending = new Bell(tenant, tenant.scope, this.keys.pendingBell)
-    this.changed = new Bell(tenant, tenant.scope, this.keys.changedBell)
-    this.revoked = new Bell(tenant, tenant.scope, this.keys.revokedBell)
+    this.pending = new SharedWatch(tenant, tenant.scope, this.keys.pendingBell)
+    this.changed = new SharedWatch(tenant, tenant.scope, this.keys.changedBell)
+    this.revoked = new SharedWatch(tenant, tenant.scope, this.keys.revokedBell)
     this.bells = [this.pending, this.changed, this.revoked]
   }
 
@@ -173,7 +173,7 @@ export class Hub {
     const text = elementText(this.type)
     if (byType?.get(text) === this) byType.delete(text)
     for (const fiber of this.#background.values()) fiber.interruptUnsafe()
-    for (const bell of this.bells) bell.rest()
+    for (const bell of this.bells) bell.stop()
   }
 
   /** Starts a fiber of this name in the tenant's scope, unless it runs already; `ended` is told of its end. */

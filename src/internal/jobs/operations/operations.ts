@@ -9,9 +9,9 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { textOfThrown } from "../../diagnostics/formatError.ts"
+import { formatThrown } from "../../diagnostics/formatError.ts"
 import { millisOfTime } from "../../encoding/timeInput.ts"
-import { type Trace, traceOf } from "../../telemetry/traceContext.ts"
+import { type TraceContext, currentTraceContext } from "../../telemetry/traceContext.ts"
 import {
   type Halt,
   InvalidData,
@@ -179,7 +179,7 @@ export const addTo = Effect.fnUntracedEager(function*(
   const row = yield* Places.load(jobScope, id)
   if (row === undefined) {
     const rows = parents.length === 0 ? [] : yield* findParents(jobScope, id, parents)
-    const trace = traceOf(context)
+    const trace = currentTraceContext(context)
     const order = scheduledAt === undefined ? yield* Places.orderNow(jobScope) : undefined
     const added = Lifecycle.newRow({
       data: bytes,
@@ -208,7 +208,7 @@ export const addStored = (
   jobScope: JobScope,
   id: Tuple.Element,
   data: Uint8Array,
-  trace: Trace | undefined
+  trace: TraceContext | undefined
 ): Effect.Effect<void> =>
   Effect.map(Places.orderNow(jobScope), (order) => {
     const now = jobScope.tx.timeMillis
@@ -451,7 +451,7 @@ export const fail = (
       retryDelay(model, row.attempts, jobScope.tx.timeMillis, error),
       (delay) =>
         Lifecycle.failRun(jobScope, job.id, row, {
-          error: textOfThrown(error),
+          error: formatThrown(error),
           nextAt: delay === undefined ? undefined : jobScope.tx.timeMillis + delay
         })
     ))

@@ -33,12 +33,12 @@ import {
   startOfLatest,
   ticksBetween
 } from "../../recurrence/occurrences.ts"
-import { clockShows } from "../../runtime/clock.ts"
+import { sleepUntil } from "../../runtime/clock.ts"
 import { keepRunning } from "../../telemetry/defects.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
-import { scopeWithin } from "../../tenant/lifetime.ts"
+import { forkTenantScope } from "../../tenant/lifetime.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import { Bell, type Seen } from "../../transaction/sharedWatch.ts"
+import { SharedWatch, type ObservedValue } from "../../transaction/sharedWatch.ts"
 import { type InvalidOption, render } from "../definition/errors.ts"
 import { type JobScope, type JobTypeModel, optionsOf } from "../definition/model.ts"
 import { type Hub, usedHub } from "../maintenance/typeRuntime.ts"
@@ -83,7 +83,7 @@ interface Turn extends Memory {
   /** When the fiber has something to do. */
   readonly wakeAtMillis: number
   readonly notes: ReadonlyArray<Note>
-  readonly seen: Seen
+  readonly seen: ObservedValue
 }
 
 const iso = (millis: number): string => DateTime.formatIso(DateTime.makeUnsafe(millis))
@@ -174,7 +174,7 @@ const addJob = (jobScope: JobScope, plan: Plan, tick: number): Effect.Effect<Not
 }
 
 /** One transaction: handles what is due. */
-const turn = Effect.fnUntraced(function*(jobScope: JobScope, plan: Plan, memory: Memory, seen: Seen) {
+const turn = Effect.fnUntraced(function*(jobScope: JobScope, plan: Plan, memory: Memory, seen: ObservedValue) {
   const now = jobScope.tx.timeMillis
   const stored = yield* Row.read(jobScope, plan.name)
   const isFirst = memory.handledMillis === undefined
@@ -219,13 +219,13 @@ const isNews = (plan: Plan, row: Row.Row, isFirst: boolean, due: Chosen, from: n
   return !row.isPaused && (due.handledMillis !== row.handledMillis || row.nextMillis === undefined)
 }
 
-const bells = new WeakMap<Hub, Bell>()
+const bells = new WeakMap<Hub, SharedWatch>()
 
 /** The bell of a type's schedules, made when the first one is run. */
-const bellOf = (hub: Hub): Bell => {
+const bellOf = (hub: Hub): SharedWatch => {
   let bell = bells.get(hub)
   if (bell === undefined) {
-    bell = new Bell(hub.tenant, hub.tenant.scope, hub.keys.schedulesBell)
+    bell = new SharedWatch(hub.tenant, hub.tenant.scope, hub.keys.schedulesBell)
     bells.set(hub, bell)
     hub.bells.push(bell)
   }
@@ -239,7 +239,7 @@ const runCron = (hub: Hub, model: JobTypeModel, plan: Plan): Effect.Effect<never
   let memory: Memory = { handledMillis: undefined, isCatchingUp: false }
   const told = ({ cause, isError, text }: Note) => (isError === true ? logError : logWarning)(`${named} ${text}`, cause)
   const step = Effect.suspend(() => {
-    const see = bell.see()
+    const see = bell.beginRead()
     const body = Effect.flatMap(Transaction, (tx) =>
       Effect.flatMap(
         tx.get(hub.keys.schedulesBell, true),
@@ -248,7 +248,7 @@ const runCron = (hub: Hub, model: JobTypeModel, plan: Plan): Effect.Effect<never
     return transact(hub.tenant, body)
   })
   const rest = ({ isCatchingUp, seen, wakeAtMillis }: Turn) =>
-    isCatchingUp ? Effect.void : Effect.raceFirst(clockShows(wakeAtMillis), bell.changed(seen))
+    isCatchingUp ? Effect.void : Effect.raceFirst(sleepUntil(wakeAtMillis), bell.awaitChange(seen))
   const turned = Effect.flatMap(step, (done: Turn) => {
     memory = done
     return Effect.andThen(Effect.forEach(done.notes, told, { discard: true }), rest(done))
@@ -272,5 +272,5 @@ export const cronLayer = (
     const plan = yield* Effect.fromResult(planOf(model, name, options))
     const what = `jobs of type ${render(model.type)}: the schedule ${render(name)}`
     const run = Effect.interruptible(keepRunning("jobs", what, runCron(hub, model, plan)))
-    yield* Effect.forkIn(run, yield* scopeWithin(hub.tenant))
+    yield* Effect.forkIn(run, yield* forkTenantScope(hub.tenant))
   }))

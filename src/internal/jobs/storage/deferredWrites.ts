@@ -36,7 +36,7 @@ export class Touched {
   constructor(tx: Attempt) {
     this.#state = tx
     tx.beforeCommit.push(() => this.#write())
-    tx.participate(() => {
+    tx.addSavepointParticipant(() => {
       // most try no more than once, and touch nothing before
       const seqs = this.#seqs.size === 0 ? undefined : new Map(this.#seqs)
       const bells = this.#bells.size === 0 ? undefined : new Set(this.#bells)
@@ -94,7 +94,7 @@ export class Touched {
     }
     for (const bell of this.#bells) {
       tx.add(bell, Counters.PLUS_ONE)
-      signalKey(tx.target, tx, bell)
+      signalKey(tx.keyspace, tx, bell)
     }
   }
 }
@@ -103,10 +103,10 @@ const TOUCHED = Symbol("effect-dgen/jobs/touched")
 
 /** The one of a transaction. */
 export const touchedOf = (tx: Attempt): Touched => {
-  let touched = tx.kept<Touched>(TOUCHED)
+  let touched = tx.getLocal<Touched>(TOUCHED)
   if (touched === undefined) {
     touched = new Touched(tx)
-    tx.keep(TOUCHED, touched)
+    tx.setLocal(TOUCHED, touched)
   }
   return touched
 }

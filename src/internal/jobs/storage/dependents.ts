@@ -70,7 +70,7 @@ const MARK_BYTES = 6
 /** Transactions that run at one time begin with one version: the mark tells their families apart. */
 const newFamily = (jobScope: JobScope): Effect.Effect<Family> =>
   Effect.map(orderNow(jobScope), (version) => {
-    const digest = hash("sha256", `${jobScope.tx.operationName} ${jobScope.tx.nextUserVersion()}`, "buffer")
+    const digest = hash("sha256", `${jobScope.tx.transactionId} ${jobScope.tx.nextUserVersion()}`, "buffer")
     return [version, digest.readUIntBE(0, MARK_BYTES)] as const
   })
 
@@ -351,7 +351,7 @@ const leaveRest = (tx: Attempt, { end, family, id, type }: Ended): Effect.Effect
     const { keys } = placeOf(tx, type)
     tx.set(keys.end(family), packValue([Tuple.pack([id]), end.state, end.error, end.data ?? null]))
     touchedOf(tx).ring(keys.changedBell)
-    tx.onCommit.push(() => startTelling(tx.target as Tenant["Service"], type, context))
+    tx.onCommit.push(() => startTelling(tx.keyspace as Tenant["Service"], type, context))
     return Effect.void
   })
 

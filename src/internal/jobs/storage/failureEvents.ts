@@ -10,7 +10,7 @@ import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
 import type * as Tuple from "../../../Tuple.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
-import { record } from "../../telemetry/metrics.ts"
+import { recordMetricSync } from "../../telemetry/metrics.ts"
 import { render } from "../definition/errors.ts"
 import { elementText, type JobScope } from "../definition/model.ts"
 import { metricsOf } from "./metrics.ts"
@@ -93,7 +93,7 @@ export const reportFailure = (
 ): Effect.Effect<void> => {
   const { keys, model, tx } = jobScope
   const isDead = after.state === "dead"
-  const told = isDead ? listenersOf(tx.target, model.type) : undefined
+  const told = isDead ? listenersOf(tx.keyspace, model.type) : undefined
   const data = told === undefined ? Effect.undefined : readData(tx, keys, id, after)
   return Effect.flatMap(data, (stored) =>
     Effect.withFiber(({ context }) => {
@@ -105,8 +105,8 @@ export const reportFailure = (
         attempt: row.attempts
       })
       tx.onCommit.push(() => {
-        record(metrics.failed, 1, context)
-        if (isDead) record(metrics.dead, 1, context)
+        recordMetricSync(metrics.failed, 1, context)
+        if (isDead) recordMetricSync(metrics.dead, 1, context)
         Effect.runForkWith(context)(annotated)
       })
       tx.onCommit.push(() => {

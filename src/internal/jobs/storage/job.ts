@@ -50,7 +50,7 @@ const settledHere = new WeakSet<Uint8Array>()
  */
 export const settles = (tx: Attempt, lock: Uint8Array): void => {
   let isInDoubt = false
-  tx.onAccepted.push(() => {
+  tx.onPreCommitted.push(() => {
     isInDoubt = true
     settledHere.add(lock)
   })

@@ -10,8 +10,8 @@ import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import { type Mask, SECRET, union, UNKNOWN } from "../../encoding/redactionMask.ts"
 import { decodeMask, encodeMask, marksSecret } from "../../encoding/storedMask.ts"
-import { PIECE_BYTES } from "../../tenant/limits.ts"
-import { OncePerTenant } from "../../tenant/manifestCache.ts"
+import { CHUNK_BYTES } from "../../tenant/limits.ts"
+import { ManifestCache } from "../../tenant/manifestCache.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { type JobTypeModel, keysOf } from "../definition/model.ts"
 
@@ -31,10 +31,10 @@ const decode = (bytes: Uint8Array | undefined): Mask | undefined => {
 
 const encode = (mask: Mask): Uint8Array => {
   const bytes = packValue([FORMAT, encodeMask(mask)])
-  return bytes.length <= PIECE_BYTES ? bytes : packValue([FORMAT, encodeMask(SECRET)])
+  return bytes.length <= CHUNK_BYTES ? bytes : packValue([FORMAT, encodeMask(SECRET)])
 }
 
-const recorded = new OncePerTenant()
+const recorded = new ManifestCache()
 
 /** Keeps the record of a type. */
 export const keepRecord = (model: JobTypeModel): Effect.Effect<void, never, Transaction> =>

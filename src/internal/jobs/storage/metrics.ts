@@ -4,7 +4,7 @@
 import * as Effect from "effect/Effect"
 import * as Metric from "effect/Metric"
 import type * as Tuple from "../../../Tuple.ts"
-import { counter, record, series } from "../../telemetry/metrics.ts"
+import { counter, recordMetricSync, series } from "../../telemetry/metrics.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { render } from "../definition/errors.ts"
 import { elementText } from "../definition/model.ts"
@@ -89,6 +89,6 @@ export const countOnCommit = (
   runs === 0 ?
     Effect.void :
     Effect.withFiber(({ context }) => {
-      tx.onCommit.push(() => record(metricsOf(type)[metric], runs, context))
+      tx.onCommit.push(() => recordMetricSync(metricsOf(type)[metric], runs, context))
       return Effect.void
     })

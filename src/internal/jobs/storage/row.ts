@@ -8,8 +8,8 @@ import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackOwn } from "../../encoding/codec.ts"
-import { plainTrace, readTrace, type Trace } from "../../telemetry/traceContext.ts"
-import { PIECE_BYTES } from "../../tenant/limits.ts"
+import { encodeTraceContext, decodeTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
+import { CHUNK_BYTES } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { type Family, type JobKeys, type State, STATES } from "../definition/layout.ts"
 import { ID_LIMIT_BYTES } from "../definition/model.ts"
@@ -71,7 +71,7 @@ export interface Row {
   /** Where a job that was due at once stands among the others; `undefined` for one that is due at a time. */
   readonly order: number | undefined
   /** The span that the job was added in. */
-  readonly trace: Trace | undefined
+  readonly trace: TraceContext | undefined
   /** When somebody first met data that he could not read; `undefined` once it was read, or is other data. */
   readonly unreadableSince: number | undefined
   /** How many runs in a row, up to the last one, ended by the silence of their holder. */
@@ -107,8 +107,8 @@ const EXTRAS: {
     is: (value) => isWhole(value, 0)
   },
   trace: {
-    write: ({ trace }) => trace === undefined ? undefined : plainTrace(trace),
-    is: (value) => readTrace(value) !== undefined
+    write: ({ trace }) => trace === undefined ? undefined : encodeTraceContext(trace),
+    is: (value) => decodeTraceContext(value) !== undefined
   },
   unreadableSince: {
     write: ({ unreadableSince }) => unreadableSince,
@@ -248,7 +248,7 @@ export const decode = (bytes: Uint8Array): Row | undefined => {
     revision: fields[11],
     error: fields[12],
     order: extras.order,
-    trace: readTrace(extras.trace),
+    trace: decodeTraceContext(extras.trace),
     unreadableSince: extras.unreadableSince,
     silentEnds: extras.silentEnds ?? 0,
     hasSlot: extras.hasSlot ?? false,
@@ -282,8 +282,8 @@ export const writeRow = (
   tx.set(keys.job(id), encode(after))
   if (before?.body === after.body || isInline(after.body)) return
   const bytes = after.body.bytes!
-  for (let i = 0; i * PIECE_BYTES < bytes.length; i++) {
-    tx.set(keys.piece(id, i), Bytes.part(bytes, i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
+  for (let i = 0; i * CHUNK_BYTES < bytes.length; i++) {
+    tx.set(keys.piece(id, i), Bytes.part(bytes, i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES))
   }
 }
 

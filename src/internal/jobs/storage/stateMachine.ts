@@ -6,7 +6,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import { isSameDecoded } from "../../encoding/canonical.ts"
-import type { Trace } from "../../telemetry/traceContext.ts"
+import type { TraceContext } from "../../telemetry/traceContext.ts"
 import type { State } from "../definition/layout.ts"
 import { decodeData, type JobScope } from "../definition/model.ts"
 import { touchedOf } from "./deferredWrites.ts"
@@ -33,7 +33,7 @@ export const newRow = (options: {
   readonly key: Tuple.Element | undefined
   readonly addedAt: number
   readonly order: number | undefined
-  readonly trace: Trace | undefined
+  readonly trace: TraceContext | undefined
 }): Row => ({
   state: "pending",
   lock: undefined,

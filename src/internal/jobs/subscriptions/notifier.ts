@@ -21,7 +21,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import type { Seen } from "../../transaction/sharedWatch.ts"
+import type { ObservedValue } from "../../transaction/sharedWatch.ts"
 import { type InvalidId, JobNotFound, render, unreadable } from "../definition/errors.ts"
 import type { State } from "../definition/layout.ts"
 import { checkId, elementText, type JobTypeModel } from "../definition/model.ts"
@@ -163,7 +163,7 @@ class Notifier {
   get run(): Effect.Effect<never> {
     const turn = Effect.andThen(
       this.#needed.await,
-      Effect.flatMap(this.#look, (seen) => this.#hub.changed.changed(seen))
+      Effect.flatMap(this.#look, (seen) => this.#hub.changed.awaitChange(seen))
     )
     const safe = Effect.catchCause(turn, (cause) =>
       Effect.andThen(
@@ -177,7 +177,7 @@ class Notifier {
   }
 
   /** One pass (1, 2). */
-  get #look(): Effect.Effect<Seen, BackendError> {
+  get #look(): Effect.Effect<ObservedValue, BackendError> {
     return Effect.ensuring(
       Effect.gen(() => this.#pass()),
       Effect.sync(() => {
@@ -186,12 +186,12 @@ class Notifier {
     )
   }
 
-  *#pass(): Effect.fn.Return<Seen, BackendError> {
+  *#pass(): Effect.fn.Return<ObservedValue, BackendError> {
     this.isPassing = true
     this.passes++
     let ids: Array<Tuple.Element> = []
     let at = 0
-    const see = this.#hub.changed.see()
+    const see = this.#hub.changed.beginRead()
     let seen = see(undefined)
     do {
       const part = (tx: Attempt) =>

@@ -6,7 +6,7 @@ import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { passedMillis } from "../../runtime/clock.ts"
+import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import type { UnreadableData } from "../definition/errors.ts"
 import type { State } from "../definition/layout.ts"
 import { decodeData } from "../definition/model.ts"
@@ -67,14 +67,14 @@ export const wait = Effect.fnUntraced(function*(
   state: State | "removed" | undefined,
   timeoutMillis: number
 ): Effect.fn.Return<Option.Option<Change<any>>, UnreadableData | BackendError> {
-  const deadline = (yield* passedMillis) + timeoutMillis
+  const deadline = (yield* monotonicTimeMillis) + timeoutMillis
   for (;;) {
     for (const watcher of watchers) {
       if (watcher.failure !== undefined) return yield* watcher.failure
       const snapshot = watcher.isOpen ? yield* take(watcher, state) : undefined
       if (snapshot !== undefined) return Option.some(yield* Effect.fromResult(changeOf(watcher, snapshot)))
     }
-    const left = deadline - (yield* passedMillis)
+    const left = deadline - (yield* monotonicTimeMillis)
     if (left <= 0 || watchers.every(isOver)) return Option.none()
     const news = Effect.raceAllFirst(
       watchers.filter((watcher) => !isOver(watcher)).map((watcher) => watcher.newsAfter(watcher.latest.version))

@@ -20,9 +20,9 @@ import * as Exit from "effect/Exit"
 import * as Fiber from "effect/Fiber"
 import * as Latch from "effect/Latch"
 import * as Result from "effect/Result"
-import { reading } from "../../diagnostics/formatValue.ts"
-import { taking } from "../../runtime/withFinalizer.ts"
-import { apart } from "../../telemetry/defects.ts"
+import { tryOr } from "../../diagnostics/formatValue.ts"
+import { withFinalizer } from "../../runtime/withFinalizer.ts"
+import { runInChildFiber } from "../../telemetry/defects.ts"
 import type { Job } from "../storage/job.ts"
 
 /**
@@ -78,7 +78,7 @@ export class Batches<A, E> {
 
   /** The run of one job: ends when its batch does, with its own result. */
   run(job: Job<A>): Effect.Effect<A | void, E> {
-    return taking((atEnd, { context }) => {
+    return withFinalizer((atEnd, { context }) => {
       const member: Member<A, E> = { job, end: Deferred.makeUnsafe(), hasLeft: false }
       const batch = this.#open ?? { members: [], full: Latch.makeUnsafe(false), isRunning: false, fiber: undefined }
       batch.members.push(member)
@@ -101,7 +101,7 @@ export class Batches<A, E> {
   }
 
   #work(batch: Batch<A, E>): Effect.Effect<unknown> {
-    return Effect.exit(taking((atEnd) => {
+    return Effect.exit(withFinalizer((atEnd) => {
       if (this.#open === batch) this.#open = undefined
       const members = batch.members.filter(({ hasLeft }) => !hasLeft)
       if (members.length === 0) return Effect.void
@@ -109,7 +109,7 @@ export class Batches<A, E> {
       this.#running++
       this.#runningJobs += members.length
       atEnd((exit) => void this.#end(batch, members, exit as Exit.Exit<unknown, E>))
-      return apart(Effect.suspend(() => this.#run(members.map(({ job }) => job))))
+      return runInChildFiber(Effect.suspend(() => this.#run(members.map(({ job }) => job))))
     }))
   }
 
@@ -118,7 +118,7 @@ export class Batches<A, E> {
     this.#running--
     this.#runningJobs -= members.filter(({ hasLeft }) => !hasLeft).length
     for (const [index, { end }] of members.entries()) {
-      Deferred.doneUnsafe(end, reading(() => resultOf<A, E>(exit, index, members.length), UNREADABLE))
+      Deferred.doneUnsafe(end, tryOr(() => resultOf<A, E>(exit, index, members.length), UNREADABLE))
     }
   }
 

@@ -27,11 +27,11 @@ import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
-import { clockShows, passedMillis } from "../../runtime/clock.ts"
+import { sleepUntil, monotonicTimeMillis } from "../../runtime/clock.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import type { Seen } from "../../transaction/sharedWatch.ts"
+import type { ObservedValue } from "../../transaction/sharedWatch.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import { decodeData, type JobScope, type JobTypeModel, optionsOf, patienceOf } from "../definition/model.ts"
 import { startMonitor } from "../maintenance/rescuer.ts"
@@ -80,7 +80,7 @@ export interface Taken {
   /** What was stored of each of them. */
   readonly rows: ReadonlyArray<Row>
   /** What the bell showed when there was nothing (more) to take. */
-  readonly seen: Seen
+  readonly seen: ObservedValue
   /** When the next job will be due, `Infinity` if none is known. */
   readonly nextAt: number
   /** There may be more to take at once. */
@@ -143,9 +143,9 @@ class Search {
 
 /** The fencing token of a run: the transaction's own number, and the run's place in it. */
 const makeLock = (tx: Attempt, index: number): Uint8Array => {
-  const lock = new Uint8Array(tx.operationId.length + 2)
-  lock.set(tx.operationId)
-  Bytes.writeUint16(lock, tx.operationId.length, index)
+  const lock = new Uint8Array(tx.attemptId.length + 2)
+  lock.set(tx.attemptId)
+  Bytes.writeUint16(lock, tx.attemptId.length, index)
   return lock
 }
 
@@ -267,7 +267,7 @@ export const take = Effect.fnUntraced(function*(
   claimed: Array<string>
 ): Effect.fn.Return<Taken> {
   const jobScope: JobScope = { model, tx, keys: hub.keys }
-  const see = hub.pending.see()
+  const see = hub.pending.beginRead()
   const [settings, bell] = yield* allReads([
     Settings.read(jobScope),
     tx.get(hub.keys.pendingBell, true)
@@ -331,7 +331,7 @@ export const unclaim = (hub: Hub, claimed: Array<string>, wereTaken: boolean): v
 export const claiming = <A>(
   hub: Hub,
   body: (tx: Attempt, claimed: Array<string>) => Effect.Effect<A>,
-  accepted: (value: A) => void
+  onPreCommitted: (value: A) => void
 ): Effect.Effect<A, BackendError> =>
   Effect.suspend(() => {
     const claimed: Array<string> = []
@@ -342,8 +342,8 @@ export const claiming = <A>(
     })
     return Effect.onExit(
       transact(hub.tenant, run, {
-        accepted,
-        retried: (error) => {
+        onPreCommitted,
+        onRetry: (error) => {
           if (error.reason._tag !== "Conflict") return
           wasRetried = true
           hub.conflicted()
@@ -360,8 +360,8 @@ export const claiming = <A>(
 /** Waits until a look can find what the last one did not (5). */
 export const waitForMore = (hub: Hub, { nextAt, seen }: Taken): Effect.Effect<void> =>
   nextAt === NEVER
-    ? hub.pending.changed(seen)
-    : Effect.raceFirst(hub.pending.changed(seen), clockShows(nextAt))
+    ? hub.pending.awaitChange(seen)
+    : Effect.raceFirst(hub.pending.awaitChange(seen), sleepUntil(nextAt))
 
 /** One look for one job. A job that was taken for a caller who is gone meanwhile is handed back. */
 const lookForOne = (
@@ -390,11 +390,11 @@ const acceptOne = Effect.fnUntraced(function*(
   maxScheduledTime: number | undefined,
   timeoutMillis: number
 ): Effect.fn.Return<Option.Option<Job<any>>, BackendError> {
-  const deadline = (yield* passedMillis) + timeoutMillis
+  const deadline = (yield* monotonicTimeMillis) + timeoutMillis
   for (;;) {
     const taken = yield* lookForOne(hub, model, maxScheduledTime)
     if (taken.jobs.length > 0) return Option.some(taken.jobs[0]!)
-    const left = deadline - (yield* passedMillis)
+    const left = deadline - (yield* monotonicTimeMillis)
     if (left <= 0) return Option.none()
     if (taken.isCut) continue
     const more = waitForMore(hub, taken)

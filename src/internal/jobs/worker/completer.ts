@@ -4,7 +4,7 @@
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
-import { textOfCause, textOfThrown } from "../../diagnostics/formatError.ts"
+import { formatCause, formatThrown } from "../../diagnostics/formatError.ts"
 import { encodeData, type JobScope, type JobTypeModel, retryDelay } from "../definition/model.ts"
 import { isHeld, prefetch, tryLoad } from "../storage/indexes.ts"
 import { countOnCommit } from "../storage/metrics.ts"
@@ -33,13 +33,13 @@ export const sizeOf = ({ held, outcome }: Ended): number => {
 export const outcomeOf = (model: JobTypeModel, held: Held, exit: Exit.Exit<unknown, unknown>): Outcome => {
   if (Exit.isFailure(exit)) {
     if (held.interrupted !== undefined) return { _tag: "HandBack" }
-    return { _tag: "Fail", failure: Cause.squash(exit.cause), text: textOfCause(exit.cause) }
+    return { _tag: "Fail", failure: Cause.squash(exit.cause), text: formatCause(exit.cause) }
   }
   if (exit.value === undefined) return { _tag: "Finish", data: undefined }
   const encoded = Effect.runSyncExit(encodeData(model, held.job.id, exit.value))
   if (Exit.isSuccess(encoded)) return { _tag: "Finish", data: encoded.value }
   const failure = Cause.squash(encoded.cause)
-  return { _tag: "Fail", failure, text: textOfThrown(failure) }
+  return { _tag: "Fail", failure, text: formatThrown(failure) }
 }
 
 const settleOne = (jobScope: JobScope, { held: { job }, outcome }: Ended, row: Row): Effect.Effect<unknown> => {

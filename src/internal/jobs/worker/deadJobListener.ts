@@ -15,9 +15,9 @@ import * as Layer from "effect/Layer"
 import * as Result from "effect/Result"
 import type * as Scope from "effect/Scope"
 import { Tenant } from "../../../Tenant.ts"
-import { effectOf, keepRunning } from "../../telemetry/defects.ts"
+import { suspendUserEffect, keepRunning } from "../../telemetry/defects.ts"
 import { logError } from "../../telemetry/logging.ts"
-import { guarding } from "../../telemetry/userContext.ts"
+import { withGuardedContext } from "../../telemetry/userContext.ts"
 import { InvalidOption, render } from "../definition/errors.ts"
 import { decodeData, type JobTypeModel } from "../definition/model.ts"
 import { type DeadJob, type Died, listen } from "../storage/failureEvents.ts"
@@ -62,7 +62,7 @@ export const deadJobLayer = <A, R>(
       Effect.catchCause(
         leaving(
           Effect.scoped(
-            effectOf(() => handler({ ...dead, data: Result.getOrUndefined(decodeData(model, dead.id, packed)) }))
+            suspendUserEffect(() => handler({ ...dead, data: Result.getOrUndefined(decodeData(model, dead.id, packed)) }))
           )
         ),
         (cause) => logError(`${named} failed on job ${render(dead.id)}`, cause)
@@ -80,7 +80,7 @@ export const deadJobLayer = <A, R>(
       yield* logError(text)
     })
     const what = `jobs of type ${render(model.type)}: telling of dead jobs`
-    const loop = guarding(Effect.forever(step))
+    const loop = withGuardedContext(Effect.forever(step))
     yield* Effect.forkScoped(Effect.interruptible(keepRunning("jobs", what, loop)))
     yield* Effect.addFinalizer(() => Effect.timeoutOption(none.await, GRACE_MILLIS))
     yield* listen(tenant, model.type, (died) => {

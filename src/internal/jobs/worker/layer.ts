@@ -9,11 +9,11 @@ import * as Schedule from "effect/Schedule"
 import type * as Scope from "effect/Scope"
 import * as Tracer from "effect/Tracer"
 import type { Tenant } from "../../../Tenant.ts"
-import { effectOf, keepRunning } from "../../telemetry/defects.ts"
+import { suspendUserEffect, keepRunning } from "../../telemetry/defects.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { traced } from "../../telemetry/tracing.ts"
-import { captured, guarded } from "../../telemetry/userContext.ts"
-import { whileOpen } from "../../tenant/lifetime.ts"
+import { captureContext, guardContext } from "../../telemetry/userContext.ts"
+import { withTenantScope } from "../../tenant/lifetime.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { InvalidOption, render } from "../definition/errors.ts"
 import { isCount, type JobTypeModel, millisOf, optionsOf } from "../definition/model.ts"
@@ -136,7 +136,7 @@ const open = Effect.fnUntraced(function*<E, R>(
       links: trace === undefined ? [] : [{ span: Tracer.externalSpan(trace), attributes: {} }]
     }))
   }
-  const worker = new Worker(hub, own, run, capacity, guarded(captured(yield* Effect.context<R>())))
+  const worker = new Worker(hub, own, run, capacity, guardContext(captureContext(yield* Effect.context<R>())))
   const runOne = makeRun(worker.stopping)
   hub.follow(model)
   yield* hub.followWorker(own)
@@ -147,7 +147,7 @@ const open = Effect.fnUntraced(function*<E, R>(
   }
   // finalizers run last to first: the loops go on until the end has been prepared
   yield* Effect.addFinalizer(() => worker.drain(checked.graceMillis))
-}, (effect, hub) => whileOpen(hub.tenant, effect))
+}, (effect, hub) => withTenantScope(hub.tenant, effect))
 
 /** The layer of a worker: it runs from when it is built until its scope closes. */
 export const workerLayer = <A, E, R>(
@@ -163,7 +163,7 @@ export const workerLayer = <A, E, R>(
     yield* open(hub, model, checked, capacity, (stopping) => (job: Job<A>, signals) => {
       const context = makeContext(hub, checked.model, job, signals, stopping)
       // a handler may use a scope: it is the run's own
-      return Effect.scoped(effectOf(() => handler(job, context)))
+      return Effect.scoped(suspendUserEffect(() => handler(job, context)))
     })
   }))
 
@@ -185,7 +185,7 @@ export const batchWorkerLayer = <A, E, R>(
     let stopping: Effect.Effect<void> = Effect.never
     const run = (jobs: ReadonlyArray<Job<A>>) =>
       Effect.annotateLogs(
-        Effect.scoped(effectOf(() => handler(jobs, { stopping }))),
+        Effect.scoped(suspendUserEffect(() => handler(jobs, { stopping }))),
         // it runs with the context of the first job's run
         { job: jobs.length === 1 ? render(jobs[0]!.id) : `${render(jobs[0]!.id)} and ${jobs.length - 1} more` }
       ) as Effect.Effect<ReadonlyArray<BatchResult<A>> | void, E>

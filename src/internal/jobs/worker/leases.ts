@@ -22,9 +22,9 @@ import * as Latch from "effect/Latch"
 import type { BackendError } from "../../../BackendError.ts"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import { passedMillis } from "../../runtime/clock.ts"
+import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import { logWarning } from "../../telemetry/logging.ts"
-import type { Trace } from "../../telemetry/traceContext.ts"
+import type { TraceContext } from "../../telemetry/traceContext.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { render } from "../definition/errors.ts"
 import type { JobScope, JobTypeModel } from "../definition/model.ts"
@@ -50,7 +50,7 @@ export interface Held {
   readonly job: Job<any>
   readonly lock: Uint8Array
   /** The span that the job was added in. */
-  readonly trace: Trace | undefined
+  readonly trace: TraceContext | undefined
   /** When it came here, by the time that passes. */
   readonly takenMillis: number
   /** When its handler began, by the same time; 0 before that. */
@@ -185,7 +185,7 @@ export class Leases {
 
   /** Renews the leases, for ever (2). */
   get beats(): Effect.Effect<never> {
-    const step = Effect.flatMap(passedMillis, (now) => {
+    const step = Effect.flatMap(monotonicTimeMillis, (now) => {
       const oldest = this.#oldest(this.#nextBeat, () => true)
       const left = oldest + this.#timeoutMillis / BEATS_PER_TIMEOUT - now
       return left > 0 ? this.#wait(this.#nextBeat, left) : this.#beat
@@ -195,7 +195,7 @@ export class Leases {
 
   /** Tells of leases that are too old, for ever (1), whatever becomes of a beat meanwhile. */
   get losses(): Effect.Effect<never> {
-    const step = Effect.flatMap(passedMillis, (now) => {
+    const step = Effect.flatMap(monotonicTimeMillis, (now) => {
       for (const held of this.all) {
         if (canBeLost(held) && this.#lostAt(held.signMillis) <= now) this.#owner.lost(held)
       }
@@ -209,14 +209,14 @@ export class Leases {
   /** Looks for jobs that are taken away, for ever. */
   get revocations(): Effect.Effect<never> {
     const look = Effect.suspend(() => {
-      const see = this.#hub.revoked.see()
+      const see = this.#hub.revoked.beginRead()
       const bell = transact(
         this.#hub.tenant,
         Effect.flatMap(Transaction, (tx) => Effect.map(tx.get(this.#hub.keys.revokedBell, true), see))
       )
       return Effect.tap(bell, () => this.#check(this.all.filter(({ isOver }) => !isOver)))
     })
-    const turn = Effect.andThen(this.#busy.await, Effect.flatMap(look, (seen) => this.#hub.revoked.changed(seen)))
+    const turn = Effect.andThen(this.#busy.await, Effect.flatMap(look, (seen) => this.#hub.revoked.awaitChange(seen)))
     return Effect.forever(Effect.catchCause(turn, (cause) => this.pause("looking for revoked jobs", cause)))
   }
 
@@ -261,7 +261,7 @@ export class Leases {
   ): Effect.fn.Return<void, BackendError> {
     for (const part of partsOf(all)) {
       let begunMillis = 0
-      const body = Effect.flatMap(Effect.zip(Transaction, passedMillis), ([tx, now]) => {
+      const body = Effect.flatMap(Effect.zip(Transaction, monotonicTimeMillis), ([tx, now]) => {
         begunMillis = now
         const jobScope: JobScope = { model: this.#model, tx, keys: this.#hub.keys }
         const looks = Effect.forEach(part, (held) =>
@@ -274,7 +274,7 @@ export class Leases {
         return Effect.zip(Effect.andThen(rows, looks), Settings.read(jobScope), { concurrent: true })
       })
       const [rows, settings] = yield* transact(this.#hub.tenant, body)
-      this.setTimeout(settings.timeoutMillis, yield* passedMillis)
+      this.setTimeout(settings.timeoutMillis, yield* monotonicTimeMillis)
       for (const [index, held] of part.entries()) {
         const row = rows[index]
         if (row !== undefined) held.storedBytes = storedBytesOf(row)

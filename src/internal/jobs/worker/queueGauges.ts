@@ -9,7 +9,7 @@ import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import { record } from "../../telemetry/metrics.ts"
+import { recordMetricSync } from "../../telemetry/metrics.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import type { JobScope, JobTypeModel } from "../definition/model.ts"
 import type { Hub } from "../maintenance/typeRuntime.ts"
@@ -54,8 +54,8 @@ export class Depth {
       Effect.zip(transact(hub.tenant, read), Clock.currentTimeMillis),
       ([[{ pending }, oldest], now]) =>
         Effect.withFiber(({ context }) => {
-          record(metrics.pending, pending, context)
-          record(metrics.oldestMillis, Math.max(0, oldest === Infinity ? 0 : now - oldest), context)
+          recordMetricSync(metrics.pending, pending, context)
+          recordMetricSync(metrics.oldestMillis, Math.max(0, oldest === Infinity ? 0 : now - oldest), context)
           return Effect.void
         })
     )

@@ -26,9 +26,9 @@ import * as Exit from "effect/Exit"
 import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
-import { passedMillis } from "../../runtime/clock.ts"
-import { record } from "../../telemetry/metrics.ts"
-import type { Trace } from "../../telemetry/traceContext.ts"
+import { monotonicTimeMillis } from "../../runtime/clock.ts"
+import { recordMetricSync } from "../../telemetry/metrics.ts"
+import type { TraceContext } from "../../telemetry/traceContext.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { byUrgency, elementText, type JobTypeModel } from "../definition/model.ts"
 import type { Hub } from "../maintenance/typeRuntime.ts"
@@ -61,7 +61,7 @@ export interface Signals {
 }
 
 /** A handler with all that it needs. */
-export type Run<E> = (job: Job<any>, trace: Trace | undefined, signals: Signals) => Effect.Effect<unknown, E>
+export type Run<E> = (job: Job<any>, trace: TraceContext | undefined, signals: Signals) => Effect.Effect<unknown, E>
 
 /** How many jobs a worker runs together, and takes before one of them has ended. */
 export interface Capacity {
@@ -189,7 +189,7 @@ export class Worker<E> implements Taker {
       if (batch.length === 0 && wanted === undefined) return Effect.succeed(this.#pause(Effect.never, untilMillis))
       let begunMillis = 0
       const body = (tx: Attempt, claimed: Array<string>) =>
-        Effect.flatMap(passedMillis, (now) => {
+        Effect.flatMap(monotonicTimeMillis, (now) => {
           begunMillis = now
           return Effect.andThen(
             settleAll({ model: this.#model, tx, keys: this.#hub.keys }, batch),
@@ -334,7 +334,7 @@ export class Worker<E> implements Taker {
       this.#active++
       held.begunMillis = this.#now
       const waited = Math.max(0, this.#clock.currentTimeMillisUnsafe() - held.job.scheduledAt)
-      record(this.#metrics.waitingMillis, waited, this.#services)
+      recordMetricSync(this.#metrics.waitingMillis, waited, this.#services)
       held.fiber = Effect.runForkWith(this.#services)(
         Effect.suspend(() => this.#run(held.job, held.trace, this.#signalsOf(held)))
       )
@@ -343,7 +343,7 @@ export class Worker<E> implements Taker {
         if (!held.isOver) this.#active--
         const ran = this.#now - held.begunMillis
         this.#ahead.ran(ran)
-        record(this.#metrics.runMillis, ran, this.#services)
+        recordMetricSync(this.#metrics.runMillis, ran, this.#services)
         this.#end(held, outcomeOf(this.#model, held, exit))
         held.fiber = undefined
         // the place of a batch that lost its jobs is free only now

@@ -9,7 +9,7 @@ import type * as Headers from "effect/http/Headers"
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import type * as Tuple from "../../../Tuple.ts"
-import { show } from "../../diagnostics/formatValue.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
 import { isProtocol } from "../../server/definition/compile.ts"
 import {
   type Call,
@@ -84,13 +84,13 @@ export const exposed = (
   definition: Protocol<string, Messages>,
   given: Given
 ): { readonly server: string; readonly shown: ReadonlyArray<Shown> } => {
-  if (!isProtocol(definition)) throw new TypeError(`DgenProxy.${what}: ${show(definition)} is no server's definition`)
+  if (!isProtocol(definition)) throw new TypeError(`DgenProxy.${what}: ${formatValue(definition)} is no server's definition`)
   const { messages, name } = definition[ProtocolTypeId]
   const refuse = (problem: string) => new TypeError(`DgenProxy.${what}: ${name}: ${problem}`)
-  if (!Predicate.isObject(given)) throw refuse(`the options must be an object, not ${show(given)}`)
+  if (!Predicate.isObject(given)) throw refuse(`the options must be an object, not ${formatValue(given)}`)
   checkWho(given, middleware, refuse)
   const limits = limitsOf(given, refuse)
-  if (!Array.isArray(given.messages)) throw refuse(`messages must be an array of tags, not ${show(given.messages)}`)
+  if (!Array.isArray(given.messages)) throw refuse(`messages must be an array of tags, not ${formatValue(given.messages)}`)
   const tags = new Set<string>(given.messages)
   return {
     server: name,
@@ -98,7 +98,7 @@ export const exposed = (
       const message = Object.hasOwn(messages, tag) ? messages[tag] as unknown as Call<any, any, any> : undefined
       const kind: unknown = message?.[MessageTypeId]
       if (message === undefined || (kind !== "call" && kind !== "cast")) {
-        throw refuse(`${show(tag)} is no call and no cast of it: nothing else can be shown`)
+        throw refuse(`${formatValue(tag)} is no call and no cast of it: nothing else can be shown`)
       }
       const { keyOf, timeout, tuid: { toTuid } } = given
       const { error, payload, success } = message
@@ -115,12 +115,12 @@ const checkWho = (
   // who forgets it must not have opened the server to everybody
   if (authorization !== PUBLIC && !Predicate.hasProperty(authorization, middleware)) {
     const name = middleware.slice(middleware.lastIndexOf("/") + 1)
-    throw refuse(`authorization must be a class of ${name}.Service, or "${PUBLIC}", not ${show(authorization)}`)
+    throw refuse(`authorization must be a class of ${name}.Service, or "${PUBLIC}", not ${formatValue(authorization)}`)
   }
   if (!Predicate.isObject(tuid) || !Schema.isSchema(tuid.schema) || !Predicate.isFunction(tuid.toTuid)) {
-    throw refuse(`tuid must have a schema, and toTuid, which makes a tuid of its values, not ${show(tuid)}`)
+    throw refuse(`tuid must have a schema, and toTuid, which makes a tuid of its values, not ${formatValue(tuid)}`)
   }
-  if (keyOf !== undefined && !Predicate.isFunction(keyOf)) throw refuse(`keyOf must be a function, not ${show(keyOf)}`)
+  if (keyOf !== undefined && !Predicate.isFunction(keyOf)) throw refuse(`keyOf must be a function, not ${formatValue(keyOf)}`)
 }
 
 const limitsOf = (
@@ -132,11 +132,11 @@ const limitsOf = (
     return duration._tag === "Some" && Duration.toMillis(duration.value) > 0
   }
   if (timeout !== undefined && !isDuration(timeout)) {
-    throw refuse(`timeout must be a duration above zero, not ${show(timeout)}`)
+    throw refuse(`timeout must be a duration above zero, not ${formatValue(timeout)}`)
   }
-  if (!isDuration(bodyTimeout)) throw refuse(`bodyTimeout must be a duration above zero, not ${show(bodyTimeout)}`)
+  if (!isDuration(bodyTimeout)) throw refuse(`bodyTimeout must be a duration above zero, not ${formatValue(bodyTimeout)}`)
   if (!Number.isSafeInteger(maxBodyBytes) || maxBodyBytes < 1) {
-    throw refuse(`maxBodyBytes must be a whole number above zero, not ${show(maxBodyBytes)}`)
+    throw refuse(`maxBodyBytes must be a whole number above zero, not ${formatValue(maxBodyBytes)}`)
   }
   return { maxBodyBytes, bodyTimeoutMillis: Duration.toMillis(Duration.fromInputUnsafe(bodyTimeout)) }
 }

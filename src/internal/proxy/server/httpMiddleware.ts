@@ -17,8 +17,8 @@ import { MaxBodySize } from "effect/http/HttpIncomingMessage"
 import * as HttpRouter from "effect/http/HttpRouter"
 import { HttpServerRequest } from "effect/http/HttpServerRequest"
 import * as HttpServerResponse from "effect/http/HttpServerResponse"
-import { isA } from "../../diagnostics/formatValue.ts"
-import { printable } from "../../diagnostics/sanitize.ts"
+import { isInstanceOf } from "../../diagnostics/formatValue.ts"
+import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { problemOf } from "../../encoding/codec.ts"
 import * as Errors from "../../server/definition/errors.ts"
 import { BodyTimeout, BodyTooLarge, StoreUnavailable } from "../definition/errors.ts"
@@ -39,8 +39,8 @@ const LATER: ReadonlyArray<new(fields: any) => object> = [
 ]
 
 const retryAfter = (error: unknown): number | undefined => {
-  if (isA(error, Errors.TooManyKeys)) return RETRY_AFTER_KEYS_SECONDS
-  return LATER.some((type) => isA(error, type))
+  if (isInstanceOf(error, Errors.TooManyKeys)) return RETRY_AFTER_KEYS_SECONDS
+  return LATER.some((type) => isInstanceOf(error, type))
     ? RETRY_AFTER_SECONDS
     : undefined
 }
@@ -84,7 +84,7 @@ const refused = ({ server, tag }: Exposure, tuid: string, error: HttpApiSchemaEr
 }
 
 /** The address, as it stands in the path. */
-const addressOf = Effect.map(HttpRouter.RouteContext, ({ params }) => printable(params["tuid"] ?? ""))
+const addressOf = Effect.map(HttpRouter.RouteContext, ({ params }) => sanitizeText(params["tuid"] ?? ""))
 
 /** The middleware. */
 export const gate = <A, E, R>(

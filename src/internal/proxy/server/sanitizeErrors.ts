@@ -5,7 +5,7 @@
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import { BackendError } from "../../../BackendError.ts"
-import { isA, show } from "../../diagnostics/formatValue.ts"
+import { isInstanceOf, formatValue } from "../../diagnostics/formatValue.ts"
 import * as Errors from "../../server/definition/errors.ts"
 import { logError } from "../../telemetry/logging.ts"
 import { StoreUnavailable, InternalError } from "../definition/errors.ts"
@@ -32,7 +32,7 @@ const logged = (asked: Asked, cause: Cause.Cause<unknown>, error: (id: string) =
   Effect.suspend(() => {
     const { address, server, tag } = asked
     const id = newId()
-    const text = `${server} ${show(address)}: "${tag}" from outside went wrong. Who asked was told the id ${id}`
+    const text = `${server} ${formatValue(address)}: "${tag}" from outside went wrong. Who asked was told the id ${id}`
     return Effect.as(Effect.annotateLogs(logError(text, cause), { server, tag, id }), error(id))
   })
 
@@ -82,23 +82,23 @@ const WITH_TUID: ReadonlyArray<ErrorClass> = [
 ]
 
 const told = (asked: Asked, error: unknown, cause: Cause.Cause<unknown>): Effect.Effect<unknown> => {
-  const tuid = show(asked.address)
-  if (isA(error, BackendError)) return logged(asked, cause, (id) => new StoreUnavailable({ ...whose(asked), id }))
-  if (INTERNAL.some((type) => isA(error, type))) return unforeseen(asked, cause)
-  const caused = WITH_CAUSE.find(([type]) => isA(error, type))
+  const tuid = formatValue(asked.address)
+  if (isInstanceOf(error, BackendError)) return logged(asked, cause, (id) => new StoreUnavailable({ ...whose(asked), id }))
+  if (INTERNAL.some((type) => isInstanceOf(error, type))) return unforeseen(asked, cause)
+  const caused = WITH_CAUSE.find(([type]) => isInstanceOf(error, type))
   if (caused !== undefined) {
     return logged(asked, cause, (id) => changed(caused[0], error, { tuid, [caused[1]]: `see the log for ${id}` }))
   }
-  if (isA(error, Errors.InvalidTuid)) {
+  if (isInstanceOf(error, Errors.InvalidTuid)) {
     return Effect.succeed(new Errors.InvalidTuid({ server: asked.server, problem: BAD_ADDRESS }))
   }
-  if (isA(error, Errors.InvalidOption)) {
+  if (isInstanceOf(error, Errors.InvalidOption)) {
     // of the options the key alone comes from outside
     return error.option === "key"
       ? Effect.succeed(new Errors.InvalidOption({ server: asked.server, option: "key", problem: BAD_KEY }))
       : unforeseen(asked, cause)
   }
-  const type = WITH_TUID.find((type) => isA(error, type))
+  const type = WITH_TUID.find((type) => isInstanceOf(error, type))
   // the rest is what the message declares
   if (type === undefined) return Effect.succeed(error)
   return Effect.succeed(changed(type, error, type === Errors.KeyReused ? { tuid, key: asked.key ?? "" } : { tuid }))

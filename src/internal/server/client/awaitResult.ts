@@ -11,7 +11,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import { type Armed, awaitWatch, watchKey } from "../../transaction/watch.ts"
+import { type KeyWatch, awaitWatch, watchKey } from "../../transaction/watch.ts"
 import type { Definition, KeyResult } from "../definition/model.ts"
 import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
 import type { ServerKeys } from "../storage/layout.ts"
@@ -30,7 +30,7 @@ export const awaitKey = ({ keys, tenant }: Located, key: string): Effect.Effect<
     Effect.flatMap(
       Transaction,
       (tx) =>
-        Effect.flatMap(IdempotencyRecords.read(tx, keys, key), (row): Effect.Effect<Uint8Array | Armed> => {
+        Effect.flatMap(IdempotencyRecords.read(tx, keys, key), (row): Effect.Effect<Uint8Array | KeyWatch> => {
           if (row?._tag === "Open") return Effect.sync(() => watchKey(tx, IdempotencyRecords.rowKey(keys, key)))
           return row === undefined
             ? Effect.succeed(Answers.killed)

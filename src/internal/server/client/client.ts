@@ -13,14 +13,14 @@ import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { isA } from "../../diagnostics/formatValue.ts"
+import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import type { Caller } from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
-import { EXACT, setAlarm } from "../../runtime/sharedTimers.ts"
-import { taking } from "../../runtime/withFinalizer.ts"
-import { LocalHostsOf } from "../../tenant/localHosts.ts"
+import { EXACT, setSharedTimeout } from "../../runtime/sharedTimers.ts"
+import { withFinalizer } from "../../runtime/withFinalizer.ts"
+import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { outside } from "../../transaction/handlerGuard.ts"
+import { forbidInHandler } from "../../transaction/handlerGuard.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import {
   CallTimeout,
@@ -56,7 +56,7 @@ export const keysOf = (
 
 /** Cuts a call at its time limit, whatever it waits for. */
 export const timeLimit = (who: Addressed, tag: string, timeoutMillis: number): Listen<CallTimeout> => (cut, context) =>
-  setAlarm(
+  setSharedTimeout(
     Context.get(context, Clock.Clock),
     context,
     timeoutMillis,
@@ -84,16 +84,16 @@ const withCall = <A, E>(
   { keys, tenant }: Located,
   use: (call: OpenCall) => Effect.Effect<A, E>
 ): Effect.Effect<A, E> =>
-  taking((atEnd, fiber) => {
+  withFinalizer((atEnd, fiber) => {
     const clock = fiber.getRef(Clock.Clock)
-    const { answer, end, id } = tenant.calls.open()
+    const { reply, unregister, id } = tenant.pendingReplies.register()
     // a test's clock may show fractions, and an envelope holds whole milliseconds
     const caller = { instance: tenant.instance, id, millis: Math.floor(clock.currentTimeMillisUnsafe()) }
     atEnd((exit) => {
-      end()
+      unregister()
       return Exit.isSuccess(exit) || isUnsent(exit) ? undefined : Effect.ignore(forget(tenant, keys, caller))
     })
-    return use({ caller, answer })
+    return use({ caller, answer: reply })
   })
 
 /** A call that was checked, from there to what its caller gets. */
@@ -109,7 +109,7 @@ export const answerTo = <To extends Located>(
 
 /** Whether a call was refused before anything of it was written: there is nothing to take away. */
 const isUnsent = ({ cause }: Exit.Failure<unknown, unknown>): boolean =>
-  cause.reasons.every((reason) => reason._tag === "Fail" && isA(reason.error, QueueFull))
+  cause.reasons.every((reason) => reason._tag === "Fail" && isInstanceOf(reason.error, QueueFull))
 
 /** Takes away the key that says that a call waits, where there may be one. */
 export const forget = (
@@ -144,7 +144,7 @@ export const queued = (located: Located, checked: Checked, call: OpenCall, attem
       markWaiting(tx, keys, call.caller)
       push(tx, keys, [item.success], attempts)
     }
-    const pushed = tenant.pushes.push(item.success.length, write, isTried ? undefined : beforePushOf(located, 1))
+    const pushed = tenant.enqueueBatcher.enqueue(item.success.length, write, isTried ? undefined : beforePushOf(located, 1))
     const answer = Effect.flatMap(
       located.arriving?.during(call.caller, pushed) ?? pushed,
       () => awaitAnswer(located, call)
@@ -159,10 +159,10 @@ type Unanswered = BackendError | InvalidPayload | PayloadTooLarge | QueueFull | 
 
 /** Waits with the key of another call: for its answer, or for the end of the tenant's layer. */
 export const withKey = (located: Located, key: string): Effect.Effect<Uint8Array, BackendError | ServerStopped> =>
-  taking((atEnd) => {
-    const { answer, end } = located.tenant.calls.open()
-    atEnd(() => void end())
-    return Effect.raceFirst(awaitKey(located, key), awaitAnswer(located, { answer }))
+  withFinalizer((atEnd) => {
+    const { reply, unregister } = located.tenant.pendingReplies.register()
+    atEnd(() => void unregister())
+    return Effect.raceFirst(awaitKey(located, key), awaitAnswer(located, { answer: reply }))
   })
 
 /** Whether there is a server. */
@@ -193,13 +193,13 @@ export const make = (located: Located, call: Client["call"]): Client => {
   const run = <A, E>(body: Effect.Effect<A, E, Transaction>): Effect.Effect<A, E | BackendError> =>
     transact(tenant, body)
   const send = (operation: string, messages: Parameters<Client["castAll"]>[0]) =>
-    outside(
+    forbidInHandler(
       operation,
       Effect.flatMap(sentNow, (sent): Effect.Effect<void, unknown> => {
         const items = encodeCasts(located, operation, messages, sent)
         return Result.isFailure(items)
           ? Effect.fail(items.failure)
-          : tenant.pushes.push(
+          : tenant.enqueueBatcher.enqueue(
             items.success.reduce((bytes, item) => bytes + item.length, 0),
             (tx) => push(tx, keys, items.success),
             beforePushOf(located, items.success.length)
@@ -225,7 +225,7 @@ export const make = (located: Located, call: Client["call"]): Client => {
 /** A client that only publishes and looks: every call goes through the queue. */
 export const client = (located: Located): Client => {
   const { definition, keys: { tuid }, tenant } = located
-  const hosts = definition.hosted ? Context.get(tenant.services, LocalHostsOf) : undefined
+  const hosts = definition.hosted ? Context.get(tenant.services, CurrentLocalHosts) : undefined
   return make(
     located,
     (tag, payload, timeoutMillis, key) =>

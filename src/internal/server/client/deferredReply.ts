@@ -5,7 +5,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
 import { Transaction } from "../../../Transaction.ts"
-import { show } from "../../diagnostics/formatValue.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
 import { checkerOf } from "../../encoding/codec.ts"
 import { From as FromSchema } from "../definition/from.ts"
 import type { Definition, From } from "../definition/model.ts"
@@ -26,8 +26,8 @@ export const replyTo = (
 ): Effect.Effect<void, never, Transaction> =>
   Effect.flatMap(Transaction, (tx): Effect.Effect<unknown> => {
     const wrong = (problem: string) => Effect.die(new TypeError(`${definition.name}.replyTo: ${problem}`))
-    if (!isFrom(from)) return wrong(`a caller is what a handler of a call gets as its from, not ${show(from)}`)
-    if (!Exit.isExit(exit)) return wrong(`an answer is an Exit, not ${show(exit)}`)
+    if (!isFrom(from)) return wrong(`a caller is what a handler of a call gets as its from, not ${formatValue(from)}`)
+    if (!Exit.isExit(exit)) return wrong(`an answer is an Exit, not ${formatValue(exit)}`)
     const message = from.server === definition.name ? definition.messages.get(from.tag) : undefined
     if (message === undefined || message.kind !== "call") {
       return wrong(`the caller waits for "${from.tag}" of ${from.server}, not of this server`)

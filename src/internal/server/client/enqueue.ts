@@ -10,12 +10,12 @@ import * as Result from "effect/Result"
 import { VALUE_LIMIT_BYTES } from "../../../Backend.ts"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import { show } from "../../diagnostics/formatValue.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
 import { codecOf } from "../../encoding/codec.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
-import { traceOf } from "../../telemetry/traceContext.ts"
-import { PIECE_BYTES } from "../../tenant/limits.ts"
+import { currentTraceContext } from "../../telemetry/traceContext.ts"
+import { CHUNK_BYTES } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { InvalidOption, InvalidPayload, PayloadTooLarge, QueueFull, UnknownMessage } from "../definition/errors.ts"
 import type { CastInput, Definition, Kind, Message } from "../definition/model.ts"
@@ -50,11 +50,11 @@ type Refused = InvalidPayload | UnknownMessage | InvalidOption
 export const checkKey = (server: string, options: unknown): Result.Result<string | undefined, InvalidOption> => {
   const refused = (option: string, problem: string) => Result.fail(new InvalidOption({ server, option, problem }))
   if (options === undefined) return Result.succeed(undefined)
-  if (!Predicate.isObject(options)) return refused("options", `must be an object, not ${show(options)}`)
+  if (!Predicate.isObject(options)) return refused("options", `must be an object, not ${formatValue(options)}`)
   const { key } = options as { readonly key?: unknown }
-  return key === undefined || Envelopes.isKey(key)
+  return key === undefined || Envelopes.isIdempotencyKey(key)
     ? Result.succeed(key)
-    : refused("key", `must be a text of 1 to ${Envelopes.KEY_LIMIT_BYTES} bytes, not ${show(key)}`)
+    : refused("key", `must be a text of 1 to ${Envelopes.MAX_IDEMPOTENCY_KEY_BYTES} bytes, not ${formatValue(key)}`)
 }
 
 /** Checks a message against a protocol. */
@@ -74,7 +74,7 @@ export const check = (
     return Result.fail(
       new UnknownMessage({
         ...identityOf(who),
-        tag: show(tag),
+        tag: formatValue(tag),
         problem: `${operation} cannot send it: ${problem}. It takes one of: ${known.join(", ")}`
       })
     )
@@ -128,7 +128,7 @@ export const push = (
   attempts = 0
 ): void => {
   for (const item of items) Queue.push(tx, keys, item, attempts)
-  if (items.length > 0) keys.ring(tx)
+  if (items.length > 0) keys.notify(tx)
 }
 
 /**
@@ -163,7 +163,7 @@ export type Sent = Pick<Envelopes.Envelope, "trace" | "millis">
 
 /** The span that a fiber is in, and its time. */
 export const sentBy = (fiber: Fiber.Fiber<unknown, unknown>): Sent => ({
-  trace: traceOf(fiber.context),
+  trace: currentTraceContext(fiber.context),
   millis: fiber.getRef(Clock.Clock).currentTimeMillisUnsafe()
 })
 
@@ -191,7 +191,7 @@ export const encodeCasts = (
     Result.fail(
       new UnknownMessage({
         ...identityOf(who),
-        tag: show(value),
+        tag: formatValue(value),
         problem: `${operation} cannot send it: it takes an array of messages, each [tag, payload]`
       })
     )
@@ -210,7 +210,7 @@ export const encodeCasts = (
     if (Result.isFailure(bytes)) return Result.fail(bytes.failure)
     items.push(bytes.success)
   }
-  const bytes = items.reduce((sum, item) => sum + item.length + KEYS_BYTES * Math.ceil(item.length / PIECE_BYTES), 0)
+  const bytes = items.reduce((sum, item) => sum + item.length + KEYS_BYTES * Math.ceil(item.length / CHUNK_BYTES), 0)
   return bytes <= TOGETHER_LIMIT_BYTES ? Result.succeed(items) : Result.fail(
     new PayloadTooLarge({ ...identityOf(who), tag: operation, bytes, limitBytes: TOGETHER_LIMIT_BYTES })
   )
@@ -231,7 +231,7 @@ export const castAllTx = (
         (items) =>
           Effect.flatMap(beforePush(tx, who, items.length), () => {
             push(tx, who.keys, items)
-            return Queue.done(tx)
+            return Queue.dieIfAborted(tx)
           })
       )
     }))
@@ -240,7 +240,7 @@ const SELF = Symbol("effect-dgen/server/self")
 
 /** Says whose handlers a transaction runs. */
 export const runsFor = (tx: Attempt, definition: Definition, tuid: Tuple.Tuple): void =>
-  tx.keep(SELF, { definition, tuid } satisfies Self)
+  tx.setLocal(SELF, { definition, tuid } satisfies Self)
 
 interface Self {
   readonly definition: Definition
@@ -249,7 +249,7 @@ interface Self {
 
 /** Whether a transaction runs the handlers of this very server. */
 const isSelf = (tx: Attempt, { definition, keys }: Recipient): boolean => {
-  const running = tx.kept<Self>(SELF)
+  const running = tx.getLocal<Self>(SELF)
   return running?.definition === definition && Tuple.equalsBytes(Tuple.pack(running.tuid), Tuple.pack(keys.tuid))
 }
 
@@ -259,7 +259,7 @@ export const self = (
   operation: string
 ): Effect.Effect<Tuple.Tuple, never, Transaction> =>
   Effect.flatMap(Transaction, (tx) => {
-    const running = tx.kept<Self>(SELF)
+    const running = tx.getLocal<Self>(SELF)
     return running?.definition === definition
       ? Effect.succeed(running.tuid)
       : Effect.die(new TypeError(`${definition.name}.${operation}: only a handler of ${definition.name} has a self`))

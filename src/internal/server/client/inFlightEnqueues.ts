@@ -8,9 +8,9 @@
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type { Caller } from "../../queue/envelope.ts"
-import { EXACT, setAlarm } from "../../runtime/sharedTimers.ts"
-import { machineClock } from "../../runtime/timeSlice.ts"
-import { taking } from "../../runtime/withFinalizer.ts"
+import { EXACT, setSharedTimeout } from "../../runtime/sharedTimers.ts"
+import { systemClock } from "../../runtime/timeSlice.ts"
+import { withFinalizer } from "../../runtime/withFinalizer.ts"
 
 /** So long what others have sent meanwhile waits for it at the most: a commit of a cluster that is well. */
 const ARRIVAL_LIMIT_MILLIS = 10
@@ -26,7 +26,7 @@ export class Arriving {
 
   /** Runs the push of a call. */
   during<E>(caller: Caller, push: Effect.Effect<void, E>): Effect.Effect<void, E> {
-    return taking((atEnd) => {
+    return withFinalizer((atEnd) => {
       this.#underWay++
       atEnd(() => {
         this.#underWay--
@@ -46,13 +46,13 @@ export class Arriving {
   get next(): Effect.Effect<void> {
     if (this.#underWay === 0 || this.#come.length > 0) return Effect.void
     return Effect.withFiber((fiber) =>
-      fiber.getRef(Clock.Clock) !== machineClock ? Effect.void : Effect.callback((resume) => {
+      fiber.getRef(Clock.Clock) !== systemClock ? Effect.void : Effect.callback((resume) => {
         const goOn = this.#onCome = () => {
           cancel()
           this.#onCome = undefined
           resume(Effect.void)
         }
-        const cancel = setAlarm(machineClock, fiber.context, ARRIVAL_LIMIT_MILLIS, EXACT, goOn)
+        const cancel = setSharedTimeout(systemClock, fiber.context, ARRIVAL_LIMIT_MILLIS, EXACT, goOn)
       })
     )
   }

@@ -9,7 +9,7 @@ import type * as Fiber from "effect/Fiber"
 import * as References from "effect/References"
 import type { Tenant } from "../../../Tenant.ts"
 import { equalsBytes } from "../../../Tuple.ts"
-import { guarded } from "../../telemetry/userContext.ts"
+import { guardContext } from "../../telemetry/userContext.ts"
 import { WouldDeadlock } from "../definition/errors.ts"
 import { identityOf, type ServerKeys } from "../storage/layout.ts"
 
@@ -63,5 +63,5 @@ export const runningIn = <A, E>(within: Within, effect: Effect.Effect<A, E>): Ef
 export const contextIn = (within: Within, context: Context.Context<never>): Context.Context<never> => {
   const { server, tuid } = identityOf(within.place)
   const annotations = { ...Context.get(context, References.CurrentLogAnnotations), server, tuid }
-  return Context.add(Context.add(guarded(context), References.CurrentLogAnnotations, annotations), RunsIn, within)
+  return Context.add(Context.add(guardContext(context), References.CurrentLogAnnotations, annotations), RunsIn, within)
 }

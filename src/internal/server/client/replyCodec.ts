@@ -6,7 +6,7 @@
 import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
 import { equalsBytes } from "../../../Tuple.ts"
-import { printable } from "../../diagnostics/sanitize.ts"
+import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { codecOf, packData, packValue, unpackValue } from "../../encoding/codec.ts"
 import {
   DeadLettered,
@@ -33,14 +33,14 @@ const WAITS = 8
 const ANSWER_LIMIT_BYTES = 5_000_000
 
 /** The bytes of an answer that says a handler crashed. */
-export const crashed = (cause: string): Uint8Array => packValue([CRASHED, printable(cause)])
+export const crashed = (cause: string): Uint8Array => packValue([CRASHED, sanitizeText(cause)])
 
 /** The bytes of an answer that says the server stopped. */
-export const stopped = (reason: string): Uint8Array => packValue([STOPPED, printable(reason)])
+export const stopped = (reason: string): Uint8Array => packValue([STOPPED, sanitizeText(reason)])
 
 /** The bytes of an answer that says the message is a dead letter now. */
 export const deadLettered = (attempts: number, cause: string): Uint8Array =>
-  packValue([DEAD, printable(cause), attempts])
+  packValue([DEAD, sanitizeText(cause), attempts])
 
 /** The bytes of an answer that says the server was killed. */
 export const killed: Uint8Array = packValue([KILLED])

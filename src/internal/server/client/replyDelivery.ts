@@ -14,8 +14,8 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import type { Caller } from "../../queue/envelope.ts"
 import { processPrefix } from "../../tenant/layout.ts"
-import { CallsOf, writeAnswer, writeAnswers } from "../../tenant/pendingReplies.ts"
-import { PresenceOf } from "../../tenant/processHeartbeat.ts"
+import { CurrentPendingReplies, writeReply, writeSharedReply } from "../../tenant/pendingReplies.ts"
+import { CurrentProcessHeartbeat } from "../../tenant/processHeartbeat.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import type { ServerKeys } from "../storage/layout.ts"
@@ -34,13 +34,13 @@ interface OpenCall {
 
 const OPEN_CALL = Symbol("effect-dgen/server/openCall")
 
-const openCallOf = (tx: Attempt): OpenCall | undefined => tx.kept<OpenCall>(OPEN_CALL)
+const openCallOf = (tx: Attempt): OpenCall | undefined => tx.getLocal<OpenCall>(OPEN_CALL)
 
 const isCaller = (a: Caller, b: Caller): boolean => a.id === b.id && Tuple.equalsBytes(a.instance, b.instance)
 
 /** Says that a call waits for its answer. */
 export const markWaiting = (tx: Attempt, keys: ServerKeys, caller: Caller, isOpen = false): void => {
-  Context.get(tx.target.services, PresenceOf)?.mark(tx)
+  Context.get(tx.keyspace.services, CurrentProcessHeartbeat)?.renewIfDue(tx)
   tx.set(keys.waitingKey(caller.millis, caller.instance, caller.id), isOpen ? IS_OPEN : WAITS)
 }
 
@@ -61,7 +61,7 @@ export const openCalls = (tx: Attempt, keys: ServerKeys): Effect.Effect<Readonly
 
 /** Says that a call is handled in this very transaction (2). */
 export const openInline = (tx: Attempt, caller: Caller | undefined): void => {
-  if (caller !== undefined) tx.keep(OPEN_CALL, { caller, answer: undefined } satisfies OpenCall)
+  if (caller !== undefined) tx.setLocal(OPEN_CALL, { caller, answer: undefined } satisfies OpenCall)
 }
 
 /** The answer that this transaction gave to the call that it handles, if it did. */
@@ -93,17 +93,17 @@ export const sendAnswer = (
   caller: Pick<Caller, "instance" | "id">,
   answer: Uint8Array
 ): void => {
-  const calls = Context.get(tx.target.services, CallsOf)
+  const calls = Context.get(tx.keyspace.services, CurrentPendingReplies)
   if (calls !== undefined && calls.has(caller.instance, caller.id)) {
-    tx.onCommit.push(() => calls.settle(caller.id, Exit.succeed(answer)))
+    tx.onCommit.push(() => calls.resolve(caller.id, Exit.succeed(answer)))
     return
   }
-  writeAnswer(tx, caller.instance, caller.id, answer)
+  writeReply(tx, caller.instance, caller.id, answer)
   ring(tx, caller.instance)
 }
 
 const ring = (tx: Attempt, instance: Uint8Array): void =>
-  signalKey(tx.target, tx, Tuple.pack(["bell"], processPrefix(tx.prefix, instance)))
+  signalKey(tx.keyspace, tx, Tuple.pack(["bell"], processPrefix(tx.prefix, instance)))
 
 /** The calls of one layer. */
 interface OfLayer {
@@ -124,16 +124,16 @@ export class Callers {
 
   /** Sends all of them the same short answer, as `sendAnswer` does; any number fits a transaction. */
   send(tx: Attempt, answer: Uint8Array): void {
-    const calls = Context.get(tx.target.services, CallsOf)
+    const calls = Context.get(tx.keyspace.services, CurrentPendingReplies)
     for (const { ids, instance } of this.#layers.values()) {
       const away = calls === undefined ? ids : ids.filter((id) => !calls.has(instance, id))
       if (calls !== undefined && away.length < ids.length) {
         tx.onCommit.push(() => {
-          for (const id of ids) calls.settle(id, Exit.succeed(answer))
+          for (const id of ids) calls.resolve(id, Exit.succeed(answer))
         })
       }
       if (away.length === 0) continue
-      writeAnswers(tx, instance, away, answer)
+      writeSharedReply(tx, instance, away, answer)
       ring(tx, instance)
     }
   }

@@ -17,16 +17,16 @@ import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
-import { show } from "../../diagnostics/formatValue.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { stampText } from "../../queue/chunks.ts"
+import { formatStamp } from "../../queue/chunks.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
-import { allReads, isAnswered } from "../../runtime/eager.ts"
-import { isTurnOver, nextTurn } from "../../runtime/timeSlice.ts"
+import { allReads, isResolved } from "../../runtime/eager.ts"
+import { isTimeSliceOver, nextTimeSlice } from "../../runtime/timeSlice.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { withAttempt } from "../../transaction/service.ts"
-import { type Armed, signalKey, watchKey } from "../../transaction/watch.ts"
+import { type KeyWatch, signalKey, watchKey } from "../../transaction/watch.ts"
 import { runsFor } from "../client/enqueue.ts"
 import * as Answers from "../client/replyCodec.ts"
 import { answerCaller, leaveOpen } from "../client/replyDelivery.ts"
@@ -76,9 +76,9 @@ export type Batch =
   /** There is nothing to do until the key changes, or `dueMillis` have passed. */
   | {
     readonly _tag: "Idle"
-    readonly watch: Armed
+    readonly watch: KeyWatch
     /** Another key whose change matters. */
-    readonly also?: Armed
+    readonly also?: KeyWatch
     readonly dueMillis: number
     /** Why the first message is left alone, if that is why (5). */
     readonly unread?: Unread
@@ -322,10 +322,10 @@ const runItems = Effect.fnUntracedEager(function*(
       }
       hasKeys = true
     }
-    if (index > 0 && isTurnOver(runner.clock)) yield* nextTurn
+    if (index > 0 && isTimeSliceOver(runner.clock)) yield* nextTimeSlice
     current = asStored(current)
     const running = runItem(server, tx, runner, envelope, message, index, current)
-    const ran = isAnswered(running) ? running.value : yield* Effect.catch(
+    const ran = isResolved(running) ? running.value : yield* Effect.catch(
       Effect.catchDefect(
         running,
         (defect) => Effect.fail(new Crash(tagsOf(envelope), Cause.die(defect), logs, index))
@@ -377,7 +377,7 @@ const runItems = Effect.fnUntracedEager(function*(
   // before the answers: who has one finds the lines written, and the handle stopped
   tx.onCommit.unshift(() => logs.release())
   if (last?.handled.isGone === true && !server.isHosted) tx.onCommit.unshift(() => gone(server))
-  if (last?.handled.stopped) tx.onCommit.unshift(() => stop(server, show(last.handled.stop)))
+  if (last?.handled.stopped) tx.onCommit.unshift(() => stop(server, formatValue(last.handled.stop)))
   return {
     _tag: "Done",
     state: saved.state,
@@ -420,7 +420,7 @@ const deadLetter = (
   envelope: Result.Result<Envelopes.Envelope, string>,
   cause: string
 ): Effect.Effect<Batch> => {
-  const id = Result.getOrUndefined(envelope)?.id ?? stampText(item.stamp)
+  const id = Result.getOrUndefined(envelope)?.id ?? formatStamp(item.stamp)
   const died = { id, message: Envelopes.withId(item.message, id), attempts: item.attempts, cause }
   Queue.take(tx, server.keys, [item])
   return Effect.as(bury(tx, server.keys, died), { _tag: "Again", died })

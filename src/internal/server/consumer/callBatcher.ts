@@ -21,8 +21,8 @@ import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import { Transaction } from "../../../Transaction.ts"
-import { yieldTurn } from "../../runtime/timeSlice.ts"
-import { type Attempt, OPERATION_BYTES } from "../../transaction/attempt.ts"
+import { yieldIfTimeSliceOver } from "../../runtime/timeSlice.ts"
+import { type Attempt, TRANSACTION_ID_BYTES } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { runsFor } from "../client/enqueue.ts"
 import { inlineAnswer, openInline } from "../client/replyDelivery.ts"
@@ -128,7 +128,7 @@ const body = Effect.fnUntraced(function*(
   for (const [index, call] of calls.entries()) {
     if (index > 0) {
       if ((yield* Clock.monotonicTimeNanos) - begunNanos > HANDLING_NANOS) break
-      yield* yieldTurn
+      yield* yieldIfTimeSliceOver
     }
     const { logs, prepared, ran } = yield* Effect.updateContext<One, Apart, never, never>(
       one(server, tx, call, index, asStored(current)),
@@ -157,7 +157,7 @@ const one = Effect.fnUntraced(function*(
   current: unknown
 ): Effect.fn.Return<One, Apart> {
   const { caller, message } = direct
-  const bytes = idOf(tx.operationId, index)
+  const bytes = idOf(tx.attemptId, index)
   const id = bytes.toString("hex")
   const runner = new PureRunner(server, tx, context, bytes)
   const { logs } = runner
@@ -181,9 +181,9 @@ interface One {
 
 /** No other message has it: one that runs alone has the id of its transaction, which is shorter. */
 const idOf = (operationId: Uint8Array, index: number): Buffer => {
-  const id = Buffer.alloc(OPERATION_BYTES + 2)
-  id.set(operationId.subarray(0, OPERATION_BYTES))
-  id.writeUInt16BE(index, OPERATION_BYTES)
+  const id = Buffer.alloc(TRANSACTION_ID_BYTES + 2)
+  id.set(operationId.subarray(0, TRANSACTION_ID_BYTES))
+  id.writeUInt16BE(index, TRANSACTION_ID_BYTES)
   return id
 }
 
@@ -196,7 +196,7 @@ export const together = (server: Server, first: Waiting): Effect.Effect<void> =>
       for (const one of calls) one.isAlone = true
     })
     return Effect.catchDefect(
-      Effect.matchEffect(transact(server.tenant, body(server, calls), { tries: 1 }), {
+      Effect.matchEffect(transact(server.tenant, body(server, calls), { maxAttempts: 1 }), {
         onSuccess: (outcomes) =>
           Effect.sync(() => calls.forEach((one, at) => one.ran = outcomes === undefined ? TO_QUEUE : outcomes[at])),
         onFailure: (error) => {

@@ -24,9 +24,9 @@ import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
 import * as Schedule from "effect/Schedule"
 import type { BackendError } from "../../../BackendError.ts"
-import { textOfCause } from "../../diagnostics/formatError.ts"
+import { formatCause } from "../../diagnostics/formatError.ts"
 import * as Envelopes from "../../queue/envelope.ts"
-import { report } from "../../telemetry/defects.ts"
+import { reportInternalError } from "../../telemetry/defects.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { traced } from "../../telemetry/tracing.ts"
 import { isClosed } from "../../tenant/lifetime.ts"
@@ -98,7 +98,7 @@ export const turn = <E = never>(
 ): Effect.Effect<Batch, Crash | Unreadable | BackendError | E> => {
   pace.seen = []
   const run = transact(server.tenant, batchBody(server, pace), {
-    retried: (error, tries) => {
+    onRetry: (error, tries) => {
       const { _tag } = error.reason
       // whoever pushes again and again must not be met again and again
       if (_tag === "Conflict") pace.mayRest = false
@@ -167,7 +167,7 @@ const learn = (server: Server, pace: Pace, error: Crash | BackendError): Effect.
   error.logs.release()
   if (error.full !== undefined) return Effect.void
   const culprit = error.index === undefined ? alone : pace.seen[error.index]
-  if (culprit !== undefined) return charge(server, culprit, textOfCause(error.cause))
+  if (culprit !== undefined) return charge(server, culprit, formatCause(error.cause))
   pace.limit = halved(pace)
   return Effect.void
 }
@@ -200,8 +200,8 @@ const turnAndWait = (server: Server, pace: Pace, wait: (batch: Idle) => Effect.E
 export const consume = (server: Server): Effect.Effect<void> =>
   Effect.catchCause(live(server), (cause) =>
     Effect.andThen(
-      Effect.sync(() => stop(server, `its consumer ended unexpectedly: ${textOfCause(cause)}`)),
-      report("consumer", `${server.name}: the consumer ended unexpectedly, and the handle with it`, cause)
+      Effect.sync(() => stop(server, `its consumer ended unexpectedly: ${formatCause(cause)}`)),
+      reportInternalError("consumer", `${server.name}: the consumer ended unexpectedly, and the handle with it`, cause)
     ))
 
 /** The consumer's life: turns, and its restarts (3). Ends when the handle ends. */

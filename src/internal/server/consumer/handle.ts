@@ -12,14 +12,14 @@ import * as Exit from "effect/Exit"
 import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import { BackendError } from "../../../BackendError.ts"
-import { show } from "../../diagnostics/formatValue.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
 import { codecOf } from "../../encoding/codec.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { LinkedList } from "../../runtime/linkedList.ts"
-import { nested } from "../../runtime/stackDepth.ts"
-import { report } from "../../telemetry/defects.ts"
+import { trackStackDepth } from "../../runtime/stackDepth.ts"
+import { reportInternalError } from "../../telemetry/defects.ts"
 import { traced } from "../../telemetry/tracing.ts"
-import { outside } from "../../transaction/handlerGuard.ts"
+import { forbidInHandler } from "../../transaction/handlerGuard.ts"
 import { either, type Listen, unlessCut } from "../client/cancellation.ts"
 import * as Clients from "../client/client.ts"
 import { check, type Checked, type Sent, toBytes } from "../client/enqueue.ts"
@@ -77,7 +77,7 @@ const inScope = <E>(
     )
     server.inFlight.enter()
     const within: Within = { place: server, holdsQueue: false, isOver: false }
-    nested(() => Effect.runForkWith(contextIn(within, fiber.context))(work, { uninterruptible: true }))
+    trackStackDepth(() => Effect.runForkWith(contextIn(within, fiber.context))(work, { uninterruptible: true }))
     return reached.effect ?? Deferred.await(reached)
   })
 
@@ -85,7 +85,7 @@ const inScope = <E>(
 const tellUnheard = (server: Server, cause: Cause.Cause<unknown>): Effect.Effect<void> =>
   cause.reasons.every((reason) => reason._tag === "Fail" && !(reason.error instanceof BackendError))
     ? Effect.void
-    : report("message", `${server.name}: what followed an answered message failed`, cause)
+    : reportInternalError("message", `${server.name}: what followed an answered message failed`, cause)
 
 /** What is asked of an ended handle fails at once. */
 const unlessEnded = <A, E>(
@@ -104,9 +104,9 @@ const endOf = (server: Server): Listen<ServerStopped | ServerKilled> => (cut) =>
   const ended = () =>
     cut(Effect.flatMap(Deferred.await(ending.ended), (end) => Effect.as(Effect.yieldNow, endError(server, end))))
   const waiting = ending.onEnd ??= new LinkedList()
-  const spot = waiting.enter(ended)
+  const spot = waiting.append(ended)
   if (Deferred.isDoneUnsafe(ending.ended)) ended()
-  return () => waiting.leave(spot)
+  return () => waiting.remove(spot)
 }
 
 const untilEnded = <A, E>(server: Server, effect: Effect.Effect<A, E>) => unlessCut(effect, endOf(server))
@@ -199,7 +199,7 @@ const calling = (server: Server, operation: string, way: Way): Client["call"] =>
 
 /** Handles a message that is no call at once. */
 const telling = (server: Server, kinds: ReadonlyArray<Kind>, operation: string) => (tag: string, payload: unknown) =>
-  outside(
+  forbidInHandler(
     operation,
     unlessEnded(
       server,
@@ -226,6 +226,6 @@ export const make = (server: Server): Running & ReturnType<typeof timersOf> => (
   priorityCall: calling(server, "priorityCall", pastQueue),
   priorityCast: telling(server, ["cast"], "priorityCast"),
   info: telling(server, ["info"], "info"),
-  stop: (reason) => outside("stop", close(server, reason === undefined ? "stop was called" : show(reason))),
+  stop: (reason) => forbidInHandler("stop", close(server, reason === undefined ? "stop was called" : formatValue(reason))),
   kill: () => Effect.andThen(kill(server), close(server, "the server was killed"))
 })

@@ -23,8 +23,8 @@ import * as Fiber from "effect/Fiber"
 import type { BackendError } from "../../../BackendError.ts"
 import type { StateError } from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import { messageOfThrown, textOfCause } from "../../diagnostics/formatError.ts"
-import { isA, show } from "../../diagnostics/formatValue.ts"
+import { formatThrownMessage, formatCause } from "../../diagnostics/formatError.ts"
+import { isInstanceOf, formatValue } from "../../diagnostics/formatValue.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { allReads } from "../../runtime/eager.ts"
 import { logError } from "../../telemetry/logging.ts"
@@ -89,7 +89,7 @@ const handleIn = Effect.fnUntracedEager(function*(
     ? yield* front
     : (yield* allReads([front, tx.prefetch(() => rowsOf(server, [{ key }]))]))[0]
   if (bytes === undefined && !server.isHosted) return yield* new ServerKilled(identityOf(server))
-  const id = tx.operationName
+  const id = tx.transactionId
   if (waiting.length > 0) return undefined
   const { tag } = direct.message
   const wrong = (error: StateError | Unreadable) =>
@@ -128,7 +128,7 @@ const handleIn = Effect.fnUntracedEager(function*(
     record(server, server.metrics.outcome(handled.outcome), 1)
   })
   // before the answer: who has it finds the handle stopped
-  if (handled.stopped) tx.onCommit.push(() => stop(server, show(handled.stop)))
+  if (handled.stopped) tx.onCommit.push(() => stop(server, formatValue(handled.stop)))
   if (handled.isGone === true && !server.isHosted) tx.onCommit.push(() => gone(server))
   if (isWaiting) markWaiting(tx, server.keys, input.caller, lock === undefined)
   return {
@@ -181,7 +181,7 @@ const after = (
 
 /** Takes away the key of a call that ended before the commit that says that it waits. */
 const forgetIfGone = (server: Server, caller: Envelopes.Caller | undefined): Effect.Effect<void> =>
-  caller === undefined || server.tenant.calls.has(caller.instance, caller.id)
+  caller === undefined || server.tenant.pendingReplies.has(caller.instance, caller.id)
     ? Effect.void
     : Effect.ignore(forget(server.tenant, server.keys, caller))
 
@@ -231,7 +231,7 @@ const failed = (
   if (error._tag !== "Unreadable") return Effect.fail(error)
   return Effect.andThen(
     stopUnreadable(server, error),
-    new ServerStopped({ ...identityOf(server), reason: messageOfThrown(error.error) })
+    new ServerStopped({ ...identityOf(server), reason: formatThrownMessage(error.error) })
   )
 }
 
@@ -256,7 +256,7 @@ const orCrash = <A>(
   Effect.catchDefect(
     Effect.mapError(run, crashOf(direct, held)),
     (defect) =>
-      isA(defect, ImpureTransaction)
+      isInstanceOf(defect, ImpureTransaction)
         ? Effect.die(defect)
         : Effect.fail(new Crash([direct.message.tag], Cause.die(defect), held.logs, undefined))
   )
@@ -286,9 +286,9 @@ export const runInline = (
     }
     const held: Held = { logs: HeldLogs.none }
     const run = transact(server.tenant, body(server, direct, true, held), {
-      tries: 1,
+      maxAttempts: 1,
       // the end of the handle comes with the commit: who waits behind it must not overtake it
-      accepted: (ran) => ran !== undefined && "handled" in ran && ran.handled.stopped ? undefined : release()
+      onPreCommitted: (ran) => ran !== undefined && "handled" in ran && ran.handled.stopped ? undefined : release()
     })
     const attempt = Effect.catchCause(run, (cause) =>
       Effect.catch(
@@ -344,7 +344,7 @@ const crashedInline = (
     buryDirect(server, {
       message: Envelopes.encode({ tag: message.tag, payload: data, caller, trace, millis, key }),
       attempts: 1,
-      cause: textOfCause(error.cause)
+      cause: formatCause(error.cause)
     }))
   return Effect.flatMap(Effect.andThen(told("it dies"), buried), (died) => {
     progress({ _tag: "Handled", answer: Answers.deadLettered(died.attempts, died.cause) })
@@ -359,7 +359,7 @@ export const runPriority = (
   progress: (progress: Progress) => void
 ): Effect.Effect<void, Failure> => {
   const held: Held = { logs: HeldLogs.none }
-  const run = transact(server.tenant, body(server, direct, false, held), { retried: (error) => retried(server, error) })
+  const run = transact(server.tenant, body(server, direct, false, held), { onRetry: (error) => retried(server, error) })
   return Effect.flatMap(
     Effect.catch(
       orCrash(run, direct, held),
@@ -378,6 +378,6 @@ const crashedPriority = (server: Server, direct: Direct, crash: Crash): Effect.E
   record(server, server.metrics.outcome("crash"), 1)
   return Effect.andThen(
     logError(`${server.name}: ${crash.what} crashed, it is lost`, crash.cause),
-    new HandlerCrashed({ ...identityOf(server), tag: direct.message.tag, cause: textOfCause(crash.cause) })
+    new HandlerCrashed({ ...identityOf(server), tag: direct.message.tag, cause: formatCause(crash.cause) })
   )
 }

@@ -11,7 +11,7 @@ import * as Bytes from "../../encoding/bytes.ts"
 import * as Queue from "../../queue/queue.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { guess, RIGHT_IN_ROW } from "../../transaction/speculation.ts"
+import { speculate, MIN_HIT_STREAK } from "../../transaction/speculation.ts"
 import type { Server } from "../dispatch/instance.ts"
 import * as Header from "../storage/header.ts"
 
@@ -26,13 +26,13 @@ export const frontOf = (server: Server, tx: Attempt): Effect.Effect<Front> => {
   const read = () => allReads([tx.get(keys.head), Queue.peek(tx, keys, 1)])
   if (tx.driver.guesses === undefined || cache === undefined) return read()
   const before = calm.get(server)
-  if (before !== undefined && before.calls >= RIGHT_IN_ROW) {
-    guess(tx, Bytes.single(keys.head), Header.encode({ ...before.head, version: cache.version }))
-    guess(tx, keys.allItems, undefined)
+  if (before !== undefined && before.calls >= MIN_HIT_STREAK) {
+    speculate(tx, Bytes.single(keys.head), Header.encode({ ...before.head, version: cache.version }))
+    speculate(tx, keys.allItems, undefined)
   }
   return Effect.mapEager(read(), (front) => {
     const head = front[0] && Result.getOrUndefined(Header.decode(front[0]))
-    const isCalm = tx.mayGuess && head?.version === cache.version && head.lock === undefined && front[1].length === 0
+    const isCalm = tx.maySpeculate && head?.version === cache.version && head.lock === undefined && front[1].length === 0
     if (isCalm) calm.set(server, { calls: (before?.calls ?? 0) + 1, head })
     else calm.delete(server)
     return front

@@ -14,8 +14,8 @@ import type { BackendError } from "../../../BackendError.ts"
 import type { StateError } from "../../../StateCodec.ts"
 import { Transaction } from "../../../Transaction.ts"
 import { equalsBytes } from "../../../Tuple.ts"
-import { textOfCause } from "../../diagnostics/formatError.ts"
-import { show } from "../../diagnostics/formatValue.ts"
+import { formatCause } from "../../diagnostics/formatError.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -218,7 +218,7 @@ const finishBody = Effect.fnUntraced(function*(
   let committed = handled.state
   let ended: Ended
   if (handled.isGone === true) {
-    keys.ring(tx)
+    keys.notify(tx)
     // before the end, which fails the keys and calls that are still open
     yield* keyed
     ended = yield* answer(server, tx, acquired, handled)
@@ -255,7 +255,7 @@ const tryAgain = (
   cause: Cause.Cause<unknown>
 ) =>
   Effect.map(
-    free(server, tx, head, lock, lock.attempts! + 1, textOfCause(cause), server.options.deadLetterThreshold),
+    free(server, tx, head, lock, lock.attempts! + 1, formatCause(cause), server.options.deadLetterThreshold),
     (died) => ({ _tag: "Done", ended: { _tag: "Crashed", cause }, died } as const)
   )
 
@@ -283,7 +283,7 @@ const free = (
   threshold = Infinity
 ): Effect.Effect<Died | undefined> => {
   signalKey(server.tenant, tx, server.keys.head)
-  server.keys.ring(tx)
+  server.keys.notify(tx)
   writeHead(tx, server.keys, { ...head, lock: undefined })
   return attempts === undefined
     ? Effect.undefined
@@ -293,7 +293,7 @@ const free = (
 /** Writes the state, and the head without the lock; wakes those of this process who wait. */
 const unlock = (server: Server, tx: Attempt, loaded: Loaded, value: unknown, change: HeadChange = {}) => {
   signalKey(server.tenant, tx, server.keys.head)
-  server.keys.ring(tx)
+  server.keys.notify(tx)
   return save(server, tx, loaded, value, { lock: undefined, ...change })
 }
 
@@ -308,7 +308,7 @@ const outcomeOf = Effect.fnUntraced(function*(
   if (Exit.isFailure(run.exit)) {
     const failure = run.exit.cause.reasons.find((reason) => reason._tag === "Fail")
     return failure === undefined
-      ? { ...nothing(loaded.state), crashed: textOfCause(run.exit.cause) }
+      ? { ...nothing(loaded.state), crashed: formatCause(run.exit.cause) }
       : { ...nothing(loaded.state), answer: Exit.fail(failure.error) }
   }
   const outcome = run.exit.value
@@ -343,7 +343,7 @@ const answer = Effect.fnUntraced(
   function*(server: Server, tx: Attempt, acquired: Acquired, handled: Handled): Effect.fn.Return<Ended> {
     const { input } = acquired
     const bytes = handled.crashed === undefined ? answerOf(input.message, handled) : Answers.crashed(handled.crashed)
-    if (handled.stopped) tx.onCommit.unshift(() => stop(server, show(handled.stop)))
+    if (handled.stopped) tx.onCommit.unshift(() => stop(server, formatValue(handled.stop)))
     if (input.caller !== undefined) {
       yield* bytes === undefined
         ? leaveOpen(tx, server.keys, input.caller)

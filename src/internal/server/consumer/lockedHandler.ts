@@ -26,10 +26,10 @@ import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
 import { Transaction } from "../../../Transaction.ts"
 import { equalsBytes } from "../../../Tuple.ts"
-import { begun, withId } from "../../queue/envelope.ts"
+import { detachFromTimer, withId } from "../../queue/envelope.ts"
 import { logWarning } from "../../telemetry/logging.ts"
-import { traced, under } from "../../telemetry/tracing.ts"
-import { type Attempt, OPERATION_BYTES } from "../../transaction/attempt.ts"
+import { traced, parentOption } from "../../telemetry/tracing.ts"
+import { type Attempt, TRANSACTION_ID_BYTES } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { awaitWatch, watchKey } from "../../transaction/watch.ts"
 import type { LockedOutcome } from "../definition/model.ts"
@@ -58,8 +58,8 @@ export const acquire = (
   input: Incoming,
   queued: { readonly message: Uint8Array; readonly attempts: number } | undefined
 ): Lock => {
-  const token = tx.operationId.slice(0, OPERATION_BYTES)
-  if (queued !== undefined) keep(tx, server.keys, token, begun(withId(queued.message, input.id)))
+  const token = tx.attemptId.slice(0, TRANSACTION_ID_BYTES)
+  if (queued !== undefined) keep(tx, server.keys, token, detachFromTimer(withId(queued.message, input.id)))
   const { kind, tag } = input.message
   // its entry stays while it is locked: whoever takes the server over sees the lock, and breaks it in time
   if (server.definition.hosted) giveWork(tx, server.keys.ref)
@@ -69,7 +69,7 @@ export const acquire = (
 /** Runs the locked handler of a lock, and gives the lock back. */
 export const runLocked = (server: Server, acquired: Acquired): Effect.Effect<Ended, BackendError | Unreadable> =>
   traced(sectionOf(server, acquired), "DgenServer.locked", () => ({
-    ...under(acquired.span),
+    ...parentOption(acquired.span),
     attributes: { ...identityOf(server), tag: acquired.input.message.tag, message: acquired.input.id }
   }))
 

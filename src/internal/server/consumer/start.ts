@@ -69,7 +69,7 @@ const writeFirst = (
     const { definition } = behaviour
     addToList(tx, keys)
     yield* StateCodec.make(definition.state).write(keys.state, undefined, initial)
-    const version = Bytes.toText(tx.operationId)
+    const version = Bytes.toText(tx.attemptId)
     // one that is reset has the newest version, too
     const kept = head ?? { ...first(definition), isKeyed: yield* adoptRecords(tx, keys) }
     writeHead(tx, keys, { ...kept, version, stateVersion: newest(definition) })

@@ -7,7 +7,7 @@
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { nameOf, stampText } from "../../queue/chunks.ts"
+import { formatId, formatStamp } from "../../queue/chunks.ts"
 import type * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -34,7 +34,7 @@ export const read = (
   envelope: Result.Result<Envelopes.Envelope, string>
 ): Result.Result<Incoming, Unread> =>
   Result.isSuccess(envelope)
-    ? incoming(server, envelope.success, item.attempts + 1, envelope.success.id ?? stampText(item.stamp))
+    ? incoming(server, envelope.success, item.attempts + 1, envelope.success.id ?? formatStamp(item.stamp))
     : Result.fail({ tag: undefined, problem: envelope.failure, isForeign: false })
 
 /** For how long a message is still left alone (1). */
@@ -47,11 +47,11 @@ export const graceLeft = (
   Effect.flatMap(Clock.monotonicTimeNanos, (nanos) => {
     const { unreadableGraceMillis } = server.options
     const now = Number(nanos / 1_000_000n)
-    const name = nameOf(server.keys.items, item)
+    const name = formatId(server.keys.items, item)
     if (seen.met?.name !== name) seen.met = { name, millis: now, told: false, pauseMillis: PAUSE_FIRST_MILLIS }
-    const since = item.metMillis ?? tx.timeMillis
+    const since = item.firstSeenMillis ?? tx.timeMillis
     const left = unreadableGraceMillis - Math.max(0, tx.timeMillis - since, now - seen.met.millis)
-    return left <= 0 || item.metMillis !== undefined ? Effect.succeed(left) : Effect.as(Queue.meet(tx, item), left)
+    return left <= 0 || item.firstSeenMillis !== undefined ? Effect.succeed(left) : Effect.as(Queue.recordFirstSeen(tx, item), left)
   })
 
 /** How long to wait before the next look: longer each time. */

@@ -5,7 +5,7 @@
 import * as Duration from "effect/Duration"
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
-import { show } from "../../diagnostics/formatValue.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
 import { millisOfDuration } from "../../encoding/timeInput.ts"
 import { type Durable, durableOptionsOf } from "./durable.ts"
 import type * as Model from "./model.ts"
@@ -28,7 +28,7 @@ const isSchema = (value: unknown): value is PureSchema => Schema.isSchema(value)
 export const payloadSchema = (what: string, payload: PayloadInput): PureSchema | undefined => {
   if (payload === undefined || isSchema(payload)) return payload
   if (!Predicate.isObject(payload) || !Object.values(payload).every(isSchema)) {
-    throw new TypeError(`${what} must be a schema, or an object of schemas, not ${show(payload)}`)
+    throw new TypeError(`${what} must be a schema, or an object of schemas, not ${formatValue(payload)}`)
   }
   return Schema.Struct(payload) as unknown as PureSchema
 }
@@ -36,7 +36,7 @@ export const payloadSchema = (what: string, payload: PayloadInput): PureSchema |
 /** A schema of a definition; throws a `TypeError` for what is none. */
 const schemaOf = (what: string, schema: PureSchema): PureSchema => {
   if (isSchema(schema)) return schema
-  throw new TypeError(`${what} must be a schema, not ${show(schema)}`)
+  throw new TypeError(`${what} must be a schema, not ${formatValue(schema)}`)
 }
 
 /** A message as the user's constructors make it. */
@@ -47,9 +47,9 @@ export const message = (kind: Model.Kind, options: {
   readonly locks?: boolean | undefined
 }): AnyMessage => {
   const name = `DgenServer.${kind}`
-  if (!Predicate.isObject(options)) throw new TypeError(`${name}: the options must be an object, not ${show(options)}`)
+  if (!Predicate.isObject(options)) throw new TypeError(`${name}: the options must be an object, not ${formatValue(options)}`)
   const { error = Schema.Never, locks = false, payload, success = Schema.Void } = options
-  if (typeof locks !== "boolean") throw new TypeError(`${name}: locks must be true or false, not ${show(locks)}`)
+  if (typeof locks !== "boolean") throw new TypeError(`${name}: locks must be true or false, not ${formatValue(locks)}`)
   return {
     [MessageTypeId]: kind,
     payload: payloadSchema(`${name}: the payload`, payload),
@@ -65,7 +65,7 @@ const NAME_LIMIT_BYTES = 256
 /** Why a value cannot be the name of a definition, if it cannot. */
 export const problemOfName = (name: unknown): string | undefined => {
   if (typeof name !== "string" || name === "" || !name.isWellFormed()) {
-    return `must be a text, and not empty, not ${show(name)}`
+    return `must be a text, and not empty, not ${formatValue(name)}`
   }
   // A key escapes NUL as two bytes.
   const bytes = bytesOf(name.replaceAll("\0", "00"))
@@ -103,19 +103,19 @@ const checkLimits = (
   { keyRetention = KEY_RETENTION_DEFAULT, maxKeys = MAX_KEYS, maxQueueLength, maxTimers = MAX_TIMERS }: Limits
 ): void => {
   if (!isWhole(maxKeys, MAX_KEYS)) {
-    throw new TypeError(`${name}: maxKeys must be a whole number from 1 to ${MAX_KEYS}, not ${show(maxKeys)}`)
+    throw new TypeError(`${name}: maxKeys must be a whole number from 1 to ${MAX_KEYS}, not ${formatValue(maxKeys)}`)
   }
   const retentionMillis = millisOfDuration(keyRetention)
   if (!(retentionMillis > 0 && retentionMillis <= KEY_RETENTION_LIMIT_MILLIS)) {
     throw new TypeError(
-      `${name}: keyRetention must be a duration above zero, at most 100 years, not ${show(keyRetention)}`
+      `${name}: keyRetention must be a duration above zero, at most 100 years, not ${formatValue(keyRetention)}`
     )
   }
   if (!isWhole(maxTimers, MAX_TIMERS)) {
-    throw new TypeError(`${name}: maxTimers must be a whole number from 1 to ${MAX_TIMERS}, not ${show(maxTimers)}`)
+    throw new TypeError(`${name}: maxTimers must be a whole number from 1 to ${MAX_TIMERS}, not ${formatValue(maxTimers)}`)
   }
   if (maxQueueLength !== undefined && !isWhole(maxQueueLength, Number.MAX_SAFE_INTEGER)) {
-    throw new TypeError(`${name}: maxQueueLength must be a whole number, 1 or more, not ${show(maxQueueLength)}`)
+    throw new TypeError(`${name}: maxQueueLength must be a whole number, 1 or more, not ${formatValue(maxQueueLength)}`)
   }
 }
 
@@ -129,7 +129,7 @@ const checkDurable = (name: string, actions: object): void => {
     if (bytes === 0 || bytes > DURABLE_TAG_LIMIT_BYTES || !tag.isWellFormed()) {
       throw new TypeError(
         `${name}: the name of a durable action must be a text of 1 to ${DURABLE_TAG_LIMIT_BYTES} bytes, not ${
-          show(tag)
+          formatValue(tag)
         }`
       )
     }
@@ -142,7 +142,7 @@ const checkProtocol = (what: string, name: unknown, options: { readonly messages
   if (problem !== undefined) throw new TypeError(`${what}: the name ${problem}`)
   if (!Predicate.isObject(options)) throw new TypeError(`${name}: the definition must be an object`)
   const { messages } = options
-  if (!Predicate.isObject(messages)) throw new TypeError(`${name}: messages must be an object, not ${show(messages)}`)
+  if (!Predicate.isObject(messages)) throw new TypeError(`${name}: messages must be an object, not ${formatValue(messages)}`)
   for (const [tag, definition] of Object.entries(messages)) {
     if (!Predicate.hasProperty(definition, MessageTypeId)) {
       throw new TypeError(`${name}: the message "${tag}" must be made with DgenServer.call, cast or info`)
@@ -181,9 +181,9 @@ const checkDefinition = (
 ): void => {
   checkProtocol("DgenServer.Service", name, options)
   const { actions = {} } = options
-  if (!Predicate.isObject(actions)) throw new TypeError(`${name}: actions must be an object, not ${show(actions)}`)
+  if (!Predicate.isObject(actions)) throw new TypeError(`${name}: actions must be an object, not ${formatValue(actions)}`)
   if (options.hosted !== undefined && typeof options.hosted !== "boolean") {
-    throw new TypeError(`${name}: hosted must be true or false, not ${show(options.hosted)}`)
+    throw new TypeError(`${name}: hosted must be true or false, not ${formatValue(options.hosted)}`)
   }
   checkLimits(name, options)
   checkDurable(name, actions)

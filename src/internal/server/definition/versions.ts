@@ -3,7 +3,7 @@
  */
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
-import { show } from "../../diagnostics/formatValue.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
 
 /** A schema whose codec needs no service. */
 type PureSchema = Schema.Codec<any, any, never, never>
@@ -35,7 +35,7 @@ const make = <S extends PureSchema>(
   steps: ReadonlyArray<(state: any) => unknown>
 ): StateVersions<S> => {
   if (!Schema.isSchema(schema)) {
-    throw new TypeError(`DgenServer.versions: version ${schemas.length + 1} must be a schema, not ${show(schema)}`)
+    throw new TypeError(`DgenServer.versions: version ${schemas.length + 1} must be a schema, not ${formatValue(schema)}`)
   }
   const all = [...schemas, schema]
   return {
@@ -45,7 +45,7 @@ const make = <S extends PureSchema>(
     to: (next, step) => {
       if (!Predicate.isFunction(step)) {
         const ends = `from ${all.length} to ${all.length + 1}`
-        throw new TypeError(`DgenServer.versions: the step ${ends} must be a function, not ${show(step)}`)
+        throw new TypeError(`DgenServer.versions: the step ${ends} must be a function, not ${formatValue(step)}`)
       }
       return make(all, next, [...steps, step])
     }

@@ -8,7 +8,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Tracer from "effect/Tracer"
 import { logError, logWarning } from "../../telemetry/logging.ts"
-import { traced, under } from "../../telemetry/tracing.ts"
+import { traced, parentOption } from "../../telemetry/tracing.ts"
 import { ActionTimeout } from "../definition/errors.ts"
 import type { ActionRequest } from "../definition/model.ts"
 import { isHalt } from "../definition/outcome.ts"
@@ -75,7 +75,7 @@ export const runActions = (server: Server, messages: ReadonlyArray<Asked>, state
     ? Effect.void
     : Effect.forEach(some, (asked) =>
       traced(runMessage(server, asked, state), "DgenServer.actions", () => ({
-        ...under(asked.span),
+        ...parentOption(asked.span),
         attributes: { ...identityOf(server), message: asked.id }
       })), { discard: true })
 }

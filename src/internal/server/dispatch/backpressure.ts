@@ -4,7 +4,7 @@
 import * as Cause from "effect/Cause"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
-import { isA, reading } from "../../diagnostics/formatValue.ts"
+import { isInstanceOf, tryOr } from "../../diagnostics/formatValue.ts"
 import { checkerOf } from "../../encoding/codec.ts"
 import { QueueFull } from "../definition/errors.ts"
 import type { Message } from "../definition/model.ts"
@@ -16,7 +16,7 @@ const DEPTH_LIMIT = 10
 const ERRORS_LIMIT = 10
 
 const look = (value: unknown, depth: number): QueueFull | undefined => {
-  if (isA(value, QueueFull)) return value
+  if (isInstanceOf(value, QueueFull)) return value
   if (depth >= DEPTH_LIMIT || !Predicate.isObject(value)) return undefined
   if (Cause.isCause(value)) return among(value, depth + 1)
   const { cause, errors } = value as { readonly cause?: unknown; readonly errors?: unknown }
@@ -38,7 +38,7 @@ const among = (cause: Cause.Cause<unknown>, depth: number): QueueFull | undefine
 }
 
 /** The full queue in a cause. What is thrown can throw when it is looked at. */
-export const fullIn = (cause: Cause.Cause<unknown>): QueueFull | undefined => reading(() => among(cause, 0), undefined)
+export const fullIn = (cause: Cause.Cause<unknown>): QueueFull | undefined => tryOr(() => among(cause, 0), undefined)
 
 /** Whether a call's handler waits for room: one that declares what it failed with answers with it. */
 export const pauses = (message: Message, cause: Cause.Cause<unknown>): boolean => {

@@ -6,7 +6,7 @@
  */
 import * as Context from "effect/Context"
 import * as Metric from "effect/Metric"
-import { reading } from "../../diagnostics/formatValue.ts"
+import { tryOr } from "../../diagnostics/formatValue.ts"
 
 /** What is measured of a server. */
 export interface Measures {
@@ -94,7 +94,7 @@ const register = (
 
 /** Notes what was seen of a server; whatever a registry throws is its own. */
 export const measured = (server: Measured, measures: Partial<Measures>): void =>
-  reading(() => togetherOf(server).set(server, measures), undefined)
+  tryOr(() => togetherOf(server).set(server, measures), undefined)
 
 /** A server has nothing to do, or its handle has ended. */
 export const atRest = (server: Measured): void => measured(server, { queueLength: 0, oldestMillis: 0 })

@@ -21,9 +21,9 @@ import * as StateCodec from "../../../StateCodec.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { messageOfThrown } from "../../diagnostics/formatError.ts"
+import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { immediate } from "../../runtime/eager.ts"
+import { suspendEager } from "../../runtime/eager.ts"
 import type { LinkedList } from "../../runtime/linkedList.ts"
 import { CHANGED_IN_PLACE } from "../../state/listDiff.ts"
 import { logError } from "../../telemetry/logging.ts"
@@ -89,7 +89,7 @@ interface Ending {
 /** Says that the end has come; whether that is news. */
 export const tellEnd = (ending: Ending, why: End): boolean => {
   if (!Deferred.doneUnsafe(ending.ended, Exit.succeed(why))) return false
-  ending.onEnd?.all.forEach((ended) => ended())
+  ending.onEnd?.values.forEach((ended) => ended())
   return true
 }
 
@@ -190,7 +190,7 @@ export const gone = (server: Server): void => end(server, { reason: "the server 
 export const stopUnreadable = (server: Server, { error }: Unreadable): Effect.Effect<void> =>
   Effect.andThen(
     logError(`${server.name}: stops, because its state cannot be read`, error),
-    Effect.sync(() => stop(server, messageOfThrown(error)))
+    Effect.sync(() => stop(server, formatThrownMessage(error)))
   )
 
 /** Whether a server's handle has ended. */
@@ -285,7 +285,7 @@ export const save = (
       )
       : writeOver(server, transaction, loaded.stored, state)
   return Effect.mapEager(written, (stored) => {
-    const version = Bytes.toText(transaction.operationId)
+    const version = Bytes.toText(transaction.attemptId)
     if (loaded.stored === undefined) addToList(transaction, keys)
     writeHead(transaction, keys, { ...loaded.head, ...change, version, stateVersion: Header.newest(definition) })
     return cacheAt(server, transaction, { version, state: stored.value, stored })
@@ -332,7 +332,7 @@ const newborn = (
   runner: PureRunner
 ): Effect.Effect<Loaded, never> =>
   Effect.map(
-    Effect.orDie(runner.run("init", immediate(() => server.behaviour.init({ tuid: server.tuid })))),
+    Effect.orDie(runner.run("init", suspendEager(() => server.behaviour.init({ tuid: server.tuid })))),
     ({ state }) => ({
       head: Header.first(server.definition),
       state: (server.codec.preview(server.keys.state, undefined, state) ?? { value: state }).value,
@@ -342,7 +342,7 @@ const newborn = (
 
 const cacheAt = (server: Server, transaction: Attempt, saved: Saved): Saved => {
   if (server.options.cache && saved.stored !== undefined) {
-    transaction.onAccepted.push(() => {
+    transaction.onPreCommitted.push(() => {
       server.cache = saved
     })
   }

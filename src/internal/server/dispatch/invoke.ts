@@ -17,14 +17,14 @@ import * as Result from "effect/Result"
 import * as Tracer from "effect/Tracer"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { messageOfThrown } from "../../diagnostics/formatError.ts"
-import { reading, show } from "../../diagnostics/formatValue.ts"
+import { formatThrownMessage } from "../../diagnostics/formatError.ts"
+import { tryOr, formatValue } from "../../diagnostics/formatValue.ts"
 import { checkerOf, codecOf } from "../../encoding/codec.ts"
 import { checksumOf, descriptionOf } from "../../encoding/schemaDescription.ts"
 import type { Caller, Envelope } from "../../queue/envelope.ts"
-import { immediate, isAnswered } from "../../runtime/eager.ts"
+import { suspendEager, isResolved } from "../../runtime/eager.ts"
 import { monotonicMillis } from "../../runtime/timeSlice.ts"
-import type { Trace } from "../../telemetry/traceContext.ts"
+import type { TraceContext } from "../../telemetry/traceContext.ts"
 import { traced } from "../../telemetry/tracing.ts"
 import { INSTANCE_BYTES } from "../../tenant/limits.ts"
 import * as Answers from "../client/replyCodec.ts"
@@ -107,7 +107,7 @@ export interface Incoming {
   readonly caller: Caller | undefined
   readonly attempt: number
   readonly id: string
-  readonly trace: Trace | undefined
+  readonly trace: TraceContext | undefined
   readonly timer: { readonly id: string; readonly due: number } | undefined
   readonly key: string | undefined
 }
@@ -211,7 +211,7 @@ export const handle = (
   const { message } = input
   const handler = server.behaviour.handlers.get(message.tag)!
   const context = contextOf(server, input)
-  const callback = immediate(() => {
+  const callback = suspendEager(() => {
     const result = handler(input.payload, state, context)
     return (Effect.isEffect(result) ? result : Effect.succeed(result)) as Effect.Effect<Outcome, unknown, Transaction>
   })
@@ -254,7 +254,7 @@ export const settle = (
     onSuccess: (outcome) => {
       const problem = problemOf(server, message, outcome)
       // what is returned can be something else each time that it is looked at
-      const handled = problem === undefined ? reading(() => handledOf(outcome, state), undefined) : undefined
+      const handled = problem === undefined ? tryOr(() => handledOf(outcome, state), undefined) : undefined
       if (handled !== undefined) return Effect.succeed(span === undefined ? handled : { ...handled, span })
       const defect = new TypeError(problem ?? `the handler of "${message.tag}" returned what cannot be read`)
       return Effect.fail(new Crash([message.tag], Cause.die(defect), logs, index))
@@ -274,7 +274,7 @@ const observed = <A, E>(
     const begun = monotonicMillis(runner.clock)
     const ended = () => void record(server, server.metrics.callbackMillis, monotonicMillis(runner.clock) - begun)
     const run = runner.run(input.message.tag, callback)
-    if (!isAnswered(run)) return Effect.onExitPrimitive(run, ended)
+    if (!isResolved(run)) return Effect.onExitPrimitive(run, ended)
     ended()
     return run
   }
@@ -359,7 +359,7 @@ const looking = (name: string, problem: () => string | undefined): string | unde
   try {
     return problem()
   } catch (cause) {
-    return `${name} returned what cannot be read: ${messageOfThrown(cause)}`
+    return `${name} returned what cannot be read: ${formatThrownMessage(cause)}`
   }
 }
 
@@ -376,7 +376,7 @@ const problemOfSettled = (
     return `${name} must stop with a state: a server that is gone has nothing to stop`
   }
   const actions: unknown = (outcome as Settled).actions
-  if (!Array.isArray(actions)) return `${name} must return its actions as an array, not ${show(actions)}`
+  if (!Array.isArray(actions)) return `${name} must return its actions as an array, not ${formatValue(actions)}`
   for (const action of actions) {
     const problem = problemOfAction(server, action)
     if (problem !== undefined) return `${name} asks for ${problem}`
@@ -387,7 +387,7 @@ const problemOfSettled = (
 const problemOfAction = ({ definition }: Server, action: Partial<ActionRequest> | null | undefined) => {
   const known = action?.server === definition.name ? definition.actions.get(action.tag!) : undefined
   if (known === undefined) {
-    return `the action "${show(action?.tag)}" of ${show(action?.server)}, which is not its own`
+    return `the action "${formatValue(action?.tag)}" of ${formatValue(action?.server)}, which is not its own`
   }
   if (known.payload === undefined) {
     return action!.payload === undefined ? undefined : `the action "${known.tag}" with a payload, and it takes none`
@@ -401,6 +401,6 @@ const problemOfAction = ({ definition }: Server, action: Partial<ActionRequest> 
 /** The bytes that answer a call for what its handler came to; `undefined` when the answer comes later. */
 export const answerOf = (message: Message, handled: Handled): Uint8Array | undefined => {
   if (message.kind !== "call") return undefined
-  if (handled.stopped) return Answers.stopped(show(handled.stop))
+  if (handled.stopped) return Answers.stopped(formatValue(handled.stop))
   return handled.answer === undefined ? undefined : Answers.encode(message, handled.answer)
 }

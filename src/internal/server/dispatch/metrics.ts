@@ -14,7 +14,7 @@ interface Measured {
 
 /** Adds a measurement of a server. */
 export const record = (server: Measured, metric: Metric.Metric<number, unknown>, value: number): void =>
-  measuring.record(metric, value, server.context)
+  measuring.recordMetricSync(metric, value, server.context)
 
 /** Counts a transaction that runs again. */
 export const retried = (server: Measured, error: BackendError): void => {

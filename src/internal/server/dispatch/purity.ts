@@ -25,11 +25,11 @@ import * as Scheduler from "effect/Scheduler"
 import * as Tracer from "effect/Tracer"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import { Transaction } from "../../../Transaction.ts"
-import { takeStep } from "../../runtime/eager.ts"
-import { writeLine } from "../../telemetry/logging.ts"
+import { evaluateEager } from "../../runtime/eager.ts"
+import { logSafely } from "../../telemetry/logging.ts"
 import { guardedTracer, isTraced } from "../../telemetry/tracing.ts"
-import { type Attempt, OPERATION_BYTES } from "../../transaction/attempt.ts"
-import { Callback } from "../../transaction/handlerGuard.ts"
+import { type Attempt, TRANSACTION_ID_BYTES } from "../../transaction/attempt.ts"
+import { HandlerGuard } from "../../transaction/handlerGuard.ts"
 import { StrictMode } from "../../transaction/strictMode.ts"
 import { CallbackTooLong, ImpureCallback } from "../definition/errors.ts"
 import { type Addressed, identityOf } from "../storage/layout.ts"
@@ -63,7 +63,7 @@ export class HeldLogs {
   release(): void {
     if (this.#lines.length === 0) return
     for (const line of this.#lines.splice(0)) {
-      for (const logger of Context.get(this.#context, Logger.CurrentLoggers)) writeLine(logger, line)
+      for (const logger of Context.get(this.#context, Logger.CurrentLoggers)) logSafely(logger, line)
     }
   }
 }
@@ -220,14 +220,14 @@ export class PureRunner {
 
   /** Remembers this moment of the transaction: the function that it returns takes back what was written since. */
   mark(): () => void {
-    return this.#state.mark()
+    return this.#state.savepoint()
   }
 
   /** Runs one callback to its end, and begins at once: most return their outcome as it is, and need no fiber. */
   run<A, E>(tag: string, callback: Effect.Effect<A, E, Transaction>): Effect.Effect<A, E> {
     let rest: typeof callback
     try {
-      rest = takeStep(callback)
+      rest = evaluateEager(callback)
     } catch (defect) {
       return Exit.die(defect)
     }
@@ -251,9 +251,9 @@ export class PureRunner {
     const services = new Map<string, unknown>([
       [Transaction.key, this.#state],
       [StrictMode.key, this.isStrict],
-      [Callback.key, (operation: string) => this.#impure(operation)],
+      [HandlerGuard.key, (operation: string) => this.#impure(operation)],
       [Clock.Clock.key, new FrozenClock(this.#state.timeMillis, () => this.#impure())],
-      [Random.Random.key, new SeededRandom(this.#seed ?? this.#state.operationId.slice(0, OPERATION_BYTES))],
+      [Random.Random.key, new SeededRandom(this.#seed ?? this.#state.attemptId.slice(0, TRANSACTION_ID_BYTES))],
       [Scheduler.Scheduler.key, this.#scheduler],
       [Logger.CurrentLoggers.key, new Set([this.logs.logger])],
       [References.MinimumLogLevel.key, Context.get(outer, References.MinimumLogLevel)],

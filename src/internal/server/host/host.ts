@@ -32,12 +32,12 @@ import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { nested } from "../../runtime/stackDepth.ts"
-import { taking } from "../../runtime/withFinalizer.ts"
-import { keepRunning, report } from "../../telemetry/defects.ts"
+import { trackStackDepth } from "../../runtime/stackDepth.ts"
+import { withFinalizer } from "../../runtime/withFinalizer.ts"
+import { keepRunning, reportInternalError } from "../../telemetry/defects.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
-import { guarded } from "../../telemetry/userContext.ts"
-import type { LocalHost, Ring } from "../../tenant/localHosts.ts"
+import { guardContext } from "../../telemetry/userContext.ts"
+import type { LocalHost, ShardNotification } from "../../tenant/localHosts.ts"
 import { RunsIn, runsWithin, type Within } from "../client/reentrancy.ts"
 import type { Batch } from "../consumer/batch.ts"
 import { cancelWatches, defaultRestart, failed, paceOf, turn } from "../consumer/consumer.ts"
@@ -124,7 +124,7 @@ export class Host implements LocalHost {
 
   constructor(parts: Parts) {
     const { behaviour, tenant } = parts
-    this.#parts = { ...parts, context: guarded(parts.context) }
+    this.#parts = { ...parts, context: guardContext(parts.context) }
     this.#name = behaviour.definition.name
     this.#resting = new Resting(parts.options, (known) => this.#forget(known))
     this.#places = new LockPermits(parts.options.maxLocked, (known) => this.#enter(known, known.entry))
@@ -148,14 +148,14 @@ export class Host implements LocalHost {
     key?: string
   ): Effect.Effect<unknown, unknown> | undefined {
     if (this.#isClosed || !this.#life.isMine(this.#name, Tuple.pack(tuid))) return undefined
-    return taking((atEnd) => {
+    return withFinalizer((atEnd) => {
       const { release, server } = this.hold(tuid)
       atEnd(() => void release())
       return Handles.callOf(server)(tag, payload, timeoutMillis, key)
     })
   }
 
-  ringing(bell: number): Ring {
+  beginNotification(bell: number): ShardNotification {
     return this.#bells.ringing(bell)
   }
 
@@ -219,7 +219,7 @@ export class Host implements LocalHost {
           Effect.catchCause(this.#work(known), (cause) =>
             Effect.andThen(
               Effect.sync(() => this.#setAside(known, UNFORESEEN_PAUSE_MILLIS)),
-              report("hosts", `${this.#name} ${textOfTuid(known.tuid)}: its turn ended unexpectedly`, cause)
+              reportInternalError("hosts", `${this.#name} ${textOfTuid(known.tuid)}: its turn ended unexpectedly`, cause)
             )),
           Effect.sync(() => {
             this.#working--
@@ -236,12 +236,12 @@ export class Host implements LocalHost {
     this.#busy++
     this.#idle.closeUnsafe()
     const run = Effect.ensuring(
-      Effect.catchCause(effect, (cause) => report("hosts", `${this.#name}: a host met what nobody foresaw`, cause)),
+      Effect.catchCause(effect, (cause) => reportInternalError("hosts", `${this.#name}: a host met what nobody foresaw`, cause)),
       Effect.sync(() => {
         if (--this.#busy === 0) this.#idle.openUnsafe()
       })
     )
-    nested(() => Effect.runForkWith(this.#parts.context)(run))
+    trackStackDepth(() => Effect.runForkWith(this.#parts.context)(run))
   }
 
   /** One batch of a server, and where the server goes after it. */

@@ -26,9 +26,9 @@ import * as Counters from "../../encoding/counters.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { allReads } from "../../runtime/eager.ts"
 import { logWarning } from "../../telemetry/logging.ts"
-import type { Ring } from "../../tenant/localHosts.ts"
+import type { ShardNotification } from "../../tenant/localHosts.ts"
 import { transact } from "../../transaction/retryLoop.ts"
-import { type Armed, watchKey } from "../../transaction/watch.ts"
+import { type KeyWatch, watchKey } from "../../transaction/watch.ts"
 import { BELLS, type IndexKeys, tuidOfKey } from "../storage/readyIndex.ts"
 
 /** Entries that one transaction reads. */
@@ -101,20 +101,20 @@ export class Bells {
   readonly #unseen = new Map<number, Look>()
   #called: Deferred.Deferred<void> = Deferred.makeUnsafe()
   /** The watches of the last look: they end with it, also where an interruption comes before its wait. */
-  #armed: ReadonlyArray<Armed> = []
+  #armed: ReadonlyArray<KeyWatch> = []
 
   constructor(host: Listening) {
     this.#host = host
   }
 
   /** A try of this process is about to ring. */
-  ringing(bell: number): Ring {
+  ringing(bell: number): ShardNotification {
     const count = this.#counts[bell]!
     count.open++
     let isOver = false
     let isCounted = false
     let stays = false
-    const rang = () => {
+    const onPreCommitted = () => {
       if (isCounted) return
       isCounted = true
       count.own++
@@ -122,12 +122,12 @@ export class Bells {
       if (isOver && count.others !== undefined) count.others--
     }
     return {
-      rang,
-      stayed: () => {
+      onPreCommitted,
+      onCommit: () => {
         stays = true
-        rang()
+        onPreCommitted()
       },
-      ended: () => {
+      onEnd: () => {
         isOver = true
         count.open--
         if (!isCounted || stays) return

@@ -24,7 +24,7 @@ import { CLOCK_DIFFERENCE_MILLIS } from "../../recurrence/occurrences.ts"
 import { keepRunning } from "../../telemetry/defects.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
-import { LocalHostsOf } from "../../tenant/localHosts.ts"
+import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import * as Header from "../storage/header.ts"
@@ -57,7 +57,7 @@ type Cursors = Map<string, Uint8Array>
 
 const looks = Effect.fnUntraced(function*(tenant: Tenant["Service"]): Effect.fn.Return<never> {
   const cursors: Cursors = new Map()
-  const hosts = Context.get(tenant.services, LocalHostsOf)
+  const hosts = Context.get(tenant.services, CurrentLocalHosts)
   let setting = yield* clockSetting
   const look = Effect.gen(function*() {
     const hosted = [...hosts?.keys() ?? []]

@@ -13,9 +13,9 @@ import type { BackendError } from "../../../BackendError.ts"
 import { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { taking } from "../../runtime/withFinalizer.ts"
-import { scopeWithin } from "../../tenant/lifetime.ts"
-import { LocalHostsOf } from "../../tenant/localHosts.ts"
+import { withFinalizer } from "../../runtime/withFinalizer.ts"
+import { forkTenantScope } from "../../tenant/lifetime.ts"
+import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import * as Clients from "../client/client.ts"
 import * as Handles from "../consumer/handle.ts"
@@ -47,11 +47,11 @@ export const host = Effect.fnUntraced(function*(behaviour: Behaviour, effects: E
     )
   }
   const tenant = yield* Tenant
-  const hosts = Context.get(tenant.services, LocalHostsOf)!
+  const hosts = Context.get(tenant.services, CurrentLocalHosts)!
   yield* register(behaviour, tenant)
   yield* transact(tenant, Effect.flatMap(Transaction, (tx) => keepRecord(tx, definition)))
   const context = yield* Effect.context<never>()
-  const parent = yield* scopeWithin(tenant)
+  const parent = yield* forkTenantScope(tenant)
   if (hosts.has(name)) {
     return yield* refused(
       name,
@@ -89,7 +89,7 @@ export const hosted = Effect.fnUntraced(function*(made: Host, tuid: Tuple.Tuple)
     use: (running: Running) => (...args: A) => Effect.Effect<B, any>
   ) =>
   (...args: A): Effect.Effect<B, any> =>
-    taking((atEnd) => {
+    withFinalizer((atEnd) => {
       if (made.isClosed) return Effect.fail(stopped())
       const { release, server } = made.hold(tuid)
       atEnd(() => void release())

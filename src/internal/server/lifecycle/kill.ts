@@ -17,7 +17,7 @@ import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { yieldTurn } from "../../runtime/timeSlice.ts"
+import { yieldIfTimeSliceOver } from "../../runtime/timeSlice.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { signalKey } from "../../transaction/watch.ts"
@@ -46,7 +46,7 @@ export const kill = (server: Server): Effect.Effect<void, BackendError> =>
 /** Deletes a server. */
 export const remove = (server: Located): Effect.Effect<void, BackendError> =>
   Effect.catchTag(
-    transact(server.tenant, removal(server), { tries: TRIES_LIMIT }),
+    transact(server.tenant, removal(server), { maxAttempts: TRIES_LIMIT }),
     "BackendError",
     (error) =>
       error.isRetryable
@@ -100,7 +100,7 @@ const waitingCallers = Effect.fnUntraced(function*(
     }
     if (rows.length < PAGE_LIMIT) return callers
     at = Bytes.next(rows.at(-1)!.key)
-    yield* yieldTurn
+    yield* yieldIfTimeSliceOver
   }
 })
 

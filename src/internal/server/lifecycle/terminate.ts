@@ -43,7 +43,7 @@ export const end = Effect.fnUntraced(function*(
     if (hasRecords) transaction.onCommit.push(() => notifyExpiry(server.tenant, server.definition.name))
   }
   signalEnd(server, transaction)
-  transaction.onAccepted.push(() => {
+  transaction.onPreCommitted.push(() => {
     server.cache = undefined
   })
   return { version: "", state, stored: undefined }

@@ -7,7 +7,7 @@ import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import { show } from "../../diagnostics/formatValue.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { unpackValue } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
@@ -124,17 +124,17 @@ const invalid = (server: string, option: string, problem: string) => new Invalid
 const checkLimit = (server: string, limit: unknown): InvalidOption | undefined =>
   Number.isInteger(limit) && (limit as number) >= 1 && (limit as number) <= Listing.PAGE_LIMIT
     ? undefined
-    : invalid(server, "limit", `must be a whole number from 1 to ${Listing.PAGE_LIMIT}, not ${show(limit)}`)
+    : invalid(server, "limit", `must be a whole number from 1 to ${Listing.PAGE_LIMIT}, not ${formatValue(limit)}`)
 
 const checkList = (server: string, options: unknown): Result.Result<Asked, InvalidOption> => {
   if (!Predicate.isObject(options)) {
-    return Result.fail(invalid(server, "options", `must be an object, not ${show(options)}`))
+    return Result.fail(invalid(server, "options", `must be an object, not ${formatValue(options)}`))
   }
   const { after, limit = LIMIT_DEFAULT, state } = options as Record<string, unknown>
   const problem = checkLimit(server, limit)
   if (problem !== undefined) return Result.fail(problem)
   if (state !== undefined && !isState(state)) {
-    return Result.fail(invalid(server, "state", `must be pending, running, finished or dead, not ${show(state)}`))
+    return Result.fail(invalid(server, "state", `must be pending, running, finished or dead, not ${formatValue(state)}`))
   }
   const cursor = after === undefined ? START : readCursor(after)
   return cursor === undefined
@@ -264,7 +264,7 @@ const requeueDead = Effect.fnUntraced(function*(
   id: unknown
 ): Effect.fn.Return<boolean, InvalidOption, Transaction> {
   if (typeof id !== "string" || id === "" || id.length > ID_LIMIT_CHARS || !id.isWellFormed()) {
-    return yield* invalid(definition.name, "id", `must be the id of a durable action, not ${show(id)}`)
+    return yield* invalid(definition.name, "id", `must be the id of a durable action, not ${formatValue(id)}`)
   }
   const tx = yield* Transaction
   for (const [tag, jobScope] of yield* placesOf(tx, definition)) {

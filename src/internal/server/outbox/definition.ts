@@ -1,7 +1,7 @@
 /** Durable actions as a user's definition declares them. */
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
-import { show } from "../../diagnostics/formatValue.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Jobs from "../../jobs/definition/model.ts"
 import { payloadSchema } from "../definition/compile.ts"
 import { type AnyDurable, type DurableOptions, DurableTypeId } from "../definition/durable.ts"
@@ -11,7 +11,7 @@ import type { PayloadInput } from "../definition/protocol.ts"
 export const durable = (options: DurableOptions & { readonly payload?: PayloadInput | undefined }): AnyDurable => {
   const what = "DgenServer.durable"
   const given: unknown = options
-  if (!Predicate.isObject(given)) throw new TypeError(`${what}: the options must be an object, not ${show(given)}`)
+  if (!Predicate.isObject(given)) throw new TypeError(`${what}: the options must be an object, not ${formatValue(given)}`)
   const { maxAttempts, payload, retry, timeout } = options
   // they are those of jobs, which say what is wrong with them
   const { problem } = Jobs.make("", { data: Schema.Unknown, maxAttempts, retry, timeout })

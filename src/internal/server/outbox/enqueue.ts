@@ -9,7 +9,7 @@ import * as Result from "effect/Result"
 import { codecOf, type Problem, roundTrip } from "../../encoding/codec.ts"
 import { DATA_LIMIT_BYTES } from "../../jobs/definition/model.ts"
 import { declareSecrets } from "../../jobs/storage/manifest.ts"
-import { traceOfSpan } from "../../telemetry/traceContext.ts"
+import { spanTraceContext } from "../../telemetry/traceContext.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { InvalidPayload, PayloadTooLarge } from "../definition/errors.ts"
 import type { ActionRequest } from "../definition/model.ts"
@@ -61,7 +61,7 @@ export const prepare = (
   message: { readonly tag: string; readonly logs: HeldLogs; readonly index: number | undefined }
 ): Effect.Effect<Actions, Crash> => {
   if (actions.length === 0) return NONE
-  const trace = span && traceOfSpan(span)
+  const trace = span && spanTraceContext(span)
   const isDurable = ({ tag }: ActionRequest) => server.definition.actions.get(tag)!.durable !== undefined
   const prepared = Result.all({
     durable: Result.all(
@@ -83,7 +83,7 @@ export const keep = (
   prepared: ReadonlyArray<Prepared>
 ): Effect.Effect<void> => {
   if (prepared.length === 0) return Effect.void
-  const commit = tx.operationName
+  const commit = tx.transactionId
   const entries = prepared.map((action, index) => ({ ...action, id: `${commit}-${index}` }))
   const models = Array.from(new Set(prepared.map(({ tag }) => tag)), (tag) => modelsOf(server.definition).get(tag)!)
   return Effect.flatMap(

@@ -24,7 +24,7 @@ import { tryLoad } from "../../jobs/storage/indexes.ts"
 import { hasEnded } from "../../jobs/storage/parents.ts"
 import { decode } from "../../jobs/storage/row.ts"
 import { failRun } from "../../jobs/storage/stateMachine.ts"
-import { passedMillis } from "../../runtime/clock.ts"
+import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -120,7 +120,7 @@ const lookAfterUnknown = Effect.fnUntraced(function*(
           ))
     )
   )
-  const now = yield* passedMillis
+  const now = yield* monotonicTimeMillis
   for (const { tag, taken } of found) {
     const seen = sightings.get(tag)
     if (taken === undefined) sightings.delete(tag)

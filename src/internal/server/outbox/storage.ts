@@ -26,9 +26,9 @@ import { packValue, unpackOwn } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { bareModel, type JobScope, keysOf } from "../../jobs/definition/model.ts"
 import { addStored } from "../../jobs/operations/operations.ts"
-import { plainTrace, readTrace, type Trace } from "../../telemetry/traceContext.ts"
+import { encodeTraceContext, decodeTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
-import { isCount, PIECE_BYTES } from "../../tenant/limits.ts"
+import { isCount, CHUNK_BYTES } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 
 /** The tag of rows that cannot be read. */
@@ -51,7 +51,7 @@ export interface Entry {
   readonly id: string
   readonly tag: string
   readonly data: Uint8Array
-  readonly trace: Trace | undefined
+  readonly trace: TraceContext | undefined
 }
 
 /** The keys of a definition's durable actions. */
@@ -88,7 +88,7 @@ const FORMAT = 1
 const EMPTY = new Uint8Array(0)
 
 const encode = ({ data, id, tag, trace }: Entry): Uint8Array =>
-  packValue([FORMAT, id, tag, data, trace === undefined ? null : plainTrace(trace)])
+  packValue([FORMAT, id, tag, data, trace === undefined ? null : encodeTraceContext(trace)])
 
 /** `undefined` for a damaged row. */
 const decode = (bytes: Uint8Array): Entry | undefined => {
@@ -96,7 +96,7 @@ const decode = (bytes: Uint8Array): Entry | undefined => {
   if (!Array.isArray(fields) || fields.length !== 5 || fields[0] !== FORMAT) return undefined
   const [, id, tag, data, trace] = fields as Array<unknown>
   const isEntry = typeof id === "string" && id !== "" && typeof tag === "string" && data instanceof Uint8Array
-  return isEntry ? { id, tag, data, trace: readTrace(trace) } : undefined
+  return isEntry ? { id, tag, data, trace: decodeTraceContext(trace) } : undefined
 }
 
 /** Which job a front names; `undefined` for what is no front. */
@@ -126,9 +126,9 @@ interface Row {
 }
 
 const write = (tx: Attempt, prefix: Uint8Array, number: number, bytes: Uint8Array): void => {
-  const pieces = Math.max(1, Math.ceil(bytes.length / PIECE_BYTES))
+  const pieces = Math.max(1, Math.ceil(bytes.length / CHUNK_BYTES))
   for (let i = 0; i < pieces; i++) {
-    tx.set(Tuple.pack([number, i, pieces], prefix), bytes.subarray(i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
+    tx.set(Tuple.pack([number, i, pieces], prefix), bytes.subarray(i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES))
   }
 }
 
@@ -251,7 +251,7 @@ export const step = Effect.fnUntraced(function*(
   tx.add(keys.count, Counters.MINUS_ONE)
   const place = Buffer.from(row.keys[0]!.subarray(keys.prefix.length)).toString("hex")
   const damaged: Entry = {
-    id: `damaged-${Bytes.hash(place).toString(16)}-${tx.operationName}`,
+    id: `damaged-${Bytes.hash(place).toString(16)}-${tx.transactionId}`,
     tag: DAMAGED,
     data: packValue(dataOf(tuid, row.bytes)),
     trace: undefined

@@ -13,11 +13,11 @@ import * as Exit from "effect/Exit"
 import * as Layer from "effect/Layer"
 import * as Scope from "effect/Scope"
 import { Tenant } from "../../../Tenant.ts"
-import { show } from "../../diagnostics/formatValue.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
 import type { Job } from "../../jobs/storage/job.ts"
 import { workerLayer, type WorkerOptions } from "../../jobs/worker/layer.ts"
 import { keepRunning } from "../../telemetry/defects.ts"
-import { scopeWithin } from "../../tenant/lifetime.ts"
+import { forkTenantScope } from "../../tenant/lifetime.ts"
 import type { Definition, DurableHandler, Effects } from "../definition/model.ts"
 import { identityOf } from "../storage/layout.ts"
 import { keeper } from "./janitor.ts"
@@ -37,7 +37,7 @@ const runOf = (definition: Definition, tag: string, handlers: Handlers) => {
         const run: unknown = handler(payload, { id: String(id), tuid, attempt })
         return Effect.isEffect(run)
           ? run as Effect.Effect<unknown, unknown>
-          : Effect.die(new TypeError(`the durable action "${tag}" must return an Effect, not ${show(run)}`))
+          : Effect.die(new TypeError(`the durable action "${tag}" must return an Effect, not ${formatValue(run)}`))
       }),
       identityOf({ definition, keys: { tuid } })
     ).pipe(Effect.asVoid)
@@ -63,7 +63,7 @@ export const open = (
       discard: true
     })
     const keeps = keepRunning("jobs", `${definition.name}: the keeper of durable actions`, keeper(tenant, definition))
-    yield* Effect.forkIn(Effect.interruptible(keeps), yield* scopeWithin(tenant))
+    yield* Effect.forkIn(Effect.interruptible(keeps), yield* forkTenantScope(tenant))
   })
 
 /** A worker that several share, and how many they are. */

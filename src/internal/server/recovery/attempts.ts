@@ -12,13 +12,13 @@ import * as Result from "effect/Result"
 import * as Tracer from "effect/Tracer"
 import type { BackendError } from "../../../BackendError.ts"
 import { Transaction } from "../../../Transaction.ts"
-import { printable } from "../../diagnostics/sanitize.ts"
+import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { codecOf } from "../../encoding/codec.ts"
-import { stampText } from "../../queue/chunks.ts"
+import { formatStamp } from "../../queue/chunks.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
-import { traced, under } from "../../telemetry/tracing.ts"
+import { traced, parentOption } from "../../telemetry/tracing.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { runAfterCommit } from "../dispatch/actions.ts"
 import type { Server } from "../dispatch/instance.ts"
@@ -42,16 +42,16 @@ export const isOfMessage = (error: BackendError): boolean => REASONS_OF_MESSAGE.
 /** Counts a failed attempt of an item; at the threshold the item dies. */
 export const charge = (server: Server, item: Queue.Item, cause: string): Effect.Effect<void, BackendError> => {
   const run = Effect.flatMap(Transaction, (tx): Effect.Effect<Died | undefined> => {
-    return Effect.flatMap(Queue.charge(tx, item), (counted) => {
+    return Effect.flatMap(Queue.recordFailedAttempt(tx, item), (counted) => {
       if (!counted) return Effect.undefined
       const attempts = item.attempts + 1
       if (attempts < server.options.deadLetterThreshold) return Effect.undefined
-      const id = Result.getOrUndefined(Envelopes.decode(item.message))?.id ?? stampText(item.stamp)
+      const id = Result.getOrUndefined(Envelopes.decode(item.message))?.id ?? formatStamp(item.stamp)
       const died = {
         id,
         message: Envelopes.withId(item.message, id),
         attempts,
-        cause: printable(cause)
+        cause: sanitizeText(cause)
       }
       Queue.take(tx, server.keys, [item])
       return Effect.as(bury(tx, server.keys, died), died)
@@ -71,8 +71,8 @@ export const buryDirect = (
   transact(
     server.tenant,
     Effect.flatMap(Transaction, (tx) => {
-      const id = tx.operationName
-      const died = { ...letter, id, cause: printable(letter.cause) }
+      const id = tx.transactionId
+      const died = { ...letter, id, cause: sanitizeText(letter.cause) }
       return Effect.as(bury(tx, server.keys, died), died)
     })
   )
@@ -94,7 +94,7 @@ export const afterDeath = (server: Server, died: Died): Effect.Effect<void> => {
   const payload = shownPayload(server.definition, envelope?.tag, envelope?.payload)
   const letter = { tag, payload, attempts, cause, ...contextOfDead(server, died, envelope) }
   const run = traced(Effect.suspend(() => handler(letter)), "DgenServer.deadLetter", () => ({
-    ...under(envelope?.trace && Tracer.externalSpan(envelope.trace)),
+    ...parentOption(envelope?.trace && Tracer.externalSpan(envelope.trace)),
     attributes: { ...identityOf(server), tag, message: died.id, attempts: died.attempts }
   }))
   return Effect.andThen(

@@ -45,8 +45,8 @@ export const unlock = (definition: Owner, tuid: Tuple.Tuple): Effect.Effect<bool
       if (head?.lock === undefined) return Effect.succeed(false)
       const { attempts, token } = head.lock
       writeHead(tx, keys, { ...head, lock: undefined })
-      signalKey(tx.target, tx, keys.head)
-      keys.ring(tx)
+      signalKey(tx.keyspace, tx, keys.head)
+      keys.notify(tx)
       return attempts === undefined
         ? Effect.succeed(true)
         : Effect.as(requeue(tx, keys, token, { attempts: attempts + 1, threshold: Infinity, cause: BROKEN }), true)

@@ -8,12 +8,12 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
-import { printable } from "../../diagnostics/sanitize.ts"
+import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as DeadLetters from "../../queue/deadLetters.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
-import { PIECE_BYTES } from "../../tenant/limits.ts"
+import { CHUNK_BYTES } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import * as Answers from "../client/replyCodec.ts"
 import { answerCaller } from "../client/replyDelivery.ts"
@@ -32,8 +32,8 @@ export interface Died {
 /** Keeps the message of a lock that is being acquired. */
 export const keep = (tx: Attempt, keys: ServerKeys, token: Uint8Array, message: Uint8Array): void => {
   const prefix = keys.lockMessage(token)
-  for (let i = 0; i * PIECE_BYTES < message.length; i++) {
-    tx.set(Tuple.pack([i], prefix), message.subarray(i * PIECE_BYTES, (i + 1) * PIECE_BYTES))
+  for (let i = 0; i * CHUNK_BYTES < message.length; i++) {
+    tx.set(Tuple.pack([i], prefix), message.subarray(i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES))
   }
 }
 
@@ -71,11 +71,11 @@ export const requeue = (
     if (attempts < threshold) {
       Queue.push(tx, keys, message, attempts)
       // it was counted as taken when it was locked
-      keys.ring(tx)
+      keys.notify(tx)
       return Effect.undefined
     }
     const id = Result.getOrUndefined(Envelopes.decode(message))?.id ?? Buffer.from(token).toString("hex")
-    const died = { id, message, attempts, cause: printable(cause) }
+    const died = { id, message, attempts, cause: sanitizeText(cause) }
     return Effect.as(bury(tx, keys, died), died)
   })
 }

@@ -5,7 +5,7 @@
 import * as Effect from "effect/Effect"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import { CALL_TIMEOUT_LIMIT_MILLIS } from "../../tenant/limits.ts"
+import { MAX_CALL_TIMEOUT_MILLIS } from "../../tenant/limits.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import type { Server } from "../dispatch/instance.ts"
 
@@ -19,7 +19,7 @@ export const sweepWaiting = (server: Server): Effect.Effect<void> =>
   Effect.ignore(transact(
     server.tenant,
     Effect.flatMap(Transaction, (tx) => {
-      const oldest = tx.timeMillis - CALL_TIMEOUT_LIMIT_MILLIS - CLOCK_SKEW_MILLIS
+      const oldest = tx.timeMillis - MAX_CALL_TIMEOUT_MILLIS - CLOCK_SKEW_MILLIS
       const { begin } = Tuple.range([], server.keys.waiting)
       const end = Tuple.pack([Math.max(0, oldest)], server.keys.waiting)
       return Effect.map(tx.getRange(begin, end, { limit: PASS_LIMIT, snapshot: true }), (rows) => {

@@ -24,7 +24,7 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { allReads } from "../../runtime/eager.ts"
-import { isCount, isTime, PIECE_BYTES } from "../../tenant/limits.ts"
+import { isCount, isTime, CHUNK_BYTES } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import type { ServerKeys } from "./layout.ts"
@@ -119,7 +119,7 @@ export const answerOf = (
 const write = (tx: Attempt, keys: ServerKeys, key: string, data: ReadonlyArray<unknown>): void => {
   const place = rowKey(keys, key)
   tx.set(place, packValue([FORMAT, ...data]))
-  signalKey(tx.target, tx, place)
+  signalKey(tx.keyspace, tx, place)
 }
 
 /** Opens a key for a message; `before` is the row that it had, whose time was over, or that was free. */
@@ -193,11 +193,11 @@ const finish = Effect.fnUntraced(function*(
   if (row?._tag !== "Open" || row.message !== message) return undefined
   const endMillis = Math.ceil(tx.timeMillis + keptMillis)
   const bytes = answer ?? new Uint8Array(0)
-  const rest = Math.max(0, Math.ceil(bytes.length / PIECE_BYTES) - 1)
-  const first = answer === undefined ? null : Bytes.part(bytes, 0, PIECE_BYTES)
+  const rest = Math.max(0, Math.ceil(bytes.length / CHUNK_BYTES) - 1)
+  const first = answer === undefined ? null : Bytes.part(bytes, 0, CHUNK_BYTES)
   write(tx, keys, key, [kind, row.digest, endMillis, tag, first, rest, message])
   for (let i = 0; i < rest; i++) {
-    tx.set(restKey(keys, key, i), Bytes.part(bytes, (i + 1) * PIECE_BYTES, (i + 2) * PIECE_BYTES))
+    tx.set(restKey(keys, key, i), Bytes.part(bytes, (i + 1) * CHUNK_BYTES, (i + 2) * CHUNK_BYTES))
   }
   if (row.isLeft) tx.clear(openKey(keys, key))
   tx.set(endKey(keys, endMillis, key), new Uint8Array(0))

@@ -19,13 +19,13 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
-import { show } from "../../diagnostics/formatValue.ts"
-import { printable } from "../../diagnostics/sanitize.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
+import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { maskOf } from "../../encoding/redaction.ts"
 import { redact } from "../../encoding/redactionMask.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { locate, type Located, type QueueKeys } from "../../queue/layout.ts"
+import { makeQueueRef, type QueueRef, type QueueKeys } from "../../queue/layout.ts"
 import { clearCountersIfEmpty } from "../../queue/queue.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -74,7 +74,7 @@ export const firstServer = (
   })
 
 /** A tuid for people to read; long ones are cut. */
-export const textOfTuid = (tuid: Tuple.Tuple): string => printable(elementText(tuid), TUID_SHOWN_CHARS)
+export const textOfTuid = (tuid: Tuple.Tuple): string => sanitizeText(elementText(tuid), TUID_SHOWN_CHARS)
 
 const TUID_SHOWN_CHARS = 500
 
@@ -83,7 +83,7 @@ const elementText = (element: Tuple.Element): string => {
   if (Array.isArray(element)) return `[${element.map(elementText).join(",")}]`
   // one key with the number
   if (typeof element === "bigint") return `${element}`
-  return element instanceof Uint8Array ? `0x${Buffer.from(element).toString("hex")}` : show(element)
+  return element instanceof Uint8Array ? `0x${Buffer.from(element).toString("hex")}` : formatValue(element)
 }
 
 /** A server by its definition and where it lies. */
@@ -228,8 +228,8 @@ export class ServerKeys implements QueueKeys {
   }
 
   /** Wakes who runs the server: it has something to do. */
-  ring(tx: Attempt): void {
-    signalKey(tx.target, tx, this.push)
+  notify(tx: Attempt): void {
+    signalKey(tx.keyspace, tx, this.push)
     if (this.#definition.hosted) giveWork(tx, this.ref)
   }
 
@@ -261,7 +261,7 @@ export class ServerKeys implements QueueKeys {
   }
 
   /** The messages that are under a lock. */
-  countBeside(tx: Attempt): Effect.Effect<number> {
+  countDetached(tx: Attempt): Effect.Effect<number> {
     return Effect.map(
       tx.get(this.head, true),
       (bytes) =>
@@ -303,8 +303,8 @@ export const shownPayload = ({ messages }: Shows, tag: string | undefined, paylo
   redact(maskOf(messages.get(tag ?? "")?.payload), payload)
 
 /** The queue of a server, wherever its tenant lies; throws where its tuid is none. */
-export const queueOf = (definition: Owner & Shows, tuid: Tuple.Tuple): Located =>
-  locate((tenantPrefix) => {
+export const queueOf = (definition: Owner & Shows, tuid: Tuple.Tuple): QueueRef =>
+  makeQueueRef((tenantPrefix) => {
     const problem = problemOfTuid(tuid, definition.hosted)
     if (problem !== undefined) throw new TypeError(`the tuid cannot be used: ${problem}`)
     return new ServerKeys(tenantPrefix, tuid, definition)

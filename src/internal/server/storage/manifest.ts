@@ -20,8 +20,8 @@ import { type Mask, SECRET, union, UNKNOWN } from "../../encoding/redactionMask.
 import { descriptionOf } from "../../encoding/schemaDescription.ts"
 import { decodeMask, encodeMask, marksSecret } from "../../encoding/storedMask.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
-import { PIECE_BYTES } from "../../tenant/limits.ts"
-import { OncePerTenant } from "../../tenant/manifestCache.ts"
+import { CHUNK_BYTES } from "../../tenant/limits.ts"
+import { ManifestCache } from "../../tenant/manifestCache.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { Definition, Kind } from "../definition/model.ts"
 
@@ -68,7 +68,7 @@ const undescribed = (message: MessageRecord): MessageRecord => ({ ...message, de
 
 /** The bytes of a record. If it is too long for a value, it loses descriptions first, and then hides everything. */
 const encode = ({ hosted, messages, states }: DefinitionRecord): Uint8Array => {
-  let free = PIECE_BYTES - packValue(dataOf({ hosted, messages: messages.map(undescribed), states })).length
+  let free = CHUNK_BYTES - packValue(dataOf({ hosted, messages: messages.map(undescribed), states })).length
   if (free >= 0) {
     const fitting = messages.map((message) => {
       const bytes = message.description === undefined ? 0 : message.description.length + DESCRIPTION_HEADER_BYTES
@@ -83,7 +83,7 @@ const encode = ({ hosted, messages, states }: DefinitionRecord): Uint8Array => {
     messages: messages.map((message) => ({ ...undescribed(message), mask: SECRET })),
     states: states.map(() => SECRET)
   }))
-  return hidden.length <= PIECE_BYTES ? hidden : packValue(dataOf({ hosted, messages: [], states: [] }))
+  return hidden.length <= CHUNK_BYTES ? hidden : packValue(dataOf({ hosted, messages: [], states: [] }))
 }
 
 /** The record of bytes; `undefined` for a damaged one: as good as none. */
@@ -162,13 +162,13 @@ const after = (before: DefinitionRecord, record: DefinitionRecord): DefinitionRe
   )
 })
 
-const recorded = new OncePerTenant()
+const recorded = new ManifestCache()
 
 /** Keeps the record of a definition, in the transaction that starts or hosts its servers (1). */
 export const keepRecord = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
   update(tx, definition, recorded, after)
 
-const declared = new OncePerTenant()
+const declared = new ManifestCache()
 
 const secretPayloads = new WeakMap<Definition, boolean>()
 
@@ -191,7 +191,7 @@ export const declareSecrets = (tx: Attempt, definition: Definition): Effect.Effe
 const update = (
   tx: Attempt,
   definition: Definition,
-  once: OncePerTenant,
+  once: ManifestCache,
   merge: (before: DefinitionRecord, own: DefinitionRecord) => DefinitionRecord
 ): Effect.Effect<void> => {
   if (once.isDone(tx, definition)) return Effect.void

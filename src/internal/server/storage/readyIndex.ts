@@ -23,7 +23,7 @@ import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import { isTime } from "../../tenant/limits.ts"
-import { LocalHostsOf } from "../../tenant/localHosts.ts"
+import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
 
@@ -120,11 +120,11 @@ const GIVEN = Symbol("effect-dgen/server/given")
 
 /** The servers that a transaction has given something to do, as the texts of their entries; less those that it takes back. */
 const givenBy = (tx: Attempt): Set<string> => {
-  const known = tx.kept<Set<string>>(GIVEN)
+  const known = tx.getLocal<Set<string>>(GIVEN)
   if (known !== undefined) return known
   const given = new Set<string>()
-  tx.keep(GIVEN, given)
-  tx.participate(() => {
+  tx.setLocal(GIVEN, given)
+  tx.addSavepointParticipant(() => {
     const before = [...given]
     return () => {
       given.clear()
@@ -138,22 +138,22 @@ const givenBy = (tx: Attempt): Set<string> => {
 export const giveWork = (tx: Attempt, ref: ServerRef): void => {
   const given = givenBy(tx)
   const text = Bytes.toText(ref.entry)
-  tx.set(ref.entry, tx.operationId)
+  tx.set(ref.entry, tx.attemptId)
   if (given.has(text)) return
   given.add(text)
   const bell = ref.indexes.bell(ref.bell)
   tx.add(bell, Counters.PLUS_ONE)
-  const { services } = tx.target
-  const hostOf = () => Context.get(services, LocalHostsOf)?.get(ref.name)
-  const ring = hostOf()?.ringing(ref.bell)
+  const { services } = tx.keyspace
+  const hostOf = () => Context.get(services, CurrentLocalHosts)?.get(ref.name)
+  const ring = hostOf()?.beginNotification(ref.bell)
   if (ring !== undefined) {
-    tx.onCommit.push(ring.stayed)
-    tx.onEnd.push(ring.ended)
+    tx.onCommit.push(ring.onCommit)
+    tx.onEnd.push(ring.onEnd)
   }
-  tx.onAccepted.push(() => {
-    ring?.rang()
-    if (hostOf()?.wake(ref.packed, tx.operationId, ref.bell) !== true) {
-      tx.target.backend.signals.notify(Bytes.toText(bell))
+  tx.onPreCommitted.push(() => {
+    ring?.onPreCommitted()
+    if (hostOf()?.wake(ref.packed, tx.attemptId, ref.bell) !== true) {
+      tx.keyspace.backend.signals.notify(Bytes.toText(bell))
     }
   })
 }
@@ -171,7 +171,7 @@ export const takeWork = (tx: Attempt, ref: ServerRef): Effect.Effect<boolean> =>
 const notifyHosts = (tx: Attempt, ref: ServerRef): void => {
   const bell = ref.indexes.bell(ref.bell)
   tx.add(bell, Counters.PLUS_ONE)
-  signalKey(tx.target, tx, bell)
+  signalKey(tx.keyspace, tx, bell)
 }
 
 /** When the index wakes the server, as the server knows it. */
@@ -191,7 +191,7 @@ export const moveWake = (
   const { ref } = keys
   if (from !== undefined) tx.clear(ref.indexes.wake(from, ref.tuid))
   if (to === undefined) return tx.clear(keys.wake)
-  tx.set(ref.indexes.wake(to, ref.tuid), tx.operationId)
+  tx.set(ref.indexes.wake(to, ref.tuid), tx.attemptId)
   if (keys.isHosted) notifyHosts(tx, ref)
   tx.set(keys.wake, wakeBytes(to))
 }

@@ -6,8 +6,8 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as StateCodec from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import { messageOfThrown } from "../../diagnostics/formatError.ts"
-import { isA } from "../../diagnostics/formatValue.ts"
+import { formatThrownMessage } from "../../diagnostics/formatError.ts"
+import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import { codecOf } from "../../encoding/codec.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { Definition } from "../definition/model.ts"
@@ -19,7 +19,7 @@ export const named = <A, E, R>(who: Addressed, effect: Effect.Effect<A, E, R>): 
   Effect.mapError(
     effect,
     (error) =>
-      isA(error, StateCodec.StateError)
+      isInstanceOf(error, StateCodec.StateError)
         ? new StateCodec.StateError({
           operation: error.operation,
           field: error.field,
@@ -99,7 +99,7 @@ export const upgraded = (
     const named = (problem: string) => unreadable(`the step from ${from} to ${from + 1} failed: ${problem}`)
     const stepped = Result.try({
       try: () => earlier[from - 1]!.step(current),
-      catch: (thrown) => named(messageOfThrown(thrown))
+      catch: (thrown) => named(formatThrownMessage(thrown))
     })
     const fitted = Result.flatMap(stepped, (made) =>
       Result.mapError(

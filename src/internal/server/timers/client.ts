@@ -9,7 +9,7 @@ import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
-import { show } from "../../diagnostics/formatValue.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { check, checkKey, sentNow, toBytes } from "../client/enqueue.ts"
@@ -68,7 +68,7 @@ export const cancelTimerTx = (
     isId(id)
       ? cancel(keysOf(tx.prefix), id)
       : Effect.fail(
-        new InvalidOption({ server: definition.name, option: "id", problem: `must be a timer's id, not ${show(id)}` })
+        new InvalidOption({ server: definition.name, option: "id", problem: `must be a timer's id, not ${formatValue(id)}` })
       ))
 
 /** A timer, for looking. */

@@ -182,7 +182,7 @@ const sendDue = Effect.fnUntraced(function*(
     yield* again(tx, keys, timer, next, done)
     dueMillis = Math.min(dueMillis, next)
   }
-  if (sent > 0) keys.ring(tx)
+  if (sent > 0) keys.notify(tx)
   return { bytes, done, dueMillis: isAll ? dueMillis : undefined }
 })
 
@@ -195,7 +195,7 @@ const tickOf = (timer: Rows.Timer, ticks: Ticks | undefined, now: number): numbe
 
 /** Puts the message of a timer into the queue. */
 const send = (tx: Attempt, keys: ServerKeys, timer: Rows.Timer, due: number): void => {
-  const sentBy = { id: timer.id, due, mark: timer.mark }
+  const sentBy = { id: timer.id, due, generation: timer.mark }
   const message = Result.match(Envelopes.decode(timer.message), {
     // nobody can read it: it ends like any such message
     onFailure: () => timer.message,
@@ -290,14 +290,14 @@ const wake = (tx: Attempt, keys: ServerKeys, known: number | undefined, dueMilli
 export const counts = (
   tx: Attempt,
   keys: ServerKeys,
-  { id, mark }: NonNullable<Envelopes.Envelope["timer"]>
+  { id, generation }: NonNullable<Envelopes.Envelope["timer"]>
 ): Effect.Effect<boolean> => {
   // its handling has begun before: what was under a lock is not void
-  if (mark === undefined) return Effect.succeed(true)
+  if (generation === undefined) return Effect.succeed(true)
   const key = Rows.idKey(keys, id)
   return Effect.map(tx.get(key), (bytes) => {
     const held = Rows.decodeHeld(bytes)
-    if (held === undefined || !Tuple.equalsBytes(held.mark, mark)) return false
+    if (held === undefined || !Tuple.equalsBytes(held.mark, generation)) return false
     if (held.place === undefined) tx.clear(key)
     return true
   })

@@ -4,7 +4,7 @@
 import type * as Cron from "effect/Cron"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
-import { show } from "../../diagnostics/formatValue.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
 import { millisOfDuration, millisOfTime } from "../../encoding/timeInput.ts"
 import { expressionOf } from "../../recurrence/cronExpression.ts"
 import { every, type Ticks } from "../../recurrence/occurrences.ts"
@@ -54,7 +54,7 @@ export const ticksOf = (recurrence: Recurrence): Ticks | undefined => {
 export const timingOf = (server: string, options: unknown): Checked => {
   const wrong = (option: string, problem: string) => Result.fail(new InvalidOption({ server, option, problem }))
   if (!Predicate.isObject(options)) {
-    return wrong("options", `must say when, such as { after: "30 minutes" }, not ${show(options)}`)
+    return wrong("options", `must say when, such as { after: "30 minutes" }, not ${formatValue(options)}`)
   }
   const given = options as Readonly<Record<string, unknown>>
   const kinds = KINDS.filter((kind) => given[kind] !== undefined)
@@ -65,11 +65,11 @@ export const timingOf = (server: string, options: unknown): Checked => {
   if (unknown !== undefined) return wrong(unknown, `is no option of a timer with ${kind}`)
   const { id } = given
   if (id !== undefined && !isId(id)) {
-    return wrong("id", `must be a text of 1 to ${ID_LIMIT_BYTES} bytes, not ${show(id)}`)
+    return wrong("id", `must be a text of 1 to ${ID_LIMIT_BYTES} bytes, not ${formatValue(id)}`)
   }
   const missed = given["missed"] ?? "latest"
   if (missed !== "latest" && missed !== "skip") {
-    return wrong("missed", `must be "latest" or "skip", not ${show(missed)}`)
+    return wrong("missed", `must be "latest" or "skip", not ${formatValue(missed)}`)
   }
   switch (kind) {
     case "after":
@@ -89,13 +89,13 @@ const afterOf = (wrong: Wrong, id: string | undefined, after: unknown): Checked 
   const millis = millisOfDuration(after)
   return millis >= 0 && millis <= AHEAD_LIMIT_MILLIS
     ? Result.succeed({ id, at: (now) => ({ due: Math.ceil(now + millis), recurrence: undefined }) })
-    : wrong("after", `must be a duration from zero to 10,000 years, not ${show(after)}`)
+    : wrong("after", `must be a duration from zero to 10,000 years, not ${formatValue(after)}`)
 }
 
 const atOf = (wrong: Wrong, id: string | undefined, at: unknown): Checked => {
   const millis = timeOf(at)
   return millis === undefined
-    ? wrong("at", `must be a time, such as a Date, a DateTime or "2030-01-31T10:00:00Z", not ${show(at)}`)
+    ? wrong("at", `must be a time, such as a Date, a DateTime or "2030-01-31T10:00:00Z", not ${formatValue(at)}`)
     : Result.succeed({ id, at: () => ({ due: Math.ceil(millis), recurrence: undefined }) })
 }
 
@@ -108,11 +108,11 @@ const everyOf = (
   // due times are whole numbers: others lie elsewhere in the order of keys
   const period = Math.round(millisOfDuration(given["every"]))
   if (!(period >= PERIOD_LEAST_MILLIS) || period > AHEAD_LIMIT_MILLIS) {
-    return wrong("every", `must be a duration from a second to 10,000 years, not ${show(given["every"])}`)
+    return wrong("every", `must be a duration from a second to 10,000 years, not ${formatValue(given["every"])}`)
   }
   const first = given["first"] === undefined ? undefined : timeOf(given["first"])
   if (given["first"] !== undefined && first === undefined) {
-    return wrong("first", `must be a time, not ${show(given["first"])}`)
+    return wrong("first", `must be a time, not ${formatValue(given["first"])}`)
   }
   return Result.succeed({
     id,

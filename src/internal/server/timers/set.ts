@@ -28,8 +28,8 @@ const SETTINGS = Symbol("effect-dgen/server/timerSettings")
 
 /** The number of a setting within its transaction. */
 const nextIndex = (tx: Attempt): number => {
-  const index = tx.kept<number>(SETTINGS) ?? 0
-  tx.keep(SETTINGS, index + 1)
+  const index = tx.getLocal<number>(SETTINGS) ?? 0
+  tx.setLocal(SETTINGS, index + 1)
   return index
 }
 
@@ -42,7 +42,7 @@ export const set = Effect.fnUntraced(function*(
 ): Effect.fn.Return<string, TooManyTimers, Transaction> {
   const tx = yield* Transaction
   const index = nextIndex(tx)
-  const mark = Bytes.concat(tx.operationId, Uint8Array.of(index >>> 24, index >>> 16, index >>> 8, index))
+  const mark = Bytes.concat(tx.attemptId, Uint8Array.of(index >>> 24, index >>> 16, index >>> 8, index))
   const id = timing.id ?? Buffer.from(mark).toString("hex")
   const idKey = Rows.idKey(keys, id)
   const held = timing.id === undefined ? undefined : Rows.decodeHeld(yield* tx.get(idKey))
@@ -72,7 +72,7 @@ export const announce = (
     // a consumer waits for this counter to change, and the queue is as long as before
     tx.add(keys.push, Counters.PLUS_ONE)
     tx.add(keys.pop, Counters.PLUS_ONE)
-    signalKey(tx.target, tx, keys.push)
+    signalKey(tx.keyspace, tx, keys.push)
     return Effect.void
   }
   return Effect.map(tx.get(keys.wake), (bytes) => {

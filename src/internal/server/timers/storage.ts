@@ -20,7 +20,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { isTime, PIECE_BYTES } from "../../tenant/limits.ts"
+import { isTime, CHUNK_BYTES } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 
@@ -83,8 +83,8 @@ export const write = (tx: Attempt, keys: ServerKeys, timer: Timer): void => {
   const { id, mark, message, recurrence } = timer
   const bytes = packValue([FORMAT, id, mark, dataOfRecurrence(recurrence), message])
   const prefix = prefixOf(keys, timer, mark)
-  for (let piece = 0; piece * PIECE_BYTES < bytes.length; piece++) {
-    tx.set(Tuple.pack([piece], prefix), Bytes.part(bytes, piece * PIECE_BYTES, (piece + 1) * PIECE_BYTES))
+  for (let piece = 0; piece * CHUNK_BYTES < bytes.length; piece++) {
+    tx.set(Tuple.pack([piece], prefix), Bytes.part(bytes, piece * CHUNK_BYTES, (piece + 1) * CHUNK_BYTES))
   }
 }
 

@@ -2,7 +2,7 @@
  * What looking and mending can fail with. Nothing was written then.
  */
 import * as Schema from "effect/Schema"
-import { Suggestions, suggestionText } from "../../diagnostics/closestNames.ts"
+import { Suggestions, formatSuggestion } from "../../diagnostics/closestNames.ts"
 import { InvalidOption } from "../../diagnostics/invalidOption.ts"
 
 export { InvalidOption }
@@ -27,7 +27,7 @@ export class NameNotFound extends Schema.TaggedError<NameNotFound>("effect-dgen/
   suggestions: Suggestions
 }) {
   override get message(): string {
-    return `there is no ${this.kind} ${this.missing}: ${ADVICE[this.kind]}${suggestionText(this.suggestions)}`
+    return `there is no ${this.kind} ${this.missing}: ${ADVICE[this.kind]}${formatSuggestion(this.suggestions)}`
   }
 }
 
@@ -49,7 +49,7 @@ export class ServerNotFound
   override get message(): string {
     const advice = this.canCreate === true ? "To create it, cast with --create or { create: true }" : "List them again"
     return `there is no server ${this.server} ${this.tuid}: it has ended, was killed, or has another address. ${advice}` +
-      suggestionText(this.suggestions)
+      formatSuggestion(this.suggestions)
   }
 }
 

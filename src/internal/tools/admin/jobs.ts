@@ -7,7 +7,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import { printable } from "../../diagnostics/sanitize.ts"
+import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import type { Mask } from "../../encoding/redactionMask.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
@@ -325,7 +325,7 @@ const jobRow = (type: Tuple.Element, id: Tuple.Element, row: Row, data: Value): 
   scheduledAt: row.scheduledAt,
   addedAt: row.addedAt,
   endedAt: row.state === "finished" || row.state === "dead" ? row.endedAt : undefined,
-  error: printable(row.error),
+  error: sanitizeText(row.error),
   isResubmitted: row.resubmit !== undefined,
   waitsFor: isWaiting(row) ? row.parents!.waits : 0,
   key: row.key === undefined ? undefined : elementOf(row.key)

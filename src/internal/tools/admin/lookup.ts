@@ -6,7 +6,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import { closestNames } from "../../diagnostics/closestNames.ts"
-import { printable } from "../../diagnostics/sanitize.ts"
+import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { STAMP_BYTES } from "../../jobs/definition/layout.ts"
@@ -106,5 +106,5 @@ export const requireServer = Effect.fnUntraced(function*(
   if (yield* isStored(tx, tuid, servers)) return
   yield* requireDefinition(tx, name)
   const suggestions = yield* suggest(tx, tuid, servers)
-  return yield* new ServerNotFound({ server: printable(name), tuid: textOf(tuid), suggestions, canCreate })
+  return yield* new ServerNotFound({ server: sanitizeText(name), tuid: textOf(tuid), suggestions, canCreate })
 })

@@ -1,7 +1,7 @@
 /** Validation of a message that is cast without its definition, against the definition's stored record. */
-import { closestNames, suggestionText } from "../../diagnostics/closestNames.ts"
-import { show } from "../../diagnostics/formatValue.ts"
-import { printable } from "../../diagnostics/sanitize.ts"
+import { closestNames, formatSuggestion } from "../../diagnostics/closestNames.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
+import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { child, type Mask } from "../../encoding/redactionMask.ts"
 import { type Mismatch, mismatchesOf } from "../../encoding/schemaDescription.ts"
 import type { DefinitionRecord, MessageRecord } from "../../server/storage/manifest.ts"
@@ -18,11 +18,11 @@ const NO_DESCRIPTION = "the tenant has no usable description of its payload, so 
 export const problemOfTag = ({ messages }: DefinitionRecord, tag: string): string => {
   const casts = messages.filter(({ kind }) => kind === "cast").map((message) => message.tag)
   const kind = messages.find((message) => message.tag === tag)?.kind
-  const closest = kind === undefined ? suggestionText(closestNames(show(tag), casts.map(textOf))) : ""
+  const closest = kind === undefined ? formatSuggestion(closestNames(formatValue(tag), casts.map(textOf))) : ""
   const problem = kind === undefined
     ? "there is no such message"
     : `it is ${kind === "info" ? "an info message" : "a call"}`
-  return `${problem}. Its casts are: ${printable(casts.join(", ")) || "none"}${closest}`
+  return `${problem}. Its casts are: ${sanitizeText(casts.join(", ")) || "none"}${closest}`
 }
 
 /** A mismatch as text. Its path stops at a redacted or unknown part, because the keys inside one may be secret too. */
@@ -34,8 +34,8 @@ export const mismatchText = (root: Mask, { path, problem }: Mismatch): string =>
     names.push(String(name))
     mask = child(mask, String(name))
   }
-  const where = names.length === 0 ? "the payload" : `"${printable(names.join("."), PART_CHARS)}"`
-  return `${where}${mask.includes("secret") ? " (redacted)" : ""}: ${printable(problem, PART_CHARS)}`
+  const where = names.length === 0 ? "the payload" : `"${sanitizeText(names.join("."), PART_CHARS)}"`
+  return `${where}${mask.includes("secret") ? " (redacted)" : ""}: ${sanitizeText(problem, PART_CHARS)}`
 }
 
 /** Why a payload cannot be sent with a message; `undefined` if it can. The text has no value from the payload. */

@@ -6,7 +6,7 @@ import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Tuple from "../../../Tuple.ts"
-import { show } from "../../diagnostics/formatValue.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { millisOfDuration } from "../../encoding/timeInput.ts"
 import { InvalidOption } from "./errors.ts"
@@ -15,7 +15,7 @@ import { InvalidOption } from "./errors.ts"
 export const optionsOf = <O extends object>(options: O | undefined): Effect.Effect<O, InvalidOption> =>
   options === undefined || Predicate.isObject(options)
     ? Effect.succeed(options ?? {} as O)
-    : refuse("options", `must be an object, not ${show(options)}`)
+    : refuse("options", `must be an object, not ${formatValue(options)}`)
 
 export const refuse = (option: string, problem: string): Effect.Effect<never, InvalidOption> =>
   Effect.fail(new InvalidOption({ option, problem }))
@@ -31,7 +31,7 @@ export const limitOf = (
     ? Effect.succeed(fallback)
     : Number.isInteger(limit) && (limit as number) >= 1 && (limit as number) <= most
     ? Effect.succeed(limit as number)
-    : refuse(option, `must be a whole number from 1 to ${most}, not ${show(limit)}`)
+    : refuse(option, `must be a whole number from 1 to ${most}, not ${formatValue(limit)}`)
 
 /** A checked duration in milliseconds. */
 export const millisOf = (
@@ -42,7 +42,7 @@ export const millisOf = (
   Effect.suspend(() => {
     if (input === undefined) return Effect.succeed(fallback)
     const millis = millisOfDuration(input)
-    return millis >= 0 ? Effect.succeed(millis) : refuse(option, `must be a duration, not ${show(input)}`)
+    return millis >= 0 ? Effect.succeed(millis) : refuse(option, `must be a duration, not ${formatValue(input)}`)
   })
 
 /** Where a page begins: behind the key that a cursor names, within a range. */
@@ -53,7 +53,7 @@ export const beginOf = (
 ): Effect.Effect<Uint8Array, InvalidOption> => {
   if (after === undefined) return Effect.succeed(begin)
   if (typeof after !== "string" || !/^([0-9a-f]{2})*$/.test(after) || after.length > 2 * KEY_LIMIT_BYTES) {
-    return refuse("after", `must be the "next" of a page, not ${show(after)}`)
+    return refuse("after", `must be the "next" of a page, not ${formatValue(after)}`)
   }
   const from = Bytes.concat(prefix, new Uint8Array(Buffer.from(after, "hex")))
   if (Tuple.compareBytes(from, begin) < 0) return Effect.succeed(begin)

@@ -12,7 +12,7 @@ import * as Stream from "effect/Stream"
 import { BackendError } from "../../../BackendError.ts"
 import { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import { isA } from "../../diagnostics/formatValue.ts"
+import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 
 /** So often a page meets another state before a shorter one is tried. */
@@ -37,7 +37,7 @@ export class Pace {
 }
 
 export const isTooOld = (error: unknown): boolean =>
-  isA(error, BackendError) && error.reason._tag === "TransactionTooOld"
+  isInstanceOf(error, BackendError) && error.reason._tag === "TransactionTooOld"
 
 /** Runs a page with as many rows as come through; one of a single row is tried for as long as any transaction. */
 export const paced = <A, E>(
@@ -47,9 +47,9 @@ export const paced = <A, E>(
 ): Effect.Effect<A, E | BackendError> =>
   Effect.suspend((): Effect.Effect<A, E | BackendError> => {
     const { rows } = pace
-    const run = transact(tenant, page(rows), rows === 1 ? {} : { tries: TRIES })
+    const run = transact(tenant, page(rows), rows === 1 ? {} : { maxAttempts: TRIES })
     return Effect.catch(Effect.tap(run, () => Effect.sync(() => pace.longer())), (error) => {
-      if (rows === 1 || !(isA(error, BackendError) && error.isRetryable)) return Effect.fail(error)
+      if (rows === 1 || !(isInstanceOf(error, BackendError) && error.isRetryable)) return Effect.fail(error)
       pace.shorter()
       return paced(tenant, pace, page)
     })

@@ -10,8 +10,8 @@ import { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { closestNames } from "../../diagnostics/closestNames.ts"
-import { show } from "../../diagnostics/formatValue.ts"
-import { printable } from "../../diagnostics/sanitize.ts"
+import { formatValue } from "../../diagnostics/formatValue.ts"
+import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { checksumOf } from "../../encoding/schemaDescription.ts"
 import * as DeadLetters from "../../queue/deadLetters.ts"
 import * as Envelopes from "../../queue/envelope.ts"
@@ -50,10 +50,10 @@ const wakeable = Effect.fnUntraced(function*(
   if (record === undefined) {
     yield* requireDefinition(tx, name)
     return yield* new DefinitionUnknown({
-      server: printable(name),
+      server: sanitizeText(name),
       tuid: textOf(tuid),
       problem:
-        `the tenant has no record of the definition ${show(name)}. A program writes one when it starts or hosts ` +
+        `the tenant has no record of the definition ${formatValue(name)}. A program writes one when it starts or hosts ` +
         "a server of it: start one, and try again"
     })
   }
@@ -67,8 +67,8 @@ const deadLetterNotFound = (
   id: string
 ): Effect.Effect<never, DeadLetterNotFound> =>
   Effect.flatMap(DeadLetters.peek(tx, keys, PASS_LETTERS, undefined), (rows) => {
-    const suggestions = closestNames(show(id), rows.map((row) => textOf(row.id)))
-    return Effect.fail(new DeadLetterNotFound({ id: show(id), suggestions }))
+    const suggestions = closestNames(formatValue(id), rows.map((row) => textOf(row.id)))
+    return Effect.fail(new DeadLetterNotFound({ id: formatValue(id), suggestions }))
   })
 
 /** Puts a dead letter back at the end of the queue. */
@@ -134,7 +134,7 @@ export const discardAll = Effect.fnUntraced(function*(
   const keys = bareKeys(tx, yield* findServer(tx, name, tuid))
   const count = yield* Queue.count(tx, keys.deadCount)
   DeadLetters.purge(tx, keys)
-  yield* Queue.done(tx)
+  yield* Queue.dieIfAborted(tx)
   return count
 })
 
@@ -176,15 +176,15 @@ export const cast = Effect.fnUntraced(function*(
   input?: CastOptions
 ): Effect.fn.Return<void, ServerLookupError | DefinitionUnknown | InvalidMessage, Transaction> {
   const { create, key } = yield* Paging.optionsOf(input)
-  if (key !== undefined && !Envelopes.isKey(key)) {
-    return yield* Paging.refuse("key", `must be a text of 1 to ${Envelopes.KEY_LIMIT_BYTES} bytes, not ${show(key)}`)
+  if (key !== undefined && !Envelopes.isIdempotencyKey(key)) {
+    return yield* Paging.refuse("key", `must be a text of 1 to ${Envelopes.MAX_IDEMPOTENCY_KEY_BYTES} bytes, not ${formatValue(key)}`)
   }
   const address = yield* checkAddress(name, tuid)
   const { keys, record, tx } = yield* wakeable(address)
   // nothing would ever consume the message of a server that is not hosted and was never started
   if (!record.hosted || create !== true) yield* requireServer(tx, address, record.hosted)
   const refused = (problem: string) =>
-    new InvalidMessage({ server: name, tag: typeof tag === "string" ? printable(tag) : show(tag), problem })
+    new InvalidMessage({ server: name, tag: typeof tag === "string" ? sanitizeText(tag) : formatValue(tag), problem })
   const message = record.messages.find((one) => one.tag === tag)
   if (message?.kind !== "cast") return yield* refused(problemOfTag(record, tag))
   const checkedWith = checksumOf(message.description)
@@ -200,7 +200,7 @@ export const cast = Effect.fnUntraced(function*(
   const invalid = problemOfPayload(message, payload)
   if (invalid !== undefined) return yield* refused(invalid)
   push(tx, keys, [bytes.success])
-  yield* Queue.done(tx)
+  yield* Queue.dieIfAborted(tx)
 })
 
 /** Cancels a timer, also one whose message is queued and has not been handled. */
@@ -210,7 +210,7 @@ export const cancelTimer = Effect.fnUntraced(function*(
   id: string
 ): Effect.fn.Return<void, ServerLookupError, Transaction> {
   if (!isTimerId(id)) {
-    return yield* Paging.refuse("id", `must be a timer's id, not ${show(id)}`)
+    return yield* Paging.refuse("id", `must be a timer's id, not ${formatValue(id)}`)
   }
   const tx = yield* Transaction
   const keys = bareKeys(tx, yield* findServer(tx, name, tuid))

@@ -6,8 +6,8 @@ import * as Result from "effect/Result"
 import type { KeyValue } from "../../../Backend.ts"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import { reading } from "../../diagnostics/formatValue.ts"
-import { printable } from "../../diagnostics/sanitize.ts"
+import { tryOr } from "../../diagnostics/formatValue.ts"
+import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { union, UNKNOWN } from "../../encoding/redactionMask.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
@@ -215,7 +215,7 @@ const WAITING_LIMIT = 1_000
 export const infoOf = (name: string, { hosted, messages }: DefinitionRecord): DefinitionInfo => ({
   name,
   hosted,
-  messages: messages.map(({ hasPayload, kind, locks, tag }) => ({ tag: printable(tag), kind, locks, hasPayload }))
+  messages: messages.map(({ hasPayload, kind, locks, tag }) => ({ tag: sanitizeText(tag), kind, locks, hasPayload }))
 })
 
 /** A server that is looked at. */
@@ -250,7 +250,7 @@ const messageRow = ({ record, values }: Pick<Seen, "record" | "values">, bytes: 
       problem
     }),
     onSuccess: ({ caller, key, millis, payload, tag, timer }) => ({
-      tag: printable(tag),
+      tag: sanitizeText(tag),
       payload: valueOf(payload, bytes.length, { mask: payloadMask(record, tag), values }),
       sentAt: millis === 0 ? undefined : millis,
       isCall: caller !== undefined,
@@ -264,10 +264,10 @@ const messageRow = ({ record, values }: Pick<Seen, "record" | "values">, bytes: 
 const UNREADABLE = { tag: undefined, sentAt: undefined, isCall: false, key: undefined, timer: undefined }
 
 const itemRow = (seen: Seen, item: Queue.Item): MessageRow => ({
-  id: Chunks.nameOf(seen.keys.items, item),
+  id: Chunks.formatId(seen.keys.items, item),
   ...messageRow(seen, item.message),
   attempts: item.attempts,
-  unreadableSince: item.metMillis
+  unreadableSince: item.firstSeenMillis
 })
 
 /** Whether anything lies behind a key of a range. */
@@ -282,7 +282,7 @@ const pageOptions = Effect.fnUntraced(function*(input: PageOptions | undefined) 
 /** Where a page of byte strings begins: behind the one that a cursor names. */
 const behind = (prefix: Uint8Array, after: unknown): Effect.Effect<Uint8Array | undefined, InvalidOption> => {
   if (after === undefined) return Effect.undefined
-  const range = typeof after === "string" ? Chunks.rangeOfName(prefix, after) : undefined
+  const range = typeof after === "string" ? Chunks.rangeForId(prefix, after) : undefined
   return range === undefined ? Paging.refuse("after", "must be the \"next\" of a page") : Effect.succeed(range.end)
 }
 
@@ -291,12 +291,12 @@ const messagePageOptions = (input: PageOptions | undefined) =>
   Effect.tap(pageOptions(input), ({ after }) => behind(new Uint8Array(), after))
 
 /** What a page of byte strings ends with: the name of the last one, if something follows. */
-const nextOf = (tx: Attempt, prefix: Uint8Array, last: Chunks.Whole | undefined) =>
+const nextOf = (tx: Attempt, prefix: Uint8Array, last: Chunks.ChunkedValue | undefined) =>
   last === undefined
     ? Effect.undefined
     : Effect.map(
       hasMore(tx, last.keys.at(-1)!, Tuple.range([], prefix).end),
-      (more) => more ? Chunks.nameOf(prefix, last) : undefined
+      (more) => more ? Chunks.formatId(prefix, last) : undefined
     )
 
 /** A page of the messages that wait. */
@@ -334,7 +334,7 @@ export const deadLetters = Effect.fnUntraced(function*(
       attempts,
       unreadableSince: undefined,
       diedAt: millis,
-      cause: printable(cause)
+      cause: sanitizeText(cause)
     })),
     next: isMore ? last.id : undefined
   }
@@ -345,7 +345,7 @@ const recurrenceOf = (recurrence: Recurrence | undefined): TimerRow["recurrence"
     ? undefined
     : "every" in recurrence
     ? { everyMillis: recurrence.every }
-    : { cron: printable(recurrence.cron), timeZone: printable(recurrence.timeZone) }
+    : { cron: sanitizeText(recurrence.cron), timeZone: sanitizeText(recurrence.timeZone) }
 
 /** A page of the timers. */
 export const timers = Effect.fnUntraced(function*(
@@ -387,7 +387,7 @@ const keyRow = (keys: ServerKeys, { key: at, value }: KeyValue): KeyRow => {
   return {
     key,
     state: row._tag === "Done" ? "done" : "free",
-    tag: printable(row.tag),
+    tag: sanitizeText(row.tag),
     message: row.message,
     until: row.endMillis
   }
@@ -437,7 +437,7 @@ const stateOf = Effect.fnUntraced(function*(
   const plain = Result.try({
     try: () => plainOf(parseRows(rows, keys.state), []),
     catch: (thrown) =>
-      reading(() => printable(String((thrown as { problem?: unknown }).problem ?? thrown)), "it cannot be read")
+      tryOr(() => sanitizeText(String((thrown as { problem?: unknown }).problem ?? thrown)), "it cannot be read")
   })
   return Result.match(plain, {
     onFailure: (problem): Value => ({ _tag: "Unreadable", problem, bytes }),

@@ -8,7 +8,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
-import { printable } from "../../diagnostics/sanitize.ts"
+import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Counters from "../../encoding/counters.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import * as Envelopes from "../../queue/envelope.ts"
@@ -151,12 +151,12 @@ export const recordOf = (
   tx: Attempt,
   name: string
 ): Effect.Effect<DefinitionRecord | undefined> => {
-  const known = tx.kept<Map<string, DefinitionRecord | undefined>>(RECORDS) ?? new Map()
+  const known = tx.getLocal<Map<string, DefinitionRecord | undefined>>(RECORDS) ?? new Map()
   if (known.has(name)) return Effect.succeed(known.get(name))
   return Effect.map(tx.get(recordKey(tx.prefix, name), true), (bytes) => {
     const record = decode(bytes)
     known.set(name, record)
-    tx.keep(RECORDS, known)
+    tx.setLocal(RECORDS, known)
     return record
   })
 }
@@ -242,8 +242,8 @@ const rowOf = (counted: Counted, bytes: Uint8Array | undefined, first: Queue.Ite
     queueLength: counted.pushed - counted.taken + (head === undefined ? 0 : Header.kept(head)),
     oldestAt: sent === 0 ? undefined : sent,
     attempts: first?.attempts ?? 0,
-    unreadableSince: first?.metMillis,
-    lock: lock && { tag: printable(lock.tag), kind: lock.kind, since: lock.millis, attempts: lock.attempts },
+    unreadableSince: first?.firstSeenMillis,
+    lock: lock && { tag: sanitizeText(lock.tag), kind: lock.kind, since: lock.millis, attempts: lock.attempts },
     stuck: [],
     problems
   }

@@ -6,7 +6,7 @@ import * as Effect from "effect/Effect"
 import * as Stream from "effect/Stream"
 import { Backend } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import { CANDIDATES_LIMIT, closestNames } from "../../diagnostics/closestNames.ts"
+import { MAX_CANDIDATES, closestNames } from "../../diagnostics/closestNames.ts"
 import { checkPath } from "../../tenant/path.ts"
 import { NameNotFound } from "./errors.ts"
 import { textOf } from "./tupleSyntax.ts"
@@ -40,7 +40,7 @@ const notFound = Effect.fnUntraced(function*(
   const { directory } = yield* Backend
   const siblings = path.length > 1 ? below(directory, path.slice(0, -1)) : Stream.empty
   const candidates = yield* Stream.concat(siblings, below(directory, [])).pipe(
-    Stream.take(CANDIDATES_LIMIT),
+    Stream.take(MAX_CANDIDATES),
     Stream.interruptWhen(Effect.sleep(SUGGESTION_MILLIS)),
     Stream.runCollect
   )

@@ -12,7 +12,7 @@
  */
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
-import { printable } from "../../diagnostics/sanitize.ts"
+import { sanitizeText } from "../../diagnostics/sanitize.ts"
 
 /**
  * A tuid for people, and for programs that do not have this library.
@@ -176,4 +176,4 @@ export const elementOfArgument = (text: string): Tuple.Element => {
 }
 
 /** The text of a server's address: `Cart ["ada"]`. */
-export const textOfAddress = (name: string, tuid: Tuple.Tuple): string => `${printable(name)} ${textOf(tuid)}`
+export const textOfAddress = (name: string, tuid: Tuple.Tuple): string => `${sanitizeText(name)} ${textOf(tuid)}`

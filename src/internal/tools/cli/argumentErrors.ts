@@ -1,7 +1,7 @@
 /** Errors about arguments. Any argument may be a misplaced store string, so these errors do not repeat one. */
 import type * as CliError from "effect/cli/CliError"
 import * as Effect from "effect/Effect"
-import { mayHoldCredentials } from "../../diagnostics/credentials.ts"
+import { mayContainCredentials } from "../../diagnostics/credentials.ts"
 import { codeOf, NotFound, UsageError } from "./errors.ts"
 import { TENANT_VARIABLE, variableOf } from "./stores.ts"
 
@@ -53,7 +53,7 @@ export const withoutCredentials = <E extends { readonly _tag: string }>(
 ): Effect.Effect<never, E | NotFound | UsageError> =>
   Effect.flatMap(variableOf(TENANT_VARIABLE), (tenant): Effect.Effect<never, E | NotFound | UsageError> => {
     if (error._tag === "BackendError" || error._tag === "Refused" || error._tag === "Found") return Effect.fail(error)
-    if (![...repeatable(args), tenant].some(mayHoldCredentials)) return Effect.fail(error)
+    if (![...repeatable(args), tenant].some(mayContainCredentials)) return Effect.fail(error)
     const message = `the command failed with ${error._tag}. Details are not shown, because an argument or ` +
       `${TENANT_VARIABLE} looks like a store string with a password. A store is named with --store`
     return Effect.fail(codeOf(error) === 3 ? new NotFound({ message }) : new UsageError({ message }))

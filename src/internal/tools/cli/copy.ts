@@ -21,7 +21,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { copyKey, processPrefix } from "../../tenant/layout.ts"
 import { INSTANCE_BYTES } from "../../tenant/limits.ts"
-import { TryRequest } from "../../transaction/commitRequest.ts"
+import { AttemptCommitRequest } from "../../transaction/commitRequest.ts"
 import { contents, forEachPart, inTransaction, isEmpty, type Sum, sum } from "./tenantScan.ts"
 
 /** A tenant in a store; `name` is what messages call it. */
@@ -82,7 +82,7 @@ const commit = (
   mutations: ReadonlyArray<Mutation>,
   conflict: Uint8Array
 ): Effect.Effect<void, BackendError> => {
-  const request = new TryRequest(mutations, [Bytes.single(conflict)], [])
+  const request = new AttemptCommitRequest(mutations, [Bytes.single(conflict)], [])
   return Effect.asVoid(inTransaction(backend, (driver) => driver.commit(request, () => {})))
 }
 

@@ -3,7 +3,7 @@
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
-import { messageOfThrown } from "../../diagnostics/formatError.ts"
+import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import { runTo, USAGE, UsageError } from "./command.ts"
 import { codeOf } from "./errors.ts"
 import { oneLine } from "./output.ts"
@@ -36,7 +36,7 @@ Effect.runPromiseExit(runTo(process.argv.slice(2), output), { signal: abort.sign
   process.stderr.write(
     interrupted
       ? "\nbroken off: run the same command again to go on\n"
-      : `effect-dgen: ${messageOfThrown(error).split("\n").map(oneLine).join("\n")}\n`
+      : `effect-dgen: ${formatThrownMessage(error).split("\n").map(oneLine).join("\n")}\n`
   )
   if (error instanceof UsageError) process.stderr.write(`\n${USAGE}`)
   process.exitCode = interrupted ? 1 : codeOf(error)

@@ -11,7 +11,7 @@ import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as readline from "node:readline"
-import { printable } from "../../diagnostics/sanitize.ts"
+import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { Refused } from "./errors.ts"
 
 /** Where a program's output goes. */
@@ -39,7 +39,7 @@ export const write = (text: string): Effect.Effect<void, never, Output> =>
 
 /** A text on one line, as it can be shown. */
 export const oneLine = (text: string): string =>
-  printable(text.replace(/[\r\n\t]/g, (character) => ESCAPES[character]!)).replace(
+  sanitizeText(text.replace(/[\r\n\t]/g, (character) => ESCAPES[character]!)).replace(
     INVISIBLE,
     (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`
   )

@@ -16,8 +16,8 @@ import * as PostgresBackend from "../../../PostgresBackend.ts"
 import * as SqliteBackend from "../../../SqliteBackend.ts"
 import * as Tenant from "../../../Tenant.ts"
 import { isConnectionUrl, URL_ADVICE } from "../../backend/postgres/url.ts"
-import { closestNames, suggestionText } from "../../diagnostics/closestNames.ts"
-import { reading } from "../../diagnostics/formatValue.ts"
+import { closestNames, formatSuggestion } from "../../diagnostics/closestNames.ts"
+import { tryOr } from "../../diagnostics/formatValue.ts"
 import { isPathName } from "../../tenant/layout.ts"
 import { NameNotFound } from "../admin/errors.ts"
 import { requireTenant } from "../admin/tenants.ts"
@@ -60,17 +60,17 @@ const AUXILIARY = /-(wal|shm|journal|version)$/
 
 const sqliteOf = (source: string, filename: string, mustExist: boolean): Effect.Effect<Store, UsageError> => {
   const owner = filename.replace(AUXILIARY, "")
-  if (owner !== filename && reading(() => fs.statSync(owner).isFile(), false)) {
+  if (owner !== filename && tryOr(() => fs.statSync(owner).isFile(), false)) {
     return usage(`${source}: the file ${filename} belongs to the store ${owner}: name that store, or another file`)
   }
   // opening a file that is missing or empty would create a store in it
-  const size = reading(() => fs.statSync(filename).size, undefined)
+  const size = tryOr(() => fs.statSync(filename).size, undefined)
   if (mustExist && (size === undefined || size === 0)) {
     const folder = dirname(filename)
-    const files = reading(() => fs.readdirSync(folder), []).filter((name) => !AUXILIARY.test(name))
+    const files = tryOr(() => fs.readdirSync(folder), []).filter((name) => !AUXILIARY.test(name))
     const closest = closestNames(basename(filename), files).map((name) => join(folder, name))
     return usage(
-      `${source}: the file ${filename} ${size === 0 ? "is empty" : "does not exist"}${suggestionText(closest)}`
+      `${source}: the file ${filename} ${size === 0 ? "is empty" : "does not exist"}${formatSuggestion(closest)}`
     )
   }
   const layer = SqliteBackend.layer({ filename })

@@ -6,7 +6,7 @@ import * as Effect from "effect/Effect"
 import { DatabaseSync } from "node:sqlite"
 import type { BackendError } from "../../../BackendError.ts"
 import * as PostgresBackend from "../../../PostgresBackend.ts"
-import { messageOfThrown } from "../../diagnostics/formatError.ts"
+import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import { VacuumFailed } from "./errors.ts"
 import { build, type Store } from "./stores.ts"
 
@@ -27,7 +27,7 @@ export interface Vacuumed {
 }
 
 const failed = (store: Store, thrown: unknown) =>
-  new VacuumFailed({ message: `${store.name}: ${messageOfThrown(thrown)}` })
+  new VacuumFailed({ message: `${store.name}: ${formatThrownMessage(thrown)}` })
 
 const number = (database: DatabaseSync, pragma: string): number =>
   Number(Object.values(database.prepare(`PRAGMA ${pragma}`).get() ?? { none: 0 })[0])

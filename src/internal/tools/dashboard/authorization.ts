@@ -12,7 +12,7 @@ import * as Effect from "effect/Effect"
 import type { HttpServerRequest } from "effect/http/HttpServerRequest"
 import * as Schema from "effect/Schema"
 import type * as Tuple from "../../../Tuple.ts"
-import { apart } from "../../telemetry/defects.ts"
+import { runInChildFiber } from "../../telemetry/defects.ts"
 import { logError } from "../../telemetry/logging.ts"
 import type { Operation } from "./apiTypes.ts"
 
@@ -104,7 +104,7 @@ export const checkOrigin = (
 /** A user's answer to whether somebody may do something: one that fails, or is none, is no. */
 export const answered = <E, R>(effect: Effect.Effect<boolean, E, R>): Effect.Effect<boolean, never, R> =>
   Effect.catchCause(
-    apart(effect),
+    runInChildFiber(effect),
     (cause) => Effect.as(logError("the dashboard's authorize failed: the request is refused", cause), false)
   )
 

@@ -2,7 +2,7 @@
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import type { DeadLetterNotFound } from "../../../DgenQueue.ts"
-import { suggestionText } from "../../diagnostics/closestNames.ts"
+import { formatSuggestion } from "../../diagnostics/closestNames.ts"
 import type { InvalidId, JobNotFound, ScheduleNotFound } from "../../jobs/definition/errors.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { DefinitionUnknown, InvalidMessage, InvalidOption, NameNotFound, ServerNotFound } from "../admin/errors.ts"
@@ -38,7 +38,7 @@ const isMissing = (failure: Failure): failure is Missing => failure._tag.endsWit
 const notFound = (failure: Missing): Refused => {
   const { message, suggestions: names = [] } = failure
   const kind = failure._tag === "NameNotFound" ? failure.kind : KINDS[failure._tag]
-  const bare = message.slice(0, message.length - suggestionText(names).length)
+  const bare = message.slice(0, message.length - formatSuggestion(names).length)
   return new Refused({ status: 404, message: bare, suggestions: { kind, names } })
 }
 

@@ -14,7 +14,7 @@ import * as Schema from "effect/Schema"
 import type * as Scope from "effect/Scope"
 import { createServer, type IncomingMessage, type Server, type ServerResponse } from "node:http"
 import type { AddressInfo } from "node:net"
-import { messageOfThrown } from "../../diagnostics/formatError.ts"
+import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import type { Gate } from "./authorization.ts"
 import { add, type Source } from "./routes.ts"
 import * as Session from "./session.ts"
@@ -67,7 +67,7 @@ const listen = (port: number): Effect.Effect<Server, ServeFailed, Scope.Scope> =
     Effect.callback<Server, ServeFailed>((resume) => {
       const server = createServer()
       server.once("error", (cause) =>
-        resume(Effect.fail(new ServeFailed({ message: `port ${port} cannot be used: ${messageOfThrown(cause)}` }))))
+        resume(Effect.fail(new ServeFailed({ message: `port ${port} cannot be used: ${formatThrownMessage(cause)}` }))))
       server.listen(port, LOOPBACK, () =>
         resume(Effect.succeed(server)))
     }),

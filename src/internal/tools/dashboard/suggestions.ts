@@ -2,7 +2,7 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type * as Tuple from "../../../Tuple.ts"
-import { suggestionText } from "../../diagnostics/closestNames.ts"
+import { formatSuggestion } from "../../diagnostics/closestNames.ts"
 import { parseElement } from "../admin/tupleSyntax.ts"
 import { type Access, type Gate, Refused } from "./authorization.ts"
 
@@ -45,7 +45,7 @@ export const withSuggestion = <A>(
       for (const text of suggestions.names) {
         const name = parseElement(text)
         if (Result.isSuccess(name) && (yield* gate.admit(readOf(asked, suggestions.kind, name.success))) === true) {
-          return yield* new Refused({ status, message: message + suggestionText([text]) })
+          return yield* new Refused({ status, message: message + formatSuggestion([text]) })
         }
       }
       return yield* refused

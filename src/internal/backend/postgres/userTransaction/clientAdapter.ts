@@ -4,7 +4,7 @@
  */
 import * as Effect from "effect/Effect"
 import { BackendError, InvalidArgument } from "../../../../BackendError.ts"
-import { show } from "../../../diagnostics/formatValue.ts"
+import { formatValue } from "../../../diagnostics/formatValue.ts"
 import { toBackendError } from "../errors.ts"
 
 /** A client of `pg`. */
@@ -53,7 +53,7 @@ export const ask = (client: Client, text: string): Effect.Effect<string, Backend
     const answer: unknown = rows[0]?.[0]
     return typeof answer === "string"
       ? Effect.succeed(answer)
-      : Effect.fail(invalid(`a client of pg answers with rows, not with ${show(rows)}`))
+      : Effect.fail(invalid(`a client of pg answers with rows, not with ${formatValue(rows)}`))
   })
 
 type Rows = ReadonlyArray<ReadonlyArray<unknown>>
@@ -68,5 +68,5 @@ const answerOf = (client: Client, text: string): Effect.Effect<Rows, BackendErro
       catch: failed
     })
   }
-  return Effect.fail(invalid(`a client of pg, or an SqlClient, is needed, not ${show(client)}`))
+  return Effect.fail(invalid(`a client of pg, or an SqlClient, is needed, not ${formatValue(client)}`))
 }

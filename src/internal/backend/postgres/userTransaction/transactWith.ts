@@ -15,8 +15,8 @@ import type { Backend, CommitRequest, DriverTransaction } from "../../../../Back
 import { BackendError, InvalidArgument } from "../../../../BackendError.ts"
 import type { Tenant } from "../../../../Tenant.ts"
 import { Transaction } from "../../../../Transaction.ts"
-import { LocalHostsOf } from "../../../tenant/localHosts.ts"
-import { CallsOf } from "../../../tenant/pendingReplies.ts"
+import { CurrentLocalHosts } from "../../../tenant/localHosts.ts"
+import { CurrentPendingReplies } from "../../../tenant/pendingReplies.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { runOnce } from "../../../transaction/retryLoop.ts"
 import { type Inside, insideOf } from "../layer.ts"
@@ -75,7 +75,7 @@ const unheard = (tenant: Tenant["Service"]) => {
   return {
     ...tenant,
     backend: { ...tenant.backend, signals },
-    services: Context.omit(CallsOf, LocalHostsOf)(tenant.services)
+    services: Context.omit(CurrentPendingReplies, CurrentLocalHosts)(tenant.services)
   }
 }
 

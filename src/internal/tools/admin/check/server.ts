@@ -4,7 +4,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { messageOfThrown } from "../../../diagnostics/formatError.ts"
+import { formatThrownMessage } from "../../../diagnostics/formatError.ts"
 import * as Bytes from "../../../encoding/bytes.ts"
 import * as Counters from "../../../encoding/counters.ts"
 import * as Chunks from "../../../queue/chunks.ts"
@@ -65,7 +65,7 @@ export const checkServer = Effect.fnUntraced(function*(
   }
   const head = headOf(of("head")[0], findings)
   const messages = [
-    ...checkPieces(of("item"), keys.items, "message", findings, (whole) => Queue.messageOf(whole.bytes)),
+    ...checkPieces(of("item"), keys.items, "message", findings, (whole) => Queue.stripHeader(whole.bytes)),
     ...checkPieces(of("dead"), keys.dead, "dead letter", findings, (whole) => DeadLetters.decode(whole.bytes)?.message),
     ...checkLock(of("lock"), head, findings)
   ]
@@ -92,11 +92,11 @@ const checkPieces = (
   prefix: Uint8Array,
   what: string,
   findings: Findings,
-  messageOf: (whole: Chunks.Whole) => Uint8Array | undefined
+  messageOf: (whole: Chunks.ChunkedValue) => Uint8Array | undefined
 ): ReadonlyArray<Message> =>
   Chunks.assemble(prefix, rows, Infinity, true).flatMap((whole) => {
-    const name = Chunks.nameOf(prefix, whole)
-    const problem = Chunks.problemOf(prefix, whole)
+    const name = Chunks.formatId(prefix, whole)
+    const problem = Chunks.findProblem(prefix, whole)
     if (problem !== undefined) {
       findings.add("pieces", `${what} ${name}: ${problem}`)
       return []
@@ -163,7 +163,7 @@ const checkState = ({ findings, head, keys, of }: Checked): void => {
   if (rows.length === 0) return findings.add("missing", "its state is not there")
   const read = Result.try({
     try: () => plainOf(parseRows(rows, keys.state), []),
-    catch: (thrown) => (thrown as { readonly problem?: string }).problem ?? messageOfThrown(thrown)
+    catch: (thrown) => (thrown as { readonly problem?: string }).problem ?? formatThrownMessage(thrown)
   })
   if (Result.isFailure(read)) findings.add("unreadable", `its state: ${read.failure}`)
 }

@@ -17,7 +17,7 @@ import * as Bytes from "../../../encoding/bytes.ts"
 import * as Ranges from "../../../encoding/tuple/ranges.ts"
 import { type Address, firstServer, serversPrefix } from "../../../server/storage/layout.ts"
 import { libraryPrefix, processesPrefix } from "../../../tenant/layout.ts"
-import { beatKey } from "../../../tenant/processHeartbeat.ts"
+import { heartbeatKey } from "../../../tenant/processHeartbeat.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { transact } from "../../../transaction/retryLoop.ts"
 import { typesFrom } from "../jobs.ts"
@@ -105,7 +105,7 @@ const checkLayers = Effect.fnUntraced(function*(
     if (row === undefined) return { findings: findings.all, looked, next: undefined }
     const [layer] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
     if (layer instanceof Uint8Array) {
-      if ((yield* tx.get(beatKey(tx.prefix, layer), true)) === undefined) {
+      if ((yield* tx.get(heartbeatKey(tx.prefix, layer), true)) === undefined) {
         findings.add("owner", `rows of the process ${textOf(layer)} without a sign of life`)
       }
       at = Ranges.endOf(Tuple.pack([layer], prefix))
@@ -178,7 +178,7 @@ const run = (tenant: Tenant["Service"], pace: Pace, { passOver, step }: Part, fr
   const page = (rows: number, it: Step) => Effect.flatMap(Transaction, (tx) => it(tx, from, rows))
   if (passOver === undefined) return paced(tenant, pace, (rows) => page(rows, step))
   return Effect.catchIf(
-    transact(tenant, page(1, step), { tries: WHOLE_TRIES }),
+    transact(tenant, page(1, step), { maxAttempts: WHOLE_TRIES }),
     isTooOld,
     () => transact(tenant, page(1, passOver))
   )
