@@ -167,7 +167,7 @@ const rows = Tenant.transact(
 
 /** Each visit is a life of a server, with a call that has a key, a job, a timer and an end. */
 const day = Effect.gen(function*() {
-  yield* Layer.build(Layer.merge(Visit.hostLayer(visit), Mails.workerLayer(() => Effect.void)))
+  yield* Layer.build(Layer.merge(Visit.hostLayer(visit), Mails.layerWorker(() => Effect.void)))
   let visits = 0
   const come = Effect.suspend(() =>
     Effect.flatMap(

@@ -59,7 +59,7 @@ export const effectDgen = (note: string, store: () => OwnStore): Contender => {
         add: (payload) => runtime.runPromise(Tenant.transact(Work.add(payload.n, payload))),
         work: async (concurrency) => {
           const tenant = Layer.succeed(Tenant.Tenant, await runtime.runPromise(Tenant.Tenant))
-          workers = ManagedRuntime.make(Layer.provide(Work.workerLayer(() => Effect.void, { concurrency }), tenant))
+          workers = ManagedRuntime.make(Layer.provide(Work.layerWorker(() => Effect.void, { concurrency }), tenant))
           await workers.context()
         },
         finished: async () => (await runtime.runPromise(Tenant.transact(Work.counts))).finished,

@@ -7,7 +7,7 @@ export class Tally extends DgenServer.Service<Tally>()("Tally", {
   messages: { Add: DgenServer.call({ payload: { by: Schema.Int }, success: Schema.Int }) }
 }) {}
 
-export const Pickups = Jobs.make("pickups", { data: Schema.Struct({ at: Schema.Number }), timeout: "30 seconds" })
+export const Pickups = Jobs.make("pickups", { data: Schema.Struct({ at: Schema.Number }), leaseTimeout: "30 seconds" })
 
 const behaviour = Tally.behaviour({
   init: Effect.succeed({ count: 0 }),
@@ -17,7 +17,7 @@ const behaviour = Tally.behaviour({
 /** By the clock that all processes of a machine share. */
 export const nowMillis = () => Number(process.hrtime.bigint()) / 1e6
 
-const worker = Pickups.workerLayer(({ data }) =>
+const worker = Pickups.layerWorker(({ data }) =>
   Effect.sync(() => {
     process.send!(nowMillis() - data.at)
     return data

@@ -39,7 +39,7 @@ const parts = {
     )),
   "job, added": Effect.succeed(times(RUNS, addJob)),
   "job, from end to end": Effect.as(
-    Layer.build(Work.workerLayer(() => Effect.void, { concurrency: WORKERS })),
+    Layer.build(Work.layerWorker(() => Effect.void, { concurrency: WORKERS })),
     Effect.andThen(
       shared(WORKERS, addJob),
       Effect.repeat(Effect.delay(Tenant.transact(Work.counts), 1), {

@@ -13,7 +13,7 @@ const WIDTHS = [64, 128, 256]
 
 const Thumbnails = Jobs.make("thumbnails", {
   data: Schema.Struct({ source: Schema.String, folder: Schema.String, done: Schema.Number }),
-  timeout: "30 seconds",
+  leaseTimeout: "30 seconds",
   maxAttempts: 3
 })
 
@@ -21,7 +21,7 @@ const Thumbnails = Jobs.make("thumbnails", {
 const resize = (source: string, target: string, width: number) =>
   Effect.tryPromise(() => sharp(source).resize({ width }).toFile(target))
 
-const ThumbnailsWorker = Thumbnails.workerLayer((job, context) =>
+const ThumbnailsWorker = Thumbnails.layerWorker((job, context) =>
   Effect.gen(function*() {
     const { folder, source } = job.data
     for (const [i, width] of WIDTHS.entries()) {

@@ -77,7 +77,7 @@ export type {
   DefinitionInfo,
   KeyPage,
   KeyRow,
-  LookOptions,
+  ReadOptions,
   MessageRow,
   PageOptions,
   QueuePage,
@@ -167,7 +167,7 @@ export const servers: {
   readonly get: (
     definition: string,
     tuid: Tuple.Tuple,
-    options?: One.LookOptions
+    options?: One.ReadOptions
   ) => Effect.Effect<One.ServerDetail, ServerLookupError, Transaction>
 
   /**
@@ -345,7 +345,7 @@ export const jobs: {
   readonly get: (
     type: Tuple.Element,
     id: Tuple.Element,
-    options?: One.LookOptions
+    options?: One.ReadOptions
   ) => Effect.Effect<JobRows.JobRow, JobTypeLookupError | InvalidId | JobNotFound, Transaction>
 
   /**

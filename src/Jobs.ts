@@ -71,10 +71,10 @@ export {
   ScheduleNotFound,
   UnreadableData
 } from "./internal/jobs/definition/errors.ts"
-export type { ManyOptions } from "./internal/jobs/operations/bulk.ts"
+export type { BulkOptions } from "./internal/jobs/operations/bulk.ts"
 export type { DependencyOptions, Parent, ParentInput, ParentResult } from "./internal/jobs/operations/dependencies.ts"
-export { type Counts, type Listed, type ListOptions, type Page, PAGE_LIMIT } from "./internal/jobs/operations/list.ts"
-export type { Added, AddOptions } from "./internal/jobs/operations/operations.ts"
+export { type Counts, type ListedJob, type ListOptions, type Page, PAGE_LIMIT } from "./internal/jobs/operations/list.ts"
+export type { AddResult, AddOptions } from "./internal/jobs/operations/operations.ts"
 export type { Scheduled } from "./internal/jobs/schedules/admin.ts"
 export type { CronOptions } from "./internal/jobs/schedules/options.ts"
 export type { DeadJob } from "./internal/jobs/storage/failureEvents.ts"
@@ -115,7 +115,7 @@ export type JobState = State
  * @since 0.1.0
  * @category errors
  */
-export type HolderError = Halt | InvalidOption | InvalidData | JobTooLarge
+export type LeaseError = Halt | InvalidOption | InvalidData | JobTooLarge
 
 /**
  * So many runs in a window of time: 1 to 1,000 in 1 ms to a year.
@@ -141,7 +141,7 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
    * How long a holder may be silent before its job is pending again: 30 seconds if absent, 100 ms at least. `setTimeout`
    * stores another one, which wins.
    */
-  readonly timeout?: Duration.Input | undefined
+  readonly leaseTimeout?: Duration.Input | undefined
   /**
    * How long a job waits after a failed attempt; when the schedule ends, the job is dead. From one second doubling up to
    * five minutes if absent, without an end. The schedule gets what the handler failed with.
@@ -166,7 +166,7 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
   /** So many jobs of this type run together, in all processes: `Infinity` if absent. */
   readonly maxRunning?: number | undefined
   /** So many jobs that were added with one `key` run together, in all processes: `Infinity` if absent. */
-  readonly maxRunningPerKey?: number | undefined
+  readonly maxRunningPerConcurrencyKey?: number | undefined
   /**
    * A due job counts as one priority higher each time it has waited for so long, so that low priorities get their turn
    * while there are always higher ones: at least 1 ms; never, if absent. Processes with another one order the same jobs
@@ -179,7 +179,7 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
    * The same for the jobs that were added with one `key`. A job that has to wait for its key is due again when its turn
    * comes, after those of the key that were due before it.
    */
-  readonly rateLimitPerKey?: RateLimit | undefined
+  readonly rateLimitPerConcurrencyKey?: RateLimit | undefined
 }
 
 /**
@@ -212,7 +212,7 @@ export interface JobType<in out A> {
    *   yield* Tenant.transact(Effect.gen(function*() {
    *     yield* Pages.add(1, { words: 0 })
    *     yield* Pages.add(2, { words: 0 })
-   *     yield* Books.add("b", { title: "Notes" }, { after: [{ job: Pages, id: 1 }, { job: Pages, id: 2 }] })
+   *     yield* Books.add("b", { title: "Notes" }, { dependsOn: [{ job: Pages, id: 1 }, { job: Pages, id: 2 }] })
    *   }))
    *   for (const words of [300, 120]) {
    *     const page = Option.getOrThrow(yield* Pages.accept())
@@ -232,7 +232,7 @@ export interface JobType<in out A> {
     data: A,
     options?: Operations.AddOptions
   ): Effect.Effect<
-    Operations.Added,
+    Operations.AddResult,
     JobExists | ParentNotFound | InvalidData | InvalidId | InvalidOption | JobTooLarge,
     Transaction
   >
@@ -259,7 +259,7 @@ export interface JobType<in out A> {
    */
   move(
     id: Tuple.Element,
-    to: { readonly priority?: number | undefined; readonly key?: Tuple.Element | undefined }
+    to: { readonly priority?: number | undefined; readonly concurrencyKey?: Tuple.Element | undefined }
   ): Effect.Effect<boolean, JobNotFound | InvalidId | InvalidOption, Transaction>
 
   /** The data of a job, as its holder last wrote it. */
@@ -269,10 +269,10 @@ export interface JobType<in out A> {
   getState(id: Tuple.Element): Effect.Effect<JobState, JobNotFound | InvalidId | InvalidOption, Transaction>
 
   /** Stores the type's activity timeout, for all processes: at least 100 ms. */
-  setTimeout(timeout: Duration.Input): Effect.Effect<void, InvalidOption, Transaction>
+  setLeaseTimeout(timeout: Duration.Input): Effect.Effect<void, InvalidOption, Transaction>
 
   /** The type's activity timeout: the stored one, or the definition's. */
-  readonly getTimeout: Effect.Effect<Duration.Duration, InvalidOption, Transaction>
+  readonly getLeaseTimeout: Effect.Effect<Duration.Duration, InvalidOption, Transaction>
 
   /** Nothing of this type is taken any more, in any process, until `resume`. Running jobs go on. */
   readonly pause: Effect.Effect<void, InvalidOption, Transaction>
@@ -289,16 +289,16 @@ export interface JobType<in out A> {
    * A sign of life, with new data if some is given. Owed at least once per timeout; workers do it by themselves.
    * Succeeds with the job as it is now.
    */
-  update(job: Job<A>, data?: A): Effect.Effect<Job<A>, HolderError, Transaction>
+  update(job: Job<A>, data?: A): Effect.Effect<Job<A>, LeaseError, Transaction>
 
   /** An `update` whose data is computed from the stored data. */
   updateProgress(
     job: Job<A>,
     change: (data: A) => A
-  ): Effect.Effect<Job<A>, HolderError | UnreadableData, Transaction>
+  ): Effect.Effect<Job<A>, LeaseError | UnreadableData, Transaction>
 
   /** Ends the run well, with final data if some is given. */
-  finish(job: Job<A>, data?: A): Effect.Effect<void, HolderError, Transaction>
+  finish(job: Job<A>, data?: A): Effect.Effect<void, LeaseError, Transaction>
 
   /** Asks for another run after this one. */
   resubmitJob(
@@ -345,14 +345,14 @@ export interface JobType<in out A> {
   >
 
   /** A dead job is pending at once, its attempts back to 0. Succeeds with whether it was dead. */
-  requeueDead(id: Tuple.Element): Effect.Effect<boolean, JobNotFound | InvalidId | InvalidOption, Transaction>
+  requeue(id: Tuple.Element): Effect.Effect<boolean, JobNotFound | InvalidId | InvalidOption, Transaction>
 
   /** Removes the jobs that died first, 1,000 at the most; succeeds with how many. Repeat it until that is 0. */
   purgeDead(options?: { readonly limit?: number | undefined }): Effect.Effect<number, InvalidOption, Transaction>
 
   // --- schedules (transaction effects) ---
 
-  /** The schedules that `cronLayer` has begun, by name, with their last and their next tick. */
+  /** The schedules that `layerCron` has begun, by name, with their last and their next tick. */
   readonly schedules: Effect.Effect<ReadonlyArray<ScheduleAdmin.Scheduled>, InvalidOption, Transaction>
 
   /** Ticks of the schedule pass without a job until it is resumed, in all processes and over restarts. */
@@ -384,13 +384,13 @@ export interface JobType<in out A> {
    * Removes all jobs of the type, or those of a `state`, or those that `where` says yes to, in bounded transactions one
    * after the other; succeeds with how many they were. Jobs that come meanwhile can be met or not.
    */
-  removeAll(options?: Bulk.ManyOptions<A>): Effect.Effect<number, InvalidOption | BackendError, Tenant>
+  removeAll(options?: Bulk.BulkOptions<A>): Effect.Effect<number, InvalidOption | BackendError, Tenant>
 
   /**
    * The same to run jobs again, their attempts back to 0: dead ones, or with `state: "finished"` finished ones, that
    * `where` says yes to.
    */
-  retryAll(options?: Bulk.ManyOptions<A>): Effect.Effect<number, InvalidOption | BackendError, Tenant>
+  requeueAll(options?: Bulk.BulkOptions<A>): Effect.Effect<number, InvalidOption | BackendError, Tenant>
 
   /**
    * Takes a job, and waits for one if none is due: for good, or until `timeout` has passed, then with `Option.none()`.
@@ -428,7 +428,7 @@ export interface JobType<in out A> {
    * returns (nothing: the data stays). A failed handler is a failed attempt. A handler whose lease is lost is
    * interrupted. The end of the layer's scope lets handlers end within `grace`, then hands their jobs back.
    */
-  workerLayer<E, R>(
+  layerWorker<E, R>(
     handler: (job: Job<A>, context: HandlerContext<A>) => Effect.Effect<A | void, E, R>,
     options?: WorkerLayer.WorkerOptions
   ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>>
@@ -437,7 +437,7 @@ export interface JobType<in out A> {
    * A worker whose handler gets several jobs at once: up to `maxJobs`, or what came within `maxWait`. It answers with a
    * `Result` for each of them, in their order: success with final data or nothing, or a failure, which is a failed
    * attempt of that job alone. With nothing instead, all of them are finished. What it fails with or dies of is a failed
-   * attempt of each. Leases, retries, limits and the end of the scope are those of `workerLayer`, job by job.
+   * attempt of each. Leases, retries, limits and the end of the scope are those of `layerWorker`, job by job.
    *
    * **Example** (One request for many jobs)
    *
@@ -448,7 +448,7 @@ export interface JobType<in out A> {
    * const Mails = Jobs.make("mails", { data: Schema.Struct({ to: Schema.String }), maxAttempts: 1 })
    *
    * const sizes: Array<number> = []
-   * const Worker = Mails.batchWorkerLayer((jobs) =>
+   * const Worker = Mails.layerBatchWorker((jobs) =>
    *   Effect.sync(() => {
    *     sizes.push(jobs.length)
    *     return jobs.map(({ data }) => data.to === "" ? Result.fail("nobody") : Result.succeed(undefined))
@@ -467,7 +467,7 @@ export interface JobType<in out A> {
    * // => { sizes: [3], dead: 1 }
    * ```
    */
-  batchWorkerLayer<E, R>(
+  layerBatchWorker<E, R>(
     handler: (
       jobs: ReadonlyArray<Job<A>>,
       context: WorkerLayer.BatchContext
@@ -481,7 +481,7 @@ export interface JobType<in out A> {
    * jobs of the type are taken or watched. What a process knows of dead jobs and has not told when it dies itself is not
    * told, nor what dies while 32 MB wait to be told, which is logged: `list({ state: "dead" })` has them all.
    */
-  deadJobLayer<R>(
+  layerDeadJob<R>(
     handler: (dead: Reports.DeadJob<A>) => Effect.Effect<unknown, never, R>
   ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>>
 
@@ -490,7 +490,7 @@ export interface JobType<in out A> {
    * can run it: a tick is handled at most once. The schedule begins with the first start of a layer of its name, and
    * anew when its expression or zone is another one, and when no process ran it for its `restLimit`.
    */
-  cronLayer(name: string, options: CronOptions<A>): Layer.Layer<never, InvalidOption, Tenant>
+  layerCron(name: string, options: CronOptions<A>): Layer.Layer<never, InvalidOption, Tenant>
 }
 
 /**
@@ -533,8 +533,8 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
     move: (id, to) => Operations.move(model, id, to),
     getData: (id) => Operations.getData(model, id),
     getState: (id) => Operations.getState(model, id),
-    setTimeout: (timeout) => Settings.setTimeout(model, timeout),
-    getTimeout: Settings.getTimeout(model),
+    setLeaseTimeout: (timeout) => Settings.setLeaseTimeout(model, timeout),
+    getLeaseTimeout: Settings.getLeaseTimeout(model),
     pause: Settings.pause(model),
     resume: Settings.resume(model),
     isPaused: Settings.isPaused(model),
@@ -549,17 +549,17 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
     list: (options) => Listing.list(model, options),
     parents: (id) => Dependencies.parents(model, id),
     results: (id, of) => Dependencies.results(model, id, of),
-    requeueDead: (id) => Operations.requeueDead(model, id),
+    requeue: (id) => Operations.requeue(model, id),
     purgeDead: (options) => Listing.purgeDead(model, options),
     removeAll: (options) => Bulk.removeAll(model, options),
-    retryAll: (options) => Bulk.retryAll(model, options),
+    requeueAll: (options) => Bulk.requeueAll(model, options),
     accept: (options) => Accept.accept(model, options),
     subscribe: (id) => Subscriptions.subscribe(model, id),
     changes: (id) => Subscriptions.changes(model, id),
-    workerLayer: (handler, options) => WorkerLayer.workerLayer(model, handler, options),
-    batchWorkerLayer: (handler, options) => WorkerLayer.batchWorkerLayer(model, handler, options),
-    deadJobLayer: (handler) => DeadJobs.deadJobLayer(model, handler),
-    cronLayer: (name, options) => Cron.cronLayer(model, name, options),
+    layerWorker: (handler, options) => WorkerLayer.layerWorker(model, handler, options),
+    layerBatchWorker: (handler, options) => WorkerLayer.layerBatchWorker(model, handler, options),
+    layerDeadJob: (handler) => DeadJobs.layerDeadJob(model, handler),
+    layerCron: (name, options) => Cron.layerCron(model, name, options),
     schedules: ScheduleAdmin.list(model),
     pauseSchedule: (name) => ScheduleAdmin.pause(model, name),
     resumeSchedule: (name) => ScheduleAdmin.resume(model, name),

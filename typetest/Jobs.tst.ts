@@ -32,7 +32,7 @@ describe("creation", () => {
     expect<Effect.Error<typeof add>>().type.toBe<
       Jobs.JobExists | Jobs.ParentNotFound | Jobs.InvalidData | Jobs.InvalidId | Jobs.InvalidOption | Jobs.JobTooLarge
     >()
-    expect<Effect.Success<typeof add>>().type.toBe<Jobs.Added>()
+    expect<Effect.Success<typeof add>>().type.toBe<Jobs.AddResult>()
   })
 
   it("takes data of its schema, ids of any tuple element, times of any kind", () => {
@@ -47,14 +47,14 @@ describe("creation", () => {
   it("takes jobs of any definition to wait for, and gives what they left as their definition has it", () => {
     const data = { url: "", done: 0 }
     const Other = Jobs.make("other", { data: Schema.String })
-    expect(Work.add).type.toBeCallableWith("id", data, { after: { job: Other, id: 1 }, onParentDeath: "run" })
-    expect(Work.add).type.toBeCallableWith("id", data, { after: [{ job: Other, id: 1 }, { job: Work, id: ["x"] }] })
-    expect(Work.add).type.not.toBeCallableWith("id", data, { after: { job: Other } })
-    expect(Work.add).type.not.toBeCallableWith("id", data, { after: "other" })
-    expect(Work.add).type.not.toBeCallableWith("id", data, { onParentDeath: "wait" })
+    expect(Work.add).type.toBeCallableWith("id", data, { dependsOn: { job: Other, id: 1 }, onParentFailure: "run" })
+    expect(Work.add).type.toBeCallableWith("id", data, { dependsOn: [{ job: Other, id: 1 }, { job: Work, id: ["x"] }] })
+    expect(Work.add).type.not.toBeCallableWith("id", data, { dependsOn: { job: Other } })
+    expect(Work.add).type.not.toBeCallableWith("id", data, { dependsOn: "other" })
+    expect(Work.add).type.not.toBeCallableWith("id", data, { onParentFailure: "wait" })
     const results = Work.results("id", Other)
     expect<Effect.Success<typeof results>>().type.toBe<ReadonlyArray<Jobs.ParentResult<string>>>()
-    Work.workerLayer((_, { results }) =>
+    Work.layerWorker((_, { results }) =>
       Effect.gen(function*() {
         for (const result of yield* results(Other)) {
           if (result.state === "finished") expect(result.data).type.toBe<string>()
@@ -79,7 +79,7 @@ describe("definition", () => {
   it("takes rates of a limit and a window", () => {
     const data = Schema.Number
     expect(Jobs.make).type.toBeCallableWith("a", { data, rateLimit: { limit: 1, window: "1 second" } })
-    expect(Jobs.make).type.toBeCallableWith("a", { data, rateLimitPerKey: { limit: 1, window: 5 } })
+    expect(Jobs.make).type.toBeCallableWith("a", { data, rateLimitPerConcurrencyKey: { limit: 1, window: 5 } })
     expect(Jobs.make).type.not.toBeCallableWith("a", { data, rateLimit: { limit: 1 } })
     expect(Jobs.make).type.not.toBeCallableWith("a", { data, rateLimit: 5 })
   })
@@ -87,7 +87,7 @@ describe("definition", () => {
 
 describe("processing", () => {
   it("writes of a holder can halt, and require the transaction alone", () => {
-    expect<Effect.Error<typeof finish>>().type.toBe<Jobs.HolderError>()
+    expect<Effect.Error<typeof finish>>().type.toBe<Jobs.LeaseError>()
     expect<Effect.Services<typeof finish>>().type.toBe<Transaction.Transaction>()
   })
 
@@ -103,7 +103,7 @@ describe("processing", () => {
   })
 
   it("a worker of batches gets jobs of its data, and answers with a result for each, or nothing", () => {
-    const layer = Work.batchWorkerLayer((jobs, { stopping }) =>
+    const layer = Work.layerBatchWorker((jobs, { stopping }) =>
       Effect.gen(function*() {
         expect(jobs).type.toBe<ReadonlyArray<Jobs.Job<Data>>>()
         expect(stopping).type.toBe<Effect.Effect<void>>()
@@ -112,27 +112,27 @@ describe("processing", () => {
       })
     )
     expect(layer).type.toBe<Layer.Layer<never, Jobs.InvalidOption, Tenant.Tenant | Mailer>>()
-    expect(Work.batchWorkerLayer).type.toBeCallableWith(() => Effect.void, { maxJobs: 5, maxWait: "1 second" })
-    expect(Work.batchWorkerLayer).type.not.toBeCallableWith(() => Effect.succeed([Result.succeed(5)]))
-    expect(Work.batchWorkerLayer).type.not.toBeCallableWith(() => Effect.succeed(5))
+    expect(Work.layerBatchWorker).type.toBeCallableWith(() => Effect.void, { maxJobs: 5, maxWait: "1 second" })
+    expect(Work.layerBatchWorker).type.not.toBeCallableWith(() => Effect.succeed([Result.succeed(5)]))
+    expect(Work.layerBatchWorker).type.not.toBeCallableWith(() => Effect.succeed(5))
   })
 
   it("who is told of dead jobs gets their data, and may need services, but not fail", () => {
-    const layer = Work.deadJobLayer((dead) =>
+    const layer = Work.layerDeadJob((dead) =>
       Effect.gen(function*() {
         expect(dead.data).type.toBe<Data | undefined>()
         yield* (yield* Mailer).send
       })
     )
     expect(layer).type.toBe<Layer.Layer<never, Jobs.InvalidOption, Tenant.Tenant | Mailer>>()
-    expect(Work.deadJobLayer).type.not.toBeCallableWith(() => Effect.fail("no"))
+    expect(Work.layerDeadJob).type.not.toBeCallableWith(() => Effect.fail("no"))
   })
 
   it("a worker asks for the services of its handler, and its result is data or nothing", () => {
-    const worker = Work.workerLayer((job) => Effect.as(Effect.flatMap(Mailer, ({ send }) => send), job.data))
+    const worker = Work.layerWorker((job) => Effect.as(Effect.flatMap(Mailer, ({ send }) => send), job.data))
     expect(worker).type.toBe<Layer.Layer<never, Jobs.InvalidOption, Tenant.Tenant | Mailer>>()
-    expect(Work.workerLayer).type.not.toBeCallableWith(() => Effect.succeed(5))
-    expect(Work.workerLayer).type.toBeCallableWith(() => Effect.fail("any error"))
+    expect(Work.layerWorker).type.not.toBeCallableWith(() => Effect.succeed(5))
+    expect(Work.layerWorker).type.toBeCallableWith(() => Effect.fail("any error"))
   })
 })
 

@@ -38,5 +38,5 @@ export const costOf = ({ article, pieces }: Pick<OrderState, "article" | "pieces
 /** A mail: its id is its order and its kind, so that no mail is written twice. */
 export const Mails = Jobs.make("mails", {
   data: Schema.Struct({ to: Schema.String, text: Schema.String }),
-  timeout: "2 seconds"
+  leaseTimeout: "2 seconds"
 })

@@ -18,7 +18,7 @@ const OrderHost = Order.hostLayer(behaviours.order, { deadLetterThreshold: 10, l
   Layer.provide(bankIn(folder))
 )
 
-const MailWorker = Mails.workerLayer(
+const MailWorker = Mails.layerWorker(
   Effect.fnUntraced(function*({ data, id }) {
     const post = yield* Post
     yield* post.send((id as ReadonlyArray<string>).join("-"), data.to, data.text)

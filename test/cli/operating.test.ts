@@ -204,7 +204,7 @@ describe("the program on a store in use", () => {
       const on = (command: string, ...args: ReadonlyArray<string>) => run([command, ...args, ...place])
       yield* inside(Effect.forEach(["a", "b", "c"], (id) =>
         Tenant.transact(Mail.add(id, { to: "\u001b[1mx", code: Redacted.make("1234") }))))
-      const dies = Mail.workerLayer(() =>
+      const dies = Mail.layerWorker(() =>
         Effect.die(new Error("no stamp\nbehind"))
       )
       yield* Effect.scoped(inside(
@@ -231,7 +231,7 @@ describe("the program on a store in use", () => {
       assert.strictEqual((yield* on("remove-job", "mail", "a", "--yes")).out, "1 removed\n")
       assert.strictEqual((yield* on("remove-job", "mail", "--state", "pending", "--yes")).out, "2 removed\n")
       assert.strictEqual((yield* on("resume", "mail")).out, "resumed\n")
-      const cron = Mail.cronLayer("nightly", {
+      const cron = Mail.layerCron("nightly", {
         cron: "0 3 * * *",
         data: () => ({ to: "all", code: Redacted.make("1234") })
       })

@@ -271,7 +271,7 @@ describe("the dashboard in a browser", () => {
   browserTest(
     "shows schedules, and pauses and resets them",
     Effect.gen(function*() {
-      yield* Layer.build(Letters.cronLayer("daily", { cron: "0 3 * * *", data: () => ({ text: "daily" }) }))
+      yield* Layer.build(Letters.layerCron("daily", { cron: "0 3 * * *", data: () => ({ text: "daily" }) }))
       const { go, page } = yield* openPage()
       yield* go("schedules")
       yield* browse(async () => {

@@ -237,11 +237,11 @@ describe("equality of decoded values", () => {
 
   it.effect("moving a job to an equal tuple key keeps its slot under the key's rate limit", () =>
     Effect.gen(function*() {
-      const Work = Jobs.make("work", { data: Schema.Int, rateLimitPerKey: { limit: 1, window: "10 seconds" } })
+      const Work = Jobs.make("work", { data: Schema.Int, rateLimitPerConcurrencyKey: { limit: 1, window: "10 seconds" } })
       const next = Effect.map(Work.accept({ timeout: 0 }), (job) => Option.getOrUndefined(job)?.id)
-      for (const id of [1, 2, 3]) yield* Tenant.transact(Work.add(id, id, { key: ["host", 1] }))
+      for (const id of [1, 2, 3]) yield* Tenant.transact(Work.add(id, id, { concurrencyKey: ["host", 1] }))
       assert.deepStrictEqual([yield* next, yield* next], [1, undefined])
-      yield* Tenant.transact(Work.move(2, { priority: 1, key: ["host", 1] }))
+      yield* Tenant.transact(Work.move(2, { priority: 1, concurrencyKey: ["host", 1] }))
       yield* TestClock.adjust("11 seconds")
       assert.strictEqual(yield* next, 2)
     }).pipe(Effect.provide(InMemory)))

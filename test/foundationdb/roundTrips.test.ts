@@ -95,8 +95,8 @@ describe("round trips", () => {
       })
     ).pipe(Effect.scoped))
 
-  const timeout = 30_000
-  const Work = Jobs.make("work", { data: Schema.Int, timeout })
+  const leaseTimeout = 30_000
+  const Work = Jobs.make("work", { data: Schema.Int, leaseTimeout })
 
   const addAll = (count: number) =>
     Tenant.transact(Effect.forEach(Array.from({ length: count }, (_, id) => id), (id) => Work.add(id, id)))
@@ -110,10 +110,10 @@ describe("round trips", () => {
         waitsOf((watched) =>
           Effect.gen(function*() {
             const gate = yield* Latch.make(false)
-            const worker = Layer.build(Work.workerLayer(() => gate.await, { concurrency: count }))
+            const worker = Layer.build(Work.layerWorker(() => gate.await, { concurrency: count }))
             yield* addAll(count)
             const taking = yield* watched(Effect.andThen(worker, untilAll(count, "running")))
-            const renewing = yield* watched(TestClock.adjust(timeout / 2))
+            const renewing = yield* watched(TestClock.adjust(leaseTimeout / 2))
             const settling = yield* watched(Effect.andThen(gate.open, untilAll(count, "finished")))
             return [taking, renewing, settling].map((waits) => Math.max(...waits))
           })
@@ -132,7 +132,7 @@ describe("round trips", () => {
             yield* Effect.repeat(Work.accept(), { times: count - 1 })
             // the time goes on until the monitor has seen who is silent, however late it looked first
             const waits = yield* watched(Effect.repeat(
-              Effect.andThen(TestClock.adjust(timeout / 2), Tenant.transact(Work.counts)),
+              Effect.andThen(TestClock.adjust(leaseTimeout / 2), Tenant.transact(Work.counts)),
               { until: (counts) => counts.pending === count }
             ))
             return Math.max(...waits)

@@ -6,7 +6,7 @@ import { Jobs, SqliteBackend, Tenant, Transaction } from "effect-dgen"
 const Data = Schema.Struct({ n: Schema.Number, held: Schema.Boolean })
 
 /** A slow machine may lose any number of leases. */
-export const Work = Jobs.make("work", { data: Data, timeout: "500 millis", maxAttempts: 1_000 })
+export const Work = Jobs.make("work", { data: Data, leaseTimeout: "500 millis", maxAttempts: 1_000 })
 
 /** How often a job was finished. */
 export const finishes = (n: number) => ["finishes", n]
@@ -15,7 +15,7 @@ export const storeAt = (filename: string) =>
   Tenant.layer(["jobs"]).pipe(Layer.provide(SqliteBackend.layer({ filename })))
 
 /** Finishes each job in the commit that counts it. */
-export const Worker = Work.workerLayer((job) =>
+export const Worker = Work.layerWorker((job) =>
   Effect.andThen(
     job.data.held && job.attempt === 1 ? Effect.never : Effect.sleep(job.data.n % 20),
     Tenant.transact(Effect.andThen(Work.finish(job), Transaction.add(finishes(job.data.n), 1)))

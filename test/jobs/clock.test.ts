@@ -32,7 +32,7 @@ const timed = (
 const longWork = (type: Jobs.JobType<{ readonly n: number }>) => {
   const go = Deferred.makeUnsafe<void>()
   const life = { runs: 0, interrupted: 0, end: Deferred.succeed(go, undefined) }
-  const worker = type.workerLayer(() => {
+  const worker = type.layerWorker(() => {
     life.runs++
     return Effect.onInterrupt(Deferred.await(go), () => Effect.sync(() => void life.interrupted++))
   })
@@ -139,7 +139,7 @@ describe("rates under a clock that was two years ahead", () => {
       Effect.gen(function*() {
         const Rated = Jobs.make("rated", { data: Data, rateLimit: rate })
         const runs: Array<unknown> = []
-        yield* opened(Rated.workerLayer(({ id }) => Effect.sync(() => void runs.push(id))))
+        yield* opened(Rated.layerWorker(({ id }) => Effect.sync(() => void runs.push(id))))
         clock.aheadMillis += YEARS
         yield* transact(Effect.forEach([1, 2, 3], (n) => Rated.add(n, { n })))
         yield* pass("1 second")
@@ -153,14 +153,14 @@ describe("rates under a clock that was two years ahead", () => {
     "of a key hold nothing up that is added when it is set right",
     (clock) =>
       Effect.gen(function*() {
-        const Rated = Jobs.make("rated", { data: Data, rateLimitPerKey: rate })
+        const Rated = Jobs.make("rated", { data: Data, rateLimitPerConcurrencyKey: rate })
         const runs: Array<unknown> = []
-        yield* opened(Rated.workerLayer(({ id }) => Effect.sync(() => void runs.push(id))))
+        yield* opened(Rated.layerWorker(({ id }) => Effect.sync(() => void runs.push(id))))
         clock.aheadMillis += YEARS
-        yield* transact(Effect.forEach([1, 2], (n) => Rated.add(n, { n }, { key: "k" })))
+        yield* transact(Effect.forEach([1, 2], (n) => Rated.add(n, { n }, { concurrencyKey: "k" })))
         yield* pass("1 second")
         clock.aheadMillis -= YEARS
-        yield* transact(Effect.forEach([3, 4], (n) => Rated.add(n, { n }, { key: "k" })))
+        yield* transact(Effect.forEach([3, 4], (n) => Rated.add(n, { n }, { concurrencyKey: "k" })))
         yield* pass("2 minutes")
         assert.deepStrictEqual(runs, [1, 3, 4])
         // what was put off by that clock is brought back by hand
@@ -181,7 +181,7 @@ describe("several definitions of a type", () => {
         yield* transact(Onlooker.add("one", { n: 1 }))
         yield* transact(Onlooker.finish(Option.getOrThrow(yield* Onlooker.accept())))
         yield* pass("1 minute")
-        const close = yield* opened(Kept.workerLayer(() => Effect.void))
+        const close = yield* opened(Kept.layerWorker(() => Effect.void))
         yield* pass("1 minute")
         assert.strictEqual((yield* Effect.flip(transact(Onlooker.getState("one"))))._tag, "JobNotFound")
         yield* close
@@ -195,7 +195,7 @@ describe("leases", () => {
       `a living holder keeps its job when the clock is set ${ahead > 0 ? "forward" : "back"}`,
       (clock) =>
         Effect.gen(function*() {
-          const Long = Jobs.make("long", { data: Data, timeout: "10 minutes" })
+          const Long = Jobs.make("long", { data: Data, leaseTimeout: "10 minutes" })
           const { life, worker } = longWork(Long)
           yield* transact(Long.add("one", { n: 1 }))
           yield* opened(worker)
@@ -208,7 +208,7 @@ describe("leases", () => {
             for (let minute = 0; minute < 30; minute++) yield* pass("1 minute")
           }))
           assert.deepStrictEqual([life.runs, life.interrupted], [1, 0])
-          const [job] = (yield* transact(Long.list())).jobs
+          const [job] = (yield* transact(Long.list())).items
           assert.deepStrictEqual([job!.state, job!.attempts], ["running", 1])
           yield* life.end
         })
@@ -222,7 +222,7 @@ describe("leases", () => {
     "a worker keeps its job for many leases on a store whose commits take nearly half of one",
     () =>
       Effect.gen(function*() {
-        const Long = Jobs.make("long", { data: Data, timeout: TIMEOUT })
+        const Long = Jobs.make("long", { data: Data, leaseTimeout: TIMEOUT })
         const { life, worker } = longWork(Long)
         yield* transact(Long.add("one", { n: 1 }))
         slowness.millis = 0.45 * TIMEOUT
@@ -234,7 +234,7 @@ describe("leases", () => {
         yield* life.end
         for (let step = 0; step < 5; step++) yield* pass(TIMEOUT / 5)
         assert.deepStrictEqual(kept, [1, 0])
-        const [job] = (yield* transact(Long.list())).jobs
+        const [job] = (yield* transact(Long.list())).items
         assert.deepStrictEqual([job!.state, job!.attempts], ["finished", 1])
       }),
     slow(slowness)
@@ -245,7 +245,7 @@ describe("leases", () => {
     "a lease is as old as the commit that took the job, whatever was renewed before its answer came",
     () =>
       Effect.gen(function*() {
-        const Long = Jobs.make("long", { data: Data, timeout: TIMEOUT })
+        const Long = Jobs.make("long", { data: Data, leaseTimeout: TIMEOUT })
         const begun = new Map<unknown, number>()
         const interrupted = new Map<unknown, number>()
         // of the first runs: lost jobs run again
@@ -254,10 +254,10 @@ describe("leases", () => {
             Clock.currentTimeMillis,
             (now) => void (times.has(id) || times.set(id, Math.round(now / 100) * 100))
           )
-        yield* opened(Long.workerLayer((job) =>
+        yield* opened(Long.layerWorker((job) =>
           Effect.andThen(note(begun, job.id), Effect.never).pipe(
             Effect.onInterrupt(() => note(interrupted, job.id))
-          ), { concurrency: 2, grace: 0 }))
+          ), { concurrency: 2, shutdownGrace: 0 }))
         yield* transact(Long.add("one", { n: 1 }))
         yield* idle
         yield* pass(0.65 * TIMEOUT)
@@ -283,7 +283,7 @@ describe("leases", () => {
         const Dies = Jobs.make("dies", { data: Data, maxAttempts: 1 })
         const begun = yield* Deferred.make<void>()
         const stays = Effect.uninterruptible(Effect.never)
-        const close = yield* opened(Dies.deadJobLayer(() => Effect.andThen(Deferred.succeed(begun, undefined), stays)))
+        const close = yield* opened(Dies.layerDeadJob(() => Effect.andThen(Deferred.succeed(begun, undefined), stays)))
         yield* transact(Dies.add("one", { n: 1 }))
         yield* transact(Dies.fail((yield* acceptNow(Dies))!, "no"))
         yield* Deferred.await(begun)

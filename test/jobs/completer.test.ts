@@ -43,7 +43,7 @@ const together = (type: Jobs.JobType<string>, count: number, result: (id: unknow
   const all = Latch.makeUnsafe(false)
   const end = Latch.makeUnsafe(false)
   let begun = 0
-  const worker = type.workerLayer((job) =>
+  const worker = type.layerWorker((job) =>
     Effect.suspend(() => {
       runs[job.id as number]!++
       if (++begun === count) all.openUnsafe()
@@ -60,7 +60,7 @@ const pass = (seconds: number) => Effect.repeat(step("100 millis"), { times: 10 
 describe("settling", () => {
   itVirtual("many jobs that end together with more data than a transaction holds: each has run once", () => {
     const COUNT = 200
-    const Work = Jobs.make("work", { data: Schema.String, timeout: "3 seconds" })
+    const Work = Jobs.make("work", { data: Schema.String, leaseTimeout: "3 seconds" })
     const { all, end, runs, worker } = together(Work, COUNT, () => undefined)
     return Effect.map(
       run(
@@ -81,7 +81,7 @@ describe("settling", () => {
   })
 
   it.effect("a job that has ended keeps its lease while the store does not take its result", () => {
-    const Work = Jobs.make("work", { data: Schema.String, timeout: "10 seconds" })
+    const Work = Jobs.make("work", { data: Schema.String, leaseTimeout: "10 seconds" })
     const fault = { reason: undefined as BackendError.Reason | undefined }
     const { all, end, runs, worker } = together(Work, 1, () => "result")
     return run(
@@ -93,18 +93,18 @@ describe("settling", () => {
         fault.reason = new BackendError.Unavailable({ message })
         yield* end
         yield* pass(40)
-        const { jobs: [before] } = yield* transact(Work.list())
+        const { items: [before] } = yield* transact(Work.list())
         assert.deepStrictEqual([before!.state, before!.attempts], ["running", 1])
         fault.reason = undefined
         yield* pass(1)
-        const { jobs: [after] } = yield* transact(Work.list())
+        const { items: [after] } = yield* transact(Work.list())
         assert.deepStrictEqual([after!.state, after!.attempts, runs], ["finished", 1, [1]])
       })
     )
   })
 
   it.effect("a handler whose own finish was seen and then dropped still hears that its job is taken away", () => {
-    const Work = Jobs.make("work", { data: Schema.String, timeout: "30 seconds" })
+    const Work = Jobs.make("work", { data: Schema.String, leaseTimeout: "30 seconds" })
     const error = new BackendError.BackendError({ reason: new BackendError.DiskFull({ message }) })
     const dropping = committing(({ mutations }, commit, accepted) =>
       mutations.some((mutation) => mutation.op === "set" && Buffer.from(mutation.value).includes("result"))
@@ -116,10 +116,10 @@ describe("settling", () => {
       Effect.gen(function*() {
         const signals: Array<AbortSignal> = []
         yield* add(Work, [0], "data")
-        yield* opened(Work.workerLayer((job, { signal }) => {
+        yield* opened(Work.layerWorker((job, { signal }) => {
           signals.push(signal)
           return Effect.andThen(Effect.ignore(transact(Work.finish(job, "result"))), Effect.never)
-        }, { grace: 0 }))
+        }, { shutdownGrace: 0 }))
         yield* pass(1)
         yield* transact(Work.remove(0))
         yield* pass(1)
@@ -130,7 +130,7 @@ describe("settling", () => {
 
   it.effect("one that always fails does not hold up the others, and is left to its timeout", () => {
     const COUNT = 40
-    const Work = Jobs.make("work", { data: Schema.String, timeout: "30 seconds", maxAttempts: 1 })
+    const Work = Jobs.make("work", { data: Schema.String, leaseTimeout: "30 seconds", maxAttempts: 1 })
     const fault = { reason: new BackendError.TransactionTooLarge({ message }) }
     const { all, end, runs, worker } = together(Work, COUNT, (id) => id === 17 ? "poison" : "result")
     return run(

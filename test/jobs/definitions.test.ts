@@ -39,7 +39,7 @@ describe("several definitions of one type", () => {
     Effect.gen(function*() {
       const Kept = Jobs.make("kept", { data: Data, retention: "1 hour" })
       const Forever = Jobs.make("kept", { data: Data })
-      yield* opened(Kept.workerLayer(() => Effect.void))
+      yield* opened(Kept.layerWorker(() => Effect.void))
       yield* transact(Kept.add("old", { n: 0 }))
       yield* pass("59 minutes")
       yield* transact(Effect.forEach([1, 2, 3], (n) => Kept.add(`young ${n}`, { n })))
@@ -49,7 +49,7 @@ describe("several definitions of one type", () => {
       let hasOpened = false
       next.happens = Effect.suspend(() => {
         hasOpened = true
-        return Effect.asVoid(Effect.orDie(Effect.provide(opened(Forever.workerLayer(() => Effect.void)), context)))
+        return Effect.asVoid(Effect.orDie(Effect.provide(opened(Forever.layerWorker(() => Effect.void)), context)))
       })
       for (let i = 0; i < 8; i++) yield* pass("20 seconds")
       assert.isTrue(hasOpened)
@@ -61,33 +61,33 @@ describe("several definitions of one type", () => {
   timed(
     "a worker with a shorter timeout that opens is followed at once",
     Effect.gen(function*() {
-      const Slow = Jobs.make("work", { data: Data, timeout: "10 hours" })
-      const Quick = Jobs.make("work", { data: Data, timeout: "10 seconds" })
+      const Slow = Jobs.make("work", { data: Data, leaseTimeout: "10 hours" })
+      const Quick = Jobs.make("work", { data: Data, leaseTimeout: "10 seconds" })
       yield* transact(Slow.add("x", { n: 1 }))
       // whoever took it is never heard of again
       yield* Slow.accept()
       yield* pass("2 seconds")
-      yield* opened(Quick.workerLayer(() => Effect.never, { grace: 0 }))
+      yield* opened(Quick.layerWorker(() => Effect.never, { shutdownGrace: 0 }))
       for (let i = 0; i < 4; i++) yield* pass("5 seconds")
-      assert.strictEqual((yield* transact(Quick.list())).jobs[0]!.attempts, 2)
+      assert.strictEqual((yield* transact(Quick.list())).items[0]!.attempts, 2)
     })
   )
 
   timed(
     "when one of three workers closes, the one that was opened last goes on to be followed",
     Effect.gen(function*() {
-      const Work = Jobs.make("work", { data: Data, timeout: "10 seconds" })
+      const Work = Jobs.make("work", { data: Data, leaseTimeout: "10 seconds" })
       yield* transact(Work.add("x", { n: 1 }))
       yield* Work.accept()
-      const plain = Work.workerLayer(() => Effect.never, { grace: 0 })
+      const plain = Work.layerWorker(() => Effect.never, { shutdownGrace: 0 })
       const closeFirst = yield* opened(plain)
-      yield* opened(Work.workerLayer(() => Effect.never, { grace: 0, maxAttempts: 1 }))
+      yield* opened(Work.layerWorker(() => Effect.never, { shutdownGrace: 0, maxAttempts: 1 }))
       yield* opened(plain)
       yield* closeFirst
       for (let i = 0; i < 6; i++) yield* pass("5 seconds")
       // its first holder was silent: by the second worker's options it would be dead
       assert.strictEqual((yield* transact(Work.counts)).dead, 0)
-      assert.strictEqual((yield* transact(Work.list())).jobs[0]!.attempts, 2)
+      assert.strictEqual((yield* transact(Work.list())).items[0]!.attempts, 2)
     })
   )
 })
@@ -101,7 +101,7 @@ describe("a handler that fails after it touched a running job", () => {
   timed(
     "leaves the job's lease as it was: it is found when its holder is silent",
     Effect.gen(function*() {
-      const Work = Jobs.make("work", { data: Data, timeout: "10 seconds" })
+      const Work = Jobs.make("work", { data: Data, leaseTimeout: "10 seconds" })
       const desk = Desk.behaviour({
         init: Effect.succeed({}),
         handlers: {

@@ -48,15 +48,15 @@ describe("a store that fails", () => {
   itVirtual("a handler is interrupted once its lease cannot be renewed for the timeout", () => {
     let isDown = false
     const reason = new BackendError.Unavailable({ message })
-    const Work = Jobs.make("work", { data: Data, timeout: "300 millis" })
+    const Work = Jobs.make("work", { data: Data, leaseTimeout: "300 millis" })
     const started = Deferred.makeUnsafe<AbortSignal>()
     const ended = Deferred.makeUnsafe<void>()
-    const worker = Work.workerLayer(
+    const worker = Work.layerWorker(
       (_, { signal }) =>
         Effect.andThen(Deferred.succeed(started, signal), Effect.never).pipe(
           Effect.onInterrupt(() => Deferred.succeed(ended, undefined))
         ),
-      { grace: 0 }
+      { shutdownGrace: 0 }
     )
     return run(
       { next: () => isDown ? reason : undefined },
@@ -76,7 +76,7 @@ describe("a store that fails", () => {
 
   itVirtual("the monitor's passes grow again after failures made them small", () => {
     const COUNT = 2_000
-    const options = { data: Data, timeout: "300 millis" } as const
+    const options = { data: Data, leaseTimeout: "300 millis" } as const
     const Hasty = Jobs.make("hasty", options)
     // some failures, then none: how much each commit writes after them
     let left = 0
@@ -120,7 +120,7 @@ describe("a store that fails", () => {
       const COUNT = byTier({ quick: 150, full: 700 })
       let left = 0
       const faults: Faults = { next: (writes) => writes > 20 && left-- > 0 ? reason : undefined }
-      const Hasty = Jobs.make("hasty", { data: Data, timeout: "200 millis" })
+      const Hasty = Jobs.make("hasty", { data: Data, leaseTimeout: "200 millis" })
       return run(
         faults,
         Effect.scoped(Effect.gen(function*() {
@@ -142,10 +142,10 @@ describe("a store that fails", () => {
       const COUNT = 120
       let commits = 0
       const faults: Faults = { next: () => ++commits % 5 === 0 ? reason : undefined }
-      const Work = Jobs.make("work", { data: Data, timeout: "500 millis" })
+      const Work = Jobs.make("work", { data: Data, leaseTimeout: "500 millis" })
       const last = Deferred.makeUnsafe<void>()
       const seen = new Set<unknown>()
-      const worker = Work.workerLayer((job) =>
+      const worker = Work.layerWorker((job) =>
         Effect.suspend(() => {
           seen.add(job.id)
           return seen.size === COUNT ? Deferred.succeed(last, undefined).pipe(Effect.asVoid) : Effect.void

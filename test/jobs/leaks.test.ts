@@ -36,10 +36,10 @@ const life = Effect.fnUntraced(function*(layerOf: (run: () => Effect.Effect<void
 })
 
 const layers: { readonly [name: string]: (run: () => Effect.Effect<void>) => Layer.Layer<never, any, any> } = {
-  "of one definition": (run) => Work.workerLayer(run),
+  "of one definition": (run) => Work.layerWorker(run),
   "with a retry and attempts of their own": (run) =>
-    Work.workerLayer(run, { retry: Schedule.spaced("1 second"), maxAttempts: 5 }),
-  "of a definition each": (run) => Jobs.make("work", { data: Data, retention: "1 day" }).workerLayer(run)
+    Work.layerWorker(run, { retry: Schedule.spaced("1 second"), maxAttempts: 5 }),
+  "of a definition each": (run) => Jobs.make("work", { data: Data, retention: "1 day" }).layerWorker(run)
 }
 
 describe("workers that were built and closed", () => {
@@ -80,7 +80,7 @@ describe("types that are used once", () => {
     "by a worker and a subscription": (type) =>
       Effect.scoped(Effect.gen(function*() {
         const subscription = yield* type.subscribe("one")
-        yield* Layer.build(type.workerLayer(() => Effect.void))
+        yield* Layer.build(type.layerWorker(() => Effect.void))
         yield* Jobs.wait(subscription, { state: "finished" })
       })),
     "by a subscription that ends before its scope": (type) => Effect.flatMap(type.subscribe("one"), Jobs.unsubscribe)

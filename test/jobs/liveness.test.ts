@@ -7,7 +7,7 @@ import { acceptNow, harness, opened, pass } from "../suites/jobs/support.ts"
 const { transact } = Tenant
 const { timed } = harness(MemoryBackend.layer)
 
-const Work = Jobs.make("work", { data: Schema.Int, timeout: "10 seconds", maxAttempts: 2 })
+const Work = Jobs.make("work", { data: Schema.Int, leaseTimeout: "10 seconds", maxAttempts: 2 })
 
 const seconds = (count: number) => Effect.repeat(pass("500 millis"), { times: 2 * count - 1 })
 
@@ -20,10 +20,10 @@ const remove = (id: number) => Effect.andThen(transact(Work.remove(id)), seconds
 const batching = (work: Effect.Effect<void>, options: Jobs.BatchWorkerOptions) =>
   Effect.gen(function*() {
     const begun: Array<ReadonlyArray<number>> = []
-    const close = yield* opened(Work.batchWorkerLayer((jobs) => {
+    const close = yield* opened(Work.layerBatchWorker((jobs) => {
       begun.push(jobs.map(({ data }) => data))
       return work
-    }, { maxJobs: 3, grace: 0, ...options }))
+    }, { maxJobs: 3, shutdownGrace: 0, ...options }))
     return { begun, close }
   })
 
@@ -52,7 +52,7 @@ describe("a worker of batches", () => {
     "that stops does not wait for a batch to fill",
     0,
     Effect.gen(function*() {
-      const { begun, close } = yield* batching(Effect.void, { maxWait: "1 minute", grace: "10 seconds" })
+      const { begun, close } = yield* batching(Effect.void, { maxWait: "1 minute", shutdownGrace: "10 seconds" })
       yield* Effect.all([add(1), Effect.forkChild(close), seconds(12)])
       assert.deepStrictEqual(begun, [[1]])
     })
@@ -66,7 +66,7 @@ timed(
     yield* Effect.all([add(1), acceptNow(Work)])
     const begun: Array<number> = []
     const run = ({ data }: Jobs.Job<number>) => Effect.andThen(Effect.sync(() => begun.push(data)), Effect.never)
-    yield* opened(Work.workerLayer(run, { concurrency: 2, grace: 0 }))
+    yield* opened(Work.layerWorker(run, { concurrency: 2, shutdownGrace: 0 }))
     yield* Effect.repeat(seconds(1), { until: () => begun.length > 0 })
     yield* add(2)
     assert.deepStrictEqual(begun, [1])

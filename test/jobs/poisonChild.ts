@@ -9,14 +9,14 @@ export const POISON = 0
 
 export const Deadly = Jobs.make("deadly", {
   data: Schema.Struct({ n: Schema.Number }),
-  timeout: "500 millis",
+  leaseTimeout: "500 millis",
   maxAttempts: 3
 })
 
 /** Longer than it takes a process to die of what began together with them. */
 const INNOCENT_MILLIS = 100
 
-const Worker = Deadly.workerLayer((job) =>
+const Worker = Deadly.layerWorker((job) =>
   job.data.n === POISON
     ? Effect.andThen(Effect.sleep(INNOCENT_MILLIS / 4), Effect.sync(() => process.kill(process.pid, "SIGKILL")))
     : Effect.sleep(INNOCENT_MILLIS), { concurrency: 5 })

@@ -56,8 +56,8 @@ it.live(
       const counts = yield* transact(Work.counts)
       assert.deepStrictEqual(counts, { pending: 0, running: 0, finished: added, dead: 0 })
       // the kills have met jobs that ran
-      const { jobs } = yield* transact(Work.list({ limit: 1_000 }))
-      assert.isTrue(jobs.some(({ attempts }) => attempts > 1))
+      const { items } = yield* transact(Work.list({ limit: 1_000 }))
+      assert.isTrue(items.some(({ attempts }) => attempts > 1))
       for (let n = 0; n < added; n++) {
         assert.strictEqual((yield* transact(Transaction.get(finishes(n))))?.[0], 1, `job ${n}`)
       }

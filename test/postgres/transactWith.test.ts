@@ -200,7 +200,7 @@ describe("PostgresBackend.transactWith", () => {
       const Mails = Jobs.make("mails", { data: Schema.Struct({ to: Schema.String }) })
       const ran: Array<string> = []
       const all = yield* Deferred.make<void>()
-      yield* Layer.build(Mails.workerLayer((job) =>
+      yield* Layer.build(Mails.layerWorker((job) =>
         Effect.andThen(
           Effect.sync(() => ran.push(job.data.to)),
           job.id === 2 ? Effect.asVoid(Deferred.succeed(all, undefined)) : Effect.void

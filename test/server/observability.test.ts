@@ -83,7 +83,7 @@ describe("spans", () => {
     traced((spans) =>
       Effect.gen(function*() {
         const Work = Jobs.make("work", { data: Schema.Int })
-        yield* Layer.build(Work.workerLayer(() => Effect.withSpan(Effect.void, "inside")))
+        yield* Layer.build(Work.layerWorker(() => Effect.withSpan(Effect.void, "inside")))
         yield* Tenant.transact(Work.add("one", 1))
         yield* Jobs.wait(yield* Work.subscribe("one"), { state: "finished" })
         const run = spans.find((span) => span.name === "Jobs/run")
@@ -104,7 +104,7 @@ describe("spans", () => {
           yield* Effect.withSpan(Tenant.transact(Work.add("one", 1)), "adding")
           yield* Tenant.transact(Work.add("alone", 1, { scheduledAt: 1 }))
           const { path } = yield* Tenant.Tenant
-          const worker = Work.workerLayer((job) =>
+          const worker = Work.layerWorker((job) =>
             job.attempt < 3 && job.id === "one" ? Effect.fail("no") : Effect.void
           )
           yield* Effect.withSpan(Layer.build(Layer.provide(worker, Layer.fresh(Tenant.layer(path)))), "building")
@@ -371,13 +371,13 @@ describe("metrics", () => {
 })
 
 describe("the lines of a job's handler", () => {
-  for (const kind of ["workerLayer", "batchWorkerLayer"] as const) {
+  for (const kind of ["layerWorker", "layerBatchWorker"] as const) {
     itVirtual(`name their job beside what the program says of all its lines: ${kind}`, () =>
       Effect.gen(function*() {
         const Mails = Jobs.make("mails", { data: Schema.Int })
         const seen = yield* Deferred.make<unknown>()
         const handler = () => Effect.asVoid(Deferred.complete(seen, References.CurrentLogAnnotations))
-        const worker = kind === "workerLayer" ? Mails.workerLayer(handler) : Mails.batchWorkerLayer(handler)
+        const worker = kind === "layerWorker" ? Mails.layerWorker(handler) : Mails.layerBatchWorker(handler)
         yield* Effect.annotateLogs(Layer.build(worker), { region: "north" })
         yield* Tenant.transact(Mails.add(7, 0))
         assert.deepStrictEqual(yield* Deferred.await(seen), { region: "north", job: "7", jobType: "\"mails\"" })
@@ -388,7 +388,7 @@ describe("the lines of a job's handler", () => {
     Effect.gen(function*() {
       const Mails = Jobs.make("mails", { data: Schema.Int })
       const logged = yield* Deferred.make<void>()
-      const worker = Mails.workerLayer(() => Effect.asVoid(Deferred.complete(logged, Effect.log("sent"))))
+      const worker = Mails.layerWorker(() => Effect.asVoid(Deferred.complete(logged, Effect.log("sent"))))
       const closed = { ...console, log: () => assert.fail("the console is closed") }
       yield* Effect.provideService(Layer.build(worker), Console.Console, closed)
       yield* Tenant.transact(Mails.add(7, 0))

@@ -10,9 +10,9 @@ import { again } from "./retry.ts"
 
 const Work = Jobs.make("work", {
   data: Schema.Struct({ millis: Schema.Number, holder: Schema.String }),
-  timeout: "2 seconds",
+  leaseTimeout: "2 seconds",
   maxRunning: 6,
-  maxRunningPerKey: 2
+  maxRunningPerConcurrencyKey: 2
 })
 
 const tenant = Tenant.layer(["jobs"])
@@ -52,7 +52,7 @@ const isFlawed = (millis: number, attempt: number): boolean => millis % 7 === 0 
  * job's lock.
  */
 const workerOf = (known: Known) =>
-  Work.workerLayer((job) =>
+  Work.layerWorker((job) =>
     Effect.gen(function*() {
       const id = job.id as string
       const { millis } = job.data
@@ -68,7 +68,7 @@ const workerOf = (known: Known) =>
         if (found.holder !== holder) known.problems.push(`${holder} finished ${id}, which ${found.holder} holds`)
       })
       yield* Tenant.transact(finish)
-    }), { concurrency: 4, grace: "1 second" })
+    }), { concurrency: 4, shutdownGrace: "1 second" })
 
 /** One life of a worker. */
 export const work = (known: Known) =>
@@ -83,7 +83,7 @@ export const create = (known: Known, name: string, count: number) =>
     for (let i = 0; i < count; i++) {
       const id = `${name}-${i}`
       const millis = (i * 389 + name.charCodeAt(0) * 131) % 5_000
-      const add = Work.add(id, { millis, holder: "" }, { key: i % 3, priority: i % 2, delay: millis / 2 })
+      const add = Work.add(id, { millis, holder: "" }, { concurrencyKey: i % 3, priority: i % 2, delay: millis / 2 })
       yield* Effect.orDie(
         Effect.retry(Tenant.transact(Effect.catchTag(add, "JobExists", () => Effect.void)), { times: 50 })
       )
@@ -108,7 +108,7 @@ export const settle = (world: World, known: Known) =>
       for (let waited = 0; waited < PATIENCE_MILLIS && !(yield* isDone); waited += 10_000) {
         yield* Effect.sleep("10 seconds")
       }
-      const jobs = (yield* Tenant.transact(Work.list({ limit: 1_000 }))).jobs
+      const jobs = (yield* Tenant.transact(Work.list({ limit: 1_000 }))).items
       const done = yield* Tenant.transact(Transaction.getRange(["finishes"]))
       const rows = yield* Tenant.transact(
         Effect.flatMap(Transaction.Transaction, (tx) => tx.getRange(tx.prefix, Ranges.endOf(tx.prefix)))

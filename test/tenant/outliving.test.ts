@@ -21,9 +21,9 @@ const minutes = Effect.repeat(pass("10 seconds"), { times: 20 })
 
 const layers: Record<string, Layer.Layer<never, unknown, Tenant.Tenant>> = {
   "a host": hosting(),
-  "a worker": Mail.workerLayer(() => Effect.never, { grace: 0 }),
-  "a worker of batches": Mail.batchWorkerLayer(() => Effect.never, { grace: 0 }),
-  "a schedule": Mail.cronLayer("often", { cron: "* * * * *", data: "hello" })
+  "a worker": Mail.layerWorker(() => Effect.never, { shutdownGrace: 0 }),
+  "a worker of batches": Mail.layerBatchWorker(() => Effect.never, { shutdownGrace: 0 }),
+  "a schedule": Mail.layerCron("often", { cron: "* * * * *", data: "hello" })
 }
 
 describe("what outlives its store", () => {

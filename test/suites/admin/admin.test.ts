@@ -435,7 +435,7 @@ storeSuite((store, backend) => {
   describe(`${store}: looking at jobs`, () => {
     const add = (id: Tuple.Element, at?: number) =>
       look(Letters.add(id, { to: `${String(id)}@b`, code: Redacted.make("top") }, { scheduledAt: at }))
-    const fail = Letters.workerLayer(() => Effect.die(new Error("no stamp")), { maxAttempts: 1 })
+    const fail = Letters.layerWorker(() => Effect.die(new Error("no stamp")), { maxAttempts: 1 })
     test(
       "shows types and jobs, with what is redacted hidden",
       Effect.gen(function*() {
@@ -484,7 +484,7 @@ storeSuite((store, backend) => {
         assert.strictEqual(yield* Admin.jobs.requeueAll("letters", { onProgress: (count) => void told.push(count) }), 2)
         assert.deepStrictEqual(told, [2])
         const sent = yield* Deferred.make<string>()
-        yield* Layer.build(Letters.workerLayer((job) => Effect.asVoid(Deferred.succeed(sent, String(job.id)))))
+        yield* Layer.build(Letters.layerWorker((job) => Effect.asVoid(Deferred.succeed(sent, String(job.id)))))
         yield* look(Admin.jobs.resume("letters"))
         assert.strictEqual(yield* Deferred.await(sent), "a")
         yield* until(look(Admin.jobs.types()), ({ types }) => types[0]?.counts.finished === 3)
@@ -501,7 +501,7 @@ storeSuite((store, backend) => {
         yield* look(One.add("a", 1))
         const began = yield* Deferred.make<void>()
         const second = yield* Deferred.make<void>()
-        yield* Layer.build(One.workerLayer(
+        yield* Layer.build(One.layerWorker(
           (job) =>
             job.data === 1
               ? Effect.andThen(Deferred.succeed(began, undefined), Effect.never)
@@ -518,7 +518,7 @@ storeSuite((store, backend) => {
     test(
       "shows schedules, and resets them",
       Effect.gen(function*() {
-        yield* Layer.build(Letters.cronLayer("nightly", {
+        yield* Layer.build(Letters.layerCron("nightly", {
           cron: "0 3 * * *",
           timeZone: "Europe/Berlin",
           data: () => ({ to: "all", code: Redacted.make("top") })

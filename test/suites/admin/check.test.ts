@@ -234,7 +234,7 @@ storeSuite((store, backend) => {
     const Letters = Jobs.make("letters", {
       data: Schema.String,
       maxAttempts: 1,
-      maxRunningPerKey: 1
+      maxRunningPerConcurrencyKey: 1
     })
     test(
       "finds damage of each kind, and nothing before and after",
@@ -247,24 +247,24 @@ storeSuite((store, backend) => {
           const began = yield* Deferred.make<void>()
           yield* add("finished", "")
           yield* add("dead", "dead")
-          yield* Layer.build(Letters.workerLayer(
+          yield* Layer.build(Letters.layerWorker(
             ({ data, id }) =>
               data === "dead"
                 ? Effect.die(new Error("no stamp"))
                 : id === "running"
                 ? Effect.andThen(Deferred.succeed(began, undefined), Effect.never)
                 : Effect.void,
-            { concurrency: 3, grace: 0 }
+            { concurrency: 3, shutdownGrace: 0 }
           ))
           const counted = Effect.map(Tenant.transact(Admin.jobs.types()), ({ types }) => types[0]!.counts)
           yield* until(counted, ({ dead, finished }) => dead === 1 && finished === 1)
-          yield* add("running", long, { key: "k", priority: 5 })
+          yield* add("running", long, { concurrencyKey: "k", priority: 5 })
           yield* Deferred.await(began)
-          yield* add("parked", "", { key: "k" })
+          yield* add("parked", "", { concurrencyKey: "k" })
           yield* add("later", long, { delay: "1 hour" })
-          yield* add("child", "", { after: { job: Letters, id: "later" } })
+          yield* add("child", "", { dependsOn: { job: Letters, id: "later" } })
           yield* until(counted, ({ running }) => running === 1)
-          yield* Layer.build(Letters.cronLayer("yearly", { cron: "0 0 1 1 *", data: () => "" }))
+          yield* Layer.build(Letters.layerCron("yearly", { cron: "0 0 1 1 *", data: () => "" }))
           yield* until(Tenant.transact(Admin.schedules.list("letters")), (found) => found.length === 1)
           // a worker looks at it once before it waits for a place of its key
           yield* until(parkedOf(type), (row) => row !== undefined)

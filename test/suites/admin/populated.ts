@@ -31,7 +31,7 @@ export const populate = (path: ReadonlyArray<string>) =>
     yield* ada.castLater("Add", undefined, { after: "1 hour", id: "reminder" })
     yield* ada.cast("Crash")
     for (const name of ["emails", "llm", "reports"]) yield* Tenant.transact(jobType(name).add("prompt-1", null))
-    yield* Layer.build(jobType("llm").cronLayer("nightly", { cron: "0 3 29 2 *", data: () => null }))
+    yield* Layer.build(jobType("llm").layerCron("nightly", { cron: "0 3 29 2 *", data: () => null }))
     yield* until(Tenant.transact(Admin.schedules.list("llm")), (found) => found.length === 1)
     const page = yield* until(
       Tenant.transact(Admin.deadLetters.list("Cart", ["ada"])),

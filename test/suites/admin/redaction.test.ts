@@ -59,7 +59,7 @@ const assertRedacted = (text: string, visible: string) => {
 /** Runs a worker until it has written the record of its job type. */
 const recordJobType = (data: Schema.Codec<any, any>) =>
   Effect.scoped(Effect.andThen(
-    Layer.build(Jobs.make("signups", { data }).workerLayer(() => Effect.void)),
+    Layer.build(Jobs.make("signups", { data }).layerWorker(() => Effect.void)),
     until(Tenant.transact(Admin.jobs.types()), ({ types }) => types[0]?.hasRecord === true)
   ))
 

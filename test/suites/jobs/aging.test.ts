@@ -57,7 +57,7 @@ jobsSuite("aging", ({ live, timed }) => {
       yield* transact(Effect.replicateEffect(next, 50))
       yield* transact(Busy.add("low", data(0), { priority: 0 }))
       // each one that is done brings another one along
-      yield* opened(Busy.workerLayer((job) => Effect.asVoid(transact(Effect.andThen(Busy.finish(job), next)))))
+      yield* opened(Busy.layerWorker((job) => Effect.asVoid(transact(Effect.andThen(Busy.finish(job), next)))))
       yield* until(transact(Busy.getState("low")), (state) => state === "finished")
     })
   )

@@ -23,7 +23,7 @@ jobsSuite("batches and stops", ({ live }) => {
       const Many = Jobs.make("many", { data: Data, retry: Schedule.spaced("1 milli"), maxAttempts: 2 })
       const batches: Array<ReadonlyArray<string>> = []
       yield* addAll(Many, 7, data)
-      yield* opened(Many.batchWorkerLayer(
+      yield* opened(Many.layerBatchWorker(
         (jobs) =>
           Effect.sync(() => {
             batches.push(jobs.map(({ attempt, id }) => `${id}/${attempt}`))
@@ -42,7 +42,7 @@ jobsSuite("batches and stops", ({ live }) => {
         batches.flat().toSorted(),
         ["0/1", "1/1", "1/2", "2/1", "2/2", "3/1", "4/1", "5/1", "6/1"]
       )
-      const [dead] = (yield* transact(Many.list({ state: "dead" }))).jobs
+      const [dead] = (yield* transact(Many.list({ state: "dead" }))).items
       assert.strictEqual(dead!.id, 1)
       assert.include(dead!.error, "no 1")
       assert.deepStrictEqual(yield* transact(Many.getData(3)), data(30))
@@ -57,7 +57,7 @@ jobsSuite("batches and stops", ({ live }) => {
       const lines: Array<string> = []
       const logger = Logger.map(Logger.formatLogFmt, (line) => void lines.push(line))
       yield* addAll(Spoken, 3, data)
-      yield* opened(Spoken.batchWorkerLayer(() => Effect.log("at work"), { maxJobs: 2, maxWait: 1 })).pipe(
+      yield* opened(Spoken.layerBatchWorker(() => Effect.log("at work"), { maxJobs: 2, maxWait: 1 })).pipe(
         Effect.provide(Logger.layer([logger]))
       )
       yield* untilCounts(Spoken, ({ finished }) => finished === 3)
@@ -81,13 +81,13 @@ jobsSuite("batches and stops", ({ live }) => {
         () => Effect.void
       ]
       let turn = 0
-      yield* opened(Bad.batchWorkerLayer(() => answers[turn++]!(), { maxJobs: 2, maxWait: "1 minute" }))
+      yield* opened(Bad.layerBatchWorker(() => answers[turn++]!(), { maxJobs: 2, maxWait: "1 minute" }))
       for (const answer of answers.keys()) {
         yield* transact(Effect.forEach([0, 1], (i) => Bad.add([answer, i], data(0))))
         yield* untilCounts(Bad, ({ dead, finished }) => dead + finished === 2 * (answer + 1))
       }
-      const { jobs } = yield* transact(Bad.list({ state: "finished" }))
-      assert.sameDeepMembers(jobs.map(({ id }) => id), [[5, 0], [5, 1]])
+      const { items } = yield* transact(Bad.list({ state: "finished" }))
+      assert.sameDeepMembers(items.map(({ id }) => id), [[5, 0], [5, 1]])
     })
   )
 
@@ -98,7 +98,7 @@ jobsSuite("batches and stops", ({ live }) => {
       const begun = yield* Deferred.make<void>()
       const go = yield* Deferred.make<void>()
       yield* addAll(Slow, 2, data)
-      yield* opened(Slow.batchWorkerLayer(
+      yield* opened(Slow.layerBatchWorker(
         () => Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go)),
         { maxJobs: 5, maxWait: 0 }
       ))
@@ -114,11 +114,11 @@ jobsSuite("batches and stops", ({ live }) => {
   live(
     "a job that is removed leaves its batch, and the others go on; with the last one the batch is interrupted",
     Effect.gen(function*() {
-      const Left = Jobs.make("left", { data: Data, timeout: "3 days" })
+      const Left = Jobs.make("left", { data: Data, leaseTimeout: "3 days" })
       const begun = yield* Deferred.make<void>()
       const interrupted = yield* Deferred.make<void>()
       yield* addAll(Left, 2, data)
-      yield* opened(Left.batchWorkerLayer(
+      yield* opened(Left.layerBatchWorker(
         () =>
           Effect.andThen(Deferred.succeed(begun, undefined), Effect.never).pipe(
             Effect.onInterrupt(() => Deferred.succeed(interrupted, undefined))
@@ -142,9 +142,9 @@ jobsSuite("batches and stops", ({ live }) => {
       for (const [how, work] of Object.entries(ways)) {
         const begun = yield* Deferred.make<void>()
         yield* transact(Effect.forEach([0, 1], (i) => Ends.add([how, i], data(i))))
-        const close = yield* opened(Ends.batchWorkerLayer(
+        const close = yield* opened(Ends.layerBatchWorker(
           (_, { stopping }) => Effect.andThen(Deferred.succeed(begun, undefined), work ?? stopping),
-          { maxJobs: 2, grace: work === undefined ? "1 minute" : 0 }
+          { maxJobs: 2, shutdownGrace: work === undefined ? "1 minute" : 0 }
         ))
         yield* Deferred.await(begun)
         yield* close
@@ -157,7 +157,7 @@ jobsSuite("batches and stops", ({ live }) => {
     "options of batches that cannot be used are refused",
     Effect.gen(function*() {
       const Many = Jobs.make("refused", { data: Data })
-      const refusing = Many.batchWorkerLayer as unknown as (
+      const refusing = Many.layerBatchWorker as unknown as (
         ...args: ReadonlyArray<unknown>
       ) => Layer.Layer<never, Jobs.InvalidOption, Tenant.Tenant>
       for (
@@ -197,7 +197,7 @@ jobsSuite("batches and stops", ({ live }) => {
       for (const [index, give] of given.entries()) {
         const Odd = Jobs.make(["odd", index], { data: Data, maxAttempts: 1 })
         yield* addAll(Odd, 2, data)
-        const close = yield* opened(Odd.batchWorkerLayer(give as () => Effect.Effect<void>, { maxJobs: 2, maxWait: 0 }))
+        const close = yield* opened(Odd.layerBatchWorker(give as () => Effect.Effect<void>, { maxJobs: 2, maxWait: 0 }))
         const { dead } = yield* untilCounts(Odd, ({ dead, finished }) => dead + finished === 2)
         assert.isAbove(dead, 0, String(give))
         yield* close
@@ -211,7 +211,7 @@ jobsSuite("batches and stops", ({ live }) => {
       const Told = Jobs.make("told", { data: Data })
       const begun = yield* Deferred.make<void>()
       const events: Array<string> = []
-      const close = yield* opened(Told.workerLayer((_, context) =>
+      const close = yield* opened(Told.layerWorker((_, context) =>
         Effect.gen(function*() {
           const { signal, stopSignal } = context
           assert.isFalse(stopSignal.aborted)
@@ -221,7 +221,7 @@ jobsSuite("batches and stops", ({ live }) => {
           yield* Effect.promise(() => aborted)
           events.push(`${stopSignal.aborted} ${signal.aborted} ${context.stopSignal === stopSignal}`)
           yield* context.update(data(5))
-        }), { grace: "1 minute" }))
+        }), { shutdownGrace: "1 minute" }))
       yield* transact(Told.add("one", data(1)))
       yield* Deferred.await(begun)
       const closing = yield* Effect.forkChild(close)

@@ -31,12 +31,12 @@ jobsSuite("many at once", ({ live }) => {
   live(
     "a job whose turn had come and that gets another key leaves that turn to the next one of its old key",
     Effect.gen(function*() {
-      const Keyed = Jobs.make("moved away", { data: Data, maxRunningPerKey: 1 })
-      for (const id of ["a", "b", "c"]) yield* transact(Keyed.add(id, data(0), { key: "old" }))
+      const Keyed = Jobs.make("moved away", { data: Data, maxRunningPerConcurrencyKey: 1 })
+      for (const id of ["a", "b", "c"]) yield* transact(Keyed.add(id, data(0), { concurrencyKey: "old" }))
       const first = yield* acceptNow(Keyed)
       assert.isUndefined(yield* acceptNow(Keyed))
       yield* transact(Keyed.finish(first!))
-      yield* transact(Keyed.move("b", { key: "new" }))
+      yield* transact(Keyed.move("b", { concurrencyKey: "new" }))
       assert.strictEqual((yield* acceptNow(Keyed))?.id, "b")
       assert.strictEqual((yield* acceptNow(Keyed))?.id, "c")
     })
@@ -50,13 +50,13 @@ jobsSuite("many at once", ({ live }) => {
       const runs = new Map<unknown, number>()
       const untilDead = until(transact(Once.counts), ({ dead }) => dead === all.length)
       yield* transact(Effect.forEach(all, (i) => Once.add(i, data(i))))
-      yield* opened(Once.workerLayer(({ id }) =>
+      yield* opened(Once.layerWorker(({ id }) =>
         Effect.suspend(() => {
           runs.set(id, 1 + (runs.get(id) ?? 0))
           return Effect.fail("always")
         }), { concurrency: 100 }))
       yield* untilDead
-      assert.strictEqual(yield* Once.retryAll(), all.length)
+      assert.strictEqual(yield* Once.requeueAll(), all.length)
       yield* untilDead
       assert.deepStrictEqual(Array.from(new Set(runs.values())), [2])
     })
@@ -70,9 +70,9 @@ jobsSuite("many at once", ({ live }) => {
       const PARTS = 500
       const SUMS = 25
       const ids = (count: number) => Array.from({ length: count }, (_, i) => i)
-      const after = ids(PARTS).map((id) => ({ job: Parts, id }))
+      const dependsOn = ids(PARTS).map((id) => ({ job: Parts, id }))
       yield* transact(Effect.forEach(ids(PARTS), (id) => Parts.add(id, data(id))))
-      yield* Effect.forEach(ids(SUMS), (id) => transact(Sums.add(id, data(id), { after })))
+      yield* Effect.forEach(ids(SUMS), (id) => transact(Sums.add(id, data(id), { dependsOn })))
       yield* transact(Parts.remove(0))
       yield* until(transact(Sums.counts), ({ dead }) => dead === SUMS)
       const { path } = yield* Tenant.Tenant
@@ -81,7 +81,7 @@ jobsSuite("many at once", ({ live }) => {
         Layer.fresh(Tenant.layer(path)),
         Layer.effect(Backend.Backend, Effect.map(Backend.Backend, (backend) => readsCounted(backend, passes)))
       ))
-      assert.strictEqual(yield* Effect.provideContext(Sums.retryAll(), counting), SUMS)
+      assert.strictEqual(yield* Effect.provideContext(Sums.requeueAll(), counting), SUMS)
       assert.strictEqual(yield* Effect.provideContext(Sums.removeAll(), counting), SUMS)
       assert.deepStrictEqual(yield* transact(Sums.counts), { pending: 0, running: 0, finished: 0, dead: 0 })
       // a job and its parents, each twice, and a page of jobs
@@ -96,7 +96,7 @@ jobsSuite("many at once", ({ live }) => {
       const Steps = Jobs.make("steps", { data: Data })
       yield* transact(Effect.gen(function*() {
         yield* Steps.add(0, data(0))
-        for (const i of [1, 2, 3]) yield* Steps.add(i, data(i), { after: { job: Steps, id: i - 1 } })
+        for (const i of [1, 2, 3]) yield* Steps.add(i, data(i), { dependsOn: { job: Steps, id: i - 1 } })
       }))
       assert.strictEqual(yield* Steps.removeAll(), 4)
       assert.deepStrictEqual(yield* transact(Steps.counts), { pending: 0, running: 0, finished: 0, dead: 0 })

@@ -153,9 +153,9 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   live(
     "a stored timeout wins over the definition's, in every process",
     Effect.gen(function*() {
-      const get = Effect.map(transact(Work.getTimeout), Duration.toMillis)
+      const get = Effect.map(transact(Work.getLeaseTimeout), Duration.toMillis)
       assert.strictEqual(yield* get, 30_000)
-      yield* transact(Work.setTimeout("250 millis"))
+      yield* transact(Work.setLeaseTimeout("250 millis"))
       assert.strictEqual(yield* elsewhere(get), 250)
       yield* transact(Work.add("one", data(1)))
       yield* Work.accept()
@@ -189,7 +189,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
         const Once = Jobs.make("work", { data: Data, maxAttempts: 1 })
         yield* transact(Once.add(id, data(1)))
         yield* transact(Once.fail((yield* acceptNow(Once))!, "no"))
-        yield* transact(Once.requeueDead(id))
+        yield* transact(Once.requeue(id))
       }),
     "that is tried again without a delay": (id) =>
       Effect.gen(function*() {
@@ -217,8 +217,8 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
     "jobs of a full key that were due at once have their turns in the order of commits, whatever clocks showed",
     ahead,
     Effect.gen(function*() {
-      const Keyed = Jobs.make("keyed", { data: Data, maxRunningPerKey: 1, timeout: "1 hour" })
-      const add = (id: string, options?: Jobs.AddOptions) => transact(Keyed.add(id, data(1), { key: "k", ...options }))
+      const Keyed = Jobs.make("keyed", { data: Data, maxRunningPerConcurrencyKey: 1, leaseTimeout: "1 hour" })
+      const add = (id: string, options?: Jobs.AddOptions) => transact(Keyed.add(id, data(1), { concurrencyKey: "k", ...options }))
       yield* add("first")
       const first = (yield* acceptNow(Keyed))!
       yield* add("z, ahead")
@@ -231,7 +231,7 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
       yield* add("urgent", { priority: 1 })
       // all are parked
       assert.isUndefined(yield* acceptNow(Keyed))
-      assert.strictEqual((yield* transact(Keyed.list({ state: "pending" }))).jobs.length, 6)
+      assert.strictEqual((yield* transact(Keyed.list({ state: "pending" }))).items.length, 6)
       yield* transact(Keyed.finish(first))
       const order: Array<unknown> = []
       for (let job = yield* acceptNow(Keyed); job !== undefined; job = yield* acceptNow(Keyed)) {
@@ -281,13 +281,13 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   live(
     "a shortened timeout holds for a holder that was silent before, in processes that wait for long",
     Effect.gen(function*() {
-      const Patient = Jobs.make("patient", { data: Data, timeout: "5 minutes" })
+      const Patient = Jobs.make("patient", { data: Data, leaseTimeout: "5 minutes" })
       yield* transact(Patient.add("one", data(1)))
       yield* Patient.accept()
       yield* elsewhere(Effect.gen(function*() {
         // this process has seen the holder, and waits for a part of five minutes
         assert.isTrue(Option.isNone(yield* Patient.accept({ timeout: "300 millis" })))
-        yield* elsewhere(transact(Patient.setTimeout("200 millis")))
+        yield* elsewhere(transact(Patient.setLeaseTimeout("200 millis")))
         assert.strictEqual(Option.getOrThrow(yield* Patient.accept({ timeout: "20 seconds" })).attempt, 2)
       }))
     })
@@ -296,17 +296,17 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   live(
     "a shortened timeout takes no job from a living worker",
     Effect.gen(function*() {
-      const Patient = Jobs.make("patient", { data: Data, timeout: "5 minutes" })
+      const Patient = Jobs.make("patient", { data: Data, leaseTimeout: "5 minutes" })
       yield* transact(Patient.add("one", data(1)))
       const begun = yield* Deferred.make<void>()
-      const worker = Patient.workerLayer(() => Effect.andThen(Deferred.succeed(begun, undefined), Effect.never))
+      const worker = Patient.layerWorker(() => Effect.andThen(Deferred.succeed(begun, undefined), Effect.never))
       yield* elsewhere(Effect.gen(function*() {
         yield* opened(worker)
         yield* Deferred.await(begun)
-        yield* transact(Patient.setTimeout("500 millis"))
+        yield* transact(Patient.setLeaseTimeout("500 millis"))
         assert.isTrue(Option.isNone(yield* elsewhere(Patient.accept({ timeout: "5 seconds" }))))
-        const { jobs } = yield* transact(Patient.list())
-        assert.deepStrictEqual(jobs.map(({ attempts, state }) => [state, attempts]), [["running", 1]])
+        const { items } = yield* transact(Patient.list())
+        assert.deepStrictEqual(items.map(({ attempts, state }) => [state, attempts]), [["running", 1]])
       }))
     })
   )
@@ -329,16 +329,16 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   )
 
   live(
-    "no more jobs of a key run than maxRunningPerKey says; other keys go past them",
+    "no more jobs of a key run than maxRunningPerConcurrencyKey says; other keys go past them",
     Effect.gen(function*() {
-      const Keyed = Jobs.make("keyed", { data: Data, maxRunningPerKey: 1 })
-      const add = (id: string, key: string) => Keyed.add(id, data(1), { key, scheduledAt: 1 })
+      const Keyed = Jobs.make("keyed", { data: Data, maxRunningPerConcurrencyKey: 1 })
+      const add = (id: string, concurrencyKey: string) => Keyed.add(id, data(1), { concurrencyKey, scheduledAt: 1 })
       yield* transact(
         Effect.all([add("a1", "a"), add("a2", "a"), add("a3", "a"), add("b1", "b"), Keyed.add("c", data(1))])
       )
       const [a1, b1, c] = yield* drain(Keyed)
       assert.deepStrictEqual(ids([a1!, b1!, c!]), ["a1", "b1", "c"])
-      assert.deepStrictEqual((yield* transact(Keyed.list({ state: "pending" }))).jobs.map((job) => job.id), [
+      assert.deepStrictEqual((yield* transact(Keyed.list({ state: "pending" }))).items.map((job) => job.id), [
         "a2",
         "a3"
       ])
@@ -357,8 +357,8 @@ jobsSuite("order, limits and time", ({ live, timed }) => {
   live(
     "a parked job is not forgotten when the one before it leaves the queue",
     Effect.gen(function*() {
-      const Keyed = Jobs.make("keyed", { data: Data, maxRunningPerKey: 1, timeout: SHORT })
-      yield* transact(Effect.forEach(["a", "b", "c", "d"], (id) => Keyed.add(id, data(1), { key: 5, scheduledAt: 1 })))
+      const Keyed = Jobs.make("keyed", { data: Data, maxRunningPerConcurrencyKey: 1, leaseTimeout: SHORT })
+      yield* transact(Effect.forEach(["a", "b", "c", "d"], (id) => Keyed.add(id, data(1), { concurrencyKey: 5, scheduledAt: 1 })))
       const [a] = yield* drain(Keyed)
       yield* transact(Keyed.finish(a!))
       // b is back in the queue: it leaves without having run

@@ -20,7 +20,7 @@ const everyHour = { cron: "0 * * * *", data: (tick: number) => data(tick) }
 /** Builds a schedule, and waits until the store knows it. */
 const started = (options: Jobs.CronOptions<typeof Data.Type>) =>
   Effect.gen(function*() {
-    const close = yield* opened(Work.cronLayer("c", options))
+    const close = yield* opened(Work.layerCron("c", options))
     yield* until(allKeys, (rows) => rows.some(({ key }) => Buffer.from(key).includes("cron")))
     return close
   })
@@ -28,7 +28,7 @@ const started = (options: Jobs.CronOptions<typeof Data.Type>) =>
 /** The ticks that have a job now, and its id. */
 const ticksNow = Effect.map(
   transact(Work.list({ limit: 1_000 })),
-  ({ jobs }) => jobs.map(({ id }) => (id as readonly [string, number])[1]).sort((a, b) => a - b)
+  ({ items }) => items.map(({ id }) => (id as readonly [string, number])[1]).sort((a, b) => a - b)
 )
 
 /** The schedule as it is listed. */
@@ -204,7 +204,7 @@ jobsSuite("schedules", ({ timed }) => {
           const close = yield* started({ cron: "0 9 * * *", missed, data: everyHour.data })
           yield* close
           yield* TestClock.setTime(Date.UTC(2030, 0, 15, 15))
-          yield* opened(Work.cronLayer("c", { ...options, missed, data: everyHour.data }))
+          yield* opened(Work.layerCron("c", { ...options, missed, data: everyHour.data }))
           yield* untilSchedule((schedule) => schedule?.nextTick === expected)
           yield* TestClock.setTime(expected)
           assert.strictEqual(yield* nextTick, expected)
@@ -273,7 +273,7 @@ jobsSuite("schedules", ({ timed }) => {
     START,
     Effect.gen(function*() {
       yield* started({ ...everyHour, cron: "0 * * * *" })
-      const Later = Work.cronLayer("c", { ...everyHour, cron: "30 * * * *" })
+      const Later = Work.layerCron("c", { ...everyHour, cron: "30 * * * *" })
       yield* elsewhere(Effect.gen(function*() {
         yield* opened(Later)
         yield* untilSchedule((schedule) => schedule?.cron === "30 * * * *")
@@ -420,7 +420,7 @@ jobsSuite("schedules", ({ timed }) => {
       yield* yield* started(everyHour)
       const [, asked] = yield* transact(Work.runSchedule("c"))
       yield* TestClock.setTime(START + MINUTE)
-      yield* opened(Work.cronLayer("c", everyHour))
+      yield* opened(Work.layerCron("c", everyHour))
       assert.strictEqual(yield* nextTick, asked)
     })
   )
@@ -432,7 +432,7 @@ jobsSuite("schedules", ({ timed }) => {
       yield* yield* started({ ...everyHour, missed: "all" })
       yield* TestClock.setTime(hour(15) + MINUTE)
       yield* transact(Work.resetSchedule("c"))
-      yield* opened(Work.cronLayer("c", { ...everyHour, missed: "all" }))
+      yield* opened(Work.layerCron("c", { ...everyHour, missed: "all" }))
       yield* untilSchedule((schedule) => schedule?.nextTick === hour(16))
       assert.deepStrictEqual(yield* ticksNow, [])
     })

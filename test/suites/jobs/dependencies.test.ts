@@ -29,7 +29,7 @@ const killNext = <A>(type: Jobs.JobType<A>, error: unknown) =>
   Effect.flatMap(acceptNow(type), (job) => transact(type.fail(job!, error)))
 
 const errorOf = <A>(type: Jobs.JobType<A>, id: number | string) =>
-  Effect.map(transact(type.list()), ({ jobs }) => jobs.find((job) => job.id === id)!.error)
+  Effect.map(transact(type.list()), ({ items }) => items.find((job) => job.id === id)!.error)
 
 /** Nothing of what makes jobs wait is left. */
 const assertNothingLeft = Effect.map(allKeys, (rows) => {
@@ -56,7 +56,7 @@ const strangers = ({ live }: Harness) =>
       const added = [Latch.makeUnsafe(), Latch.makeUnsafe()]
       // neither commits before both have read
       const add = (id: number) =>
-        Effect.all([Sums.add(id, { of: "x" }, { after: partsOf(Parts, [id]) }), added[id]!.open, added[1 - id]!.await])
+        Effect.all([Sums.add(id, { of: "x" }, { dependsOn: partsOf(Parts, [id]) }), added[id]!.open, added[1 - id]!.await])
       yield* Effect.forEach(some(2), (id) => transact(add(id)), { concurrency: 2 })
       for (const id of some(2)) {
         assert.strictEqual(yield* finishNext(Parts), id)
@@ -77,10 +77,10 @@ const results = ({ live, timed }: Harness) => {
       yield* transact(Effect.gen(function*() {
         yield* Parts.add(0, data(0))
         yield* Parts.add(1, data(0))
-        yield* Sums.add("s", { of: "x" }, { after: partsOf(Parts, [0, 1, 2, 1]) })
+        yield* Sums.add("s", { of: "x" }, { dependsOn: partsOf(Parts, [0, 1, 2, 1]) })
       }))
       assert.strictEqual(yield* transact(Sums.getState("s")), "pending")
-      const [waiting] = (yield* transact(Sums.list({ state: "pending" }))).jobs
+      const [waiting] = (yield* transact(Sums.list({ state: "pending" }))).items
       assert.strictEqual(waiting!.waitsFor, 2)
       assert.deepStrictEqual(
         (yield* transact(Sums.parents("s"))).map(({ id, state }) => [id, state]),
@@ -107,8 +107,8 @@ const results = ({ live, timed }: Harness) => {
       const Parts = Jobs.make("gone parts", { data: Data, retention: 0 })
       const { Sums } = definitions("gone")
       yield* transact(Effect.forEach(some(3), (id) => Parts.add(id, data(0))))
-      yield* transact(Sums.add("s", { of: "" }, { after: partsOf(Parts, some(3)) }))
-      const sums = Sums.workerLayer((_, { parents, results }) =>
+      yield* transact(Sums.add("s", { of: "" }, { dependsOn: partsOf(Parts, some(3)) }))
+      const sums = Sums.layerWorker((_, { parents, results }) =>
         Effect.gen(function*() {
           const left = yield* results(Parts)
           const states = (yield* parents).map(({ state }) => state)
@@ -117,11 +117,11 @@ const results = ({ live, timed }: Harness) => {
       )
       const { path } = yield* Tenant.Tenant
       yield* opened(Layer.provide(sums, Layer.fresh(Tenant.layer(path))))
-      yield* opened(Parts.workerLayer((job) => Effect.succeed(data(Number(job.id) + 1))))
+      yield* opened(Parts.layerWorker((job) => Effect.succeed(data(Number(job.id) + 1))))
       const subscription = yield* Sums.subscribe("s")
       const end = Option.getOrThrow(yield* Jobs.wait(subscription, { state: "finished" }))
       assert.deepStrictEqual(end.data, { of: "finished finished finished 1 2 3" })
-      assert.deepStrictEqual((yield* transact(Parts.list())).jobs, [])
+      assert.deepStrictEqual((yield* transact(Parts.list())).items, [])
       yield* transact(Sums.remove("s"))
       yield* assertNothingLeft
     })
@@ -134,7 +134,7 @@ const results = ({ live, timed }: Harness) => {
       yield* transact(
         Effect.forEach(
           some(5),
-          (id) => Parts.add(id, data(0), id === 0 ? {} : { after: { job: Parts, id: id - 1 }, priority: id })
+          (id) => Parts.add(id, data(0), id === 0 ? {} : { dependsOn: { job: Parts, id: id - 1 }, priority: id })
         )
       )
       for (const id of some(5)) assert.strictEqual(yield* finishNext(Parts), id)
@@ -148,7 +148,7 @@ const results = ({ live, timed }: Harness) => {
       const { Parts, Sums } = definitions("long")
       const long = { url: "é".repeat(100_000), done: 1 }
       yield* transact(Parts.add(0, data(0)))
-      yield* transact(Sums.add("s", { of: "" }, { after: { job: Parts, id: 0 } }))
+      yield* transact(Sums.add("s", { of: "" }, { dependsOn: { job: Parts, id: 0 } }))
       yield* finishNext(Parts, long)
       assert.deepStrictEqual((yield* transact(Sums.results("s", Parts)))[0]!.data, long)
       yield* transact(Parts.remove(0))
@@ -162,8 +162,8 @@ const results = ({ live, timed }: Harness) => {
     Effect.gen(function*() {
       const { Parts, Sums } = definitions("times")
       yield* transact(Parts.add(0, data(0)))
-      yield* transact(Sums.add("late", { of: "" }, { after: partsOf(Parts, [0]), delay: "1 hour" }))
-      yield* transact(Sums.add("early", { of: "" }, { after: partsOf(Parts, [0]), scheduledAt: 1 }))
+      yield* transact(Sums.add("late", { of: "" }, { dependsOn: partsOf(Parts, [0]), delay: "1 hour" }))
+      yield* transact(Sums.add("early", { of: "" }, { dependsOn: partsOf(Parts, [0]), scheduledAt: 1 }))
       yield* pass("10 minutes")
       assert.isUndefined(yield* acceptNow(Sums))
       yield* finishNext(Parts)
@@ -181,12 +181,12 @@ const deaths = ({ live }: Harness) => {
     Effect.gen(function*() {
       const { Parts, Sums } = definitions("deaths")
       const dead: Array<Jobs.DeadJob<unknown>> = []
-      yield* opened(Sums.deadJobLayer((job) => Effect.sync(() => void dead.push(job))))
+      yield* opened(Sums.layerDeadJob((job) => Effect.sync(() => void dead.push(job))))
       yield* transact(Effect.forEach(some(2), (id) => Parts.add(id, data(0))))
       yield* transact(Effect.gen(function*() {
-        yield* Sums.add("child", { of: "c" }, { after: partsOf(Parts, [0, 1]) })
-        yield* Sums.add("grandchild", { of: "g" }, { after: { job: Sums, id: "child" } })
-        yield* Sums.add("stoic", { of: "s" }, { after: partsOf(Parts, [0, 1]), onParentDeath: "run" })
+        yield* Sums.add("child", { of: "c" }, { dependsOn: partsOf(Parts, [0, 1]) })
+        yield* Sums.add("grandchild", { of: "g" }, { dependsOn: { job: Sums, id: "child" } })
+        yield* Sums.add("stoic", { of: "s" }, { dependsOn: partsOf(Parts, [0, 1]), onParentFailure: "run" })
       }))
       yield* killNext(Parts, new Error("no paper"))
       assert.deepStrictEqual(yield* transact(Sums.counts), { pending: 1, running: 0, finished: 0, dead: 2 })
@@ -212,8 +212,8 @@ const deaths = ({ live }: Harness) => {
       const { Parts, Sums } = definitions("born dead")
       yield* transact(Parts.add(0, data(0)))
       yield* killNext(Parts, "broken")
-      yield* transact(Sums.add("dies", { of: "" }, { after: partsOf(Parts, [0]) }))
-      yield* transact(Sums.add("runs", { of: "" }, { after: partsOf(Parts, [0]), onParentDeath: "run" }))
+      yield* transact(Sums.add("dies", { of: "" }, { dependsOn: partsOf(Parts, [0]) }))
+      yield* transact(Sums.add("runs", { of: "" }, { dependsOn: partsOf(Parts, [0]), onParentFailure: "run" }))
       assert.strictEqual(yield* transact(Sums.getState("dies")), "dead")
       assert.include(yield* errorOf(Sums, "dies"), "broken")
       assert.strictEqual((yield* acceptNow(Sums))!.id, "runs")
@@ -225,8 +225,8 @@ const deaths = ({ live }: Harness) => {
     Effect.gen(function*() {
       const { Parts, Sums } = definitions("removed")
       yield* transact(Effect.forEach(some(2), (id) => Parts.add(id, data(0))))
-      yield* transact(Sums.add("a", { of: "" }, { after: partsOf(Parts, [0]) }))
-      yield* transact(Sums.add("b", { of: "" }, { after: partsOf(Parts, [0, 1]), onParentDeath: "run" }))
+      yield* transact(Sums.add("a", { of: "" }, { dependsOn: partsOf(Parts, [0]) }))
+      yield* transact(Sums.add("b", { of: "" }, { dependsOn: partsOf(Parts, [0, 1]), onParentFailure: "run" }))
       yield* transact(Parts.remove(0))
       assert.strictEqual(yield* transact(Sums.getState("a")), "dead")
       assert.include(yield* errorOf(Sums, "a"), "removed")
@@ -244,7 +244,7 @@ const deaths = ({ live }: Harness) => {
       const Parts = Jobs.make("again", { data: Data })
       const { Sums } = definitions("again")
       yield* transact(Parts.add(0, data(0)))
-      yield* transact(Sums.add("s", { of: "" }, { after: { job: Parts, id: 0 } }))
+      yield* transact(Sums.add("s", { of: "" }, { dependsOn: { job: Parts, id: 0 } }))
       const first = yield* acceptNow(Parts)
       yield* transact(Parts.release(first!))
       const second = yield* acceptNow(Parts)
@@ -264,15 +264,15 @@ const deaths = ({ live }: Harness) => {
     Effect.gen(function*() {
       const { Parts, Sums } = definitions("requeued")
       yield* transact(Effect.forEach(some(2), (id) => Parts.add(id, data(0))))
-      yield* transact(Sums.add("s", { of: "" }, { after: partsOf(Parts, [0, 1]) }))
+      yield* transact(Sums.add("s", { of: "" }, { dependsOn: partsOf(Parts, [0, 1]) }))
       yield* killNext(Parts, "no")
       // without its parent it runs, and sees why: but the other one has not ended
-      yield* transact(Sums.requeueDead("s"))
+      yield* transact(Sums.requeue("s"))
       assert.isUndefined(yield* acceptNow(Sums))
       yield* killNext(Parts, "nor this")
       assert.strictEqual(yield* transact(Sums.getState("s")), "dead")
-      yield* transact(Parts.requeueDead(0))
-      assert.strictEqual(yield* Sums.retryAll(), 1)
+      yield* transact(Parts.requeue(0))
+      assert.strictEqual(yield* Sums.requeueAll(), 1)
       assert.isUndefined(yield* acceptNow(Sums))
       yield* finishNext(Parts, data(4))
       assert.strictEqual((yield* acceptNow(Sums))!.id, "s")
@@ -291,13 +291,13 @@ const refusals = ({ live }: Harness) => {
       for (const from of some(LENGTH / 100)) {
         yield* transact(Effect.forEach(some(100), (i) => {
           const id = 100 * from + i
-          return Parts.add(id, data(id), id === 0 ? {} : { after: partsOf(Parts, [id - 1]) })
+          return Parts.add(id, data(id), id === 0 ? {} : { dependsOn: partsOf(Parts, [id - 1]) })
         }))
       }
       yield* killNext(Parts, "x".repeat(1_000))
       yield* until(transact(Parts.counts), ({ dead }) => dead === LENGTH)
-      const { jobs } = yield* transact(Parts.list({ state: "dead", limit: 1_000 }))
-      for (const { error } of jobs) assert.isAtMost(error.length, 4_000)
+      const { items } = yield* transact(Parts.list({ state: "dead", limit: 1_000 }))
+      for (const { error } of items) assert.isAtMost(error.length, 4_000)
       assert.strictEqual(yield* Parts.removeAll(), LENGTH)
       yield* assertNothingLeft
     })
@@ -308,27 +308,27 @@ const refusals = ({ live }: Harness) => {
     Effect.gen(function*() {
       const { Parts, Sums } = definitions("circles")
       const before = yield* allKeys
-      const missing = yield* Effect.flip(transact(Sums.add("s", { of: "" }, { after: { job: Parts, id: 7 } })))
+      const missing = yield* Effect.flip(transact(Sums.add("s", { of: "" }, { dependsOn: { job: Parts, id: 7 } })))
       assert.strictEqual((missing as Jobs.ParentNotFound)._tag, "ParentNotFound")
       assert.deepInclude(missing as Jobs.ParentNotFound, { id: "s", parentType: "circles parts", parentId: 7 })
-      const self = yield* Effect.flip(transact(Parts.add(1, data(0), { after: { job: Parts, id: 1 } })))
+      const self = yield* Effect.flip(transact(Parts.add(1, data(0), { dependsOn: { job: Parts, id: 1 } })))
       assert.strictEqual(self._tag, "ParentNotFound")
       // an operation that fails has written nothing: the transaction goes on
       yield* transact(Effect.gen(function*() {
         yield* Transaction.set(["other"], Uint8Array.of(1))
-        yield* Effect.flip(Sums.add("s", { of: "" }, { after: partsOf(Parts, [7]) }))
+        yield* Effect.flip(Sums.add("s", { of: "" }, { dependsOn: partsOf(Parts, [7]) }))
         yield* Transaction.clear(["other"])
       }))
       assert.deepStrictEqual(yield* allKeys, before)
       // and by detours: the first again, after the second that waits for it
       yield* transact(Parts.add(1, data(0)))
-      yield* transact(Parts.add(2, data(0), { after: partsOf(Parts, [1]) }))
-      const again = { after: partsOf(Parts, [2]), ifExists: "resubmit" } as const
+      yield* transact(Parts.add(2, data(0), { dependsOn: partsOf(Parts, [1]) }))
+      const again = { dependsOn: partsOf(Parts, [2]), ifExists: "resubmit" } as const
       assert.strictEqual((yield* Effect.flip(transact(Parts.add(1, data(0), again))))._tag, "InvalidOption")
       assert.strictEqual(yield* transact(Parts.add(1, data(0), { ...again, ifExists: "ignore" })), "ignored")
       yield* transact(Parts.remove(1))
-      yield* transact(Parts.add(1, data(0), { after: partsOf(Parts, [2]), onParentDeath: "run" }))
-      yield* transact(Parts.requeueDead(2))
+      yield* transact(Parts.add(1, data(0), { dependsOn: partsOf(Parts, [2]), onParentFailure: "run" }))
+      yield* transact(Parts.requeue(2))
       assert.isDefined(yield* acceptNow(Parts))
     })
   )
@@ -351,13 +351,13 @@ const refusals = ({ live }: Harness) => {
         some(1_001).map((id) => ({ job: Parts, id }))
       ]
       for (const after of wrong) {
-        const error = yield* Effect.flip(transact(untyped(Sums).add!("s", { of: "" }, { after })))
+        const error = yield* Effect.flip(transact(untyped(Sums).add!("s", { of: "" }, { dependsOn: after })))
         assert.strictEqual((error as Jobs.InvalidOption)._tag, "InvalidOption", String(after))
       }
-      const death = yield* Effect.flip(transact(untyped(Sums).add!("s", { of: "" }, { onParentDeath: "cry" })))
-      assert.strictEqual((death as Jobs.InvalidOption).option, "onParentDeath")
+      const death = yield* Effect.flip(transact(untyped(Sums).add!("s", { of: "" }, { onParentFailure: "cry" })))
+      assert.strictEqual((death as Jobs.InvalidOption).option, "onParentFailure")
       assert.strictEqual((yield* Effect.flip(transact(Sums.parents("s"))))._tag, "JobNotFound")
-      yield* transact(Sums.add("s", { of: "" }, { after: [] }))
+      yield* transact(Sums.add("s", { of: "" }, { dependsOn: [] }))
       const none = yield* Effect.flip(transact(untyped(Sums).results!("s", {})))
       assert.strictEqual((none as Jobs.InvalidOption).option, "of")
     })
@@ -381,7 +381,7 @@ const families = ({ live }: Harness) => {
         yield* transact(
           Effect.forEach(
             some(500),
-            (i) => Sums.add(from + i, { of: "" }, { after: partsOf(Parts, [i % 2 === 0 ? 0 : 1]) })
+            (i) => Sums.add(from + i, { of: "" }, { dependsOn: partsOf(Parts, [i % 2 === 0 ? 0 : 1]) })
           )
         )
       }
@@ -390,7 +390,7 @@ const families = ({ live }: Harness) => {
       // the same parents in another life have nothing to do with them
       yield* transact(Parts.remove(0))
       yield* transact(Parts.add(0, data(0)))
-      yield* transact(Sums.add("new", { of: "" }, { after: partsOf(Parts, [0]) }))
+      yield* transact(Sums.add("new", { of: "" }, { dependsOn: partsOf(Parts, [0]) }))
       yield* until(countWaiting, (count) => count === 1)
       assert.deepStrictEqual(yield* transact(Sums.counts), {
         pending: CHILDREN / 2 + 1,
@@ -413,7 +413,7 @@ const families = ({ live }: Harness) => {
     Effect.gen(function*() {
       const { Parts, Sums } = definitions("ended process")
       yield* transact(Parts.add(0, data(0)))
-      yield* transact(Effect.forEach(some(1_000), (id) => Sums.add(id, { of: "" }, { after: partsOf(Parts, [0]) })))
+      yield* transact(Effect.forEach(some(1_000), (id) => Sums.add(id, { of: "" }, { dependsOn: partsOf(Parts, [0]) })))
       yield* elsewhere(finishNext(Parts))
       assert.isAbove(yield* countWaiting, 0)
       yield* Parts.accept({ timeout: 0 })
@@ -427,9 +427,9 @@ const families = ({ live }: Harness) => {
     Effect.gen(function*() {
       const { Parts, Sums } = definitions("left")
       yield* transact(Effect.forEach(some(2), (id) => Parts.add(id, data(0))))
-      yield* transact(Sums.add("s", { of: "" }, { after: partsOf(Parts, [0, 1]) }))
+      yield* transact(Sums.add("s", { of: "" }, { dependsOn: partsOf(Parts, [0, 1]) }))
       yield* transact(Sums.remove("s"))
-      yield* transact(Sums.add("s", { of: "" }, { after: partsOf(Parts, [1]) }))
+      yield* transact(Sums.add("s", { of: "" }, { dependsOn: partsOf(Parts, [1]) }))
       yield* finishNext(Parts)
       assert.isUndefined(yield* acceptNow(Sums))
       yield* elsewhere(finishNext(Parts))
@@ -444,10 +444,10 @@ const families = ({ live }: Harness) => {
     Effect.gen(function*() {
       const { Parts, Sums } = definitions("together")
       yield* transact(Effect.forEach(some(40), (id) => Parts.add(id, data(0))))
-      yield* transact(Sums.add("s", { of: "" }, { after: partsOf(Parts, some(40)) }))
+      yield* transact(Sums.add("s", { of: "" }, { dependsOn: partsOf(Parts, some(40)) }))
       const { path } = yield* Tenant.Tenant
       for (const _ of some(4)) {
-        const worker = Parts.workerLayer((job) => Effect.succeed(data(Number(job.id))), { concurrency: 4 })
+        const worker = Parts.layerWorker((job) => Effect.succeed(data(Number(job.id))), { concurrency: 4 })
         yield* opened(Layer.provide(worker, Layer.fresh(Tenant.layer(path))))
       }
       const job = Option.getOrThrow(yield* Sums.accept())

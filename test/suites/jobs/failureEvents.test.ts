@@ -48,24 +48,24 @@ jobsSuite("reports", ({ live }) => {
       Effect.gen(function*() {
         const Loud = Jobs.make("loud", { data: Data, retry: Schedule.spaced("1 milli"), maxAttempts: 2 })
         const told = yield* Deferred.make<Jobs.DeadJob<unknown>>()
-        yield* opened(Loud.deadJobLayer((dead) => Deferred.succeed(told, dead)))
+        yield* opened(Loud.layerDeadJob((dead) => Deferred.succeed(told, dead)))
         yield* opened(
-          Loud.workerLayer((job) =>
+          Loud.layerWorker((job) =>
             job.attempt === 1 ? Effect.fail("out of paper") : Effect.die(new Error("out of ink"))
           )
         )
         yield* transact(Loud.add("letter", data(7)))
         const dead = yield* Deferred.await(told)
-        assert.deepStrictEqual({ ...dead, error: "", diedAt: 0 }, {
+        assert.deepStrictEqual({ ...dead, error: "", endedAt: 0 }, {
           type: "loud",
           id: "letter",
           data: data(7),
           attempts: 2,
           error: "",
-          diedAt: 0
+          endedAt: 0
         })
         assert.include(dead.error, "out of ink")
-        assert.isAbove(dead.diedAt, 0)
+        assert.isAbove(dead.endedAt, 0)
         has(lines, "Warn", "\"loud\"", "\"letter\"", "attempt 1", "out of paper")
         has(lines, "Error", "\"loud\"", "\"letter\"", "attempt 2", "out of ink")
         assert.strictEqual(lines.length, 2)
@@ -77,10 +77,10 @@ jobsSuite("reports", ({ live }) => {
     "a holder's silence and a failure by hand are logged and told, whatever a listener does",
     logging((lines) =>
       Effect.gen(function*() {
-        const Once = Jobs.make("once", { data: Data, timeout: SHORT, maxAttempts: 1 })
+        const Once = Jobs.make("once", { data: Data, leaseTimeout: SHORT, maxAttempts: 1 })
         const told: Array<unknown> = []
         const all = yield* Deferred.make<void>()
-        yield* opened(Once.deadJobLayer((dead) =>
+        yield* opened(Once.layerDeadJob((dead) =>
           Effect.suspend(() => {
             told.push([dead.id, dead.data])
             return told.length === 2 ? Deferred.succeed(all, undefined) : Effect.die("a handler that dies")
@@ -111,7 +111,7 @@ jobsSuite("reports", ({ live }) => {
         told.push(dead.id)
         return told.length === 3 ? Deferred.succeed(all, undefined) : told.length === 1 ? undefined : Promise.resolve()
       }
-      yield* opened(Once.deadJobLayer(listen as (dead: Jobs.DeadJob<unknown>) => Effect.Effect<unknown>))
+      yield* opened(Once.layerDeadJob(listen as (dead: Jobs.DeadJob<unknown>) => Effect.Effect<unknown>))
       for (const id of [1, 2, 3]) {
         yield* transact(Once.add(id, data(1)))
         yield* transact(Once.fail((yield* acceptNow(Once))!, "no"))
@@ -127,7 +127,7 @@ jobsSuite("reports", ({ live }) => {
       Effect.gen(function*() {
         const Once = Jobs.make("undone", { data: Data, maxAttempts: 1 })
         const told: Array<unknown> = []
-        yield* elsewhere(opened(Once.deadJobLayer(({ id }) => Effect.sync(() => told.push(id)))))
+        yield* elsewhere(opened(Once.layerDeadJob(({ id }) => Effect.sync(() => told.push(id)))))
         yield* transact(Once.add("one", data(1)))
         const job = (yield* acceptNow(Once))!
         yield* Effect.exit(transact(Effect.andThen(Once.fail(job, "no"), Effect.fail("undo"))))
@@ -145,10 +145,10 @@ jobsSuite("reports", ({ live }) => {
       Effect.gen(function*() {
         const Once = Jobs.make("hostile", { data: Data, maxAttempts: 1 })
         const told = yield* Deferred.make<Jobs.DeadJob<unknown>>()
-        yield* opened(Once.deadJobLayer((dead) => Deferred.succeed(told, dead)))
+        yield* opened(Once.layerDeadJob((dead) => Deferred.succeed(told, dead)))
         const { proxy, revoke } = Proxy.revocable({}, {})
         revoke()
-        yield* opened(Once.workerLayer(() => Effect.die(proxy)))
+        yield* opened(Once.layerWorker(() => Effect.die(proxy)))
         yield* transact(Once.add("one", data(1)))
         yield* Deferred.await(told)
         has(lines, "Error", "\"one\"")
@@ -163,7 +163,7 @@ jobsSuite("reports", ({ live }) => {
       const told: Array<unknown> = []
       const go = yield* Deferred.make<void>()
       const close = yield* opened(
-        Once.deadJobLayer(({ id }) => Effect.andThen(Deferred.await(go), Effect.sync(() => told.push(id))))
+        Once.layerDeadJob(({ id }) => Effect.andThen(Deferred.await(go), Effect.sync(() => told.push(id))))
       )
       for (const id of [1, 2, 3]) {
         yield* transact(Once.add(id, data(id)))
@@ -182,7 +182,7 @@ jobsSuite("reports", ({ live }) => {
         const told: Array<unknown> = []
         const go = yield* Deferred.make<void>()
         yield* opened(
-          Large.deadJobLayer(({ data, id }) =>
+          Large.layerDeadJob(({ data, id }) =>
             Effect.andThen(Deferred.await(go), Effect.sync(() => told.push([id, data?.length])))
           )
         )
@@ -214,7 +214,7 @@ jobsSuite("reports", ({ live }) => {
         Effect.forEach(["fails", 1, 2, 3], (id) => Known.add(id, data(1))),
         Known.add("later", data(1), { delay: "1 day" })
       ))
-      yield* opened(Known.workerLayer((job) => job.id === "fails" ? Effect.fail("no") : Effect.void))
+      yield* opened(Known.layerWorker((job) => job.id === "fails" ? Effect.fail("no") : Effect.void))
       yield* until(transact(Known.counts), ({ dead, finished }) => dead === 1 && finished === 3)
       const seen = yield* until(measured(name), (seen) => seen.dead?.count === 1 && seen.pending?.value === 1)
       assert.deepStrictEqual(

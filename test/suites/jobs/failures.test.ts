@@ -41,13 +41,13 @@ jobsSuite("failures", ({ live }) => {
         yield* transact(Work.add("held", data(1)))
         const job = (yield* acceptNow(Work))!
         assert.strictEqual(yield* transact(Work.fail(job, error)), "dead")
-        yield* opened(Work.workerLayer(() => Effect.fail(error)))
+        yield* opened(Work.layerWorker(() => Effect.fail(error)))
         yield* transact(Work.add("worked", data(1)))
         const subscription = yield* Work.subscribe("worked")
         yield* Jobs.wait(subscription, { state: "dead" })
-        const { jobs } = yield* transact(Work.list({ state: "dead" }))
-        for (const { error } of jobs) assert.isTrue(isPresentable(error))
-        assert.deepStrictEqual(new Set(jobs.map(({ id }) => id)), new Set(["held", "worked"]))
+        const { items } = yield* transact(Work.list({ state: "dead" }))
+        for (const { error } of items) assert.isTrue(isPresentable(error))
+        assert.deepStrictEqual(new Set(items.map(({ id }) => id)), new Set(["held", "worked"]))
       })
     )
   }
@@ -64,11 +64,11 @@ jobsSuite("failures", ({ live }) => {
       let next = 0
       const handler = (): Effect.Effect<any> => given[next++ % given.length]!() as any
       let told = 0
-      yield* opened(Work.deadJobLayer(() => {
+      yield* opened(Work.layerDeadJob(() => {
         told++
         return handler()
       }))
-      for (const worker of [Work.workerLayer(handler), Work.batchWorkerLayer(handler, { maxJobs: 1 })]) {
+      for (const worker of [Work.layerWorker(handler), Work.layerBatchWorker(handler, { maxJobs: 1 })]) {
         const close = yield* opened(worker)
         yield* transact(Effect.forEach(given, (_, i) => Work.add(i, data(i))))
         yield* until(transact(Work.counts), ({ dead }) => dead === given.length)
@@ -88,15 +88,15 @@ jobsSuite("failures", ({ live }) => {
         yield* transact(Retried.add("two", data(2)))
         const done = yield* Deferred.make<void>()
         yield* opened(
-          Retried.workerLayer((job) =>
+          Retried.layerWorker((job) =>
             job.id === "one" ? Effect.fail("no") : Deferred.succeed(done, undefined).pipe(Effect.asVoid)
           )
         )
         yield* Deferred.await(done)
         const subscription = yield* Retried.subscribe("one")
         yield* Jobs.wait(subscription, { state: "dead" })
-        const { jobs } = yield* transact(Retried.list({ state: "dead" }))
-        assert.include(jobs[0]!.error, "no")
+        const { items } = yield* transact(Retried.list({ state: "dead" }))
+        assert.include(items[0]!.error, "no")
       })
     )
   }
@@ -104,7 +104,7 @@ jobsSuite("failures", ({ live }) => {
   live(
     "looking at a running job is no sign of life of its holder",
     Effect.gen(function*() {
-      const Hasty = Jobs.make("hasty", { data: Data, timeout: SHORT })
+      const Hasty = Jobs.make("hasty", { data: Data, leaseTimeout: SHORT })
       yield* transact(Hasty.add("one", data(1)))
       const job = Option.getOrThrow(yield* Hasty.accept())
       const looks = Effect.all([Hasty.getState("one"), Hasty.getData("one"), Hasty.isResubmitted(job)])
@@ -115,9 +115,9 @@ jobsSuite("failures", ({ live }) => {
   live(
     "a key leaves nothing behind when its last job is gone",
     Effect.gen(function*() {
-      const Keyed = Jobs.make("work", { data: Data, maxRunningPerKey: 2 })
-      const round = Effect.fnUntraced(function*(key: string) {
-        for (const id of [1, 2, 3]) yield* transact(Keyed.add(id, data(1), { key }))
+      const Keyed = Jobs.make("work", { data: Data, maxRunningPerConcurrencyKey: 2 })
+      const round = Effect.fnUntraced(function*(concurrencyKey: string) {
+        for (const id of [1, 2, 3]) yield* transact(Keyed.add(id, data(1), { concurrencyKey }))
         const first = Option.getOrThrow(yield* Keyed.accept())
         const second = Option.getOrThrow(yield* Keyed.accept())
         assert.isUndefined(yield* acceptNow(Keyed))

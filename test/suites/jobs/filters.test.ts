@@ -42,9 +42,9 @@ jobsSuite("filters", ({ live }) => {
   ] as unknown as ReadonlyArray<never>
 
   live(
-    "removeAll and retryAll reject an undefined, null or malformed filter and change nothing",
+    "removeAll and requeueAll reject an undefined, null or malformed filter and change nothing",
     rejectsAll(
-      filters.flatMap((filter) => [Once.removeAll(filter), Once.retryAll(filter), Admin.jobs.removeAll("once", filter)])
+      filters.flatMap((filter) => [Once.removeAll(filter), Once.requeueAll(filter), Admin.jobs.removeAll("once", filter)])
     )
   )
 

@@ -10,7 +10,7 @@ import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, opened, SHORT } from "./support.ts"
 
 const { transact } = Tenant
-const Work = Jobs.make("work", { data: Data, timeout: SHORT, maxRunningPerKey: 1, retention: "1 milli" })
+const Work = Jobs.make("work", { data: Data, leaseTimeout: SHORT, maxRunningPerConcurrencyKey: 1, retention: "1 milli" })
 
 const keys = Effect.map(Tenant.Tenant, ({ prefix }) => new JobKeys(prefix, "work"))
 const EMPTY = new Uint8Array(0)
@@ -80,12 +80,12 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
         Effect.gen(function*() {
           const Parts = Jobs.make(["parts", round], { data: Data, maxAttempts: 1 })
           const Sums = Jobs.make(["sums", round], { data: Data, maxAttempts: 1 })
-          const after = [{ job: Parts, id: 1 }, { job: Parts, id: 2 }]
+          const dependsOn = [{ job: Parts, id: 1 }, { job: Parts, id: 2 }]
           yield* transact(Effect.gen(function*() {
             for (const id of [1, 2]) yield* Parts.add(id, data(id))
-            yield* Sums.add("dies", data(1), { after })
-            yield* Sums.add("runs", data(1), { after, onParentDeath: "run" })
-            yield* Sums.add("last", data(1), { after: { job: Sums, id: "dies" } })
+            yield* Sums.add("dies", data(1), { dependsOn })
+            yield* Sums.add("runs", data(1), { dependsOn, onParentFailure: "run" })
+            yield* Sums.add("last", data(1), { dependsOn: { job: Sums, id: "dies" } })
           }))
           // an end that is still to be told
           const { prefix } = yield* Tenant.Tenant
@@ -100,7 +100,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
           const counts = yield* transact(Sums.counts)
           assert.deepStrictEqual(counts, { pending: 1, running: 0, finished: 0, dead: 2 })
           assert.strictEqual((yield* acceptNow(Sums))!.id, "runs")
-          yield* Sums.retryAll()
+          yield* Sums.requeueAll()
           assert.strictEqual(yield* Sums.removeAll(), 3)
           assert.strictEqual(yield* Parts.removeAll(), 1)
         }), { discard: true })
@@ -114,7 +114,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
       const Sums = Jobs.make("sums", { data: Data })
       yield* transact(Effect.gen(function*() {
         yield* Parts.add(1, data(1))
-        yield* Sums.add("s", data(1), { after: { job: Parts, id: 1 } })
+        yield* Sums.add("s", data(1), { dependsOn: { job: Parts, id: 1 } })
       }))
       const [entry] = yield* familyRows("children")
       for (const end of [[0xff], [0x02, 0xff, 0x00], [0x15]]) {
@@ -132,7 +132,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
     Effect.gen(function*() {
       for (const value of [packValue(["soon", false]), packValue([-1, false]), packValue([[], 1]), packValue(7)]) {
         yield* put((keys) => keys.settings, value)
-        assert.strictEqual(Duration.toMillis(yield* transact(Work.getTimeout)), 300)
+        assert.strictEqual(Duration.toMillis(yield* transact(Work.getLeaseTimeout)), 300)
         assert.isFalse(yield* transact(Work.isPaused))
       }
     })
@@ -148,7 +148,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
       assert.strictEqual(job.id, "good")
       yield* transact(Work.finish(job))
       const done = yield* Deferred.make<void>()
-      yield* opened(Work.workerLayer(() => Deferred.succeed(done, undefined).pipe(Effect.asVoid)))
+      yield* opened(Work.layerWorker(() => Deferred.succeed(done, undefined).pipe(Effect.asVoid)))
       yield* transact(Work.add("next", data(1)))
       yield* Deferred.await(done)
       const failure = yield* Effect.exit(transact(Work.getState("another format")))
@@ -187,7 +187,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
       yield* put((keys) => keys.endedJob("dead", 1, "garbage"), EMPTY)
       yield* transact(Work.add("one", data(1)))
       const page = yield* transact(Work.list())
-      assert.deepStrictEqual(page.jobs.map(({ id }) => id), ["one"])
+      assert.deepStrictEqual(page.items.map(({ id }) => id), ["one"])
       yield* Effect.scoped(Effect.gen(function*() {
         const subscription = yield* Work.subscribe("one")
         yield* transact(Work.finish((yield* acceptNow(Work))!))
@@ -207,7 +207,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
   live(
     "a parked job that cannot be read does not keep its key's others from running",
     Effect.gen(function*() {
-      for (const id of ["a", "b", "c"]) yield* transact(Work.add(id, data(1), { key: "k" }))
+      for (const id of ["a", "b", "c"]) yield* transact(Work.add(id, data(1), { concurrencyKey: "k" }))
       const first = (yield* acceptNow(Work))!
       assert.isUndefined(yield* acceptNow(Work))
       yield* put((keys) => keys.job("b"), Uint8Array.of(0xff))
@@ -224,7 +224,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
       Effect.gen(function*() {
         // one in each state, with long data
         const long = { url: "x".repeat(200_000), done: 1 }
-        const Once = Jobs.make("work", { data: Data, timeout: "1 second", maxAttempts: 1 })
+        const Once = Jobs.make("work", { data: Data, leaseTimeout: "1 second", maxAttempts: 1 })
         const nobody = { pending: 0, running: 0, finished: 0, dead: 0 }
         for (const id of ["running", "dead", "finished", "pending"]) {
           yield* transact(Once.add(id, long))
@@ -264,8 +264,8 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
       )
       yield* transact(Effect.andThen(Work.remove("one"), Work.add("one", data(2), { delay: "2 days" })))
       for (const state of [undefined, "pending"] as const) {
-        const { jobs } = yield* transact(Work.list({ state }))
-        assert.deepStrictEqual(jobs.map(({ data, id }) => [id, data._tag]).toSorted(), [
+        const { items } = yield* transact(Work.list({ state }))
+        assert.deepStrictEqual(items.map(({ data, id }) => [id, data._tag]).toSorted(), [
           ["one", "Success"],
           ["other", "Success"]
         ])
@@ -283,8 +283,8 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
   live(
     "what a removed job left among the parked ones of its key holds none of them up, and is counted no more",
     Effect.gen(function*() {
-      const One = Jobs.make("work", { data: Data, maxRunningPerKey: 1 })
-      yield* transact(Effect.forEach(["a", "b", "c"], (id) => One.add(id, data(1), { key: "k", scheduledAt: 1 })))
+      const One = Jobs.make("work", { data: Data, maxRunningPerConcurrencyKey: 1 })
+      yield* transact(Effect.forEach(["a", "b", "c"], (id) => One.add(id, data(1), { concurrencyKey: "k", scheduledAt: 1 })))
       const first = (yield* acceptNow(One))!
       assert.isUndefined(yield* acceptNow(One))
       yield* put((keys) => keys.job("b"), EMPTY)
@@ -299,8 +299,8 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
   live(
     "subscribers and the holder of a damaged job learn of its removal; its places are free again",
     Effect.gen(function*() {
-      const One = Jobs.make("work", { data: Data, maxRunning: 1, maxRunningPerKey: 1 })
-      yield* transact(Effect.forEach(["a", "b", "c"], (id) => One.add(id, data(1), { key: "k", scheduledAt: 1 })))
+      const One = Jobs.make("work", { data: Data, maxRunning: 1, maxRunningPerConcurrencyKey: 1 })
+      yield* transact(Effect.forEach(["a", "b", "c"], (id) => One.add(id, data(1), { concurrencyKey: "k", scheduledAt: 1 })))
       const first = (yield* acceptNow(One))!
       const subscription = yield* One.subscribe("a")
       yield* put((keys) => keys.job("a"), row({ 1: 9, 8: Tuple.pack(["k"]) }))
@@ -323,7 +323,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
       const lost = yield* Deferred.make<void>()
       const go = yield* Deferred.make<void>()
       let runs = 0
-      yield* opened(Work.workerLayer((job) => {
+      yield* opened(Work.layerWorker((job) => {
         if (job.id === "spoilt") {
           return Deferred.succeed(begun, undefined).pipe(
             Effect.andThen(Effect.never),

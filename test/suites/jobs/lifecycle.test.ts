@@ -9,7 +9,7 @@ import { acceptNow, allKeys, Data, data, elsewhere, pass, SHORT } from "./suppor
 
 const { transact } = Tenant
 const Work = Jobs.make("work", { data: Data })
-const Hasty = Jobs.make("hasty", { data: Data, timeout: SHORT })
+const Hasty = Jobs.make("hasty", { data: Data, leaseTimeout: SHORT })
 
 const accepted = <A>(type: Jobs.JobType<A>) => Effect.map(type.accept(), Option.getOrThrow)
 const look = <A>(type: Jobs.JobType<A>, id: string) => transact(Effect.all([type.getState(id), type.getData(id)]))
@@ -141,8 +141,8 @@ jobsSuite("life cycle", ({ live, timed }) => {
       )
       yield* orders.call("Order")
       yield* orders.call("Order")
-      const { jobs } = yield* transact(Work.list())
-      assert.deepStrictEqual(jobs.map(({ id, state }) => [id, state]), [[0, "pending"], [1, "pending"]])
+      const { items } = yield* transact(Work.list())
+      assert.deepStrictEqual(items.map(({ id, state }) => [id, state]), [[0, "pending"], [1, "pending"]])
     })
   )
 
@@ -216,7 +216,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
       yield* transact(Work.finish(updated))
       assert.strictEqual(yield* transact(Work.getState("one")), "pending")
       assert.isUndefined(yield* acceptNow(Work))
-      assert.strictEqual((yield* transact(Work.list())).jobs[0]!.scheduledAt, far)
+      assert.strictEqual((yield* transact(Work.list())).items[0]!.scheduledAt, far)
     })
   )
 
@@ -277,7 +277,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
       yield* transact(Work.remove("one"))
       assert.isUndefined(yield* acceptNow(Work))
       assert.strictEqual((yield* Effect.flip(transact(Work.remove("one"))))._tag, "JobNotFound")
-      assert.deepStrictEqual(yield* transact(Work.list()), { jobs: [], next: undefined })
+      assert.deepStrictEqual(yield* transact(Work.list()), { items: [], cursor: undefined })
     })
   )
 
@@ -296,10 +296,10 @@ jobsSuite("life cycle", ({ live, timed }) => {
       }
       const last = yield* accepted(Twice)
       assert.strictEqual(yield* transact(Twice.fail(last, "out of luck")), "dead")
-      const { jobs } = yield* transact(Twice.list({ state: "dead" }))
-      assert.deepStrictEqual([jobs.length, jobs[0]!.attempts, jobs[0]!.error], [1, 3, "out of luck"])
-      assert.isTrue(yield* transact(Twice.requeueDead("one")))
-      assert.isFalse(yield* transact(Twice.requeueDead("one")))
+      const { items } = yield* transact(Twice.list({ state: "dead" }))
+      assert.deepStrictEqual([items.length, items[0]!.attempts, items[0]!.error], [1, 3, "out of luck"])
+      assert.isTrue(yield* transact(Twice.requeue("one")))
+      assert.isFalse(yield* transact(Twice.requeue("one")))
       assert.strictEqual((yield* accepted(Twice)).attempt, 1)
     })
   )
@@ -313,7 +313,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
         const job = Option.getOrThrow(yield* Slow.accept({ maxScheduledTime: Date.UTC(2200, 0) }))
         const failed = yield* Clock.currentTimeMillis
         yield* transact(Slow.fail(job, "no"))
-        const { scheduledAt } = (yield* transact(Slow.list())).jobs[0]!
+        const { scheduledAt } = (yield* transact(Slow.list())).items[0]!
         assert.approximately(scheduledAt - failed, hours * 3_600_000, 5_000)
       }
     })
@@ -322,7 +322,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   live(
     "a job whose holders die is dead after its last attempt",
     Effect.gen(function*() {
-      const Once = Jobs.make("once", { data: Data, timeout: SHORT, maxAttempts: 1 })
+      const Once = Jobs.make("once", { data: Data, leaseTimeout: SHORT, maxAttempts: 1 })
       yield* transact(Once.add("one", data(1)))
       const job = yield* accepted(Once)
       const subscription = yield* Once.subscribe("one")
@@ -339,36 +339,36 @@ jobsSuite("life cycle", ({ live, timed }) => {
       const all = Array.from({ length: 450 }, (_, i) => i)
       yield* transact(Effect.forEach(all, (i) => Once.add(i, data(i))))
       yield* transact(Effect.forEach(yield* Effect.replicateEffect(accepted(Once), 420), (job) => Once.fail(job, "no")))
-      const kept = (job: Jobs.Listed<typeof Data.Type>) => Result.isSuccess(job.data) && job.data.success.done >= 10
-      assert.strictEqual(yield* Once.retryAll({ where: kept }), 410)
+      const kept = (job: Jobs.ListedJob<typeof Data.Type>) => Result.isSuccess(job.data) && job.data.success.done >= 10
+      assert.strictEqual(yield* Once.requeueAll({ where: kept }), 410)
       assert.deepStrictEqual(yield* transact(Once.counts), { pending: 440, running: 0, finished: 0, dead: 10 })
       assert.strictEqual(yield* Once.removeAll({ state: "pending", where: ({ id }) => id !== 440 }), 439)
       assert.strictEqual(yield* Once.removeAll({ state: "dead" }), 10)
-      assert.deepStrictEqual((yield* transact(Once.list())).jobs.map(({ id }) => id), [440])
+      assert.deepStrictEqual((yield* transact(Once.list())).items.map(({ id }) => id), [440])
       const job = yield* accepted(Once)
       yield* transact(Once.finish(job))
-      assert.strictEqual(yield* Once.retryAll(), 0)
-      assert.strictEqual(yield* Once.retryAll({ state: "finished" }), 1)
+      assert.strictEqual(yield* Once.requeueAll(), 0)
+      assert.strictEqual(yield* Once.requeueAll({ state: "finished" }), 1)
       assert.strictEqual(yield* Once.removeAll(), 1)
       assert.deepStrictEqual(yield* transact(Once.counts), { pending: 0, running: 0, finished: 0, dead: 0 })
-      assert.strictEqual((yield* Effect.flip(Once.retryAll({ state: "running" }))).message.includes("state"), true)
+      assert.strictEqual((yield* Effect.flip(Once.requeueAll({ state: "running" }))).message.includes("state"), true)
     })
   )
 
   live(
     "a waiting job gets another priority or key; one that runs stays as it is",
     Effect.gen(function*() {
-      const Keyed = Jobs.make("keyed", { data: Data, maxRunningPerKey: 1 })
-      yield* transact(Effect.forEach(["a", "b", "c"], (id) => Keyed.add(id, data(1), { key: "k" })))
+      const Keyed = Jobs.make("keyed", { data: Data, maxRunningPerConcurrencyKey: 1 })
+      yield* transact(Effect.forEach(["a", "b", "c"], (id) => Keyed.add(id, data(1), { concurrencyKey: "k" })))
       assert.isTrue(yield* transact(Keyed.move("c", { priority: 5 })))
       const first = yield* accepted(Keyed)
       assert.strictEqual(first.id, "c")
       assert.isFalse(yield* transact(Keyed.move("c", { priority: 7 })))
       // the others wait for a place of the key, until they have another one
       assert.isUndefined(yield* acceptNow(Keyed))
-      assert.isTrue(yield* transact(Keyed.move("b", { key: "l" })))
+      assert.isTrue(yield* transact(Keyed.move("b", { concurrencyKey: "l" })))
       assert.deepStrictEqual([(yield* acceptNow(Keyed))?.id, yield* acceptNow(Keyed)], ["b", undefined])
-      assert.isTrue(yield* transact(Keyed.move("a", { key: undefined })))
+      assert.isTrue(yield* transact(Keyed.move("a", { concurrencyKey: undefined })))
       assert.strictEqual((yield* acceptNow(Keyed))?.id, "a")
       yield* transact(Keyed.finish(first))
       const error = yield* Effect.flip(transact(Keyed.move("c", { priority: 1_000 })))
@@ -386,7 +386,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
         yield* transact(Once.fail(yield* accepted(Once), "no"))
       }
       assert.strictEqual(yield* transact(Once.purgeDead({ limit: 2 })), 2)
-      assert.deepStrictEqual((yield* transact(Once.list())).jobs.map((job) => job.id), ["c"])
+      assert.deepStrictEqual((yield* transact(Once.list())).items.map((job) => job.id), ["c"])
       assert.strictEqual(yield* transact(Once.purgeDead()), 1)
       assert.strictEqual(yield* transact(Once.purgeDead()), 0)
     })
@@ -422,7 +422,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
   live(
     "finished jobs stay for their retention; with 0 they go at once",
     Effect.gen(function*() {
-      const Brief = Jobs.make("brief", { data: Data, timeout: "100 millis", retention: "1 milli" })
+      const Brief = Jobs.make("brief", { data: Data, leaseTimeout: "100 millis", retention: "1 milli" })
       yield* transact(Brief.add("one", data(1)))
       const subscription = yield* Brief.subscribe("one")
       yield* transact(Brief.finish(yield* accepted(Brief)))
@@ -462,7 +462,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
           assert.include(["finished", "dead"], yield* transact(Once.getState(id)))
           yield* TestClock.setTime(start + millis + 1)
           yield* elsewhere(Effect.gen(function*() {
-            const isThere = Effect.map(transact(Once.list()), ({ jobs }) => jobs.some((job) => job.id === id))
+            const isThere = Effect.map(transact(Once.list()), ({ items }) => items.some((job) => job.id === id))
             yield* Effect.forkChild(Once.accept())
             // what a store makes its transactions wait for is a time of the clock, too
             yield* Effect.repeat(Effect.andThen(pass("1 second"), isThere), { until: (there) => !there })
@@ -481,16 +481,16 @@ jobsSuite("life cycle", ({ live, timed }) => {
       yield* transact(Effect.forEach(running.slice(0, 5), (job) => Work.finish(job)))
       const pages = Effect.fnUntraced(function*(state: Jobs.JobState | undefined) {
         const ids: Array<unknown> = []
-        let after: string | undefined
+        let cursor: string | undefined
         do {
-          const page: Jobs.Page<unknown> = yield* transact(Work.list({ state, limit: 4, after }))
-          assert.isAtMost(page.jobs.length, 4)
-          for (const job of page.jobs) {
+          const page: Jobs.Page<unknown> = yield* transact(Work.list({ state, limit: 4, cursor }))
+          assert.isAtMost(page.items.length, 4)
+          for (const job of page.items) {
             ids.push(job.id)
             if (state !== undefined) assert.strictEqual(job.state, state)
           }
-          after = page.next
-        } while (after !== undefined)
+          cursor = page.cursor
+        } while (cursor !== undefined)
         return ids
       })
       const range = (from: number, to: number) => Array.from({ length: to - from }, (_, i) => from + i)

@@ -32,7 +32,7 @@ const begin = Effect.fnUntraced(function*(name: string) {
   const go = yield* Deferred.make<void>()
   const begun: Array<unknown> = []
   const isSlow = (id: unknown) => typeof id === "number" && id >= QUICK
-  const worker = Mixed.workerLayer((job) =>
+  const worker = Mixed.layerWorker((job) =>
     Effect.gen(function*() {
       if (job.id === QUICK) {
         yield* Deferred.succeed(reached, undefined)
@@ -77,9 +77,9 @@ jobsSuite("sharing", ({ live, timed }) => {
       assert.strictEqual(begun.length, SLOW - 1)
       yield* go
       yield* inTime(Mixed, "finished", QUICK + SLOW)
-      const { jobs } = yield* transact(Mixed.list({ limit: 1_000 }))
+      const { items } = yield* transact(Mixed.list({ limit: 1_000 }))
       // what was handed back has not used up an attempt
-      assert.deepStrictEqual([...new Set(jobs.map(({ attempts }) => attempts))], [1])
+      assert.deepStrictEqual([...new Set(items.map(({ attempts }) => attempts))], [1])
     })
   )
 
@@ -120,7 +120,7 @@ jobsSuite("sharing", ({ live, timed }) => {
     live(
       `jobs whose holders died again and again run alone, and end well, of ${maxAttempts} attempts`,
       Effect.gen(function*() {
-        const Poison = Jobs.make(`poison ${maxAttempts}`, { data: Data, timeout: SHORT, maxAttempts })
+        const Poison = Jobs.make(`poison ${maxAttempts}`, { data: Data, leaseTimeout: SHORT, maxAttempts })
         const silences = maxAttempts === 2 ? 1 : 2
         const ids = [0, 1, 2, 3, 4]
         yield* transact(Effect.forEach(ids, (i) => Poison.add(i, data(i))))
@@ -132,7 +132,7 @@ jobsSuite("sharing", ({ live, timed }) => {
         yield* transact(Effect.forEach([10, 11, 12, 13], (i) => Poison.add(i, data(i))))
         const now = new Set<number>()
         const beside: Array<ReadonlyArray<number>> = []
-        yield* opened(Poison.workerLayer((job) =>
+        yield* opened(Poison.layerWorker((job) =>
           Effect.gen(function*() {
             now.add(job.id as number)
             beside.push([...now])
@@ -150,7 +150,7 @@ jobsSuite("sharing", ({ live, timed }) => {
   live(
     "a suspect does not wait for ever for jobs that run long, and does not hold others up for ever",
     Effect.gen(function*() {
-      const Poison = Jobs.make("patient", { data: Data, timeout: SHORT, maxAttempts: 2 })
+      const Poison = Jobs.make("patient", { data: Data, leaseTimeout: SHORT, maxAttempts: 2 })
       yield* transact(Poison.add("suspect", data(0)))
       Option.getOrThrow(yield* Poison.accept())
       yield* running(Poison, 0)
@@ -158,7 +158,7 @@ jobsSuite("sharing", ({ live, timed }) => {
       const begun = yield* Deferred.make<void>()
       // the other one is done while a long job still runs
       yield* transact(Poison.add("long", data(0), { priority: 1 }))
-      yield* opened(Poison.workerLayer((job) =>
+      yield* opened(Poison.layerWorker((job) =>
         job.id === "long"
           ? Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go))
           : job.id === "other"

@@ -18,7 +18,7 @@ interface Start {
 
 /** A worker that writes down when its handlers begin. */
 const noting = (type: Jobs.JobType<any>, starts: Array<Start>) =>
-  type.workerLayer((job) =>
+  type.layerWorker((job) =>
     Effect.map(Clock.currentTimeMillis, (at) => {
       starts.push({ id: job.id, at })
     }), { concurrency: 2 })
@@ -31,8 +31,8 @@ const within = (starts: ReadonlyArray<Start>) => {
   }
 }
 
-const add = (type: Jobs.JobType<{ url: string; done: number }>, ids: ReadonlyArray<number>, key?: string) =>
-  transact(Effect.forEach(ids, (id) => type.add(id, data(id), { key, scheduledAt: 1 + id })))
+const add = (type: Jobs.JobType<{ url: string; done: number }>, ids: ReadonlyArray<number>, concurrencyKey?: string) =>
+  transact(Effect.forEach(ids, (id) => type.add(id, data(id), { concurrencyKey, scheduledAt: 1 + id })))
 
 const some = (count: number, from = 0) => Array.from({ length: count }, (_, i) => from + i)
 
@@ -69,7 +69,7 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
     "no more runs of a key begin than its rate allows, in their order, and other keys do not wait for them",
     100_000,
     Effect.gen(function*() {
-      const Rated = Jobs.make("rated keys", { data: Data, rateLimitPerKey: { limit: LIMIT, window: WINDOW } })
+      const Rated = Jobs.make("rated keys", { data: Data, rateLimitPerConcurrencyKey: { limit: LIMIT, window: WINDOW } })
       const starts: Array<Start> = []
       yield* add(Rated, some(8), "busy")
       yield* add(Rated, [100, 101], "calm")
@@ -109,12 +109,12 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
   live(
     "a job that was due at once waits for its key, and another one of no key is taken past it",
     Effect.gen(function*() {
-      const Rated = Jobs.make("at once", { data: Data, rateLimitPerKey: { limit: 1, window: "1 day" } })
-      yield* transact(Effect.forEach(["a", "b"], (id) => Rated.add(id, data(1), { key: "k" })))
+      const Rated = Jobs.make("at once", { data: Data, rateLimitPerConcurrencyKey: { limit: 1, window: "1 day" } })
+      yield* transact(Effect.forEach(["a", "b"], (id) => Rated.add(id, data(1), { concurrencyKey: "k" })))
       yield* transact(Rated.add("free", data(1)))
       const taken = [yield* acceptNow(Rated), yield* elsewhere(acceptNow(Rated)), yield* acceptNow(Rated)]
       assert.sameMembers(taken.map((job) => job?.id), ["a", "free", undefined])
-      const [waiting] = (yield* transact(Rated.list({ state: "pending" }))).jobs
+      const [waiting] = (yield* transact(Rated.list({ state: "pending" }))).items
       assert.strictEqual(waiting!.id, "b")
       assert.isAbove(waiting!.scheduledAt, waiting!.addedAt + 86_000_000)
     })
@@ -127,11 +127,11 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
       const Rated = Jobs.make("failing", {
         data: Data,
         retry: Schedule.spaced(1),
-        rateLimitPerKey: { limit: 1, window: WINDOW }
+        rateLimitPerConcurrencyKey: { limit: 1, window: WINDOW }
       })
       const runs: Array<unknown> = []
-      yield* transact(Effect.forEach(["a", "b"], (id) => Rated.add(id, data(1), { key: "k" })))
-      yield* opened(Rated.workerLayer((job) =>
+      yield* transact(Effect.forEach(["a", "b"], (id) => Rated.add(id, data(1), { concurrencyKey: "k" })))
+      yield* opened(Rated.layerWorker((job) =>
         Effect.suspend(() => {
           runs.push(job.id)
           return job.id === "a" ? Effect.fail("never") : Effect.void
@@ -139,7 +139,7 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
       ))
       // it has had a turn that it waited for before the others come
       yield* Effect.repeat(pass(WINDOW / 8), { until: () => runs.length === 4 })
-      yield* transact(Effect.forEach(["c", "d"], (id) => Rated.add(id, data(1), { key: "k" })))
+      yield* transact(Effect.forEach(["c", "d"], (id) => Rated.add(id, data(1), { concurrencyKey: "k" })))
       yield* Effect.repeat(pass(WINDOW / 8), { until: () => runs.length === 7 })
       assert.includeMembers(runs.slice(4), ["c", "d"])
     })
@@ -149,8 +149,8 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
     "a job that is handed back stays first of those of its key",
     100_000,
     Effect.gen(function*() {
-      const Rated = Jobs.make("handed back", { data: Data, rateLimitPerKey: { limit: 1, window: WINDOW } })
-      yield* transact(Effect.forEach(["a", "b"], (id) => Rated.add(id, data(1), { key: "k" })))
+      const Rated = Jobs.make("handed back", { data: Data, rateLimitPerConcurrencyKey: { limit: 1, window: WINDOW } })
+      yield* transact(Effect.forEach(["a", "b"], (id) => Rated.add(id, data(1), { concurrencyKey: "k" })))
       const [job] = [yield* acceptNow(Rated), yield* acceptNow(Rated)]
       yield* transact(Rated.release(job!))
       const next = Effect.repeat(Effect.andThen(pass(WINDOW / 8), acceptNow(Rated)), {
@@ -167,12 +167,12 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
       const Rated = Jobs.make("many keys", {
         data: Data,
         retention: 0,
-        rateLimitPerKey: { limit: LIMIT, window: WINDOW }
+        rateLimitPerConcurrencyKey: { limit: LIMIT, window: WINDOW }
       })
-      yield* opened(Rated.workerLayer(() => Effect.void, { concurrency: 200 }))
+      yield* opened(Rated.layerWorker(() => Effect.void, { concurrency: 200 }))
       const logs: Array<number> = []
       for (const round of some(6)) {
-        yield* transact(Effect.forEach(some(150), (i) => Rated.add(i, data(i), { key: `of round ${round}/${i}` })))
+        yield* transact(Effect.forEach(some(150), (i) => Rated.add(i, data(i), { concurrencyKey: `of round ${round}/${i}` })))
         yield* Effect.repeat(Effect.andThen(pass(1), transact(Rated.counts)), {
           until: ({ pending, running }) => pending + running === 0
         })
@@ -187,7 +187,7 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
     "who takes jobs before their time and finds none of a full key waits for one",
     100_000,
     Effect.gen(function*() {
-      const Rated = Jobs.make("before its time", { data: Data, rateLimitPerKey: { limit: 1, window: "1 hour" } })
+      const Rated = Jobs.make("before its time", { data: Data, rateLimitPerConcurrencyKey: { limit: 1, window: "1 hour" } })
       yield* add(Rated, some(300), "k")
       assert.strictEqual((yield* acceptNow(Rated))!.id, 0)
       const fiber = yield* Effect.forkChild(Rated.accept({ maxScheduledTime: 1e12 }))
@@ -217,7 +217,7 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
         5,
         null
       ]
-      for (const option of ["rateLimit", "rateLimitPerKey"]) {
+      for (const option of ["rateLimit", "rateLimitPerConcurrencyKey"]) {
         for (const rate of wrong) {
           const error = yield* Effect.flip(transact(Jobs.make("wrong", { data: Data, [option]: rate }).pause))
           assert.strictEqual((error as Jobs.InvalidOption).option, option)

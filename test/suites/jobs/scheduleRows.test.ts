@@ -45,7 +45,7 @@ const worked = Effect.map(
   Effect.suspend(() => {
     const ticks: Array<number> = []
     return Effect.as(
-      opened(Work.workerLayer(({ id }) => Effect.sync(() => void ticks.push((id as readonly [string, number])[1])))),
+      opened(Work.layerWorker(({ id }) => Effect.sync(() => void ticks.push((id as readonly [string, number])[1])))),
       ticks
     )
   }),
@@ -72,7 +72,7 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
         withLog((lines) =>
           Effect.gen(function*() {
             const ticks = yield* worked
-            yield* opened(Work.cronLayer("c", everyHour(missed)))
+            yield* opened(Work.layerCron("c", everyHour(missed)))
             yield* untilNext(hour(13))
             clock.aheadMillis += 730 * DAY
             yield* pass("1 minute")
@@ -94,7 +94,7 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
     START,
     Effect.gen(function*() {
       const ticks = yield* worked
-      yield* opened(Work.cronLayer("c", everyHour()))
+      yield* opened(Work.layerCron("c", everyHour()))
       yield* untilNext(hour(13))
       for (const  of of[13, 14]) {
         // what the other one writes before each tick
@@ -116,12 +116,12 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
     START,
     Effect.gen(function*() {
       const ticks = yield* worked
-      yield* opened(Work.cronLayer("c", everyHour()))
+      yield* opened(Work.layerCron("c", everyHour()))
       yield* untilNext(hour(13))
       const { path } = yield* Tenant.Tenant
       const there = yield* Layer.buildWithScope(Layer.fresh(Tenant.layer(path)), yield* Effect.scope)
       yield* Effect.provideContext(
-        opened(Work.cronLayer("c", { ...everyHour(), cron: "*/30 * * * *" })),
+        opened(Work.layerCron("c", { ...everyHour(), cron: "*/30 * * * *" })),
         there
       ).pipe(Effect.provideService(Scope.Scope, yield* Effect.scope))
       yield* untilNext(hour(12) + 30 * MINUTE)
@@ -148,7 +148,7 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
       withLog((lines) =>
         Effect.gen(function*() {
           const ticks = yield* worked
-          yield* opened(Work.cronLayer("c", everyHour()))
+          yield* opened(Work.layerCron("c", everyHour()))
           yield* untilNext(hour(13))
           yield* write(value)
           assert.deepStrictEqual(yield* transact(Work.schedules), [])
@@ -168,7 +168,7 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
       START,
       Effect.gen(function*() {
         const ticks = yield* worked
-        yield* opened(Work.cronLayer("c", everyHour("all")))
+        yield* opened(Work.layerCron("c", everyHour("all")))
         yield* untilNext(hour(13))
         const identity = ((yield* stored) as Array<unknown>)[1]
         const then = START + daysAhead * DAY
@@ -190,7 +190,7 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
     START,
     Effect.gen(function*() {
       const Kept = Jobs.make("work", { data: Data })
-      yield* opened(Kept.cronLayer("c", everyHour()))
+      yield* opened(Kept.layerCron("c", everyHour()))
       yield* untilNext(hour(13))
       const asked: Array<number> = []
       for (let i = 0; i < 3; i++) {

@@ -76,7 +76,7 @@ jobsSuite("subscriptions", ({ live }) => {
         const subscription = yield* Work.subscribe("one")
         assert.deepStrictEqual(yield* next(subscription, { state: "finished" }), ["dead", 0])
         const another = yield* Work.subscribe("one")
-        yield* there(transact(Work.requeueDead("one")))
+        yield* there(transact(Work.requeue("one")))
         const fiber = yield* Effect.forkChild(next(another, { state: "finished" }))
         yield* there(Effect.flatMap(accepted, (job) => transact(Work.finish(job, data(1)))))
         assert.deepStrictEqual(yield* Fiber.join(fiber), ["finished", 1])

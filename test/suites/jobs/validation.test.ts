@@ -32,15 +32,15 @@ const badCalls: ReadonlyArray<readonly [string, () => Effect.Effect<any, any, an
   ["a fraction as priority", () => raw.add!("a", data(1), { priority: 0.5 }), "InvalidOption", "priority"],
   ["a priority out of range", () => raw.add!("a", data(1), { priority: 101 }), "InvalidOption", "priority"],
   ["an unknown ifExists", () => raw.add!("a", data(1), { ifExists: "replace" }), "InvalidOption", "ifExists"],
-  ["a key that is no key", () => raw.add!("a", data(1), { key: {} }), "InvalidOption", "key"],
+  ["a key that is no key", () => raw.add!("a", data(1), { concurrencyKey: {} }), "InvalidOption", "concurrencyKey"],
   ["options that are no object", () => raw.add!("a", data(1), 5), "InvalidOption", "options"],
-  ["a timeout that is none", () => raw.setTimeout!("never"), "InvalidOption", "timeout"],
-  ["an endless timeout", () => raw.setTimeout!("Infinity"), "InvalidOption", "timeout"],
-  ["a timeout too short for heartbeats", () => raw.setTimeout!(1), "InvalidOption", "timeout"],
+  ["a timeout that is none", () => raw.setLeaseTimeout!("never"), "InvalidOption", "leaseTimeout"],
+  ["an endless timeout", () => raw.setLeaseTimeout!("Infinity"), "InvalidOption", "leaseTimeout"],
+  ["a timeout too short for heartbeats", () => raw.setLeaseTimeout!(1), "InvalidOption", "leaseTimeout"],
   ["no job", () => raw.update!(undefined), "InvalidOption", "job"],
   ["something that is no job", () => raw.finish!({ type: "work", id: "a" }), "InvalidOption", "job"],
   ["a page without rows", () => raw.list!({ limit: 0 }), "InvalidOption", "limit"],
-  ["a page that does not begin anywhere", () => raw.list!({ after: "x" }), "InvalidOption", "after"],
+  ["a page that does not begin anywhere", () => raw.list!({ cursor: "x" }), "InvalidOption", "cursor"],
   ["a page with options that are no object", () => raw.list!(null), "InvalidOption", "options"],
   ["a purge with options that are no object", () => raw.purgeDead!(null), "InvalidOption", "options"],
   ["a state that does not exist", () => raw.list!({ state: "lost" }), "InvalidOption", "state"]
@@ -51,8 +51,8 @@ const badDefinitions: ReadonlyArray<readonly [string, () => Jobs.JobType<any>]> 
   ["type", () => Jobs.make("t".repeat(2_000), { data: Data })],
   ["data", () => Jobs.make("t", undefined as any)],
   ["data", () => Jobs.make("t", { data: {} as any })],
-  ["timeout", () => Jobs.make("t", { data: Data, timeout: 1 })],
-  ["timeout", () => Jobs.make("t", { data: Data, timeout: "often" as any })],
+  ["leaseTimeout", () => Jobs.make("t", { data: Data, leaseTimeout: 1 })],
+  ["leaseTimeout", () => Jobs.make("t", { data: Data, leaseTimeout: "often" as any })],
   ["retention", () => Jobs.make("t", { data: Data, retention: { completed: "1 day" } as any })],
   ["retention", () => Jobs.make("t", { data: Data, retention: { dead: NaN } })],
   ["retention", () => Jobs.make("t", { data: Data, retention: "long" as any })],
@@ -60,7 +60,7 @@ const badDefinitions: ReadonlyArray<readonly [string, () => Jobs.JobType<any>]> 
   ["retry", () => Jobs.make("t", { data: Data, retry: 3 as any })],
   ["maxAttempts", () => Jobs.make("t", { data: Data, maxAttempts: 0 })],
   ["maxRunning", () => Jobs.make("t", { data: Data, maxRunning: 1.5 })],
-  ["maxRunningPerKey", () => Jobs.make("t", { data: Data, maxRunningPerKey: -1 })]
+  ["maxRunningPerConcurrencyKey", () => Jobs.make("t", { data: Data, maxRunningPerConcurrencyKey: -1 })]
 ]
 
 jobsSuite("refusals", ({ live, timed }) => {
@@ -84,7 +84,7 @@ jobsSuite("refusals", ({ live, timed }) => {
       `a definition whose ${option} cannot be used makes every operation fail (${i})`,
       Effect.gen(function*() {
         const type = make()
-        const worker = Effect.scoped(Effect.asVoid(Layer.build(type.workerLayer(() => Effect.void))))
+        const worker = Effect.scoped(Effect.asVoid(Layer.build(type.layerWorker(() => Effect.void))))
         const calls: ReadonlyArray<Effect.Effect<unknown, any, Tenant.Tenant>> = [
           transact(type.add("a", data(1))),
           transact(type.counts),
@@ -106,29 +106,29 @@ jobsSuite("refusals", ({ live, timed }) => {
     Effect.gen(function*() {
       const run = () => Effect.void
       const layers = [
-        [Work.workerLayer(undefined as unknown as typeof run), "handler"],
-        [Work.workerLayer(run, { concurrency: 0 }), "concurrency"],
-        [Work.workerLayer(run, { concurrency: 1e9 }), "concurrency"],
-        [Work.workerLayer(run, { grace: "soon" as any }), "grace"],
-        [Work.workerLayer(run, { maxAttempts: 0 }), "maxAttempts"],
-        [Work.workerLayer(run, { retry: 5 as any }), "retry"],
-        [Work.workerLayer(run, null as any), "options"],
-        [Work.cronLayer("c", null as any), "options"],
-        [Work.cronLayer("c", { cron: "* * * * *", data: 5 as any }), "data"],
-        [Work.cronLayer("", { cron: "* * * * *", data: data(1) }), "name"],
-        [Work.cronLayer("c", { cron: "every day", data: data(1) }), "cron"],
-        [Work.cronLayer("c", { cron: "0 0 30 2 *", data: data(1) }), "cron"],
-        [Work.cronLayer("c", { cron: "* * * * *", timeZone: "Mars/Base", data: data(1) }), "cron"],
-        [Work.cronLayer("c", { cron: "0 0 31 2 *", data: data(1) }), "cron"],
-        [Work.cronLayer("c", { cron: "__proto__", data: data(1) }), "cron"],
-        [Work.cronLayer("c", { cron: "@never", data: data(1) }), "cron"],
-        [Work.cronLayer("c".repeat(5_000), { cron: "* * * * *", data: data(1) }), "name"],
-        [Work.cronLayer("c", { cron: "* * * * *", missedLimit: 0, data: data(1) }), "missedLimit"],
-        [Work.cronLayer("c", { cron: "* * * * *", restLimit: -1, data: data(1) }), "restLimit"],
-        [Work.cronLayer("c", { cron: "* * * * *", onDstGap: "later" as any, data: data(1) }), "onDstGap"],
-        [Work.cronLayer("c", { cron: "* * * * *", onDstOverlap: "never" as any, data: data(1) }), "onDstOverlap"],
-        [Work.cronLayer("c", { cron: "* * * * *", missed: "some" as any, data: data(1) }), "missed"],
-        [Work.cronLayer("c", { cron: "* * * * *", priority: 1e3, data: data(1) }), "priority"]
+        [Work.layerWorker(undefined as unknown as typeof run), "handler"],
+        [Work.layerWorker(run, { concurrency: 0 }), "concurrency"],
+        [Work.layerWorker(run, { concurrency: 1e9 }), "concurrency"],
+        [Work.layerWorker(run, { shutdownGrace: "soon" as any }), "shutdownGrace"],
+        [Work.layerWorker(run, { maxAttempts: 0 }), "maxAttempts"],
+        [Work.layerWorker(run, { retry: 5 as any }), "retry"],
+        [Work.layerWorker(run, null as any), "options"],
+        [Work.layerCron("c", null as any), "options"],
+        [Work.layerCron("c", { cron: "* * * * *", data: 5 as any }), "data"],
+        [Work.layerCron("", { cron: "* * * * *", data: data(1) }), "name"],
+        [Work.layerCron("c", { cron: "every day", data: data(1) }), "cron"],
+        [Work.layerCron("c", { cron: "0 0 30 2 *", data: data(1) }), "cron"],
+        [Work.layerCron("c", { cron: "* * * * *", timeZone: "Mars/Base", data: data(1) }), "cron"],
+        [Work.layerCron("c", { cron: "0 0 31 2 *", data: data(1) }), "cron"],
+        [Work.layerCron("c", { cron: "__proto__", data: data(1) }), "cron"],
+        [Work.layerCron("c", { cron: "@never", data: data(1) }), "cron"],
+        [Work.layerCron("c".repeat(5_000), { cron: "* * * * *", data: data(1) }), "name"],
+        [Work.layerCron("c", { cron: "* * * * *", missedLimit: 0, data: data(1) }), "missedLimit"],
+        [Work.layerCron("c", { cron: "* * * * *", restLimit: -1, data: data(1) }), "restLimit"],
+        [Work.layerCron("c", { cron: "* * * * *", onDstGap: "later" as any, data: data(1) }), "onDstGap"],
+        [Work.layerCron("c", { cron: "* * * * *", onDstOverlap: "never" as any, data: data(1) }), "onDstOverlap"],
+        [Work.layerCron("c", { cron: "* * * * *", missed: "some" as any, data: data(1) }), "missed"],
+        [Work.layerCron("c", { cron: "* * * * *", priority: 1e3, data: data(1) }), "priority"]
       ] as const
       for (const [layer, option] of layers) {
         const built: Effect.Effect<unknown, Jobs.InvalidOption, Tenant.Tenant> = Effect.scoped(Layer.build(layer))
@@ -225,7 +225,7 @@ jobsSuite("refusals", ({ live, timed }) => {
         transact(Work.getState("none")),
         transact(Work.remove("none")),
         transact(Work.resubmit("none")),
-        transact(Work.requeueDead("none")),
+        transact(Work.requeue("none")),
         Effect.scoped(Work.subscribe("none"))
       ]
       for (const call of calls) assert.strictEqual((yield* Effect.flip(call))._tag, "JobNotFound")
@@ -265,10 +265,10 @@ jobsSuite("refusals", ({ live, timed }) => {
       assert.strictEqual(error._tag, "UnreadableData")
       const job = Option.getOrThrow(yield* Work.accept())
       assert.strictEqual(job.id, "new")
-      const { jobs } = yield* transact(Work.list({ state: "dead" }))
-      assert.deepStrictEqual(jobs.map(({ id }) => id), ["old"])
-      assert.isTrue(Result.isFailure(jobs[0]!.data))
-      assert.include(jobs[0]!.error, "cannot be read")
+      const { items } = yield* transact(Work.list({ state: "dead" }))
+      assert.deepStrictEqual(items.map(({ id }) => id), ["old"])
+      assert.isTrue(Result.isFailure(items[0]!.data))
+      assert.include(items[0]!.error, "cannot be read")
       yield* transact(Work.resubmit("old", { data: data(2) }))
       assert.deepStrictEqual((yield* acceptNow(Work))!.data, data(2))
     })
@@ -283,11 +283,11 @@ jobsSuite("refusals", ({ live, timed }) => {
       yield* transact(Older.add("two", { url: "b.png" }))
       assert.isUndefined(yield* acceptNow(Work))
       const waiting = yield* transact(Work.list())
-      assert.deepStrictEqual(waiting.jobs.map(({ attempts, state }) => [state, attempts]), [
+      assert.deepStrictEqual(waiting.items.map(({ attempts, state }) => [state, attempts]), [
         ["pending", 0],
         ["pending", 0]
       ])
-      assert.include(waiting.jobs[0]!.error, "done")
+      assert.include(waiting.items[0]!.error, "done")
       yield* TestClock.adjust("9 minutes")
       assert.isUndefined(yield* acceptNow(Work))
       // one that is still there takes it, and it counts as a first attempt
@@ -297,7 +297,7 @@ jobsSuite("refusals", ({ live, timed }) => {
       yield* transact(Older.finish(job))
       yield* TestClock.adjust("30 seconds")
       assert.isUndefined(yield* acceptNow(Work))
-      const { jobs: [dead] } = yield* transact(Work.list({ state: "dead" }))
+      const { items: [dead] } = yield* transact(Work.list({ state: "dead" }))
       assert.strictEqual(dead!.id, "two")
       assert.include(dead!.error, "done")
     })

@@ -41,7 +41,7 @@ jobsSuite("workers", ({ live, timed }) => {
     "a worker runs its handler, with services, and finishes the job with what it returns",
     Effect.gen(function*() {
       yield* transact(Effect.andThen(Work.add("one", data(1)), Work.add("two", data(2))))
-      const worker = Work.workerLayer((job, { signal }) =>
+      const worker = Work.layerWorker((job, { signal }) =>
         Effect.gen(function*() {
           const { greet } = yield* Greeter
           assert.isFalse(signal.aborted)
@@ -61,7 +61,7 @@ jobsSuite("workers", ({ live, timed }) => {
     "a handler shows its progress, and finishes in the commit of its result",
     Effect.gen(function*() {
       const seen: Array<number> = []
-      yield* opened(Work.workerLayer((job, context) =>
+      yield* opened(Work.layerWorker((job, context) =>
         Effect.gen(function*() {
           yield* context.update(data(5))
           seen.push((yield* transact(Work.getData("one"))).done)
@@ -84,7 +84,7 @@ jobsSuite("workers", ({ live, timed }) => {
       const runs = new Map<unknown, number>()
       let now = 0
       let most = 0
-      const worker = Work.workerLayer((job) =>
+      const worker = Work.layerWorker((job) =>
         Effect.gen(function*() {
           runs.set(job.id, (runs.get(job.id) ?? 0) + 1)
           most = Math.max(most, ++now)
@@ -108,7 +108,7 @@ jobsSuite("workers", ({ live, timed }) => {
     Effect.gen(function*() {
       const COUNT = 200
       const runs = new Map<unknown, number>()
-      const worker = Work.workerLayer((job) =>
+      const worker = Work.layerWorker((job) =>
         Effect.sync(() => {
           runs.set(job.id, (runs.get(job.id) ?? 0) + 1)
         }), { concurrency: 8 })
@@ -128,7 +128,7 @@ jobsSuite("workers", ({ live, timed }) => {
     Effect.gen(function*() {
       const attempts: Array<number> = []
       const Flaky = Jobs.make("flaky", { data: Data, retry: Schedule.spaced("1 milli"), maxAttempts: 3 })
-      yield* opened(Flaky.workerLayer((job) => {
+      yield* opened(Flaky.layerWorker((job) => {
         if (job.id === "passes" && job.attempt === 3) return Effect.void
         if (job.id === "dies") attempts.push(job.attempt)
         return job.attempt === 1 ? Effect.fail("failed") : Effect.die(new Error("died"))
@@ -137,7 +137,7 @@ jobsSuite("workers", ({ live, timed }) => {
       yield* untilState(Flaky, "dies", "dead")
       yield* untilState(Flaky, "passes", "finished")
       assert.deepStrictEqual(attempts, [1, 2, 3])
-      const [dead] = (yield* transact(Flaky.list({ state: "dead" }))).jobs
+      const [dead] = (yield* transact(Flaky.list({ state: "dead" }))).items
       assert.include(dead!.error, "died")
     })
   )
@@ -147,9 +147,9 @@ jobsSuite("workers", ({ live, timed }) => {
     Effect.gen(function*() {
       const Once = Jobs.make("once", { data: Data, maxAttempts: 1 })
       yield* transact(Once.add("one", data(1)))
-      yield* opened(Once.workerLayer(() => Effect.succeed({ wrong: true } as any)))
+      yield* opened(Once.layerWorker(() => Effect.succeed({ wrong: true } as any)))
       yield* untilState(Once, "one", "dead")
-      assert.include((yield* transact(Once.list({ state: "dead" }))).jobs[0]!.error, "does not fit")
+      assert.include((yield* transact(Once.list({ state: "dead" }))).items[0]!.error, "does not fit")
     })
   )
 
@@ -157,7 +157,7 @@ jobsSuite("workers", ({ live, timed }) => {
     "what a handler gets can be copied and wrapped, and has one signal",
     Effect.gen(function*() {
       const seen = yield* Deferred.make<ReadonlyArray<AbortSignal>>()
-      yield* opened(Work.workerLayer((_, context) => {
+      yield* opened(Work.layerWorker((_, context) => {
         const wrapped = [context, { ...context }, new Proxy(context, {}), Object.create(context) as typeof context]
         return Effect.asVoid(Deferred.succeed(seen, wrapped.map(({ signal }) => signal)))
       }))
@@ -172,10 +172,10 @@ jobsSuite("workers", ({ live, timed }) => {
     "a handler whose job is removed is interrupted at once, and its signal aborted",
     Effect.gen(function*() {
       // no heartbeat comes for a day
-      const Calm = Jobs.make("calm", { data: Data, timeout: "3 days" })
+      const Calm = Jobs.make("calm", { data: Data, leaseTimeout: "3 days" })
       const started = yield* Deferred.make<AbortSignal>()
       const interrupted = yield* Deferred.make<void>()
-      yield* opened(Calm.workerLayer((job, { signal }) =>
+      yield* opened(Calm.layerWorker((job, { signal }) =>
         job.id === "next"
           ? Effect.void
           : Effect.andThen(Deferred.succeed(started, signal), Effect.never).pipe(
@@ -196,11 +196,11 @@ jobsSuite("workers", ({ live, timed }) => {
   live(
     "a handler whose job is removed and added again in one commit is interrupted before the new one runs",
     Effect.gen(function*() {
-      const Calm = Jobs.make("calm", { data: Data, timeout: "3 days" })
+      const Calm = Jobs.make("calm", { data: Data, leaseTimeout: "3 days" })
       const started = yield* Deferred.make<void>()
       const interrupted = yield* Deferred.make<void>()
       const events: Array<string> = []
-      yield* opened(Calm.workerLayer(
+      yield* opened(Calm.layerWorker(
         (job) =>
           job.data.done === 2
             ? Effect.sync(() => void events.push("new"))
@@ -228,18 +228,18 @@ jobsSuite("workers", ({ live, timed }) => {
     Effect.gen(function*() {
       const COUNT = 250
       const TIMEOUT = 30_000
-      const Long = Jobs.make("long", { data: Data, timeout: TIMEOUT })
+      const Long = Jobs.make("long", { data: Data, leaseTimeout: TIMEOUT })
       const idOf = (n: number) => `${"x".repeat(Jobs.ID_LIMIT_BYTES - 20)}${n}`
-      const key = "k".repeat(Jobs.ID_LIMIT_BYTES - 20)
+      const concurrencyKey = "k".repeat(Jobs.ID_LIMIT_BYTES - 20)
       for (let first = 0; first < COUNT; first += 50) {
         yield* transact(
-          Effect.forEach(Array.from({ length: 50 }, (_, i) => first + i), (n) => Long.add(idOf(n), data(n), { key }))
+          Effect.forEach(Array.from({ length: 50 }, (_, i) => first + i), (n) => Long.add(idOf(n), data(n), { concurrencyKey }))
         )
       }
       let running = 0
       const all = yield* Deferred.make<void>()
       const beaten = yield* Deferred.make<void>()
-      yield* opened(Long.workerLayer(
+      yield* opened(Long.layerWorker(
         () => {
           if (++running === COUNT) Deferred.doneUnsafe(all, Effect.void)
           return Deferred.await(beaten)
@@ -263,11 +263,11 @@ jobsSuite("workers", ({ live, timed }) => {
     0,
     Effect.gen(function*() {
       const TIMEOUT = 30_000
-      const Long = Jobs.make("long", { data: Data, timeout: TIMEOUT })
+      const Long = Jobs.make("long", { data: Data, leaseTimeout: TIMEOUT })
       let runs = 0
       const begun = yield* Deferred.make<void>()
       const go = yield* Deferred.make<void>()
-      const worker = Long.workerLayer(() => {
+      const worker = Long.layerWorker(() => {
         runs++
         return Effect.andThen(Deferred.succeed(begun, undefined), Effect.as(Deferred.await(go), data(2)))
       })
@@ -288,7 +288,7 @@ jobsSuite("workers", ({ live, timed }) => {
       yield* Fiber.join(other)
       assert.deepStrictEqual(yield* look(Long, "one"), ["finished", data(2)])
       assert.strictEqual(runs, 1)
-      assert.strictEqual((yield* transact(Long.list())).jobs[0]!.attempts, 1)
+      assert.strictEqual((yield* transact(Long.list())).items[0]!.attempts, 1)
     })
   )
 
@@ -298,7 +298,7 @@ jobsSuite("workers", ({ live, timed }) => {
       const started = yield* Deferred.make<void>()
       const go = yield* Deferred.make<void>()
       const close = yield* opened(
-        Work.workerLayer(() =>
+        Work.layerWorker(() =>
           Effect.andThen(Deferred.succeed(started, undefined), Effect.as(Deferred.await(go), data(5)))
         )
       )
@@ -317,10 +317,10 @@ jobsSuite("workers", ({ live, timed }) => {
     Effect.gen(function*() {
       const started = yield* Deferred.make<void>()
       const stuck = yield* Deferred.make<AbortSignal>()
-      const close = yield* opened(Work.workerLayer((job, { signal }) =>
+      const close = yield* opened(Work.layerWorker((job, { signal }) =>
         job.id === "stuck"
           ? Effect.uninterruptible(Effect.andThen(Deferred.succeed(stuck, signal), Effect.never))
-          : Effect.andThen(Deferred.succeed(started, undefined), Effect.never), { concurrency: 2, grace: 0 }))
+          : Effect.andThen(Deferred.succeed(started, undefined), Effect.never), { concurrency: 2, shutdownGrace: 0 }))
       yield* transact(Effect.andThen(Work.add("slow", data(1)), Work.add("stuck", data(2))))
       yield* Deferred.await(started)
       const signal = yield* Deferred.await(stuck)
@@ -339,7 +339,7 @@ jobsSuite("workers", ({ live, timed }) => {
       const started = yield* Deferred.make<void>()
       const go = yield* Deferred.make<void>()
       const seen: Array<number> = []
-      yield* opened(Work.workerLayer((job) =>
+      yield* opened(Work.layerWorker((job) =>
         Effect.gen(function*() {
           seen.push(job.data.done)
           yield* Deferred.succeed(started, undefined)
@@ -359,7 +359,7 @@ jobsSuite("workers", ({ live, timed }) => {
     "20,000 jobs whose workers died become pending in bounded passes; 1,000 living ones are never touched",
     Effect.gen(function*() {
       // longer than taking 20,000 jobs on a busy machine
-      const options = { data: Data, timeout: "20 seconds" } as const
+      const options = { data: Data, leaseTimeout: "20 seconds" } as const
       const Mass = Jobs.make("mass", options)
       const add = (from: number, count: number) =>
         Effect.forEach(
@@ -377,7 +377,7 @@ jobsSuite("workers", ({ live, timed }) => {
       const handler = Effect.suspend(() =>
         Effect.andThen(++running === 1_000 ? Deferred.succeed(allRun, undefined) : Effect.void, Effect.never)
       )
-      const close = yield* opened(Mass.workerLayer(() => handler, { concurrency: 1_000, grace: 0 }))
+      const close = yield* opened(Mass.layerWorker(() => handler, { concurrency: 1_000, shutdownGrace: 0 }))
       yield* Deferred.await(allRun)
       // the dead: taken, and then nobody shows a sign of life
       yield* add(1_000, 20_000)
@@ -394,8 +394,8 @@ jobsSuite("workers", ({ live, timed }) => {
       // on a slow store the first of them were taken anew before the last ones were taken
       yield* Effect.repeat(Effect.delay(transact(Mass.counts), 500), { while: (counts) => counts.running > 1_000 })
       assert.deepStrictEqual(yield* transact(Mass.counts), { pending: 20_000, running: 1_000, finished: 0, dead: 0 })
-      const { jobs } = yield* transact(Mass.list({ state: "running", limit: 1_000 }))
-      assert.isTrue(jobs.every((job) => (job.id as number) < 1_000 && job.attempts === 1))
+      const { items } = yield* transact(Mass.list({ state: "running", limit: 1_000 }))
+      assert.isTrue(items.every((job) => (job.id as number) < 1_000 && job.attempts === 1))
       yield* close
       assert.strictEqual((yield* transact(Mass.counts)).running, 0)
     }),
@@ -405,12 +405,12 @@ jobsSuite("workers", ({ live, timed }) => {
   live(
     "an expired job goes to the next worker, and the late writer's handler is interrupted",
     Effect.gen(function*() {
-      const Hasty = Jobs.make("hasty", { data: Data, timeout: SHORT })
+      const Hasty = Jobs.make("hasty", { data: Data, leaseTimeout: SHORT })
       yield* transact(Hasty.add("one", data(1)))
       const late = Option.getOrThrow(yield* Hasty.accept())
       yield* elsewhere(
         Effect.andThen(
-          opened(Hasty.workerLayer((job) => Effect.succeed(data(job.attempt)))),
+          opened(Hasty.layerWorker((job) => Effect.succeed(data(job.attempt)))),
           untilState(Hasty, "one", "finished")
         )
       )
@@ -422,12 +422,12 @@ jobsSuite("workers", ({ live, timed }) => {
   live(
     "a job whose holder went silent is dead by the attempts of the worker that is open, else by the definition's",
     Effect.gen(function*() {
-      const Hasty = Jobs.make("hasty", { data: Data, timeout: "1 second" })
+      const Hasty = Jobs.make("hasty", { data: Data, leaseTimeout: "1 second" })
       const busy = yield* Deferred.make<void>()
       const close = yield* opened(
-        Hasty.workerLayer(() => Effect.andThen(Deferred.succeed(busy, undefined), Effect.never), {
+        Hasty.layerWorker(() => Effect.andThen(Deferred.succeed(busy, undefined), Effect.never), {
           maxAttempts: 1,
-          grace: 0
+          shutdownGrace: 0
         })
       )
       yield* transact(Hasty.add("busy", data(1)))

@@ -188,7 +188,7 @@ const stateEntries = isolated(Neighbours.strings, {
 
 // --- jobs ---
 
-const jobsOf = (type: Tuple.Element) => Jobs.make(type, { data: Schema.String, maxRunningPerKey: 1 })
+const jobsOf = (type: Tuple.Element) => Jobs.make(type, { data: Schema.String, maxRunningPerConcurrencyKey: 1 })
 const Work = jobsOf("work")
 const accept = (jobs: typeof Work) => Effect.map(jobs.accept({ timeout: 0 }), Option.getOrUndefined)
 
@@ -229,13 +229,13 @@ const jobIds = isolated(Neighbours.elements, {
   read: (id) => transact(Effect.all([Effect.map(Work.getData(id), (data) => data.trimEnd()), Work.getState(id)])),
   expected: (label) => [label, "pending"],
   destroy: (id) => Effect.andThen(transact(Work.resubmit(id, { data: "changed" })), transact(Work.remove(id))),
-  listings: [Effect.map(transact(Work.list({ state: "pending" })), ({ jobs }) => jobs.map(({ id }) => id))]
+  listings: [Effect.map(transact(Work.list({ state: "pending" })), ({ items }) => items.map(({ id }) => id))]
 })
 
 const concurrencyKeys = forEachSeed(Effect.fnUntraced(function*(random) {
   // `null` is a valid key: only `undefined` means none.
   const keys = Neighbours.elements(random)
-  for (const round of [1, 2]) for (const key of keys) yield* transact(Work.add([round, key], identity(key), { key }))
+  for (const round of [1, 2]) for (const concurrencyKey of keys) yield* transact(Work.add([round, concurrencyKey], identity(concurrencyKey), { concurrencyKey }))
   const running = yield* Effect.forEach(keys, () => accept(Work))
   assert.sameMembers(running.map((job) => job?.data), keys.map(identity))
   for (const job of running) {
@@ -248,19 +248,19 @@ const concurrencyKeys = forEachSeed(Effect.fnUntraced(function*(random) {
 
 const dependencies = Effect.gen(function*() {
   // Both pairs give one string if type and id are joined by the separator.
-  const after = [" s", " ", "/", ":", "\0"].flatMap((separator) => [
+  const dependsOn = [" s", " ", "/", ":", "\0"].flatMap((separator) => [
     { job: jobsOf(`a${separator}b`), id: "c" },
     { job: jobsOf("a"), id: `b${separator}c` }
   ])
-  for (const { id, job } of after) yield* transact(job.add(id, ""))
-  yield* transact(Work.add("child", "", { after }))
-  assert.lengthOf(yield* transact(Work.parents("child")), after.length)
+  for (const { id, job } of dependsOn) yield* transact(job.add(id, ""))
+  yield* transact(Work.add("child", "", { dependsOn }))
+  assert.lengthOf(yield* transact(Work.parents("child")), dependsOn.length)
 })
 
 const scheduleNames = forEachSeed(Effect.fnUntraced(function*(random) {
   const left = Neighbours.strings(random)
   const listed = transact(Work.schedules)
-  for (const name of left) yield* Layer.build(Work.cronLayer(name, { cron: "0 0 29 2 *", data: () => name }))
+  for (const name of left) yield* Layer.build(Work.layerCron(name, { cron: "0 0 29 2 *", data: () => name }))
   yield* until(listed, (all) => all.length === left.length)
   while (left.length > 0) {
     assert.sameDeepMembers((yield* listed).map(({ isPaused, name }) => [name, isPaused]), left.map((n) => [n, false]))

@@ -70,11 +70,11 @@ const everyWay = Effect.fnUntraced(function*(consumeK: number) {
 const everyJob = Effect.gen(function*() {
   const Work = Jobs.make("work", { data: Schema.Int, maxAttempts: 2, retry: fast.restart })
   yield* Layer.build(
-    Work.workerLayer(({ attempt, data }) =>
+    Work.layerWorker(({ attempt, data }) =>
       Effect.andThen(observed, data === 1 && attempt === 1 ? Effect.die(new Error("first")) : Effect.void)
     )
   )
-  yield* Layer.build(Work.cronLayer("tick", { cron: "* * * * * *", data: () => fails() }))
+  yield* Layer.build(Work.layerCron("tick", { cron: "* * * * * *", data: () => fails() }))
   for (const n of [1, 2]) yield* Tenant.transact(Work.add(n, n))
   for (const n of [1, 2]) {
     const ended = yield* Jobs.wait(yield* Work.subscribe(n), { state: "finished", timeout: "20 seconds" })

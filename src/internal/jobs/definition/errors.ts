@@ -167,6 +167,6 @@ export class ScheduleNotFound
 {
   override get message(): string {
     return `jobs of type ${render(this.type)}: there is no schedule ${render(this.name)}: ` +
-      `no process has started its cronLayer, or it was removed${formatSuggestion(this.suggestions)}`
+      `no process has started its layerCron, or it was removed${formatSuggestion(this.suggestions)}`
   }
 }

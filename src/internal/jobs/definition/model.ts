@@ -69,11 +69,11 @@ export interface JobTypeModel {
   /** How long a job with data that this version cannot read waits for one that can. */
   readonly unreadableGraceMillis: number
   readonly maxRunning: number
-  readonly maxRunningPerKey: number
+  readonly maxRunningPerConcurrencyKey: number
   /** A due job counts as one priority higher each time it has waited for so long; `Infinity` for never. */
   readonly agingMillis: number
   readonly rateLimit: Rate | undefined
-  readonly rateLimitPerKey: Rate | undefined
+  readonly rateLimitPerConcurrencyKey: Rate | undefined
   /**
    * What follows, in the same transaction, when a job has finished, died, or is removed before it did either: `data` is what
    * is stored of it.
@@ -85,16 +85,16 @@ export interface JobTypeModel {
 
 export interface Options {
   readonly data: Schema.Codec<any, any, never, never>
-  readonly timeout?: Duration.Input | undefined
+  readonly leaseTimeout?: Duration.Input | undefined
   readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
   readonly maxAttempts?: number | undefined
   readonly retention?: Retention | undefined
   readonly unreadableGrace?: Duration.Input | undefined
   readonly maxRunning?: number | undefined
-  readonly maxRunningPerKey?: number | undefined
+  readonly maxRunningPerConcurrencyKey?: number | undefined
   readonly aging?: Duration.Input | undefined
   readonly rateLimit?: RateInput | undefined
-  readonly rateLimitPerKey?: RateInput | undefined
+  readonly rateLimitPerConcurrencyKey?: RateInput | undefined
 }
 
 interface RateInput {
@@ -195,9 +195,9 @@ const typeProblem = (type: Tuple.Element): string | undefined => {
 const problemOf = (type: Tuple.Element, options: Options): InvalidOption | undefined => {
   const problem = (option: string, text: string | undefined) =>
     text === undefined ? undefined : new InvalidOption({ type, option, problem: text })
-  const count = (option: "maxAttempts" | "maxRunning" | "maxRunningPerKey") =>
+  const count = (option: "maxAttempts" | "maxRunning" | "maxRunningPerConcurrencyKey") =>
     problem(option, isCount(options[option] ?? 1) ? undefined : "must be a whole number of at least 1, or Infinity")
-  const rate = (option: "rateLimit" | "rateLimitPerKey") =>
+  const rate = (option: "rateLimit" | "rateLimitPerConcurrencyKey") =>
     problem(
       option,
       options[option] === undefined || rateOf(options[option]) !== undefined
@@ -206,7 +206,7 @@ const problemOf = (type: Tuple.Element, options: Options): InvalidOption | undef
     )
   return problem("type", typeProblem(type)) ??
     problem("data", Schema.isSchema(options.data) ? undefined : "must be a schema") ??
-    problem("timeout", timeoutProblem(millisOf(options.timeout ?? TIMEOUT_DEFAULT))) ??
+    problem("leaseTimeout", timeoutProblem(millisOf(options.leaseTimeout ?? TIMEOUT_DEFAULT))) ??
     problem(
       "retention",
       Object.values(retentionsOf(options.retention)).some((one) => millisOf(one) === undefined)
@@ -225,8 +225,8 @@ const problemOf = (type: Tuple.Element, options: Options): InvalidOption | undef
       "aging",
       (millisOf(options.aging ?? Infinity) ?? 0) >= 1 ? undefined : "must be a duration of at least 1 ms"
     ) ??
-    rate("rateLimit") ?? rate("rateLimitPerKey") ?? count("maxAttempts") ?? count("maxRunning") ??
-    count("maxRunningPerKey")
+    rate("rateLimit") ?? rate("rateLimitPerConcurrencyKey") ?? count("maxAttempts") ?? count("maxRunning") ??
+    count("maxRunningPerConcurrencyKey")
 }
 
 const models = new WeakMap<object, JobTypeModel>()
@@ -251,7 +251,7 @@ export const make = (type: Tuple.Element, input: Options): JobTypeModel => {
     schema,
     codec: codecOf(schema),
     mask: () => problem?.option === "data" ? SECRET : maskOf(options.data),
-    timeoutMillis: millisOf(options.timeout ?? TIMEOUT_DEFAULT) ?? 0,
+    timeoutMillis: millisOf(options.leaseTimeout ?? TIMEOUT_DEFAULT) ?? 0,
     retry: options.retry ?? defaultRetry,
     maxAttempts: options.maxAttempts ?? Infinity,
     retentionMillis: millisOf(retentionsOf(options.retention).finished) ?? Infinity,
@@ -259,10 +259,10 @@ export const make = (type: Tuple.Element, input: Options): JobTypeModel => {
     hasOwnRetention: options.retention !== undefined,
     unreadableGraceMillis: millisOf(options.unreadableGrace ?? UNREADABLE_GRACE_DEFAULT) ?? 0,
     maxRunning: options.maxRunning ?? Infinity,
-    maxRunningPerKey: options.maxRunningPerKey ?? Infinity,
+    maxRunningPerConcurrencyKey: options.maxRunningPerConcurrencyKey ?? Infinity,
     agingMillis: options.aging === undefined ? Infinity : millisOf(options.aging) ?? Infinity,
     rateLimit: rateOf(options.rateLimit),
-    rateLimitPerKey: rateOf(options.rateLimitPerKey),
+    rateLimitPerConcurrencyKey: rateOf(options.rateLimitPerConcurrencyKey),
     ended: undefined,
     problem
   }

@@ -17,7 +17,7 @@ import { tryLoad } from "../storage/indexes.ts"
 import { removeJob } from "../storage/removal.ts"
 import type { Row } from "../storage/row.ts"
 import { askAgain } from "../storage/stateMachine.ts"
-import { cursorOf, lastRow, type Listed, listed, pageOf } from "./list.ts"
+import { cursorOf, lastRow, type ListedJob, listed, pageOf } from "./list.ts"
 
 /** Jobs that one pass looks at. */
 const PASS_JOBS_LIMIT = 200
@@ -29,10 +29,10 @@ const PASS_JOBS_LIMIT = 200
  * @since 0.1.0
  * @category models
  */
-export interface ManyOptions<in A> {
+export interface BulkOptions<in A> {
   readonly state?: State
   /** Gets a job as a list shows it. It can be asked more than once about a job. */
-  readonly where?: (job: Listed<A>) => boolean
+  readonly where?: (job: ListedJob<A>) => boolean
 }
 
 /** For those who show how far it has come. */
@@ -48,8 +48,8 @@ type Refused = InvalidOption | BackendError
 /** One pass over a page, or the first part of one: succeeds with how many jobs it changed, and where the next one begins. */
 const passOver = (
   model: JobTypeModel,
-  { state, where }: { readonly state: State | undefined; readonly where: ManyOptions<any>["where"] },
-  part: { readonly after: string | undefined; readonly upTo: string },
+  { state, where }: { readonly state: State | undefined; readonly where: BulkOptions<any>["where"] },
+  part: { readonly cursor: string | undefined; readonly upTo: string },
   use: (jobScope: JobScope, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
 ) =>
   Effect.flatMap(
@@ -82,7 +82,7 @@ const passOver = (
 
 const overAll = Effect.fnUntraced(function*(
   model: JobTypeModel,
-  given: ManyOptions<any> & Watched,
+  given: BulkOptions<any> & Watched,
   fallback: State | undefined,
   states: ReadonlyArray<State>,
   use: (jobScope: JobScope, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
@@ -105,20 +105,20 @@ const overAll = Effect.fnUntraced(function*(
   const upTo = yield* transact(tenant, lastRow(model, options.state))
   if (upTo === undefined) return 0
   let total = 0
-  let after: string | undefined
+  let cursor: string | undefined
   do {
-    const { count, next } = yield* transact(tenant, passOver(model, options, { after, upTo }, use))
+    const { count, next } = yield* transact(tenant, passOver(model, options, { cursor, upTo }, use))
     total += count
     given.onProgress?.(total)
-    after = next
-  } while (after !== undefined)
+    cursor = next
+  } while (cursor !== undefined)
   return total
 })
 
 /** Removes all that are meant. */
 export const removeAll = (
   model: JobTypeModel,
-  options: ManyOptions<any> & Watched = {}
+  options: BulkOptions<any> & Watched = {}
 ): Effect.Effect<number, Refused, Tenant> => overAll(model, options, undefined, STATES, removeJob)
 
 /** What is done to a job that has ended, so that it runs again. */
@@ -127,8 +127,8 @@ export type Again = (jobScope: JobScope, id: Tuple.Element, row: Row) => Effect.
 const runAgain: Again = (jobScope, id, row) => askAgain(jobScope, id, row, { scheduledAt: undefined, data: undefined })
 
 /** Runs all again that are meant: dead ones, unless finished ones are asked for. */
-export const retryAll = (
+export const requeueAll = (
   model: JobTypeModel,
-  options: ManyOptions<any> & Watched = {},
+  options: BulkOptions<any> & Watched = {},
   again = runAgain
 ): Effect.Effect<number, Refused, Tenant> => overAll(model, options, "dead", ["dead", "finished"], again)

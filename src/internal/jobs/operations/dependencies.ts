@@ -44,12 +44,12 @@ export interface DependencyOptions {
    * The job waits until these have ended, up to 1,000, of any type in the same tenant. They must be there, and can have
    * ended already. Not together with `ifExists: "resubmit"`.
    */
-  readonly after?: ParentInput | ReadonlyArray<ParentInput> | undefined
+  readonly dependsOn?: ParentInput | ReadonlyArray<ParentInput> | undefined
   /**
-   * What becomes of the job when one of them dies, or is removed before it has ended: `"die"`, if absent, makes it dead
+   * What becomes of the job when one of them dies, or is removed before it has ended: `"fail"`, if absent, makes it dead
    * at once, with the reason in its `error`; `"run"` lets it run when all have ended.
    */
-  readonly onParentDeath?: "die" | "run" | undefined
+  readonly onParentFailure?: "fail" | "run" | undefined
 }
 
 /**
@@ -92,23 +92,23 @@ const invalid = (model: JobTypeModel, option: string, problem: string) =>
 /** What is asked for, checked: each job once. */
 export const checkDependencies = (
   model: JobTypeModel,
-  { after, ifExists, onParentDeath = "die" }: DependencyOptions & { readonly ifExists?: unknown }
+  { dependsOn, ifExists, onParentFailure = "fail" }: DependencyOptions & { readonly ifExists?: unknown }
 ): Effect.Effect<{ readonly parents: ReadonlyArray<Named>; readonly dies: boolean }, InvalidOption> => {
-  if (onParentDeath !== "die" && onParentDeath !== "run") {
-    return invalid(model, "onParentDeath", "must be \"die\" or \"run\"")
+  if (onParentFailure !== "fail" && onParentFailure !== "run") {
+    return invalid(model, "onParentFailure", "must be \"fail\" or \"run\"")
   }
-  const inputs: ReadonlyArray<unknown> = after === undefined ? NONE : Array.isArray(after) ? after : [after]
+  const inputs: ReadonlyArray<unknown> = dependsOn === undefined ? NONE : Array.isArray(dependsOn) ? dependsOn : [dependsOn]
   if (inputs.length > PARENTS_LIMIT) {
     return invalid(
       model,
-      "after",
+      "dependsOn",
       `names ${inputs.length} jobs, and at most ${PARENTS_LIMIT} fit: let another job gather some`
     )
   }
   if (inputs.length > 0 && ifExists === "resubmit") {
     return invalid(
       model,
-      "after",
+      "dependsOn",
       "cannot be used together with ifExists: \"resubmit\": what is there keeps what it waits for"
     )
   }
@@ -117,14 +117,14 @@ export const checkDependencies = (
     const { id, job } = (typeof input === "object" ? input : undefined) as ParentInput | null | undefined ?? {}
     const parent = modelOf(job)
     if (parent === undefined) {
-      return invalid(model, "after", "must be { job, id }, with a job that Jobs.make gave, or several")
+      return invalid(model, "dependsOn", "must be { job, id }, with a job that Jobs.make gave, or several")
     }
     if (parent.problem !== undefined) return Effect.fail(parent.problem)
     const problem = elementProblem(id!)
-    if (problem !== undefined) return invalid(model, "after", `names an id that cannot be used: ${problem}`)
+    if (problem !== undefined) return invalid(model, "dependsOn", `names an id that cannot be used: ${problem}`)
     parents.set(JSON.stringify([elementText(parent.type), elementText(id!)]), { type: parent.type, id: id! })
   }
-  return Effect.succeed({ parents: [...parents.values()], dies: onParentDeath === "die" })
+  return Effect.succeed({ parents: [...parents.values()], dies: onParentFailure === "fail" })
 }
 
 const NONE: ReadonlyArray<unknown> = []

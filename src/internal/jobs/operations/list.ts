@@ -70,7 +70,7 @@ export const runs = (model: JobTypeModel): Effect.Effect<number, InvalidOption, 
  * @since 0.1.0
  * @category models
  */
-export interface Listed<out A> {
+export interface ListedJob<out A> {
   readonly id: Tuple.Element
   readonly state: State
   /** The data, or why it cannot be read. */
@@ -97,8 +97,8 @@ export interface Listed<out A> {
  * @category models
  */
 export interface Page<out A> {
-  readonly jobs: ReadonlyArray<Listed<A>>
-  readonly next: string | undefined
+  readonly items: ReadonlyArray<ListedJob<A>>
+  readonly cursor: string | undefined
 }
 
 /**
@@ -112,7 +112,7 @@ export interface ListOptions {
   /** 1 to 1,000; 100 if absent. */
   readonly limit?: number | undefined
   /** The `next` of the page before. */
-  readonly after?: string | undefined
+  readonly cursor?: string | undefined
 }
 
 /** The ranges that hold the jobs of a state, one after the other. */
@@ -135,13 +135,13 @@ const rangesOf = (
 
 const checkOptions = (model: JobTypeModel, options: ListOptions): InvalidOption | undefined => {
   const problem = (option: string, text: string) => new InvalidOption({ type: model.type, option, problem: text })
-  const { after, limit = PAGE_DEFAULT, state } = options
+  const { cursor, limit = PAGE_DEFAULT, state } = options
   if (state !== undefined && !isState(state)) return problem("state", `must be one of ${STATES.join(", ")}`)
   if (!Number.isInteger(limit) || limit < 1 || limit > PAGE_LIMIT) {
     return problem("limit", `must be a whole number from 1 to ${PAGE_LIMIT}`)
   }
-  if (after !== undefined && (typeof after !== "string" || !/^[0-9a-f]*$/.test(after) || after.length % 2 === 1)) {
-    return problem("after", "must be the `next` of a page")
+  if (cursor !== undefined && (typeof cursor !== "string" || !/^[0-9a-f]*$/.test(cursor) || cursor.length % 2 === 1)) {
+    return problem("cursor", "must be the `cursor` of a page")
   }
   return undefined
 }
@@ -175,7 +175,7 @@ export const lastRow = (
 /** The rows of a page, over its ranges. */
 const pageRows = Effect.fnUntraced(function*(jobScope: JobScope, options: BoundedListOptions, limit: number) {
   const { keys, tx } = jobScope
-  const from = keyOf(jobScope, options.after)
+  const from = keyOf(jobScope, options.cursor)
   const last = keyOf(jobScope, options.upTo)
   const rows: Array<KeyValue & { readonly id: Tuple.Element | undefined }> = []
   for (const range of rangesOf(jobScope, options.state)) {
@@ -204,13 +204,13 @@ export const list = (
 
 const listIn = Effect.fnUntraced(
   function*(jobScope: JobScope, input: BoundedListOptions | undefined): Effect.fn.Return<Page<any>, InvalidOption> {
-    const { next, rows } = yield* pageIn(jobScope, input)
-    return { next, jobs: rows.map((job) => listed(jobScope.model, job)) }
+    const { next: cursor, rows } = yield* pageIn(jobScope, input)
+    return { cursor, items: rows.map((job) => listed(jobScope.model, job)) }
   }
 )
 
 /** A stored job as a list shows it. */
-export const listed = (model: JobTypeModel, { data, id, row }: StoredJob): Listed<any> => ({
+export const listed = (model: JobTypeModel, { data, id, row }: StoredJob): ListedJob<any> => ({
   id,
   state: row.state,
   data: decodeData(model, id, data),

@@ -65,8 +65,8 @@ export interface AddOptions extends DependencyOptions {
   readonly ifExists?: "error" | "resubmit" | "ignore" | undefined
   /** A whole number from -100 to 100, 0 if absent: of the due jobs the highest is taken first. */
   readonly priority?: number | undefined
-  /** What `maxRunningPerKey` counts by: any element of a tuple, or a tuple. */
-  readonly key?: Tuple.Element | undefined
+  /** What `maxRunningPerConcurrencyKey` counts by: any element of a tuple, or a tuple. */
+  readonly concurrencyKey?: Tuple.Element | undefined
 }
 
 /**
@@ -75,7 +75,7 @@ export interface AddOptions extends DependencyOptions {
  * @since 0.1.0
  * @category models
  */
-export type Added = "added" | "resubmitted" | "ignored"
+export type AddResult = "added" | "resubmitted" | "ignored"
 
 /** What an `add` can fail with. */
 export type AddError = InvalidId | InvalidOption | InvalidData | JobTooLarge | JobExists | ParentNotFound
@@ -110,16 +110,16 @@ const scheduleOf = Effect.fnUntraced(function*(model: JobTypeModel, options: Add
 })
 
 const checkAdd = Effect.fnUntraced(function*(model: JobTypeModel, options: AddOptions) {
-  const { ifExists = "error", key, priority = 0 } = options
+  const { ifExists = "error", concurrencyKey, priority = 0 } = options
   if (!["error", "resubmit", "ignore"].includes(ifExists)) {
     return yield* invalid(model, "ifExists", "must be \"error\", \"resubmit\" or \"ignore\"")
   }
   if (!isPriority(priority)) {
     return yield* invalid(model, "priority", `must be a whole number from -${PRIORITY_LIMIT} to ${PRIORITY_LIMIT}`)
   }
-  const problem = key === undefined ? undefined : elementProblem(key)
-  if (problem !== undefined) return yield* invalid(model, "key", `cannot be used: ${problem}`)
-  return { ifExists, priority: priority + 0, key }
+  const problem = concurrencyKey === undefined ? undefined : elementProblem(concurrencyKey)
+  if (problem !== undefined) return yield* invalid(model, "concurrencyKey", `cannot be used: ${problem}`)
+  return { ifExists, priority: priority + 0, key: concurrencyKey }
 })
 
 /** All that an add asks for, checked. */
@@ -158,7 +158,7 @@ export const add = (
   id: Tuple.Element,
   data: unknown,
   input?: AddOptions
-): Effect.Effect<Added, AddError, Transaction> =>
+): Effect.Effect<AddResult, AddError, Transaction> =>
   withJobScope(model, (jobScope, context) => addTo(jobScope, id, data, input, context))
 
 /** The same in a transaction that is at hand, and in the context of its fiber. It begins at once. */
@@ -168,7 +168,7 @@ export const addTo = Effect.fnUntracedEager(function*(
   data: unknown,
   input: AddOptions | undefined,
   context: Context.Context<never>
-): Effect.fn.Return<Added, AddError> {
+): Effect.fn.Return<AddResult, AddError> {
   const { model } = jobScope
   const now = jobScope.tx.timeMillis
   const { dies, ifExists, key, parents, priority, scheduledAt } =
@@ -271,7 +271,7 @@ const resubmitIn = Effect.fnUntraced(function*(
 export const move = (
   model: JobTypeModel,
   id: Tuple.Element,
-  input: Pick<AddOptions, "priority" | "key">
+  input: Pick<AddOptions, "priority" | "concurrencyKey">
 ): Effect.Effect<boolean, BadInput | JobNotFound, Transaction> =>
   withJobScope(model, (jobScope) =>
     Effect.gen(function*() {
@@ -279,7 +279,7 @@ export const move = (
       const row = yield* found(jobScope, id)
       const { key, priority } = yield* checkAdd(model, {
         priority: options.priority ?? row.priority,
-        key: "key" in options ? options.key : row.key
+        concurrencyKey: "concurrencyKey" in options ? options.concurrencyKey : row.key
       })
       if (row.state !== "pending") return false
       const isSame = priority === row.priority && sameKey(key, row.key)
@@ -288,7 +288,7 @@ export const move = (
     }))
 
 /** A dead job is pending again, its attempts back to 0. */
-export const requeueDead = (
+export const requeue = (
   model: JobTypeModel,
   id: Tuple.Element
 ): Effect.Effect<boolean, BadInput | JobNotFound, Transaction> =>
@@ -351,13 +351,13 @@ const ending = <A, E>(
       return Effect.void
     }))
 
-type HolderError = Halt | InvalidOption | InvalidData | JobTooLarge
+type LeaseError = Halt | InvalidOption | InvalidData | JobTooLarge
 
 export const update = (
   model: JobTypeModel,
   job: Job<unknown>,
   data?: unknown
-): Effect.Effect<Job<any>, HolderError, Transaction> =>
+): Effect.Effect<Job<any>, LeaseError, Transaction> =>
   held(model, job, (holding) =>
     data !== undefined ? renewWith(holding, data) : Effect.map(
       Lifecycle.renew(holding.jobScope, job.id, holding.row, undefined),
@@ -368,13 +368,13 @@ export const updateProgress = (
   model: JobTypeModel,
   job: Job<unknown>,
   change: (data: any) => unknown
-): Effect.Effect<Job<any>, HolderError | UnreadableData, Transaction> =>
+): Effect.Effect<Job<any>, LeaseError | UnreadableData, Transaction> =>
   held(model, job, (holding) => changeData(holding, change))
 
 const changeData = Effect.fnUntraced(function*(
   holding: Holding,
   change: (data: any) => unknown
-): Effect.fn.Return<Job<any>, HolderError | UnreadableData> {
+): Effect.fn.Return<Job<any>, LeaseError | UnreadableData> {
   const { job, jobScope, row } = holding
   const { model } = jobScope
   if (typeof change !== "function") return yield* invalid(model, "change", "must be a function")
@@ -385,7 +385,7 @@ const changeData = Effect.fnUntraced(function*(
 const renewWith = Effect.fnUntraced(function*(
   { job, lock, jobScope, row }: Holding,
   data: unknown
-): Effect.fn.Return<Job<any>, HolderError> {
+): Effect.fn.Return<Job<any>, LeaseError> {
   const { model } = jobScope
   const bytes = yield* encodeToStore(jobScope, job.id, data)
   const stored = yield* Effect.fromResult(
@@ -401,7 +401,7 @@ export const finish = (
   model: JobTypeModel,
   job: Job<unknown>,
   data?: unknown
-): Effect.Effect<void, HolderError, Transaction> =>
+): Effect.Effect<void, LeaseError, Transaction> =>
   ending(model, job, ({ jobScope, row }) =>
     Effect.flatMap(
       encodeOptional(jobScope, job.id, data),

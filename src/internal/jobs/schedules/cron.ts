@@ -261,7 +261,7 @@ const runCron = (hub: Hub, model: JobTypeModel, plan: Plan): Effect.Effect<never
   )
 }
 
-export const cronLayer = (
+export const layerCron = (
   model: JobTypeModel,
   name: string,
   input: CronOptions<any>

@@ -17,7 +17,7 @@ import { metricsOf } from "./metrics.ts"
 import { readData, type Row } from "./row.ts"
 
 /**
- * A job that has died: what `deadJobLayer` is told.
+ * A job that has died: what `layerDeadJob` is told.
  *
  * @since 0.1.0
  * @category models
@@ -32,7 +32,7 @@ export interface DeadJob<out A> {
   /** What the last run failed with. */
   readonly error: string
   /** When the job died, in milliseconds since 1970. */
-  readonly diedAt: number
+  readonly endedAt: number
 }
 
 /** A job that has died, as it is stored. */
@@ -113,7 +113,7 @@ export const reportFailure = (
         if (stored === undefined) return
         // a copy: what was read can be a part of something longer
         const packed = stored.data.slice()
-        const died = { type: model.type, id, attempts: row.attempts, error, diedAt: after.endedAt, packed }
+        const died = { type: model.type, id, attempts: row.attempts, error, endedAt: after.endedAt, packed }
         for (const { tell } of told!) tell(died)
       })
       return Effect.void

@@ -220,7 +220,7 @@ const isRow = (fields: unknown): fields is ReadonlyArray<any> =>
   (fields[1] === RUNNING) === (fields[2] !== null) && (!fields[5] || fields[8] !== null) &&
   (fields[15] === null || fields[15].length === fields[13] + Math.max(0, fields[14]))
 
-/** The key that `maxRunningPerKey` counts by; `undefined` for bytes that are none, or that no key of the store could hold. */
+/** The key that `maxRunningPerConcurrencyKey` counts by; `undefined` for bytes that are none, or that no key of the store could hold. */
 const keyOf = (packed: Uint8Array): Tuple.Element | undefined => {
   if (packed.length > ID_LIMIT_BYTES) return undefined
   const key = Tuple.unpackResult(packed)

@@ -44,7 +44,7 @@ const write = (jobScope: JobScope, update: (stored: Stored) => Stored): Effect.E
     jobScope.tx.set(jobScope.keys.settings, packValue([timeoutMillis, isPaused]))
   })
 
-export const setTimeout = (
+export const setLeaseTimeout = (
   model: JobTypeModel,
   timeout: Duration.Input
 ): Effect.Effect<void, InvalidOption, Transaction> =>
@@ -52,7 +52,7 @@ export const setTimeout = (
     const millis = millisOf(timeout)
     const problem = timeoutProblem(millis)
     if (problem !== undefined) {
-      return Effect.fail(new InvalidOption({ type: model.type, option: "timeout", problem }))
+      return Effect.fail(new InvalidOption({ type: model.type, option: "leaseTimeout", problem }))
     }
     return Effect.andThen(
       Effect.sync(() => tellOfTimeout(jobScope)),
@@ -69,7 +69,7 @@ const tellOfTimeout = ({ keys, tx }: JobScope): void => {
   touchedOf(tx).ring(keys.changedBell)
 }
 
-export const getTimeout = (model: JobTypeModel): Effect.Effect<Duration.Duration, InvalidOption, Transaction> =>
+export const getLeaseTimeout = (model: JobTypeModel): Effect.Effect<Duration.Duration, InvalidOption, Transaction> =>
   withJobScope(model, (jobScope) => Effect.map(read(jobScope), ({ timeoutMillis }) => Duration.millis(timeoutMillis)))
 
 export const pause = (model: JobTypeModel): Effect.Effect<void, InvalidOption, Transaction> =>

@@ -204,7 +204,7 @@ export const handBack = (jobScope: JobScope, id: Tuple.Element, row: Row): Effec
   changeAndUnpark(jobScope, id, row, {
     ...released(row, "pending"),
     attempts: Math.max(0, row.attempts - 1),
-    hasSlot: row.key !== undefined && jobScope.model.rateLimitPerKey !== undefined
+    hasSlot: row.key !== undefined && jobScope.model.rateLimitPerConcurrencyKey !== undefined
   })
 
 /** A holder was silent for too long: the attempt counts, the job is pending at once if it has another one. */

@@ -135,7 +135,7 @@ class Search {
 
   /** Whether a key has a free place, counting what this transaction took. */
   hasPlace(key: Tuple.Element): Effect.Effect<boolean> {
-    const limit = this.jobScope.model.maxRunningPerKey
+    const limit = this.jobScope.model.maxRunningPerConcurrencyKey
     if (limit === Infinity) return Effect.succeed(true)
     return Effect.map(this.jobScope.tx.get(this.jobScope.keys.held(key)), (bytes) => Counters.read(bytes) < limit)
   }
@@ -186,7 +186,7 @@ const takeOne = Effect.fnUntracedEager(function*(search: Search, pendingKey: Uin
     }
     search.isAlone = true
   }
-  const rate = jobScope.model.rateLimitPerKey
+  const rate = jobScope.model.rateLimitPerConcurrencyKey
   if (rate !== undefined && row.key !== undefined) {
     const slot = yield* Rates.beginOfKey(jobScope, rate, row.key, row)
     search.rated++
@@ -313,10 +313,10 @@ export const take = Effect.fnUntraced(function*(
 
 /** Counts the runs that begin, also for the rates, and clears what those count no more. */
 const countStarts = Effect.fnUntraced(function*({ jobs, jobScope, rated }: Search) {
-  const { rateLimit, rateLimitPerKey } = jobScope.model
+  const { rateLimit, rateLimitPerConcurrencyKey } = jobScope.model
   yield* countOnCommit(jobScope.tx, jobScope.model.type, "taken", jobs.length)
   if (rateLimit !== undefined && jobs.length > 0) yield* Rates.began(jobScope, rateLimit, jobs.length)
-  if (rateLimitPerKey !== undefined) yield* Rates.clearEnded(jobScope, rateLimitPerKey, rated)
+  if (rateLimitPerConcurrencyKey !== undefined) yield* Rates.clearEnded(jobScope, rateLimitPerConcurrencyKey, rated)
 })
 
 /** Gives claims back. Who left one alone that was not taken is told to look again. */

@@ -42,7 +42,7 @@ const leaving = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R
       return Effect.timeoutOption(Effect.interruptible(Fiber.await(fiber)), INTERRUPT_LIMIT_MILLIS)
     })))
 
-export const deadJobLayer = <A, R>(
+export const layerDeadJob = <A, R>(
   model: JobTypeModel,
   handler: (dead: DeadJob<A>) => Effect.Effect<unknown, never, R>
 ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>> =>

@@ -46,7 +46,7 @@ export interface WorkerOptions {
   /** So many jobs this worker runs together: 1 if absent. */
   readonly concurrency?: number | undefined
   /** How long handlers may go on when the layer's scope closes: 10 seconds if absent. */
-  readonly grace?: Duration.Input | undefined
+  readonly shutdownGrace?: Duration.Input | undefined
   /** Instead of the definition's `retry`, for the jobs of this worker. */
   readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
   /**
@@ -89,12 +89,12 @@ interface Checked {
 const check = (model: JobTypeModel, options: WorkerOptions): Effect.Effect<Checked, InvalidOption> => {
   const invalid = (option: string, problem: string) =>
     Effect.fail(new InvalidOption({ type: model.type, option, problem }))
-  const { concurrency = 1, grace = GRACE_DEFAULT, maxAttempts = model.maxAttempts, retry = model.retry } = options
+  const { concurrency = 1, shutdownGrace = GRACE_DEFAULT, maxAttempts = model.maxAttempts, retry = model.retry } = options
   if (!isCount(concurrency) || concurrency > CONCURRENCY_LIMIT) {
     return invalid("concurrency", `must be a whole number from 1 to ${CONCURRENCY_LIMIT}`)
   }
-  const graceMillis = millisOf(grace)
-  if (graceMillis === undefined) return invalid("grace", "must be a duration")
+  const graceMillis = millisOf(shutdownGrace)
+  if (graceMillis === undefined) return invalid("shutdownGrace", "must be a duration")
   if (!isCount(maxAttempts)) return invalid("maxAttempts", "must be a whole number of at least 1, or Infinity")
   const own = options.retry === undefined && options.maxAttempts === undefined
   if (!Schedule.isSchedule(retry)) return invalid("retry", "must be a Schedule")
@@ -150,7 +150,7 @@ const open = Effect.fnUntraced(function*<E, R>(
 }, (effect, hub) => withTenantScope(hub.tenant, effect))
 
 /** The layer of a worker: it runs from when it is built until its scope closes. */
-export const workerLayer = <A, E, R>(
+export const layerWorker = <A, E, R>(
   model: JobTypeModel,
   handler: (job: Job<A>, context: HandlerContext<A>) => Effect.Effect<A | void, E, R>,
   input?: WorkerOptions
@@ -168,7 +168,7 @@ export const workerLayer = <A, E, R>(
   }))
 
 /** The layer of a worker whose handler gets several jobs at once. */
-export const batchWorkerLayer = <A, E, R>(
+export const layerBatchWorker = <A, E, R>(
   model: JobTypeModel,
   handler: (
     jobs: ReadonlyArray<Job<A>>,

@@ -174,10 +174,10 @@ const jobsPage = Effect.fnUntraced(function*(
   { limit, state }: Pick<Asked, "limit" | "state">,
   after: string | null
 ) {
-  const options = { state, limit, after: after ?? undefined }
-  const { jobs, next } = yield* Effect.orDie(Listing.list(jobScope.model, options))
+  const options = { state, limit, cursor: after ?? undefined }
+  const { items, cursor } = yield* Effect.orDie(Listing.list(jobScope.model, options))
   const actions: Array<Action> = []
-  for (const { attempts, data, endedAt, error, id, scheduledAt, state } of jobs) {
+  for (const { attempts, data, endedAt, error, id, scheduledAt, state } of items) {
     const tuid = Result.isSuccess(data) ? (data.success as Data).tuid : yield* tuidOfJob(jobScope, id)
     actions.push({
       id: String(id),
@@ -191,7 +191,7 @@ const jobsPage = Effect.fnUntraced(function*(
       endedMillis: endedAt
     })
   }
-  return { actions, next }
+  return { actions, next: cursor }
 })
 
 /** A page of what waits behind the fronts. */

@@ -12,12 +12,12 @@ export const durable = (options: DurableOptions & { readonly payload?: PayloadIn
   const what = "DgenServer.durable"
   const given: unknown = options
   if (!Predicate.isObject(given)) throw new TypeError(`${what}: the options must be an object, not ${formatValue(given)}`)
-  const { maxAttempts, payload, retry, timeout } = options
+  const { maxAttempts, payload, retry, timeout: leaseTimeout } = options
   // they are those of jobs, which say what is wrong with them
-  const { problem } = Jobs.make("", { data: Schema.Unknown, maxAttempts, retry, timeout })
+  const { problem } = Jobs.make("", { data: Schema.Unknown, maxAttempts, retry, leaseTimeout })
   if (problem !== undefined) throw new TypeError(`${what}: ${problem.option} ${problem.problem}`)
   return {
-    [DurableTypeId]: { maxAttempts, retry, timeout },
+    [DurableTypeId]: { maxAttempts, retry, leaseTimeout },
     payload: payloadSchema(`${what}: the payload`, payload)
   } as AnyDurable
 }

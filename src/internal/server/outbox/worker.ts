@@ -15,7 +15,7 @@ import * as Scope from "effect/Scope"
 import { Tenant } from "../../../Tenant.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import type { Job } from "../../jobs/storage/job.ts"
-import { workerLayer, type WorkerOptions } from "../../jobs/worker/layer.ts"
+import { layerWorker, type WorkerOptions } from "../../jobs/worker/layer.ts"
 import { keepRunning } from "../../telemetry/defects.ts"
 import { forkTenantScope } from "../../tenant/lifetime.ts"
 import type { Definition, DurableHandler, Effects } from "../definition/model.ts"
@@ -51,7 +51,7 @@ export const open = (
 ): Effect.Effect<void, never, Tenant | Scope.Scope> =>
   Effect.gen(function*() {
     const layers = [...modelsOf(definition)].map(([tag, model]) =>
-      workerLayer<Data, unknown, never>(model, runOf(definition, tag, handlers), options)
+      layerWorker<Data, unknown, never>(model, runOf(definition, tag, handlers), options)
     )
     const tenant = yield* Tenant
     // they end together: there is one grace period for all tags
@@ -92,7 +92,7 @@ export const share = (
     shared.users++
     if (known === undefined) {
       byHandlers.set(handlers, shared)
-      const opened = open(definition, handlers, { concurrency: CONCURRENCY, grace: graceMillis })
+      const opened = open(definition, handlers, { concurrency: CONCURRENCY, shutdownGrace: graceMillis })
       yield* Effect.provideContext(opened, Context.make(Tenant, tenant).pipe(Context.add(Scope.Scope, shared.scope)))
     }
     return Effect.suspend(() => {

@@ -43,7 +43,7 @@ import { InvalidOption, type JobTypeLookupError } from "./errors.ts"
 import { requireJobType, suggest, typesPrefix } from "./lookup.ts"
 import * as Paging from "./pagination.ts"
 import { atMost, type PageAfter, streamOf } from "./scan.ts"
-import type { LookOptions } from "./serverDetail.ts"
+import type { ReadOptions } from "./serverDetail.ts"
 import { jsonOf, textOf } from "./tupleSyntax.ts"
 import { type Value, valueOfBytes } from "./values.ts"
 
@@ -139,7 +139,7 @@ export interface JobPage {
  * @since 0.1.0
  * @category models
  */
-export interface JobOptions extends LookOptions {
+export interface JobOptions extends ReadOptions {
   readonly state?: State | undefined
   readonly limit?: number | undefined
   readonly after?: string | undefined
@@ -331,7 +331,7 @@ const jobRow = (type: Tuple.Element, id: Tuple.Element, row: Row, data: Value): 
   key: row.key === undefined ? undefined : elementOf(row.key)
 })
 
-const showing = (mask: Mask | undefined, { values }: LookOptions) => ({ mask, values: values === true })
+const showing = (mask: Mask | undefined, { values }: ReadOptions) => ({ mask, values: values === true })
 
 /** A page of jobs. */
 export const jobs = Effect.fnUntraced(function*(
@@ -343,11 +343,11 @@ export const jobs = Effect.fnUntraced(function*(
     return yield* Paging.refuse("state", `must be one of ${STATES.join(", ")}`)
   }
   const tx = yield* Transaction
-  const { after, limit } = options
+  const { after: cursor, limit } = options
   return yield* withType(type, (model) =>
     Effect.gen(function*() {
       const mask = yield* readRecord(tx, type)
-      const { looked, next, rows } = yield* Listing.pageOf(model, { state: options.state, limit, after })
+      const { looked, next, rows } = yield* Listing.pageOf(model, { state: options.state, limit, cursor })
       return {
         looked,
         next,
@@ -371,7 +371,7 @@ export const allJobRows = (type: Tuple.Element, input?: JobOptions) => streamOf(
 export const job = Effect.fnUntraced(function*(
   type: Tuple.Element,
   id: Tuple.Element,
-  input?: LookOptions
+  input?: ReadOptions
 ): Effect.fn.Return<JobRow, JobTypeLookupError | InvalidId | JobNotFound, Transaction> {
   const options = yield* Paging.optionsOf(input)
   const tx = yield* Transaction
@@ -439,7 +439,7 @@ export const requeueJobs = (
   type: Tuple.Element,
   options: ManyJobs = {}
 ): Effect.Effect<number, JobTypeLookupError | BackendError, Tenant> =>
-  inPasses(type, (model) => Bulk.retryAll(model, options, againOf(type)))
+  inPasses(type, (model) => Bulk.requeueAll(model, options, againOf(type)))
 
 /** Removes all jobs, or all of a state, in passes. Succeeds with how many. */
 export const removeJobs = (

@@ -45,7 +45,7 @@ const STATE_ROWS = 200
  * @since 0.1.0
  * @category models
  */
-export interface LookOptions {
+export interface ReadOptions {
   readonly values?: boolean | undefined
 }
 
@@ -55,7 +55,7 @@ export interface LookOptions {
  * @since 0.1.0
  * @category models
  */
-export interface PageOptions extends LookOptions {
+export interface PageOptions extends ReadOptions {
   readonly limit?: number | undefined
   readonly after?: string | undefined
 }
@@ -230,7 +230,7 @@ interface Seen {
 const see = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
-  options: LookOptions
+  options: ReadOptions
 ): Effect.fn.Return<Seen, ServerLookupError, Transaction> {
   const tx = yield* Transaction
   const address = yield* findServer(tx, name, tuid)
@@ -461,7 +461,7 @@ const lockedRow = (seen: Seen, { attempts = 0, token }: Header.Lock): Effect.Eff
 export const server = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
-  input?: LookOptions
+  input?: ReadOptions
 ): Effect.fn.Return<ServerDetail, ServerLookupError, Transaction> {
   const seen = yield* see(name, tuid, yield* Paging.optionsOf(input))
   const { address, keys, record, tx } = seen
