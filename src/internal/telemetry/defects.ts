@@ -9,9 +9,6 @@ import { tryOr } from "../diagnostics/formatValue.ts"
 import { logError } from "./logging.ts"
 import { recordMetricSync } from "./metrics.ts"
 
-/** Work that fails at once every time must not keep a core busy. */
-const RESTART_DELAY_MILLIS = 500
-
 const counter = Metric.counter("effect_dgen_internal_errors", {
   description: "Background work that ended as nobody foresaw and began again, and hooks of commits that threw",
   incremental: true
@@ -49,15 +46,3 @@ export const suspendUserEffect = <A, E, R>(run: () => Effect.Effect<A, E, R>): E
       ? effect
       : Effect.die(new TypeError("a handler must return an Effect: wrap a promise with Effect.promise"))
   })
-
-/** Runs a loop again whenever it fails: what ends it is its success, or its own fiber's interruption, which runs no handler. */
-export const keepRunning = <A, E, R>(
-  where: InternalErrorSource,
-  description: string,
-  loop: Effect.Effect<A, E, R>
-): Effect.Effect<A, never, R> =>
-  Effect.catchCause(loop, (cause) =>
-    Effect.andThen(
-      reportInternalError(where, `${description} ended unexpectedly, and begins again`, cause),
-      Effect.andThen(Effect.sleep(RESTART_DELAY_MILLIS), keepRunning(where, description, loop))
-    ))

@@ -33,8 +33,8 @@ import {
   startOfLatest,
   ticksBetween
 } from "../../recurrence/occurrences.ts"
+import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { sleepUntil } from "../../runtime/clock.ts"
-import { keepRunning } from "../../telemetry/defects.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { forkTenantScope } from "../../tenant/lifetime.ts"
 import { transact } from "../../transaction/retryLoop.ts"
