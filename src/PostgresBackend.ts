@@ -11,6 +11,7 @@
  *
  * @since 0.1.0
  */
+import * as Config from "effect/Config"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
@@ -206,6 +207,29 @@ export const vacuum = (options: Options = {}): Effect.Effect<void, BackendError>
  */
 export const layer = (options: Options = {}): Layer.Layer<Backend, BackendError> =>
   Layer.effect(Backend, Effect.flatMap(settingsOf(options), (settings) => make(settings, importPackage)))
+
+/**
+ * Creates the backend from options that are read with Effect's `Config`. `config` is one `Config` of all options, or an
+ * object with a `Config` for each option. Read `url` and `password` with `Config.Redacted`, so that they are never logged.
+ *
+ * Fails with `ConfigError` if a value is missing or malformed, and otherwise like `layer`.
+ *
+ * **Example** (Configuration from environment variables)
+ *
+ * ```ts
+ * import { Config, Layer } from "effect"
+ * import { PostgresBackend, Tenant } from "effect-dgen"
+ *
+ * const store = Tenant.layer(["my-app"]).pipe(
+ *   Layer.provide(PostgresBackend.layerConfig({ url: Config.Redacted("DATABASE_URL") }))
+ * )
+ * ```
+ *
+ * @since 0.1.0
+ * @category layers
+ */
+export const layerConfig = (config: Config.Wrap<Options>): Layer.Layer<Backend, Config.ConfigError | BackendError> =>
+  Layer.unwrap(Effect.map(Config.unwrap(config), layer))
 
 export type {
   /**

@@ -12,6 +12,7 @@
  *
  * @since 0.1.0
  */
+import * as Config from "effect/Config"
 import * as Effect from "effect/Effect"
 import * as Formatter from "effect/Formatter"
 import * as Layer from "effect/Layer"
@@ -29,6 +30,17 @@ import { mayContainCredentials } from "./internal/diagnostics/credentials.ts"
 /** A file that another process is just making or recovering is tried again, this often. */
 const OPEN_RETRIES = 500
 const OPEN_RETRY_MILLIS = 10
+
+/**
+ * The options of the SQLite backend.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface Options {
+  /** The path of the database file. A relative path is resolved against the working directory. */
+  readonly filename: string
+}
 
 const openStore = (filename: string): SqliteStore => {
   const file = SqliteFile.open(filename)
@@ -116,7 +128,7 @@ const release = (shared: Shared): Effect.Effect<void> =>
  * @since 0.1.0
  * @category layers
  */
-export const layer = (options: { readonly filename: string }): Layer.Layer<Backend, BackendError> =>
+export const layer = (options: Options): Layer.Layer<Backend, BackendError> =>
   Layer.effect(
     Backend,
     Effect.gen(function*() {
@@ -151,3 +163,26 @@ export const layer = (options: { readonly filename: string }): Layer.Layer<Backe
       })
     })
   )
+
+/**
+ * Creates the backend from options that are read with Effect's `Config`. `config` is one `Config` of all options, or an
+ * object with a `Config` for each option.
+ *
+ * Fails with `ConfigError` if a value is missing or malformed, and otherwise like `layer`.
+ *
+ * **Example** (Configuration from environment variables)
+ *
+ * ```ts
+ * import { Config, Layer } from "effect"
+ * import { SqliteBackend, Tenant } from "effect-dgen"
+ *
+ * const store = Tenant.layer(["my-app"]).pipe(
+ *   Layer.provide(SqliteBackend.layerConfig({ filename: Config.String("DATABASE_FILE") }))
+ * )
+ * ```
+ *
+ * @since 0.1.0
+ * @category layers
+ */
+export const layerConfig = (config: Config.Wrap<Options>): Layer.Layer<Backend, Config.ConfigError | BackendError> =>
+  Layer.unwrap(Effect.map(Config.unwrap(config), layer))

@@ -1,7 +1,7 @@
 // @module-tag slow
 /** What keeps a layer from being built, and what is said of it. */
 import { assert, describe, it } from "@effect/vitest"
-import { Effect, Layer } from "effect"
+import { Config, ConfigProvider, Effect, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { types } from "pg"
 import { make } from "../../src/internal/backend/postgres/layer.ts"
@@ -231,4 +231,23 @@ describe("PostgresBackend.layer", () => {
         }).pipe(Effect.provide(Layer.provide(Tenant.layer(["t"]), PostgresBackend.layer({ url, schema }))))
       }))
   }
+})
+
+describe("PostgresBackend.layerConfig", () => {
+  it.live("PostgresBackend.layerConfig connects to a redacted URL and uses the configured schema", () =>
+    Effect.gen(function*() {
+      const options = { url: server.url, schema: freshSchema() }
+      const backend = PostgresBackend.layerConfig({
+        url: Config.Redacted("url"),
+        schema: Config.String("schema"),
+        listen: { url: Config.Redacted("url") }
+      }).pipe(Layer.provide(ConfigProvider.layer(ConfigProvider.fromUnknown(options))))
+      yield* Tenant.transact(Transaction.set(["k"], Uint8Array.of(1))).pipe(
+        Effect.provide(Tenant.layer(["config"]).pipe(Layer.provide(backend)))
+      )
+      const value = yield* Tenant.transact(Transaction.get(["k"])).pipe(
+        Effect.provide(Tenant.layer(["config"]).pipe(Layer.provide(PostgresBackend.layer(options))))
+      )
+      assert.deepStrictEqual(value, Uint8Array.of(1))
+    }))
 })
