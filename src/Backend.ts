@@ -9,6 +9,7 @@
  * Programs do not call a backend; they provide one of the layers `SqliteBackend.layer`, `MemoryBackend.layer` or
  * `FoundationDbBackend.layer`. Whoever writes another driver owes what each of its operations says here.
  *
+ * @stability unstable
  * @since 0.1.0
  */
 import * as Context from "effect/Context"

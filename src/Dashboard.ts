@@ -10,6 +10,7 @@
  * where the way from the browser is not your own; `hosts`, where `authorize` goes by where a request comes from. Browsers
  * send a cookie to every port of its host, so do not use one on a host name that untrusted servers share.
  *
+ * @stability unstable
  * @since 0.1.0
  */
 import * as Context from "effect/Context"

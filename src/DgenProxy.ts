@@ -9,6 +9,7 @@
  * What you owe: an `authorization` that also looks at the address, where not everybody may reach every server (or a `toTuid`
  * that makes the tuid of who asks), and a `keyOf` for what must not happen twice: a request whose answer got lost is sent again.
  *
+ * @stability unstable
  * @since 0.1.0
  */
 import type * as Context from "effect/Context"

@@ -6,6 +6,7 @@
  * Who goes away before the answer takes the waiting along, but not the message: it may still be handled. What you owe is
  * what `DgenProxy` says, and a limit of how many requests a process takes at a time.
  *
+ * @stability unstable
  * @since 0.1.0
  */
 import * as Context from "effect/Context"

@@ -38,6 +38,7 @@ export * as Admin from "./Admin.ts"
  * Programs do not call a backend; they provide one of the layers `SqliteBackend.layer`, `MemoryBackend.layer` or
  * `FoundationDbBackend.layer`. Whoever writes another driver owes what each of its operations says here.
  *
+ * @stability unstable
  * @since 0.1.0
  */
 export * as Backend from "./Backend.ts"
@@ -66,6 +67,7 @@ export * as BackendError from "./BackendError.ts"
  * where the way from the browser is not your own; `hosts`, where `authorize` goes by where a request comes from. Browsers
  * send a cookie to every port of its host, so do not use one on a host name that untrusted servers share.
  *
+ * @stability unstable
  * @since 0.1.0
  */
 export * as Dashboard from "./Dashboard.ts"
@@ -81,6 +83,7 @@ export * as Dashboard from "./Dashboard.ts"
  * What you owe: an `authorization` that also looks at the address, where not everybody may reach every server (or a `toTuid`
  * that makes the tuid of who asks), and a `keyOf` for what must not happen twice: a request whose answer got lost is sent again.
  *
+ * @stability unstable
  * @since 0.1.0
  */
 export * as DgenProxy from "./DgenProxy.ts"
@@ -93,6 +96,7 @@ export * as DgenProxy from "./DgenProxy.ts"
  * Who goes away before the answer takes the waiting along, but not the message: it may still be handled. What you owe is
  * what `DgenProxy` says, and a limit of how many requests a process takes at a time.
  *
+ * @stability unstable
  * @since 0.1.0
  */
 export * as DgenProxyServer from "./DgenProxyServer.ts"
