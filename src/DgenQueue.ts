@@ -14,10 +14,11 @@ import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
-import { InvalidArgument } from "./BackendError.ts"
+import { type BackendError, InvalidArgument } from "./BackendError.ts"
 import { Suggestions, formatSuggestion } from "./internal/diagnostics/closestNames.ts"
 import { formatThrownMessage } from "./internal/diagnostics/formatError.ts"
 import { formatValue } from "./internal/diagnostics/formatValue.ts"
+import type { Page } from "./internal/encoding/page.ts"
 import * as Chunks from "./internal/queue/chunks.ts"
 import * as DeadLetters from "./internal/queue/deadLetters.ts"
 import * as Envelopes from "./internal/queue/envelope.ts"
@@ -25,7 +26,10 @@ import { isQueueRef, queueKeys, type QueueRef, type QueueKeys, type RedactPayloa
 import * as Queue from "./internal/queue/queue.ts"
 import type { Attempt } from "./internal/transaction/attempt.ts"
 import { toPublicWatch, watchKey } from "./internal/transaction/watch.ts"
+import { type Tenant, transact } from "./Tenant.ts"
 import { Transaction, type Watch } from "./Transaction.ts"
+
+export type { Page }
 
 /** So many items fit a transaction that takes or lists them. */
 const LIMIT_DEFAULT = 100
@@ -222,8 +226,8 @@ export {
  * const program = Effect.gen(function*() {
  *   const parser = yield* Parser.start(behaviour, { tuid: ["Parser"], deadLetterThreshold: 2 })
  *   const error = yield* Effect.flip(parser.call("Parse", { text: "one" }))
- *   const letters = yield* Tenant.transact(DgenQueue.peekDeadLetters(Parser.queue()))
- *   return [error._tag, letters.map(({ attempts, payload, tag }) => ({ tag, payload, attempts }))]
+ *   const { items } = yield* Tenant.transact(DgenQueue.peekDeadLetters(Parser.queue()))
+ *   return [error._tag, items.map(({ attempts, payload, tag }) => ({ tag, payload, attempts }))]
  * })
  *
  * const TestStore = Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))
@@ -236,23 +240,27 @@ export {
  */
 export const peekDeadLetters = (
   queue: DgenQueue,
-  options: { readonly limit?: number | undefined; readonly after?: string | undefined } = {}
-): Effect.Effect<ReadonlyArray<DeadLetter>, never, Transaction> =>
+  options: { readonly limit?: number | undefined; readonly cursor?: string | undefined } = {}
+): Effect.Effect<Page<DeadLetter>, never, Transaction> =>
   using(queue, (tx, keys) => {
     const problem = Predicate.isObject(options) ? problemOfPeek(keys, options) : `the options must be an object`
     if (problem !== undefined) return refuse(tx, problem, ".peekDeadLetters")
-    const { after, limit = LIMIT_DEFAULT } = options
-    return Effect.map(DeadLetters.peek(tx, keys, limit, after), (rows) =>
-      rows.map((row) => deadLetterOf(row, payloadRedactor(queue))))
+    const { cursor, limit = LIMIT_DEFAULT } = options
+    return Effect.gen(function*() {
+      const rows = yield* DeadLetters.peek(tx, keys, limit, cursor)
+      const last = rows.at(-1)
+      const hasMore = last !== undefined && (yield* DeadLetters.peek(tx, keys, 1, last.id)).length > 0
+      return { items: rows.map((row) => deadLetterOf(row, payloadRedactor(queue))), cursor: hasMore ? last.id : undefined }
+    })
   })
 
 const problemOfPeek = (
   keys: QueueKeys,
-  { after, limit = LIMIT_DEFAULT }: { readonly limit?: unknown; readonly after?: unknown }
+  { cursor, limit = LIMIT_DEFAULT }: { readonly limit?: unknown; readonly cursor?: unknown }
 ) =>
-  after === undefined || (typeof after === "string" && DeadLetters.isId(keys, after))
+  cursor === undefined || (typeof cursor === "string" && DeadLetters.isId(keys, cursor))
     ? problemOfLimit(limit)
-    : `after must be the id of a dead letter of an earlier list, not ${formatValue(after).slice(0, SHOWN_CHARACTERS)}`
+    : `cursor must come from an earlier page, not ${formatValue(cursor).slice(0, SHOWN_CHARACTERS)}`
 
 const deadLetterOf = (row: DeadLetters.DeadLetterRow, shown: RedactPayload): DeadLetter => {
   const envelope = Result.getOrUndefined(Envelopes.decode(row.message))
@@ -306,8 +314,8 @@ export const deadLetterCount = (queue: DgenQueue): Effect.Effect<number, never, 
  *   yield* Effect.scoped(Effect.flatMap(broken, (parser) => Effect.flip(parser.call("Parse", { text: "one" }))))
  *
  *   const queue = Parser.queue()
- *   const [letter] = yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))
- *   yield* Tenant.transact(DgenQueue.requeue(queue, letter!.id))
+ *   const { items } = yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))
+ *   yield* Tenant.transact(DgenQueue.requeue(queue, items[0]!.id))
  *
  *   const parser = yield* Parser.start(parsing((text) => text.length), options)
  *   yield* parser.call("Parse", { text: "twelve" })
@@ -330,6 +338,27 @@ export const requeue = (
     queue,
     (tx, keys) => Effect.flatMap(DeadLetters.requeue(tx, keys, id), (isFound) => unlessMissing(isFound, id))
   )
+
+/**
+ * Moves every dead letter that exists when the operation starts to the end of the queue, and returns their number. A
+ * message that is dead-lettered again in the meantime is not requeued a second time.
+ *
+ * The operation runs its own transactions, of up to 100 dead letters each, so it is not atomic. Fails with `BackendError`.
+ *
+ * @since 0.1.0
+ * @category dead letters
+ */
+export const requeueAll: (queue: DgenQueue) => Effect.Effect<number, BackendError, Tenant> = Effect.fnUntraced(
+  function*(queue) {
+    const startVersion = yield* transact(using(queue, (tx) => tx.readVersion))
+    const requeueBatch = transact(using(queue, (tx, keys) => DeadLetters.requeueBatch(tx, keys, startVersion)))
+    for (let total = 0;;) {
+      const count = yield* requeueBatch
+      if (count === 0) return total
+      total += count
+    }
+  }
+)
 
 const unlessMissing = (isFound: boolean, id: string): Effect.Effect<void, DeadLetterNotFound> =>
   isFound ? Effect.void : Effect.fail(new DeadLetterNotFound({ id: formatValue(id) }))
@@ -355,5 +384,5 @@ export const remove = (
  * @since 0.1.0
  * @category dead letters
  */
-export const removeAll = (queue: DgenQueue): Effect.Effect<void, never, Transaction> =>
-  writing(queue, DeadLetters.purge)
+export const removeAll = (queue: DgenQueue): Effect.Effect<number, never, Transaction> =>
+  Effect.tap(deadLetterCount(queue), () => writing(queue, DeadLetters.purge))

@@ -114,7 +114,7 @@ const put = (rows: ReadonlyArray<readonly [Uint8Array, Uint8Array]>) =>
 const several = <A>(make: () => A): Array<A> => Array.from({ length: ROWS }, make)
 
 const peek = (limit: number, after?: string) =>
-  Tenant.transact(DgenQueue.peekDeadLetters(Log.queue(), { limit, after }))
+  Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Log.queue(), { limit, cursor: after })), (page) => page.items)
 
 /** All dead letters, page by page; more pages than rows are pages without end. */
 const listed = (random: SeededRandom, most: number) =>

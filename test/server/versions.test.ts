@@ -74,7 +74,7 @@ const tuid = ["Till"]
 const startOld = (options: DgenServer.Options = {}) =>
   Old.start(old, { tuid, ...fast, deadLetterThreshold: 3, ...options })
 
-const letters = Tenant.transact(DgenQueue.peekDeadLetters(Old.queue()))
+const letters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Old.queue())), (page) => page.items)
 
 /** A message as a version after this one may write it, before all that is pushed. */
 const foreign: { readonly [what: string]: Effect.Effect<unknown, any, Tenant.Tenant | Backend.Backend> } = {

@@ -109,7 +109,7 @@ export const settle = (world: World, told: Told) =>
     return yield* Effect.gen(function*() {
       const sieve = yield* Sieve.client()
       const isDone = yield* drained(sieve)
-      const letters = yield* Tenant.transact(DgenQueue.peekDeadLetters(Sieve.queue(), { limit: 100 }))
+      const letters = (yield* Tenant.transact(DgenQueue.peekDeadLetters(Sieve.queue(), { limit: 100 }))).items
       return {
         isDone,
         state: (yield* sieve.state)!,

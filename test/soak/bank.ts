@@ -129,7 +129,7 @@ export const sendBank = (told: BankTold, sender: string, options: DgenServer.Opt
 export const redrive = Effect.forEach(ACCOUNTS, (account) => {
   const queue = Account.queue({ tuid: tuidOf(account) })
   return Effect.flatMap(
-    Tenant.transact(DgenQueue.peekDeadLetters(queue, { limit: 20 })),
+    Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(queue, { limit: 20 })), (page) => page.items),
     (letters) =>
       Effect.as(
         Effect.forEach(letters, ({ id }) => Tenant.transact(DgenQueue.requeue(queue, id)), {

@@ -125,6 +125,22 @@ export const requeue = (tx: Attempt, keys: QueueKeys, id: string): Effect.Effect
     return true
   })
 
+/** Number of dead letters that `requeueBatch` reads. */
+const REQUEUE_BATCH_SIZE = 100
+
+/** Returns the commit version in a dead letter's id, or -1 if the id is not a versionstamp. */
+const commitVersion = (id: string): bigint => /^[0-9a-f]{24}$/.test(id) ? BigInt(`0x${id.slice(0, 16)}`) : -1n
+
+/**
+ * Requeues one batch of the dead letters written at or before `maxVersion`, and returns their number. The bound excludes
+ * messages that are dead-lettered again, so that a loop over batches terminates.
+ */
+export const requeueBatch = (tx: Attempt, keys: QueueKeys, maxVersion: bigint): Effect.Effect<number> =>
+  Effect.flatMap(peek(tx, keys, REQUEUE_BATCH_SIZE, undefined), (rows) => {
+    const batch = rows.filter(({ id }) => commitVersion(id) <= maxVersion)
+    return Effect.as(Effect.forEach(batch, ({ id }) => requeue(tx, keys, id), { discard: true }), batch.length)
+  })
+
 /** Removes all dead letters. */
 export const purge = (tx: Attempt, keys: QueueKeys): void => {
   const { begin, end } = Tuple.range([], keys.dead)

@@ -80,7 +80,7 @@ storeSuite((store, backend) => {
         for (const view of [shown.state, shown.queue, shown.timers]) assertRedacted(yield* view, "Grace")
         yield* account.start({ deadLetterThreshold: 1 })
         assertRedacted(yield* until(shown.deadLetters, (text) => text.includes("crash")), "Grace")
-        assertRedacted(yield* printed(Tenant.transact(DgenQueue.peekDeadLetters(account.queue))), "Grace")
+        assertRedacted(yield* printed(Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(account.queue)), (page) => page.items)), "Grace")
 
         const Signups = Jobs.make("signups", { data: User })
         yield* recordJobType(User)
@@ -101,7 +101,7 @@ storeSuite((store, backend) => {
         assertRedacted(yield* shown.queue, "Grace")
 
         yield* older.start({ deadLetterThreshold: 1, unreadableGrace: 0 })
-        const peek = Tenant.transact(DgenQueue.peekDeadLetters(older.queue))
+        const peek = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(older.queue)), (page) => page.items)
         assertRedacted(yield* printed(until(peek, (letters) => letters.length === 2)), "Grace")
         assertRedacted(yield* shown.deadLetters, "Grace")
 

@@ -48,7 +48,7 @@ storeSuite((name, backend) => {
         const first = yield* Old.client(tuid(1))
         yield* until(first.state, (found) => found?.items.length === 1)
         assert.strictEqual(yield* first.queueLength, 2)
-        assert.deepStrictEqual(yield* Tenant.transact(DgenQueue.peekDeadLetters(Old.queue(tuid(1)))), [])
+        assert.deepStrictEqual((yield* Tenant.transact(DgenQueue.peekDeadLetters(Old.queue(tuid(1))))).items, [])
         yield* inside(others)(Layer.build(Layer.fresh(young)))
         yield* until(first.state, (found) => found?.items.length === 2)
         assert.deepStrictEqual((yield* first.state)!.items, ["cleared", "pen"])

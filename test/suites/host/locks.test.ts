@@ -166,7 +166,7 @@ storeSuite((name, backend) => {
         const stall = yield* Stall.client(seven)
         const error: any = yield* Effect.flip(stall.call("Work"))
         assert.deepStrictEqual([error._tag, error.attempts], ["DeadLettered", 2])
-        const letters = yield* Tenant.transact(DgenQueue.peekDeadLetters(Stall.queue(seven)))
+        const letters = (yield* Tenant.transact(DgenQueue.peekDeadLetters(Stall.queue(seven)))).items
         assert.deepStrictEqual(letters.map(({ attempts, tag }) => [tag, attempts]), [["Work", 2]])
       })
     )

@@ -155,7 +155,7 @@ storeSuite((name, backend) => {
             poison.isMended = true
             assert.strictEqual(yield* till.call("Pay", poisoned, { key }), "die 1")
             // the dead one comes back, and its key is used: it is dropped
-            const [letter] = yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))
+            const [letter] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items
             yield* Tenant.transact(DgenQueue.requeue(queue, letter!.id))
             yield* until(till.queueLength, (length) => length === 0)
             assert.strictEqual(yield* till.call("Pay", poisoned, { key }), "die 1")
@@ -170,7 +170,7 @@ storeSuite((name, backend) => {
             const till = yield* client
             assert.strictEqual(yield* endOf(till.call("Pay", { item: "die" }, { key })), "DeadLettered")
             poison.isMended = true
-            const [letter] = yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))
+            const [letter] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items
             yield* Tenant.transact(DgenQueue.requeue(queue, letter!.id))
             yield* until(till.result(key), (result) => result._tag === "Done")
             assert.strictEqual(yield* till.call("Pay", { item: "die" }, { key }), "die 1")
@@ -252,7 +252,7 @@ storeSuite((name, backend) => {
             yield* till.cast("Note", { item: "b", times: 1 })
             yield* until(till.queueLength, (length) => length === 0)
             yield* until(done, (items) => items.length === 4)
-            const letters = yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))
+            const letters = (yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items
             assert.deepStrictEqual(letters.map(({ attempts }) => attempts), [0])
             assert.include(letters[0]!.cause, "3 keys already")
             assert.strictEqual(yield* till.call("Pay", pay, { key: "1" }), "pay 1")

@@ -257,8 +257,8 @@ storeSuite((name, backend) => {
         const refused = [
           ...items.map((all) => operations.pushAll(queue, all)),
           ...[undefined, null, "5", 0, 1.5, bare].map((limit) => operations.consume(queue, limit)),
-          ...[null, 5, { after: 5 }, { after: "x" }, { limit: "5" }].map((o) => operations.peekDeadLetters(queue, o)),
-          ...["length", "watchPush", "delete", "deadLetterCount"].map((operation) => operations[operation](bare))
+          ...[null, 5, { cursor: 5 }, { cursor: "x" }, { limit: "5" }].map((o) => operations.peekDeadLetters(queue, o)),
+          ...["length", "watchPush", "delete", "deadLetterCount", "removeAll"].map((operation) => operations[operation](bare))
         ]
         for (const transaction of refused) {
           const error: any = yield* Effect.flip(Tenant.transact(transaction))

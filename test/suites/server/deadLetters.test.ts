@@ -8,7 +8,7 @@ import { elsewhere, failureOf, inside, keptLogs, scan, testsOf, until, waitingCa
 
 const queue = Mill.queue()
 const peek = (options?: Parameters<typeof DgenQueue.peekDeadLetters>[1]) =>
-  Tenant.transact(DgenQueue.peekDeadLetters(queue, options))
+  Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(queue, options)), (page) => page.items)
 const count = Tenant.transact(DgenQueue.deadLetterCount(queue))
 const requeue = (id: string) => Tenant.transact(DgenQueue.requeue(queue, id))
 const remove = (id: string) => Tenant.transact(DgenQueue.remove(queue, id))
@@ -159,12 +159,14 @@ storeSuite((name, backend) => {
           yield* kill(items)
           assert.deepStrictEqual(names(yield* peek()), items)
           const pages: Array<ReadonlyArray<string>> = []
-          for (let after: string | undefined;;) {
-            const page = yield* peek({ limit: 10, after })
-            if (page.length === 0) break
-            pages.push(names(page))
-            after = page.at(-1)!.id
-          }
+          let cursor: string | undefined
+          do {
+            const page = yield* Tenant.transact(DgenQueue.peekDeadLetters(queue, { limit: 10, cursor }))
+            pages.push(names(page.items))
+            cursor = page.cursor
+          } while (cursor !== undefined)
+          const fullPage = yield* Tenant.transact(DgenQueue.peekDeadLetters(queue, { limit: 25 }))
+          assert.isUndefined(fullPage.cursor)
           assert.deepStrictEqual(pages.map((page) => page.length), [10, 10, 5])
           assert.deepStrictEqual(pages.flat(), items)
           assert.strictEqual(yield* count, 25)
@@ -183,13 +185,13 @@ storeSuite((name, backend) => {
         "refuse to be listed after an id that is none; one that is gone is as good as any",
         Effect.gen(function*() {
           yield* kill(["a", "b", "c"])
-          for (const after of ["", "nope", 7 as any]) {
-            const error = yield* Effect.flip(peek({ after }))
+          for (const cursor of ["", "nope", 7 as any]) {
+            const error = yield* Effect.flip(peek({ cursor }))
             assert.strictEqual(error.reason._tag, "InvalidArgument")
           }
           const [, b] = yield* peek()
           yield* remove(b!.id)
-          assert.deepStrictEqual(names(yield* peek({ after: b!.id })), ["c"])
+          assert.deepStrictEqual(names(yield* peek({ cursor: b!.id })), ["c"])
         })
       )
       live(
@@ -260,6 +262,19 @@ storeSuite((name, backend) => {
         })
       )
       live(
+        "requeueAll moves every dead letter to the queue and returns the count",
+        Effect.gen(function*() {
+          const items = Array.from({ length: 105 }, (_, i) => `${i}`)
+          yield* kill(items)
+          assert.strictEqual(yield* DgenQueue.requeueAll(queue), 105)
+          assert.strictEqual(yield* count, 0)
+          assert.strictEqual(yield* Tenant.transact(DgenQueue.length(queue)), 105)
+          assert.strictEqual(yield* DgenQueue.requeueAll(queue), 0)
+          const error = yield* Effect.flip(DgenQueue.requeueAll({} as any))
+          assert.strictEqual(error.reason._tag, "InvalidArgument")
+        })
+      )
+      live(
         "are deleted and purged",
         Effect.gen(function*() {
           yield* kill(["a", "b", "c"])
@@ -267,7 +282,7 @@ storeSuite((name, backend) => {
           yield* remove(a!.id)
           assert.deepStrictEqual(names(yield* peek()), ["b", "c"])
           assert.strictEqual(yield* count, 2)
-          yield* Tenant.transact(DgenQueue.removeAll(queue))
+          assert.strictEqual(yield* Tenant.transact(DgenQueue.removeAll(queue)), 2)
           assert.deepStrictEqual(yield* peek(), [])
           assert.strictEqual(yield* count, 0)
           assert.isFalse((yield* scan(["Mill"])).some(([kind]) => kind === "dead" || kind === "deads"))

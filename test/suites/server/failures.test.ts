@@ -7,7 +7,7 @@ import { grains, Mill, type Run, startMill } from "./failureServer.ts"
 import * as DgenServer from "./hostable.ts"
 import { elsewhere, failureOf, fast, inside, keptLogs, keysOf, tapped, testsOf, touches, until } from "./support.ts"
 
-const deadLetters = Tenant.transact(DgenQueue.peekDeadLetters(Mill.queue()))
+const deadLetters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Mill.queue())), (page) => page.items)
 
 /** The log of the state in the store. */
 const logOf = Effect.map(Effect.flatMap(Mill.client(), (client) => client.state), (state) => state?.log ?? [])

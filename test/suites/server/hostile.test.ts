@@ -51,7 +51,7 @@ storeSuite((name, backend) => {
           const server = yield* startBlunt({ consumeK, deadLetterThreshold: 2 })
           yield* server.castAll([["Put", 7], ["Put", 2], ["Put", 8]])
           assert.deepStrictEqual(yield* server.call("Log"), [7, 8])
-          const [letter] = yield* Tenant.transact(DgenQueue.peekDeadLetters(Blunt.queue()))
+          const [letter] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(Blunt.queue()))).items
           assert.include(letter!.cause, "no 2 here")
           assert.strictEqual(letter!.attempts, 2)
           const error = yield* Effect.flip(server.call("Ask", 2))

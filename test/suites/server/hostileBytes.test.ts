@@ -92,7 +92,7 @@ storeSuite((name, backend) => {
           yield* sender.cast("Add", { amount: 7 })
           const server = yield* startLedger({ unreadableGrace: 0 })
           assert.strictEqual(yield* server.call("Sum", undefined, { timeout: "20 seconds" }), 7)
-          const letters = yield* Tenant.transact(DgenQueue.peekDeadLetters(Ledger.queue({ tuid })))
+          const letters = (yield* Tenant.transact(DgenQueue.peekDeadLetters(Ledger.queue({ tuid })))).items
           assert.strictEqual(letters.length, 1)
         })
       )
@@ -120,14 +120,14 @@ storeSuite((name, backend) => {
           const { dead } = yield* keysOf(tuid)
           yield* put(Tuple.pack([first, 0, 1], dead), packValue(data))
           const queue = Ledger.queue({ tuid })
-          const [letter] = yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))
+          const [letter] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items
           assert.include(letter!.cause, "delete it")
           const listed = letter!.bytes.slice()
           letter!.bytes.fill(9)
-          const [again] = yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))
+          const [again] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items
           assert.deepStrictEqual(again!.bytes, listed)
           yield* Tenant.transact(DgenQueue.remove(queue, letter!.id))
-          assert.deepStrictEqual(yield* Tenant.transact(DgenQueue.peekDeadLetters(queue)), [])
+          assert.deepStrictEqual((yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items, [])
         })
       )
     }

@@ -24,7 +24,7 @@ type BombServer = Effect.Success<ReturnType<typeof startBomb>>
 
 const odd = Odd.behaviour({ init: Effect.succeed(0), handlers: oddHandlers })
 
-const letters = Tenant.transact(DgenQueue.peekDeadLetters(Bomb.queue()))
+const letters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Bomb.queue())), (page) => page.items)
 
 const kinds = byTier({ quick: hostileNames.filter((_, index) => index % 4 === 0), full: hostileNames })
 

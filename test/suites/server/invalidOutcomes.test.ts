@@ -62,7 +62,7 @@ const outcomes: { readonly [name: string]: readonly [Returns, string] } = {
   "an undeclared failure": [() => Effect.fail("torn"), "torn"]
 }
 
-const letters = Tenant.transact(DgenQueue.peekDeadLetters(Press.queue({ tuid: ["Press"] })))
+const letters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Press.queue({ tuid: ["Press"] }))), (page) => page.items)
 
 storeSuite((name, backend) => {
   const live = testsOf(backend, "outcomes")

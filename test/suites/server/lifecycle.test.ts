@@ -281,7 +281,7 @@ storeSuite((name, backend) => {
         const again = yield* startDesk(locked)
         assert.deepStrictEqual(yield* again.state, { log: [], count: 0 })
         assert.strictEqual(yield* again.call("Count", { by: 5 }), 5)
-        assert.deepStrictEqual(yield* Tenant.transact(DgenQueue.peekDeadLetters(Desk.queue())), [])
+        assert.deepStrictEqual((yield* Tenant.transact(DgenQueue.peekDeadLetters(Desk.queue()))).items, [])
         assert.isFalse(yield* again.locked)
       })
     )

@@ -19,7 +19,7 @@ const dying = (times: number, die: Effect.Effect<never> = Effect.die(new Error("
   return { attempts, ids, locked }
 }
 
-const letters = Tenant.transact(DgenQueue.peekDeadLetters(Desk.queue()))
+const letters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Desk.queue())), (page) => page.items)
 
 /** The message is nowhere but where it is looked for. */
 const nothingKept = Effect.gen(function*() {

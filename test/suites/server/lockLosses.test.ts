@@ -175,7 +175,7 @@ storeSuite((name, backend) => {
         const error: any = yield* Effect.flip(one.call("Work", { item: "a" }, { timeout: "20 seconds" }))
         assert.deepStrictEqual([error._tag, error.attempts], ["DeadLettered", 2])
         assert.deepStrictEqual(attempts, [1, 2])
-        const letters = yield* Tenant.transact(DgenQueue.peekDeadLetters(Desk.queue()))
+        const letters = (yield* Tenant.transact(DgenQueue.peekDeadLetters(Desk.queue()))).items
         assert.deepStrictEqual(letters.map(({ attempts, payload, tag }) => [tag, payload, attempts]), [
           ["Work", { item: "a" }, 2]
         ])

@@ -120,7 +120,7 @@ storeSuite((name, backend) => {
         )
         yield* server.cast("Poison")
         yield* Deferred.await(died[0])
-        const [letter] = yield* Tenant.transact(DgenQueue.peekDeadLetters(Till.queue()))
+        const [letter] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(Till.queue()))).items
         yield* Tenant.transact(DgenQueue.requeue(Till.queue(), letter!.id))
         yield* Deferred.await(died[1])
         assert.isTrue(letters[0] !== "" && letters[0] === letters[1])

@@ -51,7 +51,7 @@ storeSuite((name, backend) => {
         const error = yield* Effect.flip(
           Effect.provide(server.call("Pay", { card: Redacted.make(SECRET), name: "Ada" }), log)
         )
-        const peek = Tenant.transact(DgenQueue.peekDeadLetters(Till.queue()))
+        const peek = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Till.queue())), (page) => page.items)
         const [kept] = yield* peek
         yield* until(Effect.sync(() => letters.length), (length) => length === 1)
         for (const shown of [kept, error, letters[0], ...lines]) assert.notInclude(printed(shown), SECRET)
