@@ -143,7 +143,7 @@ const Mails = Jobs.make("mails", { data: Schema.Int, retention: "1 hour" })
 class Visit extends DgenServer.Service<Visit>()("Visit", {
   state: Schema.Int,
   hosted: true,
-  keyRetention: "1 hour",
+  idempotencyRetention: "1 hour",
   messages: { Come: DgenServer.call({ payload: Schema.Int }), Leave: DgenServer.cast() }
 }) {}
 
@@ -157,7 +157,7 @@ const visit = Visit.behaviour({
         ),
         DgenServer.reply(undefined, n)
       ),
-    Leave: () => DgenServer.noReply(DgenServer.gone)
+    Leave: () => DgenServer.noReply(DgenServer.terminate)
   }
 })
 
@@ -167,7 +167,7 @@ const rows = Tenant.transact(
 
 /** Each visit is a life of a server, with a call that has a key, a job, a timer and an end. */
 const day = Effect.gen(function*() {
-  yield* Layer.build(Layer.merge(Visit.hostLayer(visit), Mails.layerWorker(() => Effect.void)))
+  yield* Layer.build(Layer.merge(Visit.layerHost(visit), Mails.layerWorker(() => Effect.void)))
   let visits = 0
   const come = Effect.suspend(() =>
     Effect.flatMap(

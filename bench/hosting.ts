@@ -48,7 +48,7 @@ const behaviour = Hive.behaviour({
   }
 })
 
-const host = Layer.build(Layer.fresh(Hive.hostLayer(behaviour, { concurrency: HOT })))
+const host = Layer.build(Layer.fresh(Hive.layerHost(behaviour, { concurrency: HOT })))
 
 const tuidOf = (group: string, i: number) => [group, i]
 

@@ -13,8 +13,8 @@ const RETENTION_MILLIS = 60_000
 class Keyed extends DgenServer.Service<Keyed>()("Keyed", {
   state: Schema.Int,
   messages: { Note: DgenServer.cast() },
-  keyRetention: RETENTION_MILLIS,
-  maxKeys: KEYS
+  idempotencyRetention: RETENTION_MILLIS,
+  maxIdempotencyKeys: KEYS
 }) {}
 
 class Acting extends DgenServer.Service<Acting>()("Acting", {
@@ -64,7 +64,7 @@ export const keys = Effect.gen(function*() {
   const done = { count: 0 }
   yield* Effect.scoped(Effect.gen(function*() {
     const asking = yield* Acting.start(acting, { tuid: ["acting"] }).pipe(
-      Effect.provide(Acting.actionsLayer({ Did: () => Effect.sync(() => void done.count++) }))
+      Effect.provide(Acting.layerActions({ Did: () => Effect.sync(() => void done.count++) }))
     )
     yield* times(100, asking.call("Add"))
     const asked = yield* measure(count, times(count, asking.call("Add")))

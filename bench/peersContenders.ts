@@ -57,7 +57,7 @@ const inLayer = async <R, E>(
 export const counterContenders: Readonly<Record<string, () => Promise<Counters>>> = {
   effectDgen: async () => {
     const { backend, remove } = onSqlite()
-    const layer = Counter.hostLayer(behaviour).pipe(Layer.provideMerge(Tenant.layer(["bench"])), Layer.provide(backend))
+    const layer = Counter.layerHost(behaviour).pipe(Layer.provideMerge(Tenant.layer(["bench"])), Layer.provide(backend))
     const add = (id: string) => Effect.flatMap(Counter.client({ tuid: [id] }), (one) => one.call("Add", { by: 1 }))
     return { name: "effect-dgen", note: SQLITE_NOTE, ...await inLayer(layer, Effect.succeed(add), remove) }
   },

@@ -50,7 +50,7 @@ const behaviour = Room.behaviour({
   }
 })
 
-const RoomActions = Room.actionsLayer({ Notify: ({ text }) => Console.log(`  everybody is told: ${text}`) })
+const RoomActions = Room.layerActions({ Notify: ({ text }) => Console.log(`  everybody is told: ${text}`) })
 
 const visit = Effect.gen(function*() {
   // one of many rooms: each has a state and a queue of its own

@@ -12,7 +12,7 @@ const filename = process.argv[2] ?? path.join(".data", "counter.db")
 fs.mkdirSync(path.dirname(filename), { recursive: true })
 
 // what it touches: only after the commit, with whatever services it needs
-const CounterActions = Counter.actionsLayer({
+const CounterActions = Counter.layerActions({
   Announce: ({ total }) => Console.log(`  after the commit: the total is ${total}`)
 })
 

@@ -49,7 +49,7 @@ export const behaviour = Order.behaviour({
 
 // between the commits: any service may be used here, and the handler may run twice. The key is the caller's own, from the
 // first click on; an order that is paid without one has its number
-export const OrderLocked = Order.lockedLayer({
+export const OrderLocked = Order.layerLocked({
   Pay: Effect.fnUntraced(function*(_, state, { from }) {
     const payments = yield* Payments
     // the second commit: state, answer and the end of the lock

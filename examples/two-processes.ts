@@ -20,7 +20,7 @@ const consumer = (filename: string) =>
   Effect.gen(function*() {
     let handled = 0
     const live = Counter.layer(behaviour).pipe(
-      Layer.provide(Counter.actionsLayer({ Announce: () => Effect.sync(() => void handled++) })),
+      Layer.provide(Counter.layerActions({ Announce: () => Effect.sync(() => void handled++) })),
       Layer.provide(storeAt(filename))
     )
     yield* Effect.callback<void>((resume) => {

@@ -7,7 +7,7 @@
  * goes wrong inside of the server, or in its store, leaves the process as an id, and lies with it in the log.
  *
  * What you owe: an `authorization` that also looks at the address, where not everybody may reach every server (or a `toTuid`
- * that makes the tuid of who asks), and a `keyOf` for what must not happen twice: a request whose answer got lost is sent again.
+ * that makes the tuid of who asks), and a `idempotencyKey` for what must not happen twice: a request whose answer got lost is sent again.
  *
  * @stability unstable
  * @since 0.1.0
@@ -63,7 +63,7 @@ export type Tags<M> = D.CallTag<M> | D.CastTag<M>
  * @since 0.1.0
  * @category models
  */
-export type KeyOf<Address = any, R = never> = (request: Request<Address>) => Key<R>
+export type IdempotencyKeyFn<Address = any, R = never> = (request: Request<Address>) => Key<R>
 
 /** A key, or nothing. */
 type Key<R> = string | undefined | Effect.Effect<string | undefined, never, R>
@@ -88,7 +88,7 @@ export interface Options<Shown, Address extends Schema.Top, Authorization, R, K>
   /** The middleware that lets requests through, or `"public"`, where everybody may do everything that is shown. */
   readonly authorization: Authorization
   /** The key of a request, if it has one: all requests with one key take effect once, and get the same answer. */
-  readonly keyOf?: K
+  readonly idempotencyKey?: K
   /** How long a call waits for its answer. Default: 5 seconds. */
   readonly timeout?: Duration.Input | undefined
 }
@@ -136,7 +136,7 @@ export type ConvertRpcs<Name extends string, M, Tag extends keyof M & string, Ad
       Schema.Struct<Fields<M[Tag], Address>>,
       M[Tag] extends { readonly success: infer S extends Schema.Top } ? S : Schema.Void,
       M[Tag] extends { readonly error: infer E } ? WithErrors<E, CallError> : WithErrors<never, CastError>,
-      typeof RpcGate | (A extends RpcMiddleware.AnyService ? A : never),
+      typeof RpcGuard | (A extends RpcMiddleware.AnyService ? A : never),
       A extends RpcMiddleware.AnyService ? RpcMiddleware.Requires<IdOf<A>> : never
     >
     : never
@@ -148,7 +148,7 @@ export type ConvertRpcs<Name extends string, M, Tag extends keyof M & string, Ad
  * @since 0.1.0
  * @category models
  */
-export class RpcGate extends RpcMiddleware.Service<RpcGate>()("effect-dgen/DgenProxy/RpcGate") {}
+export class RpcGuard extends RpcMiddleware.Service<RpcGuard>()("effect-dgen/DgenProxy/RpcGuard") {}
 
 /**
  * Makes of a server, or of its protocol, a group of procedures: one for each message that is shown, with the name of both
@@ -181,12 +181,12 @@ export class RpcGate extends RpcMiddleware.Service<RpcGate>()("effect-dgen/DgenP
  *   authorization: "public"
  * }) {}
  *
- * const CartHost = Cart.hostLayer(Cart.behaviour({
+ * const CartHost = Cart.layerHost(Cart.behaviour({
  *   init: Effect.succeed([]),
  *   handlers: {
  *     Add: ({ sku }, items) => DgenServer.noReply([...items, sku]),
  *     Items: (_, items) => DgenServer.reply(items, items),
- *     Close: () => DgenServer.noReply(DgenServer.gone)
+ *     Close: () => DgenServer.noReply(DgenServer.terminate)
  *   }
  * }))
  *
@@ -219,7 +219,7 @@ export const toRpcGroup = <
     Address,
     A,
     RpcMiddleware.Provides<IdOf<A>>,
-    KeyOf<Address["Type"], RpcMiddleware.Provides<IdOf<A>>>
+    IdempotencyKeyFn<Address["Type"], RpcMiddleware.Provides<IdOf<A>>>
   >
 ): RpcGroup.RpcGroup<ConvertRpcs<Name, M, Shown[number], Address, A>> => {
   const { server, shown } = exposed("toRpcGroup", RpcMiddleware.TypeId, definition as never, options as Given)
@@ -230,7 +230,7 @@ export const toRpcGroup = <
       error: Schema.Union(exposure.kind === "call" ? [...callErrors, error] : castErrors)
     }).annotate(Exposed, exposure)
     // the last one is the outermost
-    return (options.authorization === PUBLIC ? rpc : rpc.middleware(options.authorization)).middleware(RpcGate)
+    return (options.authorization === PUBLIC ? rpc : rpc.middleware(options.authorization)).middleware(RpcGuard)
   })
   return RpcGroup.make(...rpcs) as any
 }
@@ -241,20 +241,20 @@ export const toRpcGroup = <
  * @since 0.1.0
  * @category models
  */
-export interface KeyHeaders
+export interface IdempotencyKeyHeaders
   extends Schema.Struct<{ readonly "idempotency-key": Schema.optionalKey<typeof Schema.String> }>
 {}
 
-const KeyHeaders: KeyHeaders = Schema.Struct({ "idempotency-key": Schema.optionalKey(Schema.String) })
+const IdempotencyKeyHeaders: IdempotencyKeyHeaders = Schema.Struct({ "idempotency-key": Schema.optionalKey(Schema.String) })
 
 /**
- * A `KeyOf` that reads the header `Idempotency-Key`, scoped by who asks: the same header of another user is another key. A
+ * A `IdempotencyKeyFn` that reads the header `Idempotency-Key`, scoped by who asks: the same header of another user is another key. A
  * request without the header has no key; one with an empty header, or one that is too long beside who asks, is refused.
  *
  * @since 0.1.0
  * @category constructors
  */
-export const idempotencyKey = <R>(whoAsks: Effect.Effect<string, never, R>): KeyOf<any, R> => ({ headers }) => {
+export const idempotencyKeyFromHeader = <R>(whoAsks: Effect.Effect<string, never, R>): IdempotencyKeyFn<any, R> => ({ headers }) => {
   const given = headers["idempotency-key"]
   if (given === undefined) return undefined
   // two texts in one, so that no two pairs are the same
@@ -271,7 +271,7 @@ const isText = (header: unknown): boolean => typeof header === "string"
  * @since 0.1.0
  * @category models
  */
-export class Gate extends HttpApiMiddleware.Service<Gate>()("effect-dgen/DgenProxy/Gate", {
+export class HttpGuard extends HttpApiMiddleware.Service<HttpGuard>()("effect-dgen/DgenProxy/HttpGuard", {
   error: bodyErrors
 }) {}
 
@@ -289,10 +289,10 @@ export type ConvertHttpApi<M, Tag extends keyof M & string, Address extends Sche
     Schema.Struct<{ readonly tuid: Address }>,
     never,
     M[Tag] extends { readonly payload: infer P extends Schema.Top } ? P : never,
-    [K] extends [never] ? never : KeyHeaders,
+    [K] extends [never] ? never : IdempotencyKeyHeaders,
     M[Tag] extends { readonly success: infer S extends Schema.Top } ? S : HttpApiSchema.Accepted,
     M[Tag] extends { readonly error: infer E } ? WithErrors<E, CallError> : WithErrors<never, CastError>,
-    Gate | IdOf<A>,
+    HttpGuard | IdOf<A>,
     HttpApiMiddleware.Requires<IdOf<A>>
   >
   : never
@@ -330,7 +330,7 @@ export type ConvertHttpApi<M, Tag extends keyof M & string, Address extends Sche
  *   }).prefix("/carts")
  * ) {}
  *
- * const CartHost = Cart.hostLayer(Cart.behaviour({
+ * const CartHost = Cart.layerHost(Cart.behaviour({
  *   init: Effect.succeed([]),
  *   handlers: {
  *     Add: ({ sku }, items) => DgenServer.noReply([...items, sku]),
@@ -411,14 +411,14 @@ const endpointOf = (path: `/${string}`, { error, exposure, payload, success }: S
   const isEmpty = SchemaAST.isVoid(success.ast)
   return HttpApiEndpoint.post(exposure.tag, path, {
     params: { tuid: given.tuid.schema },
-    ...(given.keyOf === undefined ? {} : { headers: KeyHeaders }),
+    ...(given.idempotencyKey === undefined ? {} : { headers: IdempotencyKeyHeaders }),
     ...(payload === undefined ? {} : { payload }),
     success: isCall ? isEmpty ? HttpApiSchema.NoContent : success : HttpApiSchema.Accepted,
     error: isCall ? [...callErrors, ...declaredErrors(error)] : castErrors
   } as any)
     .annotate(Exposed, exposure)
     .annotate(OpenApi.Transform, withRetryAfter)
-    .middleware(Gate)
+    .middleware(HttpGuard)
 }
 
 /** The statuses whose answers say when to ask again. */

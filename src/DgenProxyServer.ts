@@ -19,7 +19,7 @@ import type * as Headers from "effect/http/Headers"
 import * as Layer from "effect/Layer"
 import * as Option from "effect/Option"
 import type * as Rpc from "effect/rpc/Rpc"
-import { Gate, RpcGate, type Tags } from "./DgenProxy.ts"
+import { HttpGuard, RpcGuard, type Tags } from "./DgenProxy.ts"
 import { Exposed, type Exposure } from "./internal/proxy/definition/options.ts"
 import { forward, type Service } from "./internal/proxy/server/forward.ts"
 import { gate } from "./internal/proxy/server/httpMiddleware.ts"
@@ -89,7 +89,7 @@ type Served<Name extends string, M> = Protocol<Name, M> & { readonly client: (wh
  */
 export const layerRpcHandlers = <const Name extends string, M>(
   definition: Served<Name, M>
-): Layer.Layer<RpcHandlers<Name, M> | RpcGate, never, Tenant> =>
+): Layer.Layer<RpcHandlers<Name, M> | RpcGuard, never, Tenant> =>
   Layer.effectContext(
     Effect.gen(function*() {
       const tenant = Context.pick(Tenant)(yield* Effect.context<Tenant>())
@@ -114,7 +114,7 @@ export const layerRpcHandlers = <const Name extends string, M>(
         const rpc = `${name}.${tag}`
         return [`effect/rpc/Rpc/${rpc}`, { context: Context.empty(), tag: rpc, handler }] as const
       })
-      return Context.makeUnsafe(new Map<string, unknown>([...handlers, [RpcGate.key, rpcGate]])) as any
+      return Context.makeUnsafe(new Map<string, unknown>([...handlers, [RpcGuard.key, rpcGate]])) as any
     })
   )
 
@@ -140,7 +140,7 @@ export const layerHttpApi = <
   | Exclude<
     | HttpApiEndpoint.Middleware<HttpApiGroup.EndpointsWithIdentifier<Groups, Identifier>>
     | HttpApiEndpoint.MiddlewareServices<HttpApiGroup.EndpointsWithIdentifier<Groups, Identifier>>,
-    Gate
+    HttpGuard
   >
 > =>
   HttpApiBuilder.group(
@@ -171,4 +171,4 @@ export const layerHttpApi = <
       }
       return handlers as HttpApiBuilder.Handlers<never>
     })
-  ).pipe(Layer.provide(Layer.succeed(Gate, gate as any))) as any
+  ).pipe(Layer.provide(Layer.succeed(HttpGuard, gate as any))) as any

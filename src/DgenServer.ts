@@ -40,11 +40,11 @@ export type {
   CastTxError,
   Client,
   HostedClient,
-  KeyResult,
+  IdempotencyResult,
   KillableClient,
   LockInfo,
   PriorityError,
-  Running,
+  Handle,
   ServiceClass,
   StartError,
   TimerInfo
@@ -63,32 +63,32 @@ export type {
 } from "./internal/server/definition/durable.ts"
 export {
   ActionTimeout,
-  CallbackTooLong,
+  HandlerTimeout,
   CallTimeout,
   DeadLettered,
   HandlerCrashed,
-  ImpureCallback,
+  ImpureHandler,
   InvalidOption,
   InvalidPayload,
   InvalidTuid,
-  KeyReused,
+  IdempotencyKeyReused,
   Locked,
   LockFenced,
   PayloadTooLarge,
   QueueFull,
   ServerKilled,
   ServerStopped,
-  TooManyKeys,
+  TooManyIdempotencyKeys,
   TooManyTimers,
   UnknownMessage,
   WouldDeadlock
 } from "./internal/server/definition/errors.ts"
-export type { HostOptions, Options, TimerOptions, Which, WhichHosted } from "./internal/server/definition/options.ts"
-export { gone, halt } from "./internal/server/definition/outcome.ts"
+export type { HostOptions, Options, TimerOptions, Address, HostedAddress } from "./internal/server/definition/options.ts"
+export { terminate, halt } from "./internal/server/definition/outcome.ts"
 export type {
   ActionRequest,
   At,
-  Gone,
+  Terminate,
   Halt,
   Lock,
   NoReply,
@@ -104,7 +104,7 @@ export type {
   Info,
   LockedContext
 } from "./internal/server/definition/protocol.ts"
-export type { ActionsOf, DeadLettersOf, Hosted, LockedOf, Needs } from "./internal/server/definition/requirements.ts"
+export type { ActionsOf, DeadLettersOf, Hosted, LockedOf, Requirements } from "./internal/server/definition/requirements.ts"
 
 export type { StateVersions } from "./internal/server/definition/versions.ts"
 export { call, cast, info } from "./Protocol.ts"
@@ -333,7 +333,7 @@ export {
  * })
  *
  * const sent: Array<string> = []
- * const OrdersActions = Orders.actionsLayer({
+ * const OrdersActions = Orders.layerActions({
  *   // its `id` is the same on both attempts: a mail service that is given it sends no mail twice
  *   Confirm: ({ order, to }, { attempt }) =>
  *     attempt === 1 ? Effect.fail("the line was busy") : Effect.sync(() => void sent.push(`order ${order} to ${to}`))
@@ -429,7 +429,7 @@ export const stop = <const State, Server extends string = never>(
  *   handlers: { Load: (_, state) => DgenServer.lock({ ...state, status: "loading" }) }
  * })
  *
- * const PageLocked = Page.lockedLayer({
+ * const PageLocked = Page.layerLocked({
  *   // here anything may be used: a file, an HTTP client, another server
  *   Load: ({ name }, state) =>
  *     Effect.map(
@@ -474,7 +474,7 @@ export const lock = <const State>(state: State): Lock<State> => ({ _tag: "Lock",
  *   handlers: { Add: (_, total) => DgenServer.lock(total) }
  * })
  *
- * const TallyLocked = Tally.lockedLayer({
+ * const TallyLocked = Tally.layerLocked({
  *   Add: ({ by }) => Effect.succeed(DgenServer.update((total: number) => DgenServer.reply(total + by, total + by)))
  * })
  *
@@ -575,10 +575,10 @@ export const versions = <S extends D.PureSchema>(schema: S): StateVersions<S> =>
 /**
  * Defines a server: its name, its state, its messages and its actions. Extend the class that it returns.
  *
- * With `hosted: true` nobody starts its servers: the first message makes one, any message wakes it, and `hostLayer` runs
+ * With `hosted: true` nobody starts its servers: the first message makes one, any message wakes it, and `layerHost` runs
  * them, in as many processes as there are (see the second example). A server has at most `maxTimers` timers (100,000). With
  * `maxQueueLength` (1 or more) messages to a server with so many waiting are refused with `QueueFull`. What became of a
- * message with a key is kept for `keyRetention` from its answer on (24 hours), of `maxKeys` messages at the most (100,000).
+ * message with a key is kept for `idempotencyRetention` from its answer on (24 hours), of `maxIdempotencyKeys` messages at the most (100,000).
  *
  * **Example** (A counter)
  *
@@ -608,7 +608,7 @@ export const versions = <S extends D.PureSchema>(schema: S): StateVersions<S> =>
  *
  * const announced: Array<number> = []
  * const CounterLive = Counter.layer(behaviour).pipe(
- *   Layer.provide(Counter.actionsLayer({ Announce: ({ count }) => Effect.sync(() => void announced.push(count)) })),
+ *   Layer.provide(Counter.layerActions({ Announce: ({ count }) => Effect.sync(() => void announced.push(count)) })),
  *   Layer.provide(Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer)))
  * )
  *
@@ -636,7 +636,7 @@ export const versions = <S extends D.PureSchema>(schema: S): StateVersions<S> =>
  *   messages: { Add: DgenServer.call({ payload: { points: Schema.Int }, success: Schema.Int }) }
  * }) {}
  *
- * const PointsHost = Points.hostLayer(Points.behaviour({
+ * const PointsHost = Points.layerHost(Points.behaviour({
  *   init: Effect.succeed(0),
  *   handlers: { Add: ({ points }, sum) => DgenServer.reply(sum + points, sum + points) }
  * }))
@@ -684,6 +684,6 @@ interface Own<S, A, H> {
   readonly hosted?: H
   readonly maxTimers?: number
   readonly maxQueueLength?: number
-  readonly maxKeys?: number
-  readonly keyRetention?: Duration.Input
+  readonly maxIdempotencyKeys?: number
+  readonly idempotencyRetention?: Duration.Input
 }

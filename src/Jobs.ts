@@ -162,7 +162,7 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
    * How long a job whose data does not fit the schema waits, from when a worker first met it, for a version of the program
    * that can read it: 10 minutes if absent. Then it is dead, with the reason in its `error`.
    */
-  readonly unreadableGrace?: Duration.Input | undefined
+  readonly undecodableGrace?: Duration.Input | undefined
   /** So many jobs of this type run together, in all processes: `Infinity` if absent. */
   readonly maxRunning?: number | undefined
   /** So many jobs that were added with one `key` run together, in all processes: `Infinity` if absent. */
@@ -488,7 +488,7 @@ export interface JobType<in out A> {
   /**
    * Adds a job at each tick of a cron expression, with the id `[name, tick in milliseconds]`. Any number of processes
    * can run it: a tick is handled at most once. The schedule begins with the first start of a layer of its name, and
-   * anew when its expression or zone is another one, and when no process ran it for its `restLimit`.
+   * anew when its expression or zone is another one, and when no process ran it for its `catchUpWindow`.
    */
   layerCron(name: string, options: CronOptions<A>): Layer.Layer<never, InvalidOption, Tenant>
 }

@@ -118,7 +118,7 @@ export const info = <const P extends D.PayloadInput = undefined, const L extends
  *   state: Schema.Array(Schema.String)
  * }) {}
  *
- * const CartHost = Cart.hostLayer(Cart.behaviour({
+ * const CartHost = Cart.layerHost(Cart.behaviour({
  *   init: Effect.succeed([]),
  *   handlers: {
  *     Add: ({ sku }, items) => DgenServer.noReply([...items, sku]),

@@ -81,7 +81,7 @@ export * as Dashboard from "./Dashboard.ts"
  * goes wrong inside of the server, or in its store, leaves the process as an id, and lies with it in the log.
  *
  * What you owe: an `authorization` that also looks at the address, where not everybody may reach every server (or a `toTuid`
- * that makes the tuid of who asks), and a `keyOf` for what must not happen twice: a request whose answer got lost is sent again.
+ * that makes the tuid of who asks), and a `idempotencyKey` for what must not happen twice: a request whose answer got lost is sent again.
  *
  * @stability unstable
  * @since 0.1.0

@@ -95,14 +95,14 @@ describe("an error of a call", () => {
       | DgenServer.HandlerCrashed
       | DgenServer.InvalidOption
       | DgenServer.InvalidPayload
-      | DgenServer.KeyReused
+      | DgenServer.IdempotencyKeyReused
       | DgenServer.Locked
       | DgenServer.LockFenced
       | DgenServer.PayloadTooLarge
       | DgenServer.QueueFull
       | DgenServer.ServerKilled
       | DgenServer.ServerStopped
-      | DgenServer.TooManyKeys
+      | DgenServer.TooManyIdempotencyKeys
       | DgenServer.UnknownMessage
       | DgenServer.WouldDeadlock
     >()
@@ -239,7 +239,7 @@ describe("a key", () => {
     Counter.castTx("Add", { by: 1 }, { tuid: ["counter", 1], key: "order-17" })
     // @ts-expect-error Type 'number' is not assignable to type 'string'
     counter.call("Increment", { by: 1 }, { key: 17 })
-    // @ts-expect-error 'id' does not exist in type 'KeyOptions'
+    // @ts-expect-error 'id' does not exist in type 'IdempotencyOptions'
     counter.cast("Add", { by: 1 }, { id: "order-17" })
     // @ts-expect-error Type 'number' is not assignable to type 'string'
     counter.castAll([["Add", { by: 1 }, { key: 17 }]])
@@ -257,7 +257,7 @@ describe("a key", () => {
   it("is looked up with what its message came to", () => {
     expect(counter.result("order-17")).type.toBe<
       Effect.Effect<
-        DgenServer.KeyResult<number | void, Overflow>,
+        DgenServer.IdempotencyResult<number | void, Overflow>,
         DgenServer.InvalidOption | BackendError.BackendError
       >
     >()

@@ -48,9 +48,9 @@ describe("durable", () => {
   })
 })
 
-describe("actionsLayer", () => {
+describe("layerActions", () => {
   it("gives handlers of durable actions their payload and context, and no state", () => {
-    Shop.actionsLayer({
+    Shop.layerActions({
       ...handlers,
       Charge: ({ cents }, context) => {
         expect(cents).type.toBe<number>()
@@ -67,19 +67,19 @@ describe("actionsLayer", () => {
   })
 
   it("has durable ones that may fail, and others that may not", () => {
-    const layer = Shop.actionsLayer({ ...handlers, Charge: () => Effect.fail("declined"), Wake: () => mail })
+    const layer = Shop.layerActions({ ...handlers, Charge: () => Effect.fail("declined"), Wake: () => mail })
     expect<Layer.Services<typeof layer>>().type.toBe<Effect.Services<typeof mail>>()
     expect<Layer.Error<typeof layer>>().type.toBe<never>()
     // @ts-expect-error Type 'string' is not assignable to type 'never'
-    Shop.actionsLayer({ ...handlers, Tell: () => Effect.fail("declined") })
+    Shop.layerActions({ ...handlers, Tell: () => Effect.fail("declined") })
     // @ts-expect-error Property 'Wake' is missing in type
-    Shop.actionsLayer({ Charge: handlers.Charge, Note: handlers.Note, Tell: handlers.Tell })
+    Shop.layerActions({ Charge: handlers.Charge, Note: handlers.Note, Tell: handlers.Tell })
   })
 })
 
 describe("what runs them, and what is asked of them", () => {
   it("is there where an action is durable", () => {
-    expect(Shop.durableLayer()).type.toBe<
+    expect(Shop.layerDurable()).type.toBe<
       Layer.Layer<never, DgenServer.InvalidOption, Tenant.Tenant | DgenServer.ActionsOf<"Shop">>
     >()
     expect(Shop.durable.counts).type.toBe<
@@ -92,7 +92,7 @@ describe("what runs them, and what is asked of them", () => {
       Effect.Effect<number, DgenServer.InvalidOption, Transaction.Transaction>
     >()
     expect(Other.durable).type.toBe<"declare an action of Other with DgenServer.durable">()
-    expect(Other.durableLayer).type.toBe<"declare an action of Other with DgenServer.durable">()
+    expect(Other.layerDurable).type.toBe<"declare an action of Other with DgenServer.durable">()
   })
 
   it("lists actions with the payload of their tag", () => {

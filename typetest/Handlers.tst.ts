@@ -102,7 +102,7 @@ describe("a handler may not return", () => {
   it("a state of another type", () => {
     // @ts-expect-error Type 'string' is not assignable to type 'number'
     handle({ Value: () => DgenServer.reply(1, { count: "1" }) })
-    // @ts-expect-error Type '{}' is not assignable to type '{ readonly count: number; } | Gone'
+    // @ts-expect-error Type '{}' is not assignable to type '{ readonly count: number; } | Terminate'
     handle({ Value: () => DgenServer.reply(1, {}) })
     // @ts-expect-error Type 'string' is not assignable to type 'number'
     handle({ Add: () => DgenServer.noReply({ count: "1" }) })

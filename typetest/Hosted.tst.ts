@@ -29,13 +29,13 @@ const handlers = {
 
 describe("a hosted definition", () => {
   test("is hosted by a layer that needs its tenant", () => {
-    expect(Cart.hostLayer(behaviour)).type.toBe<
+    expect(Cart.layerHost(behaviour)).type.toBe<
       Layer.Layer<DgenServer.Hosted<"Cart">, DgenServer.StartError, Tenant.Tenant>
     >()
   })
 
   test("has no init that can fail, or that chooses its tuid", () => {
-    expect(Cart.hostLayer).type.not.toBeCallableWith(failing)
+    expect(Cart.layerHost).type.not.toBeCallableWith(failing)
     expect(Cart.behaviour).type.toBeCallableWith({ init: Effect.succeed({ items: [] }), handlers })
     expect(Cart.behaviour).type.not.toBeCallableWith({
       init: Effect.succeed(DgenServer.at(["cart", 7], { items: [] })),
@@ -66,7 +66,7 @@ describe("a hosted definition", () => {
 
 describe("a definition that is started", () => {
   test("has no host, and says why", () => {
-    expect(Lone.hostLayer).type.toBe<"define Lone with hosted: true">()
+    expect(Lone.layerHost).type.toBe<"define Lone with hosted: true">()
     expect(Lone.hosted).type.toBe<"define Lone with hosted: true">()
   })
 })
@@ -76,15 +76,15 @@ describe("gone", () => {
     const init = Effect.succeed({ items: [] })
     expect(Cart.behaviour).type.toBeCallableWith({
       init,
-      handlers: { ...handlers, Expire: () => DgenServer.noReply(DgenServer.gone) }
+      handlers: { ...handlers, Expire: () => DgenServer.noReply(DgenServer.terminate) }
     })
     expect(Cart.behaviour).type.toBeCallableWith({
       init,
-      handlers: { ...handlers, Items: () => DgenServer.reply([], DgenServer.gone) }
+      handlers: { ...handlers, Items: () => DgenServer.reply([], DgenServer.terminate) }
     })
     expect(Cart.behaviour).type.not.toBeCallableWith({
       init,
-      handlers: { ...handlers, Expire: () => DgenServer.stop("enough", DgenServer.gone) }
+      handlers: { ...handlers, Expire: () => DgenServer.stop("enough", DgenServer.terminate) }
     })
   })
 })

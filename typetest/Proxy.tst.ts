@@ -13,13 +13,13 @@ class Auth extends HttpApiMiddleware.Service<Auth, { provides: User }>()("test/A
 class RpcAuth extends RpcMiddleware.Service<RpcAuth, { provides: User }>()("test/RpcAuth") {}
 
 const tuid = { schema: Schema.Int, toTuid: (n: number) => ["counter", n] }
-const keyOf = DgenProxy.idempotencyKey(Effect.map(User, ({ id }) => id))
+const idempotencyKey = DgenProxy.idempotencyKeyFromHeader(Effect.map(User, ({ id }) => id))
 
 class Rpcs extends DgenProxy.toRpcGroup(Counter, {
   messages: ["Increment", "Value", "Add", "Clear"],
   tuid,
   authorization: RpcAuth,
-  keyOf
+  idempotencyKey
 }) {}
 
 class Api extends HttpApi.make("api").add(
@@ -27,7 +27,7 @@ class Api extends HttpApi.make("api").add(
     messages: ["Increment", "Value", "Reset", "Add", "Clear"],
     tuid,
     authorization: Auth,
-    keyOf
+    idempotencyKey
   }),
   DgenProxy.toHttpApiGroup("open", Counter, { messages: ["Value"], tuid, authorization: "public" })
 ) {}
@@ -147,18 +147,18 @@ describe("what is shown", () => {
       messages: ["Value"],
       tuid,
       authorization: Auth,
-      keyOf: ({ address, headers, tag }) => {
+      idempotencyKey: ({ address, headers, tag }) => {
         expect(address).type.toBe<number>()
         return headers["request-id"] && `${tag} ${headers["request-id"]}`
       }
     })
     expect(own.endpoints.Value["~Headers"].Type).type.toBe<{ readonly "idempotency-key"?: string }>()
     // @ts-expect-error Type 'number' is not assignable to type
-    DgenProxy.toHttpApiGroup("counters", Counter, { messages: ["Value"], tuid, authorization: Auth, keyOf: () => 1 })
+    DgenProxy.toHttpApiGroup("counters", Counter, { messages: ["Value"], tuid, authorization: Auth, idempotencyKey: () => 1 })
     // @ts-expect-error Type 'User' is not assignable to type 'never'
-    DgenProxy.toRpcGroup(Counter, { messages: ["Value"], tuid, authorization: "public", keyOf })
+    DgenProxy.toRpcGroup(Counter, { messages: ["Value"], tuid, authorization: "public", idempotencyKey })
     // @ts-expect-error Type 'User' is not assignable to type 'never'
-    DgenProxy.toHttpApiGroup("counters", Counter, { messages: ["Value"], tuid, authorization: "public", keyOf })
+    DgenProxy.toHttpApiGroup("counters", Counter, { messages: ["Value"], tuid, authorization: "public", idempotencyKey })
   })
   test("may be a protocol's, without the server behind it", () => {
     const CounterProtocol = Protocol.make("Counter", {

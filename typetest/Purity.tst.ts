@@ -167,7 +167,7 @@ describe("the function of DgenServer.update", () => {
   })
 
   it("has no service in a locked handler, which has any itself", () => {
-    Counter.lockedLayer({
+    Counter.layerLocked({
       // @ts-expect-error a transaction body may require only Transaction: it can run many times
       Import: () => DgenServer.update((fresh) => Effect.as(download, DgenServer.reply(1, fresh))),
       Sync: () => Effect.as(download, DgenServer.update((fresh) => DgenServer.noReply(fresh)))
@@ -175,7 +175,7 @@ describe("the function of DgenServer.update", () => {
   })
 
   it("has the transaction", () => {
-    Counter.lockedLayer({
+    Counter.layerLocked({
       Import: () => DgenServer.update((fresh) => Effect.as(Transaction.get(["key"]), DgenServer.reply(1, fresh))),
       Sync: () => DgenServer.update((fresh) => DgenServer.noReply(fresh))
     })

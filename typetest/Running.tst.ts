@@ -59,8 +59,8 @@ describe("layer requires", () => {
   it("nothing more when they are provided", () => {
     const live = Counter.layer(behaviour).pipe(
       Layer.provide([
-        Counter.actionsLayer({ Announce: () => Effect.void, Beep: () => Effect.void }),
-        Counter.lockedLayer({
+        Counter.layerActions({ Announce: () => Effect.void, Beep: () => Effect.void }),
+        Counter.layerLocked({
           Import: (_, state) => DgenServer.reply(1, state),
           Sync: (_, state) => DgenServer.noReply(state)
         })
@@ -75,19 +75,19 @@ describe("where a layer is missing", () => {
   const run = <A, E>(program: Layer.Layer<A, E>) => Effect.runPromise(Layer.launch(program))
 
   it("the error says which, and of what server", () => {
-    // @ts-expect-error 'ActionsOf<"Acting", "provide the actionsLayer of Acting">' is not assignable to type 'never'
+    // @ts-expect-error 'ActionsOf<"Acting", "provide the layerActions of Acting">' is not assignable to type 'never'
     void run(Layer.provide(Acting.layer(acting), tenant))
-    // @ts-expect-error 'LockedOf<"Locking", "provide the lockedLayer of Locking">' is not assignable to type 'never'
+    // @ts-expect-error 'LockedOf<"Locking", "provide the layerLocked of Locking">' is not assignable to type 'never'
     void run(Layer.provide(Locking.layer(locking), tenant))
     // @ts-expect-error Type 'Tenant' is not assignable to type 'never'
     void run(Plain.layer(plain))
-    // @ts-expect-error "provide the actionsLayer of Acting"> | LockedOf<"Locking", "provide the lockedLayer of Locking">
+    // @ts-expect-error "provide the layerActions of Acting"> | LockedOf<"Locking", "provide the layerLocked of Locking">
     void run(Layer.provide(Layer.merge(Acting.layer(acting), Locking.layer(locking)), tenant))
   })
 
   it("another server's layer does not do", () => {
-    const others = Other.actionsLayer({ Shout: () => Effect.void })
-    // @ts-expect-error 'ActionsOf<"Acting", "provide the actionsLayer of Acting">' is not assignable to type 'never'
+    const others = Other.layerActions({ Shout: () => Effect.void })
+    // @ts-expect-error 'ActionsOf<"Acting", "provide the layerActions of Acting">' is not assignable to type 'never'
     void run(Acting.layer(acting).pipe(Layer.provide(others), Layer.provide(tenant)))
   })
 })

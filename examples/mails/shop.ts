@@ -34,7 +34,7 @@ const behaviour = Customer.behaviour({
   }
 })
 
-const CustomerActions = Customer.actionsLayer({
+const CustomerActions = Customer.layerActions({
   Confirm: Effect.fnUntraced(function*({ item, order }, { id, tuid }) {
     const mails = yield* Mails
     yield* mails.send({ id, to: String(tuid[1]), text: `order ${order}: ${item}` })
@@ -42,7 +42,7 @@ const CustomerActions = Customer.actionsLayer({
 })
 
 /** Runs whatever customer has something to do, and sends the mails of all of them. */
-export const CustomerHost = Customer.hostLayer(behaviour).pipe(Layer.provide(CustomerActions))
+export const CustomerHost = Customer.layerHost(behaviour).pipe(Layer.provide(CustomerActions))
 
 export const tenantIn = (filename: string) =>
   Tenant.layer(["demo", "mails"]).pipe(Layer.provide(SqliteBackend.layer({ filename })))

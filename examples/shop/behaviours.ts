@@ -79,7 +79,7 @@ export const order = Order.behaviour({
 })
 
 // between the two commits: the bank may be asked twice, and knows by the order's number that it was asked before
-export const orderLocked = Order.lockedLayer({
+export const orderLocked = Order.layerLocked({
   Pay: Effect.fnUntraced(function*({ card }, state, { from }) {
     const bank = yield* Bank
     return yield* Effect.match(bank.charge(state.number, costOf(state), card), {

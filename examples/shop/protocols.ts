@@ -77,7 +77,7 @@ export class Shop extends HttpApi.make("shop").add(
     tuid: { schema: Article, toTuid: (article) => stockOf(article).tuid },
     authorization: Supplier,
     // a delivery that is reported twice, because no answer came, is one
-    keyOf: DgenProxy.idempotencyKey(Effect.succeed("supplier"))
+    idempotencyKey: DgenProxy.idempotencyKeyFromHeader(Effect.succeed("supplier"))
   }).prefix("/stock"),
   DgenProxy.toHttpApiGroup("orders", OrderProtocol, {
     messages: ["Place", "Look", "Pay"],

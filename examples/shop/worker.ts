@@ -10,10 +10,10 @@ import { Mails, Order, Stock } from "./definitions.ts"
 import { bankIn, Post, postIn } from "./externalServices.ts"
 import { folder, storeIn } from "./store.ts"
 
-const StockHost = Stock.hostLayer(behaviours.stock, { deadLetterThreshold: 10 })
+const StockHost = Stock.layerHost(behaviours.stock, { deadLetterThreshold: 10 })
 
 // a worker that died with a payment under way is given up after so long, and the payment is begun again
-const OrderHost = Order.hostLayer(behaviours.order, { deadLetterThreshold: 10, lockTimeout: "2 seconds" }).pipe(
+const OrderHost = Order.layerHost(behaviours.order, { deadLetterThreshold: 10, lockTimeout: "2 seconds" }).pipe(
   Layer.provide(behaviours.orderLocked),
   Layer.provide(bankIn(folder))
 )

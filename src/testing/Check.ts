@@ -99,7 +99,7 @@ export interface IdempotencyRecords {
 
 /**
  * Each key took effect at most once, each that was answered did, and all callers of a key got the same answer. It holds
- * within a definition's `keyRetention`.
+ * within a definition's `idempotencyRetention`.
  *
  * **Example** (A key that was paid twice)
  *

@@ -101,12 +101,12 @@ const isClean = ({ err, out }: Ended) => {
 
 /** A program that runs on the store meanwhile. */
 const running = Effect.gen(function*() {
-  const host = Cart.hostLayer(behaviour, {
+  const host = Cart.layerHost(behaviour, {
     deadLetterThreshold: 1,
     lockTimeout: "1 hour",
     grace: 0,
     restart: Schedule.forever
-  }).pipe(Layer.provide(Cart.lockedLayer({ Work: () => Effect.never })))
+  }).pipe(Layer.provide(Cart.layerLocked({ Work: () => Effect.never })))
   return yield* Layer.build(Layer.fresh(
     host.pipe(
       Layer.provideMerge(Tenant.layer(tenant)),

@@ -41,12 +41,12 @@ const behaviour = Cart.behaviour({
 })
 
 /** Hosts the carts: three attempts, and a lock that is kept. */
-export const hosted = Cart.hostLayer(behaviour, {
+export const hosted = Cart.layerHost(behaviour, {
   deadLetterThreshold: 2,
   lockTimeout: "1 hour",
   restart: Schedule.forever,
   grace: 0
-}).pipe(Layer.provide(Cart.lockedLayer({ Check: () => Effect.never })))
+}).pipe(Layer.provide(Cart.layerLocked({ Check: () => Effect.never })))
 
 export const Letters = Jobs.make("letters", { data: Schema.Struct({ text: Schema.String }), maxAttempts: 1 })
 

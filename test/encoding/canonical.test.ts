@@ -209,7 +209,7 @@ describe("equality of decoded values", () => {
     Effect.gen(function*() {
       const importer = yield* Importer.start(importing, { tuid: ["one"] })
       assert.strictEqual(yield* importer.call("Import", { a: 1 }, { key: "k" }), 1)
-      assert.strictEqual((yield* Effect.flip(importer.call("Import", [["a", 1]], { key: "k" })))._tag, "KeyReused")
+      assert.strictEqual((yield* Effect.flip(importer.call("Import", [["a", 1]], { key: "k" })))._tag, "IdempotencyKeyReused")
     }).pipe(Effect.scoped, Effect.provide(InMemory)))
 
   it.effect("a queued retry whose set has another order gets the reply of the first, inline call", () =>

@@ -147,8 +147,8 @@ describe("hostile bytes", () => {
     name: "Vault",
     hosted: false,
     maxQueueLength: Infinity,
-    maxKeys: 1,
-    keyRetentionMillis: 1,
+    maxIdempotencyKeys: 1,
+    idempotencyRetentionMillis: 1,
     maxTimers: 1,
     hasDurable: false,
     earlier: [],
@@ -189,8 +189,8 @@ describe("hostile bytes", () => {
       "ServerStopped",
       "DeadLettered",
       "ServerKilled",
-      "KeyReused",
-      "TooManyKeys"
+      "IdempotencyKeyReused",
+      "TooManyIdempotencyKeys"
     ], error._tag)
     assert.strictEqual(typeof error.message, "string")
     return true

@@ -38,7 +38,7 @@ const behaviour = Log.behaviour({
   }
 })
 
-const options = { tuid: ["Log"], deadLetterThreshold: 1, unreadableGrace: 0, ...fast }
+const options = { tuid: ["Log"], deadLetterThreshold: 1, undecodableGrace: 0, ...fast }
 
 const ROUNDS = byTier({ quick: 12, full: 60 })
 const ROWS = 25

@@ -94,7 +94,7 @@ describe("PostgresBackend.transactWith", () => {
           Come: (_, { count }) => DgenServer.noReply({ count: count + 1 }, [Waiter.action("Done", {})])
         }
       })
-      const actions = Waiter.actionsLayer({ Done: () => Effect.asVoid(Deferred.succeed(done, undefined)) })
+      const actions = Waiter.layerActions({ Done: () => Effect.asVoid(Deferred.succeed(done, undefined)) })
       const there = yield* Layer.build(on(schema))
       yield* Waiter.start(behaviour, { tuid: ["there"] }).pipe(Effect.provide(actions), Effect.provide(there))
       yield* run("BEGIN")

@@ -18,7 +18,7 @@ const handlers = {
   Add: ({ by }: { readonly by: number }, sum: number) => DgenServer.reply(sum + by, sum + by)
 }
 const LoneLive = Lone.layer(Lone.behaviour({ init: Effect.succeed(100), handlers }))
-const TallyHost = Tally.hostLayer(Tally.behaviour({ init: Effect.succeed(0), handlers }))
+const TallyHost = Tally.layerHost(Tally.behaviour({ init: Effect.succeed(0), handlers }))
 
 class User extends Context.Service<User, { readonly id: string }>()("test/User") {}
 class Login extends HttpApiMiddleware.Service<Login, { provides: User }>()("test/Login") {}
@@ -35,7 +35,7 @@ class Api extends HttpApi.make("places").add(
     messages: ["Add"],
     tuid: { schema: Schema.String, toTuid: (name) => Effect.map(User, ({ id }) => ["tally", id, name]) },
     authorization: Login,
-    keyOf: ({ headers, tag }) => headers["idempotency-key"] && `${tag} ${headers["idempotency-key"]}`,
+    idempotencyKey: ({ headers, tag }) => headers["idempotency-key"] && `${tag} ${headers["idempotency-key"]}`,
     timeout: "200 millis"
   }).prefix("/tallies")
 ) {}

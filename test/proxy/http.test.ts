@@ -235,7 +235,7 @@ layer(served(store), { excludeTestServices: true })("servers behind HTTP", (it) 
       Effect.gen(function*() {
         yield* post("/desks/draw/reused", { json: { amount: 10 }, key: "order-1" })
         const { body, status } = yield* post("/desks/draw/reused", { json: { amount: 20 }, key: "order-1" })
-        const expected = { _tag: "KeyReused", server: "Desk", tuid: "reused", tag: "Draw", key: "order-1" }
+        const expected = { _tag: "IdempotencyKeyReused", server: "Desk", tuid: "reused", tag: "Draw", key: "order-1" }
         assert.deepStrictEqual([status, body], [422, expected])
       }))
     it.effect("that is empty or too long is refused with 400, and nothing is handled", () =>
@@ -252,7 +252,7 @@ layer(served(store), { excludeTestServices: true })("servers behind HTTP", (it) 
         const draw = (key: string) => post("/desks/draw/many", { json: { amount: 1 }, key })
         for (const key of ["1", "2", "3"]) assert.strictEqual((yield* draw(key)).status, 200)
         const { body, headers, status } = yield* draw("4")
-        assert.deepStrictEqual([status, body._tag, headers.get("retry-after")], [503, "TooManyKeys", "60"])
+        assert.deepStrictEqual([status, body._tag, headers.get("retry-after")], [503, "TooManyIdempotencyKeys", "60"])
         assert.strictEqual((yield* draw("1")).status, 200)
       }))
   })

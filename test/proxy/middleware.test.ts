@@ -42,7 +42,7 @@ const asked = Effect.acquireUseRelease(
 const options = {
   messages: ["Add"],
   tuid: { schema: Schema.String, toTuid: (name: string) => Effect.map(User, (user) => [user, name]) },
-  keyOf: DgenProxy.idempotencyKey(User)
+  idempotencyKey: DgenProxy.idempotencyKeyFromHeader(User)
 } as const
 
 class Api extends HttpApi.make("who").add(
@@ -84,7 +84,7 @@ const Front = Layer.effect(Url, HttpServer.addressFormattedWith(Effect.succeed))
   Layer.provide(
     NodeHttpServer.layer(createServer, { port: 0, host: "127.0.0.1", gracefulShutdownTimeout: "1 second" })
   ),
-  Layer.provide(Tally.hostLayer(Tally.behaviour({
+  Layer.provide(Tally.layerHost(Tally.behaviour({
     init: Effect.succeed(0),
     handlers: { Add: ({ by }, sum) => DgenServer.reply(sum + by, sum + by) }
   }))),

@@ -58,7 +58,7 @@ const refusals: ReadonlyArray<readonly [title: string, options: unknown, problem
     { ...good, tuid: { schema: Schema.String } },
     /tuid must have a schema, and toTuid/
   ],
-  ["with a key that is no function", { ...good, keyOf: "header" }, /keyOf must be a function, not header/],
+  ["with a key that is no function", { ...good, idempotencyKey: "header" }, /idempotencyKey must be a function, not header/],
   ["with a timeout that is none", { ...good, timeout: -1 }, /timeout must be a duration above zero, not -1/],
   ["with a body of no length", { ...good, maxBodyBytes: 0 }, /maxBodyBytes must be a whole number above zero, not 0/],
   ["with no time for a body", { ...good, bodyTimeout: "soon" }, /bodyTimeout must be a duration above zero, not soon/]

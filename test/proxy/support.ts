@@ -57,7 +57,7 @@ export class Desk extends DgenServer.Service<Desk>()(DeskProtocol, {
     balance: Schema.Int,
     frozen: Schema.optionalKey(Schema.DateTimeUtcFromString)
   }),
-  maxKeys: 3
+  maxIdempotencyKeys: 3
 }) {}
 
 const SINCE = DateTime.makeUnsafe("2026-01-01T00:00:00Z")
@@ -101,7 +101,7 @@ const behaviourOf = (seen: Seen["Service"]) =>
       Stop: (_, state) => DgenServer.stop("a secret of the inside", state),
       Wait: (_, state) => DgenServer.noReply(state),
       Secret: (_, state) => DgenServer.reply("the secret", state),
-      Wipe: () => DgenServer.noReply(DgenServer.gone),
+      Wipe: () => DgenServer.noReply(DgenServer.terminate),
       Tick: (_, state) => DgenServer.noReply(state)
     }
   })
@@ -121,14 +121,14 @@ export class Stranger extends DgenServer.Service<Stranger>()("Stranger", {
   messages: { Ask: DgenServer.call() }
 }) {}
 
-const keyOf = DgenProxy.idempotencyKey(CurrentUser)
+const idempotencyKey = DgenProxy.idempotencyKeyFromHeader(CurrentUser)
 
 export class Api extends HttpApi.make("desks").add(
   DgenProxy.toHttpApiGroup("desks", Desk, {
     messages: ["Put", "Notes", "Draw", "Freeze", "Say", "Crash", "Lie", "Stop", "Wait", "Wipe"],
     tuid: deskAddress,
     authorization: Bearer,
-    keyOf,
+    idempotencyKey,
     timeout: "10 minutes"
   }).prefix("/desks"),
   // in a hurry: small bodies, little time
@@ -170,7 +170,7 @@ export class DeskRpcs extends DgenProxy.toRpcGroup(Desk, {
   messages: ["Put", "Notes", "Draw", "Crash", "Lie", "Wait", "Say"],
   tuid: deskAddress,
   authorization: RpcBearer,
-  keyOf,
+  idempotencyKey,
   timeout: "10 minutes"
 }) {}
 
@@ -208,8 +208,8 @@ export const served = (
     lines.push([...parts, cause].map((part) => Cause.isCause(part) ? Cause.pretty(part) : String(part)).join(" "))
   })
   const Host = Layer.merge(
-    Desk.hostLayer(behaviourOf(seen), { deadLetterThreshold: 1 }),
-    Stranger.hostLayer(Stranger.behaviour({
+    Desk.layerHost(behaviourOf(seen), { deadLetterThreshold: 1 }),
+    Stranger.layerHost(Stranger.behaviour({
       init: Effect.succeed(0),
       handlers: { Ask: (_, state) => DgenServer.reply(undefined, state) }
     }))

@@ -29,8 +29,8 @@ const program = (
   const runs = Object.fromEntries(
     Object.keys(actions).map((tag) => [tag, (payload: unknown) => acted({ tag, payload })])
   )
-  const host: Layer.Layer<never, unknown, any> = own.hostLayer(behaviour)
-  return { own, host: Object.keys(actions).length === 0 ? host : host.pipe(Layer.provide(own.actionsLayer(runs))) }
+  const host: Layer.Layer<never, unknown, any> = own.layerHost(behaviour)
+  return { own, host: Object.keys(actions).length === 0 ? host : host.pipe(Layer.provide(own.layerActions(runs))) }
 }
 
 const keep = (_: unknown, state: unknown) => DgenServer.reply(state, state)

@@ -149,8 +149,8 @@ const twin = (seen: Array<string>, acted: Array<string>) => {
     }
   })
   const layer = Layer.merge(
-    Twin.actionsLayer({ Told: (_, state) => Effect.sync(() => void acted.push(show(state))) }),
-    Twin.lockedLayer({
+    Twin.layerActions({ Told: (_, state) => Effect.sync(() => void acted.push(show(state))) }),
+    Twin.layerLocked({
       Lock: ({ ends, n, what }, state) =>
         Effect.suspend(() => {
           seen.push(`locked ${show(state)}`)

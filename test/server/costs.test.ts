@@ -125,7 +125,7 @@ describe("a definition without keys, limits, versions and durable actions", () =
       inMemory(Effect.gen(function*() {
         const { context, costs, costsUntilRest, first } = yield* counted("Plain", ["plain"])
         const start = Plain.start(behaviour, { tuid: ["plain"] }).pipe(
-          Effect.provide(Plain.actionsLayer({ Tell: () => Effect.void })),
+          Effect.provide(Plain.layerActions({ Tell: () => Effect.void })),
           inside(context)
         )
         const plain = yield* start
@@ -152,8 +152,8 @@ describe("a definition without keys, limits, versions and durable actions", () =
   itVirtual("reads and writes no more than it did, where its server is hosted", () =>
     inMemory(Effect.gen(function*() {
       const { context, costs, costsUntilRest } = yield* counted("Hosted", ["hosted"])
-      const host = Hosted.hostLayer(hostedBehaviour).pipe(
-        Layer.provide(Hosted.actionsLayer({ Tell: () => Effect.void }))
+      const host = Hosted.layerHost(hostedBehaviour).pipe(
+        Layer.provide(Hosted.layerActions({ Tell: () => Effect.void }))
       )
       const hosting = <A, E, R>(run: Effect.Effect<A, E, R>) =>
         Effect.andThen(Layer.build(host), run).pipe(Effect.scoped, inside(context))

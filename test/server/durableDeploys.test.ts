@@ -50,7 +50,7 @@ const deploy = (own: any, done: Array<string>, options: DgenServer.Options = {})
   Effect.gen(function*() {
     const { path } = yield* Tenant.Tenant
     const tenant = yield* Layer.build(Layer.fresh(Tenant.layer(path)))
-    const actions: Layer.Layer<unknown> = own.actionsLayer({
+    const actions: Layer.Layer<unknown> = own.layerActions({
       Send: ({ n }: { readonly n: number }) => Effect.sync(() => void done.push(`Send ${n}`)),
       Ship: ({ n }: { readonly n: number }) => Effect.sync(() => void done.push(`Ship ${n}`))
     })

@@ -43,7 +43,7 @@ describe("inline calls", () => {
   const started = (told: Array<number>) =>
     Effect.provide(
       Till.start(till, { tuid: ["till"] }),
-      Till.actionsLayer({ Tell: (n) => Effect.sync(() => void told.push(n)) })
+      Till.layerActions({ Tell: (n) => Effect.sync(() => void told.push(n)) })
     )
 
   it.effect("that wait by thousands are answered in their order, and none reads the state again", () => {
@@ -121,7 +121,7 @@ describe("the stack is not used up", () => {
   })
 
   const started = (at: number, Tell: (n: number) => Effect.Effect<void>) =>
-    Effect.provide(Link.start(link, { tuid: [at] }), Link.actionsLayer({ Tell }))
+    Effect.provide(Link.start(link, { tuid: [at] }), Link.layerActions({ Tell }))
 
   it.effect("by servers that pass a message on", () =>
     Effect.gen(function*() {
@@ -155,7 +155,7 @@ describe("the stack is not used up", () => {
       const [gate, all] = [yield* Latch.make(), yield* Latch.make()]
       let told = 0
       const Tell = () => gate.whenOpen(Effect.suspend(() => ++told === LINKS ? Effect.asVoid(all.open) : Effect.void))
-      yield* Layer.build(Layer.provide(Guest.hostLayer(guest, { concurrency: 1 }), Guest.actionsLayer({ Tell })))
+      yield* Layer.build(Layer.provide(Guest.layerHost(guest, { concurrency: 1 }), Guest.layerActions({ Tell })))
       for (const n of numbers(LINKS)) yield* Tenant.transact(Guest.castTx("Greet", undefined, { tuid: [n] }))
       yield* gate.open
       yield* all.await
@@ -176,7 +176,7 @@ describe("timers of hosted servers", () => {
   const hostFor = Effect.fnUntraced(function*(count: number) {
     const all = yield* Deferred.make<void>()
     const rung = new Set<string>()
-    const host = yield* Layer.build(Alarm.hostLayer(Alarm.behaviour({
+    const host = yield* Layer.build(Alarm.layerHost(Alarm.behaviour({
       init: Effect.succeed(0),
       handlers: {
         Ring: (_, n, { tuid }) => {

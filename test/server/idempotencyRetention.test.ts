@@ -17,7 +17,7 @@ const pay = { item: "pay" }
 
 describe("keys and time", () => {
   for (const [kind, { client, run }] of Object.entries(kinds)) {
-    it.effect(`of a ${kind} server are kept for keyRetention from their answer, and go by themselves`, () =>
+    it.effect(`of a ${kind} server are kept for idempotencyRetention from their answer, and go by themselves`, () =>
       inMemory(Effect.gen(function*() {
         yield* run()
         const till = yield* client
@@ -57,7 +57,7 @@ describe("keys and time", () => {
 const many = {
   state: Schema.Int,
   messages: { Count: DgenServer.cast(), Read: DgenServer.call({ success: Schema.Int }) },
-  keyRetention: "1 hour"
+  idempotencyRetention: "1 hour"
 } as const
 class Many extends DgenServer.Service<Many>()("Many", many) {}
 class ManyHosted extends DgenServer.Service<ManyHosted>()("ManyHosted", { ...many, hosted: true }) {}
@@ -72,7 +72,7 @@ describe("very many keys", () => {
       Many.start(Many.behaviour({ init: Effect.succeed(0), handlers: counting }), { tuid, consumeK: 500 }),
       undefined
     ),
-    hosted: Effect.asVoid(Layer.build(ManyHosted.hostLayer(
+    hosted: Effect.asVoid(Layer.build(ManyHosted.layerHost(
       ManyHosted.behaviour({ init: Effect.succeed(0), handlers: counting }),
       { consumeK: 500 }
     )))

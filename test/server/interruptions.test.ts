@@ -33,7 +33,7 @@ const noting = {
 
 const tuid = ["notes"]
 
-const host = Layer.build(Hosted.hostLayer(Hosted.behaviour(noting)))
+const host = Layer.build(Hosted.layerHost(Hosted.behaviour(noting)))
 
 const senders = {
   "a handle": Started.start(Started.behaviour(noting), { tuid }),

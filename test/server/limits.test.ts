@@ -41,8 +41,8 @@ const behaviourOf = (endless: Effect.Effect<never>, init: Effect.Effect<number> 
 
 const handlersOf = (endless: Effect.Effect<never>, act: Effect.Effect<void> = Effect.void) =>
   Layer.merge(
-    Mule.actionsLayer({ Act: (what) => what === "act" ? act : Effect.void }),
-    Mule.lockedLayer({
+    Mule.layerActions({ Act: (what) => what === "act" ? act : Effect.void }),
+    Mule.layerLocked({
       Update: (what) =>
         Effect.succeed(DgenServer.update((state: number) =>
           Effect.as(what === "endless" ? endless : Effect.void, DgenServer.reply(state + 1, state + 1))
@@ -89,7 +89,7 @@ describe("a handler that computes past the time of its transaction", () => {
           for (const [way, [send, tag]] of Object.entries(ways)) {
             const error: any = yield* passing(Effect.flip(send as Effect.Effect<unknown, DgenServer.CallError>))
             assert.strictEqual(error._tag, tag, way)
-            assert.include(error.message, "CallbackTooLong", way)
+            assert.include(error.message, "HandlerTimeout", way)
             assert.include(error.message, "Do less in one message", way)
           }
           assert.strictEqual(yield* server.priorityCall("Do", "a"), 1)
@@ -102,7 +102,7 @@ describe("a handler that computes past the time of its transaction", () => {
       const run = endless["yields for ever"]!
       const starting = Mule.start(behaviourOf(run, run), { tuid: ["mule", 7] }).pipe(Effect.provide(handlersOf(run)))
       const exit: any = yield* passing(Effect.provide(Effect.exit(starting), yield* Effect.context<any>()))
-      assert.strictEqual(exit.cause.reasons[0].defect._tag, "CallbackTooLong")
+      assert.strictEqual(exit.cause.reasons[0].defect._tag, "HandlerTimeout")
       assert.strictEqual(exit.cause.reasons[0].defect.tag, "init")
       assert.isUndefined(yield* Effect.flatMap(Mule.client({ tuid: ["mule", 7] }), (client) => client.state))
     })))

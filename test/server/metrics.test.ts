@@ -106,7 +106,7 @@ describe("gauges", () => {
         yield* until(till.state, (sum) => sum === 3)
         yield* idle
         assert.deepStrictEqual(yield* gauge, [0])
-      }).pipe(Effect.provide(Till.hostLayer(behaviour)))
+      }).pipe(Effect.provide(Till.layerHost(behaviour)))
     })
   )
 })

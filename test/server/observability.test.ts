@@ -51,9 +51,9 @@ const setup = (options: DgenServer.Options) =>
     const died = yield* Deferred.make<void>()
     const server = yield* Watched.start(watched, { tuid: ["Watched"], restart: Schedule.forever, ...options }).pipe(
       Effect.provide([
-        Watched.actionsLayer({ Done: () => Effect.sync(() => void Deferred.doneUnsafe(done, Exit.void)) }),
-        Watched.deadLetterLayer(() => Effect.sync(() => void Deferred.doneUnsafe(died, Exit.void))),
-        Watched.lockedLayer({ Slow: (_, state) => DgenServer.reply(undefined, state) })
+        Watched.layerActions({ Done: () => Effect.sync(() => void Deferred.doneUnsafe(done, Exit.void)) }),
+        Watched.layerDeadLetter(() => Effect.sync(() => void Deferred.doneUnsafe(died, Exit.void))),
+        Watched.layerLocked({ Slow: (_, state) => DgenServer.reply(undefined, state) })
       ])
     )
     return { server, acted: Deferred.await(done), buried: Deferred.await(died) }
@@ -180,14 +180,14 @@ describe("spans of what follows a message", () => {
               deadLetterThreshold: 1
             }).pipe(
               Effect.provide([
-                Watched.actionsLayer({
+                Watched.layerActions({
                   Done: () =>
                     Effect.andThen(inside("action"), Effect.sync(() => void Deferred.doneUnsafe(acted, Exit.void)))
                 }),
-                Watched.lockedLayer({
+                Watched.layerLocked({
                   Slow: (_, state) => Effect.as(inside("locked"), DgenServer.reply(undefined, state))
                 }),
-                Watched.deadLetterLayer(() =>
+                Watched.layerDeadLetter(() =>
                   Effect.andThen(inside("dead letter"), Effect.sync(() => void Deferred.doneUnsafe(died, Exit.void)))
                 )
               ]),
@@ -242,8 +242,8 @@ describe("which server", () => {
       })
       const server = yield* Watched.start(behaviour, { tuid: ["Watched", 7], consumeK: 3 }).pipe(
         Effect.provide([
-          Watched.actionsLayer({ Done: (_, _state, context) => Effect.sync(() => void told.push(context)) }),
-          Watched.lockedLayer({ Slow: (_, state) => DgenServer.reply(undefined, state) })
+          Watched.layerActions({ Done: (_, _state, context) => Effect.sync(() => void told.push(context)) }),
+          Watched.layerLocked({ Slow: (_, state) => DgenServer.reply(undefined, state) })
         ])
       )
       yield* server.call("Add", 1)
@@ -308,7 +308,7 @@ describe("gauges", () => {
           const client = yield* Pile.client({ tuid: ["Pile", tuid] })
           yield* client.castAll(Array.from({ length: messages }, () => ["Put"] as const))
           const server = yield* Pile.start(pile, { tuid: ["Pile", tuid] }).pipe(
-            Effect.provide(Pile.actionsLayer({
+            Effect.provide(Pile.layerActions({
               Wait: () => Effect.andThen(Deferred.succeed(acting, undefined), Deferred.await(go))
             }))
           )

@@ -7,7 +7,7 @@ import { accounts, serverRows } from "../suites/host/accounts.ts"
 import { terminations } from "../suites/host/terminations.ts"
 import { elsewhere, type Needs } from "../suites/server/support.ts"
 
-const keyRetention = "1 minute"
+const idempotencyRetention = "1 minute"
 
 const simulated = (title: string, test: Effect.Effect<void, unknown, Needs>) =>
   it.live(title, () =>
@@ -22,7 +22,7 @@ for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
     simulated(
       `200 ${kind} servers that terminated leave 0 rows once their idempotency records have expired`,
       Effect.gen(function*() {
-        const { open } = accounts("Account", hosted, { keyRetention })
+        const { open } = accounts("Account", hosted, { idempotencyRetention })
         for (let n = 0; n < 200; n++) yield* (yield* open([n])).call("Close", { key: "close" })
         const records = (yield* serverRows).filter(([area, , , part]) => area === "s" && part === "key")
         assert.lengthOf(records, 200)
@@ -33,14 +33,14 @@ for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
     for (const [how, terminate] of Object.entries(terminations)) {
       simulated(
         `a ${kind} server that terminates ${how} leaves no row`,
-        Effect.andThen(Effect.suspend(() => terminate(accounts("Account", hosted, { keyRetention }), [1])), leavesNoRow)
+        Effect.andThen(Effect.suspend(() => terminate(accounts("Account", hosted, { idempotencyRetention }), [1])), leavesNoRow)
       )
     }
 
     simulated(
       `a ${kind} server that terminates with an unanswered idempotent call leaves no row`,
       Effect.gen(function*() {
-        const account = yield* accounts("Account", hosted, { keyRetention }).open([1])
+        const account = yield* accounts("Account", hosted, { idempotencyRetention }).open([1])
         yield* Effect.flip(account.call("Hang", { key: "hang" }))
         yield* account.call("Close")
         yield* Effect.delay(leavesNoRow, "10 minutes")
@@ -64,7 +64,7 @@ for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
     simulated(
       `another process deletes the idempotency records of a terminated ${kind} server whose process has ended`,
       Effect.gen(function*() {
-        const { open } = accounts("Account", hosted, { keyRetention })
+        const { open } = accounts("Account", hosted, { idempotencyRetention })
         yield* (yield* open(["survivor"])).call("Close")
         yield* Effect.scoped(Effect.gen(function*() {
           const account = yield* Effect.provideContext(open([1]), yield* elsewhere)
@@ -77,7 +77,7 @@ for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
     simulated(
       `a ${kind} server that is created again keeps its earlier idempotency records until they expire`,
       Effect.gen(function*() {
-        const { open } = accounts("Account", hosted, { keyRetention })
+        const { open } = accounts("Account", hosted, { idempotencyRetention })
         yield* (yield* open([1])).call("Close", { key: "close" })
         const account = yield* open([1])
         yield* account.call("Append", "a")

@@ -37,9 +37,9 @@ const inHandler = <A, E>(
     const seen = yield* Deferred.make<A, E>()
     const run = () => Effect.asVoid(Deferred.into(effect, seen))
     const handlers = Layer.mergeAll(
-      Lent.actionsLayer({ Once: run, Surely: run }),
-      Lent.lockedLayer({ Locked: (_, state) => Effect.as(run(), DgenServer.noReply(state)) }),
-      Lent.deadLetterLayer(run)
+      Lent.layerActions({ Once: run, Surely: run }),
+      Lent.layerLocked({ Locked: (_, state) => Effect.as(run(), DgenServer.noReply(state)) }),
+      Lent.layerDeadLetter(run)
     )
     const server = yield* Effect.provide(
       Lent.start(lent, { tuid: [name], deadLetterThreshold: 1, restart: Schedule.forever }),

@@ -160,7 +160,7 @@ describe("a consumer that meets", () => {
   timed(
     "one for another time, if it is told so; the caller hears of the end",
     Effect.gen(function*() {
-      yield* startOld({ unreadableGrace: "1 minute", deadLetterThreshold: 1 })
+      yield* startOld({ undecodableGrace: "1 minute", deadLetterThreshold: 1 })
       const client = yield* New.client()
       const call = yield* Effect.forkChild(Effect.flip(client.call("ExtraCall", undefined, { timeout: "1 hour" })))
       yield* pass("59 seconds")
@@ -175,12 +175,12 @@ describe("a consumer that meets", () => {
     Effect.gen(function*() {
       const client = yield* New.client()
       const scope = yield* Scope.fork(yield* Effect.scope)
-      yield* Effect.provideService(startOld({ unreadableGrace: "Infinity" }), Scope.Scope, scope)
+      yield* Effect.provideService(startOld({ undecodableGrace: "Infinity" }), Scope.Scope, scope)
       yield* client.cast("Extra", { item: "x" })
       yield* pass(byTier({ quick: "5 hours", full: "10 days" } as const))
       assert.deepStrictEqual(yield* letters, [])
       yield* Scope.close(scope, Exit.void)
-      yield* startOld({ unreadableGrace: 0 })
+      yield* startOld({ undecodableGrace: 0 })
       yield* pass("1 seconds")
       assert.strictEqual((yield* letters).length, 1)
     })
@@ -188,9 +188,9 @@ describe("a consumer that meets", () => {
 
   it.effect("a grace that is none refuses the start", () =>
     Effect.gen(function*() {
-      for (const unreadableGrace of [-1, "a while", NaN] as ReadonlyArray<any>) {
-        const error = yield* Effect.flip(startOld({ unreadableGrace }))
-        assert.deepInclude(error, { _tag: "InvalidOption", option: "unreadableGrace" })
+      for (const undecodableGrace of [-1, "a while", NaN] as ReadonlyArray<any>) {
+        const error = yield* Effect.flip(startOld({ undecodableGrace }))
+        assert.deepInclude(error, { _tag: "InvalidOption", option: "undecodableGrace" })
       }
     }).pipe(
       Effect.scoped,

@@ -45,7 +45,7 @@ export const serve = (consumeK: number) =>
   }).pipe(
     Effect.scoped,
     Effect.retry(again),
-    Effect.provide(Desk.lockedLayer({
+    Effect.provide(Desk.layerLocked({
       Hold: (millis, state) => Effect.as(Effect.sleep(millis), DgenServer.reply(undefined, state + 1))
     })),
     Effect.provide(tenant)

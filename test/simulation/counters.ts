@@ -30,8 +30,8 @@ export const tenant = Tenant.layer(["bees"])
 
 /** A host whose locked handler runs `wait`. */
 export const hosting = (options: DgenServer.HostOptions = {}, wait: Effect.Effect<void> = Effect.void) =>
-  Bee.hostLayer(behaviour, { lockTimeout: "1 hour", ...options }).pipe(
-    Layer.provide(Bee.lockedLayer({ Wait: (_, state) => Effect.as(wait, DgenServer.reply(undefined, state)) }))
+  Bee.layerHost(behaviour, { lockTimeout: "1 hour", ...options }).pipe(
+    Layer.provide(Bee.layerLocked({ Wait: (_, state) => Effect.as(wait, DgenServer.reply(undefined, state)) }))
   )
 
 /** The program of a process that hosts. */

@@ -82,7 +82,7 @@ const behaviourOf = (told: Told) =>
       Pass: ({ id, to }, state) =>
         Effect.as(Effect.orDie(Ward.castTx("Record", id, { tuid: tuidOf(to) })), DgenServer.noReply(state)),
       Work: (_, state) => DgenServer.lock(state),
-      Leave: (id) => Effect.as(did(told, id), DgenServer.noReply(DgenServer.gone)),
+      Leave: (id) => Effect.as(did(told, id), DgenServer.noReply(DgenServer.terminate)),
       Tick: (_, state, { timer }) =>
         Effect.as(
           Transaction.add(["tick", DateTime.toEpochMillis(timer!.due)], 1),
@@ -92,7 +92,7 @@ const behaviourOf = (told: Told) =>
   })
 
 const lockedOf = (told: Told) =>
-  Ward.lockedLayer({
+  Ward.layerLocked({
     Work: Effect.fnUntraced(function*(id) {
       yield* Effect.sleep((yield* Random.next) * 3_000)
       return DgenServer.update((fresh: State) => Effect.as(did(told, id), DgenServer.noReply(added(fresh, id))))
@@ -102,7 +102,7 @@ const lockedOf = (told: Told) =>
 export const tenant = Tenant.layer(["ward"])
 
 export const hosting = (told: Told, options: DgenServer.HostOptions) =>
-  Ward.hostLayer(behaviourOf(told), { lockTimeout: "5 seconds", ...options }).pipe(Layer.provide(lockedOf(told)))
+  Ward.layerHost(behaviourOf(told), { lockTimeout: "5 seconds", ...options }).pipe(Layer.provide(lockedOf(told)))
 
 /** One life of a host: its own calls are handled inline where it works on the server first. */
 export const host = (told: Told, options: DgenServer.HostOptions, calls = 3) =>

@@ -89,10 +89,10 @@ describe("a host", () => {
         messages: { Go: DgenServer.cast({ payload: Schema.Boolean }) },
         actions: { Dig: DgenServer.durable(), Carry: DgenServer.durable() }
       }) {}
-      const layer = Ant.hostLayer(Ant.behaviour({
+      const layer = Ant.layerHost(Ant.behaviour({
         init: Effect.succeed(0),
         handlers: { Go: (digs) => DgenServer.noReply(1, [digs ? Ant.action("Dig") : Ant.action("Carry")]) }
-      })).pipe(Layer.provide(Ant.actionsLayer({ Dig: () => Effect.never, Carry: () => Effect.never })))
+      })).pipe(Layer.provide(Ant.layerActions({ Dig: () => Effect.never, Carry: () => Effect.never })))
       const scope = yield* Scope.fork(yield* Effect.scope)
       yield* Layer.buildWithScope(layer, scope)
       for (const digs of [true, false]) yield* (yield* Ant.client({ tuid: ["ant", digs] })).cast("Go", digs)

@@ -105,12 +105,12 @@ const handlersOf = (own: typeof Till): any => ({
     }),
   Bad: (key: string) => Effect.die(new Error(`${key} cannot be handled`)),
   Leave: (key: string, _: State, { tuid }: DgenServer.HandlerContext) =>
-    Effect.map(took(own, key, tuid), (actions) => DgenServer.noReply(DgenServer.gone, actions))
+    Effect.map(took(own, key, tuid), (actions) => DgenServer.noReply(DgenServer.terminate, actions))
 })
 
 const effectsOf = (own: typeof Till, told: Told): Layer.Layer<any> =>
   Layer.merge(
-    own.actionsLayer({
+    own.layerActions({
       Did: Effect.fnUntraced(function*({ number, till }, { id, tuid }) {
         if (tuid[1] !== till) told.problems.add(`an action of ${till} was given as one of ${tuid.join()}`)
         if (number > 1 && !told.done.has(`${till} ${number - 1}`)) {
@@ -123,7 +123,7 @@ const effectsOf = (own: typeof Till, told: Told): Layer.Layer<any> =>
         told.done.add(`${till} ${number}`)
       })
     }),
-    own.lockedLayer({
+    own.layerLocked({
       Work: Effect.fnUntraced(function*(key, _state, { id, tuid }) {
         yield* Effect.sleep((yield* Random.next) * 2_000)
         return DgenServer.update((fresh: State) =>
@@ -140,7 +140,7 @@ const init = Effect.succeed({ paid: 0, waiting: [] })
 export const serve = (told: Told, isHosted: boolean, options: { readonly consumeK: number }) =>
   isHosted
     ? Layer.build(Layer.fresh(
-      HostedTill.hostLayer(HostedTill.behaviour({ init, handlers: handlersOf(HostedTill as any) }), {
+      HostedTill.layerHost(HostedTill.behaviour({ init, handlers: handlersOf(HostedTill as any) }), {
         ...running,
         ...options
       }).pipe(Layer.provide(effectsOf(HostedTill as any, told)))
@@ -163,7 +163,7 @@ const clientOf = (isHosted: boolean, till: number) =>
 const kinds = ["Pay", "Work", "Note", "Later", "Bad", "Leave"] as const
 
 /** What a call ended with for good: it is not sent again. */
-const isFinal = (tag: string): boolean => ["DeadLettered", "KeyReused"].includes(tag)
+const isFinal = (tag: string): boolean => ["DeadLettered", "IdempotencyKeyReused"].includes(tag)
 
 /** Longer than the world is unwell. */
 const TRIES = 40
@@ -208,7 +208,7 @@ const once = (
       return true
     }
     const error = Option.getOrUndefined(Exit.findErrorOption(exit))
-    if (error !== undefined && error._tag === "KeyReused") told.problems.add(`${key} was refused as another message`)
+    if (error !== undefined && error._tag === "IdempotencyKeyReused") told.problems.add(`${key} was refused as another message`)
     yield* Effect.sleep("100 millis")
     return error !== undefined && isFinal(error._tag)
   })

@@ -20,7 +20,7 @@ const hostOf = (i: number) => {
     init: Effect.succeed(0),
     handlers: { Add: (_, state) => DgenServer.noReply(state + 1) }
   })
-  return { Idle, layer: Idle.hostLayer(behaviour) }
+  return { Idle, layer: Idle.layerHost(behaviour) }
 }
 
 /** A store that counts what it is asked. */

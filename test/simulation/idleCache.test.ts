@@ -47,7 +47,7 @@ const stateReads = (options: DgenServer.HostOptions, cells: ReadonlyArray<number
       const backend = yield* listening(reads)
       return yield* Effect.gen(function*() {
         const { prefix } = yield* Tenant.Tenant
-        yield* Layer.build(Cell.hostLayer(behaviour, options))
+        yield* Layer.build(Cell.layerHost(behaviour, options))
         const count = (cell: number) => {
           const { state } = new ServerKeys(prefix, tuidOf(cell), { name: "Cell", hosted: true })
           return reads.filter((read) => read.startsWith(Buffer.from(state).toString("hex"))).length
@@ -59,7 +59,7 @@ const stateReads = (options: DgenServer.HostOptions, cells: ReadonlyArray<number
         }
         return count(cells[0]!)
       }).pipe(
-        Effect.provide(Cell.actionsLayer({ Wait: (duration) => Effect.sleep(duration) })),
+        Effect.provide(Cell.layerActions({ Wait: (duration) => Effect.sleep(duration) })),
         Effect.provide(Tenant.layer(["cells"])),
         Effect.provideService(Backend.Backend, backend)
       )

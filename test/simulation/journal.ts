@@ -125,7 +125,7 @@ const lockedOf = (told: Told) => {
     told.given.set(key, first)
     if (first !== state.entries.length) told.problems.push(`a queued message was handled during the lock of ${key}`)
   }
-  return Journal.lockedLayer({
+  return Journal.layerLocked({
     Slow: (id, state, { attempt }) =>
       Effect.andThen(
         Effect.sync(() => given(id, attempt, state)),
@@ -172,7 +172,7 @@ export const serve = (told: Told, options: DgenServer.Options, { urges } = { urg
     }).pipe(
       Effect.scoped,
       Effect.retry(again),
-      Effect.provide(Journal.actionsLayer({
+      Effect.provide(Journal.layerActions({
         Did: (id, state) => Effect.sync(() => void told.actions.push({ life, id, state }))
       })),
       Effect.provide(lockedOf(told)),

@@ -47,7 +47,7 @@ const start = (options: DgenServer.Options) =>
     Effect.retry(again)
   )
 
-const locked = Doomed.lockedLayer({
+const locked = Doomed.layerLocked({
   Hold: (millis, state) => Effect.as(Effect.sleep(millis), DgenServer.noReply({ ...state, text: `${state.text}h` }))
 })
 

@@ -68,7 +68,7 @@ export const serve = (told: Told, consumeK: number) =>
   }).pipe(
     Effect.scoped,
     Effect.retry(again),
-    Effect.provide(Sieve.deadLetterLayer(({ attempts, payload }) =>
+    Effect.provide(Sieve.layerDeadLetter(({ attempts, payload }) =>
       Effect.sync(() => {
         told.letters.push(payload as string)
         if (attempts !== THRESHOLD) told.problems.push(`${payload} is a dead letter after ${attempts} attempts`)

@@ -65,7 +65,7 @@ const behaviour = Account.behaviour({
   }
 })
 
-const locked = Account.lockedLayer({
+const locked = Account.layerLocked({
   FragileLocked: (id, state: State) =>
     Effect.andThen(
       Effect.sleep("20 millis"),

@@ -76,8 +76,8 @@ export const serve = (told: Told, options: DgenServer.Options) =>
     return yield* Effect.never
   }).pipe(
     Effect.retry({ while: (error) => BackendError.isBackendError(error) }),
-    Effect.provide(Journal.actionsLayer({ Did: (id) => Effect.sync(() => void told.actions.push(id)) })),
-    Effect.provide(Journal.lockedLayer({
+    Effect.provide(Journal.layerActions({ Did: (id) => Effect.sync(() => void told.actions.push(id)) })),
+    Effect.provide(Journal.layerLocked({
       Slow: (id) =>
         Effect.as(
           Effect.acquireUseRelease(

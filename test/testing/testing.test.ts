@@ -146,8 +146,8 @@ const shelf = Shelf.behaviour({
 
 const startShelf = Shelf.start(shelf, { tuid: ["shelf"], deadLetterThreshold: 1, lockTimeout: "1 minute" }).pipe(
   Effect.provide(Layer.merge(
-    Shelf.actionsLayer({ Act: (what, state) => Effect.sync(() => void changes[what]?.(state)) }),
-    Shelf.lockedLayer({
+    Shelf.layerActions({ Act: (what, state) => Effect.sync(() => void changes[what]?.(state)) }),
+    Shelf.layerLocked({
       Work: (what, state) => {
         changes[what]?.(state)
         return DgenServer.reply(undefined, state)

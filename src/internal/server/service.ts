@@ -23,7 +23,7 @@ import { isProtocol, model, namedOptions, protocol } from "./definition/compile.
 import type { DurableWorkerOptions } from "./definition/durable.ts"
 import { InvalidOption, type InvalidTuid } from "./definition/errors.ts"
 import type * as Model from "./definition/model.ts"
-import type { HostOptions, Options, Which } from "./definition/options.ts"
+import type { HostOptions, Options, Address } from "./definition/options.ts"
 import type { CallOptions, Messages, Protocol } from "./definition/protocol.ts"
 import type { Host } from "./host/host.ts"
 import { host, hosted } from "./host/start.ts"
@@ -101,14 +101,14 @@ const handlersLayer = (
 
 const withTuid = <A, E>(
   definition: Model.Definition,
-  which: Which | undefined,
+  address: Address | undefined,
   use: (tuid: Tuple.Tuple) => Effect.Effect<A, E, Transaction>
 ): Effect.Effect<A, E | InvalidTuid, Transaction> =>
-  Effect.suspend(() => Effect.flatMap(tuidOf(definition, which), use))
+  Effect.suspend(() => Effect.flatMap(tuidOf(definition, address), use))
 
 /** Which server the options of a timer say. */
-const whichOf = (options: unknown): Which | undefined =>
-  Predicate.hasProperty(options, "tuid") ? { tuid: (options as Which).tuid } : undefined
+const whichOf = (options: unknown): Address | undefined =>
+  Predicate.hasProperty(options, "tuid") ? { tuid: (options as Address).tuid } : undefined
 
 const lockInfo = ({ attempts, kind, millis, tag, token }: Lock) => ({
   token: Buffer.from(token).toString("hex"),
@@ -157,10 +157,10 @@ const make = (definition: Model.Definition): object => {
     [DefinitionOf]: definition,
     behaviour: (input: any) => makeBehaviour(definition, input),
     action: (tag: string, payload?: unknown): Model.ActionRequest => ({ server: name, tag, payload }),
-    actionsLayer: (handlers: any) =>
+    layerActions: (handlers: any) =>
       handlersLayer(Actions, name, "handler of the action", [...definition.actions.keys()], handlers),
-    lockedLayer: (handlers: any) => handlersLayer(Locked, name, "locked handler", lockingTags, handlers),
-    deadLetterLayer: (handler: (letter: Model.DeadMessage) => Effect.Effect<void, never, any>) => {
+    layerLocked: (handlers: any) => handlersLayer(Locked, name, "locked handler", lockingTags, handlers),
+    layerDeadLetter: (handler: (letter: Model.DeadMessage) => Effect.Effect<void, never, any>) => {
       if (!Predicate.isFunction(handler)) throw new TypeError(`${name}: the handler of dead letters must be a function`)
       return Layer.effect(
         DeadLetters,
@@ -179,15 +179,15 @@ const make = (definition: Model.Definition): object => {
     ...(definition.hasDurable
       ? {
         durable: operationsOf(definition),
-        durableLayer: (options?: DurableWorkerOptions) =>
+        layerDurable: (options?: DurableWorkerOptions) =>
           Layer.effectDiscard(
             Effect.flatMap(checkDurable(name, options), (checked) =>
               Effect.flatMap(Effect.service(Actions), (handlers) => open(definition, handlers, checked)))
           )
       }
       : {}),
-    client: (which?: Which) => clientOf(definition, lenientTuidOf(definition, which)),
-    hostLayer: (behaviour: Model.Behaviour, options?: HostOptions) =>
+    client: (address?: Address) => clientOf(definition, lenientTuidOf(definition, address)),
+    layerHost: (behaviour: Model.Behaviour, options?: HostOptions) =>
       Layer.effect(
         Hosting,
         Effect.flatMap(
@@ -195,12 +195,12 @@ const make = (definition: Model.Definition): object => {
           (checked) => Effect.flatMap(effects, (handlers) => host(behaviour, handlers, checked))
         )
       ),
-    hosted: (which?: Which) =>
+    hosted: (address?: Address) =>
       Effect.flatMap(
         Effect.service(Hosting),
         (made: Host) =>
           Effect.map(
-            hosted(made, lenientTuidOf(definition, which)),
+            hosted(made, lenientTuidOf(definition, address)),
             (client) => ({ ...typedRunning(definition, client), kill: client.kill })
           )
       ),
@@ -219,27 +219,27 @@ const make = (definition: Model.Definition): object => {
         selfKeys(definition, "castLaterSelfTx"),
         (keysOf) => castLaterTx(definition, keysOf, "castLaterSelfTx", tag, args)
       ),
-    cancelTimerTx: (id: unknown, which?: Which) =>
+    cancelTimerTx: (id: unknown, address?: Address) =>
       withTuid(
         definition,
-        which,
+        address,
         (tuid) => cancelTimerTx(definition, (prefix) => new ServerKeys(prefix, tuid, definition), id)
       ),
     cancelTimerSelfTx: (id: unknown) =>
       Effect.flatMap(selfKeys(definition, "cancelTimerSelfTx"), (keysOf) => cancelTimerTx(definition, keysOf, id)),
-    castTx: (tag: string, payload?: unknown, which?: Which) =>
+    castTx: (tag: string, payload?: unknown, address?: Address) =>
       withTuid(
         definition,
-        which,
-        (tuid) => Runtime.castAllTx(definition, tuid, "castTx", [[tag, payload, keyOf(which)]])
+        address,
+        (tuid) => Runtime.castAllTx(definition, tuid, "castTx", [[tag, payload, keyOf(address)]])
       ),
-    castAllTx: (messages: any, which?: Which) =>
-      withTuid(definition, which, (tuid) => Runtime.castAllTx(definition, tuid, "castAllTx", messages)),
+    castAllTx: (messages: any, address?: Address) =>
+      withTuid(definition, address, (tuid) => Runtime.castAllTx(definition, tuid, "castAllTx", messages)),
     replyTo: (from: Model.From, exit: any) => replyTo(definition, from, exit),
-    queue: (which?: Which) => queueOf(definition, lenientTuidOf(definition, which)),
-    lock: (which?: Which) =>
-      withTuid(definition, which, (tuid) => Effect.map(LockAdmin.lock(definition, tuid), Option.map(lockInfo))),
-    unlock: (which?: Which) => withTuid(definition, which, (tuid) => LockAdmin.unlock(definition, tuid))
+    queue: (address?: Address) => queueOf(definition, lenientTuidOf(definition, address)),
+    lock: (address?: Address) =>
+      withTuid(definition, address, (tuid) => Effect.map(LockAdmin.lock(definition, tuid), Option.map(lockInfo))),
+    unlock: (address?: Address) => withTuid(definition, address, (tuid) => LockAdmin.unlock(definition, tuid))
   })
 }
 
@@ -264,9 +264,9 @@ const makeBehaviour = (
 }
 
 /** The key of a cast that is part of a transaction stands beside its tuid. */
-const keyOf = (which: Which | undefined): unknown =>
-  Predicate.isObject(which) && (which as { readonly key?: unknown }).key !== undefined
-    ? { key: (which as { readonly key?: unknown }).key }
+const keyOf = (address: Address | undefined): unknown =>
+  Predicate.isObject(address) && (address as { readonly key?: unknown }).key !== undefined
+    ? { key: (address as { readonly key?: unknown }).key }
     : undefined
 
 const timed = (
@@ -304,7 +304,7 @@ const typedClient = <A extends Model.Client>(definition: Model.Definition, clien
   call: timed(definition, "call", client.call)
 })
 
-const typedRunning = <A extends Pick<Model.Running, "call" | "priorityCall">>(
+const typedRunning = <A extends Pick<Model.Handle, "call" | "priorityCall">>(
   definition: Model.Definition,
   running: A
 ) => ({

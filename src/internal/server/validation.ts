@@ -14,7 +14,7 @@ import { MAX_CALL_TIMEOUT_MILLIS } from "../tenant/limits.ts"
 import type { DurableWorkerOptions } from "./definition/durable.ts"
 import { InvalidOption, InvalidTuid } from "./definition/errors.ts"
 import type * as Model from "./definition/model.ts"
-import type { HostOptions, Options, Which } from "./definition/options.ts"
+import type { HostOptions, Options, Address } from "./definition/options.ts"
 import type { Page } from "./lifecycle/list.ts"
 import { problemOfTuid } from "./storage/layout.ts"
 
@@ -22,7 +22,7 @@ import { problemOfTuid } from "./storage/layout.ts"
 const CALL_TIMEOUT_DEFAULT = Duration.seconds(5)
 
 /** Longer than a deployment takes from its first process to its last. */
-const UNREADABLE_GRACE_DEFAULT = Duration.minutes(10)
+const UNDECODABLE_GRACE_DEFAULT = Duration.minutes(10)
 
 /** A larger batch would not fit a transaction's five seconds. */
 export const CONSUME_K_LIMIT = 1_000
@@ -57,10 +57,10 @@ export const checkOptions = (server: string, options: Started): Effect.Effect<Mo
   if (!(actionTimeoutMillis > 0)) {
     return invalid(server, "actionTimeout", `must be a duration above zero, not ${formatValue(actionTimeout)}`)
   }
-  const { unreadableGrace = UNREADABLE_GRACE_DEFAULT } = options
-  const unreadableGraceMillis = millisOfDuration(unreadableGrace)
-  if (!(unreadableGraceMillis >= 0)) {
-    return invalid(server, "unreadableGrace", `must be a duration, zero or more, not ${formatValue(unreadableGrace)}`)
+  const { undecodableGrace = UNDECODABLE_GRACE_DEFAULT } = options
+  const undecodableGraceMillis = millisOfDuration(undecodableGrace)
+  if (!(undecodableGraceMillis >= 0)) {
+    return invalid(server, "undecodableGrace", `must be a duration, zero or more, not ${formatValue(undecodableGrace)}`)
   }
   for (const option of ["consume", "reset", "cache"] as const) {
     const value: unknown = options[option]
@@ -79,7 +79,7 @@ export const checkOptions = (server: string, options: Started): Effect.Effect<Mo
     cache: options.cache ?? true,
     deadLetterThreshold,
     lockTimeoutMillis,
-    unreadableGraceMillis,
+    undecodableGraceMillis,
     restart: options.restart,
     graceMillis,
     actionTimeoutMillis
@@ -188,10 +188,10 @@ export const checkTimeout = (
 /** The tuid of one of many servers; the default is the server's name. */
 export const tuidOf = (
   definition: Model.Definition,
-  which: Which | undefined
+  address: Address | undefined
 ): Effect.Effect<Tuple.Tuple, InvalidTuid> => {
   const { hosted, name } = definition
-  const tuid = lenientTuidOf(definition, which)
+  const tuid = lenientTuidOf(definition, address)
   const problem = problemOfTuid(tuid, hosted)
   return problem === undefined ? Effect.succeed(tuid) : Effect.fail(new InvalidTuid({ server: name, problem }))
 }
@@ -200,10 +200,10 @@ export const tuidOf = (
  * The same, without validating the tuid. An argument that fails to name a server must not address the default one: for a
  * non-object, a misspelt option or a hosted server's undefined tuid, the result is invalid and is rejected where it is used.
  */
-export const lenientTuidOf = ({ hosted, name }: Model.Definition, which: Which | undefined): Tuple.Tuple => {
-  if (which === undefined) return [name]
-  if (Predicate.isObject(which) && which.tuid !== undefined) return which.tuid as Tuple.Tuple
-  return problemOfOptions(which, hosted ? ["key"] : ["key", "tuid"]) === undefined ? [name] : undefined as never
+export const lenientTuidOf = ({ hosted, name }: Model.Definition, address: Address | undefined): Tuple.Tuple => {
+  if (address === undefined) return [name]
+  if (Predicate.isObject(address) && address.tuid !== undefined) return address.tuid as Tuple.Tuple
+  return problemOfOptions(address, hosted ? ["key"] : ["key", "tuid"]) === undefined ? [name] : undefined as never
 }
 
 /** Throws a `TypeError` where an object of functions has none of some names. */

@@ -61,7 +61,7 @@ const kinds = {
     name: "Clerk",
     run: (options: DgenServer.Options = {}) =>
       Effect.asVoid(Clerk.start(behaviours.started, { ...fast, grace: 0, tuid, ...options })).pipe(
-        Effect.provide(Clerk.lockedLayer(never))
+        Effect.provide(Clerk.layerLocked(never))
       ),
     client: Clerk.client({ tuid })
   },
@@ -70,7 +70,7 @@ const kinds = {
     run: (options: DgenServer.Options = {}) => {
       const { consume: _, ...host } = { lockTimeout: "1 hour" as const, grace: 0, ...fast, ...options } as any
       return Effect.asVoid(Layer.build(Layer.fresh(
-        HostedClerk.hostLayer(behaviours.hosted, host).pipe(Layer.provide(HostedClerk.lockedLayer(never)))
+        HostedClerk.layerHost(behaviours.hosted, host).pipe(Layer.provide(HostedClerk.layerLocked(never)))
       )))
     },
     client: HostedClerk.client({ tuid }) as unknown as typeof Clerk.client extends (...args: any) => infer R ? R : never
@@ -333,7 +333,7 @@ storeSuite((store, backend) => {
           clerks,
           (tuid) =>
             Effect.scoped(Clerk.start(behaviours.started, { tuid, consume: false })).pipe(
-              Effect.provide(Clerk.lockedLayer(never))
+              Effect.provide(Clerk.layerLocked(never))
             ),
           { concurrency: 8 }
         )
@@ -398,7 +398,7 @@ storeSuite((store, backend) => {
       Effect.gen(function*() {
         yield* Effect.scoped(Effect.provide(
           Clerk.start(behaviours.started, { tuid, consume: false }),
-          Clerk.lockedLayer(never)
+          Clerk.layerLocked(never)
         ))
         const clerk = yield* Clerk.client({ tuid })
         yield* clerk.castAll([["Bare"], ["Bare"]])

@@ -51,14 +51,14 @@ const tuid = ["clerk", 7] as const
 const kinds = {
   started: {
     run: Effect.asVoid(Clerk.start(behaviours.started, { ...fast, grace: 0, tuid, deadLetterThreshold: 1 })).pipe(
-      Effect.provide(Clerk.lockedLayer(never))
+      Effect.provide(Clerk.layerLocked(never))
     ),
     client: Clerk.client({ tuid })
   },
   hosted: {
     run: Effect.asVoid(Layer.build(Layer.fresh(
-      HostedClerk.hostLayer(behaviours.hosted, { ...fast, grace: 0, lockTimeout: "1 hour", deadLetterThreshold: 1 })
-        .pipe(Layer.provide(HostedClerk.lockedLayer(never)))
+      HostedClerk.layerHost(behaviours.hosted, { ...fast, grace: 0, lockTimeout: "1 hour", deadLetterThreshold: 1 })
+        .pipe(Layer.provide(HostedClerk.layerLocked(never)))
     ))),
     client: HostedClerk.client({ tuid }) as unknown as typeof Clerk.client extends (...args: any) => infer R ? R : never
   }
@@ -330,7 +330,7 @@ storeSuite((store, backend) => {
         const own = Tuple.pack(["a", "Desk"], under)
         yield* frozen(Effect.gen(function*() {
           const began = yield* Deferred.make<void>()
-          const Actions = Desk.actionsLayer({
+          const Actions = Desk.layerActions({
             Send: () => Effect.andThen(Deferred.succeed(began, undefined), Effect.never)
           })
           const desk = yield* Effect.provide(Desk.start(behaviour, { ...fast, grace: 0, tuid }), Actions) as any

@@ -14,7 +14,7 @@ class Clerk extends DgenServer.Service<Clerk>()("Clerk", { state: Schema.Int, me
 
 const Add = (_: void, count: number) => DgenServer.noReply(count + 1)
 
-export const cartHost = Cart.hostLayer(
+export const cartHost = Cart.layerHost(
   Cart.behaviour({ init: Effect.succeed(0), handlers: { Add, Crash: () => Effect.die("crash") } }),
   { deadLetterThreshold: 1 }
 )

@@ -100,7 +100,7 @@ storeSuite((store, backend) => {
         yield* client.cast("Login", { name: "Grace", password }) as Effect.Effect<void>
         assertRedacted(yield* shown.queue, "Grace")
 
-        yield* older.start({ deadLetterThreshold: 1, unreadableGrace: 0 })
+        yield* older.start({ deadLetterThreshold: 1, undecodableGrace: 0 })
         const peek = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(older.queue)), (page) => page.items)
         assertRedacted(yield* printed(until(peek, (letters) => letters.length === 2)), "Grace")
         assertRedacted(yield* shown.deadLetters, "Grace")

@@ -30,7 +30,7 @@ const options = {
 } as const
 
 export interface Settings {
-  readonly keyRetention?: Duration.Input
+  readonly idempotencyRetention?: Duration.Input
   /** The handler of the durable action. */
   readonly send?: (text: string) => Effect.Effect<void>
   /** What the locked handler of `Work` runs. */
@@ -39,9 +39,9 @@ export interface Settings {
 
 /** The definition, and `open`, which gives a client of a server that runs until the scope closes. */
 export const accounts = (name: string, hosted: boolean, settings: Settings = {}) => {
-  const { keyRetention = "1 day", locked = Effect.void, send = () => Effect.void } = settings
+  const { idempotencyRetention = "1 day", locked = Effect.void, send = () => Effect.void } = settings
   // Typed as hosted: both kinds have every operation that the tests use.
-  class Account extends DgenServer.Service<Account>()(name, { ...options, keyRetention, hosted: hosted as true }) {}
+  class Account extends DgenServer.Service<Account>()(name, { ...options, idempotencyRetention, hosted: hosted as true }) {}
   const behaviour = Account.behaviour({
     init: Effect.succeed([]),
     handlers: {
@@ -52,22 +52,22 @@ export const accounts = (name: string, hosted: boolean, settings: Settings = {})
       Hang: (_, lines) => DgenServer.noReply(lines),
       Mail: (_, lines) => DgenServer.reply(undefined, lines, [1, 2].map((n) => Account.action("Send", `${name} ${n}`))),
       Work: (_, lines) => DgenServer.lock(lines),
-      Close: () => DgenServer.reply(undefined, DgenServer.gone),
-      CloseLater: () => DgenServer.noReply(DgenServer.gone),
+      Close: () => DgenServer.reply(undefined, DgenServer.terminate),
+      CloseLater: () => DgenServer.noReply(DgenServer.terminate),
       CloseLocked: (_, lines) => DgenServer.lock(lines),
-      CloseSilently: () => DgenServer.noReply(DgenServer.gone)
+      CloseSilently: () => DgenServer.noReply(DgenServer.terminate)
     }
   })
   const handlers = Layer.merge(
-    Account.actionsLayer({ Send: (text) => send(text) }),
-    Account.lockedLayer({
+    Account.layerActions({ Send: (text) => send(text) }),
+    Account.layerLocked({
       Work: (_, lines) => Effect.as(locked, DgenServer.reply(undefined, [...lines, "worked"])),
       CloseLocked: ({ replies }) =>
-        Effect.succeed(replies ? DgenServer.reply(undefined, DgenServer.gone) : DgenServer.noReply(DgenServer.gone))
+        Effect.succeed(replies ? DgenServer.reply(undefined, DgenServer.terminate) : DgenServer.noReply(DgenServer.terminate))
     })
   )
   const common = { ...fast, grace: 0, deadLetterThreshold: 1, lockTimeout: "1 hour" } as const
-  const host = Layer.build(Layer.fresh(Account.hostLayer(behaviour, common).pipe(Layer.provide(handlers))))
+  const host = Layer.build(Layer.fresh(Account.layerHost(behaviour, common).pipe(Layer.provide(handlers))))
   type Hosts = Effect.Success<typeof host>
   const hosts = new Map<object, Hosts>()
   const openHosted = Effect.fnUntraced(function*(tuid: Tuple.Tuple) {

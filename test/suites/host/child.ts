@@ -10,7 +10,7 @@ const [, , store, root, consumeK] = process.argv
 const told = makeTold()
 told.now = Date.now
 
-const hosts = Layer.merge(hosting(told, { consumeK: Number(consumeK) }), Who.hostLayer(whoBehaviour))
+const hosts = Layer.merge(hosting(told, { consumeK: Number(consumeK) }), Who.layerHost(whoBehaviour))
 
 const untilEnded = Effect.callback<void>((resume) => {
   process.once("SIGTERM", () => resume(Effect.void))

@@ -17,7 +17,7 @@ storeSuite((store, backend) => {
       test(
         `${kind} servers leave no row in the store, however they terminate`,
         Effect.gen(function*() {
-          const definition = accounts("Account", hosted, { keyRetention: 1 })
+          const definition = accounts("Account", hosted, { idempotencyRetention: 1 })
           for (const [how, terminate] of Object.entries(terminations)) yield* terminate(definition, [how])
           yield* until(serverRows, (rows) => rows.length === 0)
         })

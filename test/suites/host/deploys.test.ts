@@ -16,12 +16,12 @@ class New extends DgenServer.Service<New>()("Basket", {
   messages: { Add, Clear: DgenServer.cast() }
 }) {}
 
-const old = Old.hostLayer(Old.behaviour({
+const old = Old.layerHost(Old.behaviour({
   init: Effect.succeed({ items: [] }),
   handlers: { Add: (item, { items }) => DgenServer.noReply({ items: [...items, item] }) }
 }))
 
-const young = New.hostLayer(New.behaviour({
+const young = New.layerHost(New.behaviour({
   init: Effect.succeed({ items: [] }),
   handlers: {
     Add: (item, { items }) => DgenServer.noReply({ items: [...items, item] }),

@@ -37,16 +37,16 @@ interface Work {
 const host = (work: Work, options: DgenServer.HostOptions = {}) =>
   Effect.gen(function*() {
     const run = (attempt: number) => work.locked?.(attempt) ?? Effect.void
-    const layer = Stall.hostLayer(behaviour, { lockTimeout: "1 minute", grace: 30, restart: undefined, ...options })
+    const layer = Stall.layerHost(behaviour, { lockTimeout: "1 minute", grace: 30, restart: undefined, ...options })
       .pipe(
         Layer.provide([
-          Stall.lockedLayer({
+          Stall.layerLocked({
             Work: (_, state, { attempt }) =>
               Effect.as(run(attempt), DgenServer.reply(attempt, [...state, `worked ${attempt}`])),
             WorkCast: (_, state, { attempt }) =>
               Effect.as(run(attempt), DgenServer.noReply([...state, `worked ${attempt}`]))
           }),
-          Stall.actionsLayer({ Tell: (line) => work.tell?.(line) ?? Effect.void })
+          Stall.layerActions({ Tell: (line) => work.tell?.(line) ?? Effect.void })
         ])
       )
     const scope = yield* Scope.fork(yield* Effect.scope)

@@ -55,12 +55,12 @@ const behaviour = Cart.behaviour({
 /** What the locked handler of a test does. */
 class Till extends Context.Service<Till, { readonly pay: Effect.Effect<void> }>()("test/Till") {}
 
-const locked = Cart.lockedLayer({
+const locked = Cart.layerLocked({
   Pay: (_, state) => Effect.flatMap(Till, ({ pay }) => Effect.as(pay, DgenServer.reply("paid", state)))
 })
 
 const hosting = (options: DgenServer.HostOptions = {}, pay: Effect.Effect<void> = Effect.void) =>
-  Cart.hostLayer(behaviour, { lockTimeout: "1 minute", ...options }).pipe(
+  Cart.layerHost(behaviour, { lockTimeout: "1 minute", ...options }).pipe(
     Layer.provide(locked),
     Layer.provide(Layer.succeed(Till, { pay }))
   )
@@ -376,7 +376,7 @@ storeSuite((name, backend) => {
         const definition = { state: Schema.Int, messages: {} }
         assert.throws(() => DgenServer.Service<Cart>()("x".repeat(257), { ...definition, hosted: true }), /256/)
         const Lone: any = DgenServer.Service<Cart>()("Lone", definition)
-        const lone: Layer.Layer<never, Error> = Lone.hostLayer(
+        const lone: Layer.Layer<never, Error> = Lone.layerHost(
           Lone.behaviour({ init: Effect.succeed(0), handlers: {} })
         )
         assert.include((yield* Effect.flip(Layer.build(lone))).message, `"hosted" must be true`)

@@ -37,12 +37,12 @@ const behaviour = Order.behaviour({
     Send: (_, order) =>
       Effect.as(
         Effect.orDie(Order.castLaterSelfTx("Drop", { after: "1 hour" })),
-        DgenServer.reply(order.items, DgenServer.gone, [Order.action("Print", { items: order.items })])
+        DgenServer.reply(order.items, DgenServer.terminate, [Order.action("Print", { items: order.items })])
       ),
-    Drop: () => DgenServer.noReply(DgenServer.gone),
+    Drop: () => DgenServer.noReply(DgenServer.terminate),
     Wait: (_, order) => DgenServer.noReply({ items: [...order.items, "waits"] }),
     Pay: (_, order) => DgenServer.lock(order),
-    Quit: () => DgenServer.noReply(DgenServer.gone),
+    Quit: () => DgenServer.noReply(DgenServer.terminate),
     Items: (_, order) => DgenServer.reply(order.items, order)
   }
 })
@@ -51,10 +51,10 @@ const tuid = ["order", 7]
 
 const host = (pay: Effect.Effect<void> = Effect.void) =>
   Layer.build(Layer.fresh(
-    Order.hostLayer(behaviour, { lockTimeout: "1 minute" }).pipe(
-      Layer.provide(Order.lockedLayer({ Pay: () => Effect.as(pay, DgenServer.reply("paid", DgenServer.gone)) })),
+    Order.layerHost(behaviour, { lockTimeout: "1 minute" }).pipe(
+      Layer.provide(Order.layerLocked({ Pay: () => Effect.as(pay, DgenServer.reply("paid", DgenServer.terminate)) })),
       Layer.provide(
-        Order.actionsLayer({ Print: (payload, order) => Effect.sync(() => void printed.push([payload, order])) })
+        Order.layerActions({ Print: (payload, order) => Effect.sync(() => void printed.push([payload, order])) })
       )
     )
   ))
@@ -151,7 +151,7 @@ storeSuite((name, backend) => {
           init: Effect.succeed({ items: ["first"] }),
           handlers: {
             Add: ({ item }, current) => DgenServer.noReply({ items: [...current.items, item] }),
-            Send: (_, current) => DgenServer.reply(current.items, DgenServer.gone)
+            Send: (_, current) => DgenServer.reply(current.items, DgenServer.terminate)
           }
         })
         const one = yield* Lone.start(lone, { tuid: ["lone"] })

@@ -81,8 +81,8 @@ storeSuite((name, backend) => {
             const till = yield* client
             yield* till.call("Pay", pay, { key })
             const error = yield* Effect.flip(till.call("Pay", { item: "other" }, { key }))
-            assert.deepInclude(error, { _tag: "KeyReused", key, tag: "Pay", tuid: "[\"till\",1]" })
-            assert.strictEqual(yield* endOf(till.call("Later", pay, { key })), "KeyReused")
+            assert.deepInclude(error, { _tag: "IdempotencyKeyReused", key, tag: "Pay", tuid: "[\"till\",1]" })
+            assert.strictEqual(yield* endOf(till.call("Later", pay, { key })), "IdempotencyKeyReused")
             yield* till.cast("Note", { item: "pay", times: 2 }, { key })
             yield* till.cast("Note", { item: "b", times: 1 }, { key: "b" })
             // an older sender does not know of the default
@@ -241,13 +241,13 @@ storeSuite((name, backend) => {
           )
         }
         test(
-          "has its place among maxKeys: a call with one too many fails, a cast becomes a dead letter",
+          "has its place among maxIdempotencyKeys: a call with one too many fails, a cast becomes a dead letter",
           Effect.gen(function*() {
             yield* go()
             const till = yield* client
             for (const i of [1, 2, 3]) yield* till.call("Pay", pay, { key: `${i}` })
             const error = yield* Effect.flip(till.call("Pay", pay, { key: "4" }))
-            assert.deepInclude(error, { _tag: "TooManyKeys", limit: 3, tag: "Pay" })
+            assert.deepInclude(error, { _tag: "TooManyIdempotencyKeys", limit: 3, tag: "Pay" })
             yield* till.cast("Note", { item: "a", times: 1 }, { key: "4" })
             yield* till.cast("Note", { item: "b", times: 1 })
             yield* until(till.queueLength, (length) => length === 0)

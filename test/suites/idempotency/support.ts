@@ -27,7 +27,7 @@ const messages = {
 }
 const state = Schema.Struct({ done: Schema.Array(Schema.String), waiting: Schema.Array(DgenServer.From) })
 type State = typeof state.Type
-const options = { state, messages, keyRetention: "1 hour", maxKeys: 3 } as const
+const options = { state, messages, idempotencyRetention: "1 hour", maxIdempotencyKeys: 3 } as const
 
 export class Till extends DgenServer.Service<Till>()("Till", options) {}
 export class HostedTill extends DgenServer.Service<HostedTill>()("HostedTill", { ...options, hosted: true }) {}
@@ -66,7 +66,7 @@ const handlers = (own: { readonly replyTo: typeof Till.replyTo }) => ({
   Work: ({ item }: { readonly item: string }, state: State) => DgenServer.lock(did(state, `lock ${item}`)),
   WorkCast: ({ item }: { readonly item: string }, state: State) => DgenServer.lock(did(state, `lock ${item}`)),
   End: ({ item }: { readonly item: string }, _state: State) =>
-    item === "silently" ? DgenServer.noReply(DgenServer.gone) : DgenServer.reply(item, DgenServer.gone),
+    item === "silently" ? DgenServer.noReply(DgenServer.terminate) : DgenServer.reply(item, DgenServer.terminate),
   Count: (_: void, state: State) => DgenServer.reply(state.done, state)
 })
 
@@ -115,7 +115,7 @@ export const kinds = {
     hosted: false,
     run: (options: DgenServer.Options = {}, locked: any = open) =>
       Effect.asVoid(Till.start(behaviours.started, { ...fast, tuid, ...options })).pipe(
-        Effect.provide(Till.lockedLayer(locked))
+        Effect.provide(Till.layerLocked(locked))
       ),
     client: Till.client({ tuid }),
     kill: Effect.scoped(Effect.flatMap(Effect.suspend(() => startTill), (running) => running.kill())),
@@ -129,7 +129,7 @@ export const kinds = {
     run: (options: DgenServer.Options = {}, locked: any = open) => {
       const { consume: _, reset: __, ...host } = { lockTimeout: "1 minute" as const, ...fast, ...options }
       return Effect.asVoid(Layer.build(Layer.fresh(
-        HostedTill.hostLayer(behaviours.hosted, host).pipe(Layer.provide(HostedTill.lockedLayer(locked)))
+        HostedTill.layerHost(behaviours.hosted, host).pipe(Layer.provide(HostedTill.layerLocked(locked)))
       )))
     },
     kill: Effect.flatMap(HostedTill.client({ tuid }), (till) => till.kill),
@@ -167,5 +167,5 @@ export const keyRows = Effect.map(
 /** Another handle of the started server, that does not consume. */
 export const startTill = Effect.provide(
   Till.start(behaviours.started, { tuid, consume: false }),
-  Till.lockedLayer(open as any)
+  Till.layerLocked(open as any)
 )

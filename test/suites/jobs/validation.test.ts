@@ -124,7 +124,7 @@ jobsSuite("refusals", ({ live, timed }) => {
         [Work.layerCron("c", { cron: "@never", data: data(1) }), "cron"],
         [Work.layerCron("c".repeat(5_000), { cron: "* * * * *", data: data(1) }), "name"],
         [Work.layerCron("c", { cron: "* * * * *", missedLimit: 0, data: data(1) }), "missedLimit"],
-        [Work.layerCron("c", { cron: "* * * * *", restLimit: -1, data: data(1) }), "restLimit"],
+        [Work.layerCron("c", { cron: "* * * * *", catchUpWindow: -1, data: data(1) }), "catchUpWindow"],
         [Work.layerCron("c", { cron: "* * * * *", onDstGap: "later" as any, data: data(1) }), "onDstGap"],
         [Work.layerCron("c", { cron: "* * * * *", onDstOverlap: "never" as any, data: data(1) }), "onDstOverlap"],
         [Work.layerCron("c", { cron: "* * * * *", missed: "some" as any, data: data(1) }), "missed"],
@@ -258,7 +258,7 @@ jobsSuite("refusals", ({ live, timed }) => {
     "a job whose data cannot be read is dead when its grace is over, says why, and holds nobody up",
     Effect.gen(function*() {
       const Older = Jobs.make("work", { data: Schema.String })
-      const Work = Jobs.make("work", { data: Data, unreadableGrace: 0 })
+      const Work = Jobs.make("work", { data: Data, undecodableGrace: 0 })
       yield* transact(Older.add("old", "text", { scheduledAt: 1 }))
       yield* transact(Work.add("new", data(1)))
       const error = yield* Effect.flip(transact(Work.getData("old")))

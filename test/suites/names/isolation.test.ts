@@ -88,7 +88,7 @@ const behaviour = Box.behaviour({
   }
 })
 
-const host = Layer.fresh(Box.hostLayer(behaviour))
+const host = Layer.fresh(Box.layerHost(behaviour))
 const box = Box.client({ tuid: ["box"] })
 
 const replyOf = (client: Effect.Success<typeof box>, key: string) =>

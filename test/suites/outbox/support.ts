@@ -57,7 +57,7 @@ const handlers = (own: typeof Clerk): any => ({
   Work: (_: unknown, state: State) => DgenServer.lock(state),
   Stop: ({ item }: { readonly item: string }, state: State) =>
     DgenServer.stop("told to", [...state, item], asked(own, item)),
-  End: ({ item }: { readonly item: string }) => DgenServer.reply(undefined, DgenServer.gone, asked(own, item)),
+  End: ({ item }: { readonly item: string }) => DgenServer.reply(undefined, DgenServer.terminate, asked(own, item)),
   Wrong: (_: unknown, state: State) => DgenServer.reply(undefined, state, [own.action("Send", { item: 1 } as any)]),
   Long: ({ chars }: { readonly chars: number }, state: State) =>
     DgenServer.reply(undefined, state, [own.action("Send", { item: "x".repeat(chars) })])
@@ -98,14 +98,14 @@ const layersOf = (own: typeof Clerk, desk: Desk): any => {
       return Effect.asVoid(desk.during(run))
     })
   return Layer.merge(
-    own.actionsLayer({
+    own.layerActions({
       Send: ({ item }, context) => run(item, context),
       Bill: ({ item, secret }, context) => run(`${item} ${Redacted.value(secret)}`, context),
       Bare: (_, context) => run("bare", context),
       Tell: ({ item }) => Effect.sync(() => void desk.told.push(item)),
       Halt: () => Effect.succeed(DgenServer.halt)
     }),
-    own.lockedLayer({
+    own.layerLocked({
       Work: ({ item }, state) =>
         Effect.succeed(DgenServer.reply(state.length + 1, [...state, item], asked(own, item))) as any
     })
@@ -140,7 +140,7 @@ export const kinds: { readonly started: Way; readonly hosted: Way } = {
     own: HostedClerk as any,
     run: (desk, { tuid: where = tuid, ...options } = {}) => {
       const host = { lockTimeout: "1 minute" as const, ...fast, ...options }
-      const layer = HostedClerk.hostLayer(behaviours.hosted, host).pipe(
+      const layer = HostedClerk.layerHost(behaviours.hosted, host).pipe(
         Layer.provide(layersOf(HostedClerk as any, desk))
       )
       return Effect.flatMap(
@@ -159,7 +159,7 @@ export const workerOf = (
   desk: Desk,
   options?: DgenServer.DurableWorkerOptions
 ): Effect.Effect<unknown, DgenServer.InvalidOption, Tenant.Tenant | Scope.Scope> =>
-  Layer.build(Layer.fresh(own.durableLayer(options).pipe(Layer.provide(layersOf(own, desk))))) as any
+  Layer.build(Layer.fresh(own.layerDurable(options).pipe(Layer.provide(layersOf(own, desk))))) as any
 
 /** The last sign of life of the one action that runs of a tag; empty while none does. */
 export const signOf = (own: typeof Clerk, tag: string) =>

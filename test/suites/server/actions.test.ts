@@ -81,13 +81,13 @@ const hire = (during: (line: string) => Effect.Effect<void> = () => Effect.void)
   const lines: Array<string> = []
   const write = (line: string) => Effect.andThen(during(line), Effect.sync(() => void lines.push(line)))
   const services = Layer.mergeAll(Layer.succeed(Post, { send: write }), Layer.succeed(File, { add: write }))
-  const actions = Clerk.actionsLayer({
+  const actions = Clerk.layerActions({
     Post: ({ item }, { items }) => Effect.flatMap(Post, (post) => post.send(`post ${item} ${items.length}`)),
     File: ({ item }, { items }) => Effect.flatMap(File, (file) => file.add(`file ${item} ${items.length}`)),
     Halt: () => Effect.succeed(DgenServer.halt),
     Crash: () => Effect.die(new Error("the post office burned down"))
   }).pipe(Layer.provide(services))
-  const locked = Clerk.lockedLayer({
+  const locked = Clerk.layerLocked({
     Work: ({ item }, { items }) =>
       Effect.succeed(DgenServer.reply(items.length + 1, { items: [...items, item] }, actionsOf(item)))
   })

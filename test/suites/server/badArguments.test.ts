@@ -37,7 +37,7 @@ const handlers: any = {
 
 const behaviour = Till.behaviour({ init: Effect.succeed({ total: 0 }), handlers })
 
-const actions = Till.actionsLayer({ Print: () => Effect.void })
+const actions = Till.layerActions({ Print: () => Effect.void })
 
 const tuid = ["Till"]
 
@@ -301,8 +301,8 @@ const badDefinitions = () => {
     "no behaviour": [() => loose.behaviour(undefined), /Till: a behaviour/],
     "no handlers": [() => loose.behaviour({ init: Effect.succeed({ total: 0 }) }), /Till: there is no handler/],
     "no init": [() => loose.behaviour({ handlers }), /Till: init/],
-    "no actions": [() => loose.actionsLayer(undefined), /Till: there is no handler of the action for Print/],
-    "no handler of dead letters": [() => loose.deadLetterLayer(5), /Till: the handler of dead letters/]
+    "no actions": [() => loose.layerActions(undefined), /Till: there is no handler of the action for Print/],
+    "no handler of dead letters": [() => loose.layerDeadLetter(5), /Till: the handler of dead letters/]
   }
   describe("definitions that are none", () => {
     for (const [what, [make, says]] of Object.entries(cases)) {

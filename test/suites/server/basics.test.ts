@@ -100,7 +100,7 @@ storeSuite((name, backend) => {
             )
             const error = yield* Effect.flip(server.call("Impure"))
             assert.strictEqual(error._tag, "ServerStopped")
-            assert.include(crashes, "ImpureCallback")
+            assert.include(crashes, "ImpureHandler")
           })
         )
         live(

@@ -48,12 +48,12 @@ export const startBomb = (
 ) =>
   Bomb.start(bomb, { ...fast, tuid: ["Bomb"], ...options }).pipe(
     Effect.provide([
-      Bomb.actionsLayer({
+      Bomb.layerActions({
         Burst: (name) => Effect.sync(() => explode(name)),
         Done: (name) => Effect.sync(() => done(name))
       }),
-      Bomb.lockedLayer({ Hold: (name) => Effect.sync(() => explode(name)) }),
-      Bomb.deadLetterLayer((letter) =>
+      Bomb.layerLocked({ Hold: (name) => Effect.sync(() => explode(name)) }),
+      Bomb.layerDeadLetter((letter) =>
         Effect.sync(() => {
           buried(letter)
           explode(String(letter.payload))

@@ -86,7 +86,7 @@ storeSuite((name, backend) => {
 
     describe("and their handler", () => {
       const told = (letters: Array<DgenServer.DeadLetter>, crash = false) =>
-        Mill.deadLetterLayer((letter) =>
+        Mill.layerDeadLetter((letter) =>
           Effect.flatMap(Desk, (desk) =>
             crash && letters.length === 0
               ? Effect.andThen(desk.put(letter), Effect.die(new Error("the desk is full")))

@@ -333,7 +333,7 @@ storeSuite((name, backend) => {
           yield* later.cast("Grind", { kilos: 7 })
           const call = yield* Effect.forkChild(later.call("New", undefined, { timeout: "20 seconds" }))
           yield* until(later.queueLength, (length) => length === 2)
-          const server = yield* startMill({ consumeK: 3, deadLetterThreshold: 3, unreadableGrace: 0 })
+          const server = yield* startMill({ consumeK: 3, deadLetterThreshold: 3, undecodableGrace: 0 })
           yield* server.castAll(grains("a"))
           const error: any = yield* failureOf(call)
           assert.deepStrictEqual([error._tag, error.attempts], ["DeadLettered", 3])

@@ -78,10 +78,10 @@ const sender = (runs: Array<number>) =>
     }
   })
 
-const noLock = Sender.lockedLayer({ Locked: () => Effect.succeed(DgenServer.reply("none", [])) })
+const noLock = Sender.layerLocked({ Locked: () => Effect.succeed(DgenServer.reply("none", [])) })
 
 const startSmall = (consume: boolean) =>
-  Small.start(small, { ...fast, tuid, consume }).pipe(Effect.provide(Small.lockedLayer(noLocks as any)))
+  Small.start(small, { ...fast, tuid, consume }).pipe(Effect.provide(Small.layerLocked(noLocks as any)))
 
 storeSuite((name, backend) => {
   const test = testsOf(backend, "full queues")
@@ -245,7 +245,7 @@ storeSuite((name, backend) => {
         const attempts: Array<number> = []
         const waiting = yield* Small.client({ tuid })
         yield* waiting.castAll([["Keep", { item: "x" }], ["Keep", { item: "y" }]])
-        const locked = Sender.lockedLayer({
+        const locked = Sender.layerLocked({
           Locked: Effect.fnUntraced(function*(_, kept, { attempt }) {
             attempts.push(attempt)
             yield* Effect.orDie(waiting.cast("Keep", { item: "from the lock" }))

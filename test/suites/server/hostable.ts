@@ -23,7 +23,7 @@ const hostedService = () => (name: string, definition: object) => {
       // the first state, which a host writes with the first message
       yield* Effect.scoped(start(behaviour, { ...rest, tuid, consume: false }))
       const scope = yield* Scope.fork(yield* Scope.Scope)
-      const layer = Base.hostLayer(behaviour, { ...rest, lockTimeout: rest.lockTimeout ?? "1 hour" })
+      const layer = Base.layerHost(behaviour, { ...rest, lockTimeout: rest.lockTimeout ?? "1 hour" })
       const built = yield* Effect.exit(Layer.buildWithScope(Layer.fresh(layer), scope))
       // a second consumer of one layer
       if (Exit.isFailure(built)) {

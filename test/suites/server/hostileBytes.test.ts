@@ -90,7 +90,7 @@ storeSuite((name, backend) => {
           const sender = yield* startLedger({ consume: false })
           yield* put(Tuple.pack([first, 0, 1], items), bytes)
           yield* sender.cast("Add", { amount: 7 })
-          const server = yield* startLedger({ unreadableGrace: 0 })
+          const server = yield* startLedger({ undecodableGrace: 0 })
           assert.strictEqual(yield* server.call("Sum", undefined, { timeout: "20 seconds" }), 7)
           const letters = (yield* Tenant.transact(DgenQueue.peekDeadLetters(Ledger.queue({ tuid })))).items
           assert.strictEqual(letters.length, 1)

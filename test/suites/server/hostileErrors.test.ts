@@ -244,8 +244,8 @@ storeSuite((name, backend) => {
             lockTimeout: "1 minute"
           } as const
           const server = yield* Sheet.start(sheet, options).pipe(Effect.provide([
-            Sheet.actionsLayer({ Print: () => Effect.void }),
-            Sheet.lockedLayer({
+            Sheet.layerActions({ Print: () => Effect.void }),
+            Sheet.layerLocked({
               Lock: (kind) => DgenServer.reply(undefined, { rows: [{ id: "a" }, hostile(kind)] })
             })
           ]))

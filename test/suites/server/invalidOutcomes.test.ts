@@ -34,8 +34,8 @@ const startPress = (print: Returns, bind: Returns = print) =>
     { tuid: ["Press"], deadLetterThreshold: 2, ...fast }
   ).pipe(
     Effect.provide(Layer.mergeAll(
-      Press.actionsLayer({ Ship: () => Effect.void }),
-      Press.lockedLayer({ Bind: (_, state) => bind(state) as Proper })
+      Press.layerActions({ Ship: () => Effect.void }),
+      Press.layerLocked({ Bind: (_, state) => bind(state) as Proper })
     ))
   )
 

@@ -66,7 +66,7 @@ export const ledger = (runs: (item: string) => void = () => {}) =>
 export const ledgerActions = (
   told: (item: string, state: { readonly items: ReadonlyArray<string> }) => void = () => {}
 ) =>
-  Ledger.actionsLayer({
+  Ledger.layerActions({
     Told: ({ item }, state) => Effect.sync(() => told(item, state)),
     Crash: () => Effect.die(new Error("the action crashed")),
     Halt: () => Effect.succeed(DgenServer.halt)

@@ -71,7 +71,7 @@ storeSuite((name, backend) => {
           const told: Array<string> = []
           const server = yield* startDesk(locked, { deadLetterThreshold: 2, consumeK }).pipe(
             Effect.provide(
-              Desk.deadLetterLayer(({ attempts, cause, tag }) =>
+              Desk.layerDeadLetter(({ attempts, cause, tag }) =>
                 Effect.sync(() => void told.push(`${tag} ${attempts} ${cause.includes("connection reset")}`))
               )
             )

@@ -84,8 +84,8 @@ export const deskHandlers = (
   const run = ({ item }: { readonly item: string }, state: State, context: Context) =>
     locked(item, state, context) as Effect.Effect<any, never>
   return Layer.merge(
-    Desk.lockedLayer({ Work: run, WorkCast: run, WorkInfo: run }),
-    Desk.actionsLayer({ Told: ({ item }, state) => told(item, state) })
+    Desk.layerLocked({ Work: run, WorkCast: run, WorkInfo: run }),
+    Desk.layerActions({ Told: ({ item }, state) => told(item, state) })
   )
 }
 

@@ -32,7 +32,7 @@ const start = (bodies: { readonly [what: string]: Body }, options: Options = {},
       Work: (_, state) => DgenServer.lock(state)
     }
   })
-  const locked = Monk.lockedLayer({
+  const locked = Monk.layerLocked({
     Work: (payload) =>
       Effect.succeed(
         DgenServer.update((fresh: { readonly done: ReadonlyArray<string> }) =>
@@ -87,7 +87,7 @@ storeSuite((name, backend) => {
   describe(`${name}: handlers`, () => {
     for (const [what, body] of Object.entries(impure)) {
       live(
-        `die with ImpureCallback when they wait for the world: ${what}`,
+        `die with ImpureHandler when they wait for the world: ${what}`,
         Effect.gen(function*() {
           const server = yield* start({ [what]: body })
           const told = (error: { readonly _tag: string; readonly message: string }, tag: string, expected: string) => {
@@ -141,7 +141,7 @@ storeSuite((name, backend) => {
       "of init die so, too, and leave nothing",
       Effect.gen(function*() {
         const exit: any = yield* Effect.exit(start({}, {}, impure["promise"]!))
-        assert.strictEqual(exit.cause.reasons[0].defect._tag, "ImpureCallback")
+        assert.strictEqual(exit.cause.reasons[0].defect._tag, "ImpureHandler")
         assert.strictEqual(exit.cause.reasons[0].defect.tag, "init")
         const client = yield* Monk.client()
         assert.isUndefined(yield* client.state)
@@ -273,7 +273,7 @@ storeSuite((name, backend) => {
           const logs = keptLogs()
           const unused = { Do: Effect.die, DoCast: Effect.die, Work: Effect.die }
           const failing = Monk.behaviour({ init: Effect.andThen(say, Effect.fail("no")), handlers: unused })
-          const handlers = Layer.mergeAll(Monk.lockedLayer({ Work: () => Effect.die("unused") }), logs.layer)
+          const handlers = Layer.mergeAll(Monk.layerLocked({ Work: () => Effect.die("unused") }), logs.layer)
           assert.strictEqual(
             yield* Effect.flip(Monk.start(failing, { tuid: ["Monk"] }).pipe(Effect.provide(handlers))),
             "no"

@@ -36,7 +36,7 @@ const make = (ask: Ask, options: DgenServer.Options = {}) =>
       ))
     const locked: Locked = (item, state, context) => Effect.as(tell, done(item, state, context))
     const server = yield* Desk.start(behaviour, { ...fast, tuid: ["Desk"], ...options }).pipe(
-      Effect.provide([deskHandlers(locked, () => Effect.asVoid(tell)), Desk.deadLetterLayer(() => Effect.asVoid(tell))])
+      Effect.provide([deskHandlers(locked, () => Effect.asVoid(tell)), Desk.layerDeadLetter(() => Effect.asVoid(tell))])
     )
     yield* Deferred.succeed(handle, server)
     return { server, asked: Deferred.await(asked) }

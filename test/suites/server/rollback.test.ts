@@ -51,7 +51,7 @@ storeSuite((name, backend) => {
   const live = testsOf(backend, "till")
   const start = (options: DgenServer.Options, ids: (id: string) => Effect.Effect<ReadonlyArray<string>>) =>
     Till.start(till, { tuid: ["Till"], ...options }).pipe(
-      Effect.provide(Till.lockedLayer({
+      Effect.provide(Till.layerLocked({
         Hold: (_, state, { id }) => Effect.map(ids(id), (all) => DgenServer.reply(all, state))
       }))
     )
@@ -111,7 +111,7 @@ storeSuite((name, backend) => {
         const letters: Array<string> = []
         const died = yield* Effect.all([Deferred.make<void>(), Deferred.make<void>()])
         const server = yield* start({ consumeK: 5, deadLetterThreshold: 1 }, idle).pipe(
-          Effect.provide(Till.deadLetterLayer((letter) =>
+          Effect.provide(Till.layerDeadLetter((letter) =>
             Effect.suspend(() => {
               letters.push(letter.id)
               return Effect.asVoid(Deferred.succeed(died[letters.length - 1]!, undefined))

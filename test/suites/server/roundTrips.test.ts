@@ -46,11 +46,11 @@ const start = Effect.fnUntraced(function*(options: DgenServer.Options = {}) {
     }
   })
   const layer = Layer.mergeAll(
-    Greeter.actionsLayer({
+    Greeter.layerActions({
       Ordinary: (payload, state) => Effect.asVoid(Queue.offer(seen, { payload, state })),
       Durable: (payload) => Effect.asVoid(Queue.offer(seen, { payload }))
     }),
-    Greeter.lockedLayer({
+    Greeter.layerLocked({
       AskLocked: () => Effect.succeed(DgenServer.reply(undefined, { name: "BOB" }, [Greeter.action("Ordinary", given)]))
     })
   )
@@ -141,9 +141,9 @@ storeSuite((name, backend) => {
           }
         })
         yield* Layer.build(
-          HostedGreeter.hostLayer(behaviour, { lockTimeout: "1 hour" }).pipe(Layer.provide([
-            HostedGreeter.actionsLayer({ Ordinary: () => Effect.void, Durable: () => Effect.void }),
-            HostedGreeter.lockedLayer({ AskLocked: () => Effect.never })
+          HostedGreeter.layerHost(behaviour, { lockTimeout: "1 hour" }).pipe(Layer.provide([
+            HostedGreeter.layerActions({ Ordinary: () => Effect.void, Durable: () => Effect.void }),
+            HostedGreeter.layerLocked({ AskLocked: () => Effect.never })
           ]))
         )
         const client = yield* HostedGreeter.client({ tuid: ["greeter"] })

@@ -46,7 +46,7 @@ storeSuite((name, backend) => {
         let isBroken = true
         const server = yield* Till.start(till(() => isBroken), { ...fast, tuid: ["Till"], deadLetterThreshold: 2 })
           .pipe(
-            Effect.provide([log, Till.deadLetterLayer((letter) => Effect.sync(() => void letters.push(letter)))])
+            Effect.provide([log, Till.layerDeadLetter((letter) => Effect.sync(() => void letters.push(letter)))])
           )
         const error = yield* Effect.flip(
           Effect.provide(server.call("Pay", { card: Redacted.make(SECRET), name: "Ada" }), log)

@@ -59,7 +59,7 @@ storeSuite((name, backend) => {
             const begun = yield* Deferred.make<void>()
             const hold = Effect.andThen(Deferred.succeed(begun, undefined), run)
             const start = startTelling(() => hold, { deadLetterThreshold: 1 }).pipe(
-              Effect.provide(Desk.deadLetterLayer(() => hold))
+              Effect.provide(Desk.layerDeadLetter(() => hold))
             )
             const { close, server } = yield* inScope(start)
             if (way === "cast") yield* server.cast("Note", { item: "a" })

@@ -230,7 +230,7 @@ storeSuite((name, backend) => {
           messages,
           hosted: true
         }) {}
-        const old = Old.hostLayer(Old.behaviour({
+        const old = Old.layerHost(Old.behaviour({
           init: Effect.succeed({ lines: ["ink"] }),
           handlers: {
             Look: (_, state) => DgenServer.reply("old", state),
@@ -238,7 +238,7 @@ storeSuite((name, backend) => {
             Add: ({ id }, state) => DgenServer.reply(1, { lines: [...state.lines, id] })
           }
         }))
-        const next = New.hostLayer(New.behaviour({
+        const next = New.layerHost(New.behaviour({
           init: Effect.succeed({ items: [], total: 0 }),
           handlers: {
             Look: (_, state) => DgenServer.reply(`${state.total}`, state),

@@ -47,9 +47,9 @@ const everyWay = Effect.fnUntraced(function*(consumeK: number) {
   const buried: Array<string | undefined> = []
   const server = yield* Seen.start(seen, { ...fast, tuid: ["Seen"], consumeK, deadLetterThreshold: 2 }).pipe(
     Effect.provide([
-      Seen.actionsLayer({ Tell: (n) => Effect.andThen(observed, Effect.sync(() => void told.push(n))) }),
-      Seen.lockedLayer({ Hold: (_, n) => Effect.as(observed, DgenServer.reply(n + 1, n + 1)) }),
-      Seen.deadLetterLayer(({ tag }) => Effect.andThen(observed, Effect.sync(() => void buried.push(tag))))
+      Seen.layerActions({ Tell: (n) => Effect.andThen(observed, Effect.sync(() => void told.push(n))) }),
+      Seen.layerLocked({ Hold: (_, n) => Effect.as(observed, DgenServer.reply(n + 1, n + 1)) }),
+      Seen.layerDeadLetter(({ tag }) => Effect.andThen(observed, Effect.sync(() => void buried.push(tag))))
     ])
   )
   assert.strictEqual(yield* server.call("Add"), 1)

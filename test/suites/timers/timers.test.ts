@@ -59,7 +59,7 @@ const kinds = {
     hosted: false
   },
   hosted: {
-    run: Effect.asVoid(Layer.build(Layer.fresh(Hosted.hostLayer(behaviours.hosted)))),
+    run: Effect.asVoid(Layer.build(Layer.fresh(Hosted.layerHost(behaviours.hosted)))),
     client: Hosted.client({ tuid }),
     hosted: true
   }

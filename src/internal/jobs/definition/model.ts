@@ -67,7 +67,7 @@ export interface JobTypeModel {
   /** Nobody has said how long: a process that does not use the type need not stay awake for it. */
   readonly hasOwnRetention: boolean
   /** How long a job with data that this version cannot read waits for one that can. */
-  readonly unreadableGraceMillis: number
+  readonly undecodableGraceMillis: number
   readonly maxRunning: number
   readonly maxRunningPerConcurrencyKey: number
   /** A due job counts as one priority higher each time it has waited for so long; `Infinity` for never. */
@@ -89,7 +89,7 @@ export interface Options {
   readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
   readonly maxAttempts?: number | undefined
   readonly retention?: Retention | undefined
-  readonly unreadableGrace?: Duration.Input | undefined
+  readonly undecodableGrace?: Duration.Input | undefined
   readonly maxRunning?: number | undefined
   readonly maxRunningPerConcurrencyKey?: number | undefined
   readonly aging?: Duration.Input | undefined
@@ -115,7 +115,7 @@ const rateOf = (input: RateInput | undefined): Rate | undefined => {
 const TIMEOUT_DEFAULT = "30 seconds"
 
 /** As for messages of servers: longer than a deploy takes to reach every process. */
-const UNREADABLE_GRACE_DEFAULT = "10 minutes"
+const UNDECODABLE_GRACE_DEFAULT = "10 minutes"
 
 /** How long jobs stay that have ended, for both kinds or for each. */
 export type Retention = Duration.Input | {
@@ -214,8 +214,8 @@ const problemOf = (type: Tuple.Element, options: Options): InvalidOption | undef
         : undefined
     ) ??
     problem(
-      "unreadableGrace",
-      millisOf(options.unreadableGrace ?? 0) === undefined ? "must be a duration" : undefined
+      "undecodableGrace",
+      millisOf(options.undecodableGrace ?? 0) === undefined ? "must be a duration" : undefined
     ) ??
     problem(
       "retry",
@@ -257,7 +257,7 @@ export const make = (type: Tuple.Element, input: Options): JobTypeModel => {
     retentionMillis: millisOf(retentionsOf(options.retention).finished) ?? Infinity,
     deadRetentionMillis: millisOf(retentionsOf(options.retention).dead) ?? Infinity,
     hasOwnRetention: options.retention !== undefined,
-    unreadableGraceMillis: millisOf(options.unreadableGrace ?? UNREADABLE_GRACE_DEFAULT) ?? 0,
+    undecodableGraceMillis: millisOf(options.undecodableGrace ?? UNDECODABLE_GRACE_DEFAULT) ?? 0,
     maxRunning: options.maxRunning ?? Infinity,
     maxRunningPerConcurrencyKey: options.maxRunningPerConcurrencyKey ?? Infinity,
     agingMillis: options.aging === undefined ? Infinity : millisOf(options.aging) ?? Infinity,

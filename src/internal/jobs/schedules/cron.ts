@@ -7,7 +7,7 @@
  * 1. Who handles ticks reads the row and writes it in the transaction that adds the jobs: a tick is handled at most once,
  *    in whatever process.
  * 2. A schedule begins now, and nothing before is missed, when the store does not know it, when another expression or
- *    zone wrote the row, when nobody ran it for its `restLimit`, and when the row's next tick lies further ahead than the
+ *    zone wrote the row, when nobody ran it for its `catchUpWindow`, and when the row's next tick lies further ahead than the
  *    schedule can reach: then a clock was wrong.
  * 3. A process that has run the schedule goes on from what it has seen to itself where another expression has written the
  *    row, or a clock that was wrong, or where the row is damaged: while a deploy replaces one process after the other, both
@@ -61,8 +61,8 @@ const SEEN_LEAST_MILLIS = 60_000
 /** Who runs it and has not said so for so many times as long has not run it. */
 const SEEN_TOLERANCE = 2
 
-const seenEvery = ({ restLimitMillis }: Plan): number =>
-  Math.max(SEEN_LEAST_MILLIS, Math.min(SEEN_MILLIS, restLimitMillis / SEEN_PER_REST))
+const seenEvery = ({ catchUpWindowMillis }: Plan): number =>
+  Math.max(SEEN_LEAST_MILLIS, Math.min(SEEN_MILLIS, catchUpWindowMillis / SEEN_PER_REST))
 
 /** What a fiber remembers of its last turn. */
 interface Memory {
@@ -112,7 +112,7 @@ const beginning = (
   }
   // also for who ran it all the time, as far as it knows: its machine slept, or its clock was set
   const least = handledMillis === undefined ? 0 : SEEN_TOLERANCE * seenEvery(plan)
-  if (now - row.seenMillis > Math.max(least, restLimit(plan, row))) {
+  if (now - row.seenMillis > Math.max(least, catchUpWindow(plan, row))) {
     return { from: now, note: `begins now: no process ran it since ${iso(row.seenMillis)}` }
   }
   // somebody whose clock is behind has let it begin now
@@ -120,10 +120,10 @@ const beginning = (
   return { from: isAnew && now - row.handledMillis > CLOCK_DIFFERENCE_MILLIS ? now : row.handledMillis }
 }
 
-const restLimit = ({ restLimitMillis, ticks }: Plan, { handledMillis }: Row.Row): number => {
+const catchUpWindow = ({ catchUpWindowMillis, ticks }: Plan, { handledMillis }: Row.Row): number => {
   const first = ticks.next(handledMillis)
   const second = first === undefined ? undefined : ticks.next(first)
-  return Math.max(restLimitMillis, second === undefined ? 0 : 2 * (second - first!))
+  return Math.max(catchUpWindowMillis, second === undefined ? 0 : 2 * (second - first!))
 }
 
 interface Chosen {

@@ -51,7 +51,7 @@ export interface CronOptions<A> {
    * A schedule that no process ran for longer than this begins anew, and nothing of that time is made up for: 30 days if
    * absent, or twice the time between its ticks if that is longer.
    */
-  readonly restLimit?: Duration.Input | undefined
+  readonly catchUpWindow?: Duration.Input | undefined
   /**
    * The data of a tick's job; a function gets the tick's time in milliseconds since 1970. A tick for which it throws, or
    * gives data that does not fit the schema, gets no job: that is logged as an error, and the next tick comes.
@@ -64,7 +64,7 @@ export interface Plan extends Expression {
   readonly name: string
   readonly missed: "skip" | "latest" | "all"
   readonly missedLimit: number
-  readonly restLimitMillis: number
+  readonly catchUpWindowMillis: number
   readonly priority: number
   readonly dataOf: (tickMillis: number) => unknown
 }
@@ -77,7 +77,7 @@ const problemOf = (
   name: string,
   options: CronOptions<any>
 ): readonly [string, string] | undefined => {
-  const { data, missed = "latest", missedLimit = 1, priority = 0, restLimit = REST_DEFAULT } = options
+  const { data, missed = "latest", missedLimit = 1, priority = 0, catchUpWindow = REST_DEFAULT } = options
   if (typeof name !== "string" || name.length === 0 || !name.isWellFormed()) {
     return ["name", "must be a string that is not empty"]
   }
@@ -87,7 +87,7 @@ const problemOf = (
   if (!Number.isInteger(missedLimit) || missedLimit < 1 || missedLimit > MISSED_LIMIT) {
     return ["missedLimit", `must be a whole number from 1 to ${MISSED_LIMIT}`]
   }
-  if (millisOf(restLimit) === undefined) return ["restLimit", "must be a duration"]
+  if (millisOf(catchUpWindow) === undefined) return ["catchUpWindow", "must be a duration"]
   if (!isPriority(priority)) {
     return ["priority", `must be a whole number from -${PRIORITY_LIMIT} to ${PRIORITY_LIMIT}`]
   }
@@ -106,7 +106,7 @@ export const planOf = (
   if (problem !== undefined) {
     return Result.fail(new InvalidOption({ type: model.type, option: problem[0], problem: problem[1] }))
   }
-  const { data, missed = "latest", missedLimit = MISSED_DEFAULT, priority = 0, restLimit = REST_DEFAULT } = options
+  const { data, missed = "latest", missedLimit = MISSED_DEFAULT, priority = 0, catchUpWindow = REST_DEFAULT } = options
   return Result.mapBoth(expressionOf(options), {
     onFailure: (problem) => new InvalidOption({ type: model.type, ...problem }),
     onSuccess: (expression) => ({
@@ -114,7 +114,7 @@ export const planOf = (
       name,
       missed,
       missedLimit,
-      restLimitMillis: millisOf(restLimit)!,
+      catchUpWindowMillis: millisOf(catchUpWindow)!,
       priority,
       dataOf: typeof data === "function" ? data : () => data
     })

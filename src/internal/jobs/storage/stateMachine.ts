@@ -190,11 +190,11 @@ export const putOff = (jobScope: JobScope, id: Tuple.Element, row: Row, error: s
   const { model, tx: { timeMillis } } = jobScope
   const since = row.unreadableSince ?? timeMillis
   const waited = timeMillis - since
-  if (waited >= model.unreadableGraceMillis) {
+  if (waited >= model.undecodableGraceMillis) {
     return failRun(jobScope, id, { ...row, unreadableSince: undefined }, { error, nextAt: undefined })
   }
   const pause = Math.min(UNREAD_PAUSE_MAX_MILLIS, Math.max(UNREAD_PAUSE_MIN_MILLIS, waited))
-  const scheduledAt = timeMillis + Math.min(pause, Math.ceil(model.unreadableGraceMillis - waited))
+  const scheduledAt = timeMillis + Math.min(pause, Math.ceil(model.undecodableGraceMillis - waited))
   change(jobScope, id, row, { ...row, scheduledAt, order: undefined, unreadableSince: since, error })
   return Effect.void
 }

@@ -91,13 +91,13 @@ export const castErrors = [
 export const callErrors = [
   ...castErrors,
   withStatus(410, Errors.ServerKilled, "The server ended while the call waited."),
-  withStatus(422, Errors.KeyReused, "The key belongs to another message or payload."),
+  withStatus(422, Errors.IdempotencyKeyReused, "The key belongs to another message or payload."),
   withStatus(423, Errors.Locked, "The message asks for a lock that is held."),
   withStatus(500, Errors.HandlerCrashed, "The handler crashed. The log has it under this id."),
   withStatus(500, Errors.DeadLettered, "Handling the message failed for good. The log has it under this id."),
   withStatus(503, Errors.LockFenced, "The lock was broken while the message was handled."),
   withStatus(503, Errors.ServerStopped, "The server has stopped in this process."),
-  withStatus(503, Errors.TooManyKeys, "The server has as many keys as it may."),
+  withStatus(503, Errors.TooManyIdempotencyKeys, "The server has as many keys as it may."),
   withStatus(504, Errors.CallTimeout, "No answer in time. The message may still be handled.")
 ] as const
 

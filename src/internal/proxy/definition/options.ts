@@ -19,7 +19,7 @@ import {
   ProtocolTypeId
 } from "../../server/definition/protocol.ts"
 
-/** A request from outside, as `keyOf` sees it. */
+/** A request from outside, as `idempotencyKey` sees it. */
 export interface Request<out Address = unknown> {
   /** The message's tag. */
   readonly tag: string
@@ -35,7 +35,7 @@ export interface Exposure {
   readonly tag: string
   readonly kind: "call" | "cast"
   readonly toTuid: (address: any) => Tuple.Tuple | Effect.Effect<Tuple.Tuple, never, any>
-  readonly keyOf:
+  readonly idempotencyKey:
     | ((request: Request<any>) => string | undefined | Effect.Effect<string | undefined, never, any>)
     | undefined
   readonly timeout: Duration.Input | undefined
@@ -59,7 +59,7 @@ export interface Given {
   readonly messages: ReadonlyArray<string>
   readonly tuid: { readonly schema: Schema.Top; readonly toTuid: Exposure["toTuid"] }
   readonly authorization: unknown
-  readonly keyOf?: Exposure["keyOf"]
+  readonly idempotencyKey?: Exposure["idempotencyKey"]
   readonly timeout?: Duration.Input | undefined
   readonly maxBodyBytes?: number | undefined
   readonly bodyTimeout?: Duration.Input | undefined
@@ -100,15 +100,15 @@ export const exposed = (
       if (message === undefined || (kind !== "call" && kind !== "cast")) {
         throw refuse(`${formatValue(tag)} is no call and no cast of it: nothing else can be shown`)
       }
-      const { keyOf, timeout, tuid: { toTuid } } = given
+      const { idempotencyKey, timeout, tuid: { toTuid } } = given
       const { error, payload, success } = message
-      return { exposure: { server: name, tag, kind, toTuid, keyOf, timeout, ...limits }, payload, success, error }
+      return { exposure: { server: name, tag, kind, toTuid, idempotencyKey, timeout, ...limits }, payload, success, error }
     })
   }
 }
 
 const checkWho = (
-  { authorization, keyOf, tuid }: Given,
+  { authorization, idempotencyKey, tuid }: Given,
   middleware: string,
   refuse: (problem: string) => TypeError
 ): void => {
@@ -120,7 +120,7 @@ const checkWho = (
   if (!Predicate.isObject(tuid) || !Schema.isSchema(tuid.schema) || !Predicate.isFunction(tuid.toTuid)) {
     throw refuse(`tuid must have a schema, and toTuid, which makes a tuid of its values, not ${formatValue(tuid)}`)
   }
-  if (keyOf !== undefined && !Predicate.isFunction(keyOf)) throw refuse(`keyOf must be a function, not ${formatValue(keyOf)}`)
+  if (idempotencyKey !== undefined && !Predicate.isFunction(idempotencyKey)) throw refuse(`idempotencyKey must be a function, not ${formatValue(idempotencyKey)}`)
 }
 
 const limitsOf = (

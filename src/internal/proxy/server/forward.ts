@@ -43,7 +43,7 @@ export const forward = (
   const { address, headers, payload } = incoming
   const answer = Effect.gen(function*() {
     const tuid = yield* asEffect(exposure.toTuid(address))
-    const key = yield* asEffect(exposure.keyOf?.({ tag, address, payload, headers }))
+    const key = yield* asEffect(exposure.idempotencyKey?.({ tag, address, payload, headers }))
     const client = yield* Effect.provideContext(service.client({ tuid }), tenant)
     return kind === "call"
       ? yield* client.call(tag, payload, { key, timeout })

@@ -39,7 +39,7 @@ const LATER: ReadonlyArray<new(fields: any) => object> = [
 ]
 
 const retryAfter = (error: unknown): number | undefined => {
-  if (isInstanceOf(error, Errors.TooManyKeys)) return RETRY_AFTER_KEYS_SECONDS
+  if (isInstanceOf(error, Errors.TooManyIdempotencyKeys)) return RETRY_AFTER_KEYS_SECONDS
   return LATER.some((type) => isInstanceOf(error, type))
     ? RETRY_AFTER_SECONDS
     : undefined

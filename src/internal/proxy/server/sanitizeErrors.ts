@@ -72,13 +72,13 @@ const WITH_CAUSE: ReadonlyArray<readonly [ErrorClass, field: string]> = [
 const WITH_TUID: ReadonlyArray<ErrorClass> = [
   Errors.CallTimeout,
   Errors.InvalidPayload,
-  Errors.KeyReused,
+  Errors.IdempotencyKeyReused,
   Errors.Locked,
   Errors.LockFenced,
   Errors.PayloadTooLarge,
   Errors.QueueFull,
   Errors.ServerKilled,
-  Errors.TooManyKeys
+  Errors.TooManyIdempotencyKeys
 ]
 
 const told = (asked: Asked, error: unknown, cause: Cause.Cause<unknown>): Effect.Effect<unknown> => {
@@ -101,7 +101,7 @@ const told = (asked: Asked, error: unknown, cause: Cause.Cause<unknown>): Effect
   const type = WITH_TUID.find((type) => isInstanceOf(error, type))
   // the rest is what the message declares
   if (type === undefined) return Effect.succeed(error)
-  return Effect.succeed(changed(type, error, type === Errors.KeyReused ? { tuid, key: asked.key ?? "" } : { tuid }))
+  return Effect.succeed(changed(type, error, type === Errors.IdempotencyKeyReused ? { tuid, key: asked.key ?? "" } : { tuid }))
 }
 
 const BAD_KEY = "must have 1 to 256 bytes, with whom it is of"

@@ -12,7 +12,7 @@ import type { Tenant } from "../../../Tenant.ts"
 import { Transaction } from "../../../Transaction.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { type KeyWatch, awaitWatch, watchKey } from "../../transaction/watch.ts"
-import type { Definition, KeyResult } from "../definition/model.ts"
+import type { Definition, IdempotencyResult } from "../definition/model.ts"
 import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 import * as Answers from "./replyCodec.ts"
@@ -48,11 +48,11 @@ export const awaitKey = ({ keys, tenant }: Located, key: string): Effect.Effect<
 }
 
 /** What is known of a key. */
-export const result = (located: Located, key: string): Effect.Effect<KeyResult, BackendError> =>
+export const result = (located: Located, key: string): Effect.Effect<IdempotencyResult, BackendError> =>
   transact(
     located.tenant,
     Effect.flatMap(Transaction, (tx) =>
-      Effect.flatMap(IdempotencyRecords.read(tx, located.keys, key), (row): Effect.Effect<KeyResult> => {
+      Effect.flatMap(IdempotencyRecords.read(tx, located.keys, key), (row): Effect.Effect<IdempotencyResult> => {
         if (row?._tag === "Open") {
           return Effect.succeed({ _tag: "Waiting" })
         }

@@ -11,10 +11,10 @@ import { codecOf, packData, packValue, unpackValue } from "../../encoding/codec.
 import {
   DeadLettered,
   HandlerCrashed,
-  KeyReused,
+  IdempotencyKeyReused,
   ServerKilled,
   ServerStopped,
-  TooManyKeys
+  TooManyIdempotencyKeys
 } from "../definition/errors.ts"
 import type { Answer, Message } from "../definition/model.ts"
 import { type Addressed, identityOf } from "../storage/layout.ts"
@@ -119,10 +119,10 @@ export const decode = (who: Addressed, message: Message, bytes: Uint8Array): Ans
       }
       break
     case KEY_REUSED:
-      if (typeof value === "string") return Exit.fail(new KeyReused({ ...identityOf(who), tag, key: value }))
+      if (typeof value === "string") return Exit.fail(new IdempotencyKeyReused({ ...identityOf(who), tag, key: value }))
       break
     case TOO_MANY_KEYS:
-      if (typeof value === "number") return Exit.fail(new TooManyKeys({ ...identityOf(who), tag, limit: value }))
+      if (typeof value === "number") return Exit.fail(new TooManyIdempotencyKeys({ ...identityOf(who), tag, limit: value }))
       break
     case KILLED:
       return Exit.fail(new ServerKilled(identityOf(who)))

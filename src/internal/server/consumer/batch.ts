@@ -344,14 +344,14 @@ const runItems = Effect.fnUntracedEager(function*(
     if (prepared.ordinary.length > 0) actions.push({ id: input.id, span: handled.span, requests: prepared.ordinary })
     durable.push(...prepared.durable)
     outcomes.push(handled.outcome)
-    if (handled.stopped || handled.locks || handled.isGone) {
+    if (handled.stopped || handled.locks || handled.terminates) {
       last = { handled, item, input }
       break
     }
   }
   Queue.take(tx, server.keys, items.slice(0, taken))
   const lock = last?.handled.locks ? acquire(server, tx, last.input, last.item) : undefined
-  const saved = last?.handled.isGone === true
+  const saved = last?.handled.terminates === true
     ? yield* end(server, tx, current)
     : yield* Effect.mapErrorEager(
       save(
@@ -376,7 +376,7 @@ const runItems = Effect.fnUntracedEager(function*(
   })
   // before the answers: who has one finds the lines written, and the handle stopped
   tx.onCommit.unshift(() => logs.release())
-  if (last?.handled.isGone === true && !server.isHosted) tx.onCommit.unshift(() => gone(server))
+  if (last?.handled.terminates === true && !server.isHosted) tx.onCommit.unshift(() => gone(server))
   if (last?.handled.stopped) tx.onCommit.unshift(() => stop(server, formatValue(last.handled.stop)))
   return {
     _tag: "Done",
@@ -404,13 +404,13 @@ const meetItem = Effect.fnUntraced(function*(
   const met = yield* meet(server, tx, { ...input, key: input.key! }, input.id, sent)
   if (met._tag === "Fresh") return "fresh"
   if (met._tag === "TooMany" && input.message.kind !== "call") return "bury"
-  const answer = met._tag === "TooMany" ? Answers.tooManyKeys(server.definition.maxKeys) : met.answer
+  const answer = met._tag === "TooMany" ? Answers.tooManyKeys(server.definition.maxIdempotencyKeys) : met.answer
   if (input.caller !== undefined) yield* answerCaller(server.keys, tx, input.caller, answer)
   return "known"
 })
 
-const tooManyKeys = ({ definition: { maxKeys } }: Server): string =>
-  `its key is new, and the server has ${maxKeys} keys already: send it again later, or shorten keyRetention`
+const tooManyKeys = ({ definition: { maxIdempotencyKeys } }: Server): string =>
+  `its key is new, and the server has ${maxIdempotencyKeys} keys already: send it again later, or shorten idempotencyRetention`
 
 /** Dead-letters the first message without an attempt, whatever the threshold. */
 const deadLetter = (

@@ -164,7 +164,7 @@ const one = Effect.fnUntraced(function*(
   openInline(tx, caller)
   const handled = yield* apart(handle(server, runner, { ...direct, id }, current, undefined))
   const answer = answerOf(message, handled) ?? inlineAnswer(tx)
-  if (handled.stopped || handled.locks || handled.isGone === true || answer === undefined) {
+  if (handled.stopped || handled.locks || handled.terminates === true || answer === undefined) {
     return yield* Effect.fail(APART)
   }
   const { durable, ordinary } = yield* apart(prepare(server, handled, { tag: message.tag, logs, index: undefined }))

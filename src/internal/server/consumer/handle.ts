@@ -32,7 +32,7 @@ import {
   ServerKilled,
   type ServerStopped
 } from "../definition/errors.ts"
-import type { Client, Kind, Running } from "../definition/model.ts"
+import type { Client, Kind, Handle } from "../definition/model.ts"
 import { endError, gone, isEnded, type Server } from "../dispatch/instance.ts"
 import { kill } from "../lifecycle/kill.ts"
 import { identityOf } from "../storage/layout.ts"
@@ -219,7 +219,7 @@ export const callOf = (server: Server): Client["call"] =>
   calling(server, "call", server.options.consume && server.options.consumeK === 1 ? inline : Clients.queued)
 
 /** The handle of a server. */
-export const make = (server: Server): Running & ReturnType<typeof timersOf> => ({
+export const make = (server: Server): Handle & ReturnType<typeof timersOf> => ({
   ...Clients.make(server, callOf(server)),
   ...timersOf(server),
   tuid: server.tuid,

@@ -107,19 +107,19 @@ const handleIn = Effect.fnUntracedEager(function*(
   openInline(tx, direct.caller)
   const input: Incoming = { ...direct, id }
   const handled = yield* handle(server, runner, input, loaded.state, undefined)
-  if ((handled.locks || handled.isGone) && isLocked) return yield* new Locked({ ...identityOf(server), tag })
+  if ((handled.locks || handled.terminates) && isLocked) return yield* new Locked({ ...identityOf(server), tag })
   const { durable, ordinary } = yield* prepare(server, handled, { tag, logs, index: undefined })
   const kept = handled.locks && inline ? { message: yield* envelopeOf(direct, tx), attempts: 0 } : undefined
   const lock = handled.locks ? acquire(server, tx, input, kept) : undefined
   const answer = answerOf(input.message, handled) ?? inlineAnswer(tx)
   if (key !== undefined) yield* conclude(server, tx, input, handled, answer)
   // a server that terminates cannot answer later
-  const reply = answer ?? (handled.isGone === true ? Answers.killed : undefined)
+  const reply = answer ?? (handled.terminates === true ? Answers.killed : undefined)
   const isWaiting = reply === undefined && input.caller !== undefined
   const isNeeded = lock !== undefined || isWaiting
   const keyed = keyedChange(server, loaded.head, key !== undefined)
   const change = lock === undefined ? keyed : { lock, ...keyed }
-  const saved = handled.isGone === true
+  const saved = handled.terminates === true
     ? yield* end(server, tx, handled.state)
     : yield* Effect.mapErrorEager(save(server, tx, loaded, handled.state, change, isNeeded), wrong)
   if (durable.length > 0) yield* keep(server, tx, durable)
@@ -129,7 +129,7 @@ const handleIn = Effect.fnUntracedEager(function*(
   })
   // before the answer: who has it finds the handle stopped
   if (handled.stopped) tx.onCommit.push(() => stop(server, formatValue(handled.stop)))
-  if (handled.isGone === true && !server.isHosted) tx.onCommit.push(() => gone(server))
+  if (handled.terminates === true && !server.isHosted) tx.onCommit.push(() => gone(server))
   if (isWaiting) markWaiting(tx, server.keys, input.caller, lock === undefined)
   return {
     handled: { ...handled, state: saved.state, actions: ordinary },
@@ -142,7 +142,7 @@ const handleIn = Effect.fnUntracedEager(function*(
 
 /** What becomes of a call that is not handled, for its key. */
 const progressOf = ({ definition }: Server, met: Exclude<Met, { readonly _tag: "Fresh" }>): Progress => {
-  if (met._tag === "TooMany") return { _tag: "Handled", answer: Answers.tooManyKeys(definition.maxKeys) }
+  if (met._tag === "TooMany") return { _tag: "Handled", answer: Answers.tooManyKeys(definition.maxIdempotencyKeys) }
   return Answers.isWaits(met.answer) ? { _tag: "Keyed" } : { _tag: "Handled", answer: met.answer }
 }
 

@@ -217,7 +217,7 @@ const finishBody = Effect.fnUntraced(function*(
   const keyed = conclude(server, tx, acquired.input, handled, answerOf(acquired.input.message, handled))
   let committed = handled.state
   let ended: Ended
-  if (handled.isGone === true) {
+  if (handled.terminates === true) {
     keys.notify(tx)
     // before the end, which fails the keys and calls that are still open
     yield* keyed
@@ -332,7 +332,7 @@ const outcomeOf = Effect.fnUntraced(function*(
     return yield* settle(server, runner, input, loaded.state, undefined, callback)
   }
   const handled = handledOf(outcome, loaded.state)
-  if (handled.isGone === true) return handled
+  if (handled.terminates === true) return handled
   if (run.version === loaded.head.version) return handled
   const merged = yield* server.codec.merge(run.state, handled.state, loaded.state)
   return Option.isNone(merged) ? undefined : { ...handled, state: merged.value }

@@ -45,12 +45,12 @@ export const graceLeft = (
   item: Queue.Item
 ): Effect.Effect<number> =>
   Effect.flatMap(Clock.monotonicTimeNanos, (nanos) => {
-    const { unreadableGraceMillis } = server.options
+    const { undecodableGraceMillis } = server.options
     const now = Number(nanos / 1_000_000n)
     const name = formatId(server.keys.items, item)
     if (seen.met?.name !== name) seen.met = { name, millis: now, told: false, pauseMillis: PAUSE_FIRST_MILLIS }
     const since = item.firstSeenMillis ?? tx.timeMillis
-    const left = unreadableGraceMillis - Math.max(0, tx.timeMillis - since, now - seen.met.millis)
+    const left = undecodableGraceMillis - Math.max(0, tx.timeMillis - since, now - seen.met.millis)
     return left <= 0 || item.firstSeenMillis !== undefined ? Effect.succeed(left) : Effect.as(Queue.recordFirstSeen(tx, item), left)
   })
 

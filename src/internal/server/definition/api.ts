@@ -19,10 +19,10 @@ import type * as Tuple from "../../../Tuple.ts"
 import type { DurableAction, DurableActions, DurableTag, DurableWorkerOptions } from "./durable.ts"
 import type * as Errors from "./errors.ts"
 import type * as Model from "./model.ts"
-import type { HostOptions, Options, TimerOptions, Which, WhichArgs, WhichHosted } from "./options.ts"
+import type { HostOptions, Options, TimerOptions, Address, AddressArgs, HostedAddress } from "./options.ts"
 import type { ActionRequest } from "./outcome.ts"
 import type * as D from "./protocol.ts"
-import type { ActionsOf, DeadLettersOf, Hosted, LockedOf, Needs } from "./requirements.ts"
+import type { ActionsOf, DeadLettersOf, Hosted, LockedOf, Requirements } from "./requirements.ts"
 
 /**
  * What a cast can fail with. Nothing was written then.
@@ -90,19 +90,19 @@ export type CallError =
   | Errors.CallTimeout
   | Errors.DeadLettered
   | Errors.InvalidOption
-  | Errors.KeyReused
+  | Errors.IdempotencyKeyReused
   | Errors.QueueFull
-  | Errors.TooManyKeys
+  | Errors.TooManyIdempotencyKeys
   | Errors.WouldDeadlock
 
 /**
  * What is known of a key: its message was handled and is not answered yet, it is done, with its answer (a cast's is
- * nothing), or no message with it has been handled, or was within `keyRetention`.
+ * nothing), or no message with it has been handled, or was within `idempotencyRetention`.
  *
  * @since 0.1.0
  * @category models
  */
-export type KeyResult<Success, Error> =
+export type IdempotencyResult<Success, Error> =
   | { readonly _tag: "Waiting" }
   | { readonly _tag: "Done"; readonly exit: Exit.Exit<Success | void, Error | CallError> }
   | { readonly _tag: "Unknown" }
@@ -129,7 +129,7 @@ export interface Client<M, State> {
   /**
    * Sends a message and waits for its answer, five seconds if it does not say how long.
    * A call whose time is over, or that is interrupted, may still be handled. With a `key` it can be sent again: within the
-   * definition's `keyRetention` all messages with one key take effect once, and get the same answer.
+   * definition's `idempotencyRetention` all messages with one key take effect once, and get the same answer.
    */
   readonly call: <T extends D.CallTag<M>>(
     tag: T,
@@ -140,7 +140,7 @@ export interface Client<M, State> {
    */
   readonly cast: <T extends D.CastTag<M>>(
     tag: T,
-    ...args: D.PayloadArgs<D.PayloadOf<M[T]>, [options?: D.KeyOptions]>
+    ...args: D.PayloadArgs<D.PayloadOf<M[T]>, [options?: D.IdempotencyOptions]>
   ) => Effect.Effect<void, CastError>
   /** Sends messages, all or none, in their order. */
   readonly castAll: (messages: ReadonlyArray<CastInput<M>>) => Effect.Effect<void, CastError>
@@ -193,7 +193,7 @@ export interface Client<M, State> {
   readonly result: (
     key: string
   ) => Effect.Effect<
-    KeyResult<D.SuccessOf<M[D.CallTag<M>]>, D.ErrorOf<M[D.CallTag<M>]>>,
+    IdempotencyResult<D.SuccessOf<M[D.CallTag<M>]>, D.ErrorOf<M[D.CallTag<M>]>>,
     Errors.InvalidOption | BackendError
   >
   /** How many messages wait, or are under the lock; one that came past the queue does not count. */
@@ -226,7 +226,7 @@ export interface KillableClient<M, State> extends Client<M, State> {
  * @category models
  */
 export interface HostedClient<M, State>
-  extends KillableClient<M, State>, Pick<Running<M, State>, "tuid" | "priorityCall" | "priorityCast" | "info">
+  extends KillableClient<M, State>, Pick<Handle<M, State>, "tuid" | "priorityCall" | "priorityCast" | "info">
 {}
 
 /**
@@ -237,8 +237,8 @@ export interface HostedClient<M, State>
  */
 export type CastInput<M> = {
   [T in D.CastTag<M>]: D.IsNone<D.PayloadOf<M[T]>> extends true
-    ? readonly [tag: T, payload?: undefined, options?: D.KeyOptions]
-    : readonly [tag: T, payload: D.PayloadOf<M[T]>, options?: D.KeyOptions]
+    ? readonly [tag: T, payload?: undefined, options?: D.IdempotencyOptions]
+    : readonly [tag: T, payload: D.PayloadOf<M[T]>, options?: D.IdempotencyOptions]
 }[D.CastTag<M>]
 
 /**
@@ -247,7 +247,7 @@ export type CastInput<M> = {
  * @since 0.1.0
  * @category models
  */
-export interface Running<M, State> extends Client<M, State> {
+export interface Handle<M, State> extends Client<M, State> {
   readonly tuid: Tuple.Tuple
   /** Like `call`, past the queue, and without a key. A crash of the handler is answered with `HandlerCrashed`. */
   readonly priorityCall: <T extends D.CallTag<M>>(
@@ -310,7 +310,7 @@ export interface LockInfo {
  * @category models
  */
 export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted extends boolean = false>
-  extends Context.ServiceClass<Self, Name, Running<M, State>>, D.Typed<State, M, A>, D.Protocol<Name, M>
+  extends Context.ServiceClass<Self, Name, Handle<M, State>>, D.Typed<State, M, A>, D.Protocol<Name, M>
 {
   /** The pure part: `init`, which makes the first state, and a handler for each message. */
   readonly behaviour: <E = never>(options: {
@@ -326,30 +326,30 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    * The action handlers, with whatever services they need. Those of durable actions get `(payload, { id, tuid, attempt })`, and
    * may fail: that is a failed attempt.
    */
-  readonly actionsLayer: <H extends D.ActionHandlers<A, State, any>>(
+  readonly layerActions: <H extends D.ActionHandlers<A, State, any>>(
     handlers: H & D.ActionHandlers<A, State, any> & D.NoOthers<H, keyof A>
   ) => Layer.Layer<ActionsOf<Name>, never, D.ServicesOf<H>>
   /**
    * The locked handlers, with whatever services they need. They run outside of any
    * transaction and may run twice.
    */
-  readonly lockedLayer: <H extends D.LockedHandlers<M, State, Name, any>>(
+  readonly layerLocked: <H extends D.LockedHandlers<M, State, Name, any>>(
     handlers: H & D.LockedHandlers<M, State, Name, any> & D.NoOthers<H, D.LockingTag<M>>
   ) => Layer.Layer<LockedOf<Name>, never, D.ServicesOf<H>>
   /** The handler of dead letters, with whatever services it needs. It is optional. */
-  readonly deadLetterLayer: <R>(
+  readonly layerDeadLetter: <R>(
     handler: (letter: Model.DeadMessage) => Effect.Effect<void, never, R>
   ) => Layer.Layer<DeadLettersOf<Name>, never, R>
   /** The one server of this name, as a layer; its tuid is `[name]`. */
   readonly layer: <E>(
     behaviour: Behaviour<Self, E>,
     options?: Options
-  ) => Layer.Layer<Self, E | StartError, Tenant | Needs<M, A, Name>>
+  ) => Layer.Layer<Self, E | StartError, Tenant | Requirements<M, A, Name>>
   /**
    * Runs the durable actions of this definition's servers in this process until the layer's scope closes: for a process that
    * runs none of the servers. Who starts or hosts some runs them as well. Fails with `InvalidOption`.
    */
-  readonly durableLayer: [DurableTag<A>] extends [never] ? `declare an action of ${Name} with DgenServer.durable` : (
+  readonly layerDurable: [DurableTag<A>] extends [never] ? `declare an action of ${Name} with DgenServer.durable` : (
     options?: DurableWorkerOptions
   ) => Layer.Layer<never, Errors.InvalidOption, Tenant | ActionsOf<Name>>
   /** The durable actions of all servers of this definition, for operators. */
@@ -361,11 +361,11 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
   readonly start: <E>(
     behaviour: Behaviour<Self, E>,
     options: Options & { readonly tuid: Tuple.Tuple }
-  ) => Effect.Effect<Running<M, State>, E | StartError, Scope.Scope | Tenant | Needs<M, A, Name>>
+  ) => Effect.Effect<Handle<M, State>, E | StartError, Scope.Scope | Tenant | Requirements<M, A, Name>>
   /** A client of a server that others run; the default tuid is `[name]`. */
   readonly client: IsHosted extends true
-    ? (which: WhichHosted) => Effect.Effect<KillableClient<M, State>, Errors.InvalidTuid, Tenant>
-    : (which?: Which) => Effect.Effect<Client<M, State>, Errors.InvalidTuid, Tenant>
+    ? (address: HostedAddress) => Effect.Effect<KillableClient<M, State>, Errors.InvalidTuid, Tenant>
+    : (address?: Address) => Effect.Effect<Client<M, State>, Errors.InvalidTuid, Tenant>
   /**
    * Hosts the servers of this definition: whichever has something to do is run, in whatever process hosts it. Requires the
    * definition's `hosted: true`, an `init` that cannot fail, and a finite `lockTimeout` where messages lock. Fails with
@@ -386,7 +386,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    *   }
    * }) {}
    *
-   * const SensorHost = Sensor.hostLayer(Sensor.behaviour({
+   * const SensorHost = Sensor.layerHost(Sensor.behaviour({
    *   init: ({ tuid }) => Effect.succeed({ name: tuid.join("/"), highest: -Infinity }),
    *   handlers: {
    *     Measured: ({ value }, state) => DgenServer.noReply({ ...state, highest: Math.max(value, state.highest) }),
@@ -408,10 +408,10 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    * // => [12, 31]
    * ```
    */
-  readonly hostLayer: IsHosted extends true ? (
+  readonly layerHost: IsHosted extends true ? (
       behaviour: Behaviour<Self, never>,
       options?: HostOptions
-    ) => Layer.Layer<Hosted<Name>, StartError, Tenant | Needs<M, A, Name>>
+    ) => Layer.Layer<Hosted<Name>, StartError, Tenant | Requirements<M, A, Name>>
     : `define ${Name} with hosted: true`
   /**
    * A server in this process's host, for messages that go past its queue: a client with `info`, `priorityCall` and
@@ -432,7 +432,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    *   }
    * }) {}
    *
-   * const RoomHost = Room.hostLayer(Room.behaviour({
+   * const RoomHost = Room.layerHost(Room.behaviour({
    *   init: Effect.succeed([]),
    *   handlers: {
    *     Enter: ({ who }, state) => DgenServer.noReply([...state, who]),
@@ -452,7 +452,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    * ```
    */
   readonly hosted: IsHosted extends true
-    ? (which: WhichHosted) => Effect.Effect<HostedClient<M, State>, Errors.InvalidTuid, Hosted<Name>>
+    ? (address: HostedAddress) => Effect.Effect<HostedClient<M, State>, Errors.InvalidTuid, Hosted<Name>>
     : `define ${Name} with hosted: true`
   /**
    * The tuids of the servers of this definition that have a state, in their order: those that begin with `prefix` (itself
@@ -470,7 +470,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    *   messages: { Add: DgenServer.call() }
    * }) {}
    *
-   * const CartHost = Cart.hostLayer(Cart.behaviour({
+   * const CartHost = Cart.layerHost(Cart.behaviour({
    *   init: Effect.succeed(0),
    *   handlers: { Add: (_, count) => DgenServer.reply(undefined, count + 1) }
    * }))
@@ -499,7 +499,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
   /** Sets a timer as part of a transaction; the options say which server. */
   readonly castLaterTx: <T extends D.CastTag<M>>(
     tag: T,
-    ...args: D.LaterArgs<D.PayloadOf<M[T]>, TimerOptions & (IsHosted extends true ? WhichHosted : Which)>
+    ...args: D.LaterArgs<D.PayloadOf<M[T]>, TimerOptions & (IsHosted extends true ? HostedAddress : Address)>
   ) => Effect.Effect<string, CastLaterError, Transaction>
   /**
    * Sets a timer of the server whose handler runs: a defect elsewhere. Succeeds with its id.
@@ -516,7 +516,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    *   messages: { Seen: DgenServer.call({ success: Schema.Int }), End: DgenServer.cast() }
    * }) {}
    *
-   * const SessionHost = Session.hostLayer(Session.behaviour({
+   * const SessionHost = Session.layerHost(Session.behaviour({
    *   init: Effect.succeed({ seen: 0 }),
    *   handlers: {
    *     Seen: Effect.fnUntraced(function*(_, { seen }) {
@@ -524,7 +524,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    *       yield* Effect.orDie(Session.castLaterSelfTx("End", { after: "20 millis", id: "end" }))
    *       return DgenServer.reply(seen + 1, { seen: seen + 1 })
    *     }),
-   *     End: () => DgenServer.noReply(DgenServer.gone)
+   *     End: () => DgenServer.noReply(DgenServer.terminate)
    *   }
    * }))
    *
@@ -547,7 +547,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
   /** Cancels a timer as part of a transaction. Succeeds with whether that prevented a message. */
   readonly cancelTimerTx: (
     id: string,
-    ...which: WhichArgs<IsHosted>
+    ...address: AddressArgs<IsHosted>
   ) => Effect.Effect<boolean, Errors.InvalidOption | Errors.InvalidTuid, Transaction>
   /** Cancels a timer of the server whose handler runs: a defect elsewhere. */
   readonly cancelTimerSelfTx: (id: string) => Effect.Effect<boolean, Errors.InvalidOption, Transaction>
@@ -557,18 +557,18 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    */
   readonly castSelfTx: <T extends D.CastTag<M>>(
     tag: T,
-    ...args: D.PayloadArgs<D.PayloadOf<M[T]>, [options?: D.KeyOptions]>
+    ...args: D.PayloadArgs<D.PayloadOf<M[T]>, [options?: D.IdempotencyOptions]>
   ) => Effect.Effect<void, Exclude<CastTxError, Errors.QueueFull>, Transaction>
   /** A cast as part of a transaction. */
   readonly castTx: <T extends D.CastTag<M>>(
     tag: T,
-    ...args: IsHosted extends true ? D.HostedArgs<D.PayloadOf<M[T]>, WhichHosted & D.KeyOptions>
-      : D.PayloadArgs<D.PayloadOf<M[T]>, [which?: Which & D.KeyOptions]>
+    ...args: IsHosted extends true ? D.HostedArgs<D.PayloadOf<M[T]>, HostedAddress & D.IdempotencyOptions>
+      : D.PayloadArgs<D.PayloadOf<M[T]>, [address?: Address & D.IdempotencyOptions]>
   ) => Effect.Effect<void, CastTxError, Transaction>
   /** Several casts as part of a transaction. */
   readonly castAllTx: (
     messages: ReadonlyArray<CastInput<M>>,
-    ...which: WhichArgs<IsHosted>
+    ...address: AddressArgs<IsHosted>
   ) => Effect.Effect<void, CastTxError, Transaction>
   /**
    * Answers a call whose handler returned `noReply`, as part of a transaction. A caller that does not wait any more is no
@@ -576,14 +576,14 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    */
   readonly replyTo: <C = any>(from: D.From<C>, exit: D.AnswerTo<M, C>) => Effect.Effect<void, never, Transaction>
   /** The queue of a server, for `DgenQueue`. */
-  readonly queue: (...which: WhichArgs<IsHosted>) => DgenQueue
+  readonly queue: (...address: AddressArgs<IsHosted>) => DgenQueue
   /** The lock of a server, if it is held: for operators. */
   readonly lock: (
-    ...which: WhichArgs<IsHosted>
+    ...address: AddressArgs<IsHosted>
   ) => Effect.Effect<Option.Option<LockInfo>, Errors.InvalidTuid, Transaction>
   /**
    * Breaks the lock of a server, if it is held: for operators. Its message is queued again, with one more attempt behind
    * it; its holder writes nothing. Succeeds with whether the lock was held.
    */
-  readonly unlock: (...which: WhichArgs<IsHosted>) => Effect.Effect<boolean, Errors.InvalidTuid, Transaction>
+  readonly unlock: (...address: AddressArgs<IsHosted>) => Effect.Effect<boolean, Errors.InvalidTuid, Transaction>
 }

@@ -93,22 +93,22 @@ const isWhole = (value: unknown, most: number): value is number =>
 interface Limits {
   readonly maxTimers?: unknown
   readonly maxQueueLength?: unknown
-  readonly maxKeys?: unknown
-  readonly keyRetention?: unknown
+  readonly maxIdempotencyKeys?: unknown
+  readonly idempotencyRetention?: unknown
 }
 
 /** Throws a `TypeError` for a limit that is none. */
 const checkLimits = (
   name: string,
-  { keyRetention = KEY_RETENTION_DEFAULT, maxKeys = MAX_KEYS, maxQueueLength, maxTimers = MAX_TIMERS }: Limits
+  { idempotencyRetention = KEY_RETENTION_DEFAULT, maxIdempotencyKeys = MAX_KEYS, maxQueueLength, maxTimers = MAX_TIMERS }: Limits
 ): void => {
-  if (!isWhole(maxKeys, MAX_KEYS)) {
-    throw new TypeError(`${name}: maxKeys must be a whole number from 1 to ${MAX_KEYS}, not ${formatValue(maxKeys)}`)
+  if (!isWhole(maxIdempotencyKeys, MAX_KEYS)) {
+    throw new TypeError(`${name}: maxIdempotencyKeys must be a whole number from 1 to ${MAX_KEYS}, not ${formatValue(maxIdempotencyKeys)}`)
   }
-  const retentionMillis = millisOfDuration(keyRetention)
+  const retentionMillis = millisOfDuration(idempotencyRetention)
   if (!(retentionMillis > 0 && retentionMillis <= KEY_RETENTION_LIMIT_MILLIS)) {
     throw new TypeError(
-      `${name}: keyRetention must be a duration above zero, at most 100 years, not ${formatValue(keyRetention)}`
+      `${name}: idempotencyRetention must be a duration above zero, at most 100 years, not ${formatValue(idempotencyRetention)}`
     )
   }
   if (!isWhole(maxTimers, MAX_TIMERS)) {
@@ -197,8 +197,8 @@ export const model = (name: string, options: {
   readonly hosted?: boolean | undefined
   readonly maxTimers?: number | undefined
   readonly maxQueueLength?: number | undefined
-  readonly maxKeys?: number | undefined
-  readonly keyRetention?: Duration.Input | undefined
+  readonly maxIdempotencyKeys?: number | undefined
+  readonly idempotencyRetention?: Duration.Input | undefined
 }): Model.Definition => {
   checkDefinition(name, options)
   return modelOf(name, options)
@@ -218,8 +218,8 @@ const modelOf = (name: string, options: Parameters<typeof model>[1]): Model.Defi
   hosted: options.hosted ?? false,
   maxTimers: options.maxTimers ?? MAX_TIMERS,
   maxQueueLength: options.maxQueueLength ?? Infinity,
-  maxKeys: options.maxKeys ?? MAX_KEYS,
-  keyRetentionMillis: millisOfDuration(options.keyRetention ?? KEY_RETENTION_DEFAULT),
+  maxIdempotencyKeys: options.maxIdempotencyKeys ?? MAX_KEYS,
+  idempotencyRetentionMillis: millisOfDuration(options.idempotencyRetention ?? KEY_RETENTION_DEFAULT),
   ...stateOf(name, options.state),
   messages: new Map(
     Object.entries(options.messages).map(([tag, definition]) => {

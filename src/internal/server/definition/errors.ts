@@ -258,18 +258,18 @@ export class ActionTimeout
  * @since 0.1.0
  * @category errors
  */
-export class CallbackTooLong extends Schema.TaggedError<CallbackTooLong>("effect-dgen/DgenServer/CallbackTooLong")(
-  "CallbackTooLong",
+export class HandlerTimeout extends Schema.TaggedError<HandlerTimeout>("effect-dgen/DgenServer/HandlerTimeout")(
+  "HandlerTimeout",
   {
     server: Schema.String,
     tuid: Schema.String,
     tag: Schema.String,
-    ranMillis: Schema.Number,
+    elapsedMillis: Schema.Number,
     limitMillis: Schema.Number
   }
 ) {
   override get message(): string {
-    return `${this.server} ${this.tuid}: the handler of "${this.tag}" has computed for ${this.ranMillis} ms when its transaction came to ` +
+    return `${this.server} ${this.tuid}: the handler of "${this.tag}" has computed for ${this.elapsedMillis} ms when its transaction came to ` +
       `its limit of ${this.limitMillis} ms, and was ended. Do less in one message, or compute in an action or under a lock`
   }
 }
@@ -281,8 +281,8 @@ export class CallbackTooLong extends Schema.TaggedError<CallbackTooLong>("effect
  * @since 0.1.0
  * @category errors
  */
-export class ImpureCallback extends Schema.TaggedError<ImpureCallback>("effect-dgen/DgenServer/ImpureCallback")(
-  "ImpureCallback",
+export class ImpureHandler extends Schema.TaggedError<ImpureHandler>("effect-dgen/DgenServer/ImpureHandler")(
+  "ImpureHandler",
   {
     server: Schema.String,
     tuid: Schema.String,
@@ -343,7 +343,7 @@ export class QueueFull extends Schema.TaggedError<QueueFull>("effect-dgen/DgenSe
  * @since 0.1.0
  * @category errors
  */
-export class KeyReused extends Schema.TaggedError<KeyReused>("effect-dgen/DgenServer/KeyReused")("KeyReused", {
+export class IdempotencyKeyReused extends Schema.TaggedError<IdempotencyKeyReused>("effect-dgen/DgenServer/IdempotencyKeyReused")("IdempotencyKeyReused", {
   server: Schema.String,
   tuid: Schema.String,
   tag: Schema.String,
@@ -358,12 +358,12 @@ export class KeyReused extends Schema.TaggedError<KeyReused>("effect-dgen/DgenSe
 }
 
 /**
- * A server has as many keys as its definition's `maxKeys` allows, and the message has a new one. It was not handled.
+ * A server has as many keys as its definition's `maxIdempotencyKeys` allows, and the message has a new one. It was not handled.
  *
  * @since 0.1.0
  * @category errors
  */
-export class TooManyKeys extends Schema.TaggedError<TooManyKeys>("effect-dgen/DgenServer/TooManyKeys")("TooManyKeys", {
+export class TooManyIdempotencyKeys extends Schema.TaggedError<TooManyIdempotencyKeys>("effect-dgen/DgenServer/TooManyIdempotencyKeys")("TooManyIdempotencyKeys", {
   server: Schema.String,
   tuid: Schema.String,
   tag: Schema.String,
@@ -371,6 +371,6 @@ export class TooManyKeys extends Schema.TaggedError<TooManyKeys>("effect-dgen/Dg
 }) {
   override get message(): string {
     return `${this.server} ${this.tuid}: "${this.tag}" has a new key, and there are ${this.limit} already, as many as there may ` +
-      "be: send it again later, or shorten keyRetention"
+      "be: send it again later, or shorten idempotencyRetention"
   }
 }

@@ -47,8 +47,8 @@ export interface Definition {
   /** How many messages may wait before others are refused; `Infinity` where nobody looks. */
   readonly maxQueueLength: number
   /** How many keys one of its servers can have, and how long the answer to a message with a key is kept. */
-  readonly maxKeys: number
-  readonly keyRetentionMillis: number
+  readonly maxIdempotencyKeys: number
+  readonly idempotencyRetentionMillis: number
   /** The newest schema of the state. */
   readonly state: AnyCodec
   /** Those before it, oldest first, and the steps from each to the next. */
@@ -189,7 +189,7 @@ export interface Options {
   /** `Infinity` when messages are never taken off the queue for failing. */
   readonly deadLetterThreshold: number
   /** How long a message that this version cannot read is left alone. */
-  readonly unreadableGraceMillis: number
+  readonly undecodableGraceMillis: number
   /** `Infinity` when locks are never broken. */
   readonly lockTimeoutMillis: number
   readonly restart: Schedule.Schedule<unknown, unknown> | undefined
@@ -210,7 +210,7 @@ export interface HostOptions extends Omit<Options, "tuid"> {
 export type CastInput = readonly [tag: string, payload?: unknown, options?: unknown]
 
 /** What is known of a key. */
-export type KeyResult =
+export type IdempotencyResult =
   | { readonly _tag: "Waiting" }
   | { readonly _tag: "Done"; readonly exit: Answer }
   | { readonly _tag: "Unknown" }
@@ -225,14 +225,14 @@ export interface Client {
   ) => Effect.Effect<unknown, unknown>
   readonly cast: (tag: string, ...args: ReadonlyArray<unknown>) => Effect.Effect<void, any>
   readonly castAll: (messages: ReadonlyArray<CastInput>) => Effect.Effect<void, any>
-  readonly result: (key: string) => Effect.Effect<KeyResult, any>
+  readonly result: (key: string) => Effect.Effect<IdempotencyResult, any>
   readonly queueLength: Effect.Effect<number, any>
   readonly locked: Effect.Effect<boolean, any>
   readonly state: Effect.Effect<unknown, any>
 }
 
 /** A running server of this process. */
-export interface Running extends Client {
+export interface Handle extends Client {
   readonly tuid: Tuple.Tuple
   readonly priorityCall: (tag: string, payload: unknown, timeoutMillis: number) => Effect.Effect<unknown, unknown>
   readonly priorityCast: (tag: string, payload: unknown) => Effect.Effect<void, any>

@@ -36,7 +36,7 @@ export interface Options {
    * in its place for another version, from its first meeting on; only then does it fail like one whose handler crashes.
    * The messages behind it wait. Default: 10 minutes.
    */
-  readonly unreadableGrace?: Duration.Input | undefined
+  readonly undecodableGrace?: Duration.Input | undefined
   /** Whether to keep the state in memory while no other process changes it. Default: `true`. */
   readonly cache?: boolean | undefined
   /** When the consumer comes back after a crash; it starts over after a commit. Default: exponential, 30 s at most. */
@@ -81,7 +81,7 @@ export interface HostOptions extends Omit<Options, "consume" | "reset"> {
  * @since 0.1.0
  * @category models
  */
-export interface Which {
+export interface Address {
   readonly tuid?: Tuple.Tuple | undefined
 }
 
@@ -91,12 +91,12 @@ export interface Which {
  * @since 0.1.0
  * @category models
  */
-export interface WhichHosted {
+export interface HostedAddress {
   readonly tuid: Tuple.Tuple
 }
 
 /** Which server: of a hosted definition it has to be said. */
-export type WhichArgs<IsHosted extends boolean> = IsHosted extends true ? [which: WhichHosted] : [which?: Which]
+export type AddressArgs<IsHosted extends boolean> = IsHosted extends true ? [address: HostedAddress] : [address?: Address]
 
 /**
  * When a timer is due: after a time, at a time, again and again after a period (of a second or more, counted from

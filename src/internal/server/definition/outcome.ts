@@ -151,7 +151,7 @@ export interface Halt {
  * })
  *
  * const delivered: Array<string> = []
- * const PostActions = Post.actionsLayer({
+ * const PostActions = Post.layerActions({
  *   Check: ({ to }) => Effect.succeed(to === "nobody" ? DgenServer.halt : undefined),
  *   Deliver: ({ to }) => Effect.sync(() => void delivered.push(to))
  * })
@@ -179,7 +179,7 @@ export const halt: Halt = { [HaltTypeId]: HaltTypeId }
 /** Whether an action answered `halt`. */
 export const isHalt = (value: unknown): value is Halt => value === halt
 
-const GoneTypeId = "~effect-dgen/DgenServer/Gone"
+const TerminateTypeId = "~effect-dgen/DgenServer/Terminate"
 
 /**
  * What stands in place of the next state to end the server.
@@ -187,8 +187,8 @@ const GoneTypeId = "~effect-dgen/DgenServer/Gone"
  * @since 0.1.0
  * @category models
  */
-export interface Gone {
-  readonly [GoneTypeId]: typeof GoneTypeId
+export interface Terminate {
+  readonly [TerminateTypeId]: typeof TerminateTypeId
 }
 
 /**
@@ -211,11 +211,11 @@ export interface Gone {
  *   }
  * }) {}
  *
- * const OrderHost = Order.hostLayer(Order.behaviour({
+ * const OrderHost = Order.layerHost(Order.behaviour({
  *   init: Effect.succeed({ items: [] }),
  *   handlers: {
  *     Add: ({ item }, state) => DgenServer.noReply({ items: [...state.items, item] }),
- *     Send: (_, state) => DgenServer.reply(state.items, DgenServer.gone)
+ *     Send: (_, state) => DgenServer.reply(state.items, DgenServer.terminate)
  *   }
  * }))
  *
@@ -233,7 +233,7 @@ export interface Gone {
  * @since 0.1.0
  * @category outcomes
  */
-export const gone: Gone = { [GoneTypeId]: GoneTypeId }
+export const terminate: Terminate = { [TerminateTypeId]: TerminateTypeId }
 
 /** Whether a next state is none: the server ends. */
-export const isGone = (value: unknown): value is Gone => value === gone
+export const isTerminate = (value: unknown): value is Terminate => value === terminate

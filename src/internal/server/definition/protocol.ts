@@ -13,7 +13,7 @@ import type * as Model from "./model.ts"
 import type {
   ActionRequest,
   At,
-  Gone,
+  Terminate,
   Halt,
   Lock,
   LockRefused,
@@ -170,7 +170,7 @@ export interface Typed<State = any, M = any, A = any> {
 export type TypesOf<C> = C extends { readonly [TypesId]?: infer T } ? Extract<T, Types<any, any, any>> : never
 
 /** What tells a message from every other one of its server that means something else: a text of 1 to 256 bytes. */
-export interface KeyOptions {
+export interface IdempotencyOptions {
   readonly key?: string | undefined
 }
 
@@ -180,7 +180,7 @@ export interface PriorityOptions {
 }
 
 /** What a call may be told beside its payload. */
-export interface CallOptions extends KeyOptions {
+export interface CallOptions extends IdempotencyOptions {
   readonly timeout?: Duration.Input | undefined
 }
 
@@ -203,8 +203,8 @@ export type LaterArgs<P, When> = IsNone<P> extends true ? [when: When] | [payloa
 
 /** What ends the handling of a message. */
 export type SettledOf<Message, State, Name extends string> = Message extends Call<any, any, any, any>
-  ? Reply<SuccessOf<Message>, State | Gone, Name> | NoReply<State | Gone, Name> | Stop<State, Name>
-  : NoReply<State | Gone, Name> | Stop<State, Name> | ReplyRefused
+  ? Reply<SuccessOf<Message>, State | Terminate, Name> | NoReply<State | Terminate, Name> | Stop<State, Name>
+  : NoReply<State | Terminate, Name> | Stop<State, Name> | ReplyRefused
 
 /** What a handler of a message may return. */
 export type OutcomeOf<Message, State, Name extends string> =
@@ -276,8 +276,8 @@ export type HostedInit<State, E> =
   | ((options: { readonly tuid: Tuple.Tuple }) => Effect.Effect<State, E, Transaction>)
 
 /** The payload argument, and which server after it. */
-export type HostedArgs<P, Which> = IsNone<P> extends true ? [payload: undefined, which: Which]
-  : [payload: P, which: Which]
+export type HostedArgs<P, Address> = IsNone<P> extends true ? [payload: undefined, address: Address]
+  : [payload: P, address: Address]
 
 /**
  * What a handler of an action gets besides payload and state: the server's `tuid`, and the `id` of the message that asked

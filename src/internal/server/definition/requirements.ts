@@ -12,7 +12,7 @@ import type * as D from "./protocol.ts"
  */
 export interface ActionsOf<
   in out Name extends string,
-  out Hint extends string = `provide the actionsLayer of ${Name}`
+  out Hint extends string = `provide the layerActions of ${Name}`
 > {
   readonly actionsOf: Name
   readonly hint: Hint
@@ -24,7 +24,7 @@ export interface ActionsOf<
  * @since 0.1.0
  * @category models
  */
-export interface LockedOf<in out Name extends string, out Hint extends string = `provide the lockedLayer of ${Name}`> {
+export interface LockedOf<in out Name extends string, out Hint extends string = `provide the layerLocked of ${Name}`> {
   readonly lockedOf: Name
   readonly hint: Hint
 }
@@ -45,7 +45,7 @@ export interface DeadLettersOf<in out Name extends string> {
  * @since 0.1.0
  * @category models
  */
-export type Needs<M, A, Name extends string> = [keyof A] extends [never]
+export type Requirements<M, A, Name extends string> = [keyof A] extends [never]
   ? [D.LockingTag<M>] extends [never] ? never : LockedOf<Name>
   : [D.LockingTag<M>] extends [never] ? ActionsOf<Name>
   : ActionsOf<Name> | LockedOf<Name>

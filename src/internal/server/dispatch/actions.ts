@@ -24,15 +24,15 @@ const SLOW_PAUSE_LIMIT_MILLIS = 60 * 60_000
 
 /** Warns of what runs for long, again and again. */
 const warnings = (server: Server, what: string): Effect.Effect<never> => {
-  const after = (pauseMillis: number, ranMillis: number): Effect.Effect<never> =>
+  const after = (pauseMillis: number, elapsedMillis: number): Effect.Effect<never> =>
     Effect.flatMap(Effect.sleep(pauseMillis), () =>
       Effect.andThen(
         logWarning(
-          `${server.name}: ${what} has run for ${Math.round(ranMillis / 1_000)} s, and what comes after it waits`
+          `${server.name}: ${what} has run for ${Math.round(elapsedMillis / 1_000)} s, and what comes after it waits`
         ),
         Effect.suspend(() => {
           const next = Math.min(SLOW_PAUSE_LIMIT_MILLIS, pauseMillis * 2)
-          return after(next, ranMillis + next)
+          return after(next, elapsedMillis + next)
         })
       ))
   return after(SLOW_MILLIS, SLOW_MILLIS)

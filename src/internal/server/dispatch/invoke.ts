@@ -39,7 +39,7 @@ import type {
   Outcome,
   Settled
 } from "../definition/model.ts"
-import { isGone } from "../definition/outcome.ts"
+import { isTerminate } from "../definition/outcome.ts"
 import { identityOf } from "../storage/layout.ts"
 import { fullIn, pauses } from "./backpressure.ts"
 import { guarded } from "./freezeState.ts"
@@ -91,7 +91,7 @@ export interface Handled {
   /** Whether the message asks for the lock. */
   readonly locks: boolean
   /** Whether the server ends with it; then `state` is the last one before. */
-  readonly isGone?: boolean
+  readonly terminates?: boolean
   /** What the outcome is called in metrics. */
   readonly outcome: "reply" | "noReply" | "error" | "stop" | "lock"
   /** The span of its handler's run, where there is a tracer: what it asks for belongs under it. */
@@ -304,7 +304,7 @@ export const nothing = (state: unknown): Handled => ({
 /** What an outcome comes to; `state` is the one that the message was handled on. */
 export const handledOf = (outcome: Outcome, state: unknown): Handled => {
   const handled = settledOf(outcome)
-  return isGone(outcome.state) ? { ...handled, state, isGone: true } : handled
+  return isTerminate(outcome.state) ? { ...handled, state, terminates: true } : handled
 }
 
 const settledOf = (outcome: Outcome): Handled => {
@@ -336,7 +336,7 @@ const problemOf = (server: Server, message: Message, outcome: Outcome): string |
   const name = `the handler of "${message.tag}" in ${server.definition.name}`
   return looking(name, () => {
     if ((outcome as Outcome | undefined)?._tag !== "Lock") return problemOfSettled(server, message, name, outcome)
-    if (isGone(outcome.state)) return `${name} must lock with a state: a server that is gone has no lock`
+    if (isTerminate(outcome.state)) return `${name} must lock with a state: a server that is gone has no lock`
     return message.locks ? undefined : `${name} must not lock: "${message.tag}" has no locks: true`
   })
 }
@@ -372,7 +372,7 @@ const problemOfSettled = (
   const tag = (outcome as Settled | undefined)?._tag
   if (tag !== "Reply" && tag !== "NoReply" && tag !== "Stop") return `${name} must return an outcome of DgenServer`
   if (tag === "Reply" && message.kind !== "call") return `${name} must not reply: "${message.tag}" is no call`
-  if (tag === "Stop" && isGone((outcome as Settled).state)) {
+  if (tag === "Stop" && isTerminate((outcome as Settled).state)) {
     return `${name} must stop with a state: a server that is gone has nothing to stop`
   }
   const actions: unknown = (outcome as Settled).actions

@@ -1,7 +1,7 @@
 /**
  * Where a pure callback runs (rule R23): it sees the transaction, a clock that stands at the transaction's start, a
  * random generator that gives every try the same numbers, and loggers whose lines are held back until the transaction
- * has ended. A callback that waits for anything but a read of its transaction is ended with `ImpureCallback`.
+ * has ended. A callback that waits for anything but a read of its transaction is ended with `ImpureHandler`.
  *
  * Owner: the transaction's try; the callback's fiber and its children end before the try goes on.
  *
@@ -9,7 +9,7 @@
  * 2. That is looked at after the start, after each read and after each task, so nothing polls. It is looked at before
  *    a promise that is already there could answer.
  * 3. Lines are written once: those of a try that did not count vanish with it.
- * 4. A callback that goes on in steps when its transaction's time is nearly over is ended with `CallbackTooLong`: it could never
+ * 4. A callback that goes on in steps when its transaction's time is nearly over is ended with `HandlerTimeout`: it could never
  *    commit. It is interrupted, has `LAST_STEPS` for its finalizers, and is never resumed after that.
  */
 import * as Clock from "effect/Clock"
@@ -31,7 +31,7 @@ import { guardedTracer, isTraced } from "../../telemetry/tracing.ts"
 import { type Attempt, TRANSACTION_ID_BYTES } from "../../transaction/attempt.ts"
 import { HandlerGuard } from "../../transaction/handlerGuard.ts"
 import { StrictMode } from "../../transaction/strictMode.ts"
-import { CallbackTooLong, ImpureCallback } from "../definition/errors.ts"
+import { HandlerTimeout, ImpureHandler } from "../definition/errors.ts"
 import { type Addressed, identityOf } from "../storage/layout.ts"
 
 /** Log lines of callbacks, kept until their fate is known (3). */
@@ -76,9 +76,9 @@ export interface Held {
 /** A clock that stands; who sleeps by it is impure. */
 class FrozenClock implements Clock.Clock {
   readonly #millis: number
-  readonly #impure: () => ImpureCallback
+  readonly #impure: () => ImpureHandler
 
-  constructor(millis: number, impure: () => ImpureCallback) {
+  constructor(millis: number, impure: () => ImpureHandler) {
     this.#millis = millis
     this.#impure = impure
   }
@@ -198,7 +198,7 @@ export class PureRunner {
   #begunMillis: number | undefined
   #callbackMillis = 0
   /** What ended the last callback, if its time was over. */
-  #ended: CallbackTooLong | undefined
+  #ended: HandlerTimeout | undefined
   #context: Context.Context<Transaction> | undefined
   #tag = ""
 
@@ -269,22 +269,22 @@ export class PureRunner {
 
   /** Whether the callback that ran last spent the time that it ended with: else others of its batch had (4). */
   get hasSpentTime(): boolean {
-    return this.#ended === undefined || this.#ended.ranMillis >= this.#ended.limitMillis / 2
+    return this.#ended === undefined || this.#ended.elapsedMillis >= this.#ended.limitMillis / 2
   }
 
   /** Why the callback must end, if its transaction's time is over (4). */
-  #tooLong(): CallbackTooLong | undefined {
+  #tooLong(): HandlerTimeout | undefined {
     const now = this.#nowMillis()
-    return now - (this.#begunMillis ??= now) < CALLBACK_LIMIT_MILLIS ? undefined : new CallbackTooLong({
+    return now - (this.#begunMillis ??= now) < CALLBACK_LIMIT_MILLIS ? undefined : new HandlerTimeout({
       ...identityOf(this.#server),
       tag: this.#tag,
-      ranMillis: now - this.#callbackMillis,
+      elapsedMillis: now - this.#callbackMillis,
       limitMillis: TRANSACTION_LIMIT_MILLIS
     })
   }
 
-  #impure(operation?: string): ImpureCallback {
-    return new ImpureCallback({
+  #impure(operation?: string): ImpureHandler {
+    return new ImpureHandler({
       ...identityOf(this.#server),
       tag: this.#tag,
       ...(operation === undefined ? {} : { operation })

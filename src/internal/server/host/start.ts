@@ -21,7 +21,7 @@ import * as Clients from "../client/client.ts"
 import * as Handles from "../consumer/handle.ts"
 import { register } from "../consumer/start.ts"
 import { InvalidOption, ServerStopped } from "../definition/errors.ts"
-import type { Behaviour, Client, Effects, HostOptions, Running } from "../definition/model.ts"
+import type { Behaviour, Client, Effects, HostOptions, Handle } from "../definition/model.ts"
 import { remove } from "../lifecycle/kill.ts"
 import { share } from "../outbox/worker.ts"
 import { identityOf } from "../storage/layout.ts"
@@ -55,7 +55,7 @@ export const host = Effect.fnUntraced(function*(behaviour: Behaviour, effects: E
   if (hosts.has(name)) {
     return yield* refused(
       name,
-      "hostLayer",
+      "layerHost",
       "has been built for this tenant's layer already: one host a process is enough"
     )
   }
@@ -75,7 +75,7 @@ export const host = Effect.fnUntraced(function*(behaviour: Behaviour, effects: E
 })
 
 /** What a client of a hosted server can do in the process that hosts it. */
-type HostedClient = Client & Pick<Running, "tuid" | "priorityCall" | "priorityCast" | "info"> & {
+type HostedClient = Client & Pick<Handle, "tuid" | "priorityCall" | "priorityCast" | "info"> & {
   readonly kill: Effect.Effect<void, BackendError>
 }
 
@@ -86,7 +86,7 @@ export const hosted = Effect.fnUntraced(function*(made: Host, tuid: Tuple.Tuple)
   const client = Clients.client({ definition, tenant, keys })
   const stopped = () => new ServerStopped({ ...identityOf({ definition, keys }), reason: "the host's scope closed" })
   const past = <A extends ReadonlyArray<any>, B>(
-    use: (running: Running) => (...args: A) => Effect.Effect<B, any>
+    use: (running: Handle) => (...args: A) => Effect.Effect<B, any>
   ) =>
   (...args: A): Effect.Effect<B, any> =>
     withFinalizer((atEnd) => {

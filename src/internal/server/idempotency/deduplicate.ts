@@ -64,7 +64,7 @@ export const meet = Effect.fnUntraced(function*(
     return { _tag: "Known", answer: answer ?? Answers.keyReused(key) }
   }
   const isAnother = row?._tag !== "Done"
-  if (isAnother && (yield* Queue.count(tx, keys.keyed.count)) >= definition.maxKeys) return { _tag: "TooMany" }
+  if (isAnother && (yield* Queue.count(tx, keys.keyed.count)) >= definition.maxIdempotencyKeys) return { _tag: "TooMany" }
   IdempotencyRecords.open(tx, keys, key, id, digest, row)
   return FRESH
 })

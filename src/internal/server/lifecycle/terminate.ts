@@ -1,5 +1,5 @@
 /**
- * Termination (`DgenServer.gone`): the commit deletes the server's head, state, timers and place in the list.
+ * Termination (`DgenServer.terminate`): the commit deletes the server's head, state, timers and place in the list.
  *
  * 1. A call that was handled and left open can no longer be answered: it fails with `ServerKilled`, and its key is free.
  * 2. Queued messages, dead letters, durable actions and idempotency records stay, for the next incarnation. Each takes its

@@ -1,7 +1,7 @@
 /**
  * Runs the durable actions of a definition's servers in this process: a worker of jobs for each of their tags, and the keeper.
  *
- * Owner: whoever starts or hosts a server, or builds `durableLayer`. Those that have the same handlers share one worker.
+ * Owner: whoever starts or hosts a server, or builds `layerDurable`. Those that have the same handlers share one worker.
  *
  * 1. A worker runs the actions of all servers of the definition in its tenant, whoever asked for them.
  * 2. It lives until the last of those that share it has left: then it takes nothing more, handlers have the grace period,

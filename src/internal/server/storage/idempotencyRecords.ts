@@ -173,10 +173,10 @@ export interface End {
 /** Settles the key of a message that was handled (3). Succeeds with when its row ends, if it was this message's to settle. */
 export const settle = (
   tx: Attempt,
-  { keyRetentionMillis }: { readonly keyRetentionMillis: number },
+  { idempotencyRetentionMillis }: { readonly idempotencyRetentionMillis: number },
   keys: ServerKeys,
   end: End
-): Effect.Effect<number | undefined> => finish(tx, keys, end, DONE, keyRetentionMillis)
+): Effect.Effect<number | undefined> => finish(tx, keys, end, DONE, idempotencyRetentionMillis)
 
 /** Frees the key of a message that ended without being handled; `end.answer` is the error for those who wait. */
 export const free = (tx: Attempt, keys: ServerKeys, end: End): Effect.Effect<void> =>
