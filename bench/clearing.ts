@@ -16,7 +16,7 @@ export const clearing = Effect.gen(function*() {
     yield* server.castAll(Array.from({ length: CASTS_A_PUSH }, () => ["Note", { by: 1 }] as const))
   }
   const before = process.memoryUsage().rss
-  const killed = yield* watched(server.kill())
+  const killed = yield* watched(server.kill)
   row("kill", { millis: killed.millis, cpuMillis: NaN, flushMillis: NaN, perFlush: NaN }, "")
   pauses("kill", killed)
   const swept = yield* watched(Effect.sleep(SWEEP_MILLIS))

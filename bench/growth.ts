@@ -153,7 +153,7 @@ const visit = Visit.behaviour({
     Come: (n) =>
       Effect.as(
         Effect.orDie(
-          Effect.andThen(Mails.add(n, n), Visit.castLaterSelfTx("Leave", undefined, { after: "10 minutes" }))
+          Effect.andThen(Mails.add(n, n), Visit.castLaterSelfTx("Leave", undefined, { delay: "10 minutes" }))
         ),
         DgenServer.reply(undefined, n)
       ),
@@ -172,7 +172,7 @@ const day = Effect.gen(function*() {
   const come = Effect.suspend(() =>
     Effect.flatMap(
       Visit.client({ tuid: [++visits % VISITORS] }),
-      (one) => one.call("Come", visits, { key: `${visits}` })
+      (one) => one.call("Come", visits, { idempotencyKey: `${visits}` })
     )
   )
   const hours: Array<Record<string, number>> = []

@@ -38,7 +38,7 @@ const acting = Acting.behaviour({
 const expire = Effect.gen(function*() {
   const server = yield* Keyed.start(noting, { tuid: ["keys"], consumeK: CASTS_A_PUSH })
   for (let pushed = 0; pushed < KEYS; pushed += CASTS_A_PUSH) {
-    const casts = Array.from({ length: CASTS_A_PUSH }, (_, i) => ["Note", undefined, { key: `${pushed + i}` }] as const)
+    const casts = Array.from({ length: CASTS_A_PUSH }, (_, i) => ["Note", undefined, { idempotencyKey: `${pushed + i}` }] as const)
     yield* server.castAll(casts)
   }
   yield* Effect.repeat(Effect.delay(server.state, 100), { until: (count) => count === KEYS })
@@ -55,7 +55,7 @@ export const keys = Effect.gen(function*() {
   const add = server.call("Add", { by: 1 })
   yield* times(200, add)
   let key = 0
-  const keyed = Effect.suspend(() => server.call("Add", { by: 1 }, { key: `${key++}` }))
+  const keyed = Effect.suspend(() => server.call("Add", { by: 1 }, { idempotencyKey: `${key++}` }))
   yield* times(200, keyed)
   const without = yield* measure(count, times(count, add))
   row("call without a key", without, timesAsLong(bare, without))

@@ -21,7 +21,7 @@ const shop = Effect.gen(function*() {
   yield* order.castAll([["Add", { cents: 1_500 }], ["Add", { cents: 250 }]])
   yield* Console.log(`before: ${yield* order.call("Status")}`)
   // a person who clicks twice: both clicks have the key that the page was made with
-  const click = order.call("Pay", { key: "checkout 4711" })
+  const click = order.call("Pay", { idempotencyKey: "checkout 4711" })
   const [receipt] = yield* Effect.all([click, click], { concurrency: "unbounded" })
   yield* Console.log(`paid: ${receipt}`)
   yield* Console.log(`after: ${yield* order.call("Status")}`)

@@ -31,6 +31,7 @@ import * as Services from "./internal/server/service.ts"
 import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
 
+export type { Page } from "./internal/encoding/page.ts"
 export type {
   Behaviour,
   CallError,

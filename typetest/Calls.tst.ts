@@ -208,7 +208,7 @@ describe("what a server lets one look at", () => {
       Effect.Effect<State | undefined, StateCodec.StateError | BackendError.BackendError>
     >()
     expect(counter.stop()).type.toBe<Effect.Effect<void>>()
-    expect(counter.kill("done")).type.toBe<Effect.Effect<void, BackendError.BackendError>>()
+    expect(counter.kill).type.toBe<Effect.Effect<void, BackendError.BackendError>>()
   })
 })
 
@@ -230,28 +230,28 @@ describe("a server without messages of a kind", () => {
 
 describe("a key", () => {
   it("goes with calls and casts", () => {
-    counter.call("Increment", { by: 1 }, { key: "order-17", timeout: "1 second" })
-    counter.call("Value", { key: "order-17" })
-    counter.cast("Add", { by: 1 }, { key: "order-17" })
-    counter.cast("Clear", undefined, { key: "order-17" })
-    counter.castAll([["Add", { by: 1 }, { key: "order-17" }], ["Clear", undefined, { key: "order-18" }], ["Clear"]])
-    counter.castLater("Add", { by: 1 }, { after: "1 minute", key: "order-17" })
-    Counter.castTx("Add", { by: 1 }, { tuid: ["counter", 1], key: "order-17" })
+    counter.call("Increment", { by: 1 }, { idempotencyKey: "order-17", timeout: "1 second" })
+    counter.call("Value", { idempotencyKey: "order-17" })
+    counter.cast("Add", { by: 1 }, { idempotencyKey: "order-17" })
+    counter.cast("Clear", undefined, { idempotencyKey: "order-17" })
+    counter.castAll([["Add", { by: 1 }, { idempotencyKey: "order-17" }], ["Clear", undefined, { idempotencyKey: "order-18" }], ["Clear"]])
+    counter.castLater("Add", { by: 1 }, { delay: "1 minute", idempotencyKey: "order-17" })
+    Counter.castTx("Add", { by: 1 }, { tuid: ["counter", 1], idempotencyKey: "order-17" })
     // @ts-expect-error Type 'number' is not assignable to type 'string'
-    counter.call("Increment", { by: 1 }, { key: 17 })
+    counter.call("Increment", { by: 1 }, { idempotencyKey: 17 })
     // @ts-expect-error 'id' does not exist in type 'IdempotencyOptions'
     counter.cast("Add", { by: 1 }, { id: "order-17" })
     // @ts-expect-error Type 'number' is not assignable to type 'string'
-    counter.castAll([["Add", { by: 1 }, { key: 17 }]])
+    counter.castAll([["Add", { by: 1 }, { idempotencyKey: 17 }]])
   })
 
   it("does not go past the queue, nor with a timer that comes again", () => {
     // @ts-expect-error 'key' does not exist in type 'PriorityOptions'
-    counter.priorityCall("Increment", { by: 1 }, { key: "order-17" })
+    counter.priorityCall("Increment", { by: 1 }, { idempotencyKey: "order-17" })
     // @ts-expect-error Expected 2 arguments, but got 3
-    counter.priorityCast("Add", { by: 1 }, { key: "order-17" })
+    counter.priorityCast("Add", { by: 1 }, { idempotencyKey: "order-17" })
     // @ts-expect-error 'every' does not exist in type
-    counter.castLater("Add", { by: 1 }, { every: "1 minute", key: "order-17" })
+    counter.castLater("Add", { by: 1 }, { every: "1 minute", idempotencyKey: "order-17" })
   })
 
   it("is looked up with what its message came to", () => {

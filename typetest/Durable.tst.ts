@@ -10,7 +10,7 @@ class Shop extends DgenServer.Service<Shop>()("Shop", {
   messages: { Buy: DgenServer.call({ success: Schema.Int }) },
   actions: {
     Charge: DgenServer.durable({ payload: { cents: Schema.Int }, retry: Schedule.recurs(3), maxAttempts: 4 }),
-    Wake: DgenServer.durable({ timeout: "1 minute" }),
+    Wake: DgenServer.durable({ leaseTimeout: "1 minute" }),
     Note: DgenServer.durable({ payload: Schema.NumberFromString }),
     Tell: { text: Schema.String }
   }

@@ -155,7 +155,7 @@ describe("options", () => {
       deadLetterThreshold: 3,
       consumeK: 10,
       lockTimeout: "30 seconds",
-      grace: { seconds: 5 },
+      shutdownGrace: { seconds: 5 },
       actionTimeout: "2 minutes",
       cache: true,
       restart: Schedule.exponential("1 second")
@@ -177,7 +177,7 @@ describe("options", () => {
     // @ts-expect-error Type '"a while"' is not assignable to type
     Counter.layer(behaviour, { lockTimeout: "a while" })
     // @ts-expect-error Type '"a while"' is not assignable to type
-    Counter.layer(behaviour, { grace: "a while" })
+    Counter.layer(behaviour, { shutdownGrace: "a while" })
     // @ts-expect-error Type 'true' is not assignable to type 'Input | undefined'
     Counter.layer(behaviour, { actionTimeout: true })
     // @ts-expect-error Type 'string' is not assignable to type 'Schedule<unknown, unknown

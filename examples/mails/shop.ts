@@ -19,7 +19,7 @@ export class Customer extends DgenServer.Service<Customer>()("Customer", {
     Confirm: DgenServer.durable({
       payload: { order: Schema.Int, item: Schema.String },
       // a process that gives no sign of life for so long is taken for dead
-      timeout: "500 millis"
+      leaseTimeout: "500 millis"
     })
   }
 }) {}

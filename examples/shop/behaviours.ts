@@ -33,7 +33,7 @@ const mail = ({ mail, number }: OrderState, kind: string, text: string) =>
 /** Keeps the state, and sets the timer that cancels the order: one that is set already is replaced. */
 const cancelLater = (state: OrderState) =>
   Effect.as(
-    Effect.orDie(Order.castLaterSelfTx("Cancel", { after: CANCEL_AFTER, id: "cancel" })),
+    Effect.orDie(Order.castLaterSelfTx("Cancel", { delay: CANCEL_AFTER, id: "cancel" })),
     DgenServer.noReply(state)
   )
 
@@ -57,7 +57,7 @@ export const order = Order.behaviour({
       for (const from of state.waiting) yield* Order.replyTo(from, Exit.succeed(status))
       const answered = { ...state, status, waiting: [] } as const
       if (!enough) return DgenServer.noReply(answered)
-      yield* Effect.orDie(Order.castLaterSelfTx("Remind", { after: REMIND_AFTER, id: "remind" }))
+      yield* Effect.orDie(Order.castLaterSelfTx("Remind", { delay: REMIND_AFTER, id: "remind" }))
       return yield* cancelLater(answered)
     }),
     // the first of two commits: the order says that the bank is asked. While it is, the order is locked; but if the worker

@@ -1,6 +1,6 @@
 /** Whether the books agree: what was delivered, what is left, kept and paid, what the bank took, and what was mailed. */
 import { Effect } from "effect"
-import { Tenant, type Tuple } from "effect-dgen"
+import { type DgenServer, Tenant, type Tuple } from "effect-dgen"
 import { costOf, Mails, Order, type OrderState, Stock } from "./definitions.ts"
 
 /** What the world outside knows: pieces by article, cents by order, texts by order and kind. */
@@ -13,12 +13,13 @@ export interface Outside {
 /** The keys of all servers of a definition, page by page. */
 const tuidsOf = Effect.fnUntraced(function*({ list }: Pick<typeof Order, "list">) {
   const tuids: Array<Tuple.Tuple> = []
-  for (;;) {
-    const after = tuids.at(-1)
-    const page = yield* Tenant.transact(list({ after }))
-    if (page.length === 0) return tuids
-    tuids.push(...page)
-  }
+  let cursor: Tuple.Tuple | undefined
+  do {
+    const page: DgenServer.Page<Tuple.Tuple, Tuple.Tuple> = yield* Tenant.transact(list({ cursor }))
+    tuids.push(...page.items)
+    cursor = page.cursor
+  } while (cursor !== undefined)
+  return tuids
 })
 
 /** What is wrong with an order, if anything is. */

@@ -104,7 +104,7 @@ const running = Effect.gen(function*() {
   const host = Cart.layerHost(behaviour, {
     deadLetterThreshold: 1,
     lockTimeout: "1 hour",
-    grace: 0,
+    shutdownGrace: 0,
     restart: Schedule.forever
   }).pipe(Layer.provide(Cart.layerLocked({ Work: () => Effect.never })))
   return yield* Layer.build(Layer.fresh(

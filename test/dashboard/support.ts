@@ -45,7 +45,7 @@ export const hosted = Cart.layerHost(behaviour, {
   deadLetterThreshold: 2,
   lockTimeout: "1 hour",
   restart: Schedule.forever,
-  grace: 0
+  shutdownGrace: 0
 }).pipe(Layer.provide(Cart.layerLocked({ Check: () => Effect.never })))
 
 export const Letters = Jobs.make("letters", { data: Schema.Struct({ text: Schema.String }), maxAttempts: 1 })

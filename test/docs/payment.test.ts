@@ -79,7 +79,7 @@ const said = (child: ChildProcess, what: string) =>
   )
 
 const startOrder = (layer: Layer.Layer<Payments>) =>
-  Order.start(behaviour, { tuid: ["order", 1], lockTimeout: "1 minute", grace: "20 millis" }).pipe(
+  Order.start(behaviour, { tuid: ["order", 1], lockTimeout: "1 minute", shutdownGrace: "20 millis" }).pipe(
     Effect.provide(OrderLocked.pipe(Layer.provide(layer)))
   )
 
@@ -136,7 +136,7 @@ describe("examples/paymentServer.ts", () => {
   paysOnce("a person who clicks twice", ({ answer, layer, requests }) =>
     Effect.gen(function*() {
       const order = yield* startOrder(layer)
-      const clicks = yield* Effect.forEach([1, 2], () => Effect.forkChild(order.call("Pay", { key })))
+      const clicks = yield* Effect.forEach([1, 2], () => Effect.forkChild(order.call("Pay", { idempotencyKey: key })))
       yield* answer
       for (const click of clicks) assert.strictEqual(yield* Fiber.join(click), receipt)
       assert.strictEqual(requests(), 1)
@@ -145,8 +145,8 @@ describe("examples/paymentServer.ts", () => {
   paysOnce("a caller whose call timed out", ({ answer, layer, requests }) =>
     Effect.gen(function*() {
       const order = yield* startOrder(layer)
-      assert.strictEqual((yield* Effect.flip(order.call("Pay", { key, timeout: "20 millis" })))._tag, "CallTimeout")
-      const again = yield* Effect.forkChild(order.call("Pay", { key }))
+      assert.strictEqual((yield* Effect.flip(order.call("Pay", { idempotencyKey: key, timeout: "20 millis" })))._tag, "CallTimeout")
+      const again = yield* Effect.forkChild(order.call("Pay", { idempotencyKey: key }))
       yield* answer
       assert.strictEqual(yield* Fiber.join(again), receipt)
       assert.strictEqual(requests(), 1)
@@ -156,29 +156,29 @@ describe("examples/paymentServer.ts", () => {
     Effect.gen(function*() {
       // this one never comes back from its first request
       const dead = yield* startOrder(layer)
-      const paying = yield* Effect.forkChild(Effect.exit(dead.call("Pay", { key })))
+      const paying = yield* Effect.forkChild(Effect.exit(dead.call("Pay", { idempotencyKey: key })))
       yield* asked
-      yield* Order.start(behaviour, { tuid: ["order", 1], lockTimeout: "50 millis", grace: "20 millis" }).pipe(
+      yield* Order.start(behaviour, { tuid: ["order", 1], lockTimeout: "50 millis", shutdownGrace: "20 millis" }).pipe(
         Effect.provide(OrderLocked.pipe(Layer.provide(layer)))
       )
       yield* until(Effect.sync(requests), (count) => count >= 2)
       yield* answer
       yield* Fiber.join(paying)
       const client = yield* Order.client({ tuid: ["order", 1] })
-      assert.strictEqual(yield* client.call("Pay", { key }), receipt)
+      assert.strictEqual(yield* client.call("Pay", { idempotencyKey: key }), receipt)
     }))
 
   paysOnce("a deploy", ({ answer, asked, layer, requests }) =>
     Effect.gen(function*() {
       const scope = yield* Scope.fork(yield* Effect.scope)
       const order = yield* startOrder(layer).pipe(Effect.provideService(Scope.Scope, scope))
-      const paying = yield* Effect.forkChild(order.call("Pay", { key }))
+      const paying = yield* Effect.forkChild(order.call("Pay", { idempotencyKey: key }))
       yield* asked
       yield* Scope.close(scope, Exit.void)
       assert.strictEqual((yield* Effect.flip(Fiber.join(paying)))._tag, "ServerStopped")
       yield* answer
       const next = yield* startOrder(layer)
-      assert.strictEqual(yield* next.call("Pay", { key }), receipt)
+      assert.strictEqual(yield* next.call("Pay", { idempotencyKey: key }), receipt)
       assert.strictEqual(requests(), 2)
     }))
 
@@ -194,7 +194,7 @@ describe("examples/paymentServer.ts", () => {
           const order = yield* Order.client({ tuid: ["order", 1] })
           yield* order.cast("Add", { cents: 1_750 })
           const hangs = yield* Effect.forkChild(said(first, "hangs"), { startImmediately: true })
-          const paying = yield* Effect.forkChild(order.call("Pay", { key, timeout: "1 minute" }))
+          const paying = yield* Effect.forkChild(order.call("Pay", { idempotencyKey: key, timeout: "1 minute" }))
           yield* Fiber.join(hangs)
           const end = yield* Effect.forkChild(ended(first), { startImmediately: true })
           first.kill("SIGKILL")
@@ -202,7 +202,7 @@ describe("examples/paymentServer.ts", () => {
           yield* started(filename, folder, "never")
           // who waited is answered, and so is who asks again
           assert.strictEqual(yield* Fiber.join(paying), receipt)
-          assert.strictEqual(yield* order.call("Pay", { key }), receipt)
+          assert.strictEqual(yield* order.call("Pay", { idempotencyKey: key }), receipt)
           assert.strictEqual((yield* order.state)?.status, "paid")
           assert.strictEqual(yield* order.queueLength, 0)
         }).pipe(Effect.provide(store))

@@ -208,16 +208,16 @@ describe("equality of decoded values", () => {
   it.effect("a call with an entry array does not get the reply of a call with the corresponding object", () =>
     Effect.gen(function*() {
       const importer = yield* Importer.start(importing, { tuid: ["one"] })
-      assert.strictEqual(yield* importer.call("Import", { a: 1 }, { key: "k" }), 1)
-      assert.strictEqual((yield* Effect.flip(importer.call("Import", [["a", 1]], { key: "k" })))._tag, "IdempotencyKeyReused")
+      assert.strictEqual(yield* importer.call("Import", { a: 1 }, { idempotencyKey: "k" }), 1)
+      assert.strictEqual((yield* Effect.flip(importer.call("Import", [["a", 1]], { idempotencyKey: "k" })))._tag, "IdempotencyKeyReused")
     }).pipe(Effect.scoped, Effect.provide(InMemory)))
 
   it.effect("a queued retry whose set has another order gets the reply of the first, inline call", () =>
     Effect.gen(function*() {
       const importer = yield* Importer.start(importing, { tuid: ["one"] })
       const client = yield* Importer.client({ tuid: ["one"] })
-      assert.strictEqual(yield* importer.call("Tag", new Set(["a", "b"]), { key: "k" }), 1)
-      assert.strictEqual(yield* client.call("Tag", new Set(["b", "a"]), { key: "k" }), 1)
+      assert.strictEqual(yield* importer.call("Tag", new Set(["a", "b"]), { idempotencyKey: "k" }), 1)
+      assert.strictEqual(yield* client.call("Tag", new Set(["b", "a"]), { idempotencyKey: "k" }), 1)
     }).pipe(Effect.scoped, Effect.provide(InMemory)))
 
   it.effect("adding a pending job again with an equal set in another order leaves the job unchanged", () =>

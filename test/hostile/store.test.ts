@@ -203,7 +203,7 @@ describe(`hostile rows (seed ${seed})`, () => {
         // without the consumer, which would bury again what is requeued
         yield* log.stop()
         yield* emptied(random)
-        yield* log.kill()
+        yield* log.kill
         assert.deepStrictEqual(yield* rowsUnder(prefix), [])
         assert.deepStrictEqual(yield* scan(["Log"]), [])
       })

@@ -235,7 +235,7 @@ layer(served(store), { excludeTestServices: true })("servers behind HTTP", (it) 
       Effect.gen(function*() {
         yield* post("/desks/draw/reused", { json: { amount: 10 }, key: "order-1" })
         const { body, status } = yield* post("/desks/draw/reused", { json: { amount: 20 }, key: "order-1" })
-        const expected = { _tag: "IdempotencyKeyReused", server: "Desk", tuid: "reused", tag: "Draw", key: "order-1" }
+        const expected = { _tag: "IdempotencyKeyReused", server: "Desk", tuid: "reused", tag: "Draw", idempotencyKey: "order-1" }
         assert.deepStrictEqual([status, body], [422, expected])
       }))
     it.effect("that is empty or too long is refused with 400, and nothing is handled", () =>
@@ -243,7 +243,7 @@ layer(served(store), { excludeTestServices: true })("servers behind HTTP", (it) 
         const before = yield* draws
         for (const key of ["", "k".repeat(300)]) {
           const { body, status } = yield* post("/desks/draw/badKeys", { json: { amount: 10 }, key })
-          assert.deepStrictEqual([status, body._tag, body.option], [400, "InvalidOption", "key"])
+          assert.deepStrictEqual([status, body._tag, body.option], [400, "InvalidOption", "idempotencyKey"])
         }
         assert.strictEqual(yield* draws, before)
       }))

@@ -63,9 +63,9 @@ for (const [name, protocol] of [["HTTP", overHttp], ["a WebSocket", overWebSocke
             const reused = yield* Effect.flip(
               desk["Desk.Draw"]({ tuid: "keys", payload: { amount: 11 } }).pipe(as("ada", "1"))
             )
-            assert.deepInclude(reused, { _tag: "IdempotencyKeyReused", key: "1", tuid: "keys" })
+            assert.deepInclude(reused, { _tag: "IdempotencyKeyReused", idempotencyKey: "1", tuid: "keys" })
             const bad = yield* Effect.flip(draw.pipe(as("ada", "k".repeat(300))))
-            assert.deepInclude(bad, { _tag: "InvalidOption", option: "key" })
+            assert.deepInclude(bad, { _tag: "InvalidOption", option: "idempotencyKey" })
           })
         ))
       it.effect("hears of what went wrong inside by an id alone", () =>

@@ -145,7 +145,7 @@ describe("a recipe for messages:", () => {
       const old = await start(filename, name, "old")
       await write(old, "1")
       // a timer of the old program is sent while the new one runs, too
-      await old.ask("castLater", "Add", { text: "later" }, { after: "1 second" })
+      await old.ask("castLater", "Add", { text: "later" }, { delay: "1 second" })
       const young = await start(filename, name, "new")
       await young.ask("cast", "Add", payload)
       const both = (await read(young)).lines

@@ -116,7 +116,7 @@ describe("time and locks", () => {
       const { begun, locked } = yield* hangsOnce
       const client = yield* Desk.client()
       yield* Effect.scoped(Effect.gen(function*() {
-        yield* startDesk(locked, { grace: "20 millis" })
+        yield* startDesk(locked, { shutdownGrace: "20 millis" })
         yield* client.cast("WorkCast", { item: "a" })
         yield* begun
       }))

@@ -213,7 +213,7 @@ describe("timers of hosted servers", () => {
   it.effect("can be set, seen and cancelled by the client of a host", () =>
     Effect.gen(function*() {
       const alarm = yield* Effect.provide(Alarm.hosted({ tuid: ["one"] }), (yield* hostFor(1)).host)
-      yield* alarm.castLater("Ring", undefined, { after: "1 hour", id: "soon" })
+      yield* alarm.castLater("Ring", undefined, { delay: "1 hour", id: "soon" })
       assert.deepStrictEqual((yield* alarm.timers).map(({ id }) => id), ["soon"])
       assert.isTrue(yield* alarm.cancelTimer("soon"))
     }).pipe(Effect.scoped, Effect.provide(tenantOn(MemoryBackend.layer))))

@@ -21,11 +21,11 @@ describe("keys and time", () => {
       inMemory(Effect.gen(function*() {
         yield* run()
         const till = yield* client
-        yield* till.call("Pay", pay, { key: "a" })
+        yield* till.call("Pay", pay, { idempotencyKey: "a" })
         yield* pass("30 minutes")
-        yield* till.cast("Note", { item: "b", times: 1 }, { key: "b" })
+        yield* till.cast("Note", { item: "b", times: 1 }, { idempotencyKey: "b" })
         yield* pass("29 minutes")
-        assert.strictEqual(yield* till.call("Pay", pay, { key: "a" }), "pay 1")
+        assert.strictEqual(yield* till.call("Pay", pay, { idempotencyKey: "a" }), "pay 1")
         assert.strictEqual((yield* till.result("a"))._tag, "Done")
         assert.deepStrictEqual(yield* keyRows, [2, 0, 2, 0, 1])
         yield* pass("2 minutes")
@@ -34,15 +34,15 @@ describe("keys and time", () => {
         yield* pass("1 hour")
         yield* pass("1 minute")
         assert.deepStrictEqual(yield* keyRows, [0, 0, 0, 0, 0])
-        assert.strictEqual(yield* till.call("Pay", pay, { key: "a" }), "pay 3")
+        assert.strictEqual(yield* till.call("Pay", pay, { idempotencyKey: "a" }), "pay 3")
       })))
     it.effect(`of a ${kind} server go beside timers, and do not hold them up`, () =>
       inMemory(Effect.gen(function*() {
         yield* run()
         const till = yield* client
-        yield* till.call("Pay", pay, { key: "a" })
+        yield* till.call("Pay", pay, { idempotencyKey: "a" })
         for (const after of ["30 minutes", "90 minutes"] as const) {
-          yield* till.castLater("Note", { item: after, times: 1 }, { after, id: after })
+          yield* till.castLater("Note", { item: after, times: 1 }, { delay: after, id: after })
         }
         yield* pass("31 minutes")
         assert.deepStrictEqual((yield* till.state)?.done, ["pay", "30 minutes 1"])
@@ -82,7 +82,7 @@ describe("very many keys", () => {
       inMemory(Effect.gen(function*() {
         yield* run
         const server = kind === "started" ? yield* Many.client({ tuid }) : yield* ManyHosted.client({ tuid })
-        const casts = Array.from({ length: 1_800 }, (_, i) => ["Count", undefined, { key: `${i}` }] as const)
+        const casts = Array.from({ length: 1_800 }, (_, i) => ["Count", undefined, { idempotencyKey: `${i}` }] as const)
         yield* server.castAll(casts)
         yield* server.castAll(casts)
         yield* until(server.state, (state) => state === 1_800)
@@ -131,11 +131,11 @@ describe("keys", () => {
         assert.deepStrictEqual([keyed(seen.read), keyed(seen.written)], [[], []])
         assert.isAbove(seen.written.length, 0)
         seen.read.length = seen.written.length = 0
-        yield* server.call("Add", { key: "a" })
+        yield* server.call("Add", { idempotencyKey: "a" })
         const written = keyed(seen.written).map((name) => name.slice(0, name.indexOf("\u0000")))
         assert.deepStrictEqual(written.sort(), ["\u0002key", "\u0002keyEnd", "\u0002keys"])
         seen.written.length = 0
-        assert.strictEqual(yield* server.call("Add", { key: "a" }), 3)
+        assert.strictEqual(yield* server.call("Add", { idempotencyKey: "a" }), 3)
         assert.deepStrictEqual(keyed(seen.written), [])
         assert.deepStrictEqual(yield* server.result("a"), { _tag: "Done", exit: Exit.succeed(3) })
       })))

@@ -93,7 +93,7 @@ describe("a handler that computes past the time of its transaction", () => {
             assert.include(error.message, "Do less in one message", way)
           }
           assert.strictEqual(yield* server.priorityCall("Do", "a"), 1)
-          yield* server.kill()
+          yield* server.kill
         }
       })))
   }
@@ -133,7 +133,7 @@ describe("an action that takes long", () => {
     inMemory(Effect.gen(function*() {
       const logs = keptLogs()
       const warned = () => logs.count("has run for")
-      const server = yield* start(Effect.never, { grace: 0 }, Effect.never).pipe(Effect.provide(logs.layer))
+      const server = yield* start(Effect.never, { shutdownGrace: 0 }, Effect.never).pipe(Effect.provide(logs.layer))
       yield* server.cast("DoCast", "act")
       yield* until(server.queueLength, (length) => length === 0)
       yield* TestClock.adjust("29 seconds")
@@ -154,7 +154,7 @@ describe("an action that takes long", () => {
     inMemory(Effect.gen(function*() {
       for (const act of [Effect.never, Effect.uninterruptible(Effect.never), Effect.forever(Effect.yieldNow)]) {
         const logs = keptLogs()
-        const options = { actionTimeout: "3 seconds", grace: 0 } as const
+        const options = { actionTimeout: "3 seconds", shutdownGrace: 0 } as const
         const server = yield* start(Effect.never, options, act).pipe(Effect.provide(logs.layer))
         yield* server.castAll([["DoCast", "act"], ["DoCast", "a"]])
         yield* until(server.queueLength, (length) => length === 1)
@@ -163,7 +163,7 @@ describe("an action that takes long", () => {
         yield* passing(until(server.queueLength, (length) => length === 0))
         assert.strictEqual(logs.count("crashed"), 1)
         assert.strictEqual(logs.count("actionTimeout"), 1)
-        yield* server.kill()
+        yield* server.kill
       }
     })))
   it.effect("goes on for ever without one, and the grace period is counted by the clock", () =>

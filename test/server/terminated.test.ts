@@ -23,7 +23,7 @@ for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
       `200 ${kind} servers that terminated leave 0 rows once their idempotency records have expired`,
       Effect.gen(function*() {
         const { open } = accounts("Account", hosted, { idempotencyRetention })
-        for (let n = 0; n < 200; n++) yield* (yield* open([n])).call("Close", { key: "close" })
+        for (let n = 0; n < 200; n++) yield* (yield* open([n])).call("Close", { idempotencyKey: "close" })
         const records = (yield* serverRows).filter(([area, , , part]) => area === "s" && part === "key")
         assert.lengthOf(records, 200)
         yield* leavesNoRow
@@ -41,7 +41,7 @@ for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
       `a ${kind} server that terminates with an unanswered idempotent call leaves no row`,
       Effect.gen(function*() {
         const account = yield* accounts("Account", hosted, { idempotencyRetention }).open([1])
-        yield* Effect.flip(account.call("Hang", { key: "hang" }))
+        yield* Effect.flip(account.call("Hang", { idempotencyKey: "hang" }))
         yield* account.call("Close")
         yield* Effect.delay(leavesNoRow, "10 minutes")
       })
@@ -68,7 +68,7 @@ for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
         yield* (yield* open(["survivor"])).call("Close")
         yield* Effect.scoped(Effect.gen(function*() {
           const account = yield* Effect.provideContext(open([1]), yield* elsewhere)
-          yield* account.call("Close", { key: "close" })
+          yield* account.call("Close", { idempotencyKey: "close" })
         }))
         yield* leavesNoRow
       })
@@ -78,10 +78,10 @@ for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
       `a ${kind} server that is created again keeps its earlier idempotency records until they expire`,
       Effect.gen(function*() {
         const { open } = accounts("Account", hosted, { idempotencyRetention })
-        yield* (yield* open([1])).call("Close", { key: "close" })
+        yield* (yield* open([1])).call("Close", { idempotencyKey: "close" })
         const account = yield* open([1])
         yield* account.call("Append", "a")
-        yield* account.call("Close", { key: "close" })
+        yield* account.call("Close", { idempotencyKey: "close" })
         assert.deepStrictEqual(yield* account.state, ["a"])
         yield* Effect.sleep("3 minutes")
         assert.deepStrictEqual((yield* serverRows).filter((key) => String(key).match(/key|wake/)), [])
@@ -95,7 +95,7 @@ simulated(
   Effect.gen(function*() {
     const account = yield* accounts("Account", true).open([1])
     yield* account.call("Close")
-    yield* account.castLater("Ignore", { after: "1 second" })
+    yield* account.castLater("Ignore", { delay: "1 second" })
     yield* leavesNoRow
   })
 )

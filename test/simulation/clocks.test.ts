@@ -35,7 +35,7 @@ for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
       Effect.gen(function*() {
         const clock = { aheadMillis: 0 }
         const one = yield* client
-        yield* one.castLater("Fly", { after: "5 hours" })
+        yield* one.castLater("Fly", { delay: "5 hours" })
         yield* one.castLater("Fly", { every: "1 hour" })
         yield* one.castLater("Fly", { every: "1 hour", missed: "skip" })
         yield* world.spawn("server", by(clock, runs))
@@ -49,7 +49,7 @@ for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
       Effect.gen(function*() {
         const clock = { aheadMillis: 0 }
         const one = yield* client
-        yield* one.castLater("Fly", { after: "10 seconds" })
+        yield* one.castLater("Fly", { delay: "10 seconds" })
         yield* world.spawn("server", by(clock, runs))
         yield* Effect.sleep("9 seconds")
         clock.aheadMillis = -300_000
@@ -98,7 +98,7 @@ for (const [kind, { client, runs }] of Object.entries({ started, hosted })) {
     test("keep a period that is no whole number of milliseconds, beside later timers", (world) =>
       Effect.gen(function*() {
         const one = yield* client
-        yield* one.castLater("Fly", { after: "1 day" })
+        yield* one.castLater("Fly", { delay: "1 day" })
         yield* one.castLater("Fly", { every: 60_000 / 7 })
         yield* world.spawn("server", runs)
         yield* Effect.sleep("121 seconds")
@@ -115,7 +115,7 @@ describe("timers of many hosted servers", () => {
         const bees = yield* swarm(100)
         for (const bee of bees) yield* bee.castLater("Fly", { every: "1 hour" })
         const distant = yield* swarm(mended === "is set right" ? 50 : 5, bees.length)
-        for (const bee of distant) yield* bee.castLater("Fly", { after: "3650 days" })
+        for (const bee of distant) yield* bee.castLater("Fly", { delay: "3650 days" })
         const wrong = yield* world.spawn("host", by(clock, host))
         yield* Effect.sleep("2 minutes")
         clock.aheadMillis = 0

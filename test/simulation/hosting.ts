@@ -136,7 +136,7 @@ export const guest = (told: Told) =>
     for (let i = 0; i < 6; i++) {
       const scope = Effect.scoped(
         Effect.andThen(
-          Layer.build(Layer.fresh(hosting(told, { grace: "1 second" }))),
+          Layer.build(Layer.fresh(hosting(told, { shutdownGrace: "1 second" }))),
           Effect.flatMap(Random.next, (part) => Effect.sleep(part * 20_000))
         )
       )
@@ -198,7 +198,7 @@ const setTimers = (told: Told, id: string) =>
       Effect.gen(function*() {
         const notBefore = told.now() + after - 2 * SKEW_MILLIS
         told.timers.set(payload, { notBefore, notAfter: Infinity })
-        const exit = yield* Effect.exit(ward.castLater("Record", payload, { after, id }))
+        const exit = yield* Effect.exit(ward.castLater("Record", payload, { delay: after, id }))
         return { exit, payload }
       })
     const first = yield* set(`${id}-first`, part * 10_000)

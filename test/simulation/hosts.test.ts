@@ -71,7 +71,7 @@ describe("a host", () => {
   test("hands its share over when its end begins, however long its grace is", (world) =>
     Effect.gen(function*() {
       const scope = yield* Scope.fork(yield* Effect.scope)
-      yield* Layer.buildWithScope(hosting({ grace: "5 minutes" }, Effect.never), scope)
+      yield* Layer.buildWithScope(hosting({ shutdownGrace: "5 minutes" }, Effect.never), scope)
       const [slow, ...others] = yield* swarm(30)
       yield* Effect.forkChild(slow!.call("Wait", true, patient))
       yield* world.spawn("other host", host)

@@ -28,7 +28,7 @@ const options = {
     Did: DgenServer.durable({
       payload: { till: Schema.Int, number: Schema.Int },
       retry: Schedule.spaced("100 millis"),
-      timeout: "2 seconds"
+      leaseTimeout: "2 seconds"
     })
   }
 } as const
@@ -192,14 +192,14 @@ const once = (
 ) =>
   Effect.gen(function*() {
     if (kind === "Note" || kind === "Leave") {
-      const exit = yield* Effect.exit(client.cast(kind, key, { key }))
+      const exit = yield* Effect.exit(client.cast(kind, key, { idempotencyKey: key }))
       if (Exit.isSuccess(exit)) told.acknowledged.add(key)
       else yield* Effect.sleep("1 second")
       return Exit.isSuccess(exit)
     }
     // some give up early, and some wait for the whole of a pause
     const timeout = 500 + (yield* Random.next) ** 2 * 90_000
-    const calling = yield* Effect.forkChild(Effect.exit(client.call(kind, key, { key, timeout })))
+    const calling = yield* Effect.forkChild(Effect.exit(client.call(kind, key, { idempotencyKey: key, timeout })))
     // who answers later comes from outside
     if (kind === "Later") yield* Effect.ignore(Effect.delay(client.cast("Answer"), "100 millis"))
     const exit = yield* Fiber.join(calling)

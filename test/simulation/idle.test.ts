@@ -116,7 +116,7 @@ it.live("timers of many servers that are due at once are sent together, in order
           Array.from({ length: SLEEPING }, (_, i) => i),
           (i) => Idle.client({ tuid: [i] })
         )
-        yield* Effect.forEach(clients, (client) => client.castLater("Add", { after: "1 hour" }), { discard: true })
+        yield* Effect.forEach(clients, (client) => client.castLater("Add", { delay: "1 hour" }), { discard: true })
         yield* Effect.sleep("50 minutes")
         for (const client of clients) assert.isUndefined(yield* client.state)
         Object.assign(counts, { reads: 0, writes: 0 })

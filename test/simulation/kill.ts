@@ -91,7 +91,7 @@ export const end = (told: Told) =>
     told.started++
     yield* Effect.sleep(5_000 + (yield* Random.next) * 10_000)
     told.killBegin = yield* storeMillis
-    yield* Effect.retry(doomed.kill(), again)
+    yield* Effect.retry(doomed.kill, again)
     told.killEnd = yield* storeMillis
   }).pipe(Effect.scoped, Effect.provide(locked), Effect.provide(tenant))
 
@@ -111,7 +111,7 @@ export const settle = (world: World) =>
     const nameOf = (key: Uint8Array) => String(Tuple.unpack(key, keys.prefix.length)[0])
     const back = (yield* rows).map(nameOf)
     const second = yield* start({ consume: false })
-    yield* second.kill()
+    yield* second.kill
     return { back: [...new Set(back)], left: (yield* rows).map(nameOf) }
   }).pipe(Effect.scoped, Effect.provide(locked), Effect.provide(tenant))
 

@@ -29,7 +29,7 @@ describe("a host that looks", () => {
   test("finds timers that nobody is woken for", (world) =>
     Effect.gen(function*() {
       const bee = yield* Bee.client({ tuid: tuidOf(1) })
-      yield* bee.castLater("Fly", { after: "1 second" })
+      yield* bee.castLater("Fly", { delay: "1 second" })
       const { ref } = yield* keysOf(tuidOf(1))
       yield* Tenant.transact(Effect.map(Transaction.Transaction, (tx) => {
         tx.clearRange(ref.indexes.wake(0, ref.tuid), ref.indexes.wake(1e14, ref.tuid))
@@ -43,7 +43,7 @@ describe("a host that looks", () => {
     Effect.gen(function*() {
       for (let other = 10; other < 40; other++) {
         const client = yield* Bee.client({ tuid: tuidOf(other) })
-        yield* client.castLater("Fly", { after: "36500 days" })
+        yield* client.castLater("Fly", { delay: "36500 days" })
       }
       const bee = yield* Bee.client({ tuid: tuidOf(1) })
       yield* bee.castLater("Fly", { every: "10 seconds", id: "often" })

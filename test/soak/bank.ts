@@ -88,7 +88,7 @@ export interface BankTold {
 }
 
 const start = (account: number, options: DgenServer.Options) =>
-  Account.start(behaviour, { tuid: tuidOf(account), deadLetterThreshold: 2, grace: 0, ...options })
+  Account.start(behaviour, { tuid: tuidOf(account), deadLetterThreshold: 2, shutdownGrace: 0, ...options })
 
 /** One life of a process that runs all accounts. */
 export const serveBank = (options: DgenServer.Options) =>
@@ -151,11 +151,11 @@ export const operate = (options: DgenServer.Options) =>
       yield* redrive
       if (round % 5 === 0) yield* Tenant.transact(Account.unlock({ tuid: tuidOf(round % ACCOUNTS.length) }))
       yield* Effect.scoped(Effect.gen(function*() {
-        const victim = yield* Account.start(behaviour, { ...options, tuid: VICTIM, grace: 0 })
+        const victim = yield* Account.start(behaviour, { ...options, tuid: VICTIM, shutdownGrace: 0 })
         yield* victim.castAll([["Receive", { amount: 1 }], ["Fragile", "of a victim"]])
         yield* Effect.forkChild(Effect.exit(victim.call("Ticket")))
         yield* Effect.yieldNow
-        yield* victim.kill()
+        yield* victim.kill
       }))
     }
   }).pipe(Effect.provide(locked))
@@ -172,7 +172,7 @@ export const settleBank = Effect.gen(function*() {
   }
   yield* Effect.scoped(Effect.flatMap(
     Account.start(behaviour, { tuid: VICTIM, lockTimeout: "1 second" }),
-    (victim) => victim.kill()
+    (victim) => victim.kill
   ))
   return yield* Effect.forEach(accounts, (account) => Effect.map(account.state, (state) => state!))
 }).pipe(Effect.provide(locked))

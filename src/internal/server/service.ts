@@ -24,7 +24,7 @@ import type { DurableWorkerOptions } from "./definition/durable.ts"
 import { InvalidOption, type InvalidTuid } from "./definition/errors.ts"
 import type * as Model from "./definition/model.ts"
 import type { HostOptions, Options, Address } from "./definition/options.ts"
-import type { CallOptions, Messages, Protocol } from "./definition/protocol.ts"
+import type { CallOptions, IdempotencyOptions, Messages, Protocol } from "./definition/protocol.ts"
 import type { Host } from "./host/host.ts"
 import { host, hosted } from "./host/start.ts"
 import { remove } from "./lifecycle/kill.ts"
@@ -265,8 +265,8 @@ const makeBehaviour = (
 
 /** The key of a cast that is part of a transaction stands beside its tuid. */
 const keyOf = (address: Address | undefined): unknown =>
-  Predicate.isObject(address) && (address as { readonly key?: unknown }).key !== undefined
-    ? { key: (address as { readonly key?: unknown }).key }
+  Predicate.isObject(address) && (address as IdempotencyOptions).idempotencyKey !== undefined
+    ? { idempotencyKey: (address as IdempotencyOptions).idempotencyKey }
     : undefined
 
 const timed = (
@@ -291,13 +291,13 @@ const timed = (
 
 /** What goes past the queue has no key. */
 const withoutKey = ({ name }: Model.Definition, operation: string, options: unknown) =>
-  Predicate.isObject(options) && (options as CallOptions).key !== undefined
-    ? Effect.fail(new InvalidOption({ server: name, option: "key", problem: `is not taken by ${operation}: use call` }))
+  Predicate.isObject(options) && (options as CallOptions).idempotencyKey !== undefined
+    ? Effect.fail(new InvalidOption({ server: name, option: "idempotencyKey", problem: `is not taken by ${operation}: use call` }))
     : Effect.undefined
 
 /** A call without a payload may have its options in the payload's place. */
 const isCallOptions = (value: unknown): boolean =>
-  Predicate.isObject(value) && Object.keys(value).every((name) => name === "timeout" || name === "key")
+  Predicate.isObject(value) && Object.keys(value).every((name) => name === "timeout" || name === "idempotencyKey")
 
 const typedClient = <A extends Model.Client>(definition: Model.Definition, client: A) => ({
   ...client,

@@ -15,7 +15,7 @@ import type { DurableWorkerOptions } from "./definition/durable.ts"
 import { InvalidOption, InvalidTuid } from "./definition/errors.ts"
 import type * as Model from "./definition/model.ts"
 import type { HostOptions, Options, Address } from "./definition/options.ts"
-import type { Page } from "./lifecycle/list.ts"
+import type { ListQuery } from "./lifecycle/list.ts"
 import { problemOfTuid } from "./storage/layout.ts"
 
 /** A call waits five seconds when it does not say how long (as in Erlang). */
@@ -28,7 +28,7 @@ const UNDECODABLE_GRACE_DEFAULT = Duration.minutes(10)
 export const CONSUME_K_LIMIT = 1_000
 
 /** Actions and locked handlers have so long to end with their server: less than supervisors wait before they kill. */
-const GRACE_DEFAULT = Duration.seconds(10)
+const SHUTDOWN_GRACE_DEFAULT = Duration.seconds(10)
 
 type Started = Options & { readonly tuid: Tuple.Tuple }
 
@@ -50,9 +50,9 @@ export const checkOptions = (server: string, options: Started): Effect.Effect<Mo
   if (!(lockTimeoutMillis > 0)) {
     return invalid(server, "lockTimeout", `must be a duration above zero, not ${formatValue(lockTimeout)}`)
   }
-  const { actionTimeout = Duration.infinity, grace = GRACE_DEFAULT } = options
-  const graceMillis = millisOfDuration(grace)
-  if (!(graceMillis >= 0)) return invalid(server, "grace", `must be a duration, not ${formatValue(grace)}`)
+  const { actionTimeout = Duration.infinity, shutdownGrace = SHUTDOWN_GRACE_DEFAULT } = options
+  const shutdownGraceMillis = millisOfDuration(shutdownGrace)
+  if (!(shutdownGraceMillis >= 0)) return invalid(server, "shutdownGrace", `must be a duration, not ${formatValue(shutdownGrace)}`)
   const actionTimeoutMillis = millisOfDuration(actionTimeout)
   if (!(actionTimeoutMillis > 0)) {
     return invalid(server, "actionTimeout", `must be a duration above zero, not ${formatValue(actionTimeout)}`)
@@ -81,7 +81,7 @@ export const checkOptions = (server: string, options: Started): Effect.Effect<Mo
     lockTimeoutMillis,
     undecodableGraceMillis,
     restart: options.restart,
-    graceMillis,
+    shutdownGraceMillis,
     actionTimeoutMillis
   })
 }
@@ -136,13 +136,13 @@ export const checkDurable = (
   options: DurableWorkerOptions | undefined = {}
 ): Effect.Effect<Required<DurableWorkerOptions>, InvalidOption> => {
   if (!Predicate.isObject(options)) return invalid(server, "options", `must be an object, not ${formatValue(options)}`)
-  const { concurrency = DURABLE_CONCURRENCY_DEFAULT, grace = GRACE_DEFAULT }: DurableWorkerOptions = options
+  const { concurrency = DURABLE_CONCURRENCY_DEFAULT, shutdownGrace = SHUTDOWN_GRACE_DEFAULT }: DurableWorkerOptions = options
   if (!Number.isInteger(concurrency) || concurrency < 1 || concurrency > DURABLE_CONCURRENCY_LIMIT) {
     const range = `from 1 to ${DURABLE_CONCURRENCY_LIMIT}`
     return invalid(server, "concurrency", `must be a whole number ${range}, not ${formatValue(concurrency)}`)
   }
-  if (!(millisOfDuration(grace) >= 0)) return invalid(server, "grace", `must be a duration, not ${formatValue(grace)}`)
-  return Effect.succeed({ concurrency, grace })
+  if (!(millisOfDuration(shutdownGrace) >= 0)) return invalid(server, "shutdownGrace", `must be a duration, not ${formatValue(shutdownGrace)}`)
+  return Effect.succeed({ concurrency, shutdownGrace })
 }
 
 /** Tuids that one look lists, when it does not say, and at the most. */
@@ -150,17 +150,17 @@ const LIST_DEFAULT = 100
 const LIST_LIMIT = 1_000
 
 /** Which servers to list. */
-export const checkList = (server: string, options: unknown = {}): Effect.Effect<Page, InvalidOption> => {
+export const checkList = (server: string, options: unknown = {}): Effect.Effect<ListQuery, InvalidOption> => {
   if (!Predicate.isObject(options)) return invalid(server, "options", `must be an object, not ${formatValue(options)}`)
-  const { after, limit = LIST_DEFAULT, prefix } = options as Record<string, unknown>
+  const { cursor, limit = LIST_DEFAULT, prefix } = options as Record<string, unknown>
   if (!Number.isInteger(limit) || (limit as number) < 1 || (limit as number) > LIST_LIMIT) {
     return invalid(server, "limit", `must be a whole number from 1 to ${LIST_LIMIT}, not ${formatValue(limit)}`)
   }
-  for (const [option, value] of [["prefix", prefix], ["after", after]] as const) {
+  for (const [option, value] of [["prefix", prefix], ["cursor", cursor]] as const) {
     const problem = value === undefined ? undefined : problemOfTuid(value)
     if (problem !== undefined) return invalid(server, option, `must be a tuple: ${problem}`)
   }
-  return Effect.succeed({ prefix, after, limit } as Page)
+  return Effect.succeed({ prefix, cursor, limit } as ListQuery)
 }
 
 /** Whether a behaviour is one of a definition. */
@@ -203,7 +203,7 @@ export const tuidOf = (
 export const lenientTuidOf = ({ hosted, name }: Model.Definition, address: Address | undefined): Tuple.Tuple => {
   if (address === undefined) return [name]
   if (Predicate.isObject(address) && address.tuid !== undefined) return address.tuid as Tuple.Tuple
-  return problemOfOptions(address, hosted ? ["key"] : ["key", "tuid"]) === undefined ? [name] : undefined as never
+  return problemOfOptions(address, hosted ? ["idempotencyKey"] : ["idempotencyKey", "tuid"]) === undefined ? [name] : undefined as never
 }
 
 /** Throws a `TypeError` where an object of functions has none of some names. */

@@ -60,7 +60,7 @@ const kinds = {
   started: {
     name: "Clerk",
     run: (options: DgenServer.Options = {}) =>
-      Effect.asVoid(Clerk.start(behaviours.started, { ...fast, grace: 0, tuid, ...options })).pipe(
+      Effect.asVoid(Clerk.start(behaviours.started, { ...fast, shutdownGrace: 0, tuid, ...options })).pipe(
         Effect.provide(Clerk.layerLocked(never))
       ),
     client: Clerk.client({ tuid })
@@ -68,7 +68,7 @@ const kinds = {
   hosted: {
     name: "HostedClerk",
     run: (options: DgenServer.Options = {}) => {
-      const { consume: _, ...host } = { lockTimeout: "1 hour" as const, grace: 0, ...fast, ...options } as any
+      const { consume: _, ...host } = { lockTimeout: "1 hour" as const, shutdownGrace: 0, ...fast, ...options } as any
       return Effect.asVoid(Layer.build(Layer.fresh(
         HostedClerk.layerHost(behaviours.hosted, host).pipe(Layer.provide(HostedClerk.layerLocked(never)))
       )))
@@ -307,7 +307,7 @@ storeSuite((store, backend) => {
         Effect.gen(function*() {
           yield* run()
           const clerk = yield* client
-          yield* clerk.castLater("Write", { text: "t", pin: Redacted.make("1") }, { after: "1 hour", id: "one" })
+          yield* clerk.castLater("Write", { text: "t", pin: Redacted.make("1") }, { delay: "1 hour", id: "one" })
           yield* clerk.castLater("Bare", undefined, { every: "2 hours", id: "two" })
           const first = yield* look(Admin.servers.timers(name, tuid, { limit: 1 }))
           const second = yield* look(Admin.servers.timers(name, tuid, { limit: 1, after: first.next }))

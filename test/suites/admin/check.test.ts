@@ -50,14 +50,14 @@ const tuid = ["clerk", 7] as const
 
 const kinds = {
   started: {
-    run: Effect.asVoid(Clerk.start(behaviours.started, { ...fast, grace: 0, tuid, deadLetterThreshold: 1 })).pipe(
+    run: Effect.asVoid(Clerk.start(behaviours.started, { ...fast, shutdownGrace: 0, tuid, deadLetterThreshold: 1 })).pipe(
       Effect.provide(Clerk.layerLocked(never))
     ),
     client: Clerk.client({ tuid })
   },
   hosted: {
     run: Effect.asVoid(Layer.build(Layer.fresh(
-      HostedClerk.layerHost(behaviours.hosted, { ...fast, grace: 0, lockTimeout: "1 hour", deadLetterThreshold: 1 })
+      HostedClerk.layerHost(behaviours.hosted, { ...fast, shutdownGrace: 0, lockTimeout: "1 hour", deadLetterThreshold: 1 })
         .pipe(Layer.provide(HostedClerk.layerLocked(never)))
     ))),
     client: HostedClerk.client({ tuid }) as unknown as typeof Clerk.client extends (...args: any) => infer R ? R : never
@@ -137,17 +137,17 @@ storeSuite((store, backend) => {
           yield* frozen(Effect.gen(function*() {
             yield* run
             const clerk = yield* client
-            yield* clerk.cast("Write", { text: "a" }, { key: "cast" })
+            yield* clerk.cast("Write", { text: "a" }, { idempotencyKey: "cast" })
             yield* clerk.cast("Write", { text: "long" })
-            yield* clerk.call("Ask", { text: "long" }, { key: "asked" })
-            yield* Effect.forkChild(Effect.ignore(clerk.call("Later", { text: "" }, { key: "later" })))
+            yield* clerk.call("Ask", { text: "long" }, { idempotencyKey: "asked" })
+            yield* Effect.forkChild(Effect.ignore(clerk.call("Later", { text: "" }, { idempotencyKey: "later" })))
             yield* until(clerk.state, (state) => state?.from.length === 1)
-            yield* clerk.castLater("Write", { text: "t" }, { after: "1 hour", id: "timer" })
+            yield* clerk.castLater("Write", { text: "t" }, { delay: "1 hour", id: "timer" })
             yield* clerk.cast("Fail", { text: long })
             yield* clerk.cast("Fail", { text: "short" })
             const row = Effect.map(Tenant.transact(Admin.servers.list()), ({ servers }) => servers[0])
             yield* until(row, (found) => found?.deadLetters === 2)
-            yield* clerk.cast("Work", { text: long }, { key: "locked" })
+            yield* clerk.cast("Work", { text: long }, { idempotencyKey: "locked" })
             yield* until(row, (found) => found?.lock !== undefined)
             yield* clerk.castAll([["Write", { text: long }], ["Write", { text: "b" }]])
             yield* until(row, (found) => found?.queueLength === 3)
@@ -333,7 +333,7 @@ storeSuite((store, backend) => {
           const Actions = Desk.layerActions({
             Send: () => Effect.andThen(Deferred.succeed(began, undefined), Effect.never)
           })
-          const desk = yield* Effect.provide(Desk.start(behaviour, { ...fast, grace: 0, tuid }), Actions) as any
+          const desk = yield* Effect.provide(Desk.start(behaviour, { ...fast, shutdownGrace: 0, tuid }), Actions) as any
           yield* desk.call("Ask", { texts: ["first", long, "last"] })
           yield* Deferred.await(began)
           yield* healthy

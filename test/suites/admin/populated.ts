@@ -28,7 +28,7 @@ export const populate = (path: ReadonlyArray<string>) =>
     yield* Clerk.start(Clerk.behaviour({ init: Effect.succeed(0), handlers: { Add } }), { tuid: ["front desk"] })
     const ada = yield* Cart.client({ tuid: ["ada"] })
     yield* ada.cast("Add")
-    yield* ada.castLater("Add", undefined, { after: "1 hour", id: "reminder" })
+    yield* ada.castLater("Add", undefined, { delay: "1 hour", id: "reminder" })
     yield* ada.cast("Crash")
     for (const name of ["emails", "llm", "reports"]) yield* Tenant.transact(jobType(name).add("prompt-1", null))
     yield* Layer.build(jobType("llm").layerCron("nightly", { cron: "0 3 29 2 *", data: () => null }))

@@ -76,7 +76,7 @@ storeSuite((store, backend) => {
         const account = version(User, { Set: User }, user)
         const server = yield* account.start()
         yield* server.cast("Set", user) as Effect.Effect<void>
-        yield* server.castLater("Set", user, { after: "1 hour" }) as Effect.Effect<void>
+        yield* server.castLater("Set", user, { delay: "1 hour" }) as Effect.Effect<void>
         for (const view of [shown.state, shown.queue, shown.timers]) assertRedacted(yield* view, "Grace")
         yield* account.start({ deadLetterThreshold: 1 })
         assertRedacted(yield* until(shown.deadLetters, (text) => text.includes("crash")), "Grace")
@@ -119,7 +119,7 @@ storeSuite((store, backend) => {
         const value = { name: "Grace", password }
         const sends: Record<string, (client: any) => Effect.Effect<unknown>> = {
           Cast: (client) => client.cast("Cast", value),
-          Later: (client) => client.castLater("Later", value, { after: "1 hour" })
+          Later: (client) => client.castLater("Later", value, { delay: "1 hour" })
         }
         yield* version(Named, { Cast: Plain, Later: Plain }, { name: "Ada" }).start()
         for (const [tag, send] of Object.entries(sends)) {

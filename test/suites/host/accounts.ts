@@ -66,7 +66,7 @@ export const accounts = (name: string, hosted: boolean, settings: Settings = {})
         Effect.succeed(replies ? DgenServer.reply(undefined, DgenServer.terminate) : DgenServer.noReply(DgenServer.terminate))
     })
   )
-  const common = { ...fast, grace: 0, deadLetterThreshold: 1, lockTimeout: "1 hour" } as const
+  const common = { ...fast, shutdownGrace: 0, deadLetterThreshold: 1, lockTimeout: "1 hour" } as const
   const host = Layer.build(Layer.fresh(Account.layerHost(behaviour, common).pipe(Layer.provide(handlers))))
   type Hosts = Effect.Success<typeof host>
   const hosts = new Map<object, Hosts>()
@@ -81,7 +81,7 @@ export const accounts = (name: string, hosted: boolean, settings: Settings = {})
   const openStarted = (tuid: Tuple.Tuple) =>
     Effect.map(
       Effect.provide(Account.start(behaviour, { ...common, tuid }), handlers),
-      (running) => ({ ...running, kill: running.kill() })
+      (running) => ({ ...running, kill: running.kill })
     ) as unknown as ReturnType<typeof openHosted>
   const { castTx, client, list, queue } = Account
   return { Account: { castTx, client, list, queue }, name, open: hosted ? openHosted : openStarted }

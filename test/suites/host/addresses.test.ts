@@ -23,8 +23,8 @@ const snapshot = (name: string) =>
 const populate = Effect.fnUntraced(function*({ name, open }: Accounts) {
   const account = yield* open(tuid)
   yield* account.cast("Crash")
-  assert.deepStrictEqual(yield* account.call("Append", name, { key: "same" }), [name])
-  yield* account.castLater("Add", name, { after: "1 hour", id: "same" })
+  assert.deepStrictEqual(yield* account.call("Append", name, { idempotencyKey: "same" }), [name])
+  yield* account.castLater("Add", name, { delay: "1 hour", id: "same" })
   return account
 })
 
@@ -111,7 +111,7 @@ storeSuite((store, backend) => {
       "a definition name of 256 bytes works with the longest tuid and key, and a longer one is rejected",
       Effect.gen(function*() {
         const account = yield* accounts("n".repeat(256), false).open(["t".repeat(8_998)])
-        yield* account.call("Close", { key: "\0".repeat(256) })
+        yield* account.call("Close", { idempotencyKey: "\0".repeat(256) })
         for (const name of ["n".repeat(257), "\0".repeat(129)]) {
           assert.throws(() => accounts(name, false), TypeError, "the limit is 256")
         }
@@ -126,7 +126,7 @@ storeSuite((store, backend) => {
         for (const name of names) {
           const { Account, open } = accounts(name, true)
           for (const tuid of tuids) yield* (yield* open(tuid)).call("Append", name)
-          assert.deepStrictEqual(yield* transact(Account.list()), tuids)
+          assert.deepStrictEqual((yield* transact(Account.list())).items, tuids)
         }
         const listed = (options: Admin.ServerOptions) =>
           Effect.map(

@@ -28,7 +28,7 @@ storeSuite((store, backend) => {
         Effect.gen(function*() {
           const { open } = accounts("Account", hosted)
           const account = yield* open(tuid)
-          yield* account.call("Close", { key: "close" })
+          yield* account.call("Close", { idempotencyKey: "close" })
           assert.deepStrictEqual(yield* Stream.runCollect(Admin.tenants.check()), [])
           assert.strictEqual((yield* account.result("close"))._tag, "Done")
           yield* Admin.servers.kill("Account", tuid)

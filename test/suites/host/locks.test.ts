@@ -37,7 +37,7 @@ interface Work {
 const host = (work: Work, options: DgenServer.HostOptions = {}) =>
   Effect.gen(function*() {
     const run = (attempt: number) => work.locked?.(attempt) ?? Effect.void
-    const layer = Stall.layerHost(behaviour, { lockTimeout: "1 minute", grace: 30, restart: undefined, ...options })
+    const layer = Stall.layerHost(behaviour, { lockTimeout: "1 minute", shutdownGrace: 30, restart: undefined, ...options })
       .pipe(
         Layer.provide([
           Stall.layerLocked({
@@ -107,7 +107,7 @@ storeSuite((name, backend) => {
         const begun = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
         const locked = () => Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go))
-        const first = yield* host({ locked }, { grace: "1 minute" })
+        const first = yield* host({ locked }, { shutdownGrace: "1 minute" })
         const stall = yield* Stall.client(seven)
         yield* stall.cast("WorkCast")
         yield* Deferred.await(begun)

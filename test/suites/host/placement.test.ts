@@ -130,7 +130,7 @@ storeSuite((name, backend) => {
         yield* atRest
         assert.deepStrictEqual(names(yield* scan(seven.tuid)), ["head", "state"])
         assert.strictEqual(yield* cart.queueLength, 0)
-        assert.deepStrictEqual(yield* Tenant.transact(Cart.list()), [seven.tuid])
+        assert.deepStrictEqual((yield* Tenant.transact(Cart.list())).items, [seven.tuid])
       })
     )
 
@@ -146,7 +146,7 @@ storeSuite((name, backend) => {
         assert.deepStrictEqual(yield* fromElsewhere, ["of 7"])
         yield* atRest
         assert.deepStrictEqual(yield* scan(seven.tuid), [])
-        assert.deepStrictEqual(yield* Tenant.transact(Cart.list()), [])
+        assert.deepStrictEqual((yield* Tenant.transact(Cart.list())).items, [])
       })
     )
 
@@ -158,12 +158,15 @@ storeSuite((name, backend) => {
           const cart = yield* Cart.client({ tuid })
           yield* cart.call("Put", { sku: "ink" })
         }
-        const list = (options: Parameters<typeof Cart.list>[0]) => Tenant.transact(Cart.list(options))
+        const page = (options: Parameters<typeof Cart.list>[0]) => Tenant.transact(Cart.list(options))
+        const list = (options: Parameters<typeof Cart.list>[0]) => Effect.map(page(options), ({ items }) => items)
+        assert.deepStrictEqual(yield* page({ limit: 2 }), { items: [["a", 9], ["b"]], cursor: ["b"] })
+        assert.isUndefined((yield* page({ cursor: ["b"], limit: 3 })).cursor)
         assert.deepStrictEqual(yield* list({}), [["a", 9], ["b"], ["b", 1], ["b", 2], ["ba"]])
         assert.deepStrictEqual(yield* list({ prefix: ["b"] }), [["b"], ["b", 1], ["b", 2]])
-        assert.deepStrictEqual(yield* list({ after: ["b"], limit: 2 }), [["b", 1], ["b", 2]])
-        assert.deepStrictEqual(yield* list({ prefix: ["b"], after: ["b", 2] }), [])
-        for (const options of [{ limit: 0 }, { limit: 1.5 }, { prefix: "b" as never }, { after: [{}] as never }]) {
+        assert.deepStrictEqual(yield* list({ cursor: ["b"], limit: 2 }), [["b", 1], ["b", 2]])
+        assert.deepStrictEqual(yield* list({ prefix: ["b"], cursor: ["b", 2] }), [])
+        for (const options of [{ limit: 0 }, { limit: 1.5 }, { prefix: "b" as never }, { cursor: [{}] as never }]) {
           const error = yield* Effect.flip(list(options))
           assert.strictEqual(error._tag, "InvalidOption")
         }
@@ -178,7 +181,7 @@ storeSuite((name, backend) => {
         yield* cart.call("Put", { sku: "ink" })
         yield* cart.kill
         assert.deepStrictEqual(yield* scan(seven.tuid), [])
-        assert.deepStrictEqual(yield* Tenant.transact(Cart.list()), [])
+        assert.deepStrictEqual((yield* Tenant.transact(Cart.list())).items, [])
         assert.deepStrictEqual(yield* cart.call("Items"), ["of 7"])
       })
     )
@@ -302,7 +305,7 @@ storeSuite((name, backend) => {
         const keys = yield* keysOf(seven.tuid, "Cart")
         const { work } = new IndexKeys(prefix, "Cart")
         const locked = yield* Deferred.make<void>()
-        const dying = yield* host({ grace: 1 }, Effect.andThen(Deferred.succeed(locked, undefined), Effect.never))
+        const dying = yield* host({ shutdownGrace: 1 }, Effect.andThen(Deferred.succeed(locked, undefined), Effect.never))
         const caller = yield* inside(yield* elsewhere)(Cart.client(seven))
         const pays = yield* Effect.forkChild(caller.call("Pay", undefined, { timeout: "1 minute" }))
         yield* Deferred.await(locked)
@@ -323,7 +326,7 @@ storeSuite((name, backend) => {
     test(
       "go on at once when an operator breaks the lock of a message that came past their queue",
       Effect.gen(function*() {
-        const { context } = yield* host({ grace: 1 }, Effect.never)
+        const { context } = yield* host({ shutdownGrace: 1 }, Effect.never)
         const cart = yield* Effect.provideContext(Cart.hosted(seven), context)
         const pays = yield* Effect.forkChild(cart.priorityCall("Pay"))
         yield* until(cart.locked, (isLocked) => isLocked)

@@ -34,29 +34,29 @@ export const terminations: Record<string, Termination> = {
   }),
   "with idempotency keys": Effect.fnUntraced(function*({ open }, tuid) {
     const account = yield* open(tuid)
-    yield* account.cast("Add", "a", { key: "add" })
-    yield* account.call("Close", { key: "close" })
+    yield* account.cast("Add", "a", { idempotencyKey: "add" })
+    yield* account.call("Close", { idempotencyKey: "close" })
   }),
   "with idempotency keys in two incarnations": Effect.fnUntraced(function*({ open }, tuid) {
-    for (const key of ["first", "second"]) yield* (yield* open(tuid)).call("Close", { key })
+    for (const key of ["first", "second"]) yield* (yield* open(tuid)).call("Close", { idempotencyKey: key })
   }),
   "with pending timers": Effect.fnUntraced(function*({ open }, tuid) {
     const account = yield* open(tuid)
-    yield* account.call("Append", "a", { key: "append" })
-    yield* account.castLater("Add", "once", { after: "1000 days" })
+    yield* account.call("Append", "a", { idempotencyKey: "append" })
+    yield* account.castLater("Add", "once", { delay: "1000 days" })
     yield* account.castLater("Add", "again", { every: "1000 days", id: "again" })
     yield* account.call("Close")
   }),
   "by a timer": Effect.fnUntraced(function*(accounts, tuid) {
     const account = yield* accounts.open(tuid)
     yield* account.call("Append", "a")
-    yield* account.castLater("CloseLater", { after: 0 })
+    yield* account.castLater("CloseLater", { delay: 0 })
     yield* absent(accounts, tuid)
   }),
   "before a timer is set and cancelled": Effect.fnUntraced(function*({ Account, open }, tuid) {
     yield* (yield* open(tuid)).call("Close")
     const client = yield* Account.client({ tuid })
-    assert.isTrue(yield* client.cancelTimer(yield* client.castLater("Add", "a", { after: "1000 days" })))
+    assert.isTrue(yield* client.cancelTimer(yield* client.castLater("Add", "a", { delay: "1000 days" })))
   }),
   "with dead letters that are discarded one by one": Effect.fnUntraced(function*(accounts, tuid) {
     const discard = (id: string) => Tenant.transact(Admin.deadLetters.remove(accounts.name, tuid, id))
@@ -87,7 +87,7 @@ export const terminations: Record<string, Termination> = {
     yield* account.call("Close")
   }),
   "by a locked handler": Effect.fnUntraced(function*({ open }, tuid) {
-    yield* (yield* open(tuid)).call("CloseLocked", { replies: true }, { key: "close" })
+    yield* (yield* open(tuid)).call("CloseLocked", { replies: true }, { idempotencyKey: "close" })
   }),
   "by a locked handler that does not answer": Effect.fnUntraced(function*({ open }, tuid) {
     const error = yield* Effect.flip((yield* open(tuid)).call("CloseLocked", { replies: false }))
@@ -96,7 +96,7 @@ export const terminations: Record<string, Termination> = {
   "and is killed while it has idempotency records": Effect.fnUntraced(function*(accounts, tuid) {
     const account = yield* accounts.open(tuid)
     yield* account.cast("Crash")
-    yield* account.call("Close", { key: "close" })
+    yield* account.call("Close", { idempotencyKey: "close" })
     yield* account.kill
   })
 }

@@ -31,14 +31,14 @@ storeSuite((name, backend) => {
             const here = yield* client
             const there = yield* inside(other)(client)
             const answers = yield* Effect.all(
-              Array.from({ length: 20 }, (_, i) => (i % 2 === 0 ? here : there).call("Pay", pay, { key })),
+              Array.from({ length: 20 }, (_, i) => (i % 2 === 0 ? here : there).call("Pay", pay, { idempotencyKey: key })),
               { concurrency: "unbounded" }
             )
             assert.deepStrictEqual([...new Set(answers)], ["pay 1"])
             assert.deepStrictEqual(yield* done, ["pay"])
             assert.deepStrictEqual(yield* here.result(key), { _tag: "Done", exit: Exit.succeed("pay 1") })
             assert.strictEqual(yield* here.call("Pay", pay), "pay 2")
-            assert.strictEqual(yield* here.call("Pay", pay, { key: "order-18" }), "pay 3")
+            assert.strictEqual(yield* here.call("Pay", pay, { idempotencyKey: "order-18" }), "pay 3")
           })
         )
         test(
@@ -47,8 +47,8 @@ storeSuite((name, backend) => {
             yield* go()
             const till = yield* client
             for (const item of ["a", "no", "long"]) {
-              const first = yield* endOf(till.call("Pay", { item }, { key: item }))
-              assert.strictEqual(yield* endOf(till.call("Pay", { item }, { key: item })), first)
+              const first = yield* endOf(till.call("Pay", { item }, { idempotencyKey: item }))
+              assert.strictEqual(yield* endOf(till.call("Pay", { item }, { idempotencyKey: item })), first)
               const kept = yield* till.result(item)
               assert.strictEqual(kept._tag === "Done" ? yield* endOf(kept.exit as any) : kept._tag, first)
             }
@@ -59,11 +59,11 @@ storeSuite((name, backend) => {
           "is done once for casts, whichever way they come, and a timer",
           Effect.gen(function*() {
             const till = yield* client
-            yield* till.cast("Note", { item: "a", times: 1 }, { key })
+            yield* till.cast("Note", { item: "a", times: 1 }, { idempotencyKey: key })
             yield* castTx("a", key)
-            yield* till.castAll([["Note", { item: "a", times: 1 }, { key }], ["Bare", undefined, { key: "bare" }]])
-            yield* till.castLater("Note", { item: "a", times: 1 }, { after: 0, key })
-            yield* till.cast("Bare", undefined, { key: "bare" })
+            yield* till.castAll([["Note", { item: "a", times: 1 }, { idempotencyKey: key }], ["Bare", undefined, { idempotencyKey: "bare" }]])
+            yield* till.castLater("Note", { item: "a", times: 1 }, { delay: 0, idempotencyKey: key })
+            yield* till.cast("Bare", undefined, { idempotencyKey: "bare" })
             yield* go()
             yield* till.cast("Bare")
             yield* until(till.queueLength, (length) => length === 0)
@@ -79,16 +79,16 @@ storeSuite((name, backend) => {
           Effect.gen(function*() {
             yield* go()
             const till = yield* client
-            yield* till.call("Pay", pay, { key })
-            const error = yield* Effect.flip(till.call("Pay", { item: "other" }, { key }))
-            assert.deepInclude(error, { _tag: "IdempotencyKeyReused", key, tag: "Pay", tuid: "[\"till\",1]" })
-            assert.strictEqual(yield* endOf(till.call("Later", pay, { key })), "IdempotencyKeyReused")
-            yield* till.cast("Note", { item: "pay", times: 2 }, { key })
-            yield* till.cast("Note", { item: "b", times: 1 }, { key: "b" })
+            yield* till.call("Pay", pay, { idempotencyKey: key })
+            const error = yield* Effect.flip(till.call("Pay", { item: "other" }, { idempotencyKey: key }))
+            assert.deepInclude(error, { _tag: "IdempotencyKeyReused", idempotencyKey: key, tag: "Pay", tuid: "[\"till\",1]" })
+            assert.strictEqual(yield* endOf(till.call("Later", pay, { idempotencyKey: key })), "IdempotencyKeyReused")
+            yield* till.cast("Note", { item: "pay", times: 2 }, { idempotencyKey: key })
+            yield* till.cast("Note", { item: "b", times: 1 }, { idempotencyKey: "b" })
             // an older sender does not know of the default
-            yield* till.cast("Note", { item: "b" } as any, { key: "b" }).pipe(Effect.ignore)
+            yield* till.cast("Note", { item: "b" } as any, { idempotencyKey: "b" }).pipe(Effect.ignore)
             yield* until(till.queueLength, (length) => length === 0)
-            assert.strictEqual(yield* till.call("Pay", pay, { key }), "pay 1")
+            assert.strictEqual(yield* till.call("Pay", pay, { idempotencyKey: key }), "pay 1")
             assert.deepStrictEqual(yield* done, ["pay", "b 1"])
           })
         )
@@ -99,12 +99,12 @@ storeSuite((name, backend) => {
             yield* go({}, locked)
             const other = yield* inside(yield* elsewhere)(client)
             const till = yield* client
-            const first = yield* Effect.forkChild(till.call("Work", pay, { key }))
+            const first = yield* Effect.forkChild(till.call("Work", pay, { idempotencyKey: key }))
             yield* begun
             assert.deepStrictEqual(yield* till.result(key), { _tag: "Waiting" })
             const others = yield* Effect.forEach(
               [till, other, till],
-              (who) => Effect.forkChild(who.call("Work", pay, { key }))
+              (who) => Effect.forkChild(who.call("Work", pay, { idempotencyKey: key }))
             )
             yield* goOn()
             for (const call of [first, ...others]) assert.strictEqual(yield* Fiber.join(call), "worked pay")
@@ -117,16 +117,16 @@ storeSuite((name, backend) => {
           Effect.gen(function*() {
             yield* go()
             const till = yield* client
-            const gone = yield* Effect.forkChild(till.call("Later", pay, { key }))
+            const gone = yield* Effect.forkChild(till.call("Later", pay, { idempotencyKey: key }))
             yield* until(till.result(key), (result) => result._tag === "Waiting")
             yield* Fiber.interrupt(gone)
-            const waiting = yield* Effect.forEach([1, 2, 3], () => Effect.forkChild(till.call("Later", pay, { key })))
+            const waiting = yield* Effect.forEach([1, 2, 3], () => Effect.forkChild(till.call("Later", pay, { idempotencyKey: key })))
             yield* until(till.queueLength, (length) => length === 0)
             yield* till.call("Answer", { item: "yes" })
             for (const call of waiting) assert.strictEqual(yield* Fiber.join(call), "yes")
-            assert.strictEqual(yield* till.call("Later", pay, { key }), "yes")
-            assert.strictEqual(yield* till.call("Later", { item: "at once" }, { key: "b" }), "at once")
-            assert.strictEqual(yield* till.call("Later", { item: "at once" }, { key: "b" }), "at once")
+            assert.strictEqual(yield* till.call("Later", pay, { idempotencyKey: key }), "yes")
+            assert.strictEqual(yield* till.call("Later", { item: "at once" }, { idempotencyKey: "b" }), "at once")
+            assert.strictEqual(yield* till.call("Later", { item: "at once" }, { idempotencyKey: "b" }), "at once")
             assert.deepStrictEqual(yield* done, ["pay", "at once"])
           })
         )
@@ -136,10 +136,10 @@ storeSuite((name, backend) => {
             const scope = yield* Scope.fork(yield* Effect.scope)
             yield* Effect.provideService(go(), Scope.Scope, scope)
             const till = yield* client
-            assert.strictEqual(yield* till.call("Pay", pay, { key }), "pay 1")
+            assert.strictEqual(yield* till.call("Pay", pay, { idempotencyKey: key }), "pay 1")
             yield* Scope.close(scope, Exit.void)
             yield* inside(yield* elsewhere)(go())
-            assert.strictEqual(yield* till.call("Pay", pay, { key }), "pay 1")
+            assert.strictEqual(yield* till.call("Pay", pay, { idempotencyKey: key }), "pay 1")
             assert.deepStrictEqual(yield* done, ["pay"])
           })
         )
@@ -150,15 +150,15 @@ storeSuite((name, backend) => {
             yield* go({ deadLetterThreshold: 2 })
             const till = yield* client
             const poisoned = { item: "die" }
-            assert.strictEqual(yield* endOf(till.call("Pay", poisoned, { key })), "DeadLettered")
+            assert.strictEqual(yield* endOf(till.call("Pay", poisoned, { idempotencyKey: key })), "DeadLettered")
             assert.deepStrictEqual(yield* till.result(key), { _tag: "Unknown" })
             poison.isMended = true
-            assert.strictEqual(yield* till.call("Pay", poisoned, { key }), "die 1")
+            assert.strictEqual(yield* till.call("Pay", poisoned, { idempotencyKey: key }), "die 1")
             // the dead one comes back, and its key is used: it is dropped
             const [letter] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items
             yield* Tenant.transact(DgenQueue.requeue(queue, letter!.id))
             yield* until(till.queueLength, (length) => length === 0)
-            assert.strictEqual(yield* till.call("Pay", poisoned, { key }), "die 1")
+            assert.strictEqual(yield* till.call("Pay", poisoned, { idempotencyKey: key }), "die 1")
             assert.deepStrictEqual(yield* done, ["die"])
           })
         )
@@ -168,12 +168,12 @@ storeSuite((name, backend) => {
             poison.isMended = false
             yield* go({ deadLetterThreshold: 1 })
             const till = yield* client
-            assert.strictEqual(yield* endOf(till.call("Pay", { item: "die" }, { key })), "DeadLettered")
+            assert.strictEqual(yield* endOf(till.call("Pay", { item: "die" }, { idempotencyKey: key })), "DeadLettered")
             poison.isMended = true
             const [letter] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items
             yield* Tenant.transact(DgenQueue.requeue(queue, letter!.id))
             yield* until(till.result(key), (result) => result._tag === "Done")
-            assert.strictEqual(yield* till.call("Pay", { item: "die" }, { key }), "die 1")
+            assert.strictEqual(yield* till.call("Pay", { item: "die" }, { idempotencyKey: key }), "die 1")
             assert.deepStrictEqual(yield* done, ["die"])
           })
         )
@@ -184,9 +184,9 @@ storeSuite((name, backend) => {
               const { begun, go: goOn, locked } = yield* gate
               yield* go({ deadLetterThreshold: threshold }, locked)
               const till = yield* client
-              const calls = [yield* Effect.forkChild(till.call("Work", pay, { key }))]
+              const calls = [yield* Effect.forkChild(till.call("Work", pay, { idempotencyKey: key }))]
               yield* begun
-              calls.push(yield* Effect.forkChild(till.call("Work", pay, { key })))
+              calls.push(yield* Effect.forkChild(till.call("Work", pay, { idempotencyKey: key })))
               // the second one is taken when the lock ends, with consumeK 1 it waits at once
               yield* goOn(Effect.die(new Error("the lock's handler dies")))
               const expected = threshold === 1 ? "DeadLettered" : "HandlerCrashed"
@@ -202,18 +202,18 @@ storeSuite((name, backend) => {
             yield* go({ deadLetterThreshold: 5 }, locked)
             const till = yield* client
             const other = yield* inside(yield* elsewhere)(client)
-            const call = yield* Effect.forkChild(till.call("Work", pay, { key }))
+            const call = yield* Effect.forkChild(till.call("Work", pay, { idempotencyKey: key }))
             yield* begun
             const others = yield* Effect.forEach(
               [till, other, till],
-              (who) => Effect.forkChild(who.call("Work", pay, { key }))
+              (who) => Effect.forkChild(who.call("Work", pay, { idempotencyKey: key }))
             )
             yield* until(till.queueLength, (length) => length === 4)
             // the others are taken before the first one, which is put back behind them
             yield* Tenant.transact(unlock)
             yield* goOn()
             for (const each of [call, ...others]) assert.strictEqual(yield* Fiber.join(each), "worked pay")
-            assert.strictEqual(yield* till.call("Work", pay, { key }), "worked pay")
+            assert.strictEqual(yield* till.call("Work", pay, { idempotencyKey: key }), "worked pay")
             assert.strictEqual(runs.length, 2)
           })
         )
@@ -223,18 +223,18 @@ storeSuite((name, backend) => {
             Effect.gen(function*() {
               yield* go()
               const till = yield* client
-              yield* till.call("Pay", pay, { key })
-              const open = yield* Effect.forkChild(till.call("Later", pay, { key: "open" }))
+              yield* till.call("Pay", pay, { idempotencyKey: key })
+              const open = yield* Effect.forkChild(till.call("Later", pay, { idempotencyKey: "open" }))
               yield* until(till.result("open"), (result) => result._tag === "Waiting")
               const other = yield* waitsWith("open")
               const waits = yield* Effect.forkChild(
-                (yield* inside(other.context)(client)).call("Later", pay, { key: "open" })
+                (yield* inside(other.context)(client)).call("Later", pay, { idempotencyKey: "open" })
               )
               yield* other.waiting
-              assert.strictEqual(yield* till.call("End", { item: "bye" }, { key: "end" }), "bye")
+              assert.strictEqual(yield* till.call("End", { item: "bye" }, { idempotencyKey: "end" }), "bye")
               for (const call of [open, waits]) assert.strictEqual(yield* tagOf(call), "ServerKilled")
-              assert.strictEqual(yield* till.call("Pay", pay, { key }), "pay 1")
-              assert.strictEqual(yield* till.call("End", { item: "bye" }, { key: "end" }), "bye")
+              assert.strictEqual(yield* till.call("Pay", pay, { idempotencyKey: key }), "pay 1")
+              assert.strictEqual(yield* till.call("End", { item: "bye" }, { idempotencyKey: "end" }), "bye")
               assert.isUndefined(yield* till.state)
               assert.deepStrictEqual(yield* till.result("open"), { _tag: "Unknown" })
             })
@@ -245,17 +245,17 @@ storeSuite((name, backend) => {
           Effect.gen(function*() {
             yield* go()
             const till = yield* client
-            for (const i of [1, 2, 3]) yield* till.call("Pay", pay, { key: `${i}` })
-            const error = yield* Effect.flip(till.call("Pay", pay, { key: "4" }))
+            for (const i of [1, 2, 3]) yield* till.call("Pay", pay, { idempotencyKey: `${i}` })
+            const error = yield* Effect.flip(till.call("Pay", pay, { idempotencyKey: "4" }))
             assert.deepInclude(error, { _tag: "TooManyIdempotencyKeys", limit: 3, tag: "Pay" })
-            yield* till.cast("Note", { item: "a", times: 1 }, { key: "4" })
+            yield* till.cast("Note", { item: "a", times: 1 }, { idempotencyKey: "4" })
             yield* till.cast("Note", { item: "b", times: 1 })
             yield* until(till.queueLength, (length) => length === 0)
             yield* until(done, (items) => items.length === 4)
             const letters = (yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items
             assert.deepStrictEqual(letters.map(({ attempts }) => attempts), [0])
             assert.include(letters[0]!.cause, "3 keys already")
-            assert.strictEqual(yield* till.call("Pay", pay, { key: "1" }), "pay 1")
+            assert.strictEqual(yield* till.call("Pay", pay, { idempotencyKey: "1" }), "pay 1")
           })
         )
       })
@@ -268,16 +268,16 @@ storeSuite((name, backend) => {
           for (const wrong of ["", "x".repeat(257), "é".repeat(129), 7 as any, "\ud800", null as any]) {
             for (
               const send of [
-                till.call("Pay", pay, { key: wrong }),
-                till.cast("Note", { item: "a", times: 1 }, { key: wrong }),
-                till.castAll([["Note", { item: "a", times: 1 }, { key: wrong }]]),
-                till.castLater("Note", { item: "a", times: 1 }, { after: 0, key: wrong }),
+                till.call("Pay", pay, { idempotencyKey: wrong }),
+                till.cast("Note", { item: "a", times: 1 }, { idempotencyKey: wrong }),
+                till.castAll([["Note", { item: "a", times: 1 }, { idempotencyKey: wrong }]]),
+                till.castLater("Note", { item: "a", times: 1 }, { delay: 0, idempotencyKey: wrong }),
                 castTx("a", wrong),
                 till.result(wrong)
               ]
             ) {
               const error = yield* Effect.flip(send as Effect.Effect<unknown, any, any>)
-              assert.deepInclude(error, { _tag: "InvalidOption", option: "key" })
+              assert.deepInclude(error, { _tag: "InvalidOption", option: "idempotencyKey" })
             }
           }
           assert.deepStrictEqual(yield* till.result("x".repeat(256)), { _tag: "Unknown" })
@@ -289,12 +289,12 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           yield* run()
           const till = yield* client
-          yield* till.call("Pay", pay, { key })
-          const open = yield* Effect.forkChild(till.call("Later", pay, { key: "open" }))
+          yield* till.call("Pay", pay, { idempotencyKey: key })
+          const open = yield* Effect.forkChild(till.call("Later", pay, { idempotencyKey: "open" }))
           yield* until(till.result("open"), (result) => result._tag === "Waiting")
           const other = yield* waitsWith("open")
           const waits = yield* Effect.forkChild(
-            (yield* inside(other.context)(client)).call("Later", pay, { key: "open" })
+            (yield* inside(other.context)(client)).call("Later", pay, { idempotencyKey: "open" })
           )
           yield* other.waiting
           yield* kill

@@ -118,10 +118,10 @@ export const kinds = {
         Effect.provide(Till.layerLocked(locked))
       ),
     client: Till.client({ tuid }),
-    kill: Effect.scoped(Effect.flatMap(Effect.suspend(() => startTill), (running) => running.kill())),
+    kill: Effect.scoped(Effect.flatMap(Effect.suspend(() => startTill), (running) => running.kill)),
     unlock: Till.unlock({ tuid }),
     castTx: (item: string, key?: string) =>
-      Tenant.transact(Till.castTx("Note", { item, times: 1 }, { tuid, ...(key === undefined ? {} : { key }) })),
+      Tenant.transact(Till.castTx("Note", { item, times: 1 }, { tuid, ...(key === undefined ? {} : { idempotencyKey: key }) })),
     queue: Till.queue({ tuid })
   },
   hosted: {
@@ -136,7 +136,7 @@ export const kinds = {
     unlock: HostedTill.unlock({ tuid }),
     client: HostedTill.client({ tuid }) as unknown as typeof Till.client extends (...args: any) => infer R ? R : never,
     castTx: (item: string, key?: string) =>
-      Tenant.transact(HostedTill.castTx("Note", { item, times: 1 }, { tuid, ...(key === undefined ? {} : { key }) })),
+      Tenant.transact(HostedTill.castTx("Note", { item, times: 1 }, { tuid, ...(key === undefined ? {} : { idempotencyKey: key }) })),
     queue: HostedTill.queue({ tuid })
   }
 }

@@ -102,16 +102,16 @@ const servers = forEachSeed(Effect.fnUntraced(function*(random) {
     Neighbours.tuples(random),
     (tuid, at) => Effect.map(Box.client({ tuid }), (client) => ({ tuid, client, label: `label ${at}` }))
   )
-  yield* Effect.forEach(left, ({ client, label }) => client.call("Put", { name: "n", label }, { key: "k" })).pipe(
+  yield* Effect.forEach(left, ({ client, label }) => client.call("Put", { name: "n", label }, { idempotencyKey: "k" })).pipe(
     Effect.provide(host)
   )
   for (const { client, label } of left) {
     yield* client.cast("Note", { label })
-    yield* client.castLater("Note", { label }, { after: "1 day", id: label })
+    yield* client.castLater("Note", { label }, { delay: "1 day", id: label })
   }
   for (const { tuid: prefix } of left) {
     const matching = left.filter(({ tuid }) => identity(tuid.slice(0, prefix.length)) === identity(prefix))
-    for (const listed of [yield* allServers({ prefix }), yield* transact(Box.list({ prefix }))]) {
+    for (const listed of [yield* allServers({ prefix }), (yield* transact(Box.list({ prefix }))).items]) {
       assert.sameMembers(listed.map(identity), matching.map(({ tuid }) => identity(tuid)))
     }
   }
@@ -135,7 +135,7 @@ const clientNamed = (name: string) =>
 
 const definitionNames = isolated(Neighbours.strings, {
   create: (name, id) =>
-    Effect.flatMap(clientNamed(name), (client) => client.castLater("Ping", undefined, { after: "1 day", id })),
+    Effect.flatMap(clientNamed(name), (client) => client.castLater("Ping", undefined, { delay: "1 day", id })),
   read: (name) =>
     Effect.flatMap(clientNamed(name), (client) => Effect.map(client.timers, (all) => all.map(({ id }) => id))),
   expected: (id) => [id],
@@ -154,13 +154,13 @@ const missingTuid = Effect.gen(function*() {
 })
 
 const timerIds = isolated(Neighbours.strings, {
-  create: (id) => Effect.flatMap(box, (client) => client.castLater("Note", { label: "" }, { after: "1 day", id })),
+  create: (id) => Effect.flatMap(box, (client) => client.castLater("Note", { label: "" }, { delay: "1 day", id })),
   read: () => Effect.void,
   expected: () => undefined,
   destroy: (id) =>
     Effect.gen(function*() {
       const client = yield* box
-      yield* client.castLater("Note", { label: "replaced" }, { after: "2 days", id })
+      yield* client.castLater("Note", { label: "replaced" }, { delay: "2 days", id })
       assert.deepStrictEqual([yield* client.cancelTimer(id), yield* client.cancelTimer(id)], [true, false])
     }),
   listings: [Effect.flatMap(box, (client) => Effect.map(client.timers, (timers) => timers.map(({ id }) => id)))]
@@ -172,7 +172,7 @@ const idempotencyKeys = forEachSeed(Effect.fnUntraced(function*(random) {
   const keys = Neighbours.strings(random)
   for (const key of keys) {
     assert.strictEqual(yield* replyOf(client, key), "Unknown")
-    assert.strictEqual(yield* client.call("Put", { name: "n", label: key }, { key }), key)
+    assert.strictEqual(yield* client.call("Put", { name: "n", label: key }, { idempotencyKey: key }), key)
   }
   for (const key of keys) assert.strictEqual(yield* replyOf(client, key), key)
   assert.deepStrictEqual(yield* findings, [])

@@ -159,7 +159,7 @@ storeSuite((name, backend) => {
           const scope = yield* Scope.fork(yield* Effect.scope)
           const begun = yield* Deferred.make<void>()
           const first = newDesk(() => Effect.andThen(Deferred.succeed(begun, undefined), Effect.never))
-          const clerk = yield* Scope.provide(run(first, { grace: 0 }), scope)
+          const clerk = yield* Scope.provide(run(first, { shutdownGrace: 0 }), scope)
           yield* clerk.call("Do", { item: "a+b" })
           yield* Deferred.await(begun)
           yield* Scope.close(scope, Exit.void)
@@ -182,7 +182,7 @@ storeSuite((name, backend) => {
             yield* sender.priorityCall("Do", { item: "a" })
             assert.strictEqual((yield* countsOf(own)).pending, 1)
             const there = newDesk()
-            yield* inside(yield* elsewhere)(workerOf(own, there, { concurrency: 1, grace: "1 second" }))
+            yield* inside(yield* elsewhere)(workerOf(own, there, { concurrency: 1, shutdownGrace: "1 second" }))
             yield* settled(own)
             assert.deepStrictEqual([itemsOf(here), itemsOf(there)], [[], ["a"]])
           }
@@ -193,7 +193,7 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const scope = yield* Scope.fork(yield* Effect.scope)
           const desk = newDesk(({ item }) => item === "stuck" ? Effect.never : Effect.void)
-          const clerk = yield* Scope.provide(run(desk, { grace: 0 }), scope)
+          const clerk = yield* Scope.provide(run(desk, { shutdownGrace: 0 }), scope)
           yield* clerk.call("Do", { item: "stuck+behind" })
           yield* until(Effect.sync(() => desk.runs.length), (length) => length === 1)
           // its lease is renewed again and again
@@ -219,7 +219,7 @@ storeSuite((name, backend) => {
             )
           )
           const clerk: Effect.Success<ReturnType<typeof run>> = yield* Scope.provide(
-            run(desk, { grace: "1 minute" }),
+            run(desk, { shutdownGrace: "1 minute" }),
             scope
           )
           yield* clerk.call("Do", { item: "a" })
@@ -273,7 +273,7 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const desk = newDesk(() => Effect.never)
           const scope = yield* Scope.fork(yield* Effect.scope)
-          const clerk = yield* Scope.provide(run(desk, { grace: 0 }), scope)
+          const clerk = yield* Scope.provide(run(desk, { shutdownGrace: 0 }), scope)
           yield* clerk.call("Do", { item: "a+b+c+d" })
           yield* clerk.call("Do", { item: "bare" })
           yield* until(Effect.sync(() => desk.runs.length), (length) => length === 1)
@@ -351,7 +351,7 @@ storeSuite((name, backend) => {
           assert.deepStrictEqual(yield* refused(durable.purgeDead(null)), ["InvalidOption", "options"])
           const layer = (options: any) => Effect.flip(Effect.scoped(workerOf(own, newDesk(), options)))
           assert.strictEqual((yield* layer({ concurrency: 0 })).option, "concurrency")
-          assert.strictEqual((yield* layer({ grace: "soon" })).option, "grace")
+          assert.strictEqual((yield* layer({ shutdownGrace: "soon" })).option, "shutdownGrace")
           assert.strictEqual((yield* layer(7)).option, "options")
         })
       )

@@ -9,7 +9,7 @@ export class Refused extends Schema.TaggedError<Refused>()("Refused", { item: Sc
 
 const payload = { item: Schema.String }
 const actions = {
-  Send: DgenServer.durable({ payload, retry: Schedule.forever, maxAttempts: 3, timeout: "1 second" }),
+  Send: DgenServer.durable({ payload, retry: Schedule.forever, maxAttempts: 3, leaseTimeout: "1 second" }),
   Bill: DgenServer.durable({ payload: Schema.Struct({ item: Schema.String, secret: Schema.Redacted(Schema.String) }) }),
   Bare: DgenServer.durable(),
   Tell: payload,
@@ -134,7 +134,7 @@ export const kinds: { readonly started: Way; readonly hosted: Way } = {
     own: Clerk,
     run: startClerk,
     client: (tuid) => Clerk.client({ tuid }),
-    kill: Effect.scoped(Effect.flatMap(startClerk(newDesk(), { consume: false }), (clerk: any) => clerk.kill()))
+    kill: Effect.scoped(Effect.flatMap(startClerk(newDesk(), { consume: false }), (clerk: any) => clerk.kill))
   },
   hosted: {
     own: HostedClerk as any,

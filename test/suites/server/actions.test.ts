@@ -304,7 +304,7 @@ storeSuite((name, backend) => {
           for (const way of ["inline", "queued"] as const) {
             const handle = yield* Deferred.make<Clerk["Service"]>()
             const { lines, start } = hire(() =>
-              Effect.orDie(Effect.flatMap(Deferred.await(handle), (server) => server[end]()))
+              Effect.orDie(Effect.flatMap(Deferred.await(handle), (server) => (end === "stop" ? server.stop() : server.kill)))
             )
             const scope = yield* Scope.fork(yield* Effect.scope)
             const server = yield* start(way === "inline" ? {} : { consumeK: 2 }).pipe(

@@ -292,7 +292,7 @@ storeSuite((name, backend) => {
             const server = yield* startMill({ restart: Schedule.spaced("1 hour") }).pipe(Effect.provide(logs.layer))
             yield* server.castAll(grains(["a", "crash"]))
             yield* until(Effect.sync(() => logs.count("crashed")), (count) => count === 1)
-            yield* server[end]()
+            yield* (end === "stop" ? server.stop() : server.kill)
           }
         })
       )

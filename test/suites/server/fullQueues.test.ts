@@ -170,7 +170,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const cart = yield* Small.client({ tuid })
         yield* cart.castAll([["Twice", { item: "a" }], ["Twice", { item: "b" }]])
-        for (const id of ["1", "2", "3"]) yield* cart.castLater("Keep", { item: `timer ${id}` }, { after: 0, id })
+        for (const id of ["1", "2", "3"]) yield* cart.castLater("Keep", { item: `timer ${id}` }, { delay: 0, id })
         yield* startSmall(true)
         const kept = yield* until(cart.state, (state) => state?.length === 11)
         assert.strictEqual(kept!.filter((item) => item.startsWith("timer")).length, 3)

@@ -108,7 +108,7 @@ storeSuite((name, backend) => {
           assert.strictEqual((yield* Effect.flip(server.call("Sum")))._tag, "ServerStopped")
           assert.strictEqual((yield* Effect.flip(startLedger()))._tag, "StateError")
           yield* Tenant.transact(Ledger.lock({ tuid }))
-          yield* server.kill()
+          yield* server.kill
           assert.deepStrictEqual(yield* scan(tuid), [])
         })
       )

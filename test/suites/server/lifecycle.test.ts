@@ -256,7 +256,7 @@ storeSuite((name, backend) => {
         yield* server.castAll([["Note", { item: "queued" }], ["Note", { item: "y".repeat(300_000) }]])
         yield* until(server.queueLength, (length) => length === 7)
 
-        yield* server.kill()
+        yield* server.kill
         assert.deepStrictEqual(yield* scan(["Desk"]), [])
         assert.strictEqual((yield* failureOf(working))._tag, "ServerKilled")
         for (const call of waiting) assert.strictEqual((yield* failureOf(call))._tag, "ServerKilled")
@@ -302,7 +302,7 @@ storeSuite((name, backend) => {
         yield* inside(tenant)(startMill({ consumeK: 5 })).pipe(Effect.provideService(Scope.Scope, scope))
         yield* server.castAll(grains("a", "b"))
         yield* Deferred.await(begun)
-        yield* server.kill()
+        yield* server.kill
         yield* Deferred.succeed(go, undefined)
         yield* Scope.close(scope, Exit.void)
         assert.deepStrictEqual(yield* scan(["Mill"]), [])
@@ -334,8 +334,8 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const server = yield* startMill({ consume: false })
         const other = yield* Effect.flatMap(elsewhere, (context) => inside(context)(startMill({ consume: false })))
-        yield* server.kill()
-        yield* server.kill()
+        yield* server.kill
+        yield* server.kill
         assert.strictEqual((yield* Effect.flip(other.priorityCall("Log")))._tag, "ServerKilled")
         // it knows now: nothing more is sent
         assert.strictEqual((yield* Effect.flip(other.call("Log")))._tag, "ServerKilled")
@@ -347,7 +347,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const server = yield* startMill({ consume: false })
         const sender = yield* Effect.flatMap(elsewhere, (context) => inside(context)(startMill({ consume: false })))
-        yield* server.kill()
+        yield* server.kill
         const error = yield* Effect.flip(sender.call("Log", undefined, { timeout: "50 millis" }))
         assert.strictEqual(error._tag, "ServerKilled")
         assert.strictEqual((yield* Effect.flip(sender.call("Log")))._tag, "ServerKilled")
@@ -362,7 +362,7 @@ storeSuite((name, backend) => {
           () => Effect.forkChild(Effect.flip(server.call("Log", undefined, { timeout: "1 minute" })))
         )
         yield* until(server.queueLength, (length) => length === 2_500)
-        yield* server.kill()
+        yield* server.kill
         for (const call of calls) assert.strictEqual((yield* Fiber.join(call))._tag, "ServerKilled")
         assert.deepStrictEqual(yield* scan(["Mill"]), [])
       })
@@ -387,7 +387,7 @@ storeSuite((name, backend) => {
         yield* until(killer.queueLength, (length) => length === callings.length * count)
         yield* Effect.addFinalizer(() => Deferred.succeed(seen, undefined))
         commits = 0
-        yield* Effect.forkChild(killer.kill())
+        yield* Effect.forkChild(killer.kill)
         for (const call of callings.flat()) assert.strictEqual((yield* Fiber.join(call))._tag, "ServerKilled")
         assert.deepStrictEqual(yield* scan(["Mill"]), [])
       })

@@ -195,7 +195,7 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const { begun, locked } = yield* held
           const scope = yield* Scope.fork(yield* Effect.scope)
-          const server = yield* startDesk(locked, { deadLetterThreshold: 1, grace: 0 }).pipe(
+          const server = yield* startDesk(locked, { deadLetterThreshold: 1, shutdownGrace: 0 }).pipe(
             Effect.provideService(Scope.Scope, scope)
           )
           const client = yield* Desk.client()
@@ -219,7 +219,7 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const { begun, locked } = yield* held
           const scope = yield* Scope.fork(yield* Effect.scope)
-          const server = yield* startDesk(locked, { grace: 0 }).pipe(Effect.provideService(Scope.Scope, scope))
+          const server = yield* startDesk(locked, { shutdownGrace: 0 }).pipe(Effect.provideService(Scope.Scope, scope))
           const call = yield* Effect.forkChild(server.call("Work", { item: "a" }))
           const { id } = yield* begun
           yield* server.cast("Note", { item: "queued" })

@@ -34,7 +34,7 @@ const wrong: { readonly [option: string]: ReadonlyArray<unknown> } = {
   deadLetterThreshold: [0, -1, 1.5, NaN, -Infinity, "3", {}],
   consumeK: [0, -1, 1.5, NaN, Infinity, DgenServer.CONSUME_K_LIMIT + 1, "5", {}],
   lockTimeout: [0, -1, NaN, "soon", "-1 seconds", "0 millis", {}, true],
-  grace: [-1, NaN, "soon", "-1 seconds", {}, true],
+  shutdownGrace: [-1, NaN, "soon", "-1 seconds", {}, true],
   actionTimeout: [0, -1, NaN, "soon", "-1 seconds", "0 millis", {}, true],
   cache: ["yes", 1, {}],
   restart: ["soon", 5, {}, () => "1 second"]
@@ -61,10 +61,10 @@ storeSuite((name, backend) => {
       )
     }
     live(
-      "grace: nothing is a duration too",
+      "shutdownGrace: nothing is a duration too",
       Effect.forEach(
         [0, "0 seconds", "0 millis", { seconds: 0 }, Duration.zero, Duration.infinity] as const,
-        (grace) => Effect.scoped(Effect.flatMap(start({ grace }), (server) => server.call("Add", { item: "a" }))),
+        (grace) => Effect.scoped(Effect.flatMap(start({ shutdownGrace: grace }), (server) => server.call("Add", { item: "a" }))),
         { discard: true }
       )
     )

@@ -33,7 +33,7 @@ const startTelling = (
   options: DgenServer.Options = {},
   behaviour = telling
 ) =>
-  Desk.start(behaviour, { ...fast, tuid: ["Desk"], grace: 30, ...options }).pipe(
+  Desk.start(behaviour, { ...fast, tuid: ["Desk"], shutdownGrace: 30, ...options }).pipe(
     Effect.provide(deskHandlers(() => Effect.never, told))
   )
 
@@ -80,7 +80,7 @@ storeSuite((name, backend) => {
           Effect.gen(function*() {
             const begun = yield* Deferred.make<void>()
             const locked: Locked = () => Effect.andThen(Deferred.succeed(begun, undefined), run)
-            const { close, server } = yield* inScope(startDesk(locked, { grace: 30, deadLetterThreshold: 1 }))
+            const { close, server } = yield* inScope(startDesk(locked, { shutdownGrace: 30, deadLetterThreshold: 1 }))
             const client = yield* Desk.client()
             const call = yield* Effect.forkChild(
               way === "queued"
@@ -111,7 +111,7 @@ storeSuite((name, backend) => {
         `a locked handler of a ${way} call that ends in the grace period is committed, and its actions run`,
         Effect.gen(function*() {
           const { begun, go, locked } = yield* held
-          const { close, server } = yield* inScope(startDesk(locked, { grace: "1 minute" }))
+          const { close, server } = yield* inScope(startDesk(locked, { shutdownGrace: "1 minute" }))
           const client = yield* Desk.client()
           const call = yield* Effect.forkChild((way === "inline" ? server : client).call("Work", { item: "a" }))
           yield* begun
@@ -144,7 +144,7 @@ storeSuite((name, backend) => {
           yield* Effect.forkChild(server.info("NoteInfo", { item: "b" }))
           yield* server.priorityCall("Count", { by: 1 })
           yield* Deferred.await(begun)
-          yield* server[end]()
+          yield* (end === "stop" ? server.stop() : server.kill)
           assert.notStrictEqual((yield* Effect.flip(server.call("Log")))._tag, "CallTimeout")
         }
       })
@@ -192,7 +192,7 @@ storeSuite((name, backend) => {
         const ended = yield* Deferred.make<void>()
         const server = yield* startTelling(
           () => Effect.andThen(Scope.close(scope, Exit.void), Deferred.succeed(ended, undefined)),
-          { grace: "1 hour" }
+          { shutdownGrace: "1 hour" }
         ).pipe(
           Effect.provideService(Scope.Scope, scope)
         )
@@ -205,7 +205,7 @@ storeSuite((name, backend) => {
       "nothing that runs: the scope closes at once",
       Effect.gen(function*() {
         const { close, server } = yield* inScope(
-          Desk.start(desk, { ...fast, tuid: ["Desk"], grace: "Infinity" }).pipe(
+          Desk.start(desk, { ...fast, tuid: ["Desk"], shutdownGrace: "Infinity" }).pipe(
             Effect.provide(deskHandlers(() => Effect.never))
           )
         )

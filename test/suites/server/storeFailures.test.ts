@@ -112,7 +112,7 @@ storeSuite((name, backend) => {
         hold = true
         const call = yield* Effect.forkChild(Effect.flip(server.call("Ask", { item: "a", does: "" })))
         yield* Deferred.await(committing)
-        yield* other.kill()
+        yield* other.kill
         assert.deepStrictEqual(yield* scan(["Mill"]), [])
         hold = false
         yield* Deferred.succeed(commit, undefined)
@@ -194,7 +194,7 @@ storeSuite((name, backend) => {
             )
         )
         yield* until(server.state, (state) => (state?.log.length ?? 0) > 200)
-        yield* server.kill()
+        yield* server.kill
         for (const fiber of fire) assert.strictEqual((yield* Fiber.join(fiber))._tag, "ServerKilled")
         assert.isUndefined(yield* server.state)
       })

@@ -30,7 +30,7 @@ const behaviours = {
       Ring: (_, state) => hear(state, "ring"),
       Postpone: (_, state) =>
         Effect.as(
-          Effect.orDie(Started.castLaterSelfTx("Ring", { after: "1 hour", id: "ring" })),
+          Effect.orDie(Started.castLaterSelfTx("Ring", { delay: "1 hour", id: "ring" })),
           hear(state, "postponed")
         ),
       Heard: (_, state) => DgenServer.reply(state.heard, state)
@@ -43,7 +43,7 @@ const behaviours = {
       Ring: (_, state) => hear(state, "ring"),
       Postpone: (_, state) =>
         Effect.as(
-          Effect.orDie(Hosted.castLaterSelfTx("Ring", { after: "1 hour", id: "ring" })),
+          Effect.orDie(Hosted.castLaterSelfTx("Ring", { delay: "1 hour", id: "ring" })),
           hear(state, "postponed")
         ),
       Heard: (_, state) => DgenServer.reply(state.heard, state)
@@ -106,8 +106,8 @@ storeSuite((name, backend) => {
         "are set again by their id: the earlier one is not sent",
         Effect.gen(function*() {
           const ear = yield* client
-          yield* ear.castLater("Hear", { word: "old" }, { after: 0, id: "one" })
-          yield* ear.castLater("Hear", { word: "new" }, { after: 0, id: "one" })
+          yield* ear.castLater("Hear", { word: "old" }, { delay: 0, id: "one" })
+          yield* ear.castLater("Hear", { word: "new" }, { delay: 0, id: "one" })
           yield* run
           yield* until(ear.state, (state) => state?.heard.length === 1)
           assert.deepStrictEqual(yield* ear.call("Heard"), ["new by one"])
@@ -134,7 +134,7 @@ storeSuite((name, backend) => {
         "that are cancelled are not sent",
         Effect.gen(function*() {
           const ear = yield* client
-          const id = yield* ear.castLater("Ring", { after: 0 })
+          const id = yield* ear.castLater("Ring", { delay: 0 })
           assert.isTrue(yield* ear.cancelTimer(id))
           assert.isFalse(yield* ear.cancelTimer(id))
           yield* run
@@ -149,8 +149,8 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           yield* run
           const ear = yield* client
-          yield* ear.castLater("Ring", { after: "1 hour" })
-          yield* inside(yield* elsewhere)(Effect.flatMap(client, (other) => other.castLater("Ring", { after: 10 })))
+          yield* ear.castLater("Ring", { delay: "1 hour" })
+          yield* inside(yield* elsewhere)(Effect.flatMap(client, (other) => other.castLater("Ring", { delay: 10 })))
           yield* until(ear.state, (state) => state?.heard.length === 1)
           assert.lengthOf(yield* ear.timers, 1)
         })
@@ -185,15 +185,15 @@ storeSuite((name, backend) => {
           const cases: ReadonlyArray<readonly [string, unknown]> = [
             ["options", undefined],
             ["options", "soon"],
-            ["after", {}],
-            ["after", { after: -1 }],
-            ["after", { after: "soon" }],
-            ["after", { after: Infinity }],
-            ["after", { after: Number.NaN }],
-            ["after", { after: new Date("2040-01-01") }],
-            ["after", { after: { minute: 30 } }],
-            ["after", { after: { hours: 1, minutes: Number.NaN } }],
-            ["after", { after: 8.64e15 }],
+            ["delay", {}],
+            ["delay", { delay: -1 }],
+            ["delay", { delay: "soon" }],
+            ["delay", { delay: Infinity }],
+            ["delay", { delay: Number.NaN }],
+            ["delay", { delay: new Date("2040-01-01") }],
+            ["delay", { delay: { minute: 30 } }],
+            ["delay", { delay: { hours: 1, minutes: Number.NaN } }],
+            ["delay", { delay: 8.64e15 }],
             ["every", { every: 8.64e15 }],
             ["at", { at: "no time" }],
             ["at", { at: "in 5" }],
@@ -201,7 +201,7 @@ storeSuite((name, backend) => {
             ["at", { at: { hour: 9 } }],
             ["at", { at: true }],
             ["cron", { cron: "constructor" }],
-            ["at", { after: 1, at: 1 }],
+            ["at", { delay: 1, at: 1 }],
             ["every", { every: 0 }],
             ["every", { every: 999 }],
             ["every", { every: Number.NaN }],
@@ -210,18 +210,18 @@ storeSuite((name, backend) => {
             ["cron", { cron: "no cron" }],
             ["cron", { cron: "0 0 31 2 *" }],
             ["cron", { cron: "0 0 * * *", timeZone: "Mars/Olympus" }],
-            ["id", { after: 1, id: "" }],
-            ["id", { after: 1, id: "x".repeat(257) }],
-            ["id", { after: 1, id: "\ud800" }],
-            ["id", { after: 1, id: 7 }],
-            ["first", { after: 1, first: 0 }]
+            ["id", { delay: 1, id: "" }],
+            ["id", { delay: 1, id: "x".repeat(257) }],
+            ["id", { delay: 1, id: "\ud800" }],
+            ["id", { delay: 1, id: 7 }],
+            ["first", { delay: 1, first: 0 }]
           ]
           for (const [option, options] of cases) {
             const error = yield* set(options)
             assert.deepInclude({ ...error }, { _tag: "InvalidOption", option }, JSON.stringify(options))
           }
           assert.strictEqual((yield* Effect.flip(ear.cancelTimer("x".repeat(20_000))))._tag, "InvalidOption")
-          const call = yield* Effect.flip(ear.castLater("Heard" as never, { after: 1 } as never))
+          const call = yield* Effect.flip(ear.castLater("Heard" as never, { delay: 1 } as never))
           assert.strictEqual(call._tag, "UnknownMessage")
           assert.deepStrictEqual((yield* timerRows(hosted)).map((rows) => rows.length), [0, 0, 0])
         })
@@ -253,12 +253,12 @@ storeSuite((name, backend) => {
         "are as many as the definition allows",
         Effect.gen(function*() {
           const ear = yield* client
-          for (const id of ["a", "b", "c"]) yield* ear.castLater("Ring", { after: "1 hour", id })
-          const error = yield* Effect.flip(ear.castLater("Ring", { after: "1 hour" }))
+          for (const id of ["a", "b", "c"]) yield* ear.castLater("Ring", { delay: "1 hour", id })
+          const error = yield* Effect.flip(ear.castLater("Ring", { delay: "1 hour" }))
           assert.strictEqual(error._tag, "TooManyTimers")
-          yield* ear.castLater("Ring", { after: "2 hours", id: "c" })
+          yield* ear.castLater("Ring", { delay: "2 hours", id: "c" })
           yield* ear.cancelTimer("a")
-          yield* ear.castLater("Ring", { after: "1 hour" })
+          yield* ear.castLater("Ring", { delay: "1 hour" })
         })
       )
     })

@@ -46,8 +46,8 @@ export const forward = (
     const key = yield* asEffect(exposure.idempotencyKey?.({ tag, address, payload, headers }))
     const client = yield* Effect.provideContext(service.client({ tuid }), tenant)
     return kind === "call"
-      ? yield* client.call(tag, payload, { key, timeout })
-      : yield* client.cast(tag, payload, { key })
+      ? yield* client.call(tag, payload, { idempotencyKey: key, timeout })
+      : yield* client.cast(tag, payload, { idempotencyKey: key })
   })
   return Effect.catchCause(
     answer,

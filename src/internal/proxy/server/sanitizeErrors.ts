@@ -94,14 +94,14 @@ const told = (asked: Asked, error: unknown, cause: Cause.Cause<unknown>): Effect
   }
   if (isInstanceOf(error, Errors.InvalidOption)) {
     // of the options the key alone comes from outside
-    return error.option === "key"
-      ? Effect.succeed(new Errors.InvalidOption({ server: asked.server, option: "key", problem: BAD_KEY }))
+    return error.option === "idempotencyKey"
+      ? Effect.succeed(new Errors.InvalidOption({ server: asked.server, option: "idempotencyKey", problem: BAD_KEY }))
       : unforeseen(asked, cause)
   }
   const type = WITH_TUID.find((type) => isInstanceOf(error, type))
   // the rest is what the message declares
   if (type === undefined) return Effect.succeed(error)
-  return Effect.succeed(changed(type, error, type === Errors.IdempotencyKeyReused ? { tuid, key: asked.key ?? "" } : { tuid }))
+  return Effect.succeed(changed(type, error, type === Errors.IdempotencyKeyReused ? { tuid, idempotencyKey: asked.key ?? "" } : { tuid }))
 }
 
 const BAD_KEY = "must have 1 to 256 bytes, with whom it is of"

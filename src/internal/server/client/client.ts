@@ -212,7 +212,7 @@ export const make = (located: Located, call: Client["call"]): Client => {
     castAll: (messages) => send("castAll", messages),
     result: (key) =>
       Effect.flatMap(
-        Effect.fromResult(checkKey(definition.name, { key: key ?? null })),
+        Effect.fromResult(checkKey(definition.name, { idempotencyKey: key ?? null })),
         (checked) => result(located, checked!)
       ),
     // made when they are run: very many handles never look

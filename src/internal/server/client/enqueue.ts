@@ -51,10 +51,10 @@ export const checkKey = (server: string, options: unknown): Result.Result<string
   const refused = (option: string, problem: string) => Result.fail(new InvalidOption({ server, option, problem }))
   if (options === undefined) return Result.succeed(undefined)
   if (!Predicate.isObject(options)) return refused("options", `must be an object, not ${formatValue(options)}`)
-  const { key } = options as { readonly key?: unknown }
+  const { idempotencyKey: key } = options as { readonly idempotencyKey?: unknown }
   return key === undefined || Envelopes.isIdempotencyKey(key)
     ? Result.succeed(key)
-    : refused("key", `must be a text of 1 to ${Envelopes.MAX_IDEMPOTENCY_KEY_BYTES} bytes, not ${formatValue(key)}`)
+    : refused("idempotencyKey", `must be a text of 1 to ${Envelopes.MAX_IDEMPOTENCY_KEY_BYTES} bytes, not ${formatValue(key)}`)
 }
 
 /** Checks a message against a protocol. */
@@ -177,7 +177,7 @@ const argumentsOf = ({ messages }: Definition, message: CastInput): CastInput =>
   return takesNone && options === undefined && isKeyAlone(payload) ? [tag, undefined, payload] : message
 }
 
-const isKeyAlone = (value: unknown): boolean => Predicate.isObject(value) && Object.keys(value).join() === "key"
+const isKeyAlone = (value: unknown): boolean => Predicate.isObject(value) && Object.keys(value).join() === "idempotencyKey"
 
 /** Checks and encodes casts, all or none. */
 export const encodeCasts = (

@@ -119,7 +119,7 @@ export const decode = (who: Addressed, message: Message, bytes: Uint8Array): Ans
       }
       break
     case KEY_REUSED:
-      if (typeof value === "string") return Exit.fail(new IdempotencyKeyReused({ ...identityOf(who), tag, key: value }))
+      if (typeof value === "string") return Exit.fail(new IdempotencyKeyReused({ ...identityOf(who), tag, idempotencyKey: value }))
       break
     case TOO_MANY_KEYS:
       if (typeof value === "number") return Exit.fail(new TooManyIdempotencyKeys({ ...identityOf(who), tag, limit: value }))

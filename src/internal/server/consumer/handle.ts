@@ -227,5 +227,5 @@ export const make = (server: Server): Handle & ReturnType<typeof timersOf> => ({
   priorityCast: telling(server, ["cast"], "priorityCast"),
   info: telling(server, ["info"], "info"),
   stop: (reason) => forbidInHandler("stop", close(server, reason === undefined ? "stop was called" : formatValue(reason))),
-  kill: () => Effect.andThen(kill(server), close(server, "the server was killed"))
+  kill: Effect.suspend(() => Effect.andThen(kill(server), close(server, "the server was killed")))
 })

@@ -5,7 +5,7 @@
  *
  * 1. From the beginning of the end no message is taken, and no call of the handle waits. A transaction in flight is
  *    finished, with its actions (rule R25).
- * 2. Actions, locked handlers and the handler of dead letters that run have `grace` to end, counted once, for all of them
+ * 2. Actions, locked handlers and the handler of dead letters that run have `shutdownGrace` to end, counted once, for all of them
  *    and all who ask. Then `expired` is done: they are interrupted, and what was locked is put back.
  * 3. What has not come to an end `LEAVE_LIMIT_MILLIS` after that is left behind. It is more than an interruption takes and
  *    more than the time limit of a transaction, so only a store that does not answer comes to that.
@@ -36,7 +36,7 @@ const beginGrace = (server: Server): Effect.Effect<void> =>
   Effect.suspend(() => {
     if (server.isClosing) return Effect.void
     server.isClosing = true
-    const grace = endsWithin(server.inFlight.idle, server.options.graceMillis)
+    const grace = endsWithin(server.inFlight.idle, server.options.shutdownGraceMillis)
     return Effect.asVoid(Effect.forkDetach(
       Effect.flatMap(grace, (isIdle) => isIdle ? Effect.void : Deferred.succeed(server.expired, undefined)),
       { startImmediately: true }

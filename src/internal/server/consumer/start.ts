@@ -141,7 +141,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
     context
   })
   const closed = close(server, "the server's scope closed")
-  const worker = options.consume ? share(definition, effects.actions, options.graceMillis) : Effect.succeed(Effect.void)
+  const worker = options.consume ? share(definition, effects.actions, options.shutdownGraceMillis) : Effect.succeed(Effect.void)
   // both together: there is one grace period for the whole end
   yield* Effect.uninterruptible(
     Effect.flatMap(

@@ -16,6 +16,7 @@ import type { StateError } from "../../../StateCodec.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
+import type { Page } from "../../encoding/page.ts"
 import type { DurableAction, DurableActions, DurableTag, DurableWorkerOptions } from "./durable.ts"
 import type * as Errors from "./errors.ts"
 import type * as Model from "./model.ts"
@@ -167,10 +168,10 @@ export interface Client<M, State> {
    * const program = Effect.gen(function*() {
    *   const diary = yield* Diary
    *   yield* diary.castLater("Note", { text: "water the plants" }, { every: "1 day", id: "plants" })
-   *   yield* diary.castLater("Note", { text: "call Ada" }, { after: "1 hour", id: "ada" })
+   *   yield* diary.castLater("Note", { text: "call Ada" }, { delay: "1 hour", id: "ada" })
    *   const set = (yield* diary.timers).map(({ id }) => id)
    *   // the same id: this one takes the place of the one before
-   *   yield* diary.castLater("Note", { text: "call Ada now" }, { after: "10 millis", id: "ada" })
+   *   yield* diary.castLater("Note", { text: "call Ada now" }, { delay: "10 millis", id: "ada" })
    *   const prevented = yield* diary.cancelTimer("plants")
    *   const notes = yield* Effect.repeat(diary.state, { until: (notes) => notes?.length === 1 })
    *   return [set, prevented, notes, yield* diary.timers]
@@ -191,7 +192,7 @@ export interface Client<M, State> {
   readonly timers: Effect.Effect<ReadonlyArray<TimerInfo>, BackendError>
   /** What is known of a key. A message that still waits in the queue is not known. */
   readonly result: (
-    key: string
+    idempotencyKey: string
   ) => Effect.Effect<
     IdempotencyResult<D.SuccessOf<M[D.CallTag<M>]>, D.ErrorOf<M[D.CallTag<M>]>>,
     Errors.InvalidOption | BackendError
@@ -274,7 +275,7 @@ export interface Handle<M, State> extends Client<M, State> {
    * do later calls, priority and info messages of a handle, in any process. Only a new start makes the server again; a
    * later `cast` is queued for that.
    */
-  readonly kill: (reason?: unknown) => Effect.Effect<void, BackendError>
+  readonly kill: Effect.Effect<void, BackendError>
 }
 
 /**
@@ -480,22 +481,22 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    *     yield* (yield* Cart.client({ tuid })).call("Add")
    *   }
    *   const first = yield* Tenant.transact(Cart.list({ prefix: ["cart"], limit: 2 }))
-   *   const second = yield* Tenant.transact(Cart.list({ prefix: ["cart"], limit: 2, after: first.at(-1) }))
-   *   return [first, second]
+   *   const second = yield* Tenant.transact(Cart.list({ prefix: ["cart"], limit: 2, cursor: first.cursor }))
+   *   return [first.items, second.items, second.cursor]
    * })
    *
    * const TestStore = Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))
    * await Effect.runPromise(program.pipe(Effect.provide(CartHost.pipe(Layer.provideMerge(TestStore)))))
-   * // => [[["cart", 1], ["cart", 2]], [["cart", 3]]]
+   * // => [[["cart", 1], ["cart", 2]], [["cart", 3]], undefined]
    * ```
    */
   readonly list: (
     options?: {
       readonly prefix?: Tuple.Tuple | undefined
-      readonly after?: Tuple.Tuple | undefined
+      readonly cursor?: Tuple.Tuple | undefined
       readonly limit?: number | undefined
     }
-  ) => Effect.Effect<ReadonlyArray<Tuple.Tuple>, Errors.InvalidOption, Transaction>
+  ) => Effect.Effect<Page<Tuple.Tuple, Tuple.Tuple>, Errors.InvalidOption, Transaction>
   /** Sets a timer as part of a transaction; the options say which server. */
   readonly castLaterTx: <T extends D.CastTag<M>>(
     tag: T,
@@ -521,7 +522,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    *   handlers: {
    *     Seen: Effect.fnUntraced(function*(_, { seen }) {
    *       // one id, one timer: each look puts the end off
-   *       yield* Effect.orDie(Session.castLaterSelfTx("End", { after: "20 millis", id: "end" }))
+   *       yield* Effect.orDie(Session.castLaterSelfTx("End", { delay: "20 millis", id: "end" }))
    *       return DgenServer.reply(seen + 1, { seen: seen + 1 })
    *     }),
    *     End: () => DgenServer.noReply(DgenServer.terminate)

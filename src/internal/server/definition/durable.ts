@@ -46,7 +46,7 @@ export interface DurableOptions {
    * How long the process that runs it may give no sign of life before another one runs it again: 30 seconds if absent, 100 ms
    * at least. It bounds no handler: one that goes on in a living process is not run again, and not ended.
    */
-  readonly timeout?: Duration.Input | undefined
+  readonly leaseTimeout?: Duration.Input | undefined
 }
 
 /** The options of a durable action; `undefined` for what is none. */
@@ -168,5 +168,5 @@ export interface DurableWorkerOptions {
   /** How many run together, each of another server: 64 if absent. */
   readonly concurrency?: number | undefined
   /** How long they may go on when the layer's scope closes: 10 seconds if absent. */
-  readonly grace?: Duration.Input | undefined
+  readonly shutdownGrace?: Duration.Input | undefined
 }

@@ -347,11 +347,11 @@ export class IdempotencyKeyReused extends Schema.TaggedError<IdempotencyKeyReuse
   server: Schema.String,
   tuid: Schema.String,
   tag: Schema.String,
-  key: Schema.String
+  idempotencyKey: Schema.String
 }) {
   override get message(): string {
     return `${this.server} ${this.tuid}: the key of "${this.tag}", ${
-      JSON.stringify(this.key)
+      JSON.stringify(this.idempotencyKey)
     }, belongs to another message or ` +
       "payload: what is sent again must be the same, and what is not needs a key of its own"
   }

@@ -193,7 +193,7 @@ export interface Options {
   /** `Infinity` when locks are never broken. */
   readonly lockTimeoutMillis: number
   readonly restart: Schedule.Schedule<unknown, unknown> | undefined
-  readonly graceMillis: number
+  readonly shutdownGraceMillis: number
   /** `Infinity` when actions may take as long as they like. */
   readonly actionTimeoutMillis: number
 }
@@ -238,7 +238,7 @@ export interface Handle extends Client {
   readonly priorityCast: (tag: string, payload: unknown) => Effect.Effect<void, any>
   readonly info: (tag: string, payload: unknown) => Effect.Effect<void, any>
   readonly stop: (reason?: unknown) => Effect.Effect<void>
-  readonly kill: (reason?: unknown) => Effect.Effect<void, any>
+  readonly kill: Effect.Effect<void, any>
 }
 
 /** An answer to a call. */

@@ -45,7 +45,7 @@ export interface Options {
    * How long actions and locked handlers that run may go on when the server's scope closes, or the handle is stopped, all
    * together. Then they are interrupted, and messages under the lock are queued again. Default: 10 seconds.
    */
-  readonly grace?: Duration.Input | undefined
+  readonly shutdownGrace?: Duration.Input | undefined
   /**
    * How long one action, or the handler of one dead letter, may take; then it is interrupted, and counts as crashed.
    * Default: `Infinity`; one that has run for 30 seconds is warned about.
@@ -110,18 +110,18 @@ export type AddressArgs<IsHosted extends boolean> = IsHosted extends true ? [add
 export type TimerOptions =
   & { readonly id?: string | undefined }
   & (
-    | { readonly after: Duration.Input; readonly key?: string | undefined }
-    | { readonly at: DateTime.DateTime.Input; readonly key?: string | undefined }
+    | { readonly delay: Duration.Input; readonly idempotencyKey?: string | undefined }
+    | { readonly at: DateTime.DateTime.Input; readonly idempotencyKey?: string | undefined }
     | {
       readonly every: Duration.Input
       readonly first?: DateTime.DateTime.Input | undefined
       readonly missed?: "latest" | "skip" | undefined
-      readonly key?: never
+      readonly idempotencyKey?: never
     }
     | {
       readonly cron: string | Cron.Cron
       readonly timeZone?: string | undefined
       readonly missed?: "latest" | "skip" | undefined
-      readonly key?: never
+      readonly idempotencyKey?: never
     }
   )

@@ -222,7 +222,7 @@ export interface Terminate {
  * const program = Effect.gen(function*() {
  *   const order = yield* Order.client({ tuid: ["order", 7] })
  *   yield* order.cast("Add", { item: "ink" })
- *   return [yield* order.call("Send"), yield* order.state, yield* Tenant.transact(Order.list())]
+ *   return [yield* order.call("Send"), yield* order.state, (yield* Tenant.transact(Order.list())).items]
  * })
  *
  * const TestStore = Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))

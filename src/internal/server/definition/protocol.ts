@@ -171,7 +171,7 @@ export type TypesOf<C> = C extends { readonly [TypesId]?: infer T } ? Extract<T,
 
 /** What tells a message from every other one of its server that means something else: a text of 1 to 256 bytes. */
 export interface IdempotencyOptions {
-  readonly key?: string | undefined
+  readonly idempotencyKey?: string | undefined
 }
 
 /** What a call past the queue may be told beside its payload. */

@@ -2,7 +2,7 @@
  * A host: runs, in this process, the servers of one definition that have something to do.
  *
  * Owner: the scope of the host's layer. The turns of servers and their locked sections run in fibers of their own, which
- * the end of the scope waits for as long as `grace` allows.
+ * the end of the scope waits for as long as `shutdownGrace` allows.
  *
  * 1. A server is known while it has something to do here, or its state is kept. Each is in one place at a time: in the
  *    line, at work, aside (locked, crashed, or without room for its lock), or at rest.

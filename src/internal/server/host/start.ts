@@ -65,7 +65,7 @@ export const host = Effect.fnUntraced(function*(behaviour: Behaviour, effects: E
   yield* repair(tenant)
   // both end together: there is one grace period for the whole end
   yield* Effect.uninterruptibleMask((restore) =>
-    Effect.flatMap(share(definition, effects.actions, options.graceMillis), (leave) => {
+    Effect.flatMap(share(definition, effects.actions, options.shutdownGraceMillis), (leave) => {
       const end = Effect.all([made.close, leave], { concurrency: "unbounded", discard: true })
       // added last, it comes first: nothing is taken from the moment when the scope closes
       return Effect.ensuring(restore(Scope.provide(made.open, parent)), Scope.addFinalizer(parent, end))

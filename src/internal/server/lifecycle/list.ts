@@ -5,34 +5,40 @@ import * as Effect from "effect/Effect"
 import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import type { Page } from "../../encoding/page.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import type { Definition } from "../definition/model.ts"
 import { indexesOf, tuidOfKey } from "../storage/readyIndex.ts"
 
-/** Which servers to list. */
-export interface Page {
+/** The validated options of `list`. */
+export interface ListQuery {
   readonly prefix: Tuple.Tuple | undefined
-  readonly after: Tuple.Tuple | undefined
+  readonly cursor: Tuple.Tuple | undefined
   readonly limit: number
 }
 
-/** The tuids of a page, by snapshot: looking conflicts with nobody. */
+/** Returns one page of tuids. Uses snapshot reads, so it causes no conflicts. Skips keys that do not decode. */
 export const list = (
   definition: Definition,
-  { after, limit, prefix }: Page
-): Effect.Effect<ReadonlyArray<Tuple.Tuple>, never, Transaction> =>
+  { cursor, limit, prefix }: ListQuery
+): Effect.Effect<Page<Tuple.Tuple, Tuple.Tuple>, never, Transaction> =>
   Effect.gen(function*() {
     const tx = yield* Transaction
     const indexes = indexesOf(tx.prefix, definition.name)
-    const all = Ranges.nestedSubtree(prefix ?? [], indexes.list)
-    const from = after === undefined ? undefined : Bytes.next(Tuple.pack([after], indexes.list))
-    const begin = from !== undefined && Buffer.compare(from, all.begin) > 0 ? from : all.begin
-    return yield* Effect.map(
-      tx.getRange(begin, all.end, { limit, snapshot: true }),
-      (rows) =>
-        rows.flatMap(({ key }) => {
-          const tuid = tuidOfKey(key, indexes.list, 0)
-          return tuid === undefined ? [] : [tuid]
-        })
-    )
+    const range = Ranges.nestedSubtree(prefix ?? [], indexes.list)
+    const afterCursor = cursor === undefined ? undefined : Bytes.next(Tuple.pack([cursor], indexes.list))
+    let begin = afterCursor !== undefined && Buffer.compare(afterCursor, range.begin) > 0 ? afterCursor : range.begin
+    const tuids: Array<Tuple.Tuple> = []
+    // One extra tuid shows whether there is a next page.
+    while (tuids.length <= limit) {
+      const rowLimit = limit + 1 - tuids.length
+      const rows = yield* tx.getRange(begin, range.end, { limit: rowLimit, snapshot: true })
+      for (const { key } of rows) {
+        const tuid = tuidOfKey(key, indexes.list, 0)
+        if (tuid !== undefined) tuids.push(tuid)
+      }
+      if (rows.length < rowLimit) return { items: tuids, cursor: undefined }
+      begin = Bytes.next(rows.at(-1)!.key)
+    }
+    return { items: tuids.slice(0, limit), cursor: tuids[limit - 1] }
   })

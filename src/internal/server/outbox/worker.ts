@@ -80,7 +80,7 @@ const workers = new WeakMap<Tenant["Service"], Map<Handlers, Shared>>()
 export const share = (
   definition: Definition,
   handlers: Handlers,
-  graceMillis: number
+  shutdownGraceMillis: number
 ): Effect.Effect<Effect.Effect<void>, never, Tenant> => {
   if (!definition.hasDurable) return Effect.succeed(Effect.void)
   return Effect.uninterruptible(Effect.gen(function*() {
@@ -92,7 +92,7 @@ export const share = (
     shared.users++
     if (known === undefined) {
       byHandlers.set(handlers, shared)
-      const opened = open(definition, handlers, { concurrency: CONCURRENCY, shutdownGrace: graceMillis })
+      const opened = open(definition, handlers, { concurrency: CONCURRENCY, shutdownGrace: shutdownGraceMillis })
       yield* Effect.provideContext(opened, Context.make(Tenant, tenant).pipe(Context.add(Scope.Scope, shared.scope)))
     }
     return Effect.suspend(() => {

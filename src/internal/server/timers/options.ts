@@ -34,11 +34,11 @@ export interface Timing {
 
 type Checked = Result.Result<Timing, InvalidOption>
 
-const KINDS = ["after", "at", "every", "cron"] as const
+const KINDS = ["delay", "at", "every", "cron"] as const
 
 const KNOWN: Readonly<Record<(typeof KINDS)[number], ReadonlyArray<string>>> = {
-  after: ["after", "id", "key", "tuid"],
-  at: ["at", "id", "key", "tuid"],
+  delay: ["delay", "id", "idempotencyKey", "tuid"],
+  at: ["at", "id", "idempotencyKey", "tuid"],
   every: ["every", "first", "missed", "id", "tuid"],
   cron: ["cron", "timeZone", "missed", "id", "tuid"]
 }
@@ -54,12 +54,12 @@ export const ticksOf = (recurrence: Recurrence): Ticks | undefined => {
 export const timingOf = (server: string, options: unknown): Checked => {
   const wrong = (option: string, problem: string) => Result.fail(new InvalidOption({ server, option, problem }))
   if (!Predicate.isObject(options)) {
-    return wrong("options", `must say when, such as { after: "30 minutes" }, not ${formatValue(options)}`)
+    return wrong("options", `must say when, such as { delay: "30 minutes" }, not ${formatValue(options)}`)
   }
   const given = options as Readonly<Record<string, unknown>>
   const kinds = KINDS.filter((kind) => given[kind] !== undefined)
   const [kind] = kinds
-  if (kind === undefined) return wrong("after", `or one of at, every and cron must say when the timer is due`)
+  if (kind === undefined) return wrong("delay", `or one of at, every and cron must say when the timer is due`)
   if (kinds.length > 1) return wrong(kinds[1]!, `cannot be used together with ${kind}: a timer has one time`)
   const unknown = Object.keys(given).find((name) => given[name] !== undefined && !KNOWN[kind].includes(name))
   if (unknown !== undefined) return wrong(unknown, `is no option of a timer with ${kind}`)
@@ -72,8 +72,8 @@ export const timingOf = (server: string, options: unknown): Checked => {
     return wrong("missed", `must be "latest" or "skip", not ${formatValue(missed)}`)
   }
   switch (kind) {
-    case "after":
-      return afterOf(wrong, id, given["after"])
+    case "delay":
+      return delayOf(wrong, id, given["delay"])
     case "at":
       return atOf(wrong, id, given["at"])
     case "every":
@@ -85,11 +85,11 @@ export const timingOf = (server: string, options: unknown): Checked => {
 
 type Wrong = (option: string, problem: string) => Result.Result<never, InvalidOption>
 
-const afterOf = (wrong: Wrong, id: string | undefined, after: unknown): Checked => {
-  const millis = millisOfDuration(after)
+const delayOf = (wrong: Wrong, id: string | undefined, delay: unknown): Checked => {
+  const millis = millisOfDuration(delay)
   return millis >= 0 && millis <= AHEAD_LIMIT_MILLIS
     ? Result.succeed({ id, at: (now) => ({ due: Math.ceil(now + millis), recurrence: undefined }) })
-    : wrong("after", `must be a duration from zero to 10,000 years, not ${formatValue(after)}`)
+    : wrong("delay", `must be a duration from zero to 10,000 years, not ${formatValue(delay)}`)
 }
 
 const atOf = (wrong: Wrong, id: string | undefined, at: unknown): Checked => {
