@@ -62,7 +62,7 @@ const counting = (backend: Backend.Backend["Service"], counted: { conflicts: num
           if (error.reason._tag === "Conflict") counted.conflicts++
         })),
     close: () => driver.close(),
-    guesses: driver.guesses
+    speculativeReads: driver.speculativeReads
   }))
 })
 

@@ -121,7 +121,7 @@ export interface WatchRequest {
   readonly fail: (error: BackendError) => void
   onCancel: (() => void) | undefined
   /** A driver whose watches are lost with the whole store only says so here: who waits then looks again less often. */
-  isKept?: boolean
+  isReliable?: boolean
 }
 
 /**
@@ -146,12 +146,12 @@ export interface CommitRequest {
  * @since 0.1.0
  * @category models
  */
-export interface Guesses {
+export interface SpeculativeReads {
   /**
    * Guesses that a range is empty, or the value of the one key that it is; reads of exactly that are answered so. Returns
    * whether the driver takes the guess.
    */
-  readonly guess: (range: KeyRange, value: Uint8Array | undefined) => boolean
+  readonly assume: (range: KeyRange, value: Uint8Array | undefined) => boolean
 }
 
 /**
@@ -177,7 +177,7 @@ export interface DriverTransaction {
    * this process read these writes; it may still fail afterwards, and then what read them fails with it. A commit
    * that writes nothing succeeds when all that its transaction read is durable (at once, mostly), and never conflicts.
    */
-  readonly commit: (request: CommitRequest, accepted: () => void) => Effect.Effect<Uint8Array, BackendError>
+  readonly commit: (request: CommitRequest, onPreCommit: () => void) => Effect.Effect<Uint8Array, BackendError>
   /**
    * Ends the transaction. Always called once, after a commit too.
    */
@@ -185,7 +185,7 @@ export interface DriverTransaction {
   /**
    * Absent where a driver takes no guesses.
    */
-  readonly guesses?: Guesses | undefined
+  readonly speculativeReads?: SpeculativeReads | undefined
 }
 
 /**
@@ -214,7 +214,7 @@ export interface Directory {
  * @since 0.1.0
  * @category models
  */
-export interface Signals {
+export interface Notifier {
   readonly notify: (key: string) => void
   /** Adds a listener; the function it returns removes it. */
   readonly listen: (key: string, listener: () => void) => () => void
@@ -238,10 +238,10 @@ export class Backend extends Context.Service<Backend, {
   readonly begin: Effect.Effect<DriverTransaction, BackendError>
   readonly directory: Directory
   /** What is known at once within this process; shared by all layers on the same store. */
-  readonly signals: Signals
+  readonly notifier: Notifier
   /**
    * Makes all later commits have greater versionstamps than a version, for data that comes from another store with
    * its versionstamps. Absent where the store alone says what its versions are.
    */
-  readonly advance?: ((version: bigint) => Effect.Effect<void>) | undefined
+  readonly advanceVersion?: ((version: bigint) => Effect.Effect<void>) | undefined
 }>()("effect-dgen/Backend") {}

@@ -32,11 +32,11 @@ import { Transaction, type Watch } from "./Transaction.ts"
 export type { Page }
 
 /** So many items fit a transaction that takes or lists them. */
-const LIMIT_DEFAULT = 100
-const LIMIT_LIMIT = 1_000
+const DEFAULT_LIMIT = 100
+const MAX_LIMIT = 1_000
 
 /** So much of a wrong argument is enough to know it by. */
-const SHOWN_CHARACTERS = 60
+const MAX_ARGUMENT_CHARACTERS = 60
 
 /**
  * A queue, as a server names it.
@@ -73,7 +73,7 @@ export interface DeadLetter {
   readonly tag: string | undefined
   readonly payload: unknown
   readonly attempts: number
-  readonly at: DateTime.Utc
+  readonly deadLetteredAt: DateTime.Utc
   readonly cause: string
   readonly bytes: Uint8Array
 }
@@ -97,36 +97,36 @@ export class DeadLetterNotFound
   }
 }
 
-const using = <A, E>(
+const withQueue = <A, E>(
   queue: DgenQueue,
   use: (tx: Attempt, keys: QueueKeys) => Effect.Effect<A, E>
 ): Effect.Effect<A, E, Transaction> =>
   Effect.flatMap(Transaction, (tx) => {
-    if (!isQueueRef(queue)) return refuse(tx, "the first argument must be a queue of a server")
+    if (!isQueueRef(queue)) return failInvalidArgument(tx, "the first argument must be a queue of a server")
     const keys = Result.try({ try: () => queueKeys(queue, tx.prefix), catch: formatThrownMessage })
-    return Result.isFailure(keys) ? refuse(tx, keys.failure) : use(tx, keys.success)
+    return Result.isFailure(keys) ? failInvalidArgument(tx, keys.failure) : use(tx, keys.success)
   })
 
-const refuse = (tx: Attempt, problem: string, operation = ""): Effect.Effect<never> => {
+const failInvalidArgument = (tx: Attempt, problem: string, operation = ""): Effect.Effect<never> => {
   tx.fail(new InvalidArgument({ message: `DgenQueue${operation}: ${problem}` }))
   return Effect.die(tx.failure)
 }
 
 /** Runs what only writes; what is refused fails the try. */
-const writing = (
+const writeToQueue = (
   queue: DgenQueue,
   use: (tx: Attempt, keys: QueueKeys) => void
 ): Effect.Effect<void, never, Transaction> =>
-  using(queue, (tx, keys) => {
+  withQueue(queue, (tx, keys) => {
     use(tx, keys)
     return tx.failure === undefined ? Effect.void : Effect.die(tx.failure)
   })
 
 /** What is wrong with a limit, if it is none. */
-const problemOfLimit = (limit: unknown): string | undefined =>
-  Number.isInteger(limit) && (limit as number) >= 1 && (limit as number) <= LIMIT_LIMIT
+const validateLimit = (limit: unknown): string | undefined =>
+  Number.isInteger(limit) && (limit as number) >= 1 && (limit as number) <= MAX_LIMIT
     ? undefined
-    : `the limit must be a whole number from 1 to ${LIMIT_LIMIT}, not ${formatValue(limit)}`
+    : `the limit must be a whole number from 1 to ${MAX_LIMIT}, not ${formatValue(limit)}`
 
 /**
  * Adds items at the end, in their order.
@@ -138,9 +138,9 @@ export const pushAll = (
   queue: DgenQueue,
   items: ReadonlyArray<Uint8Array>
 ): Effect.Effect<void, never, Transaction> =>
-  using(queue, (tx, keys) => {
+  withQueue(queue, (tx, keys) => {
     if (!Array.isArray(items) || !Array.from(items).every((item) => item instanceof Uint8Array)) {
-      return refuse(tx, "the items must be an array of Uint8Arrays", ".pushAll")
+      return failInvalidArgument(tx, "the items must be an array of Uint8Arrays", ".pushAll")
     }
     for (const item of items) Queue.push(tx, keys, item)
     if (items.length > 0) keys.notify(tx)
@@ -157,17 +157,17 @@ export const consume = (
   queue: DgenQueue,
   limit: number
 ): Effect.Effect<ReadonlyArray<Item>, never, Transaction> =>
-  using(queue, (tx, keys) => {
-    const problem = problemOfLimit(limit)
-    if (problem !== undefined) return refuse(tx, problem, ".consume")
+  withQueue(queue, (tx, keys) => {
+    const problem = validateLimit(limit)
+    if (problem !== undefined) return failInvalidArgument(tx, problem, ".consume")
     return Effect.flatMap(Queue.peek(tx, keys, limit), (items) => {
       Queue.take(tx, keys, items)
-      const taken = items.map(({ attempts, message, stamp }): Item => ({
+      const consumed = items.map(({ attempts, message, stamp }): Item => ({
         id: Chunks.formatStamp(stamp),
         attempts,
         bytes: new Uint8Array(message)
       }))
-      return items.length === 0 ? Effect.succeed(taken) : Effect.as(keys.afterConsume(tx), taken)
+      return items.length === 0 ? Effect.succeed(consumed) : Effect.as(keys.afterConsume(tx), consumed)
     })
   })
 
@@ -177,7 +177,7 @@ export const consume = (
  * @since 0.1.0
  * @category looking
  */
-export const length = (queue: DgenQueue): Effect.Effect<number, never, Transaction> => using(queue, Queue.length)
+export const length = (queue: DgenQueue): Effect.Effect<number, never, Transaction> => withQueue(queue, Queue.length)
 
 /**
  * A watch that fires when something is pushed, armed when this transaction commits: await its `changed` afterwards.
@@ -187,9 +187,9 @@ export const length = (queue: DgenQueue): Effect.Effect<number, never, Transacti
  * @category looking
  */
 export const watchPush = (queue: DgenQueue): Effect.Effect<Watch, never, Transaction> =>
-  using(queue, (tx, keys) => Effect.sync(() => toPublicWatch(watchKey(tx, keys.push))))
+  withQueue(queue, (tx, keys) => Effect.sync(() => toPublicWatch(watchKey(tx, keys.push))))
 
-const delete_ = (queue: DgenQueue): Effect.Effect<void, never, Transaction> => writing(queue, Queue.remove)
+const delete_ = (queue: DgenQueue): Effect.Effect<void, never, Transaction> => writeToQueue(queue, Queue.remove)
 
 export {
   /**
@@ -242,29 +242,29 @@ export const peekDeadLetters = (
   queue: DgenQueue,
   options: { readonly limit?: number | undefined; readonly cursor?: string | undefined } = {}
 ): Effect.Effect<Page<DeadLetter>, never, Transaction> =>
-  using(queue, (tx, keys) => {
-    const problem = Predicate.isObject(options) ? problemOfPeek(keys, options) : `the options must be an object`
-    if (problem !== undefined) return refuse(tx, problem, ".peekDeadLetters")
-    const { cursor, limit = LIMIT_DEFAULT } = options
+  withQueue(queue, (tx, keys) => {
+    const problem = Predicate.isObject(options) ? validatePeekOptions(keys, options) : `the options must be an object`
+    if (problem !== undefined) return failInvalidArgument(tx, problem, ".peekDeadLetters")
+    const { cursor, limit = DEFAULT_LIMIT } = options
     return Effect.gen(function*() {
       const rows = yield* DeadLetters.peek(tx, keys, limit, cursor)
       const last = rows.at(-1)
       const hasMore = last !== undefined && (yield* DeadLetters.peek(tx, keys, 1, last.id)).length > 0
-      return { items: rows.map((row) => deadLetterOf(row, payloadRedactor(queue))), cursor: hasMore ? last.id : undefined }
+      return { items: rows.map((row) => toDeadLetter(row, payloadRedactor(queue))), cursor: hasMore ? last.id : undefined }
     })
   })
 
-const problemOfPeek = (
+const validatePeekOptions = (
   keys: QueueKeys,
-  { cursor, limit = LIMIT_DEFAULT }: { readonly limit?: unknown; readonly cursor?: unknown }
+  { cursor, limit = DEFAULT_LIMIT }: { readonly limit?: unknown; readonly cursor?: unknown }
 ) =>
   cursor === undefined || (typeof cursor === "string" && DeadLetters.isId(keys, cursor))
-    ? problemOfLimit(limit)
-    : `cursor must come from an earlier page, not ${formatValue(cursor).slice(0, SHOWN_CHARACTERS)}`
+    ? validateLimit(limit)
+    : `cursor must come from an earlier page, not ${formatValue(cursor).slice(0, MAX_ARGUMENT_CHARACTERS)}`
 
-const deadLetterOf = (row: DeadLetters.DeadLetterRow, shown: RedactPayload): DeadLetter => {
+const toDeadLetter = (row: DeadLetters.DeadLetterRow, redactPayload: RedactPayload): DeadLetter => {
   const envelope = Result.getOrUndefined(Envelopes.decode(row.message))
-  const payload = shown(envelope?.tag, envelope?.payload)
+  const payload = redactPayload(envelope?.tag, envelope?.payload)
   const letter = {
     id: row.id,
     tag: envelope?.tag,
@@ -285,7 +285,7 @@ const deadLetterOf = (row: DeadLetters.DeadLetterRow, shown: RedactPayload): Dea
  * @category dead letters
  */
 export const deadLetterCount = (queue: DgenQueue): Effect.Effect<number, never, Transaction> =>
-  using(queue, (tx, keys) => Queue.count(tx, keys.deadCount))
+  withQueue(queue, (tx, keys) => Queue.count(tx, keys.deadCount))
 
 /**
  * Moves a dead letter back to the end of the queue, with no attempts behind it, for when the cause is fixed. Fails with
@@ -334,9 +334,9 @@ export const requeue = (
   queue: DgenQueue,
   id: string
 ): Effect.Effect<void, DeadLetterNotFound, Transaction> =>
-  using(
+  withQueue(
     queue,
-    (tx, keys) => Effect.flatMap(DeadLetters.requeue(tx, keys, id), (isFound) => unlessMissing(isFound, id))
+    (tx, keys) => Effect.flatMap(DeadLetters.requeue(tx, keys, id), (isFound) => requireFound(isFound, id))
   )
 
 /**
@@ -350,8 +350,8 @@ export const requeue = (
  */
 export const requeueAll: (queue: DgenQueue) => Effect.Effect<number, BackendError, Tenant> = Effect.fnUntraced(
   function*(queue) {
-    const startVersion = yield* transact(using(queue, (tx) => tx.readVersion))
-    const requeueBatch = transact(using(queue, (tx, keys) => DeadLetters.requeueBatch(tx, keys, startVersion)))
+    const startVersion = yield* transact(withQueue(queue, (tx) => tx.readVersion))
+    const requeueBatch = transact(withQueue(queue, (tx, keys) => DeadLetters.requeueBatch(tx, keys, startVersion)))
     for (let total = 0;;) {
       const count = yield* requeueBatch
       if (count === 0) return total
@@ -360,7 +360,7 @@ export const requeueAll: (queue: DgenQueue) => Effect.Effect<number, BackendErro
   }
 )
 
-const unlessMissing = (isFound: boolean, id: string): Effect.Effect<void, DeadLetterNotFound> =>
+const requireFound = (isFound: boolean, id: string): Effect.Effect<void, DeadLetterNotFound> =>
   isFound ? Effect.void : Effect.fail(new DeadLetterNotFound({ id: formatValue(id) }))
 
 /**
@@ -373,9 +373,9 @@ export const remove = (
   queue: DgenQueue,
   id: string
 ): Effect.Effect<void, DeadLetterNotFound, Transaction> =>
-  using(
+  withQueue(
     queue,
-    (tx, keys) => Effect.flatMap(DeadLetters.remove(tx, keys, id), (row) => unlessMissing(row !== undefined, id))
+    (tx, keys) => Effect.flatMap(DeadLetters.remove(tx, keys, id), (row) => requireFound(row !== undefined, id))
   )
 
 /**
@@ -385,4 +385,4 @@ export const remove = (
  * @category dead letters
  */
 export const removeAll = (queue: DgenQueue): Effect.Effect<number, never, Transaction> =>
-  Effect.tap(deadLetterCount(queue), () => writing(queue, DeadLetters.purge))
+  Effect.tap(deadLetterCount(queue), () => writeToQueue(queue, DeadLetters.purge))

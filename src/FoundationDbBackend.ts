@@ -32,7 +32,7 @@ import { mayContainCredentials } from "./internal/diagnostics/credentials.ts"
  * @since 0.1.0
  * @category limits
  */
-export const CONNECT_LIMIT_MILLIS = 10_000
+export const DEFAULT_CONNECT_TIMEOUT_MILLIS = 10_000
 
 /**
  * How long one transaction may take before the client gives it up, in milliseconds. Beyond the 5 seconds that the
@@ -41,7 +41,7 @@ export const CONNECT_LIMIT_MILLIS = 10_000
  * @since 0.1.0
  * @category limits
  */
-export const TRANSACTION_TIMEOUT_MILLIS = 10_000
+export const DEFAULT_TRANSACTION_TIMEOUT_MILLIS = 10_000
 
 /**
  * How many watches a connection may have: each running server has one, and each tenant layer with open calls has one.
@@ -50,12 +50,12 @@ export const TRANSACTION_TIMEOUT_MILLIS = 10_000
  * @since 0.1.0
  * @category limits
  */
-export const MAX_WATCHES = 100_000
+export const DEFAULT_MAX_WATCHES = 100_000
 
-const WATCHES_LIMIT = 1_000_000
+const MAX_CLIENT_WATCHES = 1_000_000
 
 /** The client's time limits are 32 bit numbers of milliseconds. */
-const CLIENT_MILLIS_LIMIT = 2 ** 31 - 1
+const MAX_CLIENT_TIMEOUT_MILLIS = 2 ** 31 - 1
 
 /**
  * How to connect. `clusterFile` defaults to the file that `FDB_CLUSTER_FILE` names, else to the system's own; a layer
@@ -71,40 +71,40 @@ export interface Options {
   readonly maxWatches?: number | undefined
 }
 
-const invalid = (message: string) =>
+const failInvalidOption = (message: string) =>
   Effect.fail(new BackendError({ reason: new InvalidArgument({ message: `FoundationDbBackend.layer: ${message}` }) }))
 
-const millisOf = (name: string, input: Duration.Input | undefined, fallback: number) => {
+const parseTimeout = (name: string, input: Duration.Input | undefined, fallback: number) => {
   if (input === undefined) return Effect.succeed(fallback)
   const millis = Option.map(Duration.fromInput(input), Duration.toMillis)
-  return Option.isSome(millis) && millis.value >= 1 && millis.value <= CLIENT_MILLIS_LIMIT
+  return Option.isSome(millis) && millis.value >= 1 && millis.value <= MAX_CLIENT_TIMEOUT_MILLIS
     ? Effect.succeed(Math.round(millis.value))
-    : invalid(`${name} must be a duration of 1 ms to ${CLIENT_MILLIS_LIMIT} ms, not ${String(input)}`)
+    : failInvalidOption(`${name} must be a duration of 1 ms to ${MAX_CLIENT_TIMEOUT_MILLIS} ms, not ${String(input)}`)
 }
 
-const settingsOf = Effect.fnUntraced(function*(options: Options): Effect.fn.Return<Settings, BackendError> {
+const parseOptions = Effect.fnUntraced(function*(options: Options): Effect.fn.Return<Settings, BackendError> {
   const clusterFile: unknown = options.clusterFile
   if (clusterFile !== undefined && (typeof clusterFile !== "string" || clusterFile === "")) {
-    return yield* invalid(`clusterFile must be the path of a file, not ${JSON.stringify(clusterFile)}`)
+    return yield* failInvalidOption(`clusterFile must be the path of a file, not ${JSON.stringify(clusterFile)}`)
   }
   if (typeof clusterFile === "string" && !fs.existsSync(clusterFile)) {
-    const shown = mayContainCredentials(clusterFile) ? "(not shown: it may hold a password)" : path.resolve(clusterFile)
-    return yield* invalid(
-      `the cluster file ${shown} does not exist. Copy it from a server of the cluster, often ` +
+    const displayPath = mayContainCredentials(clusterFile) ? "(not shown: it may hold a password)" : path.resolve(clusterFile)
+    return yield* failInvalidOption(
+      `the cluster file ${displayPath} does not exist. Copy it from a server of the cluster, often ` +
         "/etc/foundationdb/fdb.cluster"
     )
   }
-  const maxWatches = options.maxWatches ?? MAX_WATCHES
-  if (!Number.isInteger(maxWatches) || maxWatches < 1 || maxWatches > WATCHES_LIMIT) {
-    return yield* invalid(`maxWatches must be a whole number of 1 to ${WATCHES_LIMIT}, not ${String(maxWatches)}`)
+  const maxWatches = options.maxWatches ?? DEFAULT_MAX_WATCHES
+  if (!Number.isInteger(maxWatches) || maxWatches < 1 || maxWatches > MAX_CLIENT_WATCHES) {
+    return yield* failInvalidOption(`maxWatches must be a whole number of 1 to ${MAX_CLIENT_WATCHES}, not ${String(maxWatches)}`)
   }
   return {
     clusterFile,
-    connectLimitMillis: yield* millisOf("connectTimeout", options.connectTimeout, CONNECT_LIMIT_MILLIS),
-    transactionLimitMillis: yield* millisOf(
+    connectLimitMillis: yield* parseTimeout("connectTimeout", options.connectTimeout, DEFAULT_CONNECT_TIMEOUT_MILLIS),
+    transactionLimitMillis: yield* parseTimeout(
       "transactionTimeout",
       options.transactionTimeout,
-      TRANSACTION_TIMEOUT_MILLIS
+      DEFAULT_TRANSACTION_TIMEOUT_MILLIS
     ),
     maxWatches
   }
@@ -130,7 +130,7 @@ const settingsOf = Effect.fnUntraced(function*(options: Options): Effect.fn.Retu
  * @category layers
  */
 export const layer = (options: Options = {}): Layer.Layer<Backend, BackendError> =>
-  Layer.effect(Backend, Effect.flatMap(settingsOf(options), (settings) => make(settings, importPackage)))
+  Layer.effect(Backend, Effect.flatMap(parseOptions(options), (settings) => make(settings, importPackage)))
 
 /**
  * Creates the backend from options that are read with Effect's `Config`. `config` is one `Config` of all options, or an

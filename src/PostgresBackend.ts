@@ -38,7 +38,7 @@ import type { Transaction } from "./Transaction.ts"
  * @since 0.1.0
  * @category limits
  */
-export const SCHEMA = "effect_dgen"
+export const DEFAULT_SCHEMA = "effect_dgen"
 
 /**
  * How many connections a layer opens at the most: one listens, a quarter commits, and the rest reads, one for each transaction
@@ -47,7 +47,7 @@ export const SCHEMA = "effect_dgen"
  * @since 0.1.0
  * @category limits
  */
-export const MAX_CONNECTIONS = 10
+export const DEFAULT_MAX_CONNECTIONS = 10
 
 /**
  * How long the layer waits for a server that does not answer, in milliseconds.
@@ -55,13 +55,13 @@ export const MAX_CONNECTIONS = 10
  * @since 0.1.0
  * @category limits
  */
-export const CONNECT_LIMIT_MILLIS = 10_000
+export const DEFAULT_CONNECT_TIMEOUT_MILLIS = 10_000
 
-const MIN_CONNECTIONS = 3
-const CONNECTIONS_LIMIT = 1_000
+const MIN_POOL_SIZE = 3
+const MAX_POOL_SIZE = 1_000
 
 /** PostgreSQL's limit for names. */
-const NAME_BYTES = 63
+const MAX_IDENTIFIER_BYTES = 63
 
 /**
  * How to connect: a `url`, or its parts; what is left out comes from the variables that PostgreSQL's own tools read
@@ -89,76 +89,76 @@ export interface Options {
   readonly migrate?: boolean | undefined
 }
 
-const invalid = (message: string) =>
+const failInvalidOption = (message: string) =>
   Effect.fail(new BackendError({ reason: new InvalidArgument({ message: `PostgresBackend.layer: ${message}` }) }))
 
-const plain = (secret: string | Redacted.Redacted | undefined): unknown =>
+const revealSecret = (secret: string | Redacted.Redacted | undefined): unknown =>
   Redacted.isRedacted(secret) ? Redacted.value(secret) : secret
 
-const configOf = (options: Options, millis: number, url: unknown): PgConfig => ({
+const toPgConfig = (options: Options, timeoutMillis: number, url: unknown): PgConfig => ({
   ...(url === undefined
     ? {
       host: options.host,
       port: options.port,
       database: options.database,
       user: options.user,
-      password: plain(options.password)
+      password: revealSecret(options.password)
     }
     : { connectionString: url }),
   ...(options.ssl === undefined ? {} : { ssl: options.ssl }),
-  connectionTimeoutMillis: millis,
+  connectionTimeoutMillis: timeoutMillis,
   keepAlive: true,
   application_name: "effect-dgen"
 })
 
 /** The options that the driver and the server repeat in their errors, with the variables that stand in for them. */
-const REPEATED = [["host", "PGHOST"], ["database", "PGDATABASE"], ["user", "PGUSER"]] as const
+const ECHOED_OPTIONS = [["host", "PGHOST"], ["database", "PGDATABASE"], ["user", "PGUSER"]] as const
 
 // `pg` reads the process's environment, whatever the `ConfigProvider` is
-const findMisplaced = (options: Options) =>
+const findMisplacedUrl = (options: Options) =>
   // @effect-diagnostics-next-line processEnv:off
-  REPEATED.find(([option, variable]) => mayContainCredentials(options[option] ?? process.env[variable] ?? ""))
+  ECHOED_OPTIONS.find(([option, variable]) => mayContainCredentials(options[option] ?? process.env[variable] ?? ""))
 
-const misplaced = (option: string): string =>
+const misplacedUrlMessage = (option: string): string =>
   `${option} looks like a connection string: pass that as url. It is not shown, because it may hold a password`
 
-const problemOfSchema = (schema: unknown): string | undefined =>
+const validateSchemaName = (schema: unknown): string | undefined =>
   typeof schema === "string" && mayContainCredentials(schema)
-    ? misplaced("schema")
-    : typeof schema !== "string" || schema === "" || Buffer.byteLength(schema) > NAME_BYTES ||
+    ? misplacedUrlMessage("schema")
+    : typeof schema !== "string" || schema === "" || Buffer.byteLength(schema) > MAX_IDENTIFIER_BYTES ||
         /[\0\\]|\$\w*\$|^pg_/.test(schema)
-    ? `schema must be a name of 1 to ${NAME_BYTES} bytes without backslashes or dollar quotes ($$) that does not begin ` +
+    ? `schema must be a name of 1 to ${MAX_IDENTIFIER_BYTES} bytes without backslashes or dollar quotes ($$) that does not begin ` +
       `with pg_, not ${JSON.stringify(schema)}`
     : undefined
 
-const settingsOf = Effect.fnUntraced(function*(options: Options): Effect.fn.Return<Settings, BackendError> {
-  const url = plain(options.url)
-  const listen = options.listen === undefined ? url : plain(options.listen.url)
-  if (url !== undefined && !isConnectionUrl(url)) return yield* invalid(`url ${URL_ADVICE}`)
-  if (options.listen !== undefined && !isConnectionUrl(listen)) return yield* invalid(`listen.url ${URL_ADVICE}`)
-  const [option, variable] = (url === undefined ? findMisplaced(options) : undefined) ?? []
-  if (option !== undefined) return yield* invalid(misplaced(`${option} (or ${variable})`))
-  const schema = options.schema ?? SCHEMA
-  const problem = problemOfSchema(schema)
-  if (problem !== undefined) return yield* invalid(problem)
-  const maxConnections = options.maxConnections ?? MAX_CONNECTIONS
-  if (!Number.isInteger(maxConnections) || maxConnections < MIN_CONNECTIONS || maxConnections > CONNECTIONS_LIMIT) {
-    return yield* invalid(
-      `maxConnections must be a whole number of ${MIN_CONNECTIONS} to ${CONNECTIONS_LIMIT}, not ${
+const parseOptions = Effect.fnUntraced(function*(options: Options): Effect.fn.Return<Settings, BackendError> {
+  const url = revealSecret(options.url)
+  const listen = options.listen === undefined ? url : revealSecret(options.listen.url)
+  if (url !== undefined && !isConnectionUrl(url)) return yield* failInvalidOption(`url ${URL_ADVICE}`)
+  if (options.listen !== undefined && !isConnectionUrl(listen)) return yield* failInvalidOption(`listen.url ${URL_ADVICE}`)
+  const [option, variable] = (url === undefined ? findMisplacedUrl(options) : undefined) ?? []
+  if (option !== undefined) return yield* failInvalidOption(misplacedUrlMessage(`${option} (or ${variable})`))
+  const schema = options.schema ?? DEFAULT_SCHEMA
+  const problem = validateSchemaName(schema)
+  if (problem !== undefined) return yield* failInvalidOption(problem)
+  const maxConnections = options.maxConnections ?? DEFAULT_MAX_CONNECTIONS
+  if (!Number.isInteger(maxConnections) || maxConnections < MIN_POOL_SIZE || maxConnections > MAX_POOL_SIZE) {
+    return yield* failInvalidOption(
+      `maxConnections must be a whole number of ${MIN_POOL_SIZE} to ${MAX_POOL_SIZE}, not ${
         String(maxConnections)
       }`
     )
   }
-  const millis = Option.map(Duration.fromInput(options.connectTimeout ?? CONNECT_LIMIT_MILLIS), Duration.toMillis)
-  if (Option.isNone(millis) || !(millis.value >= 1) || millis.value > 2 ** 31 - 1) {
-    return yield* invalid(`connectTimeout must be a duration of 1 ms or more, not ${String(options.connectTimeout)}`)
+  const timeoutMillis = Option.map(Duration.fromInput(options.connectTimeout ?? DEFAULT_CONNECT_TIMEOUT_MILLIS), Duration.toMillis)
+  if (Option.isNone(timeoutMillis) || !(timeoutMillis.value >= 1) || timeoutMillis.value > 2 ** 31 - 1) {
+    return yield* failInvalidOption(`connectTimeout must be a duration of 1 ms or more, not ${String(options.connectTimeout)}`)
   }
   return {
-    connection: configOf(options, millis.value, url),
-    listen: configOf(options, millis.value, listen),
+    connection: toPgConfig(options, timeoutMillis.value, url),
+    listen: toPgConfig(options, timeoutMillis.value, listen),
     schema,
     maxConnections,
-    connectLimitMillis: millis.value,
+    connectLimitMillis: timeoutMillis.value,
     migrate: options.migrate ?? true
   }
 })
@@ -170,8 +170,8 @@ const settingsOf = Effect.fnUntraced(function*(options: Options): Effect.fn.Retu
  * @since 0.1.0
  * @category migrations
  */
-export const sql = (schema: string = SCHEMA): string => {
-  const problem = problemOfSchema(schema)
+export const sql = (schema: string = DEFAULT_SCHEMA): string => {
+  const problem = validateSchemaName(schema)
   if (problem === undefined) return `${creationScript(schema)};\n`
   throw new BackendError({ reason: new InvalidArgument({ message: `PostgresBackend.sql: ${problem}` }) })
 }
@@ -184,7 +184,7 @@ export const sql = (schema: string = SCHEMA): string => {
  * @category migrations
  */
 export const vacuum = (options: Options = {}): Effect.Effect<void, BackendError> =>
-  Effect.flatMap(settingsOf(options), ({ connection, schema }) => Vacuum.vacuum(connection, schema))
+  Effect.flatMap(parseOptions(options), ({ connection, schema }) => Vacuum.vacuum(connection, schema))
 
 /**
  * The backend of a server. Fails with `BackendError`: `ClientMissing` without the package `pg`, `InvalidArgument` for options
@@ -206,7 +206,7 @@ export const vacuum = (options: Options = {}): Effect.Effect<void, BackendError>
  * @category layers
  */
 export const layer = (options: Options = {}): Layer.Layer<Backend, BackendError> =>
-  Layer.effect(Backend, Effect.flatMap(settingsOf(options), (settings) => make(settings, importPackage)))
+  Layer.effect(Backend, Effect.flatMap(parseOptions(options), (settings) => make(settings, importPackage)))
 
 /**
  * Creates the backend from options that are read with Effect's `Config`. `config` is one `Config` of all options, or an

@@ -28,7 +28,7 @@ import { pause, SqliteStore } from "./internal/backend/sqlite/store.ts"
 import { mayContainCredentials } from "./internal/diagnostics/credentials.ts"
 
 /** A file that another process is just making or recovering is tried again, this often. */
-const OPEN_RETRIES = 500
+const MAX_OPEN_RETRIES = 500
 const OPEN_RETRY_MILLIS = 10
 
 /**
@@ -53,43 +53,43 @@ const openStore = (filename: string): SqliteStore => {
 }
 
 /** The open file of a name, opened if it is not. */
-const find = (filename: string): Shared => {
+const findOrOpen = (filename: string): Shared => {
   const file = realPath(filename)
   try {
-    const known = idOf(file)
-    const open = known === undefined ? undefined : files.get(known)
-    if (open !== undefined) return open
-    const shared = { store: openStore(file), id: idOf(file)!, layers: 0 }
-    files.set(shared.id, shared)
-    return shared
+    const fileId = idOf(file)
+    const existing = fileId === undefined ? undefined : files.get(fileId)
+    if (existing !== undefined) return existing
+    const database = { store: openStore(file), id: idOf(file)!, layers: 0 }
+    files.set(database.id, database)
+    return database
   } catch (cause) {
     throw toBackendError(file, cause)
   }
 }
 
-const acquire = (filename: string, tries = OPEN_RETRIES): Effect.Effect<Shared, BackendError> =>
+const acquire = (filename: string, retriesLeft = MAX_OPEN_RETRIES): Effect.Effect<Shared, BackendError> =>
   Effect.suspend(() => {
     try {
-      const shared = find(filename)
-      shared.layers++
-      return Effect.succeed(shared)
+      const database = findOrOpen(filename)
+      database.layers++
+      return Effect.succeed(database)
     } catch (cause) {
       if (!isBackendError(cause)) return Effect.die(cause)
-      return tries > 0 && isBusy(cause)
-        ? Effect.andThen(pause(OPEN_RETRY_MILLIS), acquire(filename, tries - 1))
+      return retriesLeft > 0 && isBusy(cause)
+        ? Effect.andThen(pause(OPEN_RETRY_MILLIS), acquire(filename, retriesLeft - 1))
         : Effect.fail(cause)
     }
   })
 
 /** Waits for what was accepted, then closes the file unless another layer has come to use it. */
-const release = (shared: Shared): Effect.Effect<void> =>
+const release = (database: Shared): Effect.Effect<void> =>
   Effect.callback<void>((resume) => {
-    shared.layers--
-    if (shared.layers > 0) return resume(Effect.void)
-    shared.store.onDrained(() => {
-      if (shared.layers === 0 && files.get(shared.id) === shared) {
-        files.delete(shared.id)
-        shared.store.close()
+    database.layers--
+    if (database.layers > 0) return resume(Effect.void)
+    database.store.onDrained(() => {
+      if (database.layers === 0 && files.get(database.id) === database) {
+        files.delete(database.id)
+        database.store.close()
       }
       resume(Effect.void)
     })
@@ -150,7 +150,7 @@ export const layer = (options: Options): Layer.Layer<Backend, BackendError> =>
       const { store } = yield* Effect.acquireRelease(acquire(filename), release)
       const session = yield* Effect.acquireRelease(
         Effect.sync(() => store.store.open()),
-        (opened) => Effect.sync(() => opened.close())
+        (session) => Effect.sync(() => session.close())
       )
       return Backend.of({
         name: "sqlite",
@@ -158,8 +158,8 @@ export const layer = (options: Options): Layer.Layer<Backend, BackendError> =>
         commitCanBeUnknown: false,
         begin: session.begin,
         directory: Directory.make(session.begin),
-        signals: store.signals,
-        advance: (version) => Effect.sync(() => store.store.advance(Number(version)))
+        notifier: store.signals,
+        advanceVersion: (version) => Effect.sync(() => store.store.advance(Number(version)))
       })
     })
   )

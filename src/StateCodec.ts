@@ -62,11 +62,11 @@ export class StateError extends Schema.TaggedError<StateError>("effect-dgen/Stat
   tuid: Schema.optionalKey(Schema.String)
 }) {
   override get message(): string {
-    const whose = this.server === undefined ? "the state" : `${[this.server, this.tuid].join(" ").trim()}: the state`
-    const where = this.field === "" ? whose : `${whose} at "${this.field}"`
+    const subject = this.server === undefined ? "the state" : `${[this.server, this.tuid].join(" ").trim()}: the state`
+    const location = this.field === "" ? subject : `${subject} at "${this.field}"`
     return this.operation === "decode"
-      ? `${where} in the store does not fit its schema: ${this.problem}. Change the schema so that it reads old data`
-      : `${where} does not fit its schema: ${this.problem}`
+      ? `${location} in the store does not fit its schema: ${this.problem}. Change the schema so that it reads old data`
+      : `${location} does not fit its schema: ${this.problem}`
   }
 }
 
@@ -132,13 +132,13 @@ export interface StateCodec<A> {
    * entries go together; where both changed one entry, or the order of one list, there is none. Fails with `StateError`
    * when `mine` does not fit the schema.
    */
-  readonly merge: (base: A, mine: A, fresh: A) => Effect.Effect<Option.Option<A>, StateError>
+  readonly merge: (base: A, ours: A, theirs: A) => Effect.Effect<Option.Option<A>, StateError>
 }
 
 /** What a replaced state may write: it leaves room in a transaction for what else it does. */
-const REPLACED_LIMIT_BYTES = 8_000_000
+const MAX_REPLACE_BYTES = 8_000_000
 
-const compiled = new WeakMap<object, StateCodec<any>>()
+const codecCache = new WeakMap<object, StateCodec<any>>()
 
 /**
  * The codec of a schema. Throws an `Error` when an annotation asks for what its schema cannot be.
@@ -147,24 +147,24 @@ const compiled = new WeakMap<object, StateCodec<any>>()
  * @category constructors
  */
 export const make = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> => {
-  let codec: StateCodec<A> | undefined = compiled.get(schema)
-  if (codec === undefined) compiled.set(schema, codec = compile(schema))
+  let codec: StateCodec<A> | undefined = codecCache.get(schema)
+  if (codec === undefined) codecCache.set(schema, codec = compile(schema))
   return codec
 }
 
 const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> => {
   const plan = planOf(schema)
-  const whole = strictCodecOf(schema)
+  const schemaCodec = strictCodecOf(schema)
   const writeIn: StateCodec<A>["writeIn"] = (tx, prefix, previous, value) => {
     try {
       const writes = new Writes(tx.prefix)
       if (previous === undefined) clearBelow(writes, prefix)
-      const before = previous?.[TypeId] as Form | undefined
-      const form = writeValue(writes, plan, prefix, before, value, [])
+      const previousShape = previous?.[TypeId] as Form | undefined
+      const shape = writeValue(writes, plan, prefix, previousShape, value, [])
       writes.apply(tx)
-      return Result.succeed(form === before ? previous! : storedOf<A>(form))
+      return Result.succeed(shape === previousShape ? previous! : toStored<A>(shape))
     } catch (cause) {
-      return Result.fail(errorOf("encode", cause))
+      return Result.fail(toStateError("encode", cause))
     }
   }
   return {
@@ -173,9 +173,9 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
         const { begin, end } = Tuple.range([], prefix)
         return Effect.flatMap(tx.getRange(begin, end), (rows) => {
           if (rows.length === 0) return Effect.undefined
-          return settle("decode", () => {
+          return tryCodec("decode", () => {
             const stored = parseRows(rows, prefix)
-            return storedOf<A>(formOf(plan, stored, decode(whole, plainOf(stored, []), []), []))
+            return toStored<A>(formOf(plan, stored, decode(schemaCodec, plainOf(stored, []), []), []))
           })
         })
       }),
@@ -183,36 +183,36 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
       Effect.flatMap(Transaction, (tx) => Effect.fromResult(writeIn(tx, prefix, previous, value))),
     writeIn,
     preview: (prefix, previous, value) => {
-      const before = previous?.[TypeId] as Form | undefined
-      return tryOr(() => storedOf<A>(writeValue(new Writes(prefix), plan, prefix, before, value, [])), undefined)
+      const previousShape = previous?.[TypeId] as Form | undefined
+      return tryOr(() => toStored<A>(writeValue(new Writes(prefix), plan, prefix, previousShape, value, [])), undefined)
     },
     replace: (prefix, value) =>
       Effect.flatMap(Transaction, (tx) => {
         const { begin, end } = Tuple.range([], prefix)
         return Effect.flatMap(tx.getRange(begin, end), (rows) =>
-          settle("encode", () => {
+          tryCodec("encode", () => {
             const writes = new Writes(tx.prefix)
-            const form = writeValue(writes, plan, prefix, undefined, value, [])
-            return writes.replace(tx, rows, REPLACED_LIMIT_BYTES) ? storedOf<A>(form) : undefined
+            const shape = writeValue(writes, plan, prefix, undefined, value, [])
+            return writes.replace(tx, rows, MAX_REPLACE_BYTES) ? toStored<A>(shape) : undefined
           }))
       }),
-    merge: (base, mine, fresh) => settle("encode", () => merge(schema, plan, base, mine, fresh, []) as Option.Option<A>)
+    merge: (base, ours, theirs) => tryCodec("encode", () => merge(schema, plan, base, ours, theirs, []) as Option.Option<A>)
   }
 }
 
-const storedOf = <A>(form: Form): Stored<A> => ({ value: form.value as A, [TypeId]: form })
+const toStored = <A>(shape: Form): Stored<A> => ({ value: shape.value as A, [TypeId]: shape })
 
-const settle = <A>(operation: "encode" | "decode", evaluate: () => A): Effect.Effect<A, StateError> =>
-  Effect.fromResult(Result.try({ try: evaluate, catch: (cause) => errorOf(operation, cause) }))
+const tryCodec = <A>(operation: "encode" | "decode", evaluate: () => A): Effect.Effect<A, StateError> =>
+  Effect.fromResult(Result.try({ try: evaluate, catch: (cause) => toStateError(operation, cause) }))
 
-const errorOf = (operation: "encode" | "decode", cause: unknown): StateError => {
+const toStateError = (operation: "encode" | "decode", cause: unknown): StateError => {
   if (isInstanceOf(cause, Refused)) return new StateError({ operation, field: cause.field, problem: cause.problem })
   // what is read then is ours; what is written is a program's, and can throw when it is looked at
   if (operation === "decode") throw cause
   return new StateError({ operation, field: "", problem: `it threw when it was read: ${formatThrownMessage(cause)}` })
 }
 
-const override = (kind: Override) => <S extends Schema.Top>(schema: S): S["Rebuild"] =>
+const annotateStorage = (kind: Override) => <S extends Schema.Top>(schema: S): S["Rebuild"] =>
   schema.annotate({ [ANNOTATION]: kind })
 
 /**
@@ -236,7 +236,7 @@ const override = (kind: Override) => <S extends Schema.Top>(schema: S): S["Rebui
  * @since 0.1.0
  * @category annotations
  */
-export const term: <S extends Schema.Top>(schema: S) => S["Rebuild"] = override("term")
+export const term: <S extends Schema.Top>(schema: S) => S["Rebuild"] = annotateStorage("term")
 
 /**
  * Gives each entry of a struct, a class or a record a key of its own, also where it is one of many and would be kept
@@ -259,7 +259,7 @@ export const term: <S extends Schema.Top>(schema: S) => S["Rebuild"] = override(
  * @since 0.1.0
  * @category annotations
  */
-export const assigns: <S extends Schema.Top>(schema: S) => S["Rebuild"] = override("assigns")
+export const assigns: <S extends Schema.Top>(schema: S) => S["Rebuild"] = annotateStorage("assigns")
 
 /**
  * Says that a list must be kept as components, so that `make` throws when it cannot be: because its items have no
@@ -298,4 +298,4 @@ export const assigns: <S extends Schema.Top>(schema: S) => S["Rebuild"] = overri
  * @since 0.1.0
  * @category annotations
  */
-export const components: <S extends Schema.Top>(schema: S) => S["Rebuild"] = override("components")
+export const components: <S extends Schema.Top>(schema: S) => S["Rebuild"] = annotateStorage("components")

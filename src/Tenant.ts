@@ -55,19 +55,19 @@ export class Tenant extends Context.Service<Tenant, {
 }>()("effect-dgen/Tenant") {}
 
 /** Layers are numbered for each process id, which no other backend has. */
-const instances = new WeakMap<object, { next: number }>()
+const instanceCounters = new WeakMap<object, { next: number }>()
 
 /** One process can build several layers on one store: each has calls and slots of its own. */
-const makeInstance = (backend: Backend["Service"]): Uint8Array => {
-  let counter = instances.get(backend.processId)
-  if (counter === undefined) instances.set(backend.processId, counter = { next: 0 })
+const makeInstanceId = (backend: Backend["Service"]): Uint8Array => {
+  let counter = instanceCounters.get(backend.processId)
+  if (counter === undefined) instanceCounters.set(backend.processId, counter = { next: 0 })
   const instance = new Uint8Array(INSTANCE_BYTES)
   instance.set(backend.processId.subarray(0, 16))
   new DataView(instance.buffer).setUint32(16, counter.next++)
   return instance
 }
 
-const refuse = (message: string): Effect.Effect<never, BackendError> =>
+const failInvalidArgument = (message: string): Effect.Effect<never, BackendError> =>
   Effect.fail(new BackendError({ reason: new InvalidArgument({ message }) }))
 
 /**
@@ -108,7 +108,7 @@ export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendE
       yield* checkPath("Tenant.layer", path)
       const backend = yield* Backend
       const prefix = yield* backend.directory.open(path)
-      const instance = makeInstance(backend)
+      const instance = makeInstanceId(backend)
       const keyspace = { backend, prefix, userPrefix: userPrefix(prefix), services: Context.empty() }
       const heartbeat = yield* ProcessHeartbeat.make(keyspace, instance)
       const commitMarkers = backend.commitCanBeUnknown
@@ -172,7 +172,7 @@ export const transact = <A, E>(
     const tenant = Context.getUnsafe(fiber.context, Tenant)
     return Effect.isEffect(effect)
       ? dieIfInHandler(fiber, "Tenant.transact") ?? transactIn(fiber, tenant, effect)
-      : refuse(`Tenant.transact: a transaction must be an Effect, not ${formatValue(effect)}`)
+      : failInvalidArgument(`Tenant.transact: a transaction must be an Effect, not ${formatValue(effect)}`)
   })
 
 /**

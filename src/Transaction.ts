@@ -71,13 +71,13 @@ const withKey = <A>(
 ): Effect.Effect<A, never, Transaction> =>
   Effect.flatMap(Transaction, (tx) => {
     const packed = packKey(tx, operation, key)
-    return packed === undefined ? refuse(tx) : use(tx, packed)
+    return packed === undefined ? abortAttempt(tx) : use(tx, packed)
   })
 
 /** What is refused fails the try: the loop answers with its reason, whatever this effect ends with. */
-const refuse = (tx: Attempt): Effect.Effect<never> => Effect.die(tx.failure)
+const abortAttempt = (tx: Attempt): Effect.Effect<never> => Effect.die(tx.failure)
 
-const write = (
+const withKeyAndValue = (
   operation: string,
   key: Tuple.Tuple,
   value: unknown,
@@ -86,7 +86,7 @@ const write = (
   withKey(operation, key, (tx, packed) => {
     const bytes = checkValue(tx, operation, value)
     if (bytes !== undefined) use(tx, packed, bytes)
-    return tx.failure === undefined ? Effect.void : refuse(tx)
+    return tx.failure === undefined ? Effect.void : abortAttempt(tx)
   })
 
 /**
@@ -120,7 +120,7 @@ export const get = (
 ): Effect.Effect<Uint8Array | undefined, never, Transaction> =>
   withKey("Transaction.get", key, (tx, packed) => {
     const checked = checkReadOptions(tx, "Transaction.get", options)
-    if (checked === undefined) return refuse(tx)
+    if (checked === undefined) return abortAttempt(tx)
     const read = tx.get(packed, checked.snapshot)
     return Effect.map(read, (value) => value === undefined ? undefined : copy(value))
   })
@@ -168,26 +168,26 @@ export const getRange = (
   Effect.flatMap(Transaction, (tx) => {
     const bounds = packRange(tx, "Transaction.getRange", range)
     const checked = checkReadOptions(tx, "Transaction.getRange", options)
-    if (bounds === undefined || checked === undefined) return refuse(tx)
-    return Effect.flatMap(tx.getRange(bounds.begin, bounds.end, checked), (rows) => keyValues(tx, rows))
+    if (bounds === undefined || checked === undefined) return abortAttempt(tx)
+    return Effect.flatMap(tx.getRange(bounds.begin, bounds.end, checked), (rows) => decodeRows(tx, rows))
   })
 
-const keyValues = (
+const decodeRows = (
   tx: Attempt,
   rows: ReadonlyArray<{ readonly key: Uint8Array; readonly value: Uint8Array }>
 ): Effect.Effect<ReadonlyArray<KeyValue>> => {
   const offset = tx.keyspace.userPrefix.length
-  const out: Array<KeyValue> = []
+  const decoded: Array<KeyValue> = []
   for (const row of rows) {
     const key = Tuple.unpackResult(row.key, offset)
     if (Result.isFailure(key)) {
       const { message } = key.failure
       tx.fail(new Corrupt({ message: `Transaction.getRange: the store has a key that is no tuple: ${message}` }))
-      return refuse(tx)
+      return abortAttempt(tx)
     }
-    out.push({ key: key.success, value: copy(row.value) })
+    decoded.push({ key: key.success, value: copy(row.value) })
   }
-  return Effect.succeed(out)
+  return Effect.succeed(decoded)
 }
 
 /**
@@ -198,7 +198,7 @@ const keyValues = (
  * @category writing
  */
 export const set = (key: Tuple.Tuple, value: Uint8Array): Effect.Effect<void, never, Transaction> =>
-  write("Transaction.set", key, value, (tx, packed, bytes) => tx.set(packed, bytes))
+  withKeyAndValue("Transaction.set", key, value, (tx, packed, bytes) => tx.set(packed, bytes))
 
 /**
  * Removes a key. Nothing happens where there is none.
@@ -209,7 +209,7 @@ export const set = (key: Tuple.Tuple, value: Uint8Array): Effect.Effect<void, ne
 export const clear = (key: Tuple.Tuple): Effect.Effect<void, never, Transaction> =>
   withKey("Transaction.clear", key, (tx, packed) => {
     tx.clear(packed)
-    return tx.failure === undefined ? Effect.void : refuse(tx)
+    return tx.failure === undefined ? Effect.void : abortAttempt(tx)
   })
 
 /**
@@ -240,9 +240,9 @@ export const clear = (key: Tuple.Tuple): Effect.Effect<void, never, Transaction>
 export const clearRange = (range: Range): Effect.Effect<void, never, Transaction> =>
   Effect.flatMap(Transaction, (tx) => {
     const bounds = packRange(tx, "Transaction.clearRange", range)
-    if (bounds === undefined) return refuse(tx)
+    if (bounds === undefined) return abortAttempt(tx)
     tx.clearRange(bounds.begin, bounds.end)
-    return tx.failure === undefined ? Effect.void : refuse(tx)
+    return tx.failure === undefined ? Effect.void : abortAttempt(tx)
   })
 
 /**
@@ -276,10 +276,10 @@ export const add = (key: Tuple.Tuple, amount: number | bigint): Effect.Effect<vo
   withKey("Transaction.add", key, (tx, packed) => {
     if (typeof amount !== "bigint" && !Number.isSafeInteger(amount)) {
       tx.fail(new InvalidArgument({ message: "Transaction.add: the amount must be a safe integer or a bigint" }))
-      return refuse(tx)
+      return abortAttempt(tx)
     }
     tx.add(packed, amountBytes(amount))
-    return tx.failure === undefined ? Effect.void : refuse(tx)
+    return tx.failure === undefined ? Effect.void : abortAttempt(tx)
   })
 
 /**
@@ -316,11 +316,11 @@ export const setVersionstampedKey = (
 ): Effect.Effect<void, never, Transaction> =>
   Effect.flatMap(Transaction, (tx) => {
     const bytes = checkValue(tx, "Transaction.setVersionstampedKey", value)
-    if (bytes === undefined) return refuse(tx)
+    if (bytes === undefined) return abortAttempt(tx)
     const packed = packVersionstamped(tx, "Transaction.setVersionstampedKey", key, tx.keyspace.userPrefix)
-    if (packed === undefined) return refuse(tx)
+    if (packed === undefined) return abortAttempt(tx)
     tx.setVersionstampedKey(packed.bytes, packed.position, bytes)
-    return tx.failure === undefined ? Effect.void : refuse(tx)
+    return tx.failure === undefined ? Effect.void : abortAttempt(tx)
   })
 
 /**
@@ -337,9 +337,9 @@ export const setVersionstampedValue = (
 ): Effect.Effect<void, never, Transaction> =>
   withKey("Transaction.setVersionstampedValue", key, (tx, packed) => {
     const stamped = packVersionstamped(tx, "Transaction.setVersionstampedValue", value)
-    if (stamped === undefined) return refuse(tx)
+    if (stamped === undefined) return abortAttempt(tx)
     tx.setVersionstampedValue(packed, stamped.bytes, stamped.position)
-    return tx.failure === undefined ? Effect.void : refuse(tx)
+    return tx.failure === undefined ? Effect.void : abortAttempt(tx)
   })
 
 /**
@@ -370,8 +370,8 @@ export const setVersionstampedValue = (
  */
 export const watch = (key: Tuple.Tuple): Effect.Effect<Watch, never, Transaction> =>
   withKey("Transaction.watch", key, (tx, packed) => {
-    const armed = watchKey(tx, packed)
-    return tx.failure === undefined ? Effect.succeed(toPublicWatch(armed)) : refuse(tx)
+    const keyWatch = watchKey(tx, packed)
+    return tx.failure === undefined ? Effect.succeed(toPublicWatch(keyWatch)) : abortAttempt(tx)
   })
 
 /**
@@ -382,5 +382,5 @@ export const watch = (key: Tuple.Tuple): Effect.Effect<Watch, never, Transaction
  */
 export const currentTimeMillis: Effect.Effect<number, never, Transaction> = Effect.flatMap(
   Transaction,
-  (tx) => tx.isAborted() ? refuse(tx) : Effect.succeed(tx.timeMillis)
+  (tx) => tx.isAborted() ? abortAttempt(tx) : Effect.succeed(tx.timeMillis)
 )

@@ -181,7 +181,7 @@ describe("copy", () => {
       const from = place(yield* build(MemoryBackend.layer), "from", "a")
       const to = place(yield* build(MemoryBackend.layer), "to", "a")
       // versions that the target would not reach by itself
-      yield* from.backend.advance!(1_000_000_000_000n)
+      yield* from.backend.advanceVersion!(1_000_000_000_000n)
       const serve = <A, E>(
         at: Place,
         consume: boolean,

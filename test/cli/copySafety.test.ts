@@ -148,9 +148,9 @@ describe("effect-dgen copy", () => {
   it.live("copy --restart keeps a target whose versions are behind those of the source", () =>
     Effect.gen(function*() {
       const [from, to] = [yield* storeWith("app"), yield* storeWith("app")]
-      yield* from.at("app").backend.advance!(1_000_000_000_000n)
+      yield* from.at("app").backend.advanceVersion!(1_000_000_000_000n)
       yield* from.put("app", "later")
-      const behind = { ...to.at("app"), backend: { ...to.at("app").backend, advance: undefined } }
+      const behind = { ...to.at("app"), backend: { ...to.at("app").backend, advanceVersion: undefined } }
       const options = { ...plain, restart: { confirm: Effect.void } }
       assert.match(yield* failureOf(copy(from.at("app"), behind, options)), /advanceversion/)
       assert.deepStrictEqual(yield* to.contents, { app: ["app"] })

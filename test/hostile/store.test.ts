@@ -157,11 +157,11 @@ describe(`hostile rows (seed ${seed})`, () => {
       const rows = yield* rowsUnder(dead)
       const letters = yield* listed(random, rows.length)
       assert.isAbove(letters.length, 0)
-      for (const { at, attempts, bytes, cause } of letters) {
+      for (const { deadLetteredAt, attempts, bytes, cause } of letters) {
         assert.isTrue(Number.isSafeInteger(attempts) && attempts >= 0)
         assert.strictEqual(typeof cause, "string")
         assert.instanceOf(bytes, Uint8Array)
-        assert.isFalse(Number.isNaN(at.epochMilliseconds))
+        assert.isFalse(Number.isNaN(deadLetteredAt.epochMilliseconds))
       }
       yield* emptied(random)
       assert.deepStrictEqual(yield* peek(10), [])

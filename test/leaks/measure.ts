@@ -63,7 +63,7 @@ const counted = (open: Open, watch: WatchRequest): WatchRequest => {
 /** Counts the watches and listeners of a backend. */
 export const countedBackend = (open: Open, backend: Backend.Backend["Service"]): Backend.Backend["Service"] => ({
   ...backend,
-  signals: new CountedSignals(open),
+  notifier: new CountedSignals(open),
   begin: Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
     readVersion: driver.readVersion,
     get: (key) => driver.get(key),

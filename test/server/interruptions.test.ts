@@ -98,7 +98,7 @@ describe("wherever it is interrupted", () => {
       watch.wake()
       yield* interruptedEverywhere(
         awaitWatch(tenant, watch),
-        () => Effect.sync(() => assert.strictEqual((tenant.backend.signals as Signals).count(watch.keyString), 0))
+        () => Effect.sync(() => assert.strictEqual((tenant.backend.notifier as Signals).count(watch.keyString), 0))
       )
     }).pipe(Effect.provide(Layer.provide(Tenant.layer(["interruptions"]), store))))
 })

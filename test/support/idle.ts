@@ -95,11 +95,11 @@ const trackDriver = (driver: Backend.DriverTransaction): Backend.DriverTransacti
   getRange: (begin, end, options) => track(driver.getRange(begin, end, options)),
   commit: (request, accepted) => track(driver.commit(request, accepted)),
   close: () => driver.close(),
-  guesses: driver.guesses
+  speculativeReads: driver.speculativeReads
 })
 
 const trackBackend = (backend: Backend.Backend["Service"]): Backend.Backend["Service"] => {
-  const { advance, directory: { exists, list, open, remove } } = backend
+  const { advanceVersion, directory: { exists, list, open, remove } } = backend
   return {
     ...backend,
     begin: suspendEager(() => Effect.mapEager(evaluateEager(track(backend.begin)), trackDriver)),
@@ -109,7 +109,7 @@ const trackBackend = (backend: Backend.Backend["Service"]): Backend.Backend["Ser
       exists: exists && ((path) => track(exists(path))),
       list: list && ((path) => track(list(path)))
     },
-    advance: advance && ((version) => Effect.orDie(track(advance(version))))
+    advanceVersion: advanceVersion && ((version) => Effect.orDie(track(advanceVersion(version))))
   }
 }
 

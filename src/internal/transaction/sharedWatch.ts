@@ -72,7 +72,7 @@ export class SharedWatch {
         if (this.#epoch !== observed.epoch) return resume(Effect.void)
         const listener: Listener = { observed, wake: () => resume(Effect.void) }
         this.#listeners.add(listener)
-        this.#stopSignals ??= this.#target.backend.signals.listen(Bytes.toText(this.#key), () => this.wakeAll())
+        this.#stopSignals ??= this.#target.backend.notifier.listen(Bytes.toText(this.#key), () => this.wakeAll())
         this.#hasListeners.openUnsafe()
         if (this.#armed !== undefined && this.#armed.value !== observed.value) this.#armed.poll()
         return Effect.sync(() => this.#removeListener(listener))

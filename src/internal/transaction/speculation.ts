@@ -15,5 +15,5 @@ export const MIN_HIT_STREAK = 8
 
 /** Says what a read that follows is likely to find: nothing in a range, or the value of a key. */
 export const speculate = (tx: Attempt, range: KeyRange, value: Uint8Array | undefined): void => {
-  if (tx.maySpeculate && tx.driver.guesses?.guess(range, value) === true) tx.hasSpeculated = true
+  if (tx.maySpeculate && tx.driver.speculativeReads?.assume(range, value) === true) tx.hasSpeculated = true
 }

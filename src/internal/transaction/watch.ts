@@ -71,7 +71,7 @@ export const watchKey = (tx: Attempt, key: Uint8Array): KeyWatch => {
     fire: wake,
     fail: (error: BackendError) => void Deferred.doneUnsafe(deferred, Exit.fail(error)),
     onCancel: undefined,
-    isKept: false
+    isReliable: false
   }
   tx.watch(request)
   const cancel = () => {
@@ -79,7 +79,7 @@ export const watchKey = (tx: Attempt, key: Uint8Array): KeyWatch => {
     request.onCancel = undefined
     onCancel?.()
   }
-  return { keyString: Bytes.toText(key), deferred, wake, cancel, isReliable: () => request.isKept === true }
+  return { keyString: Bytes.toText(key), deferred, wake, cancel, isReliable: () => request.isReliable === true }
 }
 
 /** A watch as users await it. */
@@ -90,7 +90,7 @@ export const toPublicWatch = (watch: KeyWatch): Watch => ({
 /** Tells this process, once others can read it, that a key has changed. */
 export const signalKey = (target: Pick<Keyspace, "backend">, tx: Attempt, key: Uint8Array): void => {
   const keyString = Bytes.toText(key)
-  tx.onPreCommitted.push(() => target.backend.signals.notify(keyString))
+  tx.onPreCommitted.push(() => target.backend.notifier.notify(keyString))
 }
 
 /** When a wait looks again though nothing woke it: the later half of the limit, by the key, so that not all look at once. */
@@ -109,7 +109,7 @@ export const awaitWatch = (
   withFinalizer((setFinalizer, { context }) => {
     const clock = Context.get(context, Clock.Clock)
     const pollMillis = pollDelayMillis(watch)
-    const stopListening = target.backend.signals.listen(watch.keyString, watch.wake)
+    const stopListening = target.backend.notifier.listen(watch.keyString, watch.wake)
     const isDue = dueMillis < pollMillis
     const cancelTimer = isDue
       ? setSharedTimeout(clock, context, Math.max(1, dueMillis), EXACT, watch.wake)

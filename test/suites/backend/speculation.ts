@@ -15,8 +15,8 @@ export const stored = (backend: Service, key: string) => within(backend, (driver
 export const guessing = <A, E>(backend: Service, end: (driver: Driver) => Effect.Effect<A, E>) =>
   within(backend, (driver) =>
     Effect.gen(function*() {
-      assert.isTrue(driver.guesses!.guess(point("a"), bytes("1")))
-      assert.isTrue(driver.guesses!.guess(between("q", "r"), undefined))
+      assert.isTrue(driver.speculativeReads!.assume(point("a"), bytes("1")))
+      assert.isTrue(driver.speculativeReads!.assume(between("q", "r"), undefined))
       assert.deepStrictEqual([yield* get(driver, "a"), yield* range(driver, "q", "r")], ["1", []])
       return yield* end(driver)
     }))

@@ -79,8 +79,8 @@ storeSuite((name, backend) => {
         assert.deepStrictEqual(letter!.payload, { item: "a", does: "broken" })
         assert.strictEqual(letter!.attempts, 1)
         assert.include(letter!.cause, "the mill is broken")
-        assert.isAtLeast(DateTime.toEpochMillis(letter!.at), DateTime.toEpochMillis(before))
-        assert.isAtMost(DateTime.toEpochMillis(letter!.at), DateTime.toEpochMillis(after))
+        assert.isAtLeast(DateTime.toEpochMillis(letter!.deadLetteredAt), DateTime.toEpochMillis(before))
+        assert.isAtMost(DateTime.toEpochMillis(letter!.deadLetteredAt), DateTime.toEpochMillis(after))
       })
     )
 

@@ -52,7 +52,7 @@ export class Watches {
     const entries = this.#entries.get(hash)
     if (entries === undefined) this.#entries.set(hash, [entry])
     else entries.push(entry)
-    watch.isKept = true
+    watch.isReliable = true
     watch.onCancel = () => this.#remove(hash, entry)
     this.#recheck(key)
   }

@@ -50,6 +50,6 @@ export const make = (
       commitCanBeUnknown: true,
       begin: begin(session),
       directory: Directory.make(session),
-      signals: yield* signalsOf(cluster)
+      notifier: yield* signalsOf(cluster)
     })
   })

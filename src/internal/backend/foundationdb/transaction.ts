@@ -20,7 +20,7 @@ import * as Exit from "effect/Exit"
 import type {
   CommitRequest,
   DriverTransaction,
-  Guesses,
+  SpeculativeReads,
   KeyRange,
   KeyValue,
   Mutation,
@@ -115,7 +115,7 @@ const arm = (session: FoundationDbSession, transaction: FdbTransaction, request:
   }
 }
 
-class FoundationDbTransaction implements DriverTransaction, Guesses {
+class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   readonly #session: FoundationDbSession
   readonly #transaction: FdbTransaction
   readonly #snapshot: FdbTransaction
@@ -132,11 +132,11 @@ class FoundationDbTransaction implements DriverTransaction, Guesses {
     this.#snapshot = transaction.snapshot()
   }
 
-  get guesses(): Guesses {
+  get speculativeReads(): SpeculativeReads {
     return this
   }
 
-  guess(range: KeyRange, value: Uint8Array | undefined): boolean {
+  assume(range: KeyRange, value: Uint8Array | undefined): boolean {
     if (this.#startedMillis !== undefined || this.#session.recent.version === undefined) return false
     if (guessAt(this.#guesses, range.begin) !== undefined) return false
     this.#guesses ??= new Map()

@@ -191,8 +191,8 @@ export const make = (
       commitCanBeUnknown: true,
       begin: opened,
       directory: Directory.make(opened),
-      signals: yield* signalsOf(store),
-      advance: (version) =>
+      notifier: yield* signalsOf(store),
+      advanceVersion: (version) =>
         Effect.orDie(
           Effect.tryPromise(async () => {
             const { connection, first } = await shared.readers.take()

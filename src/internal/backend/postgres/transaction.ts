@@ -13,7 +13,7 @@
  * 5. A commit that writes nothing commits nothing: PostgreSQL shows a commit to others when it is durable.
  */
 import * as Effect from "effect/Effect"
-import type { CommitRequest, DriverTransaction, Guesses, KeyRange, KeyValue, WatchRequest } from "../../../Backend.ts"
+import type { CommitRequest, DriverTransaction, SpeculativeReads, KeyRange, KeyValue, WatchRequest } from "../../../Backend.ts"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import { BackendError, InvalidArgument } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
@@ -49,7 +49,7 @@ const severalDirectories = (): BackendError =>
     reason: new InvalidArgument({ message: "a transaction relies on keys of several directories" })
   })
 
-export class PostgresTransaction implements DriverTransaction, Guesses {
+export class PostgresTransaction implements DriverTransaction, SpeculativeReads {
   readonly #shared: Shared
   #snapshot: Snapshot | undefined
   #lane: Lane | undefined
@@ -67,11 +67,11 @@ export class PostgresTransaction implements DriverTransaction, Guesses {
     this.#shared = shared
   }
 
-  get guesses(): Guesses {
+  get speculativeReads(): SpeculativeReads {
     return this
   }
 
-  guess(range: KeyRange, value: Uint8Array | undefined): boolean {
+  assume(range: KeyRange, value: Uint8Array | undefined): boolean {
     // the commit would walk through what a read steps over
     if (this.#shared.snapshots.floors.isSlow(range)) return false
     const text = Bytes.toText(range.begin)

@@ -118,7 +118,7 @@ export class Watching {
     if (entries === undefined) place.entries.set(key, new Set([entry]))
     else entries.add(entry)
     this.#count++
-    request.isKept = true
+    request.isReliable = true
     request.onCancel = () => this.#remove(place, key, entry)
     this.#sources.hear(lane)
     if (this.#timer === undefined) this.#schedule()

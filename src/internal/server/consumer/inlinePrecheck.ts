@@ -24,7 +24,7 @@ const calm = new WeakMap<Server, { readonly calls: number; readonly head: Header
 export const frontOf = (server: Server, tx: Attempt): Effect.Effect<Front> => {
   const { cache, keys } = server
   const read = () => allReads([tx.get(keys.head), Queue.peek(tx, keys, 1)])
-  if (tx.driver.guesses === undefined || cache === undefined) return read()
+  if (tx.driver.speculativeReads === undefined || cache === undefined) return read()
   const before = calm.get(server)
   if (before !== undefined && before.calls >= MIN_HIT_STREAK) {
     speculate(tx, Bytes.single(keys.head), Header.encode({ ...before.head, version: cache.version }))

@@ -272,7 +272,7 @@ export class Bells {
       const stops = Array.from(
         { length: BELLS },
         (_, bell) =>
-          tenant.backend.signals.listen(Bytes.toText(indexes.bell(bell)), () => {
+          tenant.backend.notifier.listen(Bytes.toText(indexes.bell(bell)), () => {
             for (const stop of stops) stop()
             resume(Effect.void)
           })

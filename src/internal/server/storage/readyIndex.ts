@@ -153,7 +153,7 @@ export const giveWork = (tx: Attempt, ref: ServerRef): void => {
   tx.onPreCommitted.push(() => {
     ring?.onPreCommitted()
     if (hostOf()?.wake(ref.packed, tx.attemptId, ref.bell) !== true) {
-      tx.keyspace.backend.signals.notify(Bytes.toText(bell))
+      tx.keyspace.backend.notifier.notify(Bytes.toText(bell))
     }
   })
 }

@@ -162,7 +162,7 @@ const advance = (from: Place, to: Place): Effect.Effect<void, BackendError | Cop
   Effect.gen(function*() {
     const versionOf = (backend: Backend["Service"]) => inTransaction(backend, (driver) => driver.readVersion)
     const needed = yield* versionOf(from.backend)
-    if (to.backend.advance !== undefined) return yield* to.backend.advance(needed)
+    if (to.backend.advanceVersion !== undefined) return yield* to.backend.advanceVersion(needed)
     const version = yield* versionOf(to.backend)
     if (version > needed) return
     return yield* failed(

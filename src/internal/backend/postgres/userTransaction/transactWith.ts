@@ -71,10 +71,10 @@ const driverOf = (
 
 /** The place of a transaction that nobody in this process hears of (2). */
 const unheard = (tenant: Tenant["Service"]) => {
-  const signals: Backend["Service"]["signals"] = { notify: () => {}, listen: () => () => {} }
+  const notifier: Backend["Service"]["notifier"] = { notify: () => {}, listen: () => () => {} }
   return {
     ...tenant,
-    backend: { ...tenant.backend, signals },
+    backend: { ...tenant.backend, notifier },
     services: Context.omit(CurrentPendingReplies, CurrentLocalHosts)(tenant.services)
   }
 }
