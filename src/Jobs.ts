@@ -24,6 +24,7 @@ import type * as Schema from "effect/Schema"
 import type * as Scope from "effect/Scope"
 import type * as Stream from "effect/Stream"
 import type { BackendError } from "./BackendError.ts"
+import type { Page } from "./internal/encoding/page.ts"
 import type {
   Halt,
   InvalidData,
@@ -59,6 +60,7 @@ import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
 
+export type { Page } from "./internal/encoding/page.ts"
 export {
   Halt,
   InvalidData,
@@ -73,7 +75,7 @@ export {
 } from "./internal/jobs/definition/errors.ts"
 export type { BulkOptions } from "./internal/jobs/operations/bulk.ts"
 export type { DependencyOptions, Parent, ParentInput, ParentResult } from "./internal/jobs/operations/dependencies.ts"
-export { type Counts, type ListedJob, type ListOptions, type Page, PAGE_LIMIT } from "./internal/jobs/operations/list.ts"
+export { type Counts, type ListedJob, type ListOptions, PAGE_LIMIT } from "./internal/jobs/operations/list.ts"
 export type { AddResult, AddOptions } from "./internal/jobs/operations/operations.ts"
 export type { Scheduled } from "./internal/jobs/schedules/admin.ts"
 export type { CronOptions } from "./internal/jobs/schedules/options.ts"
@@ -241,7 +243,7 @@ export interface JobType<in out A> {
    * Removes a job in any state. Its holder, if it has one, gets `Halt`, a handler is interrupted. A job whose row is
    * damaged is removed too: what lies in the indexes for it is cleared by whoever meets it, and it is counted until then.
    */
-  remove(id: Tuple.Element): Effect.Effect<void, JobNotFound | InvalidId | InvalidOption, Transaction>
+  remove(id: Tuple.Element): Effect.Effect<void, JobNotFound | InvalidId, Transaction>
 
   /**
    * Asks for another run: a pending job gets the new time and data, if some are given; a finished or dead one is pending
@@ -263,25 +265,25 @@ export interface JobType<in out A> {
   ): Effect.Effect<boolean, JobNotFound | InvalidId | InvalidOption, Transaction>
 
   /** The data of a job, as its holder last wrote it. */
-  getData(id: Tuple.Element): Effect.Effect<A, JobNotFound | UnreadableData | InvalidId | InvalidOption, Transaction>
+  getData(id: Tuple.Element): Effect.Effect<A, JobNotFound | UnreadableData | InvalidId, Transaction>
 
   /** The state of a job. */
-  getState(id: Tuple.Element): Effect.Effect<JobState, JobNotFound | InvalidId | InvalidOption, Transaction>
+  getState(id: Tuple.Element): Effect.Effect<JobState, JobNotFound | InvalidId, Transaction>
 
   /** Stores the type's activity timeout, for all processes: at least 100 ms. */
   setLeaseTimeout(timeout: Duration.Input): Effect.Effect<void, InvalidOption, Transaction>
 
   /** The type's activity timeout: the stored one, or the definition's. */
-  readonly getLeaseTimeout: Effect.Effect<Duration.Duration, InvalidOption, Transaction>
+  readonly getLeaseTimeout: Effect.Effect<Duration.Duration, never, Transaction>
 
   /** Nothing of this type is taken any more, in any process, until `resume`. Running jobs go on. */
-  readonly pause: Effect.Effect<void, InvalidOption, Transaction>
+  readonly pause: Effect.Effect<void, never, Transaction>
 
   /** Ends a pause. */
-  readonly resume: Effect.Effect<void, InvalidOption, Transaction>
+  readonly resume: Effect.Effect<void, never, Transaction>
 
   /** Whether the type is paused. */
-  readonly isPaused: Effect.Effect<boolean, InvalidOption, Transaction>
+  readonly isPaused: Effect.Effect<boolean, never, Transaction>
 
   // --- processing (transaction effects of a holder) ---
 
@@ -320,19 +322,19 @@ export interface JobType<in out A> {
   // --- looking (transaction effects) ---
 
   /** How many jobs there are in each state. */
-  readonly counts: Effect.Effect<Listing.Counts, InvalidOption, Transaction>
+  readonly counts: Effect.Effect<Listing.Counts, never, Transaction>
 
   /**
    * A page of jobs: pending ones that were due at once in the order they are taken, then those that are due at a time
    * in theirs (those that wait for a place of their key come last),
    * finished and dead ones by the time they ended, others by id.
    */
-  list(options?: Listing.ListOptions): Effect.Effect<Listing.Page<A>, InvalidOption, Transaction>
+  list(options?: Listing.ListOptions): Effect.Effect<Page<Listing.ListedJob<A>>, InvalidOption, Transaction>
 
   /** The jobs that a job waits for, or waited for, in the order in which they were named first. */
   parents(
     id: Tuple.Element
-  ): Effect.Effect<ReadonlyArray<Dependencies.Parent>, JobNotFound | InvalidId | InvalidOption, Transaction>
+  ): Effect.Effect<ReadonlyArray<Dependencies.Parent>, JobNotFound | InvalidId, Transaction>
 
   /** Those of them that are of another definition's type, with what they left when they finished. */
   results<B>(
@@ -345,10 +347,7 @@ export interface JobType<in out A> {
   >
 
   /** A dead job is pending at once, its attempts back to 0. Succeeds with whether it was dead. */
-  requeue(id: Tuple.Element): Effect.Effect<boolean, JobNotFound | InvalidId | InvalidOption, Transaction>
-
-  /** Removes the jobs that died first, 1,000 at the most; succeeds with how many. Repeat it until that is 0. */
-  purgeDead(options?: { readonly limit?: number | undefined }): Effect.Effect<number, InvalidOption, Transaction>
+  requeue(id: Tuple.Element): Effect.Effect<boolean, JobNotFound | InvalidId, Transaction>
 
   // --- schedules (transaction effects) ---
 
@@ -410,7 +409,7 @@ export interface JobType<in out A> {
     id: Tuple.Element
   ): Effect.Effect<
     Subscriptions.Subscription<A>,
-    JobNotFound | UnreadableData | InvalidId | InvalidOption | BackendError,
+    JobNotFound | UnreadableData | InvalidId | BackendError,
     Scope.Scope | Tenant
   >
 
@@ -419,7 +418,7 @@ export interface JobType<in out A> {
     id: Tuple.Element
   ): Stream.Stream<
     Change<A>,
-    JobNotFound | UnreadableData | InvalidId | InvalidOption | BackendError,
+    JobNotFound | UnreadableData | InvalidId | BackendError,
     Tenant
   >
 
@@ -550,7 +549,6 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
     parents: (id) => Dependencies.parents(model, id),
     results: (id, of) => Dependencies.results(model, id, of),
     requeue: (id) => Operations.requeue(model, id),
-    purgeDead: (options) => Listing.purgeDead(model, options),
     removeAll: (options) => Bulk.removeAll(model, options),
     requeueAll: (options) => Bulk.requeueAll(model, options),
     accept: (options) => Accept.accept(model, options),

@@ -151,6 +151,23 @@ describe("subscriptions", () => {
   })
 })
 
+describe("results and errors", () => {
+  it("operations without options cannot fail with InvalidOption", () => {
+    const remove = Work.remove("id")
+    expect<Effect.Error<typeof Work.counts>>().type.toBe<never>()
+    expect<Effect.Error<typeof Work.pause>>().type.toBe<never>()
+    expect<Effect.Error<typeof remove>>().type.toBe<Jobs.JobNotFound | Jobs.InvalidId>()
+    expect<Jobs.InvalidOption>().type.not.toBeAssignableTo<Effect.Error<typeof subscribe>>()
+  })
+
+  it("list returns a Page, and times are DateTime.Utc", () => {
+    const list = Work.list({ cursor: undefined })
+    expect<Effect.Success<typeof list>>().type.toBe<Jobs.Page<Jobs.ListedJob<Data>>>()
+    expect<Jobs.ListedJob<Data>["endedAt"]>().type.toBe<DateTime.Utc | undefined>()
+    expect(job.scheduledAt).type.toBe<DateTime.Utc>()
+  })
+})
+
 describe("definitions", () => {
   it("refuse a schema that needs a service", () => {
     type Served = Schema.Codec<string, string, Mailer, never>

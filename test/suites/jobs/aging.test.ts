@@ -64,10 +64,9 @@ jobsSuite("aging", ({ live, timed }) => {
 
   live(
     "an aging that is none is refused",
-    Effect.gen(function*() {
+    Effect.sync(() => {
       for (const aging of [0, -1, "soon", Number.NaN] as ReadonlyArray<any>) {
-        const error = yield* Effect.flip(transact(Jobs.make("wrong", { data: Data, aging }).pause))
-        assert.strictEqual((error as Jobs.InvalidOption).option, "aging")
+        assert.throws(() => Jobs.make("wrong", { data: Data, aging }), TypeError, ": aging must be")
       }
     })
   )

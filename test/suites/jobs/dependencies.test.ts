@@ -346,7 +346,6 @@ const refusals = ({ live }: Harness) => {
         { job: Parts },
         { job: { type: "parts" }, id: 1 },
         { job: Parts, id: "x".repeat(5_000) },
-        { job: Jobs.make("wrong", { data: 5 as any }), id: 1 },
         [{ job: Parts, id: 1 }, undefined],
         some(1_001).map((id) => ({ job: Parts, id }))
       ]

@@ -65,7 +65,7 @@ jobsSuite("reports", ({ live }) => {
           endedAt: 0
         })
         assert.include(dead.error, "out of ink")
-        assert.isAbove(dead.endedAt, 0)
+        assert.isAbove(dead.endedAt.epochMilliseconds, 0)
         has(lines, "Warn", "\"loud\"", "\"letter\"", "attempt 1", "out of paper")
         has(lines, "Error", "\"loud\"", "\"letter\"", "attempt 2", "out of ink")
         assert.strictEqual(lines.length, 2)

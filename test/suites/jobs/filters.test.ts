@@ -3,7 +3,7 @@ import { assert } from "@effect/vitest"
 import { Effect, Option } from "effect"
 import { Admin, Jobs, Tenant } from "effect-dgen"
 import { jobsSuite } from "./suite.ts"
-import { acceptNow, Data, data } from "./support.ts"
+import { acceptNow, Data, data, removeOldestDead } from "./support.ts"
 
 const { transact } = Tenant
 
@@ -49,10 +49,10 @@ jobsSuite("filters", ({ live }) => {
   )
 
   live(
-    "purgeDead rejects a filter that it does not have and deletes nothing",
+    "removeOldestDead rejects a filter that it does not have and deletes nothing",
     rejectsAll(
       [{ where: () => false }, { id: "other" }, { olderThan: "1 day" }, [], new Set(["other"])].map((filter) =>
-        transact(Once.purgeDead(filter as never))
+        transact(removeOldestDead(Once, filter as never))
       )
     )
   )

@@ -7,7 +7,7 @@ import { JobKeys } from "../../../src/internal/jobs/definition/layout.ts"
 import { until } from "../../support/until.ts"
 import { overwrite } from "../server/support.ts"
 import { jobsSuite } from "./suite.ts"
-import { acceptNow, allKeys, Data, data, opened, SHORT } from "./support.ts"
+import { acceptNow, allKeys, Data, data, opened, removeOldestDead, SHORT } from "./support.ts"
 
 const { transact } = Tenant
 const Work = Jobs.make("work", { data: Data, leaseTimeout: SHORT, maxRunningPerConcurrencyKey: 1, retention: "1 milli" })
@@ -198,7 +198,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
       const Once = Jobs.make("work", { data: Data, maxAttempts: 1 })
       assert.strictEqual(yield* transact(Once.fail(job, "no")), "dead")
       let purged = 0
-      for (let count = -1; count !== 0; purged += count) count = yield* transact(Work.purgeDead())
+      for (let count = -1; count !== 0; purged += count) count = yield* transact(removeOldestDead(Work))
       assert.strictEqual((yield* Effect.flip(transact(Work.getState("two"))))._tag, "JobNotFound")
       assert.isAtMost(purged, 2)
     })
@@ -241,7 +241,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
         assert.strictEqual((yield* transact(Once.counts)).running, 0)
         // the others are counted until somebody meets what is left of them: who takes, who purges, the retention
         assert.isUndefined(yield* acceptNow(Work))
-        yield* transact(Work.purgeDead())
+        yield* transact(removeOldestDead(Work))
         yield* until(transact(Work.counts), (counts) => counts.finished === 0)
         assert.deepStrictEqual(yield* transact(Work.counts), nobody)
         const at = yield* keys

@@ -5,7 +5,7 @@ import { DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { idle } from "../../support/idle.ts"
 import { jobsSuite } from "./suite.ts"
-import { acceptNow, allKeys, Data, data, elsewhere, pass, SHORT } from "./support.ts"
+import { acceptNow, allKeys, Data, data, elsewhere, pass, removeOldestDead, SHORT } from "./support.ts"
 
 const { transact } = Tenant
 const Work = Jobs.make("work", { data: Data })
@@ -216,7 +216,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
       yield* transact(Work.finish(updated))
       assert.strictEqual(yield* transact(Work.getState("one")), "pending")
       assert.isUndefined(yield* acceptNow(Work))
-      assert.strictEqual((yield* transact(Work.list())).items[0]!.scheduledAt, far)
+      assert.strictEqual((yield* transact(Work.list())).items[0]!.scheduledAt.epochMilliseconds, far)
     })
   )
 
@@ -314,7 +314,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
         const failed = yield* Clock.currentTimeMillis
         yield* transact(Slow.fail(job, "no"))
         const { scheduledAt } = (yield* transact(Slow.list())).items[0]!
-        assert.approximately(scheduledAt - failed, hours * 3_600_000, 5_000)
+        assert.approximately(scheduledAt.epochMilliseconds - failed, hours * 3_600_000, 5_000)
       }
     })
   )
@@ -385,10 +385,10 @@ jobsSuite("life cycle", ({ live, timed }) => {
         yield* transact(Once.add(id, data(1)))
         yield* transact(Once.fail(yield* accepted(Once), "no"))
       }
-      assert.strictEqual(yield* transact(Once.purgeDead({ limit: 2 })), 2)
+      assert.strictEqual(yield* transact(removeOldestDead(Once, { limit: 2 })), 2)
       assert.deepStrictEqual((yield* transact(Once.list())).items.map((job) => job.id), ["c"])
-      assert.strictEqual(yield* transact(Once.purgeDead()), 1)
-      assert.strictEqual(yield* transact(Once.purgeDead()), 0)
+      assert.strictEqual(yield* transact(removeOldestDead(Once)), 1)
+      assert.strictEqual(yield* transact(removeOldestDead(Once)), 0)
     })
   )
 
@@ -483,7 +483,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
         const ids: Array<unknown> = []
         let cursor: string | undefined
         do {
-          const page: Jobs.Page<unknown> = yield* transact(Work.list({ state, limit: 4, cursor }))
+          const page: Jobs.Page<Jobs.ListedJob<unknown>> = yield* transact(Work.list({ state, limit: 4, cursor }))
           assert.isAtMost(page.items.length, 4)
           for (const job of page.items) {
             ids.push(job.id)

@@ -116,7 +116,7 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
       assert.sameMembers(taken.map((job) => job?.id), ["a", "free", undefined])
       const [waiting] = (yield* transact(Rated.list({ state: "pending" }))).items
       assert.strictEqual(waiting!.id, "b")
-      assert.isAbove(waiting!.scheduledAt, waiting!.addedAt + 86_000_000)
+      assert.isAbove(waiting!.scheduledAt.epochMilliseconds, waiting!.addedAt.epochMilliseconds + 86_000_000)
     })
   )
 
@@ -206,7 +206,7 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
 
   live(
     "rates that cannot be used are refused",
-    Effect.gen(function*() {
+    Effect.sync(() => {
       const wrong: ReadonlyArray<any> = [
         { limit: 0, window: 1 },
         { limit: 1.5, window: 1 },
@@ -219,8 +219,7 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
       ]
       for (const option of ["rateLimit", "rateLimitPerConcurrencyKey"]) {
         for (const rate of wrong) {
-          const error = yield* Effect.flip(transact(Jobs.make("wrong", { data: Data, [option]: rate }).pause))
-          assert.strictEqual((error as Jobs.InvalidOption).option, option)
+          assert.throws(() => Jobs.make("wrong", { data: Data, [option]: rate }), TypeError, `: ${option} must be`)
         }
       }
     })

@@ -3,6 +3,8 @@ import { it } from "@effect/vitest"
 import { Clock, Effect, Exit, Layer, Logger, Option, Schema, Scope } from "effect"
 import { type Backend, type BackendError, type Jobs, Tenant, Transaction } from "effect-dgen"
 import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
+import { modelOf } from "../../../src/internal/jobs/definition/model.ts"
+import * as Listing from "../../../src/internal/jobs/operations/list.ts"
 import { processesPrefix } from "../../../src/internal/tenant/layout.ts"
 import { tracked } from "../../support/idle.ts"
 import { setClock } from "../../support/setClock.ts"
@@ -85,6 +87,10 @@ export const allKeys = Tenant.transact(
 
 /** A job that somebody else would have to add first. */
 export const acceptNow = <A>(type: Jobs.JobType<A>) => Effect.map(type.accept({ timeout: 0 }), Option.getOrUndefined)
+
+/** Removes the oldest dead jobs of a type in the current transaction, as the removal of dead durable actions does. */
+export const removeOldestDead = <A>(type: Jobs.JobType<A>, options?: { readonly limit?: number }) =>
+  Listing.removeOldestDead(modelOf(type)!, options)
 
 /** A program without types. */
 export const untyped = (

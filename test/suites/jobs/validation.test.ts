@@ -4,7 +4,7 @@ import { Cause, Effect, Exit, Layer, Option, Result, Schema } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { jobsSuite } from "./suite.ts"
-import { acceptNow, allKeys, Data, data, untyped } from "./support.ts"
+import { acceptNow, allKeys, Data, data, removeOldestDead, untyped } from "./support.ts"
 
 const { transact } = Tenant
 const Work = Jobs.make("work", { data: Data })
@@ -42,25 +42,8 @@ const badCalls: ReadonlyArray<readonly [string, () => Effect.Effect<any, any, an
   ["a page without rows", () => raw.list!({ limit: 0 }), "InvalidOption", "limit"],
   ["a page that does not begin anywhere", () => raw.list!({ cursor: "x" }), "InvalidOption", "cursor"],
   ["a page with options that are no object", () => raw.list!(null), "InvalidOption", "options"],
-  ["a purge with options that are no object", () => raw.purgeDead!(null), "InvalidOption", "options"],
+  ["a purge with options that are no object", () => removeOldestDead(Work, null as any), "InvalidOption", "options"],
   ["a state that does not exist", () => raw.list!({ state: "lost" }), "InvalidOption", "state"]
-]
-
-const badDefinitions: ReadonlyArray<readonly [string, () => Jobs.JobType<any>]> = [
-  ["type", () => Jobs.make({} as any, { data: Data })],
-  ["type", () => Jobs.make("t".repeat(2_000), { data: Data })],
-  ["data", () => Jobs.make("t", undefined as any)],
-  ["data", () => Jobs.make("t", { data: {} as any })],
-  ["leaseTimeout", () => Jobs.make("t", { data: Data, leaseTimeout: 1 })],
-  ["leaseTimeout", () => Jobs.make("t", { data: Data, leaseTimeout: "often" as any })],
-  ["retention", () => Jobs.make("t", { data: Data, retention: { completed: "1 day" } as any })],
-  ["retention", () => Jobs.make("t", { data: Data, retention: { dead: NaN } })],
-  ["retention", () => Jobs.make("t", { data: Data, retention: "long" as any })],
-  ["retention", () => Jobs.make("t", { data: Data, retention: { dead: "long" as any } })],
-  ["retry", () => Jobs.make("t", { data: Data, retry: 3 as any })],
-  ["maxAttempts", () => Jobs.make("t", { data: Data, maxAttempts: 0 })],
-  ["maxRunning", () => Jobs.make("t", { data: Data, maxRunning: 1.5 })],
-  ["maxRunningPerConcurrencyKey", () => Jobs.make("t", { data: Data, maxRunningPerConcurrencyKey: -1 })]
 ]
 
 jobsSuite("refusals", ({ live, timed }) => {
@@ -75,28 +58,6 @@ jobsSuite("refusals", ({ live, timed }) => {
         assert.include(error.message, "work")
         if (option !== undefined) assert.strictEqual(error.option, option)
         assert.strictEqual((yield* allKeys).length, before)
-      })
-    )
-  }
-
-  for (const [i, [option, make]] of badDefinitions.entries()) {
-    live(
-      `a definition whose ${option} cannot be used makes every operation fail (${i})`,
-      Effect.gen(function*() {
-        const type = make()
-        const worker = Effect.scoped(Effect.asVoid(Layer.build(type.layerWorker(() => Effect.void))))
-        const calls: ReadonlyArray<Effect.Effect<unknown, any, Tenant.Tenant>> = [
-          transact(type.add("a", data(1))),
-          transact(type.counts),
-          type.accept(),
-          Effect.scoped(type.subscribe("a")),
-          worker
-        ]
-        for (const call of calls) {
-          const error = yield* Effect.flip(call)
-          assert.deepStrictEqual([error._tag, error.option], ["InvalidOption", option])
-        }
-        assert.strictEqual((yield* allKeys).length, 0)
       })
     )
   }

@@ -3,6 +3,7 @@
  */
 import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
+import * as DateTime from "effect/DateTime"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -13,7 +14,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { type Codec, codecOf, packData, unpackValue } from "../../encoding/codec.ts"
 import { maskOf } from "../../encoding/redaction.ts"
-import { type Mask, SECRET } from "../../encoding/redactionMask.ts"
+import type { Mask } from "../../encoding/redactionMask.ts"
 import { millisOfDuration } from "../../encoding/timeInput.ts"
 import { isResolved } from "../../runtime/eager.ts"
 import { logError } from "../../telemetry/logging.ts"
@@ -79,8 +80,6 @@ export interface JobTypeModel {
    * is stored of it.
    */
   readonly ended: ((jobScope: JobScope, id: Tuple.Element, data: Uint8Array) => Effect.Effect<void>) | undefined
-  /** Why the definition cannot be used: every operation fails with it, nothing is written. */
-  readonly problem: InvalidOption | undefined
 }
 
 export interface Options {
@@ -186,15 +185,19 @@ export const timeoutProblem = (millis: number | undefined): string | undefined =
 
 const typeProblem = (type: Tuple.Element): string | undefined => {
   const packed = Tuple.packResult([type])
-  if (Result.isFailure(packed)) return packed.failure.message
+  if (Result.isFailure(packed)) return `must be a tuple element: ${packed.failure.message}`
   return packed.success.length > TYPE_LIMIT_BYTES
     ? `is too long: packed it has ${packed.success.length} bytes, and at most ${TYPE_LIMIT_BYTES} fit`
     : undefined
 }
 
-const problemOf = (type: Tuple.Element, options: Options): InvalidOption | undefined => {
+/** Returns the first invalid option of a definition, or `undefined` if the definition is valid. */
+export const validateDefinition = (
+  type: Tuple.Element,
+  options: Options
+): { readonly option: string; readonly problem: string } | undefined => {
   const problem = (option: string, text: string | undefined) =>
-    text === undefined ? undefined : new InvalidOption({ type, option, problem: text })
+    text === undefined ? undefined : { option, problem: text }
   const count = (option: "maxAttempts" | "maxRunning" | "maxRunningPerConcurrencyKey") =>
     problem(option, isCount(options[option] ?? 1) ? undefined : "must be a whole number of at least 1, or Infinity")
   const rate = (option: "rateLimit" | "rateLimitPerConcurrencyKey") =>
@@ -241,16 +244,20 @@ export const defines = <D extends object>(definition: D, model: JobTypeModel): D
 export const modelOf = (definition: unknown): JobTypeModel | undefined =>
   typeof definition === "object" && definition !== null ? models.get(definition) : undefined
 
-/** The model of a definition. */
+/** Builds the model of a definition. Throws a `TypeError` if the definition is invalid. */
 export const make = (type: Tuple.Element, input: Options): JobTypeModel => {
   const options: Options = typeof input === "object" && input !== null ? input : { data: undefined as any }
-  const problem = problemOf(type, options)
-  const schema = problem?.option === "data" ? Schema.Never : options.data
+  const invalid = validateDefinition(type, options)
+  if (invalid !== undefined) {
+    const name = invalid.option === "type" ? "Jobs.make" : `Jobs.make(${render(type)})`
+    throw new TypeError(`${name}: ${invalid.option} ${invalid.problem}`)
+  }
+  const schema = options.data
   return {
     type,
     schema,
     codec: codecOf(schema),
-    mask: () => problem?.option === "data" ? SECRET : maskOf(options.data),
+    mask: () => maskOf(schema),
     timeoutMillis: millisOf(options.leaseTimeout ?? TIMEOUT_DEFAULT) ?? 0,
     retry: options.retry ?? defaultRetry,
     maxAttempts: options.maxAttempts ?? Infinity,
@@ -263,8 +270,7 @@ export const make = (type: Tuple.Element, input: Options): JobTypeModel => {
     agingMillis: options.aging === undefined ? Infinity : millisOf(options.aging) ?? Infinity,
     rateLimit: rateOf(options.rateLimit),
     rateLimitPerConcurrencyKey: rateOf(options.rateLimitPerConcurrencyKey),
-    ended: undefined,
-    problem
+    ended: undefined
   }
 }
 
@@ -341,9 +347,8 @@ export interface JobScope {
 export const withJobScope = <A, E>(
   model: JobTypeModel,
   use: (jobScope: JobScope, context: Context.Context<never>) => Effect.Effect<A, E>
-): Effect.Effect<A, E | InvalidOption, Transaction> =>
-  withAttempt((tx, context): Effect.Effect<A, E | InvalidOption> => {
-    if (model.problem !== undefined) return Effect.fail(model.problem)
+): Effect.Effect<A, E, Transaction> =>
+  withAttempt((tx, context): Effect.Effect<A, E> => {
     const place = { model, tx, keys: keysOf(tx.prefix, model.type) }
     const used = use(place, context)
     if (isResolved(used) && tx.failure === undefined) return used
@@ -403,6 +408,10 @@ export const decodeData = (
 
 /** No time is later than this: who waits until then waits for ever. */
 export const TIME_LIMIT_MILLIS = 8.64e15
+
+/** Converts a stored time to a `DateTime`. The time is clamped, because a damaged row can hold any number. */
+export const toDateTime = (millis: number): DateTime.Utc =>
+  DateTime.makeUnsafe(Math.max(-TIME_LIMIT_MILLIS, Math.min(millis, TIME_LIMIT_MILLIS)) || 0)
 
 /** Follows a schedule for so many steps. */
 const replay = Effect.fnUntraced(function*(

@@ -18,7 +18,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { SharedWatch } from "../../transaction/sharedWatch.ts"
-import { type InvalidOption, render, unreadable } from "../definition/errors.ts"
+import { render, unreadable } from "../definition/errors.ts"
 import type { JobKeys } from "../definition/layout.ts"
 import { elementText, type JobTypeModel, keysOf } from "../definition/model.ts"
 
@@ -197,9 +197,8 @@ export class Hub {
 const hubs = new WeakMap<Tenant["Service"], Map<string, Hub>>()
 
 /** The hub of a type in the tenant at hand. */
-export const hubOf = (model: JobTypeModel): Effect.Effect<Hub, InvalidOption, Tenant> =>
+export const hubOf = (model: JobTypeModel): Effect.Effect<Hub, never, Tenant> =>
   Effect.flatMap(Tenant, (tenant) => {
-    if (model.problem !== undefined) return Effect.fail(model.problem)
     let byType = hubs.get(tenant)
     if (byType === undefined) {
       byType = new Map()
@@ -215,7 +214,7 @@ export const hubOf = (model: JobTypeModel): Effect.Effect<Hub, InvalidOption, Te
   })
 
 /** The hub of a type in the tenant at hand, which is used from here to the end of the scope (3). */
-export const usedHub = (model: JobTypeModel): Effect.Effect<Hub, InvalidOption, Tenant | Scope.Scope> =>
+export const usedHub = (model: JobTypeModel): Effect.Effect<Hub, never, Tenant | Scope.Scope> =>
   Effect.acquireRelease(
     Effect.tap(hubOf(model), (hub) => Effect.sync(() => hub.used())),
     (hub) => Effect.sync(() => hub.left())

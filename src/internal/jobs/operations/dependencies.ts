@@ -119,7 +119,6 @@ export const checkDependencies = (
     if (parent === undefined) {
       return invalid(model, "dependsOn", "must be { job, id }, with a job that Jobs.make gave, or several")
     }
-    if (parent.problem !== undefined) return Effect.fail(parent.problem)
     const problem = elementProblem(id!)
     if (problem !== undefined) return invalid(model, "dependsOn", `names an id that cannot be used: ${problem}`)
     parents.set(JSON.stringify([elementText(parent.type), elementText(id!)]), { type: parent.type, id: id! })
@@ -129,7 +128,7 @@ export const checkDependencies = (
 
 const NONE: ReadonlyArray<unknown> = []
 
-type LookError = JobNotFound | InvalidId | InvalidOption
+type LookError = JobNotFound | InvalidId
 
 const found = Effect.fnUntraced(function*(
   jobScope: JobScope,
@@ -155,7 +154,7 @@ export const results = <B>(
   model: JobTypeModel,
   id: Tuple.Element,
   of: DefinitionOf<B>
-): Effect.Effect<ReadonlyArray<ParentResult<B>>, LookError | UnreadableData, Transaction> =>
+): Effect.Effect<ReadonlyArray<ParentResult<B>>, LookError | InvalidOption | UnreadableData, Transaction> =>
   withJobScope(model, (jobScope) =>
     Effect.gen(function*() {
       const parent = modelOf(of)

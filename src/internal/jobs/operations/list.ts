@@ -1,6 +1,7 @@
 /**
  * Looking at many jobs: how many there are by state, and pages of them. By snapshot: looking conflicts with nobody.
  */
+import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type * as Result from "effect/Result"
 import type { KeyValue } from "../../../Backend.ts"
@@ -9,9 +10,10 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { problemOfOptions } from "../../encoding/filterOptions.ts"
+import type { Page } from "../../encoding/page.ts"
 import { InvalidOption, type UnreadableData } from "../definition/errors.ts"
 import { isState, type State, STATES } from "../definition/layout.ts"
-import { decodeData, type JobScope, type JobTypeModel, optionsOf, withJobScope } from "../definition/model.ts"
+import { decodeData, type JobScope, type JobTypeModel, optionsOf, toDateTime, withJobScope } from "../definition/model.ts"
 import { Share } from "../storage/batchLimits.ts"
 import { isEntryOf, isWaiting, tryLoad } from "../storage/indexes.ts"
 import { removeEnded } from "../storage/removal.ts"
@@ -38,7 +40,7 @@ const PAGE_BYTES_LIMIT = 5_000_000
  */
 export type Counts = { readonly [S in State]: number }
 
-export const counts = (model: JobTypeModel): Effect.Effect<Counts, InvalidOption, Transaction> =>
+export const counts = (model: JobTypeModel): Effect.Effect<Counts, never, Transaction> =>
   withJobScope(model, ({ keys, tx }) => {
     const { begin, end } = Tuple.range([], keys.moves)
     return Effect.map(tx.getRange(begin, end, { snapshot: true }), (rows) => {
@@ -54,7 +56,7 @@ export const counts = (model: JobTypeModel): Effect.Effect<Counts, InvalidOption
   })
 
 /** How many runs have begun since the type was used first. */
-export const runs = (model: JobTypeModel): Effect.Effect<number, InvalidOption, Transaction> =>
+export const runs = (model: JobTypeModel): Effect.Effect<number, never, Transaction> =>
   withJobScope(model, ({ keys, tx }) => {
     const { begin, end } = Tuple.range([], keys.runMoves)
     return Effect.map(tx.getRange(begin, end, { snapshot: true }), (rows) =>
@@ -78,27 +80,16 @@ export interface ListedJob<out A> {
   /** Runs that began since the job was added, resubmitted or requeued. */
   readonly attempts: number
   readonly priority: number
-  /** When the job is or was due, in milliseconds since 1970. */
-  readonly scheduledAt: number
-  readonly addedAt: number
+  /** When the job is or was due. */
+  readonly scheduledAt: DateTime.Utc
+  readonly addedAt: DateTime.Utc
   /** When the job was finished or died; `undefined` if it did neither. */
-  readonly endedAt: number | undefined
+  readonly endedAt: DateTime.Utc | undefined
   /** What the last run failed with; empty if it did not. */
   readonly error: string
   readonly isResubmitted: boolean
   /** How many jobs it waits for that have not ended; 0 for one that waits for none. */
   readonly waitsFor: number
-}
-
-/**
- * A page of jobs. `next` is where the following page begins; `undefined` after the last one.
- *
- * @since 0.1.0
- * @category models
- */
-export interface Page<out A> {
-  readonly items: ReadonlyArray<ListedJob<A>>
-  readonly cursor: string | undefined
 }
 
 /**
@@ -162,7 +153,7 @@ interface BoundedListOptions extends ListOptions {
 export const lastRow = (
   model: JobTypeModel,
   of: State | undefined
-): Effect.Effect<string | undefined, InvalidOption, Transaction> =>
+): Effect.Effect<string | undefined, never, Transaction> =>
   withJobScope(model, (jobScope) =>
     Effect.gen(function*() {
       for (const { begin, end } of rangesOf(jobScope, of).toReversed()) {
@@ -200,10 +191,10 @@ const isListed = (
 export const list = (
   model: JobTypeModel,
   input?: BoundedListOptions
-): Effect.Effect<Page<any>, InvalidOption, Transaction> => withJobScope(model, (jobScope) => listIn(jobScope, input))
+): Effect.Effect<Page<ListedJob<any>>, InvalidOption, Transaction> => withJobScope(model, (jobScope) => listIn(jobScope, input))
 
 const listIn = Effect.fnUntraced(
-  function*(jobScope: JobScope, input: BoundedListOptions | undefined): Effect.fn.Return<Page<any>, InvalidOption> {
+  function*(jobScope: JobScope, input: BoundedListOptions | undefined): Effect.fn.Return<Page<ListedJob<any>>, InvalidOption> {
     const { next: cursor, rows } = yield* pageIn(jobScope, input)
     return { cursor, items: rows.map((job) => listed(jobScope.model, job)) }
   }
@@ -216,9 +207,9 @@ export const listed = (model: JobTypeModel, { data, id, row }: StoredJob): Liste
   data: decodeData(model, id, data),
   attempts: row.attempts,
   priority: row.priority,
-  scheduledAt: row.scheduledAt,
-  addedAt: row.addedAt,
-  endedAt: row.state === "finished" || row.state === "dead" ? row.endedAt : undefined,
+  scheduledAt: toDateTime(row.scheduledAt),
+  addedAt: toDateTime(row.addedAt),
+  endedAt: row.state === "finished" || row.state === "dead" ? toDateTime(row.endedAt) : undefined,
   error: row.error,
   isResubmitted: row.resubmit !== undefined,
   waitsFor: isWaiting(row) ? row.parents!.waits : 0
@@ -276,7 +267,7 @@ interface PurgeOptions {
 }
 
 /** Removes the dead jobs that died first, a bounded number; succeeds with how many they were. */
-export const purgeDead = (
+export const removeOldestDead = (
   model: JobTypeModel,
   options: PurgeOptions = {}
 ): Effect.Effect<number, InvalidOption, Transaction> => withJobScope(model, (jobScope) => purgeIn(jobScope, options))

@@ -226,13 +226,13 @@ const found = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<Row, Invali
 export const remove = (
   model: JobTypeModel,
   id: Tuple.Element
-): Effect.Effect<void, BadInput | JobNotFound, Transaction> =>
+): Effect.Effect<void, InvalidId | JobNotFound, Transaction> =>
   withJobScope(model, (jobScope) => removeFrom(jobScope, id))
 
 const removeFrom = Effect.fnUntraced(function*(
   jobScope: JobScope,
   id: Tuple.Element
-): Effect.fn.Return<void, BadInput | JobNotFound> {
+): Effect.fn.Return<void, InvalidId | JobNotFound> {
   yield* checkId(jobScope.model, id)
   const row = yield* Places.tryLoad(jobScope, id)
   if (row === undefined) return yield* new JobNotFound({ type: jobScope.model.type, id })
@@ -291,7 +291,7 @@ export const move = (
 export const requeue = (
   model: JobTypeModel,
   id: Tuple.Element
-): Effect.Effect<boolean, BadInput | JobNotFound, Transaction> =>
+): Effect.Effect<boolean, InvalidId | JobNotFound, Transaction> =>
   withJobScope(model, (jobScope) =>
     Effect.flatMap(found(jobScope, id), (row) =>
       row.state === "dead"
@@ -301,7 +301,7 @@ export const requeue = (
 export const getState = (
   model: JobTypeModel,
   id: Tuple.Element
-): Effect.Effect<State, BadInput | JobNotFound, Transaction> =>
+): Effect.Effect<State, InvalidId | JobNotFound, Transaction> =>
   withJobScope(model, (jobScope) => Effect.map(found(jobScope, id), (row) => row.state))
 
 const readDecoded = (jobScope: JobScope, id: Tuple.Element, row: Row): Effect.Effect<any, UnreadableData> =>
@@ -313,7 +313,7 @@ const readDecoded = (jobScope: JobScope, id: Tuple.Element, row: Row): Effect.Ef
 export const getData = (
   model: JobTypeModel,
   id: Tuple.Element
-): Effect.Effect<any, BadInput | JobNotFound | UnreadableData, Transaction> =>
+): Effect.Effect<any, InvalidId | JobNotFound | UnreadableData, Transaction> =>
   withJobScope(model, (jobScope) => Effect.flatMap(found(jobScope, id), (row) => readDecoded(jobScope, id, row)))
 
 /** A job as its holder's operation finds it. */

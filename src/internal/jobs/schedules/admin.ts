@@ -44,7 +44,7 @@ const shown = (name: string, row: Row.Row): Scheduled => ({
   nextTick: row.isPaused ? undefined : row.nextMillis
 })
 
-export const list = (model: JobTypeModel): Effect.Effect<ReadonlyArray<Scheduled>, InvalidOption, Transaction> =>
+export const list = (model: JobTypeModel): Effect.Effect<ReadonlyArray<Scheduled>, never, Transaction> =>
   withJobScope(model, ({ keys, tx }) => {
     const { begin, end } = Tuple.range([], keys.schedules)
     return Effect.map(

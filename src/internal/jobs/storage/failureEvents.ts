@@ -6,13 +6,14 @@
  * 1. Nothing is told of a try that did not commit, and nothing twice of one that did.
  * 2. Listeners are told in the process whose transaction ended the job, if they listen when the transaction runs.
  */
+import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
 import type * as Tuple from "../../../Tuple.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { recordMetricSync } from "../../telemetry/metrics.ts"
 import { render } from "../definition/errors.ts"
-import { elementText, type JobScope } from "../definition/model.ts"
+import { elementText, type JobScope, toDateTime } from "../definition/model.ts"
 import { metricsOf } from "./metrics.ts"
 import { readData, type Row } from "./row.ts"
 
@@ -31,8 +32,8 @@ export interface DeadJob<out A> {
   readonly attempts: number
   /** What the last run failed with. */
   readonly error: string
-  /** When the job died, in milliseconds since 1970. */
-  readonly endedAt: number
+  /** When the job died. */
+  readonly endedAt: DateTime.Utc
 }
 
 /** A job that has died, as it is stored. */
@@ -113,7 +114,7 @@ export const reportFailure = (
         if (stored === undefined) return
         // a copy: what was read can be a part of something longer
         const packed = stored.data.slice()
-        const died = { type: model.type, id, attempts: row.attempts, error, endedAt: after.endedAt, packed }
+        const died = { type: model.type, id, attempts: row.attempts, error, endedAt: toDateTime(after.endedAt), packed }
         for (const { tell } of told!) tell(died)
       })
       return Effect.void

@@ -2,8 +2,10 @@
  * A job as its holder has it. The lock inside is the fencing token: it names one run of one job, and no other caller
  * can make it up.
  */
+import type * as DateTime from "effect/DateTime"
 import type * as Tuple from "../../../Tuple.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { toDateTime } from "../definition/model.ts"
 import type { Row } from "./row.ts"
 
 const TypeId = "~effect-dgen/Jobs/Job"
@@ -23,8 +25,8 @@ export interface Job<out A> {
   /** Which attempt this is: 1 for the first. */
   readonly attempt: number
   readonly priority: number
-  /** When the job was due, in milliseconds since 1970. */
-  readonly scheduledAt: number
+  /** When the job was due. */
+  readonly scheduledAt: DateTime.Utc
   /** Whether another run was asked for when this value was made. */
   readonly isResubmitted: boolean
 }
@@ -35,7 +37,7 @@ export const makeJob = <A>(type: Tuple.Element, id: Tuple.Element, lock: Uint8Ar
   data,
   attempt: row.attempts,
   priority: row.priority,
-  scheduledAt: row.scheduledAt,
+  scheduledAt: toDateTime(row.scheduledAt),
   isResubmitted: row.resubmit !== undefined,
   // last: what stands behind a computed key is defined one by one
   [TypeId]: lock

@@ -69,17 +69,17 @@ const tellOfTimeout = ({ keys, tx }: JobScope): void => {
   touchedOf(tx).ring(keys.changedBell)
 }
 
-export const getLeaseTimeout = (model: JobTypeModel): Effect.Effect<Duration.Duration, InvalidOption, Transaction> =>
+export const getLeaseTimeout = (model: JobTypeModel): Effect.Effect<Duration.Duration, never, Transaction> =>
   withJobScope(model, (jobScope) => Effect.map(read(jobScope), ({ timeoutMillis }) => Duration.millis(timeoutMillis)))
 
-export const pause = (model: JobTypeModel): Effect.Effect<void, InvalidOption, Transaction> =>
+export const pause = (model: JobTypeModel): Effect.Effect<void, never, Transaction> =>
   withJobScope(model, (jobScope) => write(jobScope, (stored) => ({ ...stored, isPaused: true })))
 
-export const resume = (model: JobTypeModel): Effect.Effect<void, InvalidOption, Transaction> =>
+export const resume = (model: JobTypeModel): Effect.Effect<void, never, Transaction> =>
   withJobScope(model, (jobScope) => {
     touchedOf(jobScope.tx).ring(jobScope.keys.pendingBell)
     return write(jobScope, (stored) => ({ ...stored, isPaused: false }))
   })
 
-export const isPaused = (model: JobTypeModel): Effect.Effect<boolean, InvalidOption, Transaction> =>
+export const isPaused = (model: JobTypeModel): Effect.Effect<boolean, never, Transaction> =>
   withJobScope(model, (jobScope) => Effect.map(read(jobScope), (settings) => settings.isPaused))

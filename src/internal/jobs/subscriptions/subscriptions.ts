@@ -54,7 +54,7 @@ const insideOf = (value: unknown): Inside | undefined => {
 const noSubscription = (option: string): InvalidOption =>
   new InvalidOption({ type: undefined, option, problem: "must be what `subscribe` gave" })
 
-type SubscribeError = JobNotFound | UnreadableData | InvalidId | InvalidOption | BackendError
+type SubscribeError = JobNotFound | UnreadableData | InvalidId | BackendError
 
 /** A subscription has a scope of its own: with it ends the use of the hub, whether it is ended by hand or by its owner. */
 export const subscribe = (
@@ -92,7 +92,7 @@ export const changes = (
       Stream.unfold(false, (isOver) =>
         isOver
           ? Effect.undefined
-          : Effect.map(wait(subscription, {}), (change) =>
+          : Effect.map(Waiting.wait([subscription[TypeId].watcher], undefined, Infinity), (change) =>
             Option.isNone(change) ? undefined : [change.value, change.value.state === "removed"] as const))
     )
   }))

@@ -45,7 +45,7 @@ export interface HandlerContext<in out A> {
   /** The jobs that this one waited for, and how they ended. */
   readonly parents: Effect.Effect<
     ReadonlyArray<Dependencies.Parent>,
-    JobNotFound | InvalidId | InvalidOption | BackendError
+    JobNotFound | InvalidId | BackendError
   >
   /** Those of a definition, with what they left when they finished. */
   readonly results: <B>(

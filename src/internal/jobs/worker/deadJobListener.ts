@@ -51,7 +51,6 @@ export const layerDeadJob = <A, R>(
     if (typeof handler !== "function") {
       return yield* new InvalidOption({ type: model.type, option: "handler", problem: "must be a function" })
     }
-    if (model.problem !== undefined) return yield* model.problem
     const tenant = yield* Tenant
     const known: Array<Died> = []
     let bytes = 0

@@ -283,7 +283,8 @@ export class Worker<E> implements Taker {
       if (taken.isAlone) this.#solitude.began(this, this.#now, taken.timeoutMillis)
       if (this.#isDraining || taken.isPaused) this.#giveUpWaiting()
       const compare = byUrgency(this.#model)
-      this.#waiting.sort((a, b) => compare(a.job, b.job))
+      const urgency = ({ priority, scheduledAt }: Job<any>) => ({ priority, scheduledAt: scheduledAt.epochMilliseconds })
+      this.#waiting.sort((a, b) => compare(urgency(a.job), urgency(b.job)))
       this.#startNext()
       if (taken.jobs.length > 0 || taken.isCut) return Effect.void
       if (taken.suspect !== undefined) {
@@ -333,7 +334,7 @@ export class Worker<E> implements Taker {
       if (held.isOver) continue
       this.#active++
       held.begunMillis = this.#now
-      const waited = Math.max(0, this.#clock.currentTimeMillisUnsafe() - held.job.scheduledAt)
+      const waited = Math.max(0, this.#clock.currentTimeMillisUnsafe() - held.job.scheduledAt.epochMilliseconds)
       recordMetricSync(this.#metrics.waitingMillis, waited, this.#services)
       held.fiber = Effect.runForkWith(this.#services)(
         Effect.suspend(() => this.#run(held.job, held.trace, this.#signalsOf(held)))

@@ -81,7 +81,7 @@ const counts = (definition: Definition): Effect.Effect<DurableCounts, never, Tra
     const places = yield* placesOf(tx, definition)
     const waiting = Counters.read(yield* tx.get(new ChainKeys(tx.prefix, definition.name).count, true))
     const sums = { pending: waiting, running: 0, finished: 0, dead: 0 }
-    const all = yield* Effect.forEach(places, ([, { model }]) => Effect.orDie(Listing.counts(model)), {
+    const all = yield* Effect.forEach(places, ([, { model }]) => Listing.counts(model), {
       concurrency: "unbounded"
     })
     for (const one of all) {
@@ -187,8 +187,8 @@ const jobsPage = Effect.fnUntraced(function*(
       state,
       attempts,
       error,
-      dueMillis: scheduledAt,
-      endedMillis: endedAt
+      dueMillis: scheduledAt.epochMilliseconds,
+      endedMillis: endedAt?.epochMilliseconds
     })
   }
   return { actions, next: cursor }
@@ -307,7 +307,7 @@ const purgeDead = Effect.fnUntraced(function*(
   let count = 0
   for (const [, { model }] of yield* placesOf(tx, definition)) {
     const left = limit as number - count
-    if (left > 0) count += yield* Effect.orDie(Listing.purgeDead(model, { limit: left }))
+    if (left > 0) count += yield* Effect.orDie(Listing.removeOldestDead(model, { limit: left }))
   }
   return count
 })

@@ -14,7 +14,7 @@ export const durable = (options: DurableOptions & { readonly payload?: PayloadIn
   if (!Predicate.isObject(given)) throw new TypeError(`${what}: the options must be an object, not ${formatValue(given)}`)
   const { maxAttempts, payload, retry, leaseTimeout } = options
   // they are those of jobs, which say what is wrong with them
-  const { problem } = Jobs.make("", { data: Schema.Unknown, maxAttempts, retry, leaseTimeout })
+  const problem = Jobs.validateDefinition("", { data: Schema.Unknown, maxAttempts, retry, leaseTimeout })
   if (problem !== undefined) throw new TypeError(`${what}: ${problem.option} ${problem.problem}`)
   return {
     [DurableTypeId]: { maxAttempts, retry, leaseTimeout },

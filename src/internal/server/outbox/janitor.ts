@@ -65,7 +65,7 @@ const dueOf = (
 ): Effect.Effect<ReadonlyArray<Tuple.Element>, never, Transaction> =>
   Effect.map(
     Effect.orDie(list(model, { state: "pending", limit })),
-    ({ items }) => items.filter(({ scheduledAt }) => scheduledAt <= tx.timeMillis).map(({ id }) => id)
+    ({ items }) => items.filter(({ scheduledAt }) => scheduledAt.epochMilliseconds <= tx.timeMillis).map(({ id }) => id)
   )
 
 /** How many jobs of a tag were ever taken, if some wait to be taken and none runs; else `undefined`. */

@@ -210,7 +210,7 @@ export const checkCounts = (type: Tuple.Element): Effect.Effect<ReadonlyArray<Fi
       finished: [keys.endedOf("finished")],
       dead: [keys.endedOf("dead")]
     }
-    const said = yield* Effect.orDie(counts(bareModel(type)))
+    const said = yield* counts(bareModel(type))
     for (const [name, some] of Object.entries(ranges) as Array<[keyof typeof ranges, ReadonlyArray<Tuple.KeyRange>]>) {
       let found = 0
       for (const { begin, end } of some) {
