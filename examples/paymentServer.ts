@@ -53,7 +53,7 @@ export const OrderLocked = Order.layerLocked({
   Pay: Effect.fnUntraced(function*(_, state, { from }) {
     const payments = yield* Payments
     // the second commit: state, answer and the end of the lock
-    return yield* Effect.match(payments.charge(from?.key ?? state.number, state.cents), {
+    return yield* Effect.match(payments.charge(from?.idempotencyKey ?? state.number, state.cents), {
       onSuccess: (receipt) => DgenServer.reply(receipt, { ...state, status: "paid" as const, receipt }),
       // a locked handler that fails leaves the state as the lock's commit left it: this one has to change it
       onFailure: (declined) =>

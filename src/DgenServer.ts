@@ -19,11 +19,11 @@ import type * as Duration from "effect/Duration"
 import type * as Effect from "effect/Effect"
 import type * as Schema from "effect/Schema"
 import type { ServiceClass } from "./internal/server/definition/api.ts"
-import type * as Durables from "./internal/server/definition/durable.ts"
+import type * as DurableTypes from "./internal/server/definition/durable.ts"
 import { From as FromSchema } from "./internal/server/definition/from.ts"
 import type * as Model from "./internal/server/definition/model.ts"
 import type { ActionRequest, At, Lock, NoReply, Reply, Stop, Update } from "./internal/server/definition/outcome.ts"
-import type * as D from "./internal/server/definition/protocol.ts"
+import type * as ProtocolTypes from "./internal/server/definition/protocol.ts"
 import type { StateVersions } from "./internal/server/definition/versions.ts"
 import * as Versions from "./internal/server/definition/versions.ts"
 import * as OutboxDefinition from "./internal/server/outbox/definition.ts"
@@ -117,7 +117,7 @@ export { call, cast, info } from "./Protocol.ts"
  * @since 0.1.0
  * @category models
  */
-export type From<C = any> = D.From<C>
+export type From<C = any> = ProtocolTypes.From<C>
 
 /**
  * The state of a server, by its class.
@@ -145,7 +145,7 @@ export type From<C = any> = D.From<C>
  * @since 0.1.0
  * @category types
  */
-export type State<C extends D.Typed> = D.TypesOf<C>["state"]
+export type State<C extends ProtocolTypes.HasServerTypes> = ProtocolTypes.ServerTypesOf<C>["state"]
 
 /**
  * The payload of a message of a server, by its class and the message's tag; `void` where there is none.
@@ -153,8 +153,8 @@ export type State<C extends D.Typed> = D.TypesOf<C>["state"]
  * @since 0.1.0
  * @category types
  */
-export type Payload<C extends D.Typed, Tag extends keyof D.TypesOf<C>["messages"]> = D.PayloadOf<
-  D.TypesOf<C>["messages"][Tag]
+export type Payload<C extends ProtocolTypes.HasServerTypes, Tag extends keyof ProtocolTypes.ServerTypesOf<C>["messages"]> = ProtocolTypes.PayloadOf<
+  ProtocolTypes.ServerTypesOf<C>["messages"][Tag]
 >
 
 /**
@@ -163,8 +163,8 @@ export type Payload<C extends D.Typed, Tag extends keyof D.TypesOf<C>["messages"
  * @since 0.1.0
  * @category types
  */
-export type Success<C extends D.Typed, Tag extends D.CallTag<D.TypesOf<C>["messages"]>> = D.SuccessOf<
-  D.TypesOf<C>["messages"][Tag]
+export type Success<C extends ProtocolTypes.HasServerTypes, Tag extends ProtocolTypes.CallTag<ProtocolTypes.ServerTypesOf<C>["messages"]>> = ProtocolTypes.SuccessOf<
+  ProtocolTypes.ServerTypesOf<C>["messages"][Tag]
 >
 
 /**
@@ -173,8 +173,8 @@ export type Success<C extends D.Typed, Tag extends D.CallTag<D.TypesOf<C>["messa
  * @since 0.1.0
  * @category types
  */
-export type Error<C extends D.Typed, Tag extends D.CallTag<D.TypesOf<C>["messages"]>> = D.ErrorOf<
-  D.TypesOf<C>["messages"][Tag]
+export type Error<C extends ProtocolTypes.HasServerTypes, Tag extends ProtocolTypes.CallTag<ProtocolTypes.ServerTypesOf<C>["messages"]>> = ProtocolTypes.ErrorOf<
+  ProtocolTypes.ServerTypesOf<C>["messages"][Tag]
 >
 
 /**
@@ -183,8 +183,8 @@ export type Error<C extends D.Typed, Tag extends D.CallTag<D.TypesOf<C>["message
  * @since 0.1.0
  * @category types
  */
-export type ActionPayload<C extends D.Typed, Tag extends keyof D.TypesOf<C>["actions"]> = D.ActionPayload<
-  D.TypesOf<C>["actions"][Tag]
+export type ActionPayload<C extends ProtocolTypes.HasServerTypes, Tag extends keyof ProtocolTypes.ServerTypesOf<C>["actions"]> = ProtocolTypes.ActionPayload<
+  ProtocolTypes.ServerTypesOf<C>["actions"][Tag]
 >
 
 /**
@@ -267,7 +267,7 @@ export const From: Schema.Codec<From, unknown, never, never> = FromSchema
  * @since 0.1.0
  * @category schemas
  */
-export const fromOf = <C extends D.Call<any, any, any, boolean>>(
+export const fromOf = <C extends ProtocolTypes.Call<any, any, any, boolean>>(
   _call: C
 ): Schema.Codec<From<C>, unknown, never, never> => FromSchema as any
 
@@ -278,7 +278,7 @@ export const fromOf = <C extends D.Call<any, any, any, boolean>>(
  * @since 0.1.0
  * @category models
  */
-export interface DeadLetter extends Model.DeadMessage {}
+export interface DeadLetter extends Model.DeadLetterMessage {}
 
 export {
   /**
@@ -361,9 +361,9 @@ export {
  * @since 0.1.0
  * @category definitions
  */
-export const durable = <const P extends D.PayloadInput = undefined>(
-  options: Durables.DurableOptions & { readonly payload?: P } = {}
-): Durables.Durable<D.PayloadSchema<P>> => OutboxDefinition.durable(options) as any
+export const durable = <const P extends ProtocolTypes.PayloadInput = undefined>(
+  options: DurableTypes.DurableOptions & { readonly payload?: P } = {}
+): DurableTypes.Durable<ProtocolTypes.PayloadSchema<P>> => OutboxDefinition.durable(options) as any
 
 /**
  * The outcome that answers a call, keeps a state, and asks for actions after the commit.
@@ -571,7 +571,7 @@ export const at = <const State>(tuid: Tuple.Tuple, state: State): At<State> => (
  * @since 0.1.0
  * @category definitions
  */
-export const versions = <S extends D.PureSchema>(schema: S): StateVersions<S> => Versions.versions(schema)
+export const versions = <S extends ProtocolTypes.PureSchema>(schema: S): StateVersions<S> => Versions.versions(schema)
 
 /**
  * Defines a server: its name, its state, its messages and its actions. Extend the class that it returns.
@@ -660,26 +660,26 @@ export const versions = <S extends D.PureSchema>(schema: S): StateVersions<S> =>
 export const Service = <Self>(): {
   <
     const Name extends string,
-    S extends D.PureSchema | StateVersions<any>,
-    const M extends D.Messages,
-    const A extends D.Actions = {},
+    S extends ProtocolTypes.PureSchema | StateVersions<any>,
+    const M extends ProtocolTypes.Messages,
+    const A extends ProtocolTypes.Actions = {},
     const H extends boolean = false
-  >(protocol: D.Protocol<Name, M>, options: Own<S, A, H>): ServiceClass<Self, Name, D.StateType<S>, M, A, H>
+  >(protocol: ProtocolTypes.Protocol<Name, M>, options: DefinitionOptions<S, A, H>): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H>
   <
     const Name extends string,
-    S extends D.PureSchema | StateVersions<any>,
-    const M extends D.Messages,
-    const A extends D.Actions = {},
+    S extends ProtocolTypes.PureSchema | StateVersions<any>,
+    const M extends ProtocolTypes.Messages,
+    const A extends ProtocolTypes.Actions = {},
     const H extends boolean = false
   >(
     name: Name,
-    options: Own<S, A, H> & { readonly messages: M }
-  ): ServiceClass<Self, Name, D.StateType<S>, M, A, H>
+    options: DefinitionOptions<S, A, H> & { readonly messages: M }
+  ): ServiceClass<Self, Name, ProtocolTypes.StateType<S>, M, A, H>
 } =>
-(given: string | D.Protocol<string, D.Messages>, options: unknown): any => Services.define(given, options)
+(nameOrProtocol: string | ProtocolTypes.Protocol<string, ProtocolTypes.Messages>, options: unknown): any => Services.define(nameOrProtocol, options)
 
 /** What a server does not show: all of its definition but its name and its messages. */
-interface Own<S, A, H> {
+interface DefinitionOptions<S, A, H> {
   readonly state: S
   readonly actions?: A
   readonly hosted?: H

@@ -10,7 +10,7 @@
  */
 import type * as Schema from "effect/Schema"
 import * as Compile from "./internal/server/definition/compile.ts"
-import type * as D from "./internal/server/definition/protocol.ts"
+import type * as ProtocolTypes from "./internal/server/definition/protocol.ts"
 
 export type { Call, Cast, Info, Protocol } from "./internal/server/definition/protocol.ts"
 
@@ -62,16 +62,16 @@ export type { Call, Cast, Info, Protocol } from "./internal/server/definition/pr
  * @category definitions
  */
 export const call = <
-  const P extends D.PayloadInput = undefined,
-  S extends D.PureSchema = Schema.Void,
-  E extends D.PureSchema = Schema.Never,
+  const P extends ProtocolTypes.PayloadInput = undefined,
+  S extends ProtocolTypes.PureSchema = Schema.Void,
+  E extends ProtocolTypes.PureSchema = Schema.Never,
   const L extends boolean = false
 >(options: {
   readonly payload?: P
   readonly success?: S
   readonly error?: E
   readonly locks?: L
-} = {}): D.Call<D.PayloadSchema<P>, S, E, L> => Compile.message("call", options) as any
+} = {}): ProtocolTypes.Call<ProtocolTypes.PayloadSchema<P>, S, E, L> => Compile.compileMessage("call", options) as any
 
 /**
  * Defines a cast: a message that is queued and not answered. With `locks: true` its handler may return `lock`.
@@ -79,9 +79,9 @@ export const call = <
  * @since 0.1.0
  * @category definitions
  */
-export const cast = <const P extends D.PayloadInput = undefined, const L extends boolean = false>(
+export const cast = <const P extends ProtocolTypes.PayloadInput = undefined, const L extends boolean = false>(
   options: { readonly payload?: P; readonly locks?: L } = {}
-): D.Cast<D.PayloadSchema<P>, L> => Compile.message("cast", options) as any
+): ProtocolTypes.Cast<ProtocolTypes.PayloadSchema<P>, L> => Compile.compileMessage("cast", options) as any
 
 /**
  * Defines an info message: handled at once, past the queue, and not answered. One that crashes is lost. With
@@ -90,9 +90,9 @@ export const cast = <const P extends D.PayloadInput = undefined, const L extends
  * @since 0.1.0
  * @category definitions
  */
-export const info = <const P extends D.PayloadInput = undefined, const L extends boolean = false>(
+export const info = <const P extends ProtocolTypes.PayloadInput = undefined, const L extends boolean = false>(
   options: { readonly payload?: P; readonly locks?: L } = {}
-): D.Info<D.PayloadSchema<P>, L> => Compile.message("info", options) as any
+): ProtocolTypes.Info<ProtocolTypes.PayloadSchema<P>, L> => Compile.compileMessage("info", options) as any
 
 /**
  * Names a server, and what can be said to it. `DgenServer.Service` takes it in place of a name and messages.
@@ -140,7 +140,7 @@ export const info = <const P extends D.PayloadInput = undefined, const L extends
  * @since 0.1.0
  * @category definitions
  */
-export const make = <const Name extends string, const M extends D.Messages>(
+export const make = <const Name extends string, const M extends ProtocolTypes.Messages>(
   name: Name,
   options: { readonly messages: M }
-): D.Protocol<Name, M> => Compile.protocol(name, options) as D.Protocol<Name, M>
+): ProtocolTypes.Protocol<Name, M> => Compile.compileProtocol(name, options) as ProtocolTypes.Protocol<Name, M>

@@ -15,7 +15,7 @@ import { mkdir, readdir, readFile, writeFile } from "node:fs/promises"
 import { join } from "node:path"
 import { formatThrownMessage } from "../internal/diagnostics/formatError.ts"
 import type { Definition } from "../internal/server/definition/model.ts"
-import { DefinitionOf } from "../internal/server/service.ts"
+import { DefinitionKey } from "../internal/server/service.ts"
 import * as Header from "../internal/server/storage/header.ts"
 import { ServerKeys } from "../internal/server/storage/layout.ts"
 import { readState } from "../internal/server/storage/state.ts"
@@ -53,11 +53,11 @@ export interface Sample {
 }
 
 interface Service {
-  readonly [DefinitionOf]?: Definition
+  readonly [DefinitionKey]?: Definition
 }
 
 const definitionOf = (service: unknown): Definition => {
-  const definition = (service as Service | undefined)?.[DefinitionOf]
+  const definition = (service as Service | undefined)?.[DefinitionKey]
   if (definition === undefined) throw new TypeError("StateSamples: the first argument must be a service of DgenServer")
   return definition
 }

@@ -150,8 +150,8 @@ describe("hostile bytes", () => {
     maxIdempotencyKeys: 1,
     idempotencyRetentionMillis: 1,
     maxTimers: 1,
-    hasDurable: false,
-    earlier: [],
+    hasDurableActions: false,
+    previousVersions: [],
     state: Schema.Int,
     messages: new Map(),
     actions: new Map()

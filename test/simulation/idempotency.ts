@@ -98,8 +98,8 @@ const handlersOf = (own: typeof Till): any => ({
     Effect.gen(function*() {
       const actions = []
       for (const from of state.waiting) {
-        actions.push(...yield* took(own, from.key!, tuid))
-        yield* own.replyTo(from, Exit.succeed(`${from.key} by ${from.message}`))
+        actions.push(...yield* took(own, from.idempotencyKey!, tuid))
+        yield* own.replyTo(from, Exit.succeed(`${from.idempotencyKey} by ${from.messageId}`))
       }
       return DgenServer.noReply({ paid: state.paid + state.waiting.length, waiting: [] }, actions)
     }),

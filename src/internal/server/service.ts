@@ -19,7 +19,7 @@ import { replyTo } from "./client/deferredReply.ts"
 import { checkKey, self } from "./client/enqueue.ts"
 import { RunsIn } from "./client/reentrancy.ts"
 import * as Runtime from "./consumer/start.ts"
-import { isProtocol, model, namedOptions, protocol } from "./definition/compile.ts"
+import { isProtocol, compileDefinition, resolveNameAndOptions, compileProtocol } from "./definition/compile.ts"
 import type { DurableWorkerOptions } from "./definition/durable.ts"
 import { InvalidOption, type InvalidTuid } from "./definition/errors.ts"
 import type * as Model from "./definition/model.ts"
@@ -37,29 +37,29 @@ import { queueOf, ServerKeys } from "./storage/layout.ts"
 import { argumentsOf, cancelTimerTx, castLaterTx, timersOf } from "./timers/client.ts"
 import {
   checkBehaviour,
-  checkDurable,
+  checkDurableWorkerOptions,
   checkHandlers,
   checkHostOptions,
-  checkList,
-  checkOptions,
-  checkTimeout,
-  lenientTuidOf,
-  tuidOf
+  checkListOptions,
+  checkStartOptions,
+  checkCallTimeout,
+  resolveTuidUnchecked,
+  resolveTuid
 } from "./validation.ts"
 
 /** Where a service class keeps its definition, for the tools of `effect-dgen/testing`. */
-export const DefinitionOf = Symbol.for("effect-dgen/DgenServer/definition")
+export const DefinitionKey = Symbol.for("effect-dgen/DgenServer/definition")
 
-type Started = Options & { readonly tuid: Tuple.Tuple }
+type StartOptions = Options & { readonly tuid: Tuple.Tuple }
 
 /** The services that hold a server's handlers with side effects. */
-const servicesOf = (definition: Model.Definition) => {
+const makeHandlerServices = (definition: Model.Definition) => {
   const { actions, messages, name } = definition
-  const key = (what: string) => `effect-dgen/server/${name}/${what}`
-  const Actions = Context.Service<any, Model.Effects["actions"]>(key("actions"))
-  const Locked = Context.Service<any, Model.Effects["locked"]>(key("locked"))
+  const key = (suffix: string) => `effect-dgen/server/${name}/${suffix}`
+  const Actions = Context.Service<any, Model.SideEffectHandlers["actions"]>(key("actions"))
+  const Locked = Context.Service<any, Model.SideEffectHandlers["locked"]>(key("locked"))
   const DeadLetters = Context.Service<any, Model.DeadLetterHandler>(key("deadLetters"))
-  const effects: Effect.Effect<Model.Effects, never, any> = Effect.all({
+  const effects: Effect.Effect<Model.SideEffectHandlers, never, any> = Effect.all({
     actions: actions.size > 0 ? Effect.service(Actions) : Effect.succeed(new Map()),
     locked: [...messages.values()].some((message) => message.locks)
       ? Effect.service(Locked)
@@ -70,7 +70,7 @@ const servicesOf = (definition: Model.Definition) => {
 }
 
 /** For handlers that run later: within their own server, also where a handler of another one builds their layer. */
-const servicesHere = Effect.map(
+const captureServices = Effect.map(
   Effect.context<any>(),
   (context): Context.Context<any> => captureContext(Context.omit(RunsIn)(context))
 )
@@ -79,14 +79,14 @@ const servicesHere = Effect.map(
 const handlersLayer = (
   service: Context.Service<any, any>,
   server: string,
-  what: string,
+  label: string,
   tags: ReadonlyArray<string>,
   handlers: Record<string, (...args: ReadonlyArray<any>) => unknown>
 ) => {
-  checkHandlers(server, what, tags, handlers)
+  checkHandlers(server, label, tags, handlers)
   return Layer.effect(
     service,
-    Effect.map(servicesHere, (context) =>
+    Effect.map(captureServices, (context) =>
       new Map(
         tags.map((tag) => [
           tag,
@@ -104,10 +104,10 @@ const withTuid = <A, E>(
   address: Address | undefined,
   use: (tuid: Tuple.Tuple) => Effect.Effect<A, E, Transaction>
 ): Effect.Effect<A, E | InvalidTuid, Transaction> =>
-  Effect.suspend(() => Effect.flatMap(tuidOf(definition, address), use))
+  Effect.suspend(() => Effect.flatMap(resolveTuid(definition, address), use))
 
 /** Which server the options of a timer say. */
-const whichOf = (options: unknown): Address | undefined =>
+const addressFromTimerOptions = (options: unknown): Address | undefined =>
   Predicate.hasProperty(options, "tuid") ? { tuid: (options as Address).tuid } : undefined
 
 const lockInfo = ({ attempts, kind, millis, tag, token }: Lock) => ({
@@ -119,12 +119,12 @@ const lockInfo = ({ attempts, kind, millis, tag, token }: Lock) => ({
 })
 
 /** A client, with timers; that of a hosted server can kill it. */
-const clientOf = (definition: Model.Definition, tuid: Tuple.Tuple) =>
+const makeClient = (definition: Model.Definition, tuid: Tuple.Tuple) =>
   Effect.flatMap(Tenant, (tenant) =>
     Effect.mapEager(Clients.keysOf(definition, tenant, tuid), (keys) => {
       const located = { definition, tenant, keys }
-      const made = Object.assign(typedClient(definition, Clients.client(located)), timersOf(located))
-      return definition.hosted ? Object.assign(made, { kill: Effect.suspend(() => remove(located)) }) : made
+      const client = Object.assign(toPublicClient(definition, Clients.client(located)), timersOf(located))
+      return definition.hosted ? Object.assign(client, { kill: Effect.suspend(() => remove(located)) }) : client
     }))
 
 /** The keys of the server whose handler runs. */
@@ -132,92 +132,92 @@ const selfKeys = (definition: Model.Definition, operation: string) =>
   Effect.map(self(definition, operation), (tuid) => (prefix: Uint8Array) => new ServerKeys(prefix, tuid, definition))
 
 /** The service class of a name or a protocol, and the options beside it; throws a `TypeError` for what is no definition. */
-export const define = (given: string | Protocol<string, Messages>, options: unknown): object => {
-  const [name, all] = namedOptions(given, options)
-  const definition = model(name, all)
-  return Object.assign(make(definition), isProtocol(given) ? given : protocol(name, all))
+export const define = (nameOrProtocol: string | Protocol<string, Messages>, options: unknown): object => {
+  const [name, definitionOptions] = resolveNameAndOptions(nameOrProtocol, options)
+  const definition = compileDefinition(name, definitionOptions)
+  return Object.assign(make(definition), isProtocol(nameOrProtocol) ? nameOrProtocol : compileProtocol(name, definitionOptions))
 }
 
 /** Everything of a service class but its types. */
 const make = (definition: Model.Definition): object => {
   const { name } = definition
   const Base = Context.Service<any, any>()(`effect-dgen/server/${name}`)
-  const { Actions, DeadLetters, effects, Locked } = servicesOf(definition)
-  const Hosting = Context.Service<any, Host>(`effect-dgen/server/${name}/host`)
+  const { Actions, DeadLetters, effects, Locked } = makeHandlerServices(definition)
+  const HostService = Context.Service<any, Host>(`effect-dgen/server/${name}/host`)
   const lockingTags = [...definition.messages.values()].flatMap((message) => message.locks ? [message.tag] : [])
-  const start = (behaviour: Model.Behaviour, started: Started) =>
+  const start = (behaviour: Model.Behaviour, options: StartOptions) =>
     Effect.flatMap(
-      Effect.andThen(checkBehaviour(definition, behaviour), checkOptions(name, started)),
-      (checked) =>
+      Effect.andThen(checkBehaviour(definition, behaviour), checkStartOptions(name, options)),
+      (validated) =>
         Effect.flatMap(effects, (handlers) =>
-          Effect.map(Runtime.start(behaviour, handlers, checked), (running) =>
-            typedRunning(definition, running)))
+          Effect.map(Runtime.start(behaviour, handlers, validated), (handle) =>
+            toPublicHandle(definition, handle)))
     )
   return Object.assign(Base, {
-    [DefinitionOf]: definition,
+    [DefinitionKey]: definition,
     behaviour: (input: any) => makeBehaviour(definition, input),
     action: (tag: string, payload?: unknown): Model.ActionRequest => ({ server: name, tag, payload }),
     layerActions: (handlers: any) =>
       handlersLayer(Actions, name, "handler of the action", [...definition.actions.keys()], handlers),
     layerLocked: (handlers: any) => handlersLayer(Locked, name, "locked handler", lockingTags, handlers),
-    layerDeadLetter: (handler: (letter: Model.DeadMessage) => Effect.Effect<void, never, any>) => {
+    layerDeadLetter: (handler: (deadLetter: Model.DeadLetterMessage) => Effect.Effect<void, never, any>) => {
       if (!Predicate.isFunction(handler)) throw new TypeError(`${name}: the handler of dead letters must be a function`)
       return Layer.effect(
         DeadLetters,
         Effect.map(
-          servicesHere,
-          (context) => (letter: Model.DeadMessage) => withCapturedContext(handler(letter), context)
+          captureServices,
+          (context) => (deadLetter: Model.DeadLetterMessage) => withCapturedContext(handler(deadLetter), context)
         )
       )
     },
-    layer: (behaviour: Model.Behaviour, started: Options = {}) =>
+    layer: (behaviour: Model.Behaviour, options: Options = {}) =>
       Layer.effect(
         Base,
-        start(behaviour, Predicate.isObject(started) ? { ...started, tuid: [name] } : started as never) as any
+        start(behaviour, Predicate.isObject(options) ? { ...options, tuid: [name] } : options as never) as any
       ),
     start,
-    ...(definition.hasDurable
+    ...(definition.hasDurableActions
       ? {
         durable: operationsOf(definition),
         layerDurable: (options?: DurableWorkerOptions) =>
           Layer.effectDiscard(
-            Effect.flatMap(checkDurable(name, options), (checked) =>
-              Effect.flatMap(Effect.service(Actions), (handlers) => open(definition, handlers, checked)))
+            Effect.flatMap(checkDurableWorkerOptions(name, options), (validated) =>
+              Effect.flatMap(Effect.service(Actions), (handlers) => open(definition, handlers, validated)))
           )
       }
       : {}),
-    client: (address?: Address) => clientOf(definition, lenientTuidOf(definition, address)),
+    client: (address?: Address) => makeClient(definition, resolveTuidUnchecked(definition, address)),
     layerHost: (behaviour: Model.Behaviour, options?: HostOptions) =>
       Layer.effect(
-        Hosting,
+        HostService,
         Effect.flatMap(
           Effect.andThen(checkBehaviour(definition, behaviour), checkHostOptions(name, options)),
-          (checked) => Effect.flatMap(effects, (handlers) => host(behaviour, handlers, checked))
+          (validated) => Effect.flatMap(effects, (handlers) => host(behaviour, handlers, validated))
         )
       ),
     hosted: (address?: Address) =>
       Effect.flatMap(
-        Effect.service(Hosting),
-        (made: Host) =>
+        Effect.service(HostService),
+        (localHost: Host) =>
           Effect.map(
-            hosted(made, lenientTuidOf(definition, address)),
-            (client) => ({ ...typedRunning(definition, client), kill: client.kill })
+            hosted(localHost, resolveTuidUnchecked(definition, address)),
+            (client) => ({ ...toPublicHandle(definition, client), kill: client.kill })
           )
       ),
-    list: (options?: unknown) => Effect.flatMap(checkList(name, options), (page) => list(definition, page)),
+    list: (options?: unknown) => Effect.flatMap(checkListOptions(name, options), (query) => list(definition, query)),
     castSelfTx: (tag: string, payload?: unknown, options?: unknown) =>
       Runtime.castSelfTx(definition, "castSelfTx", [[tag, payload, options]]),
     castLaterTx: (tag: string, ...args: ReadonlyArray<unknown>) =>
       withTuid(
         definition,
-        whichOf(argumentsOf(definition, tag, args)[1]),
+        addressFromTimerOptions(argumentsOf(definition, tag, args)[1]),
         (tuid) =>
           castLaterTx(definition, (prefix) => new ServerKeys(prefix, tuid, definition), "castLaterTx", tag, args)
       ),
     castLaterSelfTx: (tag: string, ...args: ReadonlyArray<unknown>) =>
       Effect.flatMap(
         selfKeys(definition, "castLaterSelfTx"),
-        (keysOf) => castLaterTx(definition, keysOf, "castLaterSelfTx", tag, args)
+        (makeKeys) => castLaterTx(definition, makeKeys, "castLaterSelfTx", tag, args)
       ),
     cancelTimerTx: (id: unknown, address?: Address) =>
       withTuid(
@@ -226,17 +226,17 @@ const make = (definition: Model.Definition): object => {
         (tuid) => cancelTimerTx(definition, (prefix) => new ServerKeys(prefix, tuid, definition), id)
       ),
     cancelTimerSelfTx: (id: unknown) =>
-      Effect.flatMap(selfKeys(definition, "cancelTimerSelfTx"), (keysOf) => cancelTimerTx(definition, keysOf, id)),
+      Effect.flatMap(selfKeys(definition, "cancelTimerSelfTx"), (makeKeys) => cancelTimerTx(definition, makeKeys, id)),
     castTx: (tag: string, payload?: unknown, address?: Address) =>
       withTuid(
         definition,
         address,
-        (tuid) => Runtime.castAllTx(definition, tuid, "castTx", [[tag, payload, keyOf(address)]])
+        (tuid) => Runtime.castAllTx(definition, tuid, "castTx", [[tag, payload, extractIdempotencyOptions(address)]])
       ),
     castAllTx: (messages: any, address?: Address) =>
       withTuid(definition, address, (tuid) => Runtime.castAllTx(definition, tuid, "castAllTx", messages)),
     replyTo: (from: Model.From, exit: any) => replyTo(definition, from, exit),
-    queue: (address?: Address) => queueOf(definition, lenientTuidOf(definition, address)),
+    queue: (address?: Address) => queueOf(definition, resolveTuidUnchecked(definition, address)),
     lock: (address?: Address) =>
       withTuid(definition, address, (tuid) => Effect.map(LockAdmin.lock(definition, tuid), Option.map(lockInfo))),
     unlock: (address?: Address) => withTuid(definition, address, (tuid) => LockAdmin.unlock(definition, tuid))
@@ -252,24 +252,24 @@ const makeBehaviour = (
   if (!Effect.isEffect(input.init) && !Predicate.isFunction(input.init)) {
     throw new TypeError(`${definition.name}: init must be an Effect, or a function that returns one`)
   }
-  const init = (options: { readonly tuid: Tuple.Tuple }): Effect.Effect<Model.Initial, unknown, Transaction> => {
-    const made: unknown = Predicate.isFunction(input.init) ? input.init(options) : input.init
-    if (!Effect.isEffect(made)) throw new TypeError(`${definition.name}: init must return an Effect, not ${formatValue(made)}`)
+  const init = (options: { readonly tuid: Tuple.Tuple }): Effect.Effect<Model.InitialState, unknown, Transaction> => {
+    const effect: unknown = Predicate.isFunction(input.init) ? input.init(options) : input.init
+    if (!Effect.isEffect(effect)) throw new TypeError(`${definition.name}: init must return an Effect, not ${formatValue(effect)}`)
     return Effect.mapEager(
-      made as Effect.Effect<any, unknown, Transaction>,
-      (first: any) => Predicate.isTagged(first, "At") ? first as any : { tuid: undefined, state: first }
+      effect as Effect.Effect<any, unknown, Transaction>,
+      (initial: any) => Predicate.isTagged(initial, "At") ? initial as any : { tuid: undefined, state: initial }
     )
   }
   return { definition, init, handlers: new Map(Object.entries(input.handlers)) }
 }
 
 /** The key of a cast that is part of a transaction stands beside its tuid. */
-const keyOf = (address: Address | undefined): unknown =>
+const extractIdempotencyOptions = (address: Address | undefined): unknown =>
   Predicate.isObject(address) && (address as IdempotencyOptions).idempotencyKey !== undefined
     ? { idempotencyKey: (address as IdempotencyOptions).idempotencyKey }
     : undefined
 
-const timed = (
+const withCallOptions = (
   definition: Model.Definition,
   operation: string,
   run: (tag: string, payload: unknown, timeoutMillis: number, key?: string) => Effect.Effect<unknown, unknown>
@@ -279,18 +279,18 @@ const timed = (
     definition.messages.get(tag)?.payload !== undefined || args.length !== 1 || !isCallOptions(args[0])
       ? args
       : [undefined, args[0]]
-  const timeout = checkTimeout(definition.name, options as CallOptions)
-  const keyed = operation === "call"
+  const timeout = checkCallTimeout(definition.name, options as CallOptions)
+  const idempotencyKey = operation === "call"
     ? Effect.fromResult(checkKey(definition.name, options))
-    : withoutKey(definition, operation, options)
+    : rejectIdempotencyKey(definition, operation, options)
   return Effect.withFiber((fiber) =>
     dieIfInHandler(fiber, operation) ??
-      Effect.flatMapEager(timeout, (millis) => Effect.flatMapEager(keyed, (key) => run(tag, payload, millis, key)))
+      Effect.flatMapEager(timeout, (millis) => Effect.flatMapEager(idempotencyKey, (key) => run(tag, payload, millis, key)))
   )
 }
 
 /** What goes past the queue has no key. */
-const withoutKey = ({ name }: Model.Definition, operation: string, options: unknown) =>
+const rejectIdempotencyKey = ({ name }: Model.Definition, operation: string, options: unknown) =>
   Predicate.isObject(options) && (options as CallOptions).idempotencyKey !== undefined
     ? Effect.fail(new InvalidOption({ server: name, option: "idempotencyKey", problem: `is not taken by ${operation}: use call` }))
     : Effect.undefined
@@ -299,16 +299,16 @@ const withoutKey = ({ name }: Model.Definition, operation: string, options: unkn
 const isCallOptions = (value: unknown): boolean =>
   Predicate.isObject(value) && Object.keys(value).every((name) => name === "timeout" || name === "idempotencyKey")
 
-const typedClient = <A extends Model.Client>(definition: Model.Definition, client: A) => ({
+const toPublicClient = <A extends Model.Client>(definition: Model.Definition, client: A) => ({
   ...client,
-  call: timed(definition, "call", client.call)
+  call: withCallOptions(definition, "call", client.call)
 })
 
-const typedRunning = <A extends Pick<Model.Handle, "call" | "priorityCall">>(
+const toPublicHandle = <A extends Pick<Model.Handle, "call" | "priorityCall">>(
   definition: Model.Definition,
-  running: A
+  handle: A
 ) => ({
-  ...running,
-  call: timed(definition, "call", running.call),
-  priorityCall: timed(definition, "priorityCall", running.priorityCall)
+  ...handle,
+  call: withCallOptions(definition, "call", handle.call),
+  priorityCall: withCallOptions(definition, "priorityCall", handle.priorityCall)
 })

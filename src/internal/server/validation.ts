@@ -19,45 +19,45 @@ import type { ListQuery } from "./lifecycle/list.ts"
 import { problemOfTuid } from "./storage/layout.ts"
 
 /** A call waits five seconds when it does not say how long (as in Erlang). */
-const CALL_TIMEOUT_DEFAULT = Duration.seconds(5)
+const DEFAULT_CALL_TIMEOUT = Duration.seconds(5)
 
 /** Longer than a deployment takes from its first process to its last. */
-const UNDECODABLE_GRACE_DEFAULT = Duration.minutes(10)
+const DEFAULT_UNDECODABLE_GRACE = Duration.minutes(10)
 
 /** A larger batch would not fit a transaction's five seconds. */
 export const CONSUME_K_LIMIT = 1_000
 
 /** Actions and locked handlers have so long to end with their server: less than supervisors wait before they kill. */
-const SHUTDOWN_GRACE_DEFAULT = Duration.seconds(10)
+const DEFAULT_SHUTDOWN_GRACE = Duration.seconds(10)
 
-type Started = Options & { readonly tuid: Tuple.Tuple }
+type StartOptions = Options & { readonly tuid: Tuple.Tuple }
 
 const invalid = (server: string, option: string, problem: string) =>
   Effect.fail(new InvalidOption({ server, option, problem }))
 
 /** The options of a start, with their defaults. */
-export const checkOptions = (server: string, options: Started): Effect.Effect<Model.Options, InvalidOption> => {
+export const checkStartOptions = (server: string, options: StartOptions): Effect.Effect<Model.Options, InvalidOption> => {
   if (!Predicate.isObject(options)) return invalid(server, "options", `must be an object, not ${formatValue(options)}`)
   const { consumeK = 1, deadLetterThreshold = Infinity, lockTimeout = Duration.infinity } = options
   if (!Number.isInteger(consumeK) || consumeK < 1 || consumeK > CONSUME_K_LIMIT) {
     return invalid(server, "consumeK", `must be a whole number from 1 to ${CONSUME_K_LIMIT}, not ${formatValue(consumeK)}`)
   }
   if (deadLetterThreshold !== Infinity && (!Number.isInteger(deadLetterThreshold) || deadLetterThreshold < 1)) {
-    const given = formatValue(deadLetterThreshold)
-    return invalid(server, "deadLetterThreshold", `must be a whole number above zero, or Infinity, not ${given}`)
+    const actual = formatValue(deadLetterThreshold)
+    return invalid(server, "deadLetterThreshold", `must be a whole number above zero, or Infinity, not ${actual}`)
   }
   const lockTimeoutMillis = millisOfDuration(lockTimeout)
   if (!(lockTimeoutMillis > 0)) {
     return invalid(server, "lockTimeout", `must be a duration above zero, not ${formatValue(lockTimeout)}`)
   }
-  const { actionTimeout = Duration.infinity, shutdownGrace = SHUTDOWN_GRACE_DEFAULT } = options
+  const { actionTimeout = Duration.infinity, shutdownGrace = DEFAULT_SHUTDOWN_GRACE } = options
   const shutdownGraceMillis = millisOfDuration(shutdownGrace)
   if (!(shutdownGraceMillis >= 0)) return invalid(server, "shutdownGrace", `must be a duration, not ${formatValue(shutdownGrace)}`)
   const actionTimeoutMillis = millisOfDuration(actionTimeout)
   if (!(actionTimeoutMillis > 0)) {
     return invalid(server, "actionTimeout", `must be a duration above zero, not ${formatValue(actionTimeout)}`)
   }
-  const { undecodableGrace = UNDECODABLE_GRACE_DEFAULT } = options
+  const { undecodableGrace = DEFAULT_UNDECODABLE_GRACE } = options
   const undecodableGraceMillis = millisOfDuration(undecodableGrace)
   if (!(undecodableGraceMillis >= 0)) {
     return invalid(server, "undecodableGrace", `must be a duration, zero or more, not ${formatValue(undecodableGrace)}`)
@@ -90,55 +90,55 @@ export const checkOptions = (server: string, options: Started): Effect.Effect<Mo
 const HOST_DEFAULTS = { concurrency: 64, maxLocked: 1_000, maxResident: 10_000 }
 
 /** More of anything is a mistake: each costs a fiber or a state in memory. */
-const HOST_LIMIT = 1_000_000
+const MAX_HOST_OPTION = 1_000_000
 
-const IDLE_TIME_TO_LIVE_DEFAULT = Duration.minutes(5)
+const DEFAULT_IDLE_TIME_TO_LIVE = Duration.minutes(5)
 
 /** The options of a host, with their defaults. */
 export const checkHostOptions = (
   server: string,
-  given: HostOptions | undefined
+  input: HostOptions | undefined
 ): Effect.Effect<Model.HostOptions, InvalidOption> => {
-  const options: HostOptions = given ?? {}
-  if (!Predicate.isObject(given ?? {})) return invalid(server, "options", `must be an object, not ${formatValue(given)}`)
-  const numbers = { ...HOST_DEFAULTS }
+  const options: HostOptions = input ?? {}
+  if (!Predicate.isObject(input ?? {})) return invalid(server, "options", `must be an object, not ${formatValue(input)}`)
+  const limits = { ...HOST_DEFAULTS }
   for (const option of ["concurrency", "maxLocked", "maxResident"] as const) {
     const value = options[option] ?? HOST_DEFAULTS[option]
-    const least = option === "maxResident" ? 0 : 1
-    if (!Number.isInteger(value) || value < least || value > HOST_LIMIT) {
-      return invalid(server, option, `must be a whole number from ${least} to ${HOST_LIMIT}, not ${formatValue(value)}`)
+    const min = option === "maxResident" ? 0 : 1
+    if (!Number.isInteger(value) || value < min || value > MAX_HOST_OPTION) {
+      return invalid(server, option, `must be a whole number from ${min} to ${MAX_HOST_OPTION}, not ${formatValue(value)}`)
     }
-    numbers[option] = value
+    limits[option] = value
   }
   for (const option of ["consume", "reset", "tuid"]) {
     if (option in options) return invalid(server, option, "is no option of a host: leave it out")
   }
-  const { idleTimeToLive = IDLE_TIME_TO_LIVE_DEFAULT } = options
+  const { idleTimeToLive = DEFAULT_IDLE_TIME_TO_LIVE } = options
   const idleTimeToLiveMillis = millisOfDuration(idleTimeToLive)
   if (!(idleTimeToLiveMillis > 0)) {
     return invalid(server, "idleTimeToLive", `must be a duration above zero, not ${formatValue(idleTimeToLive)}`)
   }
   return Effect.map(
-    checkOptions(server, { ...options, tuid: [server] }),
-    (checked) => ({ ...checked, ...numbers, idleTimeToLiveMillis })
+    checkStartOptions(server, { ...options, tuid: [server] }),
+    (validated) => ({ ...validated, ...limits, idleTimeToLiveMillis })
   )
 }
 
 /** How many durable actions run together, when their worker does not say: as many as a host lets servers work. */
-const DURABLE_CONCURRENCY_DEFAULT = 64
+const DEFAULT_DURABLE_CONCURRENCY = 64
 
 /** More is a mistake: each holds a lease that has to be renewed. */
-const DURABLE_CONCURRENCY_LIMIT = 10_000
+const MAX_DURABLE_CONCURRENCY = 10_000
 
 /** The options of a worker of durable actions, with their defaults. */
-export const checkDurable = (
+export const checkDurableWorkerOptions = (
   server: string,
   options: DurableWorkerOptions | undefined = {}
 ): Effect.Effect<Required<DurableWorkerOptions>, InvalidOption> => {
   if (!Predicate.isObject(options)) return invalid(server, "options", `must be an object, not ${formatValue(options)}`)
-  const { concurrency = DURABLE_CONCURRENCY_DEFAULT, shutdownGrace = SHUTDOWN_GRACE_DEFAULT }: DurableWorkerOptions = options
-  if (!Number.isInteger(concurrency) || concurrency < 1 || concurrency > DURABLE_CONCURRENCY_LIMIT) {
-    const range = `from 1 to ${DURABLE_CONCURRENCY_LIMIT}`
+  const { concurrency = DEFAULT_DURABLE_CONCURRENCY, shutdownGrace = DEFAULT_SHUTDOWN_GRACE }: DurableWorkerOptions = options
+  if (!Number.isInteger(concurrency) || concurrency < 1 || concurrency > MAX_DURABLE_CONCURRENCY) {
+    const range = `from 1 to ${MAX_DURABLE_CONCURRENCY}`
     return invalid(server, "concurrency", `must be a whole number ${range}, not ${formatValue(concurrency)}`)
   }
   if (!(millisOfDuration(shutdownGrace) >= 0)) return invalid(server, "shutdownGrace", `must be a duration, not ${formatValue(shutdownGrace)}`)
@@ -146,15 +146,15 @@ export const checkDurable = (
 }
 
 /** Tuids that one look lists, when it does not say, and at the most. */
-const LIST_DEFAULT = 100
-const LIST_LIMIT = 1_000
+const DEFAULT_PAGE_SIZE = 100
+const MAX_PAGE_SIZE = 1_000
 
 /** Which servers to list. */
-export const checkList = (server: string, options: unknown = {}): Effect.Effect<ListQuery, InvalidOption> => {
+export const checkListOptions = (server: string, options: unknown = {}): Effect.Effect<ListQuery, InvalidOption> => {
   if (!Predicate.isObject(options)) return invalid(server, "options", `must be an object, not ${formatValue(options)}`)
-  const { cursor, limit = LIST_DEFAULT, prefix } = options as Record<string, unknown>
-  if (!Number.isInteger(limit) || (limit as number) < 1 || (limit as number) > LIST_LIMIT) {
-    return invalid(server, "limit", `must be a whole number from 1 to ${LIST_LIMIT}, not ${formatValue(limit)}`)
+  const { cursor, limit = DEFAULT_PAGE_SIZE, prefix } = options as Record<string, unknown>
+  if (!Number.isInteger(limit) || (limit as number) < 1 || (limit as number) > MAX_PAGE_SIZE) {
+    return invalid(server, "limit", `must be a whole number from 1 to ${MAX_PAGE_SIZE}, not ${formatValue(limit)}`)
   }
   for (const [option, value] of [["prefix", prefix], ["cursor", cursor]] as const) {
     const problem = value === undefined ? undefined : problemOfTuid(value)
@@ -173,12 +173,12 @@ export const checkBehaviour = (
     : invalid(definition.name, "behaviour", `must be made by the behaviour function of ${definition.name}`)
 
 /** The time limit of a call, from its options. */
-export const checkTimeout = (
+export const checkCallTimeout = (
   server: string,
   options: { readonly timeout?: Duration.Input | undefined }
 ): Effect.Effect<number, InvalidOption> => {
   if (!Predicate.isObject(options)) return invalid(server, "timeout", `must be in an object, not ${formatValue(options)}`)
-  const { timeout = CALL_TIMEOUT_DEFAULT } = options
+  const { timeout = DEFAULT_CALL_TIMEOUT } = options
   const millis = millisOfDuration(timeout)
   return millis > 0 && millis <= MAX_CALL_TIMEOUT_MILLIS
     ? Effect.succeed(millis)
@@ -186,12 +186,12 @@ export const checkTimeout = (
 }
 
 /** The tuid of one of many servers; the default is the server's name. */
-export const tuidOf = (
+export const resolveTuid = (
   definition: Model.Definition,
   address: Address | undefined
 ): Effect.Effect<Tuple.Tuple, InvalidTuid> => {
   const { hosted, name } = definition
-  const tuid = lenientTuidOf(definition, address)
+  const tuid = resolveTuidUnchecked(definition, address)
   const problem = problemOfTuid(tuid, hosted)
   return problem === undefined ? Effect.succeed(tuid) : Effect.fail(new InvalidTuid({ server: name, problem }))
 }
@@ -200,15 +200,15 @@ export const tuidOf = (
  * The same, without validating the tuid. An argument that fails to name a server must not address the default one: for a
  * non-object, a misspelt option or a hosted server's undefined tuid, the result is invalid and is rejected where it is used.
  */
-export const lenientTuidOf = ({ hosted, name }: Model.Definition, address: Address | undefined): Tuple.Tuple => {
+export const resolveTuidUnchecked = ({ hosted, name }: Model.Definition, address: Address | undefined): Tuple.Tuple => {
   if (address === undefined) return [name]
   if (Predicate.isObject(address) && address.tuid !== undefined) return address.tuid as Tuple.Tuple
   return problemOfOptions(address, hosted ? ["idempotencyKey"] : ["idempotencyKey", "tuid"]) === undefined ? [name] : undefined as never
 }
 
 /** Throws a `TypeError` where an object of functions has none of some names. */
-export const checkHandlers = (server: string, what: string, tags: Iterable<string>, handlers: unknown): void => {
-  const given = Predicate.isObject(handlers) ? handlers : {}
-  const missing = [...tags].filter((tag) => !Predicate.isFunction(given[tag]))
-  if (missing.length > 0) throw new TypeError(`${server}: there is no ${what} for ${missing.join(", ")}`)
+export const checkHandlers = (server: string, label: string, tags: Iterable<string>, handlers: unknown): void => {
+  const byTag = Predicate.isObject(handlers) ? handlers : {}
+  const missing = [...tags].filter((tag) => !Predicate.isFunction(byTag[tag]))
+  if (missing.length > 0) throw new TypeError(`${server}: there is no ${label} for ${missing.join(", ")}`)
 }

@@ -236,7 +236,7 @@ storeSuite((name, backend) => {
     live(
       "an answer, or a caller, that is none is a defect that says so",
       Effect.gen(function*() {
-        const from = { server: "Till", tag: "Total", tuid, process: new Uint8Array(20), id: 1, millis: 1 }
+        const from = { server: "Till", tag: "Total", tuid, process: new Uint8Array(20), id: 1, sentAtMillis: 1 }
         const replies = [
           ...[undefined, null, "x", {}, { ...from, tuid: "x" }, { ...from, process: "x" }, { ...from, id: {} }]
             .map((caller) => loose.replyTo(caller, Exit.succeed(1))),

@@ -34,11 +34,11 @@ export const replyTo = (
     }
     const { bytes, problem } = Answers.encodeChecked(message, exit)
     if (problem !== undefined) return wrong(problem)
-    const caller = { instance: from.process, id: from.id, millis: from.millis }
+    const caller = { instance: from.process, id: from.id, millis: from.sentAtMillis }
     const keys = new ServerKeys(tx.prefix, from.tuid, definition)
     const answered = answerCaller(keys, tx, caller, bytes)
-    const { key, message: id } = from
-    return key === undefined || id === undefined
+    const { idempotencyKey, messageId: id } = from
+    return idempotencyKey === undefined || id === undefined
       ? answered
-      : Effect.andThen(answered, settle(tx, definition, keys, { key, message: id, tag: from.tag, answer: bytes }))
+      : Effect.andThen(answered, settle(tx, definition, keys, { key: idempotencyKey, message: id, tag: from.tag, answer: bytes }))
   }).pipe(Effect.asVoid)

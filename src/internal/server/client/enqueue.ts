@@ -18,7 +18,7 @@ import { currentTraceContext } from "../../telemetry/traceContext.ts"
 import { CHUNK_BYTES } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { InvalidOption, InvalidPayload, PayloadTooLarge, QueueFull, UnknownMessage } from "../definition/errors.ts"
-import type { CastInput, Definition, Kind, Message } from "../definition/model.ts"
+import type { CastInput, Definition, MessageKind, Message } from "../definition/model.ts"
 import { identityOf, ServerKeys } from "../storage/layout.ts"
 import { declareSecrets, sendsSecrets } from "../storage/manifest.ts"
 
@@ -60,7 +60,7 @@ export const checkKey = (server: string, options: unknown): Result.Result<string
 /** Checks a message against a protocol. */
 export const check = (
   who: Recipient,
-  kinds: ReadonlyArray<Kind>,
+  kinds: ReadonlyArray<MessageKind>,
   operation: string,
   tag: string,
   payload: unknown,

@@ -16,7 +16,7 @@ import {
   ServerStopped,
   TooManyIdempotencyKeys
 } from "../definition/errors.ts"
-import type { Answer, Message } from "../definition/model.ts"
+import type { ReplyExit, Message } from "../definition/model.ts"
 import { type Addressed, identityOf } from "../storage/layout.ts"
 
 const SUCCESS = 0
@@ -64,10 +64,10 @@ export interface Encoded {
 }
 
 /** The bytes of what a handler answered; one that does not fit its schema becomes an answer that says so (rule R9). */
-export const encode = (message: Message, answer: Answer): Uint8Array => encodeChecked(message, answer).bytes
+export const encode = (message: Message, answer: ReplyExit): Uint8Array => encodeChecked(message, answer).bytes
 
 /** Like `encode`, with what is wrong. */
-export const encodeChecked = (message: Message, answer: Answer): Encoded => {
+export const encodeChecked = (message: Message, answer: ReplyExit): Encoded => {
   if (Exit.isSuccess(answer)) return encodeWith(SUCCESS, "reply", message, answer.value)
   for (const reason of answer.cause.reasons) {
     if (reason._tag === "Fail") return encodeWith(FAILURE, "error", message, reason.error)
@@ -96,7 +96,7 @@ const encodeWith = (kind: number, what: string, message: Message, value: unknown
 }
 
 /** What a call ends with. */
-export const decode = (who: Addressed, message: Message, bytes: Uint8Array): Answer => {
+export const decode = (who: Addressed, message: Message, bytes: Uint8Array): ReplyExit => {
   const tag = message.tag
   const unreadable = (problem: string) => Exit.fail(new HandlerCrashed({ ...identityOf(who), tag, cause: problem }))
   const data = unpackValue(bytes)

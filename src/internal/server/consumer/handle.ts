@@ -32,7 +32,7 @@ import {
   ServerKilled,
   type ServerStopped
 } from "../definition/errors.ts"
-import type { Client, Kind, Handle } from "../definition/model.ts"
+import type { Client, MessageKind, Handle } from "../definition/model.ts"
 import { endError, gone, isEnded, type Server } from "../dispatch/instance.ts"
 import { kill } from "../lifecycle/kill.ts"
 import { identityOf } from "../storage/layout.ts"
@@ -198,7 +198,7 @@ const calling = (server: Server, operation: string, way: Way): Client["call"] =>
 }
 
 /** Handles a message that is no call at once. */
-const telling = (server: Server, kinds: ReadonlyArray<Kind>, operation: string) => (tag: string, payload: unknown) =>
+const telling = (server: Server, kinds: ReadonlyArray<MessageKind>, operation: string) => (tag: string, payload: unknown) =>
   forbidInHandler(
     operation,
     unlessEnded(

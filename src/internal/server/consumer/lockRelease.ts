@@ -23,7 +23,7 @@ import { signalKey } from "../../transaction/watch.ts"
 import { runsFor } from "../client/enqueue.ts"
 import * as Answers from "../client/replyCodec.ts"
 import { answerCaller, leaveOpen } from "../client/replyDelivery.ts"
-import type { LockedOutcome, Message, Settled } from "../definition/model.ts"
+import type { LockedOutcome, Message, FinalOutcome } from "../definition/model.ts"
 import { fullIn, pauses } from "../dispatch/backpressure.ts"
 import {
   gone,
@@ -324,7 +324,7 @@ const outcomeOf = Effect.fnUntraced(function*(
     const callback = Effect.suspend(() => {
       const result = outcome.apply(loaded.state)
       return (Effect.isEffect(result) ? result : Effect.succeed(result)) as Effect.Effect<
-        Settled,
+        FinalOutcome,
         unknown,
         Transaction
       >

@@ -18,7 +18,7 @@ import { transact } from "../../transaction/retryLoop.ts"
 import * as Clients from "../client/client.ts"
 import { runningIn, type Within } from "../client/reentrancy.ts"
 import { InvalidOption } from "../definition/errors.ts"
-import type { Behaviour, Effects, Options } from "../definition/model.ts"
+import type { Behaviour, SideEffectHandlers, Options } from "../definition/model.ts"
 import { make, type Server } from "../dispatch/instance.ts"
 import { PureRunner } from "../dispatch/purity.ts"
 import { startExpiry } from "../lifecycle/expiry.ts"
@@ -118,7 +118,7 @@ const runConsumer = (server: Server): Effect.Effect<unknown> =>
   })
 
 /** Starts a server. */
-export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: Effects, options: Options) {
+export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: SideEffectHandlers, options: Options) {
   const tenant = yield* Tenant
   const { definition } = behaviour
   const own = yield* Clients.keysOf(definition, tenant, options.tuid)

@@ -22,7 +22,7 @@ import type * as Errors from "./errors.ts"
 import type * as Model from "./model.ts"
 import type { HostOptions, Options, TimerOptions, Address, AddressArgs, HostedAddress } from "./options.ts"
 import type { ActionRequest } from "./outcome.ts"
-import type * as D from "./protocol.ts"
+import type * as ProtocolTypes from "./protocol.ts"
 import type { ActionsOf, DeadLettersOf, Hosted, LockedOf, Requirements } from "./requirements.ts"
 
 /**
@@ -31,10 +31,10 @@ import type { ActionsOf, DeadLettersOf, Hosted, LockedOf, Requirements } from ".
  * @since 0.1.0
  * @category errors
  */
-export type CastError = RefusedError | Errors.QueueFull | Errors.InvalidOption | BackendError
+export type CastError = InvalidMessageError | Errors.QueueFull | Errors.InvalidOption | BackendError
 
 /** What a message can be refused with, whichever way it takes. */
-type RefusedError = Errors.InvalidPayload | Errors.UnknownMessage | Errors.PayloadTooLarge
+type InvalidMessageError = Errors.InvalidPayload | Errors.UnknownMessage | Errors.PayloadTooLarge
 
 /**
  * What a cast as part of a transaction can fail with. It has written nothing then.
@@ -42,7 +42,7 @@ type RefusedError = Errors.InvalidPayload | Errors.UnknownMessage | Errors.Paylo
  * @since 0.1.0
  * @category errors
  */
-export type CastTxError = RefusedError | Errors.QueueFull | Errors.InvalidOption | Errors.InvalidTuid
+export type CastTxError = InvalidMessageError | Errors.QueueFull | Errors.InvalidOption | Errors.InvalidTuid
 
 /**
  * What setting a timer can fail with. It has written nothing then.
@@ -72,7 +72,7 @@ export interface TimerInfo {
  * @category errors
  */
 export type PriorityError =
-  | RefusedError
+  | InvalidMessageError
   | BackendError
   | Errors.HandlerCrashed
   | Errors.Locked
@@ -132,16 +132,16 @@ export interface Client<M, State> {
    * A call whose time is over, or that is interrupted, may still be handled. With a `key` it can be sent again: within the
    * definition's `idempotencyRetention` all messages with one key take effect once, and get the same answer.
    */
-  readonly call: <T extends D.CallTag<M>>(
+  readonly call: <T extends ProtocolTypes.CallTag<M>>(
     tag: T,
-    ...args: D.CallArgs<D.PayloadOf<M[T]>>
-  ) => Effect.Effect<D.SuccessOf<M[T]>, D.ErrorOf<M[T]> | CallError>
+    ...args: ProtocolTypes.CallArgs<ProtocolTypes.PayloadOf<M[T]>>
+  ) => Effect.Effect<ProtocolTypes.SuccessOf<M[T]>, ProtocolTypes.ErrorOf<M[T]> | CallError>
   /**
    * Sends a message: it is durable when the effect succeeds. With a `key` it takes effect once, however often it is sent.
    */
-  readonly cast: <T extends D.CastTag<M>>(
+  readonly cast: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,
-    ...args: D.PayloadArgs<D.PayloadOf<M[T]>, [options?: D.IdempotencyOptions]>
+    ...args: ProtocolTypes.PayloadArgs<ProtocolTypes.PayloadOf<M[T]>, [options?: ProtocolTypes.IdempotencyOptions]>
   ) => Effect.Effect<void, CastError>
   /** Sends messages, all or none, in their order. */
   readonly castAll: (messages: ReadonlyArray<CastInput<M>>) => Effect.Effect<void, CastError>
@@ -182,9 +182,9 @@ export interface Client<M, State> {
    * // => [["ada", "plants"], true, ["call Ada now"], []]
    * ```
    */
-  readonly castLater: <T extends D.CastTag<M>>(
+  readonly castLater: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,
-    ...args: D.LaterArgs<D.PayloadOf<M[T]>, TimerOptions>
+    ...args: ProtocolTypes.TimerArgs<ProtocolTypes.PayloadOf<M[T]>, TimerOptions>
   ) => Effect.Effect<string, CastLaterError | BackendError>
   /** Cancels a timer. Succeeds with whether that prevented a message. */
   readonly cancelTimer: (id: string) => Effect.Effect<boolean, Errors.InvalidOption | BackendError>
@@ -194,7 +194,7 @@ export interface Client<M, State> {
   readonly result: (
     idempotencyKey: string
   ) => Effect.Effect<
-    IdempotencyResult<D.SuccessOf<M[D.CallTag<M>]>, D.ErrorOf<M[D.CallTag<M>]>>,
+    IdempotencyResult<ProtocolTypes.SuccessOf<M[ProtocolTypes.CallTag<M>]>, ProtocolTypes.ErrorOf<M[ProtocolTypes.CallTag<M>]>>,
     Errors.InvalidOption | BackendError
   >
   /** How many messages wait, or are under the lock; one that came past the queue does not count. */
@@ -237,10 +237,10 @@ export interface HostedClient<M, State>
  * @category models
  */
 export type CastInput<M> = {
-  [T in D.CastTag<M>]: D.IsNone<D.PayloadOf<M[T]>> extends true
-    ? readonly [tag: T, payload?: undefined, options?: D.IdempotencyOptions]
-    : readonly [tag: T, payload: D.PayloadOf<M[T]>, options?: D.IdempotencyOptions]
-}[D.CastTag<M>]
+  [T in ProtocolTypes.CastTag<M>]: ProtocolTypes.HasNoPayload<ProtocolTypes.PayloadOf<M[T]>> extends true
+    ? readonly [tag: T, payload?: undefined, options?: ProtocolTypes.IdempotencyOptions]
+    : readonly [tag: T, payload: ProtocolTypes.PayloadOf<M[T]>, options?: ProtocolTypes.IdempotencyOptions]
+}[ProtocolTypes.CastTag<M>]
 
 /**
  * A server that runs in this process.
@@ -251,19 +251,19 @@ export type CastInput<M> = {
 export interface Handle<M, State> extends Client<M, State> {
   readonly tuid: Tuple.Tuple
   /** Like `call`, past the queue, and without a key. A crash of the handler is answered with `HandlerCrashed`. */
-  readonly priorityCall: <T extends D.CallTag<M>>(
+  readonly priorityCall: <T extends ProtocolTypes.CallTag<M>>(
     tag: T,
-    ...args: D.CallArgs<D.PayloadOf<M[T]>, D.PriorityOptions>
-  ) => Effect.Effect<D.SuccessOf<M[T]>, D.ErrorOf<M[T]> | CallError>
+    ...args: ProtocolTypes.CallArgs<ProtocolTypes.PayloadOf<M[T]>, ProtocolTypes.PriorityCallOptions>
+  ) => Effect.Effect<ProtocolTypes.SuccessOf<M[T]>, ProtocolTypes.ErrorOf<M[T]> | CallError>
   /** Handles a cast at once, past the queue; one that crashes fails with `HandlerCrashed` and is lost. */
-  readonly priorityCast: <T extends D.CastTag<M>>(
+  readonly priorityCast: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,
-    ...args: D.PayloadArgs<D.PayloadOf<M[T]>>
+    ...args: ProtocolTypes.PayloadArgs<ProtocolTypes.PayloadOf<M[T]>>
   ) => Effect.Effect<void, PriorityError>
   /** Handles an info message at once, past the queue; one that crashes fails with `HandlerCrashed` and is lost. */
-  readonly info: <T extends D.InfoTag<M>>(
+  readonly info: <T extends ProtocolTypes.InfoTag<M>>(
     tag: T,
-    ...args: D.PayloadArgs<D.PayloadOf<M[T]>>
+    ...args: ProtocolTypes.PayloadArgs<ProtocolTypes.PayloadOf<M[T]>>
   ) => Effect.Effect<void, PriorityError>
   /**
    * Ends this process's handle after the transaction in flight and its actions. Calls of the handle that wait, and
@@ -300,7 +300,7 @@ export interface LockInfo {
   readonly token: string
   readonly since: DateTime.Utc
   readonly tag: string
-  readonly kind: Model.Kind
+  readonly kind: Model.MessageKind
   readonly attempts: number | undefined
 }
 
@@ -311,35 +311,35 @@ export interface LockInfo {
  * @category models
  */
 export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted extends boolean = false>
-  extends Context.ServiceClass<Self, Name, Handle<M, State>>, D.Typed<State, M, A>, D.Protocol<Name, M>
+  extends Context.ServiceClass<Self, Name, Handle<M, State>>, ProtocolTypes.HasServerTypes<State, M, A>, ProtocolTypes.Protocol<Name, M>
 {
   /** The pure part: `init`, which makes the first state, and a handler for each message. */
   readonly behaviour: <E = never>(options: {
-    readonly init: IsHosted extends true ? D.HostedInit<State, E> : D.Init<State, E>
-    readonly handlers: D.Handlers<M, State, Name>
+    readonly init: IsHosted extends true ? ProtocolTypes.HostedInit<State, E> : ProtocolTypes.Init<State, E>
+    readonly handlers: ProtocolTypes.Handlers<M, State, Name>
   }) => Behaviour<Self, E>
   /** An action for an outcome. */
   readonly action: <T extends keyof A & string>(
     tag: T,
-    ...args: D.PayloadArgs<D.ActionPayload<A[T]>>
+    ...args: ProtocolTypes.PayloadArgs<ProtocolTypes.ActionPayload<A[T]>>
   ) => ActionRequest<Name>
   /**
    * The action handlers, with whatever services they need. Those of durable actions get `(payload, { id, tuid, attempt })`, and
    * may fail: that is a failed attempt.
    */
-  readonly layerActions: <H extends D.ActionHandlers<A, State, any>>(
-    handlers: H & D.ActionHandlers<A, State, any> & D.NoOthers<H, keyof A>
-  ) => Layer.Layer<ActionsOf<Name>, never, D.ServicesOf<H>>
+  readonly layerActions: <H extends ProtocolTypes.ActionHandlers<A, State, any>>(
+    handlers: H & ProtocolTypes.ActionHandlers<A, State, any> & ProtocolTypes.NoExtraKeys<H, keyof A>
+  ) => Layer.Layer<ActionsOf<Name>, never, ProtocolTypes.ServicesOf<H>>
   /**
    * The locked handlers, with whatever services they need. They run outside of any
    * transaction and may run twice.
    */
-  readonly layerLocked: <H extends D.LockedHandlers<M, State, Name, any>>(
-    handlers: H & D.LockedHandlers<M, State, Name, any> & D.NoOthers<H, D.LockingTag<M>>
-  ) => Layer.Layer<LockedOf<Name>, never, D.ServicesOf<H>>
+  readonly layerLocked: <H extends ProtocolTypes.LockedHandlers<M, State, Name, any>>(
+    handlers: H & ProtocolTypes.LockedHandlers<M, State, Name, any> & ProtocolTypes.NoExtraKeys<H, ProtocolTypes.LockingTag<M>>
+  ) => Layer.Layer<LockedOf<Name>, never, ProtocolTypes.ServicesOf<H>>
   /** The handler of dead letters, with whatever services it needs. It is optional. */
   readonly layerDeadLetter: <R>(
-    handler: (letter: Model.DeadMessage) => Effect.Effect<void, never, R>
+    handler: (deadLetter: Model.DeadLetterMessage) => Effect.Effect<void, never, R>
   ) => Layer.Layer<DeadLettersOf<Name>, never, R>
   /** The one server of this name, as a layer; its tuid is `[name]`. */
   readonly layer: <E>(
@@ -356,7 +356,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
   /** The durable actions of all servers of this definition, for operators. */
   readonly durable: [DurableTag<A>] extends [never] ? `declare an action of ${Name} with DgenServer.durable`
     : DurableActions<
-      { [T in DurableTag<A>]: DurableAction<T, D.ActionPayload<A[T]>> }[DurableTag<A>]
+      { [T in DurableTag<A>]: DurableAction<T, ProtocolTypes.ActionPayload<A[T]>> }[DurableTag<A>]
     >
   /** Starts one of many servers of this definition. */
   readonly start: <E>(
@@ -498,9 +498,9 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
     }
   ) => Effect.Effect<Page<Tuple.Tuple, Tuple.Tuple>, Errors.InvalidOption, Transaction>
   /** Sets a timer as part of a transaction; the options say which server. */
-  readonly castLaterTx: <T extends D.CastTag<M>>(
+  readonly castLaterTx: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,
-    ...args: D.LaterArgs<D.PayloadOf<M[T]>, TimerOptions & (IsHosted extends true ? HostedAddress : Address)>
+    ...args: ProtocolTypes.TimerArgs<ProtocolTypes.PayloadOf<M[T]>, TimerOptions & (IsHosted extends true ? HostedAddress : Address)>
   ) => Effect.Effect<string, CastLaterError, Transaction>
   /**
    * Sets a timer of the server whose handler runs: a defect elsewhere. Succeeds with its id.
@@ -541,9 +541,9 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    * // => [1, undefined]
    * ```
    */
-  readonly castLaterSelfTx: <T extends D.CastTag<M>>(
+  readonly castLaterSelfTx: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,
-    ...args: D.LaterArgs<D.PayloadOf<M[T]>, TimerOptions>
+    ...args: ProtocolTypes.TimerArgs<ProtocolTypes.PayloadOf<M[T]>, TimerOptions>
   ) => Effect.Effect<string, CastLaterError, Transaction>
   /** Cancels a timer as part of a transaction. Succeeds with whether that prevented a message. */
   readonly cancelTimerTx: (
@@ -556,15 +556,15 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    * A cast to the server whose handler runs, as part of its transaction: a defect elsewhere. A full queue does not refuse
    * it.
    */
-  readonly castSelfTx: <T extends D.CastTag<M>>(
+  readonly castSelfTx: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,
-    ...args: D.PayloadArgs<D.PayloadOf<M[T]>, [options?: D.IdempotencyOptions]>
+    ...args: ProtocolTypes.PayloadArgs<ProtocolTypes.PayloadOf<M[T]>, [options?: ProtocolTypes.IdempotencyOptions]>
   ) => Effect.Effect<void, Exclude<CastTxError, Errors.QueueFull>, Transaction>
   /** A cast as part of a transaction. */
-  readonly castTx: <T extends D.CastTag<M>>(
+  readonly castTx: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,
-    ...args: IsHosted extends true ? D.HostedArgs<D.PayloadOf<M[T]>, HostedAddress & D.IdempotencyOptions>
-      : D.PayloadArgs<D.PayloadOf<M[T]>, [address?: Address & D.IdempotencyOptions]>
+    ...args: IsHosted extends true ? ProtocolTypes.HostedArgs<ProtocolTypes.PayloadOf<M[T]>, HostedAddress & ProtocolTypes.IdempotencyOptions>
+      : ProtocolTypes.PayloadArgs<ProtocolTypes.PayloadOf<M[T]>, [address?: Address & ProtocolTypes.IdempotencyOptions]>
   ) => Effect.Effect<void, CastTxError, Transaction>
   /** Several casts as part of a transaction. */
   readonly castAllTx: (
@@ -575,7 +575,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    * Answers a call whose handler returned `noReply`, as part of a transaction. A caller that does not wait any more is no
    * failure; a caller of another server, or an answer of another type, is a defect.
    */
-  readonly replyTo: <C = any>(from: D.From<C>, exit: D.AnswerTo<M, C>) => Effect.Effect<void, never, Transaction>
+  readonly replyTo: <C = any>(from: ProtocolTypes.From<C>, exit: ProtocolTypes.ReplyExitFor<M, C>) => Effect.Effect<void, never, Transaction>
   /** The queue of a server, for `DgenQueue`. */
   readonly queue: (...address: AddressArgs<IsHosted>) => DgenQueue
   /** The lock of a server, if it is held: for operators. */

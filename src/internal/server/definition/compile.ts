@@ -7,7 +7,7 @@ import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import { millisOfDuration } from "../../encoding/timeInput.ts"
-import { type Durable, durableOptionsOf } from "./durable.ts"
+import { type Durable, getDurableOptions } from "./durable.ts"
 import type * as Model from "./model.ts"
 import {
   type Actions,
@@ -20,27 +20,27 @@ import {
   ProtocolTypeId,
   type PureSchema
 } from "./protocol.ts"
-import { isVersions, schemasOf, type StateVersions } from "./versions.ts"
+import { isStateVersions, getVersionSchemas, type StateVersions } from "./versions.ts"
 
 const isSchema = (value: unknown): value is PureSchema => Schema.isSchema(value)
 
 /** The schema of a payload's definition; throws a `TypeError` for what is none. */
-export const payloadSchema = (what: string, payload: PayloadInput): PureSchema | undefined => {
+export const toPayloadSchema = (label: string, payload: PayloadInput): PureSchema | undefined => {
   if (payload === undefined || isSchema(payload)) return payload
   if (!Predicate.isObject(payload) || !Object.values(payload).every(isSchema)) {
-    throw new TypeError(`${what} must be a schema, or an object of schemas, not ${formatValue(payload)}`)
+    throw new TypeError(`${label} must be a schema, or an object of schemas, not ${formatValue(payload)}`)
   }
   return Schema.Struct(payload) as unknown as PureSchema
 }
 
 /** A schema of a definition; throws a `TypeError` for what is none. */
-const schemaOf = (what: string, schema: PureSchema): PureSchema => {
+const requireSchema = (label: string, schema: PureSchema): PureSchema => {
   if (isSchema(schema)) return schema
-  throw new TypeError(`${what} must be a schema, not ${formatValue(schema)}`)
+  throw new TypeError(`${label} must be a schema, not ${formatValue(schema)}`)
 }
 
 /** A message as the user's constructors make it. */
-export const message = (kind: Model.Kind, options: {
+export const compileMessage = (kind: Model.MessageKind, options: {
   readonly payload?: PayloadInput
   readonly success?: PureSchema | undefined
   readonly error?: PureSchema | undefined
@@ -52,45 +52,45 @@ export const message = (kind: Model.Kind, options: {
   if (typeof locks !== "boolean") throw new TypeError(`${name}: locks must be true or false, not ${formatValue(locks)}`)
   return {
     [MessageTypeId]: kind,
-    payload: payloadSchema(`${name}: the payload`, payload),
-    success: schemaOf(`${name}: success`, success),
-    error: schemaOf(`${name}: error`, error),
+    payload: toPayloadSchema(`${name}: the payload`, payload),
+    success: requireSchema(`${name}: success`, success),
+    error: requireSchema(`${name}: error`, error),
     locks
   } as any
 }
 
 /** The name of a definition is part of every key of its servers. */
-const NAME_LIMIT_BYTES = 256
+const MAX_NAME_BYTES = 256
 
 /** Why a value cannot be the name of a definition, if it cannot. */
-export const problemOfName = (name: unknown): string | undefined => {
+export const validateDefinitionName = (name: unknown): string | undefined => {
   if (typeof name !== "string" || name === "" || !name.isWellFormed()) {
     return `must be a text, and not empty, not ${formatValue(name)}`
   }
   // A key escapes NUL as two bytes.
-  const bytes = bytesOf(name.replaceAll("\0", "00"))
-  return bytes > NAME_LIMIT_BYTES ? `has ${bytes} bytes, and the limit is ${NAME_LIMIT_BYTES}: shorten it` : undefined
+  const bytes = utf8Length(name.replaceAll("\0", "00"))
+  return bytes > MAX_NAME_BYTES ? `has ${bytes} bytes, and the limit is ${MAX_NAME_BYTES}: shorten it` : undefined
 }
 
 /** The name of a durable action stands in the keys of jobs, beside its server's. */
-const DURABLE_TAG_LIMIT_BYTES = 256
+const MAX_DURABLE_TAG_BYTES = 256
 
 /** Timers of one server: more are better many servers. */
 const MAX_TIMERS = 100_000
 
 /** Keys of one server: more are better many servers, or a shorter retention. */
-const MAX_KEYS = 100_000
+const MAX_IDEMPOTENCY_KEYS = 100_000
 
 /** Longer than anybody sends a message again for. */
-const KEY_RETENTION_DEFAULT = Duration.hours(24)
+const DEFAULT_IDEMPOTENCY_RETENTION = Duration.hours(24)
 
 /** What `Date` holds has room for it. */
-const KEY_RETENTION_LIMIT_MILLIS = 100 * 366 * 24 * 60 * 60_000
+const MAX_IDEMPOTENCY_RETENTION_MILLIS = 100 * 366 * 24 * 60 * 60_000
 
-const isWhole = (value: unknown, most: number): value is number =>
-  Number.isSafeInteger(value) && (value as number) >= 1 && (value as number) <= most
+const isPositiveInteger = (value: unknown, max: number): value is number =>
+  Number.isSafeInteger(value) && (value as number) >= 1 && (value as number) <= max
 
-interface Limits {
+interface LimitOptions {
   readonly maxTimers?: unknown
   readonly maxQueueLength?: unknown
   readonly maxIdempotencyKeys?: unknown
@@ -100,35 +100,35 @@ interface Limits {
 /** Throws a `TypeError` for a limit that is none. */
 const checkLimits = (
   name: string,
-  { idempotencyRetention = KEY_RETENTION_DEFAULT, maxIdempotencyKeys = MAX_KEYS, maxQueueLength, maxTimers = MAX_TIMERS }: Limits
+  { idempotencyRetention = DEFAULT_IDEMPOTENCY_RETENTION, maxIdempotencyKeys = MAX_IDEMPOTENCY_KEYS, maxQueueLength, maxTimers = MAX_TIMERS }: LimitOptions
 ): void => {
-  if (!isWhole(maxIdempotencyKeys, MAX_KEYS)) {
-    throw new TypeError(`${name}: maxIdempotencyKeys must be a whole number from 1 to ${MAX_KEYS}, not ${formatValue(maxIdempotencyKeys)}`)
+  if (!isPositiveInteger(maxIdempotencyKeys, MAX_IDEMPOTENCY_KEYS)) {
+    throw new TypeError(`${name}: maxIdempotencyKeys must be a whole number from 1 to ${MAX_IDEMPOTENCY_KEYS}, not ${formatValue(maxIdempotencyKeys)}`)
   }
   const retentionMillis = millisOfDuration(idempotencyRetention)
-  if (!(retentionMillis > 0 && retentionMillis <= KEY_RETENTION_LIMIT_MILLIS)) {
+  if (!(retentionMillis > 0 && retentionMillis <= MAX_IDEMPOTENCY_RETENTION_MILLIS)) {
     throw new TypeError(
       `${name}: idempotencyRetention must be a duration above zero, at most 100 years, not ${formatValue(idempotencyRetention)}`
     )
   }
-  if (!isWhole(maxTimers, MAX_TIMERS)) {
+  if (!isPositiveInteger(maxTimers, MAX_TIMERS)) {
     throw new TypeError(`${name}: maxTimers must be a whole number from 1 to ${MAX_TIMERS}, not ${formatValue(maxTimers)}`)
   }
-  if (maxQueueLength !== undefined && !isWhole(maxQueueLength, Number.MAX_SAFE_INTEGER)) {
+  if (maxQueueLength !== undefined && !isPositiveInteger(maxQueueLength, Number.MAX_SAFE_INTEGER)) {
     throw new TypeError(`${name}: maxQueueLength must be a whole number, 1 or more, not ${formatValue(maxQueueLength)}`)
   }
 }
 
-const bytesOf = (text: string): number => new TextEncoder().encode(text).length
+const utf8Length = (text: string): number => new TextEncoder().encode(text).length
 
 /** Throws a `TypeError` where names of durable actions are no part of a job's type. */
-const checkDurable = (name: string, actions: object): void => {
-  const tags = Object.entries(actions).flatMap(([tag, action]) => durableOptionsOf(action) === undefined ? [] : [tag])
+const checkDurableTags = (name: string, actions: object): void => {
+  const tags = Object.entries(actions).flatMap(([tag, action]) => getDurableOptions(action) === undefined ? [] : [tag])
   for (const tag of tags) {
-    const bytes = bytesOf(tag)
-    if (bytes === 0 || bytes > DURABLE_TAG_LIMIT_BYTES || !tag.isWellFormed()) {
+    const bytes = utf8Length(tag)
+    if (bytes === 0 || bytes > MAX_DURABLE_TAG_BYTES || !tag.isWellFormed()) {
       throw new TypeError(
-        `${name}: the name of a durable action must be a text of 1 to ${DURABLE_TAG_LIMIT_BYTES} bytes, not ${
+        `${name}: the name of a durable action must be a text of 1 to ${MAX_DURABLE_TAG_BYTES} bytes, not ${
           formatValue(tag)
         }`
       )
@@ -137,9 +137,9 @@ const checkDurable = (name: string, actions: object): void => {
 }
 
 /** Throws a `TypeError` for what no server can be named, and for what it cannot be told. */
-const checkProtocol = (what: string, name: unknown, options: { readonly messages: unknown }): void => {
-  const problem = problemOfName(name)
-  if (problem !== undefined) throw new TypeError(`${what}: the name ${problem}`)
+const checkProtocol = (label: string, name: unknown, options: { readonly messages: unknown }): void => {
+  const problem = validateDefinitionName(name)
+  if (problem !== undefined) throw new TypeError(`${label}: the name ${problem}`)
   if (!Predicate.isObject(options)) throw new TypeError(`${name}: the definition must be an object`)
   const { messages } = options
   if (!Predicate.isObject(messages)) throw new TypeError(`${name}: messages must be an object, not ${formatValue(messages)}`)
@@ -151,7 +151,7 @@ const checkProtocol = (what: string, name: unknown, options: { readonly messages
 }
 
 /** The protocol of a server; throws a `TypeError` for what is none. */
-export const protocol = (name: string, options: { readonly messages: Messages }): Protocol<string, Messages> => {
+export const compileProtocol = (name: string, options: { readonly messages: Messages }): Protocol<string, Messages> => {
   checkProtocol("Protocol.make", name, options)
   return { [ProtocolTypeId]: { name, messages: options.messages } }
 }
@@ -163,12 +163,12 @@ export const isProtocol = (value: unknown): value is Protocol<string, Messages> 
  * The name and the options of a definition, wherever its messages stand: in the options, beside a name, or in a protocol.
  * Throws a `TypeError` where they stand in both.
  */
-export const namedOptions = (
-  given: string | Protocol<string, Messages>,
+export const resolveNameAndOptions = (
+  nameOrProtocol: string | Protocol<string, Messages>,
   options: any
-): readonly [name: string, options: Parameters<typeof model>[1]] => {
-  if (!isProtocol(given)) return [given, options]
-  const { messages, name } = given[ProtocolTypeId]
+): readonly [name: string, options: Parameters<typeof compileDefinition>[1]] => {
+  if (!isProtocol(nameOrProtocol)) return [nameOrProtocol, options]
+  const { messages, name } = nameOrProtocol[ProtocolTypeId]
   if (!Predicate.isObject(options)) return [name, options as never]
   if ("messages" in options) throw new TypeError(`${name}: its protocol has the messages: leave them out here`)
   return [name, { ...options, messages } as never]
@@ -177,7 +177,7 @@ export const namedOptions = (
 /** Throws a `TypeError` for what no server can be. */
 const checkDefinition = (
   name: string,
-  options: { readonly messages: unknown; readonly actions?: unknown; readonly hosted?: unknown } & Limits
+  options: { readonly messages: unknown; readonly actions?: unknown; readonly hosted?: unknown } & LimitOptions
 ): void => {
   checkProtocol("DgenServer.Service", name, options)
   const { actions = {} } = options
@@ -186,11 +186,11 @@ const checkDefinition = (
     throw new TypeError(`${name}: hosted must be true or false, not ${formatValue(options.hosted)}`)
   }
   checkLimits(name, options)
-  checkDurable(name, actions)
+  checkDurableTags(name, actions)
 }
 
 /** The runtime's model of a definition; throws a `TypeError` for what is none. */
-export const model = (name: string, options: {
+export const compileDefinition = (name: string, options: {
   readonly state: PureSchema | StateVersions<any>
   readonly messages: Messages
   readonly actions?: Actions | undefined
@@ -201,26 +201,26 @@ export const model = (name: string, options: {
   readonly idempotencyRetention?: Duration.Input | undefined
 }): Model.Definition => {
   checkDefinition(name, options)
-  return modelOf(name, options)
+  return buildDefinition(name, options)
 }
 
 /** The schemas of a state, from the newest one back. */
-const stateOf = (name: string, state: PureSchema | StateVersions<any>) =>
-  isVersions(state)
+const compileStateSchemas = (name: string, state: PureSchema | StateVersions<any>) =>
+  isStateVersions(state)
     ? {
       state: state.schema as PureSchema,
-      earlier: state.steps.map((step, index) => ({ schema: schemasOf(state)[index]!, step }))
+      previousVersions: state.migrations.map((step, index) => ({ schema: getVersionSchemas(state)[index]!, step }))
     }
-    : { state: schemaOf(`${name}: the state`, state as PureSchema), earlier: [] }
+    : { state: requireSchema(`${name}: the state`, state as PureSchema), previousVersions: [] }
 
-const modelOf = (name: string, options: Parameters<typeof model>[1]): Model.Definition => ({
+const buildDefinition = (name: string, options: Parameters<typeof compileDefinition>[1]): Model.Definition => ({
   name,
   hosted: options.hosted ?? false,
   maxTimers: options.maxTimers ?? MAX_TIMERS,
   maxQueueLength: options.maxQueueLength ?? Infinity,
-  maxIdempotencyKeys: options.maxIdempotencyKeys ?? MAX_KEYS,
-  idempotencyRetentionMillis: millisOfDuration(options.idempotencyRetention ?? KEY_RETENTION_DEFAULT),
-  ...stateOf(name, options.state),
+  maxIdempotencyKeys: options.maxIdempotencyKeys ?? MAX_IDEMPOTENCY_KEYS,
+  idempotencyRetentionMillis: millisOfDuration(options.idempotencyRetention ?? DEFAULT_IDEMPOTENCY_RETENTION),
+  ...compileStateSchemas(name, options.state),
   messages: new Map(
     Object.entries(options.messages).map(([tag, definition]) => {
       const { error, locks, payload, success } = definition as Call<
@@ -232,12 +232,12 @@ const modelOf = (name: string, options: Parameters<typeof model>[1]): Model.Defi
       return [tag, { tag, kind: definition[MessageTypeId], locks, payload, success, error }]
     })
   ),
-  actions: new Map(Object.entries(options.actions ?? {}).map(([tag, action]) => [tag, actionOf(name, tag, action)])),
-  hasDurable: Object.values(options.actions ?? {}).some((action) => durableOptionsOf(action) !== undefined)
+  actions: new Map(Object.entries(options.actions ?? {}).map(([tag, action]) => [tag, compileAction(name, tag, action)])),
+  hasDurableActions: Object.values(options.actions ?? {}).some((action) => getDurableOptions(action) !== undefined)
 })
 
-const actionOf = (name: string, tag: string, action: Actions[string]): Model.Action => {
-  const durable = durableOptionsOf(action)
+const compileAction = (name: string, tag: string, action: Actions[string]): Model.Action => {
+  const durable = getDurableOptions(action)
   const payload = durable === undefined ? action as PayloadInput : (action as Durable<PayloadInput>).payload
-  return { tag, payload: payloadSchema(`${name}: the payload of the action "${tag}"`, payload), durable }
+  return { tag, payload: toPayloadSchema(`${name}: the payload of the action "${tag}"`, payload), durable }
 }

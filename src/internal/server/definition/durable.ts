@@ -50,7 +50,7 @@ export interface DurableOptions {
 }
 
 /** The options of a durable action; `undefined` for what is none. */
-export const durableOptionsOf = (action: unknown): DurableOptions | undefined =>
+export const getDurableOptions = (action: unknown): DurableOptions | undefined =>
   Predicate.hasProperty(action, DurableTypeId) ? action[DurableTypeId] as DurableOptions : undefined
 
 /** The tags of the durable actions of a record, and of the others. */

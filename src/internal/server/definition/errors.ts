@@ -242,12 +242,12 @@ export class ActionTimeout
   extends Schema.TaggedError<ActionTimeout>("effect-dgen/DgenServer/ActionTimeout")("ActionTimeout", {
     server: Schema.String,
     tuid: Schema.String,
-    what: Schema.String,
+    description: Schema.String,
     timeoutMillis: Schema.Number
   })
 {
   override get message(): string {
-    return `${this.server} ${this.tuid}: ${this.what} took longer than the actionTimeout of ${this.timeoutMillis} ms and was ended. What ` +
+    return `${this.server} ${this.tuid}: ${this.description} took longer than the actionTimeout of ${this.timeoutMillis} ms and was ended. What ` +
       "takes long belongs into a background job"
   }
 }

@@ -28,7 +28,7 @@ export const From: Schema.Codec<Model.From, unknown, never, never> = Schema.Stru
   tuid: Tuid,
   process: Schema.Uint8Array,
   id: Schema.Int,
-  millis: Schema.Int,
-  key: Schema.optionalKey(Schema.String),
-  message: Schema.optionalKey(Schema.String)
+  sentAtMillis: Schema.Int,
+  idempotencyKey: Schema.optionalKey(Schema.String),
+  messageId: Schema.optionalKey(Schema.String)
 })

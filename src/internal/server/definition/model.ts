@@ -15,12 +15,12 @@ import type { DurableContext, DurableOptions } from "./durable.ts"
 export type AnyCodec = Schema.Codec<any, any, never, never>
 
 /** The kinds of messages. */
-export type Kind = "call" | "cast" | "info"
+export type MessageKind = "call" | "cast" | "info"
 
 /** One message of a protocol. */
 export interface Message {
   readonly tag: string
-  readonly kind: Kind
+  readonly kind: MessageKind
   /** Whether its handler may ask for the lock. */
   readonly locks: boolean
   /** `undefined` when the message has no payload. */
@@ -52,11 +52,11 @@ export interface Definition {
   /** The newest schema of the state. */
   readonly state: AnyCodec
   /** Those before it, oldest first, and the steps from each to the next. */
-  readonly earlier: ReadonlyArray<{ readonly schema: AnyCodec; readonly step: (state: any) => unknown }>
+  readonly previousVersions: ReadonlyArray<{ readonly schema: AnyCodec; readonly step: (state: any) => unknown }>
   readonly messages: ReadonlyMap<string, Message>
   readonly actions: ReadonlyMap<string, Action>
   /** Whether some of them are durable. */
-  readonly hasDurable: boolean
+  readonly hasDurableActions: boolean
 }
 
 /** An action that an outcome asks for. */
@@ -67,10 +67,10 @@ export interface ActionRequest {
 }
 
 /** What a handler returned. */
-export type Outcome = Settled | { readonly _tag: "Lock"; readonly state: unknown }
+export type Outcome = FinalOutcome | { readonly _tag: "Lock"; readonly state: unknown }
 
 /** What ends the handling of a message. */
-export type Settled =
+export type FinalOutcome =
   | {
     readonly _tag: "Reply"
     readonly value: unknown
@@ -87,8 +87,8 @@ export type Settled =
 
 /** What a locked handler returned: an outcome, or one that is made from the state as it is when the lock ends. */
 export type LockedOutcome =
-  | Settled
-  | { readonly _tag: "Update"; readonly apply: (state: unknown) => Settled | PureEffect<Settled> }
+  | FinalOutcome
+  | { readonly _tag: "Update"; readonly apply: (state: unknown) => FinalOutcome | PureEffect<FinalOutcome> }
 
 type PureEffect<A> = Effect.Effect<A, unknown, Transaction>
 
@@ -100,10 +100,10 @@ export interface From {
   /** The tenant layer that waits, the call's number there, and when the call was made. */
   readonly process: Uint8Array
   readonly id: number
-  readonly millis: number
+  readonly sentAtMillis: number
   /** The key of the call and the id of its message, where it has a key. */
-  readonly key?: string
-  readonly message?: string
+  readonly idempotencyKey?: string
+  readonly messageId?: string
 }
 
 /** What a handler gets besides payload and state. */
@@ -119,7 +119,7 @@ export interface HandlerContext {
 
 /** What locked handlers get besides payload and state. */
 export interface LockedContext extends HandlerContext {
-  readonly kind: Kind
+  readonly kind: MessageKind
 }
 
 export type Handler = (
@@ -129,7 +129,7 @@ export type Handler = (
 ) => Outcome | Effect.Effect<Outcome, unknown, Transaction>
 
 /** What `init` returned: the state, and the tuid when it chose one with `DgenServer.at`. */
-export interface Initial {
+export interface InitialState {
   readonly tuid: Tuple.Tuple | undefined
   readonly state: unknown
 }
@@ -137,7 +137,7 @@ export interface Initial {
 /** The pure part of a server. */
 export interface Behaviour {
   readonly definition: Definition
-  readonly init: (options: { readonly tuid: Tuple.Tuple }) => Effect.Effect<Initial, unknown, Transaction>
+  readonly init: (options: { readonly tuid: Tuple.Tuple }) => Effect.Effect<InitialState, unknown, Transaction>
   readonly handlers: ReadonlyMap<string, Handler>
 }
 
@@ -162,17 +162,17 @@ export type LockedHandler = (
 ) => LockedOutcome | Effect.Effect<LockedOutcome, unknown, never>
 
 /** A message that was taken off the queue for good, as its handler sees it. */
-export interface DeadMessage extends LockedContext {
+export interface DeadLetterMessage extends LockedContext {
   readonly tag: string
   readonly payload: unknown
   readonly attempts: number
   readonly cause: string
 }
 
-export type DeadLetterHandler = (letter: DeadMessage) => Effect.Effect<void, never, never>
+export type DeadLetterHandler = (deadLetter: DeadLetterMessage) => Effect.Effect<void, never, never>
 
 /** A server's handlers with side effects; their services are already provided. */
-export interface Effects {
+export interface SideEffectHandlers {
   /** Those of durable actions are `DurableHandler`s. */
   readonly actions: ReadonlyMap<string, ActionHandler>
   readonly locked: ReadonlyMap<string, LockedHandler>
@@ -212,7 +212,7 @@ export type CastInput = readonly [tag: string, payload?: unknown, options?: unkn
 /** What is known of a key. */
 export type IdempotencyResult =
   | { readonly _tag: "Waiting" }
-  | { readonly _tag: "Done"; readonly exit: Answer }
+  | { readonly _tag: "Done"; readonly exit: ReplyExit }
   | { readonly _tag: "Unknown" }
 
 /** What the runtime gives back; `DgenServer` types it. Errors are `CallError`s, `BackendError`s and schema errors. */
@@ -221,11 +221,11 @@ export interface Client {
     tag: string,
     payload: unknown,
     timeoutMillis: number,
-    key?: string
+    idempotencyKey?: string
   ) => Effect.Effect<unknown, unknown>
   readonly cast: (tag: string, ...args: ReadonlyArray<unknown>) => Effect.Effect<void, any>
   readonly castAll: (messages: ReadonlyArray<CastInput>) => Effect.Effect<void, any>
-  readonly result: (key: string) => Effect.Effect<IdempotencyResult, any>
+  readonly result: (idempotencyKey: string) => Effect.Effect<IdempotencyResult, any>
   readonly queueLength: Effect.Effect<number, any>
   readonly locked: Effect.Effect<boolean, any>
   readonly state: Effect.Effect<unknown, any>
@@ -242,4 +242,4 @@ export interface Handle extends Client {
 }
 
 /** An answer to a call. */
-export type Answer = Exit.Exit<unknown, unknown>
+export type ReplyExit = Exit.Exit<unknown, unknown>

@@ -16,15 +16,15 @@ import type {
   Terminate,
   Halt,
   Lock,
-  LockRefused,
+  LockNotAllowed,
   NoReply,
   Reply,
-  ReplyRefused,
-  SecondLockRefused,
-  StateRefused,
+  ReplyNotAllowed,
+  SecondLockNotAllowed,
+  BareStateNotAllowed,
   Stop,
   Update,
-  UpdateRefused
+  UpdateNotAllowed
 } from "./outcome.ts"
 import type { StateVersions } from "./versions.ts"
 
@@ -154,20 +154,20 @@ export interface From<in out C = any> extends Model.From {
 }
 
 /** What answers a caller: exactly what its call declares, or, of some call, what any of the server's calls does. */
-export type AnswerTo<M, C> = 0 extends 1 & C ? Exit.Exit<SuccessOf<M[CallTag<M>]>, ErrorOf<M[CallTag<M>]>>
+export type ReplyExitFor<M, C> = 0 extends 1 & C ? Exit.Exit<SuccessOf<M[CallTag<M>]>, ErrorOf<M[CallTag<M>]>>
   : Exit.Exit<SuccessOf<C>, ErrorOf<C>>
 
 /** What tells the types of a definition from the class that it is. */
-export const TypesId = "~effect-dgen/DgenServer/Types"
-export interface Types<State, M, A> {
+export const ServerTypesId = "~effect-dgen/DgenServer/Types"
+export interface ServerTypes<State, M, A> {
   readonly state: State
   readonly messages: M
   readonly actions: A
 }
-export interface Typed<State = any, M = any, A = any> {
-  readonly [TypesId]?: Types<State, M, A>
+export interface HasServerTypes<State = any, M = any, A = any> {
+  readonly [ServerTypesId]?: ServerTypes<State, M, A>
 }
-export type TypesOf<C> = C extends { readonly [TypesId]?: infer T } ? Extract<T, Types<any, any, any>> : never
+export type ServerTypesOf<C> = C extends { readonly [ServerTypesId]?: infer T } ? Extract<T, ServerTypes<any, any, any>> : never
 
 /** What tells a message from every other one of its server that means something else: a text of 1 to 256 bytes. */
 export interface IdempotencyOptions {
@@ -175,7 +175,7 @@ export interface IdempotencyOptions {
 }
 
 /** What a call past the queue may be told beside its payload. */
-export interface PriorityOptions {
+export interface PriorityCallOptions {
   readonly timeout?: Duration.Input | undefined
 }
 
@@ -185,40 +185,40 @@ export interface CallOptions extends IdempotencyOptions {
 }
 
 /** The arguments of a call behind its tag: where there is no payload, the options may come in its place. */
-export type CallArgs<P, Options = CallOptions> = IsNone<P> extends true ?
+export type CallArgs<P, Options = CallOptions> = HasNoPayload<P> extends true ?
   [options?: Options | undefined, behind?: Options]
   : [payload: P, options?: Options]
 
 /** Whether a payload's type is that of no payload; `any` is a payload. */
-export type IsNone<P> = unknown extends P ? false : [P] extends [void] ? true : false
+export type HasNoPayload<P> = unknown extends P ? false : [P] extends [void] ? true : false
 
 /** The payload argument, left out where there is none. */
-export type PayloadArgs<P, Rest extends ReadonlyArray<unknown> = []> = IsNone<P> extends true
+export type PayloadArgs<P, Rest extends ReadonlyArray<unknown> = []> = HasNoPayload<P> extends true
   ? [payload?: undefined, ...rest: Rest]
   : [payload: P, ...rest: Rest]
 
 /** The payload, left out where there is none, and what follows it. */
-export type LaterArgs<P, When> = IsNone<P> extends true ? [when: When] | [payload: undefined, when: When]
-  : [payload: P, when: When]
+export type TimerArgs<P, Timing> = HasNoPayload<P> extends true ? [when: Timing] | [payload: undefined, when: Timing]
+  : [payload: P, when: Timing]
 
 /** What ends the handling of a message. */
-export type SettledOf<Message, State, Name extends string> = Message extends Call<any, any, any, any>
+export type FinalOutcomeOf<Message, State, Name extends string> = Message extends Call<any, any, any, any>
   ? Reply<SuccessOf<Message>, State | Terminate, Name> | NoReply<State | Terminate, Name> | Stop<State, Name>
-  : NoReply<State | Terminate, Name> | Stop<State, Name> | ReplyRefused
+  : NoReply<State | Terminate, Name> | Stop<State, Name> | ReplyNotAllowed
 
 /** What a handler of a message may return. */
 export type OutcomeOf<Message, State, Name extends string> =
-  | SettledOf<Message, State, Name>
-  | (Message extends { readonly locks: true } ? Lock<State> : LockRefused)
-  | UpdateRefused
-  | StateRefused<State>
+  | FinalOutcomeOf<Message, State, Name>
+  | (Message extends { readonly locks: true } ? Lock<State> : LockNotAllowed)
+  | UpdateNotAllowed
+  | BareStateNotAllowed<State>
 
 /** What a locked handler of a message may return. */
 export type LockedOutcomeOf<Message, State, Name extends string> =
-  | SettledOf<Message, State, Name>
-  | Update<State, SettledOf<Message, State, Name>, ErrorOf<Message>>
-  | SecondLockRefused
-  | StateRefused<State>
+  | FinalOutcomeOf<Message, State, Name>
+  | Update<State, FinalOutcomeOf<Message, State, Name>, ErrorOf<Message>>
+  | SecondLockNotAllowed
+  | BareStateNotAllowed<State>
 
 /**
  * What a handler gets besides payload and state: who waits (`from`, in calls), which attempt this is, an `id` that tells
@@ -239,7 +239,7 @@ export interface HandlerContext<out Caller extends From | undefined = From | und
  * @category models
  */
 export interface LockedContext<out Caller extends From | undefined = From | undefined> extends HandlerContext<Caller> {
-  readonly kind: Model.Kind
+  readonly kind: Model.MessageKind
 }
 
 /** Who waits in a handler of a message. */
@@ -276,7 +276,7 @@ export type HostedInit<State, E> =
   | ((options: { readonly tuid: Tuple.Tuple }) => Effect.Effect<State, E, Transaction>)
 
 /** The payload argument, and which server after it. */
-export type HostedArgs<P, Address> = IsNone<P> extends true ? [payload: undefined, address: Address]
+export type HostedArgs<P, Address> = HasNoPayload<P> extends true ? [payload: undefined, address: Address]
   : [payload: P, address: Address]
 
 /**
@@ -298,7 +298,7 @@ export type ActionHandlers<A, State, R> = {
 }
 
 /** What keeps a record of handlers from having other keys, with the error that the user sees. */
-export type NoOthers<H, Keys> = { readonly [T in Exclude<keyof H, Keys>]: "the server declares no such handler" }
+export type NoExtraKeys<H, Keys> = { readonly [T in Exclude<keyof H, Keys>]: "the server declares no such handler" }
 
 /** The services that a record of action handlers needs, all together. */
 export type ServicesOf<H> = {

@@ -2,7 +2,7 @@
  * What the parts of a program give each other for a server, as services by its name: the handlers that have services of
  * their own, and the host. `DgenServer` exports these types.
  */
-import type * as D from "./protocol.ts"
+import type * as ProtocolTypes from "./protocol.ts"
 
 /**
  * The action handlers of a server, as a service. `Hint` is for the compiler's error where the layer is missing.
@@ -46,8 +46,8 @@ export interface DeadLettersOf<in out Name extends string> {
  * @category models
  */
 export type Requirements<M, A, Name extends string> = [keyof A] extends [never]
-  ? [D.LockingTag<M>] extends [never] ? never : LockedOf<Name>
-  : [D.LockingTag<M>] extends [never] ? ActionsOf<Name>
+  ? [ProtocolTypes.LockingTag<M>] extends [never] ? never : LockedOf<Name>
+  : [ProtocolTypes.LockingTag<M>] extends [never] ? ActionsOf<Name>
   : ActionsOf<Name> | LockedOf<Name>
 
 /**

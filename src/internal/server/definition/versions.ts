@@ -21,33 +21,33 @@ export interface StateVersions<out S extends PureSchema> {
   /** The newest one: the state's type is its type. */
   readonly schema: S
   /** What makes each version of the one before it. */
-  readonly steps: ReadonlyArray<(state: any) => unknown>
+  readonly migrations: ReadonlyArray<(state: any) => unknown>
   /**
    * Adds a version: its schema, and a pure function that makes a state of it from one of the version before. Fields that
    * the function leaves over from the older state are dropped.
    */
-  readonly to: <N extends PureSchema>(schema: N, step: (state: S["Type"]) => N["Type"]) => StateVersions<N>
+  readonly to: <N extends PureSchema>(schema: N, migrate: (state: S["Type"]) => N["Type"]) => StateVersions<N>
 }
 
 const make = <S extends PureSchema>(
   schemas: ReadonlyArray<PureSchema>,
   schema: S,
-  steps: ReadonlyArray<(state: any) => unknown>
+  migrations: ReadonlyArray<(state: any) => unknown>
 ): StateVersions<S> => {
   if (!Schema.isSchema(schema)) {
     throw new TypeError(`DgenServer.versions: version ${schemas.length + 1} must be a schema, not ${formatValue(schema)}`)
   }
-  const all = [...schemas, schema]
+  const allSchemas = [...schemas, schema]
   return {
-    [TypeId]: all,
+    [TypeId]: allSchemas,
     schema,
-    steps,
-    to: (next, step) => {
-      if (!Predicate.isFunction(step)) {
-        const ends = `from ${all.length} to ${all.length + 1}`
-        throw new TypeError(`DgenServer.versions: the step ${ends} must be a function, not ${formatValue(step)}`)
+    migrations,
+    to: (next, migrate) => {
+      if (!Predicate.isFunction(migrate)) {
+        const range = `from ${allSchemas.length} to ${allSchemas.length + 1}`
+        throw new TypeError(`DgenServer.versions: the step ${range} must be a function, not ${formatValue(migrate)}`)
       }
-      return make(all, next, [...steps, step])
+      return make(allSchemas, next, [...migrations, migrate])
     }
   }
 }
@@ -55,7 +55,7 @@ const make = <S extends PureSchema>(
 /** The first version of a state. */
 export const versions = <S extends PureSchema>(schema: S): StateVersions<S> => make([], schema, [])
 
-export const isVersions = (value: unknown): value is StateVersions<PureSchema> => Predicate.hasProperty(value, TypeId)
+export const isStateVersions = (value: unknown): value is StateVersions<PureSchema> => Predicate.hasProperty(value, TypeId)
 
 /** The schemas, oldest first. */
-export const schemasOf = (value: StateVersions<PureSchema>): ReadonlyArray<PureSchema> => value[TypeId]
+export const getVersionSchemas = (value: StateVersions<PureSchema>): ReadonlyArray<PureSchema> => value[TypeId]

@@ -52,7 +52,7 @@ export const runAfterCommit = <A>(
 const endOf = <A>(server: Server, what: string, { cut, exit }: Ran<A, never>): Exit.Exit<A> => {
   if (cut === "limit") {
     const timeoutMillis = server.options.actionTimeoutMillis
-    return Exit.die(new ActionTimeout({ ...identityOf(server), what, timeoutMillis }))
+    return Exit.die(new ActionTimeout({ ...identityOf(server), description: what, timeoutMillis }))
   }
   if (exit !== undefined && !(cut !== undefined && Exit.isFailure(exit) && Cause.hasInterruptsOnly(exit.cause))) {
     return exit

@@ -30,7 +30,7 @@ import { logError } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { Arriving } from "../client/inFlightEnqueues.ts"
 import { ServerKilled, ServerStopped } from "../definition/errors.ts"
-import type { Behaviour, Definition, Effects, Options } from "../definition/model.ts"
+import type { Behaviour, Definition, SideEffectHandlers, Options } from "../definition/model.ts"
 import * as Header from "../storage/header.ts"
 import { identityOf, type ServerKeys } from "../storage/layout.ts"
 import { addToList, headOf, Outdated, readState, writeHead } from "../storage/state.ts"
@@ -46,7 +46,7 @@ export interface Server extends Ending {
   /** Its definition's name and its tuid, for people to read. */
   readonly name: string
   readonly behaviour: Behaviour
-  readonly effects: Effects
+  readonly effects: SideEffectHandlers
   readonly options: Options
   readonly tenant: Tenant["Service"]
   readonly tuid: Tuple.Tuple

@@ -31,13 +31,13 @@ import * as Answers from "../client/replyCodec.ts"
 import type { QueueFull } from "../definition/errors.ts"
 import type {
   ActionRequest,
-  Answer,
+  ReplyExit,
   From,
   HandlerContext,
   LockedOutcome,
   Message,
   Outcome,
-  Settled
+  FinalOutcome
 } from "../definition/model.ts"
 import { isTerminate } from "../definition/outcome.ts"
 import { identityOf } from "../storage/layout.ts"
@@ -84,7 +84,7 @@ const namesOf = (tags: ReadonlyArray<string>): string => {
 /** What handling a message came to. */
 export interface Handled {
   readonly state: unknown
-  readonly answer: Answer | undefined
+  readonly answer: ReplyExit | undefined
   readonly actions: ReadonlyArray<ActionRequest>
   readonly stop: unknown
   readonly stopped: boolean
@@ -120,9 +120,9 @@ const fromOf = (
   server: string,
   tuid: Tuple.Tuple,
   { kind, tag }: Message,
-  { id, instance, millis }: Caller,
-  keyed: Pick<From, "key" | "message"> | undefined
-): From | undefined => kind === "call" ? { server, tag, tuid, process: instance, id, millis, ...keyed } : undefined
+  { id, instance, millis: sentAtMillis }: Caller,
+  keyed: Pick<From, "idempotencyKey" | "messageId"> | undefined
+): From | undefined => kind === "call" ? { server, tag, tuid, process: instance, id, sentAtMillis, ...keyed } : undefined
 
 /** What a handler gets besides payload and state. */
 export const contextOf = (server: Server, input: Incoming): HandlerContext => ({
@@ -131,7 +131,7 @@ export const contextOf = (server: Server, input: Incoming): HandlerContext => ({
     server.tuid,
     input.message,
     input.caller ?? NOBODY,
-    input.key === undefined ? undefined : { key: input.key, message: input.id }
+    input.key === undefined ? undefined : { idempotencyKey: input.key, messageId: input.id }
   ),
   attempt: input.attempt,
   id: input.id,
@@ -369,13 +369,13 @@ const problemOfSettled = (
   name: string,
   outcome: Outcome | LockedOutcome
 ): string | undefined => {
-  const tag = (outcome as Settled | undefined)?._tag
+  const tag = (outcome as FinalOutcome | undefined)?._tag
   if (tag !== "Reply" && tag !== "NoReply" && tag !== "Stop") return `${name} must return an outcome of DgenServer`
   if (tag === "Reply" && message.kind !== "call") return `${name} must not reply: "${message.tag}" is no call`
-  if (tag === "Stop" && isTerminate((outcome as Settled).state)) {
+  if (tag === "Stop" && isTerminate((outcome as FinalOutcome).state)) {
     return `${name} must stop with a state: a server that is gone has nothing to stop`
   }
-  const actions: unknown = (outcome as Settled).actions
+  const actions: unknown = (outcome as FinalOutcome).actions
   if (!Array.isArray(actions)) return `${name} must return its actions as an array, not ${formatValue(actions)}`
   for (const action of actions) {
     const problem = problemOfAction(server, action)

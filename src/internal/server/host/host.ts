@@ -45,7 +45,7 @@ import { cancelWatches, defaultRestart, failed, paceOf, turn } from "../consumer
 import * as Handles from "../consumer/handle.ts"
 import { type Acquired, runLocked } from "../consumer/lockedHandler.ts"
 import { close } from "../consumer/shutdown.ts"
-import type { Behaviour, Effects, HostOptions } from "../definition/model.ts"
+import type { Behaviour, SideEffectHandlers, HostOptions } from "../definition/model.ts"
 import { atRest } from "../dispatch/gauges.ts"
 import {
   isEnded,
@@ -100,7 +100,7 @@ const counted = <A, E>(server: Server, run: Effect.Effect<A, E>): Effect.Effect<
 export interface Parts {
   readonly tenant: Tenant["Service"]
   readonly behaviour: Behaviour
-  readonly effects: Effects
+  readonly effects: SideEffectHandlers
   readonly options: HostOptions
   readonly context: Context.Context<never>
 }

@@ -21,7 +21,7 @@ import * as Clients from "../client/client.ts"
 import * as Handles from "../consumer/handle.ts"
 import { register } from "../consumer/start.ts"
 import { InvalidOption, ServerStopped } from "../definition/errors.ts"
-import type { Behaviour, Client, Effects, HostOptions, Handle } from "../definition/model.ts"
+import type { Behaviour, Client, SideEffectHandlers, HostOptions, Handle } from "../definition/model.ts"
 import { remove } from "../lifecycle/kill.ts"
 import { share } from "../outbox/worker.ts"
 import { identityOf } from "../storage/layout.ts"
@@ -34,7 +34,7 @@ const refused = (server: string, option: string, problem: string): Effect.Effect
   Effect.fail(new InvalidOption({ server, option, problem }))
 
 /** Hosts the servers of a definition until the scope closes. */
-export const host = Effect.fnUntraced(function*(behaviour: Behaviour, effects: Effects, options: HostOptions) {
+export const host = Effect.fnUntraced(function*(behaviour: Behaviour, effects: SideEffectHandlers, options: HostOptions) {
   const { definition } = behaviour
   const { name } = definition
   if (!definition.hosted) return yield* refused(name, "hosted", "must be true in the definition of servers with a host")

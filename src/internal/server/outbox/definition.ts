@@ -3,7 +3,7 @@ import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Jobs from "../../jobs/definition/model.ts"
-import { payloadSchema } from "../definition/compile.ts"
+import { toPayloadSchema } from "../definition/compile.ts"
 import { type AnyDurable, type DurableOptions, DurableTypeId } from "../definition/durable.ts"
 import type { PayloadInput } from "../definition/protocol.ts"
 
@@ -18,6 +18,6 @@ export const durable = (options: DurableOptions & { readonly payload?: PayloadIn
   if (problem !== undefined) throw new TypeError(`${what}: ${problem.option} ${problem.problem}`)
   return {
     [DurableTypeId]: { maxAttempts, retry, leaseTimeout },
-    payload: payloadSchema(`${what}: the payload`, payload)
+    payload: toPayloadSchema(`${what}: the payload`, payload)
   } as AnyDurable
 }

@@ -18,7 +18,7 @@ import type { Job } from "../../jobs/storage/job.ts"
 import { layerWorker, type WorkerOptions } from "../../jobs/worker/layer.ts"
 import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { forkTenantScope } from "../../tenant/lifetime.ts"
-import type { Definition, DurableHandler, Effects } from "../definition/model.ts"
+import type { Definition, DurableHandler, SideEffectHandlers } from "../definition/model.ts"
 import { identityOf } from "../storage/layout.ts"
 import { keeper } from "./janitor.ts"
 import { type Data, modelsOf } from "./jobs.ts"
@@ -26,7 +26,7 @@ import { type Data, modelsOf } from "./jobs.ts"
 /** As many as a host lets servers work at a time. */
 const CONCURRENCY = 64
 
-type Handlers = Effects["actions"]
+type Handlers = SideEffectHandlers["actions"]
 
 /** The handler of a tag's jobs. */
 const runOf = (definition: Definition, tag: string, handlers: Handlers) => {
@@ -82,7 +82,7 @@ export const share = (
   handlers: Handlers,
   shutdownGraceMillis: number
 ): Effect.Effect<Effect.Effect<void>, never, Tenant> => {
-  if (!definition.hasDurable) return Effect.succeed(Effect.void)
+  if (!definition.hasDurableActions) return Effect.succeed(Effect.void)
   return Effect.uninterruptible(Effect.gen(function*() {
     const tenant = yield* Tenant
     const byHandlers = workers.get(tenant) ?? new Map<Handlers, Shared>()

@@ -11,7 +11,7 @@ import * as Result from "effect/Result"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import { isCount, isTime } from "../../tenant/limits.ts"
-import type { Kind } from "../definition/model.ts"
+import type { MessageKind } from "../definition/model.ts"
 
 const VERSION_BYTES = 22
 
@@ -25,7 +25,7 @@ export interface Lock {
   /** When it was acquired, or last renewed. */
   readonly millis: number
   readonly tag: string
-  readonly kind: Kind
+  readonly kind: MessageKind
   /** How often handling its message failed before; `undefined` for one that came past the queue. */
   readonly attempts: number | undefined
 }

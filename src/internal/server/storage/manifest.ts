@@ -23,14 +23,14 @@ import { libraryPrefix } from "../../tenant/layout.ts"
 import { CHUNK_BYTES } from "../../tenant/limits.ts"
 import { ManifestCache } from "../../tenant/manifestCache.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import type { Definition, Kind } from "../definition/model.ts"
+import type { Definition, MessageKind } from "../definition/model.ts"
 
 const FORMAT = 1
 
 /** What a record says of a message. */
 export interface MessageRecord {
   readonly tag: string
-  readonly kind: Kind
+  readonly kind: MessageKind
   readonly locks: boolean
   readonly hasPayload: boolean
   readonly mask: Mask
@@ -50,7 +50,7 @@ export interface DefinitionRecord {
 export const recordKey = (tenantPrefix: Uint8Array, name: string): Uint8Array =>
   Tuple.pack(["d", name, "record"], libraryPrefix(tenantPrefix))
 
-const KINDS: ReadonlyArray<unknown> = ["call", "cast", "info"] satisfies ReadonlyArray<Kind>
+const KINDS: ReadonlyArray<unknown> = ["call", "cast", "info"] satisfies ReadonlyArray<MessageKind>
 
 const dataOf = ({ hosted, messages, states }: DefinitionRecord): ReadonlyArray<unknown> => [
   FORMAT,
@@ -107,7 +107,7 @@ const messageOf = (data: unknown): MessageRecord | undefined => {
   if (typeof tag !== "string" || !KINDS.includes(kind)) return undefined
   return {
     tag,
-    kind: kind as Kind,
+    kind: kind as MessageKind,
     locks: locks === true,
     hasPayload: hasPayload === true,
     mask: decodeMask(mask),
@@ -121,7 +121,7 @@ const known = new WeakMap<Definition, DefinitionRecord>()
 const recordOf = (definition: Definition): DefinitionRecord => {
   let record = known.get(definition)
   if (record === undefined) {
-    const { earlier, hosted, messages, state } = definition
+    const { previousVersions, hosted, messages, state } = definition
     record = {
       hosted,
       messages: Array.from(messages.values(), ({ kind, locks, payload, tag }) => ({
@@ -132,7 +132,7 @@ const recordOf = (definition: Definition): DefinitionRecord => {
         mask: maskOf(payload),
         description: kind === "cast" && payload !== undefined ? descriptionOf(payload) : undefined
       })),
-      states: [...earlier.map(({ schema }) => schema), state].map(maskOf)
+      states: [...previousVersions.map(({ schema }) => schema), state].map(maskOf)
     }
     known.set(definition, record)
   }

@@ -59,25 +59,25 @@ const unreadable = (problem: string) => new StateCodec.StateError({ operation: "
  * version that this program does not know is refused before any of it is read.
  */
 export const readState = (
-  definition: Pick<Definition, "state" | "earlier">,
+  definition: Pick<Definition, "state" | "previousVersions">,
   keys: ServerKeys,
   { stateVersion }: Header.Head
 ): Effect.Effect<Read, StateCodec.StateError, Transaction> => {
-  const { earlier, state } = definition
-  if (stateVersion > earlier.length + 1) {
+  const { previousVersions, state } = definition
+  if (stateVersion > previousVersions.length + 1) {
     return Effect.fail(
       unreadable(
         `it has version ${stateVersion}, and this program knows versions up to ${
-          earlier.length + 1
+          previousVersions.length + 1
         }: deploy the newer ` +
           "program here too"
       )
     )
   }
-  const schema = earlier[stateVersion - 1]?.schema ?? state
+  const schema = previousVersions[stateVersion - 1]?.schema ?? state
   return Effect.flatMap(StateCodec.make(schema).read(keys.state), (stored) => {
     if (stored === undefined) return Effect.fail(unreadable("it is missing"))
-    if (stateVersion > earlier.length) return Effect.succeed({ state: stored.value, stored })
+    if (stateVersion > previousVersions.length) return Effect.succeed({ state: stored.value, stored })
     return Effect.fromResult(
       Result.map(upgraded(definition, stored.value, stateVersion), (value): Read => ({
         state: value,
@@ -89,16 +89,16 @@ export const readState = (
 
 /** A state of a version after all steps: each result has the fields of its schema, and fits it. */
 export const upgraded = (
-  { earlier, state }: Pick<Definition, "state" | "earlier">,
+  { previousVersions, state }: Pick<Definition, "state" | "previousVersions">,
   value: unknown,
   version: number
 ): Result.Result<unknown, StateCodec.StateError> => {
   let current = value
-  for (let from = version; from <= earlier.length; from++) {
-    const codec = codecOf(earlier[from]?.schema ?? state)
+  for (let from = version; from <= previousVersions.length; from++) {
+    const codec = codecOf(previousVersions[from]?.schema ?? state)
     const named = (problem: string) => unreadable(`the step from ${from} to ${from + 1} failed: ${problem}`)
     const stepped = Result.try({
-      try: () => earlier[from - 1]!.step(current),
+      try: () => previousVersions[from - 1]!.step(current),
       catch: (thrown) => named(formatThrownMessage(thrown))
     })
     const fitted = Result.flatMap(stepped, (made) =>

@@ -13,8 +13,8 @@ import * as Counters from "../../encoding/counters.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
-import { problemOfName } from "../../server/definition/compile.ts"
-import type { Kind } from "../../server/definition/model.ts"
+import { validateDefinitionName } from "../../server/definition/compile.ts"
+import type { MessageKind } from "../../server/definition/model.ts"
 import * as Header from "../../server/storage/header.ts"
 import { type Address, firstServer, problemOfTuid, ServerKeys, serversPrefix } from "../../server/storage/layout.ts"
 import { decode, type DefinitionRecord, recordKey } from "../../server/storage/manifest.ts"
@@ -99,7 +99,7 @@ export interface ServerRow {
  */
 export interface LockRow {
   readonly tag: string
-  readonly kind: Kind
+  readonly kind: MessageKind
   readonly since: number
   /** How often handling its message failed before; `undefined` for one that came past the queue. */
   readonly attempts: number | undefined
@@ -167,7 +167,7 @@ export const bareKeys = (tx: Attempt, { name, tuid }: Address): ServerKeys =>
 
 /** Validates the two arguments that address a server. */
 export const checkAddress = (name: string, tuid: Tuple.Tuple): Effect.Effect<Address, InvalidOption> => {
-  const nameProblem = problemOfName(name)
+  const nameProblem = validateDefinitionName(name)
   if (nameProblem !== undefined) return Paging.refuse("definition", nameProblem)
   const problem = problemOfTuid(tuid)
   return problem === undefined ? Effect.succeed({ name, tuid }) : Paging.refuse("tuid", `cannot be used: ${problem}`)
@@ -311,7 +311,7 @@ interface Checked {
 
 const check = Effect.fnUntraced(function*(input: ServerOptions | undefined): Effect.fn.Return<Checked, InvalidOption> {
   const { after, limit, look, olderThan, prefix, server, stuck = false } = yield* Paging.optionsOf(input)
-  if (server !== undefined && problemOfName(server) !== undefined) {
+  if (server !== undefined && validateDefinitionName(server) !== undefined) {
     return yield* Paging.refuse("server", "must be the name of a definition")
   }
   if (prefix !== undefined) {
