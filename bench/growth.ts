@@ -1,9 +1,10 @@
 /** What must not grow: the cost of one message with the largest of something, as a multiple of that with the smallest. */
 import { Effect, Fiber, HashMap, Layer, Schema, type Scope } from "effect"
-import { DgenServer, Jobs, SqliteBackend, StateCodec, Tenant, Transaction } from "effect-dgen"
+import { DgenServer, Jobs, SqliteBackend, StateCodec, Tenant } from "effect-dgen"
 import { Simulation } from "effect-dgen/testing"
 import * as path from "node:path"
 import * as Ranges from "../src/internal/encoding/tuple/ranges.ts"
+import { CurrentAttempt } from "../src/internal/transaction/service.ts"
 import { among } from "./hosting.ts"
 import { behaviour, Counter, folder, handled, measure, options, times, together } from "./support.ts"
 
@@ -162,7 +163,7 @@ const visit = Visit.behaviour({
 })
 
 const rows = Tenant.transact(
-  Effect.flatMap(Transaction.Transaction, (state) => state.getRange(state.prefix, Ranges.endOf(state.prefix)))
+  Effect.flatMap(CurrentAttempt, (state) => state.getRange(state.prefix, Ranges.endOf(state.prefix)))
 )
 
 /** Each visit is a life of a server, with a call that has a key, a job, a timer and an end. */

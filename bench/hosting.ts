@@ -1,7 +1,9 @@
 /** Hosted servers: what very many that sleep cost, what waking them costs, and whether those that never rest leave a place. */
 import { Effect, Layer, Logger, Schema } from "effect"
-import { DgenServer, Tenant, Transaction } from "effect-dgen"
+import { DgenServer, Tenant } from "effect-dgen"
 import { ServerKeys } from "../src/internal/server/storage/layout.ts"
+import { CurrentAttempt } from "../src/internal/transaction/service.ts"
+import { CurrentTenant } from "../src/internal/tenant/service.ts"
 import { pauses, rested, watched } from "./idle.ts"
 import { options } from "./support.ts"
 
@@ -85,17 +87,17 @@ const say = (name: string, text: string) => console.log(`${name.padEnd(56)}${tex
 /** Writes servers as they are at rest, with the rows of one that is. */
 const write = (count: number) =>
   Effect.gen(function*() {
-    const { prefix } = yield* Tenant.Tenant
+    const { prefix } = yield* CurrentTenant
     const [model] = yield* clients("model", 1)
     yield* Effect.scoped(Effect.andThen(host, Effect.andThen(notes("model", 1, "model", 1), Effect.sleep(500))))
     const keysOf = (i: number) => new ServerKeys(prefix, tuidOf("existing", i), { name: "Hive", hosted: true })
     const own = new ServerKeys(prefix, tuidOf("model", 0), { name: "Hive", hosted: true })
     const rows = yield* Tenant.transact(
-      Effect.flatMap(Transaction.Transaction, (state) =>
+      Effect.flatMap(CurrentAttempt, (state) =>
         state.getRange(own.prefix, Buffer.concat([own.prefix, Uint8Array.of(255)])))
     )
     for (let from = 0; from < count; from += WRITTEN) {
-      yield* Tenant.transact(Effect.map(Transaction.Transaction, (state) => {
+      yield* Tenant.transact(Effect.map(CurrentAttempt, (state) => {
         for (let i = from; i < Math.min(count, from + WRITTEN); i++) {
           const keys = keysOf(i)
           for (const { key, value } of rows) {

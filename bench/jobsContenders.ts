@@ -4,6 +4,7 @@ import { type Backend, Jobs, SqliteBackend, Tenant } from "effect-dgen"
 import * as fs from "node:fs"
 import * as os from "node:os"
 import * as path from "node:path"
+import { CurrentTenant } from "../src/internal/tenant/service.ts"
 import { type Postgres, startPostgres, startRedis } from "./jobsServers.ts"
 
 export interface Payload {
@@ -58,7 +59,7 @@ export const effectDgen = (note: string, store: () => OwnStore): Contender => {
       return {
         add: (payload) => runtime.runPromise(Tenant.transact(Work.add(payload.n, payload))),
         work: async (concurrency) => {
-          const tenant = Layer.succeed(Tenant.Tenant, await runtime.runPromise(Tenant.Tenant))
+          const tenant = Layer.succeed(CurrentTenant, await runtime.runPromise(CurrentTenant))
           workers = ManagedRuntime.make(Layer.provide(Work.layerWorker(() => Effect.void, { concurrency }), tenant))
           await workers.context()
         },

@@ -26,7 +26,8 @@ import { gate } from "./internal/proxy/server/httpMiddleware.ts"
 import { rpcGate } from "./internal/proxy/server/rpcMiddleware.ts"
 import type { Protocol } from "./internal/server/definition/protocol.ts"
 import { ProtocolTypeId } from "./internal/server/definition/protocol.ts"
-import { Tenant } from "./Tenant.ts"
+import type { Tenant } from "./Tenant.ts"
+import { CurrentTenant } from "./internal/tenant/service.ts"
 
 /**
  * The handlers of a server's procedures, as services.
@@ -92,7 +93,7 @@ export const layerRpcHandlers = <const Name extends string, M>(
 ): Layer.Layer<RpcHandlers<Name, M> | RpcGuard, never, Tenant> =>
   Layer.effectContext(
     Effect.gen(function*() {
-      const tenant = Context.pick(Tenant)(yield* Effect.context<Tenant>())
+      const tenant = Context.pick(CurrentTenant)(yield* Effect.context<Tenant>())
       const { messages, name } = definition[ProtocolTypeId]
       const handler = (
         request: { readonly tuid: unknown; readonly payload?: unknown },
@@ -147,7 +148,7 @@ export const layerHttpApi = <
     api,
     identifier,
     Effect.fnUntraced(function*(handlers: any) {
-      const tenant = Context.pick(Tenant)(yield* Effect.context<Tenant>())
+      const tenant = Context.pick(CurrentTenant)(yield* Effect.context<Tenant>())
       const { name } = definition[ProtocolTypeId]
       for (const endpoint of Object.values(handlers.group.endpoints) as Array<HttpApiEndpoint.Top>) {
         const exposure = exposureOf(endpoint, name)

@@ -25,9 +25,10 @@ import * as Envelopes from "./internal/queue/envelope.ts"
 import { isQueueRef, queueKeys, type QueueRef, type QueueKeys, type RedactPayload, payloadRedactor } from "./internal/queue/layout.ts"
 import * as Queue from "./internal/queue/queue.ts"
 import type { Attempt } from "./internal/transaction/attempt.ts"
+import { CurrentAttempt } from "./internal/transaction/service.ts"
 import { toPublicWatch, watchKey } from "./internal/transaction/watch.ts"
 import { type Tenant, transact } from "./Tenant.ts"
-import { Transaction, type Watch } from "./Transaction.ts"
+import type { Transaction, Watch } from "./Transaction.ts"
 
 export type { Page }
 
@@ -101,7 +102,7 @@ const withQueue = <A, E>(
   queue: DgenQueue,
   use: (tx: Attempt, keys: QueueKeys) => Effect.Effect<A, E>
 ): Effect.Effect<A, E, Transaction> =>
-  Effect.flatMap(Transaction, (tx) => {
+  Effect.flatMap(CurrentAttempt, (tx) => {
     if (!isQueueRef(queue)) return failInvalidArgument(tx, "the first argument must be a queue of a server")
     const keys = Result.try({ try: () => queueKeys(queue, tx.prefix), catch: formatThrownMessage })
     return Result.isFailure(keys) ? failInvalidArgument(tx, keys.failure) : use(tx, keys.success)

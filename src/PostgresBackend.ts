@@ -28,8 +28,9 @@ import { join } from "./internal/backend/postgres/userTransaction/transactWith.t
 import * as Vacuum from "./internal/backend/postgres/vacuum.ts"
 import { mayContainCredentials } from "./internal/diagnostics/credentials.ts"
 import { formatValue } from "./internal/diagnostics/formatValue.ts"
+import { CurrentTenant } from "./internal/tenant/service.ts"
 import { forbidInHandler } from "./internal/transaction/handlerGuard.ts"
-import { Tenant } from "./Tenant.ts"
+import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
 
 /**
@@ -293,7 +294,7 @@ export const transactWith = <A, E>(
   client: Client,
   effect: Effect.Effect<A, E, Transaction>
 ): Effect.Effect<A, E | BackendError, Tenant> =>
-  Effect.flatMap(Tenant, (tenant) =>
+  Effect.flatMap(CurrentTenant, (tenant) =>
     Effect.isEffect(effect)
       ? forbidInHandler("PostgresBackend.transactWith", join(tenant, client, effect))
       : Effect.fail(

@@ -42,8 +42,10 @@ import { ANNOTATION, decode, type Override, planOf } from "./internal/state/stor
 import { type Form, formOf } from "./internal/state/storedShape.ts"
 import { writeValue } from "./internal/state/write.ts"
 import { clearBelow, Writes } from "./internal/state/writeSet.ts"
-import { Transaction } from "./Transaction.ts"
+import type { Attempt } from "./internal/transaction/attempt.ts"
+import type { Transaction } from "./Transaction.ts"
 import * as Tuple from "./Tuple.ts"
+import { CurrentAttempt } from "./internal/transaction/service.ts"
 
 const TypeId = "~effect-dgen/StateCodec/Stored"
 
@@ -110,7 +112,7 @@ export interface StateCodec<A> {
    * @internal
    */
   readonly writeIn: (
-    tx: typeof Transaction.Service,
+    tx: Attempt,
     prefix: Uint8Array,
     previous: Stored<A> | undefined,
     value: A
@@ -169,7 +171,7 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
   }
   return {
     read: (prefix) =>
-      Effect.flatMap(Transaction, (tx) => {
+      Effect.flatMap(CurrentAttempt, (tx) => {
         const { begin, end } = Tuple.range([], prefix)
         return Effect.flatMap(tx.getRange(begin, end), (rows) => {
           if (rows.length === 0) return Effect.undefined
@@ -180,14 +182,14 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
         })
       }),
     write: (prefix, previous, value) =>
-      Effect.flatMap(Transaction, (tx) => Effect.fromResult(writeIn(tx, prefix, previous, value))),
+      Effect.flatMap(CurrentAttempt, (tx) => Effect.fromResult(writeIn(tx, prefix, previous, value))),
     writeIn,
     preview: (prefix, previous, value) => {
       const previousShape = previous?.[TypeId] as Form | undefined
       return tryOr(() => toStored<A>(writeValue(new Writes(prefix), plan, prefix, previousShape, value, [])), undefined)
     },
     replace: (prefix, value) =>
-      Effect.flatMap(Transaction, (tx) => {
+      Effect.flatMap(CurrentAttempt, (tx) => {
         const { begin, end } = Tuple.range([], prefix)
         return Effect.flatMap(tx.getRange(begin, end), (rows) =>
           tryCodec("encode", () => {

@@ -22,37 +22,14 @@ import { CurrentLocalHosts } from "./internal/tenant/localHosts.ts"
 import { checkPath } from "./internal/tenant/path.ts"
 import { PendingReplies, CurrentPendingReplies } from "./internal/tenant/pendingReplies.ts"
 import { ProcessHeartbeat, CurrentProcessHeartbeat } from "./internal/tenant/processHeartbeat.ts"
+import { CurrentTenant, Tenant } from "./internal/tenant/service.ts"
 import { CommitMarkerPool } from "./internal/transaction/commitMarkers.ts"
 import { dieIfInHandler } from "./internal/transaction/handlerGuard.ts"
 import { transactIn } from "./internal/transaction/retryLoop.ts"
 import type { Transaction } from "./Transaction.ts"
 import * as Tuple from "./Tuple.ts"
 
-/**
- * Where transactions run: a directory path of a backend. Programs get it from `Tenant.layer` and name it in their
- * requirements; its fields are for the library.
- *
- * @since 0.1.0
- * @category services
- */
-export class Tenant extends Context.Service<Tenant, {
-  readonly path: ReadonlyArray<string>
-  readonly backend: Backend["Service"]
-  readonly prefix: Uint8Array
-  readonly userPrefix: Uint8Array
-  readonly services: Context.Context<never>
-  readonly commitMarkers: CommitMarkerPool | undefined
-  /** Tells this layer from every other one on the same store, in any process. */
-  readonly instance: Uint8Array
-  /** The definitions that run here, by name: two with one name are refused. */
-  readonly definitions: Map<string, object>
-  /** The calls of this layer that wait for an answer. */
-  readonly pendingReplies: PendingReplies
-  /** The pushes of this layer: those that come at the same time share a transaction. */
-  readonly enqueueBatcher: EnqueueBatcher
-  /** Closes with the layer: what runs in the background for the tenant ends then. */
-  readonly scope: Scope.Scope
-}>()("effect-dgen/Tenant") {}
+export { Tenant }
 
 /** Layers are numbered for each process id, which no other backend has. */
 const instanceCounters = new WeakMap<object, { next: number }>()
@@ -103,7 +80,7 @@ const failInvalidArgument = (message: string): Effect.Effect<never, BackendError
  */
 export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendError, Backend> =>
   Layer.effect(
-    Tenant,
+    CurrentTenant,
     Effect.gen(function*() {
       yield* checkPath("Tenant.layer", path)
       const backend = yield* Backend
@@ -122,7 +99,7 @@ export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendE
       )
       const target = { ...keyspace, services, commitMarkers }
       const enqueueBatcher = yield* EnqueueBatcher.make(target)
-      return Tenant.of({
+      return CurrentTenant.of({
         ...target,
         path: [...path],
         instance,
@@ -169,7 +146,7 @@ export const transact = <A, E>(
   effect: Effect.Effect<A, E, Transaction>
 ): Effect.Effect<A, E | BackendError, Tenant> =>
   Effect.withFiber((fiber) => {
-    const tenant = Context.getUnsafe(fiber.context, Tenant)
+    const tenant = Context.getUnsafe(fiber.context, CurrentTenant)
     return Effect.isEffect(effect)
       ? dieIfInHandler(fiber, "Tenant.transact") ?? transactIn(fiber, tenant, effect)
       : failInvalidArgument(`Tenant.transact: a transaction must be an Effect, not ${formatValue(effect)}`)

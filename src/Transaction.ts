@@ -17,7 +17,7 @@ import * as Result from "effect/Result"
 import { Corrupt, InvalidArgument } from "./BackendError.ts"
 import { amountBytes } from "./internal/encoding/counters.ts"
 import type { Attempt } from "./internal/transaction/attempt.ts"
-import { Transaction } from "./internal/transaction/service.ts"
+import { CurrentAttempt, Transaction } from "./internal/transaction/service.ts"
 import { checkReadOptions, checkValue, packKey, packRange, packVersionstamped } from "./internal/transaction/validation.ts"
 import { toPublicWatch, type Watch, watchKey } from "./internal/transaction/watch.ts"
 import * as Tuple from "./Tuple.ts"
@@ -69,7 +69,7 @@ const withKey = <A>(
   key: Tuple.Tuple,
   use: (tx: Attempt, key: Uint8Array) => Effect.Effect<A>
 ): Effect.Effect<A, never, Transaction> =>
-  Effect.flatMap(Transaction, (tx) => {
+  Effect.flatMap(CurrentAttempt, (tx) => {
     const packed = packKey(tx, operation, key)
     return packed === undefined ? abortAttempt(tx) : use(tx, packed)
   })
@@ -165,7 +165,7 @@ export const getRange = (
     readonly snapshot?: boolean | undefined
   }
 ): Effect.Effect<ReadonlyArray<KeyValue>, never, Transaction> =>
-  Effect.flatMap(Transaction, (tx) => {
+  Effect.flatMap(CurrentAttempt, (tx) => {
     const bounds = packRange(tx, "Transaction.getRange", range)
     const checked = checkReadOptions(tx, "Transaction.getRange", options)
     if (bounds === undefined || checked === undefined) return abortAttempt(tx)
@@ -238,7 +238,7 @@ export const clear = (key: Tuple.Tuple): Effect.Effect<void, never, Transaction>
  * @category writing
  */
 export const clearRange = (range: Range): Effect.Effect<void, never, Transaction> =>
-  Effect.flatMap(Transaction, (tx) => {
+  Effect.flatMap(CurrentAttempt, (tx) => {
     const bounds = packRange(tx, "Transaction.clearRange", range)
     if (bounds === undefined) return abortAttempt(tx)
     tx.clearRange(bounds.begin, bounds.end)
@@ -314,7 +314,7 @@ export const setVersionstampedKey = (
   key: Tuple.Tuple,
   value: Uint8Array
 ): Effect.Effect<void, never, Transaction> =>
-  Effect.flatMap(Transaction, (tx) => {
+  Effect.flatMap(CurrentAttempt, (tx) => {
     const bytes = checkValue(tx, "Transaction.setVersionstampedKey", value)
     if (bytes === undefined) return abortAttempt(tx)
     const packed = packVersionstamped(tx, "Transaction.setVersionstampedKey", key, tx.keyspace.userPrefix)
@@ -381,6 +381,6 @@ export const watch = (key: Tuple.Tuple): Effect.Effect<Watch, never, Transaction
  * @category reading
  */
 export const currentTimeMillis: Effect.Effect<number, never, Transaction> = Effect.flatMap(
-  Transaction,
+  CurrentAttempt,
   (tx) => tx.isAborted() ? abortAttempt(tx) : Effect.succeed(tx.timeMillis)
 )

@@ -22,8 +22,9 @@ import { readState } from "../internal/server/storage/state.ts"
 import * as MemoryBackend from "../MemoryBackend.ts"
 import * as StateCodec from "../StateCodec.ts"
 import * as Tenant from "../Tenant.ts"
-import { Transaction } from "../Transaction.ts"
+import type { Transaction } from "../Transaction.ts"
 import * as Tuple from "../Tuple.ts"
+import { CurrentAttempt } from "../internal/transaction/service.ts"
 
 /**
  * A sample that cannot be written, or that today's definition cannot read: `file` and `problem` say which and why.
@@ -97,7 +98,7 @@ export const write = (
     const rows = yield* inEmptyStore(
       file,
       Effect.gen(function*() {
-        const tx = yield* Transaction
+        const tx = yield* CurrentAttempt
         const keys = keysIn(tx.prefix, definition)
         yield* StateCodec.make(definition.state).write(keys.state, undefined, options.state)
         const { begin, end } = Tuple.range([], keys.state)
@@ -152,7 +153,7 @@ const read = (definition: Definition, file: string): Effect.Effect<Sample, Sampl
     const state = yield* inEmptyStore(
       file,
       Effect.gen(function*() {
-        const transaction = yield* Transaction
+        const transaction = yield* CurrentAttempt
         const keys = keysIn(transaction.prefix, definition)
         for (const [key, value] of rows) {
           transaction.set(Buffer.concat([keys.state, Buffer.from(key, "hex")]), Buffer.from(value, "hex"))

@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { type Backend, BackendError, MemoryBackend, Tenant } from "effect-dgen"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { gathered, Pace } from "../../src/internal/tools/admin/scan.ts"
 import { walked } from "../../src/internal/tools/admin/serverList.ts"
 import { itVirtual } from "../support/itVirtual.ts"
@@ -18,7 +19,7 @@ const counted = Effect.gen(function*() {
   for (let n = 0; n < SERVERS; n++) {
     yield* Tenant.transact(Clerk.castTx("Write", { text: "" }, { tuid: ["clerk", n] }))
   }
-  const tenant = yield* Tenant.Tenant
+  const tenant = yield* CurrentTenant
   const store = { begun: 0, reads: Infinity }
   const begin = Effect.map(tenant.backend.begin, (driver): Backend.DriverTransaction => {
     store.begun++

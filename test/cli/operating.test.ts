@@ -6,6 +6,7 @@ import { spawn } from "node:child_process"
 import * as path from "node:path"
 import { PassThrough } from "node:stream"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { runTo } from "../../src/internal/tools/cli/command.ts"
 import { codeOf } from "../../src/internal/tools/cli/errors.ts"
 import { oneLine, tableOf } from "../../src/internal/tools/cli/output.ts"
@@ -254,7 +255,7 @@ describe("the program on a store in use", () => {
       const context = yield* Layer.build(Layer.fresh(
         Tenant.layer(["damaged"]).pipe(Layer.provideMerge(SqliteBackend.layer({ filename })))
       ))
-      const { backend, prefix } = Context.get(context, Tenant.Tenant)
+      const { backend, prefix } = Context.get(context, CurrentTenant)
       const key = Tuple.pack(["s", "Cart", ["lost"], "state", 0, 0], Tuple.pack([1], prefix))
       yield* Effect.acquireUseRelease(
         backend.begin,

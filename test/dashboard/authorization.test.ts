@@ -2,6 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Layer, Logger, Schema } from "effect"
 import { type Dashboard, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { at, cast, letters, mounted, test, WRITE } from "./support.ts"
 
 const isLetters = ({ job }: Dashboard.Access) => Effect.succeed(job?.type === "letters")
@@ -129,10 +130,10 @@ describe("dashboard authorization", () => {
     ({ fields, header, isJson, method, operation, path, text }) =>
       Effect.gen(function*() {
         let reads = 0
-        const tenant = yield* Tenant.Tenant
+        const tenant = yield* CurrentTenant
         const backend = { ...tenant.backend, begin: Effect.andThen(Effect.sync(() => reads++), failure) }
         const asked = yield* mounted({ authorize: () => Effect.succeed(false) }).pipe(
-          Effect.provideService(Tenant.Tenant, { ...tenant, backend })
+          Effect.provideService(CurrentTenant, { ...tenant, backend })
         )
         const body = isJson ? { operation, ...Object.fromEntries(fields) } : text
         const response = yield* asked(`/dgen/api/${path}?${fields.map((field) => field.join("=")).join("&")}`, {

@@ -5,6 +5,7 @@ import { Admin, Backend, BackendError, type Dashboard, MemoryBackend, Tenant } f
 import { HttpServerRequest } from "effect/http"
 import { TestClock } from "effect/testing"
 import { setImmediate } from "node:timers/promises"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import {
   ask,
   at,
@@ -48,7 +49,7 @@ const CHANGES = [
 
 /** All that a tenant holds, as far as the tests look: what no refused request may change. */
 const everything = Effect.gen(function*() {
-  const tenant = yield* Tenant.Tenant
+  const tenant = yield* CurrentTenant
   const backend = yield* Backend.Backend
   const rows = yield* Effect.acquireUseRelease(
     backend.begin,

@@ -3,6 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Logger, Schema } from "effect"
 import { BackendError, DgenServer, DgenQueue, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import * as Measuring from "../../src/internal/tools/dashboard/sampler.ts"
 import { idle } from "../support/idle.ts"
 import { Cart, Letters } from "./support.ts"
@@ -20,13 +21,13 @@ const tillBehaviour = Till.behaviour({
 
 /** The measuring of a tenant whose transactions are counted, and fail while `failure` is set. */
 const counted = Effect.gen(function*() {
-  const tenant = yield* Tenant.Tenant
+  const tenant = yield* CurrentTenant
   const store = { begun: 0, failure: undefined as BackendError.BackendError | undefined }
   const begin = Effect.suspend(() => {
     store.begun++
     return store.failure === undefined ? tenant.backend.begin : Effect.fail(store.failure)
   })
-  const measuring = yield* Effect.provideService(Measuring.make, Tenant.Tenant, {
+  const measuring = yield* Effect.provideService(Measuring.make, CurrentTenant, {
     ...tenant,
     backend: { ...tenant.backend, begin }
   })

@@ -7,6 +7,7 @@ import { DateTime, Effect, Layer, Logger, Redacted, Schedule, Schema, type Scope
 import { type Backend, type BackendError, Dashboard, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { HttpEffect, HttpRouter, type HttpServerRequest } from "effect/http"
 import * as http from "node:http"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { serve as serveSource } from "../../src/internal/tools/dashboard/httpServer.ts"
 import * as Source from "../../src/internal/tools/dashboard/source.ts"
 
@@ -91,9 +92,9 @@ export interface ServeOptions {
 /** Serves the dashboard of the test's tenant. */
 export const serve = ({ begin, port = 0, readOnly = false, values = false }: ServeOptions = {}) =>
   Effect.gen(function*() {
-    const tenant = yield* Tenant.Tenant
+    const tenant = yield* CurrentTenant
     const backend = begin === undefined ? tenant.backend : { ...tenant.backend, begin }
-    const source = yield* Effect.provideService(Source.make({ values, store: "memory:" }), Tenant.Tenant, {
+    const source = yield* Effect.provideService(Source.make({ values, store: "memory:" }), CurrentTenant, {
       ...tenant,
       backend
     })

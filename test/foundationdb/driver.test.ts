@@ -3,6 +3,7 @@ import { Deferred, Effect, Exit, Fiber, Layer, Logger, Schedule, Scope } from "e
 import { Backend, type BackendError, Tenant, Transaction } from "effect-dgen"
 import { vi } from "vitest"
 import { make } from "../../src/internal/backend/foundationdb/layer.ts"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { Ledger, ledger, ledgerActions } from "../suites/server/ledger.ts"
 import { bytes, commit, get, outcome, point, put, range, within, write } from "../support/driver.ts"
 import { idle } from "../support/idle.ts"
@@ -295,8 +296,8 @@ describe("FoundationDbBackend's driver", () => {
       Effect.suspend(() => {
         const fake = makeFake()
         return Effect.gen(function*() {
-          const tenant = yield* Tenant.Tenant
-          const provide = Effect.provideService(Tenant.Tenant, tenant)
+          const tenant = yield* CurrentTenant
+          const provide = Effect.provideService(CurrentTenant, tenant)
           // the slot exists from now on
           yield* Tenant.transact(Transaction.set(["other"], bytes("1")))
           const steps = [...script]

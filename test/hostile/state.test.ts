@@ -1,9 +1,10 @@
 /** States whose rows were changed, taken away or multiplied: refused, or a value that is written and read again as it is. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Result, Schema } from "effect"
-import { StateCodec, Transaction, Tuple } from "effect-dgen"
+import { StateCodec, Tuple } from "effect-dgen"
 import { packValue } from "../../src/internal/encoding/codec.ts"
 import type { SeededRandom } from "../../src/internal/simulation/random.ts"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { testLayer, within } from "../state/support.ts"
 import { byTier } from "../support/tier.ts"
 import { changed, plain, randomOf, seed } from "./bytes.ts"
@@ -41,7 +42,7 @@ interface Row {
 }
 
 const rowsBelow = (prefix: Uint8Array) =>
-  Effect.flatMap(Transaction.Transaction, (tx) => {
+  Effect.flatMap(CurrentAttempt, (tx) => {
     const { begin, end } = Tuple.range([], prefix)
     return Effect.map(
       tx.getRange(begin, end),
@@ -50,7 +51,7 @@ const rowsBelow = (prefix: Uint8Array) =>
   })
 
 const replace = (prefix: Uint8Array, rows: ReadonlyArray<Row>) =>
-  Effect.map(Transaction.Transaction, (tx) => {
+  Effect.map(CurrentAttempt, (tx) => {
     const { begin, end } = Tuple.range([], prefix)
     tx.clearRange(begin, end)
     for (const { key, value } of rows) tx.set(new Uint8Array(Buffer.concat([prefix, key])), value)

@@ -7,6 +7,7 @@ import * as Envelopes from "../../src/internal/queue/envelope.ts"
 import type { SeededRandom } from "../../src/internal/simulation/random.ts"
 import { libraryPrefix, processPrefix } from "../../src/internal/tenant/layout.ts"
 import { INSTANCE_BYTES } from "../../src/internal/tenant/limits.ts"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import {
   elsewhere,
   fast,
@@ -212,7 +213,7 @@ describe(`hostile rows (seed ${seed})`, () => {
   worlds("where answers and layers lie hold up no call", 2_000, ROUNDS / 2, (random) =>
     Effect.gen(function*() {
       const caller: Context.Context<Tenant.Tenant> = yield* elsewhere
-      const { instance, prefix } = yield* inside(caller)(Tenant.Tenant)
+      const { instance, prefix } = yield* inside(caller)(CurrentTenant)
       const answers = Tuple.pack(["answer"], processPrefix(prefix, instance))
       const layers = Tuple.pack(["p"], libraryPrefix(prefix))
       const lies = several(() =>

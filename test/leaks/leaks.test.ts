@@ -5,6 +5,7 @@ import { Context, Effect, Exit, Fiber, Layer, Logger, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { processPrefix } from "../../src/internal/tenant/layout.ts"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { elsewhere, inside, rowsUnder, scan, until, waitingCalls } from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
 import { countedBackend, countingFibers, heldBytes, type Open } from "./measure.ts"
@@ -54,12 +55,12 @@ const counted = (open: Open) => {
 
 /** The calls of a tenant layer that wait, of all that it can have made. */
 const waitingHere = Effect.map(
-  Tenant.Tenant,
+  CurrentTenant,
   ({ pendingReplies, instance }) => Array.from({ length: 30_000 }, (_, id) => pendingReplies.has(instance, id)).filter(Boolean).length
 )
 
 const answersHere = Effect.flatMap(
-  Tenant.Tenant,
+  CurrentTenant,
   ({ instance, prefix }) => rowsUnder(Tuple.pack(["answer"], processPrefix(prefix, instance)))
 )
 

@@ -7,6 +7,7 @@ import { HttpIncomingMessage, HttpRouter } from "effect/http"
 import { HttpApi, HttpApiBuilder, HttpApiClient, HttpApiMiddleware } from "effect/http-api"
 import { RpcTest } from "effect/rpc"
 import * as path from "node:path"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 
 const messages = { Add: DgenServer.call({ payload: { by: Schema.Int }, success: Schema.Int }) }
@@ -69,7 +70,7 @@ describe("a server that is shown", () => {
         tallies.Add({ params: { tuid: "one" }, headers: { "idempotency-key": key }, payload: { by } })
       const late = yield* Effect.flip(add(2, "first"))
       assert.deepInclude(late, { _tag: "CallTimeout", tuid: "one", timeoutMillis: 200 })
-      const tenant = yield* Tenant.Tenant
+      const tenant = yield* CurrentTenant
       // a layer of its own on the same store, as another process has it
       const host = yield* Effect.forkChild(
         Effect.scoped(Effect.andThen(

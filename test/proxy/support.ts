@@ -1,22 +1,14 @@
 /** Servers behind HTTP, procedures over HTTP and WebSocket, on loopback, and what asks them. */
 import { NodeHttpServer } from "@effect/platform-node"
 import { Cause, Context, DateTime, Effect, Layer, Logger, Redacted, Schema } from "effect"
-import {
-  type Backend,
-  type BackendError,
-  DgenProxy,
-  DgenProxyServer,
-  DgenServer,
-  MemoryBackend,
-  Tenant,
-  Transaction,
-  Tuple
-} from "effect-dgen"
+import { type Backend, type BackendError, DgenProxy, DgenProxyServer, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { HttpRouter, HttpServer } from "effect/http"
 import { HttpApi, HttpApiBuilder, HttpApiError, HttpApiMiddleware, HttpApiSecurity } from "effect/http-api"
 import { RpcMiddleware, RpcSerialization, RpcServer } from "effect/rpc"
 import { createServer } from "node:http"
 import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { until } from "../support/until.ts"
 import { deskAddress, DeskProtocol, Frozen, Overdrawn, PublicDesk } from "./protocols.ts"
 
@@ -67,11 +59,11 @@ export class Seen extends Context.Service<Seen, { draws: number }>()("test/Seen"
 
 /** What waits for an answer: calls of the process, and what is kept of them under a desk. */
 export const waiting = Effect.fnUntraced(function*(tuid: Tuple.Tuple) {
-  const tenant = yield* Tenant.Tenant
+  const tenant = yield* CurrentTenant
   const keys = new ServerKeys(tenant.prefix, tuid, { name: "Desk", hosted: true } as never)
   const { begin, end } = Tuple.range([], keys.waiting)
   const rows = yield* Tenant.transact(
-    Effect.flatMap(Transaction.Transaction, (tx) => tx.getRange(begin, end, { limit: 100 }))
+    Effect.flatMap(CurrentAttempt, (tx) => tx.getRange(begin, end, { limit: 100 }))
   )
   const calls = Array.from({ length: 10_000 }, (_, id) => id).filter((id) => tenant.pendingReplies.has(tenant.instance, id))
   return { calls: calls.length, rows: rows.length }

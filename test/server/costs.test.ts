@@ -3,6 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Logger, Schema, type Scope } from "effect"
 import { type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { indexesOf } from "../../src/internal/server/storage/readyIndex.ts"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { inside, keysOf, tapped } from "../suites/server/support.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 
@@ -53,7 +54,7 @@ const nameIn = (prefix: Uint8Array) => (key: Uint8Array): string | undefined => 
 const counted = (definition: string, tuid: Tuple.Tuple) =>
   Effect.gen(function*() {
     const { prefix } = yield* keysOf(tuid, definition)
-    const tenant = yield* Tenant.Tenant
+    const tenant = yield* CurrentTenant
     const name = nameIn(prefix)
     const { bells, list, wakes, work } = indexesOf(tenant.prefix, "Hosted")
     const places = { entry: work, bell: bells, wake: wakes, listed: list }

@@ -6,6 +6,7 @@ import { packValue } from "../../src/internal/encoding/codec.ts"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
 import { keysOf } from "../../src/internal/jobs/definition/model.ts"
 import { ChainKeys, typeOf } from "../../src/internal/server/outbox/storage.ts"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { pass } from "../suites/jobs/support.ts"
 import { keptLogs, overwrite, rowsUnder } from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
@@ -48,7 +49,7 @@ type Services = Tenant.Tenant | Backend.Backend | Scope.Scope
 /** A process with a version of the program: what its actions did. */
 const deploy = (own: any, done: Array<string>, options: DgenServer.Options = {}): Effect.Effect<any, any, Services> =>
   Effect.gen(function*() {
-    const { path } = yield* Tenant.Tenant
+    const { path } = yield* CurrentTenant
     const tenant = yield* Layer.build(Layer.fresh(Tenant.layer(path)))
     const actions: Layer.Layer<unknown> = own.layerActions({
       Send: ({ n }: { readonly n: number }) => Effect.sync(() => void done.push(`Send ${n}`)),
@@ -72,7 +73,7 @@ const timed = (title: string, test: Effect.Effect<void, unknown, Services>) =>
       Effect.provide(keptLogs().layer)
     ))
 
-const chain = Effect.map(Tenant.Tenant, ({ prefix }) => new ChainKeys(prefix, "Post"))
+const chain = Effect.map(CurrentTenant, ({ prefix }) => new ChainKeys(prefix, "Post"))
 
 /** Asks for actions where nobody runs them. */
 const ask = (own: any, ...does: ReadonlyArray<string>): Effect.Effect<unknown, any, Tenant.Tenant | Backend.Backend> =>
@@ -223,7 +224,7 @@ describe("bytes of durable actions that nobody here wrote", () => {
     "in a job, or its end past the library: the next one goes on",
     Effect.gen(function*() {
       yield* ask(New, "Ship", "Send")
-      const { prefix } = yield* Tenant.Tenant
+      const { prefix } = yield* CurrentTenant
       const jobs = keysOf(prefix, typeOf("Post", "Ship"))
       // the whole type is gone
       yield* overwrite([{ op: "clearRange", begin: jobs.prefix, end: Ranges.endOf(jobs.prefix) }])

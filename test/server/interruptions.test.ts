@@ -1,12 +1,14 @@
 /** A sender that is interrupted between any two of its operations keeps nothing, and nobody waiting. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
-import { Backend, DgenServer, MemoryBackend, Tenant, Transaction } from "effect-dgen"
+import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { afterEach, vi } from "vitest"
 import type { Signals } from "../../src/internal/backend/shared/localNotifier.ts"
 import { LinkedList } from "../../src/internal/runtime/linkedList.ts"
 import { Host } from "../../src/internal/server/host/host.ts"
 import { PendingReplies } from "../../src/internal/tenant/pendingReplies.ts"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { awaitWatch, watchKey } from "../../src/internal/transaction/watch.ts"
 import { interruptedEverywhere } from "../support/interrupting.ts"
 
@@ -91,9 +93,9 @@ describe("wherever it is interrupted", () => {
 
   it.live("a wait for a watch stops listening", () =>
     Effect.gen(function*() {
-      const tenant = yield* Tenant.Tenant
+      const tenant = yield* CurrentTenant
       const watch = yield* Tenant.transact(
-        Effect.map(Transaction.Transaction, (tx) => watchKey(tx, tenant.prefix))
+        Effect.map(CurrentAttempt, (tx) => watchKey(tx, tenant.prefix))
       )
       watch.wake()
       yield* interruptedEverywhere(

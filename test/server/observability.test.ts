@@ -15,6 +15,7 @@ import {
   Tracer
 } from "effect"
 import { DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { until, untilTrue } from "../support/until.ts"
 
@@ -103,7 +104,7 @@ describe("spans", () => {
           const Work = Jobs.make("linked", { data: Schema.Int, retry: Schedule.spaced("1 milli") })
           yield* Effect.withSpan(Tenant.transact(Work.add("one", 1)), "adding")
           yield* Tenant.transact(Work.add("alone", 1, { scheduledAt: 1 }))
-          const { path } = yield* Tenant.Tenant
+          const { path } = yield* CurrentTenant
           const worker = Work.layerWorker((job) =>
             job.attempt < 3 && job.id === "one" ? Effect.fail("no") : Effect.void
           )

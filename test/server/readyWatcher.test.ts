@@ -1,10 +1,12 @@
 /** What a host hears of while it has no room: nothing is forgotten, wherever the look at the entries was. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer } from "effect"
-import { MemoryBackend, Tenant, Transaction, Tuple } from "effect-dgen"
+import { MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import * as Counters from "../../src/internal/encoding/counters.ts"
 import { Bells } from "../../src/internal/server/host/readyWatcher.ts"
 import { bellOf, indexesOf } from "../../src/internal/server/storage/readyIndex.ts"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 
 const BELL = 0
@@ -18,7 +20,7 @@ const ROOM = 300
 
 /** Writes the entries of servers, as somebody in another process. */
 const enter = (entered: ReadonlyArray<Tuple.Tuple>) =>
-  Tenant.transact(Effect.map(Transaction.Transaction, (tx) => {
+  Tenant.transact(Effect.map(CurrentAttempt, (tx) => {
     const entries = indexesOf(tx.prefix, "Hive").entries(BELL)
     for (const tuid of entered) tx.set(Tuple.pack([tuid], entries), Uint8Array.of(1))
   }))
@@ -29,7 +31,7 @@ describe("a host without room", () => {
       `hears of an entry in front of where its look stopped, that was missed ${when} the next page`,
       () =>
         Effect.gen(function*() {
-          const tenant = yield* Tenant.Tenant
+          const tenant = yield* CurrentTenant
           const [first, ...others] = tuids
           const heard = new Set<string>()
           const [full, all] = yield* Effect.all([Deferred.make<void>(), Deferred.make<void>()])
@@ -71,7 +73,7 @@ describe("a host whose own ring was seen and dropped, because another process wa
   for (const [what, drops] of [["dropped", true], ["kept", false]] as const) {
     itVirtual(`hears of the ring of another after one that was ${what}`, () =>
       Effect.gen(function*() {
-        const tenant = yield* Tenant.Tenant
+        const tenant = yield* CurrentTenant
         const indexes = indexesOf(tenant.prefix, "Hive")
         const [first, second] = tuids
         const heard = new Map([first!, second!].map((tuid) => [JSON.stringify(tuid), Deferred.makeUnsafe<void>()]))
@@ -85,7 +87,7 @@ describe("a host whose own ring was seen and dropped, because another process wa
           }
         })
         const rings = Tenant.transact(
-          Effect.map(Transaction.Transaction, (tx) => tx.add(indexes.bell(BELL), Counters.PLUS_ONE))
+          Effect.map(CurrentAttempt, (tx) => tx.add(indexes.bell(BELL), Counters.PLUS_ONE))
         )
         yield* Effect.andThen(enter([first!]), rings)
         yield* Effect.forkScoped(bells.listen)

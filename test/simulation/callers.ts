@@ -2,10 +2,12 @@
  * Callers that give up, and callers that die (rule R9): a call ends in time, and what waits for nobody does not stay.
  */
 import { Effect, Random, Schema } from "effect"
-import { DgenServer, Tenant, Transaction, Tuple } from "effect-dgen"
+import { DgenServer, Tenant, Tuple } from "effect-dgen"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
 import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
 import { libraryPrefix, processesPrefix } from "../../src/internal/tenant/layout.ts"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { drained } from "./journal.ts"
 import { again } from "./retry.ts"
@@ -93,12 +95,12 @@ const ownerOf = (key: Uint8Array, offset: number): Uint8Array => {
 
 /** Keys of calls that wait, and the processes that have something in the store. */
 const owned = Effect.gen(function*() {
-  const { prefix } = yield* Tenant.Tenant
+  const { prefix } = yield* CurrentTenant
   const { waiting } = new ServerKeys(prefix, ["Desk"], { name: "Desk", hosted: false })
   const processes = processesPrefix(prefix)
   return yield* Tenant.transact(
     Effect.gen(function*() {
-      const tx = yield* Transaction.Transaction
+      const tx = yield* CurrentAttempt
       const waits = yield* tx.getRange(waiting, Ranges.endOf(waiting))
       const rows = yield* tx.getRange(processes, Ranges.endOf(processes))
       const owners = rows.map(({ key }) => ownerOf(key, libraryPrefix(prefix).length))

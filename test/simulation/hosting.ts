@@ -10,6 +10,7 @@ import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
 import * as Heads from "../../src/internal/server/storage/header.ts"
 import { ServerKeys, serversPrefix } from "../../src/internal/server/storage/layout.ts"
 import { IndexKeys, readWake } from "../../src/internal/server/storage/readyIndex.ts"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { by } from "../support/setClock.ts"
 import { again } from "./retry.ts"
@@ -228,7 +229,7 @@ interface Seen {
 
 /** Reads a tenant at one moment: entries, wake-ups, and what the servers have to do. */
 const look = Effect.gen(function*() {
-  const tx = yield* Transaction.Transaction
+  const tx = yield* CurrentAttempt
   const indexes = new IndexKeys(tx.prefix, NAME)
   const under = (prefix: Uint8Array) => tx.getRange(prefix, Ranges.endOf(prefix), { snapshot: true })
   const own = Tuple.pack([NAME], serversPrefix(tx.prefix))

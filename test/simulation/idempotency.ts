@@ -8,6 +8,8 @@
 import { Effect, Exit, Fiber, Layer, Option, Random, Schedule, Schema } from "effect"
 import { DgenServer, Tenant, Transaction } from "effect-dgen"
 import { ChainKeys } from "../../src/internal/server/outbox/storage.ts"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import * as Check from "../../src/testing/Check.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { again } from "./retry.ts"
@@ -243,11 +245,11 @@ export const settle = (world: World, told: Told, isHosted: boolean) =>
           result._tag === "Done" && Exit.isSuccess(result.exit) ? String(result.exit.value) : result._tag
         ])
       }
-      const { prefix } = yield* Tenant.Tenant
+      const { prefix } = yield* CurrentTenant
       const chains = new ChainKeys(prefix, "Till")
       const fronts = yield* Tenant.transact(
         Effect.flatMap(
-          Transaction.Transaction,
+          CurrentAttempt,
           (tx) => tx.getRange(chains.prefix, chains.count, { snapshot: true })
         )
       )

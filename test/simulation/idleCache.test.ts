@@ -3,6 +3,7 @@ import { assert, it } from "@effect/vitest"
 import { Duration, Effect, Layer, Logger, Schema } from "effect"
 import { Backend, DgenServer, Tenant } from "effect-dgen"
 import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { run } from "../../src/testing/Simulation.ts"
 
 class Cell extends DgenServer.Service<Cell>()("Cell", {
@@ -46,7 +47,7 @@ const stateReads = (options: DgenServer.HostOptions, cells: ReadonlyArray<number
       const reads: Array<string> = []
       const backend = yield* listening(reads)
       return yield* Effect.gen(function*() {
-        const { prefix } = yield* Tenant.Tenant
+        const { prefix } = yield* CurrentTenant
         yield* Layer.build(Cell.layerHost(behaviour, options))
         const count = (cell: number) => {
           const { state } = new ServerKeys(prefix, tuidOf(cell), { name: "Cell", hosted: true })

@@ -5,6 +5,7 @@
 import { Effect, Layer, Schema } from "effect"
 import { Jobs, Tenant, Transaction } from "effect-dgen"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { again } from "./retry.ts"
 
@@ -111,7 +112,7 @@ export const settle = (world: World, known: Known) =>
       const jobs = (yield* Tenant.transact(Work.list({ limit: 1_000 }))).items
       const done = yield* Tenant.transact(Transaction.getRange(["finishes"]))
       const rows = yield* Tenant.transact(
-        Effect.flatMap(Transaction.Transaction, (tx) => tx.getRange(tx.prefix, Ranges.endOf(tx.prefix)))
+        Effect.flatMap(CurrentAttempt, (tx) => tx.getRange(tx.prefix, Ranges.endOf(tx.prefix)))
       )
       return {
         states: jobs.map(({ id, state }) => [id as string, state] as const),

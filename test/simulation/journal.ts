@@ -7,6 +7,7 @@
  */
 import { Effect, Exit, Option, Random, Schema } from "effect"
 import { BackendError, DgenServer, Tenant, Transaction } from "effect-dgen"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import * as Check from "../../src/testing/Check.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { again } from "./retry.ts"
@@ -92,7 +93,7 @@ const append = (state: State, id: string, how: typeof Entry.Type["how"], batch: 
 const did = (id: string) => [Journal.action("Did", id)]
 
 const behaviourOf = (told: Told) => {
-  const batch = Effect.map(Transaction.Transaction, (tx) => {
+  const batch = Effect.map(CurrentAttempt, (tx) => {
     if (!told.batches.has(tx)) told.batches.set(tx, ++told.lastBatch)
     return told.batches.get(tx)!
   })

@@ -2,9 +2,11 @@
  * The end of a server while everybody uses it (rule R26): callers, senders, consumers, and a locked handler.
  */
 import { Effect, Exit, Fiber, Random, Schema } from "effect"
-import { DgenServer, Tenant, Transaction, Tuple } from "effect-dgen"
+import { DgenServer, Tenant, Tuple } from "effect-dgen"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
 import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { again } from "./retry.ts"
 
@@ -100,11 +102,11 @@ export const settle = (world: World) =>
   Effect.gen(function*() {
     yield* world.calm
     yield* Effect.sleep("1 minute")
-    const { prefix } = yield* Tenant.Tenant
+    const { prefix } = yield* CurrentTenant
     const keys = new ServerKeys(prefix, ["Doomed"], { name: "Doomed", hosted: false })
     const rows = Tenant.transact(
       Effect.flatMap(
-        Transaction.Transaction,
+        CurrentAttempt,
         (tx) => Effect.map(tx.getRange(keys.prefix, Ranges.endOf(keys.prefix)), (rows) => rows.map(({ key }) => key))
       )
     )

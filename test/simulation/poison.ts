@@ -2,7 +2,8 @@
  * Messages that cannot be handled, among others (rule R12): what became of each, and how often it was tried.
  */
 import { Effect, Exit, Schema } from "effect"
-import { DgenServer, DgenQueue, Tenant, Transaction } from "effect-dgen"
+import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import * as Check from "../../src/testing/Check.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { drained } from "./journal.ts"
@@ -42,7 +43,7 @@ const isPoison = (id: string): boolean => id.startsWith("poison")
 
 const sift = (told: Told) =>
   Effect.fnUntraced(function*(id: string, attempt: number) {
-    const transaction = yield* Transaction.Transaction
+    const transaction = yield* CurrentAttempt
     const before = told.handled.get(transaction) ?? 0
     told.handled.set(transaction, before + 1)
     if (attempt > 1 && before > 0) told.problems.push(`attempt ${attempt} of ${id} ran in a batch behind others`)

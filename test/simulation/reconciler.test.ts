@@ -1,14 +1,16 @@
 /** What hosts find by looking, where no bell leads: entries that are missing, and wake-ups of clocks that were wrong. */
 import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"
-import { Tenant, Transaction } from "effect-dgen"
+import { Tenant } from "effect-dgen"
 import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
 import { moveWake } from "../../src/internal/server/storage/readyIndex.ts"
 import * as Rows from "../../src/internal/server/timers/storage.ts"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { Bee, host, test, tuidOf } from "./counters.ts"
 
 const keysOf = (tuid: ReadonlyArray<string | number>) =>
-  Effect.map(Tenant.Tenant, ({ prefix }) => new ServerKeys(prefix, tuid, { name: "Bee", hosted: true }))
+  Effect.map(CurrentTenant, ({ prefix }) => new ServerKeys(prefix, tuid, { name: "Bee", hosted: true }))
 
 describe("a host that looks", () => {
   test("finds servers whose queue is not empty and that have no entry, a few a minute", (world) =>
@@ -17,7 +19,7 @@ describe("a host that looks", () => {
       for (const [bee, client] of bees.entries()) {
         yield* client.cast("Fly")
         const { ref } = yield* keysOf(tuidOf(bee))
-        yield* Tenant.transact(Effect.map(Transaction.Transaction, (tx) => tx.clear(ref.entry)))
+        yield* Tenant.transact(Effect.map(CurrentAttempt, (tx) => tx.clear(ref.entry)))
       }
       yield* world.spawn("host", host)
       yield* Effect.sleep("40 seconds")
@@ -31,7 +33,7 @@ describe("a host that looks", () => {
       const bee = yield* Bee.client({ tuid: tuidOf(1) })
       yield* bee.castLater("Fly", { delay: "1 second" })
       const { ref } = yield* keysOf(tuidOf(1))
-      yield* Tenant.transact(Effect.map(Transaction.Transaction, (tx) => {
+      yield* Tenant.transact(Effect.map(CurrentAttempt, (tx) => {
         tx.clearRange(ref.indexes.wake(0, ref.tuid), ref.indexes.wake(1e14, ref.tuid))
       }))
       yield* world.spawn("host", host)
@@ -59,7 +61,7 @@ const putAhead = (millis: number) =>
   Effect.gen(function*() {
     const keys = yield* keysOf(tuidOf(1))
     yield* Tenant.transact(Effect.gen(function*() {
-      const tx = yield* Transaction.Transaction
+      const tx = yield* CurrentAttempt
       const id = Rows.idKey(keys, "often")
       const held = Rows.decodeHeld(yield* tx.get(id))!
       const rows = yield* tx.getRange(

@@ -19,6 +19,8 @@ import * as Heads from "../../src/internal/server/storage/header.ts"
 import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
 import { SeededRandom } from "../../src/internal/simulation/random.ts"
 import { processPrefix } from "../../src/internal/tenant/layout.ts"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { type BankTold, checkBank, nudge, serveBank, settleBank } from "./bank.ts"
 import { checkForeign } from "./externalProcesses.ts"
 import { check, Journal, makeTold, send, serve, type Told } from "./journal.ts"
@@ -254,7 +256,7 @@ class Later {
 
 /** All keys of the tenant as tuples after its prefix, but those that this layer has while it is open. */
 const scan = Effect.gen(function*() {
-  const { backend, instance, prefix } = yield* Tenant.Tenant
+  const { backend, instance, prefix } = yield* CurrentTenant
   const own = Buffer.from(processPrefix(prefix, instance))
   const rows = yield* Effect.acquireUseRelease(
     backend.begin,
@@ -286,10 +288,10 @@ const shown = (key: Tuple.Tuple): string =>
 
 /** Whether nothing is queued and no lock is held. */
 const isAtRest = Effect.gen(function*() {
-  const { prefix } = yield* Tenant.Tenant
+  const { prefix } = yield* CurrentTenant
   const keys = new ServerKeys(prefix, ["Journal"], { name: "Journal", hosted: false })
   return yield* Tenant.transact(Effect.gen(function*() {
-    const tx = yield* Transaction.Transaction
+    const tx = yield* CurrentAttempt
     const { begin, end } = Tuple.range([], keys.items)
     const [items, bytes] = yield* Effect.all([tx.getRange(begin, end, { limit: 1 }), tx.get(keys.head)])
     if (items.length > 0 || bytes === undefined) return false

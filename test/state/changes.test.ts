@@ -1,7 +1,8 @@
 /** Random changes read back equal, and states live through changes of their schema. */
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Schema } from "effect"
-import { DgenServer, StateCodec, Transaction, Tuple } from "effect-dgen"
+import { DgenServer, StateCodec, Tuple } from "effect-dgen"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { countWork } from "../support/countWork.ts"
 import { byTier } from "../support/tier.ts"
 import { cell, rows, testLayer, within } from "./support.ts"
@@ -209,7 +210,7 @@ describe("StateCodec", () => {
       const state = cell(Schema.Array(Item))
       yield* state.write([makeItem("a", 0)])
       const first = Buffer.from(`A${"0".repeat(25)}1`)
-      yield* within((at) => Effect.map(Transaction.Transaction, (one) => one.set(Tuple.pack([2, "a"], at), first)))
+      yield* within((at) => Effect.map(CurrentAttempt, (one) => one.set(Tuple.pack([2, "a"], at), first)))
       yield* state.write([makeItem("b", 0), ...yield* state.load])
       yield* state.check
     }).pipe(Effect.provide(testLayer)))

@@ -1,10 +1,11 @@
 /** Maps that are kept an entry apart. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Hash, HashMap, Option, Random, Schema } from "effect"
-import { DgenServer, StateCodec, Transaction, Tuple } from "effect-dgen"
+import { DgenServer, StateCodec, Tuple } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
 import { packPlain } from "../../src/internal/encoding/msgpack.ts"
 import { difference } from "../../src/internal/state/hashMapDiff.ts"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { cell, rows, testLayer, within } from "./support.ts"
 
 const seed = Number(process.env.SEED ?? Date.now() % 1_000_000)
@@ -151,7 +152,7 @@ describe("a HashMap as components", () => {
   it.effect("refuses rows that no map has", () =>
     Effect.gen(function*() {
       const put = (key: Tuple.Tuple, value: Uint8Array) =>
-        within((at) => Effect.map(Transaction.Transaction, (tx) => tx.set(Tuple.pack(key, at), value)))
+        within((at) => Effect.map(CurrentAttempt, (tx) => tx.set(Tuple.pack(key, at), value)))
       const state = cell(Apart)
       for (const data of [["c", { n: 1 }], ["b", { n: 1 }], ["a"], { id: "a", n: 1 }, null]) {
         yield* cell(Apart).write(mapOf({ a: 1, b: 2 }))

@@ -1,10 +1,11 @@
 /** Bytes in the store that no codec wrote: refused with a place, never thrown, never believed. */
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Schema } from "effect"
-import { StateCodec, Transaction, Tuple } from "effect-dgen"
+import { StateCodec, Tuple } from "effect-dgen"
 import { Packr } from "msgpackr"
 import { Refused } from "../../src/internal/encoding/codecError.ts"
 import { packPlain, unpackPlain } from "../../src/internal/encoding/msgpack.ts"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { byTier } from "../support/tier.ts"
 import { cell, rows, testLayer, within } from "./support.ts"
 
@@ -19,7 +20,7 @@ const pack = (value: unknown) => packPlain(value, [])
 /** Reads a state that these rows are. */
 const readRows = (all: ReadonlyArray<Row>) =>
   within((prefix) =>
-    Effect.flatMap(Transaction.Transaction, (tx) => {
+    Effect.flatMap(CurrentAttempt, (tx) => {
       const { begin, end } = Tuple.range([], prefix)
       tx.clearRange(begin, end)
       for (const [key, value] of all) {
@@ -133,7 +134,7 @@ describe("StateCodec", () => {
       assert.strictEqual(error._tag, "StateError")
       const json = Buffer.alloc(90_000, 0x91)
       yield* within((prefix) =>
-        Effect.flatMap(Transaction.Transaction, (tx) => {
+        Effect.flatMap(CurrentAttempt, (tx) => {
           tx.set(Tuple.pack([1], prefix), new Uint8Array(0))
           return Effect.sync(() => tx.set(Tuple.pack([1, "json", 0, 0], prefix), new Uint8Array(json)))
         })

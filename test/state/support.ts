@@ -2,6 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Context, Effect, Layer } from "effect"
 import { Backend, MemoryBackend, StateCodec, Tenant, Transaction, Tuple } from "effect-dgen"
+import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 
 /** What the commits since the last `take` asked the store to do. */
 export class Recorder extends Context.Service<Recorder, {
@@ -38,13 +39,13 @@ export const prefixIn = (state: { readonly prefix: Uint8Array }): Uint8Array => 
 
 /** One transaction on the state's prefix. */
 export const within = <A, E>(body: (prefix: Uint8Array) => Effect.Effect<A, E, Transaction.Transaction>) =>
-  Tenant.transact(Effect.flatMap(Transaction.Transaction, (tx) => body(prefixIn(tx))))
+  Tenant.transact(Effect.flatMap(CurrentAttempt, (tx) => body(prefixIn(tx))))
 
 /** What the transactions since the last call wrote and cleared. */
 export const take = Effect.map(Recorder, ({ mutations }) => mutations.splice(0))
 
 /** All rows of the state. */
-export const rows = Tenant.transact(Effect.flatMap(Transaction.Transaction, (tx) => {
+export const rows = Tenant.transact(Effect.flatMap(CurrentAttempt, (tx) => {
   const prefix = prefixIn(tx)
   const { begin, end } = Tuple.range([], prefix)
   return Effect.map(

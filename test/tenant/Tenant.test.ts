@@ -7,6 +7,7 @@ import { EnqueueBatcher } from "../../src/internal/tenant/enqueueBatcher.ts"
 import { libraryPrefix, processPrefix } from "../../src/internal/tenant/layout.ts"
 import { heartbeatKey } from "../../src/internal/tenant/processHeartbeat.ts"
 import * as Tuple from "../../src/Tuple.ts"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { until } from "../support/until.ts"
 
@@ -60,7 +61,7 @@ describe("pushes", () => {
 
   itVirtual("that the store refuses fail alone", () =>
     Effect.gen(function*() {
-      const { backend, prefix } = yield* Tenant.Tenant
+      const { backend, prefix } = yield* CurrentTenant
       const pushes = yield* EnqueueBatcher.make({
         backend,
         prefix,
@@ -86,7 +87,7 @@ describe("pushes", () => {
 
   itVirtual("that wait fail when the layer's scope closes, and leave nothing", () =>
     Effect.gen(function*() {
-      const { backend, prefix } = yield* Tenant.Tenant
+      const { backend, prefix } = yield* CurrentTenant
       const scope = yield* Scope.fork(yield* Effect.scope)
       const pushes = yield* EnqueueBatcher.make({
         backend,
@@ -114,7 +115,7 @@ const DAY_MILLIS = 24 * 60 * 60_000
 
 /** The keys of the library's rows that belong to processes. */
 const processRows = Effect.gen(function*() {
-  const { backend, prefix } = yield* Tenant.Tenant
+  const { backend, prefix } = yield* CurrentTenant
   const driver = yield* backend.begin
   const { begin, end } = Tuple.range(["p"], libraryPrefix(prefix))
   const rows = yield* driver.getRange(begin, end, { limit: Infinity, reverse: false })
@@ -128,7 +129,7 @@ const instanceOf = (...bytes: ReadonlyArray<number>) => Uint8Array.from({ length
 /** What a process that died left: its sign of life, and answers that nobody took. */
 const leave = (instance: Uint8Array, beatMillis: number) =>
   Effect.gen(function*() {
-    const { backend, prefix } = yield* Tenant.Tenant
+    const { backend, prefix } = yield* CurrentTenant
     const driver = yield* backend.begin
     const beat = new Uint8Array(8)
     new DataView(beat.buffer).setFloat64(0, beatMillis)
@@ -164,7 +165,7 @@ describe("a tenant's layer", () => {
         )
       })
       yield* Effect.repeat(live, { times: 5 })
-      const { instance } = yield* Tenant.Tenant
+      const { instance } = yield* CurrentTenant
       const left = (yield* processRows).map((row) => Buffer.from(row[0] as Uint8Array).toString("hex"))
       assert.deepStrictEqual(
         [...new Set(left)].sort(),
@@ -180,7 +181,7 @@ describe("a tenant's layer", () => {
     Effect.gen(function*() {
       const client = yield* Log.client()
       const inner = yield* Scope.fork(yield* Effect.scope)
-      const { path } = yield* Tenant.Tenant
+      const { path } = yield* CurrentTenant
       const layer = yield* Layer.build(Layer.fresh(Tenant.layer(path))).pipe(Scope.provide(inner))
       const other = yield* Effect.provideContext(Log.client(), layer)
       const waiting = yield* Effect.forkChild(Effect.exit(other.call("Ask")))

@@ -5,6 +5,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Context, Effect, Exit, Layer } from "effect"
 import { Backend, BackendError, MemoryBackend, Tenant, Transaction } from "effect-dgen"
+import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { copy } from "../../src/internal/tools/cli/copy.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 
@@ -79,7 +80,7 @@ describe("a commit that arrives late", () => {
       yield* Effect.gen(function*() {
         // the first transaction of a layer makes what its later tries look at, then commits
         const fates: Array<Fate> = ["late", "answered", "unanswered"]
-        yield* Tenant.Tenant
+        yield* CurrentTenant
         late.fate = inOrder(fates)
         yield* Tenant.transact(Transaction.add(["count"], 1))
         assert.deepStrictEqual(fates, [])

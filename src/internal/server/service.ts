@@ -8,11 +8,11 @@ import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
 import * as Option from "effect/Option"
 import * as Predicate from "effect/Predicate"
-import { Tenant } from "../../Tenant.ts"
 import type { Transaction } from "../../Transaction.ts"
 import type * as Tuple from "../../Tuple.ts"
 import { formatValue } from "../diagnostics/formatValue.ts"
 import { captureContext, withCapturedContext } from "../telemetry/userContext.ts"
+import { CurrentTenant } from "../tenant/service.ts"
 import { dieIfInHandler } from "../transaction/handlerGuard.ts"
 import * as Clients from "./client/client.ts"
 import { replyTo } from "./client/deferredReply.ts"
@@ -120,7 +120,7 @@ const lockInfo = ({ attempts, kind, millis, tag, token }: Lock) => ({
 
 /** A client, with timers; that of a hosted server can kill it. */
 const makeClient = (definition: Model.Definition, tuid: Tuple.Tuple) =>
-  Effect.flatMap(Tenant, (tenant) =>
+  Effect.flatMap(CurrentTenant, (tenant) =>
     Effect.mapEager(Clients.keysOf(definition, tenant, tuid), (keys) => {
       const located = { definition, tenant, keys }
       const client = Object.assign(toPublicClient(definition, Clients.client(located)), timersOf(located))

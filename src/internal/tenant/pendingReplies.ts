@@ -21,7 +21,6 @@ import * as Result from "effect/Result"
 import type * as Scope from "effect/Scope"
 import type { KeyValue } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
-import { Transaction } from "../../Transaction.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { packValue, unpackValue } from "../encoding/codec.ts"
@@ -30,6 +29,7 @@ import { keepRunning } from "../runtime/backgroundLoop.ts"
 import { logWarning } from "../telemetry/logging.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import { type TransactionTarget, transact } from "../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../transaction/service.ts"
 import { type KeyWatch, awaitWatch, watchKey } from "../transaction/watch.ts"
 import { processPrefix } from "./layout.ts"
 import { CHUNK_BYTES } from "./limits.ts"
@@ -174,7 +174,7 @@ export class PendingReplies {
     const key = replyWatchKey(this.#target.prefix, this.#instance)
     let watch: KeyWatch | undefined
     const read = Effect.flatMap(
-      Transaction,
+      CurrentAttempt,
       (tx) =>
         Effect.map(tx.getRange(begin, end, { limit: MAX_ROWS_PER_POLL }), (rows) => {
           watch = undefined
@@ -192,7 +192,7 @@ export class PendingReplies {
   /** Tells answers, which are durable once their reading is, and then takes them out of the store. */
   #deliver({ complete, rowsToClear }: PollResult): Effect.Effect<void, BackendError> {
     for (const [id, bytes] of complete) this.resolve(id, Exit.succeed(bytes))
-    const clear = Effect.map(Transaction, (tx) => {
+    const clear = Effect.map(CurrentAttempt, (tx) => {
       for (const row of rowsToClear) tx.clear(row.key)
     })
     return transact(this.#target, clear)

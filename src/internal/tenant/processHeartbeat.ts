@@ -15,13 +15,13 @@ import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 import * as Result from "effect/Result"
 import type * as Scope from "effect/Scope"
-import { Transaction } from "../../Transaction.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
 import { logDebug } from "../telemetry/logging.ts"
 import type { Attempt, Keyspace } from "../transaction/attempt.ts"
 import { transact } from "../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../transaction/service.ts"
 import { libraryPrefix, processPrefix } from "./layout.ts"
 import { MAX_CALL_TIMEOUT_MILLIS, INSTANCE_BYTES } from "./limits.ts"
 
@@ -110,7 +110,7 @@ export class ProcessHeartbeat {
   /** Looks for the dead once (3); a look that fails is worth no more than a line: there will be another. */
   #startSweep(): void {
     if (this.#sweepFiber !== undefined && this.#sweepFiber.pollUnsafe() === undefined) return
-    const sweep = transact(this.#target, Effect.flatMap(Transaction, (tx) => this.#sweep(tx)))
+    const sweep = transact(this.#target, Effect.flatMap(CurrentAttempt, (tx) => this.#sweep(tx)))
     this.#sweepFiber = this.#fork(
       Effect.catchCause(sweep, (cause) => logDebug("sweeping what dead processes left failed", cause))
     )
@@ -155,7 +155,7 @@ export class ProcessHeartbeat {
       const stopSweep = this.#sweepFiber === undefined ? Effect.void : Fiber.interrupt(this.#sweepFiber)
       const clear = transact(
         this.#target,
-        Effect.map(Transaction, (tx) => tx.clearRange(this.#prefix, Ranges.endOf(this.#prefix)))
+        Effect.map(CurrentAttempt, (tx) => tx.clearRange(this.#prefix, Ranges.endOf(this.#prefix)))
       )
       return Effect.ignore(Effect.timeoutOption(Effect.interruptible(Effect.andThen(stopSweep, clear)), DEREGISTRATION_TIMEOUT_MILLIS))
     })

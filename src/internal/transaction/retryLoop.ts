@@ -33,7 +33,7 @@ import { reportInternalError } from "../telemetry/defects.ts"
 import { Attempt, type Keyspace } from "./attempt.ts"
 import type { CommitMarker, CommitMarkerPool } from "./commitMarkers.ts"
 import { dieIfInHandler } from "./handlerGuard.ts"
-import { Transaction } from "./service.ts"
+import { CurrentAttempt, type Transaction } from "./service.ts"
 import { compareWrites, dryRun, StrictMode, formatWrites } from "./strictMode.ts"
 
 /** Longer than any store's own timeout, shorter than a person's patience. */
@@ -253,7 +253,7 @@ const runWithDriver = <A, E>(
 }
 
 const provideAttempt = <A, E>(body: Effect.Effect<A, E, Transaction>, tx: Attempt): Effect.Effect<A, E> =>
-  Effect.updateContext(body, (context: Context.Context<never>) => Context.add(context, Transaction, tx))
+  Effect.updateContext(body, (context: Context.Context<never>) => Context.add(context, CurrentAttempt, tx))
 
 /**
  * Runs a body once, as a part of what somebody else commits or not: nothing is told of it, and no hook runs. The driver's

@@ -18,10 +18,15 @@ export interface Transaction<out Hint extends string = "run it with Tenant.trans
   readonly "a transaction body may require only Transaction: it can run many times": { readonly hint: Hint }
 }
 
-export const Transaction: Context.Service<Transaction, Attempt> = Context.Service("effect-dgen/Transaction")
+export const Transaction: Context.Service<Transaction, { readonly "~effect-dgen/Transaction": never }> = Context.Service(
+  "effect-dgen/Transaction"
+)
+
+/** The key of the `Transaction` service for use inside the library. It resolves to the running attempt. */
+export const CurrentAttempt: Context.Service<Transaction, Attempt> = Context.Service(Transaction.key)
 
 /** Runs with the try that the fiber is in, and with the fiber's context. */
 export const withAttempt = <A, E, R>(
   use: (tx: Attempt, context: Context.Context<never>) => Effect.Effect<A, E, R>
 ): Effect.Effect<A, E, R | Transaction> =>
-  Effect.withFiber(({ context }) => use(Context.getUnsafe(context, Transaction), context))
+  Effect.withFiber(({ context }) => use(Context.getUnsafe(context, CurrentAttempt), context))

@@ -19,7 +19,7 @@ import type { BackendError } from "../../BackendError.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { reportInternalError } from "../telemetry/defects.ts"
 import { type TransactionTarget, transact } from "./retryLoop.ts"
-import { Transaction } from "./service.ts"
+import { CurrentAttempt } from "./service.ts"
 import { awaitWatch, watchKey } from "./watch.ts"
 
 /** After a failure of the store the fiber pauses for so long. */
@@ -129,7 +129,7 @@ export class SharedWatch {
 
   get #poll(): Effect.Effect<void, BackendError> {
     const read = Effect.flatMap(
-      Transaction,
+      CurrentAttempt,
       (tx) => Effect.map(tx.get(this.#key, true), (value) => ({ value, watch: watchKey(tx, this.#key) }))
     )
     return Effect.flatMap(transact(this.#target, read), ({ value, watch }) => {

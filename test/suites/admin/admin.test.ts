@@ -6,6 +6,7 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Redacted, Schema, Stream } from "effect"
 import { Admin, DgenServer, Jobs, Tenant, type Transaction, Tuple } from "effect-dgen"
 import { recordKey } from "../../../src/internal/server/storage/manifest.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { elsewhere, fast, inside, overwrite, rowsUnder, scan, testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { tenantRows } from "./populated.ts"
@@ -148,7 +149,7 @@ storeSuite((store, backend) => {
           yield* clerk.cast("Write", { text: "a" })
           yield* Effect.scoped(Effect.andThen(run(), until(clerk.queueLength, (length) => length === 0)))
           yield* clerk.cast("Write", { text: "b" })
-          const { prefix } = yield* Tenant.Tenant
+          const { prefix } = yield* CurrentTenant
           yield* overwrite([{ op: "clear", key: recordKey(prefix, name) }])
           assert.strictEqual((yield* look(Admin.servers.get(name, tuid))).state?._tag, "Hidden")
           const [hidden] = (yield* look(Admin.servers.queue(name, tuid))).messages
@@ -402,7 +403,7 @@ storeSuite((store, backend) => {
         ))
         const clerk = yield* Clerk.client({ tuid })
         yield* clerk.castAll([["Bare"], ["Bare"]])
-        const { prefix } = yield* Tenant.Tenant
+        const { prefix } = yield* CurrentTenant
         const server = Tuple.pack(["s", "Clerk", tuid], Tuple.pack([1], prefix))
         const at = (name: string, ...rest: Tuple.Tuple) => Tuple.pack([name, ...rest], server)
         const junk = Uint8Array.from({ length: 40 }, (_, i) => (i * 37) % 256)

@@ -7,6 +7,7 @@ import { Deferred, Effect, Layer, Schema, Stream } from "effect"
 import { Admin, type Backend, DgenServer, Jobs, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../../src/internal/encoding/codec.ts"
 import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { fast, overwrite, rowsUnder, testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
@@ -69,7 +70,7 @@ const shown = ({ kind, of, problem }: Admin.Finding) => `${of} ${kind}: ${proble
 const healthy = Effect.map(findings, (found) => assert.deepStrictEqual(found.map(shown), []))
 
 /** Where the library's rows of the tenant lie. */
-const library = Effect.map(Tenant.Tenant, ({ prefix }) => Tuple.pack([1], prefix))
+const library = Effect.map(CurrentTenant, ({ prefix }) => Tuple.pack([1], prefix))
 
 /** The first row under a prefix of a tuple. */
 const rowAt = (under: Uint8Array, ...elements: Tuple.Tuple) => {
@@ -86,7 +87,7 @@ const rowAt = (under: Uint8Array, ...elements: Tuple.Tuple) => {
  */
 const frozen = <A, E, R>(program: Effect.Effect<A, E, R>) =>
   Effect.gen(function*() {
-    const { prefix } = yield* Tenant.Tenant
+    const { prefix } = yield* CurrentTenant
     const rows = yield* Effect.scoped(Effect.andThen(program, rowsUnder(prefix)))
     yield* overwrite([
       { op: "clearRange", begin: prefix, end: Ranges.endOf(prefix) },

@@ -3,6 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, identity, Layer, Schema } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { createHash } from "node:crypto"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { tenantRows } from "./populated.ts"
@@ -38,7 +39,7 @@ const start = (declared: object, consume: boolean) =>
         (_: unknown, count: number) => tag === "Count" ? DgenServer.reply(count, count) : DgenServer.noReply(count + 1)
       ])
     )
-    const context = yield* Layer.build(Layer.fresh(Tenant.layer((yield* Tenant.Tenant).path)))
+    const context = yield* Layer.build(Layer.fresh(Tenant.layer((yield* CurrentTenant).path)))
     const started: Effect.Effect<any> = Importer.start(Importer.behaviour({ init: Effect.succeed(0), handlers }), {
       tuid,
       consume

@@ -2,6 +2,7 @@
 import { Effect, Layer, Logger, Schema } from "effect"
 import { Admin, Backend, DgenServer, Jobs, Tenant, Tuple } from "effect-dgen"
 import { processesPrefix } from "../../../src/internal/tenant/layout.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { until } from "../server/support.ts"
 
 export class Cart extends DgenServer.Service<Cart>()("Cart", {
@@ -54,7 +55,7 @@ const rowsIn = ({ begin, end }: Tuple.KeyRange) =>
     )
 
 /** Every row of the current tenant, except the commit markers that an open tenant layer keeps until it closes. */
-export const tenantRows = Effect.flatMap(Tenant.Tenant, ({ prefix }) => {
+export const tenantRows = Effect.flatMap(CurrentTenant, ({ prefix }) => {
   const processes = Buffer.from(processesPrefix(prefix)).toString("hex")
   return Effect.map(
     rowsIn({ begin: prefix, end: Tuple.strinc(prefix) }),

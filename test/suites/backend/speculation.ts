@@ -1,8 +1,9 @@
 /** What every driver that takes guesses does with wrong ones. */
 import { assert } from "@effect/vitest"
 import { Effect, Fiber, type Scope } from "effect"
-import { type Backend, Transaction, Tuple } from "effect-dgen"
+import { type Backend, Tuple } from "effect-dgen"
 import * as Bytes from "../../../src/internal/encoding/bytes.ts"
+import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { speculate } from "../../../src/internal/transaction/speculation.ts"
 import { between, bytes, commit, get, outcome, point, put, range, within, write } from "../../support/driver.ts"
 
@@ -23,7 +24,7 @@ export const guessing = <A, E>(backend: Service, end: (driver: Driver) => Effect
 
 /** Guesses that a user's key is absent, as an inline call guesses an empty queue, and tells whether the read agrees. */
 export const guessAbsent = (key: Tuple.Tuple) =>
-  Effect.flatMap(Transaction.Transaction, (tx) => {
+  Effect.flatMap(CurrentAttempt, (tx) => {
     const packed = Tuple.pack(key, tx.keyspace.userPrefix)
     speculate(tx, Bytes.single(packed), undefined)
     assert.strictEqual(tx.hasSpeculated, tx.maySpeculate)

@@ -12,6 +12,8 @@ import {
   Tuple
 } from "effect-dgen"
 import { userPrefix } from "../../../src/internal/tenant/layout.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { overwrite, rowsUnder } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
@@ -59,7 +61,7 @@ storeSuite((name, backend) => {
     live(
       "every operation of a transaction that has ended",
       Effect.gen(function*() {
-        const ended = yield* Tenant.transact(Transaction.Transaction)
+        const ended = yield* Tenant.transact(CurrentAttempt)
         const operations: { readonly [name: string]: Effect.Effect<unknown, unknown, Transaction.Transaction> } = {
           get: Transaction.get(["k"]),
           "get of a snapshot": Transaction.get(["k"], { snapshot: true }),
@@ -78,7 +80,7 @@ storeSuite((name, backend) => {
           "a job": Work.add("a", "data")
         }
         for (const [operation, effect] of Object.entries(operations)) {
-          const exit = yield* Effect.exit(Effect.provideService(effect, Transaction.Transaction, ended))
+          const exit = yield* Effect.exit(Effect.provideService(effect, CurrentAttempt, ended))
           assert.isTrue(Exit.isFailure(exit), operation)
         }
         assert.deepStrictEqual(yield* Tenant.transact(Transaction.getRange([])), [])
@@ -175,7 +177,7 @@ storeSuite((name, backend) => {
     live(
       "a key of others that is no tuple from looking like one: the range cannot be read, and says so",
       Effect.gen(function*() {
-        const tenant = yield* Tenant.Tenant
+        const tenant = yield* CurrentTenant
         yield* Tenant.transact(Transaction.set(["a"], bytes(1)))
         yield* overwrite([{ op: "set", key: Buffer.concat([userPrefix(tenant.prefix), bytes(3)]), value: bytes(1) }])
         const { reason } = yield* Effect.flip(Tenant.transact(Transaction.getRange([])))

@@ -3,6 +3,7 @@ import { Context, type Duration, Effect, Layer, Schema } from "effect"
 import { DgenServer, Tenant, Tuple } from "effect-dgen"
 import { inSubtree } from "../../../src/internal/encoding/tuple/ranges.ts"
 import { libraryPrefix, processesPrefix } from "../../../src/internal/tenant/layout.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { fast, rowsUnder } from "../server/support.ts"
 
 const Lines = Schema.Array(Schema.String)
@@ -71,7 +72,7 @@ export const accounts = (name: string, hosted: boolean, settings: Settings = {})
   type Hosts = Effect.Success<typeof host>
   const hosts = new Map<object, Hosts>()
   const openHosted = Effect.fnUntraced(function*(tuid: Tuple.Tuple) {
-    const tenant = yield* Tenant.Tenant
+    const tenant = yield* CurrentTenant
     if (!hosts.has(tenant)) hosts.set(tenant, yield* host)
     return yield* Effect.updateContext(
       Account.hosted({ tuid }),
@@ -99,7 +100,7 @@ const isShared = ([area, , kind]: Tuple.Tuple): boolean => {
 
 /** The keys of all other rows of the tenant. */
 export const serverRows = Effect.gen(function*() {
-  const { prefix } = yield* Tenant.Tenant
+  const { prefix } = yield* CurrentTenant
   return (yield* rowsUnder(prefix))
     // FoundationDB stores the format version at the prefix itself, and not every key of a process is a tuple.
     .filter(({ key }) => key.length > prefix.length && !inSubtree(key, processesPrefix(prefix)))

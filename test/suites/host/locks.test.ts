@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Option, Schedule, Schema, Scope } from "effect"
 import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { idle } from "../../support/idle.ts"
 import { elsewhere, inside, testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
@@ -192,14 +193,14 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const asked = yield* Deferred.make<string>()
           const tenant = yield* elsewhere
-          const mine = yield* Tenant.Tenant
+          const mine = yield* CurrentTenant
           // a client of this very layer may run inline: another layer's goes through the queue, and is not found out
           const ask = Effect.gen(function*() {
             const stall = yield* Stall.client(seven)
             const exit = yield* Effect.exit(stall.call("Log"))
             const tag = Exit.isFailure(exit) ? (exit.cause.reasons[0] as any).error?._tag : "answered"
             yield* Deferred.succeed(asked, tag)
-          }).pipe(Effect.provideService(Tenant.Tenant, mine), Effect.orDie)
+          }).pipe(Effect.provideService(CurrentTenant, mine), Effect.orDie)
           yield* host({ locked: () => ask, tell: (line) => line === "ask" ? ask : Effect.void })
           const stall = yield* inside(tenant)(Stall.client(seven))
           yield* from === "an action" ? stall.castAll([["Say", "ask"], ["Say", "b"]]) : stall.cast("WorkCast")

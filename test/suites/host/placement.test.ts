@@ -4,6 +4,7 @@ import { Context, Deferred, Duration, Effect, Exit, Fiber, Layer, Schema, Scope 
 import { DgenServer, Tenant, type Tuple } from "effect-dgen"
 import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
 import { IndexKeys } from "../../../src/internal/server/storage/readyIndex.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import {
   elsewhere,
   failureOf,
@@ -74,7 +75,7 @@ const host = (options?: DgenServer.HostOptions, pay?: Effect.Effect<void>) =>
     return { context, close: Scope.close(scope, Exit.void) }
   })
 
-const entries = Effect.flatMap(Tenant.Tenant, ({ prefix }) => rowsUnder(new IndexKeys(prefix, "Cart").work))
+const entries = Effect.flatMap(CurrentTenant, ({ prefix }) => rowsUnder(new IndexKeys(prefix, "Cart").work))
 
 const atRest = until(entries, (rows) => rows.length === 0)
 
@@ -231,7 +232,7 @@ storeSuite((name, backend) => {
     test(
       "lose nothing that is sent while their entry is taken away",
       Effect.gen(function*() {
-        const { prefix } = yield* Tenant.Tenant
+        const { prefix } = yield* CurrentTenant
         const work = Buffer.from(new IndexKeys(prefix, "Cart").work)
         const cart = yield* Cart.client(seven)
         let sent = 0
@@ -301,7 +302,7 @@ storeSuite((name, backend) => {
     test(
       "of a host that died under their lock are taken up by the next one, which breaks the lock",
       Effect.gen(function*() {
-        const { prefix } = yield* Tenant.Tenant
+        const { prefix } = yield* CurrentTenant
         const keys = yield* keysOf(seven.tuid, "Cart")
         const { work } = new IndexKeys(prefix, "Cart")
         const locked = yield* Deferred.make<void>()

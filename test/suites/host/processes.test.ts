@@ -2,11 +2,12 @@
 /** Hosts in processes of their own: they share, end, are killed, and stand still for longer than every lease. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Logger, Schedule } from "effect"
-import { Tenant, Tuple } from "effect-dgen"
+import { Tuple } from "effect-dgen"
 import { fork } from "node:child_process"
 import { once } from "node:events"
 import * as path from "node:path"
 import { libraryPrefix } from "../../../src/internal/tenant/layout.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { check, found, makeTold, send, setTick, tenant } from "../../simulation/hosting.ts"
 import { rowsUnder } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
@@ -54,7 +55,7 @@ const sharing = Effect.gen(function*() {
     }).pipe(Effect.repeat({ schedule: LOOKS, until: (isShared) => isShared }))
 })
 
-const rowsOfHosts = Effect.flatMap(Tenant.Tenant, ({ prefix }) => rowsUnder(Tuple.pack(["h"], libraryPrefix(prefix))))
+const rowsOfHosts = Effect.flatMap(CurrentTenant, ({ prefix }) => rowsUnder(Tuple.pack(["h"], libraryPrefix(prefix))))
 
 const handingOver = Effect.fnUntraced(function*(store: string, root: string) {
   const sharedBy = yield* sharing

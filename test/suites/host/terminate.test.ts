@@ -1,8 +1,9 @@
 /** The end of a server by its own will: what goes, what stays, and who is told. Run on every backend. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer, Schema } from "effect"
-import { DgenServer, Tenant } from "effect-dgen"
+import { DgenServer } from "effect-dgen"
 import { IndexKeys } from "../../../src/internal/server/storage/readyIndex.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { elsewhere, failureOf, inside, rowsUnder, scan, testsOf, until, waitingCalls } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
@@ -59,7 +60,7 @@ const host = (pay: Effect.Effect<void> = Effect.void) =>
     )
   ))
 
-const indexes = Effect.flatMap(Tenant.Tenant, ({ prefix }) => {
+const indexes = Effect.flatMap(CurrentTenant, ({ prefix }) => {
   const { list, wakes, work } = new IndexKeys(prefix, "Order")
   return Effect.map(Effect.all([list, wakes, work].map(rowsUnder)), (rows) => rows.map((of) => of.length))
 })

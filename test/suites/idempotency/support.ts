@@ -3,6 +3,7 @@ import { Deferred, Effect, Exit, Layer, Schema } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
 import { rowKey } from "../../../src/internal/server/storage/idempotencyRecords.ts"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { fast, scan, tapped } from "../server/support.ts"
 
 export class Refused extends Schema.TaggedError<Refused>()("Refused", { item: Schema.String }) {}
@@ -144,7 +145,7 @@ export const kinds = {
 /** Another process, and what ends when it waits with a key. */
 export const waitsWith = (key: string) =>
   Effect.gen(function*() {
-    const { prefix } = yield* Tenant.Tenant
+    const { prefix } = yield* CurrentTenant
     const rows = ["Till", "HostedTill"].map((name) =>
       rowKey(new ServerKeys(prefix, tuid, { name, hosted: false }), key)
     )

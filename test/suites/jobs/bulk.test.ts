@@ -2,6 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Effect, Layer, Option } from "effect"
 import { Backend, Jobs, Tenant } from "effect-dgen"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { until } from "../../support/until.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, Data, data, opened } from "./support.ts"
@@ -75,7 +76,7 @@ jobsSuite("many at once", ({ live }) => {
       yield* Effect.forEach(ids(SUMS), (id) => transact(Sums.add(id, data(id), { dependsOn })))
       yield* transact(Parts.remove(0))
       yield* until(transact(Sums.counts), ({ dead }) => dead === SUMS)
-      const { path } = yield* Tenant.Tenant
+      const { path } = yield* CurrentTenant
       const passes = { count: 0, most: 0 }
       const counting = yield* Layer.build(Layer.provide(
         Layer.fresh(Tenant.layer(path)),

@@ -2,6 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Effect, Latch, Layer, Option, Schema } from "effect"
 import { Jobs, Tenant, Transaction } from "effect-dgen"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, elsewhere, type Harness, opened, pass, untyped } from "./support.ts"
@@ -115,7 +116,7 @@ const results = ({ live, timed }: Harness) => {
           return { of: [...states, ...left.map(({ data }) => data?.done)].join(" ") }
         })
       )
-      const { path } = yield* Tenant.Tenant
+      const { path } = yield* CurrentTenant
       yield* opened(Layer.provide(sums, Layer.fresh(Tenant.layer(path))))
       yield* opened(Parts.layerWorker((job) => Effect.succeed(data(Number(job.id) + 1))))
       const subscription = yield* Sums.subscribe("s")
@@ -444,7 +445,7 @@ const families = ({ live }: Harness) => {
       const { Parts, Sums } = definitions("together")
       yield* transact(Effect.forEach(some(40), (id) => Parts.add(id, data(0))))
       yield* transact(Sums.add("s", { of: "" }, { dependsOn: partsOf(Parts, some(40)) }))
-      const { path } = yield* Tenant.Tenant
+      const { path } = yield* CurrentTenant
       for (const _ of some(4)) {
         const worker = Parts.layerWorker((job) => Effect.succeed(data(Number(job.id))), { concurrency: 4 })
         yield* opened(Layer.provide(worker, Layer.fresh(Tenant.layer(path))))

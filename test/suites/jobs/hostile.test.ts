@@ -4,6 +4,7 @@ import { Clock, Deferred, Duration, Effect, Exit, Fiber, Option } from "effect"
 import { Jobs, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../../src/internal/encoding/codec.ts"
 import { JobKeys } from "../../../src/internal/jobs/definition/layout.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { until } from "../../support/until.ts"
 import { overwrite } from "../server/support.ts"
 import { jobsSuite } from "./suite.ts"
@@ -12,7 +13,7 @@ import { acceptNow, allKeys, Data, data, opened, removeOldestDead, SHORT } from 
 const { transact } = Tenant
 const Work = Jobs.make("work", { data: Data, leaseTimeout: SHORT, maxRunningPerConcurrencyKey: 1, retention: "1 milli" })
 
-const keys = Effect.map(Tenant.Tenant, ({ prefix }) => new JobKeys(prefix, "work"))
+const keys = Effect.map(CurrentTenant, ({ prefix }) => new JobKeys(prefix, "work"))
 const EMPTY = new Uint8Array(0)
 
 /** Writes a row as it is. */
@@ -88,7 +89,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
             yield* Sums.add("last", data(1), { dependsOn: { job: Sums, id: "dies" } })
           }))
           // an end that is still to be told
-          const { prefix } = yield* Tenant.Tenant
+          const { prefix } = yield* CurrentTenant
           if (of === "ends") yield* put(() => new JobKeys(prefix, ["parts", round]).end([1, 1]), value)
           for (const { key } of yield* familyRows(of)) yield* overwrite([{ op: "set", key, value }])
           const one = (yield* acceptNow(Parts))!

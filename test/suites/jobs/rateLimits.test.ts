@@ -1,7 +1,9 @@
 /** Limits of how many runs begin in a window of time, over all processes. */
 import { assert } from "@effect/vitest"
 import { Clock, Effect, Fiber, Layer, Schedule } from "effect"
-import { Jobs, Tenant, Transaction } from "effect-dgen"
+import { Jobs, Tenant } from "effect-dgen"
+import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { idle } from "../../support/idle.ts"
 import { hasRemoteWatches } from "../time.ts"
 import { jobsSuite } from "./suite.ts"
@@ -52,7 +54,7 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
       const Rated = Jobs.make("rated", { data: Data, rateLimit: { limit: LIMIT, window: WINDOW } })
       const starts: Array<Start> = []
       yield* opened(noting(Rated, starts))
-      const { path } = yield* Tenant.Tenant
+      const { path } = yield* CurrentTenant
       yield* opened(Layer.provide(noting(Rated, starts), Layer.fresh(Tenant.layer(path))))
       yield* add(Rated, some(4))
       yield* pass(WINDOW / 2)
@@ -193,7 +195,7 @@ jobsSuite("rates", ({ live, timed: byClock }) => {
       const fiber = yield* Effect.forkChild(Rated.accept({ maxScheduledTime: 1e12 }))
       const version = Effect.andThen(
         pass(1),
-        transact(Effect.flatMap(Transaction.Transaction, (tx) => tx.readVersion))
+        transact(Effect.flatMap(CurrentAttempt, (tx) => tx.readVersion))
       )
       // two looks give all of them their slots
       for (let i = 0; i < 10; i++) yield* version

@@ -5,6 +5,7 @@ import { Jobs, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { packValue, unpackValue } from "../../../src/internal/encoding/codec.ts"
 import { JobKeys } from "../../../src/internal/jobs/definition/layout.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { until } from "../../support/until.ts"
 import { overwrite } from "../server/support.ts"
 import { jobsSuite } from "./suite.ts"
@@ -25,7 +26,7 @@ const everyHour = (missed: "latest" | "all" | "skip" = "latest") => ({
   data: (tick: number) => data(tick)
 })
 
-const rowKey = Effect.map(Tenant.Tenant, ({ prefix }) => new JobKeys(prefix, "work").schedule("c"))
+const rowKey = Effect.map(CurrentTenant, ({ prefix }) => new JobKeys(prefix, "work").schedule("c"))
 
 /** The row as it is stored. */
 const stored = Effect.gen(function*() {
@@ -118,7 +119,7 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
       const ticks = yield* worked
       yield* opened(Work.layerCron("c", everyHour()))
       yield* untilNext(hour(13))
-      const { path } = yield* Tenant.Tenant
+      const { path } = yield* CurrentTenant
       const there = yield* Layer.buildWithScope(Layer.fresh(Tenant.layer(path)), yield* Effect.scope)
       yield* Effect.provideContext(
         opened(Work.layerCron("c", { ...everyHour(), cron: "*/30 * * * *" })),

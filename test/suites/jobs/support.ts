@@ -1,11 +1,13 @@
 /** What the suites of jobs share. */
 import { it } from "@effect/vitest"
 import { Clock, Effect, Exit, Layer, Logger, Option, Schema, Scope } from "effect"
-import { type Backend, type BackendError, type Jobs, Tenant, Transaction } from "effect-dgen"
+import { type Backend, type BackendError, type Jobs, Tenant } from "effect-dgen"
 import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
 import { modelOf } from "../../../src/internal/jobs/definition/model.ts"
 import * as Listing from "../../../src/internal/jobs/operations/list.ts"
 import { processesPrefix } from "../../../src/internal/tenant/layout.ts"
+import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { tracked } from "../../support/idle.ts"
 import { setClock } from "../../support/setClock.ts"
 import { withManualTime } from "../../support/virtualTime.ts"
@@ -62,7 +64,7 @@ export { pass } from "../../support/virtualTime.ts"
 
 /** Runs an effect as another process would: in a tenant layer of its own on the same path. */
 export const elsewhere = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
-  Effect.flatMap(Tenant.Tenant, ({ path }) => Effect.provide(effect, Layer.fresh(Tenant.layer(path))))
+  Effect.flatMap(CurrentTenant, ({ path }) => Effect.provide(effect, Layer.fresh(Tenant.layer(path))))
 
 /** Builds a layer in a scope of its own: succeeds with what closes it. */
 export const opened = <E, R>(layer: Layer.Layer<never, E, R>) =>
@@ -75,7 +77,7 @@ export const opened = <E, R>(layer: Layer.Layer<never, E, R>) =>
 
 /** Every row of the tenant but what processes keep for themselves, such as the slots of their transactions. */
 export const allKeys = Tenant.transact(
-  Effect.flatMap(Transaction.Transaction, (tx) => {
+  Effect.flatMap(CurrentAttempt, (tx) => {
     const processes = Buffer.from(processesPrefix(tx.prefix))
     return Effect.map(
       // The prefix itself is the key of FoundationDB's format marker.

@@ -8,6 +8,8 @@ import { JobKeys } from "../../../src/internal/jobs/definition/layout.ts"
 import * as Model from "../../../src/internal/jobs/definition/model.ts"
 import { hubOf } from "../../../src/internal/jobs/maintenance/typeRuntime.ts"
 import { claiming, take } from "../../../src/internal/jobs/worker/claim.ts"
+import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, Data, data, elsewhere, opened, SHORT } from "./support.ts"
 
@@ -23,9 +25,9 @@ const look = <A>(type: Jobs.JobType<A>, id: string | number) =>
 /** The oldest sign of life of a type's holders: it moves once all leases have been renewed. */
 const oldestSign = (type: string) =>
   Effect.flatMap(
-    Tenant.Tenant,
+    CurrentTenant,
     ({ prefix }) =>
-      transact(Effect.flatMap(Transaction.Transaction, (tx) => {
+      transact(Effect.flatMap(CurrentAttempt, (tx) => {
         const { activity } = new JobKeys(prefix, type)
         return Effect.map(
           tx.getRange(activity, Ranges.endOf(activity), { limit: 1 }),

@@ -4,6 +4,7 @@ import { Effect, Layer, Option, Schema, Stream } from "effect"
 import { Admin, DgenServer, Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
 import { SeededRandom } from "../../../src/internal/simulation/random.ts"
 import { libraryPrefix } from "../../../src/internal/tenant/layout.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import * as Neighbours from "../../support/similarNames.ts"
 import { overwrite, testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
@@ -50,7 +51,7 @@ const isolated = <Name extends Tuple.Element, R>(
 /** Runs a property once for each seed, each time in a new tenant. */
 const forEachSeed = <R>(property: (random: SeededRandom) => Effect.Effect<void, unknown, R>) =>
   Effect.gen(function*() {
-    const { path } = yield* Tenant.Tenant
+    const { path } = yield* CurrentTenant
     for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
       yield* property(new SeededRandom(seed)).pipe(
         Effect.scoped,
@@ -208,7 +209,7 @@ const jobTypes = forEachSeed(Effect.fnUntraced(function*(random) {
 }))
 
 const damagedNeighbour = Effect.gen(function*() {
-  const library = libraryPrefix((yield* Tenant.Tenant).prefix)
+  const library = libraryPrefix((yield* CurrentTenant).prefix)
   for (const type of ["a", "b"]) yield* transact(jobsOf(type).add("id", ""))
   // Each key starts with the bytes of a valid name, and lies just behind that name's range.
   yield* overwrite([["j"], ["j", "a"]].map((name) => ({
@@ -274,15 +275,15 @@ const scheduleNames = forEachSeed(Effect.fnUntraced(function*(random) {
 
 const encoded = (text: string) => new TextEncoder().encode(text)
 const inChild = (name: string) => <A, E>(effect: Effect.Effect<A, E, Transaction.Transaction>) =>
-  Effect.flatMap(Tenant.Tenant, ({ path }) => Effect.provide(transact(effect), Tenant.layer([...path, name])))
+  Effect.flatMap(CurrentTenant, ({ path }) => Effect.provide(transact(effect), Tenant.layer([...path, name])))
 
 const tenants = isolated(Neighbours.strings, {
   create: (name, label) => inChild(name)(Transaction.set([label], encoded(label))),
   read: (name) => inChild(name)(Transaction.getRange([])),
   expected: (label) => [{ key: [label], value: encoded(label) }],
-  destroy: (name) => Effect.flatMap(Tenant.Tenant, ({ path }) => Tenant.remove([...path, name])),
+  destroy: (name) => Effect.flatMap(CurrentTenant, ({ path }) => Tenant.remove([...path, name])),
   listings: [
-    Effect.flatMap(Tenant.Tenant, ({ path }) => Stream.runCollect(Stream.map(Admin.tenants.list(path), (p) => p.at(-1)!)))
+    Effect.flatMap(CurrentTenant, ({ path }) => Stream.runCollect(Stream.map(Admin.tenants.list(path), (p) => p.at(-1)!)))
   ]
 })
 

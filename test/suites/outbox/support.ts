@@ -3,6 +3,7 @@ import { Effect, Layer, Redacted, Schedule, Schema, type Scope } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
 import { keysOf } from "../../../src/internal/jobs/definition/model.ts"
 import { typeOf } from "../../../src/internal/server/outbox/storage.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { fast, rowsUnder } from "../server/support.ts"
 
 export class Refused extends Schema.TaggedError<Refused>()("Refused", { item: Schema.String }) {}
@@ -163,7 +164,7 @@ export const workerOf = (
 
 /** The last sign of life of the one action that runs of a tag; empty while none does. */
 export const signOf = (own: typeof Clerk, tag: string) =>
-  Effect.flatMap(Tenant.Tenant, ({ prefix }) => {
+  Effect.flatMap(CurrentTenant, ({ prefix }) => {
     const { seqs } = keysOf(prefix, typeOf(nameOf(own), tag))
     return Effect.map(rowsUnder(seqs), (rows) => rows.map(({ value }) => Buffer.from(value).toString("hex")).join())
   })

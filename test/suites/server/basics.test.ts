@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Logger, Schedule, Schema, Scope } from "effect"
 import { Tenant, Transaction } from "effect-dgen"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { until } from "../../support/until.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
@@ -213,7 +214,7 @@ storeSuite((name, backend) => {
       "a caller in another tenant layer is answered through the store",
       Effect.gen(function*() {
         yield* start()
-        const { path } = yield* Tenant.Tenant
+        const { path } = yield* CurrentTenant
         const answers = yield* Effect.gen(function*() {
           const client = yield* Ledger.client()
           return yield* Effect.forEach(["a", "b", "c"], (item) => client.call("Append", { item }), {

@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { DateTime, Effect, Exit, HashMap, Option, Schema, Scope } from "effect"
 import { type Backend, StateCodec, Tenant } from "effect-dgen"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { fast, inside, keysOf, rowsUnder, tapped, testsOf, touches } from "./support.ts"
@@ -239,7 +240,7 @@ storeSuite((name, backend) => {
             { ...fast, tuid: ["Deployed"] }
           )
         }
-        const { path } = yield* Tenant.Tenant
+        const { path } = yield* CurrentTenant
         const split = Schema.Array(Item)
         const whole = StateCodec.term(split)
         const { state } = yield* keysOf(["Deployed"])

@@ -4,6 +4,7 @@ import { Effect, Fiber, Schema } from "effect"
 import { DgenQueue, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../../src/internal/encoding/codec.ts"
 import { processPrefix } from "../../../src/internal/tenant/layout.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { elsewhere, fast, inside, keysOf, overwrite, scan, testsOf, until } from "./support.ts"
@@ -66,7 +67,7 @@ const letters: { readonly [name: string]: unknown } = {
 
 /** A call from a layer that runs no server, with a look at its own answers. */
 const calling = Effect.gen(function*() {
-  const { instance, prefix } = yield* Tenant.Tenant
+  const { instance, prefix } = yield* CurrentTenant
   const answers = Tuple.pack(["answer"], processPrefix(prefix, instance))
   const bell = Tuple.pack(["bell"], processPrefix(prefix, instance))
   const client = yield* Ledger.client({ tuid })
@@ -163,7 +164,7 @@ storeSuite((name, backend) => {
     live(
       "in keys of answers: they are taken away, and answers come",
       Effect.gen(function*() {
-        const { instance, prefix } = yield* Tenant.Tenant
+        const { instance, prefix } = yield* CurrentTenant
         const answers = Tuple.pack(["answer"], processPrefix(prefix, instance))
         yield* put(Tuple.pack(["x"], answers), garbage)
         yield* put(Tuple.pack([999_999, 0, 5], answers), garbage)

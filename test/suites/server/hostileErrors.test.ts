@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Cause, Effect, Exit, Logger, Metric, Schedule, Schema } from "effect"
 import { DgenQueue, Tenant, Transaction } from "effect-dgen"
+import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { hostileNames, hostileValues, isPresentable } from "../../support/hostileValues.ts"
 import { byTier } from "../../support/tier.ts"
 import { storeSuite } from "../store.ts"
@@ -195,7 +196,7 @@ storeSuite((name, backend) => {
           const dies = (): never => {
             throw hostileValues[kind]!()
           }
-          yield* Tenant.transact(Effect.flatMap(Transaction.Transaction, (tx) => {
+          yield* Tenant.transact(Effect.flatMap(CurrentAttempt, (tx) => {
             tx.onPreCommitted.push(dies, () => ran.push("accepted"))
             tx.onCommit.push(dies, () => ran.push("committed"))
             return Transaction.set(["hooks"], Uint8Array.of(1))

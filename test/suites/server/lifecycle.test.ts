@@ -3,6 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Option, Schema, Scope } from "effect"
 import { DgenQueue, Tenant, Transaction, Tuple } from "effect-dgen"
 import { libraryPrefix } from "../../../src/internal/tenant/layout.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
 import { grains, Mill, type Run, startMill } from "./failureServer.ts"
 import * as DgenServer from "./hostable.ts"
@@ -32,7 +33,7 @@ const handlers = {
 
 /** The tenant's rows, without those of its processes and without FoundationDB's format marker, whose key is the prefix. */
 const written = Effect.gen(function*() {
-  const { prefix } = yield* Tenant.Tenant
+  const { prefix } = yield* CurrentTenant
   const own = Tuple.pack(["p"], libraryPrefix(prefix))
   const rows = yield* rowsUnder(prefix)
   return rows.filter(({ key }) => key.length > prefix.length && Buffer.compare(key.subarray(0, own.length), own) !== 0)

@@ -5,6 +5,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, Deferred, Effect, Exit, Fiber, Option, Scope } from "effect"
 import { type DgenServer, DgenQueue, Tenant } from "effect-dgen"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
 import { Desk, done, held, type Locked, startDesk } from "./lockServer.ts"
 import { elsewhere, failureOf, inside, keptLogs, keysOf, scan, tapped, testsOf, touches, until } from "./support.ts"
@@ -284,8 +285,8 @@ storeSuite((name, backend) => {
       "do not come too soon for a handler that runs again: each run has the whole time, under one token",
       Effect.gen(function*() {
         const { begun, go, locked } = yield* held
-        const tenant = yield* Tenant.Tenant
-        const look = Effect.provideService(Effect.map(lockOf, Option.getOrThrow), Tenant.Tenant, tenant)
+        const tenant = yield* CurrentTenant
+        const look = Effect.provideService(Effect.map(lockOf, Option.getOrThrow), CurrentTenant, tenant)
         const seen: Array<DgenServer.LockInfo> = []
         const server = yield* startDesk((item, state, context) =>
           Effect.andThen(Effect.map(Effect.orDie(look), (lock) => seen.push(lock)), locked(item, state, context))

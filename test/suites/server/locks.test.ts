@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Exit, Fiber, Option } from "effect"
 import { DgenServer, DgenQueue, Tenant, Transaction } from "effect-dgen"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
 import { Desk, done, held, logged, Refused, startDesk } from "./lockServer.ts"
 import { scan, testsOf, until, waitingCalls } from "./support.ts"
@@ -160,12 +161,12 @@ storeSuite((name, backend) => {
         live(
           "can be answered before they end: by their handler, or by the locked one",
           Effect.gen(function*() {
-            const tenant = yield* Tenant.Tenant
+            const tenant = yield* CurrentTenant
             const server = yield* startDesk((item, state, { from }) =>
               Effect.as(
                 Effect.orDie(Effect.provideService(
                   Tenant.transact(Desk.replyTo(from!, Exit.succeed(`early ${item}`))),
-                  Tenant.Tenant,
+                  CurrentTenant,
                   tenant
                 )),
                 item === "twice" ? DgenServer.reply("late", logged(state, "twice")) : DgenServer.noReply(state)
@@ -212,10 +213,10 @@ storeSuite((name, backend) => {
           Effect.gen(function*() {
             let runs = 0
             const times: Array<number> = []
-            const tenant = yield* Tenant.Tenant
+            const tenant = yield* CurrentTenant
             const since = Tenant.transact(Desk.lock()).pipe(
               Effect.map((lock) => Option.getOrThrow(lock).since.epochMilliseconds),
-              Effect.provideService(Tenant.Tenant, tenant)
+              Effect.provideService(CurrentTenant, tenant)
             )
             const other = yield* startDesk(() => Effect.never, { consume: false })
             const server = yield* startDesk(

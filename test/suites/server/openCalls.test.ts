@@ -2,6 +2,7 @@
 import { assert, describe, inject, it } from "@effect/vitest"
 import { Context, Effect, Fiber, Layer, Logger, Schema } from "effect"
 import { Backend, Tenant } from "effect-dgen"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { until } from "../../support/until.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
@@ -41,7 +42,7 @@ storeSuite((name, backend) => {
     )
     it.live(`${count} open calls wait with a few watches, and all are answered`, () =>
       Effect.gen(function*() {
-        const tenant = yield* Tenant.Tenant
+        const tenant = yield* CurrentTenant
         // the callers have a layer of their own, like another process: their answers come through the store
         const answers = yield* Effect.gen(function*() {
           const client = yield* Counter.client()
@@ -53,7 +54,7 @@ storeSuite((name, backend) => {
           assert.isBelow(armed.count, 20)
           yield* Effect.provideService(
             Counter.start(behaviour, { tuid: ["Counter"], consumeK: 500 }),
-            Tenant.Tenant,
+            CurrentTenant,
             tenant
           )
           return yield* Fiber.join(calling)

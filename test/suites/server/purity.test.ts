@@ -2,6 +2,8 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, Context, DateTime, Deferred, Effect, Fiber, Layer, Option, Random, Schema } from "effect"
 import { Tenant, Transaction, type Tuple } from "effect-dgen"
+import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { by } from "../../support/setClock.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
@@ -167,8 +169,8 @@ storeSuite((name, backend) => {
         const seen: Array<unknown> = []
         const look = Effect.gen(function*() {
           seen.push(Option.isSome(yield* Effect.serviceOption(Outside)))
-          seen.push(Option.isSome(yield* Effect.serviceOption(Tenant.Tenant)))
-          seen.push(Option.isSome(yield* Effect.serviceOption(Transaction.Transaction)))
+          seen.push(Option.isSome(yield* Effect.serviceOption(CurrentTenant)))
+          seen.push(Option.isSome(yield* Effect.serviceOption(CurrentAttempt)))
         })
         const outside = Effect.provideService(Outside, { value: 1 })
         const server = yield* start({ look }).pipe(outside)

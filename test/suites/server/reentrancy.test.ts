@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber } from "effect"
 import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
 import { Desk, deskHandlers, done, type Locked, logged } from "./lockServer.ts"
 import { fast, testsOf, until } from "./support.ts"
@@ -28,10 +29,10 @@ const make = (ask: Ask, options: DgenServer.Options = {}) =>
   Effect.gen(function*() {
     const handle = yield* Deferred.make<Server>()
     const asked = yield* Deferred.make<Exit.Exit<unknown, unknown>>()
-    const tenant = yield* Tenant.Tenant
+    const tenant = yield* CurrentTenant
     const tell = Effect.flatMap(Deferred.await(handle), (server) =>
       Effect.flatMap(
-        Effect.exit(Effect.provideService(ask(server), Tenant.Tenant, tenant)),
+        Effect.exit(Effect.provideService(ask(server), CurrentTenant, tenant)),
         (exit) => Deferred.succeed(asked, exit)
       ))
     const locked: Locked = (item, state, context) => Effect.as(tell, done(item, state, context))

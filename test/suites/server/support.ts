@@ -5,6 +5,7 @@ import { Backend, BackendError, Tenant, Tuple } from "effect-dgen"
 import * as Bytes from "../../../src/internal/encoding/bytes.ts"
 import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
 import { ServerKeys, serversPrefix } from "../../../src/internal/server/storage/layout.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { tracked } from "../../support/idle.ts"
 import { withSuiteTime } from "../time.ts"
 
@@ -46,7 +47,7 @@ export const testsOf = (backend: Store, area: string, withClock = withSuiteTime)
 
 /** Another tenant layer on the tenant of the test, as another process has one. It lives as long as the test. */
 export const elsewhere = Effect.gen(function*() {
-  const { path } = yield* Tenant.Tenant
+  const { path } = yield* CurrentTenant
   return yield* Layer.build(Layer.fresh(Tenant.layer(path)))
 })
 
@@ -67,7 +68,7 @@ export interface Hooks {
 /** Another tenant layer, whose commits can be watched, held up and refused. */
 export const tapped = (hooks: Hooks) =>
   Effect.gen(function*() {
-    const { path } = yield* Tenant.Tenant
+    const { path } = yield* CurrentTenant
     const backend = yield* Backend.Backend
     const begin = Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
       readVersion: driver.readVersion,
@@ -123,7 +124,7 @@ export const inside = (context: Context.Context<Tenant.Tenant>) => <A, E, R>(eff
 
 /** The keys of a server. The default name fits a definition's default tuid, `[name]`. */
 export const keysOf = (tuid: Tuple.Tuple, name = String(tuid[0])) =>
-  Effect.map(Tenant.Tenant, (tenant) => new ServerKeys(tenant.prefix, tuid, { name, hosted: false }))
+  Effect.map(CurrentTenant, (tenant) => new ServerKeys(tenant.prefix, tuid, { name, hosted: false }))
 
 /** The rows of the store under a prefix. */
 export const rowsUnder = (prefix: Uint8Array) =>
@@ -137,7 +138,7 @@ export const rowsUnder = (prefix: Uint8Array) =>
 /** The rows of the servers of all definitions that have a tuid, each with its key's elements after the address. */
 const rowsOfTuid = (tuid: Tuple.Tuple) =>
   Effect.gen(function*() {
-    const prefix = serversPrefix((yield* Tenant.Tenant).prefix)
+    const prefix = serversPrefix((yield* CurrentTenant).prefix)
     return (yield* rowsUnder(prefix)).flatMap((row) => {
       const [, stored, ...elements] = Tuple.unpack(row.key, prefix.length)
       return Tuple.equalsBytes(Tuple.pack([stored!]), Tuple.pack([tuid])) ? [{ row, elements }] : []

@@ -1,8 +1,9 @@
 /** Timers: sent at their time, once, by whoever runs the server. Run on every backend, for started and hosted servers. */
 import { assert, describe } from "@effect/vitest"
 import { Clock, DateTime, Effect, Layer, Schema } from "effect"
-import { DgenServer, Tenant } from "effect-dgen"
+import { DgenServer } from "effect-dgen"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
+import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { elsewhere, inside, rowsUnder, tapped, testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
@@ -66,7 +67,7 @@ const kinds = {
 }
 
 const timerRows = (hosted: boolean) =>
-  Effect.flatMap(Tenant.Tenant, ({ prefix }) => {
+  Effect.flatMap(CurrentTenant, ({ prefix }) => {
     const keys = new ServerKeys(prefix, tuid, { name: hosted ? "Hosted" : "Started", hosted })
     return Effect.all([rowsUnder(keys.timers), rowsUnder(keys.timerIds), rowsUnder(keys.ref.indexes.wakes)])
   })

@@ -24,7 +24,6 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Random from "effect/Random"
 import type { BackendError } from "../../../BackendError.ts"
-import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
@@ -32,6 +31,7 @@ import { sleepUntil, monotonicTimeMillis } from "../../runtime/clock.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ObservedValue } from "../../transaction/sharedWatch.ts"
 import { render } from "../definition/errors.ts"
 import { type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
@@ -93,7 +93,7 @@ interface Look {
 const look = (hub: Hub): Effect.Effect<Look, BackendError> =>
   Effect.suspend(() => {
     const sees = [hub.changed.beginRead(), hub.revoked.beginRead()] as const
-    return transact(hub.tenant, Effect.flatMap(Transaction, (tx) => lookIn(tx, hub, sees)))
+    return transact(hub.tenant, Effect.flatMap(CurrentAttempt, (tx) => lookIn(tx, hub, sees)))
   })
 
 /** Whether the longest silent holder was heard of last before the timeout was changed. */
@@ -226,7 +226,7 @@ const sweep = Effect.fnUntraced(function*(hub: Hub, model: JobTypeModel, pass: P
   let skip = 0
   for (;;) {
     const body = Effect.flatMap(
-      Transaction,
+      CurrentAttempt,
       (tx) => pass({ model, tx, keys: hub.keys }, limit.jobs, skip)
     )
     const exit = yield* Effect.exit(transact(hub.tenant, body))

@@ -13,10 +13,11 @@ import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
 import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
-import { Tenant } from "../../../Tenant.ts"
+import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { logWarning } from "../../telemetry/logging.ts"
+import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import { SharedWatch } from "../../transaction/sharedWatch.ts"
 import { render, unreadable } from "../definition/errors.ts"
 import type { JobKeys } from "../definition/layout.ts"
@@ -31,7 +32,7 @@ const UNREADABLE_LIMIT = 1_000
 const MONITOR = "monitor"
 
 export class Hub {
-  readonly tenant: Tenant["Service"]
+  readonly tenant: TenantRuntime
   readonly type: Tuple.Element
   readonly keys: JobKeys
   readonly pending: SharedWatch
@@ -57,7 +58,7 @@ export class Hub {
   /** What the monitor follows while no worker is open. */
   #definition: JobTypeModel
 
-  constructor(tenant: Tenant["Service"], model: JobTypeModel) {
+  constructor(tenant: TenantRuntime, model: JobTypeModel) {
     this.tenant = tenant
     this.type = model.type
     this.#definition = model
@@ -194,11 +195,11 @@ export class Hub {
   }
 }
 
-const hubs = new WeakMap<Tenant["Service"], Map<string, Hub>>()
+const hubs = new WeakMap<TenantRuntime, Map<string, Hub>>()
 
 /** The hub of a type in the tenant at hand. */
 export const hubOf = (model: JobTypeModel): Effect.Effect<Hub, never, Tenant> =>
-  Effect.flatMap(Tenant, (tenant) => {
+  Effect.flatMap(CurrentTenant, (tenant) => {
     let byType = hubs.get(tenant)
     if (byType === undefined) {
       byType = new Map()

@@ -5,9 +5,10 @@
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
-import { Tenant } from "../../../Tenant.ts"
+import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { problemOfOptions } from "../../encoding/filterOptions.ts"
+import { CurrentTenant } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import { type State, STATES } from "../definition/layout.ts"
@@ -87,7 +88,7 @@ const overAll = Effect.fnUntraced(function*(
   states: ReadonlyArray<State>,
   use: (jobScope: JobScope, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
 ): Effect.fn.Return<number, Refused, Tenant> {
-  const tenant = yield* Tenant
+  const tenant = yield* CurrentTenant
   const invalid = problemOfOptions(given, OPTIONS)
   if (invalid !== undefined) return yield* new InvalidOption({ type: model.type, ...invalid })
   if ("where" in given && typeof given.where !== "function") {

@@ -25,7 +25,6 @@ import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
 import * as Result from "effect/Result"
 import type { Tenant } from "../../../Tenant.ts"
-import { Transaction } from "../../../Transaction.ts"
 import {
   CLOCK_DIFFERENCE_MILLIS,
   isBeyondReach,
@@ -38,6 +37,7 @@ import { sleepUntil } from "../../runtime/clock.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { forkTenantScope } from "../../tenant/lifetime.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { SharedWatch, type ObservedValue } from "../../transaction/sharedWatch.ts"
 import { type InvalidOption, render } from "../definition/errors.ts"
 import { type JobScope, type JobTypeModel, optionsOf } from "../definition/model.ts"
@@ -240,7 +240,7 @@ const runCron = (hub: Hub, model: JobTypeModel, plan: Plan): Effect.Effect<never
   const told = ({ cause, isError, text }: Note) => (isError === true ? logError : logWarning)(`${named} ${text}`, cause)
   const step = Effect.suspend(() => {
     const see = bell.beginRead()
-    const body = Effect.flatMap(Transaction, (tx) =>
+    const body = Effect.flatMap(CurrentAttempt, (tx) =>
       Effect.flatMap(
         tx.get(hub.keys.schedulesBell, true),
         (value) => turn({ model, tx, keys: hub.keys }, plan, memory, see(value))

@@ -18,14 +18,14 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { hash } from "node:crypto"
 import type { KeyValue } from "../../../Backend.ts"
-import type { Tenant } from "../../../Tenant.ts"
-import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackOwn } from "../../encoding/codec.ts"
 import { logWarning } from "../../telemetry/logging.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { ParentNotFound, render } from "../definition/errors.ts"
 import type { Family, JobKeys } from "../definition/layout.ts"
 import { elementText, type JobScope } from "../definition/model.ts"
@@ -351,7 +351,7 @@ const leaveRest = (tx: Attempt, { end, family, id, type }: Ended): Effect.Effect
     const { keys } = placeOf(tx, type)
     tx.set(keys.end(family), packValue([Tuple.pack([id]), end.state, end.error, end.data ?? null]))
     touchedOf(tx).ring(keys.changedBell)
-    tx.onCommit.push(() => startTelling(tx.keyspace as Tenant["Service"], type, context))
+    tx.onCommit.push(() => startTelling(tx.keyspace as TenantRuntime, type, context))
     return Effect.void
   })
 
@@ -366,7 +366,7 @@ const telling = new WeakMap<object, Map<string, { isMore: boolean }>>()
 
 /** Tells in the background of all ends of a type that are still to be told; a second start is no harm. */
 export const startTelling = (
-  tenant: Tenant["Service"],
+  tenant: TenantRuntime,
   type: Tuple.Element,
   context: Context.Context<never>
 ): void => {
@@ -400,7 +400,7 @@ interface Cursor {
 }
 
 /** Tells of each end what is left of it. What always fails is passed over, so that others are not held up. */
-const tellRest = Effect.fnUntraced(function*(tenant: Tenant["Service"], type: Tuple.Element) {
+const tellRest = Effect.fnUntraced(function*(tenant: TenantRuntime, type: Tuple.Element) {
   const limit = new PartLimit()
   let cursor: Cursor | undefined = { after: EMPTY, skip: 0 }
   while (cursor !== undefined) {
@@ -434,7 +434,7 @@ const tellRest = Effect.fnUntraced(function*(tenant: Tenant["Service"], type: Tu
 
 /** One transaction of it; succeeds with where to go on. */
 const tellPart = (type: Tuple.Element, { after, skip }: Cursor, limit: number) =>
-  Effect.flatMap(Transaction, (tx) =>
+  Effect.flatMap(CurrentAttempt, (tx) =>
     Effect.gen(function*() {
       const { keys } = placeOf(tx, type)
       const range = Tuple.range([], keys.ends)

@@ -5,7 +5,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import { type Mask, SECRET, union, UNKNOWN } from "../../encoding/redactionMask.ts"
@@ -13,6 +13,7 @@ import { decodeMask, encodeMask, marksSecret } from "../../encoding/storedMask.t
 import { CHUNK_BYTES } from "../../tenant/limits.ts"
 import { ManifestCache } from "../../tenant/manifestCache.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { type JobTypeModel, keysOf } from "../definition/model.ts"
 
 const FORMAT = 1
@@ -38,7 +39,7 @@ const recorded = new ManifestCache()
 
 /** Keeps the record of a type. */
 export const keepRecord = (model: JobTypeModel): Effect.Effect<void, never, Transaction> =>
-  Effect.flatMap(Transaction, (tx) => update(tx, model))
+  Effect.flatMap(CurrentAttempt, (tx) => update(tx, model))
 
 const secrecy = new WeakMap<JobTypeModel["mask"], boolean>()
 

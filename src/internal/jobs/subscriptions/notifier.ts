@@ -16,11 +16,11 @@ import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import { BackendError, Closed } from "../../../BackendError.ts"
-import { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ObservedValue } from "../../transaction/sharedWatch.ts"
 import { type InvalidId, JobNotFound, render, unreadable } from "../definition/errors.ts"
 import type { State } from "../definition/layout.ts"
@@ -206,7 +206,7 @@ class Notifier {
           ids = Array.from(this.#watchers.values(), ([watcher]) => watcher!.id)
           return part(tx)
         })
-      const body = Effect.flatMap(Transaction, at === 0 ? first : part)
+      const body = Effect.flatMap(CurrentAttempt, at === 0 ? first : part)
       for (const { id, snapshot } of yield* transact(this.#hub.tenant, body)) {
         // of what cannot be read there is no news
         if (snapshot !== undefined) this.#tell(id, snapshot)
@@ -271,7 +271,7 @@ export const subscribe = Effect.fnUntraced(function*(
     () => unsubscribe(hub, watcher)
   )
   const passesBefore = notifier.isPassing ? -1 : notifier.passes
-  const body = Effect.flatMap(Transaction, (tx) => snapshotOf(hub, tx, id))
+  const body = Effect.flatMap(CurrentAttempt, (tx) => snapshotOf(hub, tx, id))
   const snapshot = yield* transact(hub.tenant, body)
   if (snapshot === undefined) return yield* Effect.die(unreadable(model.type, id))
   if (snapshot === GONE) {

@@ -23,7 +23,6 @@ import * as Result from "effect/Result"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
-import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
@@ -31,6 +30,7 @@ import { sleepUntil, monotonicTimeMillis } from "../../runtime/clock.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ObservedValue } from "../../transaction/sharedWatch.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import { decodeData, type JobScope, type JobTypeModel, optionsOf, patienceOf } from "../definition/model.ts"
@@ -336,7 +336,7 @@ export const claiming = <A>(
   Effect.suspend(() => {
     const claimed: Array<string> = []
     let wasRetried = false
-    const run = Effect.flatMap(Transaction, (tx) => {
+    const run = Effect.flatMap(CurrentAttempt, (tx) => {
       unclaim(hub, claimed, true)
       return body(tx, claimed)
     })

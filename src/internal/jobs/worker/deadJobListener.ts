@@ -14,11 +14,12 @@ import * as Latch from "effect/Latch"
 import * as Layer from "effect/Layer"
 import * as Result from "effect/Result"
 import type * as Scope from "effect/Scope"
-import { Tenant } from "../../../Tenant.ts"
+import type { Tenant } from "../../../Tenant.ts"
 import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { suspendUserEffect } from "../../telemetry/defects.ts"
 import { logError } from "../../telemetry/logging.ts"
 import { withGuardedContext } from "../../telemetry/userContext.ts"
+import { CurrentTenant } from "../../tenant/service.ts"
 import { InvalidOption, render } from "../definition/errors.ts"
 import { decodeData, type JobTypeModel } from "../definition/model.ts"
 import { type DeadJob, type Died, listen } from "../storage/failureEvents.ts"
@@ -51,7 +52,7 @@ export const layerDeadJob = <A, R>(
     if (typeof handler !== "function") {
       return yield* new InvalidOption({ type: model.type, option: "handler", problem: "must be a function" })
     }
-    const tenant = yield* Tenant
+    const tenant = yield* CurrentTenant
     const known: Array<Died> = []
     let bytes = 0
     let untold = 0

@@ -20,12 +20,12 @@ import * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
 import * as Latch from "effect/Latch"
 import type { BackendError } from "../../../BackendError.ts"
-import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { TraceContext } from "../../telemetry/traceContext.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { render } from "../definition/errors.ts"
 import type { JobScope, JobTypeModel } from "../definition/model.ts"
 import type { Hub } from "../maintenance/typeRuntime.ts"
@@ -212,7 +212,7 @@ export class Leases {
       const see = this.#hub.revoked.beginRead()
       const bell = transact(
         this.#hub.tenant,
-        Effect.flatMap(Transaction, (tx) => Effect.map(tx.get(this.#hub.keys.revokedBell, true), see))
+        Effect.flatMap(CurrentAttempt, (tx) => Effect.map(tx.get(this.#hub.keys.revokedBell, true), see))
       )
       return Effect.tap(bell, () => this.#check(this.all.filter(({ isOver }) => !isOver)))
     })
@@ -261,7 +261,7 @@ export class Leases {
   ): Effect.fn.Return<void, BackendError> {
     for (const part of partsOf(all)) {
       let begunMillis = 0
-      const body = Effect.flatMap(Effect.zip(Transaction, monotonicTimeMillis), ([tx, now]) => {
+      const body = Effect.flatMap(Effect.zip(CurrentAttempt, monotonicTimeMillis), ([tx, now]) => {
         begunMillis = now
         const jobScope: JobScope = { model: this.#model, tx, keys: this.#hub.keys }
         const looks = Effect.forEach(part, (held) =>

@@ -7,10 +7,10 @@
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
-import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { recordMetricSync } from "../../telemetry/metrics.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import type { JobScope, JobTypeModel } from "../definition/model.ts"
 import type { Hub } from "../maintenance/typeRuntime.ts"
 import { counts } from "../operations/list.ts"
@@ -47,7 +47,7 @@ export class Depth {
   constructor(hub: Hub, model: JobTypeModel) {
     const metrics = metricsOf(model.type)
     const read = Effect.flatMap(
-      Transaction,
+      CurrentAttempt,
       (tx) => Effect.zip(counts(model), oldestDue({ model, tx, keys: hub.keys }))
     )
     const look = Effect.flatMap(

@@ -8,9 +8,9 @@
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type { BackendError } from "../../../BackendError.ts"
-import type { Tenant } from "../../../Tenant.ts"
-import { Transaction } from "../../../Transaction.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { type KeyWatch, awaitWatch, watchKey } from "../../transaction/watch.ts"
 import type { Definition, IdempotencyResult } from "../definition/model.ts"
 import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
@@ -19,7 +19,7 @@ import * as Answers from "./replyCodec.ts"
 
 interface Located {
   readonly definition: Definition
-  readonly tenant: Tenant["Service"]
+  readonly tenant: TenantRuntime
   readonly keys: ServerKeys
 }
 
@@ -28,7 +28,7 @@ export const awaitKey = ({ keys, tenant }: Located, key: string): Effect.Effect<
   const look = transact(
     tenant,
     Effect.flatMap(
-      Transaction,
+      CurrentAttempt,
       (tx) =>
         Effect.flatMap(IdempotencyRecords.read(tx, keys, key), (row): Effect.Effect<Uint8Array | KeyWatch> => {
           if (row?._tag === "Open") return Effect.sync(() => watchKey(tx, IdempotencyRecords.rowKey(keys, key)))
@@ -51,7 +51,7 @@ export const awaitKey = ({ keys, tenant }: Located, key: string): Effect.Effect<
 export const result = (located: Located, key: string): Effect.Effect<IdempotencyResult, BackendError> =>
   transact(
     located.tenant,
-    Effect.flatMap(Transaction, (tx) =>
+    Effect.flatMap(CurrentAttempt, (tx) =>
       Effect.flatMap(IdempotencyRecords.read(tx, located.keys, key), (row): Effect.Effect<IdempotencyResult> => {
         if (row?._tag === "Open") {
           return Effect.succeed({ _tag: "Waiting" })

@@ -10,8 +10,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
-import type { Tenant } from "../../../Tenant.ts"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import type { Caller } from "../../queue/envelope.ts"
@@ -19,9 +18,11 @@ import * as Queue from "../../queue/queue.ts"
 import { EXACT, setSharedTimeout } from "../../runtime/sharedTimers.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { forbidInHandler } from "../../transaction/handlerGuard.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import {
   CallTimeout,
   type InvalidPayload,
@@ -45,7 +46,7 @@ import { markWaiting } from "./replyDelivery.ts"
 /** The keys of a server, or what is wrong with its tuid. */
 export const keysOf = (
   definition: Definition,
-  tenant: Tenant["Service"],
+  tenant: TenantRuntime,
   tuid: Tuple.Tuple
 ): Effect.Effect<ServerKeys, InvalidTuid> => {
   const problem = problemOfTuid(tuid, definition.hosted)
@@ -67,7 +68,7 @@ export const timeLimit = (who: Addressed, tag: string, timeoutMillis: number): L
 /** A server as its clients know it. */
 export interface Located {
   readonly definition: Definition
-  readonly tenant: Tenant["Service"]
+  readonly tenant: TenantRuntime
   readonly keys: ServerKeys
   /** Of a handle whose consumer waits for its calls. */
   readonly arriving?: Arriving | undefined
@@ -113,13 +114,13 @@ const isUnsent = ({ cause }: Exit.Failure<unknown, unknown>): boolean =>
 
 /** Takes away the key that says that a call waits, where there may be one. */
 export const forget = (
-  tenant: Tenant["Service"],
+  tenant: TenantRuntime,
   keys: ServerKeys,
   caller: Caller
 ): Effect.Effect<void, BackendError> =>
   transact(
     tenant,
-    Effect.map(Transaction, (tx) => tx.clear(keys.waitingKey(caller.millis, caller.instance, caller.id)))
+    Effect.map(CurrentAttempt, (tx) => tx.clear(keys.waitingKey(caller.millis, caller.instance, caller.id)))
   )
 
 /** Waits for the bytes of an answer. */
@@ -169,11 +170,11 @@ export const withKey = (located: Located, key: string): Effect.Effect<Uint8Array
 export const exists = ({ keys, tenant }: Located): Effect.Effect<boolean, BackendError> =>
   transact(
     tenant,
-    Effect.flatMap(Transaction, (tx) => Effect.map(tx.get(keys.head), (head) => head !== undefined))
+    Effect.flatMap(CurrentAttempt, (tx) => Effect.map(tx.get(keys.head), (head) => head !== undefined))
   )
 
 const isLocked = (keys: ServerKeys) =>
-  Effect.flatMap(Transaction, (tx) =>
+  Effect.flatMap(CurrentAttempt, (tx) =>
     Effect.flatMap(
       tx.get(keys.head),
       (bytes) =>
@@ -181,7 +182,7 @@ const isLocked = (keys: ServerKeys) =>
     ))
 
 const stateOf = (definition: Definition, keys: ServerKeys) =>
-  Effect.flatMap(Transaction, (tx) =>
+  Effect.flatMap(CurrentAttempt, (tx) =>
     Effect.flatMap(tx.get(keys.head), (bytes) =>
       bytes === undefined
         ? Effect.undefined
@@ -216,7 +217,7 @@ export const make = (located: Located, call: Client["call"]): Client => {
         (checked) => result(located, checked!)
       ),
     // made when they are run: very many handles never look
-    queueLength: Effect.suspend(() => run(Effect.flatMap(Transaction, (tx) => Queue.length(tx, keys)))),
+    queueLength: Effect.suspend(() => run(Effect.flatMap(CurrentAttempt, (tx) => Queue.length(tx, keys)))),
     locked: Effect.suspend(() => named(located, run(isLocked(keys)))),
     state: Effect.suspend(() => named(located, run(stateOf(definition, keys))))
   }

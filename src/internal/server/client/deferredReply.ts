@@ -4,9 +4,10 @@
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import { checkerOf } from "../../encoding/codec.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { From as FromSchema } from "../definition/from.ts"
 import type { Definition, From } from "../definition/model.ts"
 import { settle } from "../storage/idempotencyRecords.ts"
@@ -24,7 +25,7 @@ export const replyTo = (
   from: From,
   exit: Exit.Exit<unknown, unknown>
 ): Effect.Effect<void, never, Transaction> =>
-  Effect.flatMap(Transaction, (tx): Effect.Effect<unknown> => {
+  Effect.flatMap(CurrentAttempt, (tx): Effect.Effect<unknown> => {
     const wrong = (problem: string) => Effect.die(new TypeError(`${definition.name}.replyTo: ${problem}`))
     if (!isFrom(from)) return wrong(`a caller is what a handler of a call gets as its from, not ${formatValue(from)}`)
     if (!Exit.isExit(exit)) return wrong(`an answer is an Exit, not ${formatValue(exit)}`)

@@ -8,7 +8,7 @@ import type * as Fiber from "effect/Fiber"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import { VALUE_LIMIT_BYTES } from "../../../Backend.ts"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import { codecOf } from "../../encoding/codec.ts"
@@ -17,6 +17,7 @@ import * as Queue from "../../queue/queue.ts"
 import { currentTraceContext } from "../../telemetry/traceContext.ts"
 import { CHUNK_BYTES } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { InvalidOption, InvalidPayload, PayloadTooLarge, QueueFull, UnknownMessage } from "../definition/errors.ts"
 import type { CastInput, Definition, MessageKind, Message } from "../definition/model.ts"
 import { identityOf, ServerKeys } from "../storage/layout.ts"
@@ -223,7 +224,7 @@ export const castAllTx = (
   operation: string,
   messages: ReadonlyArray<CastInput>
 ): Effect.Effect<void, Refused | PayloadTooLarge | QueueFull, Transaction> =>
-  Effect.flatMap(Transaction, (tx) =>
+  Effect.flatMap(CurrentAttempt, (tx) =>
     Effect.flatMap(sentNow, (sent) => {
       const who = { definition, keys: new ServerKeys(tx.prefix, tuid, definition) }
       return Effect.flatMap(
@@ -258,7 +259,7 @@ export const self = (
   definition: Definition,
   operation: string
 ): Effect.Effect<Tuple.Tuple, never, Transaction> =>
-  Effect.flatMap(Transaction, (tx) => {
+  Effect.flatMap(CurrentAttempt, (tx) => {
     const running = tx.getLocal<Self>(SELF)
     return running?.definition === definition
       ? Effect.succeed(running.tuid)

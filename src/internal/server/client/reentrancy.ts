@@ -7,16 +7,16 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
 import * as References from "effect/References"
-import type { Tenant } from "../../../Tenant.ts"
 import { equalsBytes } from "../../../Tuple.ts"
 import { guardContext } from "../../telemetry/userContext.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
 import { WouldDeadlock } from "../definition/errors.ts"
 import { identityOf, type ServerKeys } from "../storage/layout.ts"
 
 /** Which server. */
 interface Place {
   readonly definition: { readonly name: string }
-  readonly tenant: Tenant["Service"]
+  readonly tenant: TenantRuntime
   readonly keys: ServerKeys
 }
 

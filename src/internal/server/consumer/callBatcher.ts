@@ -20,10 +20,11 @@ import type * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import { yieldIfTimeSliceOver } from "../../runtime/timeSlice.ts"
 import { type Attempt, TRANSACTION_ID_BYTES } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { runsFor } from "../client/enqueue.ts"
 import { inlineAnswer, openInline } from "../client/replyDelivery.ts"
 import { isEnded, loadState, save, type Server, storedView } from "../dispatch/instance.ts"
@@ -111,7 +112,7 @@ const body = Effect.fnUntraced(function*(
   server: Server,
   calls: ReadonlyArray<Waiting>
 ): Effect.fn.Return<Outcomes, Apart, Transaction> {
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   const [bytes, queued] = yield* frontOf(server, tx)
   if (bytes === undefined) return yield* Effect.fail(APART)
   if (queued.length > 0) return undefined

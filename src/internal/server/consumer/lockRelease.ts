@@ -12,13 +12,14 @@ import * as Schedule from "effect/Schedule"
 import type * as Tracer from "effect/Tracer"
 import type { BackendError } from "../../../BackendError.ts"
 import type { StateError } from "../../../StateCodec.ts"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import { equalsBytes } from "../../../Tuple.ts"
 import { formatCause } from "../../diagnostics/formatError.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import { runsFor } from "../client/enqueue.ts"
 import * as Answers from "../client/replyCodec.ts"
@@ -183,7 +184,7 @@ const finishBody = Effect.fnUntraced(function*(
   acquired: Acquired,
   run: Run
 ): Effect.fn.Return<Finished, Crash | StateError | Unreadable, Transaction> {
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   const { keys } = server
   const bytes = yield* tx.get(keys.head)
   if (bytes === undefined) return { _tag: "Done", ended: { _tag: "Killed" } }

@@ -24,13 +24,13 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
-import { Transaction } from "../../../Transaction.ts"
 import { equalsBytes } from "../../../Tuple.ts"
 import { detachFromTimer, withId } from "../../queue/envelope.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { traced, parentOption } from "../../telemetry/tracing.ts"
 import { type Attempt, TRANSACTION_ID_BYTES } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { awaitWatch, watchKey } from "../../transaction/watch.ts"
 import type { LockedOutcome } from "../definition/model.ts"
 import { runActions } from "../dispatch/actions.ts"
@@ -141,7 +141,7 @@ const runHandler = (
 const untilBroken = (server: Server, { token }: Lock): Effect.Effect<void> => {
   const look = transact(
     server.tenant,
-    Effect.flatMap(Transaction, (tx) =>
+    Effect.flatMap(CurrentAttempt, (tx) =>
       Effect.map(tx.get(server.keys.head), (bytes) => {
         const head = bytes === undefined ? undefined : Result.getOrUndefined(Header.decode(bytes))
         const isHeld = head?.lock !== undefined && equalsBytes(head.lock.token, token)

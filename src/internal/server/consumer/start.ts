@@ -8,13 +8,13 @@
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
 import * as StateCodec from "../../../StateCodec.ts"
-import { Tenant } from "../../../Tenant.ts"
-import { Transaction } from "../../../Transaction.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { logWarning } from "../../telemetry/logging.ts"
+import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import * as Clients from "../client/client.ts"
 import { runningIn, type Within } from "../client/reentrancy.ts"
 import { InvalidOption } from "../definition/errors.ts"
@@ -38,11 +38,11 @@ export { castAllTx, castSelfTx } from "../client/enqueue.ts"
 const initialise = Effect.fnUntraced(function*(
   behaviour: Behaviour,
   options: Options,
-  tenant: Tenant["Service"],
+  tenant: TenantRuntime,
   own: ServerKeys
 ) {
   const { definition } = behaviour
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   yield* keepRecord(tx, definition)
   const runner = new PureRunner({ definition, keys: options }, tx, yield* Effect.context<never>())
   const { logs } = runner
@@ -85,7 +85,7 @@ const adoptRecords = (tx: Attempt, keys: ServerKeys): Effect.Effect<boolean> =>
   })
 
 /** Two definitions with one name in one tenant layer would read each other's messages. */
-export const register = ({ definition }: Behaviour, tenant: Tenant["Service"]): Effect.Effect<void, InvalidOption> => {
+export const register = ({ definition }: Behaviour, tenant: TenantRuntime): Effect.Effect<void, InvalidOption> => {
   const known = tenant.definitions.get(definition.name)
   if (known !== undefined && known !== definition) {
     return Effect.fail(
@@ -119,7 +119,7 @@ const runConsumer = (server: Server): Effect.Effect<unknown> =>
 
 /** Starts a server. */
 export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: SideEffectHandlers, options: Options) {
-  const tenant = yield* Tenant
+  const tenant = yield* CurrentTenant
   const { definition } = behaviour
   const own = yield* Clients.keysOf(definition, tenant, options.tuid)
   yield* register(behaviour, tenant)

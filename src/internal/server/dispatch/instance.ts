@@ -18,7 +18,6 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Latch from "effect/Latch"
 import * as StateCodec from "../../../StateCodec.ts"
-import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
@@ -27,6 +26,7 @@ import { suspendEager } from "../../runtime/eager.ts"
 import type { LinkedList } from "../../runtime/linkedList.ts"
 import { CHANGED_IN_PLACE } from "../../state/listDiff.ts"
 import { logError } from "../../telemetry/logging.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { Arriving } from "../client/inFlightEnqueues.ts"
 import { ServerKilled, ServerStopped } from "../definition/errors.ts"
@@ -48,7 +48,7 @@ export interface Server extends Ending {
   readonly behaviour: Behaviour
   readonly effects: SideEffectHandlers
   readonly options: Options
-  readonly tenant: Tenant["Service"]
+  readonly tenant: TenantRuntime
   readonly tuid: Tuple.Tuple
   readonly keys: ServerKeys
   readonly codec: StateCodec.StateCodec<unknown>

@@ -24,12 +24,13 @@ import * as References from "effect/References"
 import * as Scheduler from "effect/Scheduler"
 import * as Tracer from "effect/Tracer"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import { evaluateEager } from "../../runtime/eager.ts"
 import { logSafely } from "../../telemetry/logging.ts"
 import { guardedTracer, isTraced } from "../../telemetry/tracing.ts"
 import { type Attempt, TRANSACTION_ID_BYTES } from "../../transaction/attempt.ts"
 import { HandlerGuard } from "../../transaction/handlerGuard.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { StrictMode } from "../../transaction/strictMode.ts"
 import { HandlerTimeout, ImpureHandler } from "../definition/errors.ts"
 import { type Addressed, identityOf } from "../storage/layout.ts"
@@ -249,7 +250,7 @@ export class PureRunner {
   #makeContext(): Context.Context<Transaction> {
     const outer = this.#outer
     const services = new Map<string, unknown>([
-      [Transaction.key, this.#state],
+      [CurrentAttempt.key, this.#state],
       [StrictMode.key, this.isStrict],
       [HandlerGuard.key, (operation: string) => this.#impure(operation)],
       [Clock.Clock.key, new FrozenClock(this.#state.timeMillis, () => this.#impure())],

@@ -4,8 +4,9 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import type { Behaviour } from "../definition/model.ts"
 import * as Header from "../storage/header.ts"
 import { ServerKeys } from "../storage/layout.ts"
@@ -24,7 +25,7 @@ export const sendDueTimers = Effect.fnUntraced(function*(
   indexes: IndexKeys,
   rows: ReadonlyArray<Uint8Array>
 ): Effect.fn.Return<void, never, Transaction> {
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   // one read tells which of them other hosts have left
   const range = { limit: 2 * rows.length, snapshot: true }
   const found = yield* tx.getRange(rows[0]!, Bytes.next(rows.at(-1)!), range)

@@ -29,7 +29,6 @@ import * as Schedule from "effect/Schedule"
 import type * as Scope from "effect/Scope"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import type { Tenant } from "../../../Tenant.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { keepRunning } from "../../runtime/backgroundLoop.ts"
@@ -39,6 +38,7 @@ import { reportInternalError } from "../../telemetry/defects.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { guardContext } from "../../telemetry/userContext.ts"
 import type { LocalHost, ShardNotification } from "../../tenant/localHosts.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
 import { RunsIn, runsWithin, type Within } from "../client/reentrancy.ts"
 import type { Batch } from "../consumer/batch.ts"
 import { cancelWatches, defaultRestart, failed, paceOf, turn } from "../consumer/consumer.ts"
@@ -98,7 +98,7 @@ const counted = <A, E>(server: Server, run: Effect.Effect<A, E>): Effect.Effect<
   })
 
 export interface Parts {
-  readonly tenant: Tenant["Service"]
+  readonly tenant: TenantRuntime
   readonly behaviour: Behaviour
   readonly effects: SideEffectHandlers
   readonly options: HostOptions
@@ -440,7 +440,7 @@ export class Host implements LocalHost {
     return this.#parts.behaviour.definition
   }
 
-  get tenant(): Tenant["Service"] {
+  get tenant(): TenantRuntime {
     return this.#parts.tenant
   }
 

@@ -16,8 +16,6 @@ import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 import * as Result from "effect/Result"
 import * as Semaphore from "effect/Semaphore"
-import type { Tenant } from "../../../Tenant.ts"
-import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
@@ -25,7 +23,9 @@ import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { logDebug } from "../../telemetry/logging.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import { INSTANCE_BYTES } from "../../tenant/limits.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { hash } from "../storage/readyIndex.ts"
 
 /** Three signs fit a lease. */
@@ -61,7 +61,7 @@ const rowOf = (bytes: Uint8Array): { readonly beat: number; readonly names: Read
 
 /** The hosts of a tenant, as one of its layers sees them. */
 export class Life {
-  readonly #tenant: Tenant["Service"]
+  readonly #tenant: TenantRuntime
   readonly #key: Uint8Array
   readonly #others = new Map<string, Other>()
   /** What is told when the hosts of a definition change. */
@@ -75,7 +75,7 @@ export class Life {
   #isBeating = false
   #fiber: Fiber.Fiber<void> | undefined
 
-  private constructor(tenant: Tenant["Service"]) {
+  private constructor(tenant: TenantRuntime) {
     this.#tenant = tenant
     this.#key = Tuple.pack([tenant.instance], rowsPrefix(tenant.prefix))
     this.#self = Bytes.toText(tenant.instance)
@@ -84,7 +84,7 @@ export class Life {
   static #lives = new WeakMap<object, Life>()
 
   /** The one of a tenant layer. */
-  static of(tenant: Tenant["Service"]): Life {
+  static of(tenant: TenantRuntime): Life {
     let life = Life.#lives.get(tenant)
     if (life === undefined) Life.#lives.set(tenant, life = new Life(tenant))
     return life
@@ -120,7 +120,7 @@ export class Life {
       const fiber = this.#fiber
       this.#fiber = undefined
       this.#isBeating = false
-      const clear = transact(this.#tenant, Effect.map(Transaction, (tx) => tx.clear(this.#key)))
+      const clear = transact(this.#tenant, Effect.map(CurrentAttempt, (tx) => tx.clear(this.#key)))
       const farewell = Effect.andThen(
         fiber === undefined ? Effect.void : Fiber.interrupt(fiber),
         this.#turn.withPermit(clear)
@@ -163,7 +163,7 @@ export class Life {
 
   get #look() {
     const { begin, end } = Tuple.range([], rowsPrefix(this.#tenant.prefix))
-    const body = Effect.flatMap(Transaction, (tx) => {
+    const body = Effect.flatMap(CurrentAttempt, (tx) => {
       tx.set(this.#key, packValue([++this.#beat, [...this.#own.keys()]]))
       return tx.getRange(begin, end, { limit: ROWS_LIMIT, snapshot: true })
     })
@@ -225,7 +225,7 @@ export class Life {
   /** Clears rows that nobody renews (4), if they are still as they were. */
   #forget(layers: ReadonlyArray<Uint8Array>) {
     if (layers.length === 0) return Effect.void
-    const body = Effect.flatMap(Transaction, (tx) =>
+    const body = Effect.flatMap(CurrentAttempt, (tx) =>
       Effect.forEach(layers, (instance) => {
         const key = Tuple.pack([instance], rowsPrefix(tx.prefix))
         return Effect.map(tx.get(key), (value) => {

@@ -18,8 +18,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Random from "effect/Random"
 import type { BackendError } from "../../../BackendError.ts"
-import type { Tenant } from "../../../Tenant.ts"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
@@ -27,7 +26,9 @@ import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { allReads } from "../../runtime/eager.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { ShardNotification } from "../../tenant/localHosts.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { type KeyWatch, watchKey } from "../../transaction/watch.ts"
 import { BELLS, type IndexKeys, tuidOfKey } from "../storage/readyIndex.ts"
 
@@ -55,7 +56,7 @@ const WAKES_UNDER_WAY = 16
 
 /** What bells lead to. */
 export interface Listening {
-  readonly tenant: Tenant["Service"]
+  readonly tenant: TenantRuntime
   readonly indexes: IndexKeys
   /** A server has something to do. Whether there was room for it. */
   readonly offer: (tuid: Tuple.Tuple, entry: Uint8Array) => boolean
@@ -200,7 +201,7 @@ export class Bells {
     const prefix = this.#host.indexes.entries(bell)
     const { begin, end } = Tuple.range([], prefix)
     const read = Effect.flatMap(
-      Transaction,
+      CurrentAttempt,
       (tx) => tx.getRange(cursor ?? begin, end, { limit: PAGE_ROWS, snapshot: true })
     )
     return Effect.map(transact(this.#host.tenant, read), (rows) => {
@@ -287,7 +288,7 @@ export class Bells {
   get #arm() {
     const { indexes } = this.#host
     return Effect.gen({ self: this }, function*() {
-      const tx = yield* Transaction
+      const tx = yield* CurrentAttempt
       const bells = Tuple.range([], indexes.bells)
       const wakes = Tuple.range([], indexes.wakes)
       const own = this.#counts.map((count) => count.own)
@@ -307,7 +308,7 @@ export class Bells {
   /** Does what wake-ups are due for: whoever works on their servers hears of it like of any other message. */
   #wakeDue(first: Uint8Array): Effect.Effect<void, BackendError> {
     const { due, indexes, tenant } = this.#host
-    const look = Effect.flatMap(Transaction, (tx) => {
+    const look = Effect.flatMap(CurrentAttempt, (tx) => {
       const later = Tuple.pack([Math.floor(tx.timeMillis) + 1], indexes.wakes)
       // one whose key says no time may lie anywhere
       const end = Tuple.compareBytes(first, later) < 0 ? later : Ranges.endOf(indexes.wakes)

@@ -16,8 +16,7 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Random from "effect/Random"
 import * as Result from "effect/Result"
-import type { Tenant } from "../../../Tenant.ts"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Queue from "../../queue/queue.ts"
 import { CLOCK_DIFFERENCE_MILLIS } from "../../recurrence/occurrences.ts"
@@ -25,8 +24,10 @@ import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import * as Header from "../storage/header.ts"
 import { type Address, firstServer, ServerKeys, serversPrefix } from "../storage/layout.ts"
 import { giveWork, indexesOf, readWake, tuidOfKey, wakeUp } from "../storage/readyIndex.ts"
@@ -44,7 +45,7 @@ const FAR_WAKES = 10
 const looking = new WeakSet<object>()
 
 /** Looks again and again, as long as the tenant's layer has hosts. */
-export const repair = (tenant: Tenant["Service"]): Effect.Effect<void> =>
+export const repair = (tenant: TenantRuntime): Effect.Effect<void> =>
   Effect.suspend(() => {
     if (looking.has(tenant)) return Effect.void
     looking.add(tenant)
@@ -55,7 +56,7 @@ export const repair = (tenant: Tenant["Service"]): Effect.Effect<void> =>
 /** Where the look at the wake-ups of each definition goes on. */
 type Cursors = Map<string, Uint8Array>
 
-const looks = Effect.fnUntraced(function*(tenant: Tenant["Service"]): Effect.fn.Return<never> {
+const looks = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect.fn.Return<never> {
   const cursors: Cursors = new Map()
   const hosts = Context.get(tenant.services, CurrentLocalHosts)
   let setting = yield* clockSetting
@@ -86,7 +87,7 @@ const cursorKey = (tenant: Uint8Array): Uint8Array => Tuple.pack(["repair"], lib
 /** Goes through some servers (2). */
 const lookAtServers = Effect.fnUntraced(
   function*(hosted: ReadonlySet<string>): Effect.fn.Return<void, never, Transaction> {
-    const tx = yield* Transaction
+    const tx = yield* CurrentAttempt
     const { begin, end } = Tuple.range([], serversPrefix(tx.prefix))
     let at = (yield* tx.get(cursorKey(tx.prefix))) ?? begin
     for (let count = 0; count < SERVERS; count++) {
@@ -125,7 +126,7 @@ const hasLock = (bytes: Uint8Array | undefined): boolean => {
 
 /** Wakes servers whose first timer lies further ahead than it can reach: at the far end first, and further on each time. */
 const lookAtWakes = Effect.fnUntraced(
-  function*(tenant: Tenant["Service"], name: string, cursors: Cursors, isWhole: boolean) {
+  function*(tenant: TenantRuntime, name: string, cursors: Cursors, isWhole: boolean) {
     const walk = Effect.fnUntraced(function*(from: Uint8Array | undefined) {
       let page = yield* transact(tenant, pageOfWakes(name, from))
       while (page.next !== undefined) {
@@ -143,7 +144,7 @@ const lookAtWakes = Effect.fnUntraced(
 
 /** Does so for the wake-ups before one, or at the far end. Succeeds with where to go on, and whether it found some. */
 const pageOfWakes = Effect.fnUntraced(function*(name: string, until: Uint8Array | undefined) {
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   const indexes = indexesOf(tx.prefix, name)
   const { begin, end } = Tuple.range([], indexes.wakes)
   const rows = yield* tx.getRange(begin, until ?? end, { limit: FAR_WAKES, reverse: true, snapshot: true })

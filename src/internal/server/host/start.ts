@@ -10,13 +10,13 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
-import { Tenant } from "../../../Tenant.ts"
-import { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
 import { forkTenantScope } from "../../tenant/lifetime.ts"
 import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
+import { CurrentTenant } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import * as Clients from "../client/client.ts"
 import * as Handles from "../consumer/handle.ts"
 import { register } from "../consumer/start.ts"
@@ -46,10 +46,10 @@ export const host = Effect.fnUntraced(function*(behaviour: Behaviour, effects: S
       "must be set: some messages lock, and a host that dies must lose its locks"
     )
   }
-  const tenant = yield* Tenant
+  const tenant = yield* CurrentTenant
   const hosts = Context.get(tenant.services, CurrentLocalHosts)!
   yield* register(behaviour, tenant)
-  yield* transact(tenant, Effect.flatMap(Transaction, (tx) => keepRecord(tx, definition)))
+  yield* transact(tenant, Effect.flatMap(CurrentAttempt, (tx) => keepRecord(tx, definition)))
   const context = yield* Effect.context<never>()
   const parent = yield* forkTenantScope(tenant)
   if (hosts.has(name)) {

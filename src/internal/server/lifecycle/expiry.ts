@@ -10,13 +10,14 @@
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
 import * as Result from "effect/Result"
-import type { Tenant } from "../../../Tenant.ts"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { logWarning } from "../../telemetry/logging.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { sweep } from "../storage/idempotencyRecords.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import * as Records from "../storage/manifest.ts"
@@ -32,7 +33,7 @@ const BATCH_SERVERS = 20
 const latches = new WeakMap<object, Map<string, Latch.Latch>>()
 
 /** Starts the fiber of a definition, unless the tenant layer has it. */
-export const startExpiry = (tenant: Tenant["Service"], name: string): Effect.Effect<void> =>
+export const startExpiry = (tenant: TenantRuntime, name: string): Effect.Effect<void> =>
   Effect.suspend(() => {
     let ofTenant = latches.get(tenant)
     if (ofTenant === undefined) latches.set(tenant, ofTenant = new Map())
@@ -44,10 +45,10 @@ export const startExpiry = (tenant: Tenant["Service"], name: string): Effect.Eff
   })
 
 /** Tells the fiber of a definition that this process has written a wake-up. */
-export const notifyExpiry = (tenant: Tenant["Service"], name: string): void =>
+export const notifyExpiry = (tenant: TenantRuntime, name: string): void =>
   void latches.get(tenant)?.get(name)?.openUnsafe()
 
-const loop = Effect.fnUntraced(function*(tenant: Tenant["Service"], name: string, latch: Latch.Latch) {
+const loop = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string, latch: Latch.Latch) {
   for (;;) {
     latch.closeUnsafe()
     const waitMillis = yield* Effect.catch(
@@ -61,7 +62,7 @@ const loop = Effect.fnUntraced(function*(tenant: Tenant["Service"], name: string
 
 /** Handles the first wake-ups that are due. Succeeds with the time until there is more to do. */
 const expireBatch = Effect.fnUntraced(function*(name: string): Effect.fn.Return<number, never, Transaction> {
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   const { wakes } = indexesOf(tx.prefix, name)
   const { begin, end } = Tuple.range([], wakes)
   const rows = yield* tx.getRange(begin, end, { limit: BATCH_SERVERS, snapshot: true })

@@ -12,14 +12,15 @@
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
-import type { Tenant } from "../../../Tenant.ts"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { yieldIfTimeSliceOver } from "../../runtime/timeSlice.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import * as Answers from "../client/replyCodec.ts"
 import { Callers } from "../client/replyDelivery.ts"
@@ -29,7 +30,7 @@ import type { ServerKeys } from "../storage/layout.ts"
 /** A server by where it lies. */
 interface Located {
   readonly definition: { readonly name: string; readonly hosted: boolean }
-  readonly tenant: Tenant["Service"]
+  readonly tenant: TenantRuntime
   readonly keys: ServerKeys
 }
 
@@ -59,7 +60,7 @@ export const remove = (server: Located): Effect.Effect<void, BackendError> =>
  * it reads nothing itself (invariant 4).
  */
 const takeAway = (server: Located): Effect.Effect<void, never, Transaction> =>
-  Effect.map(Transaction, (tx) => {
+  Effect.map(CurrentAttempt, (tx) => {
     const { keys } = server
     tx.clearRange(keys.prefix, keys.waiting)
     tx.clearRange(Ranges.endOf(keys.waiting), keys.wake)
@@ -75,7 +76,7 @@ export const signalEnd = ({ keys, tenant }: Located, tx: Attempt): void => {
 /** The transaction that removes the server. */
 const removal = Effect.fnUntraced(function*(server: Located): Effect.fn.Return<void, never, Transaction> {
   const { definition, keys } = server
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   yield* keys.forgetWake(tx)
   const callers = yield* waitingCallers(tx, keys.waiting)
   tx.clearRange(keys.prefix, Ranges.endOf(keys.prefix))

@@ -2,11 +2,12 @@
  * The list of a definition's servers: those that have a state, by tuid.
  */
 import * as Effect from "effect/Effect"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import type { Page } from "../../encoding/page.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import type { Definition } from "../definition/model.ts"
 import { indexesOf, tuidOfKey } from "../storage/readyIndex.ts"
 
@@ -23,7 +24,7 @@ export const list = (
   { cursor, limit, prefix }: ListQuery
 ): Effect.Effect<Page<Tuple.Tuple, Tuple.Tuple>, never, Transaction> =>
   Effect.gen(function*() {
-    const tx = yield* Transaction
+    const tx = yield* CurrentAttempt
     const indexes = indexesOf(tx.prefix, definition.name)
     const range = Ranges.nestedSubtree(prefix ?? [], indexes.list)
     const afterCursor = cursor === undefined ? undefined : Bytes.next(Tuple.pack([cursor], indexes.list))

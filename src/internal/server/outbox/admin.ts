@@ -5,7 +5,7 @@
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
@@ -19,6 +19,7 @@ import { tryLoad } from "../../jobs/storage/indexes.ts"
 import { removeJob } from "../../jobs/storage/removal.ts"
 import { decode, readData, type Row } from "../../jobs/storage/row.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import type {
   DurableAction,
   DurableActions,
@@ -77,7 +78,7 @@ const placesOf = (
 
 const counts = (definition: Definition): Effect.Effect<DurableCounts, never, Transaction> =>
   Effect.gen(function*() {
-    const tx = yield* Transaction
+    const tx = yield* CurrentAttempt
     const places = yield* placesOf(tx, definition)
     const waiting = Counters.read(yield* tx.get(new ChainKeys(tx.prefix, definition.name).count, true))
     const sums = { pending: waiting, running: 0, finished: 0, dead: 0 }
@@ -236,7 +237,7 @@ const list = Effect.fnUntraced(function*(
   options: unknown
 ): Effect.fn.Return<DurablePage<Action>, InvalidOption, Transaction> {
   const asked = yield* Effect.fromResult(checkList(definition.name, options))
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   const actions: Array<Action> = []
   const { cursor, limit } = asked
   const page = (next: Cursor | undefined) => ({ actions, next: next && writeCursor(next) })
@@ -266,7 +267,7 @@ const requeueDead = Effect.fnUntraced(function*(
   if (typeof id !== "string" || id === "" || id.length > ID_LIMIT_CHARS || !id.isWellFormed()) {
     return yield* invalid(definition.name, "id", `must be the id of a durable action, not ${formatValue(id)}`)
   }
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   for (const [tag, jobScope] of yield* placesOf(tx, definition)) {
     const row = yield* tryLoad(jobScope, id)
     if (row === undefined || row === "unreadable" || row.state !== "dead") continue
@@ -303,7 +304,7 @@ const purgeDead = Effect.fnUntraced(function*(
   const { limit = Listing.PAGE_LIMIT } = options as { readonly limit?: unknown }
   const problem = checkLimit(definition.name, limit)
   if (problem !== undefined) return yield* problem
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   let count = 0
   for (const [, { model }] of yield* placesOf(tx, definition)) {
     const left = limit as number - count

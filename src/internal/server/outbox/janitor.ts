@@ -13,8 +13,7 @@
 import * as Effect from "effect/Effect"
 import * as Random from "effect/Random"
 import type { BackendError } from "../../../BackendError.ts"
-import type { Tenant } from "../../../Tenant.ts"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
@@ -26,8 +25,10 @@ import { decode } from "../../jobs/storage/row.ts"
 import { failRun } from "../../jobs/storage/stateMachine.ts"
 import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import type { Definition } from "../definition/model.ts"
 import { textOfTuid } from "../storage/layout.ts"
 import { tagsIn } from "./admin.ts"
@@ -85,7 +86,7 @@ const stands = Effect.fnUntraced(
 /** Makes dead jobs of those of a tag that are due, a bounded number; succeeds with how many. */
 const bury = Effect.fnUntraced(
   function*(definition: Definition, tag: string): Effect.fn.Return<number, never, Transaction> {
-    const tx = yield* Transaction
+    const tx = yield* CurrentAttempt
     const jobScope = placeOf(tx, definition, tag)
     const error = `nobody has taken it for ${UNKNOWN_GRACE_MILLIS / 60_000} minutes: ` +
       (tag === DAMAGED
@@ -103,7 +104,7 @@ const bury = Effect.fnUntraced(
 
 /** Looks after the actions of tags that this version does not declare (1). */
 const lookAfterUnknown = Effect.fnUntraced(function*(
-  tenant: Tenant["Service"],
+  tenant: TenantRuntime,
   definition: Definition,
   sightings: Map<string, Sighting>
 ): Effect.fn.Return<void, BackendError> {
@@ -111,7 +112,7 @@ const lookAfterUnknown = Effect.fnUntraced(function*(
   const found = yield* transact(
     tenant,
     Effect.flatMap(
-      Transaction,
+      CurrentAttempt,
       (tx) =>
         Effect.flatMap(tagsIn(tx, definition.name), (tags) =>
           Effect.forEach(
@@ -139,7 +140,7 @@ const lookAfterUnknown = Effect.fnUntraced(function*(
 /** Looks at a page of fronts (2); succeeds with where the next one begins. */
 const lookAtFronts = (definition: Definition, from: Uint8Array | undefined) =>
   Effect.gen(function*() {
-    const tx = yield* Transaction
+    const tx = yield* CurrentAttempt
     const keys = new ChainKeys(tx.prefix, definition.name)
     const { begin, end } = Tuple.range([], keys.fronts)
     const rows = yield* tx.getRange(from ?? begin, end, { limit: PAGE_LIMIT, snapshot: true })
@@ -180,7 +181,7 @@ const isLost = Effect.fnUntraced(function*(
 })
 
 const repair = Effect.fnUntraced(
-  function*(tenant: Tenant["Service"], definition: Definition): Effect.fn.Return<void, BackendError> {
+  function*(tenant: TenantRuntime, definition: Definition): Effect.fn.Return<void, BackendError> {
     let from: Uint8Array | undefined
     do {
       const { lost, next } = yield* transact(tenant, lookAtFronts(definition, from))
@@ -196,7 +197,7 @@ const repair = Effect.fnUntraced(
 )
 
 /** Looks again and again. */
-export const keeper = (tenant: Tenant["Service"], definition: Definition): Effect.Effect<never> =>
+export const keeper = (tenant: TenantRuntime, definition: Definition): Effect.Effect<never> =>
   Effect.suspend(() => {
     const sightings = new Map<string, Sighting>()
     const look = Effect.andThen(lookAfterUnknown(tenant, definition, sightings), repair(tenant, definition))

@@ -12,12 +12,13 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Layer from "effect/Layer"
 import * as Scope from "effect/Scope"
-import { Tenant } from "../../../Tenant.ts"
+import type { Tenant } from "../../../Tenant.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import type { Job } from "../../jobs/storage/job.ts"
 import { layerWorker, type WorkerOptions } from "../../jobs/worker/layer.ts"
 import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { forkTenantScope } from "../../tenant/lifetime.ts"
+import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import type { Definition, DurableHandler, SideEffectHandlers } from "../definition/model.ts"
 import { identityOf } from "../storage/layout.ts"
 import { keeper } from "./janitor.ts"
@@ -53,7 +54,7 @@ export const open = (
     const layers = [...modelsOf(definition)].map(([tag, model]) =>
       layerWorker<Data, unknown, never>(model, runOf(definition, tag, handlers), options)
     )
-    const tenant = yield* Tenant
+    const tenant = yield* CurrentTenant
     // they end together: there is one grace period for all tags
     const scope = yield* Scope.fork(yield* Scope.Scope, "parallel")
     // a definition's options have been checked
@@ -72,7 +73,7 @@ interface Shared {
   readonly scope: Scope.Closeable
 }
 
-const workers = new WeakMap<Tenant["Service"], Map<Handlers, Shared>>()
+const workers = new WeakMap<TenantRuntime, Map<Handlers, Shared>>()
 
 /**
  * Has a worker with these handlers from here on (2). Succeeds with what leaves it: the last to leave waits for its end.
@@ -84,7 +85,7 @@ export const share = (
 ): Effect.Effect<Effect.Effect<void>, never, Tenant> => {
   if (!definition.hasDurableActions) return Effect.succeed(Effect.void)
   return Effect.uninterruptible(Effect.gen(function*() {
-    const tenant = yield* Tenant
+    const tenant = yield* CurrentTenant
     const byHandlers = workers.get(tenant) ?? new Map<Handlers, Shared>()
     workers.set(tenant, byHandlers)
     const known = byHandlers.get(handlers)
@@ -93,7 +94,7 @@ export const share = (
     if (known === undefined) {
       byHandlers.set(handlers, shared)
       const opened = open(definition, handlers, { concurrency: CONCURRENCY, shutdownGrace: shutdownGraceMillis })
-      yield* Effect.provideContext(opened, Context.make(Tenant, tenant).pipe(Context.add(Scope.Scope, shared.scope)))
+      yield* Effect.provideContext(opened, Context.make(CurrentTenant, tenant).pipe(Context.add(Scope.Scope, shared.scope)))
     }
     return Effect.suspend(() => {
       if (--shared.users > 0) return Effect.void

@@ -11,7 +11,6 @@ import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
 import * as Tracer from "effect/Tracer"
 import type { BackendError } from "../../../BackendError.ts"
-import { Transaction } from "../../../Transaction.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { codecOf } from "../../encoding/codec.ts"
 import { formatStamp } from "../../queue/chunks.ts"
@@ -20,6 +19,7 @@ import * as Queue from "../../queue/queue.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { traced, parentOption } from "../../telemetry/tracing.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { runAfterCommit } from "../dispatch/actions.ts"
 import type { Server } from "../dispatch/instance.ts"
 import { contextOf, incoming } from "../dispatch/invoke.ts"
@@ -41,7 +41,7 @@ export const isOfMessage = (error: BackendError): boolean => REASONS_OF_MESSAGE.
 
 /** Counts a failed attempt of an item; at the threshold the item dies. */
 export const charge = (server: Server, item: Queue.Item, cause: string): Effect.Effect<void, BackendError> => {
-  const run = Effect.flatMap(Transaction, (tx): Effect.Effect<Died | undefined> => {
+  const run = Effect.flatMap(CurrentAttempt, (tx): Effect.Effect<Died | undefined> => {
     return Effect.flatMap(Queue.recordFailedAttempt(tx, item), (counted) => {
       if (!counted) return Effect.undefined
       const attempts = item.attempts + 1
@@ -70,7 +70,7 @@ export const buryDirect = (
 ): Effect.Effect<Died, BackendError> =>
   transact(
     server.tenant,
-    Effect.flatMap(Transaction, (tx) => {
+    Effect.flatMap(CurrentAttempt, (tx) => {
       const id = tx.transactionId
       const died = { ...letter, id, cause: sanitizeText(letter.cause) }
       return Effect.as(bury(tx, server.keys, died), died)

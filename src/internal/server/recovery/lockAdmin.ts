@@ -5,9 +5,10 @@
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Result from "effect/Result"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import * as Header from "../storage/header.ts"
 import { ServerKeys } from "../storage/layout.ts"
@@ -31,7 +32,7 @@ export const lock = (
   definition: Owner,
   tuid: Tuple.Tuple
 ): Effect.Effect<Option.Option<Header.Lock>, never, Transaction> =>
-  Effect.flatMap(Transaction, (tx) =>
+  Effect.flatMap(CurrentAttempt, (tx) =>
     Effect.map(
       readHead(tx, new ServerKeys(tx.prefix, tuid, definition)),
       (head) => Option.fromUndefinedOr(head?.lock)
@@ -39,7 +40,7 @@ export const lock = (
 
 /** Breaks the lock of a server. Succeeds with whether it was held. */
 export const unlock = (definition: Owner, tuid: Tuple.Tuple): Effect.Effect<boolean, never, Transaction> =>
-  Effect.flatMap(Transaction, (tx) => {
+  Effect.flatMap(CurrentAttempt, (tx) => {
     const keys = new ServerKeys(tx.prefix, tuid, definition)
     return Effect.flatMap(readHead(tx, keys), (head) => {
       if (head?.lock === undefined) return Effect.succeed(false)

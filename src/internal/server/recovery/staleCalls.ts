@@ -3,10 +3,10 @@
  * one small transaction; what it leaves, the next one takes (rule R9).
  */
 import * as Effect from "effect/Effect"
-import { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { MAX_CALL_TIMEOUT_MILLIS } from "../../tenant/limits.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import type { Server } from "../dispatch/instance.ts"
 
 /** The clocks of the machines of one tenant differ by less. */
@@ -18,7 +18,7 @@ const PASS_LIMIT = 500
 export const sweepWaiting = (server: Server): Effect.Effect<void> =>
   Effect.ignore(transact(
     server.tenant,
-    Effect.flatMap(Transaction, (tx) => {
+    Effect.flatMap(CurrentAttempt, (tx) => {
       const oldest = tx.timeMillis - MAX_CALL_TIMEOUT_MILLIS - CLOCK_SKEW_MILLIS
       const { begin } = Tuple.range([], server.keys.waiting)
       const end = Tuple.pack([Math.max(0, oldest)], server.keys.waiting)

@@ -7,11 +7,12 @@ import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
-import type { Tenant } from "../../../Tenant.ts"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Envelopes from "../../queue/envelope.ts"
+import type { TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { check, checkKey, sentNow, toBytes } from "../client/enqueue.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
@@ -24,7 +25,7 @@ import type { Row } from "./storage.ts"
 /** A server whose timers are asked for. */
 interface Located {
   readonly definition: Definition
-  readonly tenant: Tenant["Service"]
+  readonly tenant: TenantRuntime
   readonly keys: ServerKeys
 }
 
@@ -37,7 +38,7 @@ export const castLaterTx = (
   args: ReadonlyArray<unknown>
 ): Effect.Effect<string, unknown, Transaction> =>
   Effect.gen(function*() {
-    const tx = yield* Transaction
+    const tx = yield* CurrentAttempt
     const who = { definition, keys: keysOf(tx.prefix) }
     const [payload, options] = argumentsOf(definition, tag, args)
     const checked = yield* Effect.fromResult(check(who, ["cast"], operation, tag, payload))
@@ -64,7 +65,7 @@ export const cancelTimerTx = (
   keysOf: (prefix: Uint8Array) => ServerKeys,
   id: unknown
 ): Effect.Effect<boolean, InvalidOption, Transaction> =>
-  Effect.flatMap(Transaction, (tx) =>
+  Effect.flatMap(CurrentAttempt, (tx) =>
     isId(id)
       ? cancel(keysOf(tx.prefix), id)
       : Effect.fail(

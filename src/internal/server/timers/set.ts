@@ -7,13 +7,14 @@
  *    the index of its definition, one that was started by its bell.
  */
 import * as Effect from "effect/Effect"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import * as Queue from "../../queue/queue.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import { TooManyTimers } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
@@ -40,7 +41,7 @@ export const set = Effect.fnUntraced(function*(
   message: Uint8Array,
   timing: Timing
 ): Effect.fn.Return<string, TooManyTimers, Transaction> {
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   const index = nextIndex(tx)
   const mark = Bytes.concat(tx.attemptId, Uint8Array.of(index >>> 24, index >>> 16, index >>> 8, index))
   const id = timing.id ?? Buffer.from(mark).toString("hex")
@@ -86,7 +87,7 @@ export const cancel = Effect.fnUntraced(function*(
   keys: ServerKeys,
   id: string
 ): Effect.fn.Return<boolean, never, Transaction> {
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   const idKey = Rows.idKey(keys, id)
   // The head is read by snapshot: a concurrent termination conflicts on the timer's id.
   const [bytes, head] = yield* allReads([tx.get(idKey), tx.get(keys.head, true)])
@@ -117,7 +118,7 @@ export const page = (
   never,
   Transaction
 > =>
-  Effect.flatMap(Transaction, (tx) => {
+  Effect.flatMap(CurrentAttempt, (tx) => {
     const { begin, end } = Tuple.range([], keys.timers)
     return Effect.map(tx.getRange(from ?? begin, end, { limit: PAGE_ROWS, snapshot: true }), (found) => {
       const isEnd = found.length < PAGE_ROWS

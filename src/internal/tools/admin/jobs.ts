@@ -4,8 +4,8 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
-import { Tenant } from "../../../Tenant.ts"
-import { Transaction } from "../../../Transaction.ts"
+import type { Tenant } from "../../../Tenant.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
@@ -37,8 +37,10 @@ import { decode, readData, type Row } from "../../jobs/storage/row.ts"
 import * as Settings from "../../jobs/storage/settings.ts"
 import { putBack } from "../../server/outbox/admin.ts"
 import { advance, ownerOf } from "../../server/outbox/storage.ts"
+import { CurrentTenant } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { InvalidOption, type JobTypeLookupError } from "./errors.ts"
 import { requireJobType, suggest, typesPrefix } from "./lookup.ts"
 import * as Paging from "./pagination.ts"
@@ -191,7 +193,7 @@ const withType = <A, E>(
   type: Tuple.Element,
   use: (model: JobTypeModel) => Effect.Effect<A, E | InvalidOption, Transaction>
 ): Effect.Effect<A, E | JobTypeLookupError, Transaction> =>
-  Effect.flatMap(Transaction, (tx) =>
+  Effect.flatMap(CurrentAttempt, (tx) =>
     withModel(type, (model) =>
       Effect.andThen(
         requireJobType(tx, type),
@@ -216,7 +218,7 @@ const inPasses = (
   use: (model: JobTypeModel) => Effect.Effect<number, InvalidOption | BackendError, Tenant>
 ): Effect.Effect<number, JobTypeLookupError | BackendError, Tenant> =>
   Effect.andThen(
-    Effect.flatMap(Tenant, (tenant) => transact(tenant, withType(type, () => Effect.void))),
+    Effect.flatMap(CurrentTenant, (tenant) => transact(tenant, withType(type, () => Effect.void))),
     withModel(type, use)
   )
 
@@ -303,7 +305,7 @@ export const jobTypes = Effect.fnUntraced(function*(
 ): Effect.fn.Return<JobTypePage, InvalidOption, Transaction> {
   const options = yield* Paging.optionsOf(input)
   const limit = yield* Paging.limitOf(options.limit, TYPES_DEFAULT, TYPES_LIMIT)
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   const prefix = typesPrefix(tx.prefix)
   const from = yield* Paging.beginOf(Tuple.range([], prefix), prefix, options.after)
   const { next, types } = yield* typesFrom(tx, from, limit)
@@ -342,7 +344,7 @@ export const jobs = Effect.fnUntraced(function*(
   if (options.state !== undefined && !STATES.includes(options.state)) {
     return yield* Paging.refuse("state", `must be one of ${STATES.join(", ")}`)
   }
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   const { after: cursor, limit } = options
   return yield* withType(type, (model) =>
     Effect.gen(function*() {
@@ -374,7 +376,7 @@ export const job = Effect.fnUntraced(function*(
   input?: ReadOptions
 ): Effect.fn.Return<JobRow, JobTypeLookupError | InvalidId | JobNotFound, Transaction> {
   const options = yield* Paging.optionsOf(input)
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   return yield* withType(type, (model) =>
     Effect.gen(function*() {
       yield* checkId(model, id)
@@ -395,7 +397,7 @@ const resubmit = (model: JobTypeModel, id: Tuple.Element) =>
   Effect.gen(function*() {
     const again = againOf(model.type)
     if (again !== undefined) {
-      const tx = yield* Transaction
+      const tx = yield* CurrentAttempt
       const jobScope: JobScope = { model, tx, keys: keysOf(tx.prefix, model.type) }
       yield* checkId(model, id)
       const row = yield* tryLoad(jobScope, id)

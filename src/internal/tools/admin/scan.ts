@@ -10,9 +10,10 @@ import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Stream from "effect/Stream"
 import { BackendError } from "../../../BackendError.ts"
-import { Tenant } from "../../../Tenant.ts"
+import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
+import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 
 /** So often a page meets another state before a shorter one is tried. */
@@ -41,7 +42,7 @@ export const isTooOld = (error: unknown): boolean =>
 
 /** Runs a page with as many rows as come through; one of a single row is tried for as long as any transaction. */
 export const paced = <A, E>(
-  tenant: Tenant["Service"],
+  tenant: TenantRuntime,
   pace: Pace,
   page: (rows: number) => Effect.Effect<A, E, Transaction>
 ): Effect.Effect<A, E | BackendError> =>
@@ -82,7 +83,7 @@ export interface Bounds {
 
 /** Pages as one: so many rows, or what was found until enough was looked at, or enough time has passed. */
 export const gathered = Effect.fnUntraced(function*<Row, E>(
-  tenant: Tenant["Service"],
+  tenant: TenantRuntime,
   pace: Pace,
   page: PageAfter<Row, E>,
   { after, limit, look, millis }: Bounds & { readonly after: string | undefined }
@@ -110,7 +111,7 @@ export const streamOf = <Row, E>(
   most: number,
   page: PageAfter<Row, E>
 ): Stream.Stream<Row, E | BackendError, Tenant> =>
-  Stream.unwrap(Effect.map(Tenant, (tenant) => {
+  Stream.unwrap(Effect.map(CurrentTenant, (tenant) => {
     const pace = new Pace(most)
     return Stream.paginate(undefined as string | undefined, (after) =>
       Effect.map(

@@ -6,8 +6,8 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
 import { DeadLetterNotFound } from "../../../DgenQueue.ts"
-import { Tenant } from "../../../Tenant.ts"
-import { Transaction } from "../../../Transaction.ts"
+import type { Tenant } from "../../../Tenant.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { closestNames } from "../../diagnostics/closestNames.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
@@ -23,8 +23,10 @@ import { type Address, ServerKeys } from "../../server/storage/layout.ts"
 import type { DefinitionRecord } from "../../server/storage/manifest.ts"
 import { isId as isTimerId } from "../../server/timers/options.ts"
 import { cancel } from "../../server/timers/set.ts"
+import { CurrentTenant } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import { DefinitionUnknown, InvalidMessage, type NameNotFound, type ServerLookupError } from "./errors.ts"
 import { requireDefinition, requireName, requireServer } from "./lookup.ts"
 import { mismatchText, problemOfPayload, problemOfTag } from "./messageCheck.ts"
@@ -45,7 +47,7 @@ interface Wakeable {
 const wakeable = Effect.fnUntraced(function*(
   { name, tuid }: Address
 ): Effect.fn.Return<Wakeable, NameNotFound | DefinitionUnknown, Transaction> {
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   const record = yield* recordOf(tx, name)
   if (record === undefined) {
     yield* requireDefinition(tx, name)
@@ -77,7 +79,7 @@ export const requeue = Effect.fnUntraced(function*(
   tuid: Tuple.Tuple,
   id: string
 ): Effect.fn.Return<void, ServerLookupError | DefinitionUnknown | DeadLetterNotFound, Transaction> {
-  const { keys, tx } = yield* wakeable(yield* findServer(yield* Transaction, name, tuid))
+  const { keys, tx } = yield* wakeable(yield* findServer(yield* CurrentAttempt, name, tuid))
   if (!(yield* DeadLetters.requeue(tx, keys, id))) return yield* deadLetterNotFound(tx, keys, id)
 })
 
@@ -89,10 +91,10 @@ export const requeueAll = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple
 ): Effect.fn.Return<number, ServerLookupError | DefinitionUnknown | BackendError, Tenant> {
-  const tenant = yield* Tenant
+  const tenant = yield* CurrentTenant
   const [address, until] = yield* transact(
     tenant,
-    Effect.flatMap(Transaction, (tx) => Effect.zip(findServer(tx, name, tuid), tx.readVersion))
+    Effect.flatMap(CurrentAttempt, (tx) => Effect.zip(findServer(tx, name, tuid), tx.readVersion))
   )
   const pass = Effect.flatMap(
     wakeable(address),
@@ -120,7 +122,7 @@ export const discard = Effect.fnUntraced(function*(
   tuid: Tuple.Tuple,
   id: string
 ): Effect.fn.Return<void, ServerLookupError | DeadLetterNotFound, Transaction> {
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   const keys = bareKeys(tx, yield* findServer(tx, name, tuid))
   if ((yield* DeadLetters.remove(tx, keys, id)) === undefined) return yield* deadLetterNotFound(tx, keys, id)
 })
@@ -130,7 +132,7 @@ export const discardAll = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple
 ): Effect.fn.Return<number, ServerLookupError, Transaction> {
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   const keys = bareKeys(tx, yield* findServer(tx, name, tuid))
   const count = yield* Queue.count(tx, keys.deadCount)
   DeadLetters.purge(tx, keys)
@@ -143,7 +145,7 @@ export const unlock = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple
 ): Effect.fn.Return<boolean, ServerLookupError | DefinitionUnknown, Transaction> {
-  const { record } = yield* wakeable(yield* findServer(yield* Transaction, name, tuid))
+  const { record } = yield* wakeable(yield* findServer(yield* CurrentAttempt, name, tuid))
   return yield* LockAdmin.unlock({ name, hosted: record.hosted }, tuid)
 })
 
@@ -152,8 +154,8 @@ export const kill = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple
 ): Effect.fn.Return<void, ServerLookupError | BackendError, Tenant> {
-  const tenant = yield* Tenant
-  yield* transact(tenant, Effect.flatMap(Transaction, (tx) => findServer(tx, name, tuid)))
+  const tenant = yield* CurrentTenant
+  yield* transact(tenant, Effect.flatMap(CurrentAttempt, (tx) => findServer(tx, name, tuid)))
   // what only a hosted server has is taken away of each: nobody has to know of what kind it is
   const definition = { name, hosted: true }
   yield* remove({ definition, tenant, keys: new ServerKeys(tenant.prefix, tuid, definition) })
@@ -212,7 +214,7 @@ export const cancelTimer = Effect.fnUntraced(function*(
   if (!isTimerId(id)) {
     return yield* Paging.refuse("id", `must be a timer's id, not ${formatValue(id)}`)
   }
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   const keys = bareKeys(tx, yield* findServer(tx, name, tuid))
   yield* requireName(tx, "timer", id, keys.timerIds)
   yield* cancel(keys, id)

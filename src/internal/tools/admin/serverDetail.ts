@@ -4,7 +4,7 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { KeyValue } from "../../../Backend.ts"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { tryOr } from "../../diagnostics/formatValue.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
@@ -24,6 +24,7 @@ import type { Recurrence } from "../../server/timers/storage.ts"
 import * as TimerRows from "../../server/timers/storage.ts"
 import { parseRows, plainOf } from "../../state/read.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import type { InvalidOption, ServerLookupError } from "./errors.ts"
 import * as Paging from "./pagination.ts"
 import { bareKeys, findServer, lookAt, recordOf, type ServerRow } from "./serverList.ts"
@@ -232,7 +233,7 @@ const see = Effect.fnUntraced(function*(
   tuid: Tuple.Tuple,
   options: ReadOptions
 ): Effect.fn.Return<Seen, ServerLookupError, Transaction> {
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   const address = yield* findServer(tx, name, tuid)
   const record = yield* recordOf(tx, name)
   return { tx, keys: bareKeys(tx, address), address, record, values: options.values === true }
@@ -400,7 +401,7 @@ export const keys = Effect.fnUntraced(function*(
   input?: PageOptions
 ): Effect.fn.Return<KeyPage, ServerLookupError, Transaction> {
   const { after, limit } = yield* pageOptions(input)
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   const keys = bareKeys(tx, yield* findServer(tx, name, tuid))
   const prefix = keys.keyed.rows
   const range = Tuple.range([], prefix)

@@ -6,7 +6,7 @@ import * as Clock from "effect/Clock"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Counters from "../../encoding/counters.ts"
@@ -19,6 +19,7 @@ import * as Header from "../../server/storage/header.ts"
 import { type Address, firstServer, problemOfTuid, ServerKeys, serversPrefix } from "../../server/storage/layout.ts"
 import { decode, type DefinitionRecord, recordKey } from "../../server/storage/manifest.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import type { InvalidOption, NameNotFound, ServerLookupError } from "./errors.ts"
 import { requireDefinition, requireServer } from "./lookup.ts"
 import * as Paging from "./pagination.ts"
@@ -335,7 +336,7 @@ const check = Effect.fnUntraced(function*(input: ServerOptions | undefined): Eff
 export const servers = (
   input?: ServerOptions
 ): Effect.Effect<ServerPage, InvalidOption | NameNotFound, Transaction> =>
-  Effect.flatMap(Transaction, (tx) => Effect.flatMap(check(input), (checked) => pageOf(tx, checked)))
+  Effect.flatMap(CurrentAttempt, (tx) => Effect.flatMap(check(input), (checked) => pageOf(tx, checked)))
 
 const pageOf = Effect.fnUntraced(function*(
   tx: Attempt,

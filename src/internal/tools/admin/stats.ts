@@ -4,7 +4,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { Transaction } from "../../../Transaction.ts"
+import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { unpackValue } from "../../encoding/codec.ts"
@@ -13,6 +13,7 @@ import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { BELLS, indexesOf } from "../../server/storage/readyIndex.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
 import type { InvalidOption } from "./errors.ts"
 import { definitionsPrefix } from "./lookup.ts"
 import * as Paging from "./pagination.ts"
@@ -167,7 +168,7 @@ export const stats = Effect.fnUntraced(function*(
   input?: { readonly after?: string | undefined }
 ): Effect.fn.Return<Stats, InvalidOption, Transaction> {
   const { after } = yield* Paging.optionsOf(input)
-  const tx = yield* Transaction
+  const tx = yield* CurrentAttempt
   const prefix = definitionsPrefix(tx.prefix)
   const from = yield* Paging.beginOf(Tuple.range([], prefix), prefix, after)
   const [hosts, { names, next }] = yield* Effect.all([

@@ -8,6 +8,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as Admin from "../../../Admin.ts"
 import * as Tenant from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
+import { CurrentTenant } from "../../tenant/service.ts"
 import { gathered, Pace, type Page, type PageAfter } from "../admin/scan.ts"
 import { walked } from "../admin/serverList.ts"
 import * as Arguments from "./arguments.ts"
@@ -46,7 +47,7 @@ export const listed = Effect.fnUntraced(function*<Row, E>(options: {
   readonly page: PageAfter<Row, E>
   readonly pageLimit: number
 }): Effect.fn.Return<void, E | BackendError, Tenant.Tenant | Output> {
-  const tenant = yield* Tenant.Tenant
+  const tenant = yield* CurrentTenant
   const bar = yield* progress
   const pace = new Pace(options.pageLimit)
   let left = options.limit

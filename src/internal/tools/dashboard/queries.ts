@@ -3,9 +3,10 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Admin from "../../../Admin.ts"
-import { Tenant, transact } from "../../../Tenant.ts"
-import { Transaction } from "../../../Transaction.ts"
+import { type Tenant, transact } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
+import { CurrentAttempt } from "../../transaction/service.ts"
+import { CurrentTenant } from "../../tenant/service.ts"
 import { typeRow } from "../admin/jobs.ts"
 import { type Bounds, gathered, Pace, type Page } from "../admin/scan.ts"
 import { walked } from "../admin/serverList.ts"
@@ -108,7 +109,7 @@ export const serversIn = Effect.fnUntraced(function*(
   bounds: Bounds,
   pace = new Pace(TOGETHER)
 ): Effect.fn.Return<Page<Admin.ServerRow>, Failure, Tenant> {
-  const tenant = yield* Tenant
+  const tenant = yield* CurrentTenant
   return yield* gathered(tenant, pace, walked(options), { ...bounds, after: options.after })
 })
 
@@ -203,7 +204,7 @@ export const jobs = (
     }
     const options = { values, state: state as Admin.JobOptions["state"], limit: JOBS_LIMIT, after }
     const page = yield* transact(Admin.jobs.list(type, options))
-    const row = yield* transact(Effect.flatMap(Transaction, (transaction) => typeRow(transaction, type)))
+    const row = yield* transact(Effect.flatMap(CurrentAttempt, (transaction) => typeRow(transaction, type)))
     return { now, types: [typeOf(row)], jobs: page.jobs.map(jobOf), next: page.next }
   })
 

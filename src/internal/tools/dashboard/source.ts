@@ -1,7 +1,8 @@
 /** What the routes of a dashboard ask of its tenant. */
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
-import { Tenant } from "../../../Tenant.ts"
+import type { Tenant } from "../../../Tenant.ts"
+import { CurrentTenant } from "../../tenant/service.ts"
 import { told } from "./errors.ts"
 import { mend } from "./mutations.ts"
 import * as Queries from "./queries.ts"
@@ -17,9 +18,9 @@ export interface SourceOptions extends Queries.Showing {
 export const make = Effect.fnUntraced(function*(
   options: SourceOptions
 ): Effect.fn.Return<Source, never, Tenant | Scope.Scope> {
-  const tenant = yield* Tenant
+  const tenant = yield* CurrentTenant
   const measuring = yield* Measuring.make
-  const on = Effect.provideService(Tenant, tenant)
+  const on = Effect.provideService(CurrentTenant, tenant)
   return {
     tenant: tenant.path,
     store: options.store,

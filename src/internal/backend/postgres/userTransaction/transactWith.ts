@@ -13,12 +13,13 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type { Backend, CommitRequest, DriverTransaction } from "../../../../Backend.ts"
 import { BackendError, InvalidArgument } from "../../../../BackendError.ts"
-import type { Tenant } from "../../../../Tenant.ts"
-import { Transaction } from "../../../../Transaction.ts"
+import type { Transaction } from "../../../../Transaction.ts"
 import { CurrentLocalHosts } from "../../../tenant/localHosts.ts"
 import { CurrentPendingReplies } from "../../../tenant/pendingReplies.ts"
+import type { TenantRuntime } from "../../../tenant/service.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { runOnce } from "../../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../../transaction/service.ts"
 import { type Inside, insideOf } from "../layer.ts"
 import { laneOf } from "../partitions.ts"
 import { type Held, heldOf, holdText, type Joined, joinedText, readJoined } from "../stagedWrites.ts"
@@ -70,7 +71,7 @@ const driverOf = (
 })
 
 /** The place of a transaction that nobody in this process hears of (2). */
-const unheard = (tenant: Tenant["Service"]) => {
+const unheard = (tenant: TenantRuntime) => {
   const notifier: Backend["Service"]["notifier"] = { notify: () => {}, listen: () => () => {} }
   return {
     ...tenant,
@@ -81,7 +82,7 @@ const unheard = (tenant: Tenant["Service"]) => {
 
 /** Runs a transaction effect as part of the transaction that is open on a client. */
 export const join = Effect.fnUntraced(function*<A, E>(
-  tenant: Tenant["Service"],
+  tenant: TenantRuntime,
   client: Client,
   effect: Effect.Effect<A, E, Transaction>
 ): Effect.fn.Return<A, E | BackendError> {
@@ -95,7 +96,7 @@ export const join = Effect.fnUntraced(function*<A, E>(
   const held = heldOf(joined, lane)
   const own = new PostgresTransaction(shared)
   let written: Attempt | undefined
-  const body = Effect.flatMap(Transaction, (tx) => {
+  const body = Effect.flatMap(CurrentAttempt, (tx) => {
     written = tx
     writeAgain(tx, held)
     return effect

@@ -4,7 +4,7 @@
  */
 import * as Effect from "effect/Effect"
 import type { KeyValue } from "../../../../Backend.ts"
-import { Transaction } from "../../../../Transaction.ts"
+import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../encoding/bytes.ts"
 import * as Counters from "../../../encoding/counters.ts"
@@ -17,6 +17,7 @@ import { entryOf, isEntryOf } from "../../../jobs/storage/indexes.ts"
 import { decode, readData, type Row } from "../../../jobs/storage/row.ts"
 import { libraryPrefix } from "../../../tenant/layout.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
+import { CurrentAttempt } from "../../../transaction/service.ts"
 import { typeOfKey } from "../jobs.ts"
 import { textOf } from "../tupleSyntax.ts"
 import type { Paged } from "./definitions.ts"
@@ -200,7 +201,7 @@ const checkChild = ({ findings, tx }: Look, type: Tuple.Element, id: Tuple.Eleme
 /** Whether the counters of a type say what there is. */
 export const checkCounts = (type: Tuple.Element): Effect.Effect<ReadonlyArray<Finding>, never, Transaction> =>
   Effect.gen(function*() {
-    const tx = yield* Transaction
+    const tx = yield* CurrentAttempt
     const findings = new Findings("jobs", textOf(type))
     const keys = keysOf(tx.prefix, type)
     const whole = (prefix: Uint8Array) => Tuple.range([], prefix)

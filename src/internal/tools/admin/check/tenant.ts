@@ -10,16 +10,18 @@ import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import * as Stream from "effect/Stream"
 import type { BackendError } from "../../../../BackendError.ts"
-import { Tenant } from "../../../../Tenant.ts"
-import { Transaction } from "../../../../Transaction.ts"
+import type { Tenant } from "../../../../Tenant.ts"
+import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../encoding/bytes.ts"
 import * as Ranges from "../../../encoding/tuple/ranges.ts"
 import { type Address, firstServer, serversPrefix } from "../../../server/storage/layout.ts"
 import { libraryPrefix, processesPrefix } from "../../../tenant/layout.ts"
 import { heartbeatKey } from "../../../tenant/processHeartbeat.ts"
+import { CurrentTenant, type TenantRuntime } from "../../../tenant/service.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { transact } from "../../../transaction/retryLoop.ts"
+import { CurrentAttempt } from "../../../transaction/service.ts"
 import { typesFrom } from "../jobs.ts"
 import { isTooOld, Pace, paced } from "../scan.ts"
 import { textOf, textOfAddress } from "../tupleSyntax.ts"
@@ -174,8 +176,8 @@ const PARTS: ReadonlyArray<Part> = [
 ]
 
 /** Runs a step of a part, with a page that is short enough. */
-const run = (tenant: Tenant["Service"], pace: Pace, { passOver, step }: Part, from: Uint8Array | undefined) => {
-  const page = (rows: number, it: Step) => Effect.flatMap(Transaction, (tx) => it(tx, from, rows))
+const run = (tenant: TenantRuntime, pace: Pace, { passOver, step }: Part, from: Uint8Array | undefined) => {
+  const page = (rows: number, it: Step) => Effect.flatMap(CurrentAttempt, (tx) => it(tx, from, rows))
   if (passOver === undefined) return paced(tenant, pace, (rows) => page(rows, step))
   return Effect.catchIf(
     transact(tenant, page(1, step), { maxAttempts: WHOLE_TRIES }),
@@ -188,7 +190,7 @@ const run = (tenant: Tenant["Service"], pace: Pace, { passOver, step }: Part, fr
 export const check = (
   options: { readonly onProgress?: ((progress: CheckProgress) => void) | undefined } = {}
 ): Stream.Stream<Finding, BackendError, Tenant> =>
-  Stream.unwrap(Effect.map(Tenant, (tenant) => {
+  Stream.unwrap(Effect.map(CurrentTenant, (tenant) => {
     const progress = { servers: 0, definitions: 0, jobs: 0 }
     const pace = new Pace(PAGE_ROWS)
     return Stream.paginate({ at: 0, from: undefined as Uint8Array | undefined }, ({ at, from }) => {

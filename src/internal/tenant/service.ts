@@ -1,0 +1,45 @@
+/**
+ * The `Tenant` service. It has two keys that resolve to the same object: the public `Tenant` exposes only the path, and the
+ * internal `CurrentTenant` exposes the whole runtime.
+ */
+import * as Context from "effect/Context"
+import type * as Scope from "effect/Scope"
+import type { Backend } from "../../Backend.ts"
+import type { CommitMarkerPool } from "../transaction/commitMarkers.ts"
+import type { EnqueueBatcher } from "./enqueueBatcher.ts"
+import type { PendingReplies } from "./pendingReplies.ts"
+
+/**
+ * The tenant in which transactions, servers and jobs run. Provide it with `Tenant.layer`; it cannot be implemented by hand.
+ *
+ * @since 0.1.0
+ * @category services
+ */
+export class Tenant extends Context.Service<Tenant, {
+  readonly "~effect-dgen/Tenant": never
+  /** The path that was passed to `Tenant.layer`. */
+  readonly path: ReadonlyArray<string>
+}>()("effect-dgen/Tenant") {}
+
+/** The state of one tenant layer. */
+export interface TenantRuntime {
+  readonly path: ReadonlyArray<string>
+  readonly backend: Backend["Service"]
+  readonly prefix: Uint8Array
+  readonly userPrefix: Uint8Array
+  readonly services: Context.Context<never>
+  readonly commitMarkers: CommitMarkerPool | undefined
+  /** The id of this layer, unique among all layers on the same store in any process. */
+  readonly instance: Uint8Array
+  /** The definitions that run in this layer, by name. A second definition with the same name is rejected. */
+  readonly definitions: Map<string, object>
+  /** The calls of this layer that are waiting for a reply. */
+  readonly pendingReplies: PendingReplies
+  /** Batches the concurrent enqueues of this layer into shared transactions. */
+  readonly enqueueBatcher: EnqueueBatcher
+  /** The scope of the layer. The tenant's background fibers run in it. */
+  readonly scope: Scope.Scope
+}
+
+/** The key of the `Tenant` service for use inside the library. */
+export const CurrentTenant: Context.Service<Tenant, TenantRuntime> = Context.Service(Tenant.key)
