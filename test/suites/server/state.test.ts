@@ -50,7 +50,7 @@ const garble = (garbage: Uint8Array) =>
     const keys = yield* keysOf(["Count"])
     const state = yield* rowsUnder(keys.state)
     yield* overwrite([
-      { op: "set", key: keys.head, value: Heads.encode({ ...Heads.first({ earlier: [] }), version: "v".repeat(22) }) },
+      { op: "set", key: keys.head, value: Heads.encode({ ...Heads.first({ previousVersions: [] }), version: "v".repeat(22) }) },
       ...state.filter((row) => row.value.length > 0).map((row) => ({
         op: "set" as const,
         key: row.key,

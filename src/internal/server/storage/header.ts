@@ -43,11 +43,11 @@ export interface Head {
 
 /** What a definition says of heads. */
 interface Owner {
-  readonly earlier: ReadonlyArray<unknown>
+  readonly previousVersions: ReadonlyArray<unknown>
 }
 
 /** The number of the newest version that a definition knows. */
-export const newest = ({ earlier }: Owner): number => earlier.length + 1
+export const newest = ({ previousVersions }: Owner): number => previousVersions.length + 1
 
 /** How many messages are stored outside the queue: that of the lock, unless it bypassed the queue. */
 export const kept = ({ lock }: Head): number => lock?.attempts === undefined ? 0 : 1
