@@ -33,7 +33,7 @@ const App = () => {
   useEffect(() => {
     if (!first.current) main.current?.focus()
     first.current = false
-  }, [route.view, route.view === "server" && route.params["definition"], route.params["tuid"], route.params["after"]])
+  }, [route.view, route.view === "server" && route.params["definition"], route.params["tuid"], route.params["cursor"]])
   return (
     <>
       <a

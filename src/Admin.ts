@@ -29,6 +29,7 @@ import type * as Stream from "effect/Stream"
 import type { Backend } from "./Backend.ts"
 import type { BackendError } from "./BackendError.ts"
 import type { DeadLetterNotFound } from "./DgenQueue.ts"
+import type { Page } from "./internal/encoding/page.ts"
 import type { InvalidId, JobNotFound, ScheduleNotFound } from "./internal/jobs/definition/errors.ts"
 import type { State } from "./internal/jobs/definition/layout.ts"
 import type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
@@ -36,23 +37,24 @@ import * as TenantCheck from "./internal/tools/admin/check/tenant.ts"
 import type {
   DefinitionUnknown,
   InvalidMessage,
-  InvalidOption as InvalidInput,
   JobTypeLookupError,
   NameNotFound,
   ServerLookupError
 } from "./internal/tools/admin/errors.ts"
 import { InvalidOption } from "./internal/tools/admin/errors.ts"
-import * as JobRows from "./internal/tools/admin/jobs.ts"
+import * as JobAdmin from "./internal/tools/admin/jobs.ts"
+import type { ScanPage } from "./internal/tools/admin/scan.ts"
 import * as ServerAdmin from "./internal/tools/admin/serverAdmin.ts"
-import * as One from "./internal/tools/admin/serverDetail.ts"
-import * as Servers from "./internal/tools/admin/serverList.ts"
+import * as ServerDetail from "./internal/tools/admin/serverDetail.ts"
+import * as ServerList from "./internal/tools/admin/serverList.ts"
 import * as Statistics from "./internal/tools/admin/stats.ts"
 import * as Tenants from "./internal/tools/admin/tenants.ts"
-import * as Texts from "./internal/tools/admin/tupleSyntax.ts"
+import * as TupleSyntax from "./internal/tools/admin/tupleSyntax.ts"
 import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
 
+export type { Page } from "./internal/encoding/page.ts"
 export type { CheckProgress, Finding, FindingKind } from "./internal/tools/admin/check/finding.ts"
 export {
   DefinitionUnknown,
@@ -63,29 +65,26 @@ export {
 } from "./internal/tools/admin/errors.ts"
 export type { JobTypeLookupError, ServerLookupError } from "./internal/tools/admin/errors.ts"
 export type {
+  BulkJobOptions,
   ElementRow,
-  JobOptions,
-  JobPage,
+  JobListOptions,
   JobRow,
-  JobTypePage,
   JobTypeRow,
   ScheduleRow
 } from "./internal/tools/admin/jobs.ts"
+export type { ScanPage } from "./internal/tools/admin/scan.ts"
+export type { CastOptions } from "./internal/tools/admin/serverAdmin.ts"
 export type {
-  DeadLetterPage,
   DeadLetterRow,
   DefinitionInfo,
-  KeyPage,
-  KeyRow,
+  IdempotencyKeyRow,
   ReadOptions,
   MessageRow,
   PageOptions,
-  QueuePage,
   ServerDetail,
-  TimerPage,
   TimerRow
 } from "./internal/tools/admin/serverDetail.ts"
-export type { LockRow, ServerOptions, ServerPage, ServerRow, StuckReason } from "./internal/tools/admin/serverList.ts"
+export type { LockInfo, ServerListOptions, ServerRow, StuckReason } from "./internal/tools/admin/serverList.ts"
 export type { Count, DefinitionRow, HostRow, Stats } from "./internal/tools/admin/stats.ts"
 export type { Tuid } from "./internal/tools/admin/tupleSyntax.ts"
 export type { Value } from "./internal/tools/admin/values.ts"
@@ -99,10 +98,10 @@ export type { Value } from "./internal/tools/admin/values.ts"
  * @since 0.1.0
  * @category texts
  */
-export const parseTuid = (text: string): Result.Result<Tuple.Tuple, InvalidInput> =>
+export const parseTuid = (text: string): Result.Result<Tuple.Tuple, InvalidOption> =>
   Result.flatMap(
     Result.mapError(
-      Texts.parseElement(text),
+      TupleSyntax.parseElement(text),
       (problem) => new InvalidOption({ option: "tuid", problem: `must be a text such as ["cart",7]: ${problem}` })
     ),
     (element) =>
@@ -119,7 +118,7 @@ export const parseTuid = (text: string): Result.Result<Tuple.Tuple, InvalidInput
  * @since 0.1.0
  * @category texts
  */
-export const formatTuid = (tuid: Tuple.Tuple): string => Texts.textOf(tuid)
+export const formatTuid = (tuid: Tuple.Tuple): string => TupleSyntax.formatElement(tuid)
 
 /**
  * The element of its text, such as the type or the id of a job. Fails with `InvalidOption`.
@@ -127,13 +126,13 @@ export const formatTuid = (tuid: Tuple.Tuple): string => Texts.textOf(tuid)
  * @since 0.1.0
  * @category texts
  */
-export const parseElement = (text: string): Result.Result<Tuple.Element, InvalidInput> =>
+export const parseElement = (text: string): Result.Result<Tuple.Element, InvalidOption> =>
   Result.mapError(
-    Texts.parseElement(text),
+    TupleSyntax.parseElement(text),
     (problem) => new InvalidOption({ option: "text", problem: `must be a text such as "mail" or 7: ${problem}` })
   )
 
-type OfSchedule<A> = (
+type ScheduleOperation<A> = (
   type: Tuple.Element,
   name: string
 ) => Effect.Effect<A, ScheduleNotFound | JobTypeLookupError, Transaction>
@@ -150,15 +149,15 @@ export const servers: {
    * somebody should look at. One page looks at 1,000 servers at the most, and says at how many it has looked.
    */
   readonly list: (
-    options?: Servers.ServerOptions
-  ) => Effect.Effect<Servers.ServerPage, InvalidInput | NameNotFound, Transaction>
+    options?: ServerList.ServerListOptions
+  ) => Effect.Effect<ScanPage<ServerList.ServerRow>, InvalidOption | NameNotFound, Transaction>
 
   /**
    * All servers that are meant, page by page, each a transaction of its own that is short enough for the store at hand.
    */
   readonly listAll: (
-    options?: Servers.ServerOptions
-  ) => Stream.Stream<Servers.ServerRow, InvalidInput | NameNotFound | BackendError, Tenant>
+    options?: ServerList.ServerListOptions
+  ) => Stream.Stream<ServerList.ServerRow, InvalidOption | NameNotFound | BackendError, Tenant>
 
   /**
    * One server: what a list shows of it, its state, its lock with the message under it, what the record of its definition
@@ -167,8 +166,8 @@ export const servers: {
   readonly get: (
     definition: string,
     tuid: Tuple.Tuple,
-    options?: One.ReadOptions
-  ) => Effect.Effect<One.ServerDetail, ServerLookupError, Transaction>
+    options?: ServerDetail.ReadOptions
+  ) => Effect.Effect<ServerDetail.ServerDetail, ServerLookupError, Transaction>
 
   /**
    * A page of the messages that wait in the queue of a server, the first one first. The message under the lock is none of
@@ -177,8 +176,8 @@ export const servers: {
   readonly queue: (
     definition: string,
     tuid: Tuple.Tuple,
-    options?: One.PageOptions
-  ) => Effect.Effect<One.QueuePage, ServerLookupError, Transaction>
+    options?: ServerDetail.PageOptions
+  ) => Effect.Effect<Page<ServerDetail.MessageRow>, ServerLookupError, Transaction>
 
   /**
    * A page of the timers of a server, in the order of their times.
@@ -186,8 +185,8 @@ export const servers: {
   readonly timers: (
     definition: string,
     tuid: Tuple.Tuple,
-    options?: One.PageOptions
-  ) => Effect.Effect<One.TimerPage, ServerLookupError, Transaction>
+    options?: ServerDetail.PageOptions
+  ) => Effect.Effect<Page<ServerDetail.TimerRow>, ServerLookupError, Transaction>
 
   /**
    * A page of the keys of a server's messages.
@@ -195,8 +194,8 @@ export const servers: {
   readonly idempotencyKeys: (
     definition: string,
     tuid: Tuple.Tuple,
-    options?: One.PageOptions
-  ) => Effect.Effect<One.KeyPage, ServerLookupError, Transaction>
+    options?: ServerDetail.PageOptions
+  ) => Effect.Effect<Page<ServerDetail.IdempotencyKeyRow>, ServerLookupError, Transaction>
 
   /**
    * Breaks the lock of a server: the message under it is queued again, with one more attempt, and who held it writes nothing
@@ -240,12 +239,12 @@ export const servers: {
     id: string
   ) => Effect.Effect<void, ServerLookupError, Transaction>
 } = {
-  list: Servers.servers,
-  listAll: Servers.allRows,
-  get: One.server,
-  queue: One.queue,
-  timers: One.timers,
-  idempotencyKeys: One.keys,
+  list: ServerList.listServers,
+  listAll: ServerList.listAllServers,
+  get: ServerDetail.getServer,
+  queue: ServerDetail.listQueue,
+  timers: ServerDetail.listTimers,
+  idempotencyKeys: ServerDetail.listIdempotencyKeys,
   unlock: ServerAdmin.unlock,
   kill: ServerAdmin.kill,
   cast: ServerAdmin.cast,
@@ -265,8 +264,8 @@ export const deadLetters: {
   readonly list: (
     definition: string,
     tuid: Tuple.Tuple,
-    options?: One.PageOptions
-  ) => Effect.Effect<One.DeadLetterPage, ServerLookupError, Transaction>
+    options?: ServerDetail.PageOptions
+  ) => Effect.Effect<Page<ServerDetail.DeadLetterRow>, ServerLookupError, Transaction>
 
   /**
    * Puts a dead letter back at the end of its server's queue, with no attempts behind it, and wakes the server.
@@ -302,11 +301,11 @@ export const deadLetters: {
     tuid: Tuple.Tuple
   ) => Effect.Effect<number, ServerLookupError, Transaction>
 } = {
-  list: One.deadLetters,
-  requeue: ServerAdmin.requeue,
-  requeueAll: ServerAdmin.requeueAll,
-  remove: ServerAdmin.discard,
-  removeAll: ServerAdmin.discardAll
+  list: ServerDetail.listDeadLetters,
+  requeue: ServerAdmin.requeueDeadLetter,
+  requeueAll: ServerAdmin.requeueAllDeadLetters,
+  remove: ServerAdmin.removeDeadLetter,
+  removeAll: ServerAdmin.removeAllDeadLetters
 }
 
 /**
@@ -320,24 +319,24 @@ export const jobs: {
    * A page of the types of jobs, with how many jobs they have in each state.
    */
   readonly types: (
-    options?: { readonly limit?: number | undefined; readonly after?: string | undefined }
-  ) => Effect.Effect<JobRows.JobTypePage, InvalidInput, Transaction>
+    options?: { readonly limit?: number | undefined; readonly cursor?: string | undefined }
+  ) => Effect.Effect<Page<JobAdmin.JobTypeRow>, InvalidOption, Transaction>
 
   /**
    * A page of the jobs of a type, or of those in one state.
    */
   readonly list: (
     type: Tuple.Element,
-    options?: JobRows.JobOptions
-  ) => Effect.Effect<JobRows.JobPage, JobTypeLookupError, Transaction>
+    options?: JobAdmin.JobListOptions
+  ) => Effect.Effect<ScanPage<JobAdmin.JobRow>, JobTypeLookupError, Transaction>
 
   /**
    * All jobs of a type, or those of one state, page by page, each a transaction of its own.
    */
   readonly listAll: (
     type: Tuple.Element,
-    options?: JobRows.JobOptions
-  ) => Stream.Stream<JobRows.JobRow, JobTypeLookupError | BackendError, Tenant>
+    options?: JobAdmin.JobListOptions
+  ) => Stream.Stream<JobAdmin.JobRow, JobTypeLookupError | BackendError, Tenant>
 
   /**
    * One job.
@@ -345,8 +344,8 @@ export const jobs: {
   readonly get: (
     type: Tuple.Element,
     id: Tuple.Element,
-    options?: One.ReadOptions
-  ) => Effect.Effect<JobRows.JobRow, JobTypeLookupError | InvalidId | JobNotFound, Transaction>
+    options?: ServerDetail.ReadOptions
+  ) => Effect.Effect<JobAdmin.JobRow, JobTypeLookupError | InvalidId | JobNotFound, Transaction>
 
   /**
    * Runs a job again that is dead or finished; one that waits is due at once, one that runs runs once more. Succeeds with
@@ -362,7 +361,7 @@ export const jobs: {
    */
   readonly requeueAll: (
     type: Tuple.Element,
-    options?: JobRows.ManyJobs
+    options?: JobAdmin.BulkJobOptions
   ) => Effect.Effect<number, JobTypeLookupError | BackendError, Tenant>
 
   /**
@@ -378,7 +377,7 @@ export const jobs: {
    */
   readonly removeAll: (
     type: Tuple.Element,
-    options?: JobRows.ManyJobs
+    options?: JobAdmin.BulkJobOptions
   ) => Effect.Effect<number, JobTypeLookupError | BackendError, Tenant>
 
   /**
@@ -391,16 +390,16 @@ export const jobs: {
    */
   readonly resume: (type: Tuple.Element) => Effect.Effect<void, JobTypeLookupError, Transaction>
 } = {
-  types: JobRows.jobTypes,
-  list: JobRows.jobs,
-  listAll: JobRows.allJobRows,
-  get: JobRows.job,
-  requeue: JobRows.requeueJob,
-  requeueAll: JobRows.requeueJobs,
-  remove: JobRows.removeJob,
-  removeAll: JobRows.removeJobs,
-  pause: JobRows.pause,
-  resume: JobRows.resume
+  types: JobAdmin.listJobTypes,
+  list: JobAdmin.listJobs,
+  listAll: JobAdmin.listAllJobs,
+  get: JobAdmin.getJob,
+  requeue: JobAdmin.requeueJob,
+  requeueAll: JobAdmin.requeueJobs,
+  remove: JobAdmin.removeJob,
+  removeAll: JobAdmin.removeJobs,
+  pause: JobAdmin.pause,
+  resume: JobAdmin.resume
 }
 
 /**
@@ -415,39 +414,39 @@ export const schedules: {
    */
   readonly list: (
     type: Tuple.Element
-  ) => Effect.Effect<ReadonlyArray<JobRows.ScheduleRow>, JobTypeLookupError, Transaction>
+  ) => Effect.Effect<ReadonlyArray<JobAdmin.ScheduleRow>, JobTypeLookupError, Transaction>
 
   /**
    * Lets a schedule add no jobs.
    */
-  readonly pause: OfSchedule<void>
+  readonly pause: ScheduleOperation<void>
 
   /**
    * Lets a schedule add jobs again, from its next tick on.
    */
-  readonly resume: OfSchedule<void>
+  readonly resume: ScheduleOperation<void>
 
   /**
    * Lets a schedule begin anew, from now on: for one that a wrong clock has led far ahead.
    */
-  readonly reset: OfSchedule<void>
+  readonly reset: ScheduleOperation<void>
 
   /**
    * Forgets a schedule. A process that runs it begins it anew.
    */
-  readonly remove: OfSchedule<void>
+  readonly remove: ScheduleOperation<void>
 
   /**
    * Asks for a run of a schedule now. Succeeds with the id that its job will have.
    */
-  readonly run: OfSchedule<readonly [name: string, millis: number]>
+  readonly run: ScheduleOperation<readonly [name: string, millis: number]>
 } = {
-  list: JobRows.schedules,
-  pause: JobRows.pauseSchedule,
-  resume: JobRows.resumeSchedule,
-  reset: JobRows.resetSchedule,
-  remove: JobRows.removeSchedule,
-  run: JobRows.runSchedule
+  list: JobAdmin.schedules,
+  pause: JobAdmin.pauseSchedule,
+  resume: JobAdmin.resumeSchedule,
+  reset: JobAdmin.resetSchedule,
+  remove: JobAdmin.removeSchedule,
+  run: JobAdmin.runSchedule
 }
 
 /**
@@ -492,8 +491,8 @@ export const tenants: {
    * do, the processes that host them.
    */
   readonly stats: (
-    options?: { readonly after?: string | undefined }
-  ) => Effect.Effect<Statistics.Stats, InvalidInput, Transaction>
+    options?: { readonly cursor?: string | undefined }
+  ) => Effect.Effect<Statistics.Stats, InvalidOption, Transaction>
 
   /**
    * Reads a tenant and tells what does not belong: parts without a whole, counters that lie, rows without an owner, missing
@@ -504,7 +503,7 @@ export const tenants: {
     options?: { readonly onProgress?: ((progress: CheckProgress) => void) | undefined }
   ) => Stream.Stream<Finding, BackendError, Tenant>
 } = {
-  list: Tenants.tenants,
+  list: Tenants.listAllTenants,
   exists: Tenants.exists,
   stats: Statistics.stats,
   check: TenantCheck.check

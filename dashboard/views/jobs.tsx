@@ -85,7 +85,7 @@ const OfType = ({ again, canMend, data, params, type }: {
   readonly canMend: boolean
   readonly again: () => void
 }) => {
-  const { after, ...search } = params
+  const { cursor, ...search } = params
   const state = STATES.find((one) => one === search["state"])
   return (
     <Card
@@ -131,8 +131,8 @@ const OfType = ({ again, canMend, data, params, type }: {
         }))}
       />
       <Pager
-        first={after === undefined ? undefined : to("jobs", search)}
-        next={data.next === undefined ? undefined : to("jobs", { ...search, after: data.next })}
+        first={cursor === undefined ? undefined : to("jobs", search)}
+        next={data.cursor === undefined ? undefined : to("jobs", { ...search, cursor: data.cursor })}
       />
     </Card>
   )

@@ -224,7 +224,7 @@ const Pages = ({ data, list, of, params }: Pick<Shown, "data" | "params"> & {
   readonly list: ServerList
   readonly of: string
 }) => {
-  const next = data.next[list]
+  const next = data.cursor[list]
   const isFirst = params[list] === undefined
   if (isFirst && next === undefined) return null
   return (
@@ -317,22 +317,22 @@ const DeadLetters = ({ again, canMend, data, params }: Shown) => {
       body: { operation: "requeue", definition, tuid, id: letter.id },
       done: again
     })
-  const askDiscard = (letter: DeadLetter) =>
+  const askRemove = (letter: DeadLetter) =>
     ask({
-      title: "Discard this dead letter?",
+      title: "Remove this dead letter?",
       text: (
         <p>
           <code>{letter.tag ?? "an unreadable message"}</code> of <code>{definition} {tuid}</code> is deleted for good.
         </p>
       ),
-      yes: "Discard",
+      yes: "Remove",
       danger: true,
-      body: { operation: "discard", definition, tuid, id: letter.id },
+      body: { operation: "remove", definition, tuid, id: letter.id },
       done: again
     })
-  const askAll = (operation: "requeue" | "discard") =>
+  const askAll = (operation: "requeue" | "remove") =>
     ask({
-      title: operation === "requeue" ? "Requeue all dead letters?" : "Discard all dead letters?",
+      title: operation === "requeue" ? "Requeue all dead letters?" : "Remove all dead letters?",
       text: (
         <p>
           {plural(data.server.dead, "dead letter")} of <code>{definition} {tuid}</code> {operation === "requeue"
@@ -340,15 +340,15 @@ const DeadLetters = ({ again, canMend, data, params }: Shown) => {
             : "are deleted for good."}
         </p>
       ),
-      yes: operation === "requeue" ? "Requeue all" : "Discard all",
-      danger: operation === "discard",
+      yes: operation === "requeue" ? "Requeue all" : "Remove all",
+      danger: operation === "remove",
       body: { operation, definition, tuid, all: true },
       done: again
     })
   const all = (
     <>
       <Button small onPress={() => askAll("requeue")}>Requeue all …</Button>
-      <Button small tone="danger" onPress={() => askAll("discard")}>Discard all …</Button>
+      <Button small tone="danger" onPress={() => askAll("remove")}>Remove all …</Button>
     </>
   )
   return (
@@ -378,10 +378,10 @@ const DeadLetters = ({ again, canMend, data, params }: Shown) => {
                         <Button
                           small
                           tone="danger"
-                          label={`Discard ${letter.tag ?? "message"}`}
-                          onPress={() => askDiscard(letter)}
+                          label={`Remove ${letter.tag ?? "message"}`}
+                          onPress={() => askRemove(letter)}
                         >
-                          Discard …
+                          Remove …
                         </Button>
                       </span>
                     )

@@ -9,7 +9,7 @@ import { ServerTable } from "./serverTable.tsx"
 
 export const Servers = ({ route: { params } }: { readonly route: Route }) => {
   const { data, failed } = usePolled<ServersPage>(pathOf("servers", params))
-  const { after, ...search } = params
+  const { cursor, ...search } = params
   // The list of one definition does not name the others, so the names of the last full list are retained.
   const definitions = useRef<ReadonlyArray<string>>([])
   if (data !== undefined && data.definitions.length > 0) definitions.current = data.definitions
@@ -25,15 +25,15 @@ export const Servers = ({ route: { params } }: { readonly route: Route }) => {
             <Stale failed={failed} />
             <ServerTable
               label="Servers"
-              empty={data.next === undefined
+              empty={data.cursor === undefined
                 ? "There is none."
                 : "None on this page: there may be some on the next one."}
               page={data}
               rows={data.rows}
             />
             <Pager
-              first={after === undefined ? undefined : to("servers", search)}
-              next={data.next === undefined ? undefined : to("servers", { ...search, after: data.next })}
+              first={cursor === undefined ? undefined : to("servers", search)}
+              next={data.cursor === undefined ? undefined : to("servers", { ...search, cursor: data.cursor })}
             >
               {plural(data.looked, "server")} looked at
             </Pager>

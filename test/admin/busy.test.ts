@@ -44,7 +44,7 @@ describe("beside a process that writes without a pause", () => {
         const text = yield* run([...args, "--store", `sqlite:${filename}`, "--tenant", "busy"], { write: () => true })
         const lines = text.trim().split("\n").map((line) => JSON.parse(line))
         assert.strictEqual(lines.length, SERVERS + 1)
-        assert.deepStrictEqual(lines.at(-1), { looked: SERVERS, next: null })
+        assert.deepStrictEqual(lines.at(-1), { scanned: SERVERS, cursor: null })
       }).pipe(
         Effect.scoped,
         Effect.provide(Tenant.layer(["busy"]).pipe(Layer.provide(SqliteBackend.layer({ filename }))))

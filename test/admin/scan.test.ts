@@ -3,8 +3,8 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { type Backend, BackendError, MemoryBackend, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
-import { gathered, Pace } from "../../src/internal/tools/admin/scan.ts"
-import { walked } from "../../src/internal/tools/admin/serverList.ts"
+import { collectPages, AdaptivePageSize } from "../../src/internal/tools/admin/scan.ts"
+import { serverPageReader } from "../../src/internal/tools/admin/serverList.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { Clerk } from "./busyServer.ts"
 
@@ -36,7 +36,7 @@ const counted = Effect.gen(function*() {
   return { tenant: { ...tenant, backend: { ...tenant.backend, begin } }, store }
 })
 
-const all = { look: Infinity, millis: 60_000, after: undefined }
+const all = { scanLimit: Infinity, timeLimitMillis: 60_000, cursor: undefined }
 
 const test = (title: string, body: Effect.Effect<void, unknown, Tenant.Tenant>) =>
   itVirtual(title, () => Effect.provide(body, Tenant.layer(["walking"]).pipe(Layer.provide(MemoryBackend.layer))))
@@ -46,9 +46,9 @@ describe("a walk over servers", () => {
     "looks at many at a time, also when it wants few more",
     Effect.gen(function*() {
       const { store, tenant } = yield* counted
-      const stuck = walked({ server: "Clerk", stuck: true, olderThan: 3_600_000 })
-      const found = yield* gathered(tenant, new Pace(100), stuck, { ...all, limit: 1 })
-      assert.deepStrictEqual([found.rows.length, found.looked, found.next], [0, SERVERS, undefined])
+      const stuck = serverPageReader({ server: "Clerk", stuck: true, olderThan: 3_600_000 })
+      const found = yield* collectPages(tenant, new AdaptivePageSize(100), stuck, { ...all, limit: 1 })
+      assert.deepStrictEqual([found.items.length, found.scanned, found.cursor], [0, SERVERS, undefined])
       assert.isAtMost(store.begun, SERVERS / 100 + 1)
     })
   )
@@ -57,13 +57,13 @@ describe("a walk over servers", () => {
     Effect.gen(function*() {
       const { tenant } = yield* counted
       const seen: Array<string> = []
-      let after: string | undefined
+      let cursor: string | undefined
       do {
-        const page = yield* gathered(tenant, new Pace(100), walked(), { ...all, limit: 30, after })
-        assert.isAtMost(page.rows.length, 30)
-        seen.push(...page.rows.map(({ tuid }) => tuid.text))
-        after = page.next
-      } while (after !== undefined)
+        const page = yield* collectPages(tenant, new AdaptivePageSize(100), serverPageReader(), { ...all, limit: 30, cursor })
+        assert.isAtMost(page.items.length, 30)
+        seen.push(...page.items.map(({ tuid }) => tuid.text))
+        cursor = page.cursor
+      } while (cursor !== undefined)
       assert.deepStrictEqual(seen, Array.from({ length: SERVERS }, (_, n) => `["clerk",${n}]`))
     })
   )
@@ -72,9 +72,9 @@ describe("a walk over servers", () => {
     Effect.gen(function*() {
       const { store, tenant } = yield* counted
       store.reads = 50
-      const { rows } = yield* gathered(tenant, new Pace(1_000), walked(), { ...all, limit: Infinity })
-      assert.strictEqual(rows.length, SERVERS)
-      assert.strictEqual(new Set(rows.map(({ tuid }) => tuid.text)).size, SERVERS)
+      const { items } = yield* collectPages(tenant, new AdaptivePageSize(1_000), serverPageReader(), { ...all, limit: Infinity })
+      assert.strictEqual(items.length, SERVERS)
+      assert.strictEqual(new Set(items.map(({ tuid }) => tuid.text)).size, SERVERS)
       // a few servers come through at a time, and a page that is too long is tried three times
       assert.isBelow(store.begun, SERVERS)
     })

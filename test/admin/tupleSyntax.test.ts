@@ -3,7 +3,7 @@ import { assert, it } from "@effect/vitest"
 import { Result } from "effect"
 import { Admin, Tuple } from "effect-dgen"
 import { SeededRandom } from "../../src/internal/simulation/random.ts"
-import { elementOfArgument } from "../../src/internal/tools/admin/tupleSyntax.ts"
+import { parseElementArgument } from "../../src/internal/tools/admin/tupleSyntax.ts"
 import { identity, tuples } from "../support/similarNames.ts"
 
 const NUMBERS: Tuple.Tuple = [
@@ -29,7 +29,7 @@ it("the text of a tuid is parsed back to the same tuid", () => {
 
 it("an argument that only resembles a number never names that number's job or server", () => {
   for (const text of ["1.0", "1e3", "1.50", " 1", "1e999", "00000000000000000000012345678901234567890"]) {
-    assert.strictEqual(elementOfArgument(text), text)
+    assert.strictEqual(parseElementArgument(text), text)
   }
-  assert.deepStrictEqual(["1", "-1.5", "\"1\"", "[ 1 ]"].map(elementOfArgument), [1, -1.5, "1", [1]])
+  assert.deepStrictEqual(["1", "-1.5", "\"1\"", "[ 1 ]"].map(parseElementArgument), [1, -1.5, "1", [1]])
 })

@@ -129,7 +129,7 @@ describe("the program on a store in use", () => {
       const row = (id: number) =>
         inside(Effect.map(
           Tenant.transact(Admin.servers.list({ prefix: ["cart", id] })),
-          ({ servers }) => servers[0]
+          ({ items }) => items[0]
         ))
       const seven = yield* cart(7)
       yield* seven.cast("Add", { text: "\u001b]0;pwned\u0007 'x'; DROP TABLE data; --", pin: Redacted.make("1234") })
@@ -145,7 +145,7 @@ describe("the program on a store in use", () => {
       assert.match(listed.out, /Cart +\["cart",8\] +1 .*Work \d+s/)
       const stuck = jsonOf(yield* on("servers", "--stuck", "--json", "--name", "Cart"))
       assert.deepStrictEqual(stuck.map(({ tuid }) => tuid?.text), ["[\"cart\",7]", undefined])
-      assert.deepInclude(stuck.at(-1), { looked: 2, next: null })
+      assert.deepInclude(stuck.at(-1), { scanned: 2, cursor: null })
 
       const server = yield* on("server", "Cart", "[\"cart\",7]")
       isClean(server)
@@ -274,7 +274,7 @@ describe("the program on a store in use", () => {
       assert.include(found.err, "1 things do not belong")
       const [finding, summary] = (yield* run(["check", "--store", store, "--tenant", "damaged", "--json"])).out
         .trim().split("\n").map((line) => JSON.parse(line))
-      assert.deepInclude(finding, { kind: "owner", of: "server", subject: "Cart [\"lost\"]" })
+      assert.deepInclude(finding, { kind: "orphan", scope: "server", subject: "Cart [\"lost\"]" })
       assert.strictEqual(summary.problems, 1)
     }).pipe(Effect.scoped, quiet))
 
@@ -300,7 +300,7 @@ describe("the program on a store in use", () => {
         assert.deepStrictEqual([some.code, some.err], [0, ""])
         const limited = yield* program(["jobs", "mail", "--limit", "3"], { env })
         assert.strictEqual(limited.out.trim().split("\n").length, 4)
-        assert.match(limited.err, /3 shown, 3 looked at\. There may be more: --after [0-9a-f]+/)
+        assert.match(limited.err, /3 shown, 3 looked at\. There may be more: --cursor [0-9a-f]+/)
       }).pipe(Effect.scoped, quiet),
     SLOW
   )
@@ -316,7 +316,7 @@ describe("the program's arguments", () => {
     ["an empty tuid", ["server", "Cart", "[]", ...place], 2, /one or more elements/],
     ["a duration that is none", ["servers", "--older-than", "soon", ...place], 2, /must be a duration/],
     ["a limit that is none", ["servers", "--limit", "many", ...place], 2, /limit/],
-    ["a cursor that is none", ["servers", "--after", "$(reboot)", ...place], 2, /must be the "next" of a page/],
+    ["a cursor that is none", ["servers", "--cursor", "$(reboot)", ...place], 2, /must be the cursor of a previous page/],
     ["a store that says nothing", ["servers", "--store", "me:hunter2@host", "--tenant", "a"], 2, /--store must be/],
     ["a server that does not answer", ["tenants", "--store", secret], 1, /effect-dgen: /]
   ]
@@ -342,7 +342,7 @@ describe("the program's arguments", () => {
         "queue",
         "dead",
         "requeue",
-        "discard",
+        "remove",
         "unlock",
         "kill",
         "cast",

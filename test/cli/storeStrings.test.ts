@@ -103,7 +103,7 @@ describe("store strings", () => {
           outputOf(["stats", "--store", store, "--tenant", text]),
           outputOf(["stats", "--store", store], { EFFECT_DGEN_TENANT: text }),
           outputOf(["jobs", "--limit", text, ...place]),
-          outputOf(["jobs", "--after", text, ...place]),
+          outputOf(["jobs", "--cursor", text, ...place]),
           outputOf(["job", text, "1", ...place]),
           outputOf(["--completions", text])
         ])

@@ -14,8 +14,8 @@ const failureOf = (args: ReadonlyArray<string>) =>
   Effect.map(Effect.flip(run(args, { write: () => {} })), (error) => ({ code: codeOf(error), message: error.message }))
 
 const serverCommands = (address: string) => [
-  ...["server", "queue", "dead", "timers", "keys", "unlock", "kill"].map((command) => `${command} ${address}`),
-  ...["requeue", "discard"].flatMap((command) => [`${command} ${address} --all`, `${command} ${address} 0`]),
+  ...["server", "queue", "dead", "timers", "idempotency-keys", "unlock", "kill"].map((command) => `${command} ${address}`),
+  ...["requeue", "remove"].flatMap((command) => [`${command} ${address} --all`, `${command} ${address} 0`]),
   `cancel-timer ${address} reminder`
 ]
 
@@ -41,7 +41,7 @@ const mistakes = (letter: string): ReadonlyArray<readonly [closest: string, comm
   [`["ada"]`, serverCommands(`Cart ["user:ada@example.com"]`)],
   [`["front desk"]`, ["cast Clerk front-desk Add"]],
   [`"reminder"`, ["cancel-timer Cart ada remainder", "cancel-timer Cart ada remainder --yes"]],
-  [`"${letter}"`, [`requeue Cart ada ${letter.slice(1)}`, `discard Cart ada ${letter.slice(1)}`]]
+  [`"${letter}"`, [`requeue Cart ada ${letter.slice(1)}`, `remove Cart ada ${letter.slice(1)}`]]
 ]
 
 describe("unknown names on the command line", () => {

@@ -71,7 +71,7 @@ describe("dashboard authorization", () => {
       const server = { definition: "Cart", tuid: "[1]" }
       const changes = [
         [{ operation: "cast", ...server, tag: "Add" }, { tag: "Add" }],
-        [{ operation: "discard", ...server, id: "00" }, { deadLetter: "00" }],
+        [{ operation: "remove", ...server, id: "00" }, { deadLetter: "00" }],
         [{ operation: "run-schedule", type: "1", name: "daily" }, { schedule: "daily" }]
       ] as const
       for (const [body, subject] of changes) {
@@ -106,12 +106,12 @@ describe("dashboard authorization", () => {
     `|%|%zz|%00|%ed%a0%80|"\\ud800"|["\\ud800"]|null|[]|[1]|"letters"|01|1e999|uuid(00)|float(1e99)|__proto__`
       .split("|").concat("[".repeat(200), `[${"9".repeat(2_000)}]`, "9".repeat(2_000))
   const value = Arbitrary.schema(Schema.Literals(texts))
-  const names = ["definition", "tuid", "type", "id", "state", "after", "prefix", "name", "tag", "queue"]
+  const names = ["definition", "tuid", "type", "id", "state", "cursor", "prefix", "name", "tag", "queue"]
   const request = {
     method: Arbitrary.schema(Schema.Literals(["GET", "GET", "POST", "POST", "HEAD", "PUT", "OPTIONS"])),
     path: Arbitrary.schema(Schema.Literals(["about", "overview", "servers", "server", "jobs", "mend", "%zz", "../x"])),
     operation: Arbitrary.schema(
-      Schema.Literals(["kill", "cast", "discard", "pause", "remove-job", "run-schedule", ""])
+      Schema.Literals(["kill", "cast", "remove", "pause", "remove-job", "run-schedule", ""])
     ),
     fields: Arbitrary.array(Arbitrary.all([Arbitrary.schema(Schema.Literals(names)), value] as const), {
       maxLength: 4

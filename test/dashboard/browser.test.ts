@@ -13,7 +13,7 @@ import { ask, at, Cart, cast, hosted, HTML, Letters, letters, mended, serve, tro
 useBrowser()
 
 const rowOf = (n: number) =>
-  Effect.map(Tenant.transact(Admin.servers.list({ prefix: ["cart", n] })), ({ servers }) => servers[0])
+  Effect.map(Tenant.transact(Admin.servers.list({ prefix: ["cart", n] })), ({ items }) => items[0])
 
 /** A cart with a dead letter, one with a lock, jobs in each state. */
 const shop = (note?: string) =>
@@ -336,9 +336,9 @@ describe("the dashboard in a browser", () => {
       }
       yield* go(`server?definition=Cart&tuid=${at("cart", 1)}`)
       yield* browse(async () => {
-        await button(page, "Discard Pay").click()
-        await answer(page, "Discard")
-        await page.getByText("Discarded a dead letter").waitFor()
+        await button(page, "Remove Pay").click()
+        await answer(page, "Remove")
+        await page.getByText("Removed a dead letter").waitFor()
       })
     })
   )
@@ -369,21 +369,21 @@ describe("the dashboard in a browser", () => {
         await page.keyboard.press("Enter")
         await page.getByRole("heading", { level: 1, name: "[\"cart\",1]" }).waitFor()
         await button(page, "Requeue Pay").waitFor()
-        await tabTo("Discard Pay")
+        await tabTo("Remove Pay")
         await page.keyboard.press("Enter")
         await page.getByRole("dialog").waitFor()
         // the way back comes first, and the keyboard stays in the question
         assert.strictEqual(await focused(), "Cancel")
         await page.keyboard.press("Tab")
-        assert.strictEqual(await focused(), "Discard")
+        assert.strictEqual(await focused(), "Remove")
         await page.keyboard.press("Escape")
         await page.getByRole("dialog").waitFor({ state: "detached" })
-        assert.strictEqual(await focused(), "Discard Pay")
+        assert.strictEqual(await focused(), "Remove Pay")
         await page.keyboard.press("Enter")
         await page.getByRole("dialog").waitFor()
         await page.keyboard.press("Tab")
         await page.keyboard.press("Enter")
-        await page.getByText("Discarded a dead letter").waitFor()
+        await page.getByText("Removed a dead letter").waitFor()
       })
       // nothing is left of it: it had no state
       assert.isUndefined(yield* rowOf(1))
@@ -449,7 +449,7 @@ describe("the dashboard in a browser", () => {
       const tuid = JSON.stringify(["cart", HTML])
       const type = JSON.stringify(HTML)
       yield* until(
-        Effect.map(Tenant.transact(Admin.servers.list()), ({ servers }) => servers[0]),
+        Effect.map(Tenant.transact(Admin.servers.list()), ({ items }) => items[0]),
         (row) => row?.deadLetters === 1 && row.lock !== undefined
       )
       for (const view of ["overview", "servers", "jobs", "schedules"]) {

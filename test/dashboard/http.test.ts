@@ -30,8 +30,8 @@ const PAGE = ["", "index.html", "app.js", "style.css", "icon.svg"]
 const CHANGES = [
   { operation: "requeue", definition: "Cart", tuid: "[\"cart\",1]", id: "00" },
   { operation: "requeue", definition: "Cart", tuid: "[\"cart\",1]", all: true },
-  { operation: "discard", definition: "Cart", tuid: "[\"cart\",1]", id: "00" },
-  { operation: "discard", definition: "Cart", tuid: "[\"cart\",1]", all: true },
+  { operation: "remove", definition: "Cart", tuid: "[\"cart\",1]", id: "00" },
+  { operation: "remove", definition: "Cart", tuid: "[\"cart\",1]", all: true },
   { operation: "unlock", definition: "Cart", tuid: "[\"cart\",2]" },
   { operation: "kill", definition: "Cart", tuid: "[\"cart\",2]" },
   { operation: "cast", definition: "Cart", tuid: "[\"cart\",2]", tag: "Add", payload: { note: "cast" } },
@@ -248,7 +248,7 @@ describe("the gate of a dashboard", () => {
           "/style.css",
           "/api/about",
           "/api/server?definition=Cart&tuid=x",
-          "/api/servers?after=zz"
+          "/api/servers?cursor=zz"
         ]
       ) {
         for (const headers of [{ authorization }, {}]) {
@@ -276,7 +276,7 @@ describe("the gate of a dashboard", () => {
           "server?definition=Cart&tuid=",
           "server?definition=Cart&tuid=cart",
           "server?definition=Cart&tuid=%5B%5D",
-          "servers?after=zz",
+          "servers?cursor=zz",
           "jobs?type=%5B"
         ]
       ) {
@@ -476,7 +476,7 @@ describe("Dashboard.layer", () => {
       const link = { "sec-fetch-site": "cross-site", "sec-fetch-mode": "navigate" }
       assert.strictEqual((yield* asked("/dgen/", { headers: link })).status, 200)
       assert.strictEqual((yield* look(link)).status, 403)
-      assert.strictEqual((yield* Tenant.transact(Admin.servers.list())).servers.length, 2)
+      assert.strictEqual((yield* Tenant.transact(Admin.servers.list())).items.length, 2)
     })
   )
 })

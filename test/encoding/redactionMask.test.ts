@@ -5,7 +5,7 @@ import { codecOf } from "../../src/internal/encoding/codec.ts"
 import { maskOf } from "../../src/internal/encoding/redaction.ts"
 import { type Mask, redact, union } from "../../src/internal/encoding/redactionMask.ts"
 import { decodeMask, encodeMask } from "../../src/internal/encoding/storedMask.ts"
-import { valueOf } from "../../src/internal/tools/admin/values.ts"
+import { toDisplayValue } from "../../src/internal/tools/admin/values.ts"
 import { type Sample, sampleOf, SECRET } from "../support/secretSchemas.ts"
 
 const seed = Arbitrary.schema(Schema.Int.check(Schema.isBetween({ minimum: 0, maximum: 2 ** 31 })))
@@ -13,7 +13,7 @@ const options = { arbitrary: { runs: 100 } }
 
 const stored = (mask: Mask) => decodeMask(encodeMask(mask))
 const dataOf = ({ schema, value }: Sample) => Result.getOrThrow(codecOf(schema).encode(value))
-const shown = (mask: Mask, data: unknown) => JSON.stringify(valueOf(data, 0, { mask: stored(mask), values: true }))
+const shown = (mask: Mask, data: unknown) => JSON.stringify(toDisplayValue(data, 0, { mask: stored(mask), values: true }))
 
 const Password = Schema.Redacted(Schema.String)
 

@@ -16,7 +16,7 @@ const rows = (...args: ReadonlyArray<string>) =>
   Effect.map(said(...args, "--json"), (text) => text.trim().split("\n").map((line): any => JSON.parse(line)))
 
 const rowOf = (n: number) =>
-  Effect.map(Tenant.transact(Admin.servers.list({ prefix: ["cart", n] })), ({ servers }) => servers[0])
+  Effect.map(Tenant.transact(Admin.servers.list({ prefix: ["cart", n] })), ({ items }) => items[0])
 
 describe("the program on PostgreSQL", () => {
   it.live("prints no statements for a schema whose name would end the text of a function", () =>

@@ -79,7 +79,7 @@ const kinds = {
 }
 
 const look = <A, E>(effect: Effect.Effect<A, E, Transaction.Transaction>) => Tenant.transact(effect)
-const row = (of: Admin.ServerOptions = {}) => Effect.map(look(Admin.servers.list(of)), ({ servers }) => servers[0])
+const row = (of: Admin.ServerListOptions = {}) => Effect.map(look(Admin.servers.list(of)), ({ items }) => items[0])
 const json = <A>(value: A): A => {
   assert.deepStrictEqual(JSON.parse(JSON.stringify(value)), JSON.parse(JSON.stringify(value)))
   return value
@@ -117,7 +117,7 @@ storeSuite((store, backend) => {
             assert.deepInclude(json(state), {
               _tag: "Shown",
               value: { lines: ["a"], pins: { a: "<redacted>" } },
-              isCut: false
+              isTruncated: false
             })
             assert.deepInclude(definition, { name, hosted: kind === "hosted" })
             assert.deepStrictEqual(definition?.messages.map(({ kind, tag }) => `${kind} ${tag}`), [
@@ -128,11 +128,11 @@ storeSuite((store, backend) => {
               "cast Work"
             ])
           }
-          assert.deepStrictEqual((yield* look(Admin.servers.list({ server: name }))).servers, [listed!])
-          assert.deepStrictEqual((yield* look(Admin.servers.list({ prefix: ["clerk"] }))).servers, [listed!])
+          assert.deepStrictEqual((yield* look(Admin.servers.list({ server: name }))).items, [listed!])
+          assert.deepStrictEqual((yield* look(Admin.servers.list({ prefix: ["clerk"] }))).items, [listed!])
           assert.strictEqual((yield* Effect.flip(look(Admin.servers.list({ server: "Other" }))))._tag, "NameNotFound")
           for (const none of [{ prefix: ["clerk", 8] }, { stuck: true }]) {
-            assert.deepStrictEqual((yield* look(Admin.servers.list(none))).servers, [])
+            assert.deepStrictEqual((yield* look(Admin.servers.list(none))).items, [])
           }
           const stats = yield* look(Admin.tenants.stats())
           assert.deepInclude(stats.definitions.find((one) => one.name === name), {
@@ -152,10 +152,10 @@ storeSuite((store, backend) => {
           const { prefix } = yield* CurrentTenant
           yield* overwrite([{ op: "clear", key: recordKey(prefix, name) }])
           assert.strictEqual((yield* look(Admin.servers.get(name, tuid))).state?._tag, "Hidden")
-          const [hidden] = (yield* look(Admin.servers.queue(name, tuid))).messages
+          const [hidden] = (yield* look(Admin.servers.queue(name, tuid))).items
           assert.strictEqual(hidden?.payload._tag, "Hidden")
           assert.strictEqual(hidden?.tag, "Write")
-          const [shown] = (yield* look(Admin.servers.queue(name, tuid, { values: true }))).messages
+          const [shown] = (yield* look(Admin.servers.queue(name, tuid, { values: true }))).items
           assert.deepInclude(shown?.payload, { _tag: "Shown", value: { text: "b" } })
           const before = yield* scan(tuid)
           const refused = yield* Effect.flip(look(Admin.servers.cast(name, tuid, "Bare")))
@@ -175,20 +175,20 @@ storeSuite((store, backend) => {
           const texts = Array.from({ length: 25 }, (_, i) => `${i}`.padEnd(i === 7 ? 250_000 : 1))
           yield* clerk.castAll(texts.map((text) => ["Write", { text }] as const))
           const found: Array<Admin.MessageRow> = []
-          let after: string | undefined
+          let cursor: string | undefined
           do {
-            const page: Admin.QueuePage = yield* look(Admin.servers.queue(name, tuid, { limit: 4, after }))
-            assert.isAtMost(page.messages.length, 4)
-            found.push(...page.messages)
-            after = page.next
-          } while (after !== undefined)
+            const page: Admin.Page<Admin.MessageRow> = yield* look(Admin.servers.queue(name, tuid, { limit: 4, cursor }))
+            assert.isAtMost(page.items.length, 4)
+            found.push(...page.items)
+            cursor = page.cursor
+          } while (cursor !== undefined)
           assert.strictEqual(found.length, 25)
           assert.strictEqual(new Set(found.map(({ id }) => id)).size, 25)
           const long = found[7]!.payload
-          assert.isTrue(long._tag === "Shown" && long.isCut && long.bytes > 250_000)
+          assert.isTrue(long._tag === "Shown" && long.isTruncated && long.bytes > 250_000)
           assert.isBelow(JSON.stringify(long).length, 25_000)
           const listed = yield* row({ olderThan: 0 })
-          assert.deepInclude(listed, { queueLength: 25, stuck: ["oldQueue"] })
+          assert.deepInclude(listed, { queueLength: 25, stuck: ["oldMessage"] })
           assert.isAbove(listed!.oldestAt!, 0)
         })
       )
@@ -205,9 +205,9 @@ storeSuite((store, backend) => {
             yield* until(row(), (found) => found?.deadLetters === 4 && found.queueLength === 0)
             assert.deepStrictEqual((yield* row({ stuck: true }))?.stuck, ["deadLetters"])
             const first = yield* look(Admin.deadLetters.list(name, tuid, { limit: 3 }))
-            const rest = yield* look(Admin.deadLetters.list(name, tuid, { limit: 3, after: first.next }))
-            const letters = [...first.letters, ...rest.letters]
-            assert.strictEqual(rest.next, undefined)
+            const rest = yield* look(Admin.deadLetters.list(name, tuid, { limit: 3, cursor: first.cursor }))
+            const letters = [...first.items, ...rest.items]
+            assert.strictEqual(rest.cursor, undefined)
             assert.deepStrictEqual(letters.map(({ attempts, tag }) => `${tag} ${attempts}`), Array(4).fill("Fail 1"))
             assert.deepStrictEqual(
               letters.map(({ payload }) => payload._tag === "Shown" && payload.value),
@@ -255,7 +255,7 @@ storeSuite((store, backend) => {
           yield* until(row(), (found) => found?.lock !== undefined)
           const detail = yield* look(Admin.servers.get(name, tuid))
           assert.deepInclude(detail.lock, { tag: "Work", kind: "cast", attempts: 0 })
-          assert.deepInclude(detail.locked?.payload, { value: { text: "w", pin: "<redacted>" } })
+          assert.deepInclude(detail.lockedMessage?.payload, { value: { text: "w", pin: "<redacted>" } })
           assert.strictEqual(detail.queueLength, 2)
           assert.include((yield* row({ olderThan: 0 }))!.stuck, "longLock")
           assert.isTrue(yield* look(Admin.servers.unlock(name, tuid)))
@@ -277,8 +277,8 @@ storeSuite((store, backend) => {
           yield* inside(other)(look(Admin.servers.cast(name, tuid, "Bare", undefined, { key: "once" })))
           yield* until(row(), (found) => found?.queueLength === 0)
           assert.deepStrictEqual(yield* clerk.call("Read"), ["by hand", "bare"])
-          const [key] = (yield* look(Admin.servers.idempotencyKeys(name, tuid))).keys
-          assert.deepInclude(key, { key: "once", state: "done", tag: "Bare" })
+          const [key] = (yield* look(Admin.servers.idempotencyKeys(name, tuid))).items
+          assert.deepInclude(key, { idempotencyKey: "once", state: "completed", tag: "Bare" })
           const refusals: ReadonlyArray<readonly [string, unknown, string]> = [
             ["Read", undefined, "it is a call"],
             ["None", undefined, "there is no such message"],
@@ -300,7 +300,7 @@ storeSuite((store, backend) => {
           ) {
             assert.strictEqual((yield* Effect.flip(none as Effect.Effect<unknown, any>))._tag, "ServerNotFound")
           }
-          assert.deepStrictEqual((yield* look(Admin.servers.list({ server: name }))).servers, [])
+          assert.deepStrictEqual((yield* look(Admin.servers.list({ server: name }))).items, [])
         })
       )
       test(
@@ -311,11 +311,11 @@ storeSuite((store, backend) => {
           yield* clerk.castLater("Write", { text: "t", pin: Redacted.make("1") }, { delay: "1 hour", id: "one" })
           yield* clerk.castLater("Bare", undefined, { every: "2 hours", id: "two" })
           const first = yield* look(Admin.servers.timers(name, tuid, { limit: 1 }))
-          const second = yield* look(Admin.servers.timers(name, tuid, { limit: 1, after: first.next }))
-          assert.deepInclude(json(first.timers[0]), { id: "one", tag: "Write", recurrence: undefined })
-          assert.deepInclude(first.timers[0]?.payload, { value: { text: "t", pin: "<redacted>" } })
-          assert.deepInclude(second.timers[0], { id: "two", tag: "Bare", recurrence: { everyMillis: 7_200_000 } })
-          assert.strictEqual(second.next, undefined)
+          const second = yield* look(Admin.servers.timers(name, tuid, { limit: 1, cursor: first.cursor }))
+          assert.deepInclude(json(first.items[0]), { id: "one", tag: "Write", recurrence: undefined })
+          assert.deepInclude(first.items[0]?.payload, { value: { text: "t", pin: "<redacted>" } })
+          assert.deepInclude(second.items[0], { id: "two", tag: "Bare", recurrence: { everyMillis: 7_200_000 } })
+          assert.strictEqual(second.cursor, undefined)
           assert.strictEqual((yield* row())?.timers, 2)
           yield* look(Admin.servers.cancelTimer(name, tuid, "one"))
           assert.strictEqual((yield* Effect.flip(look(Admin.servers.cancelTimer(name, tuid, "one"))))._tag, "NameNotFound")
@@ -339,25 +339,25 @@ storeSuite((store, backend) => {
           { concurrency: 8 }
         )
         for (
-          const  of of[{}, { server: "Clerk" }, { prefix: ["many"] }] satisfies ReadonlyArray<Admin.ServerOptions>
+          const  of of[{}, { server: "Clerk" }, { prefix: ["many"] }] satisfies ReadonlyArray<Admin.ServerListOptions>
         ) {
           let looked = 0
           const found: Array<string> = []
-          let after: string | undefined
+          let cursor: string | undefined
           do {
-            const page: Admin.ServerPage = yield* look(Admin.servers.list({ ...of, limit: 7, after }))
-            assert.isAtMost(page.servers.length, 7)
-            looked += page.looked
-            found.push(...page.servers.map(({ tuid }) => tuid.text))
-            after = page.next
-          } while (after !== undefined)
+            const page: Admin.ScanPage<Admin.ServerRow> = yield* look(Admin.servers.list({ ...of, limit: 7, cursor }))
+            assert.isAtMost(page.items.length, 7)
+            looked += page.scanned
+            found.push(...page.items.map(({ tuid }) => tuid.text))
+            cursor = page.cursor
+          } while (cursor !== undefined)
           assert.deepStrictEqual(found, clerks.map((tuid) => Admin.formatTuid(tuid)))
           assert.strictEqual(looked, 60)
         }
         const all = yield* Stream.runCollect(Admin.servers.listAll({ limit: 9 }))
         assert.strictEqual(all.length, 60)
         const none = yield* look(Admin.servers.list({ stuck: true }))
-        assert.deepStrictEqual([none.servers.length, none.looked, none.next], [0, 60, undefined])
+        assert.deepStrictEqual([none.items.length, none.scanned, none.cursor], [0, 60, undefined])
       })
     )
     test(
@@ -368,8 +368,8 @@ storeSuite((store, backend) => {
         const bad: ReadonlyArray<readonly [Effect.Effect<unknown, any, any>, string]> = [
           [Admin.servers.list({ limit: 0 }), "limit"],
           [Admin.servers.list({ limit: 1_001 }), "limit"],
-          [Admin.servers.list({ after: "xyz" }), "after"],
-          [Admin.servers.list({ after: 7 as any }), "after"],
+          [Admin.servers.list({ cursor: "xyz" }), "cursor"],
+          [Admin.servers.list({ cursor: 7 as any }), "cursor"],
           [Admin.servers.list({ server: "" }), "server"],
           [Admin.servers.list({ prefix: "clerk" as any }), "prefix"],
           [Admin.servers.list({ olderThan: "soon" as any }), "olderThan"],
@@ -381,8 +381,8 @@ storeSuite((store, backend) => {
           [Admin.servers.get("Clerk", "clerk" as any), "tuid"],
           [Admin.servers.get("Clerk", ["x".repeat(10_000)]), "tuid"],
           [Admin.servers.queue("Clerk", tuid, { limit: 201 }), "limit"],
-          [Admin.servers.queue("Clerk", tuid, { after: "'; DROP TABLE servers; --" }), "after"],
-          [Admin.deadLetters.list("Clerk", tuid, { after: "$(reboot)" }), "after"],
+          [Admin.servers.queue("Clerk", tuid, { cursor: "'; DROP TABLE servers; --" }), "cursor"],
+          [Admin.deadLetters.list("Clerk", tuid, { cursor: "$(reboot)" }), "cursor"],
           [Admin.servers.cast("Clerk", tuid, "Bare", undefined, { key: "" }), "key"],
           [Admin.servers.cancelTimer("Clerk", tuid, ""), "id"],
           [Admin.jobs.list(undefined as any), "type"],
@@ -420,12 +420,12 @@ storeSuite((store, backend) => {
         assert.isAtLeast(found!.problems.length, 2)
         const detail = yield* look(Admin.servers.get("Clerk", tuid, { values: true }))
         assert.strictEqual(detail.state, undefined)
-        const { messages } = yield* look(Admin.servers.queue("Clerk", tuid, { values: true }))
+        const { items: messages } = yield* look(Admin.servers.queue("Clerk", tuid, { values: true }))
         assert.deepStrictEqual(messages.map(({ payload }) => payload._tag), ["Unreadable", "Shown"])
-        assert.strictEqual((yield* look(Admin.deadLetters.list("Clerk", tuid))).letters[0]?.payload._tag, "Unreadable")
-        assert.isDefined((yield* look(Admin.servers.timers("Clerk", tuid))).timers[0]?.problem)
-        assert.strictEqual((yield* look(Admin.servers.idempotencyKeys("Clerk", tuid))).keys[0]?.state, "damaged")
-        const { letters } = yield* look(Admin.deadLetters.list("Clerk", tuid))
+        assert.strictEqual((yield* look(Admin.deadLetters.list("Clerk", tuid))).items[0]?.payload._tag, "Unreadable")
+        assert.isDefined((yield* look(Admin.servers.timers("Clerk", tuid))).items[0]?.problem)
+        assert.strictEqual((yield* look(Admin.servers.idempotencyKeys("Clerk", tuid))).items[0]?.state, "damaged")
+        const { items: letters } = yield* look(Admin.deadLetters.list("Clerk", tuid))
         yield* look(Admin.deadLetters.remove("Clerk", tuid, letters[0]!.id))
         yield* Admin.servers.kill("Clerk", tuid)
         assert.deepStrictEqual(yield* scan(tuid), [])
@@ -448,19 +448,19 @@ storeSuite((store, backend) => {
         assert.strictEqual(hidden.data._tag, "Hidden")
         yield* Effect.scoped(Effect.andThen(
           Layer.build(fail),
-          until(look(Admin.jobs.list("letters", { state: "dead" })), ({ jobs }) => jobs.length === 1)
+          until(look(Admin.jobs.list("letters", { state: "dead" })), ({ items }) => items.length === 1)
         ))
-        const [type] = (yield* look(Admin.jobs.types())).types
+        const [type] = (yield* look(Admin.jobs.types())).items
         assert.deepInclude(json(type), {
           type: { text: "\"letters\"", json: "letters" },
           counts: { pending: 1, running: 0, finished: 0, dead: 1 },
           isPaused: false,
-          hasRecord: true
+          hasManifest: true
         })
         const first = yield* look(Admin.jobs.list("letters", { limit: 1, values: true }))
-        const second = yield* look(Admin.jobs.list("letters", { limit: 1, after: first.next, values: true }))
-        assert.strictEqual(second.next, undefined)
-        const [a, b] = [...first.jobs, ...second.jobs]
+        const second = yield* look(Admin.jobs.list("letters", { limit: 1, cursor: first.cursor, values: true }))
+        assert.strictEqual(second.cursor, undefined)
+        const [a, b] = [...first.items, ...second.items]
         assert.deepInclude(json(a), { state: "dead", attempts: 1, id: { text: "\"a\"", json: "a" } })
         assert.deepInclude(a!.data, { value: { to: "a@b", code: "<redacted>" } })
         assert.include(a!.error, "no stamp")
@@ -476,10 +476,10 @@ storeSuite((store, backend) => {
         yield* Effect.forEach(["a", "b", "c"], (id) => add(id))
         yield* Effect.scoped(Effect.andThen(
           Layer.build(fail),
-          until(look(Admin.jobs.list("letters", { state: "dead" })), ({ jobs }) => jobs.length === 3)
+          until(look(Admin.jobs.list("letters", { state: "dead" })), ({ items }) => items.length === 3)
         ))
         yield* look(Admin.jobs.pause("letters"))
-        assert.strictEqual((yield* look(Admin.jobs.types())).types[0]?.isPaused, true)
+        assert.strictEqual((yield* look(Admin.jobs.types())).items[0]?.isPaused, true)
         assert.strictEqual(yield* look(Admin.jobs.requeue("letters", "a")), "pending")
         const told: Array<number> = []
         assert.strictEqual(yield* Admin.jobs.requeueAll("letters", { onProgress: (count) => void told.push(count) }), 2)
@@ -488,11 +488,11 @@ storeSuite((store, backend) => {
         yield* Layer.build(Letters.layerWorker((job) => Effect.asVoid(Deferred.succeed(sent, String(job.id)))))
         yield* look(Admin.jobs.resume("letters"))
         assert.strictEqual(yield* Deferred.await(sent), "a")
-        yield* until(look(Admin.jobs.types()), ({ types }) => types[0]?.counts.finished === 3)
+        yield* until(look(Admin.jobs.types()), ({ items }) => items[0]?.counts.finished === 3)
         yield* look(Admin.jobs.remove("letters", "a"))
         assert.strictEqual((yield* Effect.flip(look(Admin.jobs.remove("letters", "a"))))._tag, "JobNotFound")
         assert.strictEqual(yield* Admin.jobs.removeAll("letters", { state: "finished" }), 2)
-        assert.deepStrictEqual((yield* look(Admin.jobs.list("letters"))).jobs, [])
+        assert.deepStrictEqual((yield* look(Admin.jobs.list("letters"))).items, [])
       })
     )
     test(
@@ -524,7 +524,7 @@ storeSuite((store, backend) => {
           timeZone: "Europe/Berlin",
           data: () => ({ to: "all", code: Redacted.make("top") })
         }))
-        yield* until(look(Admin.jobs.types()), ({ types }) => types[0]?.schedules === 1)
+        yield* until(look(Admin.jobs.types()), ({ items }) => items[0]?.schedules === 1)
         const [schedule] = yield* look(Admin.schedules.list("letters"))
         assert.deepInclude(json(schedule), { name: "nightly", cron: "0 3 * * *", timeZone: "Europe/Berlin" })
         yield* look(Admin.schedules.pause("letters", "nightly"))

@@ -66,7 +66,7 @@ const kinds = {
 }
 
 const findings = Effect.map(Stream.runCollect(Admin.tenants.check()), (found) => Array.from(found))
-const shown = ({ kind, of, problem }: Admin.Finding) => `${of} ${kind}: ${problem}`
+const shown = ({ kind, scope, problem }: Admin.Finding) => `${scope} ${kind}: ${problem}`
 const healthy = Effect.map(findings, (found) => assert.deepStrictEqual(found.map(shown), []))
 
 /** Where the library's rows of the tenant lie. */
@@ -146,7 +146,7 @@ storeSuite((store, backend) => {
             yield* clerk.castLater("Write", { text: "t" }, { delay: "1 hour", id: "timer" })
             yield* clerk.cast("Fail", { text: long })
             yield* clerk.cast("Fail", { text: "short" })
-            const row = Effect.map(Tenant.transact(Admin.servers.list()), ({ servers }) => servers[0])
+            const row = Effect.map(Tenant.transact(Admin.servers.list()), ({ items }) => items[0])
             yield* until(row, (found) => found?.deadLetters === 2)
             yield* clerk.cast("Work", { text: long }, { idempotencyKey: "locked" })
             yield* until(row, (found) => found?.lock !== undefined)
@@ -170,13 +170,13 @@ storeSuite((store, backend) => {
             ["rows of a state without a head", cleared(first("head"))],
             ["its state: ", spoilt(last("state"))],
             ["its state: ", cleared(first("state"))],
-            ["pieces: message ", cleared(first("item"))],
+            ["chunks: message ", cleared(first("item"))],
             ["message key-", Effect.succeed(set(Tuple.pack(["item", "none"], server), junk))],
             ["unreadable: message ", spoilt(last("item"))],
             ["and there are 2", Effect.map(first("push"), ({ key }) => set(key, new Uint8Array(8)))],
             ["the counter \"push\" is none", spoilt(first("push"))],
             ["2 dead letters, and there are 1", cleared(last("dead"))],
-            ["pieces: dead letter ", cleared(first("dead"))],
+            ["chunks: dead letter ", cleared(first("dead"))],
             ["unreadable: dead letter ", spoilt(last("dead"))],
             ["dead letters, and there are 2", cleared(first("deads"))],
             ["the message of a lock: not all of its pieces", cleared(first("lock"))],
@@ -257,7 +257,7 @@ storeSuite((store, backend) => {
                 : Effect.void,
             { concurrency: 3, shutdownGrace: 0 }
           ))
-          const counted = Effect.map(Tenant.transact(Admin.jobs.types()), ({ types }) => types[0]!.counts)
+          const counted = Effect.map(Tenant.transact(Admin.jobs.types()), ({ items }) => items[0]!.counts)
           yield* until(counted, ({ dead, finished }) => dead === 1 && finished === 1)
           yield* add("running", long, { concurrencyKey: "k", priority: 5 })
           yield* Deferred.await(began)
@@ -358,9 +358,9 @@ storeSuite((store, backend) => {
           ["is a durable action of [\"clerk\",7], and not its first one", cleared(first("front"))],
           ["server counter: its durable action 1 stands where 1 goes next", setTo(first("next"), packValue(1))],
           ["server unreadable: its durable action 1", spoilt(last("row"))],
-          ["server pieces: its durable action 0 has no beginning", cleared(first("row"))],
+          ["server chunks: its durable action 0 has no beginning", cleared(first("row"))],
           [
-            "server pieces: its durable action 0 has 2 of 3 pieces",
+            "server chunks: its durable action 0 has 2 of 3 pieces",
             cleared(Effect.map(rowAt(own, "row"), ([, row]) => row!))
           ],
           ["says 2 durable actions that wait, and there are 1", cleared(last("row"))],

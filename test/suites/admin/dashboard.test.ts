@@ -6,7 +6,7 @@ import { at, Cart, cast, Letters, letters, mended, opened, test, trouble, until 
 import { storeSuite } from "../store.ts"
 
 const rowOf = (n: number) =>
-  Effect.map(Tenant.transact(Admin.servers.list({ prefix: ["cart", n] })), ({ servers }) => servers[0])
+  Effect.map(Tenant.transact(Admin.servers.list({ prefix: ["cart", n] })), ({ items }) => items[0])
 
 storeSuite((store, backend) => {
   describe(`${store}: a dashboard`, () => {
@@ -38,7 +38,7 @@ storeSuite((store, backend) => {
           const page: any =
             (yield* look(`server?definition=Cart&tuid=${at("cart", 2)}&queue=${encodeURIComponent(next ?? "")}`)).json
           seen.push(...page.queue.map(({ payload }: any) => JSON.parse(payload).note))
-          next = page.next.queue
+          next = page.cursor.queue
         } while (next !== undefined)
         assert.deepStrictEqual(seen, ["first", ...Array.from({ length: 40 }, (_, n) => `more ${n}`)])
         const wrong = yield* look(`server?definition=Cart&tuid=${at("cart", 2)}&queue=none`)
@@ -94,14 +94,14 @@ storeSuite((store, backend) => {
         yield* letters()
         yield* until(rowOf(1), (row) => row?.deadLetters === 1)
         const { mend } = yield* opened()
-        const discard = { operation: "discard", definition: "Cart", tuid: "[\"cart\",1]" }
+        const removeLetters = { operation: "remove", definition: "Cart", tuid: "[\"cart\",1]" }
         const remove = { operation: "remove-job", type: "\"letters\"" }
         const before = yield* Tenant.transact(Letters.counts)
         const bodies = [
-          discard,
-          { ...discard, ids: ["00"] },
-          { ...discard, id: "00", all: true },
-          { ...discard, operation: "kill", id: "00" },
+          removeLetters,
+          { ...removeLetters, ids: ["00"] },
+          { ...removeLetters, id: "00", all: true },
+          { ...removeLetters, operation: "kill", id: "00" },
           remove,
           { ...remove, status: "dead" },
           { ...remove, state: "dead", jobId: "\"other\"" },
@@ -110,7 +110,7 @@ storeSuite((store, backend) => {
         for (const body of bodies) assert.strictEqual((yield* mend(body)).status, 400, JSON.stringify(body))
         assert.deepStrictEqual(yield* Tenant.transact(Letters.counts), before)
         assert.strictEqual((yield* rowOf(1))?.deadLetters, 1)
-        assert.strictEqual((yield* mend({ ...discard, all: true })).status, 200)
+        assert.strictEqual((yield* mend({ ...removeLetters, all: true })).status, 200)
         assert.strictEqual((yield* rowOf(1))?.deadLetters ?? 0, 0)
       }),
       backend

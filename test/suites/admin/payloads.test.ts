@@ -107,8 +107,8 @@ storeSuite((store, backend) => {
         yield* cast("Even", 1)
         yield* cast("Even", 2)
         assert.strictEqual(yield* importer.call("Count") as Effect.Effect<number>, 1)
-        const { letters } = yield* transact(Admin.deadLetters.list("Importer", tuid))
-        assert.deepStrictEqual(letters.map(({ cause }) => cause.includes("must be even")), [true])
+        const { items } = yield* transact(Admin.deadLetters.list("Importer", tuid))
+        assert.deepStrictEqual(items.map(({ cause }) => cause.includes("must be even")), [true])
       })
     )
 
@@ -121,7 +121,7 @@ storeSuite((store, backend) => {
         yield* cast("Import", { json: 1 })
         const waiting = yield* until(
           transact(Admin.servers.get("Importer", tuid)),
-          ({ unreadableSince }) => unreadableSince !== undefined
+          ({ undecodableSince }) => undecodableSince !== undefined
         )
         assert.strictEqual(waiting.deadLetters, 0)
         const importer = yield* start(newer, true)

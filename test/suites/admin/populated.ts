@@ -36,9 +36,9 @@ export const populate = (path: ReadonlyArray<string>) =>
     yield* until(Tenant.transact(Admin.schedules.list("llm")), (found) => found.length === 1)
     const page = yield* until(
       Tenant.transact(Admin.deadLetters.list("Cart", ["ada"])),
-      ({ letters }) => letters.length > 0
+      ({ items }) => items.length > 0
     )
-    return page.letters[0]!.id
+    return page.items[0]!.id
   }).pipe(Effect.scoped, Effect.provide([Layer.fresh(Tenant.layer(path)), Logger.layer([])]))
 
 /** Every row in a range of the store, as hexadecimal text. */

@@ -60,7 +60,7 @@ const assertRedacted = (text: string, visible: string) => {
 const recordJobType = (data: Schema.Codec<any, any>) =>
   Effect.scoped(Effect.andThen(
     Layer.build(Jobs.make("signups", { data }).layerWorker(() => Effect.void)),
-    until(Tenant.transact(Admin.jobs.types()), ({ types }) => types[0]?.hasRecord === true)
+    until(Tenant.transact(Admin.jobs.types()), ({ items }) => items[0]?.hasManifest === true)
   ))
 
 const Named = Schema.Struct({ name: Schema.String })
@@ -220,8 +220,8 @@ storeSuite((store, backend) => {
           >
           yield* server.cast("Rename") as Effect.Effect<void>
           const read = Tenant.transact(Admin.deadLetters.list(name, tuid))
-          const { letters } = yield* until(read, ({ letters }) => letters.length === 1)
-          assertRedacted(letters[0]!.cause, "redacted")
+          const { items } = yield* until(read, ({ items }) => items.length === 1)
+          assertRedacted(items[0]!.cause, "redacted")
         }
       })
     )

@@ -84,7 +84,7 @@ const REQUESTS: ReadonlyArray<readonly [request: string | object, closest: strin
   [`server?definition=Cart&tuid=["aad"]`, `["ada"]`],
   ...["pause", "resume"].map((operation) => [{ operation, type: `"lmm"` }, `"llm"`] as const),
   ...["requeue-job", "remove-job"].map((operation) => [{ operation, type: `"lmm"`, state: "dead" }, `"llm"`] as const),
-  ...["requeue", "discard"].map((operation) => [{ ...ada, operation, tuid: `["aad"]`, all: true }, `["ada"]`] as const),
+  ...["requeue", "remove"].map((operation) => [{ ...ada, operation, tuid: `["aad"]`, all: true }, `["ada"]`] as const),
   ...["unlock", "kill"].map((operation) => [{ ...ada, operation, tuid: `["aad"]` }, `["ada"]`] as const),
   [{ ...ada, operation: "cast", tuid: `["aad"]`, tag: "Add" }, `["ada"]`],
   [{ ...ada, operation: "cast", definition: "Crat", tag: "Add" }, `"Cart"`],
@@ -166,7 +166,7 @@ storeSuite((store, backend) => {
         const misspelt = [
           `jobs?type="llm"&state=deadd`,
           { operation: "remove-job", type: `"llm"`, stat: "dead" },
-          { ...ada, operation: "discard", ID: "0" }
+          { ...ada, operation: "remove", ID: "0" }
         ]
         for (const request of misspelt) assert.strictEqual((yield* send(request)).status, 400, JSON.stringify(request))
         assert.deepStrictEqual(yield* tenantRows, before)

@@ -47,7 +47,7 @@ storeSuite((store, backend) => {
           yield* Deferred.await(began)
           yield* neighbour.cast("Add", "queued")
           const before = yield* snapshot(neighbours.name)
-          const [{ id }] = before[2].letters as [Admin.DeadLetterRow]
+          const [{ id }] = before[2].items as [Admin.DeadLetterRow]
 
           const carts = accounts("Cart", own === "hosted")
           const client = yield* carts.Account.client({ tuid })
@@ -128,7 +128,7 @@ storeSuite((store, backend) => {
           for (const tuid of tuids) yield* (yield* open(tuid)).call("Append", name)
           assert.deepStrictEqual((yield* transact(Account.list())).items, tuids)
         }
-        const listed = (options: Admin.ServerOptions) =>
+        const listed = (options: Admin.ServerListOptions) =>
           Effect.map(
             Stream.runCollect(Admin.servers.listAll(options)),
             (rows) => rows.map(({ server, tuid }) => [server, tuid.text])

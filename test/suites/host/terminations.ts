@@ -15,9 +15,9 @@ const withDeadLetters = Effect.fnUntraced(function*({ name, open }: Accounts, tu
   const account = yield* open(tuid)
   yield* account.castAll([["Add", "a"], ["Crash"], ["Crash"]])
   yield* account.call("Close")
-  const { letters } = yield* Tenant.transact(Admin.deadLetters.list(name, tuid))
-  assert.lengthOf(letters, 2)
-  return letters.map(({ id }) => id)
+  const { items } = yield* Tenant.transact(Admin.deadLetters.list(name, tuid))
+  assert.lengthOf(items, 2)
+  return items.map(({ id }) => id)
 })
 
 export const terminations: Record<string, Termination> = {

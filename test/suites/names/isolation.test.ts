@@ -196,7 +196,7 @@ const accept = (jobs: typeof Work) => Effect.map(jobs.accept({ timeout: 0 }), Op
 const jobTypes = forEachSeed(Effect.fnUntraced(function*(random) {
   const types = Neighbours.elements(random)
   for (const type of types) yield* transact(jobsOf(type).add("id", identity(type)))
-  const listed = yield* Effect.forEach((yield* transact(Admin.jobs.types())).types, ({ type }) => parsed(type.text))
+  const listed = yield* Effect.forEach((yield* transact(Admin.jobs.types())).items, ({ type }) => parsed(type.text))
   assert.sameMembers(listed.map(identity), types.map(identity))
   for (const type of types) {
     const jobs = jobsOf(type)
@@ -217,8 +217,8 @@ const damagedNeighbour = Effect.gen(function*() {
     key: Uint8Array.of(...Tuple.pack(name, library), ...new Uint8Array(12).fill(0xff)),
     value: Uint8Array.of(1)
   })))
-  const { types } = yield* transact(Admin.jobs.types())
-  assert.deepStrictEqual(types.map(({ type }) => type.json), ["a", "b"])
+  const { items } = yield* transact(Admin.jobs.types())
+  assert.deepStrictEqual(items.map(({ type }) => type.json), ["a", "b"])
   assert.deepStrictEqual((yield* findings).map(({ kind }) => kind), ["unknown", "unknown"])
 })
 

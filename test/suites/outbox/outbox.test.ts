@@ -313,7 +313,7 @@ storeSuite((name, backend) => {
           yield* settled(own)
           const billed = yield* until(
             Tenant.transact(Admin.jobs.list(typeOf("Bill"), { values: true })),
-            ({ jobs: [job] }) => job?.data._tag === "Shown"
+            ({ items: [job] }) => job?.data._tag === "Shown"
           )
           assert.notInclude(JSON.stringify(billed), "hush")
           yield* clerk.call("Do", { item: "bad" })

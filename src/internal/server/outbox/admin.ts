@@ -33,22 +33,22 @@ import { textOfTuid } from "../storage/layout.ts"
 import { type Data, modelOfTag, modelsOf } from "./jobs.ts"
 import { append, ChainKeys, rowsIn, tuidOf } from "./storage.ts"
 
-const LIMIT_DEFAULT = 100
+const DEFAULT_PAGE_SIZE = 100
 
 /** More tags than any definition has had. */
-const TAGS_LIMIT = 10_000
+const MAX_TAGS = 10_000
 
 /** Pieces of rows that a page reads at the most: more than one action can have, and not too many for a transaction. */
-const PIECES_LIMIT = 100
+const MAX_CHUNKS_PER_PAGE = 100
 
 type Action = DurableAction<string, unknown>
 
 /** The tags that there have been jobs of, also those that this version does not declare. */
-export const tagsIn = (tx: Attempt, name: string): Effect.Effect<ReadonlyArray<string>> => {
+export const readStoredTags = (tx: Attempt, name: string): Effect.Effect<ReadonlyArray<string>> => {
   const { tags } = new ChainKeys(tx.prefix, name)
   const { begin, end } = Tuple.range([], tags)
   return Effect.map(
-    tx.getRange(begin, end, { limit: TAGS_LIMIT, snapshot: true }),
+    tx.getRange(begin, end, { limit: MAX_TAGS, snapshot: true }),
     (rows) =>
       rows.flatMap(({ key }) => {
         const [tag] = Result.getOrElse(Tuple.unpackResult(key, tags.length), () => [])
@@ -57,36 +57,36 @@ export const tagsIn = (tx: Attempt, name: string): Effect.Effect<ReadonlyArray<s
   )
 }
 
-const placeOf = (tx: Attempt, definition: Definition, tag: string): JobScope => {
+const makeJobScope = (tx: Attempt, definition: Definition, tag: string): JobScope => {
   const model = modelOfTag(definition, tag)
   return { model, tx, keys: keysOf(tx.prefix, model.type) }
 }
 
 /** All tags of a definition, declared or not, in one order for every version that knows the same. */
-const placesOf = (
+const readJobScopes = (
   tx: Attempt,
   definition: Definition
 ): Effect.Effect<ReadonlyArray<readonly [string, JobScope]>> =>
   Effect.map(
-    tagsIn(tx, definition.name),
+    readStoredTags(tx, definition.name),
     (stored) =>
       [...new Set([...stored, ...modelsOf(definition).keys()])].toSorted().map((tag) => [
         tag,
-        placeOf(tx, definition, tag)
+        makeJobScope(tx, definition, tag)
       ])
   )
 
 const counts = (definition: Definition): Effect.Effect<DurableCounts, never, Transaction> =>
   Effect.gen(function*() {
     const tx = yield* CurrentAttempt
-    const places = yield* placesOf(tx, definition)
+    const jobScopes = yield* readJobScopes(tx, definition)
     const waiting = Counters.read(yield* tx.get(new ChainKeys(tx.prefix, definition.name).count, true))
     const sums = { pending: waiting, running: 0, finished: 0, dead: 0 }
-    const all = yield* Effect.forEach(places, ([, { model }]) => Listing.counts(model), {
+    const countsByTag = yield* Effect.forEach(jobScopes, ([, { model }]) => Listing.counts(model), {
       concurrency: "unbounded"
     })
-    for (const one of all) {
-      for (const state of ["pending", "running", "finished", "dead"] as const) sums[state] += one[state]
+    for (const tagCounts of countsByTag) {
+      for (const state of ["pending", "running", "finished", "dead"] as const) sums[state] += tagCounts[state]
     }
     return sums
   })
@@ -96,16 +96,16 @@ type Cursor = readonly [part: "jobs", tag: string, after: string | null] | reado
 
 const START: Cursor = ["jobs", "", null]
 
-const writeCursor = (cursor: Cursor): string => Buffer.from(JSON.stringify(cursor)).toString("base64url")
+const encodeCursor = (cursor: Cursor): string => Buffer.from(JSON.stringify(cursor)).toString("base64url")
 
 const isHex = (text: unknown): text is string | null =>
   text === null || typeof text === "string" && /^([0-9a-f]{2})*$/.test(text)
 
 /** `undefined` for what no page gave. */
-const readCursor = (text: unknown): Cursor | undefined => {
+const decodeCursor = (text: unknown): Cursor | undefined => {
   if (typeof text !== "string") return undefined
-  const read = Result.try((): unknown => JSON.parse(Buffer.from(text, "base64url").toString()))
-  const cursor = Result.getOrUndefined(read)
+  const parsed = Result.try((): unknown => JSON.parse(Buffer.from(text, "base64url").toString()))
+  const cursor = Result.getOrUndefined(parsed)
   if (!Array.isArray(cursor)) return undefined
   const [part, ...rest] = cursor as Array<unknown>
   const isCursor = part === "jobs"
@@ -114,37 +114,37 @@ const readCursor = (text: unknown): Cursor | undefined => {
   return isCursor ? cursor as unknown as Cursor : undefined
 }
 
-interface Asked {
+interface ValidatedListOptions {
   readonly state: DurableListOptions["state"]
   readonly limit: number
   readonly cursor: Cursor
 }
 
-const invalid = (server: string, option: string, problem: string) => new InvalidOption({ server, option, problem })
+const invalidOption = (server: string, option: string, problem: string) => new InvalidOption({ server, option, problem })
 
-const checkLimit = (server: string, limit: unknown): InvalidOption | undefined =>
+const validateLimit = (server: string, limit: unknown): InvalidOption | undefined =>
   Number.isInteger(limit) && (limit as number) >= 1 && (limit as number) <= Listing.PAGE_LIMIT
     ? undefined
-    : invalid(server, "limit", `must be a whole number from 1 to ${Listing.PAGE_LIMIT}, not ${formatValue(limit)}`)
+    : invalidOption(server, "limit", `must be a whole number from 1 to ${Listing.PAGE_LIMIT}, not ${formatValue(limit)}`)
 
-const checkList = (server: string, options: unknown): Result.Result<Asked, InvalidOption> => {
+const validateListOptions = (server: string, options: unknown): Result.Result<ValidatedListOptions, InvalidOption> => {
   if (!Predicate.isObject(options)) {
-    return Result.fail(invalid(server, "options", `must be an object, not ${formatValue(options)}`))
+    return Result.fail(invalidOption(server, "options", `must be an object, not ${formatValue(options)}`))
   }
-  const { after, limit = LIMIT_DEFAULT, state } = options as Record<string, unknown>
-  const problem = checkLimit(server, limit)
+  const { after, limit = DEFAULT_PAGE_SIZE, state } = options as Record<string, unknown>
+  const problem = validateLimit(server, limit)
   if (problem !== undefined) return Result.fail(problem)
   if (state !== undefined && !isState(state)) {
-    return Result.fail(invalid(server, "state", `must be pending, running, finished or dead, not ${formatValue(state)}`))
+    return Result.fail(invalidOption(server, "state", `must be pending, running, finished or dead, not ${formatValue(state)}`))
   }
-  const cursor = after === undefined ? START : readCursor(after)
+  const cursor = after === undefined ? START : decodeCursor(after)
   return cursor === undefined
-    ? Result.fail(invalid(server, "after", "must be the `next` of a page"))
+    ? Result.fail(invalidOption(server, "after", "must be the `next` of a page"))
     : Result.succeed({ state, limit: limit as number, cursor })
 }
 
 /** The data of an action as a list shows it. */
-const shown = (
+const toPayloadResult = (
   definition: Definition,
   tag: string,
   data: Result.Result<Data, { readonly field: string; readonly problem: string }>,
@@ -157,7 +157,7 @@ const shown = (
   })
 
 /** Whose action a job is, also where its payload cannot be read. */
-const tuidOfJob = ({ keys, tx }: JobScope, id: Tuple.Element): Effect.Effect<Tuple.Tuple> =>
+const readJobTuid = ({ keys, tx }: JobScope, id: Tuple.Element): Effect.Effect<Tuple.Tuple> =>
   Effect.flatMap(tx.get(keys.job(id), true), (bytes) => {
     const row = bytes && decode(bytes)
     if (row === undefined) return Effect.succeed([])
@@ -168,23 +168,23 @@ const tuidOfJob = ({ keys, tx }: JobScope, id: Tuple.Element): Effect.Effect<Tup
   })
 
 /** A page of the jobs of one tag. */
-const jobsPage = Effect.fnUntraced(function*(
+const listActionJobs = Effect.fnUntraced(function*(
   definition: Definition,
   tag: string,
   jobScope: JobScope,
-  { limit, state }: Pick<Asked, "limit" | "state">,
+  { limit, state }: Pick<ValidatedListOptions, "limit" | "state">,
   after: string | null
 ) {
   const options = { state, limit, cursor: after ?? undefined }
   const { items, cursor } = yield* Effect.orDie(Listing.list(jobScope.model, options))
   const actions: Array<Action> = []
   for (const { attempts, data, endedAt, error, id, scheduledAt, state } of items) {
-    const tuid = Result.isSuccess(data) ? (data.success as Data).tuid : yield* tuidOfJob(jobScope, id)
+    const tuid = Result.isSuccess(data) ? (data.success as Data).tuid : yield* readJobTuid(jobScope, id)
     actions.push({
       id: String(id),
       tuid,
       tag,
-      payload: shown(definition, tag, data, tuid),
+      payload: toPayloadResult(definition, tag, data, tuid),
       state,
       attempts,
       error,
@@ -196,7 +196,7 @@ const jobsPage = Effect.fnUntraced(function*(
 })
 
 /** A page of what waits behind the fronts. */
-const rowsPage = Effect.fnUntraced(function*(
+const listWaitingActions = Effect.fnUntraced(function*(
   tx: Attempt,
   definition: Definition,
   limit: number,
@@ -205,10 +205,10 @@ const rowsPage = Effect.fnUntraced(function*(
   const keys = new ChainKeys(tx.prefix, definition.name)
   const { begin, end } = Tuple.range([], keys.rows)
   const from = after === null ? begin : Bytes.next(Bytes.concat(keys.rows, Buffer.from(after, "hex")))
-  const rows = yield* tx.getRange(from, end, { limit: PIECES_LIMIT, snapshot: true })
-  const isLast = rows.length < PIECES_LIMIT
-  const whole = rowsIn(keys, rows, isLast).slice(0, limit)
-  const actions = whole.map(({ entry, tuid }): Action => {
+  const rows = yield* tx.getRange(from, end, { limit: MAX_CHUNKS_PER_PAGE, snapshot: true })
+  const isLast = rows.length < MAX_CHUNKS_PER_PAGE
+  const entries = rowsIn(keys, rows, isLast).slice(0, limit)
+  const actions = entries.map(({ entry, tuid }): Action => {
     const tag = entry?.tag ?? ""
     const unreadable = Result.fail({ field: "", problem: "its row cannot be read" })
     const data = entry === undefined ? unreadable : Result.flatMap(
@@ -219,7 +219,7 @@ const rowsPage = Effect.fnUntraced(function*(
       id: entry?.id ?? "",
       tuid,
       tag,
-      payload: shown(definition, tag, data as Result.Result<Data, never>, tuid),
+      payload: toPayloadResult(definition, tag, data as Result.Result<Data, never>, tuid),
       state: "pending",
       attempts: 0,
       error: "",
@@ -227,7 +227,7 @@ const rowsPage = Effect.fnUntraced(function*(
       endedMillis: undefined
     }
   })
-  const last = whole.at(-1)?.last
+  const last = entries.at(-1)?.last
   const isEnd = last === undefined || isLast && last === rows.at(-1)!.key
   return { actions, next: isEnd ? undefined : Buffer.from(last.subarray(keys.rows.length)).toString("hex") }
 })
@@ -236,26 +236,26 @@ const list = Effect.fnUntraced(function*(
   definition: Definition,
   options: unknown
 ): Effect.fn.Return<DurablePage<Action>, InvalidOption, Transaction> {
-  const asked = yield* Effect.fromResult(checkList(definition.name, options))
+  const validated = yield* Effect.fromResult(validateListOptions(definition.name, options))
   const tx = yield* CurrentAttempt
   const actions: Array<Action> = []
-  const { cursor, limit } = asked
-  const page = (next: Cursor | undefined) => ({ actions, next: next && writeCursor(next) })
+  const { cursor, limit } = validated
+  const page = (next: Cursor | undefined) => ({ actions, next: next && encodeCursor(next) })
   if (cursor[0] === "jobs") {
-    const [, from, behind] = cursor
-    for (const [tag, jobScope] of yield* placesOf(tx, definition)) {
-      if (tag < from) continue
+    const [, firstTag, jobCursor] = cursor
+    for (const [tag, jobScope] of yield* readJobScopes(tx, definition)) {
+      if (tag < firstTag) continue
       if (actions.length >= limit) return page(["jobs", tag, null])
-      const rest = { limit: limit - actions.length, state: asked.state }
-      const part = yield* jobsPage(definition, tag, jobScope, rest, tag === from ? behind : null)
+      const rest = { limit: limit - actions.length, state: validated.state }
+      const part = yield* listActionJobs(definition, tag, jobScope, rest, tag === firstTag ? jobCursor : null)
       actions.push(...part.actions)
       if (part.next !== undefined) return page(["jobs", tag, part.next])
     }
   }
-  if (asked.state !== undefined && asked.state !== "pending") return page(undefined)
+  if (validated.state !== undefined && validated.state !== "pending") return page(undefined)
   if (actions.length >= limit) return page(["rows", null])
   const after = cursor[0] === "rows" ? cursor[1] : null
-  const part = yield* rowsPage(tx, definition, limit - actions.length, after)
+  const part = yield* listWaitingActions(tx, definition, limit - actions.length, after)
   actions.push(...part.actions)
   return page(part.next === undefined ? undefined : ["rows", part.next])
 })
@@ -264,14 +264,14 @@ const requeueDead = Effect.fnUntraced(function*(
   definition: Definition,
   id: unknown
 ): Effect.fn.Return<boolean, InvalidOption, Transaction> {
-  if (typeof id !== "string" || id === "" || id.length > ID_LIMIT_CHARS || !id.isWellFormed()) {
-    return yield* invalid(definition.name, "id", `must be the id of a durable action, not ${formatValue(id)}`)
+  if (typeof id !== "string" || id === "" || id.length > MAX_ID_CHARS || !id.isWellFormed()) {
+    return yield* invalidOption(definition.name, "id", `must be the id of a durable action, not ${formatValue(id)}`)
   }
   const tx = yield* CurrentAttempt
-  for (const [tag, jobScope] of yield* placesOf(tx, definition)) {
+  for (const [tag, jobScope] of yield* readJobScopes(tx, definition)) {
     const row = yield* tryLoad(jobScope, id)
     if (row === undefined || row === "unreadable" || row.state !== "dead") continue
-    return yield* putBack(jobScope, definition.name, tag, id, row)
+    return yield* requeueAction(jobScope, definition.name, tag, id, row)
   }
   return false
 })
@@ -280,7 +280,7 @@ const requeueDead = Effect.fnUntraced(function*(
  * Puts an action that has ended behind all that its server has waiting. Succeeds with whether it could: one that does not say
  * whose it is cannot be put anywhere.
  */
-export const putBack = Effect.fnUntraced(
+export const requeueAction = Effect.fnUntraced(
   function*(jobScope: JobScope, name: string, tag: string, id: string, row: Row) {
     const { keys, tx } = jobScope
     const { data } = yield* readData(tx, keys, id, row)
@@ -293,20 +293,20 @@ export const putBack = Effect.fnUntraced(
 )
 
 /** Longer than any id of ours. */
-const ID_LIMIT_CHARS = 200
+const MAX_ID_CHARS = 200
 
 const purgeDead = Effect.fnUntraced(function*(
   definition: Definition,
   options: unknown
 ): Effect.fn.Return<number, InvalidOption, Transaction> {
   const wrong = problemOfOptions(options, ["limit"])
-  if (wrong !== undefined) return yield* invalid(definition.name, wrong.option, wrong.problem)
+  if (wrong !== undefined) return yield* invalidOption(definition.name, wrong.option, wrong.problem)
   const { limit = Listing.PAGE_LIMIT } = options as { readonly limit?: unknown }
-  const problem = checkLimit(definition.name, limit)
+  const problem = validateLimit(definition.name, limit)
   if (problem !== undefined) return yield* problem
   const tx = yield* CurrentAttempt
   let count = 0
-  for (const [, { model }] of yield* placesOf(tx, definition)) {
+  for (const [, { model }] of yield* readJobScopes(tx, definition)) {
     const left = limit as number - count
     if (left > 0) count += yield* Effect.orDie(Listing.removeOldestDead(model, { limit: left }))
   }

@@ -31,7 +31,7 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { Definition } from "../definition/model.ts"
 import { textOfTuid } from "../storage/layout.ts"
-import { tagsIn } from "./admin.ts"
+import { readStoredTags } from "./admin.ts"
 import { modelOfTag, modelsOf } from "./jobs.ts"
 import { ChainKeys, DAMAGED, readFront, step, typeOf } from "./storage.ts"
 
@@ -114,7 +114,7 @@ const lookAfterUnknown = Effect.fnUntraced(function*(
     Effect.flatMap(
       CurrentAttempt,
       (tx) =>
-        Effect.flatMap(tagsIn(tx, definition.name), (tags) =>
+        Effect.flatMap(readStoredTags(tx, definition.name), (tags) =>
           Effect.forEach(
             tags.filter((tag) => !known.has(tag)),
             (tag) => Effect.map(stands(placeOf(tx, definition, tag)), (taken) => ({ tag, taken }))

@@ -7,7 +7,7 @@ import { InvalidOption } from "../../diagnostics/invalidOption.ts"
 
 export { InvalidOption }
 
-const ADVICE = {
+const NOT_FOUND_HINTS = {
   "tenant": "`effect-dgen tenants` lists the tenants of a store",
   "definition": "no program has started, hosted or sent a message to a server of it in this tenant",
   "job type": "no program has added a job or started a worker of it in this tenant",
@@ -27,7 +27,7 @@ export class NameNotFound extends Schema.TaggedError<NameNotFound>("effect-dgen/
   suggestions: Suggestions
 }) {
   override get message(): string {
-    return `there is no ${this.kind} ${this.missing}: ${ADVICE[this.kind]}${formatSuggestion(this.suggestions)}`
+    return `there is no ${this.kind} ${this.missing}: ${NOT_FOUND_HINTS[this.kind]}${formatSuggestion(this.suggestions)}`
   }
 }
 

@@ -9,6 +9,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import type { Page } from "../../encoding/page.ts"
 import type { Mask } from "../../encoding/redactionMask.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import {
@@ -35,26 +36,26 @@ import { readRecord } from "../../jobs/storage/manifest.ts"
 import { hasEnded } from "../../jobs/storage/parents.ts"
 import { decode, readData, type Row } from "../../jobs/storage/row.ts"
 import * as Settings from "../../jobs/storage/settings.ts"
-import { putBack } from "../../server/outbox/admin.ts"
+import { requeueAction } from "../../server/outbox/admin.ts"
 import { advance, ownerOf } from "../../server/outbox/storage.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { InvalidOption, type JobTypeLookupError } from "./errors.ts"
-import { requireJobType, suggest, typesPrefix } from "./lookup.ts"
-import * as Paging from "./pagination.ts"
-import { atMost, type PageAfter, streamOf } from "./scan.ts"
+import { requireJobType, suggestNames, jobTypesPrefix } from "./lookup.ts"
+import * as Pagination from "./pagination.ts"
+import { capLimit, type PageReader, type ScanPage, streamPages } from "./scan.ts"
 import type { ReadOptions } from "./serverDetail.ts"
-import { jsonOf, textOf } from "./tupleSyntax.ts"
-import { type Value, valueOfBytes } from "./values.ts"
+import { elementToJson, formatElement } from "./tupleSyntax.ts"
+import { type Value, decodeDisplayValue } from "./values.ts"
 
 /** The most types of one page, and the most jobs. */
-const TYPES_LIMIT = 1_000
-const TYPES_DEFAULT = 100
+const MAX_TYPES_PER_PAGE = 1_000
+const DEFAULT_TYPES_PER_PAGE = 100
 
 /** Rows of a page of a walk over jobs. */
-const WALK_ROWS = 100
+const STREAM_PAGE_SIZE = 100
 
 /**
  * A type or an id: as a text that `Admin.parseElement` takes, and as JSON has it.
@@ -67,7 +68,7 @@ export interface ElementRow {
   readonly json: unknown
 }
 
-const elementOf = (element: Tuple.Element): ElementRow => ({ text: textOf(element), json: jsonOf(element) })
+const toElementRow = (element: Tuple.Element): ElementRow => ({ text: formatElement(element), json: elementToJson(element) })
 
 /**
  * A type of jobs.
@@ -85,18 +86,7 @@ export interface JobTypeRow {
   readonly oldestDueAt: number | undefined
   readonly schedules: number
   /** Whether the tenant says what of its data is redacted. */
-  readonly hasRecord: boolean
-}
-
-/**
- * A page of types.
- *
- * @since 0.1.0
- * @category models
- */
-export interface JobTypePage {
-  readonly types: ReadonlyArray<JobTypeRow>
-  readonly next: string | undefined
+  readonly hasManifest: boolean
 }
 
 /**
@@ -120,19 +110,7 @@ export interface JobRow {
   /** How many jobs it waits for that have not ended. */
   readonly waitsFor: number
   /** What limits of jobs that run together count by. */
-  readonly key: ElementRow | undefined
-}
-
-/**
- * A page of jobs.
- *
- * @since 0.1.0
- * @category models
- */
-export interface JobPage {
-  readonly jobs: ReadonlyArray<JobRow>
-  readonly looked: number
-  readonly next: string | undefined
+  readonly concurrencyKey: ElementRow | undefined
 }
 
 /**
@@ -141,10 +119,10 @@ export interface JobPage {
  * @since 0.1.0
  * @category models
  */
-export interface JobOptions extends ReadOptions {
+export interface JobListOptions extends ReadOptions {
   readonly state?: State | undefined
   readonly limit?: number | undefined
-  readonly after?: string | undefined
+  readonly cursor?: string | undefined
 }
 
 /**
@@ -161,24 +139,24 @@ export interface ScheduleRow extends ScheduleAdmin.Scheduled {
  * Runs may be limited: who makes room for one rings, as if they were. From the end of a durable action of a server follows
  * what does where its definition is at hand.
  */
-const modelOf = (type: Tuple.Element): JobTypeModel => {
+const makeAdminModel = (type: Tuple.Element): JobTypeModel => {
   const owner = ownerOf(type)
   const ended = owner && advance(owner.name, owner.tag)
   return { ...bareModel(type), maxRunning: Number.MAX_SAFE_INTEGER, ended }
 }
 
 /** A durable action goes to the end of those of its server: two of them never run together. */
-const againOf = (type: Tuple.Element): Bulk.Again | undefined => {
+const outboxRequeueFor = (type: Tuple.Element): Bulk.Again | undefined => {
   const owner = ownerOf(type)
-  return owner && ((jobScope, id, row) => putBack(jobScope, owner.name, owner.tag, String(id), row))
+  return owner && ((jobScope, id, row) => requeueAction(jobScope, owner.name, owner.tag, String(id), row))
 }
 
-const checkType = (type: unknown): Effect.Effect<JobTypeModel, InvalidOption> => {
+const validateJobType = (type: unknown): Effect.Effect<JobTypeModel, InvalidOption> => {
   const packed = type === undefined ? undefined : Tuple.packResult([type as Tuple.Element])
-  if (packed === undefined || Result.isFailure(packed)) return Paging.refuse("type", "must be an element of a tuple")
+  if (packed === undefined || Result.isFailure(packed)) return Pagination.invalidOption("type", "must be an element of a tuple")
   return packed.success.length > TYPE_LIMIT_BYTES
-    ? Paging.refuse("type", `has ${packed.success.length} bytes, and at most ${TYPE_LIMIT_BYTES} fit`)
-    : Effect.succeed(modelOf(type as Tuple.Element))
+    ? Pagination.invalidOption("type", `has ${packed.success.length} bytes, and at most ${TYPE_LIMIT_BYTES} fit`)
+    : Effect.succeed(makeAdminModel(type as Tuple.Element))
 }
 
 /** Validates a job type and runs an operation on its model. */
@@ -186,10 +164,10 @@ const withModel = <A, E, R>(
   type: Tuple.Element,
   use: (model: JobTypeModel) => Effect.Effect<A, E | InvalidOption, R>
 ): Effect.Effect<A, E | InvalidOption, R> =>
-  Effect.flatMap(checkType(type), use)
+  Effect.flatMap(validateJobType(type), use)
 
 /** Runs an operation on a type that exists, and adds suggestions to the error for a missing job or schedule. */
-const withType = <A, E>(
+const withExistingType = <A, E>(
   type: Tuple.Element,
   use: (model: JobTypeModel) => Effect.Effect<A, E | InvalidOption, Transaction>
 ): Effect.Effect<A, E | JobTypeLookupError, Transaction> =>
@@ -204,28 +182,28 @@ const withSuggestions = Effect.fnUntraced(function*<E>(tx: Attempt, type: Tuple.
   const keys = keysOf(tx.prefix, type)
   if (error instanceof JobNotFound) {
     const { id } = error
-    return new JobNotFound({ type, id, suggestions: yield* suggest(tx, id as Tuple.Element, keys.jobs) }) as E
+    return new JobNotFound({ type, id, suggestions: yield* suggestNames(tx, id as Tuple.Element, keys.jobs) }) as E
   }
   if (!(error instanceof ScheduleNotFound)) return error
   const { name } = error
-  const suggestions = yield* suggest(tx, name.slice(0, TYPE_LIMIT_BYTES).toWellFormed(), keys.schedules)
+  const suggestions = yield* suggestNames(tx, name.slice(0, TYPE_LIMIT_BYTES).toWellFormed(), keys.schedules)
   return new ScheduleNotFound({ type, name, suggestions }) as E
 })
 
 /** Runs an operation that makes its own transactions on a type that exists. */
-const inPasses = (
+const runBulkOperation = (
   type: Tuple.Element,
   use: (model: JobTypeModel) => Effect.Effect<number, InvalidOption | BackendError, Tenant>
 ): Effect.Effect<number, JobTypeLookupError | BackendError, Tenant> =>
   Effect.andThen(
-    Effect.flatMap(CurrentTenant, (tenant) => transact(tenant, withType(type, () => Effect.void))),
+    Effect.flatMap(CurrentTenant, (tenant) => transact(tenant, withExistingType(type, () => Effect.void))),
     withModel(type, use)
   )
 
 // --- types ---
 
 /** The type that a key begins with, and the rest of its elements, where it has no more than those. */
-export const typeOfKey = (
+export const parseJobTypeKey = (
   key: Uint8Array,
   prefix: Uint8Array
 ): { readonly type: Tuple.Element; readonly rest: Tuple.Tuple | undefined } | undefined => {
@@ -233,34 +211,34 @@ export const typeOfKey = (
   if (type !== undefined) return { type, rest }
   // signs of life end with bytes that are no element
   const end = key.length - STAMP_BYTES
-  const [cut] = end > prefix.length
+  const [typeBeforeStamp] = end > prefix.length
     ? Result.getOrElse(Tuple.unpackResult(key.subarray(0, end), prefix.length), (): Tuple.Tuple => [])
     : []
-  const isOwn = cut !== undefined && Ranges.inSubtree(key, Tuple.pack([cut], prefix))
-  return isOwn ? { type: cut, rest: undefined } : undefined
+  const isInSubtree = typeBeforeStamp !== undefined && Ranges.inSubtree(key, Tuple.pack([typeBeforeStamp], prefix))
+  return isInSubtree ? { type: typeBeforeStamp, rest: undefined } : undefined
 }
 
 /** The types that have anything, from a key on. */
-export const typesFrom = Effect.fnUntraced(function*(tx: Attempt, from: Uint8Array, limit: number) {
-  const prefix = typesPrefix(tx.prefix)
+export const scanJobTypes = Effect.fnUntraced(function*(tx: Attempt, from: Uint8Array, limit: number) {
+  const prefix = jobTypesPrefix(tx.prefix)
   const { end } = Tuple.range([], prefix)
   const types: Array<Tuple.Element> = []
-  let at = from
-  for (let looked = 0; looked < limit; looked++) {
-    const [row] = yield* tx.getRange(at, end, { limit: 1, snapshot: true })
+  let position = from
+  for (let reads = 0; reads < limit; reads++) {
+    const [row] = yield* tx.getRange(position, end, { limit: 1, snapshot: true })
     if (row === undefined) return { types, next: undefined }
-    const found = typeOfKey(row.key, prefix)
-    if (found === undefined) at = Bytes.next(row.key)
+    const parsed = parseJobTypeKey(row.key, prefix)
+    if (parsed === undefined) position = Bytes.next(row.key)
     else {
-      types.push(found.type)
-      at = Ranges.endOf(Tuple.pack([found.type], prefix))
+      types.push(parsed.type)
+      position = Ranges.endOf(Tuple.pack([parsed.type], prefix))
     }
   }
-  return { types, next: at }
+  return { types, next: position }
 })
 
 /** The counts and settings of one type. */
-export const typeRow = Effect.fnUntraced(function*(
+export const readJobTypeRow = Effect.fnUntraced(function*(
   tx: Attempt,
   type: Tuple.Element
 ): Effect.fn.Return<JobTypeRow, InvalidOption, Transaction> {
@@ -271,27 +249,27 @@ export const typeRow = Effect.fnUntraced(function*(
       Settings.isPaused(model),
       ScheduleAdmin.list(model),
       readRecord(tx, type),
-      oldestOf(model)
+      readOldestDueAt(model)
     ], { concurrency: "unbounded" }))
   return {
-    type: elementOf(type),
+    type: toElementRow(type),
     counts,
     runs,
     isPaused,
     oldestDueAt,
     schedules: schedules.length,
-    hasRecord: mask !== undefined
+    hasManifest: mask !== undefined
   }
 })
 
 /** When the first of the jobs that wait was due. */
-const oldestOf = (model: JobTypeModel) =>
+const readOldestDueAt = (model: JobTypeModel) =>
   withJobScope(model, ({ keys, tx }) => {
-    const first = (prefix: Uint8Array) => {
+    const readFirst = (prefix: Uint8Array) => {
       const { begin, end } = Tuple.range([], prefix)
       return tx.getRange(begin, end, { limit: 1, snapshot: true })
     }
-    return Effect.map(Effect.zip(first(keys.now), first(keys.pending)), ([[now], [pending]]) => {
+    return Effect.map(Effect.zip(readFirst(keys.now), readFirst(keys.pending)), ([[now], [pending]]) => {
       const times = [now && keys.nowPlaceOf(now.key), pending && keys.placeOf(pending.key)].flatMap((position) =>
         position === undefined ? [] : [position.scheduledAt]
       )
@@ -300,26 +278,26 @@ const oldestOf = (model: JobTypeModel) =>
   })
 
 /** A page of types. */
-export const jobTypes = Effect.fnUntraced(function*(
-  input?: { readonly limit?: number | undefined; readonly after?: string | undefined }
-): Effect.fn.Return<JobTypePage, InvalidOption, Transaction> {
-  const options = yield* Paging.optionsOf(input)
-  const limit = yield* Paging.limitOf(options.limit, TYPES_DEFAULT, TYPES_LIMIT)
+export const listJobTypes = Effect.fnUntraced(function*(
+  input?: { readonly limit?: number | undefined; readonly cursor?: string | undefined }
+): Effect.fn.Return<Page<JobTypeRow>, InvalidOption, Transaction> {
+  const options = yield* Pagination.validateOptions(input)
+  const limit = yield* Pagination.validateLimit(options.limit, DEFAULT_TYPES_PER_PAGE, MAX_TYPES_PER_PAGE)
   const tx = yield* CurrentAttempt
-  const prefix = typesPrefix(tx.prefix)
-  const from = yield* Paging.beginOf(Tuple.range([], prefix), prefix, options.after)
-  const { next, types } = yield* typesFrom(tx, from, limit)
+  const prefix = jobTypesPrefix(tx.prefix)
+  const from = yield* Pagination.decodeCursor(Tuple.range([], prefix), prefix, options.cursor)
+  const { next, types } = yield* scanJobTypes(tx, from, limit)
   return {
-    types: yield* Effect.forEach(types, (type) => typeRow(tx, type), { concurrency: 8 }),
-    next: next === undefined ? undefined : Paging.cursorAt(next, prefix)
+    items: yield* Effect.forEach(types, (type) => readJobTypeRow(tx, type), { concurrency: 8 }),
+    cursor: next === undefined ? undefined : Pagination.encodeCursor(next, prefix)
   }
 })
 
 // --- jobs ---
 
-const jobRow = (type: Tuple.Element, id: Tuple.Element, row: Row, data: Value): JobRow => ({
-  type: elementOf(type),
-  id: elementOf(id),
+const toJobRow = (type: Tuple.Element, id: Tuple.Element, row: Row, data: Value): JobRow => ({
+  type: toElementRow(type),
+  id: toElementRow(id),
   state: row.state,
   data,
   attempts: row.attempts,
@@ -330,79 +308,76 @@ const jobRow = (type: Tuple.Element, id: Tuple.Element, row: Row, data: Value): 
   error: sanitizeText(row.error),
   isResubmitted: row.resubmit !== undefined,
   waitsFor: isWaiting(row) ? row.parents!.waits : 0,
-  key: row.key === undefined ? undefined : elementOf(row.key)
+  concurrencyKey: row.key === undefined ? undefined : toElementRow(row.key)
 })
 
-const showing = (mask: Mask | undefined, { values }: ReadOptions) => ({ mask, values: values === true })
+const toDisplayOptions = (mask: Mask | undefined, { values }: ReadOptions) => ({ mask, values: values === true })
 
 /** A page of jobs. */
-export const jobs = Effect.fnUntraced(function*(
+export const listJobs = Effect.fnUntraced(function*(
   type: Tuple.Element,
-  input?: JobOptions
-): Effect.fn.Return<JobPage, JobTypeLookupError, Transaction> {
-  const options = yield* Paging.optionsOf(input)
+  input?: JobListOptions
+): Effect.fn.Return<ScanPage<JobRow>, JobTypeLookupError, Transaction> {
+  const options = yield* Pagination.validateOptions(input)
   if (options.state !== undefined && !STATES.includes(options.state)) {
-    return yield* Paging.refuse("state", `must be one of ${STATES.join(", ")}`)
+    return yield* Pagination.invalidOption("state", `must be one of ${STATES.join(", ")}`)
   }
   const tx = yield* CurrentAttempt
-  const { after: cursor, limit } = options
-  return yield* withType(type, (model) =>
+  const { cursor, limit } = options
+  return yield* withExistingType(type, (model) =>
     Effect.gen(function*() {
       const mask = yield* readRecord(tx, type)
       const { looked, next, rows } = yield* Listing.pageOf(model, { state: options.state, limit, cursor })
       return {
-        looked,
-        next,
-        jobs: rows.map(({ data, id, row }) => jobRow(type, id, row, valueOfBytes(data, showing(mask, options))))
+        scanned: looked,
+        cursor: next,
+        items: rows.map(({ data, id, row }) => toJobRow(type, id, row, decodeDisplayValue(data, toDisplayOptions(mask, options))))
       }
     }))
 })
 
 /** A page as a walk needs it. */
-export const walkedJobs =
-  (type: Tuple.Element, input?: JobOptions): PageAfter<JobRow, JobTypeLookupError> => (limit, after) =>
-    Effect.map(
-      jobs(type, { ...input, limit: atMost(input?.limit, limit), after: after ?? input?.after }),
-      (page) => ({ rows: page.jobs, looked: page.looked, next: page.next })
-    )
+export const jobPageReader =
+  (type: Tuple.Element, input?: JobListOptions): PageReader<JobRow, JobTypeLookupError> => (limit, cursor) =>
+    listJobs(type, { ...input, limit: capLimit(input?.limit, limit), cursor: cursor ?? input?.cursor })
 
 /** All jobs that are meant, page by page. */
-export const allJobRows = (type: Tuple.Element, input?: JobOptions) => streamOf(WALK_ROWS, walkedJobs(type, input))
+export const listAllJobs = (type: Tuple.Element, input?: JobListOptions) => streamPages(STREAM_PAGE_SIZE, jobPageReader(type, input))
 
 /** One job. */
-export const job = Effect.fnUntraced(function*(
+export const getJob = Effect.fnUntraced(function*(
   type: Tuple.Element,
   id: Tuple.Element,
   input?: ReadOptions
 ): Effect.fn.Return<JobRow, JobTypeLookupError | InvalidId | JobNotFound, Transaction> {
-  const options = yield* Paging.optionsOf(input)
+  const options = yield* Pagination.validateOptions(input)
   const tx = yield* CurrentAttempt
-  return yield* withType(type, (model) =>
+  return yield* withExistingType(type, (model) =>
     Effect.gen(function*() {
       yield* checkId(model, id)
       const keys = keysOf(tx.prefix, type)
       const bytes = yield* tx.get(keys.job(id), true)
       if (bytes === undefined) return yield* new JobNotFound({ type, id })
       const row = decode(bytes)
-      if (row === undefined) return yield* new InvalidOption({ option: "id", problem: DAMAGED })
+      if (row === undefined) return yield* new InvalidOption({ option: "id", problem: DAMAGED_JOB_PROBLEM })
       const { data } = yield* readData(tx, keys, id, row)
-      return jobRow(type, id, row, valueOfBytes(data, showing(yield* readRecord(tx, type), options)))
+      return toJobRow(type, id, row, decodeDisplayValue(data, toDisplayOptions(yield* readRecord(tx, type), options)))
     }))
 })
 
-const DAMAGED = "names a job whose row cannot be read: it is damaged. Removing it takes it away"
+const DAMAGED_JOB_PROBLEM = "names a job whose row cannot be read: it is damaged. Removing it takes it away"
 
 /** Asks for another run. */
 const resubmit = (model: JobTypeModel, id: Tuple.Element) =>
   Effect.gen(function*() {
-    const again = againOf(model.type)
-    if (again !== undefined) {
+    const requeueInOutbox = outboxRequeueFor(model.type)
+    if (requeueInOutbox !== undefined) {
       const tx = yield* CurrentAttempt
       const jobScope: JobScope = { model, tx, keys: keysOf(tx.prefix, model.type) }
       yield* checkId(model, id)
       const row = yield* tryLoad(jobScope, id)
       if (row !== undefined && row !== "unreadable" && hasEnded(row.state)) {
-        yield* again(jobScope, id, row)
+        yield* requeueInOutbox(jobScope, id, row)
         return "pending" as const
       }
     }
@@ -414,7 +389,7 @@ export const requeueJob = (
   type: Tuple.Element,
   id: Tuple.Element
 ): Effect.Effect<State, JobTypeLookupError | InvalidId | JobNotFound, Transaction> =>
-  withType(type, (model) =>
+  withExistingType(type, (model) =>
     Effect.catchTags(resubmit(model, id), {
       // no data is given
       InvalidData: Effect.die,
@@ -426,10 +401,10 @@ export const removeJob = (
   type: Tuple.Element,
   id: Tuple.Element
 ): Effect.Effect<void, JobTypeLookupError | InvalidId | JobNotFound, Transaction> =>
-  withType(type, (model) => Operations.remove(model, id))
+  withExistingType(type, (model) => Operations.remove(model, id))
 
 /** Which jobs are meant, of many. */
-export interface ManyJobs {
+export interface BulkJobOptions {
   /** Leave it out to select by no state: `undefined` fails with `InvalidOption`. */
   readonly state?: State
   /** Is told after each pass how many it has been so far. */
@@ -439,24 +414,24 @@ export interface ManyJobs {
 /** Runs all dead or all finished jobs again, in passes. Succeeds with how many. */
 export const requeueJobs = (
   type: Tuple.Element,
-  options: ManyJobs = {}
+  options: BulkJobOptions = {}
 ): Effect.Effect<number, JobTypeLookupError | BackendError, Tenant> =>
-  inPasses(type, (model) => Bulk.requeueAll(model, options, againOf(type)))
+  runBulkOperation(type, (model) => Bulk.requeueAll(model, options, outboxRequeueFor(type)))
 
 /** Removes all jobs, or all of a state, in passes. Succeeds with how many. */
 export const removeJobs = (
   type: Tuple.Element,
-  options: ManyJobs = {}
+  options: BulkJobOptions = {}
 ): Effect.Effect<number, JobTypeLookupError | BackendError, Tenant> =>
-  inPasses(type, (model) => Bulk.removeAll(model, options))
+  runBulkOperation(type, (model) => Bulk.removeAll(model, options))
 
 /** Lets nobody take jobs of a type any more. */
 export const pause = (type: Tuple.Element): Effect.Effect<void, JobTypeLookupError, Transaction> =>
-  withType(type, Settings.pause)
+  withExistingType(type, Settings.pause)
 
 /** Lets jobs of a type be taken again. */
 export const resume = (type: Tuple.Element): Effect.Effect<void, JobTypeLookupError, Transaction> =>
-  withType(type, Settings.resume)
+  withExistingType(type, Settings.resume)
 
 // --- schedules ---
 
@@ -465,17 +440,17 @@ export const schedules = (
   type: Tuple.Element
 ): Effect.Effect<ReadonlyArray<ScheduleRow>, JobTypeLookupError, Transaction> =>
   Effect.map(
-    withType(type, ScheduleAdmin.list),
-    (found) => found.map((one): ScheduleRow => ({ ...one, type: elementOf(type) }))
+    withExistingType(type, ScheduleAdmin.list),
+    (found) => found.map((one): ScheduleRow => ({ ...one, type: toElementRow(type) }))
   )
 
-const ofSchedule =
+const scheduleOperation =
   <A>(use: (model: JobTypeModel, name: string) => Effect.Effect<A, ScheduleNotFound | InvalidOption, Transaction>) =>
   (type: Tuple.Element, name: string): Effect.Effect<A, ScheduleNotFound | JobTypeLookupError, Transaction> =>
-    withType(type, (model) => use(model, name))
+    withExistingType(type, (model) => use(model, name))
 
-export const pauseSchedule = ofSchedule(ScheduleAdmin.pause)
-export const resumeSchedule = ofSchedule(ScheduleAdmin.resume)
-export const resetSchedule = ofSchedule(ScheduleAdmin.reset)
-export const removeSchedule = ofSchedule(ScheduleAdmin.remove)
-export const runSchedule = ofSchedule(ScheduleAdmin.run)
+export const pauseSchedule = scheduleOperation(ScheduleAdmin.pause)
+export const resumeSchedule = scheduleOperation(ScheduleAdmin.resume)
+export const resetSchedule = scheduleOperation(ScheduleAdmin.reset)
+export const removeSchedule = scheduleOperation(ScheduleAdmin.remove)
+export const runSchedule = scheduleOperation(ScheduleAdmin.run)

@@ -14,26 +14,26 @@ import { type Address, serversPrefix } from "../../server/storage/layout.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { NameNotFound, ServerNotFound } from "./errors.ts"
-import { textOf } from "./tupleSyntax.ts"
+import { formatElement } from "./tupleSyntax.ts"
 
 /** Limits of the scan for suggestions, in each direction from the missing name. It finds up to 512 names. */
-const READS_LIMIT = 64
+const MAX_SCAN_READS = 64
 const ROWS_PER_READ = 8
-const BYTES_LIMIT = 4_000_000
+const MAX_SCAN_BYTES = 4_000_000
 
 /** The prefix of all job types of a tenant. */
-export const typesPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["j"], libraryPrefix(tenant))
+export const jobTypesPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["j"], libraryPrefix(tenant))
 
 /** The prefix of the records and indexes of all definitions of a tenant. */
 export const definitionsPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["d"], libraryPrefix(tenant))
 
 /** The elements of a key after a prefix; empty for a damaged key. */
-const elementsOf = (key: Uint8Array, prefix: Uint8Array): Tuple.Tuple =>
+const unpackElements = (key: Uint8Array, prefix: Uint8Array): Tuple.Tuple =>
   Result.getOrElse(Tuple.unpackResult(key, prefix.length), (): Tuple.Tuple => [])
 
 /** The name that follows a prefix in a key. The key of a running job's heartbeat ends with a raw versionstamp. */
-const nameIn = (key: Uint8Array, prefix: Uint8Array): Tuple.Element | undefined =>
-  [...elementsOf(key, prefix), ...elementsOf(key.subarray(0, -STAMP_BYTES), prefix)][0]
+const parseName = (key: Uint8Array, prefix: Uint8Array): Tuple.Element | undefined =>
+  [...unpackElements(key, prefix), ...unpackElements(key.subarray(0, -STAMP_BYTES), prefix)][0]
 
 /** A skip scan for the names under a prefix, from one end of a range. */
 const scanNames = Effect.fnUntraced(function*(
@@ -43,15 +43,15 @@ const scanNames = Effect.fnUntraced(function*(
   reverse: boolean
 ): Effect.fn.Return<ReadonlyArray<string>> {
   const names = new Set<string>()
-  for (let reads = 0, bytes = 0; reads < READS_LIMIT && bytes < BYTES_LIMIT; reads++) {
+  for (let reads = 0, bytes = 0; reads < MAX_SCAN_READS && bytes < MAX_SCAN_BYTES; reads++) {
     const rows = yield* tx.getRange(begin, end, { limit: ROWS_PER_READ, reverse, snapshot: true })
     for (const { key, value } of rows) {
       bytes += key.length + value.length
-      const name = nameIn(key, prefix)
-      if (name !== undefined) names.add(textOf(name))
-      const passed = name === undefined ? Bytes.single(key) : Ranges.subtree(Tuple.pack([name], prefix))
-      if (reverse) end = passed.begin
-      else begin = passed.end
+      const name = parseName(key, prefix)
+      if (name !== undefined) names.add(formatElement(name))
+      const visited = name === undefined ? Bytes.single(key) : Ranges.subtree(Tuple.pack([name], prefix))
+      if (reverse) end = visited.begin
+      else begin = visited.end
     }
     if (rows.length < ROWS_PER_READ) break
   }
@@ -59,17 +59,17 @@ const scanNames = Effect.fnUntraced(function*(
 })
 
 /** The existing names that are closest to a missing one, among its neighbours in key order under the prefixes. */
-export const suggest = Effect.fnUntraced(function*(
+export const suggestNames = Effect.fnUntraced(function*(
   tx: Attempt,
-  wanted: Tuple.Element,
+  missing: Tuple.Element,
   ...prefixes: ReadonlyArray<Uint8Array>
 ): Effect.fn.Return<ReadonlyArray<string>> {
   const scans = prefixes.flatMap((prefix) => {
     const { begin, end } = Ranges.descendants(prefix)
-    const at = Tuple.pack([wanted], prefix)
-    return [scanNames(tx, prefix, { begin, end: at }, true), scanNames(tx, prefix, { begin: at, end }, false)]
+    const pivot = Tuple.pack([missing], prefix)
+    return [scanNames(tx, prefix, { begin, end: pivot }, true), scanNames(tx, prefix, { begin: pivot, end }, false)]
   })
-  return closestNames(textOf(wanted), (yield* Effect.all(scans, { concurrency: "unbounded" })).flat())
+  return closestNames(formatElement(missing), (yield* Effect.all(scans, { concurrency: "unbounded" })).flat())
 })
 
 const isStored = (tx: Attempt, name: Tuple.Element, prefix: Uint8Array): Effect.Effect<boolean> => {
@@ -85,12 +85,12 @@ export const requireName = Effect.fnUntraced(function*(
   ...prefixes: ReadonlyArray<Uint8Array>
 ): Effect.fn.Return<void, NameNotFound> {
   for (const prefix of prefixes) if (yield* isStored(tx, name, prefix)) return
-  return yield* new NameNotFound({ kind, missing: textOf(name), suggestions: yield* suggest(tx, name, ...prefixes) })
+  return yield* new NameNotFound({ kind, missing: formatElement(name), suggestions: yield* suggestNames(tx, name, ...prefixes) })
 })
 
 /** A job type exists once a job was added, a worker or a schedule was started, or the application changed a setting. */
 export const requireJobType = (tx: Attempt, type: Tuple.Element): Effect.Effect<void, NameNotFound> =>
-  requireName(tx, "job type", type, typesPrefix(tx.prefix))
+  requireName(tx, "job type", type, jobTypesPrefix(tx.prefix))
 
 /** A definition exists once a server of it was started or hosted, or was sent a message. */
 export const requireDefinition = (tx: Attempt, name: string): Effect.Effect<void, NameNotFound> =>
@@ -105,6 +105,6 @@ export const requireServer = Effect.fnUntraced(function*(
   const servers = Tuple.pack([name], serversPrefix(tx.prefix))
   if (yield* isStored(tx, tuid, servers)) return
   yield* requireDefinition(tx, name)
-  const suggestions = yield* suggest(tx, tuid, servers)
-  return yield* new ServerNotFound({ server: sanitizeText(name), tuid: textOf(tuid), suggestions, canCreate })
+  const suggestions = yield* suggestNames(tx, tuid, servers)
+  return yield* new ServerNotFound({ server: sanitizeText(name), tuid: formatElement(tuid), suggestions, canCreate })
 })

@@ -5,20 +5,20 @@ import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { child, type Mask } from "../../encoding/redactionMask.ts"
 import { type Mismatch, mismatchesOf } from "../../encoding/schemaDescription.ts"
 import type { DefinitionRecord, MessageRecord } from "../../server/storage/manifest.ts"
-import { textOf } from "./tupleSyntax.ts"
+import { formatElement } from "./tupleSyntax.ts"
 
 /** Maximum number of mismatches that an error lists, and the maximum length of each part of one. */
-const MISMATCHES_LIMIT = 5
-const PART_CHARS = 300
+const MAX_MISMATCHES = 5
+const MAX_MISMATCH_PART_CHARS = 300
 
 const NO_DESCRIPTION = "the tenant has no usable description of its payload, so the payload cannot be checked. Start " +
   "a program that declares the message and try again, or send the message from the application"
 
 /** Why the record has no cast of this tag. */
-export const problemOfTag = ({ messages }: DefinitionRecord, tag: string): string => {
+export const explainInvalidTag = ({ messages }: DefinitionRecord, tag: string): string => {
   const casts = messages.filter(({ kind }) => kind === "cast").map((message) => message.tag)
   const kind = messages.find((message) => message.tag === tag)?.kind
-  const closest = kind === undefined ? formatSuggestion(closestNames(formatValue(tag), casts.map(textOf))) : ""
+  const closest = kind === undefined ? formatSuggestion(closestNames(formatValue(tag), casts.map(formatElement))) : ""
   const problem = kind === undefined
     ? "there is no such message"
     : `it is ${kind === "info" ? "an info message" : "a call"}`
@@ -26,7 +26,7 @@ export const problemOfTag = ({ messages }: DefinitionRecord, tag: string): strin
 }
 
 /** A mismatch as text. Its path stops at a redacted or unknown part, because the keys inside one may be secret too. */
-export const mismatchText = (root: Mask, { path, problem }: Mismatch): string => {
+export const formatMismatch = (root: Mask, { path, problem }: Mismatch): string => {
   const names: Array<string> = []
   let mask = root
   for (const name of path) {
@@ -34,12 +34,12 @@ export const mismatchText = (root: Mask, { path, problem }: Mismatch): string =>
     names.push(String(name))
     mask = child(mask, String(name))
   }
-  const where = names.length === 0 ? "the payload" : `"${sanitizeText(names.join("."), PART_CHARS)}"`
-  return `${where}${mask.includes("secret") ? " (redacted)" : ""}: ${sanitizeText(problem, PART_CHARS)}`
+  const location = names.length === 0 ? "the payload" : `"${sanitizeText(names.join("."), MAX_MISMATCH_PART_CHARS)}"`
+  return `${location}${mask.includes("secret") ? " (redacted)" : ""}: ${sanitizeText(problem, MAX_MISMATCH_PART_CHARS)}`
 }
 
 /** Why a payload cannot be sent with a message; `undefined` if it can. The text has no value from the payload. */
-export const problemOfPayload = (
+export const validatePayload = (
   { description, hasPayload, mask }: MessageRecord,
   payload: unknown
 ): string | undefined => {
@@ -48,7 +48,7 @@ export const problemOfPayload = (
   const mismatches = description && mismatchesOf(description, payload)
   if (mismatches === undefined) return NO_DESCRIPTION
   if (mismatches.length === 0) return undefined
-  const listed = new Set(mismatches.slice(0, MISMATCHES_LIMIT).map((mismatch) => mismatchText(mask, mismatch)))
-  const more = mismatches.length > MISMATCHES_LIMIT ? `; and ${mismatches.length - MISMATCHES_LIMIT} more` : ""
+  const listed = new Set(mismatches.slice(0, MAX_MISMATCHES).map((mismatch) => formatMismatch(mask, mismatch)))
+  const more = mismatches.length > MAX_MISMATCHES ? `; and ${mismatches.length - MAX_MISMATCHES} more` : ""
   return `its payload does not match its schema: ${[...listed].join("; ")}${more}`
 }

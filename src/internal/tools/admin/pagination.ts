@@ -12,29 +12,29 @@ import { millisOfDuration } from "../../encoding/timeInput.ts"
 import { InvalidOption } from "./errors.ts"
 
 /** The options of an operation: an object, or none. */
-export const optionsOf = <O extends object>(options: O | undefined): Effect.Effect<O, InvalidOption> =>
+export const validateOptions = <O extends object>(options: O | undefined): Effect.Effect<O, InvalidOption> =>
   options === undefined || Predicate.isObject(options)
     ? Effect.succeed(options ?? {} as O)
-    : refuse("options", `must be an object, not ${formatValue(options)}`)
+    : invalidOption("options", `must be an object, not ${formatValue(options)}`)
 
-export const refuse = (option: string, problem: string): Effect.Effect<never, InvalidOption> =>
+export const invalidOption = (option: string, problem: string): Effect.Effect<never, InvalidOption> =>
   Effect.fail(new InvalidOption({ option, problem }))
 
 /** A checked limit. */
-export const limitOf = (
+export const validateLimit = (
   limit: unknown,
   fallback: number,
-  most: number,
+  max: number,
   option = "limit"
 ): Effect.Effect<number, InvalidOption> =>
   limit === undefined
     ? Effect.succeed(fallback)
-    : Number.isInteger(limit) && (limit as number) >= 1 && (limit as number) <= most
+    : Number.isInteger(limit) && (limit as number) >= 1 && (limit as number) <= max
     ? Effect.succeed(limit as number)
-    : refuse(option, `must be a whole number from 1 to ${most}, not ${formatValue(limit)}`)
+    : invalidOption(option, `must be a whole number from 1 to ${max}, not ${formatValue(limit)}`)
 
 /** A checked duration in milliseconds. */
-export const millisOf = (
+export const validateDuration = (
   option: string,
   input: Duration.Input | undefined,
   fallback: number
@@ -42,27 +42,27 @@ export const millisOf = (
   Effect.suspend(() => {
     if (input === undefined) return Effect.succeed(fallback)
     const millis = millisOfDuration(input)
-    return millis >= 0 ? Effect.succeed(millis) : refuse(option, `must be a duration, not ${formatValue(input)}`)
+    return millis >= 0 ? Effect.succeed(millis) : invalidOption(option, `must be a duration, not ${formatValue(input)}`)
   })
 
 /** Where a page begins: behind the key that a cursor names, within a range. */
-export const beginOf = (
+export const decodeCursor = (
   { begin, end }: Tuple.KeyRange,
   prefix: Uint8Array,
-  after: unknown
+  cursor: unknown
 ): Effect.Effect<Uint8Array, InvalidOption> => {
-  if (after === undefined) return Effect.succeed(begin)
-  if (typeof after !== "string" || !/^([0-9a-f]{2})*$/.test(after) || after.length > 2 * KEY_LIMIT_BYTES) {
-    return refuse("after", `must be the "next" of a page, not ${formatValue(after)}`)
+  if (cursor === undefined) return Effect.succeed(begin)
+  if (typeof cursor !== "string" || !/^([0-9a-f]{2})*$/.test(cursor) || cursor.length > 2 * MAX_CURSOR_BYTES) {
+    return invalidOption("cursor", `must be the cursor of a previous page, not ${formatValue(cursor)}`)
   }
-  const from = Bytes.concat(prefix, new Uint8Array(Buffer.from(after, "hex")))
+  const from = Bytes.concat(prefix, new Uint8Array(Buffer.from(cursor, "hex")))
   if (Tuple.compareBytes(from, begin) < 0) return Effect.succeed(begin)
   return Effect.succeed(Tuple.compareBytes(from, end) < 0 ? from : end)
 }
 
 /** Longer than any key. */
-const KEY_LIMIT_BYTES = 10_001
+const MAX_CURSOR_BYTES = 10_001
 
 /** The cursor of a key: what follows begins there. */
-export const cursorAt = (key: Uint8Array, prefix: Uint8Array): string =>
+export const encodeCursor = (key: Uint8Array, prefix: Uint8Array): string =>
   Buffer.from(key.subarray(prefix.length)).toString("hex")

@@ -14,26 +14,27 @@ import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
+import type { Page } from "../../encoding/page.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 
 /** So often a page meets another state before a shorter one is tried. */
-const TRIES = 3
+const ATTEMPTS_PER_PAGE_SIZE = 3
 
 /** The rows of a page, as the walk has learned them. */
-export class Pace {
-  rows: number
-  readonly #most: number
+export class AdaptivePageSize {
+  current: number
+  readonly #max: number
 
-  constructor(most: number) {
-    this.rows = this.#most = most
+  constructor(max: number) {
+    this.current = this.#max = max
   }
 
-  shorter(): void {
-    this.rows = Math.max(1, Math.floor(this.rows / 4))
+  shrink(): void {
+    this.current = Math.max(1, Math.floor(this.current / 4))
   }
 
-  longer(): void {
-    this.rows = Math.min(this.#most, this.rows + Math.ceil(this.rows / 4))
+  grow(): void {
+    this.current = Math.min(this.#max, this.current + Math.ceil(this.current / 4))
   }
 }
 
@@ -41,81 +42,80 @@ export const isTooOld = (error: unknown): boolean =>
   isInstanceOf(error, BackendError) && error.reason._tag === "TransactionTooOld"
 
 /** Runs a page with as many rows as come through; one of a single row is tried for as long as any transaction. */
-export const paced = <A, E>(
+export const readAdaptively = <A, E>(
   tenant: TenantRuntime,
-  pace: Pace,
-  page: (rows: number) => Effect.Effect<A, E, Transaction>
+  pageSize: AdaptivePageSize,
+  readPage: (size: number) => Effect.Effect<A, E, Transaction>
 ): Effect.Effect<A, E | BackendError> =>
   Effect.suspend((): Effect.Effect<A, E | BackendError> => {
-    const { rows } = pace
-    const run = transact(tenant, page(rows), rows === 1 ? {} : { maxAttempts: TRIES })
-    return Effect.catch(Effect.tap(run, () => Effect.sync(() => pace.longer())), (error) => {
-      if (rows === 1 || !(isInstanceOf(error, BackendError) && error.isRetryable)) return Effect.fail(error)
-      pace.shorter()
-      return paced(tenant, pace, page)
+    const { current } = pageSize
+    const run = transact(tenant, readPage(current), current === 1 ? {} : { maxAttempts: ATTEMPTS_PER_PAGE_SIZE })
+    return Effect.catch(Effect.tap(run, () => Effect.sync(() => pageSize.grow())), (error) => {
+      if (current === 1 || !(isInstanceOf(error, BackendError) && error.isRetryable)) return Effect.fail(error)
+      pageSize.shrink()
+      return readAdaptively(tenant, pageSize, readPage)
     })
   })
 
 /** The rows of a page where its options name a number, too: what is none is refused as it is. */
-export const atMost = (given: number | undefined, rows: number): number =>
-  given === undefined || Number.isInteger(given) && given > rows ? rows : given
+export const capLimit = (requested: number | undefined, size: number): number =>
+  requested === undefined || Number.isInteger(requested) && requested > size ? size : requested
 
 /** What a page gives: rows, and where the following one begins. */
-export interface Page<Row> {
-  readonly rows: ReadonlyArray<Row>
-  readonly looked: number
-  readonly next: string | undefined
+export interface ScanPage<out Row> extends Page<Row> {
+  /** The number of entries that were read for this page, including those that a filter excluded. */
+  readonly scanned: number
 }
 
 /** A page of so many rows at the most, behind a cursor, of so many looks where rows are chosen among others. */
-export type PageAfter<Row, E> = (
+export type PageReader<Row, E> = (
   limit: number,
-  after: string | undefined,
-  look: number
-) => Effect.Effect<Page<Row>, E, Transaction>
+  cursor: string | undefined,
+  scanLimit: number
+) => Effect.Effect<ScanPage<Row>, E, Transaction>
 
 /** Until where a walk goes, whatever it has found. */
-export interface Bounds {
+export interface ScanBounds {
   readonly limit: number
-  readonly look: number
-  readonly millis: number
+  readonly scanLimit: number
+  readonly timeLimitMillis: number
 }
 
 /** Pages as one: so many rows, or what was found until enough was looked at, or enough time has passed. */
-export const gathered = Effect.fnUntraced(function*<Row, E>(
+export const collectPages = Effect.fnUntraced(function*<Row, E>(
   tenant: TenantRuntime,
-  pace: Pace,
-  page: PageAfter<Row, E>,
-  { after, limit, look, millis }: Bounds & { readonly after: string | undefined }
-): Effect.fn.Return<Page<Row>, E | BackendError> {
-  const until = (yield* Clock.currentTimeMillis) + millis
-  const rows: Array<Row> = []
-  let looked = 0
-  let next = after
+  pageSize: AdaptivePageSize,
+  readPage: PageReader<Row, E>,
+  { cursor: start, limit, scanLimit, timeLimitMillis }: ScanBounds & { readonly cursor: string | undefined }
+): Effect.fn.Return<ScanPage<Row>, E | BackendError> {
+  const deadline = (yield* Clock.currentTimeMillis) + timeLimitMillis
+  const items: Array<Row> = []
+  let scanned = 0
+  let cursor = start
   do {
-    const [rowsLeft, looksLeft, at] = [limit - rows.length, look - looked, next]
-    const found: Page<Row> = yield* paced(
+    const [itemsLeft, scansLeft, position] = [limit - items.length, scanLimit - scanned, cursor]
+    const result: ScanPage<Row> = yield* readAdaptively(
       tenant,
-      pace,
-      (some) => page(Math.min(some, rowsLeft), at, Math.min(some, looksLeft))
+      pageSize,
+      (size) => readPage(Math.min(size, itemsLeft), position, Math.min(size, scansLeft))
     )
-    rows.push(...found.rows)
-    looked += found.looked
-    next = found.next
-  } while (next !== undefined && rows.length < limit && looked < look && (yield* Clock.currentTimeMillis) < until)
-  return { rows, looked, next }
+    items.push(...result.items)
+    scanned += result.scanned
+    cursor = result.cursor
+  } while (cursor !== undefined && items.length < limit && scanned < scanLimit && (yield* Clock.currentTimeMillis) < deadline)
+  return { items, scanned, cursor }
 })
 
 /** All of a list, page by page. */
-export const streamOf = <Row, E>(
-  most: number,
-  page: PageAfter<Row, E>
+export const streamPages = <Row, E>(
+  max: number,
+  readPage: PageReader<Row, E>
 ): Stream.Stream<Row, E | BackendError, Tenant> =>
   Stream.unwrap(Effect.map(CurrentTenant, (tenant) => {
-    const pace = new Pace(most)
-    return Stream.paginate(undefined as string | undefined, (after) =>
+    const pageSize = new AdaptivePageSize(max)
+    return Stream.paginate(undefined as string | undefined, (position) =>
       Effect.map(
-        paced(tenant, pace, (rows) => page(rows, after, rows)),
-        ({ next, rows }) => [rows, next === undefined ? Option.none() : Option.some(next)] as const
+        readAdaptively(tenant, pageSize, (size) => readPage(size, position, size)),
+        ({ cursor, items }) => [items, cursor === undefined ? Option.none() : Option.some(cursor)] as const
       ))
   }))

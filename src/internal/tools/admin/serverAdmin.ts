@@ -29,37 +29,37 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { DefinitionUnknown, InvalidMessage, type NameNotFound, type ServerLookupError } from "./errors.ts"
 import { requireDefinition, requireName, requireServer } from "./lookup.ts"
-import { mismatchText, problemOfPayload, problemOfTag } from "./messageCheck.ts"
-import * as Paging from "./pagination.ts"
-import { bareKeys, checkAddress, findServer, recordOf } from "./serverList.ts"
-import { textOf } from "./tupleSyntax.ts"
+import { formatMismatch, validatePayload, explainInvalidTag } from "./messageCheck.ts"
+import * as Pagination from "./pagination.ts"
+import { serverKeysFor, validateAddress, findServer, readManifest } from "./serverList.ts"
+import { formatElement } from "./tupleSyntax.ts"
 
 /** Dead letters that one pass requeues. */
-const PASS_LETTERS = 100
+const DEAD_LETTER_BATCH_SIZE = 100
 
 /** A server, with all that is needed to wake it. */
-interface Wakeable {
+interface ResolvedServer {
   readonly tx: Attempt
   readonly keys: ServerKeys
-  readonly record: DefinitionRecord
+  readonly manifest: DefinitionRecord
 }
 
-const wakeable = Effect.fnUntraced(function*(
+const resolveServer = Effect.fnUntraced(function*(
   { name, tuid }: Address
-): Effect.fn.Return<Wakeable, NameNotFound | DefinitionUnknown, Transaction> {
+): Effect.fn.Return<ResolvedServer, NameNotFound | DefinitionUnknown, Transaction> {
   const tx = yield* CurrentAttempt
-  const record = yield* recordOf(tx, name)
-  if (record === undefined) {
+  const manifest = yield* readManifest(tx, name)
+  if (manifest === undefined) {
     yield* requireDefinition(tx, name)
     return yield* new DefinitionUnknown({
       server: sanitizeText(name),
-      tuid: textOf(tuid),
+      tuid: formatElement(tuid),
       problem:
         `the tenant has no record of the definition ${formatValue(name)}. A program writes one when it starts or hosts ` +
         "a server of it: start one, and try again"
     })
   }
-  return { tx, record, keys: new ServerKeys(tx.prefix, tuid, { name, hosted: record.hosted }) }
+  return { tx, manifest, keys: new ServerKeys(tx.prefix, tuid, { name, hosted: manifest.hosted }) }
 })
 
 /** The error for a missing dead letter, with suggestions from the oldest ones. */
@@ -68,72 +68,72 @@ const deadLetterNotFound = (
   keys: ServerKeys,
   id: string
 ): Effect.Effect<never, DeadLetterNotFound> =>
-  Effect.flatMap(DeadLetters.peek(tx, keys, PASS_LETTERS, undefined), (rows) => {
-    const suggestions = closestNames(formatValue(id), rows.map((row) => textOf(row.id)))
+  Effect.flatMap(DeadLetters.peek(tx, keys, DEAD_LETTER_BATCH_SIZE, undefined), (rows) => {
+    const suggestions = closestNames(formatValue(id), rows.map((row) => formatElement(row.id)))
     return Effect.fail(new DeadLetterNotFound({ id: formatValue(id), suggestions }))
   })
 
 /** Puts a dead letter back at the end of the queue. */
-export const requeue = Effect.fnUntraced(function*(
+export const requeueDeadLetter = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
   id: string
 ): Effect.fn.Return<void, ServerLookupError | DefinitionUnknown | DeadLetterNotFound, Transaction> {
-  const { keys, tx } = yield* wakeable(yield* findServer(yield* CurrentAttempt, name, tuid))
+  const { keys, tx } = yield* resolveServer(yield* findServer(yield* CurrentAttempt, name, tuid))
   if (!(yield* DeadLetters.requeue(tx, keys, id))) return yield* deadLetterNotFound(tx, keys, id)
 })
 
 /** The version of the commit that a dead letter's name is of; -1 for a row that none wrote. */
-const versionOf = (id: string): bigint => /^[0-9a-f]{24}$/.test(id) ? BigInt(`0x${id.slice(0, 16)}`) : -1n
+const commitVersionOf = (id: string): bigint => /^[0-9a-f]{24}$/.test(id) ? BigInt(`0x${id.slice(0, 16)}`) : -1n
 
 /** Puts all dead letters back that there were when it began, in passes. Succeeds with how many. */
-export const requeueAll = Effect.fnUntraced(function*(
+export const requeueAllDeadLetters = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple
 ): Effect.fn.Return<number, ServerLookupError | DefinitionUnknown | BackendError, Tenant> {
   const tenant = yield* CurrentTenant
-  const [address, until] = yield* transact(
+  const [address, startVersion] = yield* transact(
     tenant,
     Effect.flatMap(CurrentAttempt, (tx) => Effect.zip(findServer(tx, name, tuid), tx.readVersion))
   )
-  const pass = Effect.flatMap(
-    wakeable(address),
+  const requeueBatch = Effect.flatMap(
+    resolveServer(address),
     ({ keys, tx }) =>
-      Effect.flatMap(DeadLetters.peek(tx, keys, PASS_LETTERS, undefined), (rows) => {
+      Effect.flatMap(DeadLetters.peek(tx, keys, DEAD_LETTER_BATCH_SIZE, undefined), (rows) => {
         // one that died again meanwhile stays
-        const due = rows.filter(({ id }) => versionOf(id) <= until)
+        const eligible = rows.filter(({ id }) => commitVersionOf(id) <= startVersion)
         return Effect.as(
-          Effect.forEach(due, ({ id }) => DeadLetters.requeue(tx, keys, id), { discard: true }),
-          due.length
+          Effect.forEach(eligible, ({ id }) => DeadLetters.requeue(tx, keys, id), { discard: true }),
+          eligible.length
         )
       })
   )
   let total = 0
   for (;;) {
-    const done = yield* transact(tenant, pass)
-    total += done
-    if (done === 0) return total
+    const count = yield* transact(tenant, requeueBatch)
+    total += count
+    if (count === 0) return total
   }
 })
 
 /** Deletes a dead letter for good. */
-export const discard = Effect.fnUntraced(function*(
+export const removeDeadLetter = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
   id: string
 ): Effect.fn.Return<void, ServerLookupError | DeadLetterNotFound, Transaction> {
   const tx = yield* CurrentAttempt
-  const keys = bareKeys(tx, yield* findServer(tx, name, tuid))
+  const keys = serverKeysFor(tx, yield* findServer(tx, name, tuid))
   if ((yield* DeadLetters.remove(tx, keys, id)) === undefined) return yield* deadLetterNotFound(tx, keys, id)
 })
 
 /** Deletes all dead letters for good. Succeeds with how many there were. */
-export const discardAll = Effect.fnUntraced(function*(
+export const removeAllDeadLetters = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple
 ): Effect.fn.Return<number, ServerLookupError, Transaction> {
   const tx = yield* CurrentAttempt
-  const keys = bareKeys(tx, yield* findServer(tx, name, tuid))
+  const keys = serverKeysFor(tx, yield* findServer(tx, name, tuid))
   const count = yield* Queue.count(tx, keys.deadCount)
   DeadLetters.purge(tx, keys)
   yield* Queue.dieIfAborted(tx)
@@ -145,8 +145,8 @@ export const unlock = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple
 ): Effect.fn.Return<boolean, ServerLookupError | DefinitionUnknown, Transaction> {
-  const { record } = yield* wakeable(yield* findServer(yield* CurrentAttempt, name, tuid))
-  return yield* LockAdmin.unlock({ name, hosted: record.hosted }, tuid)
+  const { manifest } = yield* resolveServer(yield* findServer(yield* CurrentAttempt, name, tuid))
+  return yield* LockAdmin.unlock({ name, hosted: manifest.hosted }, tuid)
 })
 
 /** Ends a server for good, with all that is kept of it. */
@@ -177,30 +177,30 @@ export const cast = Effect.fnUntraced(function*(
   payload?: unknown,
   input?: CastOptions
 ): Effect.fn.Return<void, ServerLookupError | DefinitionUnknown | InvalidMessage, Transaction> {
-  const { create, key } = yield* Paging.optionsOf(input)
+  const { create, key } = yield* Pagination.validateOptions(input)
   if (key !== undefined && !Envelopes.isIdempotencyKey(key)) {
-    return yield* Paging.refuse("key", `must be a text of 1 to ${Envelopes.MAX_IDEMPOTENCY_KEY_BYTES} bytes, not ${formatValue(key)}`)
+    return yield* Pagination.invalidOption("key", `must be a text of 1 to ${Envelopes.MAX_IDEMPOTENCY_KEY_BYTES} bytes, not ${formatValue(key)}`)
   }
-  const address = yield* checkAddress(name, tuid)
-  const { keys, record, tx } = yield* wakeable(address)
+  const address = yield* validateAddress(name, tuid)
+  const { keys, manifest, tx } = yield* resolveServer(address)
   // nothing would ever consume the message of a server that is not hosted and was never started
-  if (!record.hosted || create !== true) yield* requireServer(tx, address, record.hosted)
-  const refused = (problem: string) =>
+  if (!manifest.hosted || create !== true) yield* requireServer(tx, address, manifest.hosted)
+  const invalidMessage = (problem: string) =>
     new InvalidMessage({ server: name, tag: typeof tag === "string" ? sanitizeText(tag) : formatValue(tag), problem })
-  const message = record.messages.find((one) => one.tag === tag)
-  if (message?.kind !== "cast") return yield* refused(problemOfTag(record, tag))
+  const message = manifest.messages.find((candidate) => candidate.tag === tag)
+  if (message?.kind !== "cast") return yield* invalidMessage(explainInvalidTag(manifest, tag))
   const checkedWith = checksumOf(message.description)
   const bytes = Envelopes.tryEncode({ tag, payload, caller: undefined, key, checkedWith, ...(yield* sentNow) })
   if (Result.isFailure(bytes)) {
     const { field, problem } = bytes.failure
     const path = field === "" ? [] : field.split(".")
-    return yield* refused(`its payload cannot be kept: ${mismatchText(message.mask, { path, problem })}`)
+    return yield* invalidMessage(`its payload cannot be kept: ${formatMismatch(message.mask, { path, problem })}`)
   }
   if (bytes.success.length > MESSAGE_LIMIT_BYTES) {
-    return yield* refused(`it has ${bytes.success.length} bytes, and at most ${MESSAGE_LIMIT_BYTES} fit`)
+    return yield* invalidMessage(`it has ${bytes.success.length} bytes, and at most ${MESSAGE_LIMIT_BYTES} fit`)
   }
-  const invalid = problemOfPayload(message, payload)
-  if (invalid !== undefined) return yield* refused(invalid)
+  const invalid = validatePayload(message, payload)
+  if (invalid !== undefined) return yield* invalidMessage(invalid)
   push(tx, keys, [bytes.success])
   yield* Queue.dieIfAborted(tx)
 })
@@ -212,10 +212,10 @@ export const cancelTimer = Effect.fnUntraced(function*(
   id: string
 ): Effect.fn.Return<void, ServerLookupError, Transaction> {
   if (!isTimerId(id)) {
-    return yield* Paging.refuse("id", `must be a timer's id, not ${formatValue(id)}`)
+    return yield* Pagination.invalidOption("id", `must be a timer's id, not ${formatValue(id)}`)
   }
   const tx = yield* CurrentAttempt
-  const keys = bareKeys(tx, yield* findServer(tx, name, tuid))
+  const keys = serverKeysFor(tx, yield* findServer(tx, name, tuid))
   yield* requireName(tx, "timer", id, keys.timerIds)
   yield* cancel(keys, id)
 })

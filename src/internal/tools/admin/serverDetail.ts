@@ -9,6 +9,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { tryOr } from "../../diagnostics/formatValue.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
+import type { Page } from "../../encoding/page.ts"
 import { union, UNKNOWN } from "../../encoding/redactionMask.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import * as Chunks from "../../queue/chunks.ts"
@@ -26,19 +27,19 @@ import { parseRows, plainOf } from "../../state/read.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { InvalidOption, ServerLookupError } from "./errors.ts"
-import * as Paging from "./pagination.ts"
-import { bareKeys, findServer, lookAt, recordOf, type ServerRow } from "./serverList.ts"
-import { textOf } from "./tupleSyntax.ts"
-import { NO_RECORD, type Value, valueOf } from "./values.ts"
+import * as Pagination from "./pagination.ts"
+import { serverKeysFor, findServer, readServerSummary, readManifest, type ServerRow } from "./serverList.ts"
+import { formatElement } from "./tupleSyntax.ts"
+import { NO_MANIFEST, type Value, toDisplayValue } from "./values.ts"
 
 /** The most messages, timers or keys of one page: each can be long. */
-export const MESSAGES_LIMIT = 200
+export const MAX_PAGE_SIZE = 200
 
-const MESSAGES_DEFAULT = 50
+const DEFAULT_PAGE_SIZE = 50
 
 /** A state is read so far to be shown. */
-const STATE_BYTES = 2_000_000
-const STATE_ROWS = 200
+const MAX_STATE_BYTES = 2_000_000
+const STATE_ROWS_PER_READ = 200
 
 /**
  * How values are shown: `values` shows those of which nothing says what of them is redacted.
@@ -58,7 +59,7 @@ export interface ReadOptions {
  */
 export interface PageOptions extends ReadOptions {
   readonly limit?: number | undefined
-  readonly after?: string | undefined
+  readonly cursor?: string | undefined
 }
 
 /**
@@ -77,23 +78,12 @@ export interface MessageRow {
   readonly sentAt: number | undefined
   /** Whether somebody waits for its answer. */
   readonly isCall: boolean
-  readonly key: string | undefined
+  readonly idempotencyKey: string | undefined
   /** The timer that sent it. */
   readonly timer: string | undefined
-  readonly unreadableSince: number | undefined
+  readonly undecodableSince: number | undefined
   readonly bytes: number
   readonly problem: string | undefined
-}
-
-/**
- * A page of messages that wait, the first one first.
- *
- * @since 0.1.0
- * @category models
- */
-export interface QueuePage {
-  readonly messages: ReadonlyArray<MessageRow>
-  readonly next: string | undefined
 }
 
 /**
@@ -103,19 +93,8 @@ export interface QueuePage {
  * @category models
  */
 export interface DeadLetterRow extends MessageRow {
-  readonly diedAt: number
+  readonly deadLetteredAt: number
   readonly cause: string
-}
-
-/**
- * A page of dead letters, in the order in which they died.
- *
- * @since 0.1.0
- * @category models
- */
-export interface DeadLetterPage {
-  readonly letters: ReadonlyArray<DeadLetterRow>
-  readonly next: string | undefined
 }
 
 /**
@@ -138,41 +117,19 @@ export interface TimerRow {
 }
 
 /**
- * A page of timers, in the order of their times.
- *
- * @since 0.1.0
- * @category models
- */
-export interface TimerPage {
-  readonly timers: ReadonlyArray<TimerRow>
-  readonly next: string | undefined
-}
-
-/**
  * The key of a message, and what became of that.
  *
  * @since 0.1.0
  * @category models
  */
-export interface KeyRow {
-  readonly key: string
-  readonly state: "open" | "done" | "free" | "damaged"
+export interface IdempotencyKeyRow {
+  readonly idempotencyKey: string
+  readonly state: "pending" | "completed" | "released" | "damaged"
   readonly tag: string | undefined
   /** The message that it was opened for. */
-  readonly message: string | undefined
+  readonly messageId: string | undefined
   /** Until when it is kept. */
-  readonly until: number | undefined
-}
-
-/**
- * A page of keys.
- *
- * @since 0.1.0
- * @category models
- */
-export interface KeyPage {
-  readonly keys: ReadonlyArray<KeyRow>
-  readonly next: string | undefined
+  readonly expiresAt: number | undefined
 }
 
 /**
@@ -186,11 +143,11 @@ export interface ServerDetail extends ServerRow {
   /** Which version of its schema the state has. */
   readonly stateVersion: number | undefined
   /** The message under the lock. */
-  readonly locked: MessageRow | undefined
+  readonly lockedMessage: MessageRow | undefined
   /** Calls that wait for an answer: at most 1,000 are counted. */
   readonly waitingCalls: number
   /** When the index of its definition wakes a hosted server next, or a terminated server's next key expires. */
-  readonly wakeAt: number | undefined
+  readonly alarmAt: number | undefined
   readonly definition: DefinitionInfo | undefined
 }
 
@@ -211,88 +168,88 @@ export interface DefinitionInfo {
   }>
 }
 
-const WAITING_LIMIT = 1_000
+const MAX_COUNTED_CALLS = 1_000
 
-export const infoOf = (name: string, { hosted, messages }: DefinitionRecord): DefinitionInfo => ({
+export const toDefinitionInfo = (name: string, { hosted, messages }: DefinitionRecord): DefinitionInfo => ({
   name,
   hosted,
   messages: messages.map(({ hasPayload, kind, locks, tag }) => ({ tag: sanitizeText(tag), kind, locks, hasPayload }))
 })
 
 /** A server that is looked at. */
-interface Seen {
+interface ReadContext {
   readonly tx: Attempt
   readonly keys: ServerKeys
-  readonly record: DefinitionRecord | undefined
+  readonly manifest: DefinitionRecord | undefined
   readonly address: Address
   readonly values: boolean
 }
 
-const see = Effect.fnUntraced(function*(
+const makeReadContext = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
   options: ReadOptions
-): Effect.fn.Return<Seen, ServerLookupError, Transaction> {
+): Effect.fn.Return<ReadContext, ServerLookupError, Transaction> {
   const tx = yield* CurrentAttempt
   const address = yield* findServer(tx, name, tuid)
-  const record = yield* recordOf(tx, name)
-  return { tx, keys: bareKeys(tx, address), address, record, values: options.values === true }
+  const manifest = yield* readManifest(tx, name)
+  return { tx, keys: serverKeysFor(tx, address), address, manifest, values: options.values === true }
 })
 
-const payloadMask = (record: DefinitionRecord | undefined, tag: string) =>
-  record && (record.messages.find((one) => one.tag === tag)?.mask ?? UNKNOWN)
+const payloadMask = (manifest: DefinitionRecord | undefined, tag: string) =>
+  manifest && (manifest.messages.find((message) => message.tag === tag)?.mask ?? UNKNOWN)
 
-const messageRow = ({ record, values }: Pick<Seen, "record" | "values">, bytes: Uint8Array) =>
+const decodeMessage = ({ manifest, values }: Pick<ReadContext, "manifest" | "values">, bytes: Uint8Array) =>
   Result.match(Envelopes.decode(bytes), {
     onFailure: (problem) => ({
-      ...UNREADABLE,
+      ...UNDECODABLE_MESSAGE,
       payload: { _tag: "Unreadable", problem, bytes: bytes.length } as Value,
       bytes: bytes.length,
       problem
     }),
     onSuccess: ({ caller, key, millis, payload, tag, timer }) => ({
       tag: sanitizeText(tag),
-      payload: valueOf(payload, bytes.length, { mask: payloadMask(record, tag), values }),
+      payload: toDisplayValue(payload, bytes.length, { mask: payloadMask(manifest, tag), values }),
       sentAt: millis === 0 ? undefined : millis,
       isCall: caller !== undefined,
-      key,
+      idempotencyKey: key,
       timer: timer?.id,
       bytes: bytes.length,
       problem: undefined
     })
   })
 
-const UNREADABLE = { tag: undefined, sentAt: undefined, isCall: false, key: undefined, timer: undefined }
+const UNDECODABLE_MESSAGE = { tag: undefined, sentAt: undefined, isCall: false, idempotencyKey: undefined, timer: undefined }
 
-const itemRow = (seen: Seen, item: Queue.Item): MessageRow => ({
-  id: Chunks.formatId(seen.keys.items, item),
-  ...messageRow(seen, item.message),
+const toMessageRow = (context: ReadContext, item: Queue.Item): MessageRow => ({
+  id: Chunks.formatId(context.keys.items, item),
+  ...decodeMessage(context, item.message),
   attempts: item.attempts,
-  unreadableSince: item.firstSeenMillis
+  undecodableSince: item.firstSeenMillis
 })
 
 /** Whether anything lies behind a key of a range. */
 const hasMore = (tx: Attempt, last: Uint8Array, end: Uint8Array): Effect.Effect<boolean> =>
   Effect.map(tx.getRange(Bytes.next(last), end, { limit: 1, snapshot: true }), (rows) => rows.length > 0)
 
-const pageOptions = Effect.fnUntraced(function*(input: PageOptions | undefined) {
-  const options = yield* Paging.optionsOf(input)
-  return { ...options, limit: yield* Paging.limitOf(options.limit, MESSAGES_DEFAULT, MESSAGES_LIMIT) }
+const validatePageOptions = Effect.fnUntraced(function*(input: PageOptions | undefined) {
+  const options = yield* Pagination.validateOptions(input)
+  return { ...options, limit: yield* Pagination.validateLimit(options.limit, DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE) }
 })
 
 /** Where a page of byte strings begins: behind the one that a cursor names. */
-const behind = (prefix: Uint8Array, after: unknown): Effect.Effect<Uint8Array | undefined, InvalidOption> => {
-  if (after === undefined) return Effect.undefined
-  const range = typeof after === "string" ? Chunks.rangeForId(prefix, after) : undefined
-  return range === undefined ? Paging.refuse("after", "must be the \"next\" of a page") : Effect.succeed(range.end)
+const decodeMessageCursor = (prefix: Uint8Array, cursor: unknown): Effect.Effect<Uint8Array | undefined, InvalidOption> => {
+  if (cursor === undefined) return Effect.undefined
+  const range = typeof cursor === "string" ? Chunks.rangeForId(prefix, cursor) : undefined
+  return range === undefined ? Pagination.invalidOption("cursor", "must be the cursor of a previous page") : Effect.succeed(range.end)
 }
 
 /** Options whose cursor names a byte string. They are validated before the server is looked up. */
-const messagePageOptions = (input: PageOptions | undefined) =>
-  Effect.tap(pageOptions(input), ({ after }) => behind(new Uint8Array(), after))
+const validateMessagePageOptions = (input: PageOptions | undefined) =>
+  Effect.tap(validatePageOptions(input), ({ cursor }) => decodeMessageCursor(new Uint8Array(), cursor))
 
 /** What a page of byte strings ends with: the name of the last one, if something follows. */
-const nextOf = (tx: Attempt, prefix: Uint8Array, last: Chunks.ChunkedValue | undefined) =>
+const nextMessageCursor = (tx: Attempt, prefix: Uint8Array, last: Chunks.ChunkedValue | undefined) =>
   last === undefined
     ? Effect.undefined
     : Effect.map(
@@ -301,47 +258,47 @@ const nextOf = (tx: Attempt, prefix: Uint8Array, last: Chunks.ChunkedValue | und
     )
 
 /** A page of the messages that wait. */
-export const queue = Effect.fnUntraced(function*(
+export const listQueue = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
   input?: PageOptions
-): Effect.fn.Return<QueuePage, ServerLookupError, Transaction> {
-  const { after, limit, ...options } = yield* messagePageOptions(input)
-  const seen = yield* see(name, tuid, options)
-  const { keys, tx } = seen
-  const items = yield* Queue.peek(tx, keys, limit, yield* behind(keys.items, after))
+): Effect.fn.Return<Page<MessageRow>, ServerLookupError, Transaction> {
+  const { cursor, limit, ...options } = yield* validateMessagePageOptions(input)
+  const context = yield* makeReadContext(name, tuid, options)
+  const { keys, tx } = context
+  const items = yield* Queue.peek(tx, keys, limit, yield* decodeMessageCursor(keys.items, cursor))
   return {
-    messages: items.map((item) => itemRow(seen, item)),
-    next: yield* nextOf(tx, keys.items, items.at(-1))
+    items: items.map((item) => toMessageRow(context, item)),
+    cursor: yield* nextMessageCursor(tx, keys.items, items.at(-1))
   }
 })
 
 /** A page of the dead letters. */
-export const deadLetters = Effect.fnUntraced(function*(
+export const listDeadLetters = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
   input?: PageOptions
-): Effect.fn.Return<DeadLetterPage, ServerLookupError, Transaction> {
-  const { after, limit, ...options } = yield* messagePageOptions(input)
-  const seen = yield* see(name, tuid, options)
-  const { keys, tx } = seen
-  const rows = yield* DeadLetters.peek(tx, keys, limit, after)
+): Effect.fn.Return<Page<DeadLetterRow>, ServerLookupError, Transaction> {
+  const { cursor, limit, ...options } = yield* validateMessagePageOptions(input)
+  const context = yield* makeReadContext(name, tuid, options)
+  const { keys, tx } = context
+  const rows = yield* DeadLetters.peek(tx, keys, limit, cursor)
   const last = rows.at(-1)
-  const isMore = last !== undefined && (yield* DeadLetters.peek(tx, keys, 1, last.id)).length > 0
+  const hasNextPage = last !== undefined && (yield* DeadLetters.peek(tx, keys, 1, last.id)).length > 0
   return {
-    letters: rows.map(({ attempts, cause, id, message, millis }) => ({
+    items: rows.map(({ attempts, cause, id, message, millis }) => ({
       id,
-      ...messageRow(seen, message),
+      ...decodeMessage(context, message),
       attempts,
-      unreadableSince: undefined,
-      diedAt: millis,
+      undecodableSince: undefined,
+      deadLetteredAt: millis,
       cause: sanitizeText(cause)
     })),
-    next: isMore ? last.id : undefined
+    cursor: hasNextPage ? last.id : undefined
   }
 })
 
-const recurrenceOf = (recurrence: Recurrence | undefined): TimerRow["recurrence"] =>
+const toRecurrenceRow = (recurrence: Recurrence | undefined): TimerRow["recurrence"] =>
   recurrence === undefined
     ? undefined
     : "every" in recurrence
@@ -349,135 +306,135 @@ const recurrenceOf = (recurrence: Recurrence | undefined): TimerRow["recurrence"
     : { cron: sanitizeText(recurrence.cron), timeZone: sanitizeText(recurrence.timeZone) }
 
 /** A page of the timers. */
-export const timers = Effect.fnUntraced(function*(
+export const listTimers = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
   input?: PageOptions
-): Effect.fn.Return<TimerPage, ServerLookupError, Transaction> {
-  const { after, limit, ...options } = yield* pageOptions(input)
-  const seen = yield* see(name, tuid, options)
-  const { keys, tx } = seen
+): Effect.fn.Return<Page<TimerRow>, ServerLookupError, Transaction> {
+  const { cursor, limit, ...options } = yield* validatePageOptions(input)
+  const context = yield* makeReadContext(name, tuid, options)
+  const { keys, tx } = context
   const range = Tuple.range([], keys.timers)
-  const begin = yield* Paging.beginOf(range, keys.timers, after)
-  const found = yield* tx.getRange(begin, range.end, { limit: limit + 1, snapshot: true })
-  const isEnd = found.length <= limit
-  const rows = TimerRows.assemble(keys, isEnd ? found : found.slice(0, limit), isEnd)
+  const begin = yield* Pagination.decodeCursor(range, keys.timers, cursor)
+  const entries = yield* tx.getRange(begin, range.end, { limit: limit + 1, snapshot: true })
+  const isLastPage = entries.length <= limit
+  const rows = TimerRows.assemble(keys, isLastPage ? entries : entries.slice(0, limit), isLastPage)
   const last = rows.at(-1)?.keys.at(-1)
   return {
-    timers: rows.map(({ due, timer }): TimerRow => {
+    items: rows.map(({ due, timer }): TimerRow => {
       if (timer === undefined) {
         const bytes = 0
         const payload: Value = { _tag: "Unreadable", problem: "the row cannot be read", bytes }
         return { id: undefined, due, tag: undefined, payload, recurrence: undefined, problem: "the row cannot be read" }
       }
-      const { payload, problem, tag } = messageRow(seen, timer.message)
-      return { id: timer.id, due, tag, payload, recurrence: recurrenceOf(timer.recurrence), problem }
+      const { payload, problem, tag } = decodeMessage(context, timer.message)
+      return { id: timer.id, due, tag, payload, recurrence: toRecurrenceRow(timer.recurrence), problem }
     }),
-    next: isEnd || last === undefined ? undefined : Paging.cursorAt(Bytes.next(last), keys.timers)
+    cursor: isLastPage || last === undefined ? undefined : Pagination.encodeCursor(Bytes.next(last), keys.timers)
   }
 })
 
-const keyRow = (keys: ServerKeys, { key: at, value }: KeyValue): KeyRow => {
-  const key = Result.getOrUndefined(Tuple.unpackResult(at, keys.keyed.rows.length))?.[0]
+const toIdempotencyKeyRow = (keys: ServerKeys, { key: storeKey, value }: KeyValue): IdempotencyKeyRow => {
+  const idempotencyKey = Result.getOrUndefined(Tuple.unpackResult(storeKey, keys.keyed.rows.length))?.[0]
   const row = IdempotencyRecords.decode(value)
-  if (row === undefined || typeof key !== "string") {
-    const text = typeof key === "string" ? key : textOf(new Uint8Array(at.subarray(keys.keyed.rows.length)))
-    return { key: text, state: "damaged", tag: undefined, message: undefined, until: undefined }
+  if (row === undefined || typeof idempotencyKey !== "string") {
+    const text = typeof idempotencyKey === "string" ? idempotencyKey : formatElement(new Uint8Array(storeKey.subarray(keys.keyed.rows.length)))
+    return { idempotencyKey: text, state: "damaged", tag: undefined, messageId: undefined, expiresAt: undefined }
   }
-  if (row._tag === "Open") return { key, state: "open", tag: undefined, message: row.message, until: undefined }
+  if (row._tag === "Open") return { idempotencyKey, state: "pending", tag: undefined, messageId: row.message, expiresAt: undefined }
   return {
-    key,
-    state: row._tag === "Done" ? "done" : "free",
+    idempotencyKey,
+    state: row._tag === "Done" ? "completed" : "released",
     tag: sanitizeText(row.tag),
-    message: row.message,
-    until: row.endMillis
+    messageId: row.message,
+    expiresAt: row.endMillis
   }
 }
 
 /** A page of the keys of messages. */
-export const keys = Effect.fnUntraced(function*(
+export const listIdempotencyKeys = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
   input?: PageOptions
-): Effect.fn.Return<KeyPage, ServerLookupError, Transaction> {
-  const { after, limit } = yield* pageOptions(input)
+): Effect.fn.Return<Page<IdempotencyKeyRow>, ServerLookupError, Transaction> {
+  const { cursor, limit } = yield* validatePageOptions(input)
   const tx = yield* CurrentAttempt
-  const keys = bareKeys(tx, yield* findServer(tx, name, tuid))
+  const keys = serverKeysFor(tx, yield* findServer(tx, name, tuid))
   const prefix = keys.keyed.rows
   const range = Tuple.range([], prefix)
-  const begin = yield* Paging.beginOf(range, prefix, after)
+  const begin = yield* Pagination.decodeCursor(range, prefix, cursor)
   const rows = yield* tx.getRange(begin, range.end, { limit: limit + 1, snapshot: true })
-  const shown = rows.slice(0, limit)
+  const pageRows = rows.slice(0, limit)
   return {
-    keys: shown.map((row) => keyRow(keys, row)),
-    next: rows.length > limit ? Paging.cursorAt(Bytes.next(shown.at(-1)!.key), prefix) : undefined
+    items: pageRows.map((row) => toIdempotencyKeyRow(keys, row)),
+    cursor: rows.length > limit ? Pagination.encodeCursor(Bytes.next(pageRows.at(-1)!.key), prefix) : undefined
   }
 })
 
 /** The state of a server, as far as anybody reads it to look. */
-const stateOf = Effect.fnUntraced(function*(
-  { keys, record, tx, values }: Seen,
-  head: Header.Head
+const readState = Effect.fnUntraced(function*(
+  { keys, manifest, tx, values }: ReadContext,
+  header: Header.Head
 ): Effect.fn.Return<Value> {
   const { begin } = Tuple.range([], keys.state)
   const end = Ranges.endOf(keys.state)
   const rows: Array<KeyValue> = []
   let bytes = 0
-  for (let at = begin; bytes <= STATE_BYTES;) {
-    const found = yield* tx.getRange(at, end, { limit: STATE_ROWS, snapshot: true })
-    for (const row of found) bytes += row.key.length - keys.state.length + row.value.length
-    rows.push(...found)
-    if (found.length < STATE_ROWS) break
-    at = Bytes.next(found.at(-1)!.key)
+  for (let position = begin; bytes <= MAX_STATE_BYTES;) {
+    const entries = yield* tx.getRange(position, end, { limit: STATE_ROWS_PER_READ, snapshot: true })
+    for (const row of entries) bytes += row.key.length - keys.state.length + row.value.length
+    rows.push(...entries)
+    if (entries.length < STATE_ROWS_PER_READ) break
+    position = Bytes.next(entries.at(-1)!.key)
   }
-  if (bytes > STATE_BYTES) return { _tag: "TooLarge", bytes }
+  if (bytes > MAX_STATE_BYTES) return { _tag: "TooLarge", bytes }
   if (rows.length === 0) return { _tag: "Unreadable", problem: "it is missing", bytes }
   // A field that a later state version redacts is already a secret before the state is migrated.
-  const mask = record && union(...record.states.slice(head.stateVersion - 1))
-  if (mask === undefined && !values) return { _tag: "Hidden", reason: NO_RECORD, bytes }
-  const plain = Result.try({
+  const mask = manifest && union(...manifest.states.slice(header.stateVersion - 1))
+  if (mask === undefined && !values) return { _tag: "Hidden", reason: NO_MANIFEST, bytes }
+  const decoded = Result.try({
     try: () => plainOf(parseRows(rows, keys.state), []),
     catch: (thrown) =>
       tryOr(() => sanitizeText(String((thrown as { problem?: unknown }).problem ?? thrown)), "it cannot be read")
   })
-  return Result.match(plain, {
+  return Result.match(decoded, {
     onFailure: (problem): Value => ({ _tag: "Unreadable", problem, bytes }),
-    onSuccess: (data) => valueOf(data, bytes, { mask, values })
+    onSuccess: (data) => toDisplayValue(data, bytes, { mask, values })
   })
 })
 
 /** The message under a lock. */
-const lockedRow = (seen: Seen, { attempts = 0, token }: Header.Lock): Effect.Effect<MessageRow | undefined> => {
-  const { begin, end } = Tuple.range([], seen.keys.lockMessage(token))
-  return Effect.map(seen.tx.getRange(begin, end, { snapshot: true }), (rows) =>
+const readLockedMessage = (context: ReadContext, { attempts = 0, token }: Header.Lock): Effect.Effect<MessageRow | undefined> => {
+  const { begin, end } = Tuple.range([], context.keys.lockMessage(token))
+  return Effect.map(context.tx.getRange(begin, end, { snapshot: true }), (rows) =>
     rows.length === 0 ? undefined : {
       id: Buffer.from(token).toString("hex"),
-      ...messageRow(seen, Bytes.concatAll(rows.map(({ value }) => value))),
+      ...decodeMessage(context, Bytes.concatAll(rows.map(({ value }) => value))),
       attempts,
-      unreadableSince: undefined
+      undecodableSince: undefined
     })
 }
 
 /** A server, closely. */
-export const server = Effect.fnUntraced(function*(
+export const getServer = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
   input?: ReadOptions
 ): Effect.fn.Return<ServerDetail, ServerLookupError, Transaction> {
-  const seen = yield* see(name, tuid, yield* Paging.optionsOf(input))
-  const { address, keys, record, tx } = seen
-  const looked = yield* lookAt(tx, address)
+  const context = yield* makeReadContext(name, tuid, yield* Pagination.validateOptions(input))
+  const { address, keys, manifest, tx } = context
+  const summary = yield* readServerSummary(tx, address)
   const bytes = yield* tx.get(keys.head, true)
-  const head = bytes && Result.getOrUndefined(Header.decode(bytes))
+  const header = bytes && Result.getOrUndefined(Header.decode(bytes))
   const waiting = Tuple.range([], keys.waiting)
-  const calls = yield* tx.getRange(waiting.begin, waiting.end, { limit: WAITING_LIMIT, snapshot: true })
+  const calls = yield* tx.getRange(waiting.begin, waiting.end, { limit: MAX_COUNTED_CALLS, snapshot: true })
   return {
-    ...looked.row,
-    state: head && (yield* stateOf(seen, head)),
-    stateVersion: head?.stateVersion,
-    locked: head?.lock && (yield* lockedRow(seen, head.lock)),
+    ...summary.row,
+    state: header && (yield* readState(context, header)),
+    stateVersion: header?.stateVersion,
+    lockedMessage: header?.lock && (yield* readLockedMessage(context, header.lock)),
     waitingCalls: calls.length,
-    wakeAt: readWake(yield* tx.get(keys.wake, true)),
-    definition: record && infoOf(name, record)
+    alarmAt: readWake(yield* tx.get(keys.wake, true)),
+    definition: manifest && toDefinitionInfo(name, manifest)
   }
 })

@@ -22,29 +22,29 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { InvalidOption, NameNotFound, ServerLookupError } from "./errors.ts"
 import { requireDefinition, requireServer } from "./lookup.ts"
-import * as Paging from "./pagination.ts"
-import { atMost, type PageAfter, streamOf } from "./scan.ts"
-import { type Tuid, tuidOf } from "./tupleSyntax.ts"
+import * as Pagination from "./pagination.ts"
+import { capLimit, type PageReader, type ScanPage, streamPages } from "./scan.ts"
+import { type Tuid, toTuidRow } from "./tupleSyntax.ts"
 
 /** The most rows of one page. */
-export const PAGE_LIMIT = 1_000
+export const MAX_PAGE_SIZE = 1_000
 
-const PAGE_DEFAULT = 100
+const DEFAULT_PAGE_SIZE = 100
 
 /** One page looks at so many servers: a transaction ends within its five seconds on a far store, too. */
-const LOOK_LIMIT = 1_000
+const MAX_SCANNED_SERVERS = 1_000
 
 /** And so long: a transaction that begins anew because it was too slow would be so again. */
-const LOOK_MILLIS = 2_000
+const MAX_SCAN_MILLIS = 2_000
 
 /** Looks at servers that are under way at a time. */
-const TOGETHER = 16
+const READ_CONCURRENCY = 16
 
 /** A page ends early when first messages have so many bytes. */
-const PAGE_BYTES = 5_000_000
+const MAX_PAGE_BYTES = 5_000_000
 
 /** Older than this, a message or a lock is one that somebody should look at. */
-const STUCK_MILLIS = 60_000
+const DEFAULT_OLDER_THAN_MILLIS = 60_000
 
 /**
  * Why a server is stuck: its oldest message is old, its lock is held for long, its first message has crashed, nobody that
@@ -53,7 +53,7 @@ const STUCK_MILLIS = 60_000
  * @since 0.1.0
  * @category models
  */
-export type StuckReason = "oldQueue" | "longLock" | "crashing" | "unreadable" | "deadLetters" | "damaged"
+export type StuckReason = "oldMessage" | "longLock" | "crashing" | "undecodable" | "deadLetters" | "damaged"
 
 /**
  * A server, as a list shows it. Times are milliseconds since 1970.
@@ -75,18 +75,18 @@ export interface ServerRow {
    * Messages that were pushed, and those that were taken off the queue: since the server was made, or, of a hosted one, since
    * it had nothing to do.
    */
-  readonly pushed: number
-  readonly taken: number
+  readonly enqueued: number
+  readonly dequeued: number
   /** When the first message that waits was sent, by its sender's clock. */
   readonly oldestAt: number | undefined
   /** How often handling the first message failed. */
   readonly attempts: number
   /** Since when nobody can read the first message. */
-  readonly unreadableSince: number | undefined
-  readonly lock: LockRow | undefined
+  readonly undecodableSince: number | undefined
+  readonly lock: LockInfo | undefined
   readonly deadLetters: number
   readonly timers: number
-  readonly keys: number
+  readonly idempotencyKeys: number
   readonly stuck: ReadonlyArray<StuckReason>
   /** What cannot be read of it. */
   readonly problems: ReadonlyArray<string>
@@ -98,7 +98,7 @@ export interface ServerRow {
  * @since 0.1.0
  * @category models
  */
-export interface LockRow {
+export interface LockInfo {
   readonly tag: string
   readonly kind: MessageKind
   readonly since: number
@@ -107,25 +107,12 @@ export interface LockRow {
 }
 
 /**
- * A page of servers. `looked` is how many it looked at; `next` is where the following page begins, `undefined` after the
- * last one. A page can be empty and not be the last one.
- *
- * @since 0.1.0
- * @category models
- */
-export interface ServerPage {
-  readonly servers: ReadonlyArray<ServerRow>
-  readonly looked: number
-  readonly next: string | undefined
-}
-
-/**
  * Which servers a page shows.
  *
  * @since 0.1.0
  * @category models
  */
-export interface ServerOptions {
+export interface ServerListOptions {
   /** Those of one definition. */
   readonly server?: string | undefined
   /** Those whose tuids begin with these elements. */
@@ -140,38 +127,38 @@ export interface ServerOptions {
    * How many servers the page looks at, whatever it finds: 1 to 1,000; 1,000 if absent. On a file that another process
    * writes to without a pause, only a short transaction sees one state to its end: give few, and go on with `after`.
    */
-  readonly look?: number | undefined
+  readonly scanLimit?: number | undefined
   /** The `next` of the page before. */
-  readonly after?: string | undefined
+  readonly cursor?: string | undefined
 }
 
-const RECORDS = Symbol("effect-dgen/inspect/records")
+const MANIFEST_CACHE = Symbol("effect-dgen/admin/manifests")
 
 /** The record of a definition; each is read once in a transaction. */
-export const recordOf = (
+export const readManifest = (
   tx: Attempt,
   name: string
 ): Effect.Effect<DefinitionRecord | undefined> => {
-  const known = tx.getLocal<Map<string, DefinitionRecord | undefined>>(RECORDS) ?? new Map()
-  if (known.has(name)) return Effect.succeed(known.get(name))
+  const cache = tx.getLocal<Map<string, DefinitionRecord | undefined>>(MANIFEST_CACHE) ?? new Map()
+  if (cache.has(name)) return Effect.succeed(cache.get(name))
   return Effect.map(tx.get(recordKey(tx.prefix, name), true), (bytes) => {
-    const record = decode(bytes)
-    known.set(name, record)
-    tx.setLocal(RECORDS, known)
-    return record
+    const manifest = decode(bytes)
+    cache.set(name, manifest)
+    tx.setLocal(MANIFEST_CACHE, cache)
+    return manifest
   })
 }
 
 /** The keys of a server, for operations that do not wake it and so need not know whether it is hosted. */
-export const bareKeys = (tx: Attempt, { name, tuid }: Address): ServerKeys =>
+export const serverKeysFor = (tx: Attempt, { name, tuid }: Address): ServerKeys =>
   new ServerKeys(tx.prefix, tuid, { name, hosted: false })
 
 /** Validates the two arguments that address a server. */
-export const checkAddress = (name: string, tuid: Tuple.Tuple): Effect.Effect<Address, InvalidOption> => {
+export const validateAddress = (name: string, tuid: Tuple.Tuple): Effect.Effect<Address, InvalidOption> => {
   const nameProblem = validateDefinitionName(name)
-  if (nameProblem !== undefined) return Paging.refuse("definition", nameProblem)
+  if (nameProblem !== undefined) return Pagination.invalidOption("definition", nameProblem)
   const problem = problemOfTuid(tuid)
-  return problem === undefined ? Effect.succeed({ name, tuid }) : Paging.refuse("tuid", `cannot be used: ${problem}`)
+  return problem === undefined ? Effect.succeed({ name, tuid }) : Pagination.invalidOption("tuid", `cannot be used: ${problem}`)
 }
 
 /** The address of a server that exists. */
@@ -180,23 +167,23 @@ export const findServer = (
   name: string,
   tuid: Tuple.Tuple
 ): Effect.Effect<Address, ServerLookupError> =>
-  Effect.tap(checkAddress(name, tuid), (address) => requireServer(tx, address))
+  Effect.tap(validateAddress(name, tuid), (address) => requireServer(tx, address))
 
 /** A server, and how many bytes were read of it. */
-interface Looked {
+interface ServerSummary {
   readonly row: ServerRow
   readonly bytes: number
 }
 
 /** Reads the summary of a server that exists. */
-export const lookAt = Effect.fnUntraced(function*(
+export const readServerSummary = Effect.fnUntraced(function*(
   tx: Attempt,
   address: Address,
-  olderMillis: number = STUCK_MILLIS
-): Effect.fn.Return<Looked> {
-  const keys = bareKeys(tx, address)
+  olderThanMillis: number = DEFAULT_OLDER_THAN_MILLIS
+): Effect.fn.Return<ServerSummary> {
+  const keys = serverKeysFor(tx, address)
   const counter = (key: Uint8Array) => Effect.map(tx.get(key, true), Counters.read)
-  const [head, [first], pushed, taken, dead, timers, keyed] = yield* Effect.all([
+  const [header, [firstMessage], enqueued, dequeued, deadLetters, timers, idempotencyKeys] = yield* Effect.all([
     tx.get(keys.head, true),
     Queue.peek(tx, keys, 1),
     counter(keys.push),
@@ -205,183 +192,180 @@ export const lookAt = Effect.fnUntraced(function*(
     counter(keys.timerCount),
     counter(keys.keyed.count)
   ], { concurrency: "unbounded" })
-  const record = yield* recordOf(tx, address.name)
-  const row = rowOf(
+  const manifest = yield* readManifest(tx, address.name)
+  const row = toServerRow(
     {
       server: address.name,
-      tuid: tuidOf(address.tuid),
-      hosted: record?.hosted,
-      hasState: head !== undefined,
-      pushed,
-      taken,
-      deadLetters: dead,
+      tuid: toTuidRow(address.tuid),
+      hosted: manifest?.hosted,
+      hasState: header !== undefined,
+      enqueued,
+      dequeued,
+      deadLetters,
       timers,
-      keys: keyed
+      idempotencyKeys
     },
-    head,
-    first
+    header,
+    firstMessage
   )
-  return { row: { ...row, stuck: stuckBy(row, tx.timeMillis - olderMillis) }, bytes: first?.bytes.length ?? 0 }
+  return { row: { ...row, stuck: findStuckReasons(row, tx.timeMillis - olderThanMillis) }, bytes: firstMessage?.bytes.length ?? 0 }
 })
 
-type Counted = Pick<
+type BaseFields = Pick<
   ServerRow,
-  "tuid" | "server" | "hosted" | "hasState" | "pushed" | "taken" | "deadLetters" | "timers" | "keys"
+  "tuid" | "server" | "hosted" | "hasState" | "enqueued" | "dequeued" | "deadLetters" | "timers" | "idempotencyKeys"
 >
 
-const rowOf = (counted: Counted, bytes: Uint8Array | undefined, first: Queue.Item | undefined): ServerRow => {
+const toServerRow = (base: BaseFields, bytes: Uint8Array | undefined, firstMessage: Queue.Item | undefined): ServerRow => {
   const problems: Array<string> = []
   const decoded = bytes === undefined ? undefined : Header.decode(bytes)
   if (decoded !== undefined && Result.isFailure(decoded)) problems.push(decoded.failure)
-  const head = decoded && Result.getOrUndefined(decoded)
-  const envelope = first && Envelopes.decode(first.message)
+  const header = decoded && Result.getOrUndefined(decoded)
+  const envelope = firstMessage && Envelopes.decode(firstMessage.message)
   if (envelope !== undefined && Result.isFailure(envelope)) problems.push(`the first message: ${envelope.failure}`)
-  const sent = (envelope && Result.getOrUndefined(envelope)?.millis) ?? 0
-  const lock = head?.lock
+  const sentMillis = (envelope && Result.getOrUndefined(envelope)?.millis) ?? 0
+  const lock = header?.lock
   return {
-    ...counted,
-    queueLength: counted.pushed - counted.taken + (head === undefined ? 0 : Header.kept(head)),
-    oldestAt: sent === 0 ? undefined : sent,
-    attempts: first?.attempts ?? 0,
-    unreadableSince: first?.firstSeenMillis,
+    ...base,
+    queueLength: base.enqueued - base.dequeued + (header === undefined ? 0 : Header.kept(header)),
+    oldestAt: sentMillis === 0 ? undefined : sentMillis,
+    attempts: firstMessage?.attempts ?? 0,
+    undecodableSince: firstMessage?.firstSeenMillis,
     lock: lock && { tag: sanitizeText(lock.tag), kind: lock.kind, since: lock.millis, attempts: lock.attempts },
     stuck: [],
     problems
   }
 }
 
-const stuckBy = (row: ServerRow, beforeMillis: number): ReadonlyArray<StuckReason> => {
+const findStuckReasons = (row: ServerRow, cutoffMillis: number): ReadonlyArray<StuckReason> => {
   const reasons: ReadonlyArray<readonly [StuckReason, boolean]> = [
-    ["oldQueue", row.oldestAt !== undefined && row.oldestAt <= beforeMillis],
-    ["longLock", row.lock !== undefined && row.lock.since <= beforeMillis],
+    ["oldMessage", row.oldestAt !== undefined && row.oldestAt <= cutoffMillis],
+    ["longLock", row.lock !== undefined && row.lock.since <= cutoffMillis],
     ["crashing", row.attempts > 0],
-    ["unreadable", row.unreadableSince !== undefined],
+    ["undecodable", row.undecodableSince !== undefined],
     ["deadLetters", row.deadLetters > 0],
     ["damaged", row.problems.length > 0]
   ]
-  return reasons.flatMap(([reason, holds]) => holds ? [reason] : [])
+  return reasons.flatMap(([reason, applies]) => applies ? [reason] : [])
 }
 
 /** Some addresses, and where the scan continues. */
-interface Found {
+interface AddressBatch {
   readonly addresses: ReadonlyArray<Address>
-  readonly looked: number
+  readonly scanned: number
   readonly next: Uint8Array | undefined
 }
 
 /** At most `limit` steps of a scan over the servers in a range. It seeks to the tuids with `prefix` in each definition. */
-const scan = Effect.fnUntraced(function*(
+const scanAddresses = Effect.fnUntraced(function*(
   tx: Attempt,
   { begin, end }: Tuple.KeyRange,
   prefix: Tuple.Tuple,
   limit: number
-): Effect.fn.Return<Found> {
+): Effect.fn.Return<AddressBatch> {
   const addresses: Array<Address> = []
-  let looked = 0
-  let at = begin
+  let scanned = 0
+  let position = begin
   for (let step = 0; step < limit; step++) {
-    const found = yield* firstServer(tx, { begin: at, end })
-    if (found === undefined) return { addresses, looked, next: undefined }
+    const found = yield* firstServer(tx, { begin: position, end })
+    if (found === undefined) return { addresses, scanned, next: undefined }
     const { address, key, next } = found
-    const seek = address && seekFrom(key, Tuple.pack([address.name], serversPrefix(tx.prefix)), prefix)
-    at = seek ?? next
-    if (Tuple.compareBytes(at, end) > 0) at = end
+    const seek = address && seekToPrefix(key, Tuple.pack([address.name], serversPrefix(tx.prefix)), prefix)
+    position = seek ?? next
+    if (Tuple.compareBytes(position, end) > 0) position = end
     if (seek !== undefined) continue
-    looked++
+    scanned++
     if (address !== undefined) addresses.push(address)
   }
-  return { addresses, looked, next: at }
+  return { addresses, scanned, next: position }
 })
 
 /** Where a scan continues after a key of a definition whose tuid lacks `prefix`; `undefined` if the tuid has it. */
-const seekFrom = (key: Uint8Array, definition: Uint8Array, prefix: Tuple.Tuple): Uint8Array | undefined => {
+const seekToPrefix = (key: Uint8Array, definition: Uint8Array, prefix: Tuple.Tuple): Uint8Array | undefined => {
   const { begin, end } = Ranges.nestedSubtree(prefix, definition)
   if (Tuple.compareBytes(key, begin) < 0) return begin
   return Tuple.compareBytes(key, end) < 0 ? undefined : Ranges.endOf(definition)
 }
 
-interface Checked {
+interface ValidatedListOptions {
   readonly limit: number
-  readonly look: number
-  readonly olderMillis: number
+  readonly scanLimit: number
+  readonly olderThanMillis: number
   readonly server: string | undefined
   readonly prefix: Tuple.Tuple | undefined
   readonly stuck: boolean
-  readonly after: string | undefined
+  readonly cursor: string | undefined
 }
 
-const check = Effect.fnUntraced(function*(input: ServerOptions | undefined): Effect.fn.Return<Checked, InvalidOption> {
-  const { after, limit, look, olderThan, prefix, server, stuck = false } = yield* Paging.optionsOf(input)
+const validateListOptions = Effect.fnUntraced(function*(input: ServerListOptions | undefined): Effect.fn.Return<ValidatedListOptions, InvalidOption> {
+  const { cursor, limit, scanLimit, olderThan, prefix, server, stuck = false } = yield* Pagination.validateOptions(input)
   if (server !== undefined && validateDefinitionName(server) !== undefined) {
-    return yield* Paging.refuse("server", "must be the name of a definition")
+    return yield* Pagination.invalidOption("server", "must be the name of a definition")
   }
   if (prefix !== undefined) {
     const packed = Array.isArray(prefix) ? Tuple.packResult(prefix) : undefined
     if (packed === undefined || Result.isFailure(packed)) {
-      return yield* Paging.refuse("prefix", "must be the first elements of tuids, such as [\"cart\"]")
+      return yield* Pagination.invalidOption("prefix", "must be the first elements of tuids, such as [\"cart\"]")
     }
   }
   return {
-    limit: yield* Paging.limitOf(limit, PAGE_DEFAULT, PAGE_LIMIT),
-    look: yield* Paging.limitOf(look, LOOK_LIMIT, LOOK_LIMIT, "look"),
-    olderMillis: yield* Paging.millisOf("olderThan", olderThan, STUCK_MILLIS),
+    limit: yield* Pagination.validateLimit(limit, DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE),
+    scanLimit: yield* Pagination.validateLimit(scanLimit, MAX_SCANNED_SERVERS, MAX_SCANNED_SERVERS, "scanLimit"),
+    olderThanMillis: yield* Pagination.validateDuration("olderThan", olderThan, DEFAULT_OLDER_THAN_MILLIS),
     server,
     prefix,
     stuck: stuck === true,
-    after
+    cursor
   }
 })
 
 /** A page of servers. */
-export const servers = (
-  input?: ServerOptions
-): Effect.Effect<ServerPage, InvalidOption | NameNotFound, Transaction> =>
-  Effect.flatMap(CurrentAttempt, (tx) => Effect.flatMap(check(input), (checked) => pageOf(tx, checked)))
+export const listServers = (
+  input?: ServerListOptions
+): Effect.Effect<ScanPage<ServerRow>, InvalidOption | NameNotFound, Transaction> =>
+  Effect.flatMap(CurrentAttempt, (tx) => Effect.flatMap(validateListOptions(input), (options) => readServerPage(tx, options)))
 
-const pageOf = Effect.fnUntraced(function*(
+const readServerPage = Effect.fnUntraced(function*(
   tx: Attempt,
-  checked: Checked
-): Effect.fn.Return<ServerPage, InvalidOption | NameNotFound> {
-  const { prefix = [], server, stuck } = checked
+  options: ValidatedListOptions
+): Effect.fn.Return<ScanPage<ServerRow>, InvalidOption | NameNotFound> {
+  const { prefix = [], server, stuck } = options
   if (server !== undefined) yield* requireDefinition(tx, server)
-  const under = serversPrefix(tx.prefix)
+  const keyPrefix = serversPrefix(tx.prefix)
   const range = server === undefined
-    ? Ranges.descendants(under)
-    : Ranges.nestedSubtree(prefix, Tuple.pack([server], under))
-  let at: Uint8Array | undefined = yield* Paging.beginOf(range, under, checked.after)
-  const found: Array<ServerRow> = []
-  let looked = 0
+    ? Ranges.descendants(keyPrefix)
+    : Ranges.nestedSubtree(prefix, Tuple.pack([server], keyPrefix))
+  let position: Uint8Array | undefined = yield* Pagination.decodeCursor(range, keyPrefix, options.cursor)
+  const items: Array<ServerRow> = []
+  let scanned = 0
   let bytes = 0
-  const until = (yield* Clock.currentTimeMillis) + LOOK_MILLIS
-  while (at !== undefined && found.length < checked.limit && looked < checked.look && bytes < PAGE_BYTES) {
-    if ((yield* Clock.currentTimeMillis) > until) break
-    const limit = Math.min(TOGETHER, checked.limit - found.length, checked.look - looked)
-    const some: Found = yield* scan(tx, { begin: at, end: range.end }, prefix, limit)
-    const seen = yield* Effect.forEach(some.addresses, (address) => lookAt(tx, address, checked.olderMillis), {
-      concurrency: TOGETHER
+  const deadline = (yield* Clock.currentTimeMillis) + MAX_SCAN_MILLIS
+  while (position !== undefined && items.length < options.limit && scanned < options.scanLimit && bytes < MAX_PAGE_BYTES) {
+    if ((yield* Clock.currentTimeMillis) > deadline) break
+    const limit = Math.min(READ_CONCURRENCY, options.limit - items.length, options.scanLimit - scanned)
+    const batch: AddressBatch = yield* scanAddresses(tx, { begin: position, end: range.end }, prefix, limit)
+    const summaries = yield* Effect.forEach(batch.addresses, (address) => readServerSummary(tx, address, options.olderThanMillis), {
+      concurrency: READ_CONCURRENCY
     })
-    for (const one of seen) {
-      bytes += one.bytes
-      if (!stuck || one.row.stuck.length > 0) found.push(one.row)
+    for (const summary of summaries) {
+      bytes += summary.bytes
+      if (!stuck || summary.row.stuck.length > 0) items.push(summary.row)
     }
-    looked += some.looked
-    at = some.next
+    scanned += batch.scanned
+    position = batch.next
   }
-  return { servers: found, looked, next: at === undefined ? undefined : Paging.cursorAt(at, under) }
+  return { items, scanned, cursor: position === undefined ? undefined : Pagination.encodeCursor(position, keyPrefix) }
 })
 
 /** A page as a walk needs it. */
-export const walked =
-  (input?: ServerOptions): PageAfter<ServerRow, InvalidOption | NameNotFound> => (limit, after, look) =>
-    Effect.map(
-      servers({
-        ...input,
-        limit: atMost(input?.limit, limit),
-        look: atMost(input?.look, look),
-        after: after ?? input?.after
-      }),
-      ({ looked, next, servers }) => ({ rows: servers, looked, next })
-    )
+export const serverPageReader =
+  (input?: ServerListOptions): PageReader<ServerRow, InvalidOption | NameNotFound> => (limit, cursor, scanLimit) =>
+    listServers({
+      ...input,
+      limit: capLimit(input?.limit, limit),
+      scanLimit: capLimit(input?.scanLimit, scanLimit),
+      cursor: cursor ?? input?.cursor
+    })
 
 /** All servers that are meant, page by page. */
-export const allRows = (input?: ServerOptions) => streamOf(PAGE_DEFAULT, walked(input))
+export const listAllServers = (input?: ServerListOptions) => streamPages(DEFAULT_PAGE_SIZE, serverPageReader(input))

@@ -16,16 +16,16 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { InvalidOption } from "./errors.ts"
 import { definitionsPrefix } from "./lookup.ts"
-import * as Paging from "./pagination.ts"
-import { type DefinitionInfo, infoOf } from "./serverDetail.ts"
-import { recordOf } from "./serverList.ts"
+import * as Pagination from "./pagination.ts"
+import { type DefinitionInfo, toDefinitionInfo } from "./serverDetail.ts"
+import { readManifest } from "./serverList.ts"
 
 /** So many are counted of each kind. */
-const COUNT_LIMIT = 1_000
+const MAX_COUNT = 1_000
 
 /** Definitions and hosts of one look. */
-const NAMES_LIMIT = 200
-const HOSTS_LIMIT = 1_000
+const MAX_DEFINITIONS = 200
+const MAX_HOSTS = 1_000
 
 /**
  * How many there are; with `isAtLeast` there may be more.
@@ -51,12 +51,12 @@ export interface DefinitionRow {
   /** Servers that have a state. */
   readonly servers: Count
   /** Hosted servers that have something to do. */
-  readonly working: Count
+  readonly ready: Count
   /** How often hosted servers were given something to do: of two looks, the difference is how fast. */
-  readonly rings: number
+  readonly notifications: number
   /** Hosted servers that wait for a time, and the first of these times. */
-  readonly sleeping: Count
-  readonly nextWakeAt: number | undefined
+  readonly alarms: Count
+  readonly nextAlarmAt: number | undefined
   /** The processes that host it. */
   readonly hosts: number
 }
@@ -71,7 +71,7 @@ export interface Stats {
   readonly at: number
   readonly definitions: ReadonlyArray<DefinitionRow>
   /** Where the definitions go on, if there are more. */
-  readonly next: string | undefined
+  readonly cursor: string | undefined
   readonly hosts: ReadonlyArray<HostRow>
 }
 
@@ -84,23 +84,23 @@ export interface Stats {
 export interface HostRow {
   readonly id: string
   /** Counts up while the process lives: one that does not is dead, or stands still. */
-  readonly beat: number
+  readonly heartbeat: number
   readonly definitions: ReadonlyArray<string>
 }
 
-const countOf = (tx: Attempt, prefix: Uint8Array): Effect.Effect<Count> => {
+const countKeys = (tx: Attempt, prefix: Uint8Array): Effect.Effect<Count> => {
   const { begin, end } = Tuple.range([], prefix)
-  return Effect.map(tx.getRange(begin, end, { limit: COUNT_LIMIT + 1, snapshot: true }), (rows) => ({
-    count: Math.min(COUNT_LIMIT, rows.length),
-    isAtLeast: rows.length > COUNT_LIMIT
+  return Effect.map(tx.getRange(begin, end, { limit: MAX_COUNT + 1, snapshot: true }), (rows) => ({
+    count: Math.min(MAX_COUNT, rows.length),
+    isAtLeast: rows.length > MAX_COUNT
   }))
 }
 
-const hostsOf = (tx: Attempt): Effect.Effect<ReadonlyArray<HostRow>> => {
+const readHosts = (tx: Attempt): Effect.Effect<ReadonlyArray<HostRow>> => {
   const prefix = Tuple.pack(["h"], libraryPrefix(tx.prefix))
   const { begin, end } = Tuple.range([], prefix)
   return Effect.map(
-    tx.getRange(begin, end, { limit: HOSTS_LIMIT, snapshot: true }),
+    tx.getRange(begin, end, { limit: MAX_HOSTS, snapshot: true }),
     (rows) =>
       rows.flatMap(({ key, value }): ReadonlyArray<HostRow> => {
         const data = Result.getOrUndefined(unpackValue(value))
@@ -108,7 +108,7 @@ const hostsOf = (tx: Attempt): Effect.Effect<ReadonlyArray<HostRow>> => {
         const names = (data[1] as Array<unknown>).filter((name): name is string => typeof name === "string")
         return [{
           id: Buffer.from(key.subarray(prefix.length)).toString("hex"),
-          beat: data[0],
+          heartbeat: data[0],
           definitions: names
         }]
       })
@@ -116,69 +116,69 @@ const hostsOf = (tx: Attempt): Effect.Effect<ReadonlyArray<HostRow>> => {
 }
 
 /** The names of the definitions that have anything, from a key on. */
-const namesFrom = Effect.fnUntraced(function*(tx: Attempt, from: Uint8Array) {
+const scanDefinitionNames = Effect.fnUntraced(function*(tx: Attempt, from: Uint8Array) {
   const prefix = definitionsPrefix(tx.prefix)
   const { end } = Tuple.range([], prefix)
   const names: Array<string> = []
-  let at = from
-  for (let looked = 0; looked < NAMES_LIMIT; looked++) {
-    const [row] = yield* tx.getRange(at, end, { limit: 1, snapshot: true })
+  let position = from
+  for (let reads = 0; reads < MAX_DEFINITIONS; reads++) {
+    const [row] = yield* tx.getRange(position, end, { limit: 1, snapshot: true })
     if (row === undefined) return { names, next: undefined }
     const [name] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
-    if (typeof name !== "string") at = Bytes.next(row.key)
+    if (typeof name !== "string") position = Bytes.next(row.key)
     else {
       names.push(name)
-      at = Ranges.endOf(Tuple.pack([name], prefix))
+      position = Ranges.endOf(Tuple.pack([name], prefix))
     }
   }
-  return { names, next: Paging.cursorAt(at, prefix) }
+  return { names, next: Pagination.encodeCursor(position, prefix) }
 })
 
-const rowOf = Effect.fnUntraced(function*(
+const readDefinitionRow = Effect.fnUntraced(function*(
   tx: Attempt,
   name: string,
   hosts: ReadonlyArray<HostRow>
 ): Effect.fn.Return<DefinitionRow> {
   const indexes = indexesOf(tx.prefix, name)
-  const bells = Tuple.range([], indexes.bells)
-  const wakes = Tuple.range([], indexes.wakes)
-  const [record, servers, working, sleeping, rung, [wake]] = yield* Effect.all([
-    recordOf(tx, name),
-    countOf(tx, indexes.list),
-    countOf(tx, indexes.work),
-    countOf(tx, indexes.wakes),
-    tx.getRange(bells.begin, bells.end, { limit: BELLS, snapshot: true }),
-    tx.getRange(wakes.begin, wakes.end, { limit: 1, snapshot: true })
+  const watchKeyRange = Tuple.range([], indexes.bells)
+  const alarmRange = Tuple.range([], indexes.wakes)
+  const [manifest, servers, ready, alarms, watchKeys, [firstAlarm]] = yield* Effect.all([
+    readManifest(tx, name),
+    countKeys(tx, indexes.list),
+    countKeys(tx, indexes.work),
+    countKeys(tx, indexes.wakes),
+    tx.getRange(watchKeyRange.begin, watchKeyRange.end, { limit: BELLS, snapshot: true }),
+    tx.getRange(alarmRange.begin, alarmRange.end, { limit: 1, snapshot: true })
   ], { concurrency: "unbounded" })
-  const next = wake && Result.getOrUndefined(Tuple.unpackResult(wake.key, indexes.wakes.length))?.[0]
+  const nextAlarmMillis = firstAlarm && Result.getOrUndefined(Tuple.unpackResult(firstAlarm.key, indexes.wakes.length))?.[0]
   return {
     name,
-    definition: record && infoOf(name, record),
+    definition: manifest && toDefinitionInfo(name, manifest),
     servers,
-    working,
-    sleeping,
-    rings: rung.reduce((sum, { value }) => sum + Counters.read(value), 0),
-    nextWakeAt: typeof next === "number" ? next : undefined,
+    ready,
+    alarms,
+    notifications: watchKeys.reduce((sum, { value }) => sum + Counters.read(value), 0),
+    nextAlarmAt: typeof nextAlarmMillis === "number" ? nextAlarmMillis : undefined,
     hosts: hosts.filter(({ definitions }) => definitions.includes(name)).length
   }
 })
 
 /** A tenant at a glance. */
 export const stats = Effect.fnUntraced(function*(
-  input?: { readonly after?: string | undefined }
+  input?: { readonly cursor?: string | undefined }
 ): Effect.fn.Return<Stats, InvalidOption, Transaction> {
-  const { after } = yield* Paging.optionsOf(input)
+  const options = yield* Pagination.validateOptions(input)
   const tx = yield* CurrentAttempt
   const prefix = definitionsPrefix(tx.prefix)
-  const from = yield* Paging.beginOf(Tuple.range([], prefix), prefix, after)
-  const [hosts, { names, next }] = yield* Effect.all([
-    hostsOf(tx),
-    namesFrom(tx, from)
+  const from = yield* Pagination.decodeCursor(Tuple.range([], prefix), prefix, options.cursor)
+  const [hosts, { names, next: cursor }] = yield* Effect.all([
+    readHosts(tx),
+    scanDefinitionNames(tx, from)
   ], { concurrency: "unbounded" })
   return {
     at: tx.timeMillis,
-    definitions: yield* Effect.forEach(names, (name) => rowOf(tx, name, hosts), { concurrency: 8 }),
-    next,
+    definitions: yield* Effect.forEach(names, (name) => readDefinitionRow(tx, name, hosts), { concurrency: 8 }),
+    cursor,
     hosts
   }
 })

@@ -27,13 +27,13 @@ export interface Tuid {
   readonly elements: ReadonlyArray<unknown>
 }
 
-export const tuidOf = (tuid: Tuple.Tuple): Tuid => ({ text: textOf(tuid), elements: tuid.map(jsonOf) })
+export const toTuidRow = (tuid: Tuple.Tuple): Tuid => ({ text: formatElement(tuid), elements: tuid.map(elementToJson) })
 
 /** Characters that a terminal obeys, or that reorder and break lines: JSON has them escaped. */
 // oxlint-disable-next-line no-control-regex
 const UNPRINTABLE = /[\u007f-\u009f\u00ad\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb]/g
 
-const quoted = (text: string): string =>
+const quote = (text: string): string =>
   JSON.stringify(text).replace(
     UNPRINTABLE,
     (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`
@@ -41,116 +41,116 @@ const quoted = (text: string): string =>
 
 const hex = (bytes: Uint8Array): string => Buffer.from(bytes).toString("hex")
 
-const numberText = (value: number): string => Object.is(value, -0) ? "-0" : String(value)
+const formatNumber = (value: number): string => Object.is(value, -0) ? "-0" : String(value)
 
-const floatText = ({ nanBits, value }: Tuple.Double | Tuple.Float): string =>
-  nanBits === undefined ? numberText(value) : `0x${nanBits.toString(16)}`
+const formatFloat = ({ nanBits, value }: Tuple.Double | Tuple.Float): string =>
+  nanBits === undefined ? formatNumber(value) : `0x${nanBits.toString(16)}`
 
 /** An element, or a tuple, as a text. */
-export const textOf = (element: Tuple.Element): string => {
+export const formatElement = (element: Tuple.Element): string => {
   if (element === null || typeof element === "boolean") return String(element)
-  if (typeof element === "string") return quoted(element)
+  if (typeof element === "string") return quote(element)
   if (typeof element === "bigint") return String(element)
   if (typeof element === "number") {
     // beyond these a number is a double, whose digits would be read as an integer's
     return Number.isSafeInteger(element) || (Number.isFinite(element) && !Number.isInteger(element))
-      ? numberText(element)
-      : `double(${numberText(element)})`
+      ? formatNumber(element)
+      : `double(${formatNumber(element)})`
   }
-  if (element instanceof Tuple.Double) return `double(${floatText(element)})`
-  if (element instanceof Tuple.Float) return `float(${floatText(element)})`
+  if (element instanceof Tuple.Double) return `double(${formatFloat(element)})`
+  if (element instanceof Tuple.Float) return `float(${formatFloat(element)})`
   if (element instanceof Tuple.Uuid) return `uuid(${hex(element.bytes)})`
   if (element instanceof Tuple.Versionstamp) {
     return `versionstamp(${hex(element.bytes)}${element.userVersion.toString(16).padStart(4, "0")})`
   }
   if (element instanceof Uint8Array) return `0x${hex(element)}`
-  return `[${element.map(textOf).join(",")}]`
+  return `[${element.map(formatElement).join(",")}]`
 }
 
 /** An element as JSON has it, where it can. */
-export const jsonOf = (element: Tuple.Element): unknown => {
+export const elementToJson = (element: Tuple.Element): unknown => {
   if (element === null || typeof element === "boolean" || typeof element === "string") return element
   if (typeof element === "number" && Number.isFinite(element) && !Object.is(element, -0)) return element
-  return Array.isArray(element) ? element.map(jsonOf) : { text: textOf(element) }
+  return Array.isArray(element) ? element.map(elementToJson) : { text: formatElement(element) }
 }
 
 const TOKEN =
   /\s*(?:("(?:[^"\\]|\\.)*")|0x((?:[0-9a-f]{2})*)|(double|float|uuid|versionstamp)\(([^()]{0,64})\)|(-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?|true|false|null)|([[\],]))\s*/y
 
 /** Deeper than a tuple can be. */
-const DEPTH_LIMIT = 100
+const MAX_DEPTH = 100
 
 /** More than a key can hold, however it is written. */
-const TEXT_LIMIT_CHARS = 100_000
+const MAX_INPUT_CHARS = 100_000
 
-class Unreadable extends Error {}
+class ParseError extends Error {}
 
 /** Reads one text. */
-class Reader {
-  #at = 0
+class ElementParser {
+  #offset = 0
   readonly #text: string
 
   constructor(text: string) {
     this.#text = text
   }
 
-  whole(): Tuple.Element {
-    const element = this.#element(this.#next(), 0)
-    if (this.#at < this.#text.length) throw new Unreadable(`something follows at character ${this.#at + 1}`)
+  parse(): Tuple.Element {
+    const element = this.#element(this.#nextToken(), 0)
+    if (this.#offset < this.#text.length) throw new ParseError(`something follows at character ${this.#offset + 1}`)
     return element
   }
 
-  #next(): RegExpExecArray {
-    TOKEN.lastIndex = this.#at
+  #nextToken(): RegExpExecArray {
+    TOKEN.lastIndex = this.#offset
     const token = TOKEN.exec(this.#text)
-    if (token === null) throw new Unreadable(`it cannot be read from character ${this.#at + 1} on`)
-    this.#at = TOKEN.lastIndex
+    if (token === null) throw new ParseError(`it cannot be read from character ${this.#offset + 1} on`)
+    this.#offset = TOKEN.lastIndex
     return token
   }
 
   #element(token: RegExpExecArray, depth: number): Tuple.Element {
-    const [, text, bytes, kind, inner, plain, mark] = token
+    const [, text, bytes, kind, inner, literal, punctuation] = token
     if (text !== undefined) return JSON.parse(text)
     if (bytes !== undefined) return new Uint8Array(Buffer.from(bytes, "hex"))
-    if (kind !== undefined) return special(kind, inner!)
-    if (plain !== undefined) return plainOf(plain)
-    if (mark !== "[" || depth >= DEPTH_LIMIT) throw new Unreadable(`it cannot be read at character ${this.#at}`)
+    if (kind !== undefined) return parseTypedLiteral(kind, inner!)
+    if (literal !== undefined) return parseLiteral(literal)
+    if (punctuation !== "[" || depth >= MAX_DEPTH) throw new ParseError(`it cannot be read at character ${this.#offset}`)
     return this.#items(depth)
   }
 
   #items(depth: number): Tuple.Tuple {
     const items: Array<Tuple.Element> = []
-    let token = this.#next()
+    let token = this.#nextToken()
     if (token[6] === "]") return items
     for (;;) {
       items.push(this.#element(token, depth + 1))
-      const [, , , , , , mark] = this.#next()
-      if (mark === "]") return items
-      if (mark !== ",") throw new Unreadable(`a comma is missing at character ${this.#at}`)
-      token = this.#next()
+      const [, , , , , , punctuation] = this.#nextToken()
+      if (punctuation === "]") return items
+      if (punctuation !== ",") throw new ParseError(`a comma is missing at character ${this.#offset}`)
+      token = this.#nextToken()
     }
   }
 }
 
-const plainOf = (text: string): Tuple.Element => {
+const parseLiteral = (text: string): Tuple.Element => {
   if (/^-?\d+$/.test(text) && text !== "-0" && !Number.isSafeInteger(Number(text))) return BigInt(text)
   return JSON.parse(text)
 }
 
 const NUMBER = /^(-?\d+(\.\d+)?(e[+-]?\d+)?|NaN|-?Infinity)$/i
 
-const special = (kind: string, inner: string): Tuple.Element => {
+const parseTypedLiteral = (kind: string, inner: string): Tuple.Element => {
   if (kind === "double" || kind === "float") {
     if (/^0x[0-9a-f]+$/.test(inner)) {
       return kind === "double" ? Tuple.Double.fromBits(BigInt(inner)) : Tuple.Float.fromBits(Number(inner))
     }
-    if (!NUMBER.test(inner)) throw new Unreadable(`${kind}(...) takes a number`)
+    if (!NUMBER.test(inner)) throw new ParseError(`${kind}(...) takes a number`)
     return kind === "double" ? new Tuple.Double(Number(inner)) : new Tuple.Float(Number(inner))
   }
   const bytes = new Uint8Array(Buffer.from(inner, "hex"))
   const length = kind === "uuid" ? 16 : 12
   if (bytes.length !== length || inner.length !== 2 * length) {
-    throw new Unreadable(`${kind}(...) takes ${2 * length} hexadecimal digits`)
+    throw new ParseError(`${kind}(...) takes ${2 * length} hexadecimal digits`)
   }
   if (kind === "uuid") return new Tuple.Uuid(bytes)
   return new Tuple.Versionstamp(bytes.slice(0, 10), new DataView(bytes.buffer).getUint16(10))
@@ -160,20 +160,20 @@ const special = (kind: string, inner: string): Tuple.Element => {
 export const parseElement = (text: string): Result.Result<Tuple.Element, string> =>
   Result.try({
     try: () => {
-      if (typeof text !== "string" || text.length > TEXT_LIMIT_CHARS) throw new Unreadable("it is too long")
-      return new Reader(text).whole()
+      if (typeof text !== "string" || text.length > MAX_INPUT_CHARS) throw new ParseError("it is too long")
+      return new ElementParser(text).parse()
     },
-    catch: (thrown) => thrown instanceof Unreadable ? thrown.message : "it cannot be read"
+    catch: (thrown) => thrown instanceof ParseError ? thrown.message : "it cannot be read"
   })
 
 /**
  * The same of what people type: a text that is none of the forms is a string. So is a number that `textOf` would write
  * differently, or the id `1.0` would name the job `1`.
  */
-export const elementOfArgument = (text: string): Tuple.Element => {
+export const parseElementArgument = (text: string): Tuple.Element => {
   const element = Result.getOrElse(parseElement(text), () => text)
-  return (typeof element === "number" || typeof element === "bigint") && textOf(element) !== text ? text : element
+  return (typeof element === "number" || typeof element === "bigint") && formatElement(element) !== text ? text : element
 }
 
 /** The text of a server's address: `Cart ["ada"]`. */
-export const textOfAddress = (name: string, tuid: Tuple.Tuple): string => `${sanitizeText(name)} ${textOf(tuid)}`
+export const formatAddress = (name: string, tuid: Tuple.Tuple): string => `${sanitizeText(name)} ${formatElement(tuid)}`

@@ -19,7 +19,7 @@ import { ANY, child, type Mask, match } from "../../encoding/redactionMask.ts"
  * @category models
  */
 export type Value =
-  | { readonly _tag: "Shown"; readonly value: unknown; readonly isCut: boolean; readonly bytes: number }
+  | { readonly _tag: "Shown"; readonly value: unknown; readonly isTruncated: boolean; readonly bytes: number }
   | { readonly _tag: "Hidden"; readonly reason: string; readonly bytes: number }
   | { readonly _tag: "Unreadable"; readonly problem: string; readonly bytes: number }
   | { readonly _tag: "TooLarge"; readonly bytes: number }
@@ -28,20 +28,20 @@ export type Value =
 export const REDACTED = "<redacted>"
 
 /** Why a value without a record is hidden. */
-export const NO_RECORD = "no record of its definition says what is redacted: ask for values to see it"
+export const NO_MANIFEST = "no record of its definition says what is redacted: ask for values to see it"
 
 const NOT_DESCRIBED = "the record of its definition does not describe it: run the application version that wrote it"
 
 /** So much of a value is shown: enough for whoever looks, and a page of them is no burden. */
-const SHOWN_CHARS = 20_000
+const MAX_VALUE_CHARS = 20_000
 
 /** One text leaves room for what stands beside it. */
-const TEXT_CHARS = 4_000
+const MAX_STRING_CHARS = 4_000
 
-const DEPTH_LIMIT = 50
+const MAX_DEPTH = 50
 
 /** How values are shown. */
-export interface Showing {
+export interface DisplayOptions {
   /** `undefined` if the tenant has no record of the definition. */
   readonly mask: Mask | undefined
   /** Whether whoever looks wants values of which nobody knows that. */
@@ -49,88 +49,88 @@ export interface Showing {
 }
 
 /** Plain data as it may be shown. */
-export const valueOf = (data: unknown, bytes: number, { mask, values }: Showing): Value => {
-  if (mask === undefined && !values) return { _tag: "Hidden", reason: NO_RECORD, bytes }
+export const toDisplayValue = (data: unknown, bytes: number, { mask, values }: DisplayOptions): Value => {
+  if (mask === undefined && !values) return { _tag: "Hidden", reason: NO_MANIFEST, bytes }
   if (mask !== undefined && match(mask, data) === undefined) {
     return { _tag: "Hidden", reason: mask.includes("secret") ? "it is redacted" : NOT_DESCRIBED, bytes }
   }
-  const cutting = new Cutting()
-  const value = cutting.at(data, mask ?? ANY, 0)
-  return { _tag: "Shown", value, isCut: cutting.isCut, bytes }
+  const renderer = new ValueRenderer()
+  const value = renderer.render(data, mask ?? ANY, 0)
+  return { _tag: "Shown", value, isTruncated: renderer.isTruncated, bytes }
 }
 
 /** The same of MessagePack. */
-export const valueOfBytes = (bytes: Uint8Array, showing: Showing): Value =>
+export const decodeDisplayValue = (bytes: Uint8Array, options: DisplayOptions): Value =>
   Result.match(unpackValue(bytes), {
     onFailure: (problem): Value => ({ _tag: "Unreadable", problem, bytes: bytes.length }),
-    onSuccess: (data) => valueOf(data, bytes.length, showing)
+    onSuccess: (data) => toDisplayValue(data, bytes.length, options)
   })
 
 /** One look at plain data: it has a bound. */
-class Cutting {
-  isCut = false
-  #left = SHOWN_CHARS
+class ValueRenderer {
+  isTruncated = false
+  #remainingChars = MAX_VALUE_CHARS
 
-  at(data: unknown, allowed: Mask, depth: number): unknown {
+  render(data: unknown, allowed: Mask, depth: number): unknown {
     const mask = match(allowed, data)
-    if (mask === undefined) return this.#take(REDACTED)
-    if (typeof data === "string") return this.#text(data)
+    if (mask === undefined) return this.#emit(REDACTED)
+    if (typeof data === "string") return this.#string(data)
     if (data instanceof Uint8Array) return this.#bytes(data)
     if (typeof data !== "object" || data === null) {
-      this.#left -= 8
+      this.#remainingChars -= 8
       // what JSON has no form for
       return typeof data === "number" && !Number.isFinite(data) ? String(data) : data ?? null
     }
-    if (depth >= DEPTH_LIMIT || this.#left <= 0) return this.#cut("…")
-    if (Array.isArray(data)) return this.#items(data, mask, depth)
-    return this.#entries(data, mask, depth)
+    if (depth >= MAX_DEPTH || this.#remainingChars <= 0) return this.#emitTruncated("…")
+    if (Array.isArray(data)) return this.#array(data, mask, depth)
+    return this.#object(data, mask, depth)
   }
 
-  #take(text: string): string {
-    this.#left -= text.length + 2
+  #emit(text: string): string {
+    this.#remainingChars -= text.length + 2
     return text
   }
 
-  #cut(text: string): string {
-    this.isCut = true
-    return this.#take(text)
+  #emitTruncated(text: string): string {
+    this.isTruncated = true
+    return this.#emit(text)
   }
 
-  #text(text: string): string {
-    const room = Math.min(TEXT_CHARS, Math.max(0, this.#left))
-    if (text.length <= room) return this.#take(text)
-    const some = text.slice(0, room).toWellFormed()
-    return this.#cut(`${some}… (${text.length} characters)`)
+  #string(text: string): string {
+    const maxChars = Math.min(MAX_STRING_CHARS, Math.max(0, this.#remainingChars))
+    if (text.length <= maxChars) return this.#emit(text)
+    const prefix = text.slice(0, maxChars).toWellFormed()
+    return this.#emitTruncated(`${prefix}… (${text.length} characters)`)
   }
 
   #bytes(bytes: Uint8Array): string {
-    const some = bytes.subarray(0, Math.min(TEXT_CHARS, Math.max(0, Math.floor(this.#left / 2))))
-    const text = `0x${Buffer.from(some).toString("hex")}`
-    return some.length === bytes.length ? this.#take(text) : this.#cut(`${text}… (${bytes.length} bytes)`)
+    const prefix = bytes.subarray(0, Math.min(MAX_STRING_CHARS, Math.max(0, Math.floor(this.#remainingChars / 2))))
+    const text = `0x${Buffer.from(prefix).toString("hex")}`
+    return prefix.length === bytes.length ? this.#emit(text) : this.#emitTruncated(`${text}… (${bytes.length} bytes)`)
   }
 
-  #items(data: ReadonlyArray<unknown>, mask: Mask, depth: number): unknown {
+  #array(data: ReadonlyArray<unknown>, mask: Mask, depth: number): unknown {
     const items: Array<unknown> = []
     for (const item of data) {
-      if (this.#left <= 0) {
-        items.push(this.#cut(`… (${data.length} items)`))
+      if (this.#remainingChars <= 0) {
+        items.push(this.#emitTruncated(`… (${data.length} items)`))
         break
       }
-      this.#left -= 1
-      items.push(this.at(item, child(mask, String(items.length)), depth + 1))
+      this.#remainingChars -= 1
+      items.push(this.render(item, child(mask, String(items.length)), depth + 1))
     }
     return items
   }
 
-  #entries(data: object, mask: Mask, depth: number): unknown {
+  #object(data: object, mask: Mask, depth: number): unknown {
     const names = Object.keys(data)
     const entries: Array<readonly [string, unknown]> = []
     for (const name of names) {
-      if (this.#left <= 0) {
-        entries.push(["…", this.#cut(`${names.length} entries`)])
+      if (this.#remainingChars <= 0) {
+        entries.push(["…", this.#emitTruncated(`${names.length} entries`)])
         break
       }
-      entries.push([this.#text(name), this.at((data as Record<string, unknown>)[name], child(mask, name), depth + 1)])
+      entries.push([this.#string(name), this.render((data as Record<string, unknown>)[name], child(mask, name), depth + 1)])
     }
     return Object.fromEntries(entries)
   }

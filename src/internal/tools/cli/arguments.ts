@@ -5,7 +5,7 @@ import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import type * as Tuple from "../../../Tuple.ts"
-import { elementOfArgument, parseElement } from "../admin/tupleSyntax.ts"
+import { parseElementArgument, parseElement } from "../admin/tupleSyntax.ts"
 import { usage, type UsageError } from "./errors.ts"
 import { STORE_VARIABLE, TENANT_VARIABLE } from "./stores.ts"
 
@@ -51,7 +51,7 @@ export const where = {
 /** What commands that list have. */
 export const paging = {
   limit: whole("limit", "so many at the most"),
-  after: text("after", "CURSOR", "where to go on, as an earlier page said"),
+  cursor: text("cursor", "CURSOR", "where to go on, as an earlier page said"),
   all: flag("all", "all of them, however many")
 }
 
@@ -73,10 +73,10 @@ export const tuidOf = (text: string): Effect.Effect<Tuple.Tuple, UsageError> => 
   if (Result.isFailure(parsed) && /^\s*\[/.test(text)) {
     return usage(`the tuid ${JSON.stringify(text)}: ${parsed.failure}`)
   }
-  const element = elementOfArgument(text)
+  const element = parseElementArgument(text)
   if (!Array.isArray(element)) return Effect.succeed([element])
   return element.length > 0 ? Effect.succeed(element) : usage("a tuid has one or more elements")
 }
 
 /** The type or the id that a text means. */
-export const elementOf = (text: string): Tuple.Element => elementOfArgument(text)
+export const elementOf = (text: string): Tuple.Element => parseElementArgument(text)

@@ -27,8 +27,8 @@ effect-dgen COMMAND --help
 effect-dgen copy --from STORE --to STORE --tenant PATH [--to-tenant PATH] [--restart [--yes]] [--quiet]
 effect-dgen sql [--schema NAME]
 
-look at       tenants, stats, servers, server, queue, dead, timers, keys, jobs, job, schedules, check, dashboard
-mend          requeue, discard, unlock, kill, cast, cancel-timer, requeue-job, remove-job, pause, resume, vacuum
+look at       tenants, stats, servers, server, queue, dead, timers, idempotency-keys, jobs, job, schedules, check, dashboard
+mend          requeue, remove, unlock, kill, cast, cancel-timer, requeue-job, remove-job, pause, resume, vacuum
 move          copy, sql
 
   STORE          sqlite:FILE, foundationdb:CLUSTERFILE, foundationdb: for the default cluster file,

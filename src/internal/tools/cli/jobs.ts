@@ -9,8 +9,8 @@ import * as Admin from "../../../Admin.ts"
 import * as Tenant from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { walkedJobs } from "../admin/jobs.ts"
-import { textOf } from "../admin/tupleSyntax.ts"
+import { jobPageReader } from "../admin/jobs.ts"
+import { formatElement } from "../admin/tupleSyntax.ts"
 import * as Arguments from "./arguments.ts"
 import { confirmed } from "./confirmation.ts"
 import { usage, type UsageError } from "./errors.ts"
@@ -60,7 +60,7 @@ const jobs = Command.make(
   "jobs",
   { ...Arguments.where, ...Arguments.paging, state, values: Arguments.values, type: optionalType },
   Effect.fnUntraced(function*(options) {
-    const { after, json, state, values } = options
+    const { cursor, json, state, values } = options
     const now = yield* Clock.currentTimeMillis
     const limit = yield* wanted(options, PAGE_DEFAULT)
     if (Option.isNone(options.type)) {
@@ -69,13 +69,13 @@ const jobs = Command.make(
         listed({
           json,
           limit,
-          after,
+          cursor,
           columns: typeColumns(now),
           pageLimit: PAGE_DEFAULT,
-          page: (limit, after) =>
+          page: (limit, cursor) =>
             Effect.map(
-              Admin.jobs.types({ limit, after }),
-              ({ next, types }) => ({ rows: types, looked: types.length, next })
+              Admin.jobs.types({ limit, cursor }),
+              (page) => ({ ...page, scanned: page.items.length })
             )
         })
       )
@@ -86,10 +86,10 @@ const jobs = Command.make(
       listed({
         json,
         limit,
-        after,
+        cursor,
         columns: jobColumns(now),
         pageLimit: JOBS_PAGE,
-        page: walkedJobs(type, { state, values })
+        page: jobPageReader(type, { state, values })
       })
     )
   })
@@ -111,7 +111,7 @@ const job = Command.make(
       ["state", `${found.state}${found.isResubmitted ? ", and runs once more" : ""}`],
       ["attempts", String(found.attempts)],
       ["priority", String(found.priority)],
-      ["key", found.key?.text ?? ""],
+      ["key", found.concurrencyKey?.text ?? ""],
       ["added", timeText(found.addedAt)],
       ["due", timeText(found.scheduledAt)],
       ["ended", timeText(found.endedAt)],
@@ -175,8 +175,8 @@ const removeJob = Command.make(
     const type = Arguments.elementOf(options.type)
     const bar = yield* progress
     const onProgress = (count: number) => bar.show(`${count.toLocaleString("en")} jobs removed`)
-    const what = id === undefined ? `all ${options.state ?? ""} jobs`.replace("  ", " ") : `the job ${textOf(id)}`
-    const question = `Remove ${what} of the type ${textOf(type)} for good?`
+    const what = id === undefined ? `all ${options.state ?? ""} jobs`.replace("  ", " ") : `the job ${formatElement(id)}`
+    const question = `Remove ${what} of the type ${formatElement(type)} for good?`
     const removal = Effect.gen(function*() {
       if (id !== undefined) return yield* Effect.as(confirmed(question, options.yes, Admin.jobs.remove(type, id)), 1)
       // fails for a misspelt type before the question is asked
@@ -203,14 +203,14 @@ const allSchedules = (type: Tuple.Element | undefined) =>
   Effect.gen(function*() {
     if (type !== undefined) return yield* Tenant.transact(Admin.schedules.list(type))
     const rows: Array<Admin.ScheduleRow> = []
-    let after: string | undefined
+    let cursor: string | undefined
     do {
-      const page: Admin.JobTypePage = yield* Tenant.transact(Admin.jobs.types({ after }))
-      for (const { schedules, type } of page.types) {
+      const page: Admin.Page<Admin.JobTypeRow> = yield* Tenant.transact(Admin.jobs.types({ cursor }))
+      for (const { schedules, type } of page.items) {
         if (schedules > 0) rows.push(...(yield* Tenant.transact(Admin.schedules.list(Arguments.elementOf(type.text)))))
       }
-      after = page.next
-    } while (after !== undefined)
+      cursor = page.cursor
+    } while (cursor !== undefined)
     return rows
   })
 

@@ -9,8 +9,8 @@ import * as Admin from "../../../Admin.ts"
 import * as Tenant from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
-import { gathered, Pace, type Page, type PageAfter } from "../admin/scan.ts"
-import { walked } from "../admin/serverList.ts"
+import { collectPages, AdaptivePageSize, type ScanPage, type PageReader } from "../admin/scan.ts"
+import { serverPageReader } from "../admin/serverList.ts"
 import * as Arguments from "./arguments.ts"
 import { confirmed } from "./confirmation.ts"
 import { usage, UsageError } from "./errors.ts"
@@ -41,35 +41,35 @@ const MESSAGES_PAGE = 200
 /** A list, page by page: as many rows as are wanted. Says where to go on. */
 export const listed = Effect.fnUntraced(function*<Row, E>(options: {
   readonly limit: number
-  readonly after: string | undefined
+  readonly cursor: string | undefined
   readonly json: boolean
   readonly columns: ReadonlyArray<Column<Row>>
-  readonly page: PageAfter<Row, E>
+  readonly page: PageReader<Row, E>
   readonly pageLimit: number
 }): Effect.fn.Return<void, E | BackendError, Tenant.Tenant | Output> {
   const tenant = yield* CurrentTenant
   const bar = yield* progress
-  const pace = new Pace(options.pageLimit)
+  const pace = new AdaptivePageSize(options.pageLimit)
   let left = options.limit
-  let after = options.after
+  let cursor = options.cursor
   let looked = 0
   let shown = 0
   do {
-    const bounds = { limit: Math.min(left, options.pageLimit), look: Infinity, millis: TABLE_MILLIS, after }
-    const table: Page<Row> = yield* gathered(tenant, pace, options.page, bounds)
-    looked += table.looked
-    left -= table.rows.length
-    after = table.next
-    if (table.rows.length > 0) yield* bar.end
-    yield* writeRows(table.rows, options.columns, options.json)
-    shown += table.rows.length
+    const bounds = { limit: Math.min(left, options.pageLimit), scanLimit: Infinity, timeLimitMillis: TABLE_MILLIS, cursor }
+    const table: ScanPage<Row> = yield* collectPages(tenant, pace, options.page, bounds)
+    looked += table.scanned
+    left -= table.items.length
+    cursor = table.cursor
+    if (table.items.length > 0) yield* bar.end
+    yield* writeRows(table.items, options.columns, options.json)
+    shown += table.items.length
     bar.show(`looked at ${looked.toLocaleString("en")}, found ${shown.toLocaleString("en")}`)
-  } while (after !== undefined && left > 0)
+  } while (cursor !== undefined && left > 0)
   yield* bar.end
   if (options.json) {
-    yield* writeJson({ looked, next: after ?? null })
+    yield* writeJson({ scanned: looked, cursor: cursor ?? null })
   } else {
-    const more = after === undefined ? "" : ` There may be more: --after ${after}`
+    const more = cursor === undefined ? "" : ` There may be more: --cursor ${cursor}`
     yield* remark(`${shown.toLocaleString("en")} shown, ${looked.toLocaleString("en")} looked at.${more}`)
   }
 })
@@ -115,9 +115,9 @@ const servers = Command.make(
         json,
         columns,
         limit,
-        after: options.after,
+        cursor: options.cursor,
         pageLimit: 200,
-        page: walked({ server: name, prefix, stuck, olderThan: olderThan as never })
+        page: serverPageReader({ server: name, prefix, stuck, olderThan: olderThan as never })
       })
     )
   })
@@ -136,9 +136,9 @@ const lines = (found: Admin.ServerDetail, now: number): ReadonlyArray<readonly [
     }`
   ],
   ...(found.attempts > 0 ? [["crashed", `the first message failed ${found.attempts} times`] as const] : []),
-  ...(found.unreadableSince === undefined
+  ...(found.undecodableSince === undefined
     ? []
-    : [["unreadable", `the first message, since ${timeText(found.unreadableSince)}`] as const]),
+    : [["undecodable", `the first message, since ${timeText(found.undecodableSince)}`] as const]),
   [
     "lock",
     found.lock === undefined
@@ -147,12 +147,12 @@ const lines = (found: Admin.ServerDetail, now: number): ReadonlyArray<readonly [
         found.lock.attempts ?? 0
       }`
   ],
-  ...(found.locked === undefined
+  ...(found.lockedMessage === undefined
     ? []
-    : [["locked", `${found.locked.tag} ${shortValue(found.locked.payload)}`] as const]),
+    : [["locked", `${found.lockedMessage.tag} ${shortValue(found.lockedMessage.payload)}`] as const]),
   ["dead", String(found.deadLetters)],
-  ["timers", `${found.timers}${found.wakeAt === undefined ? "" : `, woken at ${timeText(found.wakeAt)}`}`],
-  ["keys", String(found.keys)],
+  ["timers", `${found.timers}${found.alarmAt === undefined ? "" : `, woken at ${timeText(found.alarmAt)}`}`],
+  ["keys", String(found.idempotencyKeys)],
   ["calls", `${found.waitingCalls} wait for an answer`],
   ["stuck", found.stuck.join(", ") || "no"],
   ...found.problems.map((problem) => ["problem", problem] as const),
@@ -171,7 +171,7 @@ const server = Command.make(
       Tenant.transact(Admin.servers.get(options.definition, tuid, { values: options.values }))
     )
     if (options.json) return yield* writeJson(found)
-    for (const [title, text] of lines(found, yield* Clock.currentTimeMillis)) yield* say(`${title.padEnd(10)} ${text}`)
+    for (const [title, text] of lines(found, yield* Clock.currentTimeMillis)) yield* say(`${title.padEnd(11)} ${text}`)
     // its own text has no characters that a terminal obeys
     if (found.state !== undefined) yield* write(`${longValue(found.state)}\n`)
   })
@@ -182,14 +182,14 @@ const messageColumns = (now: number): ReadonlyArray<Column<Admin.MessageRow>> =>
   ["MESSAGE", ({ tag }) => tag ?? "?"],
   ["SENT", ({ sentAt }) => sentAt === undefined ? "" : `${ageText(sentAt, now)} ago`],
   ["TRIED", ({ attempts }) => attempts],
-  ["KEY", ({ key }) => key],
+  ["KEY", ({ idempotencyKey }) => idempotencyKey],
   ["PAYLOAD", ({ payload }) => shortValue(payload)]
 ]
 
 const deadColumns = (now: number): ReadonlyArray<Column<Admin.DeadLetterRow>> => [
   ["ID", ({ id }) => id],
   ["MESSAGE", ({ tag }) => tag ?? "?"],
-  ["DIED", ({ diedAt }) => diedAt === 0 ? "" : `${ageText(diedAt, now)} ago`],
+  ["DIED", ({ deadLetteredAt }) => deadLetteredAt === 0 ? "" : `${ageText(deadLetteredAt, now)} ago`],
   ["TRIED", ({ attempts }) => attempts],
   ["CAUSE", ({ cause }) => cause.split("\n")[0]],
   ["PAYLOAD", ({ payload }) => shortValue(payload)]
@@ -211,11 +211,11 @@ const timerColumns: ReadonlyArray<Column<Admin.TimerRow>> = [
   ["PAYLOAD", ({ payload }) => shortValue(payload)]
 ]
 
-const keyColumns: ReadonlyArray<Column<Admin.KeyRow>> = [
-  ["KEY", ({ key }) => key],
+const keyColumns: ReadonlyArray<Column<Admin.IdempotencyKeyRow>> = [
+  ["KEY", ({ idempotencyKey }) => idempotencyKey],
   ["STATE", ({ state }) => state],
   ["MESSAGE", ({ tag }) => tag],
-  ["UNTIL", ({ until }) => timeText(until)]
+  ["UNTIL", ({ expiresAt }) => timeText(expiresAt)]
 ]
 
 /** A command that lists something of one server. */
@@ -226,7 +226,7 @@ const ofServer = <const Name extends string, Row>(
   page: (
     ...args: Parameters<typeof Admin.servers.queue>
   ) => Effect.Effect<
-    { readonly rows: ReadonlyArray<Row>; readonly next: string | undefined },
+    Admin.Page<Row>,
     Admin.ServerLookupError,
     Transaction
   >
@@ -244,12 +244,12 @@ const ofServer = <const Name extends string, Row>(
           json: options.json,
           columns: columns(yield* Clock.currentTimeMillis),
           limit,
-          after: options.after,
+          cursor: options.cursor,
           pageLimit: MESSAGES_PAGE,
-          page: (limit, after) =>
+          page: (limit, cursor) =>
             Effect.map(
-              page(definition, tuid, { limit, after, values }),
-              (found) => ({ ...found, looked: found.rows.length })
+              page(definition, tuid, { limit, cursor, values }),
+              (found) => ({ ...found, scanned: found.items.length })
             )
         })
       )
@@ -260,28 +260,28 @@ const queue = ofServer(
   "queue",
   "List the messages that wait in a server's queue",
   messageColumns,
-  (...args) => Effect.map(Admin.servers.queue(...args), ({ messages, next }) => ({ rows: messages, next }))
+  Admin.servers.queue
 )
 
 const dead = ofServer(
   "dead",
   "List the dead letters of a server",
   deadColumns,
-  (...args) => Effect.map(Admin.deadLetters.list(...args), ({ letters, next }) => ({ rows: letters, next }))
+  Admin.deadLetters.list
 )
 
 const timers = ofServer(
   "timers",
   "List the timers of a server",
   () => timerColumns,
-  (...args) => Effect.map(Admin.servers.timers(...args), ({ next, timers }) => ({ rows: timers, next }))
+  Admin.servers.timers
 )
 
 const keys = ofServer(
-  "keys",
+  "idempotency-keys",
   "List the keys of a server's messages",
   () => keyColumns,
-  (...args) => Effect.map(Admin.servers.idempotencyKeys(...args), ({ keys, next }) => ({ rows: keys, next }))
+  Admin.servers.idempotencyKeys
 )
 
 /** Says what was done: to people in words, to programs as an object. */
@@ -314,8 +314,8 @@ const requeue = Command.make(
   })
 ).pipe(Command.withDescription("Put dead letters back into the queue of their server"))
 
-const discard = Command.make(
-  "discard",
+const remove = Command.make(
+  "remove",
   {
     ...Arguments.where,
     ...Arguments.address,
@@ -337,7 +337,7 @@ const discard = Command.make(
           : Effect.as(Admin.deadLetters.remove(options.definition, tuid, id), 1)
       )
     )
-    yield* done(options.json, `${count} deleted`, { discarded: count })
+    yield* done(options.json, `${count} deleted`, { removed: count })
   })
 ).pipe(Command.withDescription("Delete dead letters for good"))
 
@@ -429,7 +429,7 @@ export const serverCommands = [
   timers,
   keys,
   requeue,
-  discard,
+  remove,
   unlock,
   kill,
   cast,

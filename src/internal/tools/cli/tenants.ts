@@ -39,9 +39,9 @@ const definitionColumns: ReadonlyArray<Column<Admin.DefinitionRow>> = [
   ["DEFINITION", ({ name }) => name],
   ["KIND", ({ definition }) => definition === undefined ? "?" : definition.hosted ? "hosted" : "started"],
   ["SERVERS", ({ servers }) => countText(servers)],
-  ["WORKING", ({ working }) => countText(working)],
-  ["SLEEPING", ({ sleeping }) => countText(sleeping)],
-  ["NEXT", ({ nextWakeAt }) => timeText(nextWakeAt)],
+  ["READY", ({ ready }) => countText(ready)],
+  ["ALARMS", ({ alarms }) => countText(alarms)],
+  ["NEXT", ({ nextAlarmAt }) => timeText(nextAlarmAt)],
   ["HOSTS", ({ hosts }) => hosts]
 ]
 
@@ -61,16 +61,16 @@ const stats = Command.make(
     const { at, definitions, hosts, types } = yield* inTenant(
       options,
       Effect.gen(function*() {
-        const { types } = yield* Tenant.transact(Admin.jobs.types({ limit: 1_000 }))
+        const { items } = yield* Tenant.transact(Admin.jobs.types({ limit: 1_000 }))
         const first = yield* Tenant.transact(Admin.tenants.stats())
         const definitions = [...first.definitions]
-        let { next } = first
-        while (next !== undefined) {
-          const more: Admin.Stats = yield* Tenant.transact(Admin.tenants.stats({ after: next }))
+        let { cursor } = first
+        while (cursor !== undefined) {
+          const more: Admin.Stats = yield* Tenant.transact(Admin.tenants.stats({ cursor }))
           definitions.push(...more.definitions)
-          next = more.next
+          cursor = more.cursor
         }
-        return { ...first, definitions, types }
+        return { ...first, definitions, types: items }
       })
     )
     if (options.json) return yield* writeJson({ at, definitions, types, hosts })
@@ -84,7 +84,7 @@ const stats = Command.make(
 
 const findingColumns: ReadonlyArray<Column<Admin.Finding>> = [
   ["KIND", ({ kind }) => kind],
-  ["OF", ({ of }) => of],
+  ["SCOPE", ({ scope }) => scope],
   ["WHICH", ({ subject }) => subject],
   ["PROBLEM", ({ problem }) => problem]
 ]

@@ -19,6 +19,6 @@ export const shortValue = (value: Admin.Value | undefined): string => {
 
 /** A value at length, and what it lacks. */
 export const longValue = (value: Admin.Value): string => {
-  if (value._tag === "Shown") return `${jsonText(value.value, 2)}${value.isCut ? "\n(it was cut)" : ""}`
+  if (value._tag === "Shown") return `${jsonText(value.value, 2)}${value.isTruncated ? "\n(it was cut)" : ""}`
   return value._tag === "Hidden" ? `(hidden: ${value.reason})` : shortValue(value)
 }

@@ -10,7 +10,7 @@ export type Look = "page" | "overview" | "servers" | "server" | "jobs" | "schedu
 /** What can be mended. */
 export type Mend =
   | "requeue"
-  | "discard"
+  | "remove"
   | "unlock"
   | "kill"
   | "cast"
@@ -52,7 +52,7 @@ export interface ServersPage {
   readonly now: number
   readonly rows: ReadonlyArray<ServerRow>
   /** Where the following page begins; absent after the last one. */
-  readonly next: string | undefined
+  readonly cursor: string | undefined
   /** How many servers were looked at for this page. */
   readonly looked: number
   /** The names of all definitions; empty if the list is of one definition. */
@@ -80,7 +80,7 @@ export interface Timer {
   readonly again: string
 }
 
-/** What is paged of a server: each by a parameter of its name, the `next` of the page before. */
+/** What is paged of a server: each by a parameter of its name, the `cursor` of the page before. */
 export type ServerList = "queue" | "dead" | "timers"
 
 export interface ServerPage {
@@ -106,7 +106,7 @@ export interface ServerPage {
   readonly deadLetters: ReadonlyArray<DeadLetter>
   readonly timers: ReadonlyArray<Timer>
   /** Where each of the lists goes on; absent after its last page. */
-  readonly next: { readonly [L in ServerList]: string | undefined }
+  readonly cursor: { readonly [L in ServerList]: string | undefined }
   /** The messages that can be cast; empty where the definition is not known. */
   readonly casts: ReadonlyArray<string>
 }
@@ -140,7 +140,7 @@ export interface JobsPage {
   readonly types: ReadonlyArray<JobTypeRow>
   /** The jobs of the type that was asked for. */
   readonly jobs: ReadonlyArray<JobRow>
-  readonly next: string | undefined
+  readonly cursor: string | undefined
 }
 
 export interface ScheduleRow {

@@ -27,7 +27,7 @@ export interface Subject {
   readonly tuid: Tuple.Tuple | undefined
   /** The message that `cast` sends. */
   readonly tag: string | undefined
-  /** The id of the dead letter that `requeue` or `discard` changes. */
+  /** The id of the dead letter that `requeue` or `remove` changes. */
   readonly deadLetter: string | undefined
   /** The jobs that are meant: of a type, or one of them. */
   readonly job: { readonly type: Tuple.Element; readonly id: Tuple.Element | undefined } | undefined

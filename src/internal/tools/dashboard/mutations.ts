@@ -2,7 +2,7 @@
 import * as Effect from "effect/Effect"
 import * as Admin from "../../../Admin.ts"
 import { type Tenant, transact } from "../../../Tenant.ts"
-import { textOfAddress } from "../admin/tupleSyntax.ts"
+import { formatAddress } from "../admin/tupleSyntax.ts"
 import type { Failure } from "./errors.ts"
 import type { MendJobs, MendServer } from "./requests.ts"
 
@@ -12,7 +12,7 @@ const counted = (count: number, what: string) => `${count} ${what}${count === 1 
 
 const mendServer = (mend: MendServer): Mended => {
   const { at, definition } = mend
-  const name = textOfAddress(definition, at)
+  const name = formatAddress(definition, at)
   switch (mend.operation) {
     case "requeue":
       return "all" in mend
@@ -21,13 +21,13 @@ const mendServer = (mend: MendServer): Mended => {
           (count) => `Requeued ${counted(count, "dead letter")} of ${name}.`
         )
         : Effect.as(transact(Admin.deadLetters.requeue(definition, at, mend.id)), `Requeued a dead letter of ${name}.`)
-    case "discard":
+    case "remove":
       return "all" in mend
         ? Effect.map(
           transact(Admin.deadLetters.removeAll(definition, at)),
-          (count) => `Discarded ${counted(count, "dead letter")} of ${name}.`
+          (count) => `Removed ${counted(count, "dead letter")} of ${name}.`
         )
-        : Effect.as(transact(Admin.deadLetters.remove(definition, at, mend.id)), `Discarded a dead letter of ${name}.`)
+        : Effect.as(transact(Admin.deadLetters.remove(definition, at, mend.id)), `Removed a dead letter of ${name}.`)
     case "unlock":
       return Effect.map(
         transact(Admin.servers.unlock(definition, at)),

@@ -7,9 +7,9 @@ import { type Tenant, transact } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
-import { typeRow } from "../admin/jobs.ts"
-import { type Bounds, gathered, Pace, type Page } from "../admin/scan.ts"
-import { walked } from "../admin/serverList.ts"
+import { readJobTypeRow } from "../admin/jobs.ts"
+import { type ScanBounds, collectPages, AdaptivePageSize, type ScanPage } from "../admin/scan.ts"
+import { serverPageReader } from "../admin/serverList.ts"
 import type {
   DeadLetter,
   JobRow,
@@ -26,7 +26,7 @@ import type { Failure } from "./errors.ts"
 import type { JobsQuery, ServerQuery, ServersQuery } from "./requests.ts"
 
 /** Rows of one page, messages of a server's page. */
-const PAGE = { limit: 50, look: 1_000, millis: 2_000 }
+const PAGE = { limit: 50, scanLimit: 1_000, timeLimitMillis: 2_000 }
 const MESSAGES_LIMIT = 25
 const TIMERS_LIMIT = 100
 const JOBS_LIMIT = 50
@@ -38,10 +38,10 @@ export interface Showing {
 }
 
 const WORDS: { readonly [reason in Admin.StuckReason]: string } = {
-  oldQueue: "old messages",
+  oldMessage: "old messages",
   longLock: "locked for long",
   crashing: "crashing",
-  unreadable: "unreadable message",
+  undecodable: "undecodable message",
   deadLetters: "dead letters",
   damaged: "damaged"
 }
@@ -65,7 +65,7 @@ const jsonOf = (value: unknown): string =>
 const textOf = (value: Admin.Value): string => {
   switch (value._tag) {
     case "Shown":
-      return `${jsonOf(value.value)}${value.isCut ? `\n… the whole has ${value.bytes} bytes` : ""}`
+      return `${jsonOf(value.value)}${value.isTruncated ? `\n… the whole has ${value.bytes} bytes` : ""}`
     case "Hidden":
       return `hidden, ${value.bytes} bytes: ${value.reason}`
     case "Unreadable":
@@ -83,7 +83,7 @@ const messageOf = (row: Admin.MessageRow): Message => ({
   payload: textOf(row.payload)
 })
 
-const letterOf = (row: Admin.DeadLetterRow): DeadLetter => ({ ...messageOf(row), at: row.diedAt, cause: row.cause })
+const letterOf = (row: Admin.DeadLetterRow): DeadLetter => ({ ...messageOf(row), at: row.deadLetteredAt, cause: row.cause })
 
 const SECOND_MILLIS = 1000
 
@@ -105,12 +105,12 @@ const prefixOf = (text: string | undefined): Tuple.Tuple | undefined => {
 
 /** A page of servers, in transactions as short as the store needs them. */
 export const serversIn = Effect.fnUntraced(function*(
-  options: Admin.ServerOptions,
-  bounds: Bounds,
-  pace = new Pace(TOGETHER)
-): Effect.fn.Return<Page<Admin.ServerRow>, Failure, Tenant> {
+  options: Admin.ServerListOptions,
+  bounds: ScanBounds,
+  pace = new AdaptivePageSize(TOGETHER)
+): Effect.fn.Return<ScanPage<Admin.ServerRow>, Failure, Tenant> {
   const tenant = yield* CurrentTenant
-  return yield* gathered(tenant, pace, walked(options), { ...bounds, after: options.after })
+  return yield* collectPages(tenant, pace, serverPageReader(options), { ...bounds, cursor: options.cursor })
 })
 
 /** So many servers one transaction looks at, where nobody else writes. */
@@ -118,16 +118,16 @@ export const TOGETHER = 50
 
 /** A page of servers. */
 export const servers = (
-  { after, definition, prefix, stuck }: ServersQuery,
+  { cursor, definition, prefix, stuck }: ServersQuery,
   definitions: ReadonlyArray<string>
 ): Effect.Effect<ServersPage, Failure, Tenant> =>
   Effect.gen(function*() {
-    const page = yield* serversIn({ server: definition, prefix: prefixOf(prefix), stuck, after }, PAGE)
+    const page = yield* serversIn({ server: definition, prefix: prefixOf(prefix), stuck, cursor }, PAGE)
     return {
       now: yield* Clock.currentTimeMillis,
-      rows: page.rows.map(rowOf),
-      next: page.next,
-      looked: page.looked,
+      rows: page.items.map(rowOf),
+      cursor: page.cursor,
+      looked: page.scanned,
       definitions
     }
   })
@@ -142,14 +142,14 @@ export const server = (
   showing: Showing
 ): Effect.Effect<ServerPage, Failure, Tenant> =>
   Effect.gen(function*() {
-    const page = (list: ServerList, limit: number) => ({ ...showing, limit, after: cursors[list] })
+    const page = (list: ServerList, limit: number) => ({ ...showing, limit, cursor: cursors[list] })
     const [one, queue, letters, timers] = yield* transact(Effect.all([
       Admin.servers.get(name, tuid, showing),
       Admin.servers.queue(name, tuid, page("queue", MESSAGES_LIMIT)),
       Admin.deadLetters.list(name, tuid, page("dead", MESSAGES_LIMIT)),
       Admin.servers.timers(name, tuid, page("timers", TIMERS_LIMIT))
     ]))
-    const { definition, lock, locked, state } = one
+    const { definition, lock, lockedMessage, state } = one
     return {
       now: yield* Clock.currentTimeMillis,
       server: rowOf(one),
@@ -159,14 +159,14 @@ export const server = (
       hint: definition === undefined ? NO_RECORD : undefined,
       state: state && textOf(state),
       stateVersion: one.stateVersion,
-      lock: lock && { at: lock.since, tag: lock.tag, kind: lock.kind, message: locked && messageOf(locked) },
-      keys: one.keys,
+      lock: lock && { at: lock.since, tag: lock.tag, kind: lock.kind, message: lockedMessage && messageOf(lockedMessage) },
+      keys: one.idempotencyKeys,
       waitingCalls: one.waitingCalls,
-      wakeAt: one.wakeAt,
-      queue: queue.messages.map(messageOf),
-      deadLetters: letters.letters.map(letterOf),
-      timers: timers.timers.map(({ due, id, recurrence, tag }) => ({ id, tag, at: due, again: againOf(recurrence) })),
-      next: { queue: queue.next, dead: letters.next, timers: timers.next },
+      wakeAt: one.alarmAt,
+      queue: queue.items.map(messageOf),
+      deadLetters: letters.items.map(letterOf),
+      timers: timers.items.map(({ due, id, recurrence, tag }) => ({ id, tag, at: due, again: againOf(recurrence) })),
+      cursor: { queue: queue.cursor, dead: letters.cursor, timers: timers.cursor },
       casts: definition?.messages.filter(({ kind }) => kind === "cast").map(({ tag }) => tag) ?? []
     }
   })
@@ -193,25 +193,25 @@ const jobOf = (row: Admin.JobRow): JobRow => ({
 
 /** All job types, or one type with a page of its jobs. A requester may be authorized for that type only. */
 export const jobs = (
-  { after, of: type, state }: JobsQuery,
+  { cursor, of: type, state }: JobsQuery,
   { values }: Showing
 ): Effect.Effect<JobsPage, Failure, Tenant> =>
   Effect.gen(function*() {
     const now = yield* Clock.currentTimeMillis
     if (type === undefined) {
-      const { types } = yield* transact(Admin.jobs.types({ limit: TYPES_LIMIT }))
-      return { now, types: types.map(typeOf), jobs: [], next: undefined }
+      const { items } = yield* transact(Admin.jobs.types({ limit: TYPES_LIMIT }))
+      return { now, types: items.map(typeOf), jobs: [], cursor: undefined }
     }
-    const options = { values, state: state as Admin.JobOptions["state"], limit: JOBS_LIMIT, after }
+    const options = { values, state: state as Admin.JobListOptions["state"], limit: JOBS_LIMIT, cursor }
     const page = yield* transact(Admin.jobs.list(type, options))
-    const row = yield* transact(Effect.flatMap(CurrentAttempt, (transaction) => typeRow(transaction, type)))
-    return { now, types: [typeOf(row)], jobs: page.jobs.map(jobOf), next: page.next }
+    const row = yield* transact(Effect.flatMap(CurrentAttempt, (transaction) => readJobTypeRow(transaction, type)))
+    return { now, types: [typeOf(row)], jobs: page.items.map(jobOf), cursor: page.cursor }
   })
 
 /** The schedules of all types. */
 export const schedules: Effect.Effect<SchedulesPage, Failure, Tenant> = Effect.gen(function*() {
-  const { types } = yield* transact(Admin.jobs.types({ limit: TYPES_LIMIT }))
-  const found = yield* Effect.forEach(types.filter((row) => row.schedules > 0), ({ type }) =>
+  const { items } = yield* transact(Admin.jobs.types({ limit: TYPES_LIMIT }))
+  const found = yield* Effect.forEach(items.filter((row) => row.schedules > 0), ({ type }) =>
     Effect.flatMap(
       Effect.fromResult(Admin.parseElement(type.text)),
       (element) => transact(Admin.schedules.list(element))

@@ -16,13 +16,13 @@ import { Refused, type Subject } from "./authorization.ts"
 /** What is written of a server: of one dead letter, or of all. */
 const OfServer = Schema.Union([
   Schema.Struct({
-    operation: Schema.Literals(["requeue", "discard"]),
+    operation: Schema.Literals(["requeue", "remove"]),
     definition: Schema.String,
     tuid: Schema.String,
     id: Schema.String
   }),
   Schema.Struct({
-    operation: Schema.Literals(["requeue", "discard"]),
+    operation: Schema.Literals(["requeue", "remove"]),
     definition: Schema.String,
     tuid: Schema.String,
     all: Schema.Literal(true)
@@ -85,7 +85,7 @@ export interface ServersQuery {
   readonly definition: string | undefined
   readonly prefix: string | undefined
   readonly stuck: boolean
-  readonly after: string | undefined
+  readonly cursor: string | undefined
 }
 
 export interface ServerQuery {
@@ -100,7 +100,7 @@ export interface JobsQuery {
   readonly operation: "jobs"
   readonly of: Tuple.Element | undefined
   readonly state: string | undefined
-  readonly after: string | undefined
+  readonly cursor: string | undefined
 }
 
 export type Query = { readonly operation: "overview" | "schedules" } | ServersQuery | ServerQuery | JobsQuery
@@ -112,10 +112,10 @@ export const queryOf = Effect.fnUntraced(function*(
 ): Effect.fn.Return<Query, Refused> {
   const params = new URLSearchParams(url.includes("?") ? url.slice(url.indexOf("?")) : "")
   const text = (name: string) => params.get(name) || undefined
-  const [definition, tuid, type, after] = ["definition", "tuid", "type", "after"].map(text)
+  const [definition, tuid, type, cursor] = ["definition", "tuid", "type", "cursor"].map(text)
   switch (operation) {
     case "servers":
-      return { operation, definition, prefix: text("prefix"), stuck: text("stuck") === "1", after }
+      return { operation, definition, prefix: text("prefix"), stuck: text("stuck") === "1", cursor }
     case "server": {
       if (definition === undefined || tuid === undefined) {
         return yield* bad("Which server? Give its \"definition\" and \"tuid\".")
@@ -124,7 +124,7 @@ export const queryOf = Effect.fnUntraced(function*(
       return { operation, definition, at: yield* tuidOf(tuid), cursors }
     }
     case "jobs":
-      return { operation, of: type && (yield* elementOf("type", type)), state: text("state"), after }
+      return { operation, of: type && (yield* elementOf("type", type)), state: text("state"), cursor }
     default:
       return { operation }
   }
@@ -167,7 +167,7 @@ export const subjectOf = (asked: Query | MendServer | MendJobs): Subject => {
     case "jobs":
       return asked.of === undefined ? read : { ...read, job: { type: asked.of, id: undefined } }
     case "requeue":
-    case "discard":
+    case "remove":
       return {
         ...write,
         definition: asked.definition,

@@ -18,7 +18,7 @@ import type * as Scope from "effect/Scope"
 import * as Admin from "../../../Admin.ts"
 import { type Tenant, transact } from "../../../Tenant.ts"
 import { keepRunning } from "../../runtime/backgroundLoop.ts"
-import { Pace } from "../admin/scan.ts"
+import { AdaptivePageSize } from "../admin/scan.ts"
 import type { DefinitionRow, Overview } from "./apiTypes.ts"
 import type { Failure } from "./errors.ts"
 import { serversIn, TOGETHER, typeOf } from "./queries.ts"
@@ -30,7 +30,7 @@ const ROUND_MILLIS = 2_000
 const PAUSE_FACTOR = 50
 
 /** What a round looks at of the servers (1). */
-const PAGE = { limit: 1_000, look: 1_000, millis: 30 }
+const PAGE = { limit: 1_000, scanLimit: 1_000, timeLimitMillis: 30 }
 
 /** Rounds go on for so long after the last look: the page asks every two seconds, and every 30 while it has trouble. */
 const WATCHED_MILLIS = 60_000
@@ -53,7 +53,7 @@ class Found {
   /** The pass that is under way, where it goes on, and the last one that is whole (3). */
   pass = new Figures.Pass()
   after: string | undefined
-  readonly pace = new Pace(TOGETHER)
+  readonly pace = new AdaptivePageSize(TOGETHER)
   whole: Figures.Pass | undefined
   takenPerSecond: number | undefined
   readonly points = new Figures.Points()
@@ -84,12 +84,12 @@ class Found {
 const round = Effect.fnUntraced(function*(found: Found) {
   const began = yield* Clock.currentTimeMillis
   found.stats = yield* transact(Admin.tenants.stats())
-  found.types = (yield* transact(Admin.jobs.types({ limit: TYPES_LIMIT }))).types
-  const page = yield* serversIn({ after: found.after }, PAGE, found.pace)
+  found.types = (yield* transact(Admin.jobs.types({ limit: TYPES_LIMIT }))).items
+  const page = yield* serversIn({ cursor: found.after }, PAGE, found.pace)
   const now = yield* Clock.currentTimeMillis
-  found.pass.add(page.rows)
-  found.after = page.next
-  if (page.next === undefined) {
+  found.pass.add(page.items)
+  found.after = page.cursor
+  if (page.cursor === undefined) {
     found.whole = found.pass
     found.pass = new Figures.Pass()
     found.takenPerSecond = found.taken.perSecond(found.whole.taken, now)
@@ -100,10 +100,10 @@ const round = Effect.fnUntraced(function*(found: Found) {
 
 const measure = (found: Found, now: number): void => {
   let perSecond = found.takenPerSecond
-  for (const { name, rings } of found.stats?.definitions ?? []) {
+  for (const { name, notifications } of found.stats?.definitions ?? []) {
     let speed = found.given.get(name)
     if (speed === undefined) found.given.set(name, speed = new Figures.Speed())
-    const given = speed.perSecond(rings, now)
+    const given = speed.perSecond(notifications, now)
     found.givenPerSecond.set(name, given)
     if (given !== undefined) perSecond = (perSecond ?? 0) + given
   }
@@ -119,13 +119,13 @@ const measure = (found: Found, now: number): void => {
 }
 
 const rowOf = (found: Found, row: Admin.DefinitionRow): DefinitionRow => {
-  const { definition, hosts, name, servers, working } = row
+  const { definition, hosts, name, servers, ready } = row
   const hosted = definition?.hosted
   return {
     name,
     hosted,
     servers,
-    working,
+    working: ready,
     hosts,
     givenPerSecond: hosted === true ? found.givenPerSecond.get(name) : undefined,
     ...(found.shown.tallies.get(name) ?? Figures.NOTHING)

@@ -36,7 +36,7 @@ export class Pass {
   add(rows: ReadonlyArray<Admin.ServerRow>): void {
     for (const row of rows) {
       this.looked++
-      if (row.hosted !== true) this.taken += row.taken
+      if (row.hosted !== true) this.taken += row.dequeued
       if (row.stuck.length > 0 && ++this.troubledCount <= TROUBLED_LIMIT) this.troubled.push(rowOf(row))
       this.#count(row)
     }

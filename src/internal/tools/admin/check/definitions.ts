@@ -11,7 +11,7 @@ import { decode, recordKey } from "../../../server/storage/manifest.ts"
 import { indexesOf, readWake, tuidOfKey } from "../../../server/storage/readyIndex.ts"
 import { libraryPrefix } from "../../../tenant/layout.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
-import { textOf } from "../tupleSyntax.ts"
+import { formatElement } from "../tupleSyntax.ts"
 import { type Finding, Findings } from "./finding.ts"
 
 const KINDS: ReadonlySet<unknown> = new Set(["list", "work", "bell", "wake", "record"])
@@ -46,7 +46,7 @@ const checkEntry = Effect.fnUntraced(function*(
   prefix: Uint8Array
 ): Effect.fn.Return<ReadonlyArray<Finding>> {
   const [name, kind] = Result.getOrElse(Tuple.unpackResult(key, prefix.length), (): Tuple.Tuple => [])
-  const findings = new Findings("definition", typeof name === "string" ? name : textOf(new Uint8Array(key)))
+  const findings = new Findings("definition", typeof name === "string" ? name : formatElement(new Uint8Array(key)))
   if (typeof name !== "string" || !KINDS.has(kind)) {
     findings.add("unknown", "a key that no index has")
     return findings.all
@@ -57,8 +57,8 @@ const checkEntry = Effect.fnUntraced(function*(
     const head = tuid && (yield* tx.get(new ServerKeys(tx.prefix, tuid, { name, hosted: true }).head, true))
     if (head === undefined) {
       findings.add(
-        "owner",
-        `its list has ${tuid === undefined ? "what is no server" : textOf(tuid)}, which has no state`
+        "orphan",
+        `its list has ${tuid === undefined ? "what is no server" : formatElement(tuid)}, which has no state`
       )
     }
   } else if (kind === "wake") {
@@ -70,8 +70,8 @@ const checkEntry = Effect.fnUntraced(function*(
     const known = readWake(wake)
     if (known === undefined || Math.floor(known) !== millis) {
       findings.add(
-        "owner",
-        `a wake-up of ${tuid === undefined ? "no server" : textOf(tuid)}, which waits for another time`
+        "orphan",
+        `a wake-up of ${tuid === undefined ? "no server" : formatElement(tuid)}, which waits for another time`
       )
     }
   } else if (kind === "record") {

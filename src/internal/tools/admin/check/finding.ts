@@ -4,9 +4,9 @@
  * What kind of damage it is:
  *
  * - `unreadable`: damaged bytes;
- * - `pieces`: a part of something whose other parts are missing;
+ * - `chunks`: a part of something whose other parts are missing;
  * - `counter`: a counter that says something else than there is;
- * - `owner`: a row whose owner is gone, such as the message of a lock that nobody holds;
+ * - `orphan`: a row whose owner is gone, such as the message of a lock that nobody holds;
  * - `missing`: a row that should be there, such as a server's place in the list of its definition;
  * - `unknown`: a key that the library does not write;
  * - `skipped`: no damage, but something that was too long to be looked at as a whole.
@@ -14,7 +14,7 @@
  * @since 0.1.0
  * @category models
  */
-export type FindingKind = "unreadable" | "pieces" | "counter" | "owner" | "missing" | "unknown" | "skipped"
+export type FindingKind = "unreadable" | "chunks" | "counter" | "orphan" | "missing" | "unknown" | "skipped"
 
 /**
  * Something that does not belong. `subject` is a server's address (`Cart ["ada"]`), the name of a definition, or the text of
@@ -25,7 +25,7 @@ export type FindingKind = "unreadable" | "pieces" | "counter" | "owner" | "missi
  */
 export interface Finding {
   readonly kind: FindingKind
-  readonly of: "server" | "definition" | "jobs" | "tenant"
+  readonly scope: "server" | "definition" | "jobs" | "tenant"
   readonly subject: string
   readonly problem: string
 }
@@ -46,18 +46,18 @@ export interface CheckProgress {
 export class Findings {
   readonly all: Array<Finding> = []
   #left = FINDINGS_LIMIT
-  readonly #of: Finding["of"]
+  readonly #of: Finding["scope"]
   readonly #subject: string
 
-  constructor(of: Finding["of"], subject: string) {
+  constructor(of: Finding["scope"], subject: string) {
     this.#of = of
     this.#subject = subject
   }
 
   add(kind: FindingKind, problem: string): void {
-    if (this.#left-- > 0) this.all.push({ kind, of: this.#of, subject: this.#subject, problem })
+    if (this.#left-- > 0) this.all.push({ kind, scope: this.#of, subject: this.#subject, problem })
     else if (this.#left === -1) {
-      this.all.push({ kind: "skipped", of: this.#of, subject: this.#subject, problem: "there is more of the kind" })
+      this.all.push({ kind: "skipped", scope: this.#of, subject: this.#subject, problem: "there is more of the kind" })
     }
   }
 }

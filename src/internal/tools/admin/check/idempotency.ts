@@ -54,7 +54,7 @@ const checkRow = ({ findings }: Checked, key: string, row: IdempotencyRecords.Ro
       findings.add("missing", `the key ${text} is open, and does not stand among the open ones`)
     }
     if (!row.isLeft && !beside.messages.has(key)) {
-      findings.add("owner", `the key ${text} is open, and its message is not there`)
+      findings.add("orphan", `the key ${text} is open, and its message is not there`)
     }
     return
   }
@@ -63,7 +63,7 @@ const checkRow = ({ findings }: Checked, key: string, row: IdempotencyRecords.Ro
   }
   const rest = beside.rests.get(key) ?? []
   if (rest.length !== row.rest || !rest.every((index, at) => index === at)) {
-    findings.add("pieces", `the answer of the key ${text}: not all of its pieces are there, or too many`)
+    findings.add("chunks", `the answer of the key ${text}: not all of its pieces are there, or too many`)
   }
 }
 
@@ -76,14 +76,14 @@ const checkOwners = (
     const row = rows.get(keyAt(one, 2))
     const isOf = row !== undefined && row._tag !== "Open" && row.endMillis === one.elements?.[1]
     if (!isOf) {
-      findings.add("owner", `an end of the key ${JSON.stringify(keyAt(one, 2))}, which has another one, or none`)
+      findings.add("orphan", `an end of the key ${JSON.stringify(keyAt(one, 2))}, which has another one, or none`)
     }
   }
   for (const [kind, what] of [["keyRest", "a piece of an answer"], ["keyOpen", "an open one"]] as const) {
     for (const one of of(kind)) {
       const row = rows.get(keyAt(one, 1))
       const isOf = row !== undefined && (row._tag === "Open") === (kind === "keyOpen")
-      if (!isOf) findings.add("owner", `${what} of the key ${JSON.stringify(keyAt(one, 1))}, which has none`)
+      if (!isOf) findings.add("orphan", `${what} of the key ${JSON.stringify(keyAt(one, 1))}, which has none`)
     }
   }
 }

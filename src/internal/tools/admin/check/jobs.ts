@@ -18,8 +18,8 @@ import { decode, readData, type Row } from "../../../jobs/storage/row.ts"
 import { libraryPrefix } from "../../../tenant/layout.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../../transaction/service.ts"
-import { typeOfKey } from "../jobs.ts"
-import { textOf } from "../tupleSyntax.ts"
+import { parseJobTypeKey } from "../jobs.ts"
+import { formatElement } from "../tupleSyntax.ts"
 import type { Paged } from "./definitions.ts"
 import { type Finding, Findings } from "./finding.ts"
 import { checkFirst } from "./outbox.ts"
@@ -77,14 +77,14 @@ const checkRow = Effect.fnUntraced(function*(
   row: KeyValue,
   prefix: Uint8Array
 ): Effect.fn.Return<ReadonlyArray<Finding>> {
-  const found = typeOfKey(row.key, prefix)
+  const found = parseJobTypeKey(row.key, prefix)
   if (found === undefined) {
-    const findings = new Findings("jobs", textOf(new Uint8Array(row.key.subarray(prefix.length))))
+    const findings = new Findings("jobs", formatElement(new Uint8Array(row.key.subarray(prefix.length))))
     findings.add("unknown", "a key that no type of jobs has")
     return findings.all
   }
   const { rest, type } = found
-  const look = { tx, type, keys: keysOf(tx.prefix, type), findings: new Findings("jobs", textOf(type)) }
+  const look = { tx, type, keys: keysOf(tx.prefix, type), findings: new Findings("jobs", formatElement(type)) }
   const activity = look.keys.activity
   // what follows the prefix of activity entries can look like an element
   const isActivity = row.key.length === activity.length + STAMP_BYTES &&
@@ -112,7 +112,7 @@ const checkKind = (look: Look, row: KeyValue, [kind, ...rest]: Tuple.Tuple): Eff
   return Effect.sync(() => {
     if (kind === "cron") {
       if (decodeSchedule(row.value) === "damaged") {
-        look.findings.add("unreadable", `the schedule ${textOf(rest[0] ?? null)}`)
+        look.findings.add("unreadable", `the schedule ${formatElement(rest[0] ?? null)}`)
       }
     } else if (!PLAIN.has(kind)) look.findings.add("unknown", "a key that no type of jobs has")
   })
@@ -127,13 +127,13 @@ const load = ({ keys, tx }: Look, id: Tuple.Element): Effect.Effect<Row | undefi
 const checkJob = Effect.fnUntraced(function*(look: Look, id: Tuple.Element, bytes: Uint8Array): Effect.fn.Return<void> {
   const { findings, keys, tx } = look
   const row = decode(bytes)
-  const name = `the job ${textOf(id)}`
+  const name = `the job ${formatElement(id)}`
   if (row === undefined) return findings.add("unreadable", name)
   const { dataBytes, nextBytes } = row.body
   if (row.body.bytes === undefined) {
     const { data, next } = yield* readData(tx, keys, id, row)
     const isWhole = data.length === dataBytes && (next?.length ?? -1) === nextBytes
-    if (!isWhole) findings.add("pieces", `${name}: pieces of its data are missing`)
+    if (!isWhole) findings.add("chunks", `${name}: pieces of its data are missing`)
   }
   yield* checkFirst(tx, look.type, id, row, findings)
   const entry = entryOf(keys, id, row)
@@ -151,15 +151,15 @@ const checkJob = Effect.fnUntraced(function*(look: Look, id: Tuple.Element, byte
 const checkPiece = (look: Look, id: Tuple.Element) =>
   Effect.map(load(look, id), (row) => {
     if (row === undefined || (row !== "unreadable" && row.body.bytes !== undefined)) {
-      look.findings.add("owner", `a piece of data of the job ${textOf(id)}, which has none`)
+      look.findings.add("orphan", `a piece of data of the job ${formatElement(id)}, which has none`)
     }
   })
 
 const checkSeq = (look: Look, id: Tuple.Element, stamp: Uint8Array) =>
   Effect.map(load(look, id), (row) => {
-    if (stamp.length !== STAMP_BYTES) look.findings.add("unreadable", `the sign of life of the job ${textOf(id)}`)
+    if (stamp.length !== STAMP_BYTES) look.findings.add("unreadable", `the sign of life of the job ${formatElement(id)}`)
     else if (row === undefined || (row !== "unreadable" && row.state !== "running")) {
-      look.findings.add("owner", `a sign of life of the job ${textOf(id)}, which does not run`)
+      look.findings.add("orphan", `a sign of life of the job ${formatElement(id)}, which does not run`)
     }
   })
 
@@ -171,8 +171,8 @@ const checkActivity = (look: Look, { key, value }: KeyValue) => {
   return Effect.map(seq, (found) => {
     if (found === undefined || !Tuple.equalsBytes(found, stamp)) {
       findings.add(
-        "owner",
-        `a sign of life of the job ${id === undefined ? "of no id" : textOf(id)}, which has another one`
+        "orphan",
+        `a sign of life of the job ${id === undefined ? "of no id" : formatElement(id)}, which has another one`
       )
     }
   })
@@ -181,19 +181,19 @@ const checkActivity = (look: Look, { key, value }: KeyValue) => {
 const checkEntry = (look: Look, id: Tuple.Element, entry: Uint8Array) =>
   Effect.map(load(look, id), (row) => {
     if (row !== "unreadable" && !isEntryOf(look.keys, id, row, entry)) {
-      look.findings.add("owner", `an entry of the job ${textOf(id)}, which is elsewhere, or gone`)
+      look.findings.add("orphan", `an entry of the job ${formatElement(id)}, which is elsewhere, or gone`)
     }
   })
 
 const checkBeside = (look: Look, kind: string, id: Tuple.Element) =>
   Effect.map(load(look, id), (row) => {
-    if (row === undefined) look.findings.add("owner", `a row "${kind}" of the job ${textOf(id)}, which is gone`)
+    if (row === undefined) look.findings.add("orphan", `a row "${kind}" of the job ${formatElement(id)}, which is gone`)
   })
 
 /** Who waits for a job can be of another type. */
 const checkChild = ({ findings, tx }: Look, type: Tuple.Element, id: Tuple.Element) =>
   Effect.map(tx.get(keysOf(tx.prefix, type).job(id), true), (bytes) => {
-    if (bytes === undefined) findings.add("owner", `the job ${textOf(id)} of type ${textOf(type)} waits, and is gone`)
+    if (bytes === undefined) findings.add("orphan", `the job ${formatElement(id)} of type ${formatElement(type)} waits, and is gone`)
   })
 
 // --- counters ---
@@ -202,7 +202,7 @@ const checkChild = ({ findings, tx }: Look, type: Tuple.Element, id: Tuple.Eleme
 export const checkCounts = (type: Tuple.Element): Effect.Effect<ReadonlyArray<Finding>, never, Transaction> =>
   Effect.gen(function*() {
     const tx = yield* CurrentAttempt
-    const findings = new Findings("jobs", textOf(type))
+    const findings = new Findings("jobs", formatElement(type))
     const keys = keysOf(tx.prefix, type)
     const whole = (prefix: Uint8Array) => Tuple.range([], prefix)
     const ranges = {
@@ -252,7 +252,7 @@ const checkHeld = Effect.fnUntraced(function*(look: Look): Effect.fn.Return<void
     if (Counters.read(value) !== found) {
       findings.add(
         "counter",
-        `of the key ${textOf(counted ?? null)} run ${found}, and its counter says ${Counters.read(value)}`
+        `of the key ${formatElement(counted ?? null)} run ${found}, and its counter says ${Counters.read(value)}`
       )
     }
   }

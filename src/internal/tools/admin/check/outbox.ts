@@ -17,7 +17,7 @@ import { ChainKeys, ownerOf, readFront, rowsIn, tuidOf, typeOf } from "../../../
 import { libraryPrefix } from "../../../tenant/layout.ts"
 import { isCount } from "../../../tenant/limits.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
-import { textOf, textOfAddress } from "../tupleSyntax.ts"
+import { formatElement, formatAddress } from "../tupleSyntax.ts"
 import type { Paged } from "./definitions.ts"
 import { type Finding, Findings } from "./finding.ts"
 
@@ -49,7 +49,7 @@ export const checkDurable = Effect.fnUntraced(function*(
     rows,
     ({ key, value }) => {
       const [name, kind, ...rest] = Result.getOrElse(Tuple.unpackResult(key, prefix.length), (): Tuple.Tuple => [])
-      if (typeof name !== "string") return Effect.succeed([unknown(textOf(new Uint8Array(key)))])
+      if (typeof name !== "string") return Effect.succeed([unknown(formatElement(new Uint8Array(key)))])
       return checkRow({ tx, name, keys: new ChainKeys(tx.prefix, name) }, String(kind), rest, value)
     },
     { concurrency: 16 }
@@ -63,7 +63,7 @@ export const checkDurable = Effect.fnUntraced(function*(
 
 const unknown = (subject: string): Finding => ({
   kind: "unknown",
-  of: "definition",
+  scope: "definition",
   subject,
   problem: "a key that no durable actions have"
 })
@@ -77,7 +77,7 @@ const checkRow = (
   if (kind === "rows" && first === undefined || kind === "tag" && typeof first === "string") return Effect.succeed([])
   if (!Array.isArray(first)) return Effect.succeed([unknown(look.name)])
   const tuid = first as Tuple.Tuple
-  const findings = new Findings("server", textOfAddress(look.name, tuid))
+  const findings = new Findings("server", formatAddress(look.name, tuid))
   const check = kind === "front" && rest.length === 0
     ? checkFront(look, tuid, value, findings)
     : kind === "next" && rest.length === 0
@@ -111,10 +111,10 @@ const checkFront = Effect.fnUntraced(function*(
   const action = `its durable action ${JSON.stringify(front.tag)}`
   if (job === undefined) findings.add("missing", `${action} has no job: what waits behind it stands`)
   else if (job !== "unreadable") {
-    if (hasEnded(job.state)) findings.add("owner", `${action} has ended, and what waits behind it stands`)
+    if (hasEnded(job.state)) findings.add("orphan", `${action} has ended, and what waits behind it stands`)
     const data = yield* readData(tx, keysOf(tx.prefix, typeOf(name, front.tag)), front.id, job)
     const owner = tuidOf(Result.getOrUndefined(unpackOwn(data.data)))
-    if (owner === undefined || !isSame(owner, tuid)) findings.add("owner", `${action} is of another server, or of none`)
+    if (owner === undefined || !isSame(owner, tuid)) findings.add("orphan", `${action} is of another server, or of none`)
   }
   if (number === undefined) findings.add("missing", `${action} has nothing that says where the next one goes`)
   if (tag === undefined) findings.add("missing", `${action} is of a tag that its definition is not known to have`)
@@ -135,7 +135,7 @@ const checkNext = Effect.fnUntraced(function*(
 ): Effect.fn.Return<void> {
   if (numberIn(value) === undefined) findings.add("unreadable", "where its next durable action goes")
   if ((yield* tx.get(keys.front(tuid), true)) === undefined) {
-    findings.add("owner", "where its next durable action goes is said, and none is the first: none will run")
+    findings.add("orphan", "where its next durable action goes is said, and none is the first: none will run")
   }
 })
 
@@ -153,7 +153,7 @@ const checkWaiting = Effect.fnUntraced(function*(
   const prefix = keys.rowsOf(tuid)
   if (index > 0) {
     const first = yield* tx.get(Tuple.pack([number, 0, pieces], prefix), true)
-    if (first === undefined) findings.add("pieces", `${action} has no beginning`)
+    if (first === undefined) findings.add("chunks", `${action} has no beginning`)
     return
   }
   const { begin, end } = Tuple.range([number], prefix)
@@ -162,16 +162,16 @@ const checkWaiting = Effect.fnUntraced(function*(
     tx.get(keys.front(tuid), true),
     tx.get(keys.next(tuid), true)
   ], { concurrency: "unbounded" })
-  if (rows.length !== pieces) findings.add("pieces", `${action} has ${rows.length} of ${pieces} pieces`)
+  if (rows.length !== pieces) findings.add("chunks", `${action} has ${rows.length} of ${pieces} pieces`)
   else {
     const [whole] = rowsIn(keys, rows, true)
     const owner = whole?.entry && tuidOf(Result.getOrUndefined(unpackOwn(whole.entry.data)))
     if (whole?.entry === undefined) findings.add("unreadable", action)
     else if (owner === undefined || !isSame(owner, tuid)) {
-      findings.add("owner", `${action} is of another server, or of none`)
+      findings.add("orphan", `${action} is of another server, or of none`)
     }
   }
-  if (front === undefined) findings.add("owner", `${action} waits, and none is the first: it will not run`)
+  if (front === undefined) findings.add("orphan", `${action} waits, and none is the first: it will not run`)
   const above = numberIn(next)
   if (above !== undefined && number >= above) findings.add("counter", `${action} stands where ${above} goes next`)
 })
@@ -188,10 +188,10 @@ export const checkFirst = Effect.fnUntraced(function*(
   if (owner === undefined || hasEnded(row.state)) return
   const { data } = yield* readData(tx, keysOf(tx.prefix, type), id, row)
   const tuid = tuidOf(Result.getOrUndefined(unpackOwn(data)))
-  if (tuid === undefined) return findings.add("unreadable", `the job ${textOf(id)}: whose durable action it is`)
+  if (tuid === undefined) return findings.add("unreadable", `the job ${formatElement(id)}: whose durable action it is`)
   const front = readFront(yield* tx.get(new ChainKeys(tx.prefix, owner.name).front(tuid), true))
   if (front?.id !== id || front.tag !== owner.tag) {
-    findings.add("owner", `the job ${textOf(id)} is a durable action of ${textOf(tuid)}, and not its first one`)
+    findings.add("orphan", `the job ${formatElement(id)} is a durable action of ${formatElement(tuid)}, and not its first one`)
   }
 })
 

@@ -16,8 +16,8 @@ import type { Address } from "../../../server/storage/layout.ts"
 import { readWake } from "../../../server/storage/readyIndex.ts"
 import { parseRows, plainOf } from "../../../state/read.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
-import { bareKeys, recordOf } from "../serverList.ts"
-import { textOfAddress } from "../tupleSyntax.ts"
+import { serverKeysFor, readManifest } from "../serverList.ts"
+import { formatAddress } from "../tupleSyntax.ts"
 import { type Finding, Findings } from "./finding.ts"
 import { checkKeyed } from "./idempotency.ts"
 import { byKind, type Row, rowsOf } from "./rows.ts"
@@ -51,8 +51,8 @@ export const checkServer = Effect.fnUntraced(function*(
   tx: Attempt,
   address: Address
 ): Effect.fn.Return<ReadonlyArray<Finding>> {
-  const findings = new Findings("server", textOfAddress(address.name, address.tuid))
-  const keys = bareKeys(tx, address)
+  const findings = new Findings("server", formatAddress(address.name, address.tuid))
+  const keys = serverKeysFor(tx, address)
   const rows = yield* rowsOf(tx, keys.prefix)
   if (rows === undefined) {
     findings.add("skipped", "it has too many rows to be looked at in one transaction")
@@ -98,7 +98,7 @@ const checkPieces = (
     const name = Chunks.formatId(prefix, whole)
     const problem = Chunks.findProblem(prefix, whole)
     if (problem !== undefined) {
-      findings.add("pieces", `${what} ${name}: ${problem}`)
+      findings.add("chunks", `${what} ${name}: ${problem}`)
       return []
     }
     const bytes = messageOf(whole)
@@ -127,9 +127,9 @@ const checkLock = (
     findings.add("missing", "the message of its lock is not there: it is lost")
   }
   return Array.from(byToken, ([token, pieces]): ReadonlyArray<Message> => {
-    if (token !== held) findings.add("owner", "a message of a lock that nobody holds")
+    if (token !== held) findings.add("orphan", "a message of a lock that nobody holds")
     if (!pieces.every(({ elements }, at) => elements?.[2] === at)) {
-      findings.add("pieces", "the message of a lock: not all of its pieces are there")
+      findings.add("chunks", "the message of a lock: not all of its pieces are there")
       return []
     }
     const envelope = Envelopes.decode(Bytes.concatAll(pieces.map(({ value }) => value)))
@@ -158,7 +158,7 @@ const checkCounters = ({ findings, keys, of }: Checked): void => {
 const checkState = ({ findings, head, keys, of }: Checked): void => {
   const rows = of("state")
   const hasHead = of("head").length > 0
-  if (!hasHead && rows.length > 0) findings.add("owner", "rows of a state without a head")
+  if (!hasHead && rows.length > 0) findings.add("orphan", "rows of a state without a head")
   if (head === undefined) return
   if (rows.length === 0) return findings.add("missing", "its state is not there")
   const read = Result.try({
@@ -187,7 +187,7 @@ const checkPlaces = Effect.fnUntraced(function*(
   if (of("head").length > 0 && !(yield* has(keys.ref.listed))) {
     findings.add("missing", "it does not stand in the list of its definition")
   }
-  if ((yield* recordOf(tx, name))?.hosted !== true) return
+  if ((yield* readManifest(tx, name))?.hosted !== true) return
   const hasEntry = yield* has(keys.ref.entry)
   const isWaiting = of("item").length > 0 || (head !== undefined && Header.kept(head) > 0)
   if (isWaiting && !hasEntry) findings.add("missing", "it has messages, and no entry that leads a host to it")

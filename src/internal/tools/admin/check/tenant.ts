@@ -22,9 +22,9 @@ import { CurrentTenant, type TenantRuntime } from "../../../tenant/service.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { transact } from "../../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../../transaction/service.ts"
-import { typesFrom } from "../jobs.ts"
-import { isTooOld, Pace, paced } from "../scan.ts"
-import { textOf, textOfAddress } from "../tupleSyntax.ts"
+import { scanJobTypes } from "../jobs.ts"
+import { isTooOld, AdaptivePageSize, readAdaptively } from "../scan.ts"
+import { formatElement, formatAddress } from "../tupleSyntax.ts"
 import { checkDefinitions, type Paged } from "./definitions.ts"
 import { type CheckProgress, type Finding, Findings } from "./finding.ts"
 import { checkCounts, checkJobs } from "./jobs.ts"
@@ -78,7 +78,7 @@ const checkHeads = Effect.fnUntraced(function*(tx: Attempt): Effect.fn.Return<Pa
     if (known === undefined) {
       findings.add(
         "unknown",
-        `a key that the library does not write: ${textOf(new Uint8Array(row.key.subarray(prefix.length)))}`
+        `a key that the library does not write: ${formatElement(new Uint8Array(row.key.subarray(prefix.length)))}`
       )
     }
     at = known === undefined ? Bytes.next(row.key) : Ranges.endOf(Tuple.pack([known], prefix))
@@ -108,7 +108,7 @@ const checkLayers = Effect.fnUntraced(function*(
     const [layer] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
     if (layer instanceof Uint8Array) {
       if ((yield* tx.get(heartbeatKey(tx.prefix, layer), true)) === undefined) {
-        findings.add("owner", `rows of the process ${textOf(layer)} without a sign of life`)
+        findings.add("orphan", `rows of the process ${formatElement(layer)} without a sign of life`)
       }
       at = Ranges.endOf(Tuple.pack([layer], prefix))
     } else {
@@ -119,8 +119,8 @@ const checkLayers = Effect.fnUntraced(function*(
   return { findings: findings.all, looked: LAYERS, next: at }
 })
 
-const restless = (of: Finding["of"], subject: string): ReadonlyArray<Finding> => [
-  { kind: "skipped", of, subject, problem: "it is written to all the time: look again when it rests" }
+const restless = (scope: Finding["scope"], subject: string): ReadonlyArray<Finding> => [
+  { kind: "skipped", scope, subject, problem: "it is written to all the time: look again when it rests" }
 ]
 
 /** Looks at the next server from a key on. */
@@ -136,7 +136,7 @@ const atNextServer = (look: (tx: Attempt, address: Address) => Effect.Effect<Rea
       const findings = new Findings("tenant", "")
       findings.add(
         "unknown",
-        `a key among those of servers that none has: ${textOf(new Uint8Array(key.subarray(prefix.length)))}`
+        `a key among those of servers that none has: ${formatElement(new Uint8Array(key.subarray(prefix.length)))}`
       )
       return { findings: findings.all, looked: 0, next }
     }
@@ -147,7 +147,7 @@ const atNextType = (look: (type: Tuple.Element) => Effect.Effect<ReadonlyArray<F
   Effect.fnUntraced(
     function*(tx: Attempt, from: Uint8Array | undefined): Effect.fn.Return<Paged, never, Transaction> {
       const { begin } = Tuple.range([], Tuple.pack(["j"], libraryPrefix(tx.prefix)))
-      const { next, types } = yield* typesFrom(tx, from ?? begin, 1)
+      const { next, types } = yield* scanJobTypes(tx, from ?? begin, 1)
       const [type] = types
       return { findings: type === undefined ? [] : yield* look(type), looked: 0, next }
     }
@@ -159,14 +159,14 @@ const PARTS: ReadonlyArray<Part> = [
   { step: checkLayers },
   {
     step: atNextServer(checkServer),
-    passOver: atNextServer((_, { name, tuid }) => Effect.succeed(restless("server", textOfAddress(name, tuid)))),
+    passOver: atNextServer((_, { name, tuid }) => Effect.succeed(restless("server", formatAddress(name, tuid)))),
     counts: "servers"
   },
   { step: checkDefinitions, counts: "definitions" },
   { step: checkJobs, counts: "jobs" },
   {
     step: atNextType(checkCounts),
-    passOver: atNextType((type) => Effect.succeed(restless("jobs", textOf(type))))
+    passOver: atNextType((type) => Effect.succeed(restless("jobs", formatElement(type))))
   },
   { step: checkDurable, counts: "definitions" },
   {
@@ -176,9 +176,9 @@ const PARTS: ReadonlyArray<Part> = [
 ]
 
 /** Runs a step of a part, with a page that is short enough. */
-const run = (tenant: TenantRuntime, pace: Pace, { passOver, step }: Part, from: Uint8Array | undefined) => {
+const run = (tenant: TenantRuntime, pace: AdaptivePageSize, { passOver, step }: Part, from: Uint8Array | undefined) => {
   const page = (rows: number, it: Step) => Effect.flatMap(CurrentAttempt, (tx) => it(tx, from, rows))
-  if (passOver === undefined) return paced(tenant, pace, (rows) => page(rows, step))
+  if (passOver === undefined) return readAdaptively(tenant, pace, (rows) => page(rows, step))
   return Effect.catchIf(
     transact(tenant, page(1, step), { maxAttempts: WHOLE_TRIES }),
     isTooOld,
@@ -192,7 +192,7 @@ export const check = (
 ): Stream.Stream<Finding, BackendError, Tenant> =>
   Stream.unwrap(Effect.map(CurrentTenant, (tenant) => {
     const progress = { servers: 0, definitions: 0, jobs: 0 }
-    const pace = new Pace(PAGE_ROWS)
+    const pace = new AdaptivePageSize(PAGE_ROWS)
     return Stream.paginate({ at: 0, from: undefined as Uint8Array | undefined }, ({ at, from }) => {
       const part = PARTS[at]!
       return Effect.map(run(tenant, pace, part, from), ({ findings, looked, next }) => {

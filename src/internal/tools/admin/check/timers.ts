@@ -11,7 +11,7 @@ export const checkTimers = ({ findings, keys, of }: Checked): void => {
   const found = new Set<unknown>()
   for (const { timer } of timers) {
     if (timer === undefined) {
-      findings.add("pieces", "a timer that cannot be read, or of which pieces are missing")
+      findings.add("chunks", "a timer that cannot be read, or of which pieces are missing")
       continue
     }
     found.add(timer.id)
@@ -20,7 +20,7 @@ export const checkTimers = ({ findings, keys, of }: Checked): void => {
       held.place.due === timer.due && BigInt(held.place.version) === BigInt(timer.version) &&
       held.place.index === timer.index
     if (!isHeld) {
-      findings.add("owner", `the timer ${JSON.stringify(timer.id)}: the row of its id names another one, or none`)
+      findings.add("orphan", `the timer ${JSON.stringify(timer.id)}: the row of its id names another one, or none`)
     }
   }
   for (const [id, row] of ids) {
