@@ -35,7 +35,7 @@ import type {
   JobTooLarge,
   ParentNotFound,
   ScheduleNotFound,
-  UnreadableData
+  UndecodableData
 } from "./internal/jobs/definition/errors.ts"
 import type { State } from "./internal/jobs/definition/layout.ts"
 import * as Model from "./internal/jobs/definition/model.ts"
@@ -46,15 +46,15 @@ import * as Operations from "./internal/jobs/operations/operations.ts"
 import * as ScheduleAdmin from "./internal/jobs/schedules/admin.ts"
 import * as Cron from "./internal/jobs/schedules/cron.ts"
 import type { CronOptions } from "./internal/jobs/schedules/options.ts"
-import type * as Reports from "./internal/jobs/storage/failureEvents.ts"
+import type * as FailureEvents from "./internal/jobs/storage/failureEvents.ts"
 import type { Job } from "./internal/jobs/storage/job.ts"
 import * as Settings from "./internal/jobs/storage/settings.ts"
 import * as Subscriptions from "./internal/jobs/subscriptions/subscriptions.ts"
 import type { Change } from "./internal/jobs/subscriptions/wait.ts"
 import type { BatchResult } from "./internal/jobs/worker/batchWorker.ts"
-import * as Accept from "./internal/jobs/worker/claim.ts"
+import * as Claim from "./internal/jobs/worker/claim.ts"
 import type { HandlerContext } from "./internal/jobs/worker/context.ts"
-import * as DeadJobs from "./internal/jobs/worker/deadJobListener.ts"
+import * as DeadJobListener from "./internal/jobs/worker/deadJobListener.ts"
 import * as WorkerLayer from "./internal/jobs/worker/layer.ts"
 import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
@@ -71,7 +71,7 @@ export {
   JobTooLarge,
   ParentNotFound,
   ScheduleNotFound,
-  UnreadableData
+  UndecodableData
 } from "./internal/jobs/definition/errors.ts"
 export type { BulkOptions } from "./internal/jobs/operations/bulk.ts"
 export type { DependencyOptions, Parent, ParentInput, ParentResult } from "./internal/jobs/operations/dependencies.ts"
@@ -261,11 +261,11 @@ export interface JobType<in out A> {
    */
   move(
     id: Tuple.Element,
-    to: { readonly priority?: number | undefined; readonly concurrencyKey?: Tuple.Element | undefined }
+    changes: { readonly priority?: number | undefined; readonly concurrencyKey?: Tuple.Element | undefined }
   ): Effect.Effect<boolean, JobNotFound | InvalidId | InvalidOption, Transaction>
 
   /** The data of a job, as its holder last wrote it. */
-  getData(id: Tuple.Element): Effect.Effect<A, JobNotFound | UnreadableData | InvalidId, Transaction>
+  getData(id: Tuple.Element): Effect.Effect<A, JobNotFound | UndecodableData | InvalidId, Transaction>
 
   /** The state of a job. */
   getState(id: Tuple.Element): Effect.Effect<JobState, JobNotFound | InvalidId, Transaction>
@@ -297,7 +297,7 @@ export interface JobType<in out A> {
   updateProgress(
     job: Job<A>,
     change: (data: A) => A
-  ): Effect.Effect<Job<A>, LeaseError | UnreadableData, Transaction>
+  ): Effect.Effect<Job<A>, LeaseError | UndecodableData, Transaction>
 
   /** Ends the run well, with final data if some is given. */
   finish(job: Job<A>, data?: A): Effect.Effect<void, LeaseError, Transaction>
@@ -339,10 +339,10 @@ export interface JobType<in out A> {
   /** Those of them that are of another definition's type, with what they left when they finished. */
   results<B>(
     id: Tuple.Element,
-    of: JobType<B>
+    parentType: JobType<B>
   ): Effect.Effect<
     ReadonlyArray<Dependencies.ParentResult<B>>,
-    JobNotFound | UnreadableData | InvalidId | InvalidOption,
+    JobNotFound | UndecodableData | InvalidId | InvalidOption,
     Transaction
   >
 
@@ -409,7 +409,7 @@ export interface JobType<in out A> {
     id: Tuple.Element
   ): Effect.Effect<
     Subscriptions.Subscription<A>,
-    JobNotFound | UnreadableData | InvalidId | BackendError,
+    JobNotFound | UndecodableData | InvalidId | BackendError,
     Scope.Scope | Tenant
   >
 
@@ -418,7 +418,7 @@ export interface JobType<in out A> {
     id: Tuple.Element
   ): Stream.Stream<
     Change<A>,
-    JobNotFound | UnreadableData | InvalidId | BackendError,
+    JobNotFound | UndecodableData | InvalidId | BackendError,
     Tenant
   >
 
@@ -481,7 +481,7 @@ export interface JobType<in out A> {
    * told, nor what dies while 32 MB wait to be told, which is logged: `list({ state: "dead" })` has them all.
    */
   layerDeadJob<R>(
-    handler: (dead: Reports.DeadJob<A>) => Effect.Effect<unknown, never, R>
+    handler: (dead: FailureEvents.DeadJob<A>) => Effect.Effect<unknown, never, R>
   ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>>
 
   /**
@@ -524,12 +524,12 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
   options: Options<S>
 ): JobType<S["Type"]> => {
   const model = Model.make(type, options)
-  return Model.defines<JobType<S["Type"]>>({
+  return Model.registerModel<JobType<S["Type"]>>({
     type,
     add: (id, data, options) => Operations.add(model, id, data, options),
     remove: (id) => Operations.remove(model, id),
     resubmit: (id, options) => Operations.resubmit(model, id, options),
-    move: (id, to) => Operations.move(model, id, to),
+    move: (id, changes) => Operations.move(model, id, changes),
     getData: (id) => Operations.getData(model, id),
     getState: (id) => Operations.getState(model, id),
     setLeaseTimeout: (timeout) => Settings.setLeaseTimeout(model, timeout),
@@ -547,16 +547,16 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
     counts: Listing.counts(model),
     list: (options) => Listing.list(model, options),
     parents: (id) => Dependencies.parents(model, id),
-    results: (id, of) => Dependencies.results(model, id, of),
+    results: (id, parentType) => Dependencies.results(model, id, parentType),
     requeue: (id) => Operations.requeue(model, id),
     removeAll: (options) => Bulk.removeAll(model, options),
     requeueAll: (options) => Bulk.requeueAll(model, options),
-    accept: (options) => Accept.accept(model, options),
+    accept: (options) => Claim.accept(model, options),
     subscribe: (id) => Subscriptions.subscribe(model, id),
     changes: (id) => Subscriptions.changes(model, id),
     layerWorker: (handler, options) => WorkerLayer.layerWorker(model, handler, options),
     layerBatchWorker: (handler, options) => WorkerLayer.layerBatchWorker(model, handler, options),
-    layerDeadJob: (handler) => DeadJobs.layerDeadJob(model, handler),
+    layerDeadJob: (handler) => DeadJobListener.layerDeadJob(model, handler),
     layerCron: (name, options) => Cron.layerCron(model, name, options),
     schedules: ScheduleAdmin.list(model),
     pauseSchedule: (name) => ScheduleAdmin.pause(model, name),
@@ -574,7 +574,7 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
  * until somebody asks for another run: that ends a wait for such a state, too, so look at the `state` of what is given. A removal is always
  * given, and nothing follows it. Succeeds with `Option.none()` when the timeout has passed, or when nothing can follow.
  *
- * Fails with `BackendError` when the tenant's layer has ended, with `UnreadableData` when the job's data does not fit its
+ * Fails with `BackendError` when the tenant's layer has ended, with `UndecodableData` when the job's data does not fit its
  * schema, with `InvalidOption` for what is no subscription, and for options that are none.
  *
  * @since 0.1.0
@@ -586,7 +586,7 @@ export const wait = <A>(
     readonly state?: JobState | "removed" | undefined
     readonly timeout?: Duration.Input | undefined
   } = {}
-): Effect.Effect<Option.Option<Change<A>>, UnreadableData | InvalidOption | BackendError> =>
+): Effect.Effect<Option.Option<Change<A>>, UndecodableData | InvalidOption | BackendError> =>
   Subscriptions.wait(subscriptions, options)
 
 /**

@@ -4,7 +4,7 @@ import { Effect, Layer, Schema, type Scope } from "effect"
 import { type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../src/internal/encoding/codec.ts"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
-import { keysOf } from "../../src/internal/jobs/definition/model.ts"
+import { getJobKeys } from "../../src/internal/jobs/definition/model.ts"
 import { ChainKeys, typeOf } from "../../src/internal/server/outbox/storage.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { pass } from "../suites/jobs/support.ts"
@@ -225,7 +225,7 @@ describe("bytes of durable actions that nobody here wrote", () => {
     Effect.gen(function*() {
       yield* ask(New, "Ship", "Send")
       const { prefix } = yield* CurrentTenant
-      const jobs = keysOf(prefix, typeOf("Post", "Ship"))
+      const jobs = getJobKeys(prefix, typeOf("Post", "Ship"))
       // the whole type is gone
       yield* overwrite([{ op: "clearRange", begin: jobs.prefix, end: Ranges.endOf(jobs.prefix) }])
       const done: Array<string> = []

@@ -90,7 +90,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
           }))
           // an end that is still to be told
           const { prefix } = yield* CurrentTenant
-          if (of === "ends") yield* put(() => new JobKeys(prefix, ["parts", round]).end([1, 1]), value)
+          if (of === "ends") yield* put(() => new JobKeys(prefix, ["parts", round]).outcome([1, 1]), value)
           for (const { key } of yield* familyRows(of)) yield* overwrite([{ op: "set", key, value }])
           const one = (yield* acceptNow(Parts))!
           assert.isTrue(Exit.isSuccess(yield* Effect.exit(transact(Parts.finish(one)))))
@@ -165,11 +165,11 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
       for (const [name, value] of Object.entries(rows)) {
         const at = n++
         yield* put((keys) => keys.job(name), value)
-        yield* put((keys) => keys.seq(name), stamp(at))
-        yield* put((keys) => keys.activityEntry(stamp(at)), Tuple.pack([name]))
+        yield* put((keys) => keys.lease(name), stamp(at))
+        yield* put((keys) => keys.heartbeat(stamp(at)), Tuple.pack([name]))
       }
-      yield* put((keys) => keys.activityEntry(stamp(n)), Uint8Array.of(0xff))
-      yield* put((keys) => keys.activityEntry(stamp(n + 1)), EMPTY)
+      yield* put((keys) => keys.heartbeat(stamp(n)), Uint8Array.of(0xff))
+      yield* put((keys) => keys.heartbeat(stamp(n + 1)), EMPTY)
       for (const id of ["a", "b", "c"]) yield* transact(Work.add(id, data(1)))
       yield* Effect.replicateEffect(Work.accept(), 3)
       const again = yield* Effect.replicateEffect(Work.accept(), 3)
@@ -246,7 +246,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
         yield* until(transact(Work.counts), (counts) => counts.finished === 0)
         assert.deepStrictEqual(yield* transact(Work.counts), nobody)
         const at = yield* keys
-        const entries = [at.jobs, at.pieces, at.pending, at.parked, at.seqs, at.activity, at.ended]
+        const entries = [at.jobs, at.chunks, at.pending, at.parked, at.leases, at.heartbeats, at.ended]
         const left = (yield* allKeys).filter(({ key }) =>
           entries.some((prefix) => Tuple.equalsBytes(key.subarray(0, prefix.length), prefix))
         )

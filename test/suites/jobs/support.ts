@@ -3,7 +3,7 @@ import { it } from "@effect/vitest"
 import { Clock, Effect, Exit, Layer, Logger, Option, Schema, Scope } from "effect"
 import { type Backend, type BackendError, type Jobs, Tenant } from "effect-dgen"
 import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
-import { modelOf } from "../../../src/internal/jobs/definition/model.ts"
+import { getModel } from "../../../src/internal/jobs/definition/model.ts"
 import * as Listing from "../../../src/internal/jobs/operations/list.ts"
 import { processesPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
@@ -92,7 +92,7 @@ export const acceptNow = <A>(type: Jobs.JobType<A>) => Effect.map(type.accept({ 
 
 /** Removes the oldest dead jobs of a type in the current transaction, as the removal of dead durable actions does. */
 export const removeOldestDead = <A>(type: Jobs.JobType<A>, options?: { readonly limit?: number }) =>
-  Listing.removeOldestDead(modelOf(type)!, options)
+  Listing.removeOldestDead(getModel(type)!, options)
 
 /** A program without types. */
 export const untyped = (

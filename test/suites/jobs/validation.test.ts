@@ -223,7 +223,7 @@ jobsSuite("refusals", ({ live, timed }) => {
       yield* transact(Older.add("old", "text", { scheduledAt: 1 }))
       yield* transact(Work.add("new", data(1)))
       const error = yield* Effect.flip(transact(Work.getData("old")))
-      assert.strictEqual(error._tag, "UnreadableData")
+      assert.strictEqual(error._tag, "UndecodableData")
       const job = Option.getOrThrow(yield* Work.accept())
       assert.strictEqual(job.id, "new")
       const { items } = yield* transact(Work.list({ state: "dead" }))

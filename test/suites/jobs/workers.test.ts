@@ -28,9 +28,9 @@ const oldestSign = (type: string) =>
     CurrentTenant,
     ({ prefix }) =>
       transact(Effect.flatMap(CurrentAttempt, (tx) => {
-        const { activity } = new JobKeys(prefix, type)
+        const { heartbeats } = new JobKeys(prefix, type)
         return Effect.map(
-          tx.getRange(activity, Ranges.endOf(activity), { limit: 1 }),
+          tx.getRange(heartbeats, Ranges.endOf(heartbeats), { limit: 1 }),
           ([oldest]) => oldest === undefined ? "none" : Buffer.from(oldest.key).toString("hex")
         )
       }))

@@ -1,7 +1,7 @@
 /** The server that the suites of durable actions run, started and hosted, and what its actions did. */
 import { Effect, Layer, Redacted, Schedule, Schema, type Scope } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
-import { keysOf } from "../../../src/internal/jobs/definition/model.ts"
+import { getJobKeys } from "../../../src/internal/jobs/definition/model.ts"
 import { typeOf } from "../../../src/internal/server/outbox/storage.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { fast, rowsUnder } from "../server/support.ts"
@@ -165,8 +165,8 @@ export const workerOf = (
 /** The last sign of life of the one action that runs of a tag; empty while none does. */
 export const signOf = (own: typeof Clerk, tag: string) =>
   Effect.flatMap(CurrentTenant, ({ prefix }) => {
-    const { seqs } = keysOf(prefix, typeOf(nameOf(own), tag))
-    return Effect.map(rowsUnder(seqs), (rows) => rows.map(({ value }) => Buffer.from(value).toString("hex")).join())
+    const { leases } = getJobKeys(prefix, typeOf(nameOf(own), tag))
+    return Effect.map(rowsUnder(leases), (rows) => rows.map(({ value }) => Buffer.from(value).toString("hex")).join())
   })
 
 /** The name of a definition. */

@@ -9,14 +9,14 @@ export { InvalidOption } from "../../diagnostics/invalidOption.ts"
 
 export { render }
 
-const job = { type: Schema.Unknown, id: Schema.Unknown }
+const jobFields = { type: Schema.Unknown, id: Schema.Unknown }
 
-const named = (error: { readonly type: unknown; readonly id: unknown }): string =>
+const formatJob = (error: { readonly type: unknown; readonly id: unknown }): string =>
   `job ${render(error.id)} of type ${render(error.type)}`
 
 /** The defect of a row that cannot be read. */
-export const unreadable = (type: unknown, id: unknown): Error =>
-  new Error(`${named({ type, id })}: its row cannot be read because it is damaged. Remove the job by its id`)
+export const damagedRowError = (type: unknown, id: unknown): Error =>
+  new Error(`${formatJob({ type, id })}: its row cannot be read because it is damaged. Remove the job by its id`)
 
 /**
  * There is a job of this id already. Nothing was written.
@@ -24,9 +24,9 @@ export const unreadable = (type: unknown, id: unknown): Error =>
  * @since 0.1.0
  * @category errors
  */
-export class JobExists extends Schema.TaggedError<JobExists>("effect-dgen/Jobs/JobExists")("JobExists", job) {
+export class JobExists extends Schema.TaggedError<JobExists>("effect-dgen/Jobs/JobExists")("JobExists", jobFields) {
   override get message(): string {
-    return `${named(this)} exists. Use another id, or add with ifExists: "resubmit" or "ignore"`
+    return `${formatJob(this)} exists. Use another id, or add with ifExists: "resubmit" or "ignore"`
   }
 }
 
@@ -37,12 +37,12 @@ export class JobExists extends Schema.TaggedError<JobExists>("effect-dgen/Jobs/J
  * @category errors
  */
 export class JobNotFound extends Schema.TaggedError<JobNotFound>("effect-dgen/Jobs/JobNotFound")("JobNotFound", {
-  ...job,
+  ...jobFields,
   /** The closest existing ids, when `Admin` reports the error. */
   suggestions: Suggestions
 }) {
   override get message(): string {
-    return `${named(this)} does not exist: it was never added, or was removed${formatSuggestion(this.suggestions)}`
+    return `${formatJob(this)} does not exist: it was never added, or was removed${formatSuggestion(this.suggestions)}`
   }
 }
 
@@ -56,14 +56,14 @@ export class JobNotFound extends Schema.TaggedError<JobNotFound>("effect-dgen/Jo
  */
 export class ParentNotFound
   extends Schema.TaggedError<ParentNotFound>("effect-dgen/Jobs/ParentNotFound")("ParentNotFound", {
-    ...job,
+    ...jobFields,
     parentType: Schema.Unknown,
     parentId: Schema.Unknown
   })
 {
   override get message(): string {
-    return `${named(this)} cannot wait for ${
-      named({ type: this.parentType, id: this.parentId })
+    return `${formatJob(this)} cannot wait for ${
+      formatJob({ type: this.parentType, id: this.parentId })
     }, which does not exist: ` +
       "add that one first, or leave it out if it has ended and is gone"
   }
@@ -76,9 +76,9 @@ export class ParentNotFound
  * @since 0.1.0
  * @category errors
  */
-export class Halt extends Schema.TaggedError<Halt>("effect-dgen/Jobs/Halt")("Halt", job) {
+export class Halt extends Schema.TaggedError<Halt>("effect-dgen/Jobs/Halt")("Halt", jobFields) {
   override get message(): string {
-    return `${named(this)} is no longer held by this caller, and nothing was written: stop working on it`
+    return `${formatJob(this)} is no longer held by this caller, and nothing was written: stop working on it`
   }
 }
 
@@ -89,13 +89,13 @@ export class Halt extends Schema.TaggedError<Halt>("effect-dgen/Jobs/Halt")("Hal
  * @category errors
  */
 export class InvalidData extends Schema.TaggedError<InvalidData>("effect-dgen/Jobs/InvalidData")("InvalidData", {
-  ...job,
+  ...jobFields,
   field: Schema.String,
   problem: Schema.String
 }) {
   override get message(): string {
-    const at = this.field === "" ? "" : ` at "${this.field}"`
-    return `${named(this)}: its data${at} does not fit the schema: ${this.problem}`
+    const location = this.field === "" ? "" : ` at "${this.field}"`
+    return `${formatJob(this)}: its data${location} does not fit the schema: ${this.problem}`
   }
 }
 
@@ -106,16 +106,16 @@ export class InvalidData extends Schema.TaggedError<InvalidData>("effect-dgen/Jo
  * @since 0.1.0
  * @category errors
  */
-export class UnreadableData
-  extends Schema.TaggedError<UnreadableData>("effect-dgen/Jobs/UnreadableData")("UnreadableData", {
-    ...job,
+export class UndecodableData
+  extends Schema.TaggedError<UndecodableData>("effect-dgen/Jobs/UndecodableData")("UndecodableData", {
+    ...jobFields,
     field: Schema.String,
     problem: Schema.String
   })
 {
   override get message(): string {
-    const at = this.field === "" ? "" : ` at "${this.field}"`
-    return `${named(this)}: its stored data${at} cannot be read: ${this.problem}. Resubmit it with new data`
+    const location = this.field === "" ? "" : ` at "${this.field}"`
+    return `${formatJob(this)}: its stored data${location} cannot be read: ${this.problem}. Resubmit it with new data`
   }
 }
 
@@ -126,12 +126,12 @@ export class UnreadableData
  * @category errors
  */
 export class JobTooLarge extends Schema.TaggedError<JobTooLarge>("effect-dgen/Jobs/JobTooLarge")("JobTooLarge", {
-  ...job,
+  ...jobFields,
   bytes: Schema.Number,
   limitBytes: Schema.Number
 }) {
   override get message(): string {
-    return `${named(this)}: its data has ${this.bytes} bytes, and at most ${this.limitBytes} fit: ` +
+    return `${formatJob(this)}: its data has ${this.bytes} bytes, and at most ${this.limitBytes} fit: ` +
       "keep the data elsewhere, and a reference to it in the job"
   }
 }

@@ -76,57 +76,57 @@ export interface ImmediatePosition extends Position {
  * Names those who wait for a job, in one life of it: a job that is added again under the same id has another family. The
  * version that its transaction began with, and a mark that no other family of that version has.
  */
-export type Family = readonly [version: number, mark: number]
+export type DependentsId = readonly [version: number, mark: number]
 
 /** The keys of one type in one tenant. */
 export class JobKeys {
   readonly prefix: Uint8Array
   readonly jobs: Uint8Array
-  readonly pieces: Uint8Array
-  readonly now: Uint8Array
+  readonly chunks: Uint8Array
+  readonly immediate: Uint8Array
   readonly pending: Uint8Array
   readonly parked: Uint8Array
   readonly rate: Uint8Array
-  readonly rateEnds: Uint8Array
-  readonly seqs: Uint8Array
-  readonly activity: Uint8Array
+  readonly rateExpiries: Uint8Array
+  readonly leases: Uint8Array
+  readonly heartbeats: Uint8Array
   readonly ended: Uint8Array
-  readonly moves: Uint8Array
-  readonly runMoves: Uint8Array
-  readonly pendingBell: Uint8Array
-  readonly changedBell: Uint8Array
-  readonly revokedBell: Uint8Array
+  readonly transitions: Uint8Array
+  readonly runTransitions: Uint8Array
+  readonly pendingWatchKey: Uint8Array
+  readonly changedWatchKey: Uint8Array
+  readonly revokedWatchKey: Uint8Array
   readonly settings: Uint8Array
-  readonly #moves: Record<string, Record<string, Uint8Array>> = {}
+  readonly #transitionKeys: Record<string, Record<string, Uint8Array>> = {}
   #lastId: Tuple.Element | undefined
   #lastJob: Uint8Array | undefined
-  #lastSeq: Uint8Array | undefined
+  #lastLease: Uint8Array | undefined
 
   /** Throws a `TupleError` when the type cannot be a key. */
   constructor(tenantPrefix: Uint8Array, type: Tuple.Element) {
-    const under = (...elements: Tuple.Tuple) => Tuple.pack(elements, this.prefix)
+    const pack = (...elements: Tuple.Tuple) => Tuple.pack(elements, this.prefix)
     this.prefix = Tuple.pack(["j", type], libraryPrefix(tenantPrefix))
-    this.jobs = under("job")
-    this.pieces = under("piece")
-    this.now = under("now")
-    this.pending = under("pending")
-    this.parked = under("pending-parked")
-    this.rate = under("rate")
-    this.rateEnds = under("rate-end")
-    this.seqs = under("seq")
-    this.activity = under("activity")
-    this.ended = under("ended")
-    this.moves = under("moves")
-    this.runMoves = under("moves", "run")
-    this.pendingBell = Bytes.lasting(under("bell", "pending"))
-    this.changedBell = Bytes.lasting(under("bell", "changed"))
-    this.revokedBell = Bytes.lasting(under("bell", "revoked"))
-    this.settings = under("settings")
+    this.jobs = pack("job")
+    this.chunks = pack("piece")
+    this.immediate = pack("now")
+    this.pending = pack("pending")
+    this.parked = pack("pending-parked")
+    this.rate = pack("rate")
+    this.rateExpiries = pack("rate-end")
+    this.leases = pack("seq")
+    this.heartbeats = pack("activity")
+    this.ended = pack("ended")
+    this.transitions = pack("moves")
+    this.runTransitions = pack("moves", "run")
+    this.pendingWatchKey = Bytes.lasting(pack("bell", "pending"))
+    this.changedWatchKey = Bytes.lasting(pack("bell", "changed"))
+    this.revokedWatchKey = Bytes.lasting(pack("bell", "revoked"))
+    this.settings = pack("settings")
   }
 
   // keys are kept for every type that was used: those that few types need are made when they are
 
-  get schedulesBell(): Uint8Array {
+  get schedulesWatchKey(): Uint8Array {
     return Tuple.pack(["bell", "schedules"], this.prefix)
   }
 
@@ -134,11 +134,11 @@ export class JobKeys {
     return Tuple.pack(["cron"], this.prefix)
   }
 
-  get waits(): Uint8Array {
+  get waiting(): Uint8Array {
     return Tuple.pack(["pending-waits"], this.prefix)
   }
 
-  get ends(): Uint8Array {
+  get outcomes(): Uint8Array {
     return Tuple.pack(["ends"], this.prefix)
   }
 
@@ -157,55 +157,55 @@ export class JobKeys {
   }
 
   job(id: Tuple.Element): Uint8Array {
-    this.#turnTo(id)
+    this.#selectId(id)
     return this.#lastJob ??= Bytes.lasting(Tuple.pack([id], this.jobs))
   }
 
   /** What happens to a job asks for its keys again and again. An id that its owner can change is another one each time. */
-  #turnTo(id: Tuple.Element): void {
+  #selectId(id: Tuple.Element): void {
     if (typeof id !== "object" && Object.is(id, this.#lastId)) return
     this.#lastId = id
-    this.#lastJob = this.#lastSeq = undefined
+    this.#lastJob = this.#lastLease = undefined
   }
 
-  piece(id: Tuple.Element, index: number): Uint8Array {
-    return Tuple.pack([id, index], this.pieces)
+  chunk(id: Tuple.Element, index: number): Uint8Array {
+    return Tuple.pack([id, index], this.chunks)
   }
 
-  piecesOf(id: Tuple.Element): Tuple.KeyRange {
-    return Tuple.range([id], this.pieces)
+  chunkRange(id: Tuple.Element): Tuple.KeyRange {
+    return Tuple.range([id], this.chunks)
   }
 
   pendingJob({ id, priority, scheduledAt }: Position): Uint8Array {
     return Tuple.pack([0 - priority, scheduledAt, id], this.pending)
   }
 
-  nowJob({ id, order, priority, scheduledAt }: ImmediatePosition): Uint8Array {
-    return Tuple.pack([0 - priority, order, scheduledAt, id], this.now)
+  immediateJob({ id, order, priority, scheduledAt }: ImmediatePosition): Uint8Array {
+    return Tuple.pack([0 - priority, order, scheduledAt, id], this.immediate)
   }
 
   /** Where the next lower priority begins, among jobs of `now` or of `pending`. */
-  below(prefix: Uint8Array, priority: number): Uint8Array {
+  nextPriorityStart(prefix: Uint8Array, priority: number): Uint8Array {
     return Tuple.pack([1 - priority], prefix)
   }
 
   /** `undefined` for a key that is no position. */
-  placeOf(pendingKey: Uint8Array): Position | undefined {
-    const place = Tuple.unpackResult(pendingKey, this.pending.length)
-    if (Result.isFailure(place) || place.success.length !== 3) return undefined
-    const [negated, scheduledAt, id] = place.success
-    return Number.isSafeInteger(negated) && typeof scheduledAt === "number"
-      ? { priority: 0 - (negated as number), scheduledAt, id: id! }
+  decodePendingKey(pendingKey: Uint8Array): Position | undefined {
+    const unpacked = Tuple.unpackResult(pendingKey, this.pending.length)
+    if (Result.isFailure(unpacked) || unpacked.success.length !== 3) return undefined
+    const [negatedPriority, scheduledAt, id] = unpacked.success
+    return Number.isSafeInteger(negatedPriority) && typeof scheduledAt === "number"
+      ? { priority: 0 - (negatedPriority as number), scheduledAt, id: id! }
       : undefined
   }
 
   /** The same of a job that was due at once. */
-  nowPlaceOf(nowKey: Uint8Array): Position | undefined {
-    const place = Tuple.unpackResult(nowKey, this.now.length)
-    if (Result.isFailure(place) || place.success.length !== 4) return undefined
-    const [negated, , scheduledAt, id] = place.success
-    return Number.isSafeInteger(negated) && typeof scheduledAt === "number"
-      ? { priority: 0 - (negated as number), scheduledAt, id: id! }
+  decodeImmediateKey(immediateKey: Uint8Array): Position | undefined {
+    const unpacked = Tuple.unpackResult(immediateKey, this.immediate.length)
+    if (Result.isFailure(unpacked) || unpacked.success.length !== 4) return undefined
+    const [negatedPriority, , scheduledAt, id] = unpacked.success
+    return Number.isSafeInteger(negatedPriority) && typeof scheduledAt === "number"
+      ? { priority: 0 - (negatedPriority as number), scheduledAt, id: id! }
       : undefined
   }
 
@@ -213,29 +213,29 @@ export class JobKeys {
     return Tuple.pack([key, 0 - priority, scheduledAt, id], this.parked)
   }
 
-  parkedOf(key: Tuple.Element): Tuple.KeyRange {
+  parkedRange(key: Tuple.Element): Tuple.KeyRange {
     return Tuple.range([key], this.parked)
   }
 
-  get parkedNow(): Uint8Array {
+  get parkedImmediate(): Uint8Array {
     return Tuple.pack(["pending-parked-now"], this.prefix)
   }
 
-  parkedNowJob(key: Tuple.Element, { id, order, priority, scheduledAt }: ImmediatePosition): Uint8Array {
+  parkedImmediateJob(key: Tuple.Element, { id, order, priority, scheduledAt }: ImmediatePosition): Uint8Array {
     return Tuple.pack(["pending-parked-now", key, 0 - priority, order, scheduledAt, id], this.prefix)
   }
 
-  parkedNowOf(key: Tuple.Element): Tuple.KeyRange {
+  parkedImmediateRange(key: Tuple.Element): Tuple.KeyRange {
     return Tuple.range(["pending-parked-now", key], this.prefix)
   }
 
   /** `undefined` for a key that is no position of a parked job, of either kind. */
-  parkedPlaceOf(key: Uint8Array): Position | undefined {
+  decodeParkedKey(key: Uint8Array): Position | undefined {
     const elements = Result.getOrElse(Tuple.unpackResult(key, this.prefix.length), () => [])
     const [scheduledAt, id] = elements.slice(-2)
-    const negated = elements[2]
-    return elements.length >= 5 && Number.isSafeInteger(negated) && typeof scheduledAt === "number"
-      ? { priority: 0 - (negated as number), scheduledAt, id: id! }
+    const negatedPriority = elements[2]
+    return elements.length >= 5 && Number.isSafeInteger(negatedPriority) && typeof scheduledAt === "number"
+      ? { priority: 0 - (negatedPriority as number), scheduledAt, id: id! }
       : undefined
   }
 
@@ -243,7 +243,7 @@ export class JobKeys {
    * The id of a parked job, or of one in `pending`, or of one in `ended`: always the last element. `undefined` for a key
    * that is no tuple.
    */
-  lastOf(key: Uint8Array, prefix: Uint8Array): Tuple.Element | undefined {
+  lastElement(key: Uint8Array, prefix: Uint8Array): Tuple.Element | undefined {
     return Result.getOrElse(Tuple.unpackResult(key, prefix.length), () => []).at(-1)
   }
 
@@ -255,7 +255,7 @@ export class JobKeys {
     return Tuple.pack(["parent", id, index], this.prefix)
   }
 
-  parentsOf(id: Tuple.Element): Tuple.KeyRange {
+  parentRange(id: Tuple.Element): Tuple.KeyRange {
     return Tuple.range(["parent", id], this.prefix)
   }
 
@@ -263,45 +263,45 @@ export class JobKeys {
     return Tuple.pack(["parent-data", id, index], this.prefix)
   }
 
-  parentDataOf(id: Tuple.Element): Tuple.KeyRange {
+  parentDataRange(id: Tuple.Element): Tuple.KeyRange {
     return Tuple.range(["parent-data", id], this.prefix)
   }
 
-  family(id: Tuple.Element): Uint8Array {
+  dependentsId(id: Tuple.Element): Uint8Array {
     return Tuple.pack(["family", id], this.prefix)
   }
 
-  child(family: Family, type: Tuple.Element, id: Tuple.Element): Uint8Array {
-    return Tuple.pack(["children", ...family, type, id], this.prefix)
+  dependent(dependentsId: DependentsId, type: Tuple.Element, id: Tuple.Element): Uint8Array {
+    return Tuple.pack(["children", ...dependentsId, type, id], this.prefix)
   }
 
-  childrenOf(family: Family): Tuple.KeyRange {
-    return Tuple.range(["children", ...family], this.prefix)
+  dependentRange(dependentsId: DependentsId): Tuple.KeyRange {
+    return Tuple.range(["children", ...dependentsId], this.prefix)
   }
 
-  end(family: Family): Uint8Array {
-    return Tuple.pack(["ends", ...family], this.prefix)
+  outcome(dependentsId: DependentsId): Uint8Array {
+    return Tuple.pack(["ends", ...dependentsId], this.prefix)
   }
 
-  held(key: Tuple.Element): Uint8Array {
+  runningCount(key: Tuple.Element): Uint8Array {
     return Tuple.pack(["held", key], this.prefix)
   }
 
-  rateOf(key: Tuple.Element): Uint8Array {
+  rateLog(key: Tuple.Element): Uint8Array {
     return Tuple.pack([key], this.rate)
   }
 
-  rateEnd(millis: number, key: Tuple.Element): Uint8Array {
-    return Tuple.pack([millis, key], this.rateEnds)
+  rateExpiry(millis: number, key: Tuple.Element): Uint8Array {
+    return Tuple.pack([millis, key], this.rateExpiries)
   }
 
-  seq(id: Tuple.Element): Uint8Array {
-    this.#turnTo(id)
-    return this.#lastSeq ??= Bytes.lasting(Tuple.pack([id], this.seqs))
+  lease(id: Tuple.Element): Uint8Array {
+    this.#selectId(id)
+    return this.#lastLease ??= Bytes.lasting(Tuple.pack([id], this.leases))
   }
 
-  activityEntry(stamp: Uint8Array): Uint8Array {
-    return Bytes.concat(this.activity, stamp)
+  heartbeat(stamp: Uint8Array): Uint8Array {
+    return Bytes.concat(this.heartbeats, stamp)
   }
 
   endedJob(state: State, endedAt: number, id: Tuple.Element): Uint8Array {
@@ -314,7 +314,7 @@ export class JobKeys {
     return typeof time === "number" ? time : 0
   }
 
-  endedOf(state: State): Tuple.KeyRange {
+  endedRange(state: State): Tuple.KeyRange {
     return Tuple.range([state], this.ended)
   }
 
@@ -324,9 +324,9 @@ export class JobKeys {
   }
 
   /** The counter of one change of state; `none` is no job at all. */
-  move(from: State | "none", to: State | "none"): Uint8Array {
+  transition(from: State | "none", to: State | "none"): Uint8Array {
     const group = from === "running" || to === "running" ? "run" : "rest"
-    return (this.#moves[from] ??= {})[to] ??= Bytes.lasting(Tuple.pack([group, from, to], this.moves))
+    return (this.#transitionKeys[from] ??= {})[to] ??= Bytes.lasting(Tuple.pack([group, from, to], this.transitions))
   }
 
   schedule(name: string): Uint8Array {

@@ -20,7 +20,7 @@ import { isResolved } from "../../runtime/eager.ts"
 import { logError } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { withAttempt } from "../../transaction/service.ts"
-import { InvalidData, InvalidId, InvalidOption, JobTooLarge, render, UnreadableData } from "./errors.ts"
+import { InvalidData, InvalidId, InvalidOption, JobTooLarge, render, UndecodableData } from "./errors.ts"
 import { JobKeys } from "./layout.ts"
 
 /** The longest data: with that of the next run beside it, it still leaves room in a transaction. */
@@ -30,16 +30,16 @@ export const DATA_LIMIT_BYTES = 4_000_000
 export const ID_LIMIT_BYTES = 4_000
 
 /** The longest packed type, for the same reason. */
-export const TYPE_LIMIT_BYTES = 1_500
+export const MAX_TYPE_BYTES = 1_500
 
 /** The shortest activity timeout: heartbeats are commits, and there are three of them in a timeout. */
-export const TIMEOUT_LIMIT_MILLIS = 100
+export const MIN_LEASE_TIMEOUT_MILLIS = 100
 
 /** So many priorities on both sides of 0: a worker may have to look at each one that is in use. */
-export const PRIORITY_LIMIT = 100
+export const MAX_PRIORITY = 100
 
 /** A schedule is followed for so many steps; a later attempt waits as long as this one. */
-const REPLAY_LIMIT = 1_000
+const MAX_REPLAY_STEPS = 1_000
 
 /** So many runs in a window of time. */
 export interface Rate {
@@ -48,10 +48,10 @@ export interface Rate {
 }
 
 /** The most runs that a rate can allow in its window: each is written down with its time. */
-export const RATE_LIMIT = 1_000
+export const MAX_RUNS_PER_WINDOW = 1_000
 
 /** A window is no longer than this: longer ones are schedules. */
-const RATE_WINDOW_LIMIT_MILLIS = 366 * 86_400_000
+const MAX_RATE_WINDOW_MILLIS = 366 * 86_400_000
 
 export interface JobTypeModel {
   readonly type: Tuple.Element
@@ -59,14 +59,14 @@ export interface JobTypeModel {
   readonly codec: Codec
   /** What of the data is redacted. */
   readonly mask: () => Mask
-  readonly timeoutMillis: number
+  readonly leaseTimeoutMillis: number
   readonly retry: Schedule.Schedule<unknown, unknown>
   readonly maxAttempts: number
   /** How long a finished and a dead job stay; `Infinity` until they are removed. */
   readonly retentionMillis: number
   readonly deadRetentionMillis: number
   /** Nobody has said how long: a process that does not use the type need not stay awake for it. */
-  readonly hasOwnRetention: boolean
+  readonly hasExplicitRetention: boolean
   /** How long a job with data that this version cannot read waits for one that can. */
   readonly undecodableGraceMillis: number
   readonly maxRunning: number
@@ -79,10 +79,10 @@ export interface JobTypeModel {
    * What follows, in the same transaction, when a job has finished, died, or is removed before it did either: `data` is what
    * is stored of it.
    */
-  readonly ended: ((jobScope: JobScope, id: Tuple.Element, data: Uint8Array) => Effect.Effect<void>) | undefined
+  readonly onEnded: ((jobScope: JobScope, id: Tuple.Element, data: Uint8Array) => Effect.Effect<void>) | undefined
 }
 
-export interface Options {
+export interface JobTypeOptions {
   readonly data: Schema.Codec<any, any, never, never>
   readonly leaseTimeout?: Duration.Input | undefined
   readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
@@ -102,16 +102,16 @@ interface RateInput {
 }
 
 /** `undefined` for what is no rate. */
-const rateOf = (input: RateInput | undefined): Rate | undefined => {
+const parseRate = (input: RateInput | undefined): Rate | undefined => {
   if (typeof input !== "object" || input === null) return undefined
-  const windowMillis = Math.ceil(millisOf(input.window) ?? 0)
-  const isRate = Number.isInteger(input.limit) && input.limit >= 1 && input.limit <= RATE_LIMIT &&
-    windowMillis >= 1 && windowMillis <= RATE_WINDOW_LIMIT_MILLIS
+  const windowMillis = Math.ceil(parseDurationMillis(input.window) ?? 0)
+  const isRate = Number.isInteger(input.limit) && input.limit >= 1 && input.limit <= MAX_RUNS_PER_WINDOW &&
+    windowMillis >= 1 && windowMillis <= MAX_RATE_WINDOW_MILLIS
   return isRate ? { limit: input.limit, windowMillis } : undefined
 }
 
 /** A holder may be silent for so long unless its type says otherwise. */
-const TIMEOUT_DEFAULT = "30 seconds"
+const DEFAULT_LEASE_TIMEOUT = "30 seconds"
 
 /** As for messages of servers: longer than a deploy takes to reach every process. */
 const UNDECODABLE_GRACE_DEFAULT = "10 minutes"
@@ -123,21 +123,21 @@ export type Retention = Duration.Input | {
 }
 
 /** Long enough to look at what was done; nothing grows for ever. */
-const RETENTION_DEFAULT = "7 days"
+const DEFAULT_FINISHED_RETENTION = "7 days"
 
 /** What died waits for somebody who decides, and people go on holiday. */
-const DEAD_RETENTION_DEFAULT = "90 days"
+const DEFAULT_DEAD_RETENTION = "90 days"
 
-interface Retentions {
+interface RetentionByState {
   readonly finished: Duration.Input
   readonly dead: Duration.Input
 }
 
 /** What is not by state is a duration, which can be an object, too: that of finished jobs. */
-const retentionsOf = (retention: Retention | undefined): Retentions => {
+const resolveRetention = (retention: Retention | undefined): RetentionByState => {
   const isByState = typeof retention === "object" && retention !== null &&
     ("finished" in retention || "dead" in retention)
-  const { dead = DEAD_RETENTION_DEFAULT, finished = RETENTION_DEFAULT } = isByState
+  const { dead = DEFAULT_DEAD_RETENTION, finished = DEFAULT_FINISHED_RETENTION } = isByState
     ? retention
     : { finished: retention as Duration.Input | undefined }
   return { dead, finished }
@@ -150,7 +150,7 @@ export const defaultRetry: Schedule.Schedule<unknown, unknown> = Schedule.min([
 ])
 
 /** A duration in milliseconds, `undefined` for what is none. */
-export const millisOf = (input: unknown): number | undefined => {
+export const parseDurationMillis = (input: unknown): number | undefined => {
   const millis = millisOfDuration(input)
   return millis >= 0 ? millis : undefined
 }
@@ -161,9 +161,9 @@ export const isCount = (value: unknown): value is number =>
 
 /** Whether a value is a priority. */
 export const isPriority = (value: unknown): value is number =>
-  Number.isInteger(value) && Math.abs(value as number) <= PRIORITY_LIMIT
+  Number.isInteger(value) && Math.abs(value as number) <= MAX_PRIORITY
 
-interface Urgent {
+interface Prioritized {
   readonly priority: number
   readonly scheduledAt: number
 }
@@ -172,53 +172,53 @@ interface Urgent {
  * Which of two due jobs is taken first, as a sort has it. With aging a job that is due for one step of it longer is as
  * urgent as one of the next higher priority: as both age alike, their order does not change while they wait.
  */
-export const byUrgency = ({ agingMillis }: JobTypeModel) => (a: Urgent, b: Urgent): number =>
+export const compareClaimOrder = ({ agingMillis }: JobTypeModel) => (a: Prioritized, b: Prioritized): number =>
   agingMillis === Infinity || a.priority === b.priority
     ? b.priority - a.priority || a.scheduledAt - b.scheduledAt
     : (a.scheduledAt - a.priority * agingMillis) - (b.scheduledAt - b.priority * agingMillis) || b.priority - a.priority
 
 /** What is wrong with an activity timeout, if something is. */
-export const timeoutProblem = (millis: number | undefined): string | undefined =>
-  millis === undefined || !Number.isFinite(millis) || millis < TIMEOUT_LIMIT_MILLIS
-    ? `must be a finite duration of at least ${TIMEOUT_LIMIT_MILLIS} ms`
+export const validateLeaseTimeout = (millis: number | undefined): string | undefined =>
+  millis === undefined || !Number.isFinite(millis) || millis < MIN_LEASE_TIMEOUT_MILLIS
+    ? `must be a finite duration of at least ${MIN_LEASE_TIMEOUT_MILLIS} ms`
     : undefined
 
-const typeProblem = (type: Tuple.Element): string | undefined => {
+const validateType = (type: Tuple.Element): string | undefined => {
   const packed = Tuple.packResult([type])
   if (Result.isFailure(packed)) return `must be a tuple element: ${packed.failure.message}`
-  return packed.success.length > TYPE_LIMIT_BYTES
-    ? `is too long: packed it has ${packed.success.length} bytes, and at most ${TYPE_LIMIT_BYTES} fit`
+  return packed.success.length > MAX_TYPE_BYTES
+    ? `is too long: packed it has ${packed.success.length} bytes, and at most ${MAX_TYPE_BYTES} fit`
     : undefined
 }
 
 /** Returns the first invalid option of a definition, or `undefined` if the definition is valid. */
 export const validateDefinition = (
   type: Tuple.Element,
-  options: Options
+  options: JobTypeOptions
 ): { readonly option: string; readonly problem: string } | undefined => {
-  const problem = (option: string, text: string | undefined) =>
-    text === undefined ? undefined : { option, problem: text }
-  const count = (option: "maxAttempts" | "maxRunning" | "maxRunningPerConcurrencyKey") =>
+  const problem = (option: string, requirement: string | undefined) =>
+    requirement === undefined ? undefined : { option, problem: requirement }
+  const checkCount = (option: "maxAttempts" | "maxRunning" | "maxRunningPerConcurrencyKey") =>
     problem(option, isCount(options[option] ?? 1) ? undefined : "must be a whole number of at least 1, or Infinity")
-  const rate = (option: "rateLimit" | "rateLimitPerConcurrencyKey") =>
+  const checkRate = (option: "rateLimit" | "rateLimitPerConcurrencyKey") =>
     problem(
       option,
-      options[option] === undefined || rateOf(options[option]) !== undefined
+      options[option] === undefined || parseRate(options[option]) !== undefined
         ? undefined
-        : `must be { limit, window }: a whole number from 1 to ${RATE_LIMIT}, and a duration of 1 ms to a year`
+        : `must be { limit, window }: a whole number from 1 to ${MAX_RUNS_PER_WINDOW}, and a duration of 1 ms to a year`
     )
-  return problem("type", typeProblem(type)) ??
+  return problem("type", validateType(type)) ??
     problem("data", Schema.isSchema(options.data) ? undefined : "must be a schema") ??
-    problem("leaseTimeout", timeoutProblem(millisOf(options.leaseTimeout ?? TIMEOUT_DEFAULT))) ??
+    problem("leaseTimeout", validateLeaseTimeout(parseDurationMillis(options.leaseTimeout ?? DEFAULT_LEASE_TIMEOUT))) ??
     problem(
       "retention",
-      Object.values(retentionsOf(options.retention)).some((one) => millisOf(one) === undefined)
+      Object.values(resolveRetention(options.retention)).some((duration) => parseDurationMillis(duration) === undefined)
         ? "must be a duration, or { finished, dead } with a duration each"
         : undefined
     ) ??
     problem(
       "undecodableGrace",
-      millisOf(options.undecodableGrace ?? 0) === undefined ? "must be a duration" : undefined
+      parseDurationMillis(options.undecodableGrace ?? 0) === undefined ? "must be a duration" : undefined
     ) ??
     problem(
       "retry",
@@ -226,27 +226,27 @@ export const validateDefinition = (
     ) ??
     problem(
       "aging",
-      (millisOf(options.aging ?? Infinity) ?? 0) >= 1 ? undefined : "must be a duration of at least 1 ms"
+      (parseDurationMillis(options.aging ?? Infinity) ?? 0) >= 1 ? undefined : "must be a duration of at least 1 ms"
     ) ??
-    rate("rateLimit") ?? rate("rateLimitPerConcurrencyKey") ?? count("maxAttempts") ?? count("maxRunning") ??
-    count("maxRunningPerConcurrencyKey")
+    checkRate("rateLimit") ?? checkRate("rateLimitPerConcurrencyKey") ?? checkCount("maxAttempts") ?? checkCount("maxRunning") ??
+    checkCount("maxRunningPerConcurrencyKey")
 }
 
 const models = new WeakMap<object, JobTypeModel>()
 
 /** Remembers whose model it is. */
-export const defines = <D extends object>(definition: D, model: JobTypeModel): D => {
+export const registerModel = <D extends object>(definition: D, model: JobTypeModel): D => {
   models.set(definition, model)
   return definition
 }
 
 /** The model of what `Jobs.make` gave; `undefined` for what it did not give. */
-export const modelOf = (definition: unknown): JobTypeModel | undefined =>
+export const getModel = (definition: unknown): JobTypeModel | undefined =>
   typeof definition === "object" && definition !== null ? models.get(definition) : undefined
 
 /** Builds the model of a definition. Throws a `TypeError` if the definition is invalid. */
-export const make = (type: Tuple.Element, input: Options): JobTypeModel => {
-  const options: Options = typeof input === "object" && input !== null ? input : { data: undefined as any }
+export const make = (type: Tuple.Element, input: JobTypeOptions): JobTypeModel => {
+  const options: JobTypeOptions = typeof input === "object" && input !== null ? input : { data: undefined as any }
   const invalid = validateDefinition(type, options)
   if (invalid !== undefined) {
     const name = invalid.option === "type" ? "Jobs.make" : `Jobs.make(${render(type)})`
@@ -258,32 +258,32 @@ export const make = (type: Tuple.Element, input: Options): JobTypeModel => {
     schema,
     codec: codecOf(schema),
     mask: () => maskOf(schema),
-    timeoutMillis: millisOf(options.leaseTimeout ?? TIMEOUT_DEFAULT) ?? 0,
+    leaseTimeoutMillis: parseDurationMillis(options.leaseTimeout ?? DEFAULT_LEASE_TIMEOUT) ?? 0,
     retry: options.retry ?? defaultRetry,
     maxAttempts: options.maxAttempts ?? Infinity,
-    retentionMillis: millisOf(retentionsOf(options.retention).finished) ?? Infinity,
-    deadRetentionMillis: millisOf(retentionsOf(options.retention).dead) ?? Infinity,
-    hasOwnRetention: options.retention !== undefined,
-    undecodableGraceMillis: millisOf(options.undecodableGrace ?? UNDECODABLE_GRACE_DEFAULT) ?? 0,
+    retentionMillis: parseDurationMillis(resolveRetention(options.retention).finished) ?? Infinity,
+    deadRetentionMillis: parseDurationMillis(resolveRetention(options.retention).dead) ?? Infinity,
+    hasExplicitRetention: options.retention !== undefined,
+    undecodableGraceMillis: parseDurationMillis(options.undecodableGrace ?? UNDECODABLE_GRACE_DEFAULT) ?? 0,
     maxRunning: options.maxRunning ?? Infinity,
     maxRunningPerConcurrencyKey: options.maxRunningPerConcurrencyKey ?? Infinity,
-    agingMillis: options.aging === undefined ? Infinity : millisOf(options.aging) ?? Infinity,
-    rateLimit: rateOf(options.rateLimit),
-    rateLimitPerConcurrencyKey: rateOf(options.rateLimitPerConcurrencyKey),
-    ended: undefined
+    agingMillis: options.aging === undefined ? Infinity : parseDurationMillis(options.aging) ?? Infinity,
+    rateLimit: parseRate(options.rateLimit),
+    rateLimitPerConcurrencyKey: parseRate(options.rateLimitPerConcurrencyKey),
+    onEnded: undefined
   }
 }
 
-let bare: JobTypeModel | undefined
+let genericTemplate: JobTypeModel | undefined
 
 /** The model of a type to those who have no definition of it: they know its jobs, and neither their data nor its options. */
-export const bareModel = (type: Tuple.Element): JobTypeModel => ({
-  ...bare ??= make("", { data: Schema.Unknown }),
+export const genericModel = (type: Tuple.Element): JobTypeModel => ({
+  ...genericTemplate ??= make("", { data: Schema.Unknown }),
   type
 })
 
 /** The options of an operation: an object, or none. */
-export const optionsOf = <O extends object>(
+export const requireOptions = <O extends object>(
   model: JobTypeModel,
   options: O | undefined
 ): Effect.Effect<O, InvalidOption> =>
@@ -292,11 +292,11 @@ export const optionsOf = <O extends object>(
     : Effect.fail(new InvalidOption({ type: model.type, option: "options", problem: "must be an object" }))
 
 /** How long a caller is ready to wait, in milliseconds. */
-export const patienceOf = (
+export const parseWaitTimeout = (
   model: JobTypeModel,
   timeout: Duration.Input | undefined
 ): Effect.Effect<number, InvalidOption> => {
-  const millis = timeout === undefined ? Infinity : millisOf(timeout)
+  const millis = timeout === undefined ? Infinity : parseDurationMillis(timeout)
   return millis === undefined
     ? Effect.fail(new InvalidOption({ type: model.type, option: "timeout", problem: "must be a duration" }))
     : Effect.succeed(millis)
@@ -306,7 +306,7 @@ export const patienceOf = (
  * A string that two elements share when they are one key. Most are strings or whole numbers, and need not be packed: the
  * letter in front is none that a packed element begins with.
  */
-export const elementText = (element: Tuple.Element): string => {
+export const elementToMapKey = (element: Tuple.Element): string => {
   if (typeof element === "string") return `s${element}`
   const isNumber = typeof element === "number" || typeof element === "bigint"
   return isNumber && Number.isSafeInteger(Number(element)) && !Object.is(element, -0)
@@ -315,23 +315,23 @@ export const elementText = (element: Tuple.Element): string => {
 }
 
 /** Types of a tenant whose keys are remembered: a program can have any number, and use each once. */
-const KEYS_LIMIT = 200
+const MAX_CACHED_TYPES = 200
 
 /** A tenant's prefix, and a type: the keys are computed once. */
 const keysCache = new WeakMap<Uint8Array, Map<string, JobKeys>>()
 
-export const keysOf = (tenantPrefix: Uint8Array, type: Tuple.Element): JobKeys => {
+export const getJobKeys = (tenantPrefix: Uint8Array, type: Tuple.Element): JobKeys => {
   let byType = keysCache.get(tenantPrefix)
   if (byType === undefined) {
     byType = new Map()
     keysCache.set(tenantPrefix, byType)
   }
-  const text = elementText(type)
-  let keys = byType.get(text)
+  const mapKey = elementToMapKey(type)
+  let keys = byType.get(mapKey)
   if (keys === undefined) {
-    if (byType.size >= KEYS_LIMIT) byType.clear()
+    if (byType.size >= MAX_CACHED_TYPES) byType.clear()
     keys = new JobKeys(tenantPrefix, type)
-    byType.set(text, keys)
+    byType.set(mapKey, keys)
   }
   return keys
 }
@@ -349,23 +349,23 @@ export const withJobScope = <A, E>(
   use: (jobScope: JobScope, context: Context.Context<never>) => Effect.Effect<A, E>
 ): Effect.Effect<A, E, Transaction> =>
   withAttempt((tx, context): Effect.Effect<A, E> => {
-    const place = { model, tx, keys: keysOf(tx.prefix, model.type) }
-    const used = use(place, context)
-    if (isResolved(used) && tx.failure === undefined) return used
+    const jobScope = { model, tx, keys: getJobKeys(tx.prefix, model.type) }
+    const effect = use(jobScope, context)
+    if (isResolved(effect) && tx.failure === undefined) return effect
     return Effect.flatMap(
-      used,
+      effect,
       (value) => tx.failure === undefined ? Effect.succeed(value) : Effect.die(tx.failure)
     )
   })
 
 /** Refuses an id that cannot be a key. */
 export const checkId = (model: JobTypeModel, id: Tuple.Element): Effect.Effect<void, InvalidId> => {
-  const problem = elementProblem(id)
+  const problem = validateElement(id)
   return problem === undefined ? Effect.void : Effect.fail(new InvalidId({ type: model.type, problem }))
 }
 
 /** Why an element cannot be part of a job's keys, if it cannot. */
-export const elementProblem = (element: Tuple.Element): string | undefined => {
+export const validateElement = (element: Tuple.Element): string | undefined => {
   if (Number.isSafeInteger(element)) return undefined
   const packed = Tuple.packResult([element])
   if (Result.isFailure(packed)) return packed.failure.message
@@ -397,24 +397,24 @@ export const decodeData = (
   model: JobTypeModel,
   id: Tuple.Element,
   bytes: Uint8Array
-): Result.Result<any, UnreadableData> =>
+): Result.Result<any, UndecodableData> =>
   Result.mapError(
     Result.flatMap(
       Result.mapError(unpackValue(bytes), (problem) => ({ field: "", problem })),
       model.codec.decode
     ),
-    (problem) => new UnreadableData({ type: model.type, id, ...problem })
+    (problem) => new UndecodableData({ type: model.type, id, ...problem })
   )
 
 /** No time is later than this: who waits until then waits for ever. */
-export const TIME_LIMIT_MILLIS = 8.64e15
+export const MAX_TIME_MILLIS = 8.64e15
 
 /** Converts a stored time to a `DateTime`. The time is clamped, because a damaged row can hold any number. */
 export const toDateTime = (millis: number): DateTime.Utc =>
-  DateTime.makeUnsafe(Math.max(-TIME_LIMIT_MILLIS, Math.min(millis, TIME_LIMIT_MILLIS)) || 0)
+  DateTime.makeUnsafe(Math.max(-MAX_TIME_MILLIS, Math.min(millis, MAX_TIME_MILLIS)) || 0)
 
 /** Follows a schedule for so many steps. */
-const replay = Effect.fnUntraced(function*(
+const replaySchedule = Effect.fnUntraced(function*(
   schedule: Schedule.Schedule<unknown, unknown>,
   attempts: number,
   nowMillis: number,
@@ -423,11 +423,11 @@ const replay = Effect.fnUntraced(function*(
   const step = yield* Schedule.toStep(schedule)
   let delay = 0
   let now = nowMillis
-  for (let i = 0; i < Math.min(attempts, REPLAY_LIMIT); i++) {
+  for (let i = 0; i < Math.min(attempts, MAX_REPLAY_STEPS); i++) {
     delay = Duration.toMillis((yield* step(now, failure))[1])
     now += delay
   }
-  return nowMillis + delay <= TIME_LIMIT_MILLIS ? Math.ceil(delay) : undefined
+  return nowMillis + delay <= MAX_TIME_MILLIS ? Math.ceil(delay) : undefined
 })
 
 /**
@@ -443,7 +443,7 @@ export const retryDelay = (
 ): Effect.Effect<number | undefined> => {
   if (attempts >= model.maxAttempts) return Effect.undefined
   // a schedule that has ended says so as a failure
-  return Effect.catchCause(replay(model.retry, attempts, nowMillis, failure), (cause) =>
+  return Effect.catchCause(replaySchedule(model.retry, attempts, nowMillis, failure), (cause) =>
     Cause.hasDies(cause)
       ? Effect.as(
         logError(

@@ -99,8 +99,8 @@ const look = (hub: Hub): Effect.Effect<Look, BackendError> =>
 /** Whether the longest silent holder was heard of last before the timeout was changed. */
 const isBefore = ({ keys, tx }: Omit<JobScope, "model">, changed: Uint8Array): Effect.Effect<boolean> =>
   Effect.map(
-    tx.getRange(keys.activity, Ranges.endOf(keys.activity), { limit: 1, snapshot: true }),
-    ([oldest]) => oldest !== undefined && Tuple.compareBytes(oldest.key.subarray(keys.activity.length), changed) < 0
+    tx.getRange(keys.heartbeats, Ranges.endOf(keys.heartbeats), { limit: 1, snapshot: true }),
+    ([oldest]) => oldest !== undefined && Tuple.compareBytes(oldest.key.subarray(keys.heartbeats.length), changed) < 0
   )
 
 const ENDS = ["finished", "dead"] as const
@@ -113,7 +113,7 @@ const retentionOf = (model: JobTypeModel, end: End): number =>
 const firstRemoval = (tx: Attempt, keys: JobKeys, model: JobTypeModel, end: End): Effect.Effect<number> => {
   const retentionMillis = retentionOf(model, end)
   if (retentionMillis === Infinity) return Effect.succeed(Infinity)
-  const range = keys.endedOf(end)
+  const range = keys.endedRange(end)
   return Effect.map(
     tx.getRange(range.begin, range.end, { limit: 1, snapshot: true }),
     ([oldest]) => oldest === undefined ? Infinity : keys.endedAt(oldest.key) + retentionMillis
@@ -125,17 +125,17 @@ const lookIn = Effect.fnUntraced(function*(
   { followed: model, keys }: Hub,
   [see, seeRevoked]: readonly [(bell: Uint8Array | undefined) => ObservedValue, (bell: Uint8Array | undefined) => ObservedValue]
 ): Effect.fn.Return<Look> {
-  const bell = yield* tx.get(keys.changedBell, true)
-  const revoked = yield* tx.get(keys.revokedBell, true)
+  const bell = yield* tx.get(keys.changedWatchKey, true)
+  const revoked = yield* tx.get(keys.revokedWatchKey, true)
   const { timeoutMillis } = yield* Settings.read({ model, tx, keys })
   const changed = yield* tx.get(keys.timeoutChanged, true)
-  const end = Ranges.endOf(keys.activity)
-  const [newest] = yield* tx.getRange(keys.activity, end, { limit: 1, reverse: true, snapshot: true })
+  const end = Ranges.endOf(keys.heartbeats)
+  const [newest] = yield* tx.getRange(keys.heartbeats, end, { limit: 1, reverse: true, snapshot: true })
   const removals = yield* Effect.forEach(ENDS, (end) => firstRemoval(tx, keys, model, end), { concurrency: 2 })
   return {
     model,
     timeoutMillis,
-    stamp: newest?.key.slice(keys.activity.length),
+    stamp: newest?.key.slice(keys.heartbeats.length),
     changedStamp: changed !== undefined && (yield* isBefore({ tx, keys }, changed)) ? changed : undefined,
     removalAt: Math.min(...removals),
     areUntold: yield* hasUntold({ tx, keys }),
@@ -191,7 +191,7 @@ const passOver = Effect.fnUntraced(function*(
 
 const expirePass = (hub: Hub, upTo: Uint8Array): Pass => (jobScope, limit, skip) => {
   const { keys, model, tx } = jobScope
-  const end = Bytes.next(keys.activityEntry(upTo))
+  const end = Bytes.next(keys.heartbeat(upTo))
   const expireOne = (id: Tuple.Element, row: Row | undefined, entry: Uint8Array) => {
     const stored = touchedOf(tx).storedEntry(keys, id)
     const isOwn = stored !== undefined && Tuple.equalsBytes(stored, entry.subarray(entry.length - STAMP_BYTES))
@@ -202,7 +202,7 @@ const expirePass = (hub: Hub, upTo: Uint8Array): Pass => (jobScope, limit, skip)
       (delay) => expire(jobScope, id, row, delay !== undefined)
     )
   }
-  return Effect.flatMap(tx.getRange(keys.activity, end, { limit: skip + limit, snapshot: true }), (rows) => {
+  return Effect.flatMap(tx.getRange(keys.heartbeats, end, { limit: skip + limit, snapshot: true }), (rows) => {
     const entries = rows.slice(skip).map(({ key, value }) => ({ key, id: keys.unpackId(value) }))
     return passOver(hub, jobScope, entries, true, expireOne)
   })
@@ -212,10 +212,10 @@ const retentionPass = (hub: Hub, ended: End): Pass => (jobScope, limit, skip) =>
   const { keys, model, tx } = jobScope
   const upTo = Math.floor(tx.timeMillis - retentionOf(model, ended))
   if (!Number.isSafeInteger(upTo)) return Effect.succeed(NOTHING)
-  const { begin } = keys.endedOf(ended)
+  const { begin } = keys.endedRange(ended)
   const end = keys.endedBefore(ended, upTo)
   return Effect.flatMap(tx.getRange(begin, end, { limit: skip + limit, snapshot: true }), (rows) => {
-    const entries = rows.slice(skip).map(({ key }) => ({ key, id: keys.lastOf(key, keys.ended) }))
+    const entries = rows.slice(skip).map(({ key }) => ({ key, id: keys.lastElement(key, keys.ended) }))
     return passOver(hub, jobScope, entries, false, (id, row, entry) => removeEnded(jobScope, id, row, entry, ended))
   })
 }
@@ -275,7 +275,7 @@ const turn = Effect.fnUntraced(function*(
   // nothing runs: nothing can become stale before something changes
   if (stamp === undefined && removalAt > now) {
     notes.length = 0
-    if (!hub.isUsed && (removalAt === Infinity || !model.hasOwnRetention)) return isUnused() ? "over" : "again"
+    if (!hub.isUsed && (removalAt === Infinity || !model.hasExplicitRetention)) return isUnused() ? "over" : "again"
     const change = Effect.raceAllFirst([hub.changed.awaitChange(seen), hub.otherFollowed(model), leftAlone(hub)])
     yield* removalAt === Infinity ? change : Effect.raceFirst(change, sleepUntil(removalAt))
   }

@@ -19,9 +19,9 @@ import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import { SharedWatch } from "../../transaction/sharedWatch.ts"
-import { render, unreadable } from "../definition/errors.ts"
+import { render, damagedRowError } from "../definition/errors.ts"
 import type { JobKeys } from "../definition/layout.ts"
-import { elementText, type JobTypeModel, keysOf } from "../definition/model.ts"
+import { elementToMapKey, type JobTypeModel, getJobKeys } from "../definition/model.ts"
 
 /** Processes that meet at the head of the queue spread over so many due jobs at the most. */
 const SPREAD_LIMIT = 64
@@ -62,10 +62,10 @@ export class Hub {
     this.tenant = tenant
     this.type = model.type
     this.#definition = model
-    this.keys = keysOf(tenant.prefix, model.type)
-    this.pending = new SharedWatch(tenant, tenant.scope, this.keys.pendingBell)
-    this.changed = new SharedWatch(tenant, tenant.scope, this.keys.changedBell)
-    this.revoked = new SharedWatch(tenant, tenant.scope, this.keys.revokedBell)
+    this.keys = getJobKeys(tenant.prefix, model.type)
+    this.pending = new SharedWatch(tenant, tenant.scope, this.keys.pendingWatchKey)
+    this.changed = new SharedWatch(tenant, tenant.scope, this.keys.changedWatchKey)
+    this.revoked = new SharedWatch(tenant, tenant.scope, this.keys.revokedWatchKey)
     this.bells = [this.pending, this.changed, this.revoked]
   }
 
@@ -147,9 +147,9 @@ export class Hub {
   }
 
   /** Says once of a job that its row cannot be read and is passed over, or what else cannot be read of it. */
-  tellUnreadable(id: Tuple.Element, message = unreadable(this.type, id).message): Effect.Effect<void> {
+  tellUnreadable(id: Tuple.Element, message = damagedRowError(this.type, id).message): Effect.Effect<void> {
     return Effect.suspend(() => {
-      const text = elementText(id)
+      const text = elementToMapKey(id)
       if (this.#unreadable.has(text) || this.#unreadable.size >= UNREADABLE_LIMIT) return Effect.void
       this.#unreadable.add(text)
       return logWarning(message)
@@ -171,7 +171,7 @@ export class Hub {
   /** Nothing of it goes on (3). */
   #release(): void {
     const byType = hubs.get(this.tenant)
-    const text = elementText(this.type)
+    const text = elementToMapKey(this.type)
     if (byType?.get(text) === this) byType.delete(text)
     for (const fiber of this.#background.values()) fiber.interruptUnsafe()
     for (const bell of this.bells) bell.stop()
@@ -205,7 +205,7 @@ export const hubOf = (model: JobTypeModel): Effect.Effect<Hub, never, Tenant> =>
       byType = new Map()
       hubs.set(tenant, byType)
     }
-    const text = elementText(model.type)
+    const text = elementToMapKey(model.type)
     let hub = byType.get(text)
     if (hub === undefined) {
       hub = new Hub(tenant, model)

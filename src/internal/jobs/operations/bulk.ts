@@ -18,10 +18,10 @@ import { tryLoad } from "../storage/indexes.ts"
 import { removeJob } from "../storage/removal.ts"
 import type { Row } from "../storage/row.ts"
 import { askAgain } from "../storage/stateMachine.ts"
-import { cursorOf, lastRow, type ListedJob, listed, pageOf } from "./list.ts"
+import { encodeCursor, lastCursor, type ListedJob, toListedJob, readPage } from "./list.ts"
 
 /** Jobs that one pass looks at. */
-const PASS_JOBS_LIMIT = 200
+const MAX_JOBS_PER_PASS = 200
 
 /**
  * Which jobs are meant: those of a state, if one is given, that `where` says yes to, if it is given. A filter that is
@@ -37,34 +37,34 @@ export interface BulkOptions<in A> {
 }
 
 /** For those who show how far it has come. */
-interface Watched {
+interface ProgressOptions {
   /** Is told after each pass how many there have been so far. */
   readonly onProgress?: ((count: number) => void) | undefined
 }
 
-const OPTIONS = ["state", "where", "onProgress"]
+const OPTION_NAMES = ["state", "where", "onProgress"]
 
-type Refused = InvalidOption | BackendError
+type BulkError = InvalidOption | BackendError
 
 /** One pass over a page, or the first part of one: succeeds with how many jobs it changed, and where the next one begins. */
-const passOver = (
+const runPass = (
   model: JobTypeModel,
   { state, where }: { readonly state: State | undefined; readonly where: BulkOptions<any>["where"] },
-  part: { readonly cursor: string | undefined; readonly upTo: string },
-  use: (jobScope: JobScope, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
+  bounds: { readonly cursor: string | undefined; readonly upTo: string },
+  apply: (jobScope: JobScope, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
 ) =>
   Effect.flatMap(
-    pageOf(model, { state, limit: PASS_JOBS_LIMIT, ...part }),
-    ({ next, rows }) =>
+    readPage(model, { state, limit: MAX_JOBS_PER_PASS, ...bounds }),
+    ({ cursor, rows }) =>
       withJobScope(model, (jobScope) =>
         Effect.gen(function*() {
-          const share = new Share(jobScope.tx)
+          const budget = new Share(jobScope.tx)
           let count = 0
           for (const [index, job] of rows.entries()) {
-            if (share.isDone) return { count, next: cursorOf(jobScope, rows[index - 1]!.key) }
-            const isMeant: unknown = where === undefined || where(listed(model, job))
-            if (!isMeant) continue
-            if (isMeant !== true) {
+            if (budget.isDone) return { count, next: encodeCursor(jobScope, rows[index - 1]!.key) }
+            const matches: unknown = where === undefined || where(toListedJob(model, job))
+            if (!matches) continue
+            if (matches !== true) {
               const problem = "must return a boolean, not a promise, an effect or another value"
               return yield* new InvalidOption({ type: model.type, option: "where", problem })
             }
@@ -73,44 +73,44 @@ const passOver = (
             if (
               row === undefined || row === "unreadable" || (state !== undefined && row.state !== job.row.state)
             ) continue
-            yield* use(jobScope, job.id, row)
-            share.did(row.parents?.count ?? 0)
+            yield* apply(jobScope, job.id, row)
+            budget.did(row.parents?.count ?? 0)
             count++
           }
-          return { count, next }
+          return { count, next: cursor }
         }))
   )
 
-const overAll = Effect.fnUntraced(function*(
+const applyToAll = Effect.fnUntraced(function*(
   model: JobTypeModel,
-  given: BulkOptions<any> & Watched,
-  fallback: State | undefined,
-  states: ReadonlyArray<State>,
-  use: (jobScope: JobScope, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
-): Effect.fn.Return<number, Refused, Tenant> {
+  input: BulkOptions<any> & ProgressOptions,
+  defaultState: State | undefined,
+  allowedStates: ReadonlyArray<State>,
+  apply: (jobScope: JobScope, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
+): Effect.fn.Return<number, BulkError, Tenant> {
   const tenant = yield* CurrentTenant
-  const invalid = problemOfOptions(given, OPTIONS)
+  const invalid = problemOfOptions(input, OPTION_NAMES)
   if (invalid !== undefined) return yield* new InvalidOption({ type: model.type, ...invalid })
-  if ("where" in given && typeof given.where !== "function") {
+  if ("where" in input && typeof input.where !== "function") {
     return yield* new InvalidOption({
       type: model.type,
       option: "where",
       problem: "must be a function, or be left out"
     })
   }
-  if ("state" in given && !states.includes(given.state)) {
-    const problem = `must be one of ${states.join(", ")}, or be left out`
+  if ("state" in input && !allowedStates.includes(input.state)) {
+    const problem = `must be one of ${allowedStates.join(", ")}, or be left out`
     return yield* new InvalidOption({ type: model.type, option: "state", problem })
   }
-  const options = { state: given.state ?? fallback, where: given.where }
-  const upTo = yield* transact(tenant, lastRow(model, options.state))
+  const options = { state: input.state ?? defaultState, where: input.where }
+  const upTo = yield* transact(tenant, lastCursor(model, options.state))
   if (upTo === undefined) return 0
   let total = 0
   let cursor: string | undefined
   do {
-    const { count, next } = yield* transact(tenant, passOver(model, options, { cursor, upTo }, use))
+    const { count, next } = yield* transact(tenant, runPass(model, options, { cursor, upTo }, apply))
     total += count
-    given.onProgress?.(total)
+    input.onProgress?.(total)
     cursor = next
   } while (cursor !== undefined)
   return total
@@ -119,17 +119,17 @@ const overAll = Effect.fnUntraced(function*(
 /** Removes all that are meant. */
 export const removeAll = (
   model: JobTypeModel,
-  options: BulkOptions<any> & Watched = {}
-): Effect.Effect<number, Refused, Tenant> => overAll(model, options, undefined, STATES, removeJob)
+  options: BulkOptions<any> & ProgressOptions = {}
+): Effect.Effect<number, BulkError, Tenant> => applyToAll(model, options, undefined, STATES, removeJob)
 
 /** What is done to a job that has ended, so that it runs again. */
-export type Again = (jobScope: JobScope, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
+export type RequeueJob = (jobScope: JobScope, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
 
-const runAgain: Again = (jobScope, id, row) => askAgain(jobScope, id, row, { scheduledAt: undefined, data: undefined })
+const requeueNow: RequeueJob = (jobScope, id, row) => askAgain(jobScope, id, row, { scheduledAt: undefined, data: undefined })
 
 /** Runs all again that are meant: dead ones, unless finished ones are asked for. */
 export const requeueAll = (
   model: JobTypeModel,
-  options: BulkOptions<any> & Watched = {},
-  again = runAgain
-): Effect.Effect<number, Refused, Tenant> => overAll(model, options, "dead", ["dead", "finished"], again)
+  options: BulkOptions<any> & ProgressOptions = {},
+  requeueJob = requeueNow
+): Effect.Effect<number, BulkError, Tenant> => applyToAll(model, options, "dead", ["dead", "finished"], requeueJob)

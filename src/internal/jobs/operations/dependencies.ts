@@ -4,23 +4,23 @@
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { type InvalidId, InvalidOption, JobNotFound, type UnreadableData } from "../definition/errors.ts"
+import { type InvalidId, InvalidOption, JobNotFound, type UndecodableData } from "../definition/errors.ts"
 import {
   checkId,
   decodeData,
-  elementProblem,
-  elementText,
+  validateElement,
+  elementToMapKey,
   type JobScope,
   type JobTypeModel,
-  modelOf,
+  getModel,
   withJobScope
 } from "../definition/model.ts"
-import type { Parent as Named } from "../storage/dependents.ts"
+import type { Parent as ParentRef } from "../storage/dependents.ts"
 import { load } from "../storage/indexes.ts"
 import { type ParentRow, readParents, readResult, sameElement } from "../storage/parents.ts"
 
 /** More than this are a mistake: a job of its own can gather what others left. */
-const PARENTS_LIMIT = 1_000
+const MAX_PARENTS = 1_000
 
 /**
  * A job that another one waits for: its definition, as `Jobs.make` gave it, and its id.
@@ -81,7 +81,7 @@ export type ParentResult<A> =
   )
 
 /** A definition, as far as it tells what the data of its jobs is. */
-export interface DefinitionOf<out A> {
+export interface TypedDefinition<out A> {
   readonly type: Tuple.Element
   getData(id: Tuple.Element): Effect.Effect<A, unknown, Transaction>
 }
@@ -93,16 +93,16 @@ const invalid = (model: JobTypeModel, option: string, problem: string) =>
 export const checkDependencies = (
   model: JobTypeModel,
   { dependsOn, ifExists, onParentFailure = "fail" }: DependencyOptions & { readonly ifExists?: unknown }
-): Effect.Effect<{ readonly parents: ReadonlyArray<Named>; readonly dies: boolean }, InvalidOption> => {
+): Effect.Effect<{ readonly parents: ReadonlyArray<ParentRef>; readonly dies: boolean }, InvalidOption> => {
   if (onParentFailure !== "fail" && onParentFailure !== "run") {
     return invalid(model, "onParentFailure", "must be \"fail\" or \"run\"")
   }
-  const inputs: ReadonlyArray<unknown> = dependsOn === undefined ? NONE : Array.isArray(dependsOn) ? dependsOn : [dependsOn]
-  if (inputs.length > PARENTS_LIMIT) {
+  const inputs: ReadonlyArray<unknown> = dependsOn === undefined ? NO_PARENTS : Array.isArray(dependsOn) ? dependsOn : [dependsOn]
+  if (inputs.length > MAX_PARENTS) {
     return invalid(
       model,
       "dependsOn",
-      `names ${inputs.length} jobs, and at most ${PARENTS_LIMIT} fit: let another job gather some`
+      `names ${inputs.length} jobs, and at most ${MAX_PARENTS} fit: let another job gather some`
     )
   }
   if (inputs.length > 0 && ifExists === "resubmit") {
@@ -112,25 +112,25 @@ export const checkDependencies = (
       "cannot be used together with ifExists: \"resubmit\": what is there keeps what it waits for"
     )
   }
-  const parents = new Map<string, Named>()
+  const parents = new Map<string, ParentRef>()
   for (const input of inputs) {
     const { id, job } = (typeof input === "object" ? input : undefined) as ParentInput | null | undefined ?? {}
-    const parent = modelOf(job)
+    const parent = getModel(job)
     if (parent === undefined) {
       return invalid(model, "dependsOn", "must be { job, id }, with a job that Jobs.make gave, or several")
     }
-    const problem = elementProblem(id!)
+    const problem = validateElement(id!)
     if (problem !== undefined) return invalid(model, "dependsOn", `names an id that cannot be used: ${problem}`)
-    parents.set(JSON.stringify([elementText(parent.type), elementText(id!)]), { type: parent.type, id: id! })
+    parents.set(JSON.stringify([elementToMapKey(parent.type), elementToMapKey(id!)]), { type: parent.type, id: id! })
   }
   return Effect.succeed({ parents: [...parents.values()], dies: onParentFailure === "fail" })
 }
 
-const NONE: ReadonlyArray<unknown> = []
+const NO_PARENTS: ReadonlyArray<unknown> = []
 
-type LookError = JobNotFound | InvalidId
+type LookupError = JobNotFound | InvalidId
 
-const found = Effect.fnUntraced(function*(
+const loadParents = Effect.fnUntraced(function*(
   jobScope: JobScope,
   id: Tuple.Element
 ): Effect.fn.Return<ReadonlyArray<ParentRow & { readonly index: number }>, InvalidId | JobNotFound> {
@@ -143,35 +143,35 @@ const found = Effect.fnUntraced(function*(
 export const parents = (
   model: JobTypeModel,
   id: Tuple.Element
-): Effect.Effect<ReadonlyArray<Parent>, LookError, Transaction> =>
+): Effect.Effect<ReadonlyArray<Parent>, LookupError, Transaction> =>
   withJobScope(
     model,
     (jobScope) =>
-      Effect.map(found(jobScope, id), (rows) => rows.map(({ error, id, state, type }) => ({ type, id, state, error })))
+      Effect.map(loadParents(jobScope, id), (rows) => rows.map(({ error, id, state, type }) => ({ type, id, state, error })))
   )
 
 export const results = <B>(
   model: JobTypeModel,
   id: Tuple.Element,
-  of: DefinitionOf<B>
-): Effect.Effect<ReadonlyArray<ParentResult<B>>, LookError | InvalidOption | UnreadableData, Transaction> =>
+  parentType: TypedDefinition<B>
+): Effect.Effect<ReadonlyArray<ParentResult<B>>, LookupError | InvalidOption | UndecodableData, Transaction> =>
   withJobScope(model, (jobScope) =>
     Effect.gen(function*() {
-      const parent = modelOf(of)
+      const parent = getModel(parentType)
       if (parent === undefined) return yield* invalid(model, "of", "must be what Jobs.make gave")
-      const rows = (yield* found(jobScope, id)).filter(({ type }) => sameElement(type, parent.type))
-      return yield* Effect.forEach(rows, (row) => resultOf<B>(jobScope, id, parent, row))
+      const rows = (yield* loadParents(jobScope, id)).filter(({ type }) => sameElement(type, parent.type))
+      return yield* Effect.forEach(rows, (row) => readParentResult<B>(jobScope, id, parent, row))
     }))
 
-const resultOf = Effect.fnUntraced(function*<B>(
+const readParentResult = Effect.fnUntraced(function*<B>(
   jobScope: JobScope,
   id: Tuple.Element,
   parent: JobTypeModel,
   row: ParentRow & { readonly index: number }
-): Effect.fn.Return<ParentResult<B>, UnreadableData> {
-  const named = { type: row.type, id: row.id, error: row.error }
-  if (row.state !== "finished") return { ...named, state: row.state, data: undefined }
+): Effect.fn.Return<ParentResult<B>, UndecodableData> {
+  const fields = { type: row.type, id: row.id, error: row.error }
+  if (row.state !== "finished") return { ...fields, state: row.state, data: undefined }
   const bytes = yield* readResult(jobScope, id, row)
-  if (bytes === undefined) return { ...named, state: "removed", data: undefined }
-  return { ...named, state: "finished", data: yield* Effect.fromResult(decodeData(parent, row.id, bytes)) }
+  if (bytes === undefined) return { ...fields, state: "removed", data: undefined }
+  return { ...fields, state: "finished", data: yield* Effect.fromResult(decodeData(parent, row.id, bytes)) }
 })

@@ -11,9 +11,9 @@ import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { problemOfOptions } from "../../encoding/filterOptions.ts"
 import type { Page } from "../../encoding/page.ts"
-import { InvalidOption, type UnreadableData } from "../definition/errors.ts"
+import { InvalidOption, type UndecodableData } from "../definition/errors.ts"
 import { isState, type State, STATES } from "../definition/layout.ts"
-import { decodeData, type JobScope, type JobTypeModel, optionsOf, toDateTime, withJobScope } from "../definition/model.ts"
+import { decodeData, type JobScope, type JobTypeModel, requireOptions, toDateTime, withJobScope } from "../definition/model.ts"
 import { Share } from "../storage/batchLimits.ts"
 import { isEntryOf, isWaiting, tryLoad } from "../storage/indexes.ts"
 import { removeEnded } from "../storage/removal.ts"
@@ -27,10 +27,10 @@ import { decode, readData, type Row } from "../storage/row.ts"
  */
 export const PAGE_LIMIT = 1_000
 
-const PAGE_DEFAULT = 100
+const DEFAULT_PAGE_SIZE = 100
 
 /** A page ends early when its data has so many bytes: a transaction must be read in its five seconds. */
-const PAGE_BYTES_LIMIT = 5_000_000
+const MAX_PAGE_BYTES = 5_000_000
 
 /**
  * How many jobs there are in each state.
@@ -42,14 +42,14 @@ export type Counts = { readonly [S in State]: number }
 
 export const counts = (model: JobTypeModel): Effect.Effect<Counts, never, Transaction> =>
   withJobScope(model, ({ keys, tx }) => {
-    const { begin, end } = Tuple.range([], keys.moves)
+    const { begin, end } = Tuple.range([], keys.transitions)
     return Effect.map(tx.getRange(begin, end, { snapshot: true }), (rows) => {
       const sums: Record<string, number> = Object.fromEntries(STATES.map((name) => [name, 0]))
       for (const row of rows) {
-        const [, from, to] = Tuple.unpack(row.key, keys.moves.length) as [string, string, string]
-        const moved = Counters.read(row.value)
-        if (from in sums) sums[from]! -= moved
-        if (to in sums) sums[to]! += moved
+        const [, from, to] = Tuple.unpack(row.key, keys.transitions.length) as [string, string, string]
+        const transitions = Counters.read(row.value)
+        if (from in sums) sums[from]! -= transitions
+        if (to in sums) sums[to]! += transitions
       }
       return sums as Counts
     })
@@ -58,10 +58,10 @@ export const counts = (model: JobTypeModel): Effect.Effect<Counts, never, Transa
 /** How many runs have begun since the type was used first. */
 export const runs = (model: JobTypeModel): Effect.Effect<number, never, Transaction> =>
   withJobScope(model, ({ keys, tx }) => {
-    const { begin, end } = Tuple.range([], keys.runMoves)
+    const { begin, end } = Tuple.range([], keys.runTransitions)
     return Effect.map(tx.getRange(begin, end, { snapshot: true }), (rows) =>
       rows.reduce((sum, { key, value }) => {
-        const [, to] = Tuple.unpack(key, keys.runMoves.length)
+        const [, to] = Tuple.unpack(key, keys.runTransitions.length)
         return to === "running" ? sum + Counters.read(value) : sum
       }, 0))
   })
@@ -76,7 +76,7 @@ export interface ListedJob<out A> {
   readonly id: Tuple.Element
   readonly state: State
   /** The data, or why it cannot be read. */
-  readonly data: Result.Result<A, UnreadableData>
+  readonly data: Result.Result<A, UndecodableData>
   /** Runs that began since the job was added, resubmitted or requeued. */
   readonly attempts: number
   readonly priority: number
@@ -107,26 +107,26 @@ export interface ListOptions {
 }
 
 /** The ranges that hold the jobs of a state, one after the other. */
-const rangesOf = (
+const indexRanges = (
   { keys }: JobScope,
   state: State | undefined
 ): ReadonlyArray<Tuple.KeyRange & { prefix: Uint8Array }> => {
-  const whole = (prefix: Uint8Array) => ({ ...Tuple.range([], prefix), prefix })
+  const prefixRange = (prefix: Uint8Array) => ({ ...Tuple.range([], prefix), prefix })
   switch (state) {
     case undefined:
-      return [whole(keys.jobs)]
+      return [prefixRange(keys.jobs)]
     case "pending":
-      return [whole(keys.now), whole(keys.pending), whole(keys.parked), whole(keys.parkedNow), whole(keys.waits)]
+      return [prefixRange(keys.immediate), prefixRange(keys.pending), prefixRange(keys.parked), prefixRange(keys.parkedImmediate), prefixRange(keys.waiting)]
     case "running":
-      return [whole(keys.seqs)]
+      return [prefixRange(keys.leases)]
     default:
-      return [{ ...keys.endedOf(state), prefix: keys.ended }]
+      return [{ ...keys.endedRange(state), prefix: keys.ended }]
   }
 }
 
 const checkOptions = (model: JobTypeModel, options: ListOptions): InvalidOption | undefined => {
-  const problem = (option: string, text: string) => new InvalidOption({ type: model.type, option, problem: text })
-  const { cursor, limit = PAGE_DEFAULT, state } = options
+  const problem = (option: string, requirement: string) => new InvalidOption({ type: model.type, option, problem: requirement })
+  const { cursor, limit = DEFAULT_PAGE_SIZE, state } = options
   if (state !== undefined && !isState(state)) return problem("state", `must be one of ${STATES.join(", ")}`)
   if (!Number.isInteger(limit) || limit < 1 || limit > PAGE_LIMIT) {
     return problem("limit", `must be a whole number from 1 to ${PAGE_LIMIT}`)
@@ -138,10 +138,10 @@ const checkOptions = (model: JobTypeModel, options: ListOptions): InvalidOption 
 }
 
 /** A row of a page as pages name it: its key, without the type's prefix. */
-export const cursorOf = ({ keys }: JobScope, key: Uint8Array): string =>
+export const encodeCursor = ({ keys }: JobScope, key: Uint8Array): string =>
   Buffer.from(key.subarray(keys.prefix.length)).toString("hex")
 
-const keyOf = ({ keys }: JobScope, cursor: string | undefined): Uint8Array | undefined =>
+const decodeCursor = ({ keys }: JobScope, cursor: string | undefined): Uint8Array | undefined =>
   cursor === undefined ? undefined : Bytes.concat(keys.prefix, new Uint8Array(Buffer.from(cursor, "hex")))
 
 /** Pages up to a row, and no further: more may come all the time. */
@@ -150,37 +150,37 @@ interface BoundedListOptions extends ListOptions {
 }
 
 /** The last row of all pages of a state, or of all states, as they are now; `undefined` when they are empty. */
-export const lastRow = (
+export const lastCursor = (
   model: JobTypeModel,
-  of: State | undefined
+  state: State | undefined
 ): Effect.Effect<string | undefined, never, Transaction> =>
   withJobScope(model, (jobScope) =>
     Effect.gen(function*() {
-      for (const { begin, end } of rangesOf(jobScope, of).toReversed()) {
+      for (const { begin, end } of indexRanges(jobScope, state).toReversed()) {
         const [last] = yield* jobScope.tx.getRange(begin, end, { limit: 1, reverse: true, snapshot: true })
-        if (last !== undefined) return cursorOf(jobScope, last.key)
+        if (last !== undefined) return encodeCursor(jobScope, last.key)
       }
       return undefined
     }))
 
 /** The rows of a page, over its ranges. */
-const pageRows = Effect.fnUntraced(function*(jobScope: JobScope, options: BoundedListOptions, limit: number) {
+const readIndexEntries = Effect.fnUntraced(function*(jobScope: JobScope, options: BoundedListOptions, limit: number) {
   const { keys, tx } = jobScope
-  const from = keyOf(jobScope, options.cursor)
-  const last = keyOf(jobScope, options.upTo)
+  const from = decodeCursor(jobScope, options.cursor)
+  const last = decodeCursor(jobScope, options.upTo)
   const rows: Array<KeyValue & { readonly id: Tuple.Element | undefined }> = []
-  for (const range of rangesOf(jobScope, options.state)) {
+  for (const range of indexRanges(jobScope, options.state)) {
     const begin = from !== undefined && Tuple.compareBytes(from, range.begin) >= 0 ? Bytes.next(from) : range.begin
     const end = last !== undefined && Tuple.compareBytes(last, range.end) < 0 ? Bytes.next(last) : range.end
     if (rows.length > limit || Tuple.compareBytes(begin, end) >= 0) continue
-    const found = yield* tx.getRange(begin, end, { limit: limit + 1 - rows.length, snapshot: true })
-    for (const row of found) rows.push({ ...row, id: keys.lastOf(row.key, range.prefix) })
+    const entries = yield* tx.getRange(begin, end, { limit: limit + 1 - rows.length, snapshot: true })
+    for (const row of entries) rows.push({ ...row, id: keys.lastElement(row.key, range.prefix) })
   }
   return rows
 })
 
 /** Whether a key in the range of a state is its job's: damage can leave entries behind. */
-const isListed = (
+const isCurrentEntry = (
   { keys }: JobScope,
   state: State | undefined,
   id: Tuple.Element,
@@ -191,17 +191,17 @@ const isListed = (
 export const list = (
   model: JobTypeModel,
   input?: BoundedListOptions
-): Effect.Effect<Page<ListedJob<any>>, InvalidOption, Transaction> => withJobScope(model, (jobScope) => listIn(jobScope, input))
+): Effect.Effect<Page<ListedJob<any>>, InvalidOption, Transaction> => withJobScope(model, (jobScope) => listInScope(jobScope, input))
 
-const listIn = Effect.fnUntraced(
+const listInScope = Effect.fnUntraced(
   function*(jobScope: JobScope, input: BoundedListOptions | undefined): Effect.fn.Return<Page<ListedJob<any>>, InvalidOption> {
-    const { next: cursor, rows } = yield* pageIn(jobScope, input)
-    return { cursor, items: rows.map((job) => listed(jobScope.model, job)) }
+    const { cursor, rows } = yield* readPageInScope(jobScope, input)
+    return { cursor, items: rows.map((job) => toListedJob(jobScope.model, job)) }
   }
 )
 
 /** A stored job as a list shows it. */
-export const listed = (model: JobTypeModel, { data, id, row }: StoredJob): ListedJob<any> => ({
+export const toListedJob = (model: JobTypeModel, { data, id, row }: StoredJob): ListedJob<any> => ({
   id,
   state: row.state,
   data: decodeData(model, id, data),
@@ -224,74 +224,74 @@ export interface StoredJob {
 }
 
 /** A page of jobs as they are stored; `looked` is how many entries it has looked at. */
-export interface StoredPage {
+export interface StoredJobPage {
   readonly rows: ReadonlyArray<StoredJob>
-  readonly looked: number
-  readonly next: string | undefined
+  readonly scanned: number
+  readonly cursor: string | undefined
 }
 
-export const pageOf = (
+export const readPage = (
   model: JobTypeModel,
   input?: BoundedListOptions
-): Effect.Effect<StoredPage, InvalidOption, Transaction> => withJobScope(model, (jobScope) => pageIn(jobScope, input))
+): Effect.Effect<StoredJobPage, InvalidOption, Transaction> => withJobScope(model, (jobScope) => readPageInScope(jobScope, input))
 
-const pageIn = Effect.fnUntraced(
-  function*(jobScope: JobScope, input: BoundedListOptions | undefined): Effect.fn.Return<StoredPage, InvalidOption> {
+const readPageInScope = Effect.fnUntraced(
+  function*(jobScope: JobScope, input: BoundedListOptions | undefined): Effect.fn.Return<StoredJobPage, InvalidOption> {
     const { model } = jobScope
-    const options = yield* optionsOf(model, input)
+    const options = yield* requireOptions(model, input)
     const problem = checkOptions(model, options)
     if (problem !== undefined) return yield* problem
-    const limit = options.limit ?? PAGE_DEFAULT
+    const limit = options.limit ?? DEFAULT_PAGE_SIZE
     const { keys, tx } = jobScope
-    const entries = yield* pageRows(jobScope, options, limit)
+    const entries = yield* readIndexEntries(jobScope, options, limit)
     const rows: Array<StoredJob> = []
     let bytes = 0
-    let at = 0
-    for (; at < Math.min(limit, entries.length) && bytes < PAGE_BYTES_LIMIT; at++) {
-      const { id, key } = entries[at]!
+    let index = 0
+    for (; index < Math.min(limit, entries.length) && bytes < MAX_PAGE_BYTES; index++) {
+      const { id, key } = entries[index]!
       const stored = id === undefined ? undefined : yield* tx.get(keys.job(id), true)
       const row = stored === undefined ? undefined : decode(stored)
-      if (id === undefined || row === undefined || !isListed(jobScope, options.state, id, row, key)) continue
+      if (id === undefined || row === undefined || !isCurrentEntry(jobScope, options.state, id, row, key)) continue
       const { data } = yield* readData(tx, keys, id, row)
       bytes += data.length
       rows.push({ key, id, row, data })
     }
-    const last = entries[at - 1]
-    const next = at < entries.length && last !== undefined ? cursorOf(jobScope, last.key) : undefined
-    return { rows, looked: at, next }
+    const last = entries[index - 1]
+    const cursor = index < entries.length && last !== undefined ? encodeCursor(jobScope, last.key) : undefined
+    return { rows, scanned: index, cursor }
   }
 )
 
-interface PurgeOptions {
+interface RemoveDeadOptions {
   readonly limit?: number | undefined
 }
 
 /** Removes the dead jobs that died first, a bounded number; succeeds with how many they were. */
 export const removeOldestDead = (
   model: JobTypeModel,
-  options: PurgeOptions = {}
-): Effect.Effect<number, InvalidOption, Transaction> => withJobScope(model, (jobScope) => purgeIn(jobScope, options))
+  options: RemoveDeadOptions = {}
+): Effect.Effect<number, InvalidOption, Transaction> => withJobScope(model, (jobScope) => removeOldestDeadInScope(jobScope, options))
 
-const purgeIn = Effect.fnUntraced(
-  function*(jobScope: JobScope, options: PurgeOptions): Effect.fn.Return<number, InvalidOption> {
+const removeOldestDeadInScope = Effect.fnUntraced(
+  function*(jobScope: JobScope, options: RemoveDeadOptions): Effect.fn.Return<number, InvalidOption> {
     const { model } = jobScope
     const invalid = problemOfOptions(options, ["limit"])
     if (invalid !== undefined) return yield* new InvalidOption({ type: model.type, ...invalid })
     const problem = checkOptions(model, { limit: options.limit })
     if (problem !== undefined) return yield* problem
     const { keys, tx } = jobScope
-    const { begin, end } = keys.endedOf("dead")
+    const { begin, end } = keys.endedRange("dead")
     const rows = yield* tx.getRange(begin, end, { limit: options.limit ?? PAGE_LIMIT })
     let count = 0
-    const share = new Share(tx)
+    const budget = new Share(tx)
     for (const entry of rows) {
-      const id = keys.lastOf(entry.key, keys.ended)
+      const id = keys.lastElement(entry.key, keys.ended)
       const row = id === undefined ? "unreadable" : yield* tryLoad(jobScope, id)
       if (id === undefined || row === "unreadable") continue
       yield* removeEnded(jobScope, id, row, entry.key, "dead")
       count++
-      share.did(row?.parents?.count ?? 0)
-      if (share.isDone) break
+      budget.did(row?.parents?.count ?? 0)
+      if (budget.isDone) break
     }
     return count
   }

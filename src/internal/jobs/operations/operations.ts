@@ -21,33 +21,33 @@ import {
   JobNotFound,
   type JobTooLarge,
   type ParentNotFound,
-  type UnreadableData
+  type UndecodableData
 } from "../definition/errors.ts"
 import type { State } from "../definition/layout.ts"
 import {
   checkId,
   decodeData,
-  elementProblem,
+  validateElement,
   encodeData,
   isPriority,
   type JobScope,
   type JobTypeModel,
-  millisOf,
-  optionsOf,
-  PRIORITY_LIMIT,
+  parseDurationMillis,
+  requireOptions,
+  MAX_PRIORITY,
   retryDelay,
-  TIME_LIMIT_MILLIS,
+  MAX_TIME_MILLIS,
   withJobScope
 } from "../definition/model.ts"
 import { addChild, findParents } from "../storage/dependents.ts"
-import * as Places from "../storage/indexes.ts"
+import * as Indexes from "../storage/indexes.ts"
 import { type Job, lockOf, makeJob, settles } from "../storage/job.ts"
 import { declareSecrets } from "../storage/manifest.ts"
 import { countOnCommit } from "../storage/metrics.ts"
 import { sameElement, sameKey } from "../storage/parents.ts"
 import * as Removal from "../storage/removal.ts"
 import { readData, type Row } from "../storage/row.ts"
-import * as Lifecycle from "../storage/stateMachine.ts"
+import * as StateMachine from "../storage/stateMachine.ts"
 import { checkDependencies, type DependencyOptions } from "./dependencies.ts"
 
 /**
@@ -80,61 +80,61 @@ export type AddResult = "added" | "resubmitted" | "ignored"
 /** What an `add` can fail with. */
 export type AddError = InvalidId | InvalidOption | InvalidData | JobTooLarge | JobExists | ParentNotFound
 
-type BadInput = InvalidId | InvalidOption
+type InputError = InvalidId | InvalidOption
 
 const invalid = (model: JobTypeModel, option: string, problem: string) =>
   Effect.fail(new InvalidOption({ type: model.type, option, problem }))
 
 /** A time in milliseconds, or `undefined` where none is given. */
-export const timeOf = (
+export const parseTimeOption = (
   model: JobTypeModel,
   option: string,
   input: DateTime.DateTime.Input | undefined
 ): Effect.Effect<number | undefined, InvalidOption> => {
   if (input === undefined) return Effect.undefined
   const millis = millisOfTime(input)
-  return Math.abs(millis) <= TIME_LIMIT_MILLIS
+  return Math.abs(millis) <= MAX_TIME_MILLIS
     ? Effect.succeed(Math.round(millis) + 0)
     : invalid(model, option, "must be a time: a DateTime, a Date, milliseconds since 1970 or an ISO string")
 }
 
-const scheduleOf = Effect.fnUntraced(function*(model: JobTypeModel, options: AddOptions, now: number) {
-  const at = yield* timeOf(model, "scheduledAt", options.scheduledAt)
-  if (options.delay === undefined) return at
-  if (at !== undefined) return yield* invalid(model, "delay", "cannot be used together with scheduledAt")
-  const millis = millisOf(options.delay)
+const resolveDueTime = Effect.fnUntraced(function*(model: JobTypeModel, options: AddOptions, now: number) {
+  const scheduledAt = yield* parseTimeOption(model, "scheduledAt", options.scheduledAt)
+  if (options.delay === undefined) return scheduledAt
+  if (scheduledAt !== undefined) return yield* invalid(model, "delay", "cannot be used together with scheduledAt")
+  const millis = parseDurationMillis(options.delay)
   if (millis === 0) return undefined
-  return millis === undefined || now + millis > TIME_LIMIT_MILLIS
+  return millis === undefined || now + millis > MAX_TIME_MILLIS
     ? yield* invalid(model, "delay", "must be a duration that ends at some time")
     : Math.round(now + millis)
 })
 
-const checkAdd = Effect.fnUntraced(function*(model: JobTypeModel, options: AddOptions) {
+const checkBasicOptions = Effect.fnUntraced(function*(model: JobTypeModel, options: AddOptions) {
   const { ifExists = "error", concurrencyKey, priority = 0 } = options
   if (!["error", "resubmit", "ignore"].includes(ifExists)) {
     return yield* invalid(model, "ifExists", "must be \"error\", \"resubmit\" or \"ignore\"")
   }
   if (!isPriority(priority)) {
-    return yield* invalid(model, "priority", `must be a whole number from -${PRIORITY_LIMIT} to ${PRIORITY_LIMIT}`)
+    return yield* invalid(model, "priority", `must be a whole number from -${MAX_PRIORITY} to ${MAX_PRIORITY}`)
   }
-  const problem = concurrencyKey === undefined ? undefined : elementProblem(concurrencyKey)
+  const problem = concurrencyKey === undefined ? undefined : validateElement(concurrencyKey)
   if (problem !== undefined) return yield* invalid(model, "concurrencyKey", `cannot be used: ${problem}`)
   return { ifExists, priority: priority + 0, key: concurrencyKey }
 })
 
 /** All that an add asks for, checked. */
-const checkAll = Effect.fnUntraced(
+const checkAddOptions = Effect.fnUntraced(
   function*(model: JobTypeModel, id: Tuple.Element, input: AddOptions | undefined, now: number) {
-    const options = yield* optionsOf(model, input)
+    const options = yield* requireOptions(model, input)
     yield* checkId(model, id)
-    const asked = yield* checkAdd(model, options)
+    const basic = yield* checkBasicOptions(model, options)
     const dependencies = yield* checkDependencies(model, options)
-    return { ...asked, ...dependencies, scheduledAt: yield* scheduleOf(model, options, now) }
+    return { ...basic, ...dependencies, scheduledAt: yield* resolveDueTime(model, options, now) }
   }
 )
 
 /** What most adds ask for, who have no options: there is nothing to check. */
-const PLAIN: Effect.Success<ReturnType<typeof checkAll>> = {
+const DEFAULT_ADD_OPTIONS: Effect.Success<ReturnType<typeof checkAddOptions>> = {
   ifExists: "error",
   priority: 0,
   key: undefined,
@@ -159,10 +159,10 @@ export const add = (
   data: unknown,
   input?: AddOptions
 ): Effect.Effect<AddResult, AddError, Transaction> =>
-  withJobScope(model, (jobScope, context) => addTo(jobScope, id, data, input, context))
+  withJobScope(model, (jobScope, context) => addInScope(jobScope, id, data, input, context))
 
 /** The same in a transaction that is at hand, and in the context of its fiber. It begins at once. */
-export const addTo = Effect.fnUntracedEager(function*(
+export const addInScope = Effect.fnUntracedEager(function*(
   jobScope: JobScope,
   id: Tuple.Element,
   data: unknown,
@@ -172,16 +172,16 @@ export const addTo = Effect.fnUntracedEager(function*(
   const { model } = jobScope
   const now = jobScope.tx.timeMillis
   const { dies, ifExists, key, parents, priority, scheduledAt } =
-    input === undefined && elementProblem(id) === undefined
-      ? PLAIN
-      : yield* checkAll(model, id, input, now)
+    input === undefined && validateElement(id) === undefined
+      ? DEFAULT_ADD_OPTIONS
+      : yield* checkAddOptions(model, id, input, now)
   const bytes = yield* encodeToStore(jobScope, id, data)
-  const row = yield* Places.load(jobScope, id)
+  const row = yield* Indexes.load(jobScope, id)
   if (row === undefined) {
     const rows = parents.length === 0 ? [] : yield* findParents(jobScope, id, parents)
     const trace = currentTraceContext(context)
-    const order = scheduledAt === undefined ? yield* Places.orderNow(jobScope) : undefined
-    const added = Lifecycle.newRow({
+    const order = scheduledAt === undefined ? yield* Indexes.orderNow(jobScope) : undefined
+    const newRow = StateMachine.newRow({
       data: bytes,
       priority,
       key,
@@ -190,13 +190,13 @@ export const addTo = Effect.fnUntracedEager(function*(
       addedAt: now,
       order
     })
-    if (parents.length === 0) Places.change(jobScope, id, undefined, added)
-    else yield* addChild(jobScope, id, added, { parents, rows, dies })
+    if (parents.length === 0) Indexes.change(jobScope, id, undefined, newRow)
+    else yield* addChild(jobScope, id, newRow, { parents, rows, dies })
     return "added"
   }
   if (ifExists === "ignore") return "ignored"
   if (ifExists === "error") return yield* new JobExists({ type: model.type, id })
-  yield* Lifecycle.askAgain(jobScope, id, row, { scheduledAt, data: bytes })
+  yield* StateMachine.askAgain(jobScope, id, row, { scheduledAt, data: bytes })
   return "resubmitted"
 })
 
@@ -204,21 +204,21 @@ export const addTo = Effect.fnUntracedEager(function*(
  * Adds a job that is due at once, of data that lies in the store already: whoever adds it may not know its type. The id must
  * be new.
  */
-export const addStored = (
+export const addEncoded = (
   jobScope: JobScope,
   id: Tuple.Element,
   data: Uint8Array,
   trace: TraceContext | undefined
 ): Effect.Effect<void> =>
-  Effect.map(Places.orderNow(jobScope), (order) => {
+  Effect.map(Indexes.orderNow(jobScope), (order) => {
     const now = jobScope.tx.timeMillis
     const row = { data, priority: 0, key: undefined, trace, scheduledAt: now, addedAt: now, order }
-    Places.change(jobScope, id, undefined, Lifecycle.newRow(row))
+    Indexes.change(jobScope, id, undefined, StateMachine.newRow(row))
   })
 
-const found = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<Row, InvalidId | JobNotFound> =>
+const requireRow = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<Row, InvalidId | JobNotFound> =>
   Effect.flatMap(
-    Effect.andThen(checkId(jobScope.model, id), Places.load(jobScope, id)),
+    Effect.andThen(checkId(jobScope.model, id), Indexes.load(jobScope, id)),
     (row) => row === undefined ? Effect.fail(new JobNotFound({ type: jobScope.model.type, id })) : Effect.succeed(row)
   )
 
@@ -227,14 +227,14 @@ export const remove = (
   model: JobTypeModel,
   id: Tuple.Element
 ): Effect.Effect<void, InvalidId | JobNotFound, Transaction> =>
-  withJobScope(model, (jobScope) => removeFrom(jobScope, id))
+  withJobScope(model, (jobScope) => removeInScope(jobScope, id))
 
-const removeFrom = Effect.fnUntraced(function*(
+const removeInScope = Effect.fnUntraced(function*(
   jobScope: JobScope,
   id: Tuple.Element
 ): Effect.fn.Return<void, InvalidId | JobNotFound> {
   yield* checkId(jobScope.model, id)
-  const row = yield* Places.tryLoad(jobScope, id)
+  const row = yield* Indexes.tryLoad(jobScope, id)
   if (row === undefined) return yield* new JobNotFound({ type: jobScope.model.type, id })
   if (row !== "unreadable") return yield* Removal.removeJob(jobScope, id, row)
   const bytes = yield* jobScope.tx.get(jobScope.keys.job(id))
@@ -250,21 +250,21 @@ export const resubmit = (
   model: JobTypeModel,
   id: Tuple.Element,
   input?: ResubmitOptions
-): Effect.Effect<State, BadInput | JobNotFound | InvalidData | JobTooLarge, Transaction> =>
-  withJobScope(model, (jobScope) => resubmitIn(jobScope, id, input))
+): Effect.Effect<State, InputError | JobNotFound | InvalidData | JobTooLarge, Transaction> =>
+  withJobScope(model, (jobScope) => resubmitInScope(jobScope, id, input))
 
-const resubmitIn = Effect.fnUntraced(function*(
+const resubmitInScope = Effect.fnUntraced(function*(
   jobScope: JobScope,
   id: Tuple.Element,
   input: ResubmitOptions | undefined
-): Effect.fn.Return<State, BadInput | JobNotFound | InvalidData | JobTooLarge> {
+): Effect.fn.Return<State, InputError | JobNotFound | InvalidData | JobTooLarge> {
   const { model } = jobScope
-  const options = yield* optionsOf(model, input)
+  const options = yield* requireOptions(model, input)
   yield* checkId(model, id)
-  const scheduledAt = yield* timeOf(model, "scheduledAt", options.scheduledAt)
+  const scheduledAt = yield* parseTimeOption(model, "scheduledAt", options.scheduledAt)
   const data = yield* encodeOptional(jobScope, id, options.data)
-  const row = yield* found(jobScope, id)
-  return (yield* Lifecycle.askAgain(jobScope, id, row, { scheduledAt, data })).state
+  const row = yield* requireRow(jobScope, id)
+  return (yield* StateMachine.askAgain(jobScope, id, row, { scheduledAt, data })).state
 })
 
 /** A waiting job has another priority, another key, or both; succeeds with whether it was waiting. */
@@ -272,18 +272,18 @@ export const move = (
   model: JobTypeModel,
   id: Tuple.Element,
   input: Pick<AddOptions, "priority" | "concurrencyKey">
-): Effect.Effect<boolean, BadInput | JobNotFound, Transaction> =>
+): Effect.Effect<boolean, InputError | JobNotFound, Transaction> =>
   withJobScope(model, (jobScope) =>
     Effect.gen(function*() {
-      const options = yield* optionsOf(model, input)
-      const row = yield* found(jobScope, id)
-      const { key, priority } = yield* checkAdd(model, {
+      const options = yield* requireOptions(model, input)
+      const row = yield* requireRow(jobScope, id)
+      const { key, priority } = yield* checkBasicOptions(model, {
         priority: options.priority ?? row.priority,
         concurrencyKey: "concurrencyKey" in options ? options.concurrencyKey : row.key
       })
       if (row.state !== "pending") return false
       const isSame = priority === row.priority && sameKey(key, row.key)
-      if (!isSame) yield* Lifecycle.moveTo(jobScope, id, row, { priority, key })
+      if (!isSame) yield* StateMachine.moveTo(jobScope, id, row, { priority, key })
       return true
     }))
 
@@ -293,18 +293,18 @@ export const requeue = (
   id: Tuple.Element
 ): Effect.Effect<boolean, InvalidId | JobNotFound, Transaction> =>
   withJobScope(model, (jobScope) =>
-    Effect.flatMap(found(jobScope, id), (row) =>
+    Effect.flatMap(requireRow(jobScope, id), (row) =>
       row.state === "dead"
-        ? Effect.as(Lifecycle.askAgain(jobScope, id, row, { scheduledAt: undefined, data: undefined }), true)
+        ? Effect.as(StateMachine.askAgain(jobScope, id, row, { scheduledAt: undefined, data: undefined }), true)
         : Effect.succeed(false)))
 
 export const getState = (
   model: JobTypeModel,
   id: Tuple.Element
 ): Effect.Effect<State, InvalidId | JobNotFound, Transaction> =>
-  withJobScope(model, (jobScope) => Effect.map(found(jobScope, id), (row) => row.state))
+  withJobScope(model, (jobScope) => Effect.map(requireRow(jobScope, id), (row) => row.state))
 
-const readDecoded = (jobScope: JobScope, id: Tuple.Element, row: Row): Effect.Effect<any, UnreadableData> =>
+const readDecoded = (jobScope: JobScope, id: Tuple.Element, row: Row): Effect.Effect<any, UndecodableData> =>
   Effect.flatMap(
     readData(jobScope.tx, jobScope.keys, id, row),
     ({ data }) => Effect.fromResult(decodeData(jobScope.model, id, data))
@@ -313,41 +313,41 @@ const readDecoded = (jobScope: JobScope, id: Tuple.Element, row: Row): Effect.Ef
 export const getData = (
   model: JobTypeModel,
   id: Tuple.Element
-): Effect.Effect<any, InvalidId | JobNotFound | UnreadableData, Transaction> =>
-  withJobScope(model, (jobScope) => Effect.flatMap(found(jobScope, id), (row) => readDecoded(jobScope, id, row)))
+): Effect.Effect<any, InvalidId | JobNotFound | UndecodableData, Transaction> =>
+  withJobScope(model, (jobScope) => Effect.flatMap(requireRow(jobScope, id), (row) => readDecoded(jobScope, id, row)))
 
 /** A job as its holder's operation finds it. */
-interface Holding {
+interface LeasedJob {
   readonly jobScope: JobScope
   readonly job: Job<unknown>
   readonly row: Row
-  readonly lock: Uint8Array
+  readonly token: Uint8Array
 }
 
 /** Runs a holder's operation: the job must be of this type, and still be held. */
-const held = <A, E>(
+const withLease = <A, E>(
   model: JobTypeModel,
   job: Job<unknown>,
-  use: (holding: Holding) => Effect.Effect<A, E>
+  use: (leased: LeasedJob) => Effect.Effect<A, E>
 ): Effect.Effect<A, E | Halt | InvalidOption, Transaction> =>
   withJobScope(model, (jobScope): Effect.Effect<A, E | Halt | InvalidOption> => {
-    const lock = lockOf(job)
+    const token = lockOf(job)
     // a type can be an array: what counts is what it packs to
-    if (lock === undefined || !sameElement(job.type, model.type)) {
+    if (token === undefined || !sameElement(job.type, model.type)) {
       return invalid(model, "job", "must be a job of this type that accept gave, or a handler got")
     }
-    return Effect.flatMap(Places.loadHeld(jobScope, job.id, lock), (row) => use({ jobScope, job, row, lock }))
+    return Effect.flatMap(Indexes.loadHeld(jobScope, job.id, token), (row) => use({ jobScope, job, row, token }))
   })
 
 /** The same for an operation that ends the run. */
-const ending = <A, E>(
+const withEndingLease = <A, E>(
   model: JobTypeModel,
   job: Job<unknown>,
-  use: (holding: Holding) => Effect.Effect<A, E>
+  use: (leased: LeasedJob) => Effect.Effect<A, E>
 ): Effect.Effect<A, E | Halt | InvalidOption, Transaction> =>
-  held(model, job, (holding) =>
-    Effect.tap(use(holding), () => {
-      settles(holding.jobScope.tx, holding.lock)
+  withLease(model, job, (leased) =>
+    Effect.tap(use(leased), () => {
+      settles(leased.jobScope.tx, leased.token)
       return Effect.void
     }))
 
@@ -358,32 +358,32 @@ export const update = (
   job: Job<unknown>,
   data?: unknown
 ): Effect.Effect<Job<any>, LeaseError, Transaction> =>
-  held(model, job, (holding) =>
-    data !== undefined ? renewWith(holding, data) : Effect.map(
-      Lifecycle.renew(holding.jobScope, job.id, holding.row, undefined),
-      (after) => makeJob(model.type, job.id, holding.lock, after, job.data)
+  withLease(model, job, (leased) =>
+    data !== undefined ? renewWith(leased, data) : Effect.map(
+      StateMachine.renew(leased.jobScope, job.id, leased.row, undefined),
+      (updated) => makeJob(model.type, job.id, leased.token, updated, job.data)
     ))
 
 export const updateProgress = (
   model: JobTypeModel,
   job: Job<unknown>,
   change: (data: any) => unknown
-): Effect.Effect<Job<any>, LeaseError | UnreadableData, Transaction> =>
-  held(model, job, (holding) => changeData(holding, change))
+): Effect.Effect<Job<any>, LeaseError | UndecodableData, Transaction> =>
+  withLease(model, job, (leased) => changeData(leased, change))
 
 const changeData = Effect.fnUntraced(function*(
-  holding: Holding,
+  leased: LeasedJob,
   change: (data: any) => unknown
-): Effect.fn.Return<Job<any>, LeaseError | UnreadableData> {
-  const { job, jobScope, row } = holding
+): Effect.fn.Return<Job<any>, LeaseError | UndecodableData> {
+  const { job, jobScope, row } = leased
   const { model } = jobScope
   if (typeof change !== "function") return yield* invalid(model, "change", "must be a function")
-  return yield* renewWith(holding, change(yield* readDecoded(jobScope, job.id, row)))
+  return yield* renewWith(leased, change(yield* readDecoded(jobScope, job.id, row)))
 })
 
 /** Renews a lease with new data. The returned job has the data as a reader of the store gets it. */
 const renewWith = Effect.fnUntraced(function*(
-  { job, lock, jobScope, row }: Holding,
+  { job, token, jobScope, row }: LeasedJob,
   data: unknown
 ): Effect.fn.Return<Job<any>, LeaseError> {
   const { model } = jobScope
@@ -394,7 +394,7 @@ const renewWith = Effect.fnUntraced(function*(
       ({ field, id, problem, type }) => new InvalidData({ type, id, field, problem })
     )
   )
-  return makeJob(model.type, job.id, lock, yield* Lifecycle.renew(jobScope, job.id, row, bytes), stored)
+  return makeJob(model.type, job.id, token, yield* StateMachine.renew(jobScope, job.id, row, bytes), stored)
 })
 
 export const finish = (
@@ -402,12 +402,12 @@ export const finish = (
   job: Job<unknown>,
   data?: unknown
 ): Effect.Effect<void, LeaseError, Transaction> =>
-  ending(model, job, ({ jobScope, row }) =>
+  withEndingLease(model, job, ({ jobScope, row }) =>
     Effect.flatMap(
       encodeOptional(jobScope, job.id, data),
       (bytes) =>
         Effect.andThen(
-          Lifecycle.complete(jobScope, job.id, row, bytes),
+          StateMachine.complete(jobScope, job.id, row, bytes),
           countOnCommit(jobScope.tx, model.type, "finished", 1)
         )
     ))
@@ -417,18 +417,18 @@ export const resubmitJob = (
   job: Job<unknown>,
   input?: { readonly scheduledAt?: DateTime.DateTime.Input | undefined }
 ): Effect.Effect<Job<any>, Halt | InvalidOption, Transaction> =>
-  held(model, job, (holding) => resubmitHeld(holding, input))
+  withLease(model, job, (leased) => resubmitLeased(leased, input))
 
-const resubmitHeld = Effect.fnUntraced(function*(
-  { job, lock, jobScope, row }: Holding,
+const resubmitLeased = Effect.fnUntraced(function*(
+  { job, token, jobScope, row }: LeasedJob,
   input: Pick<ResubmitOptions, "scheduledAt"> | undefined
 ): Effect.fn.Return<Job<any>, InvalidOption> {
   const { model } = jobScope
-  const options = yield* optionsOf(model, input)
-  const scheduledAt = yield* timeOf(model, "scheduledAt", options.scheduledAt)
-  const renewed = yield* Lifecycle.renew(jobScope, job.id, row, undefined)
-  const after = yield* Lifecycle.askAgain(jobScope, job.id, renewed, { scheduledAt, data: undefined })
-  return makeJob(model.type, job.id, lock, after, job.data)
+  const options = yield* requireOptions(model, input)
+  const scheduledAt = yield* parseTimeOption(model, "scheduledAt", options.scheduledAt)
+  const renewed = yield* StateMachine.renew(jobScope, job.id, row, undefined)
+  const updated = yield* StateMachine.askAgain(jobScope, job.id, renewed, { scheduledAt, data: undefined })
+  return makeJob(model.type, job.id, token, updated, job.data)
 })
 
 export const isResubmitted = (
@@ -436,7 +436,7 @@ export const isResubmitted = (
   job: Job<unknown>
 ): Effect.Effect<boolean, InvalidOption, Transaction> =>
   Effect.catchIf(
-    held(model, job, ({ row }) => Effect.succeed(row.resubmit !== undefined)),
+    withLease(model, job, ({ row }) => Effect.succeed(row.resubmit !== undefined)),
     (error): error is Halt => error._tag === "Halt",
     () => Effect.succeed(false)
   )
@@ -446,11 +446,11 @@ export const fail = (
   job: Job<unknown>,
   error: unknown
 ): Effect.Effect<State, Halt | InvalidOption, Transaction> =>
-  ending(model, job, ({ jobScope, row }) =>
+  withEndingLease(model, job, ({ jobScope, row }) =>
     Effect.flatMap(
       retryDelay(model, row.attempts, jobScope.tx.timeMillis, error),
       (delay) =>
-        Lifecycle.failRun(jobScope, job.id, row, {
+        StateMachine.failRun(jobScope, job.id, row, {
           error: formatThrown(error),
           nextAt: delay === undefined ? undefined : jobScope.tx.timeMillis + delay
         })
@@ -460,4 +460,4 @@ export const release = (
   model: JobTypeModel,
   job: Job<unknown>
 ): Effect.Effect<void, Halt | InvalidOption, Transaction> =>
-  ending(model, job, ({ jobScope, row }) => Lifecycle.handBack(jobScope, job.id, row))
+  withEndingLease(model, job, ({ jobScope, row }) => StateMachine.handBack(jobScope, job.id, row))

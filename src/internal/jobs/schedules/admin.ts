@@ -6,16 +6,16 @@ import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { InvalidOption, ScheduleNotFound } from "../definition/errors.ts"
-import { elementProblem, type JobScope, type JobTypeModel, withJobScope } from "../definition/model.ts"
+import { validateElement, type JobScope, type JobTypeModel, withJobScope } from "../definition/model.ts"
 import { touchedOf } from "../storage/deferredWrites.ts"
 import { tryLoad } from "../storage/indexes.ts"
 import * as Row from "./row.ts"
 
 /** So many schedules of a type are listed. */
-const LIST_LIMIT = 1_000
+const MAX_LISTED_SCHEDULES = 1_000
 
 /** So many runs can be asked for that nobody has begun: more are a sign that no process runs the schedule. */
-const REQUESTS_LIMIT = 100
+const MAX_PENDING_RUNS = 100
 
 /**
  * A schedule as a list shows it.
@@ -48,83 +48,83 @@ export const list = (model: JobTypeModel): Effect.Effect<ReadonlyArray<Scheduled
   withJobScope(model, ({ keys, tx }) => {
     const { begin, end } = Tuple.range([], keys.schedules)
     return Effect.map(
-      tx.getRange(begin, end, { limit: LIST_LIMIT, snapshot: true }),
+      tx.getRange(begin, end, { limit: MAX_LISTED_SCHEDULES, snapshot: true }),
       (rows) =>
         rows.flatMap(({ key, value }) => {
-          const name = keys.lastOf(key, keys.schedules)
+          const name = keys.lastElement(key, keys.schedules)
           const row = Row.decode(value)
           return typeof name === "string" && typeof row === "object" ? [shown(name, row)] : []
         })
     )
   })
 
-type Refused = ScheduleNotFound | InvalidOption
+type ScheduleError = ScheduleNotFound | InvalidOption
 
 /** Changes a schedule, and tells the processes that run it. */
-const change = <A>(
+const withSchedule = <A>(
   model: JobTypeModel,
   name: string,
   use: (jobScope: JobScope, row: Row.Row) => Effect.Effect<A, InvalidOption>
-): Effect.Effect<A, Refused, Transaction> =>
-  withJobScope(model, (jobScope): Effect.Effect<A, Refused> => {
+): Effect.Effect<A, ScheduleError, Transaction> =>
+  withJobScope(model, (jobScope): Effect.Effect<A, ScheduleError> => {
     const notFound = Effect.suspend(() => Effect.fail(new ScheduleNotFound({ type: model.type, name: String(name) })))
-    if (typeof name !== "string" || elementProblem(name) !== undefined) return notFound
-    return Effect.flatMap(Row.read(jobScope, name), (row): Effect.Effect<A, Refused> => {
+    if (typeof name !== "string" || validateElement(name) !== undefined) return notFound
+    return Effect.flatMap(Row.read(jobScope, name), (row): Effect.Effect<A, ScheduleError> => {
       if (typeof row !== "object") return notFound
       return Effect.tap(use(jobScope, row), () =>
-        Effect.sync(() => touchedOf(jobScope.tx).ring(jobScope.keys.schedulesBell)))
+        Effect.sync(() => touchedOf(jobScope.tx).ring(jobScope.keys.schedulesWatchKey)))
     })
   })
 
-const rewrite = (
+const updateRow = (
   model: JobTypeModel,
   name: string,
   update: (row: Row.Row, nowMillis: number) => Row.Row
-): Effect.Effect<void, Refused, Transaction> =>
-  change(
+): Effect.Effect<void, ScheduleError, Transaction> =>
+  withSchedule(
     model,
     name,
     (jobScope, row) => Effect.sync(() => Row.write(jobScope, name, update(row, jobScope.tx.timeMillis)))
   )
 
 /** The row of a schedule that begins now. */
-const anew = (row: Row.Row, nowMillis: number): Row.Row => ({
+const restartAt = (row: Row.Row, nowMillis: number): Row.Row => ({
   ...row,
-  handledMillis: nowMillis,
+  watermarkMillis: nowMillis,
   nextMillis: undefined,
-  seenMillis: nowMillis
+  heartbeatMillis: nowMillis
 })
 
-export const pause = (model: JobTypeModel, name: string) => rewrite(model, name, (row) => ({ ...row, isPaused: true }))
+export const pause = (model: JobTypeModel, name: string) => updateRow(model, name, (row) => ({ ...row, isPaused: true }))
 
 export const resume = (model: JobTypeModel, name: string) =>
-  rewrite(model, name, (row, now) => row.isPaused ? { ...anew(row, now), isPaused: false } : row)
+  updateRow(model, name, (row, now) => row.isPaused ? { ...restartAt(row, now), isPaused: false } : row)
 
 export const reset = (model: JobTypeModel, name: string) =>
-  rewrite(model, name, (row, now) => ({ ...anew(row, now), requests: [] }))
+  updateRow(model, name, (row, now) => ({ ...restartAt(row, now), requestedRuns: [] }))
 
-export const remove = (model: JobTypeModel, name: string): Effect.Effect<void, Refused, Transaction> =>
-  change(model, name, ({ keys, tx }) => Effect.sync(() => tx.clear(keys.schedule(name))))
+export const remove = (model: JobTypeModel, name: string): Effect.Effect<void, ScheduleError, Transaction> =>
+  withSchedule(model, name, ({ keys, tx }) => Effect.sync(() => tx.clear(keys.schedule(name))))
 
 export const run = (
   model: JobTypeModel,
   name: string
-): Effect.Effect<readonly [name: string, millis: number], Refused, Transaction> =>
-  change(model, name, (jobScope, row) => {
-    if (row.requests.length >= REQUESTS_LIMIT) {
+): Effect.Effect<readonly [name: string, millis: number], ScheduleError, Transaction> =>
+  withSchedule(model, name, (jobScope, row) => {
+    if (row.requestedRuns.length >= MAX_PENDING_RUNS) {
       const problem =
-        `names a schedule with ${REQUESTS_LIMIT} runs that were asked for and not begun: does a process run it?`
+        `names a schedule with ${MAX_PENDING_RUNS} runs that were asked for and not begun: does a process run it?`
       return Effect.fail(new InvalidOption({ type: model.type, option: "name", problem }))
     }
-    return Effect.map(freeFrom(jobScope, name, row), (millis) => {
-      Row.write(jobScope, name, { ...row, requests: [...row.requests, millis] })
+    return Effect.map(nextFreeRunTime(jobScope, name, row), (millis) => {
+      Row.write(jobScope, name, { ...row, requestedRuns: [...row.requestedRuns, millis] })
       return [name, millis] as const
     })
   })
 
 /** A time of which there is no job, and that is no tick: now, or soon after. */
-const freeFrom = Effect.fnUntraced(function*(jobScope: JobScope, name: string, { nextMillis, requests }: Row.Row) {
-  let millis = Math.max(jobScope.tx.timeMillis, 1 + (requests.at(-1) ?? -Infinity))
+const nextFreeRunTime = Effect.fnUntraced(function*(jobScope: JobScope, name: string, { nextMillis, requestedRuns }: Row.Row) {
+  let millis = Math.max(jobScope.tx.timeMillis, 1 + (requestedRuns.at(-1) ?? -Infinity))
   while (millis === nextMillis || (yield* tryLoad(jobScope, [name, millis])) !== undefined) millis++
   return millis
 })

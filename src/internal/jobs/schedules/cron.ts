@@ -40,223 +40,223 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { SharedWatch, type ObservedValue } from "../../transaction/sharedWatch.ts"
 import { type InvalidOption, render } from "../definition/errors.ts"
-import { type JobScope, type JobTypeModel, optionsOf } from "../definition/model.ts"
+import { type JobScope, type JobTypeModel, requireOptions } from "../definition/model.ts"
 import { type Hub, usedHub } from "../maintenance/typeRuntime.ts"
-import { addTo } from "../operations/operations.ts"
-import { type CronOptions, type Plan, planOf } from "./options.ts"
+import { addInScope } from "../operations/operations.ts"
+import { type CronOptions, type CronSchedule, parseCronOptions } from "./options.ts"
 import * as Row from "./row.ts"
 
 /** A tick that is handled so late counts as missed: longer than a restart takes, shorter than most schedules' steps. */
-const LATE_LIMIT_MILLIS = 60_000
+const MAX_LATENESS_MILLIS = 60_000
 
 /** Ticks that one transaction handles; the next one goes on. */
-const TICKS_LIMIT = 100
+const MAX_OCCURRENCES_PER_TRANSACTION = 100
 
-const PAUSE_MILLIS = 1_000
+const RETRY_DELAY_MILLIS = 1_000
 
 /** So often the row says that a process runs the schedule, and more often where little rest makes it begin anew. */
-const SEEN_MILLIS = 12 * 3_600_000
-const SEEN_PER_REST = 4
-const SEEN_LEAST_MILLIS = 60_000
+const MAX_HEARTBEAT_INTERVAL_MILLIS = 12 * 3_600_000
+const HEARTBEATS_PER_WINDOW = 4
+const MIN_HEARTBEAT_INTERVAL_MILLIS = 60_000
 /** Who runs it and has not said so for so many times as long has not run it. */
-const SEEN_TOLERANCE = 2
+const MAX_MISSED_HEARTBEATS = 2
 
-const seenEvery = ({ catchUpWindowMillis }: Plan): number =>
-  Math.max(SEEN_LEAST_MILLIS, Math.min(SEEN_MILLIS, catchUpWindowMillis / SEEN_PER_REST))
+const heartbeatInterval = ({ catchUpWindowMillis }: CronSchedule): number =>
+  Math.max(MIN_HEARTBEAT_INTERVAL_MILLIS, Math.min(MAX_HEARTBEAT_INTERVAL_MILLIS, catchUpWindowMillis / HEARTBEATS_PER_WINDOW))
 
 /** What a fiber remembers of its last turn. */
-interface Memory {
+interface SchedulerState {
   /** What it has seen to; `undefined` before its first turn. */
-  readonly handledMillis: number | undefined
+  readonly watermarkMillis: number | undefined
   /** The last turn left ticks for the next one: they are not missed anew. */
   readonly isCatchingUp: boolean
 }
 
 /** Something that the log is told of once the turn is committed. */
-interface Note {
-  readonly text: string
+interface LogEntry {
+  readonly message: string
   readonly cause?: Cause.Cause<unknown> | undefined
   readonly isError?: boolean
 }
 
-interface Turn extends Memory {
+interface IterationResult extends SchedulerState {
   /** When the fiber has something to do. */
   readonly wakeAtMillis: number
-  readonly notes: ReadonlyArray<Note>
-  readonly seen: ObservedValue
+  readonly logEntries: ReadonlyArray<LogEntry>
+  readonly observed: ObservedValue
 }
 
-const iso = (millis: number): string => DateTime.formatIso(DateTime.makeUnsafe(millis))
+const formatTime = (millis: number): string => DateTime.formatIso(DateTime.makeUnsafe(millis))
 
 /** From where the ticks are to be seen to (2, 3), and what is to be told of it. */
-const beginning = (
-  plan: Plan,
+const resolveStart = (
+  schedule: CronSchedule,
   row: Row.Row | "damaged" | undefined,
-  { handledMillis }: Memory,
+  { watermarkMillis }: SchedulerState,
   now: number
-): { readonly from: number; readonly note?: string } => {
+): { readonly from: number; readonly warning?: string } => {
   if (row === undefined) return { from: now }
-  const own = Math.min(handledMillis ?? now, now)
-  if (row === "damaged") return { from: own, note: "begins anew: what was written of it cannot be read" }
-  if (row.identity !== plan.identity) {
-    return handledMillis === undefined
-      ? { from: now, note: `begins now: it was ${row.expression} (${row.timeZone}) before` }
-      : { from: own }
+  const localWatermark = Math.min(watermarkMillis ?? now, now)
+  if (row === "damaged") return { from: localWatermark, warning: "begins anew: what was written of it cannot be read" }
+  if (row.identity !== schedule.identity) {
+    return watermarkMillis === undefined
+      ? { from: now, warning: `begins now: it was ${row.expression} (${row.timeZone}) before` }
+      : { from: localWatermark }
   }
   // while a schedule is paused, and after that, its next tick says nothing
   if (row.isPaused) return { from: now }
-  const furthest = Math.max(row.handledMillis, row.nextMillis ?? -Infinity)
-  if (isBeyondReach(plan.ticks, furthest, now)) {
-    const problem = `its next tick was said to be ${iso(furthest)}, which it cannot reach from ${iso(now)}`
-    return { from: own, note: `begins now: ${problem}, so a clock was wrong` }
+  const furthest = Math.max(row.watermarkMillis, row.nextMillis ?? -Infinity)
+  if (isBeyondReach(schedule.ticks, furthest, now)) {
+    const problem = `its next tick was said to be ${formatTime(furthest)}, which it cannot reach from ${formatTime(now)}`
+    return { from: localWatermark, warning: `begins now: ${problem}, so a clock was wrong` }
   }
   // also for who ran it all the time, as far as it knows: its machine slept, or its clock was set
-  const least = handledMillis === undefined ? 0 : SEEN_TOLERANCE * seenEvery(plan)
-  if (now - row.seenMillis > Math.max(least, catchUpWindow(plan, row))) {
-    return { from: now, note: `begins now: no process ran it since ${iso(row.seenMillis)}` }
+  const minGapMillis = watermarkMillis === undefined ? 0 : MAX_MISSED_HEARTBEATS * heartbeatInterval(schedule)
+  if (now - row.heartbeatMillis > Math.max(minGapMillis, effectiveCatchUpWindow(schedule, row))) {
+    return { from: now, warning: `begins now: no process ran it since ${formatTime(row.heartbeatMillis)}` }
   }
   // somebody whose clock is behind has let it begin now
-  const isAnew = row.nextMillis === undefined && handledMillis !== undefined
-  return { from: isAnew && now - row.handledMillis > CLOCK_DIFFERENCE_MILLIS ? now : row.handledMillis }
+  const wasRestarted = row.nextMillis === undefined && watermarkMillis !== undefined
+  return { from: wasRestarted && now - row.watermarkMillis > CLOCK_DIFFERENCE_MILLIS ? now : row.watermarkMillis }
 }
 
-const catchUpWindow = ({ catchUpWindowMillis, ticks }: Plan, { handledMillis }: Row.Row): number => {
-  const first = ticks.next(handledMillis)
+const effectiveCatchUpWindow = ({ catchUpWindowMillis, ticks }: CronSchedule, { watermarkMillis }: Row.Row): number => {
+  const first = ticks.next(watermarkMillis)
   const second = first === undefined ? undefined : ticks.next(first)
   return Math.max(catchUpWindowMillis, second === undefined ? 0 : 2 * (second - first!))
 }
 
-interface Chosen {
+interface DueOccurrences {
   /** The ticks that get a job. */
-  readonly ticks: ReadonlyArray<number>
-  readonly handledMillis: number
-  readonly isCut: boolean
-  readonly note?: string
+  readonly occurrences: ReadonlyArray<number>
+  readonly watermarkMillis: number
+  readonly hasMore: boolean
+  readonly warning?: string
 }
 
 /** Which ticks get a job (4), and up to where all are seen to. */
-const chosen = Effect.fnUntraced(function*(
-  plan: Plan,
+const selectOccurrences = Effect.fnUntraced(function*(
+  schedule: CronSchedule,
   from: number,
   now: number,
   isCatchingUp: boolean
-): Effect.fn.Return<Chosen> {
-  if (plan.missed === "all") {
-    const start = isCatchingUp ? from : yield* startOfLatest(plan.ticks, from, now, plan.missedLimit)
-    const ticks = ticksBetween(plan.ticks, start, now, TICKS_LIMIT)
-    const left = `ticks up to ${iso(start)} are left out: only the latest ${plan.missedLimit} of those that were missed`
+): Effect.fn.Return<DueOccurrences> {
+  if (schedule.missed === "all") {
+    const start = isCatchingUp ? from : yield* startOfLatest(schedule.ticks, from, now, schedule.missedLimit)
+    const occurrences = ticksBetween(schedule.ticks, start, now, MAX_OCCURRENCES_PER_TRANSACTION)
+    const skipped = `ticks up to ${formatTime(start)} are left out: only the latest ${schedule.missedLimit} of those that were missed`
     return {
-      ticks,
-      handledMillis: ticks.at(-1) ?? start,
-      isCut: ticks.length === TICKS_LIMIT,
-      ...start === from ? {} : { note: `${left} are made up for` }
+      occurrences,
+      watermarkMillis: occurrences.at(-1) ?? start,
+      hasMore: occurrences.length === MAX_OCCURRENCES_PER_TRANSACTION,
+      ...start === from ? {} : { warning: `${skipped} are made up for` }
     }
   }
-  const latest = latestTick(plan.ticks, now)
-  if (latest === undefined || latest <= from) return { ticks: [], handledMillis: from, isCut: false }
-  const isLate = now - latest > LATE_LIMIT_MILLIS
-  return { ticks: isLate && plan.missed === "skip" ? [] : [latest], handledMillis: latest, isCut: false }
+  const latest = latestTick(schedule.ticks, now)
+  if (latest === undefined || latest <= from) return { occurrences: [], watermarkMillis: from, hasMore: false }
+  const isLate = now - latest > MAX_LATENESS_MILLIS
+  return { occurrences: isLate && schedule.missed === "skip" ? [] : [latest], watermarkMillis: latest, hasMore: false }
 })
 
 /** Adds the job of a tick, or tells why there is none (5). */
-const addJob = (jobScope: JobScope, plan: Plan, tick: number): Effect.Effect<Note | undefined> => {
-  const failed = (cause: Cause.Cause<unknown>): Note => ({
-    text: `has no job for its tick ${tick} (${iso(tick)}): its data could not be had`,
+const addJob = (jobScope: JobScope, schedule: CronSchedule, occurrence: number): Effect.Effect<LogEntry | undefined> => {
+  const toLogEntry = (cause: Cause.Cause<unknown>): LogEntry => ({
+    message: `has no job for its tick ${occurrence} (${formatTime(occurrence)}): its data could not be had`,
     cause,
     isError: true
   })
-  const data = Result.try({ try: () => plan.dataOf(tick), catch: (defect) => defect })
-  if (Result.isFailure(data)) return Effect.succeed(failed(Cause.die(data.failure)))
+  const data = Result.try({ try: () => schedule.makeData(occurrence), catch: (defect) => defect })
+  if (Result.isFailure(data)) return Effect.succeed(toLogEntry(Cause.die(data.failure)))
   const added = Effect.withFiber(({ context }) =>
-    addTo(jobScope, [plan.name, tick], data.success, { priority: plan.priority, ifExists: "ignore" }, context)
+    addInScope(jobScope, [schedule.name, occurrence], data.success, { priority: schedule.priority, ifExists: "ignore" }, context)
   )
-  return Effect.match(added, { onFailure: (error) => failed(Cause.fail(error)), onSuccess: () => undefined })
+  return Effect.match(added, { onFailure: (error) => toLogEntry(Cause.fail(error)), onSuccess: () => undefined })
 }
 
 /** One transaction: handles what is due. */
-const turn = Effect.fnUntraced(function*(jobScope: JobScope, plan: Plan, memory: Memory, seen: ObservedValue) {
+const runIteration = Effect.fnUntraced(function*(jobScope: JobScope, schedule: CronSchedule, state: SchedulerState, observed: ObservedValue) {
   const now = jobScope.tx.timeMillis
-  const stored = yield* Row.read(jobScope, plan.name)
-  const isFirst = memory.handledMillis === undefined
+  const stored = yield* Row.read(jobScope, schedule.name)
+  const isFirst = state.watermarkMillis === undefined
   // a row that is gone was removed (6)
-  if (stored === undefined && !isFirst) return { ...memory, wakeAtMillis: now + seenEvery(plan), notes: [], seen }
-  const { from, note } = beginning(plan, stored, memory, now)
+  if (stored === undefined && !isFirst) return { ...state, wakeAtMillis: now + heartbeatInterval(schedule), logEntries: [], observed }
+  const { from, warning } = resolveStart(schedule, stored, state, now)
   const row = stored === "damaged" ? undefined : stored
   const isPaused = row?.isPaused === true
-  const due: Chosen = isPaused
-    ? { ticks: [], handledMillis: from, isCut: false }
-    : yield* chosen(plan, from, now, memory.isCatchingUp)
-  const notes: Array<Note> = [note, due.note].flatMap((text) => text === undefined ? [] : [{ text }])
-  const requests = row?.requests ?? []
-  const isSeenTo = (tick: number) => tick === row?.lastMillis && tick <= row.handledMillis
-  for (const tick of [...requests, ...due.ticks.filter((tick) => !isSeenTo(tick))]) {
-    const failed = yield* addJob(jobScope, plan, tick)
-    if (failed !== undefined) notes.push(failed)
+  const due: DueOccurrences = isPaused
+    ? { occurrences: [], watermarkMillis: from, hasMore: false }
+    : yield* selectOccurrences(schedule, from, now, state.isCatchingUp)
+  const logEntries: Array<LogEntry> = [warning, due.warning].flatMap((message) => message === undefined ? [] : [{ message }])
+  const requests = row?.requestedRuns ?? []
+  const isHandled = (occurrence: number) => occurrence === row?.lastMillis && occurrence <= row.watermarkMillis
+  for (const occurrence of [...requests, ...due.occurrences.filter((occurrence) => !isHandled(occurrence))]) {
+    const failure = yield* addJob(jobScope, schedule, occurrence)
+    if (failure !== undefined) logEntries.push(failure)
   }
-  const nextMillis = plan.ticks.next(due.isCut ? due.handledMillis : Math.max(due.handledMillis, now))
-  if (row === undefined || isNews(plan, row, isFirst, due, from, now)) {
-    Row.write(jobScope, plan.name, {
-      identity: plan.identity,
-      expression: plan.text,
-      timeZone: plan.timeZone,
-      handledMillis: due.handledMillis,
-      lastMillis: due.ticks.at(-1) ?? row?.lastMillis,
+  const nextMillis = schedule.ticks.next(due.hasMore ? due.watermarkMillis : Math.max(due.watermarkMillis, now))
+  if (row === undefined || needsWrite(schedule, row, isFirst, due, from, now)) {
+    Row.write(jobScope, schedule.name, {
+      identity: schedule.identity,
+      expression: schedule.text,
+      timeZone: schedule.timeZone,
+      watermarkMillis: due.watermarkMillis,
+      lastMillis: due.occurrences.at(-1) ?? row?.lastMillis,
       nextMillis,
-      seenMillis: now,
+      heartbeatMillis: now,
       isPaused,
-      requests: []
+      requestedRuns: []
     })
   }
-  const wakeAtMillis = Math.min(now + seenEvery(plan), isPaused ? Infinity : nextMillis ?? Infinity)
-  return { handledMillis: due.handledMillis, isCatchingUp: due.isCut, wakeAtMillis, notes, seen }
+  const wakeAtMillis = Math.min(now + heartbeatInterval(schedule), isPaused ? Infinity : nextMillis ?? Infinity)
+  return { watermarkMillis: due.watermarkMillis, isCatchingUp: due.hasMore, wakeAtMillis, logEntries, observed }
 })
 
 /** Whether a turn has something to write. What another expression wrote stays until there is something to handle (3). */
-const isNews = (plan: Plan, row: Row.Row, isFirst: boolean, due: Chosen, from: number, now: number): boolean => {
-  if (row.requests.length > 0) return true
-  if (row.identity !== plan.identity) return isFirst || due.handledMillis !== from
-  if (Math.abs(now - row.seenMillis) >= seenEvery(plan)) return true
-  return !row.isPaused && (due.handledMillis !== row.handledMillis || row.nextMillis === undefined)
+const needsWrite = (schedule: CronSchedule, row: Row.Row, isFirst: boolean, due: DueOccurrences, from: number, now: number): boolean => {
+  if (row.requestedRuns.length > 0) return true
+  if (row.identity !== schedule.identity) return isFirst || due.watermarkMillis !== from
+  if (Math.abs(now - row.heartbeatMillis) >= heartbeatInterval(schedule)) return true
+  return !row.isPaused && (due.watermarkMillis !== row.watermarkMillis || row.nextMillis === undefined)
 }
 
-const bells = new WeakMap<Hub, SharedWatch>()
+const scheduleWatches = new WeakMap<Hub, SharedWatch>()
 
 /** The bell of a type's schedules, made when the first one is run. */
-const bellOf = (hub: Hub): SharedWatch => {
-  let bell = bells.get(hub)
-  if (bell === undefined) {
-    bell = new SharedWatch(hub.tenant, hub.tenant.scope, hub.keys.schedulesBell)
-    bells.set(hub, bell)
-    hub.bells.push(bell)
+const getScheduleWatch = (runtime: Hub): SharedWatch => {
+  let watch = scheduleWatches.get(runtime)
+  if (watch === undefined) {
+    watch = new SharedWatch(runtime.tenant, runtime.tenant.scope, runtime.keys.schedulesWatchKey)
+    scheduleWatches.set(runtime, watch)
+    runtime.bells.push(watch)
   }
-  return bell
+  return watch
 }
 
 /** Runs a schedule for ever. */
-const runCron = (hub: Hub, model: JobTypeModel, plan: Plan): Effect.Effect<never> => {
-  const bell = bellOf(hub)
-  const named = `jobs of type ${render(model.type)}: the schedule ${render(plan.name)}`
-  let memory: Memory = { handledMillis: undefined, isCatchingUp: false }
-  const told = ({ cause, isError, text }: Note) => (isError === true ? logError : logWarning)(`${named} ${text}`, cause)
+const runCron = (runtime: Hub, model: JobTypeModel, schedule: CronSchedule): Effect.Effect<never> => {
+  const watch = getScheduleWatch(runtime)
+  const label = `jobs of type ${render(model.type)}: the schedule ${render(schedule.name)}`
+  let state: SchedulerState = { watermarkMillis: undefined, isCatchingUp: false }
+  const log = ({ cause, isError, message }: LogEntry) => (isError === true ? logError : logWarning)(`${label} ${message}`, cause)
   const step = Effect.suspend(() => {
-    const see = bell.beginRead()
+    const observe = watch.beginRead()
     const body = Effect.flatMap(CurrentAttempt, (tx) =>
       Effect.flatMap(
-        tx.get(hub.keys.schedulesBell, true),
-        (value) => turn({ model, tx, keys: hub.keys }, plan, memory, see(value))
+        tx.get(runtime.keys.schedulesWatchKey, true),
+        (value) => runIteration({ model, tx, keys: runtime.keys }, schedule, state, observe(value))
       ))
-    return transact(hub.tenant, body)
+    return transact(runtime.tenant, body)
   })
-  const rest = ({ isCatchingUp, seen, wakeAtMillis }: Turn) =>
-    isCatchingUp ? Effect.void : Effect.raceFirst(sleepUntil(wakeAtMillis), bell.awaitChange(seen))
-  const turned = Effect.flatMap(step, (done: Turn) => {
-    memory = done
-    return Effect.andThen(Effect.forEach(done.notes, told, { discard: true }), rest(done))
+  const waitForWork = ({ isCatchingUp, observed, wakeAtMillis }: IterationResult) =>
+    isCatchingUp ? Effect.void : Effect.raceFirst(sleepUntil(wakeAtMillis), watch.awaitChange(observed))
+  const iteration = Effect.flatMap(step, (result: IterationResult) => {
+    state = result
+    return Effect.andThen(Effect.forEach(result.logEntries, log, { discard: true }), waitForWork(result))
   })
   return Effect.forever(
     Effect.catchCause(
-      turned,
-      (cause) => Effect.andThen(logError(`${named} failed, trying again`, cause), Effect.sleep(PAUSE_MILLIS))
+      iteration,
+      (cause) => Effect.andThen(logError(`${label} failed, trying again`, cause), Effect.sleep(RETRY_DELAY_MILLIS))
     )
   )
 }
@@ -267,10 +267,10 @@ export const layerCron = (
   input: CronOptions<any>
 ): Layer.Layer<never, InvalidOption, Tenant> =>
   Layer.effectDiscard(Effect.gen(function*() {
-    const hub = yield* usedHub(model)
-    const options = yield* optionsOf(model, input)
-    const plan = yield* Effect.fromResult(planOf(model, name, options))
-    const what = `jobs of type ${render(model.type)}: the schedule ${render(name)}`
-    const run = Effect.interruptible(keepRunning("jobs", what, runCron(hub, model, plan)))
-    yield* Effect.forkIn(run, yield* forkTenantScope(hub.tenant))
+    const runtime = yield* usedHub(model)
+    const options = yield* requireOptions(model, input)
+    const schedule = yield* Effect.fromResult(parseCronOptions(model, name, options))
+    const label = `jobs of type ${render(model.type)}: the schedule ${render(name)}`
+    const run = Effect.interruptible(keepRunning("jobs", label, runCron(runtime, model, schedule)))
+    yield* Effect.forkIn(run, yield* forkTenantScope(runtime.tenant))
   }))

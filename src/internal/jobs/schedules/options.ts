@@ -6,14 +6,14 @@ import type * as Duration from "effect/Duration"
 import * as Result from "effect/Result"
 import { type Expression, expressionOf } from "../../recurrence/cronExpression.ts"
 import { InvalidOption } from "../definition/errors.ts"
-import { elementProblem, isPriority, type JobTypeModel, millisOf, PRIORITY_LIMIT } from "../definition/model.ts"
+import { validateElement, isPriority, type JobTypeModel, parseDurationMillis, MAX_PRIORITY } from "../definition/model.ts"
 
 /** So many missed ticks are made up for at the most unless a schedule says otherwise, and so many it can say. */
-const MISSED_DEFAULT = 1_000
-const MISSED_LIMIT = 10_000
+const DEFAULT_MISSED_LIMIT = 1_000
+const MAX_MISSED_LIMIT = 10_000
 
 /** A schedule that nobody ran for so long is taken up again: nothing of that time is missed. */
-const REST_DEFAULT = "30 days"
+const DEFAULT_CATCH_UP_WINDOW = "30 days"
 
 /**
  * When and how jobs are added by the clock.
@@ -56,40 +56,40 @@ export interface CronOptions<A> {
    * The data of a tick's job; a function gets the tick's time in milliseconds since 1970. A tick for which it throws, or
    * gives data that does not fit the schema, gets no job: that is logged as an error, and the next tick comes.
    */
-  readonly data: A | ((tickMillis: number) => A)
+  readonly data: A | ((occurrenceMillis: number) => A)
   readonly priority?: number | undefined
 }
 
-export interface Plan extends Expression {
+export interface CronSchedule extends Expression {
   readonly name: string
   readonly missed: "skip" | "latest" | "all"
   readonly missedLimit: number
   readonly catchUpWindowMillis: number
   readonly priority: number
-  readonly dataOf: (tickMillis: number) => unknown
+  readonly makeData: (occurrenceMillis: number) => unknown
 }
 
 /** A time that no tick is later than: for the length of an id. */
-const LATEST_MILLIS = Number.MAX_SAFE_INTEGER
+const MAX_OCCURRENCE_MILLIS = Number.MAX_SAFE_INTEGER
 
-const problemOf = (
+const validateCronOptions = (
   model: JobTypeModel,
   name: string,
   options: CronOptions<any>
 ): readonly [string, string] | undefined => {
-  const { data, missed = "latest", missedLimit = 1, priority = 0, catchUpWindow = REST_DEFAULT } = options
+  const { data, missed = "latest", missedLimit = 1, priority = 0, catchUpWindow = DEFAULT_CATCH_UP_WINDOW } = options
   if (typeof name !== "string" || name.length === 0 || !name.isWellFormed()) {
     return ["name", "must be a string that is not empty"]
   }
-  const long = elementProblem([name, LATEST_MILLIS])
-  if (long !== undefined) return ["name", `cannot be part of an id: ${long}`]
+  const idProblem = validateElement([name, MAX_OCCURRENCE_MILLIS])
+  if (idProblem !== undefined) return ["name", `cannot be part of an id: ${idProblem}`]
   if (!["skip", "latest", "all"].includes(missed)) return ["missed", "must be \"skip\", \"latest\" or \"all\""]
-  if (!Number.isInteger(missedLimit) || missedLimit < 1 || missedLimit > MISSED_LIMIT) {
-    return ["missedLimit", `must be a whole number from 1 to ${MISSED_LIMIT}`]
+  if (!Number.isInteger(missedLimit) || missedLimit < 1 || missedLimit > MAX_MISSED_LIMIT) {
+    return ["missedLimit", `must be a whole number from 1 to ${MAX_MISSED_LIMIT}`]
   }
-  if (millisOf(catchUpWindow) === undefined) return ["catchUpWindow", "must be a duration"]
+  if (parseDurationMillis(catchUpWindow) === undefined) return ["catchUpWindow", "must be a duration"]
   if (!isPriority(priority)) {
-    return ["priority", `must be a whole number from -${PRIORITY_LIMIT} to ${PRIORITY_LIMIT}`]
+    return ["priority", `must be a whole number from -${MAX_PRIORITY} to ${MAX_PRIORITY}`]
   }
   return typeof data !== "function" && Result.isFailure(model.codec.encode(data))
     ? ["data", "must fit the schema of the type, or be a function"]
@@ -97,16 +97,16 @@ const problemOf = (
 }
 
 /** A schedule with its options checked. */
-export const planOf = (
+export const parseCronOptions = (
   model: JobTypeModel,
   name: string,
   options: CronOptions<any>
-): Result.Result<Plan, InvalidOption> => {
-  const problem = problemOf(model, name, options)
+): Result.Result<CronSchedule, InvalidOption> => {
+  const problem = validateCronOptions(model, name, options)
   if (problem !== undefined) {
     return Result.fail(new InvalidOption({ type: model.type, option: problem[0], problem: problem[1] }))
   }
-  const { data, missed = "latest", missedLimit = MISSED_DEFAULT, priority = 0, catchUpWindow = REST_DEFAULT } = options
+  const { data, missed = "latest", missedLimit = DEFAULT_MISSED_LIMIT, priority = 0, catchUpWindow = DEFAULT_CATCH_UP_WINDOW } = options
   return Result.mapBoth(expressionOf(options), {
     onFailure: (problem) => new InvalidOption({ type: model.type, ...problem }),
     onSuccess: (expression) => ({
@@ -114,9 +114,9 @@ export const planOf = (
       name,
       missed,
       missedLimit,
-      catchUpWindowMillis: millisOf(catchUpWindow)!,
+      catchUpWindowMillis: parseDurationMillis(catchUpWindow)!,
       priority,
-      dataOf: typeof data === "function" ? data : () => data
+      makeData: typeof data === "function" ? data : () => data
     })
   })
 }

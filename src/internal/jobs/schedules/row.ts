@@ -16,16 +16,16 @@ export interface Row {
   readonly expression: string
   readonly timeZone: string
   /** All ticks up to here are seen to. */
-  readonly handledMillis: number
+  readonly watermarkMillis: number
   /** The last tick that was seen to; `undefined` before the first. */
   readonly lastMillis: number | undefined
   /** The next tick after `handledMillis`; `undefined` until a process that knows the expression has said it. */
   readonly nextMillis: number | undefined
   /** When a process that runs the schedule was last seen, to within half a day. */
-  readonly seenMillis: number
+  readonly heartbeatMillis: number
   readonly isPaused: boolean
   /** Runs that were asked for by hand, by the number that their job's id will have. */
-  readonly requests: ReadonlyArray<number>
+  readonly requestedRuns: ReadonlyArray<number>
 }
 
 const encode = (row: Row): Uint8Array =>
@@ -34,26 +34,26 @@ const encode = (row: Row): Uint8Array =>
     row.identity,
     row.expression,
     row.timeZone,
-    row.handledMillis,
+    row.watermarkMillis,
     row.lastMillis ?? null,
     row.nextMillis ?? null,
-    row.seenMillis,
+    row.heartbeatMillis,
     row.isPaused,
-    row.requests
+    row.requestedRuns
   ])
 
-const isText = (value: unknown): boolean => typeof value === "string"
-const isTimeOrNone = (value: unknown): boolean => value === null || isTime(value)
+const isString = (value: unknown): boolean => typeof value === "string"
+const isTimeOrNull = (value: unknown): boolean => value === null || isTime(value)
 
 /** What the fields of a row are, in their order. */
-const FIELDS: ReadonlyArray<(value: any) => boolean> = [
+const FIELD_CHECKS: ReadonlyArray<(value: any) => boolean> = [
   (format) => format === FORMAT,
-  isText,
-  isText,
-  isText,
+  isString,
+  isString,
+  isString,
   isTime,
-  isTimeOrNone,
-  isTimeOrNone,
+  isTimeOrNull,
+  isTimeOrNull,
   isTime,
   (isPaused) => typeof isPaused === "boolean",
   (requests) => Array.isArray(requests) && requests.every(isTime)
@@ -63,17 +63,17 @@ export const decode = (bytes: Uint8Array): Row | "damaged" => {
   const unpacked = unpackOwn(bytes)
   const fields: any = Result.isSuccess(unpacked) ? unpacked.success : undefined
   if (!Array.isArray(fields)) return "damaged"
-  if (fields.length !== FIELDS.length || !FIELDS.every((is, i) => is(fields[i]))) return "damaged"
+  if (fields.length !== FIELD_CHECKS.length || !FIELD_CHECKS.every((isValid, i) => isValid(fields[i]))) return "damaged"
   return {
     identity: fields[1],
     expression: fields[2],
     timeZone: fields[3],
-    handledMillis: fields[4],
+    watermarkMillis: fields[4],
     lastMillis: fields[5] ?? undefined,
     nextMillis: fields[6] ?? undefined,
-    seenMillis: fields[7],
+    heartbeatMillis: fields[7],
     isPaused: fields[8],
-    requests: fields[9]
+    requestedRuns: fields[9]
   }
 }
 

@@ -49,7 +49,7 @@ export class Touched {
 
   /** Reads which activity entry a running job has, before anything is done to the job. */
   prepare(keys: JobKeys, id: Tuple.Element): Effect.Effect<void> {
-    const key = keys.seq(id)
+    const key = keys.lease(id)
     const text = Bytes.toText(key)
     if (this.#seqs.has(text)) return Effect.void
     return Effect.mapEager(this.#state.get(key), (stored) => {
@@ -60,12 +60,12 @@ export class Touched {
 
   /** The activity entry that a prepared job had before this transaction. */
   storedEntry(keys: JobKeys, id: Tuple.Element): Uint8Array | undefined {
-    return this.#seqs.get(Bytes.toText(keys.seq(id)))?.stored
+    return this.#seqs.get(Bytes.toText(keys.lease(id)))?.stored
   }
 
   /** A job begins to run, shows a sign of life, or ends to run. One that runs already was prepared. */
   mark(keys: JobKeys, id: Tuple.Element, isRunning: boolean): void {
-    const key = keys.seq(id)
+    const key = keys.lease(id)
     const text = Bytes.toText(key)
     const seq = this.#seqs.get(text)
     this.#seqs.set(text, { keys, id, key, stored: seq?.stored, isRunning, isMarked: true })
@@ -81,15 +81,15 @@ export class Touched {
     for (const text of this.#seqs.size === 0 ? [] : [...this.#seqs.keys()].sort()) {
       const seq = this.#seqs.get(text)!
       if (!seq.isMarked) continue
-      if (seq.stored !== undefined) tx.clear(seq.keys.activityEntry(seq.stored))
+      if (seq.stored !== undefined) tx.clear(seq.keys.heartbeat(seq.stored))
       if (!seq.isRunning) {
         if (seq.stored !== undefined) tx.clear(seq.key)
         continue
       }
       const stamp = new Uint8Array(STAMP_BYTES).fill(0xff, 0, USER_VERSION_POSITION)
       Bytes.writeUint16(stamp, USER_VERSION_POSITION, tx.nextUserVersion())
-      const entry = seq.keys.activityEntry(stamp)
-      tx.setVersionstampedKey(entry, seq.keys.activity.length, seq.keys.packId(seq.id))
+      const entry = seq.keys.heartbeat(stamp)
+      tx.setVersionstampedKey(entry, seq.keys.heartbeats.length, seq.keys.packId(seq.id))
       tx.setVersionstampedValue(seq.key, stamp, 0)
     }
     for (const bell of this.#bells) {

@@ -27,8 +27,8 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { ParentNotFound, render } from "../definition/errors.ts"
-import type { Family, JobKeys } from "../definition/layout.ts"
-import { elementText, type JobScope } from "../definition/model.ts"
+import type { DependentsId, JobKeys } from "../definition/layout.ts"
+import { elementToMapKey, type JobScope } from "../definition/model.ts"
 import { PART_BYTES_LIMIT, PartLimit } from "./batchLimits.ts"
 import { touchedOf } from "./deferredWrites.ts"
 import { reportFailure } from "./failureEvents.ts"
@@ -54,7 +54,7 @@ const CHILD_ELEMENTS = 5
 interface Ended {
   readonly type: Tuple.Element
   readonly id: Tuple.Element
-  readonly family: Family
+  readonly family: DependentsId
   readonly end: End
 }
 
@@ -68,13 +68,13 @@ export interface Parent {
 const MARK_BYTES = 6
 
 /** Transactions that run at one time begin with one version: the mark tells their families apart. */
-const newFamily = (jobScope: JobScope): Effect.Effect<Family> =>
+const newFamily = (jobScope: JobScope): Effect.Effect<DependentsId> =>
   Effect.map(orderNow(jobScope), (version) => {
     const digest = hash("sha256", `${jobScope.tx.transactionId} ${jobScope.tx.nextUserVersion()}`, "buffer")
     return [version, digest.readUIntBE(0, MARK_BYTES)] as const
   })
 
-const sameFamily = (a: Family | undefined, b: Family): boolean => a !== undefined && a[0] === b[0] && a[1] === b[1]
+const sameFamily = (a: DependentsId | undefined, b: DependentsId): boolean => a !== undefined && a[0] === b[0] && a[1] === b[1]
 
 /** A job waits for another one, which has not ended. */
 const attach = Effect.fnUntraced(
@@ -83,9 +83,9 @@ const attach = Effect.fnUntraced(
     const family = row.family ?? (yield* newFamily(jobScope))
     if (row.family === undefined) {
       change(jobScope, parent.id, row, { ...row, family })
-      child.tx.set(jobScope.keys.family(parent.id), packValue(family))
+      child.tx.set(jobScope.keys.dependentsId(parent.id), packValue(family))
     }
-    child.tx.set(jobScope.keys.child(family, child.model.type, id), packValue(index))
+    child.tx.set(jobScope.keys.dependent(family, child.model.type, id), packValue(index))
     writeParent(child, id, index, { ...parent, family, state: "waiting", error: "" })
   }
 )
@@ -164,12 +164,12 @@ export const forget = Effect.fnUntraced(function*(child: JobScope, id: Tuple.Ele
   const { keys, model, tx } = child
   for (const { family, state: parentState, type } of yield* readParents(child, id)) {
     if (parentState === "waiting" && family !== undefined) {
-      tx.clear(placeOf(tx, type).keys.child(family, model.type, id))
+      tx.clear(placeOf(tx, type).keys.dependent(family, model.type, id))
     }
   }
-  const parents = keys.parentsOf(id)
+  const parents = keys.parentRange(id)
   tx.clearRange(parents.begin, parents.end)
-  const data = keys.parentDataOf(id)
+  const data = keys.parentDataRange(id)
   tx.clearRange(data.begin, data.end)
 })
 
@@ -180,12 +180,12 @@ export const tellOfEnd = (
   row: Row,
   end: { readonly state: End["state"]; readonly error: string; readonly body: Body }
 ): Effect.Effect<void> => {
-  const { ended } = jobScope.model
+  const { onEnded } = jobScope.model
   const told = tellFamily(jobScope, id, row, end)
-  if (ended === undefined) return told
+  if (onEnded === undefined) return told
   const followed = Effect.flatMap(
     readData(jobScope.tx, jobScope.keys, id, row),
-    ({ data }) => ended(jobScope, id, data)
+    ({ data }) => onEnded(jobScope, id, data)
   )
   return Effect.andThen(followed, told)
 }
@@ -208,7 +208,7 @@ const tellFamily = (
 /** A job whose row cannot be read is gone: who waits for it is found by its id. */
 export const tellOfDamage = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<void> => {
   const { keys, model: { type }, tx } = jobScope
-  return Effect.flatMap(tx.get(keys.family(id)), (bytes) => {
+  return Effect.flatMap(tx.get(keys.dependentsId(id)), (bytes) => {
     const family: unknown = bytes === undefined ? undefined : Result.getOrUndefined(unpackOwn(bytes))
     const end: End = { state: "removed", error: "", data: undefined }
     return isFamily(family) ? tellAll(tx, { type, id, family, end }) : Effect.void
@@ -220,7 +220,7 @@ const tellAll = Effect.fnUntraced(function*(tx: Attempt, first: Ended) {
   const all = [first]
   // grows: children that die have ended, too
   for (const ended of all) {
-    tx.clear(placeOf(tx, ended.type).keys.family(ended.id))
+    tx.clear(placeOf(tx, ended.type).keys.dependentsId(ended.id))
     const told = tx.size > TELL_BYTES_LIMIT ? undefined : yield* tellSome(tx, ended, TELL_LIMIT, 0)
     all.push(...told?.died ?? [])
     if (told?.isDone !== true) yield* leaveRest(tx, ended)
@@ -245,7 +245,7 @@ const tellSome = Effect.fnUntraced(function*(
   skip: number
 ): Effect.fn.Return<Told> {
   const { keys } = placeOf(tx, ended.type)
-  const { begin, end } = keys.childrenOf(ended.family)
+  const { begin, end } = keys.dependentRange(ended.family)
   const rows = yield* tx.getRange(begin, end, { limit: skip + limit + 1 })
   const children = rows.slice(skip, skip + limit).map((row) => childOf(tx, keys, row))
   yield* tx.prefetch(() =>
@@ -349,15 +349,15 @@ const die = Effect.fnUntraced(function*(
 const leaveRest = (tx: Attempt, { end, family, id, type }: Ended): Effect.Effect<void> =>
   Effect.withFiber(({ context }) => {
     const { keys } = placeOf(tx, type)
-    tx.set(keys.end(family), packValue([Tuple.pack([id]), end.state, end.error, end.data ?? null]))
-    touchedOf(tx).ring(keys.changedBell)
+    tx.set(keys.outcome(family), packValue([Tuple.pack([id]), end.state, end.error, end.data ?? null]))
+    touchedOf(tx).ring(keys.changedWatchKey)
     tx.onCommit.push(() => startTelling(tx.keyspace as TenantRuntime, type, context))
     return Effect.void
   })
 
 /** Ends that nobody has told yet of a type. */
 export const hasUntold = ({ keys, tx }: Pick<JobScope, "keys" | "tx">): Effect.Effect<boolean> => {
-  const { begin, end } = Tuple.range([], keys.ends)
+  const { begin, end } = Tuple.range([], keys.outcomes)
   return Effect.map(tx.getRange(begin, end, { limit: 1, snapshot: true }), (rows) => rows.length > 0)
 }
 
@@ -374,7 +374,7 @@ export const startTelling = (
   if (tenant.scope === undefined) return
   const byType = telling.get(tenant) ?? new Map<string, { isMore: boolean }>()
   telling.set(tenant, byType)
-  const text = elementText(type)
+  const text = elementToMapKey(type)
   const running = byType.get(text)
   if (running !== undefined) {
     running.isMore = true
@@ -437,11 +437,11 @@ const tellPart = (type: Tuple.Element, { after, skip }: Cursor, limit: number) =
   Effect.flatMap(CurrentAttempt, (tx) =>
     Effect.gen(function*() {
       const { keys } = placeOf(tx, type)
-      const range = Tuple.range([], keys.ends)
+      const range = Tuple.range([], keys.outcomes)
       const begin = after.length === 0 ? range.begin : Bytes.next(after)
       const [item] = yield* tx.getRange(begin, range.end, { limit: 1 })
       if (item === undefined) return undefined
-      const ended = endedOf(type, item.key.subarray(keys.ends.length), item.value)
+      const ended = endedOf(type, item.key.subarray(keys.outcomes.length), item.value)
       if (ended === undefined) return { after: item.key, skip: 0 }
       const { died, isDone, left, told } = yield* tellSome(tx, ended, limit, skip)
       for (const one of died) yield* tellAll(tx, one)

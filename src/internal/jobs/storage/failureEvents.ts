@@ -13,7 +13,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import { recordMetricSync } from "../../telemetry/metrics.ts"
 import { render } from "../definition/errors.ts"
-import { elementText, type JobScope, toDateTime } from "../definition/model.ts"
+import { elementToMapKey, type JobScope, toDateTime } from "../definition/model.ts"
 import { metricsOf } from "./metrics.ts"
 import { readData, type Row } from "./row.ts"
 
@@ -47,7 +47,7 @@ interface Listener {
 const listeners = new WeakMap<object, Map<string, Set<Listener>>>()
 
 const listenersOf = (target: object, type: Tuple.Element): Set<Listener> | undefined =>
-  listeners.get(target)?.get(elementText(type))
+  listeners.get(target)?.get(elementToMapKey(type))
 
 /** Tells of the jobs of a type that die from here to the end of the scope. */
 export const listen = (
@@ -56,7 +56,7 @@ export const listen = (
   tell: Listener["tell"]
 ): Effect.Effect<void, never, Scope.Scope> => {
   const listener: Listener = { tell }
-  const text = elementText(type)
+  const text = elementToMapKey(type)
   return Effect.acquireRelease(
     Effect.sync(() => {
       const byType = listeners.get(target) ?? new Map<string, Set<Listener>>()

@@ -20,9 +20,9 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { Halt, unreadable } from "../definition/errors.ts"
+import { Halt, damagedRowError } from "../definition/errors.ts"
 import type { JobKeys, State } from "../definition/layout.ts"
-import { byUrgency, type JobScope } from "../definition/model.ts"
+import { compareClaimOrder, type JobScope } from "../definition/model.ts"
 import { touchedOf } from "./deferredWrites.ts"
 import { decode, type Row, writeRow } from "./row.ts"
 
@@ -46,13 +46,13 @@ export const prefetch = (
   ids: () => ReadonlyArray<Tuple.Element>,
   areRunning: boolean
 ): Effect.Effect<void> =>
-  tx.prefetch(() => ids().flatMap((id) => areRunning ? [keys.job(id), keys.seq(id)] : [keys.job(id)]))
+  tx.prefetch(() => ids().flatMap((id) => areRunning ? [keys.job(id), keys.lease(id)] : [keys.job(id)]))
 
 /** The row of a job that the caller names. One that cannot be read is a defect. */
 export const load = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<Row | undefined> =>
   Effect.flatMapEager(
     tryLoad(jobScope, id),
-    (row) => row === "unreadable" ? Effect.die(unreadable(jobScope.model.type, id)) : Effect.succeed(row)
+    (row) => row === "unreadable" ? Effect.die(damagedRowError(jobScope.model.type, id)) : Effect.succeed(row)
   )
 
 /** Whether a row is that of a job which runs under a lock (2). */
@@ -70,17 +70,17 @@ const leave = (tx: Attempt, keys: JobKeys, id: Tuple.Element, row: Row): void =>
   const entry = entryOf(keys, id, row)
   if (entry !== undefined) return tx.clear(entry)
   touchedOf(tx).mark(keys, id, false)
-  if (row.key !== undefined) tx.add(keys.held(row.key), Counters.MINUS_ONE)
+  if (row.key !== undefined) tx.add(keys.runningCount(row.key), Counters.MINUS_ONE)
 }
 
 const enter = (tx: Attempt, keys: JobKeys, id: Tuple.Element, row: Row): void => {
   const entry = entryOf(keys, id, row)
   if (entry !== undefined) {
-    if (row.state === "pending" && !row.isParked && !isWaiting(row)) touchedOf(tx).ring(keys.pendingBell)
+    if (row.state === "pending" && !row.isParked && !isWaiting(row)) touchedOf(tx).ring(keys.pendingWatchKey)
     return tx.set(entry, EMPTY)
   }
   touchedOf(tx).mark(keys, id, true)
-  if (row.key !== undefined) tx.add(keys.held(row.key), Counters.PLUS_ONE)
+  if (row.key !== undefined) tx.add(keys.runningCount(row.key), Counters.PLUS_ONE)
 }
 
 const EMPTY = new Uint8Array(0)
@@ -106,8 +106,8 @@ export const entryOf = (keys: JobKeys, id: Tuple.Element, row: Row): Uint8Array 
           : keys.pendingJob({ id, priority, scheduledAt })
       }
       return row.isParked
-        ? keys.parkedNowJob(row.key!, { id, priority, scheduledAt, order })
-        : keys.nowJob({ id, priority, scheduledAt, order })
+        ? keys.parkedImmediateJob(row.key!, { id, priority, scheduledAt, order })
+        : keys.immediateJob({ id, priority, scheduledAt, order })
     case "running":
       return undefined
     default:
@@ -126,7 +126,7 @@ export const clearOrphan = ({ keys, tx }: JobScope, entry: Uint8Array, from: Sta
   Effect.map(tx.get(entry), (found) => {
     if (found === undefined) return
     tx.clear(entry)
-    tx.add(keys.move(from, "none"), Counters.PLUS_ONE)
+    tx.add(keys.transition(from, "none"), Counters.PLUS_ONE)
   })
 
 /** Brings a job from one row to another, with all that follows from it (1, 5). */
@@ -143,11 +143,11 @@ export const change = (
   }
   const from = before?.state ?? "none"
   const to = after?.state ?? "none"
-  if (from !== to) tx.add(keys.move(from, to), Counters.PLUS_ONE)
+  if (from !== to) tx.add(keys.transition(from, to), Counters.PLUS_ONE)
   writeRow(tx, keys, id, before, after)
   // nobody can wait for changes of a job that was not there
-  if (before !== undefined && before.revision !== after?.revision) touchedOf(tx).ring(keys.changedBell)
-  if (from === "running" && to !== "running" && model.maxRunning !== Infinity) touchedOf(tx).ring(keys.pendingBell)
+  if (before !== undefined && before.revision !== after?.revision) touchedOf(tx).ring(keys.changedWatchKey)
+  if (from === "running" && to !== "running" && model.maxRunning !== Infinity) touchedOf(tx).ring(keys.pendingWatchKey)
 }
 
 /** The same, and a parked job of the key gets its chance (3). */
@@ -170,14 +170,14 @@ export const changeAndUnpark = (
  * who end the last two runs at the same time, neither would clear it.
  */
 export const clearHeld = ({ keys, tx }: JobScope, key: Tuple.Element): Effect.Effect<void> => {
-  const at = keys.held(key)
+  const at = keys.runningCount(key)
   return Effect.map(tx.get(at), (bytes) => Counters.read(bytes) <= 0 ? tx.clear(at) : undefined)
 }
 
 /** What is parked of a key, by kind: each is in its order. */
 const parkedRanges = (keys: JobKeys, key: Tuple.Element): ReadonlyArray<Tuple.KeyRange> => [
-  keys.parkedNowOf(key),
-  keys.parkedOf(key)
+  keys.parkedImmediateRange(key),
+  keys.parkedRange(key)
 ]
 
 /**
@@ -187,7 +187,7 @@ const parkedRanges = (keys: JobKeys, key: Tuple.Element): ReadonlyArray<Tuple.Ke
  */
 export const unpark = Effect.fnUntraced(function*(jobScope: JobScope, key: Tuple.Element) {
   const { keys, model, tx } = jobScope
-  const compare = byUrgency(model)
+  const compare = compareClaimOrder(model)
   const ranges = parkedRanges(keys, key).map(({ begin, end }) => ({ begin, end }))
   for (;;) {
     const firsts = yield* Effect.forEach(
@@ -197,7 +197,7 @@ export const unpark = Effect.fnUntraced(function*(jobScope: JobScope, key: Tuple
     )
     const [next] = firsts.flatMap(({ first, range }) => {
       if (first === undefined) return []
-      return [{ range, entry: first.key, at: keys.parkedPlaceOf(first.key) }]
+      return [{ range, entry: first.key, at: keys.decodeParkedKey(first.key) }]
     }).sort((a, b) => a.at === undefined || b.at === undefined ? 0 : compare(a.at, b.at))
     if (next === undefined) return
     const { at, entry, range } = next

@@ -14,12 +14,12 @@ import { CHUNK_BYTES } from "../../tenant/limits.ts"
 import { ManifestCache } from "../../tenant/manifestCache.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import { type JobTypeModel, keysOf } from "../definition/model.ts"
+import { type JobTypeModel, getJobKeys } from "../definition/model.ts"
 
 const FORMAT = 1
 
 const recordKey = (tenantPrefix: Uint8Array, type: Tuple.Element): Uint8Array =>
-  Tuple.pack(["record"], keysOf(tenantPrefix, type).prefix)
+  Tuple.pack(["record"], getJobKeys(tenantPrefix, type).prefix)
 
 /** What is redacted of the data of a type; `undefined` where no record says it. */
 export const readRecord = (tx: Attempt, type: Tuple.Element): Effect.Effect<Mask | undefined> =>

@@ -7,7 +7,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import { counter, recordMetricSync, series } from "../../telemetry/metrics.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { render } from "../definition/errors.ts"
-import { elementText } from "../definition/model.ts"
+import { elementToMapKey } from "../definition/model.ts"
 
 /** So many types have metrics of their own in a process; the others share one, since who collects them pays for each. */
 const TYPES_LIMIT = 100
@@ -70,7 +70,7 @@ const known = new Map<string, JobMetrics>()
 const others = make("other types")
 
 export const metricsOf = (type: Tuple.Element): JobMetrics => {
-  const text = elementText(type)
+  const text = elementToMapKey(type)
   const metrics = known.get(text)
   if (metrics !== undefined) return metrics
   if (known.size >= TYPES_LIMIT) return others

@@ -6,8 +6,8 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackOwn } from "../../encoding/codec.ts"
-import type { Family, State } from "../definition/layout.ts"
-import { bareModel, elementText, type JobScope, keysOf } from "../definition/model.ts"
+import type { DependentsId, State } from "../definition/layout.ts"
+import { genericModel, elementToMapKey, type JobScope, getJobKeys } from "../definition/model.ts"
 import { tryLoad } from "./indexes.ts"
 import { type Body, isFamily, isWhole, readData, type Row } from "./row.ts"
 
@@ -27,7 +27,7 @@ export interface ParentRow {
   readonly type: Tuple.Element
   readonly id: Tuple.Element
   /** Which life of it. */
-  readonly family: Family | undefined
+  readonly family: DependentsId | undefined
   readonly state: "waiting" | End["state"]
   readonly error: string
 }
@@ -35,11 +35,11 @@ export interface ParentRow {
 /** The place of a job of any type, to whoever has no definition of it. */
 export const placeOf = (tx: JobScope["tx"], type: Tuple.Element): JobScope => ({
   tx,
-  model: bareModel(type),
-  keys: keysOf(tx.prefix, type)
+  model: genericModel(type),
+  keys: getJobKeys(tx.prefix, type)
 })
 
-export const sameElement = (a: Tuple.Element, b: Tuple.Element): boolean => a === b || elementText(a) === elementText(b)
+export const sameElement = (a: Tuple.Element, b: Tuple.Element): boolean => a === b || elementToMapKey(a) === elementToMapKey(b)
 
 /** Whether two concurrency keys are the same, or both are absent. */
 export const sameKey = (a: Tuple.Element | undefined, b: Tuple.Element | undefined): boolean =>
@@ -104,11 +104,11 @@ export const readParents = (
   { keys, tx }: JobScope,
   id: Tuple.Element
 ): Effect.Effect<ReadonlyArray<ParentRow & { readonly index: number }>> => {
-  const { begin, end } = keys.parentsOf(id)
+  const { begin, end } = keys.parentRange(id)
   return Effect.map(tx.getRange(begin, end), (rows) =>
     rows.flatMap(({ key, value }) => {
       const row = decodeParent(value)
-      const index = keys.lastOf(key, keys.prefix)
+      const index = keys.lastElement(key, keys.prefix)
       return row === undefined || !isWhole(index, 0) ? [] : [{ ...row, index }]
     }))
 }

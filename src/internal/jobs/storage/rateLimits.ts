@@ -72,7 +72,7 @@ export const beginOfKey = (
   key: Tuple.Element,
   { hasSlot }: Row
 ): Effect.Effect<number | undefined> => {
-  const at = jobScope.keys.rateOf(key)
+  const at = jobScope.keys.rateLog(key)
   return Effect.map(readLog(jobScope, at, rate), ({ slots, starts }) => {
     const now = jobScope.tx.timeMillis
     const isFree = starts.length < rate.limit
@@ -91,19 +91,19 @@ export const beginOfKey = (
 const writeLog = ({ keys, tx }: JobScope, rate: Rate, key: Tuple.Element, at: Uint8Array, log: Log): void => {
   tx.set(at, packValue([log.starts, log.slots, tx.timeMillis]))
   const last = Math.max(...log.starts, ...log.slots)
-  tx.set(keys.rateEnd(last + rate.windowMillis, key), EMPTY)
+  tx.set(keys.rateExpiry(last + rate.windowMillis, key), EMPTY)
 }
 
 /** Clears what is written of keys whose window is over, by who has written of so many (3). */
 export const clearEnded = Effect.fnUntraced(function*(jobScope: JobScope, rate: Rate, written: number) {
   const { keys, tx } = jobScope
-  const { begin } = Tuple.range([], keys.rateEnds)
-  const end = Tuple.pack([tx.timeMillis], keys.rateEnds)
+  const { begin } = Tuple.range([], keys.rateExpiries)
+  const end = Tuple.pack([tx.timeMillis], keys.rateExpiries)
   const ended = yield* tx.getRange(begin, end, { limit: CLEAR_LIMIT + written, snapshot: true })
   const logs = ended.flatMap((entry) => {
     tx.clear(entry.key)
-    const key = keys.lastOf(entry.key, keys.rateEnds)
-    return key === undefined ? [] : [keys.rateOf(key)]
+    const key = keys.lastElement(entry.key, keys.rateExpiries)
+    return key === undefined ? [] : [keys.rateLog(key)]
   })
   yield* tx.prefetch(() => logs)
   for (const at of logs) {

@@ -15,7 +15,7 @@ import { keyOfDamaged, type Row } from "./row.ts"
 
 /** A job is gone, whoever holds it. */
 export const removeJob = (jobScope: JobScope, id: Tuple.Element, row: Row): Effect.Effect<void> => {
-  if (row.state === "running") touchedOf(jobScope.tx).ring(jobScope.keys.revokedBell)
+  if (row.state === "running") touchedOf(jobScope.tx).ring(jobScope.keys.revokedWatchKey)
   const { body, parents, state } = row
   // one that had ended has told of that
   const told = hasEnded(state) ? Effect.void : tellOfEnd(jobScope, id, row, { state: "removed", error: "", body })
@@ -44,18 +44,18 @@ export const removeDamaged = Effect.fnUntraced(function*(jobScope: JobScope, id:
   yield* touched.prepare(keys, id)
   const wasRunning = touched.storedEntry(keys, id) !== undefined
   touched.mark(keys, id, false)
-  touched.ring(keys.changedBell)
+  touched.ring(keys.changedWatchKey)
   yield* tellOfDamage(jobScope, id)
   yield* forget(jobScope, id)
   tx.clear(keys.job(id))
-  const pieces = keys.piecesOf(id)
+  const pieces = keys.chunkRange(id)
   tx.clearRange(pieces.begin, pieces.end)
   if (wasRunning) {
-    tx.add(keys.move("running", "none"), Counters.PLUS_ONE)
-    touched.ring(keys.revokedBell)
-    if (model.maxRunning !== Infinity) touched.ring(keys.pendingBell)
+    tx.add(keys.transition("running", "none"), Counters.PLUS_ONE)
+    touched.ring(keys.revokedWatchKey)
+    if (model.maxRunning !== Infinity) touched.ring(keys.pendingWatchKey)
     if (key !== undefined) {
-      tx.add(keys.held(key), Counters.MINUS_ONE)
+      tx.add(keys.runningCount(key), Counters.MINUS_ONE)
       yield* clearHeld(jobScope, key)
     }
   }

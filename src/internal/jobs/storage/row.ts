@@ -11,7 +11,7 @@ import { packValue, unpackOwn } from "../../encoding/codec.ts"
 import { encodeTraceContext, decodeTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
 import { CHUNK_BYTES } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { type Family, type JobKeys, type State, STATES } from "../definition/layout.ts"
+import { type DependentsId, type JobKeys, type State, STATES } from "../definition/layout.ts"
 import { ID_LIMIT_BYTES } from "../definition/model.ts"
 
 /** The first field of every row. */
@@ -80,7 +80,7 @@ export interface Row {
   readonly hasSlot: boolean
   readonly parents: Parents | undefined
   /** Those who wait for this job; `undefined` when nobody does. */
-  readonly family: Family | undefined
+  readonly family: DependentsId | undefined
   readonly body: Body
 }
 
@@ -135,7 +135,7 @@ const EXTRAS: {
 }
 
 /** Whether bytes that may come from anywhere name those who wait for a job. */
-export const isFamily = (value: unknown): value is Family =>
+export const isFamily = (value: unknown): value is DependentsId =>
   Array.isArray(value) && value.length === 2 && value.every((part) => isWhole(part, 0))
 
 const readParents = (value: readonly [number, number, boolean] | undefined): Parents | undefined =>
@@ -275,7 +275,7 @@ export const writeRow = (
   after: Row | undefined
 ): void => {
   if (before !== undefined && before.body !== after?.body && !isInline(before.body)) {
-    const { begin, end } = keys.piecesOf(id)
+    const { begin, end } = keys.chunkRange(id)
     tx.clearRange(begin, end)
   }
   if (after === undefined) return tx.clear(keys.job(id))
@@ -283,7 +283,7 @@ export const writeRow = (
   if (before?.body === after.body || isInline(after.body)) return
   const bytes = after.body.bytes!
   for (let i = 0; i * CHUNK_BYTES < bytes.length; i++) {
-    tx.set(keys.piece(id, i), Bytes.part(bytes, i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES))
+    tx.set(keys.chunk(id, i), Bytes.part(bytes, i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES))
   }
 }
 
@@ -306,6 +306,6 @@ export const readData = (
     next: nextBytes === -1 ? undefined : Bytes.part(all, dataBytes, dataBytes + nextBytes)
   })
   if (bytes !== undefined) return Effect.succeed(split(bytes))
-  const { begin, end } = keys.piecesOf(id)
+  const { begin, end } = keys.chunkRange(id)
   return Effect.map(tx.getRange(begin, end), (rows) => split(Bytes.concatAll(rows.map((row) => row.value))))
 }

@@ -8,7 +8,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import { STAMP_BYTES } from "../definition/layout.ts"
-import { type JobScope, type JobTypeModel, millisOf, timeoutProblem, withJobScope } from "../definition/model.ts"
+import { type JobScope, type JobTypeModel, parseDurationMillis, validateLeaseTimeout, withJobScope } from "../definition/model.ts"
 import { touchedOf } from "./deferredWrites.ts"
 
 export interface Settings {
@@ -27,14 +27,14 @@ const readStored = ({ keys, tx }: JobScope): Effect.Effect<Stored> =>
     const fields = unpacked !== undefined && Result.isSuccess(unpacked) ? unpacked.success : undefined
     if (!Array.isArray(fields)) return { timeoutMillis: null, isPaused: false }
     const [timeoutMillis, isPaused] = fields
-    const isTimeout = typeof timeoutMillis === "number" && timeoutProblem(timeoutMillis) === undefined
+    const isTimeout = typeof timeoutMillis === "number" && validateLeaseTimeout(timeoutMillis) === undefined
     return { timeoutMillis: isTimeout ? timeoutMillis : null, isPaused: isPaused === true }
   })
 
 /** The settings that hold now. */
 export const read = (jobScope: JobScope): Effect.Effect<Settings> =>
   Effect.mapEager(readStored(jobScope), ({ isPaused, timeoutMillis }) => ({
-    timeoutMillis: timeoutMillis ?? jobScope.model.timeoutMillis,
+    timeoutMillis: timeoutMillis ?? jobScope.model.leaseTimeoutMillis,
     isPaused
   }))
 
@@ -49,8 +49,8 @@ export const setLeaseTimeout = (
   timeout: Duration.Input
 ): Effect.Effect<void, InvalidOption, Transaction> =>
   withJobScope(model, (jobScope) => {
-    const millis = millisOf(timeout)
-    const problem = timeoutProblem(millis)
+    const millis = parseDurationMillis(timeout)
+    const problem = validateLeaseTimeout(millis)
     if (problem !== undefined) {
       return Effect.fail(new InvalidOption({ type: model.type, option: "leaseTimeout", problem }))
     }
@@ -65,8 +65,8 @@ const NO_STAMP = new Uint8Array(STAMP_BYTES)
 /** Holders hear of another timeout, and the monitor can tell who has shown a sign of life since, and so has heard of it. */
 const tellOfTimeout = ({ keys, tx }: JobScope): void => {
   tx.setVersionstampedValue(keys.timeoutChanged, NO_STAMP, 0)
-  touchedOf(tx).ring(keys.revokedBell)
-  touchedOf(tx).ring(keys.changedBell)
+  touchedOf(tx).ring(keys.revokedWatchKey)
+  touchedOf(tx).ring(keys.changedWatchKey)
 }
 
 export const getLeaseTimeout = (model: JobTypeModel): Effect.Effect<Duration.Duration, never, Transaction> =>
@@ -77,7 +77,7 @@ export const pause = (model: JobTypeModel): Effect.Effect<void, never, Transacti
 
 export const resume = (model: JobTypeModel): Effect.Effect<void, never, Transaction> =>
   withJobScope(model, (jobScope) => {
-    touchedOf(jobScope.tx).ring(jobScope.keys.pendingBell)
+    touchedOf(jobScope.tx).ring(jobScope.keys.pendingWatchKey)
     return write(jobScope, (stored) => ({ ...stored, isPaused: false }))
   })
 

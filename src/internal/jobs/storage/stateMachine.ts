@@ -209,7 +209,7 @@ export const handBack = (jobScope: JobScope, id: Tuple.Element, row: Row): Effec
 
 /** A holder was silent for too long: the attempt counts, the job is pending at once if it has another one. */
 export const expire = (jobScope: JobScope, id: Tuple.Element, row: Row, hasNext: boolean): Effect.Effect<State> => {
-  touchedOf(jobScope.tx).ring(jobScope.keys.revokedBell)
+  touchedOf(jobScope.tx).ring(jobScope.keys.revokedWatchKey)
   const error = `its holder gave no sign of life for the type's timeout (attempt ${row.attempts})`
   return failRun(jobScope, id, row, { error, nextAt: hasNext ? row.scheduledAt : undefined, isSilent: true })
 }

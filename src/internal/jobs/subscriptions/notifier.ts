@@ -22,9 +22,9 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ObservedValue } from "../../transaction/sharedWatch.ts"
-import { type InvalidId, JobNotFound, render, unreadable } from "../definition/errors.ts"
+import { type InvalidId, JobNotFound, render, damagedRowError } from "../definition/errors.ts"
 import type { State } from "../definition/layout.ts"
-import { checkId, elementText, type JobTypeModel } from "../definition/model.ts"
+import { checkId, elementToMapKey, type JobTypeModel } from "../definition/model.ts"
 import type { Hub } from "../maintenance/typeRuntime.ts"
 import { decode, readData } from "../storage/row.ts"
 
@@ -146,14 +146,14 @@ class Notifier {
   }
 
   add(watcher: Watcher): void {
-    const text = elementText(watcher.id)
+    const text = elementToMapKey(watcher.id)
     const watchers = this.#watchers.get(text) ?? new Set()
     this.#watchers.set(text, watchers.add(watcher))
     this.#needed.openUnsafe()
   }
 
   remove(watcher: Watcher): void {
-    const text = elementText(watcher.id)
+    const text = elementToMapKey(watcher.id)
     const watchers = this.#watchers.get(text)
     watchers?.delete(watcher)
     if (watchers?.size === 0) this.#watchers.delete(text)
@@ -201,7 +201,7 @@ class Notifier {
           { concurrency: "unbounded" }
         )
       const first = (tx: Attempt) =>
-        Effect.flatMap(tx.get(this.#hub.keys.changedBell, true), (bell) => {
+        Effect.flatMap(tx.get(this.#hub.keys.changedWatchKey, true), (bell) => {
           seen = see(bell)
           ids = Array.from(this.#watchers.values(), ([watcher]) => watcher!.id)
           return part(tx)
@@ -218,12 +218,12 @@ class Notifier {
 
   /** What all subscribers of a job know of it already. */
   #known(id: Tuple.Element): Snapshot | undefined {
-    const [first, ...others] = this.#watchers.get(elementText(id)) ?? []
+    const [first, ...others] = this.#watchers.get(elementToMapKey(id)) ?? []
     return others.every(({ latest }) => latest.version === first?.latest.version) ? first?.latest : undefined
   }
 
   #tell(id: Tuple.Element, snapshot: Snapshot): void {
-    for (const watcher of Array.from(this.#watchers.get(elementText(id)) ?? [])) watcher.learn(this.passes, snapshot)
+    for (const watcher of Array.from(this.#watchers.get(elementToMapKey(id)) ?? [])) watcher.learn(this.passes, snapshot)
   }
 
   /** Nobody will look any more: open waits fail (4). */
@@ -273,7 +273,7 @@ export const subscribe = Effect.fnUntraced(function*(
   const passesBefore = notifier.isPassing ? -1 : notifier.passes
   const body = Effect.flatMap(CurrentAttempt, (tx) => snapshotOf(hub, tx, id))
   const snapshot = yield* transact(hub.tenant, body)
-  if (snapshot === undefined) return yield* Effect.die(unreadable(model.type, id))
+  if (snapshot === undefined) return yield* Effect.die(damagedRowError(model.type, id))
   if (snapshot === GONE) {
     yield* unsubscribe(hub, watcher)
     return yield* new JobNotFound({ type: model.type, id })

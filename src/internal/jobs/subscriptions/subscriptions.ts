@@ -11,9 +11,9 @@ import * as Stream from "effect/Stream"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { type InvalidId, InvalidOption, type JobNotFound, type UnreadableData } from "../definition/errors.ts"
+import { type InvalidId, InvalidOption, type JobNotFound, type UndecodableData } from "../definition/errors.ts"
 import { isState, type State, STATES } from "../definition/layout.ts"
-import { type JobTypeModel, optionsOf, patienceOf } from "../definition/model.ts"
+import { type JobTypeModel, requireOptions, parseWaitTimeout } from "../definition/model.ts"
 import { startMonitor } from "../maintenance/rescuer.ts"
 import { usedHub } from "../maintenance/typeRuntime.ts"
 import * as Notifier from "./notifier.ts"
@@ -54,7 +54,7 @@ const insideOf = (value: unknown): Inside | undefined => {
 const noSubscription = (option: string): InvalidOption =>
   new InvalidOption({ type: undefined, option, problem: "must be what `subscribe` gave" })
 
-type SubscribeError = JobNotFound | UnreadableData | InvalidId | BackendError
+type SubscribeError = JobNotFound | UndecodableData | InvalidId | BackendError
 
 /** A subscription has a scope of its own: with it ends the use of the hub, whether it is ended by hand or by its owner. */
 export const subscribe = (
@@ -102,7 +102,7 @@ interface WaitOptions {
   readonly timeout?: Duration.Input | undefined
 }
 
-type WaitError = UnreadableData | InvalidOption | BackendError
+type WaitError = UndecodableData | InvalidOption | BackendError
 
 export const wait = (
   subscriptions: Subscription<any> | ReadonlyArray<Subscription<any>>,
@@ -125,12 +125,12 @@ const waitFor = Effect.fnUntraced(function*(
   watchers: ReadonlyArray<Notifier.Watcher>,
   input: WaitOptions
 ): Effect.fn.Return<Option.Option<Waiting.Change<any>>, WaitError> {
-  const { state, timeout } = yield* optionsOf(model, input)
+  const { state, timeout } = yield* requireOptions(model, input)
   if (state !== undefined && state !== "removed" && !isState(state)) {
     const problem = `must be one of ${STATES.join(", ")}, removed`
     return yield* new InvalidOption({ type: model.type, option: "state", problem })
   }
-  return yield* Waiting.wait(watchers, state, yield* patienceOf(model, timeout))
+  return yield* Waiting.wait(watchers, state, yield* parseWaitTimeout(model, timeout))
 })
 
 export const end = (subscription: Subscription<any>): Effect.Effect<void> =>

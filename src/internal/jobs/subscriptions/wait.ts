@@ -7,7 +7,7 @@ import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { monotonicTimeMillis } from "../../runtime/clock.ts"
-import type { UnreadableData } from "../definition/errors.ts"
+import type { UndecodableData } from "../definition/errors.ts"
 import type { State } from "../definition/layout.ts"
 import { decodeData } from "../definition/model.ts"
 import type { Snapshot, Watcher } from "./notifier.ts"
@@ -24,7 +24,7 @@ export type Change<A> = {
 } & ({ readonly state: State; readonly data: A } | { readonly state: "removed"; readonly data: undefined })
 
 /** What a snapshot says in the terms of its type. */
-export const changeOf = (watcher: Watcher, snapshot: Snapshot): Result.Result<Change<any>, UnreadableData> => {
+export const changeOf = (watcher: Watcher, snapshot: Snapshot): Result.Result<Change<any>, UndecodableData> => {
   const { id, model } = watcher
   const named = { type: model.type, id }
   return snapshot.state === "removed" || snapshot.data === undefined
@@ -66,7 +66,7 @@ export const wait = Effect.fnUntraced(function*(
   watchers: ReadonlyArray<Watcher>,
   state: State | "removed" | undefined,
   timeoutMillis: number
-): Effect.fn.Return<Option.Option<Change<any>>, UnreadableData | BackendError> {
+): Effect.fn.Return<Option.Option<Change<any>>, UndecodableData | BackendError> {
   const deadline = (yield* monotonicTimeMillis) + timeoutMillis
   for (;;) {
     for (const watcher of watchers) {

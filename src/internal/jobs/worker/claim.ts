@@ -33,10 +33,10 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ObservedValue } from "../../transaction/sharedWatch.ts"
 import type { InvalidOption } from "../definition/errors.ts"
-import { decodeData, type JobScope, type JobTypeModel, optionsOf, patienceOf } from "../definition/model.ts"
+import { decodeData, type JobScope, type JobTypeModel, requireOptions, parseWaitTimeout } from "../definition/model.ts"
 import { startMonitor } from "../maintenance/rescuer.ts"
 import { type Hub, usedHub } from "../maintenance/typeRuntime.ts"
-import { release, timeOf } from "../operations/operations.ts"
+import { release, parseTimeOption } from "../operations/operations.ts"
 import { change, clearOrphan, isEntryOf, prefetch, tryLoad } from "../storage/indexes.ts"
 import { type Job, makeJob } from "../storage/job.ts"
 import { countOnCommit } from "../storage/metrics.ts"
@@ -137,7 +137,7 @@ class Search {
   hasPlace(key: Tuple.Element): Effect.Effect<boolean> {
     const limit = this.jobScope.model.maxRunningPerConcurrencyKey
     if (limit === Infinity) return Effect.succeed(true)
-    return Effect.map(this.jobScope.tx.get(this.jobScope.keys.held(key)), (bytes) => Counters.read(bytes) < limit)
+    return Effect.map(this.jobScope.tx.get(this.jobScope.keys.runningCount(key)), (bytes) => Counters.read(bytes) < limit)
   }
 }
 
@@ -150,11 +150,11 @@ const makeLock = (tx: Attempt, index: number): Uint8Array => {
 }
 
 const running = ({ keys, tx }: JobScope): Effect.Effect<number> => {
-  const { begin, end } = Tuple.range([], keys.runMoves)
+  const { begin, end } = Tuple.range([], keys.runTransitions)
   return Effect.map(tx.getRange(begin, end), (rows) => {
     let count = 0
     for (const row of rows) {
-      const [from, to] = Tuple.unpack(row.key, keys.runMoves.length)
+      const [from, to] = Tuple.unpack(row.key, keys.runTransitions.length)
       if (to === "running") count += Counters.read(row.value)
       if (from === "running") count -= Counters.read(row.value)
     }
@@ -270,7 +270,7 @@ export const take = Effect.fnUntraced(function*(
   const see = hub.pending.beginRead()
   const [settings, bell] = yield* allReads([
     Settings.read(jobScope),
-    tx.get(hub.keys.pendingBell, true)
+    tx.get(hub.keys.pendingWatchKey, true)
   ])
   const { timeoutMillis } = settings
   const { isPaused } = settings
@@ -418,9 +418,9 @@ const accepting = Effect.fnUntraced(function*(
   input: AcceptOptions | undefined
 ): Effect.fn.Return<Option.Option<Job<any>>, InvalidOption | BackendError, Tenant | Scope.Scope> {
   const hub = yield* usedHub(model)
-  const options = yield* optionsOf(model, input)
-  const maxScheduledTime = yield* timeOf(model, "maxScheduledTime", options.maxScheduledTime)
-  const timeoutMillis = yield* patienceOf(model, options.timeout)
+  const options = yield* requireOptions(model, input)
+  const maxScheduledTime = yield* parseTimeOption(model, "maxScheduledTime", options.maxScheduledTime)
+  const timeoutMillis = yield* parseWaitTimeout(model, options.timeout)
   hub.follow(model)
   yield* startMonitor(hub)
   return yield* acceptOne(hub, model, maxScheduledTime, timeoutMillis)

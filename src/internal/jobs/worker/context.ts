@@ -11,7 +11,7 @@ import type {
   InvalidOption,
   JobNotFound,
   JobTooLarge,
-  UnreadableData
+  UndecodableData
 } from "../definition/errors.ts"
 import type { JobTypeModel } from "../definition/model.ts"
 import type { Hub } from "../maintenance/typeRuntime.ts"
@@ -41,7 +41,7 @@ export interface HandlerContext<in out A> {
   /** The same with data that is computed from the stored data. */
   readonly updateProgress: (
     change: (data: A) => A
-  ) => Effect.Effect<void, Halt | InvalidOption | InvalidData | JobTooLarge | UnreadableData | BackendError>
+  ) => Effect.Effect<void, Halt | InvalidOption | InvalidData | JobTooLarge | UndecodableData | BackendError>
   /** The jobs that this one waited for, and how they ended. */
   readonly parents: Effect.Effect<
     ReadonlyArray<Dependencies.Parent>,
@@ -49,10 +49,10 @@ export interface HandlerContext<in out A> {
   >
   /** Those of a definition, with what they left when they finished. */
   readonly results: <B>(
-    of: Dependencies.DefinitionOf<B>
+    of: Dependencies.TypedDefinition<B>
   ) => Effect.Effect<
     ReadonlyArray<Dependencies.ParentResult<B>>,
-    JobNotFound | UnreadableData | InvalidId | InvalidOption | BackendError
+    JobNotFound | UndecodableData | InvalidId | InvalidOption | BackendError
   >
 }
 

@@ -17,7 +17,7 @@ import { captureContext, guardContext } from "../../telemetry/userContext.ts"
 import { withTenantScope } from "../../tenant/lifetime.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { InvalidOption, render } from "../definition/errors.ts"
-import { isCount, type JobTypeModel, millisOf, optionsOf } from "../definition/model.ts"
+import { isCount, type JobTypeModel, parseDurationMillis, requireOptions } from "../definition/model.ts"
 import { startMonitor } from "../maintenance/rescuer.ts"
 import { type Hub, usedHub } from "../maintenance/typeRuntime.ts"
 import type { Job } from "../storage/job.ts"
@@ -94,7 +94,7 @@ const check = (model: JobTypeModel, options: WorkerOptions): Effect.Effect<Check
   if (!isCount(concurrency) || concurrency > CONCURRENCY_LIMIT) {
     return invalid("concurrency", `must be a whole number from 1 to ${CONCURRENCY_LIMIT}`)
   }
-  const graceMillis = millisOf(shutdownGrace)
+  const graceMillis = parseDurationMillis(shutdownGrace)
   if (graceMillis === undefined) return invalid("shutdownGrace", "must be a duration")
   if (!isCount(maxAttempts)) return invalid("maxAttempts", "must be a whole number of at least 1, or Infinity")
   const own = options.retry === undefined && options.maxAttempts === undefined
@@ -158,7 +158,7 @@ export const layerWorker = <A, E, R>(
 ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>> =>
   Layer.effectDiscard(Effect.gen(function*() {
     yield* requireFunction(model, handler)
-    const checked = yield* check(model, yield* optionsOf(model, input))
+    const checked = yield* check(model, yield* requireOptions(model, input))
     const hub = yield* usedHub(checked.model)
     const capacity: Capacity = { jobs: () => checked.concurrency, isBatched: false }
     yield* open(hub, model, checked, capacity, (stopping) => (job: Job<A>, signals) => {
@@ -179,7 +179,7 @@ export const layerBatchWorker = <A, E, R>(
 ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>> =>
   Layer.effectDiscard(Effect.gen(function*() {
     yield* requireFunction(model, handler)
-    const options = yield* optionsOf(model, input)
+    const options = yield* requireOptions(model, input)
     const checked = yield* check(model, options)
     const limits = yield* batchLimits(model, options, checked.concurrency)
     const hub = yield* usedHub(checked.model)
@@ -210,7 +210,7 @@ const batchLimits = (
       `must be a whole number from 1; together with concurrency up to ${CONCURRENCY_LIMIT} jobs`
     )
   }
-  const maxWaitMillis = millisOf(maxWait)
+  const maxWaitMillis = parseDurationMillis(maxWait)
   return maxWaitMillis === undefined || maxWaitMillis === Infinity
     ? invalid("maxWait", "must be a finite duration")
     : Effect.succeed({ maxJobs, maxWaitMillis, batches })

@@ -132,7 +132,7 @@ export class Leases {
     this.#hub = hub
     this.#model = model
     this.#owner = owner
-    this.#timeoutMillis = model.timeoutMillis
+    this.#timeoutMillis = model.leaseTimeoutMillis
   }
 
   get size(): number {
@@ -212,7 +212,7 @@ export class Leases {
       const see = this.#hub.revoked.beginRead()
       const bell = transact(
         this.#hub.tenant,
-        Effect.flatMap(CurrentAttempt, (tx) => Effect.map(tx.get(this.#hub.keys.revokedBell, true), see))
+        Effect.flatMap(CurrentAttempt, (tx) => Effect.map(tx.get(this.#hub.keys.revokedWatchKey, true), see))
       )
       return Effect.tap(bell, () => this.#check(this.all.filter(({ isOver }) => !isOver)))
     })

@@ -14,7 +14,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { Position } from "../definition/layout.ts"
-import { byUrgency, type JobScope } from "../definition/model.ts"
+import { compareClaimOrder, type JobScope } from "../definition/model.ts"
 
 /** A job of the queue. */
 export interface Entry {
@@ -72,9 +72,9 @@ export class Queue {
     this.#place = jobScope
     this.#dueAt = dueAt
     this.#isFixed = isFixed
-    this.#compare = byUrgency(model)
+    this.#compare = compareClaimOrder(model)
     if (model.agingMillis !== Infinity) return
-    this.#sources = [[keys.now, false], [keys.pending, true]].map(([prefix, isTimed]) => {
+    this.#sources = [[keys.immediate, false], [keys.pending, true]].map(([prefix, isTimed]) => {
       const { begin, end } = Tuple.range([], prefix as Uint8Array)
       return makeSource(begin, end, isTimed as boolean)
     })
@@ -117,15 +117,15 @@ export class Queue {
   *#byPriority(): Effect.fn.Return<ReadonlyArray<Source>> {
     const { keys, tx } = this.#place
     const sources: Array<Source> = []
-    for (const prefix of [keys.now, keys.pending]) {
+    for (const prefix of [keys.immediate, keys.pending]) {
       const isTimed = prefix === keys.pending
       const { begin, end } = Tuple.range([], prefix)
       let from = begin
       for (;;) {
         const [first] = yield* tx.getRange(from, end, { limit: 1, snapshot: true })
         if (first === undefined) break
-        const position = isTimed ? keys.placeOf(first.key) : keys.nowPlaceOf(first.key)
-        from = position === undefined ? Bytes.next(first.key) : keys.below(prefix, position.priority)
+        const position = isTimed ? keys.decodePendingKey(first.key) : keys.decodeImmediateKey(first.key)
+        from = position === undefined ? Bytes.next(first.key) : keys.nextPriorityStart(prefix, position.priority)
         if (position !== undefined) sources.push(makeSource(first.key, from, isTimed))
       }
     }
@@ -154,13 +154,13 @@ export class Queue {
     const { keys } = this.#place
     const { isTimed } = source
     for (const { key } of page) {
-      const position = isTimed ? keys.placeOf(key) : keys.nowPlaceOf(key)
+      const position = isTimed ? keys.decodePendingKey(key) : keys.decodeImmediateKey(key)
       if (position === undefined) continue
       if (position.scheduledAt <= this.#dueAt || (!isTimed && !this.#isFixed)) {
         source.entries.push({ key, place: position })
       } else if (isTimed) {
         this.nextAt = Math.min(this.nextAt, position.scheduledAt)
-        return keys.below(keys.pending, position.priority)
+        return keys.nextPriorityStart(keys.pending, position.priority)
       }
     }
     return undefined

@@ -28,17 +28,17 @@ const oldestOf = Effect.fnUntraced(function*({ keys, tx }: JobScope, prefix: Uin
     const [first] = yield* tx.getRange(from, end, { limit: 1, snapshot: true })
     const position = first === undefined
       ? undefined
-      : prefix === keys.now
-      ? keys.nowPlaceOf(first.key)
-      : keys.placeOf(first.key)
+      : prefix === keys.immediate
+      ? keys.decodeImmediateKey(first.key)
+      : keys.decodePendingKey(first.key)
     if (position === undefined) return oldest
     oldest = Math.min(oldest, position.scheduledAt)
-    from = keys.below(prefix, position.priority)
+    from = keys.nextPriorityStart(prefix, position.priority)
   }
 })
 
 const oldestDue = (jobScope: JobScope) =>
-  Effect.zipWith(oldestOf(jobScope, jobScope.keys.now), oldestOf(jobScope, jobScope.keys.pending), Math.min)
+  Effect.zipWith(oldestOf(jobScope, jobScope.keys.immediate), oldestOf(jobScope, jobScope.keys.pending), Math.min)
 
 export class Depth {
   readonly #stirred = Latch.makeUnsafe(false)

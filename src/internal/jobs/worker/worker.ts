@@ -30,7 +30,7 @@ import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import { recordMetricSync } from "../../telemetry/metrics.ts"
 import type { TraceContext } from "../../telemetry/traceContext.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { byUrgency, elementText, type JobTypeModel } from "../definition/model.ts"
+import { compareClaimOrder, elementToMapKey, type JobTypeModel } from "../definition/model.ts"
 import type { Hub } from "../maintenance/typeRuntime.ts"
 import { PART_BYTES_LIMIT, PartLimit } from "../storage/batchLimits.ts"
 import { type Job, lockOf, wasSettledHere } from "../storage/job.ts"
@@ -282,7 +282,7 @@ export class Worker<E> implements Taker {
       for (const [index, job] of taken.jobs.entries()) this.#hold(job, taken.rows[index]!, begunMillis)
       if (taken.isAlone) this.#solitude.began(this, this.#now, taken.timeoutMillis)
       if (this.#isDraining || taken.isPaused) this.#giveUpWaiting()
-      const compare = byUrgency(this.#model)
+      const compare = compareClaimOrder(this.#model)
       const urgency = ({ priority, scheduledAt }: Job<any>) => ({ priority, scheduledAt: scheduledAt.epochMilliseconds })
       this.#waiting.sort((a, b) => compare(urgency(a.job), urgency(b.job)))
       this.#startNext()
@@ -316,7 +316,7 @@ export class Worker<E> implements Taker {
       interrupted: undefined,
       isOver: false
     }
-    const text = elementText(job.id)
+    const text = elementToMapKey(job.id)
     const before = this.#latest.get(text)
     // taken again before the news of its loss came here: the new run must not go beside the old one
     if (before !== undefined && !wasSettledHere(before.lock)) this.#interrupt(before, "lost")
@@ -376,7 +376,7 @@ export class Worker<E> implements Taker {
   }
 
   #forget(held: Held): void {
-    const text = elementText(held.job.id)
+    const text = elementToMapKey(held.job.id)
     if (this.#latest.get(text) === held) this.#latest.delete(text)
     if (this.#latest.size === 0) this.#latest = new Map()
     this.#leases.delete(held)

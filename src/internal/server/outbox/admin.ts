@@ -13,7 +13,7 @@ import { unpackValue } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { problemOfOptions } from "../../encoding/filterOptions.ts"
 import { isState } from "../../jobs/definition/layout.ts"
-import { type JobScope, keysOf } from "../../jobs/definition/model.ts"
+import { type JobScope, getJobKeys } from "../../jobs/definition/model.ts"
 import * as Listing from "../../jobs/operations/list.ts"
 import { tryLoad } from "../../jobs/storage/indexes.ts"
 import { removeJob } from "../../jobs/storage/removal.ts"
@@ -59,7 +59,7 @@ export const readStoredTags = (tx: Attempt, name: string): Effect.Effect<Readonl
 
 const makeJobScope = (tx: Attempt, definition: Definition, tag: string): JobScope => {
   const model = modelOfTag(definition, tag)
-  return { model, tx, keys: keysOf(tx.prefix, model.type) }
+  return { model, tx, keys: getJobKeys(tx.prefix, model.type) }
 }
 
 /** All tags of a definition, declared or not, in one order for every version that knows the same. */

@@ -17,7 +17,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
-import { type JobScope, keysOf } from "../../jobs/definition/model.ts"
+import { type JobScope, getJobKeys } from "../../jobs/definition/model.ts"
 import { list } from "../../jobs/operations/list.ts"
 import { tryLoad } from "../../jobs/storage/indexes.ts"
 import { hasEnded } from "../../jobs/storage/parents.ts"
@@ -56,7 +56,7 @@ interface Sighting {
 const placeOf = (tx: Attempt, definition: Definition, tag: string): JobScope => ({
   model: modelOfTag(definition, tag),
   tx,
-  keys: keysOf(tx.prefix, typeOf(definition.name, tag))
+  keys: getJobKeys(tx.prefix, typeOf(definition.name, tag))
 })
 
 /** The first jobs of a tag that are due, and wait to be taken. */
@@ -73,11 +73,11 @@ const dueOf = (
 const stands = Effect.fnUntraced(
   function*(jobScope: JobScope): Effect.fn.Return<number | undefined, never, Transaction> {
     const { keys, tx } = jobScope
-    const running = Tuple.range([], keys.seqs)
+    const running = Tuple.range([], keys.leases)
     const [runs, due, taken] = yield* Effect.all([
       tx.getRange(running.begin, running.end, { limit: 1, snapshot: true }),
       dueOf(jobScope, 1),
-      tx.get(keys.move("pending", "running"), true)
+      tx.get(keys.transition("pending", "running"), true)
     ], { concurrency: "unbounded" })
     return runs.length > 0 || due.length === 0 ? undefined : Counters.read(taken)
   }

@@ -49,7 +49,7 @@ const modelOf = (name: string, action: Action): Jobs.JobTypeModel => ({
   ...Jobs.make(typeOf(name, action.tag), { ...action.durable, data: Schema.Unknown, retention: RETENTION }),
   codec: dataCodec(action),
   mask: () => tuple(ANY, maskOf(action.payload)),
-  ended: advance(name, action.tag)
+  onEnded: advance(name, action.tag)
 })
 
 const models = new WeakMap<Definition, ReadonlyMap<string, Jobs.JobTypeModel>>()
@@ -73,9 +73,9 @@ export const modelOfTag = (definition: Definition, tag: string): Jobs.JobTypeMod
     ? "its row could not be read"
     : `this version of ${definition.name} has no durable action "${tag}"`
   return {
-    ...Jobs.bareModel(typeOf(definition.name, tag)),
+    ...Jobs.genericModel(typeOf(definition.name, tag)),
     codec: { encode: () => Result.fail({ field: "", problem }), decode: () => Result.fail({ field: "", problem }) },
     deadRetentionMillis: Infinity,
-    ended: advance(definition.name, tag)
+    onEnded: advance(definition.name, tag)
   }
 }

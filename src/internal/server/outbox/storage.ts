@@ -24,8 +24,8 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { packValue, unpackOwn } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
-import { bareModel, type JobScope, keysOf } from "../../jobs/definition/model.ts"
-import { addStored } from "../../jobs/operations/operations.ts"
+import { genericModel, type JobScope, getJobKeys } from "../../jobs/definition/model.ts"
+import { addEncoded } from "../../jobs/operations/operations.ts"
 import { encodeTraceContext, decodeTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import { isCount, CHUNK_BYTES } from "../../tenant/limits.ts"
@@ -189,10 +189,10 @@ const begin = (
   { data, id, tag, trace }: Entry
 ): Effect.Effect<void> => {
   const type = typeOf(name, tag)
-  const jobScope: JobScope = { model: bareModel(type), tx, keys: keysOf(tx.prefix, type) }
+  const jobScope: JobScope = { model: genericModel(type), tx, keys: getJobKeys(tx.prefix, type) }
   tx.set(keys.front(tuid), packValue([tag, id]))
   tx.set(Tuple.pack([tag], keys.tags), EMPTY)
-  return addStored(jobScope, id, data, trace)
+  return addEncoded(jobScope, id, data, trace)
 }
 
 /** The number of the next row: one that cannot be read is that behind the last row. */

@@ -19,12 +19,12 @@ import {
 } from "../../jobs/definition/errors.ts"
 import { STAMP_BYTES, type State, STATES } from "../../jobs/definition/layout.ts"
 import {
-  bareModel,
+  genericModel,
   checkId,
   type JobScope,
   type JobTypeModel,
-  keysOf,
-  TYPE_LIMIT_BYTES,
+  getJobKeys,
+  MAX_TYPE_BYTES,
   withJobScope
 } from "../../jobs/definition/model.ts"
 import * as Bulk from "../../jobs/operations/bulk.ts"
@@ -141,12 +141,12 @@ export interface ScheduleRow extends ScheduleAdmin.Scheduled {
  */
 const makeAdminModel = (type: Tuple.Element): JobTypeModel => {
   const owner = ownerOf(type)
-  const ended = owner && advance(owner.name, owner.tag)
-  return { ...bareModel(type), maxRunning: Number.MAX_SAFE_INTEGER, ended }
+  const onEnded = owner && advance(owner.name, owner.tag)
+  return { ...genericModel(type), maxRunning: Number.MAX_SAFE_INTEGER, onEnded }
 }
 
 /** A durable action goes to the end of those of its server: two of them never run together. */
-const outboxRequeueFor = (type: Tuple.Element): Bulk.Again | undefined => {
+const outboxRequeueFor = (type: Tuple.Element): Bulk.RequeueJob | undefined => {
   const owner = ownerOf(type)
   return owner && ((jobScope, id, row) => requeueAction(jobScope, owner.name, owner.tag, String(id), row))
 }
@@ -154,8 +154,8 @@ const outboxRequeueFor = (type: Tuple.Element): Bulk.Again | undefined => {
 const validateJobType = (type: unknown): Effect.Effect<JobTypeModel, InvalidOption> => {
   const packed = type === undefined ? undefined : Tuple.packResult([type as Tuple.Element])
   if (packed === undefined || Result.isFailure(packed)) return Pagination.invalidOption("type", "must be an element of a tuple")
-  return packed.success.length > TYPE_LIMIT_BYTES
-    ? Pagination.invalidOption("type", `has ${packed.success.length} bytes, and at most ${TYPE_LIMIT_BYTES} fit`)
+  return packed.success.length > MAX_TYPE_BYTES
+    ? Pagination.invalidOption("type", `has ${packed.success.length} bytes, and at most ${MAX_TYPE_BYTES} fit`)
     : Effect.succeed(makeAdminModel(type as Tuple.Element))
 }
 
@@ -179,14 +179,14 @@ const withExistingType = <A, E>(
       )))
 
 const withSuggestions = Effect.fnUntraced(function*<E>(tx: Attempt, type: Tuple.Element, error: E) {
-  const keys = keysOf(tx.prefix, type)
+  const keys = getJobKeys(tx.prefix, type)
   if (error instanceof JobNotFound) {
     const { id } = error
     return new JobNotFound({ type, id, suggestions: yield* suggestNames(tx, id as Tuple.Element, keys.jobs) }) as E
   }
   if (!(error instanceof ScheduleNotFound)) return error
   const { name } = error
-  const suggestions = yield* suggestNames(tx, name.slice(0, TYPE_LIMIT_BYTES).toWellFormed(), keys.schedules)
+  const suggestions = yield* suggestNames(tx, name.slice(0, MAX_TYPE_BYTES).toWellFormed(), keys.schedules)
   return new ScheduleNotFound({ type, name, suggestions }) as E
 })
 
@@ -269,8 +269,8 @@ const readOldestDueAt = (model: JobTypeModel) =>
       const { begin, end } = Tuple.range([], prefix)
       return tx.getRange(begin, end, { limit: 1, snapshot: true })
     }
-    return Effect.map(Effect.zip(readFirst(keys.now), readFirst(keys.pending)), ([[now], [pending]]) => {
-      const times = [now && keys.nowPlaceOf(now.key), pending && keys.placeOf(pending.key)].flatMap((position) =>
+    return Effect.map(Effect.zip(readFirst(keys.immediate), readFirst(keys.pending)), ([[now], [pending]]) => {
+      const times = [now && keys.decodeImmediateKey(now.key), pending && keys.decodePendingKey(pending.key)].flatMap((position) =>
         position === undefined ? [] : [position.scheduledAt]
       )
       return times.length === 0 ? undefined : Math.min(...times)
@@ -327,9 +327,9 @@ export const listJobs = Effect.fnUntraced(function*(
   return yield* withExistingType(type, (model) =>
     Effect.gen(function*() {
       const mask = yield* readRecord(tx, type)
-      const { looked, next, rows } = yield* Listing.pageOf(model, { state: options.state, limit, cursor })
+      const { scanned, cursor: next, rows } = yield* Listing.readPage(model, { state: options.state, limit, cursor })
       return {
-        scanned: looked,
+        scanned: looked: scanned,
         cursor: next,
         items: rows.map(({ data, id, row }) => toJobRow(type, id, row, decodeDisplayValue(data, toDisplayOptions(mask, options))))
       }
@@ -355,7 +355,7 @@ export const getJob = Effect.fnUntraced(function*(
   return yield* withExistingType(type, (model) =>
     Effect.gen(function*() {
       yield* checkId(model, id)
-      const keys = keysOf(tx.prefix, type)
+      const keys = getJobKeys(tx.prefix, type)
       const bytes = yield* tx.get(keys.job(id), true)
       if (bytes === undefined) return yield* new JobNotFound({ type, id })
       const row = decode(bytes)
@@ -373,7 +373,7 @@ const resubmit = (model: JobTypeModel, id: Tuple.Element) =>
     const requeueInOutbox = outboxRequeueFor(model.type)
     if (requeueInOutbox !== undefined) {
       const tx = yield* CurrentAttempt
-      const jobScope: JobScope = { model, tx, keys: keysOf(tx.prefix, model.type) }
+      const jobScope: JobScope = { model, tx, keys: getJobKeys(tx.prefix, model.type) }
       yield* checkId(model, id)
       const row = yield* tryLoad(jobScope, id)
       if (row !== undefined && row !== "unreadable" && hasEnded(row.state)) {

@@ -10,7 +10,7 @@ import * as Bytes from "../../../encoding/bytes.ts"
 import * as Counters from "../../../encoding/counters.ts"
 import * as Ranges from "../../../encoding/tuple/ranges.ts"
 import { STAMP_BYTES } from "../../../jobs/definition/layout.ts"
-import { bareModel, elementText, keysOf } from "../../../jobs/definition/model.ts"
+import { genericModel, elementToMapKey, getJobKeys } from "../../../jobs/definition/model.ts"
 import { counts } from "../../../jobs/operations/list.ts"
 import { decode as decodeSchedule } from "../../../jobs/schedules/row.ts"
 import { entryOf, isEntryOf } from "../../../jobs/storage/indexes.ts"
@@ -84,8 +84,8 @@ const checkRow = Effect.fnUntraced(function*(
     return findings.all
   }
   const { rest, type } = found
-  const look = { tx, type, keys: keysOf(tx.prefix, type), findings: new Findings("jobs", formatElement(type)) }
-  const activity = look.keys.activity
+  const look = { tx, type, keys: getJobKeys(tx.prefix, type), findings: new Findings("jobs", formatElement(type)) }
+  const activity = look.keys.heartbeats
   // what follows the prefix of activity entries can look like an element
   const isActivity = row.key.length === activity.length + STAMP_BYTES &&
     Ranges.inSubtree(row.key, activity)
@@ -98,7 +98,7 @@ const checkRow = Effect.fnUntraced(function*(
 interface Look {
   readonly tx: Attempt
   readonly type: Tuple.Element
-  readonly keys: ReturnType<typeof keysOf>
+  readonly keys: ReturnType<typeof getJobKeys>
   readonly findings: Findings
 }
 
@@ -143,8 +143,8 @@ const checkJob = Effect.fnUntraced(function*(look: Look, id: Tuple.Element, byte
     }
     return
   }
-  const stamp = yield* tx.get(keys.seq(id), true)
-  const activity = stamp && (yield* tx.get(keys.activityEntry(stamp), true))
+  const stamp = yield* tx.get(keys.lease(id), true)
+  const activity = stamp && (yield* tx.get(keys.heartbeat(stamp), true))
   if (activity === undefined) findings.add("missing", `${name} runs, and nobody can notice when its holder is silent`)
 })
 
@@ -166,8 +166,8 @@ const checkSeq = (look: Look, id: Tuple.Element, stamp: Uint8Array) =>
 const checkActivity = (look: Look, { key, value }: KeyValue) => {
   const { findings, keys, tx } = look
   const id = keys.unpackId(value)
-  const stamp = key.subarray(keys.activity.length)
-  const seq = id === undefined ? Effect.undefined : tx.get(keys.seq(id), true)
+  const stamp = key.subarray(keys.heartbeats.length)
+  const seq = id === undefined ? Effect.undefined : tx.get(keys.lease(id), true)
   return Effect.map(seq, (found) => {
     if (found === undefined || !Tuple.equalsBytes(found, stamp)) {
       findings.add(
@@ -192,7 +192,7 @@ const checkBeside = (look: Look, kind: string, id: Tuple.Element) =>
 
 /** Who waits for a job can be of another type. */
 const checkChild = ({ findings, tx }: Look, type: Tuple.Element, id: Tuple.Element) =>
-  Effect.map(tx.get(keysOf(tx.prefix, type).job(id), true), (bytes) => {
+  Effect.map(tx.get(getJobKeys(tx.prefix, type).job(id), true), (bytes) => {
     if (bytes === undefined) findings.add("orphan", `the job ${formatElement(id)} of type ${formatElement(type)} waits, and is gone`)
   })
 
@@ -203,15 +203,15 @@ export const checkCounts = (type: Tuple.Element): Effect.Effect<ReadonlyArray<Fi
   Effect.gen(function*() {
     const tx = yield* CurrentAttempt
     const findings = new Findings("jobs", formatElement(type))
-    const keys = keysOf(tx.prefix, type)
+    const keys = getJobKeys(tx.prefix, type)
     const whole = (prefix: Uint8Array) => Tuple.range([], prefix)
     const ranges = {
-      pending: [whole(keys.now), whole(keys.pending), whole(keys.parked), whole(keys.parkedNow), whole(keys.waits)],
-      running: [whole(keys.seqs)],
-      finished: [keys.endedOf("finished")],
-      dead: [keys.endedOf("dead")]
+      pending: [whole(keys.immediate), whole(keys.pending), whole(keys.parked), whole(keys.parkedImmediate), whole(keys.waiting)],
+      running: [whole(keys.leases)],
+      finished: [keys.endedRange("finished")],
+      dead: [keys.endedRange("dead")]
     }
-    const said = yield* counts(bareModel(type))
+    const said = yield* counts(genericModel(type))
     for (const [name, some] of Object.entries(ranges) as Array<[keyof typeof ranges, ReadonlyArray<Tuple.KeyRange>]>) {
       let found = 0
       for (const { begin, end } of some) {
@@ -229,26 +229,26 @@ export const checkCounts = (type: Tuple.Element): Effect.Effect<ReadonlyArray<Fi
 /** How many run of each key. */
 const checkHeld = Effect.fnUntraced(function*(look: Look): Effect.fn.Return<void> {
   const { findings, keys, tx } = look
-  const seqs = Tuple.range([], keys.seqs)
+  const seqs = Tuple.range([], keys.leases)
   const running = yield* tx.getRange(seqs.begin, seqs.end, { limit: RUNNING_LIMIT, snapshot: true })
   if (running.length === RUNNING_LIMIT) {
     return findings.add("skipped", "it has too many running jobs to be counted by their keys")
   }
-  const rows = yield* Effect.forEach(running, ({ key }) => load(look, keys.lastOf(key, keys.seqs) ?? null), {
+  const rows = yield* Effect.forEach(running, ({ key }) => load(look, keys.lastElement(key, keys.leases) ?? null), {
     concurrency: 16
   })
   const byKey = new Map<string, number>()
   for (const row of rows) {
     if (row === undefined || row === "unreadable" || row.key === undefined) continue
-    byKey.set(elementText(row.key), (byKey.get(elementText(row.key)) ?? 0) + 1)
+    byKey.set(elementToMapKey(row.key), (byKey.get(elementToMapKey(row.key)) ?? 0) + 1)
   }
   const prefix = Tuple.pack(["held"], keys.prefix)
   const { begin, end } = Tuple.range([], prefix)
   const held = yield* tx.getRange(begin, end, { limit: COUNT_LIMIT, snapshot: true })
   for (const { key, value } of held) {
-    const counted = keys.lastOf(key, prefix)
-    const found = counted === undefined ? 0 : byKey.get(elementText(counted)) ?? 0
-    if (counted !== undefined) byKey.delete(elementText(counted))
+    const counted = keys.lastElement(key, prefix)
+    const found = counted === undefined ? 0 : byKey.get(elementToMapKey(counted)) ?? 0
+    if (counted !== undefined) byKey.delete(elementToMapKey(counted))
     if (Counters.read(value) !== found) {
       findings.add(
         "counter",

@@ -10,7 +10,7 @@ import * as Bytes from "../../../encoding/bytes.ts"
 import { unpackOwn } from "../../../encoding/codec.ts"
 import * as Counters from "../../../encoding/counters.ts"
 import * as Ranges from "../../../encoding/tuple/ranges.ts"
-import { keysOf } from "../../../jobs/definition/model.ts"
+import { getJobKeys } from "../../../jobs/definition/model.ts"
 import { hasEnded } from "../../../jobs/storage/parents.ts"
 import { decode, readData, type Row } from "../../../jobs/storage/row.ts"
 import { ChainKeys, ownerOf, readFront, rowsIn, tuidOf, typeOf } from "../../../server/outbox/storage.ts"
@@ -90,7 +90,7 @@ const checkRow = (
 
 const jobOf = ({ tx }: Look, name: string, tag: string, id: string): Effect.Effect<Row | "unreadable" | undefined> =>
   Effect.map(
-    tx.get(keysOf(tx.prefix, typeOf(name, tag)).job(id), true),
+    tx.get(getJobKeys(tx.prefix, typeOf(name, tag)).job(id), true),
     (bytes) => bytes === undefined ? undefined : decode(bytes) ?? "unreadable"
   )
 
@@ -112,7 +112,7 @@ const checkFront = Effect.fnUntraced(function*(
   if (job === undefined) findings.add("missing", `${action} has no job: what waits behind it stands`)
   else if (job !== "unreadable") {
     if (hasEnded(job.state)) findings.add("orphan", `${action} has ended, and what waits behind it stands`)
-    const data = yield* readData(tx, keysOf(tx.prefix, typeOf(name, front.tag)), front.id, job)
+    const data = yield* readData(tx, getJobKeys(tx.prefix, typeOf(name, front.tag)), front.id, job)
     const owner = tuidOf(Result.getOrUndefined(unpackOwn(data.data)))
     if (owner === undefined || !isSame(owner, tuid)) findings.add("orphan", `${action} is of another server, or of none`)
   }
@@ -186,7 +186,7 @@ export const checkFirst = Effect.fnUntraced(function*(
 ): Effect.fn.Return<void> {
   const owner = ownerOf(type)
   if (owner === undefined || hasEnded(row.state)) return
-  const { data } = yield* readData(tx, keysOf(tx.prefix, type), id, row)
+  const { data } = yield* readData(tx, getJobKeys(tx.prefix, type), id, row)
   const tuid = tuidOf(Result.getOrUndefined(unpackOwn(data)))
   if (tuid === undefined) return findings.add("unreadable", `the job ${formatElement(id)}: whose durable action it is`)
   const front = readFront(yield* tx.get(new ChainKeys(tx.prefix, owner.name).front(tuid), true))
