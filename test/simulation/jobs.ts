@@ -123,7 +123,7 @@ export const settle = (world: World, known: Known) =>
         // of jobs that do not wait and do not run any more
         left: rows.map(({ key }) => Buffer.from(key).toString("latin1"))
           .filter((key) =>
-            ["pending", "pending-parked", "seq", "activity"].some((kind) => key.includes(`\u0002work\0\u0002${kind}\0`))
+            ["pending", "pending-parked", "lease", "heartbeat"].some((kind) => key.includes(`\u0002work\0\u0002${kind}\0`))
           )
       }
     }).pipe(Effect.provide(tenant))

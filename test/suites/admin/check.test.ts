@@ -279,25 +279,25 @@ storeSuite((store, backend) => {
           ["unreadable: the job \"finished\"", spoilt(first("job", "finished"))],
           ["an entry of the job \"finished\", which is elsewhere, or gone", cleared(first("job", "finished"))],
           ["a sign of life of the job \"running\", which does not run", cleared(first("job", "running"))],
-          ["pieces of its data are missing", cleared(first("piece", "later"))],
-          ["a piece of data of the job \"dead\", which has none", added("piece", "dead", 0)],
+          ["pieces of its data are missing", cleared(first("chunk", "later"))],
+          ["a piece of data of the job \"dead\", which has none", added("chunk", "dead", 0)],
           ["the job \"dead\" is dead, and does not stand among those", cleared(first("ended", "dead"))],
           ["finished jobs, and there are 2", added("ended", "finished", 7, "none")],
           ["the job \"later\" is pending, and does not stand", cleared(first("pending"))],
           ["the job \"parked\" is pending, and does not stand", cleared(Effect.map(parkedOf(type), (row) => row!))],
-          ["nobody can notice when its holder is silent", cleared(first("seq"))],
-          ["nobody can notice when its holder is silent", cleared(first("activity"))],
+          ["nobody can notice when its holder is silent", cleared(first("lease"))],
+          ["nobody can notice when its holder is silent", cleared(first("heartbeat"))],
           ["which has another one", Effect.succeed(set(activity(type), Tuple.pack(["none"])))],
-          ["a row \"family\" of the job \"none\", which is gone", added("family", "none")],
+          ["a row \"dependents-id\" of the job \"none\", which is gone", added("dependents-id", "none")],
           ["the job \"child\" of type \"letters\" waits, and is gone", cleared(first("job", "child"))],
           ["a row \"parent\" of the job \"child\", which is gone", cleared(first("job", "child"))],
           ["the schedule \"yearly\"", spoilt(first("cron", "yearly"))],
           [
             "of the key \"k\" run 1",
-            cleared(first("held", "k")).pipe(Effect.as(set(Tuple.pack(["held", "k"], type), long8(3))))
+            cleared(first("concurrency", "k")).pipe(Effect.as(set(Tuple.pack(["concurrency", "k"], type), long8(3))))
           ],
-          ["1 jobs of a key run, which has no counter", cleared(first("held", "k"))],
-          ["pending jobs, and there are", Effect.map(first("moves"), ({ key }) => set(key, long8(77)))],
+          ["1 jobs of a key run, which has no counter", cleared(first("concurrency", "k"))],
+          ["pending jobs, and there are", Effect.map(first("count"), ({ key }) => set(key, long8(77)))],
           ["a key that no type of jobs has", added("other")]
         ]
         for (const [expected, make] of cases) {
@@ -421,4 +421,4 @@ const long8 = (count: number) => {
 }
 
 const activity = (type: Uint8Array) =>
-  new Uint8Array(Buffer.concat([Tuple.pack(["activity"], type), Buffer.alloc(12, 7)]))
+  new Uint8Array(Buffer.concat([Tuple.pack(["heartbeat"], type), Buffer.alloc(12, 7)]))

@@ -35,7 +35,7 @@ const errorOf = <A>(type: Jobs.JobType<A>, id: number | string) =>
 /** Nothing of what makes jobs wait is left. */
 const assertNothingLeft = Effect.map(allKeys, (rows) => {
   const names = rows.map(({ key }) => Buffer.from(key).toString("latin1"))
-  for (const name of ["parent", "parent-data", "children", "ends", "family", "pending-waits"]) {
+  for (const name of ["parent", "parent-data", "dependents", "outcome", "dependents-id", "pending-waits"]) {
     assert.isFalse(names.some((key) => key.includes(`\x02${name}\x00`)), name)
   }
 })

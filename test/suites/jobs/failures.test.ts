@@ -130,7 +130,7 @@ jobsSuite("failures", ({ live }) => {
       const rows = (yield* allKeys).length
       for (const key of ["a", "b", "c"]) yield* round(key)
       assert.strictEqual((yield* allKeys).length, rows)
-      assert.isFalse((yield* allKeys).some(({ key }) => Buffer.from(key).includes("held")))
+      assert.isFalse((yield* allKeys).some(({ key }) => Buffer.from(key).includes("concurrency")))
     })
   )
 })

@@ -66,7 +66,7 @@ const spoilAll = Effect.fnUntraced(function*(at: (keys: JobKeys, id: string) => 
 })
 
 /** The rows of a tenant that say who waits for whom, by what they are. */
-const families = ["parent", "family", "children", "ends"] as const
+const families = ["parent", "dependents-id", "dependents", "outcome"] as const
 
 const familyRows = (of: (typeof families)[number]) =>
   Effect.map(allKeys, (all) => all.filter(({ key }) => Buffer.from(key).toString("latin1").includes(`\x02${of}\x00`)))
@@ -90,7 +90,7 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
           }))
           // an end that is still to be told
           const { prefix } = yield* CurrentTenant
-          if (of === "ends") yield* put(() => new JobKeys(prefix, ["parts", round]).outcome([1, 1]), value)
+          if (of === "outcome") yield* put(() => new JobKeys(prefix, ["parts", round]).outcome([1, 1]), value)
           for (const { key } of yield* familyRows(of)) yield* overwrite([{ op: "set", key, value }])
           const one = (yield* acceptNow(Parts))!
           assert.isTrue(Exit.isSuccess(yield* Effect.exit(transact(Parts.finish(one)))))
@@ -117,13 +117,13 @@ jobsSuite("bytes that nobody here wrote", ({ live }) => {
         yield* Parts.add(1, data(1))
         yield* Sums.add("s", data(1), { dependsOn: { job: Parts, id: 1 } })
       }))
-      const [entry] = yield* familyRows("children")
+      const [entry] = yield* familyRows("dependents")
       for (const end of [[0xff], [0x02, 0xff, 0x00], [0x15]]) {
         const key = new Uint8Array(Buffer.concat([entry!.key.subarray(0, -3), Uint8Array.from(end)]))
         yield* overwrite([{ op: "set", key, value: entry!.value }])
       }
       yield* transact(Parts.finish((yield* acceptNow(Parts))!))
-      assert.strictEqual((yield* familyRows("children")).length, 0)
+      assert.strictEqual((yield* familyRows("dependents")).length, 0)
       assert.strictEqual((yield* acceptNow(Sums))!.id, "s")
     })
   )

@@ -99,7 +99,7 @@ jobsSuite("life cycle", ({ live, timed }) => {
       const names = (rows: typeof before) => rows.map(({ key }) => Buffer.from(key).toString("latin1"))
       const left = names(yield* allKeys).filter((key) => !names(before).includes(key))
       // counters of the type alone, which cancel each other out, and a bell
-      assert.isTrue(left.every((key) => key.includes("moves") || key.includes("bell")), left.join())
+      assert.isTrue(left.every((key) => key.includes("count") || key.includes("watch")), left.join())
       assert.deepStrictEqual(yield* transact(Work.counts), { pending: 1, running: 0, finished: 0, dead: 0 })
     })
   )

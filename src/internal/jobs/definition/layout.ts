@@ -4,7 +4,7 @@
  *
  * ```
  * <library> "j" <type> "job" <id>                        the row, see kept/row.ts
- *                      "piece" <id> <n>                  data that does not fit the row
+ *                      "chunk" <id> <n>                  data that does not fit the row
  *                      "now" <-priority> <order> <ms> <id>
  *                                                        jobs that wait and were due at once, in the order of commits;
  *                                                        pages of pending jobs begin here, so it sorts before the queue
@@ -17,25 +17,25 @@
  *                      "pending-waits" <id>              jobs that wait for the end of others; the last part of such pages
  *                      "parent" <id> <n>                 the jobs that a job waits for, or waited for, and how they ended
  *                      "parent-data" <id> <n>            what they left, if it is short
- *                      "family" <id>                     the name of those who wait for a job in this life of it
- *                      "children" <family> <type> <id>   they, with the number that the job has among what they wait for
- *                      "ends" <family>                   how a job ended of which not all children have been told
- *                      "held" <key>                      how many jobs of a key run
+ *                      "dependents-id" <id>                     the name of those who wait for a job in this life of it
+ *                      "dependents" <family> <type> <id>   they, with the number that the job has among what they wait for
+ *                      "outcome" <family>                   how a job ended of which not all children have been told
+ *                      "concurrency" <key>                      how many jobs of a key run
  *                      "rate"                            when runs of the type began lately, see kept/rates.ts
  *                      "rate" <key>                      when runs of a key did, and which slots were given
- *                      "rate-end" <ms> <key>             when that may be cleared
- *                      "seq" <id>                        a running job's entry below: 12 bytes
- *                      "activity" <12 bytes>             running jobs by their last sign of life: versionstamp and number
+ *                      "rate-expiry" <ms> <key>             when that may be cleared
+ *                      "lease" <id>                        a running job's entry below: 12 bytes
+ *                      "heartbeat" <12 bytes>             running jobs by their last sign of life: versionstamp and number
  *                      "ended" <state> <ms> <id>         finished and dead jobs by the time they ended
- *                      "moves" "run" <from> <to>         counters of the changes into and out of running
- *                      "moves" "rest" <from> <to>        counters of all other changes
- *                      "bell" "pending"                  changes when a job may be taken that could not before
- *                      "bell" "changed"                  changes when a job's state or data does
- *                      "bell" "revoked"                  changes when somebody takes a running job from its holder
+ *                      "count" "run" <from> <to>         counters of the changes into and out of running
+ *                      "count" "other" <from> <to>        counters of all other changes
+ *                      "watch" "pending"                  changes when a job may be taken that could not before
+ *                      "watch" "changed"                  changes when a job's state or data does
+ *                      "watch" "revoked"                  changes when somebody takes a running job from its holder
  *                      "settings"                        stored timeout, pause
  *                      "timeout-changed"                 the versionstamp of the last change of the stored timeout
- *                      "bell" "schedules"                changes when somebody changes a schedule from outside
- *                      "record"                          what of the data is redacted, see kept/record.ts
+ *                      "watch" "schedules"                changes when somebody changes a schedule from outside
+ *                      "manifest"                          what of the data is redacted, see kept/record.ts
  *                      "cron" <name>                     what a schedule has seen to, see schedules/row.ts
  * ```
  *
@@ -107,27 +107,27 @@ export class JobKeys {
     const pack = (...elements: Tuple.Tuple) => Tuple.pack(elements, this.prefix)
     this.prefix = Tuple.pack(["j", type], libraryPrefix(tenantPrefix))
     this.jobs = pack("job")
-    this.chunks = pack("piece")
+    this.chunks = pack("chunk")
     this.immediate = pack("now")
     this.pending = pack("pending")
     this.parked = pack("pending-parked")
     this.rate = pack("rate")
-    this.rateExpiries = pack("rate-end")
-    this.leases = pack("seq")
-    this.heartbeats = pack("activity")
+    this.rateExpiries = pack("rate-expiry")
+    this.leases = pack("lease")
+    this.heartbeats = pack("heartbeat")
     this.ended = pack("ended")
-    this.transitions = pack("moves")
-    this.runTransitions = pack("moves", "run")
-    this.pendingWatchKey = Bytes.lasting(pack("bell", "pending"))
-    this.changedWatchKey = Bytes.lasting(pack("bell", "changed"))
-    this.revokedWatchKey = Bytes.lasting(pack("bell", "revoked"))
+    this.transitions = pack("count")
+    this.runTransitions = pack("count", "run")
+    this.pendingWatchKey = Bytes.lasting(pack("watch", "pending"))
+    this.changedWatchKey = Bytes.lasting(pack("watch", "changed"))
+    this.revokedWatchKey = Bytes.lasting(pack("watch", "revoked"))
     this.settings = pack("settings")
   }
 
   // keys are kept for every type that was used: those that few types need are made when they are
 
   get schedulesWatchKey(): Uint8Array {
-    return Tuple.pack(["bell", "schedules"], this.prefix)
+    return Tuple.pack(["watch", "schedules"], this.prefix)
   }
 
   get schedules(): Uint8Array {
@@ -139,7 +139,7 @@ export class JobKeys {
   }
 
   get outcomes(): Uint8Array {
-    return Tuple.pack(["ends"], this.prefix)
+    return Tuple.pack(["outcome"], this.prefix)
   }
 
   get timeoutChanged(): Uint8Array {
@@ -268,23 +268,23 @@ export class JobKeys {
   }
 
   dependentsId(id: Tuple.Element): Uint8Array {
-    return Tuple.pack(["family", id], this.prefix)
+    return Tuple.pack(["dependents-id", id], this.prefix)
   }
 
   dependent(dependentsId: DependentsId, type: Tuple.Element, id: Tuple.Element): Uint8Array {
-    return Tuple.pack(["children", ...dependentsId, type, id], this.prefix)
+    return Tuple.pack(["dependents", ...dependentsId, type, id], this.prefix)
   }
 
   dependentRange(dependentsId: DependentsId): Tuple.KeyRange {
-    return Tuple.range(["children", ...dependentsId], this.prefix)
+    return Tuple.range(["dependents", ...dependentsId], this.prefix)
   }
 
   outcome(dependentsId: DependentsId): Uint8Array {
-    return Tuple.pack(["ends", ...dependentsId], this.prefix)
+    return Tuple.pack(["outcome", ...dependentsId], this.prefix)
   }
 
   runningCount(key: Tuple.Element): Uint8Array {
-    return Tuple.pack(["held", key], this.prefix)
+    return Tuple.pack(["concurrency", key], this.prefix)
   }
 
   rateLog(key: Tuple.Element): Uint8Array {
@@ -325,7 +325,7 @@ export class JobKeys {
 
   /** The counter of one change of state; `none` is no job at all. */
   transition(from: State | "none", to: State | "none"): Uint8Array {
-    const group = from === "running" || to === "running" ? "run" : "rest"
+    const group = from === "running" || to === "running" ? "run" : "other"
     return (this.#transitionKeys[from] ??= {})[to] ??= Bytes.lasting(Tuple.pack([group, from, to], this.transitions))
   }
 

@@ -1,6 +1,6 @@
 /**
  * The record of a type of jobs: what of its data is redacted, for tools that do not have its definition. It lies at
- * `<library> "j" <type> "record"`. A tenant layer's first worker, or its first producer of redacted data, writes it if
+ * `<library> "j" <type> "manifest"`. A tenant layer's first worker, or its first producer of redacted data, writes it if
  * it differs. What one version of the application has redacted stays so, also beside one that does not.
  */
 import * as Effect from "effect/Effect"
@@ -19,7 +19,7 @@ import { type JobTypeModel, getJobKeys } from "../definition/model.ts"
 const FORMAT = 1
 
 const recordKey = (tenantPrefix: Uint8Array, type: Tuple.Element): Uint8Array =>
-  Tuple.pack(["record"], getJobKeys(tenantPrefix, type).prefix)
+  Tuple.pack(["manifest"], getJobKeys(tenantPrefix, type).prefix)
 
 /** What is redacted of the data of a type; `undefined` where no record says it. */
 export const readRecord = (tx: Attempt, type: Tuple.Element): Effect.Effect<Mask | undefined> =>

@@ -32,19 +32,19 @@ const RUNNING_LIMIT = 2_000
 
 /** Kinds of keys that need no look: counters, bells, settings, what is cleared by its time. */
 const PLAIN: ReadonlySet<unknown> = new Set([
-  "moves",
-  "bell",
+  "count",
+  "watch",
   "settings",
   "timeout-changed",
-  "record",
+  "manifest",
   "rate",
-  "rate-end",
-  "held",
-  "ends"
+  "rate-expiry",
+  "concurrency",
+  "outcome"
 ])
 
 /** Kinds of keys that stand beside the row of the job whose id they name first. */
-const BESIDE: ReadonlySet<unknown> = new Set(["parent", "parent-data", "family"])
+const BESIDE: ReadonlySet<unknown> = new Set(["parent", "parent-data", "dependents-id"])
 
 const ENTRIES: ReadonlySet<unknown> = new Set([
   "now",
@@ -104,11 +104,11 @@ interface Look {
 
 const checkKind = (look: Look, row: KeyValue, [kind, ...rest]: Tuple.Tuple): Effect.Effect<void> => {
   if (kind === "job" && rest.length === 1) return checkJob(look, rest[0]!, row.value)
-  if (kind === "piece" && rest.length === 2) return checkPiece(look, rest[0]!)
-  if (kind === "seq" && rest.length === 1) return checkSeq(look, rest[0]!, row.value)
+  if (kind === "chunk" && rest.length === 2) return checkPiece(look, rest[0]!)
+  if (kind === "lease" && rest.length === 1) return checkSeq(look, rest[0]!, row.value)
   if (ENTRIES.has(kind) && rest.length > 0) return checkEntry(look, rest.at(-1)!, row.key)
   if (BESIDE.has(kind) && rest.length > 0) return checkBeside(look, String(kind), rest[0]!)
-  if (kind === "children" && rest.length === 4) return checkChild(look, rest[2]!, rest[3]!)
+  if (kind === "dependents" && rest.length === 4) return checkChild(look, rest[2]!, rest[3]!)
   return Effect.sync(() => {
     if (kind === "cron") {
       if (decodeSchedule(row.value) === "damaged") {
@@ -242,7 +242,7 @@ const checkHeld = Effect.fnUntraced(function*(look: Look): Effect.fn.Return<void
     if (row === undefined || row === "unreadable" || row.key === undefined) continue
     byKey.set(elementToMapKey(row.key), (byKey.get(elementToMapKey(row.key)) ?? 0) + 1)
   }
-  const prefix = Tuple.pack(["held"], keys.prefix)
+  const prefix = Tuple.pack(["concurrency"], keys.prefix)
   const { begin, end } = Tuple.range([], prefix)
   const held = yield* tx.getRange(begin, end, { limit: COUNT_LIMIT, snapshot: true })
   for (const { key, value } of held) {
