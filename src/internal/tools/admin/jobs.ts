@@ -329,7 +329,7 @@ export const listJobs = Effect.fnUntraced(function*(
       const mask = yield* readRecord(tx, type)
       const { scanned, cursor: next, rows } = yield* Listing.readPage(model, { state: options.state, limit, cursor })
       return {
-        scanned: looked: scanned,
+        scanned,
         cursor: next,
         items: rows.map(({ data, id, row }) => toJobRow(type, id, row, decodeDisplayValue(data, toDisplayOptions(mask, options))))
       }
