@@ -89,7 +89,7 @@ export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendE
       const keyspace = { backend, prefix, userPrefix: userPrefix(prefix), services: Context.empty() }
       const heartbeat = yield* ProcessHeartbeat.make(keyspace, instance)
       const commitMarkers = backend.commitCanBeUnknown
-        ? new CommitMarkerPool(Tuple.pack(["slot"], processPrefix(prefix, instance)), heartbeat)
+        ? new CommitMarkerPool(Tuple.pack(["commit"], processPrefix(prefix, instance)), heartbeat)
         : undefined
       const pendingReplies = yield* PendingReplies.make({ ...keyspace, commitMarkers }, instance)
       const services = Context.empty().pipe(

@@ -214,7 +214,7 @@ describe(`hostile rows (seed ${seed})`, () => {
     Effect.gen(function*() {
       const caller: Context.Context<Tenant.Tenant> = yield* elsewhere
       const { instance, prefix } = yield* inside(caller)(CurrentTenant)
-      const answers = Tuple.pack(["answer"], processPrefix(prefix, instance))
+      const answers = Tuple.pack(["reply"], processPrefix(prefix, instance))
       const layers = Tuple.pack(["p"], libraryPrefix(prefix))
       const lies = several(() =>
         [
@@ -224,7 +224,7 @@ describe(`hostile rows (seed ${seed})`, () => {
       )
       yield* put([
         ...lies,
-        ...several(() => [keyBelow(random, layers, [random.bytes(20), "beat"]), randomBytes(random, 9)] as const)
+        ...several(() => [keyBelow(random, layers, [random.bytes(20), "heartbeat"]), randomBytes(random, 9)] as const)
       ])
       const client = yield* inside(caller)(Log.client())
       const calling = yield* Effect.forkChild(client.call("Read", undefined, { timeout: "20 seconds" }))

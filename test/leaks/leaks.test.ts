@@ -61,7 +61,7 @@ const waitingHere = Effect.map(
 
 const answersHere = Effect.flatMap(
   CurrentTenant,
-  ({ instance, prefix }) => rowsUnder(Tuple.pack(["answer"], processPrefix(prefix, instance)))
+  ({ instance, prefix }) => rowsUnder(Tuple.pack(["reply"], processPrefix(prefix, instance)))
 )
 
 /**

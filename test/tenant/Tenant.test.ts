@@ -136,7 +136,7 @@ const leave = (instance: Uint8Array, beatMillis: number) =>
     const rows = [
       { key: heartbeatKey(prefix, instance), value: beat },
       ...[1, 2, 3].map((n) => ({
-        key: Tuple.pack(["answer", n, 0, 1], processPrefix(prefix, instance)),
+        key: Tuple.pack(["reply", n, 0, 1], processPrefix(prefix, instance)),
         value: new Uint8Array(1)
       }))
     ]

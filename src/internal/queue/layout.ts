@@ -23,7 +23,7 @@ export interface QueueKeys {
 }
 
 const TypeId = "~effect-dgen/DgenQueue"
-const RedactId = "~effect-dgen/DgenQueue/shown"
+const RedactId = "~effect-dgen/DgenQueue/redact"
 
 /** A queue by where it lies in a tenant. */
 export interface QueueRef {

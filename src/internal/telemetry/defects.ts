@@ -15,7 +15,16 @@ const counter = Metric.counter("effect_dgen_internal_errors", {
 })
 
 /** Where something unforeseen happened: few words, since they name a series of the metric. */
-export type InternalErrorSource = "answers" | "consumer" | "dashboard" | "hook" | "hosts" | "jobs" | "message" | "pushes" | "sweep"
+export type InternalErrorSource =
+  | "commit_hook"
+  | "consumer"
+  | "dashboard"
+  | "enqueue"
+  | "expiry"
+  | "hosts"
+  | "jobs"
+  | "message"
+  | "replies"
 
 /** Adds to a metric; whatever a registry or its attributes throw is theirs alone. */
 export const recordMetric = <A>(metric: Metric.Metric<A, unknown>, value: A): Effect.Effect<void> =>

@@ -135,7 +135,7 @@ export class EnqueueBatcher {
       // whoever still waits then must hear of it; those who were told are told nothing more
       if (Exit.isFailure(exit)) { for (const waiter of batch) waiter.done(exit) }
       this.#startNextBatch()
-      return Exit.isSuccess(exit) ? Effect.void : reportInternalError("pushes", "messages could not be pushed", exit.cause)
+      return Exit.isSuccess(exit) ? Effect.void : reportInternalError("enqueue", "messages could not be pushed", exit.cause)
     }))
   }
 

@@ -51,10 +51,10 @@ const MAX_CALLS_PER_SHARED_ROW = 9_000
 const SHARED = "shared"
 
 const replyWatchKey = (prefix: Uint8Array, instance: Uint8Array): Uint8Array =>
-  Tuple.pack(["bell"], processPrefix(prefix, instance))
+  Tuple.pack(["watch"], processPrefix(prefix, instance))
 
 const replyPrefix = (prefix: Uint8Array, instance: Uint8Array): Uint8Array =>
-  Tuple.pack(["answer"], processPrefix(prefix, instance))
+  Tuple.pack(["reply"], processPrefix(prefix, instance))
 
 /** Writes an answer for a call of another process, and rings its bell. */
 export const writeReply = (tx: Attempt, instance: Uint8Array, id: number, reply: Uint8Array): void => {
@@ -92,7 +92,7 @@ const decodeSharedRow = (value: Uint8Array): ReadonlyArray<readonly [id: number,
 }
 
 /** The calls of the layer that a transaction runs in. */
-export const CurrentPendingReplies = Context.Reference<PendingReplies | undefined>("effect-dgen/tenant/Calls", {
+export const CurrentPendingReplies = Context.Reference<PendingReplies | undefined>("effect-dgen/tenant/PendingReplies", {
   defaultValue: () => undefined
 })
 
@@ -119,7 +119,7 @@ export class PendingReplies {
     return Effect.gen(function*() {
       const pending = new PendingReplies(target, instance)
       yield* Effect.addFinalizer(() => Effect.sync(() => pending.#stopAll()))
-      yield* Effect.forkScoped(keepRunning("answers", "looking for answers", pending.#pollLoop))
+      yield* Effect.forkScoped(keepRunning("replies", "looking for answers", pending.#pollLoop))
       return pending
     })
   }

@@ -47,7 +47,7 @@ const decodeMillis = (bytes: Uint8Array): number =>
 
 /** Where a layer's sign of life lies. */
 export const heartbeatKey = (tenant: Uint8Array, instance: Uint8Array): Uint8Array =>
-  Tuple.pack(["beat"], processPrefix(tenant, instance))
+  Tuple.pack(["heartbeat"], processPrefix(tenant, instance))
 
 /** The layer that a key belongs to; `undefined` for a key that none has, or whose sign of life would not fit a key. */
 const decodeInstance = (key: Uint8Array, offset: number): Uint8Array | undefined => {
@@ -56,7 +56,7 @@ const decodeInstance = (key: Uint8Array, offset: number): Uint8Array | undefined
 }
 
 /** The presence of the layer that a transaction runs in. */
-export const CurrentProcessHeartbeat = Context.Reference<ProcessHeartbeat | undefined>("effect-dgen/tenant/Presence", {
+export const CurrentProcessHeartbeat = Context.Reference<ProcessHeartbeat | undefined>("effect-dgen/tenant/ProcessHeartbeat", {
   defaultValue: () => undefined
 })
 

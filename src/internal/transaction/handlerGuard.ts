@@ -9,7 +9,7 @@ import type * as Fiber from "effect/Fiber"
 
 /** Within a callback: what makes the defect of an operation that it must not use. */
 export const HandlerGuard = Context.Reference<((operation: string) => unknown) | undefined>(
-  "effect-dgen/transactions/Callback",
+  "effect-dgen/transaction/HandlerGuard",
   { defaultValue: () => undefined }
 )
 

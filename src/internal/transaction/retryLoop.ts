@@ -341,7 +341,7 @@ const runHook = (hook: () => void, hookErrors: Array<unknown>): void => {
 /** The outcome of a try, once its hooks that threw are reported. */
 const reportHookErrors = <A, E>(hookErrors: ReadonlyArray<unknown>, outcome: AttemptOutcome<A, E>): Effect.Effect<AttemptOutcome<A, E>> =>
   hookErrors.length === 0 ? Effect.succeed(outcome) : Effect.as(
-    Effect.forEach(hookErrors, (error) => reportInternalError("hook", "a hook of a commit threw", Cause.die(error)), { discard: true }),
+    Effect.forEach(hookErrors, (error) => reportInternalError("commit_hook", "a hook of a commit threw", Cause.die(error)), { discard: true }),
     outcome
   )
 

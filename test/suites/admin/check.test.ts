@@ -205,7 +205,7 @@ storeSuite((store, backend) => {
             ["a key among those of servers", Effect.succeed(set(Tuple.pack(["s", 7], under), junk))],
             [
               "rows of the process 0x0102 without a sign of life",
-              Effect.succeed(set(Tuple.pack(["p", Uint8Array.of(1, 2), "slot", 0], under), junk))
+              Effect.succeed(set(Tuple.pack(["p", Uint8Array.of(1, 2), "commit", 0], under), junk))
             ]
           ]
           for (const [expected, make] of cases) yield* one(expected, make)

@@ -68,8 +68,8 @@ const letters: { readonly [name: string]: unknown } = {
 /** A call from a layer that runs no server, with a look at its own answers. */
 const calling = Effect.gen(function*() {
   const { instance, prefix } = yield* CurrentTenant
-  const answers = Tuple.pack(["answer"], processPrefix(prefix, instance))
-  const bell = Tuple.pack(["bell"], processPrefix(prefix, instance))
+  const answers = Tuple.pack(["reply"], processPrefix(prefix, instance))
+  const bell = Tuple.pack(["watch"], processPrefix(prefix, instance))
   const client = yield* Ledger.client({ tuid })
   const call = yield* Effect.forkChild(Effect.exit(client.call("Sum", undefined, { timeout: "20 seconds" })))
   const waiting = yield* until(
@@ -165,7 +165,7 @@ storeSuite((name, backend) => {
       "in keys of answers: they are taken away, and answers come",
       Effect.gen(function*() {
         const { instance, prefix } = yield* CurrentTenant
-        const answers = Tuple.pack(["answer"], processPrefix(prefix, instance))
+        const answers = Tuple.pack(["reply"], processPrefix(prefix, instance))
         yield* put(Tuple.pack(["x"], answers), garbage)
         yield* put(Tuple.pack([999_999, 0, 5], answers), garbage)
         yield* put(new Uint8Array(Buffer.concat([answers, Uint8Array.of(3, 1)])), garbage)

@@ -103,7 +103,7 @@ export const sendAnswer = (
 }
 
 const ring = (tx: Attempt, instance: Uint8Array): void =>
-  signalKey(tx.keyspace, tx, Tuple.pack(["bell"], processPrefix(tx.prefix, instance)))
+  signalKey(tx.keyspace, tx, Tuple.pack(["watch"], processPrefix(tx.prefix, instance)))
 
 /** The calls of one layer. */
 interface OfLayer {

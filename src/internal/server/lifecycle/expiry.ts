@@ -40,7 +40,7 @@ export const startExpiry = (tenant: TenantRuntime, name: string): Effect.Effect<
     if (ofTenant.has(name)) return Effect.void
     const latch = Latch.makeUnsafe(false)
     ofTenant.set(name, latch)
-    const run = keepRunning("sweep", `${name}: the expiry of idempotency records`, loop(tenant, name, latch))
+    const run = keepRunning("expiry", `${name}: the expiry of idempotency records`, loop(tenant, name, latch))
     return Effect.asVoid(Effect.forkIn(Effect.interruptible(run), tenant.scope))
   })
 
