@@ -4,13 +4,15 @@ import * as Schema from "effect/Schema"
 /** Maximum number of names that are compared. */
 export const MAX_CANDIDATES = 2_500
 
-/** More than one is kept, because the dashboard leaves out those that the requester may not see. */
+/**
+ * Maximum number of suggestions. Several are needed because the dashboard omits names that the requester may not see.
+ */
 const MAX_SUGGESTIONS = 5
 
 /** The distance is quadratic in the length, so only this many characters after the common prefix are compared. */
 const COMPARED_CHARS = 64
 
-/** The edit distance, in which swapping two adjacent characters is one edit. */
+/** Returns the edit distance. Swapping two adjacent characters counts as one edit. */
 const editDistance = (a: string, b: string): number => {
   let beforePrevious: Array<number> = []
   let previous = Array.from({ length: b.length + 1 }, (_, j) => j)
@@ -34,7 +36,7 @@ const distance = (a: string, b: string): number => {
   return editDistance(compared(a), compared(b))
 }
 
-/** The names that are closest to `wanted`, the closest first. Case is ignored. */
+/** Returns the names closest to `wanted`, best match first. Case is ignored. */
 export const closestNames = (wanted: string, names: ReadonlyArray<string>): ReadonlyArray<string> =>
   Array.from(new Set(names.slice(0, MAX_CANDIDATES)), (name) => ({ name, distance: distance(wanted, name) }))
     .filter(({ name }) => name !== wanted)
@@ -42,9 +44,9 @@ export const closestNames = (wanted: string, names: ReadonlyArray<string>): Read
     .slice(0, MAX_SUGGESTIONS)
     .map(({ name }) => name)
 
-/** The field of an error that holds the result of `closestNames`. */
+/** Schema of the error field that holds the result of `closestNames`. */
 export const Suggestions = Schema.optionalKey(Schema.Array(Schema.String))
 
-/** The end of an error message: it names the first suggestion, and is empty without one. */
+/** Returns a suffix for an error message that names the first suggestion, or an empty string if there is none. */
 export const formatSuggestion = (suggestions: ReadonlyArray<string> | undefined): string =>
   suggestions?.[0] === undefined ? "" : `. The closest existing name is ${suggestions[0]}`

@@ -1,46 +1,46 @@
 /**
- * Whatever was thrown, as text and as a plain error that says the same. What user code throws is input like any other:
- * it can throw when it is read, be endless, be no text. What comes from here is printable, well-formed and bounded, and
- * is read once, so that whoever gets it (a store, a caller, a user's logger) meets nothing of the original.
+ * Converts any thrown value to a string or to an equivalent plain `Error`. A value thrown by application code is
+ * untrusted input: it can have getters that throw, be unbounded, or contain invalid Unicode. The results are printable,
+ * well-formed and bounded. They are copies, so a store, a caller or a logger never touches the original value.
  */
 import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
 import { tryOr, formatValue } from "./formatValue.ts"
 import { sanitizeText } from "./sanitize.ts"
 
-/** Causes within causes, and errors within an `AggregateError`, are shown so deep. */
+/** Maximum nesting depth of `cause` chains and `AggregateError`s. */
 const MAX_DEPTH = 4
 
-/** Errors of an `AggregateError` that are shown, and own fields of an error that are kept. */
+/** Maximum number of errors shown for an `AggregateError`, and of own fields copied from an error. */
 const MAX_PARTS = 10
 
-/** Each error within an `AggregateError` is shown with so many characters. */
+/** Maximum length of a nested error, an error name or a copied field. */
 const MAX_PART_CHARS = 1_000
 
-/** So many reasons of a cause are shown: more are one fault many times. */
+/** Maximum number of reasons shown for a `Cause`. Further reasons usually repeat the same fault. */
 const MAX_REASONS = 20
 
-const UNREADABLE = "an error that cannot be shown: reading it throws"
+const UNREADABLE = "unprintable error (reading it threw an exception)"
 
-/** The text of whatever was thrown. */
+/** Formats a thrown value, including its stack trace. */
 export const formatThrown = (thrown: unknown): string => {
   const sanitized = sanitizeThrown(thrown, 0)
   return sanitized instanceof Error ? sanitizeText(sanitized.stack!) : formatValue(sanitized)
 }
 
-/** What was thrown without where: its message, for who says in its own words what failed. */
+/** Returns the message of a thrown value without its stack trace, for use inside another error message. */
 export const formatThrownMessage = (thrown: unknown): string => {
   const sanitized = sanitizeThrown(thrown, 0)
   return sanitized instanceof Error ? sanitized.message || sanitized.name : formatValue(sanitized)
 }
 
-/** The text of a cause: every reason, with stacks and the causes behind it. */
+/** Formats the reasons of a `Cause`, with their stack traces and nested causes. */
 export const formatCause = (cause: Cause.Cause<unknown>): string => {
   const sanitized = sanitizeCause(cause)
   return sanitizeText(tryOr(() => Cause.pretty(sanitized), UNREADABLE))
 }
 
-/** The cause that says the same in plain errors and primitives: what a user's logger can be given. */
+/** Returns an equivalent `Cause` that contains only plain errors and primitives, and is safe to pass to a logger. */
 export const sanitizeCause = (cause: Cause.Cause<unknown>): Cause.Cause<unknown> =>
   tryOr(
     () =>
@@ -50,14 +50,14 @@ export const sanitizeCause = (cause: Cause.Cause<unknown>): Cause.Cause<unknown>
           const copy = reason._tag === "Fail"
             ? Cause.makeFailReason(sanitizeThrown(reason.error, 0))
             : Cause.makeDieReason(sanitizeThrown(reason.defect, 0))
-          // where it was thrown, as Effect noted it
+          // Preserve Effect's annotations, which record where the failure occurred.
           return tryOr(() => copy.annotate(Context.makeUnsafe(new Map(reason.annotations))), copy)
         })
       ),
     Cause.die(new Error(UNREADABLE))
   )
 
-/** The plain value that stands for what was thrown: an error, or a primitive that any encoder takes. */
+/** Converts a thrown value to a plain `Error`, or to a primitive that any encoder accepts. */
 const sanitizeThrown = (thrown: unknown, depth: number): unknown => {
   switch (typeof thrown) {
     case "string":
@@ -100,7 +100,7 @@ const readMessage = (thrown: object): string => {
   return formatValue(thrown)
 }
 
-/** What reading a message that throws comes to. */
+/** Sentinel for a `message` getter that threw. */
 class ReadFailed {}
 
 const formatHeader = (name: string, message: string): string => message === "" ? name : `${name}: ${message}`
@@ -108,7 +108,10 @@ const formatHeader = (name: string, message: string): string => message === "" ?
 const defineHidden = (error: Error, key: string, value: unknown): void =>
   void Object.defineProperty(error, key, { value, enumerable: false, configurable: true, writable: true })
 
-/** A plain error; `within` tells of the errors in it, and stands behind the message, where no stack is cut off. */
+/**
+ * Creates a plain `Error`. `nestedErrors` goes directly after the message, so that truncating the stack does not remove
+ * it.
+ */
 const makeError = (name: string, message: string, nestedErrors: string, thrownStack: unknown): Error => {
   const error = new Error(message + nestedErrors)
   const header = formatHeader(name, message)
@@ -118,7 +121,7 @@ const makeError = (name: string, message: string, nestedErrors: string, thrownSt
   return error
 }
 
-/** Own fields that are primitives tell errors apart for whoever filters them, as `_tag` and `code` do. */
+/** Copies primitive own fields such as `_tag` and `code`, which applications use to filter errors. */
 const copyPrimitiveFields = (thrown: object, error: Error): void => {
   for (const key of tryOr(() => Object.keys(thrown), []).slice(0, MAX_PARTS)) {
     const value = key in error ? undefined : tryOr(() => Reflect.get(thrown, key), undefined)
@@ -127,7 +130,7 @@ const copyPrimitiveFields = (thrown: object, error: Error): void => {
   }
 }
 
-/** The errors within an `AggregateError`, behind its message. */
+/** Formats the errors of an `AggregateError` as a suffix for its message. */
 const formatNestedErrors = (errors: unknown, depth: number): string => {
   if (!tryOr(() => Array.isArray(errors), false)) return ""
   const firstErrors = tryOr(() => (errors as ReadonlyArray<unknown>).slice(0, MAX_PARTS), [UNREADABLE])

@@ -1,20 +1,20 @@
 /**
- * Values of any kind, as errors show them. Nothing here throws or goes on without bounds, whatever a program passes:
- * getters and methods that throw, proxies, cycles, endless iterators, megabytes. What is redacted stays hidden.
+ * Formats arbitrary values for error messages. Formatting never throws and is bounded for any input, including getters
+ * and methods that throw, proxies, cycles, infinite iterators and very large values. `Redacted` values stay hidden.
  */
 import * as Redactable from "effect/Redactable"
 import * as Redacted from "effect/Redacted"
 import { sanitizeText } from "./sanitize.ts"
 
-/** Enough to know a value by. */
+/** Maximum length of a formatted value, in characters. */
 const MAX_CHARS = 1_000
 
-/** Values within a value, at any depth: whatever is behind them is not looked at. */
+/** Maximum number of nested values that are visited, across all depths. */
 const MAX_PARTS = 100
 
 const MAX_DEPTH = 6
 
-/** What a value gives, or `instead` when it throws. */
+/** Returns the result of `read`, or `fallback` if it throws. */
 export const tryOr = <A, B>(read: () => A, fallback: B): A | B => {
   try {
     return read()
@@ -23,15 +23,15 @@ export const tryOr = <A, B>(read: () => A, fallback: B): A | B => {
   }
 }
 
-/** Whether a value is of a class; one that cannot be asked is not. */
+/** Like `instanceof`, but returns false if the check throws. */
 export const isInstanceOf = <A>(value: unknown, type: abstract new(...args: Array<any>) => A): value is A =>
   tryOr(() => value instanceof type, false)
 
-/** The text of a value; a string is its own. */
+/** Formats any value. A top-level string is sanitized but not quoted. */
 export const formatValue = (value: unknown): string =>
   typeof value === "string" ? sanitizeText(value) : sanitizeText(new ValueFormatter().format(value, 0), MAX_CHARS)
 
-/** One look at a value: it has a bound, and knows what it is within. */
+/** Formats one value. Limits the number of nested values and detects cycles. */
 class ValueFormatter {
   #remainingParts = MAX_PARTS
   readonly #ancestors: Array<unknown> = []
@@ -41,7 +41,7 @@ class ValueFormatter {
       case "string":
         return JSON.stringify(value.slice(0, MAX_CHARS).toWellFormed())
       case "bigint":
-        // the digits of a large one cost more than they tell
+        // Converting a very large bigint to decimal is slow, and the digits are not useful.
         return tryOr(
           () => value >> 4096n === 0n || value >> 4096n === -1n ? `${value}n` : "a huge bigint",
           "a bigint"
@@ -50,7 +50,7 @@ class ValueFormatter {
         return value.toString()
       case "function":
       case "object":
-        return value === null ? "null" : tryOr(() => this.#formatObject(value, depth), "[looking at it threw]")
+        return value === null ? "null" : tryOr(() => this.#formatObject(value, depth), "[inspection threw]")
       default:
         return String(value)
     }
@@ -60,7 +60,7 @@ class ValueFormatter {
     if (this.#ancestors.includes(value)) return "[Circular]"
     if (this.#remainingParts-- <= 0 || depth >= MAX_DEPTH) return "…"
     this.#ancestors.push(value)
-    const text = tryOr(() => this.#formatContents(value, depth), "[looking at it threw]")
+    const text = tryOr(() => this.#formatContents(value, depth), "[inspection threw]")
     this.#ancestors.pop()
     return text
   }
@@ -113,4 +113,4 @@ class ValueFormatter {
 }
 
 const checkToStringResult = (text: unknown): string =>
-  typeof text === "string" ? text.slice(0, MAX_CHARS) : "[toString gave no text]"
+  typeof text === "string" ? text.slice(0, MAX_CHARS) : "[toString did not return a string]"

@@ -1,6 +1,6 @@
 /**
- * Byte strings of any length, in order of the commits that wrote them: each lies in pieces under its own versionstamp,
- * `<versionstamp> <piece> <pieces>`, so that one commit can write several and none is longer than a value may be.
+ * Stores values of any length in commit order. A value is split into chunks that fit the store's value limit, under the
+ * keys `<versionstamp> <index> <count>`. Each value has its own user version, so one commit can append several values.
  */
 import type { KeyValue } from "../../Backend.ts"
 import * as Tuple from "../../Tuple.ts"
@@ -9,18 +9,24 @@ import * as Ranges from "../encoding/tuple/ranges.ts"
 import { CHUNK_BYTES } from "../tenant/limits.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 
-/** More than a transaction can write: a key that says so is none of ours, and nobody looks for all those pieces. */
+/**
+ * Maximum chunk count in a valid key. No transaction can write this many chunks, so a higher count indicates
+ * corruption.
+ */
 const MAX_CHUNKS = 1_000
 
-/** A whole byte string, and the keys of its pieces. */
+/** A reassembled value and the keys of its chunks. */
 export interface ChunkedValue {
-  /** Of no commit, where the key is none of ours. */
+  /** An all-zero placeholder if the key is invalid. */
   readonly stamp: Tuple.Versionstamp
   readonly keys: ReadonlyArray<Uint8Array>
   readonly bytes: Uint8Array
 }
 
-/** Writes a byte string after all that earlier commits, and this one so far, wrote under the prefix. */
+/**
+ * Appends a value under `prefix`, after the values of earlier commits and those that this transaction has already
+ * appended.
+ */
 export const append = (tx: Attempt, prefix: Uint8Array, bytes: Uint8Array): void => {
   const stamp = Tuple.Versionstamp.incomplete(tx.nextUserVersion() & 0xffff)
   const count = Math.max(1, Math.ceil(bytes.length / CHUNK_BYTES))
@@ -31,8 +37,9 @@ export const append = (tx: Attempt, prefix: Uint8Array, bytes: Uint8Array): void
 }
 
 /**
- * The whole byte strings among rows, at most `limit`. `isEnd` says that no rows follow: what is not whole by then never
- * will be, and counts as it is. So does a row whose key is none of ours: whoever takes it meets bytes that say nothing.
+ * Reassembles at most `limit` values from rows. `isEnd` means that no more rows follow, so an incomplete value can
+ * never be completed. Each chunk of such a value, and each row with an invalid key, is returned as a separate value,
+ * which the caller will fail to decode.
  */
 export const assemble = (
   prefix: Uint8Array,
@@ -70,7 +77,7 @@ const decodeKey = (prefix: Uint8Array, key: Uint8Array): ChunkKey => {
       return { stamp, index, count }
     }
   } catch {
-    // a key that this library did not write
+    // The key is not a valid tuple.
   }
   return INVALID_KEY
 }
@@ -89,28 +96,28 @@ const hasAllChunks = (prefix: Uint8Array, rows: ReadonlyArray<KeyValue>, offset:
   return true
 }
 
-/** What is wrong with what `assemble` gave as whole, if something is. */
+/** Describes the corruption in a value returned by `assemble`, or returns `undefined` if the value is intact. */
 export const findProblem = (prefix: Uint8Array, { keys, stamp }: ChunkedValue): string | undefined => {
-  if (stamp === INVALID_KEY.stamp) return "its key is none"
+  if (stamp === INVALID_KEY.stamp) return "its key is invalid"
   const { index, count } = decodeKey(prefix, keys[0]!)
   return index === 0 && count === keys.length
     ? undefined
-    : `piece ${index + 1} of ${count} is there, and not all of the others`
+    : `chunk ${index + 1} of ${count} exists, but other chunks are missing`
 }
 
-/** The name of a versionstamp in texts: 20 digits for the commit and 4 for the place in it. */
+/** Formats a versionstamp as hexadecimal: 20 digits for the commit and 4 for the user version. */
 export const formatStamp = (stamp: Tuple.Versionstamp): string =>
   Bytes.toHex(stamp.bytes) + stamp.userVersion.toString(16).padStart(4, "0")
 
 const INVALID_KEY_ID_PREFIX = "key-"
 
-/** The name of a byte string under a prefix: its versionstamp's, or its key where that is none of ours. */
+/** Returns the id of a value: its formatted versionstamp, or `key-` and the hexadecimal key if the key is invalid. */
 export const formatId = (prefix: Uint8Array, { keys, stamp }: ChunkedValue): string =>
   stamp === INVALID_KEY.stamp
     ? INVALID_KEY_ID_PREFIX + Buffer.from(keys[0]!.subarray(prefix.length)).toString("hex")
     : formatStamp(stamp)
 
-/** The keys that a name stands for under a prefix; `undefined` when the text is no name. */
+/** Returns the key range of the value with this id, or `undefined` if the id is malformed. */
 export const rangeForId = (prefix: Uint8Array, id: string): Tuple.KeyRange | undefined => {
   if (id.startsWith(INVALID_KEY_ID_PREFIX)) {
     const hex = id.slice(INVALID_KEY_ID_PREFIX.length)
@@ -121,7 +128,7 @@ export const rangeForId = (prefix: Uint8Array, id: string): Tuple.KeyRange | und
   return Ranges.subtree(Tuple.pack([stamp], prefix))
 }
 
-/** The versionstamp of its name, or `undefined` when the text is none; the one of no commit is none. */
+/** Parses the output of `formatStamp`. Returns `undefined` for malformed input and for an incomplete versionstamp. */
 const parseStamp = (text: string): Tuple.Versionstamp | undefined =>
   /^(?!f{20})[0-9a-f]{24}$/.test(text)
     ? new Tuple.Versionstamp(new Uint8Array(Buffer.from(text.slice(0, 20), "hex")), Number.parseInt(text.slice(20), 16))

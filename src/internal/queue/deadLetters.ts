@@ -1,9 +1,9 @@
 /**
- * Dead letters on the keys where they lie: messages whose handling failed as often as the threshold says, kept until an
- * operator requeues or deletes them.
+ * Storage of dead letters: messages that reached the dead-letter threshold. They stay until an operator requeues or
+ * removes them.
  *
- * A row is `[format, attempts, millis, cause, message]` as MessagePack. It is written under the versionstamp of the
- * commit that took the message off the queue, so that they are listed in the order in which they died.
+ * A row is the MessagePack array `[format, attempts, millis, cause, message]`. Its key is the versionstamp of the
+ * commit that removed the message from the queue, so rows are listed in the order in which they were dead-lettered.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -19,9 +19,9 @@ import * as Queue from "./queue.ts"
 
 const FORMAT = 1
 
-/** A dead letter as it lies in the store. */
+/** A stored dead letter. */
 export interface DeadLetterRow {
-  /** Its name: tells it from every other one of its queue. */
+  /** Unique within the queue. */
   readonly id: string
   readonly attempts: number
   readonly millis: number
@@ -29,7 +29,7 @@ export interface DeadLetterRow {
   readonly message: Uint8Array
 }
 
-/** Writes a dead letter; taking the message off the queue is the caller's. */
+/** Writes a dead letter. The caller must remove the message from the queue. */
 export const write = (
   tx: Attempt,
   keys: QueueKeys,
@@ -44,7 +44,7 @@ export const write = (
   tx.add(keys.deadCount, Counters.PLUS_ONE)
 }
 
-/** What the bytes of a row say, unless they are damaged. */
+/** Decodes a row. Returns `undefined` if the row is corrupt. */
 export const decode = (bytes: Uint8Array): Omit<DeadLetterRow, "id"> | undefined => {
   const data = Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data) || data[0] !== FORMAT) return undefined
@@ -59,16 +59,16 @@ const toRow = (keys: QueueKeys, value: Chunks.ChunkedValue): DeadLetterRow => ({
   ...decode(value.bytes) ?? {
     attempts: 0,
     millis: 0,
-    cause: "this row cannot be read: delete it",
+    cause: "this dead letter is corrupt and cannot be decoded. Remove it",
     message: new Uint8Array(value.bytes)
   }
 })
 
-/** Whether a text can be the name of a dead letter. */
+/** Returns whether a value is a well-formed dead letter id. */
 export const isId = (keys: QueueKeys, id: unknown): id is string =>
   typeof id === "string" && Chunks.rangeForId(keys.dead, id) !== undefined
 
-/** The first dead letters, oldest first, after the one with a name if it is given. */
+/** Returns at most `limit` dead letters, oldest first, starting after the id `after` if it is given. */
 export const peek = (
   tx: Attempt,
   keys: QueueKeys,
@@ -98,7 +98,7 @@ const find = (
   )
 }
 
-/** Takes a dead letter out. Succeeds with it, or with `undefined` when there is none of that name. */
+/** Removes a dead letter and returns it. Returns `undefined` if the id does not exist. */
 export const remove = (
   tx: Attempt,
   keys: QueueKeys,
@@ -108,7 +108,8 @@ export const remove = (
     if (value === undefined) return Effect.undefined
     for (const key of value.keys) tx.clear(key)
     const { begin, end } = Tuple.range([], keys.dead)
-    // The counter goes with the last one. Reading the counter instead would conflict with every new dead letter.
+    // Delete the counter with the last dead letter. Reading the counter instead would conflict with every new dead
+    // letter.
     return Effect.map(tx.getRange(begin, end, { limit: 1 }), (others) => {
       if (others.length === 0) tx.clear(keys.deadCount)
       else tx.add(keys.deadCount, Counters.MINUS_ONE)
@@ -116,7 +117,7 @@ export const remove = (
     })
   })
 
-/** Puts a dead letter back at the end of the queue, with no attempts behind it. */
+/** Moves a dead letter to the end of the queue and resets its delivery attempts. Returns whether the id existed. */
 export const requeue = (tx: Attempt, keys: QueueKeys, id: string): Effect.Effect<boolean> =>
   Effect.map(remove(tx, keys, id), (row) => {
     if (row === undefined) return false

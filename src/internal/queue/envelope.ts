@@ -1,6 +1,7 @@
 /**
- * A message in the queue: `[format, tag, payload, caller, trace, millis, id, timer, key, checkedWith]` as MessagePack.
- * Decoders refuse what they do not know with a problem: bytes in a store can be damaged.
+ * The encoding of a queued message: the MessagePack array `[format, tag, payload, caller, trace, millis, id, timer,
+ * key, checkedWith]`. Stored bytes can be corrupt, so `decode` validates them and describes the problem instead of
+ * throwing.
  */
 import * as Result from "effect/Result"
 import { packData, packValue, type Problem, unpackValue } from "../encoding/codec.ts"
@@ -9,39 +10,41 @@ import { INSTANCE_BYTES, isTime } from "../tenant/limits.ts"
 
 const FORMAT = 1
 
-/** Where a call's answer goes: the waiting layer, the call's number there, and when it was made. */
+/** The reply address of a call: the caller's tenant layer, the call's id in that layer, and the time of the call. */
 export interface Caller {
   readonly instance: Uint8Array
   readonly id: number
   readonly millis: number
 }
 
-/** A message as it is queued; the payload is plain data. */
+/** A queued message. The payload is already encoded by its schema. */
 export interface Envelope {
   readonly tag: string
   readonly payload: unknown
   readonly caller: Caller | undefined
-  /** The span that it was sent in. */
+  /** The sender's span. */
   readonly trace: TraceContext | undefined
-  /** When it was sent, by its sender's clock; 0 where that cannot be read. */
+  /** Send time by the sender's clock, or 0 if the stored value is invalid. */
   readonly millis: number
-  /** The id that it had when it was first queued, of a message that was put back. */
+  /** The original id of a message that was requeued. */
   readonly id?: string | undefined
   /**
-   * The timer that sent it, and the time that it was sent for. The mark is that of the timer's setting, as long as nobody
-   * has begun to handle the message.
+   * The timer that sent the message, and its due time. `generation` identifies the setting of the timer, and is cleared
+   * once handling has begun.
    */
   readonly timer?: { readonly id: string; readonly due: number; readonly generation: Uint8Array | undefined } | undefined
-  /** What tells it from every other message of its server that means something else. */
+  /** The idempotency key. */
   readonly key?: string | undefined
-  /** For a message that was cast without its definition: the checksum of the description that its payload matched. */
+  /**
+   * For a message that was cast without its definition: the checksum of the schema description that validated the
+   * payload.
+   */
   readonly checkedWith?: number | undefined
 }
 
-/** A key stands in keys of the store. */
+/** Maximum size in bytes of an idempotency key, which becomes part of store keys. */
 export const MAX_IDEMPOTENCY_KEY_BYTES = 256
 
-/** Whether a value can be the key of a message. */
 export const isIdempotencyKey = (value: unknown): value is string =>
   typeof value === "string" && value !== "" && value.isWellFormed() && Buffer.byteLength(value) <= MAX_IDEMPOTENCY_KEY_BYTES
 
@@ -60,32 +63,35 @@ const toArray = (
   checkedWith ?? null
 ]
 
-/** The bytes of a message, or what cannot be kept of its payload. */
+/** Encodes a message. Fails with the path and the reason if part of the payload cannot be stored. */
 export const tryEncode = (envelope: Envelope): Result.Result<Uint8Array, Problem> =>
   Result.mapError(packData(toArray(envelope)), ({ field, problem }) => ({ field: field.replace(/^2\.?/, ""), problem }))
 
-/** The bytes of a message whose payload is known to be kept. */
+/** Encodes a message whose payload is known to be storable. */
 export const encode = (envelope: Envelope): Uint8Array => packValue(toArray(envelope))
 
-/** A message that leaves its place in the queue takes its id with it. */
+/**
+ * Stores `id` in the envelope unless it already has one, so that the message keeps its id after it leaves its queue
+ * position.
+ */
 export const withId = (bytes: Uint8Array, id: string): Uint8Array =>
   Result.match(decode(bytes), {
-    // what cannot be read needs no id: nobody will ever handle it
+    // An undecodable message is never handled, so it needs no id.
     onFailure: () => bytes,
     onSuccess: (envelope) => envelope.id === undefined ? encode({ ...envelope, id }) : bytes
   })
 
-/** The message of bytes, or what is wrong with them. */
+/** Decodes a message, or fails with a description of the problem. */
 export const decode = (bytes: Uint8Array): Result.Result<Envelope, string> =>
   Result.flatMap(unpackValue(bytes), (data): Result.Result<Envelope, string> => {
-    if (!Array.isArray(data) || data[0] !== FORMAT) return Result.fail("not a message")
+    if (!Array.isArray(data) || data[0] !== FORMAT) return Result.fail("the value is not a message envelope")
     const [, tag, rawPayload, caller, trace, rawMillis, rawId, rawTimer, rawKey, checksum] = data as Array<unknown>
     const payload = rawPayload ?? null
     const id = typeof rawId === "string" ? rawId : undefined
     const millis = isSafeInteger(rawMillis) ? rawMillis : 0
     const timer = decodeTimer(rawTimer)
     const key = isIdempotencyKey(rawKey) ? rawKey : undefined
-    if (typeof tag !== "string") return Result.fail("a message without a name")
+    if (typeof tag !== "string") return Result.fail("the message has no tag")
     if (caller === null || caller === undefined) {
       const checkedWith = isSafeInteger(checksum) ? checksum : undefined
       return Result.succeed({
@@ -100,12 +106,12 @@ export const decode = (bytes: Uint8Array): Result.Result<Envelope, string> =>
         checkedWith
       })
     }
-    if (!Array.isArray(caller)) return Result.fail("a message with an unknown caller")
+    if (!Array.isArray(caller)) return Result.fail("the message has an invalid caller")
     const [instance, callId, callMillis] = caller as Array<unknown>
-    // a longer one has no key under which to answer it
+    // An oversized layer id would not fit in a reply key.
     const isInstance = instance instanceof Uint8Array && instance.length === INSTANCE_BYTES
     if (!isInstance || !isSafeInteger(callId) || !isSafeInteger(callMillis)) {
-      return Result.fail("a message with an unknown caller")
+      return Result.fail("the message has an invalid caller")
     }
     return Result.succeed({
       tag,
@@ -126,7 +132,10 @@ const decodeTimer = (data: unknown): Envelope["timer"] => {
   return { id, due, generation: generation instanceof Uint8Array ? generation : undefined }
 }
 
-/** A message whose handling has begun leaves its place in the queue: it counts from now on, whatever becomes of its timer. */
+/**
+ * Clears the timer generation of a message whose handling has begun. Cancelling or resetting the timer then no longer
+ * discards it.
+ */
 export const detachFromTimer = (bytes: Uint8Array): Uint8Array => {
   const envelope = Result.getOrUndefined(decode(bytes))
   return envelope?.timer === undefined ? bytes : encode({ ...envelope, timer: { ...envelope.timer, generation: undefined } })

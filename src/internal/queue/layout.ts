@@ -1,41 +1,42 @@
-/** Where a queue lies: the part of a server's keys that its messages and dead letters use. */
+/** The keys of a server's queue and dead letters, and the opaque reference through which `DgenQueue` finds them. */
 import type * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import type { KeyRange } from "../../Tuple.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 
 export interface QueueKeys {
-  /** Items: `<versionstamp> <piece> <pieces>`. */
+  /** Prefix of the items. The rest of a key is `<versionstamp> <chunk index> <chunk count>`. */
   readonly items: Uint8Array
   readonly allItems: KeyRange
-  /** Counters of what was pushed and what was taken. */
+  /** Counters of enqueued and dequeued messages. */
   readonly push: Uint8Array
   readonly pop: Uint8Array
-  /** Dead letters: `<versionstamp> <piece> <pieces>`, and the counter of them. */
+  /** Prefix of the dead letters, whose keys have the same form as those of items, and their counter. */
   readonly dead: Uint8Array
   readonly deadCount: Uint8Array
-  /** How many messages were taken off the queue and still belong to it, by snapshot; absent where there are none ever. */
+  /**
+   * Counts messages that were dequeued but still belong to the queue, such as that of a locked handler. Uses a snapshot
+   * read. Absent if the queue never has such messages.
+   */
   readonly countDetached?: (tx: Attempt) => Effect.Effect<number>
-  /** Runs after something other than the queue's consumer has taken messages. */
+  /** Runs after messages were dequeued by code other than the queue's consumer. */
   readonly afterConsume: (tx: Attempt) => Effect.Effect<void>
-  /** Wakes who takes messages, with the commit of a push. */
+  /** Notifies the queue's consumers when the transaction commits. */
   readonly notify: (tx: Attempt) => void
 }
 
 const TypeId = "~effect-dgen/DgenQueue"
 const RedactId = "~effect-dgen/DgenQueue/redact"
 
-/** A queue by where it lies in a tenant. */
+/** A reference to a queue, which resolves to its keys in any tenant. */
 export interface QueueRef {
   readonly [TypeId]: (tenantPrefix: Uint8Array) => QueueKeys
-  /** The payload of a message as it may be shown: with what is redacted hidden. */
   readonly [RedactId]: RedactPayload
 }
 
-/** A payload as it may be shown. */
+/** Returns a payload with its `Redacted` parts hidden, for display. */
 export type RedactPayload = (tag: string | undefined, payload: unknown) => unknown
 
-/** A queue from where it lies. */
 export const makeQueueRef = (keys: (tenantPrefix: Uint8Array) => QueueKeys, redact: RedactPayload): QueueRef => ({
   [TypeId]: keys,
   [RedactId]: redact

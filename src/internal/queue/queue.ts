@@ -1,10 +1,13 @@
 /**
- * The operations of a queue on the keys where it lies. `DgenQueue` is what users see of it.
+ * Storage operations of a durable queue. `DgenQueue` is the public API.
  *
- * 1. An item is its message with a header: how often handling it has failed, and, where a consumer could not read it, since
- *    when. A change of it rewrites the first piece alone, so that the item keeps its place.
- * 2. Pushes touch no key that a consumer reads for conflict; counters change by atomic additions.
- * 3. Items are cleared key by key: clearing their range would drop what the same transaction pushes (rule R4).
+ * 1. An item is a header followed by the message. The header holds the number of failed delivery attempts and, for an
+ *    undecodable message, the time at which a consumer first saw it. A header update rewrites only the first chunk, so
+ *    the item keeps its position.
+ * 2. Enqueuing does not conflict with consumers: it writes no key on which they have a read conflict, and counters are
+ *    updated with atomic adds.
+ * 3. Items are cleared key by key. Clearing their range would also drop items that the same transaction enqueues (rule
+ *    R4).
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../Transaction.ts"
@@ -18,7 +21,7 @@ import type { Attempt } from "../transaction/attempt.ts"
 import * as Chunks from "./chunks.ts"
 import type { QueueKeys } from "./layout.ts"
 
-/** The attempts; the highest bit says that the time of the first meeting follows. */
+/** Size in bytes of the attempt count. If its highest bit is set, an 8-byte `firstSeenMillis` follows. */
 const HEADER_BYTES = 4
 
 const FIRST_SEEN_FLAG = 0x8000_0000
@@ -27,11 +30,10 @@ const MAX_ATTEMPTS = FIRST_SEEN_FLAG - 1
 
 const EXTENDED_HEADER_BYTES = HEADER_BYTES + 8
 
-/** An item of a queue. */
 export interface Item extends Chunks.ChunkedValue {
-  /** How often handling it has failed. */
+  /** Number of failed delivery attempts. */
   readonly attempts: number
-  /** When a consumer that cannot read it first met it, if that has happened. */
+  /** The time at which a consumer first failed to decode the message, if that has happened. */
   readonly firstSeenMillis: number | undefined
   /** The message without its header. */
   readonly message: Uint8Array
@@ -43,7 +45,7 @@ interface Header {
   readonly bytes: number
 }
 
-/** The header of bytes; those that nobody pushed have no room for one. */
+/** Decodes an item's header. A corrupt value that is too short for a header is treated as having none. */
 const decodeHeader = (bytes: Uint8Array): Header => {
   if (bytes.length < HEADER_BYTES) return { attempts: 0, firstSeenMillis: undefined, bytes: 0 }
   const first = Bytes.readUint32(bytes, 0)
@@ -75,16 +77,15 @@ const toItem = (value: Chunks.ChunkedValue): Item => {
   }
 }
 
-/** The message of an item's bytes. */
 export const stripHeader = (bytes: Uint8Array): Uint8Array => Bytes.part(bytes, decodeHeader(bytes).bytes)
 
-/** Adds a message at the end, with the attempts that it has behind it. */
+/** Appends a message to the queue. `attempts` is the number of delivery attempts that have already failed. */
 export const push = (tx: Attempt, keys: QueueKeys, message: Uint8Array, attempts = 0): void => {
   Chunks.append(tx, keys.items, withHeader(message, attempts, undefined))
   tx.add(keys.push, Counters.PLUS_ONE)
 }
 
-/** The first items, at most `limit`, from a key on if it is given, by snapshot. */
+/** Returns at most `limit` items from the head of the queue, or from the key `first`. Uses a snapshot read. */
 export const peek = (
   tx: Attempt,
   keys: QueueKeys,
@@ -93,7 +94,10 @@ export const peek = (
 ): Effect.Effect<ReadonlyArray<Item>> =>
   Effect.mapEager(peekChunked(tx, keys.items, limit, first, keys.allItems), (values) => values.map(toItem))
 
-/** The first byte strings under a prefix, from a key on if it is given. */
+/**
+ * Returns at most `limit` chunked values under `prefix`, starting at the key `first` if it is given. Uses a snapshot
+ * read.
+ */
 export const peekChunked = (
   tx: Attempt,
   prefix: Uint8Array,
@@ -106,20 +110,23 @@ export const peekChunked = (
     Effect.flatMapEager(tx.getRange(from, end, { limit: rowLimit, snapshot: true }), (rows) => {
       const isEnd = rows.length < rowLimit
       const items = Chunks.assemble(prefix, rows, limit, isEnd)
-      // a long item can need more rows than were asked for: ask again, for twice as many
+      // A large item can span more rows than were requested. Retry with twice the limit.
       return items.length >= Math.min(limit, 1) || isEnd ? Effect.succeed(items) : scan(rowLimit * 2)
     })
   return scan(limit)
 }
 
-/** Takes items that a `peek` of the same transaction showed: each key is a read conflict, so nobody else takes it. */
+/**
+ * Dequeues items that `peek` returned in the same transaction. Read conflicts prevent two consumers from taking the
+ * same item.
+ */
 export const take = (tx: Attempt, keys: QueueKeys, items: ReadonlyArray<Item>): void => {
   if (items.length === 0) return
   for (const item of items) clearChunked(tx, item)
   tx.add(keys.pop, Counters.amountBytes(items.length))
 }
 
-/** Clears a byte string that was read by snapshot, if nobody else did. */
+/** Clears a value that was read by snapshot, and adds read conflicts so that only one transaction can clear it. */
 export const clearChunked = (tx: Attempt, value: Chunks.ChunkedValue): void => {
   for (const key of value.keys) {
     tx.addReadConflict(Bytes.single(key))
@@ -127,7 +134,7 @@ export const clearChunked = (tx: Attempt, value: Chunks.ChunkedValue): void => {
   }
 }
 
-/** How many messages wait or are kept beside the queue: the difference of two counters, and those, by snapshot. */
+/** Returns the number of queued and detached messages, computed from the counters with snapshot reads. */
 export const length = (tx: Attempt, keys: QueueKeys): Effect.Effect<number> =>
   Effect.map(
     allReads([
@@ -150,21 +157,24 @@ export const clearCountersIfEmpty = (tx: Attempt, keys: QueueKeys): Effect.Effec
     tx.clear(keys.pop)
   })
 
-/** A counter, by snapshot. */
+/** Reads a counter with a snapshot read. */
 export const count = (tx: Attempt, key: Uint8Array): Effect.Effect<number> =>
   Effect.map(tx.get(key, true), Counters.read)
 
 /**
- * Counts one more failure of an item, if the store still has the item as it was seen (rule R12). Succeeds with whether
- * it did.
+ * Increments an item's failed delivery attempts, if the stored item is unchanged since it was read (rule R12). Returns
+ * whether it was updated.
  */
 export const recordFailedAttempt = (tx: Attempt, item: Item): Effect.Effect<boolean> =>
   rewriteHeader(tx, item, item.attempts + 1, item.firstSeenMillis)
 
-/** Writes into an item that a consumer which cannot read it has met it now, if the store still has it as it was seen. */
+/**
+ * Records the current time as `firstSeenMillis` of an undecodable item, if the stored item is unchanged since it was
+ * read.
+ */
 export const recordFirstSeen = (tx: Attempt, item: Item): Effect.Effect<boolean> => rewriteHeader(tx, item, item.attempts, tx.timeMillis)
 
-/** Gives an item another header, if the store still has it as it was seen. Succeeds with whether it has. */
+/** Replaces an item's header, if the stored item is unchanged since it was read. Returns whether it was updated. */
 const rewriteHeader = (
   tx: Attempt,
   item: Item,
@@ -191,6 +201,6 @@ export const remove = (tx: Attempt, keys: QueueKeys): void => {
   for (const key of [keys.push, keys.pop, keys.deadCount]) tx.clear(key)
 }
 
-/** What a transaction effect ends with when its try cannot commit. */
+/** Dies if the attempt has failed and can no longer commit. */
 export const dieIfAborted = (tx: Attempt): Effect.Effect<void, never, Transaction> =>
   tx.failure === undefined ? Effect.void : Effect.die(tx.failure)

@@ -1,24 +1,27 @@
 /**
- * The two times of a process. How long something takes, a lease or a time limit, is measured by the time that passes,
- * which nobody can set. When something is due is said by the clock, which can be set, and which goes on while the machine
- * sleeps though no timer does.
+ * Monotonic time and wall-clock time. Durations, such as leases and timeouts, use monotonic time, which cannot be
+ * adjusted. Due times use the wall clock, which can be adjusted and keeps running while the machine is suspended,
+ * unlike timers.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 
-/** Who waits for a time looks at the clock at least so often: what is due is late by so much at the most. */
+/** Maximum time between two checks of the wall clock. It bounds how late a sleeper wakes after the clock jumps. */
 const CLOCK_POLL_MILLIS = 60_000
 
 /**
- * The time that has passed, in whole milliseconds since some moment of this process: as fine as a timer, so that who sleeps
- * for what is left of a time finds that some of it has passed.
+ * Monotonic time in whole milliseconds since an arbitrary origin. The resolution matches that of timers, so a caller
+ * that sleeps for a remaining duration always observes progress.
  */
 export const monotonicTimeMillis: Effect.Effect<number> = Effect.map(
   Clock.monotonicTimeNanos,
   (nanos) => Number(nanos / 1_000_000n)
 )
 
-/** Ends when the clock shows a time, or is found to have been set back: then what is waited for may be wrong. */
+/**
+ * Sleeps until the wall clock reaches `atMillis`. Returns early if the clock moves backwards, because the deadline may
+ * then be wrong.
+ */
 export const sleepUntil = (atMillis: number): Effect.Effect<void> => sleepUntilLoop(atMillis, -Infinity)
 
 const sleepUntilLoop = (atMillis: number, previousMillis: number): Effect.Effect<void> =>

@@ -1,12 +1,13 @@
 /**
- * Steps that wait for nothing: reads of a store in this process, the call of a handler. To everybody they are effects like any
- * other; who gets one as it is may take the step on the spot, and spare a fiber the way there and back.
+ * Eager evaluation of synchronous effects, such as reads from an in-process store and handler calls. An eager effect
+ * behaves like any other effect. Code that receives one unwrapped can also evaluate it directly and bypass the fiber's
+ * run loop.
  */
 import * as Effect from "effect/Effect"
 import * as Effectable from "effect/Effectable"
 import type * as Exit from "effect/Exit"
 
-/** A class of its own: a field more on one of Effect's costs more than the step. */
+/** A separate class, because adding a field to one of Effect's own objects costs more than running the thunk. */
 class EagerEffect<A, E, R> extends Effectable.Class<A, E, R> {
   readonly #thunk: () => Effect.Effect<A, E, R>
 
@@ -20,20 +21,20 @@ class EagerEffect<A, E, R> extends Effectable.Class<A, E, R> {
   }
 }
 
-/** Like `Effect.suspend`, for a step that needs nothing of a fiber. */
+/** Like `Effect.suspend`, but `evaluateEager` can run the thunk outside a fiber. */
 export const suspendEager = <A, E, R>(thunk: () => Effect.Effect<A, E, R>): Effect.Effect<A, E, R> => new EagerEffect(thunk)
 
-/** What is left of an effect after its step, if it is an immediate one: mostly an exit. Any other is left whole. */
+/** Runs the thunk of an eager effect and returns its result, usually an `Exit`. Returns any other effect unchanged. */
 export const evaluateEager = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
   effect instanceof EagerEffect ? (effect as EagerEffect<A, E, R>).asEffect() : effect
 
-/** Whether a read has its value already. */
+/** Returns whether an effect is already a successful `Exit`. */
 export const isResolved = <A, E>(read: Effect.Effect<A, E>): read is Exit.Success<A> =>
   (read as Partial<Exit.Exit<A, E>>)._tag === "Success"
 
 type ReadResults<Reads> = { -readonly [K in keyof Reads]: Effect.Success<Reads[K]> }
 
-/** The values of reads: those that have to travel do so side by side, and those that are there need no fiber. */
+/** Collects the results of several reads. Pending reads run concurrently, and resolved reads need no fiber. */
 export const allReads = <const Reads extends ReadonlyArray<Effect.Effect<unknown>>>(
   reads: Reads
 ): Effect.Effect<ReadResults<Reads>> => {

@@ -1,9 +1,8 @@
 /**
- * Who stays for a moment, in the order of their coming. A `Set` that lasts makes new tables again and again for them, and its
- * earlier tables keep who has left from the quick collections, with all that he holds.
+ * A doubly linked list for short-lived entries, in insertion order. A long-lived `Set` rehashes often, and its old
+ * tables keep removed entries, and everything they reference, alive through V8's minor collections.
  */
 
-/** Where somebody stands. */
 export interface ListNode<A> {
   readonly value: A
   previous: ListNode<A> | undefined
@@ -18,7 +17,7 @@ export class LinkedList<A> {
     return this.#first?.value
   }
 
-  /** All who stand in it now. */
+  /** A copy of the current values, in order. */
   get values(): ReadonlyArray<A> {
     const values: Array<A> = []
     for (let node = this.#first; node !== undefined; node = node.next) values.push(node.value)
@@ -32,7 +31,7 @@ export class LinkedList<A> {
     return this.#last = node
   }
 
-  /** Gives whether he stood in it. */
+  /** Removes a node and returns whether it was in the list. */
   remove(node: ListNode<A> | undefined): boolean {
     if (node === undefined || (node.previous === undefined && node !== this.#first)) return false
     if (node.previous === undefined) this.#first = node.next

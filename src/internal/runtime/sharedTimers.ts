@@ -1,11 +1,11 @@
 /**
- * Times that very many wait for: those of one moment share a timer, so that ten thousand idle servers cost some dozens of
- * them, and nothing of a fiber each.
+ * Coalesces timeouts that have the same deadline into one timer. Ten thousand idle servers then need a few dozen timers
+ * and no fibers.
  *
- * Owner: one set of alarms a clock, as long as the clock lives. A moment's timer ends with the last one who waits for it.
+ * Owner: each `Clock` has one map of timers for its lifetime. A timer is cancelled when its last callback is removed.
  *
- * 1. Who set an alarm and did not cancel it is called once, no earlier than the moment that was asked for.
- * 2. A moment without waiters keeps no timer, so an idle process can end.
+ * 1. A callback that is not cancelled is called once, and not before its rounded deadline.
+ * 2. A deadline without callbacks has no timer, so an idle process can exit.
  */
 import type * as Clock from "effect/Clock"
 import type * as Context from "effect/Context"
@@ -19,20 +19,20 @@ interface SharedTimer {
   readonly cancel: () => void
 }
 
-/** The spread of an alarm that shares its timer with those of the same millisecond alone. */
+/** The resolution that disables rounding: only timeouts that are due in the same millisecond share a timer. */
 export const EXACT = 1
 
-/** Node's timers take no more. */
+/** Maximum delay that Node's `setTimeout` accepts. */
 const MAX_TIMEOUT_MILLIS = 2 ** 31 - 1
 
 const NANOS_PER_MILLI = 1_000_000n
 
-/** Moments by the millisecond of the clock that never jumps. */
+/** Timers by deadline, in milliseconds of monotonic time. */
 type TimersByDeadline = Map<number, SharedTimer>
 
 const timersByClock = new WeakMap<Clock.Clock, TimersByDeadline>()
 
-/** The moment in `delayMillis`, or up to `spreadMillis` earlier, where others may wait already. */
+/** Returns the deadline, rounded down to a multiple of `resolutionMillis` but not earlier than now. */
 const toDeadline = (nowMillis: number, delayMillis: number, resolutionMillis: number): number =>
   resolutionMillis <= EXACT
     ? nowMillis + delayMillis
@@ -48,21 +48,24 @@ const startTimer = (
   const callbacks = new Set<() => void>()
   const fire = () => {
     timers.delete(deadlineMillis)
-    // nobody waits in vain because another's call throws
+    // A callback that throws must not prevent the others from running.
     for (const callback of callbacks) tryOr(callback, undefined)
   }
-  // most are cancelled at once, and a fiber would cost more than the call that it is for
+  // Most timeouts are cancelled almost immediately, and a fiber would cost more than the call that they guard.
   if (clock === systemClock && millis <= MAX_TIMEOUT_MILLIS) {
     // @effect-diagnostics-next-line globalTimers:off
     const timer = setTimeout(fire, millis)
-    // Node keeps its list of such timers when the last one held nothing alive, and the next call needs it
+    // If the last timer of a duration is unreferenced, Node keeps its internal timer list, which the next call reuses.
     return { callbacks, cancel: () => clearTimeout(timer.unref()) }
   }
   const fiber = Effect.runForkWith(context)(Effect.map(clock.sleep(Duration.millis(millis)), fire))
   return { callbacks, cancel: () => fiber.interruptUnsafe() }
 }
 
-/** Calls back in `delayMillis`, or up to `spreadMillis` earlier together with others; what it returns cancels that. */
+/**
+ * Calls `callback` after `delayMillis`, or up to `resolutionMillis` earlier. Returns a function that cancels the
+ * timeout.
+ */
 export const setSharedTimeout = (
   clock: Clock.Clock,
   context: Context.Context<never>,

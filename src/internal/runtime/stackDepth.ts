@@ -1,16 +1,18 @@
 /**
- * A fiber that is woken or begun runs on the stack of who did that. On a store that commits at once it may wake the next one
- * before it has waited for anything, so servers that pass a message on would use the stack up.
+ * Guards against stack overflow. A fiber that is started or resumed runs on the stack of the code that woke it. On a
+ * store that commits synchronously, that fiber can wake another one without ever suspending, so a chain of servers that
+ * forward a message would overflow the stack.
  *
- * Owner: one count a process, like the stack. It depends on no clock: a test's runs stay alike.
+ * Owner: one counter per process, like the stack itself. It does not depend on a clock, so test runs stay
+ * deterministic.
  */
 
-/** About a quarter of what Node's stack has room for. */
+/** Maximum nesting depth. It corresponds to about a quarter of Node's stack. */
 const MAX_DEPTH = 100
 
 let depth = 0
 
-/** Runs what may run other fibers. */
+/** Runs a function that may resume other fibers synchronously, and counts it towards the nesting depth. */
 export const trackStackDepth = (run: () => unknown): void => {
   depth++
   try {
@@ -20,5 +22,5 @@ export const trackStackDepth = (run: () => unknown): void => {
   }
 }
 
-/** Whether who has more to do should yield first, and go on with an empty stack. */
+/** Returns whether the current fiber should yield, so that it continues on an empty stack. */
 export const isStackDeep = (): boolean => depth >= MAX_DEPTH

@@ -1,27 +1,30 @@
 /**
- * Turns of the event loop. A transaction on a store of this process waits for nothing outside, so fibers that run one after
- * the other would keep timers and sockets waiting for as long as there is work.
+ * Cooperative time slicing of the event loop. Transactions on an in-process store need not wait for I/O, so busy fibers
+ * could starve timers and sockets indefinitely.
  *
- * Owner: one a process, like the event loop. A turn begins with the first transaction that asks after the loop went round.
+ * Owner: one instance per process, like the event loop. A time slice starts with the first check in an event loop
+ * iteration.
  *
- * 1. When a turn has lasted `TURN_MILLIS`, whoever begins a transaction, or the next message of a batch, waits until the
- *    loop has gone round. So timers and sockets are late by a turn and one handler at the most.
- * 2. Who waits goes on in the order in which he came, as many as one turn has room for, and one at least. Whoever comes
- *    while others wait stands behind them.
- * 3. Under a clock that is not the machine's (a test's, a simulation's) nobody waits: what a run does must not depend on
- *    the machine.
+ * 1. After `TIME_SLICE_MILLIS`, a fiber that is about to start a transaction, or the next message of a batch, waits for
+ *    the next iteration. Timers and sockets are therefore delayed by at most one time slice plus one handler.
+ * 2. Waiters resume in FIFO order: as many as fit in one time slice, and at least one. New arrivals queue behind them.
+ * 3. Time slicing is disabled under a test or simulation clock, because those runs must not depend on the machine's
+ *    speed.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 
-/** With a handler, the writing of its commits and a collection of garbage behind it, below the 50 that nobody notices. */
+/**
+ * Length of a time slice. With one more handler, its commits and a garbage collection, a stall stays below a noticeable
+ * 50 ms.
+ */
 const TIME_SLICE_MILLIS = 10
 
-/** The clock that programs have unless a test or a simulation gives them another. */
+/** Effect's default clock. Tests and simulations provide a different one. */
 export const systemClock = Context.get(Context.empty(), Clock.Clock)
 
-/** Milliseconds, with their fractions, by which a clock measures how long something takes. */
+/** Returns the clock's monotonic time in fractional milliseconds. */
 export const monotonicMillis = (clock: Clock.Clock): number =>
   clock === systemClock ? performance.now() : Number(clock.monotonicTimeNanosUnsafe()) / 1_000_000
 
@@ -30,7 +33,7 @@ class TimeSlicer {
   readonly #waiters = new Set<() => void>()
   #isScheduled = false
 
-  /** Ends when the loop has gone round, and those who came earlier have had their turn. */
+  /** Completes in a later event loop iteration, after all earlier waiters have resumed. */
   readonly next: Effect.Effect<void> = Effect.callback((resume) => {
     const waiter = () => resume(Effect.void)
     this.#waiters.add(waiter)
@@ -38,7 +41,7 @@ class TimeSlicer {
     return Effect.sync(() => this.#waiters.delete(waiter))
   })
 
-  /** Whether the turn has lasted too long, or others wait (1, 2). */
+  /** Returns whether the time slice is used up or other fibers are waiting (invariants 1 and 2). */
   isOver(): boolean {
     const now = performance.now()
     if (this.#startMillis === undefined) {
@@ -72,11 +75,10 @@ class TimeSlicer {
 
 const slicer = new TimeSlicer()
 
-/** Whether whoever has more to do should wait for `nextTurn` first. */
+/** Returns whether the caller should wait for `nextTimeSlice` before it does more work. */
 export const isTimeSliceOver = (clock: Clock.Clock): boolean => clock === systemClock && slicer.isOver()
 
-/** Ends when the event loop has gone round, and those who came earlier have had their turn. */
+/** Completes in a later event loop iteration, after all earlier waiters have resumed. */
 export const nextTimeSlice: Effect.Effect<void> = slicer.next
 
-/** Lets the event loop go round, if this turn has lasted long enough. */
 export const yieldIfTimeSliceOver: Effect.Effect<void> = Clock.clockWith((clock) => isTimeSliceOver(clock) ? slicer.next : Effect.void)

@@ -1,6 +1,7 @@
 /**
- * Steps that take something, which must be given back. A busy fiber yields between any two operations and may be interrupted there:
- * also between a step and the effect that it returns, whose finalizer then never runs. So the finalizer is there before the step.
+ * Interruption-safe acquisition of a resource in a synchronous function. A busy fiber can yield, and be interrupted,
+ * between any two operations. If that happens between the function and the effect it returns, a finalizer attached to
+ * that effect never runs. `withFinalizer` therefore installs the exit handler before it calls the function.
  */
 import * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
@@ -8,7 +9,10 @@ import type * as Fiber from "effect/Fiber"
 
 type Finalizer = (exit: Exit.Exit<unknown, unknown>) => Effect.Effect<void> | undefined
 
-/** Like `Effect.withFiber`; what the step hands to `atEnd` runs however its effect ends, even if that never begins. */
+/**
+ * Like `Effect.withFiber`, but the finalizer passed to `setFinalizer` always runs, even if the returned effect never
+ * starts.
+ */
 export const withFinalizer = <A, E, R>(
   acquire: (setFinalizer: (finalizer: Finalizer) => void, fiber: Fiber.Fiber<unknown, unknown>) => Effect.Effect<A, E, R>
 ): Effect.Effect<A, E, R> =>

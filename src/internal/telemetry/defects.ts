@@ -1,6 +1,6 @@
 /**
- * What must not end in silence: background work that fails in a way that nobody foresaw, and hooks of commits that throw,
- * are logged and counted, and the work goes on.
+ * Reporting of internal errors, and containment of defects in application code. When background work fails unexpectedly
+ * or a commit hook throws, the error is logged and counted, and the work continues.
  */
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
@@ -10,11 +10,11 @@ import { logError } from "./logging.ts"
 import { recordMetricSync } from "./metrics.ts"
 
 const counter = Metric.counter("effect_dgen_internal_errors", {
-  description: "Background work that ended as nobody foresaw and began again, and hooks of commits that threw",
+  description: "Unexpected failures of background work, and exceptions thrown by commit hooks",
   incremental: true
 })
 
-/** Where something unforeseen happened: few words, since they name a series of the metric. */
+/** The component in which an internal error occurred. It is the metric's `where` label, so keep the set small. */
 export type InternalErrorSource =
   | "commit_hook"
   | "consumer"
@@ -26,17 +26,18 @@ export type InternalErrorSource =
   | "message"
   | "replies"
 
-/** Adds to a metric; whatever a registry or its attributes throw is theirs alone. */
+/** Updates a metric. Exceptions from the metric registry or its attributes are ignored. */
 export const recordMetric = <A>(metric: Metric.Metric<A, unknown>, value: A): Effect.Effect<void> =>
   Effect.withFiber((fiber) => Effect.sync(() => recordMetricSync(metric, value, fiber.context)))
 
-/** Logs and counts what nobody foresaw. */
+/** Logs an internal error and increments the internal error counter. */
 export const reportInternalError = (where: InternalErrorSource, message: string, detail: unknown): Effect.Effect<void> =>
   Effect.andThen(recordMetric(Metric.withAttributes(counter, { where }), 1), logError(message, detail))
 
 /**
- * Runs a user's effect in a fiber of its own. What is no effect, where a program without types gives one, ends its whole
- * fiber, past all that would handle it: so it ends that one alone, and whoever waits for it sees a failure.
+ * Runs an application effect in a child fiber. Untyped code can supply a value that is not an effect, which terminates
+ * the fiber and bypasses all error handlers. Here only the child fiber terminates, and the caller sees an ordinary
+ * failure.
  */
 export const runInChildFiber = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
   Effect.flatMap(
@@ -45,13 +46,14 @@ export const runInChildFiber = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect
   )
 
 /**
- * What a user's function gives, if it is an effect. Programs without types give other things, promises above all, and some of
- * these throw as soon as they are looked at: past all handlers, if a fiber does it.
+ * Calls an application function and dies with a `TypeError` unless it returns an effect. Untyped code can return other
+ * values, typically promises. Some values throw on property access, which would bypass all error handlers inside the
+ * fiber's run loop.
  */
 export const suspendUserEffect = <A, E, R>(run: () => Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
   Effect.suspend(() => {
     const effect = run()
     return tryOr(() => Effect.isEffect(effect), false)
       ? effect
-      : Effect.die(new TypeError("a handler must return an Effect: wrap a promise with Effect.promise"))
+      : Effect.die(new TypeError("a handler must return an Effect. Wrap a promise with Effect.promise"))
   })

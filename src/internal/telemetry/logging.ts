@@ -1,9 +1,10 @@
 /**
- * What the library logs, and the loggers that it lends to what it runs. Loggers are code of their users: one that
- * throws costs its own line and nothing else.
+ * The library's logging functions, and the guarded loggers that it provides to application code. Loggers are
+ * application code too. If a logger throws, only that log entry is lost.
  *
- * 1. Every line of the library is written here. What it tells of errors is rendered before a logger sees it.
- * 2. A line that its logger cannot take, because of what is in it, is offered to it once more as text.
+ * 1. All of the library's log entries are written here. Errors are sanitized before a logger receives them.
+ * 2. If a logger throws on an entry with structured content, the entry is retried once with that content formatted as
+ *    strings.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -17,7 +18,7 @@ type Loggers = ReadonlySet<Logger.Logger<unknown, unknown>>
 
 type LogEntry = Logger.Options<unknown>
 
-/** The lines of the library: a text, and what it is about. */
+/** These functions log a message with an optional detail: a string, an error or a `Cause`. */
 export const logError = (text: string, detail?: unknown): Effect.Effect<void> => writeLog(Effect.logError, text, detail)
 export const logWarning = (text: string, detail?: unknown): Effect.Effect<void> => writeLog(Effect.logWarning, text, detail)
 export const logDebug = (text: string, detail?: unknown): Effect.Effect<void> => writeLog(Effect.logDebug, text, detail)
@@ -41,19 +42,19 @@ const withGuardedLoggers = (effect: Effect.Effect<void>): Effect.Effect<void> =>
 
 const guardedCache = new WeakMap<Loggers, Loggers>()
 
-/** The same loggers, and whatever they throw is theirs alone. */
+/** Returns wrappers of the loggers that never throw. */
 export const guardedLoggers = (loggers: Loggers): Loggers => {
   let guarded = guardedCache.get(loggers)
   if (guarded === undefined) {
     guarded = new Set(Array.from(loggers, (logger) => Logger.make<unknown, void>((entry) => logSafely(logger, entry))))
     guardedCache.set(loggers, guarded)
-    // what is guarded already is lent on as it is
+    // Guarding an already guarded set returns the same set.
     guardedCache.set(guarded, guarded)
   }
   return guarded
 }
 
-/** Gives a line to a logger (2). */
+/** Passes an entry to a logger, and retries with strings if the logger throws (invariant 2). */
 export const logSafely = (logger: Logger.Logger<unknown, unknown>, entry: LogEntry): void => {
   if (tryLog(logger, entry)) return
   const parts = Array.isArray(entry.message) ? entry.message : [entry.message]
@@ -64,7 +65,7 @@ export const logSafely = (logger: Logger.Logger<unknown, unknown>, entry: LogEnt
 const tryLog = (logger: Logger.Logger<unknown, unknown>, entry: LogEntry): boolean =>
   tryOr(() => {
     const result = logger.log(entry)
-    // a rejection that nobody sees ends the process
+    // An unhandled rejection would terminate the process.
     if (Predicate.isPromiseLike(result)) Promise.resolve(result).catch(() => {})
     return true
   }, false)

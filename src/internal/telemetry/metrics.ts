@@ -1,23 +1,21 @@
-/**
- * How all measurements are added.
- */
+/** Helpers for defining and updating metrics. */
 import type * as Context from "effect/Context"
 import * as Metric from "effect/Metric"
 import { tryOr } from "../diagnostics/formatValue.ts"
 
-/** Adds a measurement; whatever a registry throws is its own. */
+/** Updates a metric synchronously. Exceptions from the metric registry are ignored. */
 export const recordMetricSync = <A>(metric: Metric.Metric<A, unknown>, value: A, context: Context.Context<never>): void =>
   tryOr(() => metric.updateUnsafe(value, context), undefined)
 
 /**
- * A series of a metric, which is made anew for it: a metric remembers the name of the last series alone, and would compute it
- * again with every measurement where two take turns.
+ * Creates one labelled series from its own `Metric` instance. An instance caches only the key of its most recent
+ * series, so two series that share an instance would recompute the key on every update.
  */
 export const series = <Input, State>(
   make: () => Metric.Metric<Input, State>,
   attributes: Metric.Metric.Attributes
 ): Metric.Metric<Input, State> => Metric.withAttributes(make(), attributes)
 
-/** What makes a counter that only grows, for each `series` of it. */
+/** Returns a factory of a monotonic counter, for use with `series`. */
 export const counter = (name: string, description: string) => () =>
   Metric.counter(name, { description, incremental: true })

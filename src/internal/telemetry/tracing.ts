@@ -1,8 +1,8 @@
 /**
- * Spans where somebody looks: the tracer that Effect has of its own shows its spans to nobody, and a span costs as much as
- * a small transaction, so without another tracer there are none.
+ * Creates spans only if the application has installed a tracer. Effect's default tracer exports nothing, and a span
+ * costs as much as a small transaction.
  *
- * Tracers are code of their users: one that throws loses its span, and nothing else.
+ * Tracers are application code. If a tracer throws, only that span is lost.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -11,12 +11,12 @@ import { tryOr } from "../diagnostics/formatValue.ts"
 
 const defaultTracer = Context.get(Context.empty(), Tracer.Tracer)
 
-/** Whether there is a tracer that takes spans. */
+/** Returns whether the application has installed a tracer. */
 export const isTraced = (context: Context.Context<never>): boolean => Context.get(context, Tracer.Tracer) !== defaultTracer
 
 /**
- * Wraps an effect in a span, if there is a tracer that takes it, and tells `began` of the span. What runs in it has the
- * tracer under the same guard.
+ * Runs `effect` in a span if a tracer is installed, and passes the span to `onStart`. The effect runs with the guarded
+ * tracer.
  */
 export const traced = <A, E>(
   effect: Effect.Effect<A, E>,
@@ -36,13 +36,16 @@ export const traced = <A, E>(
     )
   })
 
-/** A span under another one, where that is known: its place says more than that of the fiber that runs it. */
+/**
+ * Returns span options that set `span` as the parent, in place of the fiber's current span. They are empty if `span` is
+ * undefined.
+ */
 export const parentOption = (span: Tracer.AnySpan | undefined): Pick<Tracer.SpanOptions, "parent"> =>
   span === undefined ? {} : { parent: span }
 
 const guardedCache = new WeakMap<Tracer.Tracer, Tracer.Tracer>()
 
-/** The same tracer, whose spans cannot fail what runs in them. */
+/** Returns a wrapper of the tracer whose exceptions cannot fail the traced effect. */
 export const guardedTracer = (tracer: Tracer.Tracer): Tracer.Tracer => {
   if (tracer === defaultTracer) return tracer
   let guarded = guardedCache.get(tracer)
@@ -59,7 +62,10 @@ export const guardedTracer = (tracer: Tracer.Tracer): Tracer.Tracer => {
 
 const GUARDED_METHODS: ReadonlySet<PropertyKey> = new Set(["end", "attribute", "event", "addLinks"])
 
-/** The span itself for whoever knows its class; what it throws when it is read, or when Effect calls it, is guarded. */
+/**
+ * Suppresses exceptions from a span's getters and from the methods that Effect calls. A proxy preserves the span's
+ * class.
+ */
 const guardedSpan = (span: Tracer.Span): Tracer.Span =>
   new Proxy(span, {
     get: (target, key) => {

@@ -1,6 +1,6 @@
 /**
- * What code of users is run with: their loggers and their tracer under guard, so that one that throws fails nothing of
- * what it looks at.
+ * The context in which application code runs. Its loggers and tracer are guarded, so that their exceptions cannot fail
+ * the code that they observe.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -10,7 +10,7 @@ import * as Tracer from "effect/Tracer"
 import { guardedLoggers } from "./logging.ts"
 import { guardedTracer } from "./tracing.ts"
 
-/** The context of a fiber that runs code of users. */
+/** Returns the context with guarded loggers and a guarded tracer. */
 export const guardContext = <R>(context: Context.Context<R>): Context.Context<R> =>
   guardReference(guardReference(context, Logger.CurrentLoggers, guardedLoggers), Tracer.Tracer, guardedTracer)
 
@@ -20,11 +20,13 @@ const guardReference = <R, A>(context: Context.Context<R>, reference: Context.Re
   return wrapped === original ? context : Context.add(context, reference, wrapped)
 }
 
-/** Runs code of users in such a context. */
+/** Runs application code with guarded loggers and a guarded tracer. */
 export const withGuardedContext = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
   Effect.updateContext(effect, (context: Context.Context<R>) => guardContext(context))
 
-/** The context that a layer was built in, for handlers that run later: under guard, and without the span of the building. */
+/**
+ * Captures a layer's context for handlers that run later. Guards the loggers and tracer, and removes the current span.
+ */
 export const captureContext = <R>(context: Context.Context<R>): Context.Context<R> => {
   const services = new Map<string, unknown>(context.mapUnsafe)
   services.delete(Tracer.ParentSpan.key)
@@ -35,7 +37,9 @@ export const captureContext = <R>(context: Context.Context<R>): Context.Context<
   return Context.makeUnsafe<R>(services)
 }
 
-/** Runs a handler with what was captured. Its lines say what both contexts say; of the same name, what the run says. */
+/**
+ * Runs a handler with a captured context. Log annotations are merged, and those of the current fiber take precedence.
+ */
 export const withCapturedContext = <A, E, R>(
   effect: Effect.Effect<A, E, R>,
   services: Context.Context<R>

@@ -1,15 +1,18 @@
 /**
- * Pushes of one tenant layer that come at the same time share a transaction (rule R10).
+ * Batches the concurrent enqueues of one tenant layer into shared transactions (rule R10).
  *
- * Owner: the tenant's layer. A push that finds none under way runs in its caller's fiber; those that come while it runs
- * wait, and go together after it.
+ * Owner: the tenant layer. If no transaction is in flight, an enqueue runs in its caller's fiber. Enqueues that arrive
+ * in the meantime wait, and form the next batch.
  *
- * 1. A push ends when its commit is durable, or with the reason why there is none.
- * 2. Pushes go in the order in which they came.
- * 3. A push that the store refuses for itself fails alone: the others of its transaction run again, one by one.
- * 4. An interrupted push that was not taken yet is never made; one that was is waited for, as any commit.
- * 5. A push that looks before it is made is refused alone; one after another they see what those before them push.
- * 6. When the layer's scope closes, pushes that wait fail, and later ones too.
+ * 1. An enqueue completes when its commit is durable, or fails with the error that prevented the commit.
+ * 2. Enqueues are written in arrival order.
+ * 3. If one enqueue makes the transaction fail, only that enqueue fails: the members of the batch are retried
+ *    individually.
+ * 4. An interrupted enqueue that has not joined a batch is dropped. If it has joined one, the interruption waits for
+ *    the commit.
+ * 5. A failed precheck rejects only its own enqueue. Prechecks run in order, and each sees the writes of earlier
+ *    enqueues.
+ * 6. When the layer's scope closes, waiting and later enqueues fail with `Closed`.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -21,17 +24,19 @@ import type { Attempt } from "../transaction/attempt.ts"
 import { type TransactionTarget, transact } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
 
-/** Pushes that share a transaction: below what a transaction's two bytes for order, and a batch's patience, allow. */
+/**
+ * Maximum number of enqueues per transaction. It keeps latency low and stays below the limit of two-byte user versions.
+ */
 const MAX_BATCH_SIZE = 1_000
 
 const MAX_BATCH_BYTES = 1_000_000
 
-/** Why a push was refused: an error of who looked. */
+/** The error of a failed precheck. */
 interface Rejection {
   readonly _tag: string
 }
 
-/** A push: what it writes, and what it looks at before, if it looks (5). */
+/** One enqueue: its writes, and an optional precheck that can reject it (invariant 5). */
 interface EnqueueRequest {
   readonly write: (tx: Attempt) => void
   readonly precheck: ((tx: Attempt) => Effect.Effect<void, Rejection>) | undefined
@@ -42,7 +47,7 @@ interface Waiter extends EnqueueRequest {
   readonly done: (exit: Exit.Exit<void, BackendError | Rejection>) => void
 }
 
-/** Why each push of a transaction was refused, at the place of those that were. */
+/** The rejected requests of one transaction, with their errors. */
 type Rejections = ReadonlyMap<EnqueueRequest, Rejection>
 
 const NO_REJECTIONS: Rejections = new Map()
@@ -67,7 +72,7 @@ export class EnqueueBatcher {
     })
   }
 
-  /** Makes a push of about so many bytes, unless it is refused when it looks. */
+  /** Runs `write` in a shared transaction unless `precheck` fails. `bytes` is the approximate size of the writes. */
   enqueue<E extends Rejection = never>(
     bytes: number,
     write: EnqueueRequest["write"],
@@ -124,7 +129,7 @@ export class EnqueueBatcher {
     )
   }
 
-  /** The pushes that waited go together. */
+  /** Commits the next batch of waiters in a background fiber, or goes idle if there are none. */
   #startNextBatch(): void {
     if (this.#waiters.length === 0) {
       this.#busy = false
@@ -132,10 +137,10 @@ export class EnqueueBatcher {
     }
     const batch = this.#takeBatch()
     this.#run(Effect.flatMap(Effect.exit(this.#runBatch(batch)), (exit) => {
-      // whoever still waits then must hear of it; those who were told are told nothing more
+      // Fail the remaining waiters. `done` has no effect on a waiter that has already completed.
       if (Exit.isFailure(exit)) { for (const waiter of batch) waiter.done(exit) }
       this.#startNextBatch()
-      return Exit.isSuccess(exit) ? Effect.void : reportInternalError("enqueue", "messages could not be pushed", exit.cause)
+      return Exit.isSuccess(exit) ? Effect.void : reportInternalError("enqueue", "failed to enqueue a batch of messages", exit.cause)
     }))
   }
 
@@ -170,7 +175,7 @@ export class EnqueueBatcher {
   }
 }
 
-/** Writes pushes in their order; those that look are written when they were not refused (5). */
+/** Writes the requests in order, skipping those whose precheck fails (invariant 5). */
 const writeAll = (tx: Attempt, requests: ReadonlyArray<EnqueueRequest>): Effect.Effect<Rejections> => {
   if (requests.every(({ precheck }) => precheck === undefined)) {
     for (const { write } of requests) write(tx)
@@ -189,16 +194,16 @@ const writeAll = (tx: Attempt, requests: ReadonlyArray<EnqueueRequest>): Effect.
   )
 }
 
-/** What a push ended with in a transaction that committed. */
+/** Returns the result of one request in a committed transaction. */
 const resultFor = (rejections: Rejections, request: EnqueueRequest): Exit.Exit<void, Rejection> => {
   const rejection = rejections.get(request)
   return rejection === undefined ? Exit.void : Exit.fail(rejection)
 }
 
 const closedError = (): BackendError =>
-  new BackendError({ reason: new Closed({ message: "the scope of the tenant's layer is closed" }) })
+  new BackendError({ reason: new Closed({ message: "the tenant layer's scope is closed" }) })
 
-/** Whether a failure is the store's, and no push's own (3). */
+/** Returns whether a failure comes from the store and not from an individual request (invariant 3). */
 const isStoreFailure = (exit: Exit.Failure<unknown, BackendError>): boolean =>
   exit.cause.reasons.some((reason) =>
     reason._tag === "Fail" && (reason.error.isRetryable || reason.error.isMaybeCommitted)

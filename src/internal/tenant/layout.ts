@@ -1,19 +1,20 @@
 /**
- * Where things lie under a tenant's prefix. A user's keys and the library's lie in two subspaces that cannot meet
- * (rule R6): whatever tuple a user packs, its key begins with `USER`.
+ * The key layout of a tenant. The application's keys and the library's keys are in disjoint keyspaces (rule R6): every
+ * key that the application writes begins with `USER`.
  *
  * ```
- * (the prefix itself)                        on FoundationDB, the format version, see backend/foundationdb/formatMarker.ts
- * USER    <tuple>                            a user's keys
- * LIBRARY "p" <layer> "beat"                 a layer's sign of life, see processHeartbeat.ts
- * LIBRARY "p" <layer> "slot" <n>             slots of the retry loop
- * LIBRARY "p" <layer> "answer" ... / "bell"  answers on their way to the layer, see pendingReplies.ts
- * LIBRARY "copy"                             how far an unfinished copy into the tenant has come, see tools/cli/copy.ts
- * LIBRARY "h" <layer>                        a host's sign of life, see server/host/membership.ts
- * LIBRARY "d" <name> ...                     indexes of a definition's servers, see server/storage/readyIndex.ts
- * LIBRARY "s" <name> (<tuid>) ...            servers, see server/storage/layout.ts
- * LIBRARY "j" <type> ...                     jobs, see jobs/definition/layout.ts
- * LIBRARY "a" <name> ...                     durable actions of servers, see server/outbox/storage.ts
+ * (the prefix itself)               format version (FoundationDB only)  backend/foundationdb/formatMarker.ts
+ * USER    <tuple>                   the application's keys
+ * LIBRARY "p" <layer> "heartbeat"   heartbeat of a tenant layer         processHeartbeat.ts
+ * LIBRARY "p" <layer> "commit" <n>  commit markers                      transaction/commitMarkers.ts
+ * LIBRARY "p" <layer> "reply" ...   undelivered replies                 pendingReplies.ts
+ * LIBRARY "p" <layer> "watch"       watch key for replies               pendingReplies.ts
+ * LIBRARY "copy"                    progress of an unfinished copy      tools/cli/copy.ts
+ * LIBRARY "h" <layer>               heartbeat of a host                 server/host/membership.ts
+ * LIBRARY "d" <name> ...            indexes of a definition's servers   server/storage/readyIndex.ts
+ * LIBRARY "s" <name> (<tuid>) ...   servers                             server/storage/layout.ts
+ * LIBRARY "j" <type> ...            jobs                                jobs/definition/layout.ts
+ * LIBRARY "a" <name> ...            outboxes of durable actions         server/outbox/storage.ts
  * ```
  */
 import * as Tuple from "../../Tuple.ts"
@@ -22,22 +23,25 @@ import * as Bytes from "../encoding/bytes.ts"
 const USER = Tuple.pack([0])
 const LIBRARY = Tuple.pack([1])
 
-/** The prefix of all of a user's keys. */
+/** Returns the prefix of the application's keys. */
 export const userPrefix = (tenant: Uint8Array): Uint8Array => Bytes.concat(tenant, USER)
 
-/** The prefix of all of the library's keys. */
+/** Returns the prefix of the library's keys. */
 export const libraryPrefix = (tenant: Uint8Array): Uint8Array => Bytes.concat(tenant, LIBRARY)
 
-/** The prefix of what all processes keep in the tenant for themselves. */
+/** Returns the prefix of the per-process keys of all tenant layers. */
 export const processesPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["p"], libraryPrefix(tenant))
 
-/** The prefix of what one process keeps in the tenant. */
+/** Returns the prefix of one tenant layer's heartbeat, commit markers and replies. */
 export const processPrefix = (tenant: Uint8Array, processId: Uint8Array): Uint8Array =>
   Tuple.pack(["p", processId], libraryPrefix(tenant))
 
-/** Where a copy into the tenant keeps how far it has come. */
+/** Returns the key that stores the progress of an unfinished copy into the tenant. */
 export const copyKey = (tenant: Uint8Array): Uint8Array => Tuple.pack(["copy"], libraryPrefix(tenant))
 
-/** Whether a value can be a name in a tenant's path. UTF-8 would turn all lone surrogates into one character. */
+/**
+ * Returns whether a value is a valid element of a tenant path. Lone surrogates are invalid because UTF-8 encodes them
+ * all alike.
+ */
 export const isPathName = (name: unknown): name is string =>
   typeof name === "string" && name !== "" && name.isWellFormed()

@@ -1,25 +1,29 @@
 /**
- * Hosts, workers and schedules do not outlive their tenant's layer, nor consumers their store. A program that provides the
- * store to a start alone, within a scope that goes on, would otherwise keep them trying a closed store for ever.
+ * Ties hosts, workers and schedules to the lifetime of their tenant layer, and consumers to that of their store. An
+ * application may provide the store only to a start call, inside a longer-lived scope. These components would then
+ * retry against a closed store forever.
  */
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
 import type { Backend } from "../../Backend.ts"
 
-/** A scope that closes with the present one or with the tenant's layer, whichever is first. */
+/** Creates a scope that closes when either the current scope or the tenant layer closes. */
 export const forkTenantScope = (tenant: { readonly scope: Scope.Scope }): Effect.Effect<Scope.Scope, never, Scope.Scope> =>
   Effect.flatMap(Scope.Scope, (parent) => {
     const scope = Scope.forkUnsafe(tenant.scope)
     return Effect.as(Scope.addFinalizerExit(parent, (exit) => Scope.close(scope, exit)), scope)
   })
 
-/** Runs in such a scope. */
+/** Runs `effect` in a scope created by `forkTenantScope`. */
 export const withTenantScope = <A, E, R>(
   tenant: { readonly scope: Scope.Scope },
   effect: Effect.Effect<A, E, R>
 ): Effect.Effect<A, E, R | Scope.Scope> => Effect.flatMap(forkTenantScope(tenant), (scope) => Scope.provide(effect, scope))
 
-/** Whether a store is closed for good: a `Closed` alone can also be that of one transaction. */
+/**
+ * Returns whether the store is permanently closed. A `Closed` error does not prove that, because it can refer to one
+ * transaction.
+ */
 export const isClosed = (backend: Backend["Service"]): Effect.Effect<boolean> =>
   Effect.match(backend.begin, {
     onFailure: ({ reason }) => reason._tag === "Closed",

@@ -1,20 +1,20 @@
 /** Limits that several modules share. */
 
-/** The longest time that a call may wait: what is older belongs to nobody. */
+/** Maximum timeout of a call. A call that is older than this has no waiting caller. */
 export const MAX_CALL_TIMEOUT_MILLIS = 24 * 60 * 60 * 1000
 
-/** What tells a tenant's layer from every other one: sixteen bytes of its process, and its number there. */
+/** Length in bytes of a tenant layer's unique id: a 16-byte process id and a 4-byte counter. */
 export const INSTANCE_BYTES = 20
 
-/** A piece of a long byte string: below a value's limit with room for a header. */
+/** Size in bytes of one chunk of a large value. It leaves space for a header below the value limit. */
 export const CHUNK_BYTES = 90_000
 
-/** What `Date` can hold, before and after 1970. */
+/** Largest absolute timestamp that `Date` can represent. */
 const MAX_DATE_MILLIS = 8.64e15
 
-/** Whether bytes that may come from anywhere hold a time. */
+/** Returns whether an untrusted value is a valid timestamp in milliseconds. */
 export const isTime = (millis: unknown): millis is number =>
   typeof millis === "number" && Math.abs(millis) <= MAX_DATE_MILLIS
 
-/** Whether they hold a number of things. */
+/** Returns whether an untrusted value is a non-negative safe integer. */
 export const isCount = (value: unknown): value is number => Number.isSafeInteger(value) && (value as number) >= 0

@@ -1,30 +1,35 @@
 /**
- * Who of this process works on the servers of a definition first: told directly of what they have to do, with no detour
- * through the store.
+ * The registry of hosts in this process. Senders use it to pass work to a local host directly instead of through the
+ * store.
  *
- * Owner: the tenant's layer. A host adds itself when it begins and takes itself away before it ends.
+ * Owner: the tenant layer. A host registers itself when it starts and deregisters before it stops.
  */
 import * as Context from "effect/Context"
 import type * as Effect from "effect/Effect"
 import type * as Tuple from "../../Tuple.ts"
 
-/** A ring of a bell that a try of a transaction writes. */
+/** Tracks one attempt's increment of a notification shard's watch key. */
 export interface ShardNotification {
-  /** It can be seen by later transactions of this process. It may be dropped yet: then another process was faster. */
+  /**
+   * Called when the increment is visible in this process. The commit can still lose to an external commit and be
+   * dropped.
+   */
   readonly onPreCommitted: () => void
-  /** It stays. */
+  /** Called when the increment is durable. */
   readonly onCommit: () => void
-  /** The try has ended, and may still turn out to be committed where that is unknown. */
+  /** Called when the attempt ends. If its commit result is unknown, it may still turn out to be committed. */
   readonly onEnd: () => void
 }
 
-/** A host, as those see it who give its servers something to do. */
+/** The interface that a host offers to senders in the same process. */
 export interface LocalHost {
-  /** A try of this process is about to ring a bell: the host tells its own rings from those of other processes. */
+  /**
+   * Announces that a local attempt will notify a shard, so that the host can tell local from external notifications.
+   */
   readonly beginNotification: (shard: number) => ShardNotification
-  /** A commit of this process wrote an entry for a server. Whether the host works on that server first. */
+  /** Reports that a local commit wrote a server's ready marker. Returns whether this is the server's preferred host. */
   readonly wake: (tuid: Uint8Array, readyMarker: Uint8Array, shard: number) => boolean
-  /** A call past the queue of a server; `undefined` where another host works on it first. */
+  /** Runs a call inline. Returns `undefined` if the server is placed on another host. */
   readonly call: (
     tuid: Tuple.Tuple,
     tag: string,
@@ -34,10 +39,10 @@ export interface LocalHost {
   ) => Effect.Effect<unknown, unknown> | undefined
 }
 
-/** The hosts of one tenant layer, by definition name: there is one a definition. */
+/** The hosts of one tenant layer, by definition name. There is at most one host per definition. */
 export type LocalHosts = Map<string, LocalHost>
 
-/** The hosts of the layer that a transaction runs in. */
+/** The hosts of the current transaction's tenant layer. */
 export const CurrentLocalHosts = Context.Reference<LocalHosts | undefined>("effect-dgen/tenant/LocalHosts", {
   defaultValue: () => undefined
 })

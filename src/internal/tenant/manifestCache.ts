@@ -1,4 +1,6 @@
-/** Remembers which stored records a tenant layer has already brought up to date, so that it reads each of them once. */
+/**
+ * Remembers which manifests a tenant layer has already brought up to date, so that it reads each manifest only once.
+ */
 import type { Attempt } from "../transaction/attempt.ts"
 
 export class ManifestCache {
@@ -8,7 +10,7 @@ export class ManifestCache {
     return this.#done.get(tx.keyspace)?.has(subject) === true
   }
 
-  /** Takes effect when the transaction commits. */
+  /** Marks `subject` as up to date when the transaction commits. */
   markDone(tx: Attempt, subject: object): void {
     const { keyspace } = tx
     tx.onCommit.push(() => this.#done.set(keyspace, (this.#done.get(keyspace) ?? new WeakSet()).add(subject)))

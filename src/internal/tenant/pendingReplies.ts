@@ -1,16 +1,18 @@
 /**
- * The calls of one tenant layer that wait for an answer, and how answers reach them: an answer lies in rows of its own, or,
- * where very many calls of a layer get the same one in one commit, in a row together with their numbers.
+ * Tracks the calls of one tenant layer that are waiting for a reply, and delivers their replies. A reply from another
+ * process is stored in its own rows. If one commit sends the same reply to very many calls of a layer, it uses shared
+ * rows that list the call ids.
  *
- * Owner: the tenant's layer. A call is registered before its message is pushed and removed when it ends; its fiber
- * awaits the deferred. The bell fiber belongs to the layer's scope.
+ * Owner: the tenant layer. A call is registered before its message is enqueued and unregistered when it ends. The
+ * caller's fiber awaits the call's `Deferred`. The polling fiber runs in the layer's scope.
  *
- * 1. A call is settled at most once: by a consumer of this process directly, by the bell fiber, or by the layer's end.
- * 2. An answer from another process is written under this layer's prefix together with an addition to the bell; the
- *    bell fiber reads all answers, tells them, and then clears what it told: no caller waits for that commit. What is read
- *    twice is told once.
- * 3. Looking for answers and arming the watch are one transaction, so no answer is missed (rule R9).
- * 4. The bell fiber runs only while calls wait. It survives failures of the store: it tries again after a pause.
+ * 1. A call is resolved at most once: directly by a consumer in this process, by the polling fiber, or when the layer
+ *    closes.
+ * 2. Another process writes the reply under this layer's prefix and increments the layer's watch key in the same
+ *    commit. The polling fiber reads all replies, delivers them and then deletes them, so no caller waits for the
+ *    deletion. A reply that is read twice is delivered once.
+ * 3. Reading the replies and arming the watch happen in one transaction, so no reply is missed (rule R9).
+ * 4. The polling fiber is active only while calls are waiting. After a store failure it retries with a delay.
  */
 import * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
@@ -34,18 +36,18 @@ import { type KeyWatch, awaitWatch, watchKey } from "../transaction/watch.ts"
 import { processPrefix } from "./layout.ts"
 import { CHUNK_BYTES } from "./limits.ts"
 
-/** Rows of answers that one look takes: bounded, more are taken at the next look at once. */
+/** Maximum number of reply rows that one poll reads. If there are more, the next poll follows immediately. */
 const MAX_ROWS_PER_POLL = 1_000
 
 const RETRY_DELAY_MILLIS = 500
 
-/** The bytes of an answer, or that there will be none. */
+/** The encoded reply, or "stopped" if no reply will arrive. */
 export type ReplyExit = Exit.Exit<Uint8Array, "stopped">
 
-/** Rows of answers that one commit writes for a layer; what more calls get lies in shared rows. */
+/** Maximum number of calls for which `writeSharedReply` writes individual rows. Further calls use shared rows. */
 const MAX_INDIVIDUAL_REPLIES = 1_000
 
-/** Calls that share a row: a number has nine bytes at the most, and so the row fits a value. */
+/** Maximum number of call ids in a shared row. An id takes at most nine bytes, so the row fits in one value. */
 const MAX_CALLS_PER_SHARED_ROW = 9_000
 
 const SHARED = "shared"
@@ -56,7 +58,7 @@ const replyWatchKey = (prefix: Uint8Array, instance: Uint8Array): Uint8Array =>
 const replyPrefix = (prefix: Uint8Array, instance: Uint8Array): Uint8Array =>
   Tuple.pack(["reply"], processPrefix(prefix, instance))
 
-/** Writes an answer for a call of another process, and rings its bell. */
+/** Writes the reply to a call from another process, and notifies the caller's tenant layer. */
 export const writeReply = (tx: Attempt, instance: Uint8Array, id: number, reply: Uint8Array): void => {
   const prefix = replyPrefix(tx.prefix, instance)
   const chunkCount = Math.max(1, Math.ceil(reply.length / CHUNK_BYTES))
@@ -66,7 +68,7 @@ export const writeReply = (tx: Attempt, instance: Uint8Array, id: number, reply:
   tx.add(replyWatchKey(tx.prefix, instance), Counters.PLUS_ONE)
 }
 
-/** Writes one short answer for any number of calls of another process, and rings its bell. */
+/** Writes one short reply to any number of calls from another process, and notifies the caller's tenant layer. */
 export const writeSharedReply = (
   tx: Attempt,
   instance: Uint8Array,
@@ -77,12 +79,12 @@ export const writeSharedReply = (
   const prefix = replyPrefix(tx.prefix, instance)
   for (let from = MAX_INDIVIDUAL_REPLIES; from < ids.length; from += MAX_CALLS_PER_SHARED_ROW) {
     const sharedIds = ids.slice(from, from + MAX_CALLS_PER_SHARED_ROW)
-    // a call is answered once, so no other row has its number
+    // A call has only one reply, so its id makes the row's key unique.
     tx.set(Tuple.pack([SHARED, sharedIds[0]!], prefix), packValue([reply, sharedIds]))
   }
 }
 
-/** The answers in a shared row; none in one that nobody wrote. */
+/** Decodes a shared row into one reply per call id. A corrupt row yields no replies. */
 const decodeSharedRow = (value: Uint8Array): ReadonlyArray<readonly [id: number, bytes: Uint8Array]> => {
   const data = Result.getOrUndefined(unpackValue(value))
   if (!Array.isArray(data)) return []
@@ -91,18 +93,17 @@ const decodeSharedRow = (value: Uint8Array): ReadonlyArray<readonly [id: number,
   return ids.filter((id) => typeof id === "number").map((id) => [id, reply] as const)
 }
 
-/** The calls of the layer that a transaction runs in. */
+/** The pending replies of the current transaction's tenant layer. */
 export const CurrentPendingReplies = Context.Reference<PendingReplies | undefined>("effect-dgen/tenant/PendingReplies", {
   defaultValue: () => undefined
 })
 
-/** What a look found. */
 interface PollResult {
   readonly rowsToClear: ReadonlyArray<KeyValue>
   readonly complete: ReadonlyArray<readonly [id: number, bytes: Uint8Array]>
 }
 
-/** The waiting calls of a tenant's layer. */
+/** The calls of one tenant layer that are waiting for a reply. */
 export class PendingReplies {
   readonly #waiting = new Map<number, Deferred.Deferred<Uint8Array, "stopped">>()
   readonly #target: TransactionTarget
@@ -119,12 +120,12 @@ export class PendingReplies {
     return Effect.gen(function*() {
       const pending = new PendingReplies(target, instance)
       yield* Effect.addFinalizer(() => Effect.sync(() => pending.#stopAll()))
-      yield* Effect.forkScoped(keepRunning("replies", "looking for answers", pending.#pollLoop))
+      yield* Effect.forkScoped(keepRunning("replies", "the reply poller", pending.#pollLoop))
       return pending
     })
   }
 
-  /** Registers a call: await `answer`, then `end` it. */
+  /** Registers a call. The caller awaits `reply` and must then call `unregister`. */
   register(): { readonly id: number; readonly reply: Effect.Effect<Uint8Array, "stopped">; readonly unregister: () => void } {
     const id = this.#nextId++
     const deferred = Deferred.makeUnsafe<Uint8Array, "stopped">()
@@ -132,7 +133,7 @@ export class PendingReplies {
     return {
       id,
       reply: Effect.suspend(() => {
-        // an answer of this process comes directly; the bell is for the others
+        // Local replies are delivered directly. Polling is needed for replies from other processes.
         this.#hasWaiters.openUnsafe()
         return Deferred.await(deferred)
       }),
@@ -143,7 +144,7 @@ export class PendingReplies {
     }
   }
 
-  /** Whether a call of this layer waits under a number. */
+  /** Returns whether `instance` is this layer and its call `id` is still waiting. */
   has(instance: Uint8Array, id: number): boolean {
     return this.#waiting.has(id) && Tuple.equalsBytes(instance, this.#instance)
   }
@@ -162,13 +163,13 @@ export class PendingReplies {
     return Effect.forever(
       Effect.catchCause(step, (cause) =>
         Effect.andThen(
-          logWarning("looking for answers failed, trying again", cause),
+          logWarning("polling for replies failed and will be retried", cause),
           Effect.sleep(RETRY_DELAY_MILLIS)
         ))
     )
   }
 
-  /** One look: takes the answers that are there, or waits for the bell. */
+  /** Delivers the stored replies, or waits on the watch key if there are none. */
   get #poll(): Effect.Effect<void, BackendError> {
     const { begin, end } = Tuple.range([], replyPrefix(this.#target.prefix, this.#instance))
     const key = replyWatchKey(this.#target.prefix, this.#instance)
@@ -185,11 +186,14 @@ export class PendingReplies {
       transact(this.#target, read),
       (result) => "rowsToClear" in result ? this.#deliver(result) : awaitWatch(this.#target, result)
     )
-    // an interruption can come between the commit that arms the watch and the wait
+    // The fiber can be interrupted between the commit that arms the watch and the wait.
     return Effect.onInterrupt(poll, () => Effect.sync(() => watch?.cancel()))
   }
 
-  /** Tells answers, which are durable once their reading is, and then takes them out of the store. */
+  /**
+   * Delivers replies and then deletes their rows. The replies are durable, because the transaction that read them has
+   * committed.
+   */
   #deliver({ complete, rowsToClear }: PollResult): Effect.Effect<void, BackendError> {
     for (const [id, bytes] of complete) this.resolve(id, Exit.succeed(bytes))
     const clear = Effect.map(CurrentAttempt, (tx) => {
@@ -199,8 +203,8 @@ export class PendingReplies {
   }
 
   /**
-   * The answers among rows; the pieces of one that the limit cut are taken at a later look. What is not whole though no
-   * rows follow never will be: its call hears what there is. A row whose key is none of ours is taken away.
+   * Assembles rows into replies. A reply that the row limit truncated is left for the next poll. Any other incomplete
+   * reply can never be completed, so the caller receives the chunks that exist. Rows with invalid keys are deleted.
    */
   #collect(rows: ReadonlyArray<KeyValue>): PollResult {
     const offset = replyPrefix(this.#target.prefix, this.#instance).length

@@ -1,14 +1,17 @@
 /**
- * What a tenant's layer keeps in the store for itself (slots, answers on their way to it), and how it goes when the layer
- * does: by itself when its scope closes, by any other layer of the tenant when its process died.
+ * The process registration of a tenant layer, and the cleanup of the layer's own keys (commit markers and undelivered
+ * replies). A layer deletes its keys when its scope closes. If its process crashes, any other layer of the tenant
+ * deletes them.
  *
- * Owner: the tenant's layer; the fiber that looks for the dead is interrupted when the layer's scope closes.
+ * Owner: the tenant layer. The sweep fiber is interrupted when the layer's scope closes.
  *
- * 1. Whatever lies under a layer's prefix stands beside its sign of life, written in the same commit or an earlier one.
- * 2. The sign is renewed with what is written there, when it is older than `BEAT_MILLIS`. Only a layer whose sign is older
- *    than `DEAD_MILLIS` is swept, and that is longer than any call may wait, so nobody waits for what is swept (rule R9).
- * 3. Each new sign is followed by one look for the dead: a bounded transaction, which goes on where the last one ended.
- *    Nothing runs by a timer, and a layer that wrote nothing costs nothing.
+ * 1. Every key under a layer's prefix is accompanied by the layer's heartbeat, written in the same commit or an earlier
+ *    one.
+ * 2. Such a write renews the heartbeat if it is older than `HEARTBEAT_INTERVAL_MILLIS`. A layer is swept only when its
+ *    heartbeat is older than `EXPIRY_MILLIS`. That exceeds the maximum call timeout, so no caller is waiting for a
+ *    swept reply (rule R9).
+ * 3. Each heartbeat triggers one sweep for expired layers: a bounded transaction that resumes where the previous sweep
+ *    stopped. There is no timer, so a layer that writes nothing costs nothing.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -27,13 +30,15 @@ import { MAX_CALL_TIMEOUT_MILLIS, INSTANCE_BYTES } from "./limits.ts"
 
 const HEARTBEAT_INTERVAL_MILLIS = 10 * 60_000
 
-/** The longest call, and an hour for clocks that differ and for signs that are not quite new. */
+/**
+ * Heartbeat age at which a layer counts as dead: the maximum call timeout, plus an hour for clock skew and the
+ * heartbeat interval.
+ */
 const EXPIRY_MILLIS = MAX_CALL_TIMEOUT_MILLIS + 60 * 60_000
 
-/** Layers that one pass looks at. */
 const MAX_LAYERS_PER_SWEEP = 100
 
-/** A store that does not answer must not hold up the end of a program. */
+/** Timeout for deregistration, so that an unresponsive store cannot block shutdown. */
 const DEREGISTRATION_TIMEOUT_MILLIS = 2_000
 
 const encodeMillis = (millis: number): Uint8Array => {
@@ -45,22 +50,24 @@ const encodeMillis = (millis: number): Uint8Array => {
 const decodeMillis = (bytes: Uint8Array): number =>
   bytes.length === 8 ? new DataView(bytes.buffer, bytes.byteOffset).getFloat64(0) : 0
 
-/** Where a layer's sign of life lies. */
 export const heartbeatKey = (tenant: Uint8Array, instance: Uint8Array): Uint8Array =>
   Tuple.pack(["heartbeat"], processPrefix(tenant, instance))
 
-/** The layer that a key belongs to; `undefined` for a key that none has, or whose sign of life would not fit a key. */
+/**
+ * Returns the id of the layer that owns a key. Returns `undefined` if the key is invalid or the id is too long for a
+ * heartbeat key.
+ */
 const decodeInstance = (key: Uint8Array, offset: number): Uint8Array | undefined => {
   const [, instance] = Result.getOrElse(Tuple.unpackResult(key, offset), () => [])
   return instance instanceof Uint8Array && instance.length <= INSTANCE_BYTES ? instance : undefined
 }
 
-/** The presence of the layer that a transaction runs in. */
+/** The heartbeat of the current transaction's tenant layer. */
 export const CurrentProcessHeartbeat = Context.Reference<ProcessHeartbeat | undefined>("effect-dgen/tenant/ProcessHeartbeat", {
   defaultValue: () => undefined
 })
 
-/** A layer's presence in its tenant. */
+/** The heartbeat of one tenant layer. */
 export class ProcessHeartbeat {
   readonly key: Uint8Array
   readonly #target: Keyspace & { readonly commitMarkers: undefined }
@@ -76,7 +83,7 @@ export class ProcessHeartbeat {
     fork: (effect: Effect.Effect<void>) => Fiber.Fiber<void>
   ) {
     this.#fork = fork
-    // what it writes may be written twice: it needs no slot, and must leave none behind
+    // These transactions are idempotent, so they need no commit marker. They must not leave one behind either.
     this.#target = { ...target, commitMarkers: undefined }
     this.#prefix = processPrefix(target.prefix, instance)
     this.key = heartbeatKey(target.prefix, instance)
@@ -89,7 +96,7 @@ export class ProcessHeartbeat {
     })
   }
 
-  /** Adds the sign of life to a transaction that writes under the layer's prefix, when there is none yet (1). */
+  /** Adds a heartbeat, if one is due, to a transaction that writes under the layer's prefix (invariant 1). */
   renewIfDue(tx: Attempt): void {
     const { timeMillis } = tx
     if (timeMillis - this.#writtenMillis < HEARTBEAT_INTERVAL_MILLIS) return
@@ -97,7 +104,9 @@ export class ProcessHeartbeat {
     tx.onCommit.push(() => this.onWritten(timeMillis))
   }
 
-  /** The bytes of the sign of life, for who writes it without a transaction of ours; `marked` follows its commit. */
+  /**
+   * Encodes a heartbeat for a caller that commits directly through the driver. That caller must then call `onWritten`.
+   */
   encode(timeMillis: number): Uint8Array {
     return encodeMillis(timeMillis)
   }
@@ -107,12 +116,15 @@ export class ProcessHeartbeat {
     this.#startSweep()
   }
 
-  /** Looks for the dead once (3); a look that fails is worth no more than a line: there will be another. */
+  /**
+   * Starts a sweep unless one is running (invariant 3). A failure is only logged, because the next heartbeat starts
+   * another.
+   */
   #startSweep(): void {
     if (this.#sweepFiber !== undefined && this.#sweepFiber.pollUnsafe() === undefined) return
     const sweep = transact(this.#target, Effect.flatMap(CurrentAttempt, (tx) => this.#sweep(tx)))
     this.#sweepFiber = this.#fork(
-      Effect.catchCause(sweep, (cause) => logDebug("sweeping what dead processes left failed", cause))
+      Effect.catchCause(sweep, (cause) => logDebug("failed to delete the keys of expired processes", cause))
     )
   }
 
@@ -125,7 +137,7 @@ export class ProcessHeartbeat {
         if (rows.length === 0) return Effect.undefined
         const { key } = rows[0]!
         const instance = decodeInstance(key, libraryPrefix(tx.prefix).length)
-        // a key that no layer has must not end every look
+        // Skip an invalid key, which would otherwise block every sweep.
         if (instance === undefined) return step(Bytes.next(key), remaining - 1)
         const prefix = processPrefix(tx.prefix, instance)
         return Effect.flatMap(this.#removeIfExpired(tx, instance), () => step(Ranges.endOf(prefix), remaining - 1))
@@ -138,7 +150,10 @@ export class ProcessHeartbeat {
     })
   }
 
-  /** Takes away what a dead layer left; one without a sign of life gets one, and time to show another. */
+  /**
+   * Deletes the keys of an expired layer. A layer without a heartbeat is given one, so that it expires unless it renews
+   * it.
+   */
   #removeIfExpired(tx: Attempt, instance: Uint8Array): Effect.Effect<void> {
     const key = heartbeatKey(tx.prefix, instance)
     return Effect.map(tx.get(key), (heartbeat) => {

@@ -1,17 +1,18 @@
 /**
- * One try of one transaction: reads through its own writes, limits, conflict ranges, and what happens on the commit.
+ * One transaction attempt. Implements read-your-writes, size limits, read conflict ranges and commit hooks.
  *
- * Owner: the loop in `retryLoop.ts` makes one a try and drops it afterwards; the body's fiber, and fibers it forks,
- * call it.
+ * Owner: the retry loop (`retryLoop.ts`) creates one `Attempt` per attempt and discards it afterwards. The body's fiber
+ * and any fibers it forks call its methods.
  *
- * 1. The first failure is kept in `failure`. From then on nothing of this try can commit, whatever the body catches
- *    (rule R3): reads die, and the loop looks at `failure` before anything else.
- * 2. A read that is not a snapshot read adds to the read conflicts exactly what it saw of the store.
- * 3. What is written with a versionstamp cannot be read in the same try (rule R4).
- * 4. `size` counts keys with their allowance, values and both ends of every conflict range (rule R5), and the limit
- *    is checked at each write, so before any store sees it.
- * 5. A read is of the moment at which it is asked for, not run: of a store in this process it is an exit already.
- *    Only a range in which the try has written before is read when it is run, with what was written until then.
+ * 1. The first failure is recorded in `failure`. From then on the attempt cannot commit, even if the body catches the
+ *    error (rule R3): reads die, and the retry loop checks `failure` before anything else.
+ * 2. A non-snapshot read adds a read conflict for exactly the keys that it read from the store.
+ * 3. A versionstamped key or value cannot be read in the attempt that writes it (rule R4).
+ * 4. `size` counts keys (with a fixed allowance for the tenant prefix), values and both ends of every conflict range
+ *    (rule R5). The limit is checked on every write, so no store receives an oversized transaction.
+ * 5. A read takes place when its method is called, not when the returned effect runs. On an in-process store the effect
+ *    is already an `Exit`. The exception is a range that overlaps this attempt's writes: it is read when the effect
+ *    runs, and includes all writes made until then.
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -35,43 +36,48 @@ import { allReads, isResolved, evaluateEager } from "../runtime/eager.ts"
 import { AttemptCommitRequest } from "./commitRequest.ts"
 import { Overlay } from "./overlay.ts"
 
-/** Versionstamps have room for this many distinct keys in one transaction: two bytes. */
+/** Maximum number of user versions in one transaction. The user version of a versionstamp has two bytes. */
 const MAX_USER_VERSIONS = 65_535
 
-/** What all tries of an operation share of their ids: the last two bytes tell them apart. */
+/**
+ * Length in bytes of the id prefix that all attempts of a transaction share. The last two bytes are the attempt number.
+ */
 export const TRANSACTION_ID_BYTES = 20
 
 const STAMP_BYTES = 10
 const MIN_STAMP = "\0".repeat(STAMP_BYTES)
 const MAX_STAMP = "\xff".repeat(STAMP_BYTES)
 
-/** FoundationDB takes the stamp's place in the last bytes of a value, and counts them. */
+/** FoundationDB appends the versionstamp's offset to the value, and these bytes count towards the value limit. */
 const STAMP_POSITION_BYTES = 4
 
-/** Remembers what it holds at this moment: the function that it returns brings that back. */
+/** Captures a module's attempt-local state and returns a function that restores it. */
 type SavepointParticipant = () => () => void
 
-/** Where a key with a versionstamp may come to lie, as texts: every read is held against all of these. */
+/**
+ * The range of keys that a versionstamped key can resolve to. The bounds are strings because every read is compared
+ * with every range.
+ */
 interface UnreadableRange {
   readonly begin: string
   readonly end: string
-  /** Where the versionstamp begins. */
+  /** Byte offset of the versionstamp in the key. */
   readonly position: number
 }
 
 const error = (reason: BackendError.Reason) => new BackendError.BackendError({ reason })
 
-/** Where transactions run: a tenant, or the root that holds the directories. */
+/** The keys that a transaction operates on: a tenant, or the root that contains the tenant directory. */
 export interface Keyspace {
   readonly backend: Backend["Service"]
   readonly prefix: Uint8Array
-  /** The prefix of a user's own keys. */
+  /** Prefix of the application's own keys. */
   readonly userPrefix: Uint8Array
-  /** What rooms above find here by their own keys: what a tenant's layer keeps for its transactions. */
+  /** Services of the tenant layer, for use by higher-level modules inside a transaction. */
   readonly services: Context.Context<never>
 }
 
-/** Thrown through a body whose try can no longer commit. Never seen outside the loop. */
+/** The defect that unwinds a body whose attempt can no longer commit. It never escapes the retry loop. */
 export class Aborted extends Error {
   override readonly name = "TransactionAborted"
   readonly error: BackendError.BackendError
@@ -84,20 +90,24 @@ export class Aborted extends Error {
 export class Attempt {
   failure: BackendError.BackendError | undefined
   size = 0
-  /** Reads of the store that have not answered yet: why a body may suspend. */
+  /** Number of store reads in flight. A body may suspend while this is above zero. */
   pendingReads = 0
-  /** Called after each of them. */
+  /** Called whenever an in-flight read completes. */
   onReadSettled: (() => void) | undefined
-  /** Whether it may guess, and whether it has (`speculation.ts`). */
+  /** Whether the attempt may use speculative reads, and whether it has used one (`speculation.ts`). */
   maySpeculate = false
   hasSpeculated = false
-  /** Run once the body has succeeded: for writes with a versionstamp, which the body itself could not read again. */
+  /**
+   * Hooks that run after the body succeeds. Used to defer versionstamped writes, which the body could not read back.
+   */
   readonly beforeCommit: Array<() => void> = []
-  /** Run when later transactions of this process read the writes: for wake-ups. The commit may still fail. */
+  /** Hooks that run when the writes become visible to this process. Used to wake waiters. The commit can still fail. */
   readonly onPreCommitted: Array<() => void> = []
-  /** Run when the commit is known to be durable: for answers. */
+  /** Hooks that run when the commit is known to be durable. Used to deliver replies. */
   readonly onCommit: Array<() => void> = []
-  /** Run when the try has ended, however it did, and whatever was taken back. */
+  /**
+   * Hooks that run when the attempt ends, regardless of the outcome. A rollback to a savepoint does not remove them.
+   */
   readonly onEnd: Array<() => void> = []
   readonly #overlay = new Overlay()
   readonly #versionstampedKeys: Array<Mutation> = []
@@ -108,7 +118,7 @@ export class Attempt {
   #prefetched: Map<string, Uint8Array | undefined> | undefined
   #locals: Map<symbol, unknown> | undefined
   readonly #participants: Array<SavepointParticipant> = []
-  /** What takes participants back to the last mark. */
+  /** Functions that restore the participants to the latest savepoint. */
   #participantRollbacks: Array<() => void> = []
   #userVersion = 0
   #closed = false
@@ -136,24 +146,27 @@ export class Attempt {
     this.timeMillis = options.timeMillis
   }
 
-  /** A name that every try of this operation has, and no other. */
+  /** Unique id of the transaction, in hexadecimal. It is the same for all attempts. */
   get transactionId(): string {
     return Bytes.toHex(this.attemptId, TRANSACTION_ID_BYTES)
   }
 
-  /** Keeps the first failure; nothing of this try can commit any more (1). */
+  /** Records a failure unless one is already recorded. The attempt can no longer commit (invariant 1). */
   fail(reason: BackendError.Reason): void {
     this.failure ??= error(reason)
   }
 
-  /** Ends the try: later calls, from fibers that outlived it, are refused. */
+  /** Ends the attempt. Later calls from fibers that outlive it fail with `Closed`. */
   close(): void {
     this.#closed = true
     this.driver.close()
     if (this.onEnd.length > 0) { for (const hook of this.onEnd.splice(0)) hook() }
   }
 
-  /** What another module keeps for the length of this try. Weak maps beside the tries cost the collector more. */
+  /**
+   * Returns an attempt-local value of another module. This is cheaper to garbage-collect than a `WeakMap` keyed by
+   * attempt.
+   */
   getLocal<A>(name: symbol): A | undefined {
     return this.#locals?.get(name) as A | undefined
   }
@@ -163,13 +176,13 @@ export class Attempt {
     this.#locals.set(name, value)
   }
 
-  /** Whoever keeps what it will write until the end takes part in what is taken back. */
+  /** Registers a module that buffers writes until the commit, so that a rollback also restores its buffer. */
   addSavepointParticipant(participant: SavepointParticipant): void {
     this.#participants.push(participant)
     this.#participantRollbacks.push(participant())
   }
 
-  /** Remembers this moment: the function that it returns takes back all that was written, and asked for, since then. */
+  /** Creates a savepoint. The returned function rolls back the writes, commit hooks and watches added since. */
   savepoint(): () => void {
     const overlaySavepoint = this.#overlay.savepoint()
     const [versionstampedCount, preCommittedHookCount, commitHookCount] = [this.#versionstampedKeys.length, this.onPreCommitted.length, this.onCommit.length]
@@ -205,9 +218,9 @@ export class Attempt {
   }
 
   /**
-   * Reads keys together, so that a `get` of one asks the store no more: of a store at the end of a connection, many reads
-   * one after another cost as many round trips. A store in this process, whose commits are never unknown, answers at
-   * once. Conflicts come with the `get` alone.
+   * Reads several keys concurrently and caches them for later `get` calls, which saves round trips to a remote store.
+   * Does nothing on an in-process store, which is recognised by `commitCanBeUnknown` being false. Adds no read
+   * conflicts: the later `get` does.
    */
   prefetch(keys: () => ReadonlyArray<Uint8Array>): Effect.Effect<void> {
     if (!this.keyspace.backend.commitCanBeUnknown) return Effect.void
@@ -270,7 +283,7 @@ export class Attempt {
     if (!this.#checkWrite(key, operand)) return
     const keyString = Bytes.toText(key)
     if (this.#overlay.entries.get(keyString)?.op === "versionstampedValue") {
-      return this.fail(unreadableError("adding to"))
+      return this.fail(unreadableError("add to"))
     }
     this.#overlay.add(keyString, key, operand)
     this.#addSize(3 * keySize(this, key) + 1 + operand.length)
@@ -296,12 +309,12 @@ export class Attempt {
     this.#addSize(3 * keySize(this, key) + 1 + value.length)
   }
 
-  /** The next number that tells apart what this transaction writes with its versionstamp, in order. */
+  /** Returns the next user version, which orders the versionstamped writes within this transaction. */
   nextUserVersion(): number {
     if (this.#userVersion >= MAX_USER_VERSIONS) {
       this.fail(
         new BackendError.TransactionTooLarge({
-          message: `a transaction can push ${MAX_USER_VERSIONS} messages at the most: split them`
+          message: `a transaction can enqueue at most ${MAX_USER_VERSIONS} messages. Use several transactions`
         })
       )
     }
@@ -347,16 +360,16 @@ export class Attempt {
     return new AttemptCommitRequest(mutations, readConflicts, this.#watches)
   }
 
-  /** The version of the snapshot: that of the newest commit that this try sees. */
+  /** The version of the snapshot, which is the version of the newest commit visible to this attempt. */
   get readVersion(): Effect.Effect<bigint> {
     return this.isAborted() ? this.#die() : this.#trackRead(this.driver.readVersion)
   }
 
   // --- internal ---
 
-  /** Whether nothing can be done with this try any more. */
+  /** Returns whether the attempt has failed or ended. Records a `Closed` failure if it has ended. */
   isAborted(): boolean {
-    if (this.#closed) this.fail(new BackendError.Closed({ message: "this transaction has ended: nothing may use it" }))
+    if (this.#closed) this.fail(new BackendError.Closed({ message: "the transaction has ended and can no longer be used" }))
     return this.failure !== undefined
   }
 
@@ -391,7 +404,7 @@ export class Attempt {
   }
 
   #abortUnreadable(_key: Uint8Array): Effect.Effect<never> {
-    this.fail(unreadableError("reading"))
+    this.fail(unreadableError("read"))
     return this.#die()
   }
 
@@ -400,9 +413,7 @@ export class Attempt {
     if (length <= KEY_LIMIT_BYTES) return true
     this.fail(
       new BackendError.KeyTooLarge({
-        message: `a key has ${length - KEY_PREFIX_ALLOWANCE_BYTES} bytes, and at most ${
-          KEY_LIMIT_BYTES - KEY_PREFIX_ALLOWANCE_BYTES
-        } fit: shorten its elements`
+        message: `a key of ${length - KEY_PREFIX_ALLOWANCE_BYTES} bytes exceeds the limit of ${KEY_LIMIT_BYTES - KEY_PREFIX_ALLOWANCE_BYTES} bytes. Shorten its elements`
       })
     )
     return false
@@ -414,7 +425,7 @@ export class Attempt {
     if (value === undefined || value.length <= limit) return true
     this.fail(
       new BackendError.ValueTooLarge({
-        message: `a value has ${value.length} bytes, and at most ${limit} fit: split it over several keys`
+        message: `a value of ${value.length} bytes exceeds the limit of ${limit} bytes. Split it over several keys`
       })
     )
     return false
@@ -425,7 +436,7 @@ export class Attempt {
     if (this.size > TRANSACTION_LIMIT_BYTES) {
       this.fail(
         new BackendError.TransactionTooLarge({
-          message: `the transaction has over ${TRANSACTION_LIMIT_BYTES} bytes: do the work in several transactions`
+          message: `the transaction exceeds the limit of ${TRANSACTION_LIMIT_BYTES} bytes. Split the work into several transactions`
         })
       )
     }
@@ -443,7 +454,7 @@ export class Attempt {
     this.addReadConflict(reverse ? { begin: last, end } : { begin, end: Bytes.next(last) })
   }
 
-  /** Forward and reverse: the store's rows of the uncleared parts, with the entries laid over them. */
+  /** Reads the uncleared parts of a range from the store and applies the overlay's entries, in either direction. */
   *#mergedRange(
     low: string,
     high: string,
@@ -456,7 +467,7 @@ export class Attempt {
     const from = reverse ? bound : low
     const to = reverse ? high : bound
     const keys = overlay.keysBetween(from, to)
-    // every written key can hide one row of the store at the most
+    // Each written key can hide at most one stored row.
     const fetchLimit = limit === Infinity ? Infinity : limit + keys.length
     const rows = new Map<string, Uint8Array>()
     const parts = overlay.uncleared(from, to)
@@ -492,7 +503,7 @@ export class Attempt {
     return resultKeys.map((key): KeyValue => ({ key: Bytes.fromText(key), value: rows.get(key)! }))
   }
 
-  /** How far a range can be read before it meets what this transaction writes with a versionstamp (3). */
+  /** Returns the key up to which a range can be read without reaching a versionstamped write (invariant 3). */
   #readableBound(low: string, high: string, reverse: boolean): Effect.Effect<string> {
     const overlapping = this.#unreadableRanges.filter(({ begin, end }) => begin < high && end > low)
     if (overlapping.length === 0) return Effect.succeed(reverse ? low : high)
@@ -519,5 +530,5 @@ const keySize = (tx: Attempt, key: Uint8Array): number =>
 
 const unreadableError = (operation: string) =>
   new BackendError.AccessedUnreadable({
-    message: `${operation} a key that this transaction writes with a versionstamp: it is known only after the commit`
+    message: `cannot ${operation} a key that this transaction writes with a versionstamp. The versionstamp is known only after the commit`
   })

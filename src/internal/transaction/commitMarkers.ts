@@ -1,18 +1,19 @@
 /**
- * Slots make a transaction idempotent on stores whose commit can end without an answer (rule R1).
+ * Commit markers make transactions idempotent on stores where the result of a commit can be unknown (rule R1).
  *
- * Owner: a tenant's layer owns a pool of slots; a transaction owns one slot from its first try to its end.
+ * Owner: each tenant layer owns a pool of markers. A transaction owns one marker from its first attempt until it ends.
  *
- * 1. A slot exists in the store before the first try of an operation uses it, so that a missing slot means it was
- *    swept as dead. Its making reads it for conflict: one whose answer was lost, and which arrives when the slot is in
- *    use already, must not empty it.
- * 2. Every try reads the slot for conflict and writes its operation and its number to it. So at most one try of an
- *    operation is ever applied, and a later try sees which.
- * 3. Only its owner writes a slot. A slot whose operation ended without an answer is never used again: a late commit
- *    of it may still arrive. While one may, a try that has nothing to write, or fails, writes its slot all the same: what
- *    comes after that is refused (2), and nothing is applied that was said not to be.
- * 4. A slot that was not written for `SLOT_REFRESH_MILLIS` is made anew before it is used, long before a sweep may
- *    take it.
+ * 1. A marker is created in the store before a transaction first uses it, so a missing marker means that another
+ *    process considered this one dead and deleted it. The creating commit has a read conflict on the marker. If that
+ *    commit is delayed until the marker is in use, it conflicts instead of emptying the marker.
+ * 2. Every attempt that writes adds a read conflict on the marker and sets it to the transaction id and attempt number.
+ *    At most one attempt of a transaction is therefore applied, and a later attempt can tell which.
+ * 3. Only the owner writes a marker. If a transaction ends with an unknown commit result, its marker is never reused,
+ *    because the commit may still reach the store. While such a commit is outstanding, even a read-only or failing
+ *    attempt writes the marker. The delayed commit then conflicts (invariant 2), so a transaction that was reported as
+ *    not applied is never applied later.
+ * 4. A marker that is older than `MARKER_REFRESH_MILLIS` is created again before use, long before it could be deleted
+ *    as expired.
  */
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -23,44 +24,50 @@ import * as Bytes from "../encoding/bytes.ts"
 import { withFinalizer } from "../runtime/withFinalizer.ts"
 import { type Attempt, type Keyspace, TRANSACTION_ID_BYTES } from "./attempt.ts"
 
-/** A tenth of the time after which a silent process counts as dead. */
+/** Age at which a marker is created again. This is far below the time after which a process registration expires. */
 const MARKER_REFRESH_MILLIS = 10 * 60_000
 
 const MAX_CREATE_RETRIES = 100
 
-/** A store that is away is asked again after so long: with the tries, for ten seconds. */
+/** Delay between retries while the store is unavailable. All retries together take ten seconds. */
 const CREATE_RETRY_DELAY_MILLIS = 100
 
-/** One slot: a key of this process in the tenant. */
+/** A commit marker: one key under the tenant layer's process prefix. */
 export class CommitMarker {
   readonly key: Uint8Array
   writtenMillis = -Infinity
   retired = false
-  /** Whether a commit of the operation was not answered, and nothing was written to the slot since (3). */
+  /** Whether a commit had an unknown result and the marker has not been written since (invariant 3). */
   hasUnknownCommit = false
 
   constructor(key: Uint8Array) {
     this.key = Bytes.lasting(key)
   }
 
-  /** Adds the slot to a try (2). */
+  /** Adds the marker's read conflict and write to an attempt (invariant 2). */
   write(tx: Attempt): void {
     tx.addReadConflict(Bytes.single(this.key))
     tx.set(this.key, tx.attemptId)
   }
 
-  /** A commit that writes to the slot alone, so that no earlier one is applied after it (3). */
+  /**
+   * Returns a commit request that writes only the marker, so that no earlier attempt can be applied after it (invariant
+   * 3).
+   */
   fence(attemptId: Uint8Array): CommitRequest {
     const conflicts = [Bytes.single(this.key)]
     const mutations = [{ op: "set" as const, key: this.key, value: attemptId }]
     return { mutations, readConflicts: conflicts, writeConflicts: conflicts, watches: [] }
   }
 
-  /** The number of the earlier try that was applied, or 0; the try must have none applied to run its body. */
+  /**
+   * Returns the number of the earlier attempt that was applied, or 0 if none was. The body may run again only in the
+   * second case.
+   */
   readAppliedAttempt(tx: Attempt, attemptId: Uint8Array): Effect.Effect<number, never> {
     return Effect.map(tx.get(this.key), (value) => {
       if (value === undefined) {
-        tx.fail(new CommitUnknown({ message: "the process was taken for dead while its commit was under way" }))
+        tx.fail(new CommitUnknown({ message: "the commit result is unknown: this process's registration expired during the commit" }))
         return 0
       }
       if (value.length !== attemptId.length) return 0
@@ -74,14 +81,14 @@ export class CommitMarker {
   }
 }
 
-/** The owner's sign of life, which stands beside its slots. */
+/** The heartbeat of the tenant layer, which is written together with each new marker. */
 interface HeartbeatSource {
   readonly key: Uint8Array
   readonly encode: (timeMillis: number) => Uint8Array
   readonly onWritten: (timeMillis: number) => void
 }
 
-/** The slots of one tenant's layer. */
+/** The commit markers of one tenant layer. */
 export class CommitMarkerPool {
   readonly #free: Array<CommitMarker> = []
   readonly #prefix: Uint8Array
@@ -93,7 +100,10 @@ export class CommitMarkerPool {
     this.#heartbeat = heartbeat
   }
 
-  /** Runs with a slot, and gives it back unless it could not be made, or a commit of it may still arrive (3). */
+  /**
+   * Runs `use` with a marker. The marker returns to the pool unless its creation failed or a commit is outstanding
+   * (invariant 3).
+   */
   withMarker<A, E>(
     keyspace: Keyspace,
     clock: Clock.Clock,
@@ -120,7 +130,7 @@ export class CommitMarkerPool {
   }
 }
 
-/** Writes an empty slot, with its owner's sign of life: to do that twice is as good as once, unless one comes late (1). */
+/** Writes an empty marker and the layer's heartbeat. Safe to retry: a delayed duplicate conflicts (invariant 1). */
 const createMarker = (
   { backend }: Keyspace,
   heartbeat: HeartbeatSource,
@@ -141,7 +151,7 @@ const createMarker = (
     backend.begin,
     (driver) =>
       Effect.ensuring(
-        // a driver whose commits are durable when they are accepted says only that they are
+        // Use the result, not the callback: a driver whose commits are durable immediately need not call it.
         Effect.map(driver.commit(request, () => {}), () => heartbeat.onWritten(nowMillis)),
         Effect.sync(() => driver.close())
       )

@@ -1,10 +1,12 @@
 /**
- * What a try asks its driver to commit. Owner: the try; the driver reads it, once.
+ * The request that an attempt passes to the driver's `commit`.
+ *
+ * Owner: the attempt. The driver reads the request once.
  */
 import type { CommitRequest, KeyRange, Mutation, WatchRequest } from "../../Backend.ts"
 import * as Bytes from "../encoding/bytes.ts"
 
-/** What a try asks its driver to commit; not every driver has to be told the write conflicts. */
+/** A commit request that computes its write conflicts on demand, because not every driver needs them. */
 export class AttemptCommitRequest implements CommitRequest {
   readonly mutations: ReadonlyArray<Mutation>
   readonly readConflicts: ReadonlyArray<KeyRange>
@@ -25,7 +27,10 @@ export class AttemptCommitRequest implements CommitRequest {
   }
 }
 
-/** What a mutation writes; of a versionstamped key only the driver knows it. */
+/**
+ * Returns the range that a mutation writes. A versionstamped key has none here, because only the driver knows the final
+ * key.
+ */
 const writeConflict = (mutation: Mutation): ReadonlyArray<KeyRange> => {
   if (mutation.op === "clearRange") return [{ begin: mutation.begin, end: mutation.end }]
   return mutation.op === "versionstampedKey" ? [] : [Bytes.single(mutation.key)]

@@ -1,23 +1,23 @@
 /**
- * Whether what runs is a pure callback of a transaction: a handler, an `init`, the function of an `update`. What takes
- * effect outside of its transaction is refused there, on every store and before it begins, whether the callback would
- * wait for it or not: it would happen again with each run.
+ * Rejects side effects in pure callbacks: handlers, `init` and the function passed to `update`. These run inside a
+ * transaction, so a side effect would be repeated on every attempt. The operation is rejected before it starts, on
+ * every store, whether or not the callback awaits it.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
 
-/** Within a callback: what makes the defect of an operation that it must not use. */
+/** Set while a pure callback runs. Its value creates the defect for a forbidden operation. */
 export const HandlerGuard = Context.Reference<((operation: string) => unknown) | undefined>(
   "effect-dgen/transaction/HandlerGuard",
   { defaultValue: () => undefined }
 )
 
-/** An operation that is not for callbacks. */
+/** Wraps an operation so that it dies when it is used in a pure callback. */
 export const forbidInHandler = <A, E, R>(operation: string, effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
   Effect.withFiber((fiber) => dieIfInHandler(fiber, operation) ?? effect)
 
-/** What becomes of such an operation in a fiber that runs a callback; `undefined` in any other. */
+/** Returns an effect that dies if `fiber` is running a pure callback, and `undefined` otherwise. */
 export const dieIfInHandler = (
   fiber: Fiber.Fiber<unknown, unknown>,
   operation: string

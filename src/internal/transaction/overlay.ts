@@ -1,23 +1,24 @@
 /**
- * The writes of one transaction before its commit, and what a read of them sees.
+ * The buffer of an attempt's uncommitted writes, which provides read-your-writes.
  *
- * Owner: one try of one transaction. Nothing here is shared.
+ * Owner: one transaction attempt. Nothing here is shared.
  *
- * 1. `entries` holds the last thing done to a key; a key under a cleared range without an entry reads as missing.
- * 2. `sorted` holds the keys of `entries` in order, up to those in `unsorted`, which are merged before a range is read.
- * 3. `cleared` is sorted and disjoint, and ends up before all entries in the commit: `mutations()` clears first.
+ * 1. `entries` holds the latest mutation of each key. A key in a cleared range reads as missing unless it has an entry.
+ * 2. Every key of `entries` is in either `sorted` or `unsorted`. `unsorted` is merged into `sorted` before a range is
+ *    read.
+ * 3. `cleared` is sorted and disjoint. `mutations()` returns the range clears before all entries.
  */
 import type { Mutation } from "../../Backend.ts"
 import { fromText, lowerBound } from "../encoding/bytes.ts"
 import { addBytes } from "../encoding/counters.ts"
 
-/** What a transaction did to a key, as the mutation of its commit. */
+/** The latest mutation of a key, in the form in which it is committed. */
 export type OverlayEntry = Extract<Mutation, { readonly op: "set" | "clear" | "add" | "versionstampedValue" }> & {
-  /** The key as text, which a store of this process would have to make again. */
+  /** The key as a string, cached so that an in-process store does not convert it again. */
   readonly text: string
 }
 
-/** So many keys are quicker gone through than put in order. */
+/** Maximum number of unsorted keys that are scanned linearly. Up to this size a scan is faster than sorting. */
 const MAX_UNSORTED_KEYS = 32
 
 interface StringRange {
@@ -25,13 +26,12 @@ interface StringRange {
   readonly end: string
 }
 
-/** What the writes since some moment replaced; ranges are cleared so rarely that one costs a copy of everything. */
+/** The undo log of a savepoint. Range clears are rare, so the first one simply copies the whole overlay. */
 export interface OverlaySavepoint {
   readonly previous: Map<string, OverlayEntry | undefined>
   fullCopy: { readonly entries: ReadonlyMap<string, OverlayEntry>; readonly cleared: ReadonlyArray<StringRange> } | undefined
 }
 
-/** The buffered writes of one try. */
 export class Overlay {
   readonly entries = new Map<string, OverlayEntry>()
   #sorted: Array<string> = []
@@ -43,12 +43,12 @@ export class Overlay {
     return this.entries.size === 0 && this.#cleared.length === 0
   }
 
-  /** From here on, what is written can be taken back with `restore`. */
+  /** Starts recording an undo log, so that `rollbackTo` can undo later writes. */
   savepoint(): OverlaySavepoint {
     return this.#savepoint = { previous: new Map(), fullCopy: undefined }
   }
 
-  /** Takes back all that was written since a mark. */
+  /** Undoes all writes made since the savepoint. */
   rollbackTo({ previous, fullCopy }: OverlaySavepoint): void {
     this.#savepoint = undefined
     if (fullCopy !== undefined) {
@@ -67,7 +67,7 @@ export class Overlay {
   set(entry: OverlayEntry): void {
     const { text } = entry
     const savepoint = this.#savepoint
-    // once there is a copy of everything, that knows what was there: a range may have taken it out of `entries`
+    // Once a full copy exists, it has the old entry. A range clear may have removed that entry from `entries`.
     if (savepoint !== undefined && savepoint.fullCopy === undefined && !savepoint.previous.has(text)) {
       savepoint.previous.set(text, this.entries.get(text))
     }
@@ -104,7 +104,7 @@ export class Overlay {
     return false
   }
 
-  /** The parts of a range that are not cleared, in order: what the store has to be asked for. */
+  /** Returns the parts of a range that are not cleared, in order. These parts must be read from the store. */
   uncleared(begin: string, end: string): Array<StringRange> {
     const parts: Array<StringRange> = []
     let position = begin
@@ -119,7 +119,7 @@ export class Overlay {
     return parts
   }
 
-  /** Whether anything of a range was written or cleared. */
+  /** Returns whether any key in a range was written or cleared. */
   touches(begin: string, end: string): boolean {
     if (this.#unsorted.length > MAX_UNSORTED_KEYS) this.#mergeUnsorted()
     const index = lowerBound(this.#sorted, begin)
@@ -128,7 +128,7 @@ export class Overlay {
       this.#cleared.some((range) => range.begin < end && begin < range.end)
   }
 
-  /** The written keys of a range, in order. */
+  /** Returns the written keys in a range, in order. */
   keysBetween(begin: string, end: string): Array<string> {
     this.#mergeUnsorted()
     return this.#sorted.slice(lowerBound(this.#sorted, begin), lowerBound(this.#sorted, end))
@@ -144,7 +144,7 @@ export class Overlay {
     return mutations
   }
 
-  /** Ranges that it meets become one with it (3). */
+  /** Adds a cleared range and merges it with overlapping and adjacent ranges (invariant 3). */
   #addCleared(begin: string, end: string): void {
     const cleared = this.#cleared
     const from = this.#firstClearedIndex(begin)
@@ -158,7 +158,10 @@ export class Overlay {
     cleared.splice(from, to - from, merged)
   }
 
-  /** The place of the first cleared range that does not end before a key: a state clears one for each item that goes. */
+  /**
+   * Returns the index of the first cleared range that ends at or after `key`. Uses binary search, because a state write
+   * clears one range per removed item.
+   */
   #firstClearedIndex(key: string): number {
     let low = 0
     let high = this.#cleared.length

@@ -1,20 +1,23 @@
 /**
- * The loop that every transaction of the library runs in, above all drivers: begin, body, commit, and again when the
- * store says that again can help.
+ * The retry loop that runs every transaction, on every backend: begin, run the body, commit, and repeat after a
+ * retryable error.
  *
- * Owner: the calling fiber owns its try; the driver's transaction is closed on every way out.
+ * Owner: the calling fiber owns its attempt. The driver's transaction is closed on every exit path.
  *
- * 1. A try whose store failed commits nothing, whatever its body made of the failure (rule R3).
- * 2. A commit that began is waited for, also by an interrupted fiber: whoever saw it applied runs its hooks.
- * 3. `onAccepted` hooks run once, when later transactions of this process read the writes; `onCommit` hooks run once,
- *    when the commit is durable. A try that only read commits too: what it read is durable when it succeeds. A hook that
- *    throws keeps no other from running and fails nothing: it is reported.
- * 4. Where a commit can be unknown, a try after the first looks at the slot before it runs (rule R1, `commitMarkers.ts`).
- * 5. The loop ends: at the first success, at an error that again cannot help, or when it has spent `RETRY_LIMIT_MILLIS`.
- *    While the fate of a try is unknown it goes on whatever the observer's limit is, and if it must end then, it ends as
- *    unknown. A process that stood still has not spent that time: it goes on, and learns the fate of its try.
- * 6. No try begins when the turn of the event loop has lasted too long: timers and sockets come first (`../runtime/timeSlice.ts`). Nor does
- *    one on a deep stack (`runtime/stackDepth.ts`).
+ * 1. An attempt with a store failure commits nothing, even if the body caught the failure (rule R3).
+ * 2. A commit is uninterruptible once it has started. The fiber that learns that the commit was applied runs its hooks.
+ * 3. `onPreCommitted` hooks run once, when the writes become visible to later transactions of this process. `onCommit`
+ *    hooks run once, when the commit is durable. A read-only attempt also commits, so the data it read is durable when
+ *    it succeeds. A hook that throws is reported as an internal error, and affects neither the other hooks nor the
+ *    transaction.
+ * 4. On stores where a commit result can be unknown, every attempt after the first reads the commit marker before it
+ *    runs the body (rule R1, `commitMarkers.ts`).
+ * 5. The loop ends on success, on a non-retryable error, or when it has spent `RETRY_BUDGET_MILLIS`. After an unknown
+ *    commit result it ignores the observer's `maxAttempts`. If it has to end while the commit status is still unknown,
+ *    it fails with the unknown-commit error. Time during which the process was paused does not use up the budget, so a
+ *    resumed process continues and determines the commit status.
+ * 6. Before an attempt starts, the fiber yields if the time slice is over, so that timers and sockets are served
+ *    (`../runtime/timeSlice.ts`), or if the stack is deep (`../runtime/stackDepth.ts`).
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -36,34 +39,37 @@ import { dieIfInHandler } from "./handlerGuard.ts"
 import { CurrentAttempt, type Transaction } from "./service.ts"
 import { compareWrites, dryRun, StrictMode, formatWrites } from "./strictMode.ts"
 
-/** Longer than any store's own timeout, shorter than a person's patience. */
+/** Total time for retries. It is longer than any store's own timeout, but short enough for an interactive caller. */
 const RETRY_BUDGET_MILLIS = 30_000
 
-/** What one try can spend: longer ones have stood still. */
+/** Maximum time that one attempt counts against the budget. A longer attempt means that the process was paused. */
 const MAX_ATTEMPT_MILLIS = 2 * TRANSACTION_LIMIT_MILLIS
 
-/** So many conflicts in a row are met by letting other fibers run: who conflicted lost to one that won. */
+/**
+ * Number of conflicts that are retried after a yield, without backoff. A conflict means that another transaction made
+ * progress.
+ */
 const IMMEDIATE_RETRIES = 16
 
 const BASE_BACKOFF_MILLIS = 1
 const MAX_BACKOFF_MILLIS = 200
 
-/** Where transactions run, with the slots that make them idempotent where a commit can be unknown. */
+/** A keyspace with its commit markers. The markers are `undefined` if commit results are always known. */
 export interface TransactionTarget extends Keyspace {
   readonly commitMarkers: CommitMarkerPool | undefined
 }
 
-/** What the loop tells whoever runs a transaction on behalf of a server. */
+/** Callbacks and options for a caller that runs a transaction on behalf of a server. */
 export interface TransactionObserver<A> {
-  /** The writes are visible to later transactions of this process; the commit may still fail. */
+  /** Called when the writes are visible to later transactions of this process. The commit can still fail. */
   readonly onPreCommitted?: (value: A) => void
-  /** A try failed and another one begins. */
+  /** Called when an attempt has failed and will be retried. */
   readonly onRetry?: (error: BackendError, attempts: number) => void
-  /** How many tries there may be at all: the inline path has one. */
+  /** Maximum number of attempts. Inline calls use 1. */
   readonly maxAttempts?: number
 }
 
-/** Operations are numbered for each process id, which no other backend has. */
+/** Transaction counters by process id. Each backend instance has a unique process id. */
 const transactionCounters = new WeakMap<object, { next: number }>()
 
 const nextTransactionNumber = (processId: Uint8Array): number => {
@@ -72,7 +78,7 @@ const nextTransactionNumber = (processId: Uint8Array): number => {
   return counter.next++
 }
 
-/** Bytes no other try has: the process, the operation's number, and the try's. */
+/** Returns a unique attempt id: process id (16 bytes), transaction number (4 bytes) and attempt number (2 bytes). */
 const makeAttemptId = (processId: Uint8Array, transactionNumber: number, attempts: number): Uint8Array => {
   const id = new Uint8Array(22)
   id.set(processId)
@@ -82,15 +88,17 @@ const makeAttemptId = (processId: Uint8Array, transactionNumber: number, attempt
   return id
 }
 
-/** Runs a body as one transaction. */
+/** Runs `body` as one transaction. Dies if it is called from a pure callback. */
 export const transact = <A, E>(
   target: TransactionTarget,
   body: Effect.Effect<A, E, Transaction>,
   observer: TransactionObserver<A> = {}
 ): Effect.Effect<A, E | BackendError> =>
-  Effect.withFiber((fiber) => dieIfInHandler(fiber, "a transaction of its own") ?? transactIn(fiber, target, body, observer))
+  Effect.withFiber((fiber) => dieIfInHandler(fiber, "a nested transaction") ?? transactIn(fiber, target, body, observer))
 
-/** The same, for a fiber that runs it next, and in no callback. */
+/**
+ * Like `transact`, for a caller that already has the current fiber and has checked that it is not in a pure callback.
+ */
 export const transactIn = <A, E>(
   fiber: Fiber.Fiber<unknown, unknown>,
   target: TransactionTarget,
@@ -119,7 +127,7 @@ export const transactIn = <A, E>(
   return target.commitMarkers === undefined ? begin(undefined) : target.commitMarkers.withMarker(target, clock, begin)
 }
 
-/** A transaction through all its tries. */
+/** The state of one transaction across its attempts. */
 interface RetryState<A, E> {
   readonly target: TransactionTarget
   readonly body: Effect.Effect<A, E, Transaction>
@@ -128,16 +136,16 @@ interface RetryState<A, E> {
   readonly clock: Clock.Clock
   readonly isStrict: boolean
   readonly transactionNumber: number
-  /** What tries came to whose commits may have been applied, by their numbers. */
+  /** The body results of attempts whose commits may have been applied, indexed by attempt number. */
   readonly results: Array<BodyResult<A>>
   attempts: number
-  /** When the last try began. */
+  /** Start time of the latest attempt. */
   startedMillis: number
   spentMillis: number
-  /** The error of a try that may have been applied, until a later one has looked. */
+  /** The error of an attempt that may have been applied. Cleared when a later attempt has checked the commit marker. */
   unknownCommitError: BackendError | undefined
   hadUnknownCommit: boolean
-  /** Whether the last try has guessed, and whether the next one may (`speculation.ts`). */
+  /** Whether the latest attempt used a speculative read, and whether the next one may (`speculation.ts`). */
   hasSpeculated: boolean
   maySpeculate: boolean
 }
@@ -151,7 +159,7 @@ const nextAttempt = <A, E>(state: RetryState<A, E>): Effect.Effect<A, E | Backen
   )
 }
 
-/** The next try, or the end (5). */
+/** Starts the next attempt after a failure, or fails the transaction (invariant 5). */
 const retryOrFail = <A, E>(
   state: RetryState<A, E>,
   { error, checkedMarker, inCommit }: Extract<AttemptOutcome<A, E>, { readonly _tag: "Failed" }>
@@ -174,7 +182,7 @@ const retryOrFail = <A, E>(
     (!state.hadUnknownCommit && attempts >= (observer.maxAttempts ?? Infinity))
   const retryable = error.isRetryable || (error.isMaybeCommitted && marker !== undefined && inCommit)
   if (isExhausted || !retryable) {
-    // what may have been applied must not be answered "failed" with an error that says it was not
+    // If an attempt may have been applied, do not fail with an error that implies it was not.
     if (marker !== undefined && inCommit) marker.retire()
     return Effect.fail(state.unknownCommitError ?? error)
   }
@@ -200,7 +208,7 @@ type AttemptOutcome<A, E> =
     readonly _tag: "Failed"
     readonly error: BackendError
     readonly inCommit: boolean
-    /** Whether it found that no earlier try had been applied. */
+    /** Whether the attempt read the commit marker and found that no earlier attempt was applied. */
     readonly checkedMarker: boolean
   }
 
@@ -224,7 +232,7 @@ const runAttempt = <A, E>(state: RetryState<A, E>): Effect.Effect<AttemptOutcome
       })
   })
 
-/** A try from its driver's transaction on; `restore` lets it be interrupted where its caller may be. */
+/** Runs one attempt on an open driver transaction. `restore` restores the caller's interruptibility. */
 const runWithDriver = <A, E>(
   driver: DriverTransaction,
   state: RetryState<A, E>,
@@ -256,8 +264,9 @@ const provideAttempt = <A, E>(body: Effect.Effect<A, E, Transaction>, tx: Attemp
   Effect.updateContext(body, (context: Context.Context<never>) => Context.add(context, CurrentAttempt, tx))
 
 /**
- * Runs a body once, as a part of what somebody else commits or not: nothing is told of it, and no hook runs. The driver's
- * commit hands over what there is to commit.
+ * Runs `body` once inside a caller-managed transaction, without retries and without running `onPreCommitted` or
+ * `onCommit` hooks. The driver's `commit` only stages the writes, and the application decides whether they are
+ * committed.
  */
 export const runOnce = <A, E>(
   target: Keyspace,
@@ -282,7 +291,7 @@ export const runOnce = <A, E>(
     })
   )
 
-/** Runs a body after a rehearsal, and holds what they wrote against each other. */
+/** Runs the body twice for strict mode, first as a dry run, and dies if the two runs wrote different mutations. */
 const runTwiceAndCompare = <A, E>(
   driver: DriverTransaction,
   options: ConstructorParameters<typeof Attempt>[1],
@@ -296,7 +305,10 @@ const runTwiceAndCompare = <A, E>(
       return impure === undefined ? Effect.void : Effect.die(impure)
     }))
 
-/** What an earlier try computed, if it was applied after all; else the next one runs (4). */
+/**
+ * Returns the result of an earlier attempt if the commit marker shows that it was applied. Otherwise runs this attempt
+ * (invariant 4).
+ */
 const recoverOrRun = <A, E>(
   tx: Attempt,
   marker: CommitMarker,
@@ -320,7 +332,7 @@ const recoverOrRun = <A, E>(
   })
 
 const runPreCommittedHooks = <A>(result: BodyResult<A>, observer: TransactionObserver<A>, hookErrors: Array<unknown>): void => {
-  // whom the observer lets go finds the caches filled
+  // Run the hooks first, so that fibers woken by the observer see the updated caches.
   for (const hook of result.tx.onPreCommitted) runHook(hook, hookErrors)
   if (observer.onPreCommitted !== undefined) runHook(() => observer.onPreCommitted!(result.value), hookErrors)
 }
@@ -329,7 +341,7 @@ const runCommitHooks = (tx: Attempt, hookErrors: Array<unknown>): void => {
   for (const hook of tx.onCommit) runHook(hook, hookErrors)
 }
 
-/** A hook is nobody else's fault: what it throws is kept for the report (3). */
+/** Runs a hook and collects any exception, to be reported later (invariant 3). */
 const runHook = (hook: () => void, hookErrors: Array<unknown>): void => {
   try {
     trackStackDepth(hook)
@@ -338,16 +350,17 @@ const runHook = (hook: () => void, hookErrors: Array<unknown>): void => {
   }
 }
 
-/** The outcome of a try, once its hooks that threw are reported. */
+/** Reports the exceptions of hooks as internal errors, then returns `outcome`. */
 const reportHookErrors = <A, E>(hookErrors: ReadonlyArray<unknown>, outcome: AttemptOutcome<A, E>): Effect.Effect<AttemptOutcome<A, E>> =>
   hookErrors.length === 0 ? Effect.succeed(outcome) : Effect.as(
-    Effect.forEach(hookErrors, (error) => reportInternalError("commit_hook", "a hook of a commit threw", Cause.die(error)), { discard: true }),
+    Effect.forEach(hookErrors, (error) => reportInternalError("commit_hook", "a commit hook threw an exception", Cause.die(error)), { discard: true }),
     outcome
   )
 
 /**
- * A failure is an answer too: it is given when what the body read is durable, and nothing else is written, by this try or
- * by an earlier one (4).
+ * Ends an attempt whose body failed. The failure depends on what the body read, so it is returned only after those
+ * reads are durable. The attempt's writes are discarded, and an earlier attempt with an unknown result is fenced off
+ * (invariant 4).
  */
 const finishFailedBody = <A, E>(
   tx: Attempt,
@@ -357,7 +370,8 @@ const finishFailedBody = <A, E>(
   if (tx.failure !== undefined) return Effect.succeed(failed(tx.failure, false))
   const exit = Exit.failCause(cause)
   if (Cause.hasInterrupts(cause)) {
-    // a body may have interrupted itself for a wrong guess; a fiber that another one interrupts ends before its next try
+    // The body may have interrupted itself because of a wrong speculative read, so retry. A fiber that was interrupted
+    // from outside ends before the next attempt starts.
     return Effect.succeed(tx.hasSpeculated ? failed(badGuess(), false) : { _tag: "Done", exit })
   }
   const fence = marker?.hasUnknownCommit === true ? marker.fence(tx.attemptId) : undefined

@@ -1,14 +1,16 @@
 /**
- * Waiting for a key that many fibers of a process wait for: one watch of the store for all of them (rule R8).
+ * Shares one store watch among all fibers of a process that wait for the same key (rule R8).
  *
- * Owner: one a key and tenant layer, kept by the hub; its fiber lives in the tenant's scope and looks only while
- * somebody listens.
+ * Owner: the runtime of a job type, which has one `SharedWatch` per key and tenant layer. The polling fiber runs in the
+ * tenant's scope and is active only while there are listeners.
  *
- * 1. Who listens says what it has seen of the key. It is woken when the key holds something else, by a commit of this
- *    process at once, by the store's watch otherwise: a change between its look and its listening is not missed.
- * 2. Who has seen something else than the look that armed the watch has seen it earlier or later: the fiber looks again.
- *    To wake them at once would let them look without a pause for as long as a lost watch is waited for.
- * 3. A wake-up is a hint. When the store fails all are woken: each meets the failure itself.
+ * 1. A listener passes the value that it observed, and is woken when the key has a different value. A commit of this
+ *    process wakes it immediately, and an external commit wakes it through the store's watch. A change between the
+ *    listener's read and its registration is not missed.
+ * 2. If a listener's value differs from the value at which the watch was armed, either read may be the newer one, so
+ *    the fiber polls again. Waking the listener instead would make it spin for as long as the fiber waits on a lost
+ *    watch.
+ * 3. A wake-up is only a hint. When the store fails, all listeners are woken and see the failure in their own reads.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -22,7 +24,7 @@ import { type TransactionTarget, transact } from "./retryLoop.ts"
 import { CurrentAttempt } from "./service.ts"
 import { awaitWatch, watchKey } from "./watch.ts"
 
-/** After a failure of the store the fiber pauses for so long. */
+/** Delay before the next poll after a store failure. */
 const RETRY_DELAY_MILLIS = 500
 
 interface Listener {
@@ -30,10 +32,10 @@ interface Listener {
   readonly wake: () => void
 }
 
-/** What a look saw of a bell. */
+/** The value of the watched key, as a listener read it. */
 export interface ObservedValue {
   readonly value: string
-  /** How often all were woken before. */
+  /** Number of `wakeAll` calls before the read began. */
   readonly epoch: number
 }
 
@@ -45,7 +47,7 @@ export class SharedWatch {
   readonly #key: Uint8Array
   readonly #listeners = new Set<Listener>()
   readonly #hasListeners = Latch.makeUnsafe(false)
-  /** What the key held when the watch was armed that the fiber waits for now. */
+  /** The key's value when the current watch was armed, and a function that triggers another poll. */
   #armed: { readonly value: string; readonly poll: () => void } | undefined
   #stopSignals: (() => void) | undefined
   #fiber: Fiber.Fiber<never> | undefined
@@ -57,18 +59,18 @@ export class SharedWatch {
     this.#key = key
   }
 
-  /** Begins a look; what it gives takes the key's value in the look's snapshot. */
+  /** Call this before reading the key. The returned function converts the value read into an `ObservedValue`. */
   beginRead(): (value: Uint8Array | undefined) => ObservedValue {
     const epoch = this.#epoch
     return (value) => ({ value: valueToString(value), epoch })
   }
 
-  /** Ends when there may be something else than what was seen. */
+  /** Completes when the key may no longer have the observed value. */
   awaitChange(observed: ObservedValue): Effect.Effect<void> {
     return Effect.andThen(
       this.#start,
       Effect.callback<void>((resume) => {
-        // whoever looked before others were woken has missed that (1)
+        // A `wakeAll` happened after the caller's read began (invariant 1).
         if (this.#epoch !== observed.epoch) return resume(Effect.void)
         const listener: Listener = { observed, wake: () => resume(Effect.void) }
         this.#listeners.add(listener)
@@ -80,13 +82,13 @@ export class SharedWatch {
     )
   }
 
-  /** Wakes all who listen: something that no key shows has changed. */
+  /** Wakes all listeners, whether or not the key has changed. */
   wakeAll(): void {
     this.#epoch++
     for (const listener of Array.from(this.#listeners)) this.#wake(listener)
   }
 
-  /** Nobody listens any more, for as long as anybody knows: the fiber ends, and a later listener starts another one. */
+  /** Stops the polling fiber when no more listeners are expected. A later listener starts a new fiber. */
   stop(): void {
     this.#fiber?.interruptUnsafe()
     this.#fiber = undefined
@@ -121,7 +123,7 @@ export class SharedWatch {
     return Effect.forever(
       Effect.catchCause(step, (cause) =>
         Effect.andThen(
-          Cause.hasDies(cause) ? reportInternalError("jobs", "a watch for jobs failed, looking again", cause) : Effect.void,
+          Cause.hasDies(cause) ? reportInternalError("jobs", "a job watch failed and will be retried", cause) : Effect.void,
           Effect.andThen(Effect.sync(() => this.wakeAll()), Effect.sleep(RETRY_DELAY_MILLIS))
         ))
     )

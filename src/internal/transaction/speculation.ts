@@ -1,19 +1,19 @@
 /**
- * Guesses: reads that a store across a network answers with what is likely, and checks with the next message that the try
- * sends anyway (`Guesses` in `Backend.ts`).
+ * Speculative reads. A remote store's driver returns the predicted value without a round trip, and validates the
+ * prediction with the attempt's next request (see the driver interface in `Backend.ts`).
  *
- * 1. Only the first try of a transaction guesses, and none in strict mode.
- * 2. A try that has guessed and fails, for whatever reason but an unknown commit, has not been: it is not counted, nobody hears
- *    of it, and the same try is made again without guesses. So no error is ever that of a guess.
- * 3. Whoever guesses does so where it would have been right many times in a row.
+ * 1. Only the first attempt of a transaction speculates, and never in strict mode.
+ * 2. If an attempt that speculated fails for any reason except an unknown commit result, it is neither counted nor
+ *    reported. The attempt is repeated without speculation, so a wrong prediction never causes a visible error.
+ * 3. A caller speculates only after its prediction would have been correct many times in a row.
  */
 import type { KeyRange } from "../../Backend.ts"
 import type { Attempt } from "./attempt.ts"
 
-/** So often in a row a guess would have been right before it is made (3). */
+/** Number of consecutive correct predictions required before a caller speculates (invariant 3). */
 export const MIN_HIT_STREAK = 8
 
-/** Says what a read that follows is likely to find: nothing in a range, or the value of a key. */
+/** Predicts the result of a following read: the value of a key, or `undefined` for an empty range. */
 export const speculate = (tx: Attempt, range: KeyRange, value: Uint8Array | undefined): void => {
   if (tx.maySpeculate && tx.driver.speculativeReads?.assume(range, value) === true) tx.hasSpeculated = true
 }

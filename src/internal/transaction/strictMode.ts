@@ -1,8 +1,8 @@
 /**
- * Strict mode: every body runs twice on one snapshot, and what it wrote is compared. A body that computes gives the same
- * both times; one that looks at the world, or keeps something between its runs, mostly does not.
+ * Strict mode runs every transaction body twice on the same snapshot and compares the writes. A pure body writes the
+ * same mutations both times. A body that reads external state, or keeps state between runs, usually does not.
  *
- * The first run is a rehearsal: nothing of it is written, answered, or logged.
+ * The first run is a dry run: its writes, replies and log lines are discarded.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -13,12 +13,12 @@ import * as Tuple from "../../Tuple.ts"
 import { Attempt } from "./attempt.ts"
 import { CurrentAttempt, type Transaction } from "./service.ts"
 
-/** Whether bodies run twice; only tests turn it on. */
+/** Whether strict mode is enabled. It is intended for tests only. */
 export const StrictMode = Context.Reference<boolean>("effect-dgen/StrictMode", { defaultValue: () => false })
 
 /**
- * The defect of a transaction body that wrote something else when it ran again on the same snapshot: `first` and `second`
- * say what, key by key.
+ * The defect raised when a transaction body writes different mutations in two runs on the same snapshot. `first` and
+ * `second` list the mutations that differ.
  *
  * @since 0.1.0
  * @category errors
@@ -28,14 +28,14 @@ export class ImpureTransaction extends Schema.TaggedError<ImpureTransaction>("ef
   { first: Schema.Array(Schema.String), second: Schema.Array(Schema.String) }
 ) {
   override get message(): string {
-    return "a transaction body wrote something else when it ran again on the same snapshot. It must only compute and use " +
-      `the operations of Transaction.\nFirst:\n  ${this.first.join("\n  ")}\nThen:\n  ${this.second.join("\n  ")}`
+    return "a transaction body wrote different data in two runs on the same snapshot. It must be deterministic and use only " +
+      `Transaction operations.\nFirst run:\n  ${this.first.join("\n  ")}\nSecond run:\n  ${this.second.join("\n  ")}`
   }
 }
 
 /**
- * The defect of a handler, an action or a locked handler (`what`) of a server whose state was changed in place: the change
- * would be lost, since the same object is taken to be unchanged.
+ * The defect raised when a handler, an action or a locked handler (named by `what`) mutates a server's state in place.
+ * The change would be lost, because an object with the same identity is assumed to be unchanged.
  *
  * @since 0.1.0
  * @category errors
@@ -47,12 +47,12 @@ export class StateChanged extends Schema.TaggedError<StateChanged>("effect-dgen/
   problem: Schema.String
 }) {
   override get message(): string {
-    return `${this.server} ${this.tuid}: the state that ${this.what} got was changed in place (${this.problem}). The change ` +
-      "would be lost: return a new state, such as { ...state, count }"
+    return `${this.server} ${this.tuid}: the state passed to ${this.what} was mutated in place (${this.problem}). The change ` +
+      "would be lost. Return a new state instead, such as { ...state, count }"
   }
 }
 
-/** What a rehearsal wrote; `undefined` where it did not come to an end that counts. */
+/** Runs `body` without committing and returns its formatted writes, or `undefined` if it failed. */
 export const dryRun = <A, E>(
   driver: DriverTransaction,
   options: ConstructorParameters<typeof Attempt>[1],
@@ -65,13 +65,15 @@ export const dryRun = <A, E>(
   )
 }
 
-/** What a run wrote that counts; `undefined` when it does not. */
+/** Returns the formatted writes of an attempt, or `undefined` if the attempt has failed. */
 export const formatWrites = (tx: Attempt): ReadonlyArray<string> | undefined =>
   tx.failure === undefined
     ? tx.toCommitRequest().mutations.map((mutation) => formatMutation(tx.prefix, mutation))
     : undefined
 
-/** What is wrong between a rehearsal and the run that counts. */
+/**
+ * Returns an error if the two runs wrote different mutations. Returns `undefined` if they match or either run failed.
+ */
 export const compareWrites = (
   first: ReadonlyArray<string> | undefined,
   second: ReadonlyArray<string> | undefined
@@ -82,7 +84,6 @@ export const compareWrites = (
   return onlyFirst.length + onlySecond.length > 0 ? new ImpureTransaction({ first: onlyFirst, second: onlySecond }) : undefined
 }
 
-/** A mutation for people to read. */
 const formatMutation = (prefix: Uint8Array, mutation: Mutation): string => {
   if (mutation.op === "clearRange") {
     return `clearRange ${formatKey(prefix, mutation.begin)} ${formatKey(prefix, mutation.end)}`

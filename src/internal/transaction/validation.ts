@@ -1,7 +1,6 @@
 /**
- * What programs pass to the operations of a transaction, checked: keys and ranges as packed bytes, values as bytes of
- * their own. What cannot be used fails the try with `InvalidArgument`, which names the operation, and comes back as
- * `undefined`.
+ * Validates and encodes the arguments that the application passes to `Transaction` operations. For an invalid argument,
+ * each function fails the attempt with an `InvalidArgument` that names the operation, and returns `undefined`.
  */
 import { InvalidArgument } from "../../BackendError.ts"
 import * as Tuple from "../../Tuple.ts"
@@ -14,7 +13,7 @@ const failInvalid = (tx: Attempt, operation: string, problem: string): undefined
   return undefined
 }
 
-/** The packed key of a user's tuple. */
+/** Packs a tuple into a key under the user prefix. */
 export const packKey = (tx: Attempt, operation: string, key: Tuple.Tuple): Uint8Array | undefined => {
   if (!Array.isArray(key)) return failInvalid(tx, operation, "the key must be an array of tuple elements")
   try {
@@ -24,7 +23,7 @@ export const packKey = (tx: Attempt, operation: string, key: Tuple.Tuple): Uint8
   }
 }
 
-/** The bounds of a user's range. */
+/** Packs a tuple prefix, or a pair of tuples, into a key range under the user prefix. */
 export const packRange = (
   tx: Attempt,
   operation: string,
@@ -43,18 +42,17 @@ export const packRange = (
   return low === undefined || high === undefined ? undefined : { begin: low, end: high }
 }
 
-/** A value's own bytes: whoever wrote it may change what it passed (a `Buffer`'s `slice` would share the memory). */
+/** Returns a copy of the value, because the caller may mutate it later. `slice` would not copy a `Buffer`. */
 export const checkValue = (tx: Attempt, operation: string, value: unknown): Uint8Array | undefined =>
   value instanceof Uint8Array ? new Uint8Array(value) : failInvalid(tx, operation, "the value must be a Uint8Array")
 
-/** The options of a read, with their defaults. */
 interface ReadOptions {
   readonly limit: number
   readonly reverse: boolean
   readonly snapshot: boolean
 }
 
-/** The options of a read that a program passed. */
+/** Validates read options and applies their defaults. */
 export const checkReadOptions = (
   tx: Attempt,
   operation: string,
@@ -65,14 +63,14 @@ export const checkReadOptions = (
   }
   const { limit = Infinity, reverse = false, snapshot = false } = options ?? {}
   if (limit !== Infinity && !(Number.isInteger(limit) && limit >= 0)) {
-    return failInvalid(tx, operation, `the limit must be a whole number from zero, not ${formatValue(limit)}`)
+    return failInvalid(tx, operation, `the limit must be a non-negative integer, not ${formatValue(limit)}`)
   }
   if (typeof reverse !== "boolean") return failInvalid(tx, operation, `reverse must be true or false`)
   if (typeof snapshot !== "boolean") return failInvalid(tx, operation, `snapshot must be true or false`)
   return { limit, reverse, snapshot }
 }
 
-/** A tuple with one incomplete versionstamp, packed behind a prefix if one is given. */
+/** Packs a tuple that contains one incomplete versionstamp, under `prefix` if it is given. */
 export const packVersionstamped = (
   tx: Attempt,
   operation: string,

@@ -1,12 +1,12 @@
 /**
- * Waiting for a key to change: a watch of the store, raced with this process's own signals and with a timer, because a
- * watch can be lost with its connection.
+ * Waits for a key to change. A wait ends on the store's watch, on a local notification from this process, or on a
+ * fallback timer. The timer is needed because a watch can be lost with its connection.
  *
- * Owner: the fiber that waits; the watch is cancelled when the wait ends.
+ * Owner: the waiting fiber. The watch is cancelled when the wait ends.
  *
- * 1. A wait is one deferred that the watch, a signal, the timer or its owner completes: idle servers are many, and a fiber
- *    for each of these would cost more than the server.
- * 2. The times at which waits look again are spread, and those that are close share a timer (`../runtime/sharedTimers.ts`).
+ * 1. A wait is a single `Deferred`, which the watch, a local notification, the timer or the owner completes. There can
+ *    be many idle servers, and a fiber per wake-up source would cost more than the server itself.
+ * 2. Fallback deadlines are jittered, and nearby deadlines share a timer (`../runtime/sharedTimers.ts`).
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -22,47 +22,50 @@ import { withFinalizer } from "../runtime/withFinalizer.ts"
 import { recordMetricSync } from "../telemetry/metrics.ts"
 import type { Attempt, Keyspace } from "./attempt.ts"
 
-/** A lost watch costs this much waiting at the most. */
+/** Maximum time between polls, which bounds the delay that a lost watch can cause. */
 const POLL_INTERVAL_MILLIS = 30_000
 
-/** Where a watch cannot be lost, looking again is for what nobody tells of: what dead callers left, and the unforeseen. */
+/**
+ * Maximum time between polls if the watch cannot be lost. Polling then only covers events without a notification: data
+ * left by crashed callers, and bugs.
+ */
 const RELIABLE_POLL_INTERVAL_MILLIS = 30 * 60_000
 
-/** Waits of about the same time share a timer. */
+/** Fallback deadlines are rounded down to a multiple of this interval, so that they share timers. */
 const TIMER_RESOLUTION_MILLIS = 1_000
 
 const fallbacks = Metric.counter("effect_dgen_watch_fallbacks", {
-  description: "Waits that the timer ended because no watch and no signal came",
+  description: "Waits that ended on the fallback timer because no watch or local notification fired",
   incremental: true
 })
 
 /**
- * A watch on a key, armed by the commit of the transaction that made it.
+ * A watch on a key. It becomes active when the transaction that created it commits.
  *
  * @since 0.1.0
  * @category models
  */
 export interface Watch {
   /**
-   * Succeeds when the key's value has changed since the transaction; fails with `BackendError` when the store can
-   * watch no longer. It can succeed without a change: look again. Never await it inside the transaction.
+   * Succeeds when the key's value has changed since the transaction. Fails with `BackendError` if the store can no
+   * longer watch the key. It can succeed spuriously, so read the key again afterwards. Never await it inside the
+   * transaction.
    */
   readonly changed: Effect.Effect<void, BackendError>
 }
 
-/** A watch that a commit arms. */
+/** The internal handle of a watch, which is armed when its attempt commits. */
 export interface KeyWatch {
-  /** The key as text. */
   readonly keyString: string
   readonly deferred: Deferred.Deferred<void, BackendError>
-  /** Ends the wait, as if the key had changed. */
+  /** Ends the wait as if the key had changed. */
   readonly wake: () => void
   readonly cancel: () => void
-  /** Whether the store cannot lose it; known when the commit is. */
+  /** Returns whether the store guarantees that the watch fires. The result is valid only after the commit. */
   readonly isReliable: () => boolean
 }
 
-/** Asks the commit of a try to arm a watch. */
+/** Adds a watch on `key` to the attempt. The commit arms it. */
 export const watchKey = (tx: Attempt, key: Uint8Array): KeyWatch => {
   const deferred = Deferred.makeUnsafe<void, BackendError>()
   const wake = () => void Deferred.doneUnsafe(deferred, Exit.void)
@@ -82,25 +85,31 @@ export const watchKey = (tx: Attempt, key: Uint8Array): KeyWatch => {
   return { keyString: Bytes.toText(key), deferred, wake, cancel, isReliable: () => request.isReliable === true }
 }
 
-/** A watch as users await it. */
+/** Converts a watch to the public `Watch`. Interrupting `changed` cancels the watch. */
 export const toPublicWatch = (watch: KeyWatch): Watch => ({
   changed: Effect.onInterrupt(Deferred.await(watch.deferred), () => Effect.sync(watch.cancel))
 })
 
-/** Tells this process, once others can read it, that a key has changed. */
+/** Notifies this process's waiters on `key` as soon as the attempt is pre-committed. */
 export const signalKey = (target: Pick<Keyspace, "backend">, tx: Attempt, key: Uint8Array): void => {
   const keyString = Bytes.toText(key)
   tx.onPreCommitted.push(() => target.backend.notifier.notify(keyString))
 }
 
-/** When a wait looks again though nothing woke it: the later half of the limit, by the key, so that not all look at once. */
+/**
+ * Returns the fallback delay: between half and all of the poll interval, chosen by key hash so that waiters do not poll
+ * together.
+ */
 const pollDelayMillis = (watch: KeyWatch): number => {
   const interval = watch.isReliable() ? RELIABLE_POLL_INTERVAL_MILLIS : POLL_INTERVAL_MILLIS
   const half = interval / 2
   return interval - (Bytes.hash(watch.keyString) % half)
 }
 
-/** Ends when the watch fires, when it is woken, when this process signals its key, or when the time is over. */
+/**
+ * Completes when the watch fires or is woken, this process signals the key, or `dueMillis` or the fallback delay has
+ * elapsed.
+ */
 export const awaitWatch = (
   target: Pick<Keyspace, "backend">,
   watch: KeyWatch,
