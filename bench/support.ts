@@ -82,7 +82,7 @@ export const together = <A, E, R>(effects: ReadonlyArray<Effect.Effect<A, E, R>>
 
 const flushes = { count: 0, millis: 0 }
 
-const { execute, sync, syncNow } = SqliteFile.prototype
+const { execute, sync, syncBlocking } = SqliteFile.prototype
 
 /** Adds the time since then to that of flushes. */
 const spent = (start: number, isFlush: boolean) => {
@@ -94,7 +94,7 @@ SqliteFile.prototype.execute = function(this: SqliteFile, sql) {
   if (sql !== "COMMIT") return execute.call(this, sql)
   const start = performance.now()
   execute.call(this, sql)
-  spent(start, !this.syncsBeside)
+  spent(start, !this.defersSync)
 }
 
 SqliteFile.prototype.sync = function(this: SqliteFile, done) {
@@ -105,9 +105,9 @@ SqliteFile.prototype.sync = function(this: SqliteFile, done) {
   })
 }
 
-SqliteFile.prototype.syncNow = function(this: SqliteFile) {
+SqliteFile.prototype.syncBlocking = function(this: SqliteFile) {
   const start = performance.now()
-  syncNow.call(this)
+  syncBlocking.call(this)
   spent(start, true)
 }
 

@@ -23,8 +23,8 @@ import { BackendError, InvalidArgument, isBackendError } from "./BackendError.ts
 import * as Directory from "./internal/backend/shared/directory.ts"
 import { SqliteFile } from "./internal/backend/sqlite/database.ts"
 import { isBusy, toBackendError } from "./internal/backend/sqlite/errors.ts"
-import { files, idOf, realPath, type Shared } from "./internal/backend/sqlite/openDatabases.ts"
-import { pause, SqliteStore } from "./internal/backend/sqlite/store.ts"
+import { openDatabases, fileId, realPath, type OpenDatabase } from "./internal/backend/sqlite/openDatabases.ts"
+import { sleepRealTime, SqliteStore } from "./internal/backend/sqlite/store.ts"
 import { mayContainCredentials } from "./internal/diagnostics/credentials.ts"
 
 /** A file that another process is just making or recovering is tried again, this often. */
@@ -53,42 +53,42 @@ const openStore = (filename: string): SqliteStore => {
 }
 
 /** The open file of a name, opened if it is not. */
-const findOrOpen = (filename: string): Shared => {
+const findOrOpen = (filename: string): OpenDatabase => {
   const file = realPath(filename)
   try {
-    const fileId = idOf(file)
-    const existing = fileId === undefined ? undefined : files.get(fileId)
+    const fileId = fileId(file)
+    const existing = fileId === undefined ? undefined : openDatabases.get(fileId)
     if (existing !== undefined) return existing
-    const database = { store: openStore(file), id: idOf(file)!, layers: 0 }
-    files.set(database.id, database)
+    const database = { store: openStore(file), id: fileId(file)!, refCount: 0 }
+    openDatabases.set(database.id, database)
     return database
   } catch (cause) {
     throw toBackendError(file, cause)
   }
 }
 
-const acquire = (filename: string, retriesLeft = MAX_OPEN_RETRIES): Effect.Effect<Shared, BackendError> =>
+const acquire = (filename: string, retriesLeft = MAX_OPEN_RETRIES): Effect.Effect<OpenDatabase, BackendError> =>
   Effect.suspend(() => {
     try {
       const database = findOrOpen(filename)
-      database.layers++
+      database.refCount++
       return Effect.succeed(database)
     } catch (cause) {
       if (!isBackendError(cause)) return Effect.die(cause)
       return retriesLeft > 0 && isBusy(cause)
-        ? Effect.andThen(pause(OPEN_RETRY_MILLIS), acquire(filename, retriesLeft - 1))
+        ? Effect.andThen(sleepRealTime(OPEN_RETRY_MILLIS), acquire(filename, retriesLeft - 1))
         : Effect.fail(cause)
     }
   })
 
 /** Waits for what was accepted, then closes the file unless another layer has come to use it. */
-const release = (database: Shared): Effect.Effect<void> =>
+const release = (database: OpenDatabase): Effect.Effect<void> =>
   Effect.callback<void>((resume) => {
-    database.layers--
-    if (database.layers > 0) return resume(Effect.void)
+    database.refCount--
+    if (database.refCount > 0) return resume(Effect.void)
     database.store.onDrained(() => {
-      if (database.layers === 0 && files.get(database.id) === database) {
-        files.delete(database.id)
+      if (database.refCount === 0 && openDatabases.get(database.id) === database) {
+        openDatabases.delete(database.id)
         database.store.close()
       }
       resume(Effect.void)

@@ -28,7 +28,7 @@ import { make as makeBackend, makeStore } from "../internal/backend/embedded/mem
 import { formatThrownMessage } from "../internal/diagnostics/formatError.ts"
 import { type Faults as StoreFaults, withFaults } from "../internal/simulation/faults.ts"
 import { SeededRandom } from "../internal/simulation/random.ts"
-import { Turns, VirtualTime } from "../internal/simulation/virtualTime.ts"
+import { ProcessRuntime, VirtualTime } from "../internal/simulation/virtualTime.ts"
 
 /**
  * How often things go wrong, as probabilities from 0 to 1, of a step of a process unless it says otherwise.
@@ -151,7 +151,7 @@ class Simulated {
   readonly lines: Array<string> = []
   readonly random: SeededRandom
   readonly seed: number
-  readonly turns: Array<Turns> = []
+  readonly turns: Array<ProcessRuntime> = []
   readonly context: Context.Context<never>
   readonly begunMillis: number
   faults: Faults
@@ -170,7 +170,7 @@ class Simulated {
   }
 
   /** What a process runs in: its own clock, scheduler and random numbers, and nothing of the real world's. */
-  contextOf(turns: Turns, random: SeededRandom): Context.Context<never> {
+  contextOf(turns: ProcessRuntime, random: SeededRandom): Context.Context<never> {
     return this.context.pipe(
       Context.add(Clock.Clock, turns.clock),
       Context.add(Scheduler.Scheduler, turns.scheduler),
@@ -183,7 +183,7 @@ class Simulated {
 
   /** Runs what goes on whoever dies. */
   detach(effect: Effect.Effect<void>): void {
-    const turns = new Turns(this.time, 0)
+    const turns = new ProcessRuntime(this.time, 0)
     Effect.runForkWith(this.contextOf(turns, this.random))(effect)
   }
 }
@@ -195,29 +195,29 @@ const live = <A, E>(
   program: Effect.Effect<A, E, Backend | Scope.Scope>,
   ended: (exit: Exit.Exit<A, E>) => void,
   died: () => void
-): Turns => {
+): ProcessRuntime => {
   const stream = ++world.streams
   const random = new SeededRandom(world.seed, stream)
   const skew = world.faults.clockSkewMillis ?? 0
-  const turns = new Turns(world.time, skew === 0 ? 0 : random.between(-skew, skew))
+  const turns = new ProcessRuntime(world.time, skew === 0 ? 0 : random.between(-skew, skew))
   world.turns.push(turns)
   const step = (what: string): Effect.Effect<void> =>
     Effect.suspend(() => {
       if (turns.state === "dead") return Effect.never
-      if (turns.state === "paused") return Effect.callback<void>((resume) => turns.call(() => resume(Effect.void)))
-      if (random.happens(world.faults.death)) {
+      if (turns.state === "paused") return Effect.callback<void>((resume) => turns.dispatch(() => resume(Effect.void)))
+      if (random.chance(world.faults.death)) {
         world.record(`${name} dies at ${what}`)
-        turns.die()
+        turns.kill()
         died()
         return Effect.never
       }
-      if (!random.happens(world.faults.pause)) return Effect.void
+      if (!random.chance(world.faults.pause)) return Effect.void
       const millis = random.between(1, PAUSE_MILLIS)
       world.record(`${name} stands still for ${millis} ms at ${what}`)
       return Effect.callback<void>((resume) => {
         turns.pause()
-        turns.call(() => resume(Effect.void))
-        world.time.later(millis, () => turns.goOn())
+        turns.dispatch(() => resume(Effect.void))
+        world.time.setTimer(millis, () => turns.resume())
       })
     })
   const backend = Effect.map(makeBackend(world.store), (made) =>
@@ -231,7 +231,7 @@ const live = <A, E>(
       clock: turns.clock,
       step,
       detach: (effect) => world.detach(effect),
-      callback: (run) => turns.call(run)
+      callback: (run) => turns.dispatch(run)
     }, random.bytes(16)))
   const run = Effect.scoped(
     Effect.flatMap(backend, (made) => Effect.provideService(program, Backend, made))
@@ -258,11 +258,11 @@ const spawn = <A, E>(
     for (const tell of waiting.splice(0)) tell()
   }
   let lives = 0
-  const begin = (): Turns => {
+  const begin = (): ProcessRuntime => {
     world.record(`${name} begins${lives++ === 0 ? "" : " again"}`)
     return live(world, name, program, end, () => {
       if (!restart) return end(Exit.die("the process died"))
-      world.time.later(world.random.between(1, RESTART_MILLIS), () => {
+      world.time.setTimer(world.random.between(1, RESTART_MILLIS), () => {
         turns = begin()
       })
     })
@@ -272,14 +272,14 @@ const spawn = <A, E>(
     name,
     kill: Effect.sync(() => {
       world.record(`${name} is killed`)
-      turns.die()
+      turns.kill()
       end(Exit.die("the process was killed"))
     }),
     pause: (millis) =>
       Effect.sync(() => {
         const paused = turns
         paused.pause()
-        world.time.later(millis, () => paused.goOn())
+        world.time.setTimer(millis, () => paused.resume())
       }),
     exit: Effect.callback((resume) => {
       if (exit !== undefined) resume(Effect.succeed(exit))
@@ -304,14 +304,14 @@ export const run = <A, E>(
     const loggers = Context.get(outer, Logger.CurrentLoggers)
     const context = Context.make(Logger.CurrentLoggers, loggers) as unknown as Context.Context<never>
     const simulated = new Simulated(options.seed, options.faults ?? {}, context)
-    const turns = new Turns(simulated.time, 0)
+    const turns = new ProcessRuntime(simulated.time, 0)
     const world: World = {
       seed: options.seed,
       spawn: (name, body, spawned) => Effect.sync(() => spawn(simulated, name, body, spawned?.restart ?? false)),
       calm: Effect.sync(() => {
         simulated.record("the world is calm")
         simulated.faults = {}
-        for (const one of simulated.turns) one.goOn()
+        for (const one of simulated.turns) one.resume()
       }),
       record: (line) => Effect.sync(() => simulated.record(line)),
       history: Effect.sync(() => [...simulated.lines])
@@ -333,7 +333,7 @@ const drive = <A, E>(
     const over = (effect: Effect.Effect<Result<A>, E | SimulationStuck>) => {
       if (isOver) return
       isOver = true
-      for (const turns of world.turns) turns.die()
+      for (const turns of world.turns) turns.kill()
       resume(effect)
     }
     const stuck = (problem: string) => over(Effect.fail(new SimulationStuck({ seed: world.seed, problem })))
@@ -349,7 +349,7 @@ const drive = <A, E>(
             : Effect.failCause(exit.cause)
         )
       }
-      if (!world.time.round()) return stuck("nothing happens any more, and the program has not ended")
+      if (!world.time.runRound()) return stuck("nothing happens any more, and the program has not ended")
       if (++rounds > ROUNDS_LIMIT) return stuck(`the program has not ended after ${ROUNDS_LIMIT} turns`)
       if (rounds % ROUNDS_A_BREATH === 0) breathe(turn)
       // microtasks of this round first, and what these leave to others
@@ -358,7 +358,7 @@ const drive = <A, E>(
     breathe(turn)
     return Effect.sync(() => {
       isOver = true
-      for (const turns of world.turns) turns.die()
+      for (const turns of world.turns) turns.kill()
     })
   })
 

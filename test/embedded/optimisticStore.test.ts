@@ -2,7 +2,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { TestClock } from "effect/testing"
 import { make, makeStore } from "../../src/internal/backend/embedded/memory.ts"
-import { History } from "../../src/internal/backend/embedded/versionStore.ts"
+import { VersionStore } from "../../src/internal/backend/embedded/versionStore.ts"
 import {
   between,
   bytes,
@@ -32,8 +32,8 @@ const numbers = (from: number) => {
 }
 
 it("a history shows each of the commits that were accepted with no read between them", () => {
-  const history = new History({ get: () => undefined, range: () => [] }, 0)
-  for (const version of [1, 2]) history.accept(version, { writes: new Map([["a", bytes(`${version}`)]]), clears: [] })
+  const history = new VersionStore({ get: () => undefined, range: () => [] }, 0)
+  for (const version of [1, 2]) history.addPending(version, { writes: new Map([["a", bytes(`${version}`)]]), clears: [] })
   assert.deepStrictEqual([0, 1, 2].map((version) => text(history.get("a", version))), [undefined, "1", "2"])
 })
 
@@ -56,7 +56,7 @@ describe("OptimisticStore", () => {
           assert.deepStrictEqual(yield* range(old, "a", "z"), [["a", "1"], ["b", "1"], ["c", "1"]])
           assert.deepStrictEqual(yield* range(old, "a", "z", 2, true), [["c", "1"], ["b", "1"]])
         }))
-      assert.strictEqual(store.kept, 0)
+      assert.strictEqual(store.retainedCount, 0)
     })))
 
   it.effect(`agrees with copies of every version (seed ${seed})`, () =>
@@ -112,7 +112,7 @@ describe("OptimisticStore", () => {
         }
       }
       for (const { driver } of open) driver.close()
-      assert.strictEqual(store.kept, 0)
+      assert.strictEqual(store.retainedCount, 0)
     })))
 
   for (
@@ -181,11 +181,11 @@ describe("OptimisticStore", () => {
       assert.strictEqual(yield* get(driver, "a"), "1")
       yield* TestClock.adjust(5_000)
       yield* write(backend, put("a", "2"))
-      assert.isAbove(store.kept, 0)
+      assert.isAbove(store.retainedCount, 0)
       assert.strictEqual(yield* get(driver, "a"), "1")
       yield* TestClock.adjust(1)
       yield* write(backend, put("a", "3"))
-      assert.strictEqual(store.kept, 0)
+      assert.strictEqual(store.retainedCount, 0)
       assert.strictEqual(yield* outcome(get(driver, "a")), "TransactionTooOld")
       assert.strictEqual(yield* outcome(commit(driver, [put("b", "1")])), "TransactionTooOld")
       driver.close()
@@ -204,7 +204,7 @@ describe("OptimisticStore", () => {
         yield* next.readVersion
         previous.close()
         previous = next
-        most = Math.max(most, store.kept)
+        most = Math.max(most, store.retainedCount)
       }
       assert.isBelow(most, 20)
       previous.close()

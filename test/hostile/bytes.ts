@@ -13,7 +13,7 @@ const TELLING = Buffer.from(
 )
 
 const byte = (random: SeededRandom): number =>
-  random.happens(0.5) ? TELLING[random.between(0, TELLING.length - 1)]! : random.between(0, 255)
+  random.chance(0.5) ? TELLING[random.between(0, TELLING.length - 1)]! : random.between(0, 255)
 
 export const randomBytes = (random: SeededRandom, most: number): Uint8Array =>
   Uint8Array.from({ length: random.between(0, most) }, () => byte(random))
@@ -81,8 +81,8 @@ export const reshaped = (random: SeededRandom, good: ReadonlyArray<unknown>): Re
   for (let left = random.between(1, 3); left > 0; left--) {
     const at = random.between(0, parts.length)
     const part = parts[at]
-    if (random.happens(0.15)) parts.splice(at, 1)
-    else if (Array.isArray(part) && part.length > 0 && random.happens(0.6)) parts[at] = reshaped(random, part)
+    if (random.chance(0.15)) parts.splice(at, 1)
+    else if (Array.isArray(part) && part.length > 0 && random.chance(0.6)) parts[at] = reshaped(random, part)
     else parts[at] = plain(random)
   }
   return parts

@@ -218,12 +218,12 @@ describe("hostile rows of byte strings in pieces", () => {
     const random = randomOf(7)
     const prefix = Tuple.pack(["q"])
     const numbers = [0, 1, 2, 3, -1, 0.5, 1.5, 1e300, 2 ** 40, NaN, Infinity, "1", null]
-    const one = () => numbers[random.between(0, random.happens(0.7) ? 3 : numbers.length - 1)]!
+    const one = () => numbers[random.between(0, random.chance(0.7) ? 3 : numbers.length - 1)]!
     for (let run = 0; run < RUNS / 4; run++) {
       const rows = Array.from({ length: random.between(0, 8) }, () => {
         const at = new Tuple.Versionstamp(Uint8Array.of(0, 0, 0, 0, 0, 0, 0, 0, 0, random.between(0, 2)), 0)
         const good = Tuple.pack([at, one(), one()], prefix)
-        const key = random.happens(0.3) ? Buffer.concat([prefix, changed(random, good.subarray(prefix.length))]) : good
+        const key = random.chance(0.3) ? Buffer.concat([prefix, changed(random, good.subarray(prefix.length))]) : good
         return { key: new Uint8Array(key), value: random.bytes(3) }
       }).sort((a, b) => Tuple.compareBytes(a.key, b.key))
       const whole = Pieces.assemble(prefix, rows, Infinity, true)

@@ -90,13 +90,13 @@ const valueOf = (random: SeededRandom, list: ReadonlyArray<unknown>, header: num
     () => packValue(plain(random)),
     () => randomBytes(random, 40)
   ])()
-  return random.happens(0.8) ? new Uint8Array(Buffer.concat([new Uint8Array(header), bytes])) : bytes
+  return random.chance(0.8) ? new Uint8Array(Buffer.concat([new Uint8Array(header), bytes])) : bytes
 }
 
 /** A key below a prefix, as it should be or changed; whatever it is, it begins like that of a tuple. */
 const keyBelow = (random: SeededRandom, prefix: Uint8Array, tuple: Tuple.Tuple): Uint8Array => {
   const good = Tuple.pack(tuple, prefix)
-  if (random.happens(0.7)) return good
+  if (random.chance(0.7)) return good
   const other = changed(random, good.subarray(prefix.length))
   return other.length === 0 || other[0] === 0xff ? good : new Uint8Array(Buffer.concat([prefix, other]))
 }
@@ -136,7 +136,7 @@ const emptied = (random: SeededRandom) =>
     for (let left = (yield* rowsUnder(dead)).length; left > 0;) {
       for (const { id } of yield* peek(100)) {
         // rows of one commit can share a name: each call takes one of them
-        const taking = random.happens(0.5) ? DgenQueue.remove : DgenQueue.requeue
+        const taking = random.chance(0.5) ? DgenQueue.remove : DgenQueue.requeue
         const taken = yield* Effect.result(Tenant.transact(taking(Log.queue(), id)))
         assert.isTrue(Result.isSuccess(taken), id)
         assert.strictEqual(

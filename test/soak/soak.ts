@@ -190,10 +190,10 @@ class Processes {
   /** Kills one, if another is ready in its place. */
   kill(random: SeededRandom): void {
     if (this.#ready.length === 0) return
-    const likely = [...this.#workers.values()].filter(({ hasWorked }) => hasWorked || !random.happens(SPARED))
+    const likely = [...this.#workers.values()].filter(({ hasWorked }) => hasWorked || !random.chance(SPARED))
     if (likely.length === 0) return
     const { child } = likely[random.between(0, likely.length - 1)]!
-    if (random.happens(STOPPED)) return this.#stop(child, random.between(STOP_LEAST_MILLIS, STOP_MOST_MILLIS))
+    if (random.chance(STOPPED)) return this.#stop(child, random.between(STOP_LEAST_MILLIS, STOP_MOST_MILLIS))
     this.kills++
     child.kill("SIGKILL")
   }

@@ -5,7 +5,7 @@ import type { Backend } from "effect-dgen"
 import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import { vi } from "vitest"
-import { changesOf } from "../../src/internal/backend/embedded/changeSummary.ts"
+import { summarizeChanges } from "../../src/internal/backend/embedded/changeSummary.ts"
 import * as ChangeLog from "../../src/internal/backend/sqlite/changeLog.ts"
 import { SqliteFile } from "../../src/internal/backend/sqlite/database.ts"
 import { SeededRandom } from "../../src/internal/simulation/random.ts"
@@ -54,11 +54,11 @@ describe("cleared ranges of a file", () => {
             const [begin, end] = [some(), some()].sort() as [string, string]
             file.clear({ begin, end })
             for (const key of model.keys()) if (begin <= key && key < end) model.delete(key)
-          } else if (what === 3) file.sweep(random.between(1, 100))
+          } else if (what === 3) file.deleteDeadRows(random.between(1, 100))
           else {
             for (let i = 0; i < 20; i++) {
               const key = some()
-              if (random.happens(0.5)) {
+              if (random.chance(0.5)) {
                 file.write(key, bytes(`${step}`))
                 model.set(key, `${step}`)
               } else {
@@ -76,7 +76,7 @@ describe("cleared ranges of a file", () => {
         const key = some()
         assert.strictEqual(file.get(key) === undefined, !model.has(key))
       }
-      while (file.hasCleared) inTransaction(file, () => file.sweep(50))
+      while (file.hasTombstones) inTransaction(file, () => file.deleteDeadRows(50))
       assert.deepStrictEqual(all(file), [...model].sort(([a], [b]) => (a < b ? -1 : 1)))
       file.close()
     }
@@ -138,8 +138,8 @@ describe("commits of others", () => {
     file.execute("BEGIN IMMEDIATE")
     const version = file.version()
     for (const [key, value] of writes) file.write(key, value)
-    const log = file.changes()
-    if (isLogged) file.setChanges(ChangeLog.append(log, version, version + 1, changesOf(writes, [])), log)
+    const log = file.readChangeLog()
+    if (isLogged) file.writeChangeLog(ChangeLog.append(log, version, version + 1, summarizeChanges(writes, [])), log)
     file.setVersion(version + 1)
     file.execute("COMMIT")
   }
@@ -184,10 +184,10 @@ describe("commits of others", () => {
   }
 
   it("a log leads from every version in it to the last one, and from no other", () => {
-    let log: ChangeLog.Log = { older: Buffer.alloc(0), newer: Buffer.alloc(0) }
+    let log: ChangeLog.Segments = { older: Buffer.alloc(0), newer: Buffer.alloc(0) }
     const entries = 400
     for (let version = 1; version <= entries; version++) {
-      log = ChangeLog.append(log, version, version + 1, changesOf(new Map([[nameOf(version), undefined]]), []))
+      log = ChangeLog.append(log, version, version + 1, summarizeChanges(new Map([[nameOf(version), undefined]]), []))
       // also just after the newer value was begun anew
       assert.isDefined(ChangeLog.changesBetween(log, Math.max(1, version - 20), version + 1))
     }
@@ -195,7 +195,7 @@ describe("commits of others", () => {
     assert.strictEqual(changes?.hashes.length, 3)
     assert.isUndefined(ChangeLog.changesBetween(log, 1, entries + 1))
     assert.isUndefined(ChangeLog.changesBetween(log, entries, entries + 2))
-    const gap = ChangeLog.append(log, entries + 2, entries + 3, changesOf(new Map(), []))
+    const gap = ChangeLog.append(log, entries + 2, entries + 3, summarizeChanges(new Map(), []))
     assert.isUndefined(ChangeLog.changesBetween(gap, entries + 1, entries + 3))
     assert.isDefined(ChangeLog.changesBetween(gap, entries + 2, entries + 3))
     for (let cut = 0; cut < log.older.length; cut += 7) {

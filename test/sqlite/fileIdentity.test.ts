@@ -9,7 +9,7 @@ import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import { vi } from "vitest"
 import { SqliteFile } from "../../src/internal/backend/sqlite/database.ts"
-import { Folder, TICK_MILLIS } from "../../src/internal/backend/sqlite/directoryStat.ts"
+import { DirectoryStat, SETTLE_MILLIS } from "../../src/internal/backend/sqlite/directoryStat.ts"
 import { bytes, commit, get, outcome, put, within, write } from "../support/driver.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import type { Told } from "./fileIdentityChild.ts"
@@ -258,12 +258,12 @@ describe.skipIf(process.platform === "win32")("SqliteBackend while a process has
 describe.skipIf(process.platform === "win32")("a file in a folder that has not changed for a while", () => {
   /** Looks until the folder answers for its files; gives whether it came to that. */
   const settle = (file: SqliteFile): boolean => {
-    const spy = vi.spyOn(Folder.prototype, "isUnchanged")
+    const spy = vi.spyOn(DirectoryStat.prototype, "isUnchanged")
     const isSettled = () => spy.mock.results.at(-1)?.value === true
     // The kernel's clock must tick between checks. Counting checks instead of time keeps a stall from ending the loop early.
     for (let checks = 0; checks < 20 && !isSettled(); checks++) {
-      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, TICK_MILLIS / 2)
-      file.checkPresence(0)
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, SETTLE_MILLIS / 2)
+      file.checkIdentity(0)
     }
     const settled = isSettled()
     spy.mockRestore()
@@ -277,8 +277,8 @@ describe.skipIf(process.platform === "win32")("a file in a folder that has not c
       for (let version = 2; version < 20; version++) file.setVersion(version)
       skip(!settle(file), "the folders of this file system are not relied on")
       take(file.filename)
-      assert.throws(() => file.checkPresence(0), says)
-      if (!keeps) assert.throws(() => file.keepVersion(19), says)
+      assert.throws(() => file.checkIdentity(0), says)
+      if (!keeps) assert.throws(() => file.recordDurableVersion(19), says)
     })
   }
 
@@ -295,14 +295,14 @@ describe.skipIf(process.platform === "win32")("a file in a folder that has not c
     settle(file)
     assert.strictEqual(fs.statSync(filename).size, older.length)
     fs.writeFileSync(filename, older)
-    assert.throws(() => file.checkPresence(0), /overwritten with an older one/)
+    assert.throws(() => file.checkIdentity(0), /overwritten with an older one/)
   })
 
   it("a folder's time is not relied on while another change could leave the same one", ({ onTestFinished }) => {
     const now = vi.spyOn(performance, "now").mockReturnValue(0)
     onTestFinished(() => now.mockRestore())
-    const still = new Folder(path.dirname(place("young")))
-    for (const millis of [0, 0, 1, TICK_MILLIS - 1, TICK_MILLIS - 1, TICK_MILLIS]) {
+    const still = new DirectoryStat(path.dirname(place("young")))
+    for (const millis of [0, 0, 1, SETTLE_MILLIS - 1, SETTLE_MILLIS - 1, SETTLE_MILLIS]) {
       now.mockReturnValue(millis)
       assert.isFalse(still.isUnchanged())
     }

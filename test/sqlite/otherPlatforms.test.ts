@@ -15,7 +15,7 @@ pretendPlatform("darwin")
 
 describe("SqliteBackend where SQLite syncs", () => {
   it.live("needs no sync of its own", () => {
-    const spies = [vi.spyOn(SqliteFile.prototype, "sync"), vi.spyOn(SqliteFile.prototype, "syncNow")]
+    const spies = [vi.spyOn(SqliteFile.prototype, "sync"), vi.spyOn(SqliteFile.prototype, "syncBlocking")]
     return Effect.map(
       withBackend(path.join(folder, "own.db"), (backend) => write(backend, put("a", "1"))),
       () => {

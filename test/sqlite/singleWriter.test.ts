@@ -8,7 +8,7 @@ import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import { vi } from "vitest"
 import { SqliteFile } from "../../src/internal/backend/sqlite/database.ts"
-import { ALONE_FLUSHES, ALONE_IN_ROW, ALONE_MILLIS, Gathering } from "../../src/internal/backend/sqlite/groupCommit.ts"
+import { MAX_EAGER_FLUSHES, SINGLE_WRITER_STREAK, EAGER_WINDOW_MILLIS, GroupCommitWindow } from "../../src/internal/backend/sqlite/groupCommit.ts"
 import { between, bytes, commit, get, outcome, point, put, within, write } from "../support/driver.ts"
 import { standingTime } from "../support/frozenTime.ts"
 import { temporaryFolder } from "../support/temporary.ts"
@@ -94,12 +94,12 @@ describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () 
   })
 
   alone("lets the event loop go round after a millisecond", function*({ change, pass }) {
-    pass(2 * ALONE_MILLIS)
+    pass(2 * EAGER_WINDOW_MILLIS)
     assert.deepStrictEqual([yield* waits(change("2")), yield* waits(change("3"))], [true, false])
   })
 
   alone("lets it go round under a clock that stands, too", function*({ backend }) {
-    assert.isTrue(yield* waits(writeKeys(backend, 0, ALONE_FLUSHES + 1)))
+    assert.isTrue(yield* waits(writeKeys(backend, 0, MAX_EAGER_FLUSHES + 1)))
   })
 
   alone("writes in the transaction that he read in", function*({ change }) {
@@ -110,9 +110,9 @@ describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () 
   })
 
   alone("waits for others again once he has met some", function*({ backend, change, pass }) {
-    pass(2 * ALONE_MILLIS)
+    pass(2 * EAGER_WINDOW_MILLIS)
     yield* Effect.all([change("2"), write(backend, put("b", "1"))], { concurrency: 2 })
-    for (let i = 0; i < ALONE_IN_ROW; i++) assert.isTrue(yield* waits(change("3")))
+    for (let i = 0; i < SINGLE_WRITER_STREAK; i++) assert.isTrue(yield* waits(change("3")))
     assert.isFalse(yield* waits(change("4")))
   })
 
@@ -149,8 +149,8 @@ describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () 
 
   alone("holds none after a flush that was put off", function*({ filename }) {
     const file = yield* fileOf(filename)
-    file.hold()
-    file.soon(() => {})
+    file.acquireSnapshot()
+    file.runInMicrotask(() => {})
     yield* loopRound
     assert.isFalse(file.inTransaction)
   })
@@ -165,7 +165,7 @@ describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () 
     yield* clearLong(backend)
     const other = yield* fileOf(filename)
     other.execute("BEGIN IMMEDIATE")
-    other.sweep(10_000)
+    other.deleteDeadRows(10_000)
     other.setVersion(other.version())
     other.execute("COMMIT")
     yield* write(backend, put(nameOf(1), "2"))
@@ -175,16 +175,16 @@ describe.skipIf(process.platform !== "linux")("who commits alone to SQLite", () 
   alone("leaves no mark of a cleared range once it is swept", function*({ backend, filename }) {
     yield* clearLong(backend)
     const db = yield* connection(filename)
-    while (db.prepare("SELECT 1 FROM cleared").get() !== undefined) yield* loopRound
+    while (db.prepare("SELECT 1 FROM range_tombstones").get() !== undefined) yield* loopRound
     assert.isAbove(Number(db.prepare("SELECT value FROM meta WHERE name = 'version'").get()!.value), 0)
   })
 
   it.live("is not flushed early where syncs are long", () =>
     Effect.scoped(Effect.gen(function*() {
       yield* standingTime
-      const owner = { pending: () => 1, flush: () => {}, flushSoon: () => assert.fail("flushed early") }
-      const gathering = new Gathering({ isShort: false, isWorthWaiting: () => false }, owner)
-      for (let i = 0; i <= ALONE_IN_ROW; i++) {
+      const owner = { pending: () => 1, flush: () => {}, flushInMicrotask: () => assert.fail("flushed early") }
+      const gathering = new GroupCommitWindow({ isFast: false, shouldDelay: () => false }, owner)
+      for (let i = 0; i <= SINGLE_WRITER_STREAK; i++) {
         gathering.start()
         yield* loopRound
       }

@@ -115,7 +115,7 @@ export const sampleOf = (seed: number, depth = 3): Sample => {
   let count = 0
   const unique = (prefix: string) => `${prefix}-${count++}-`
   const generate = (left: number): Sample => {
-    const makers = left === 0 || random.happens(0.15) ? LEAVES : BRANCHES
+    const makers = left === 0 || random.chance(0.15) ? LEAVES : BRANCHES
     return makers[random.between(0, makers.length - 1)]!({ next: () => generate(left - 1), unique })
   }
   return generate(depth)

@@ -45,7 +45,7 @@ const LATE_COMMIT_MILLIS = 3_000
 const SPURIOUS_MILLIS = 1_000
 
 /** What the wrapper needs of where it runs. */
-export interface Surroundings {
+export interface FaultEnvironment {
   readonly random: SeededRandom
   readonly faults: Faults
   /** The time of the store, which no node's clock has. */
@@ -53,7 +53,7 @@ export interface Surroundings {
   /** The clock of the node (3). */
   readonly clock: Clock.Clock
   /** Called at each step of the node: it may die here, or stand still. */
-  readonly step: (what: string) => Effect.Effect<void>
+  readonly step: (operation: string) => Effect.Effect<void>
   /** Runs what goes on even if the node dies. */
   readonly detach: (effect: Effect.Effect<void>) => void
   /** Calls the node back, if it still lives. */
@@ -72,40 +72,40 @@ const failure = {
 /** A backend that fails. */
 export const withFaults = (
   backend: Backend["Service"],
-  surroundings: Surroundings,
+  environment: FaultEnvironment,
   processId: Uint8Array
 ): Backend["Service"] => {
   let outageUntilMillis = -Infinity
-  const { clock, faults, nowMillis, random, step } = surroundings
+  const { clock, faults, nowMillis, random, step } = environment
   /** A step of the node: the store may be gone, or go here. */
-  const reach = (what: string): Effect.Effect<void, BackendError> =>
+  const contactStore = (operation: string): Effect.Effect<void, BackendError> =>
     Effect.andThen(
-      step(what),
+      step(operation),
       Effect.suspend(() => {
-        if (random.happens(faults.unavailable)) outageUntilMillis = nowMillis() + random.between(1, OUTAGE_MILLIS)
+        if (random.chance(faults.unavailable)) outageUntilMillis = nowMillis() + random.between(1, OUTAGE_MILLIS)
         return nowMillis() < outageUntilMillis ? Effect.fail(failure.unavailable()) : Effect.void
       })
     )
   const read = <A>(effect: Effect.Effect<A, BackendError>): Effect.Effect<A, BackendError> =>
     Effect.andThen(
-      reach("read"),
+      contactStore("read"),
       Effect.suspend(() => {
-        if (random.happens(faults.tooOld)) return Effect.fail(failure.tooOld())
-        return random.happens(faults.slowRead)
+        if (random.chance(faults.tooOld)) return Effect.fail(failure.tooOld())
+        return random.chance(faults.slowRead)
           ? Effect.andThen(clock.sleep(Duration.millis(random.between(1, SLOW_READ_MILLIS))), effect)
           : effect
       })
     )
   const begin = Effect.andThen(
-    reach("begin"),
+    contactStore("begin"),
     Effect.map(backend.begin, (opened): DriverTransaction => {
-      const driver = new HeldDriver(opened)
+      const driver = new LateCommitDriver(opened)
       return {
         readVersion: read(opened.readVersion),
         get: (key) => read(opened.get(key)),
         getRange: (from, to, options) => read(opened.getRange(from, to, options)),
         commit: (request, accepted) =>
-          Effect.andThen(reach("commit"), Effect.suspend(() => commit(surroundings, driver, request, accepted))),
+          Effect.andThen(contactStore("commit"), Effect.suspend(() => commit(environment, driver, request, accepted))),
         close: () => driver.close()
       }
     })
@@ -114,10 +114,10 @@ export const withFaults = (
 }
 
 /** A transaction of the store that stays open for a commit that arrives late. */
-class HeldDriver {
+class LateCommitDriver {
   readonly commit: DriverTransaction["commit"]
   readonly #driver: DriverTransaction
-  #isHeld = false
+  #hasLateCommit = false
   #isClosed = false
 
   constructor(driver: DriverTransaction) {
@@ -127,18 +127,18 @@ class HeldDriver {
 
   close(): void {
     this.#isClosed = true
-    if (!this.#isHeld) this.#driver.close()
+    if (!this.#hasLateCommit) this.#driver.close()
   }
 
   /** A commit that was sent now and arrives after a while, whatever became of the transaction. */
   commitLate(request: CommitRequest, millis: number): Effect.Effect<void> {
-    this.#isHeld = true
+    this.#hasLateCommit = true
     // a commit that read nothing conflicts with what was written since it was sent
     return Effect.ignore(this.#driver.readVersion).pipe(
       Effect.andThen(Effect.sleep(millis)),
       Effect.andThen(Effect.ignore(this.#driver.commit(request, () => {}))),
       Effect.andThen(Effect.sync(() => {
-        this.#isHeld = false
+        this.#hasLateCommit = false
         if (this.#isClosed) this.#driver.close()
       }))
     )
@@ -147,20 +147,20 @@ class HeldDriver {
 
 /** One commit and its fate. */
 const commit = (
-  { callback, detach, faults, random, step }: Surroundings,
-  driver: HeldDriver,
-  plain: CommitRequest,
+  { callback, detach, faults, random, step }: FaultEnvironment,
+  driver: LateCommitDriver,
+  original: CommitRequest,
   accepted: () => void
 ): Effect.Effect<Uint8Array, BackendError> => {
-  if (random.happens(faults.tooOld)) return Effect.fail(failure.tooOld())
+  if (random.chance(faults.tooOld)) return Effect.fail(failure.tooOld())
   const request = {
-    ...plain,
-    watches: plain.watches.map((watch) => simulatedWatch(watch, random, faults, detach, callback))
+    ...original,
+    watches: original.watches.map((watch) => simulatedWatch(watch, random, faults, detach, callback))
   }
   const run = Effect.tap(driver.commit(request, accepted), () => step("applied"))
   if (request.mutations.length === 0) return run
-  if (random.happens(faults.conflict)) return Effect.fail(failure.conflict())
-  if (random.happens(faults.commitUnknown)) {
+  if (random.chance(faults.conflict)) return Effect.fail(failure.conflict())
+  if (random.chance(faults.commitUnknown)) {
     switch (random.between(0, 2)) {
       case 0:
         return Effect.fail(failure.unknown())
@@ -171,19 +171,19 @@ const commit = (
         return Effect.fail(failure.unknown())
     }
   }
-  if (!random.happens(faults.slowCommit)) return run
+  if (!random.chance(faults.slowCommit)) return run
   const wait = Effect.sleep(random.between(1, SLOW_COMMIT_MILLIS))
-  return random.happens(0.5) ? Effect.andThen(wait, run) : Effect.tap(run, () => wait)
+  return random.chance(0.5) ? Effect.andThen(wait, run) : Effect.tap(run, () => wait)
 }
 
 const simulatedWatch = (
   watch: WatchRequest,
   random: SeededRandom,
   faults: Faults,
-  detach: Surroundings["detach"],
-  callback: Surroundings["callback"]
+  detach: FaultEnvironment["detach"],
+  callback: FaultEnvironment["callback"]
 ): WatchRequest => {
-  const isLost = random.happens(faults.lostWatch)
+  const isLost = random.chance(faults.lostWatch)
   const request: WatchRequest = {
     key: watch.key,
     fire: () => {
@@ -193,7 +193,7 @@ const simulatedWatch = (
     onCancel: undefined
   }
   watch.onCancel = () => request.onCancel?.()
-  if (random.happens(faults.spuriousWatch)) {
+  if (random.chance(faults.spuriousWatch)) {
     detach(Effect.andThen(Effect.sleep(random.between(1, SPURIOUS_MILLIS)), Effect.sync(() => callback(watch.fire))))
   }
   return request

@@ -29,7 +29,7 @@ export class SeededRandom {
   }
 
   /** Whether something of a probability happens. */
-  happens(probability: number | undefined): boolean {
+  chance(probability: number | undefined): boolean {
     return probability !== undefined && probability > 0 && this.next() < probability
   }
 

@@ -20,21 +20,21 @@ import type * as Scheduler from "effect/Scheduler"
 const EPOCH_MILLIS = 1_700_000_000_000
 
 /** A body that computes for so long without waiting gives way to others. */
-const OPERATIONS_LIMIT = 2048
+const MAX_OPS_BEFORE_YIELD = 2048
 
 interface Timer {
   readonly atMillis: number
   readonly order: number
-  readonly owner: Turns | undefined
+  readonly owner: ProcessRuntime | undefined
   readonly run: () => void
   cancelled: boolean
 }
 
 /** The turns of one process: what it may still run. */
-export class Turns {
+export class ProcessRuntime {
   state: "running" | "paused" | "dead" = "running"
   readonly skewMillis: number
-  readonly #kept: Array<() => void> = []
+  readonly #deferredTasks: Array<() => void> = []
   readonly #time: VirtualTime
 
   constructor(time: VirtualTime, skewMillis: number) {
@@ -43,32 +43,32 @@ export class Turns {
   }
 
   /** Runs now or later, or never (2). */
-  call(run: () => void): void {
+  dispatch(run: () => void): void {
     if (this.state === "running") run()
-    else if (this.state === "paused") this.#kept.push(run)
+    else if (this.state === "paused") this.#deferredTasks.push(run)
   }
 
-  die(): void {
+  kill(): void {
     this.state = "dead"
-    this.#kept.length = 0
+    this.#deferredTasks.length = 0
   }
 
   pause(): void {
     if (this.state === "running") this.state = "paused"
   }
 
-  goOn(): void {
+  resume(): void {
     if (this.state !== "paused") return
     this.state = "running"
-    for (const run of this.#kept.splice(0)) this.#time.schedule(() => this.call(run))
+    for (const run of this.#deferredTasks.splice(0)) this.#time.schedule(() => this.dispatch(run))
   }
 
   get scheduler(): Scheduler.Scheduler {
     return {
       executionMode: "async",
-      shouldYield: (fiber: Fiber.Fiber<unknown, unknown>) => fiber.currentOpCount >= OPERATIONS_LIMIT,
+      shouldYield: (fiber: Fiber.Fiber<unknown, unknown>) => fiber.currentOpCount >= MAX_OPS_BEFORE_YIELD,
       makeDispatcher: () => ({
-        scheduleTask: (task) => this.#time.schedule(() => this.call(task)),
+        scheduleTask: (task) => this.#time.schedule(() => this.dispatch(task)),
         flush: () => {}
       })
     }
@@ -102,7 +102,7 @@ export class VirtualTime {
   }
 
   /** Runs at a later time, whatever becomes of any process. */
-  later(millis: number, run: () => void, owner?: Turns): () => void {
+  setTimer(millis: number, run: () => void, owner?: ProcessRuntime): () => void {
     const timer: Timer = {
       atMillis: this.nowMillis + Math.max(0, millis),
       order: this.#order++,
@@ -116,10 +116,10 @@ export class VirtualTime {
     }
   }
 
-  sleep(millis: number, owner: Turns): Effect.Effect<void> {
+  sleep(millis: number, owner: ProcessRuntime): Effect.Effect<void> {
     return Effect.callback<void>((resume) => {
       if (!Number.isFinite(millis)) return
-      const cancel = this.later(millis, () => owner.call(() => resume(Effect.void)), owner)
+      const cancel = this.setTimer(millis, () => owner.dispatch(() => resume(Effect.void)), owner)
       return Effect.sync(cancel)
     })
   }
@@ -128,7 +128,7 @@ export class VirtualTime {
    * One round: all tasks that are there, or else the next timers. Whether there was anything. What tasks leave to
    * microtasks must have run before the next round.
    */
-  round(): boolean {
+  runRound(): boolean {
     if (this.#tasks.length > 0) {
       for (const task of this.#tasks.splice(0)) task()
       return true

@@ -3,7 +3,7 @@
  */
 import type { CommitRequest, KeyRange } from "../../../Backend.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import type { Range, Value } from "./pendingCommit.ts"
+import type { StringRange, OptionalValue } from "./pendingCommit.ts"
 
 /** One accepted commit. */
 export interface LoggedCommit {
@@ -11,42 +11,42 @@ export interface LoggedCommit {
   /** All keys that it changed. */
   readonly keys: ReadonlyArray<string>
   /** The ranges that it cleared, whatever was in them. */
-  readonly ranges: ReadonlyArray<Range>
+  readonly ranges: ReadonlyArray<StringRange>
 }
 
 /** A range as text. */
-export const toRange = (range: KeyRange): Range =>
+export const toStringRange = (range: KeyRange): StringRange =>
   range instanceof Bytes.Single
     ? { begin: range.text, end: `${range.text}\0` }
     : { begin: Bytes.toText(range.begin), end: Bytes.toText(range.end) }
 
-export class CommitLog {
+export class ConflictLog {
   readonly #commits: Array<LoggedCommit> = []
   /** The newest commit that wrote a key. */
-  #written = new Map<string, number>()
+  #lastWriteVersions = new Map<string, number>()
 
   get size(): number {
     return this.#commits.length
   }
 
-  add(version: number, request: CommitRequest, writes: ReadonlyMap<string, Value>): void {
+  add(version: number, request: CommitRequest, writes: ReadonlyMap<string, OptionalValue>): void {
     const keys = [...writes.keys()]
-    const ranges: Array<Range> = []
-    for (const mutation of request.mutations) if (mutation.op === "clearRange") ranges.push(toRange(mutation))
-    for (const key of keys) this.#written.set(key, version)
+    const ranges: Array<StringRange> = []
+    for (const mutation of request.mutations) if (mutation.op === "clearRange") ranges.push(toStringRange(mutation))
+    for (const key of keys) this.#lastWriteVersions.set(key, version)
     this.#commits.push({ version, keys, ranges })
   }
 
   /** Whether a commit after `version` wrote into one of the ranges. */
-  conflicts(reads: ReadonlyArray<Range>, version: number): boolean {
+  conflicts(reads: ReadonlyArray<StringRange>, version: number): boolean {
     if (reads.length === 0 || this.#commits.length === 0) return false
-    if (reads.some((read) => (this.#written.get(read.begin) ?? version) > version && read.begin < read.end)) return true
-    const wide = reads.filter((read) => read.end > `${read.begin}\0`)
+    if (reads.some((read) => (this.#lastWriteVersions.get(read.begin) ?? version) > version && read.begin < read.end)) return true
+    const multiKeyReads = reads.filter((read) => read.end > `${read.begin}\0`)
     for (let i = this.#commits.length - 1; i >= 0; i--) {
       const commit = this.#commits[i]!
       if (commit.version <= version) return false
-      if (commit.ranges.some((written) => reads.some((read) => overlap(read, written)))) return true
-      if (commit.keys.some((key) => wide.some((read) => read.begin <= key && key < read.end))) return true
+      if (commit.ranges.some((written) => reads.some((read) => overlaps(read, written)))) return true
+      if (commit.keys.some((key) => multiKeyReads.some((read) => read.begin <= key && key < read.end))) return true
     }
     return false
   }
@@ -54,20 +54,20 @@ export class CommitLog {
   clear(): void {
     if (this.#commits.length === 0) return
     this.#commits.length = 0
-    this.#written = new Map()
+    this.#lastWriteVersions = new Map()
   }
 
   /** Takes out the commits up to a version. */
-  forget(version: number): ReadonlyArray<LoggedCommit> {
+  removeUpTo(version: number): ReadonlyArray<LoggedCommit> {
     let count = 0
     while (count < this.#commits.length && this.#commits[count]!.version <= version) count++
     if (count === 0) return []
-    const gone = this.#commits.splice(0, count)
-    for (const commit of gone) {
-      for (const key of commit.keys) if (this.#written.get(key) === commit.version) this.#written.delete(key)
+    const removed = this.#commits.splice(0, count)
+    for (const commit of removed) {
+      for (const key of commit.keys) if (this.#lastWriteVersions.get(key) === commit.version) this.#lastWriteVersions.delete(key)
     }
-    return gone
+    return removed
   }
 }
 
-const overlap = (a: Range, b: Range): boolean => a.begin < b.end && b.begin < a.end
+const overlaps = (a: StringRange, b: StringRange): boolean => a.begin < b.end && b.begin < a.end

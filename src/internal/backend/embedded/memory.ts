@@ -17,25 +17,25 @@ export const makeStore = (): OptimisticStore => {
   const store: OptimisticStore = new OptimisticStore({
     base: {
       get: (key) => {
-        const kept = rows.get(key)
-        return kept === undefined ? undefined : Bytes.fromKept(kept)
+        const stored = rows.get(key)
+        return stored === undefined ? undefined : Bytes.fromKept(stored)
       },
       range: (begin, end, limit, reverse) =>
         rows.range(begin, end, limit, reverse).map((row) => [row[0], Bytes.fromKept(row[1])]),
-      unconfirmed: () => false,
-      look: () => undefined,
-      durable: () => undefined
+      hasUnconfirmedReads: () => false,
+      checkExternal: () => undefined,
+      awaitDurable: () => undefined
     },
     version: 0,
     shared: false,
-    accepted: (commit) => {
-      store.keepOlder()
+    onPreCommit: (commit) => {
+      store.retainOldVersions()
       for (const { begin, end } of commit.clears) rows.deleteRange(begin, end)
       commit.writes.forEach((value, key) => {
         if (value === undefined) rows.delete(key)
         else rows.set(key, Bytes.toKept(value))
       })
-      store.applied()
+      store.markApplied()
       commit.done(undefined)
     }
   })

@@ -32,41 +32,41 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { suspendEager } from "../../runtime/eager.ts"
 import { LinkedList, type ListNode } from "../../runtime/linkedList.ts"
 import { trackStackDepth } from "../../runtime/stackDepth.ts"
-import type { Changes } from "./changeSummary.ts"
-import { CommitLog, toRange } from "./conflictLog.ts"
+import type { ChangeSummary } from "./changeSummary.ts"
+import { ConflictLog, toStringRange } from "./conflictLog.ts"
 import {
-  type Accepted,
-  type Effects,
-  holds,
-  type Range,
-  reached,
-  resolve,
-  type Seen,
-  stampOf,
-  type Value
+  type PendingCommit,
+  type ResolvedWrites,
+  containsKey,
+  type StringRange,
+  scannedRange,
+  resolveMutations,
+  type ObservedRange,
+  toVersionstamp,
+  type OptionalValue
 } from "./pendingCommit.ts"
-import { History, type Present, tooOld } from "./versionStore.ts"
-import { fire, Watches } from "./watches.ts"
+import { VersionStore, type CurrentReader, tooOldError } from "./versionStore.ts"
+import { fireWatch, WatchRegistry } from "./watches.ts"
 
 /** What is durable: reads of the present, without waiting. They may throw a `BackendError`, or `Busy`. */
-export interface Base extends Present {
+export interface BaseStore extends CurrentReader {
   /** Whether something that was read since the last look may be of another state than what was read before it. */
-  readonly unconfirmed: () => boolean
+  readonly hasUnconfirmedReads: () => boolean
   /** What others did to the base since the last look, or `undefined` when they did nothing. */
-  readonly look: () => Foreign | undefined
+  readonly checkExternal: () => ExternalChanges | undefined
   /** What whoever read up to a version waits for before it tells; `undefined` when the base will keep all of that. */
-  readonly durable: (version: number) => Effect.Effect<void, BackendError> | undefined
+  readonly awaitDurable: (version: number) => Effect.Effect<void, BackendError> | undefined
 }
 
 /** What others did to the base. */
-export interface Foreign {
+export interface ExternalChanges {
   readonly version: number
   /** `undefined` when nobody knows: anything may be different. */
-  readonly changes: Changes | undefined
+  readonly changes: ChangeSummary | undefined
 }
 
 /** Thrown by a base that cannot be read at this moment: `wait`, and try again. */
-export class Busy {
+export class BaseStoreBusy {
   readonly error: BackendError
   readonly wait: Effect.Effect<void>
   constructor(error: BackendError, wait: Effect.Effect<void>) {
@@ -76,13 +76,13 @@ export class Busy {
 }
 
 /** How often a busy base is tried before its error is given on. */
-const BUSY_TRIES = 50
+const MAX_BUSY_RETRIES = 50
 
 /** How often a first read starts over because others commit at that moment. */
-const FIRST_READ_TRIES = 10
+const MAX_FIRST_READ_ATTEMPTS = 10
 
 /** A layer's use of a store. */
-export interface Session {
+export interface StoreSession {
   readonly begin: Effect.Effect<DriverTransaction, BackendError>
   readonly close: () => void
 }
@@ -93,19 +93,19 @@ const error = (reason: Reason) => new BackendError({ reason })
 export const closedError = (): BackendError => error(new Closed({ message: "the store's scope is closed" }))
 
 /** One running transaction, as the store knows it. */
-class Running {
+class ActiveTransaction {
   readVersion: number | undefined
   startedMillis = 0
   stale = false
   /** Its place among the readers. */
-  spot: ListNode<Running> | undefined
-  readonly seen: Array<Seen> = []
+  readerNode: ListNode<ActiveTransaction> | undefined
+  readonly observed: Array<ObservedRange> = []
   readonly clock: Clock.Clock
   constructor(clock: Clock.Clock) {
     this.clock = clock
   }
 
-  get isOverdue(): boolean {
+  get isExpired(): boolean {
     return this.readVersion !== undefined &&
       this.clock.currentTimeMillisUnsafe() - this.startedMillis > TRANSACTION_LIMIT_MILLIS
   }
@@ -114,42 +114,42 @@ class Running {
 export class OptimisticStore {
   /** The version of the newest accepted commit. */
   version: number
-  readonly #base: Base
-  readonly #history: History
-  readonly #log = new CommitLog()
+  readonly #base: BaseStore
+  readonly #versionStore: VersionStore
+  readonly #conflictLog = new ConflictLog()
   /** The transactions that have read, oldest snapshot first. */
-  readonly #readers = new LinkedList<Running>()
-  readonly #watches: Watches
+  readonly #readers = new LinkedList<ActiveTransaction>()
+  readonly #watches: WatchRegistry
   readonly #shared: boolean
-  readonly #accepted: (commit: Accepted) => void
+  readonly #onPreCommit: (commit: PendingCommit) => void
   #sessions = 0
   closed = false
 
   constructor(options: {
-    readonly base: Base
+    readonly base: BaseStore
     readonly version: number
     /** Whether others change the base, so that what was seen must be kept. */
     readonly shared: boolean
     /** Takes an accepted commit; calls its `done` when it is durable or failed. */
-    readonly accepted: (commit: Accepted) => void
+    readonly onPreCommit: (commit: PendingCommit) => void
     /** Told when the first watch comes and when the last one goes. */
-    readonly watching?: (some: boolean) => void
+    readonly onWatchingChange?: (hasWatches: boolean) => void
   }) {
     this.#base = options.base
     this.version = options.version
-    this.#history = new History(options.base, options.version)
+    this.#versionStore = new VersionStore(options.base, options.version)
     this.#shared = options.shared
-    this.#accepted = options.accepted
-    this.#watches = new Watches((key) => this.#history.get(key, this.version), options.watching ?? (() => {}))
+    this.#onPreCommit = options.onPreCommit
+    this.#watches = new WatchRegistry((key) => this.#versionStore.get(key, this.version), options.onWatchingChange ?? (() => {}))
   }
 
   /** How many old values and commits are kept for running transactions. */
-  get kept(): number {
-    return this.#history.kept + this.#log.size
+  get retainedCount(): number {
+    return this.#versionStore.retainedCount + this.#conflictLog.size
   }
 
   /** What one layer uses of the store: no transaction begins after its end, and watches end with the last one. */
-  open(): Session {
+  open(): StoreSession {
     let open = true
     this.#sessions++
     return {
@@ -165,51 +165,51 @@ export class OptimisticStore {
   #begin(isOpen: () => boolean): Effect.Effect<DriverTransaction, BackendError> {
     return Clock.clockWith((clock) => {
       if (this.closed || !isOpen()) return Effect.fail(closedError())
-      const running = new Running(clock)
-      const attempt = <A>(read: (version: number) => A) => retryBusy(() => Effect.succeed(this.#read(running, read)))
+      const transaction = new ActiveTransaction(clock)
+      const runRead = <A>(read: (version: number) => A) => retryBusy(() => Effect.succeed(this.#read(transaction, read)))
       return Effect.succeed<DriverTransaction>({
-        readVersion: attempt((version) => BigInt(version)),
+        readVersion: runRead((version) => BigInt(version)),
         get: (key) =>
-          attempt((version) => {
-            const text = Bytes.toText(key)
-            const value = this.#history.get(text, version)
+          runRead((version) => {
+            const keyString = Bytes.toText(key)
+            const value = this.#versionStore.get(keyString, version)
             if (this.#shared) {
-              running.seen.push({ begin: text, end: `${text}\0`, rows: value === undefined ? [] : [[text, value]] })
+              transaction.observed.push({ begin: keyString, end: `${keyString}\0`, rows: value === undefined ? [] : [[keyString, value]] })
             }
             return value
           }),
         getRange: (begin, end, { limit, reverse }) =>
-          attempt((version) => {
+          runRead((version) => {
             const range = { begin: Bytes.toText(begin), end: Bytes.toText(end) }
-            const rows = this.#history.range(range.begin, range.end, limit, reverse, version)
-            if (this.#shared) running.seen.push({ ...reached(range, rows, limit, reverse), rows })
+            const rows = this.#versionStore.range(range.begin, range.end, limit, reverse, version)
+            if (this.#shared) transaction.observed.push({ ...scannedRange(range, rows, limit, reverse), rows })
             return rows.map(([key, value]): KeyValue => ({ key: Bytes.lasting(Bytes.fromText(key), key), value }))
           }),
-        commit: (request, accepted) => retryBusy(() => this.#commit(running, request, accepted)),
+        commit: (request, onPreCommitted) => retryBusy(() => this.#commit(transaction, request, onPreCommitted)),
         close: () => {
-          if (this.#readers.remove(running.spot)) this.#trim()
+          if (this.#readers.remove(transaction.readerNode)) this.#trim()
         }
       })
     })
   }
 
   /** Called before what is pending goes into the base: keeps what running transactions may ask for (2). */
-  keepOlder(): void {
-    const oldest = this.#oldest()
-    if (oldest < this.version) this.#history.keepOlder(oldest)
+  retainOldVersions(): void {
+    const oldest = this.#oldestReadVersion()
+    if (oldest < this.version) this.#versionStore.retainOldVersions(oldest)
   }
 
   /** The base holds all that was accepted. */
-  applied(): void {
-    this.#history.apply(this.version)
+  markApplied(): void {
+    this.#versionStore.markApplied(this.version)
     this.#trim()
   }
 
   /** What was pending is gone, or became something else (3); others may have changed the base meanwhile. */
-  reset({ changes, version }: Foreign): void {
-    const dropped = this.#history.drop()
+  reset({ changes, version }: ExternalChanges): void {
+    const dropped = this.#versionStore.dropPending()
     this.version = Math.max(this.version, version)
-    this.#history.applied = this.version
+    this.#versionStore.appliedVersion = this.version
     this.#expireReaders()
     this.#watches.recheck(dropped)
     this.#recheck(changes)
@@ -222,158 +222,158 @@ export class OptimisticStore {
 
   // --- reads ---
 
-  #read<A>(running: Running, read: (version: number) => A): A {
-    for (let tries = 0; tries < FIRST_READ_TRIES; tries++) {
-      this.#check(running)
-      const isFirst = running.readVersion === undefined
-      const before = isFirst ? this.#base.look() : undefined
-      if (before !== undefined) this.#foreign(before)
-      const version = running.readVersion ?? this.version
+  #read<A>(transaction: ActiveTransaction, read: (version: number) => A): A {
+    for (let attempts = 0; attempts < MAX_FIRST_READ_ATTEMPTS; attempts++) {
+      this.#assertActive(transaction)
+      const isFirst = transaction.readVersion === undefined
+      const externalBefore = isFirst ? this.#base.checkExternal() : undefined
+      if (externalBefore !== undefined) this.#handleExternal(externalBefore)
+      const version = transaction.readVersion ?? this.version
       const value = read(version)
-      const foreign = this.#base.unconfirmed() ? this.#base.look() : undefined
-      if (foreign === undefined) {
-        if (isFirst) this.#start(running, version)
+      const external = this.#base.hasUnconfirmedReads() ? this.#base.checkExternal() : undefined
+      if (external === undefined) {
+        if (isFirst) this.#start(transaction, version)
         return value
       }
-      this.#foreign(foreign)
-      running.seen.length = 0
+      this.#handleExternal(external)
+      transaction.observed.length = 0
     }
-    throw tooOld("met commits of other processes again and again")
+    throw tooOldError("met commits of other processes again and again")
   }
 
-  #start(running: Running, version: number): void {
-    running.readVersion = version
-    running.startedMillis = running.clock.currentTimeMillisUnsafe()
-    running.spot = this.#readers.append(running)
+  #start(transaction: ActiveTransaction, version: number): void {
+    transaction.readVersion = version
+    transaction.startedMillis = transaction.clock.currentTimeMillisUnsafe()
+    transaction.readerNode = this.#readers.append(transaction)
   }
 
-  #check(running: Running): void {
+  #assertActive(transaction: ActiveTransaction): void {
     if (this.closed) throw closedError()
-    if (running.isOverdue) throw tooOld(`took longer than ${TRANSACTION_LIMIT_MILLIS} ms`)
-    if (running.stale) throw tooOld("read a state that is gone")
+    if (transaction.isExpired) throw tooOldError(`took longer than ${TRANSACTION_LIMIT_MILLIS} ms`)
+    if (transaction.stale) throw tooOldError("read a state that is gone")
   }
 
   /** Looks whether others changed the base, for the sake of the watches, and says so. */
-  lookAgain(): boolean {
-    let foreign: Foreign | undefined
+  pollExternal(): boolean {
+    let external: ExternalChanges | undefined
     try {
-      foreign = this.#base.look()
+      external = this.#base.checkExternal()
     } catch {
       // nobody knows: whoever watches looks for himself, and meets the error
       this.#watches.recheckAll()
       return true
     }
-    if (foreign !== undefined) this.#foreign(foreign)
-    return foreign !== undefined
+    if (external !== undefined) this.#handleExternal(external)
+    return external !== undefined
   }
 
   /** Others changed the base: who has read before reads no more (4); what is pending is checked when it is written. */
-  #foreign({ changes, version }: Foreign): void {
+  #handleExternal({ changes, version }: ExternalChanges): void {
     this.version = Math.max(this.version, version)
-    if (this.#history.isApplied) this.#history.applied = this.version
+    if (this.#versionStore.isApplied) this.#versionStore.appliedVersion = this.version
     this.#expireReaders()
     this.#recheck(changes)
   }
 
-  #recheck(changes: Changes | undefined): void {
+  #recheck(changes: ChangeSummary | undefined): void {
     if (changes === undefined) this.#watches.recheckAll()
     else this.#watches.recheck(changes)
   }
 
   #expireReaders(): void {
-    for (const running of this.#readers.values) this.#expire(running)
+    for (const transaction of this.#readers.values) this.#expire(transaction)
     this.#trim()
   }
 
-  #expire(running: Running): void {
-    running.stale = true
-    this.#readers.remove(running.spot)
+  #expire(transaction: ActiveTransaction): void {
+    transaction.stale = true
+    this.#readers.remove(transaction.readerNode)
   }
 
   // --- commits ---
 
   #commit(
-    running: Running,
+    transaction: ActiveTransaction,
     request: CommitRequest,
-    accepted: () => void
+    onPreCommitted: () => void
   ): Effect.Effect<Uint8Array, BackendError> {
-    this.#check(running)
-    const version = running.readVersion ?? this.version
-    if (request.mutations.length === 0) return this.#commitRead(running, request, version)
-    const reads = request.readConflicts.map(toRange)
-    if (this.#log.conflicts(reads, version)) {
+    this.#assertActive(transaction)
+    const version = transaction.readVersion ?? this.version
+    if (request.mutations.length === 0) return this.#commitReadOnly(transaction, request, version)
+    const reads = request.readConflicts.map(toStringRange)
+    if (this.#conflictLog.conflicts(reads, version)) {
       throw error(new Conflict({ message: "another transaction wrote what this one read: run it again" }))
     }
-    return this.#commitWrite(running, request, reads, accepted)
+    return this.#commitWrite(transaction, request, reads, onPreCommitted)
   }
 
   /** A commit that writes nothing waits for what it read to be durable (3). */
-  #commitRead(running: Running, request: CommitRequest, version: number): Effect.Effect<Uint8Array, BackendError> {
-    this.#arm(request, this.#expected(request, version))
-    this.#readers.remove(running.spot)
-    if (version <= this.#history.applied) {
+  #commitReadOnly(transaction: ActiveTransaction, request: CommitRequest, version: number): Effect.Effect<Uint8Array, BackendError> {
+    this.#armWatches(request, this.#readWatchedValues(request, version))
+    this.#readers.remove(transaction.readerNode)
+    if (version <= this.#versionStore.appliedVersion) {
       this.#trim()
-      const durable = this.#base.durable(version)
-      return durable === undefined ? Effect.succeed(stampOf(version)) : Effect.as(durable, stampOf(version))
+      const durable = this.#base.awaitDurable(version)
+      return durable === undefined ? Effect.succeed(toVersionstamp(version)) : Effect.as(durable, toVersionstamp(version))
     }
-    const seen = running.seen
-    return this.#answer(
-      { version, request, writes: new Map(), clears: [], reads: seen, seen, isReadOnly: true },
+    const observed = transaction.observed
+    return this.#submit(
+      { version, request, writes: new Map(), clears: [], reads: observed, observed, isReadOnly: true },
       () => {}
     )
   }
 
   #commitWrite(
-    running: Running,
+    transaction: ActiveTransaction,
     request: CommitRequest,
-    reads: ReadonlyArray<Range>,
-    accepted: () => void
+    reads: ReadonlyArray<StringRange>,
+    onPreCommitted: () => void
   ): Effect.Effect<Uint8Array, BackendError> {
     const version = this.version + 1
-    const now = (key: string) => this.#history.get(key, this.version)
-    const effects = resolve(
+    const readLatest = (key: string) => this.#versionStore.get(key, this.version)
+    const writeSet = resolveMutations(
       request,
       version,
-      now,
-      (begin, end, limit) => this.#history.range(begin, end, limit, false, this.version)
+      readLatest,
+      (begin, end, limit) => this.#versionStore.range(begin, end, limit, false, this.version)
     )
-    const expected = this.#expected(request, running.readVersion ?? this.version)
+    const expected = this.#readWatchedValues(request, transaction.readVersion ?? this.version)
     // nothing below throws: the commit is accepted whole
     this.version = version
-    this.#history.accept(version, effects)
-    this.#readers.remove(running.spot)
+    this.#versionStore.addPending(version, writeSet)
+    this.#readers.remove(transaction.readerNode)
     // who begins later reads what this commit wrote
-    if (this.#readers.first !== undefined) this.#log.add(version, request, effects.writes)
-    this.#arm(request, expected, effects)
-    const { clears, writes } = effects
-    return this.#answer({ version, request, writes, clears, reads, seen: running.seen, isReadOnly: false }, accepted)
+    if (this.#readers.first !== undefined) this.#conflictLog.add(version, request, writeSet.writes)
+    this.#armWatches(request, expected, writeSet)
+    const { clears, writes } = writeSet
+    return this.#submit({ version, request, writes, clears, reads, observed: transaction.observed, isReadOnly: false }, onPreCommitted)
   }
 
   /** Hands an accepted commit on, and waits until it is durable or dropped. */
-  #answer(parts: Omit<Accepted, "done">, accepted: () => void): Effect.Effect<Uint8Array, BackendError> {
+  #submit(fields: Omit<PendingCommit, "done">, onPreCommitted: () => void): Effect.Effect<Uint8Array, BackendError> {
     let exit: Effect.Effect<Uint8Array, BackendError> | undefined
     let resume: ((effect: Effect.Effect<Uint8Array, BackendError>) => void) | undefined
-    const commit: Accepted = {
-      version: parts.version,
-      request: parts.request,
-      writes: parts.writes,
-      clears: parts.clears,
-      reads: parts.reads,
-      seen: parts.seen,
-      isReadOnly: parts.isReadOnly,
+    const commit: PendingCommit = {
+      version: fields.version,
+      request: fields.request,
+      writes: fields.writes,
+      clears: fields.clears,
+      reads: fields.reads,
+      observed: fields.observed,
+      isReadOnly: fields.isReadOnly,
       done: (failure) => {
         // watches of a transaction that does not commit are dropped
-        if (failure !== undefined) { for (const watch of parts.request.watches) watch.onCancel?.() }
-        exit = failure === undefined ? Effect.succeed(stampOf(commit.version)) : Effect.fail(failure)
+        if (failure !== undefined) { for (const watch of fields.request.watches) watch.onCancel?.() }
+        exit = failure === undefined ? Effect.succeed(toVersionstamp(commit.version)) : Effect.fail(failure)
         resume?.(exit)
       }
     }
-    this.#accepted(commit)
+    this.#onPreCommit(commit)
     // whoever is woken runs at once, and may commit: the commit before it must be in its place
-    accepted()
+    onPreCommitted()
     trackStackDepth(() => {
-      for (const range of parts.clears) this.#watches.cleared(range, parts.writes)
-      this.#watches.written(parts.writes)
+      for (const range of fields.clears) this.#watches.notifyClear(range, fields.writes)
+      this.#watches.notifyWrites(fields.writes)
     })
     return exit ?? Effect.callback((register) => {
       if (exit === undefined) resume = register
@@ -383,55 +383,55 @@ export class OptimisticStore {
 
   // --- watches ---
 
-  #expected(request: CommitRequest, version: number): ReadonlyArray<Value> {
-    return request.watches.map((watch) => this.#history.get(Bytes.toText(watch.key), version))
+  #readWatchedValues(request: CommitRequest, version: number): ReadonlyArray<OptionalValue> {
+    return request.watches.map((watch) => this.#versionStore.get(Bytes.toText(watch.key), version))
   }
 
   /** Arms the watches of a commit. */
-  #arm(request: CommitRequest, expected: ReadonlyArray<Value>, effects?: Effects): void {
+  #armWatches(request: CommitRequest, expected: ReadonlyArray<OptionalValue>, writeSet?: ResolvedWrites): void {
     if (request.watches.length === 0) return
     request.watches.forEach((watch, index) => {
       const key = Bytes.toText(watch.key)
-      const isCleared = effects?.clears.some((range) => holds(range, key)) ?? false
+      const isCleared = writeSet?.clears.some((range) => containsKey(range, key)) ?? false
       const found = isCleared ? undefined : expected[index]
-      this.#watches.arm(watch, effects?.writes.has(key) ? effects.writes.get(key) : found)
+      this.#watches.arm(watch, writeSet?.writes.has(key) ? writeSet.writes.get(key) : found)
     })
     // what others changed while the watches were armed may already be in what they expect
-    if (!this.lookAgain()) return
-    for (const watch of request.watches) fire(watch)
+    if (!this.pollExternal()) return
+    for (const watch of request.watches) fireWatch(watch)
   }
 
   // --- memory ---
 
   /** The oldest snapshot that may still be asked for (6). */
-  #oldest(): number {
-    for (let running = this.#readers.first; running !== undefined; running = this.#readers.first) {
-      if (!running.isOverdue) return running.readVersion!
-      this.#expire(running)
+  #oldestReadVersion(): number {
+    for (let transaction = this.#readers.first; transaction !== undefined; transaction = this.#readers.first) {
+      if (!transaction.isExpired) return transaction.readVersion!
+      this.#expire(transaction)
     }
     return this.version
   }
 
   #trim(): void {
-    const oldest = Math.min(this.#oldest(), this.#history.applied)
+    const oldest = Math.min(this.#oldestReadVersion(), this.#versionStore.appliedVersion)
     if (oldest === this.version) {
-      this.#log.clear()
-      this.#history.forgetAll()
-    } else this.#history.forget(oldest, this.#log.forget(oldest))
+      this.#conflictLog.clear()
+      this.#versionStore.pruneAll()
+    } else this.#versionStore.prune(oldest, this.#conflictLog.removeUpTo(oldest))
   }
 }
 
 /** Runs a step; what it throws is its failure, and a busy base is tried again. */
 const retryBusy = <A>(
   step: () => Effect.Effect<A, BackendError>,
-  tries = BUSY_TRIES
+  retries = MAX_BUSY_RETRIES
 ): Effect.Effect<A, BackendError> =>
   suspendEager(() => {
     try {
       return step()
     } catch (cause) {
       if (cause instanceof BackendError) return Effect.fail(cause)
-      if (!(cause instanceof Busy)) throw cause
-      return tries === 0 ? Effect.fail(cause.error) : Effect.andThen(cause.wait, retryBusy(step, tries - 1))
+      if (!(cause instanceof BaseStoreBusy)) throw cause
+      return retries === 0 ? Effect.fail(cause.error) : Effect.andThen(cause.wait, retryBusy(step, retries - 1))
     }
   })

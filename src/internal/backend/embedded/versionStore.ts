@@ -11,65 +11,65 @@
  * 3. Nothing is kept for longer than the oldest running transaction needs it.
  */
 import { BackendError, TransactionTooOld } from "../../../BackendError.ts"
-import { type Changes, changesOf } from "./changeSummary.ts"
+import { type ChangeSummary, summarizeChanges } from "./changeSummary.ts"
 import type { LoggedCommit } from "./conflictLog.ts"
-import { type Effects, holds, type Range, type Row, type Value, without } from "./pendingCommit.ts"
+import { type ResolvedWrites, containsKey, type StringRange, type KvRow, type OptionalValue, subtractRanges } from "./pendingCommit.ts"
 import { SortedMap } from "./sortedMap.ts"
 
 /** Reads of the present. */
-export interface Present {
-  readonly get: (key: string) => Value
-  readonly range: (begin: string, end: string, limit: number, reverse: boolean) => ReadonlyArray<Row>
+export interface CurrentReader {
+  readonly get: (key: string) => OptionalValue
+  readonly range: (begin: string, end: string, limit: number, reverse: boolean) => ReadonlyArray<KvRow>
 }
 
 /** A value that a durable commit replaced: what transactions with a snapshot before `until` read. */
-interface Older {
+interface OldVersion {
   readonly until: number
-  readonly value: Value
+  readonly value: OptionalValue
 }
 
 /** What an accepted commit made of a key, and what the one before it did, if that is pending, too. */
-interface Change {
+interface PendingWrite {
   readonly version: number
-  readonly value: Value
-  readonly before: Change | undefined
+  readonly value: OptionalValue
+  readonly previous: PendingWrite | undefined
 }
 
 /** A range that an accepted commit cleared whole. */
-interface Clear extends Range {
+interface RangeClear extends StringRange {
   readonly version: number
 }
 
 /** What a transaction meets whose snapshot cannot be read any more. */
-export const tooOld = (why: string): BackendError =>
-  new BackendError({ reason: new TransactionTooOld({ message: `the transaction ${why}: run it again` }) })
+export const tooOldError = (reason: string): BackendError =>
+  new BackendError({ reason: new TransactionTooOld({ message: `the transaction ${reason}: run it again` }) })
 
-const CLEARED = "reads in a range that was cleared after its beginning"
+const CLEARED_RANGE_REASON = "reads in a range that was cleared after its beginning"
 
-export class History {
-  readonly #present: Present
+export class VersionStore {
+  readonly #base: CurrentReader
   /** The newest change of each key, but for those of `#last`: a commit that comes alone is in the base before anybody reads it. */
-  #changes = new Map<string, Change>()
-  #last: { readonly version: number; readonly writes: Effects["writes"] } | undefined
+  #changes = new Map<string, PendingWrite>()
+  #unindexedCommit: { readonly version: number; readonly writes: ResolvedWrites["writes"] } | undefined
   /** Its keys in order, but for those of `#unordered`: most are in the base before anybody reads a range. */
-  readonly #ordered = new SortedMap<undefined>()
-  #unordered: Array<string> = []
+  readonly #sortedKeys = new SortedMap<undefined>()
+  #unsortedKeys: Array<string> = []
   /** The ranges that pending commits cleared, oldest first. */
-  #clears: Array<Clear> = []
-  readonly #older = new SortedMap<Array<Older>>()
+  #clears: Array<RangeClear> = []
+  readonly #oldVersions = new SortedMap<Array<OldVersion>>()
   /** Those of durable commits: what was in them is gone for transactions with an older snapshot (2). */
-  #olderClears: Array<Clear> = []
+  #appliedClears: Array<RangeClear> = []
   /** The version up to which the base holds everything. */
-  applied: number
+  appliedVersion: number
 
-  constructor(present: Present, version: number) {
-    this.#present = present
-    this.applied = version
+  constructor(base: CurrentReader, version: number) {
+    this.#base = base
+    this.appliedVersion = version
   }
 
   /** How many old values and ranges are kept. */
-  get kept(): number {
-    return this.#older.size + this.#olderClears.length
+  get retainedCount(): number {
+    return this.#oldVersions.size + this.#appliedClears.length
   }
 
   /** Whether the base holds all that was accepted. */
@@ -77,36 +77,36 @@ export class History {
     return this.#pending.size === 0 && this.#clears.length === 0
   }
 
-  get(key: string, version: number): Value {
-    if (version < this.applied) {
-      if (this.#olderClears.some((clear) => version < clear.version && holds(clear, key))) throw tooOld(CLEARED)
-      const older = this.#older.get(key)?.find((entry) => version < entry.until)
-      return older === undefined ? this.#present.get(key) : older.value
+  get(key: string, version: number): OptionalValue {
+    if (version < this.appliedVersion) {
+      if (this.#appliedClears.some((clear) => version < clear.version && containsKey(clear, key))) throw tooOldError(CLEARED_RANGE_REASON)
+      const older = this.#oldVersions.get(key)?.find((entry) => version < entry.until)
+      return older === undefined ? this.#base.get(key) : older.value
     }
     let change = this.#pending.get(key)
-    while (change !== undefined && change.version > version) change = change.before
+    while (change !== undefined && change.version > version) change = change.previous
     if (this.#clears.length > 0) {
-      const clear = this.#clears.findLast((range) => range.version <= version && holds(range, key))
+      const clear = this.#clears.findLast((range) => range.version <= version && containsKey(range, key))
       // of one commit, clears come before changes
       if (clear !== undefined && (change === undefined || change.version < clear.version)) return undefined
     }
-    return change === undefined ? this.#present.get(key) : change.value
+    return change === undefined ? this.#base.get(key) : change.value
   }
 
-  range(begin: string, end: string, limit: number, reverse: boolean, version: number): ReadonlyArray<Row> {
-    const isOld = version < this.applied
-    if (isOld && this.#olderClears.some((clear) => version < clear.version && clear.begin < end && begin < clear.end)) {
-      throw tooOld(CLEARED)
+  range(begin: string, end: string, limit: number, reverse: boolean, version: number): ReadonlyArray<KvRow> {
+    const isOld = version < this.appliedVersion
+    if (isOld && this.#appliedClears.some((clear) => version < clear.version && clear.begin < end && begin < clear.end)) {
+      throw tooOldError(CLEARED_RANGE_REASON)
     }
     const changed: ReadonlyArray<readonly [string, unknown]> = isOld
-      ? this.#older.range(begin, end)
+      ? this.#oldVersions.range(begin, end)
       : this.#pendingBetween(begin, end)
     const clears = isOld ? [] : this.#clears.filter((clear) => clear.version <= version)
-    if (changed.length === 0 && clears.length === 0) return this.#present.range(begin, end, limit, reverse)
+    if (changed.length === 0 && clears.length === 0) return this.#base.range(begin, end, limit, reverse)
     // every changed key can hide one row of the base at the most
-    const wanted = limit + changed.length
-    const found = this.#presentRange(without({ begin, end }, clears), wanted, reverse)
-    const last = found.length >= wanted ? found[found.length - 1]![0] : undefined
+    const fetchLimit = limit + changed.length
+    const found = this.#readBaseRanges(subtractRanges({ begin, end }, clears), fetchLimit, reverse)
+    const last = found.length >= fetchLimit ? found[found.length - 1]![0] : undefined
     const rows = new Map(found)
     for (const [key] of changed) {
       if (last !== undefined && (reverse ? key < last : key > last)) continue
@@ -120,110 +120,110 @@ export class History {
   }
 
   #pendingBetween(begin: string, end: string): ReadonlyArray<readonly [string, unknown]> {
-    this.#enterLast()
-    if (this.#unordered.length > 0) {
-      for (const key of this.#unordered) this.#ordered.set(key, undefined)
-      this.#unordered = []
+    this.#indexLastCommit()
+    if (this.#unsortedKeys.length > 0) {
+      for (const key of this.#unsortedKeys) this.#sortedKeys.set(key, undefined)
+      this.#unsortedKeys = []
     }
-    return this.#ordered.range(begin, end)
+    return this.#sortedKeys.range(begin, end)
   }
 
-  #presentRange(parts: ReadonlyArray<Range>, wanted: number, reverse: boolean): ReadonlyArray<Row> {
-    if (parts.length === 1) return this.#present.range(parts[0]!.begin, parts[0]!.end, wanted, reverse)
-    const found: Array<Row> = []
+  #readBaseRanges(parts: ReadonlyArray<StringRange>, fetchLimit: number, reverse: boolean): ReadonlyArray<KvRow> {
+    if (parts.length === 1) return this.#base.range(parts[0]!.begin, parts[0]!.end, fetchLimit, reverse)
+    const found: Array<KvRow> = []
     for (const { begin, end } of reverse ? parts.toReversed() : parts) {
-      if (found.length >= wanted) break
-      for (const row of this.#present.range(begin, end, wanted - found.length, reverse)) found.push(row)
+      if (found.length >= fetchLimit) break
+      for (const row of this.#base.range(begin, end, fetchLimit - found.length, reverse)) found.push(row)
     }
     return found
   }
 
   /** A commit was accepted: later versions read what it wrote. */
-  accept(version: number, { clears, writes }: Effects): void {
+  addPending(version: number, { clears, writes }: ResolvedWrites): void {
     for (const clear of clears) this.#clears.push({ ...clear, version })
-    this.#enterLast()
-    this.#last = { version, writes }
+    this.#indexLastCommit()
+    this.#unindexedCommit = { version, writes }
   }
 
-  get #pending(): ReadonlyMap<string, Change> {
-    this.#enterLast()
+  get #pending(): ReadonlyMap<string, PendingWrite> {
+    this.#indexLastCommit()
     return this.#changes
   }
 
-  #enterLast(): void {
-    if (this.#last === undefined) return
-    const { version, writes } = this.#last
-    this.#last = undefined
+  #indexLastCommit(): void {
+    if (this.#unindexedCommit === undefined) return
+    const { version, writes } = this.#unindexedCommit
+    this.#unindexedCommit = undefined
     writes.forEach((value, key) => {
-      const before = this.#changes.get(key)
-      if (before === undefined) this.#unordered.push(key)
-      this.#changes.set(key, { version, value, before })
+      const previous = this.#changes.get(key)
+      if (previous === undefined) this.#unsortedKeys.push(key)
+      this.#changes.set(key, { version, value, previous })
     })
   }
 
   /** What is pending goes into the base now: keeps what it replaces, for transactions since `oldest`. */
-  keepOlder(oldest: number): void {
-    for (const clear of this.#clears) if (clear.version > oldest) this.#olderClears.push(clear)
+  retainOldVersions(oldest: number): void {
+    for (const clear of this.#clears) if (clear.version > oldest) this.#appliedClears.push(clear)
     for (const [key, newest] of this.#pending.entries()) {
-      const replaced: Array<Older> = []
+      const replaced: Array<OldVersion> = []
       for (
-        let change: Change | undefined = newest;
+        let change: PendingWrite | undefined = newest;
         change !== undefined && change.version > oldest;
-        change = change.before
+        change = change.previous
       ) {
         const value = this.#clears.length > 0
           ? this.get(key, change.version - 1)
-          : change.before === undefined
-          ? this.#present.get(key)
-          : change.before.value
+          : change.previous === undefined
+          ? this.#base.get(key)
+          : change.previous.value
         replaced.push({ until: change.version, value })
       }
       if (replaced.length === 0) continue
-      const older = this.#older.get(key)
-      if (older === undefined) this.#older.set(key, replaced.reverse())
+      const older = this.#oldVersions.get(key)
+      if (older === undefined) this.#oldVersions.set(key, replaced.reverse())
       else for (const entry of replaced.reverse()) older.push(entry)
     }
   }
 
   /** The base holds all that was accepted, up to a version. */
-  apply(version: number): void {
-    this.#forgetPending()
-    this.applied = version
+  markApplied(version: number): void {
+    this.#clearPending()
+    this.appliedVersion = version
   }
 
   /** What was accepted is gone. Gives what that changes. */
-  drop(): Changes {
+  dropPending(): ChangeSummary {
     const dropped = new Map(Array.from(this.#pending.entries(), ([key]) => [key, undefined] as const))
     const cleared = this.#clears
-    this.#forgetPending()
-    return changesOf(dropped, cleared)
+    this.#clearPending()
+    return summarizeChanges(dropped, cleared)
   }
 
-  #forgetPending(): void {
-    this.#last = undefined
+  #clearPending(): void {
+    this.#unindexedCommit = undefined
     this.#clears = []
     if (this.#changes.size === 0) return
     this.#changes = new Map()
-    this.#ordered.clear()
-    this.#unordered = []
+    this.#sortedKeys.clear()
+    this.#unsortedKeys = []
   }
 
   /** Nobody reads at an older version. */
-  forgetAll(): void {
-    this.#older.clear()
-    this.#olderClears = []
+  pruneAll(): void {
+    this.#oldVersions.clear()
+    this.#appliedClears = []
   }
 
   /** Nobody reads before a version; `commits` are those up to it. */
-  forget(version: number, commits: ReadonlyArray<LoggedCommit>): void {
-    if (this.#olderClears.length > 0) this.#olderClears = this.#olderClears.filter((clear) => clear.version > version)
+  prune(version: number, commits: ReadonlyArray<LoggedCommit>): void {
+    if (this.#appliedClears.length > 0) this.#appliedClears = this.#appliedClears.filter((clear) => clear.version > version)
     for (const commit of commits) {
       for (const key of commit.keys) {
-        const older = this.#older.get(key)
+        const older = this.#oldVersions.get(key)
         if (older === undefined) continue
-        const kept = older.filter((entry) => entry.until > version)
-        if (kept.length === 0) this.#older.delete(key)
-        else if (kept.length < older.length) this.#older.set(key, kept)
+        const retained = older.filter((entry) => entry.until > version)
+        if (retained.length === 0) this.#oldVersions.delete(key)
+        else if (retained.length < older.length) this.#oldVersions.set(key, retained)
       }
     }
   }

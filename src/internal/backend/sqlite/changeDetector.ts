@@ -20,113 +20,113 @@ import type { SqliteFile } from "./database.ts"
 const POLL_MILLIS = 250
 
 /** After so many looks that found nothing of others, the file system is asked less often. */
-const OWN_EVENTS_LIMIT = 8
+const MAX_LOCAL_EVENTS = 8
 
 /** How late a commit of another process is seen while this one commits again and again. */
 const BUSY_POLL_MILLIS = 5
 
 /** The pauses between looks after a write to the log: the first one, and the one after which the timer is soon enough. */
-const LOG_PAUSE_FIRST_MILLIS = 1
-const LOG_PAUSE_LIMIT_MILLIS = 64
+const WAL_RECHECK_INITIAL_MILLIS = 1
+const WAL_RECHECK_MAX_MILLIS = 64
 
-export class Noticing {
+export class ChangeDetector {
   readonly #file: SqliteFile
-  readonly #look: () => boolean
-  readonly #known: () => number
+  readonly #check: () => boolean
+  readonly #currentVersion: () => number
   #watcher: fs.FSWatcher | undefined
-  #isLog = false
-  #poll: NodeJS.Timeout | undefined
-  #busyPoll: NodeJS.Timeout | undefined
-  #again: NodeJS.Timeout | undefined
-  #soon = false
-  #ownEvents = 0
+  #isWatchingWal = false
+  #pollTimer: NodeJS.Timeout | undefined
+  #busyPollTimer: NodeJS.Timeout | undefined
+  #recheckTimer: NodeJS.Timeout | undefined
+  #isCheckScheduled = false
+  #localEvents = 0
 
   /** `look` finds out whether others committed, and says so; `known` is the newest version that this process knows. */
-  constructor(file: SqliteFile, look: () => boolean, known: () => number) {
+  constructor(file: SqliteFile, check: () => boolean, known: () => number) {
     this.#file = file
-    this.#look = look
-    this.#known = known
+    this.#check = check
+    this.#currentVersion = known
   }
 
   start(): void {
-    this.#poll ??= setInterval(() => {
+    this.#pollTimer ??= setInterval(() => {
       if (this.#watcher === undefined) this.#watch()
-      this.#look()
+      this.#check()
     }, POLL_MILLIS)
     this.#watch()
   }
 
   stop(): void {
-    for (const timer of [this.#poll, this.#busyPoll, this.#again]) clearTimeout(timer)
-    this.#poll = this.#busyPoll = this.#again = undefined
-    this.#forget()
+    for (const timer of [this.#pollTimer, this.#busyPollTimer, this.#recheckTimer]) clearTimeout(timer)
+    this.#pollTimer = this.#busyPollTimer = this.#recheckTimer = undefined
+    this.#closeWatcher()
   }
 
   #watch(): void {
-    if (this.#watcher !== undefined || this.#busyPoll !== undefined) return
-    this.#file.keepVersionsAgain()
-    const file = this.#file.versionFile
-    this.#isLog = file === undefined
+    if (this.#watcher !== undefined || this.#busyPollTimer !== undefined) return
+    this.#file.restoreVersionFile()
+    const file = this.#file.versionFilePath
+    this.#isWatchingWal = file === undefined
     try {
       this.#watcher = fs.watch(file ?? `${this.#file.filename}-wal`, { persistent: false }, (event) => {
-        if (event === "rename") this.#forget()
-        this.#lookSoon()
+        if (event === "rename") this.#closeWatcher()
+        this.#scheduleCheck()
       })
-      this.#watcher.on("error", () => this.#forget())
+      this.#watcher.on("error", () => this.#closeWatcher())
     } catch {
       // none that can be watched: the timer notices (3)
     }
   }
 
-  #watchAnew(): void {
-    this.#forget()
+  #restartWatcher(): void {
+    this.#closeWatcher()
     this.#watch()
   }
 
-  #forget(): void {
+  #closeWatcher(): void {
     this.#watcher?.close()
     this.#watcher = undefined
   }
 
   /** One look for all events of a macrotask. */
-  #lookSoon(): void {
-    if (this.#soon) return
-    this.#soon = true
+  #scheduleCheck(): void {
+    if (this.#isCheckScheduled) return
+    this.#isCheckScheduled = true
     setImmediate(() => {
-      this.#soon = false
-      if (this.#poll === undefined) return
+      this.#isCheckScheduled = false
+      if (this.#pollTimer === undefined) return
       // an event may tell that the file was deleted, while this process has it open
-      if (this.#watcher === undefined || this.#file.lostVersions) this.#watchAnew()
-      if (this.#look()) this.#ownEvents = 0
-      else if (++this.#ownEvents >= OWN_EVENTS_LIMIT) this.#pollWhileBusy()
-      else if (this.#isLog) this.#lookAgain(LOG_PAUSE_FIRST_MILLIS)
+      if (this.#watcher === undefined || this.#file.isVersionFileDeleted) this.#restartWatcher()
+      if (this.#check()) this.#localEvents = 0
+      else if (++this.#localEvents >= MAX_LOCAL_EVENTS) this.#pollWhileBusy()
+      else if (this.#isWatchingWal) this.#recheckAfter(WAL_RECHECK_INITIAL_MILLIS)
     })
   }
 
   /** Looks until the commit can be seen that was being written (2). */
-  #lookAgain(millis: number): void {
-    clearTimeout(this.#again)
-    if (millis > LOG_PAUSE_LIMIT_MILLIS) return
-    this.#again = setTimeout(() => {
-      if (this.#look()) this.#ownEvents = 0
-      else this.#lookAgain(2 * millis)
+  #recheckAfter(millis: number): void {
+    clearTimeout(this.#recheckTimer)
+    if (millis > WAL_RECHECK_MAX_MILLIS) return
+    this.#recheckTimer = setTimeout(() => {
+      if (this.#check()) this.#localEvents = 0
+      else this.#recheckAfter(2 * millis)
     }, millis)
   }
 
   /** An event a commit costs more than the commit (4). */
   #pollWhileBusy(): void {
-    this.#ownEvents = 0
-    this.#forget()
-    let known = this.#known()
-    this.#busyPoll = setInterval(() => {
-      const now = this.#known()
-      if (known === now) {
-        clearInterval(this.#busyPoll)
-        this.#busyPoll = undefined
+    this.#localEvents = 0
+    this.#closeWatcher()
+    let previous = this.#currentVersion()
+    this.#busyPollTimer = setInterval(() => {
+      const current = this.#currentVersion()
+      if (previous === current) {
+        clearInterval(this.#busyPollTimer)
+        this.#busyPollTimer = undefined
         this.#watch()
       }
-      known = now
-      this.#look()
+      previous = current
+      this.#check()
     }, BUSY_POLL_MILLIS)
   }
 }

@@ -10,98 +10,98 @@
  * <bytes: 4> <since: 8> <version: 8> <hashes: 2> <ranges: 2> (<hash: 4>)* (<length: 2> <begin> <length: 2> <end>)*
  * ```
  */
-import type { Changes } from "../embedded/changeSummary.ts"
-import type { Range } from "../embedded/pendingCommit.ts"
+import type { ChangeSummary } from "../embedded/changeSummary.ts"
+import type { StringRange } from "../embedded/pendingCommit.ts"
 
 /** A longer entry is left out. */
-const LIMIT_BYTES = 2_048
+const MAX_ENTRY_BYTES = 2_048
 
 /** A value up to this length lies in one page with the version that is written with it, and costs no write of its own. */
-const NEWER_BYTES = 470
+const MAX_NEWER_BYTES = 470
 
 /** So much is kept of the entries before them: those of some dozen small commits. */
-const OLDER_BYTES = 1_440
+const MAX_OLDER_BYTES = 1_440
 
 /** The entries, in two values. Most commits write only the newer one. */
-export interface Log {
+export interface Segments {
   readonly older: Buffer
   readonly newer: Buffer
 }
 
-const HEAD_BYTES = 24
+const HEADER_BYTES = 24
 
 /** Writes an entry of so many bytes at the end of a value. */
-const writeEntry = (value: Buffer, bytes: number, since: number, version: number, { hashes, ranges }: Changes) => {
-  let at = value.writeUInt32LE(bytes, value.length - bytes)
-  at = value.writeDoubleLE(since, at)
-  at = value.writeDoubleLE(version, at)
-  at = value.writeUInt16LE(hashes.length, at)
-  at = value.writeUInt16LE(ranges.length, at)
-  for (const hash of hashes) at = value.writeUInt32LE(hash, at)
+const writeEntry = (value: Buffer, bytes: number, since: number, version: number, { hashes, ranges }: ChangeSummary) => {
+  let offset = value.writeUInt32LE(bytes, value.length - bytes)
+  offset = value.writeDoubleLE(since, offset)
+  offset = value.writeDoubleLE(version, offset)
+  offset = value.writeUInt16LE(hashes.length, offset)
+  offset = value.writeUInt16LE(ranges.length, offset)
+  for (const hash of hashes) offset = value.writeUInt32LE(hash, offset)
   for (const { begin, end } of ranges) {
     for (const bound of [begin, end]) {
-      at = value.writeUInt16LE(bound.length, at)
-      at += value.write(bound, at, "latin1")
+      offset = value.writeUInt16LE(bound.length, offset)
+      offset += value.write(bound, offset, "latin1")
     }
   }
 }
 
 /** The newer entries, behind as many of the older ones as fit. */
-const newestOf = (older: Buffer, newer: Buffer): Buffer => {
-  for (let at = 0; at + HEAD_BYTES <= older.length; at += Math.max(HEAD_BYTES, older.readUInt32LE(at))) {
-    if (older.length - at + newer.length <= OLDER_BYTES) return Buffer.concat([older.subarray(at), newer])
+const mergeSegments = (older: Buffer, newer: Buffer): Buffer => {
+  for (let offset = 0; offset + HEADER_BYTES <= older.length; offset += Math.max(HEADER_BYTES, older.readUInt32LE(offset))) {
+    if (older.length - offset + newer.length <= MAX_OLDER_BYTES) return Buffer.concat([older.subarray(offset), newer])
   }
   return newer
 }
 
 /** A log with one more entry. */
-export const append = ({ newer, older }: Log, since: number, version: number, changes: Changes): Log => {
-  let bytes = HEAD_BYTES + 4 * changes.hashes.length
+export const append = ({ newer, older }: Segments, since: number, version: number, changes: ChangeSummary): Segments => {
+  let bytes = HEADER_BYTES + 4 * changes.hashes.length
   for (const { begin, end } of changes.ranges) bytes += 2 + begin.length + 2 + end.length
-  if (bytes > LIMIT_BYTES) return { older, newer }
-  const fits = newer.length + bytes <= NEWER_BYTES
+  if (bytes > MAX_ENTRY_BYTES) return { older, newer }
+  const fits = newer.length + bytes <= MAX_NEWER_BYTES
   const value = Buffer.allocUnsafe(fits ? newer.length + bytes : bytes)
   if (fits) value.set(newer)
   writeEntry(value, bytes, since, version, changes)
-  return { older: fits ? older : newestOf(older, newer), newer: value }
+  return { older: fits ? older : mergeSegments(older, newer), newer: value }
 }
 
-const decode = (entry: Buffer): Changes => {
+const decode = (entry: Buffer): ChangeSummary => {
   const hashes: Array<number> = []
   const bounds: Array<string> = []
-  let at = HEAD_BYTES
-  for (let left = entry.readUInt16LE(20); left > 0; left--, at += 4) hashes.push(entry.readUInt32LE(at))
-  for (let left = 2 * entry.readUInt16LE(22); left > 0; left--) {
-    const length = entry.readUInt16LE(at)
-    bounds.push(entry.toString("latin1", at + 2, at + 2 + length))
-    at += 2 + length
+  let offset = HEADER_BYTES
+  for (let remaining = entry.readUInt16LE(20); remaining > 0; remaining--, offset += 4) hashes.push(entry.readUInt32LE(offset))
+  for (let remaining = 2 * entry.readUInt16LE(22); remaining > 0; remaining--) {
+    const length = entry.readUInt16LE(offset)
+    bounds.push(entry.toString("latin1", offset + 2, offset + 2 + length))
+    offset += 2 + length
   }
-  const ranges: Array<Range> = []
+  const ranges: Array<StringRange> = []
   for (let i = 0; i < bounds.length; i += 2) ranges.push({ begin: bounds[i]!, end: bounds[i + 1]! })
   return { hashes, ranges }
 }
 
 /** What was changed since a version up to another one; `undefined` when the log does not say. */
-export const changesBetween = ({ newer, older }: Log, since: number, version: number): Changes | undefined => {
+export const changesBetween = ({ newer, older }: Segments, since: number, version: number): ChangeSummary | undefined => {
   const log = Buffer.concat([older, newer])
   const hashes: Array<number> = []
-  const ranges: Array<Range> = []
-  let known = since
+  const ranges: Array<StringRange> = []
+  let coveredVersion = since
   try {
-    for (let at = 0; at < log.length;) {
-      const entry = log.subarray(at, at + Math.max(HEAD_BYTES, log.readUInt32LE(at)))
-      at += entry.length
-      const to = entry.readDoubleLE(12)
-      if (to <= known) continue
-      if (entry.readDoubleLE(4) > known) return undefined
+    for (let offset = 0; offset < log.length;) {
+      const entry = log.subarray(offset, offset + Math.max(HEADER_BYTES, log.readUInt32LE(offset)))
+      offset += entry.length
+      const entryVersion = entry.readDoubleLE(12)
+      if (entryVersion <= coveredVersion) continue
+      if (entry.readDoubleLE(4) > coveredVersion) return undefined
       const changes = decode(entry)
       for (const hash of changes.hashes) hashes.push(hash)
       for (const range of changes.ranges) ranges.push(range)
-      known = to
+      coveredVersion = entryVersion
     }
   } catch {
     // damaged bytes
     return undefined
   }
-  return known === version ? { hashes, ranges } : undefined
+  return coveredVersion === version ? { hashes, ranges } : undefined
 }

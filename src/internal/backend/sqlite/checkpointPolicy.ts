@@ -11,160 +11,160 @@
  *    come meanwhile need nothing of it, once all of it is in the database, and those before them end.
  * 4. Where there is no such thread, or there can be none, SQLite copies the log in commits.
  */
-import { Checkpointer, isUnsynced, type Outcome } from "./checkpointer.ts"
-import { LOG_LIMIT_BYTES, type SqliteFile } from "./database.ts"
+import { Checkpointer, isSyncFailure, type CheckpointResult } from "./checkpointer.ts"
+import { WAL_SIZE_LIMIT_BYTES, type SqliteFile } from "./database.ts"
 
 /** While commits go on a little is always left; more means that a reader holds a snapshot. */
-const LEFT_FRAMES = 1_000
+const MAX_REMAINING_FRAMES = 1_000
 
 /** How long commits wait at the most for whoever happens to read or write, beside the syncs. */
-const RENEW_MILLIS = 10
+const RESTART_TIMEOUT_MILLIS = 10
 
 /** So often the length is looked up, which costs two reads of the log, while the file is short. */
-const LOOK_COMMITS = 16
+const COMMITS_PER_SIZE_CHECK = 16
 
-const AGAIN_FIRST_MILLIS = 100
-const AGAIN_LIMIT_MILLIS = 10_000
+const RETRY_INITIAL_MILLIS = 100
+const RETRY_MAX_MILLIS = 10_000
 
 /** From this length on commits wait for readers (3). */
-const HOLD_BYTES = 67_108_864
+const FORCE_THRESHOLD_BYTES = 67_108_864
 
 /** How long; as a short backup reads, and less than a caller notices. */
-const HOLD_LIMIT_MILLIS = 500
+const FORCE_TIMEOUT_MILLIS = 500
 
-const HOLD_AGAIN_FIRST_MILLIS = 10_000
-const HOLD_AGAIN_LIMIT_MILLIS = 600_000
+const FORCE_RETRY_INITIAL_MILLIS = 10_000
+const FORCE_RETRY_MAX_MILLIS = 600_000
 
 /** What the store does about the log. */
-export interface Owner {
+export interface CheckpointHooks {
   /** Commits may go on. */
-  readonly released: () => void
+  readonly onUnblocked: () => void
   /** The log was begun anew by a commit that changed nothing. */
-  readonly renewed: () => void
+  readonly onWalRestarted: () => void
   /** A sync failed. */
-  readonly failed: (cause: unknown) => void
+  readonly onSyncFailed: (cause: unknown) => void
 }
 
-export class LogLength {
+export class CheckpointPolicy {
   readonly #file: SqliteFile
-  readonly #owner: Owner
+  readonly #hooks: CheckpointHooks
   #thread: Checkpointer | undefined
-  #isWorking = false
-  #isHeld = false
+  #isRunning = false
+  #isBlockingCommits = false
   #isStopped = false
   #commits = 0
-  #again: NodeJS.Timeout | undefined
-  #againMillis = AGAIN_FIRST_MILLIS
-  #holdAgainAt = 0
-  #holdAgainMillis = HOLD_AGAIN_FIRST_MILLIS
-  #idle: Array<() => void> = []
+  #retryTimer: NodeJS.Timeout | undefined
+  #retryMillis = RETRY_INITIAL_MILLIS
+  #nextForceAt = 0
+  #forceRetryMillis = FORCE_RETRY_INITIAL_MILLIS
+  #idleCallbacks: Array<() => void> = []
 
-  constructor(file: SqliteFile, owner: Owner) {
+  constructor(file: SqliteFile, hooks: CheckpointHooks) {
     this.#file = file
-    this.#owner = owner
+    this.#hooks = hooks
   }
 
   /** Whether commits must wait, until `released` is called (1, 3). */
-  get isHeld(): boolean {
-    return this.#isHeld
+  get isBlockingCommits(): boolean {
+    return this.#isBlockingCommits
   }
 
   /** Whether no other thread has the file open. */
-  get isAtRest(): boolean {
-    return !this.#isWorking && this.#thread === undefined
+  get isThreadStopped(): boolean {
+    return !this.#isRunning && this.#thread === undefined
   }
 
   /** Looks after a log that is too long. */
-  tend(): void {
-    if (this.#isWorking || this.#isStopped || !this.#file.syncsBeside) return
-    if (this.#file.logBytes >= HOLD_BYTES && performance.now() >= this.#holdAgainAt) this.#start(true)
-    else if (this.#again === undefined && this.#isLong) this.#start(false)
+  checkpointIfNeeded(): void {
+    if (this.#isRunning || this.#isStopped || !this.#file.defersSync) return
+    if (this.#file.walBytes >= FORCE_THRESHOLD_BYTES && performance.now() >= this.#nextForceAt) this.#start(true)
+    else if (this.#retryTimer === undefined && this.#needsCheckpoint) this.#start(false)
   }
 
-  get #isLong(): boolean {
-    if (this.#file.logBytes > LOG_LIMIT_BYTES) return true
-    return this.#commits++ % LOOK_COMMITS === 0 && this.#file.isLogLong
+  get #needsCheckpoint(): boolean {
+    if (this.#file.walBytes > WAL_SIZE_LIMIT_BYTES) return true
+    return this.#commits++ % COMMITS_PER_SIZE_CHECK === 0 && this.#file.needsCheckpoint
   }
 
   /** Ends the thread, when it has done what it does; calls back then. Another one is started at the next need. */
-  rest(ended: () => void): void {
-    if (this.#isWorking) return void this.#idle.push(() => this.rest(ended))
+  stopThread(onStopped: () => void): void {
+    if (this.#isRunning) return void this.#idleCallbacks.push(() => this.stopThread(onStopped))
     const thread = this.#thread
     this.#thread = undefined
-    if (thread === undefined) ended()
-    else thread.end(ended)
+    if (thread === undefined) onStopped()
+    else thread.stop(onStopped)
   }
 
   stop(): void {
     this.#isStopped = true
-    clearTimeout(this.#again)
+    clearTimeout(this.#retryTimer)
   }
 
-  #start(isPatient: boolean): void {
-    clearTimeout(this.#again)
-    this.#again = undefined
-    this.#isWorking = true
-    this.#isHeld = isPatient
+  #start(isForced: boolean): void {
+    clearTimeout(this.#retryTimer)
+    this.#retryTimer = undefined
+    this.#isRunning = true
+    this.#isBlockingCommits = isForced
     try {
-      this.#thread ??= new Checkpointer(this.#file.filename, this.#file.identity, LOG_LIMIT_BYTES)
-      this.#thread.run({ _tag: "Copy" }, (outcome) => {
-        const isDone = outcome === undefined || outcome.error !== undefined
-        if (isDone || (!isPatient && outcome.leftFrames > LEFT_FRAMES)) return this.#ended(outcome, isPatient)
-        this.#isHeld = true
-        const waitMillis = isPatient ? HOLD_LIMIT_MILLIS : RENEW_MILLIS
-        this.#thread!.run({ _tag: "Renew", waitMillis }, (renewed) => this.#ended(renewed, isPatient))
+      this.#thread ??= new Checkpointer(this.#file.filename, this.#file.identity, WAL_SIZE_LIMIT_BYTES)
+      this.#thread.run({ _tag: "Copy" }, (result) => {
+        const hasFailed = result === undefined || result.error !== undefined
+        if (hasFailed || (!isForced && result.remainingFrames > MAX_REMAINING_FRAMES)) return this.#finish(result, isForced)
+        this.#isBlockingCommits = true
+        const waitMillis = isForced ? FORCE_TIMEOUT_MILLIS : RESTART_TIMEOUT_MILLIS
+        this.#thread!.run({ _tag: "Restart", waitMillis }, (restartResult) => this.#finish(restartResult, isForced))
       })
     } catch {
-      this.#ended(undefined, isPatient)
+      this.#finish(undefined, isForced)
     }
   }
 
-  #ended(outcome: Outcome | undefined, wasPatient: boolean): void {
-    this.#isWorking = this.#isHeld = false
-    if (outcome === undefined) this.#withoutThread()
-    else if (isUnsynced(outcome)) this.#owner.failed(outcome.error)
-    else if (outcome.isNew) this.#renewed()
-    else this.#later(wasPatient)
-    this.#owner.released()
-    for (const callback of this.#idle.splice(0)) callback()
+  #finish(result: CheckpointResult | undefined, wasForced: boolean): void {
+    this.#isRunning = this.#isBlockingCommits = false
+    if (result === undefined) this.#fallBackToAutoCheckpoint()
+    else if (isSyncFailure(result)) this.#hooks.onSyncFailed(result.error)
+    else if (result.isRestarted) this.#handleRestart()
+    else this.#scheduleRetry(wasForced)
+    this.#hooks.onUnblocked()
+    for (const callback of this.#idleCallbacks.splice(0)) callback()
   }
 
-  #renewed(): void {
-    this.#againMillis = AGAIN_FIRST_MILLIS
-    this.#holdAgainMillis = HOLD_AGAIN_FIRST_MILLIS
-    this.#lookAtLength()
-    this.#owner.renewed()
+  #handleRestart(): void {
+    this.#retryMillis = RETRY_INITIAL_MILLIS
+    this.#forceRetryMillis = FORCE_RETRY_INITIAL_MILLIS
+    this.#refreshWalSize()
+    this.#hooks.onWalRestarted()
   }
 
-  #lookAtLength(): void {
+  #refreshWalSize(): void {
     try {
-      this.#file.checkPresence(0)
+      this.#file.checkIdentity(0)
     } catch {
       // the next commit meets what is wrong
     }
   }
 
-  #later(wasPatient: boolean): void {
-    if (wasPatient) {
-      this.#holdAgainAt = performance.now() + this.#holdAgainMillis
-      this.#holdAgainMillis = Math.min(2 * this.#holdAgainMillis, HOLD_AGAIN_LIMIT_MILLIS)
+  #scheduleRetry(wasForced: boolean): void {
+    if (wasForced) {
+      this.#nextForceAt = performance.now() + this.#forceRetryMillis
+      this.#forceRetryMillis = Math.min(2 * this.#forceRetryMillis, FORCE_RETRY_MAX_MILLIS)
     }
     if (this.#isStopped) return
-    this.#again = setTimeout(() => {
-      this.#again = undefined
+    this.#retryTimer = setTimeout(() => {
+      this.#retryTimer = undefined
       this.#commits = 0
-      this.#lookAtLength()
-      this.tend()
-    }, this.#againMillis)
-    this.#again.unref()
-    this.#againMillis = Math.min(2 * this.#againMillis, AGAIN_LIMIT_MILLIS)
+      this.#refreshWalSize()
+      this.checkpointIfNeeded()
+    }, this.#retryMillis)
+    this.#retryTimer.unref()
+    this.#retryMillis = Math.min(2 * this.#retryMillis, RETRY_MAX_MILLIS)
   }
 
-  #withoutThread(): void {
+  #fallBackToAutoCheckpoint(): void {
     this.#thread = undefined
     this.#isStopped = true
     try {
-      this.#file.copyLogInCommits()
+      this.#file.enableAutoCheckpoint()
     } catch {
       // the next commit meets what is wrong
     }

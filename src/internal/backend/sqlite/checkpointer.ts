@@ -15,23 +15,23 @@ import { pathToFileURL } from "node:url"
 import { Worker } from "node:worker_threads"
 
 /** What is done with the log. */
-export type Task =
+export type CheckpointTask =
   /** Copies what can be copied while others read and write. */
   | { readonly _tag: "Copy" }
   /** Copies the rest and begins the log anew; waits for so long for those who read or write. */
-  | { readonly _tag: "Renew"; readonly waitMillis: number }
+  | { readonly _tag: "Restart"; readonly waitMillis: number }
 
 /** What became of it. */
-export interface Outcome {
+export interface CheckpointResult {
   /** The frames of the log that are not in the database yet; 0 when it was begun anew. */
-  readonly leftFrames: number
+  readonly remainingFrames: number
   /** Whether the log was begun anew. */
-  readonly isNew: boolean
+  readonly isRestarted: boolean
   readonly error?: { readonly message: string; readonly errcode: number } | undefined
 }
 
 /** As text, because a bundle has no file of this name to start a thread with. */
-const PROGRAM = `
+const WORKER_SOURCE = `
 const { statSync } = require("node:fs")
 const { DatabaseSync } = require("node:sqlite")
 const { parentPort, workerData } = require("node:worker_threads")
@@ -56,45 +56,45 @@ const run = (task) => {
   if (db === undefined) open()
   if (task._tag === "Copy") {
     const { log, checkpointed } = checkpoint("PASSIVE")
-    return { leftFrames: log - checkpointed, isNew: false }
+    return { remainingFrames: log - checkpointed, isRestarted: false }
   }
   db.exec("PRAGMA busy_timeout = " + task.waitMillis)
   const { busy, log, checkpointed } = checkpoint("RESTART")
-  if (busy !== 0) return { leftFrames: log - checkpointed, isNew: false }
-  db.exec("INSERT INTO meta VALUES ('logs', 1) ON CONFLICT (name) DO UPDATE SET value = value + 1")
-  return { leftFrames: 0, isNew: true }
+  if (busy !== 0) return { remainingFrames: log - checkpointed, isRestarted: false }
+  db.exec("INSERT INTO meta VALUES ('wal_restarts', 1) ON CONFLICT (name) DO UPDATE SET value = value + 1")
+  return { remainingFrames: 0, isRestarted: true }
 }
 
 parentPort.on("message", (task) => {
-  if (task._tag === "End") {
+  if (task._tag === "Stop") {
     db?.close()
     return parentPort.close()
   }
-  let outcome
+  let result
   try {
-    outcome = run(task)
+    result = run(task)
   } catch (cause) {
-    outcome = { leftFrames: 0, isNew: false, error: { message: cause.message, errcode: cause.errcode ?? 0 } }
+    result = { remainingFrames: 0, isRestarted: false, error: { message: cause.message, errcode: cause.errcode ?? 0 } }
   }
-  parentPort.postMessage(outcome)
+  parentPort.postMessage(result)
 })
 `
 
 /** SQLite's codes for a sync of a file that failed, and of its folder. */
 const SYNC_ERRCODES: ReadonlySet<number | undefined> = new Set([1_034, 1_290])
 
-/** Whether an outcome leaves nobody knowing what is on the disk. */
-export const isUnsynced = ({ error }: Outcome): boolean => SYNC_ERRCODES.has(error?.errcode)
+/** Whether an result leaves nobody knowing what is on the disk. */
+export const isSyncFailure = ({ error }: CheckpointResult): boolean => SYNC_ERRCODES.has(error?.errcode)
 
 /** A thread for one file. */
 export class Checkpointer {
   readonly #worker: Worker
-  #isOver = false
-  #told: ((outcome: Outcome | undefined) => void) | undefined
+  #hasExited = false
+  #onResult: ((result: CheckpointResult | undefined) => void) | undefined
 
   constructor(filename: string, identity: string, limitBytes: number) {
     const url = `${pathToFileURL(filename).href}?mode=rw`
-    this.#worker = new Worker(PROGRAM, {
+    this.#worker = new Worker(WORKER_SOURCE, {
       eval: true,
       // the program has been told already (Node 22)
       execArgv: ["--disable-warning=ExperimentalWarning"],
@@ -102,38 +102,38 @@ export class Checkpointer {
       workerData: { filename, identity, limitBytes, url }
     })
     this.#worker.unref()
-    this.#worker.on("message", (outcome: Outcome) => this.#tell(outcome))
-    this.#worker.on("error", () => this.#tell(undefined))
+    this.#worker.on("message", (result: CheckpointResult) => this.#deliver(result))
+    this.#worker.on("error", () => this.#deliver(undefined))
     this.#worker.on("exit", () => {
-      this.#isOver = true
-      this.#tell(undefined)
+      this.#hasExited = true
+      this.#deliver(undefined)
     })
   }
 
   /** Runs one task at a time; tells `undefined` when the thread is no more. */
-  run(task: Task, told: (outcome: Outcome | undefined) => void): void {
-    if (this.#isOver) return told(undefined)
-    this.#told = told
+  run(task: CheckpointTask, onResult: (result: CheckpointResult | undefined) => void): void {
+    if (this.#hasExited) return onResult(undefined)
+    this.#onResult = onResult
     this.#send(task)
   }
 
   /** Ends the thread; tells when its connection is closed. */
-  end(ended: () => void): void {
-    if (this.#isOver) return ended()
-    this.#worker.once("exit", ended)
-    this.#send({ _tag: "End" })
+  stop(onStopped: () => void): void {
+    if (this.#hasExited) return onStopped()
+    this.#worker.once("exit", onStopped)
+    this.#send({ _tag: "Stop" })
   }
 
-  #send(task: Task | { readonly _tag: "End" }): void {
+  #send(task: CheckpointTask | { readonly _tag: "Stop" }): void {
     // whoever waits for it must live to hear of it
     this.#worker.ref()
     this.#worker.postMessage(task, [])
   }
 
-  #tell(outcome: Outcome | undefined): void {
-    const told = this.#told
-    this.#told = undefined
+  #deliver(result: CheckpointResult | undefined): void {
+    const onResult = this.#onResult
+    this.#onResult = undefined
     this.#worker.unref()
-    told?.(outcome)
+    onResult?.(result)
   }
 }

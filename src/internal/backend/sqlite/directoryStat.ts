@@ -11,17 +11,17 @@
 import * as fs from "node:fs"
 
 /** Several times the longest tick that Linux can have. */
-export const TICK_MILLIS = 50
+export const SETTLE_MILLIS = 50
 
 /** As `statfs` of Linux names them: ext4, XFS, Btrfs, tmpfs (2). */
-const FILE_SYSTEMS: ReadonlySet<number> = new Set([0xef53, 0x58465342, 0x9123683e, 0x01021994])
+const SUPPORTED_FILE_SYSTEMS: ReadonlySet<number> = new Set([0xef53, 0x58465342, 0x9123683e, 0x01021994])
 
-export class Folder {
+export class DirectoryStat {
   readonly #path: string
-  #isTelling = process.platform === "linux"
-  #seen: fs.Stats | undefined
-  #seenMillis = 0
-  #counts = false
+  #isSupported = process.platform === "linux"
+  #lastStat: fs.Stats | undefined
+  #firstSeenMillis = 0
+  #isSettled = false
 
   constructor(path: string) {
     this.#path = path
@@ -30,36 +30,36 @@ export class Folder {
   /** Whether all names are as they were at the last no. */
   isUnchanged(): boolean {
     try {
-      return this.#isTelling && this.#compare(fs.statSync(this.#path))
+      return this.#isSupported && this.#compare(fs.statSync(this.#path))
     } catch {
       // it is gone, or may not be listed
-      return this.#isTelling = false
+      return this.#isSupported = false
     }
   }
 
   /** The files could not be looked at after a no. */
-  forget(): void {
-    this.#seen = undefined
+  invalidate(): void {
+    this.#lastStat = undefined
   }
 
-  #compare(now: fs.Stats): boolean {
-    const seen = this.#seen
-    if (now.ctimeMs !== seen?.ctimeMs || now.ino !== seen.ino || now.dev !== seen.dev) {
-      this.#seen = now
-      this.#seenMillis = performance.now()
-      return this.#counts = false
+  #compare(current: fs.Stats): boolean {
+    const previous = this.#lastStat
+    if (current.ctimeMs !== previous?.ctimeMs || current.ino !== previous.ino || current.dev !== previous.dev) {
+      this.#lastStat = current
+      this.#firstSeenMillis = performance.now()
+      return this.#isSettled = false
     }
-    if (this.#counts) return true
-    if (performance.now() - this.#seenMillis >= TICK_MILLIS && now.ctimeMs % 1_000 !== 0) {
-      this.#isTelling = FILE_SYSTEMS.has(fs.statfsSync(this.#path).type)
-      this.#awaitChanges()
-      this.#counts = true
+    if (this.#isSettled) return true
+    if (performance.now() - this.#firstSeenMillis >= SETTLE_MILLIS && current.ctimeMs % 1_000 !== 0) {
+      this.#isSupported = SUPPORTED_FILE_SYSTEMS.has(fs.statfsSync(this.#path).type)
+      this.#awaitPendingChanges()
+      this.#isSettled = true
     }
     return false
   }
 
   /** Who reads a folder waits for who changes it (1). */
-  #awaitChanges(): void {
+  #awaitPendingChanges(): void {
     const listing = fs.opendirSync(this.#path)
     try {
       listing.readSync()

@@ -6,7 +6,7 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import * as BackendError from "../../../BackendError.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
-import { versionFileOf } from "./versionFile.ts"
+import { versionFilePath } from "./versionFile.ts"
 
 const SQLITE_ERROR = 1
 const SQLITE_PERM = 3
@@ -31,8 +31,8 @@ export const toBackendError = (filename: string, cause: unknown): BackendError.B
   if (BackendError.isBackendError(cause)) return cause
   const { code, errcode } = Object(cause) as { readonly code?: string; readonly errcode?: number }
   const primary = errcode === undefined ? undefined : errcode & 0xff
-  const fields = (text: string) => ({
-    message: `${filename}: ${text} (${formatThrownMessage(cause)})`,
+  const fields = (description: string) => ({
+    message: `${filename}: ${description} (${formatThrownMessage(cause)})`,
     cause,
     ...(primary === undefined ? code === undefined ? {} : { code } : { code: primary })
   })
@@ -73,13 +73,13 @@ export const toBackendError = (filename: string, cause: unknown): BackendError.B
   if (code === "ENAMETOOLONG" || code === "ELOOP") {
     return wrap(new BackendError.InvalidArgument(fields("the file cannot be opened: choose another filename")))
   }
-  if (code === "ERR_OUT_OF_RANGE") return damaged(filename, "holds a number that is none of ours")
+  if (code === "ERR_OUT_OF_RANGE") return corruptFileError(filename, "holds a number that is none of ours")
   return wrap(new BackendError.Unavailable(fields("the store failed")))
 }
 
 const READ_ONLY_CODES: ReadonlySet<string | undefined> = new Set(["EROFS", "EACCES", "EPERM"])
 
-export const codeOf = (cause: unknown): string | undefined => (cause as { readonly code?: string }).code
+export const errorCode = (cause: unknown): string | undefined => (cause as { readonly code?: string }).code
 
 /**
  * SQLite does not say why it cannot open a file: whether its folder takes no new one, or the file no writes. Nothing is
@@ -91,26 +91,26 @@ const isReadOnly = (filename: string): boolean => {
     if (fs.existsSync(filename)) fs.accessSync(filename, fs.constants.R_OK | fs.constants.W_OK)
     return false
   } catch (cause) {
-    return READ_ONLY_CODES.has(codeOf(cause))
+    return READ_ONLY_CODES.has(errorCode(cause))
   }
 }
 
-export const foreign = (filename: string, what: string) =>
+export const foreignDatabaseError = (filename: string, problem: string) =>
   wrap(
-    new BackendError.ForeignDatabase({ message: `${filename} ${what}: choose another filename. It was not changed` })
+    new BackendError.ForeignDatabase({ message: `${filename} ${problem}: choose another filename. It was not changed` })
   )
 
-export const damaged = (filename: string, what: string) =>
-  wrap(new BackendError.Corrupt({ message: `${filename} ${what}: it is damaged, restore it from a backup` }))
+export const corruptFileError = (filename: string, problem: string) =>
+  wrap(new BackendError.Corrupt({ message: `${filename} ${problem}: it is damaged, restore it from a backup` }))
 
-export const cut = (filename: string) =>
+export const truncatedFileError = (filename: string) =>
   wrap(
     new BackendError.Corrupt({
       message: `${filename}: the file was cut off: restore it from a backup. It was not changed`
     })
   )
 
-export const beingMade = (filename: string) =>
+export const creationInProgressError = (filename: string) =>
   wrap(
     new BackendError.Unavailable({
       message: `${filename} is just being made by another process. If there is none, one died while it made it, and ` +
@@ -119,39 +119,39 @@ export const beingMade = (filename: string) =>
     })
   )
 
-export const unusable = (filename: string, what: string) =>
-  wrap(new BackendError.InvalidArgument({ message: `${filename} ${what}` }))
+export const invalidPathError = (filename: string, problem: string) =>
+  wrap(new BackendError.InvalidArgument({ message: `${filename} ${problem}` }))
 
-export const gone = (filename: string, atLeast: number) =>
+export const missingFileError = (filename: string, minVersion: number) =>
   wrap(
     new BackendError.Corrupt({
-      message: `${filename} does not exist or is empty, and commits up to version ${atLeast} were in it: ` +
-        `put it back, with its -wal if it had one, or restore a backup and delete ${versionFileOf(filename)}. ` +
-        `If a new database is meant, delete ${versionFileOf(filename)}. Nothing was changed`
+      message: `${filename} does not exist or is empty, and commits up to version ${minVersion} were in it: ` +
+        `put it back, with its -wal if it had one, or restore a backup and delete ${versionFilePath(filename)}. ` +
+        `If a new database is meant, delete ${versionFilePath(filename)}. Nothing was changed`
     })
   )
 
-export const older = (filename: string, version: number, atLeast: number) =>
+export const lostCommitsError = (filename: string, version: number, minVersion: number) =>
   wrap(
     new BackendError.Corrupt({
-      message: `${filename} has lost its newest commits, about ${atLeast - version} of them: it ends with version ` +
-        `${version}, and version ${atLeast} was in it. Its log ${filename}-wal was removed or damaged, or the file was ` +
-        `replaced by an older one: put them back, or restore a backup and delete ${versionFileOf(filename)}. ` +
-        `If an older file is there on purpose, delete ${versionFileOf(filename)}. The file was not changed`
+      message: `${filename} has lost its newest commits, about ${minVersion - version} of them: it ends with version ` +
+        `${version}, and version ${minVersion} was in it. Its log ${filename}-wal was removed or damaged, or the file was ` +
+        `replaced by an older one: put them back, or restore a backup and delete ${versionFilePath(filename)}. ` +
+        `If an older file is there on purpose, delete ${versionFilePath(filename)}. The file was not changed`
     })
   )
 
 /** What everything fails with once the files at the paths are no longer those that are open. */
-export const taken = (filename: string, what: string) =>
+export const filesChangedError = (filename: string, problem: string) =>
   wrap(
     new BackendError.Corrupt({
-      message: `${what} while this process had ${filename} open: nothing is read or committed any more. Stop all ` +
+      message: `${problem} while this process had ${filename} open: nothing is read or committed any more. Stop all ` +
         "processes that use it, see that the database and its -wal are those that you mean, and start again"
     })
   )
 
 /** What everything fails with once a sync has failed: what was written before it may be on the disk, or not. */
-export const unsynced = (filename: string, cause: unknown) =>
+export const syncFailedError = (filename: string, cause: unknown) =>
   wrap(
     new BackendError.Corrupt({
       message:
@@ -162,15 +162,15 @@ export const unsynced = (filename: string, cause: unknown) =>
   )
 
 /** The same for a commit that waited for the sync. */
-export const unknown = ({ reason }: BackendError.BackendError) =>
+export const toCommitUnknown = ({ reason }: BackendError.BackendError) =>
   wrap(new BackendError.CommitUnknown({ message: reason.message, cause: reason }))
 
-const errcodeOf = (cause: unknown): number => (cause as { readonly errcode?: number }).errcode ?? 0
+const sqliteErrorCode = (cause: unknown): number => (cause as { readonly errcode?: number }).errcode ?? 0
 
 /** Whether SQLite says that pages are missing, or are none. */
-export const isMalformed = (cause: unknown): boolean => errcodeOf(cause) % 256 === SQLITE_CORRUPT
+export const isMalformed = (cause: unknown): boolean => sqliteErrorCode(cause) % 256 === SQLITE_CORRUPT
 
 /** Whether an error tells of what is in a file, and not of what kept the process from looking. */
-export const isOfContents = (cause: unknown): boolean =>
-  BackendError.isBackendError(cause) || errcodeOf(cause) === SQLITE_IOERR_SHORT_READ ||
-  [SQLITE_ERROR, SQLITE_CORRUPT, SQLITE_NOTADB].includes(errcodeOf(cause) % 256)
+export const isContentError = (cause: unknown): boolean =>
+  BackendError.isBackendError(cause) || sqliteErrorCode(cause) === SQLITE_IOERR_SHORT_READ ||
+  [SQLITE_ERROR, SQLITE_CORRUPT, SQLITE_NOTADB].includes(sqliteErrorCode(cause) % 256)

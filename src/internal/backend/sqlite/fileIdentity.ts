@@ -20,160 +20,160 @@ import { type BigIntStats, fstatSync, readSync, statSync } from "node:fs"
 import { dirname } from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import type { BackendError } from "../../../BackendError.ts"
-import { Folder } from "./directoryStat.ts"
-import { isOfContents, taken } from "./errors.ts"
-import { contents, inside, prepareVersion, readVersion, statOf } from "./openChecks.ts"
+import { DirectoryStat } from "./directoryStat.ts"
+import { isContentError, filesChangedError } from "./errors.ts"
+import { readHeader, withImmutableConnection, prepareVersionQuery, readVersion, statIfExists } from "./openChecks.ts"
 
-const isSame = (a: BigIntStats | undefined, b: BigIntStats | undefined): boolean =>
+const isSameFile = (a: BigIntStats | undefined, b: BigIntStats | undefined): boolean =>
   a?.ino === b?.ino && a?.dev === b?.dev
 
 /** When a file was written, as a `stat` without bigints says it, which costs less. */
-const writtenMillisOf = ({ mtimeNs }: BigIntStats): number =>
+const mtimeMillis = ({ mtimeNs }: BigIntStats): number =>
   Number(mtimeNs / 1_000_000_000n) * 1_000 + Number(mtimeNs % 1_000_000_000n) / 1_000_000
 
-const two = Buffer.allocUnsafeSlow(2)
+const probeBuffer = Buffer.allocUnsafeSlow(2)
 
 /** Whether an open file has a last byte at this length. */
-const endsAt = (fd: number, bytes: number): boolean => bytes > 0 && readSync(fd, two, 0, 2, bytes - 1) === 1
+const hasSize = (fd: number, bytes: number): boolean => bytes > 0 && readSync(fd, probeBuffer, 0, 2, bytes - 1) === 1
 
-export class Presence {
-  readonly #folder: Folder
-  #logFd: number | undefined
+export class FileIdentity {
+  readonly #directory: DirectoryStat
+  #walFd: number | undefined
   readonly #filename: string
-  readonly #log: BigIntStats | undefined
-  readonly #shared: BigIntStats | undefined
-  #file: BigIntStats
+  readonly #walStat: BigIntStats | undefined
+  readonly #shmStat: BigIntStats | undefined
+  #databaseStat: BigIntStats
   /** The version that the database has without its log, as far as it was seen. */
-  #version = 0
-  #lost: BackendError | undefined
-  #lookedMillis = -Infinity
-  logBytes = 0
+  #checkpointedVersion = 0
+  #failure: BackendError | undefined
+  #lastCheckMillis = -Infinity
+  walBytes = 0
 
   /** Of files that a connection has just opened. */
   constructor(filename: string) {
     this.#filename = filename
-    this.#folder = new Folder(dirname(filename))
-    this.#file = statOf(filename)!
-    this.#log = statOf(`${filename}-wal`)
-    this.#shared = statOf(`${filename}-shm`)
-    this.logBytes = Number(this.#log?.size ?? 0)
-    this.#changed(this.#file)
+    this.#directory = new DirectoryStat(dirname(filename))
+    this.#databaseStat = statIfExists(filename)!
+    this.#walStat = statIfExists(`${filename}-wal`)
+    this.#shmStat = statIfExists(`${filename}-shm`)
+    this.walBytes = Number(this.#walStat?.size ?? 0)
+    this.#inspectModifiedDatabase(this.#databaseStat)
   }
 
   /** What all names of the database have in common. */
   get identity(): string {
-    return `${this.#file.dev}:${this.#file.ino}`
+    return `${this.#databaseStat.dev}:${this.#databaseStat.ino}`
   }
 
   /** Takes a descriptor to read from, if it is one of the log, and says so. It stays the caller's to close. */
-  takeLog(fd: number): boolean {
-    if (isSame(fstatSync(fd, { bigint: true }), this.#log)) this.#logFd = fd
-    return this.#logFd === fd
+  attachWal(fd: number): boolean {
+    if (isSameFile(fstatSync(fd, { bigint: true }), this.#walStat)) this.#walFd = fd
+    return this.#walFd === fd
   }
 
   /** A commit may have made the log longer: cut back while it is synced, that would look as it did before (1). */
-  wrote(): void {
+  afterCommit(): void {
     try {
-      if (this.#logFd === undefined || endsAt(this.#logFd, this.logBytes)) return
-      this.logBytes = Math.max(this.logBytes, fstatSync(this.#logFd).size)
+      if (this.#walFd === undefined || hasSize(this.#walFd, this.walBytes)) return
+      this.walBytes = Math.max(this.walBytes, fstatSync(this.#walFd).size)
     } catch {
       // the commit is made, and its sync meets what is wrong
     }
   }
 
   /** Throws what is wrong, if anything is, as of so many milliseconds ago; `saveLog` copies a log that was removed (5). */
-  check(withinMillis: number, saveLog: () => boolean): void {
-    if (this.#lost === undefined && performance.now() - this.#lookedMillis >= withinMillis) this.#look(saveLog)
-    if (this.#lost !== undefined) throw this.#lost
+  check(maxAgeMillis: number, salvageWal: () => boolean): void {
+    if (this.#failure === undefined && performance.now() - this.#lastCheckMillis >= maxAgeMillis) this.#verify(salvageWal)
+    if (this.#failure !== undefined) throw this.#failure
   }
 
   /** Throws when a commit that was just made is not in the files at the paths. */
-  checkCommitted(saveLog: () => boolean): void {
-    if (!this.#look(saveLog)) throw this.#lost!
+  checkCommitted(salvageWal: () => boolean): void {
+    if (!this.#verify(salvageWal)) throw this.#failure!
   }
 
   /** Finds out; whether all that was committed is safe though something may be missing. */
-  #look(saveLog: () => boolean): boolean {
-    this.#lookedMillis = performance.now()
+  #verify(salvageWal: () => boolean): boolean {
+    this.#lastCheckMillis = performance.now()
     try {
-      return this.#isAsBefore() || this.#compare(saveLog)
+      return this.#isUnchanged() || this.#compareFiles(salvageWal)
     } catch {
-      this.#folder.forget()
+      this.#directory.invalidate()
       // a process that gave up the right to look has the files open all the same (4)
       return true
     }
   }
 
   /** Whether a closer look would find nothing new (6). */
-  #isAsBefore(): boolean {
-    if (this.#lost !== undefined || this.#logFd === undefined || !this.#folder.isUnchanged()) return false
+  #isUnchanged(): boolean {
+    if (this.#failure !== undefined || this.#walFd === undefined || !this.#directory.isUnchanged()) return false
     try {
       const { mtimeMs, size } = statSync(this.#filename)
-      return mtimeMs === writtenMillisOf(this.#file) && size === Number(this.#file.size) &&
-        endsAt(this.#logFd, this.logBytes)
+      return mtimeMs === mtimeMillis(this.#databaseStat) && size === Number(this.#databaseStat.size) &&
+        hasSize(this.#walFd, this.walBytes)
     } catch {
       return false
     }
   }
 
-  #compare(saveLog: () => boolean): boolean {
+  #compareFiles(salvageWal: () => boolean): boolean {
     const name = this.#filename
-    const log = statOf(`${name}-wal`)
-    const shared = statOf(`${name}-shm`)
-    const ofDatabase = this.#database()
-    const what = ofDatabase ??
-      (isSame(log, this.#log) ? this.#logCut(log) : `${name}-wal was ${log === undefined ? "removed" : "replaced"}`) ??
-      (isSame(shared, this.#shared) ? undefined : `${name}-shm was ${shared === undefined ? "removed" : "replaced"}`)
+    const walStat = statIfExists(`${name}-wal`)
+    const shmStat = statIfExists(`${name}-shm`)
+    const databaseProblem = this.#findDatabaseProblem()
+    const problem = databaseProblem ??
+      (isSameFile(walStat, this.#walStat) ? this.#findWalTruncation(walStat) : `${name}-wal was ${walStat === undefined ? "removed" : "replaced"}`) ??
+      (isSameFile(shmStat, this.#shmStat) ? undefined : `${name}-shm was ${shmStat === undefined ? "removed" : "replaced"}`)
     // a log that was cut is shorter at one look alone (2)
-    if (what === undefined) return this.#lost === undefined
-    this.#lost = taken(name, what)
+    if (problem === undefined) return this.#failure === undefined
+    this.#failure = filesChangedError(name, problem)
     // somebody else may have begun to write with what is in its place
-    if (ofDatabase !== undefined || (shared !== undefined && !isSame(shared, this.#shared))) return false
-    return (log?.size ?? 0n) === 0n && !isSame(log, this.#log)
-      ? saveLog()
-      : isSame(log, this.#log) && shared === undefined
+    if (databaseProblem !== undefined || (shmStat !== undefined && !isSameFile(shmStat, this.#shmStat))) return false
+    return (walStat?.size ?? 0n) === 0n && !isSameFile(walStat, this.#walStat)
+      ? salvageWal()
+      : isSameFile(walStat, this.#walStat) && shmStat === undefined
   }
 
-  #database(): string | undefined {
-    const file = statOf(this.#filename)
-    if (file === undefined) return `${this.#filename} was removed`
-    if (!isSame(file, this.#file)) return `${this.#filename} was replaced by another file`
-    if (file.mtimeNs === this.#file.mtimeNs && file.size === this.#file.size) return undefined
-    return this.#changed(file)
+  #findDatabaseProblem(): string | undefined {
+    const stat = statIfExists(this.#filename)
+    if (stat === undefined) return `${this.#filename} was removed`
+    if (!isSameFile(stat, this.#databaseStat)) return `${this.#filename} was replaced by another file`
+    if (stat.mtimeNs === this.#databaseStat.mtimeNs && stat.size === this.#databaseStat.size) return undefined
+    return this.#inspectModifiedDatabase(stat)
   }
 
   /** Somebody wrote into the database: as SQLite does, when it copies the log (4), or otherwise. */
-  #changed(file: BigIntStats): string | undefined {
-    const isShorter = file.size < this.#file.size
+  #inspectModifiedDatabase(stat: BigIntStats): string | undefined {
+    const isShorter = stat.size < this.#databaseStat.size
     try {
-      const { bytes, version } = inside(this.#filename, (db) => ({
-        bytes: isShorter ? contents(db).bytes : 0,
-        version: readVersion(this.#filename, prepareVersion(db))
+      const { bytes, version } = withImmutableConnection(this.#filename, (db) => ({
+        bytes: isShorter ? readHeader(db).bytes : 0,
+        version: readVersion(this.#filename, prepareVersionQuery(db))
       }))
-      if (file.size < bytes) return `${this.#filename} was cut off`
-      if (version < this.#version) return `${this.#filename} was overwritten with an older one`
-      this.#version = version
-      this.#file = file
+      if (stat.size < bytes) return `${this.#filename} was cut off`
+      if (version < this.#checkpointedVersion) return `${this.#filename} was overwritten with an older one`
+      this.#checkpointedVersion = version
+      this.#databaseStat = stat
     } catch (cause) {
       // longer, it is being written at this moment: another look will show
-      if (isShorter && isOfContents(cause)) return `${this.#filename} was cut off`
+      if (isShorter && isContentError(cause)) return `${this.#filename} was cut off`
     }
     return undefined
   }
 
   /** A log is cut by SQLite when all of it is in the database. Otherwise what was committed cannot be read any more. */
-  #logCut(log: BigIntStats | undefined): string | undefined {
-    const bytes = Number(log?.size ?? 0)
-    const isShorter = bytes < this.logBytes
-    this.logBytes = bytes
+  #findWalTruncation(walStat: BigIntStats | undefined): string | undefined {
+    const bytes = Number(walStat?.size ?? 0)
+    const isShorter = bytes < this.walBytes
+    this.walBytes = bytes
     if (!isShorter) return undefined
     let db: DatabaseSync | undefined
     try {
       db = new DatabaseSync(this.#filename, { readOnly: true, timeout: 0 })
-      readVersion(this.#filename, prepareVersion(db))
+      readVersion(this.#filename, prepareVersionQuery(db))
       return undefined
     } catch (cause) {
-      return isOfContents(cause) ? `${this.#filename}-wal was cut off` : undefined
+      return isContentError(cause) ? `${this.#filename}-wal was cut off` : undefined
     } finally {
       db?.close()
     }

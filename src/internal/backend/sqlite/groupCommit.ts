@@ -8,57 +8,57 @@
  *    That ends after `ALONE_MILLIS`: then one waits again, so that timers and sockets have their turn, and company is noticed.
  *    It ends after `ALONE_FLUSHES` too: under fake timers the clock stands, or goes back.
  */
-import type { Syncing } from "./walSync.ts"
+import type { WalSync } from "./walSync.ts"
 
 /** A program with several callers seldom has so many. */
-export const ALONE_IN_ROW = 8
+export const SINGLE_WRITER_STREAK = 8
 
 /** Timers are no finer. */
-export const ALONE_MILLIS = 1
+export const EAGER_WINDOW_MILLIS = 1
 
 /** More than fit into that time. */
-export const ALONE_FLUSHES = 64
+export const MAX_EAGER_FLUSHES = 64
 
 /** What is gathered for. */
-export interface Owner {
+export interface GroupCommitHooks {
   /** How many commits wait. */
   readonly pending: () => number
   readonly flush: () => void
   /** Flushes when what runs now has ended, before the event loop goes on. */
-  readonly flushSoon: () => void
+  readonly flushInMicrotask: () => void
 }
 
-type Syncs = Pick<Syncing, "isShort" | "isWorthWaiting">
+type SyncTiming = Pick<WalSync, "isFast" | "shouldDelay">
 
-export class Gathering {
-  readonly #syncs: Syncs
-  readonly #owner: Owner
-  #aloneInRow = 0
-  #flushedMillis = 0
-  #flushesLeft = 0
+export class GroupCommitWindow {
+  readonly #syncTiming: SyncTiming
+  readonly #hooks: GroupCommitHooks
+  #singleCommitStreak = 0
+  #lastFlushMillis = 0
+  #eagerFlushesLeft = 0
 
-  constructor(syncs: Syncs, owner: Owner) {
-    this.#syncs = syncs
-    this.#owner = owner
+  constructor(syncTiming: SyncTiming, hooks: GroupCommitHooks) {
+    this.#syncTiming = syncTiming
+    this.#hooks = hooks
   }
 
   /** The first commit of a group has come: one flush follows. */
   start(): void {
     const now = performance.now()
-    const isAlone = this.#aloneInRow >= ALONE_IN_ROW && now - this.#flushedMillis < ALONE_MILLIS
-    if (isAlone && this.#syncs.isShort && this.#flushesLeft-- > 0) this.#owner.flushSoon() // (2)
+    const isSingleWriter = this.#singleCommitStreak >= SINGLE_WRITER_STREAK && now - this.#lastFlushMillis < EAGER_WINDOW_MILLIS
+    if (isSingleWriter && this.#syncTiming.isFast && this.#eagerFlushesLeft-- > 0) this.#hooks.flushInMicrotask() // (2)
     else this.#wait(now)
   }
 
   #wait(sinceMillis: number): void {
-    const before = this.#owner.pending()
+    const pendingBefore = this.#hooks.pending()
     setImmediate(() => {
-      const pending = this.#owner.pending()
-      if (this.#syncs.isWorthWaiting(sinceMillis, pending > before)) return this.#wait(sinceMillis) // (1)
-      this.#aloneInRow = pending === 1 ? this.#aloneInRow + 1 : 0
-      this.#flushedMillis = performance.now()
-      this.#flushesLeft = ALONE_FLUSHES
-      this.#owner.flush()
+      const pending = this.#hooks.pending()
+      if (this.#syncTiming.shouldDelay(sinceMillis, pending > pendingBefore)) return this.#wait(sinceMillis) // (1)
+      this.#singleCommitStreak = pending === 1 ? this.#singleCommitStreak + 1 : 0
+      this.#lastFlushMillis = performance.now()
+      this.#eagerFlushesLeft = MAX_EAGER_FLUSHES
+      this.#hooks.flush()
     })
   }
 }

@@ -15,12 +15,12 @@
  */
 import type { DatabaseSync, StatementSync } from "node:sqlite"
 import * as Bytes from "../../encoding/bytes.ts"
-import { holds, type Range, without } from "../embedded/pendingCommit.ts"
+import { containsKey, type StringRange, subtractRanges } from "../embedded/pendingCommit.ts"
 
 /** So many rows are deleted with the commit that clears them, in a few milliseconds. */
-const DELETE_AT_ONCE_ROWS = 500
+const MAX_INLINE_DELETE_ROWS = 500
 
-interface Table {
+interface TableStatements {
   readonly get: StatementSync
   readonly forward: StatementSync
   readonly backward: StatementSync
@@ -28,178 +28,178 @@ interface Table {
   readonly delete: StatementSync
   readonly deleteRange: StatementSync
   /** The key that so many others of a range come before. */
-  readonly nth: StatementSync
+  readonly keyAtOffset: StatementSync
 }
 
 /** A query whose rows are arrays: objects cost the names of their columns each time. */
-export const query = (db: DatabaseSync, sql: string): StatementSync => {
+export const prepareArrayQuery = (db: DatabaseSync, sql: string): StatementSync => {
   const statement = db.prepare(sql)
   statement.setReturnArrays(true)
   return statement
 }
 
 // SQLite compiles a statement anew at each run when its limit is a parameter, and does not when it is a sum
-const prepare = (db: DatabaseSync, table: string): Table => ({
-  get: query(db, `SELECT v FROM ${table} WHERE k = ?`),
-  forward: query(db, `SELECT k, v FROM ${table} WHERE k >= ? AND k < ? ORDER BY k LIMIT ? + 0`),
-  backward: query(db, `SELECT k, v FROM ${table} WHERE k >= ? AND k < ? ORDER BY k DESC LIMIT ? + 0`),
+const prepareStatements = (db: DatabaseSync, table: string): TableStatements => ({
+  get: prepareArrayQuery(db, `SELECT v FROM ${table} WHERE k = ?`),
+  forward: prepareArrayQuery(db, `SELECT k, v FROM ${table} WHERE k >= ? AND k < ? ORDER BY k LIMIT ? + 0`),
+  backward: prepareArrayQuery(db, `SELECT k, v FROM ${table} WHERE k >= ? AND k < ? ORDER BY k DESC LIMIT ? + 0`),
   set: db.prepare(`INSERT INTO ${table} (k, v) VALUES (?, ?) ON CONFLICT (k) DO UPDATE SET v = excluded.v`),
   delete: db.prepare(`DELETE FROM ${table} WHERE k = ?`),
   deleteRange: db.prepare(`DELETE FROM ${table} WHERE k >= ? AND k < ?`),
-  nth: db.prepare(`SELECT k FROM ${table} WHERE k >= ? AND k < ? ORDER BY k LIMIT 1 OFFSET ?`)
+  keyAtOffset: db.prepare(`SELECT k FROM ${table} WHERE k >= ? AND k < ? ORDER BY k LIMIT 1 OFFSET ?`)
 })
 
-const bytes = (key: string): Buffer => Buffer.from(key, "latin1")
-const text = (key: unknown): string => Bytes.toText(key as Uint8Array)
+const encodeKey = (key: string): Buffer => Buffer.from(key, "latin1")
+const decodeKey = (key: unknown): string => Bytes.toText(key as Uint8Array)
 
 /** Most keys and many values are shorter. */
-const LENT_BYTES = 128
+const SCRATCH_BYTES = 128
 
 /** Arrays outside of the heap by their lengths, used again and again: SQLite copies what a statement is given. */
-const byLength = (): ReadonlyArray<Uint8Array> => {
-  const buffer = new ArrayBuffer(LENT_BYTES)
-  return Array.from({ length: LENT_BYTES }, (_, length) => new Uint8Array(buffer, 0, length))
+const makeScratchViews = (): ReadonlyArray<Uint8Array> => {
+  const buffer = new ArrayBuffer(SCRATCH_BYTES)
+  return Array.from({ length: SCRATCH_BYTES }, (_, length) => new Uint8Array(buffer, 0, length))
 }
 
-const [forKeys, forValues] = [byLength(), byLength()]
+const [keyScratch, valueScratch] = [makeScratchViews(), makeScratchViews()]
 
 /** The bytes of a key, until the next call. */
-const lent = (key: string): Uint8Array => {
-  if (key.length >= LENT_BYTES) return bytes(key)
-  const array = forKeys[key.length]!
+const scratchKey = (key: string): Uint8Array => {
+  if (key.length >= SCRATCH_BYTES) return encodeKey(key)
+  const array = keyScratch[key.length]!
   for (let i = 0; i < key.length; i++) array[i] = key.charCodeAt(i)
   return array
 }
 
-const lentValue = (value: Uint8Array): Uint8Array => {
-  if (value.length >= LENT_BYTES) return value
-  const array = forValues[value.length]!
+const scratchValue = (value: Uint8Array): Uint8Array => {
+  if (value.length >= SCRATCH_BYTES) return value
+  const array = valueScratch[value.length]!
   array.set(value)
   return array
 }
 
 /** A row as SQLite gives it: its columns hold values of any type, whoever writes them. */
-export type Raw = readonly [key: string, value: unknown]
+export type RawRow = readonly [key: string, value: unknown]
 
-export class Rows {
+export class KvTable {
   readonly #db: DatabaseSync
-  readonly #kv: Table
-  #fresh: Table | undefined
+  readonly #kv: TableStatements
+  #staged: TableStatements | undefined
   /** In order; `undefined` when nobody knows (4). */
-  #cleared: ReadonlyArray<Range> | undefined
+  #tombstones: ReadonlyArray<StringRange> | undefined
 
   constructor(db: DatabaseSync) {
     this.#db = db
-    this.#kv = prepare(db, "kv")
+    this.#kv = prepareStatements(db, "kv")
   }
 
   /** Whether there are cleared ranges, as of the last look at the version. */
-  get hasCleared(): boolean {
-    return this.#cleared === undefined || this.#cleared.length > 0
+  get hasTombstones(): boolean {
+    return this.#tombstones === undefined || this.#tombstones.length > 0
   }
 
   /** The file's version was looked at, and says whether there are cleared ranges. */
-  seen(some: boolean): void {
-    this.#cleared = some ? this.#load() : []
+  refreshTombstones(hasTombstones: boolean): void {
+    this.#tombstones = hasTombstones ? this.#loadTombstones() : []
   }
 
-  forget(): void {
-    this.#cleared = undefined
+  invalidateTombstones(): void {
+    this.#tombstones = undefined
   }
 
   get(key: string): Uint8Array | undefined {
-    return this.#tableOf(key).get.get(lent(key))?.[0] as Uint8Array | undefined
+    return this.#tableForKey(key).get.get(scratchKey(key))?.[0] as Uint8Array | undefined
   }
 
-  range(begin: string, end: string, limit: number, reverse: boolean): Array<Raw> {
-    const parts = this.#parts({ begin, end })
+  range(begin: string, end: string, limit: number, reverse: boolean): Array<RawRow> {
+    const parts = this.#splitByTable({ begin, end })
     if (reverse) parts.reverse()
-    const found: Array<Raw> = []
+    const found: Array<RawRow> = []
     for (const [table, part] of parts) {
-      const left = limit === Infinity ? -1 : limit - found.length
-      if (left === 0) break
+      const remaining = limit === Infinity ? -1 : limit - found.length
+      if (remaining === 0) break
       const statement = reverse ? table.backward : table.forward
-      for (const row of statement.all(lent(part.begin), bytes(part.end), left)) found.push([text(row[0]), row[1]])
+      for (const row of statement.all(scratchKey(part.begin), encodeKey(part.end), remaining)) found.push([decodeKey(row[0]), row[1]])
     }
     return found
   }
 
   write(key: string, value: Uint8Array | undefined): void {
-    const table = this.#tableOf(key)
+    const table = this.#tableForKey(key)
     // `run` would make a report that nobody reads
-    if (value === undefined) table.delete.get(lent(key))
-    else table.set.get(lent(key), lentValue(value))
+    if (value === undefined) table.delete.get(scratchKey(key))
+    else table.set.get(scratchKey(key), scratchValue(value))
   }
 
   /** Clears a range, within a transaction of SQLite: few rows are deleted, many are left to passes (2). */
-  clear(range: Range): void {
-    const cleared = this.#ranges()
-    if (cleared.some((other) => other.begin < range.end && range.begin < other.end)) {
-      this.#freshTable().deleteRange.run(bytes(range.begin), bytes(range.end))
+  clear(range: StringRange): void {
+    const tombstones = this.#getTombstones()
+    if (tombstones.some((tombstone) => tombstone.begin < range.end && range.begin < tombstone.end)) {
+      this.#stagedTable().deleteRange.run(encodeKey(range.begin), encodeKey(range.end))
     }
-    const added: Array<Range> = []
-    for (const part of without(range, cleared)) {
-      const [begin, end] = [bytes(part.begin), bytes(part.end)]
-      if (this.#kv.nth.get(begin, end, DELETE_AT_ONCE_ROWS) === undefined) this.#kv.deleteRange.run(begin, end)
+    const added: Array<StringRange> = []
+    for (const part of subtractRanges(range, tombstones)) {
+      const [begin, end] = [encodeKey(part.begin), encodeKey(part.end)]
+      if (this.#kv.keyAtOffset.get(begin, end, MAX_INLINE_DELETE_ROWS) === undefined) this.#kv.deleteRange.run(begin, end)
       else added.push(part)
     }
-    if (added.length > 0) this.#add(added)
+    if (added.length > 0) this.#addTombstones(added)
   }
 
   /** Deletes so many dead rows at the most, within a transaction of SQLite (2). */
-  pass(rows: number): void {
-    const first = this.#ranges()[0]
+  deleteDeadRows(maxRows: number): void {
+    const first = this.#getTombstones()[0]
     if (first === undefined) return
-    const fresh = this.#freshTable()
-    const [begin, end] = [bytes(first.begin), bytes(first.end)]
-    const ends = [this.#kv, fresh].map((table) => table.nth.get(begin, end, rows)?.k)
-      .flatMap((key) => key === undefined ? [] : [text(key)])
-    const to = ends.reduce((least, key) => key < least ? key : least, first.end)
-    this.#kv.deleteRange.run(begin, bytes(to))
-    this.#db.prepare("INSERT INTO kv SELECT k, v FROM fresh WHERE k >= ? AND k < ?").run(begin, bytes(to))
-    fresh.deleteRange.run(begin, bytes(to))
-    if (to === first.end) this.#db.prepare("DELETE FROM cleared WHERE b = ?").run(begin)
-    else this.#db.prepare("UPDATE cleared SET b = ? WHERE b = ?").run(bytes(to), begin)
-    this.#cleared = this.#load()
+    const staged = this.#stagedTable()
+    const [begin, end] = [encodeKey(first.begin), encodeKey(first.end)]
+    const ends = [this.#kv, staged].map((table) => table.keyAtOffset.get(begin, end, maxRows)?.k)
+      .flatMap((key) => key === undefined ? [] : [decodeKey(key)])
+    const batchEnd = ends.reduce((least, key) => key < least ? key : least, first.end)
+    this.#kv.deleteRange.run(begin, encodeKey(batchEnd))
+    this.#db.prepare("INSERT INTO kv SELECT k, v FROM kv_staged WHERE k >= ? AND k < ?").run(begin, encodeKey(batchEnd))
+    staged.deleteRange.run(begin, encodeKey(batchEnd))
+    if (batchEnd === first.end) this.#db.prepare("DELETE FROM range_tombstones WHERE begin_key = ?").run(begin)
+    else this.#db.prepare("UPDATE range_tombstones SET begin_key = ? WHERE begin_key = ?").run(encodeKey(batchEnd), begin)
+    this.#tombstones = this.#loadTombstones()
   }
 
-  #add(ranges: ReadonlyArray<Range>): void {
-    this.#db.exec("CREATE TABLE IF NOT EXISTS cleared (b BLOB PRIMARY KEY, e BLOB NOT NULL) WITHOUT ROWID")
-    this.#db.exec("CREATE TABLE IF NOT EXISTS fresh (k BLOB PRIMARY KEY, v BLOB NOT NULL) WITHOUT ROWID")
-    const insert = this.#db.prepare("INSERT INTO cleared VALUES (?, ?)")
-    for (const { begin, end } of ranges) insert.run(bytes(begin), bytes(end))
-    this.#cleared = this.#load()
+  #addTombstones(ranges: ReadonlyArray<StringRange>): void {
+    this.#db.exec("CREATE TABLE IF NOT EXISTS range_tombstones (begin_key BLOB PRIMARY KEY, end_key BLOB NOT NULL) WITHOUT ROWID")
+    this.#db.exec("CREATE TABLE IF NOT EXISTS kv_staged (k BLOB PRIMARY KEY, v BLOB NOT NULL) WITHOUT ROWID")
+    const insert = this.#db.prepare("INSERT INTO range_tombstones VALUES (?, ?)")
+    for (const { begin, end } of ranges) insert.run(encodeKey(begin), encodeKey(end))
+    this.#tombstones = this.#loadTombstones()
   }
 
-  #load(): ReadonlyArray<Range> {
-    const rows = this.#db.prepare("SELECT b, e FROM cleared ORDER BY b").all()
-    return rows.map(({ b, e }) => ({ begin: text(b), end: text(e) }))
+  #loadTombstones(): ReadonlyArray<StringRange> {
+    const rows = this.#db.prepare("SELECT begin_key, end_key FROM range_tombstones ORDER BY begin_key").all()
+    return rows.map((row) => ({ begin: decodeKey(row.begin_key), end: decodeKey(row.end_key) }))
   }
 
-  #ranges(): ReadonlyArray<Range> {
-    if (this.#cleared !== undefined) return this.#cleared
+  #getTombstones(): ReadonlyArray<StringRange> {
+    if (this.#tombstones !== undefined) return this.#tombstones
     const version = Number(this.#db.prepare("SELECT value FROM meta WHERE name = 'version'").get()?.value)
-    return this.#cleared = version < 0 ? this.#load() : []
+    return this.#tombstones = version < 0 ? this.#loadTombstones() : []
   }
 
-  #freshTable(): Table {
-    return this.#fresh ??= prepare(this.#db, "fresh")
+  #stagedTable(): TableStatements {
+    return this.#staged ??= prepareStatements(this.#db, "kv_staged")
   }
 
-  #tableOf(key: string): Table {
-    const ranges = this.#ranges()
-    return ranges.some((range) => holds(range, key)) ? this.#freshTable() : this.#kv
+  #tableForKey(key: string): TableStatements {
+    const ranges = this.#getTombstones()
+    return ranges.some((range) => containsKey(range, key)) ? this.#stagedTable() : this.#kv
   }
 
   /** The parts of a range in order, each with where its living rows are (1). */
-  #parts(range: Range): Array<readonly [Table, Range]> {
-    const cleared = this.#ranges().filter((other) => other.begin < range.end && range.begin < other.end)
-    if (cleared.length === 0) return [[this.#kv, range]]
-    const parts = without(range, cleared).map((part) => [this.#kv, part] as const)
-    for (const other of cleared) {
-      const begin = other.begin < range.begin ? range.begin : other.begin
-      const end = other.end < range.end ? other.end : range.end
-      parts.push([this.#freshTable(), { begin, end }])
+  #splitByTable(range: StringRange): Array<readonly [TableStatements, StringRange]> {
+    const tombstones = this.#getTombstones().filter((tombstone) => tombstone.begin < range.end && range.begin < tombstone.end)
+    if (tombstones.length === 0) return [[this.#kv, range]]
+    const parts = subtractRanges(range, tombstones).map((part) => [this.#kv, part] as const)
+    for (const tombstone of tombstones) {
+      const begin = tombstone.begin < range.begin ? range.begin : tombstone.begin
+      const end = tombstone.end < range.end ? tombstone.end : range.end
+      parts.push([this.#stagedTable(), { begin, end }])
     }
     return parts.sort((a, b) => (a[1].begin < b[1].begin ? -1 : 1))
   }

@@ -13,9 +13,9 @@ import * as fs from "node:fs"
 import { DatabaseSync, type StatementSync } from "node:sqlite"
 import { pathToFileURL } from "node:url"
 import { FORMAT, formatMismatch } from "../shared/format.ts"
-import { beingMade, cut, damaged, foreign, gone, isMalformed, older, unusable } from "./errors.ts"
-import { query } from "./kvTable.ts"
-import { versionFileOf } from "./versionFile.ts"
+import { creationInProgressError, truncatedFileError, corruptFileError, foreignDatabaseError, missingFileError, isMalformed, lostCommitsError, invalidPathError } from "./errors.ts"
+import { prepareArrayQuery } from "./kvTable.ts"
+import { versionFilePath } from "./versionFile.ts"
 
 /** "dgen", in the header of every file that this library made. */
 const APPLICATION_ID = 0x6467656e
@@ -30,20 +30,20 @@ const PAGE_BYTES = 2_048
 const HEADER_BYTES = 100n
 
 /** What a database's own file says, its log aside. */
-interface Contents {
-  readonly application: number
+interface DatabaseHeader {
+  readonly applicationId: number
   readonly format: number
   /** What it must have for its pages. */
   readonly bytes: number
 }
 
-export const statOf = (file: string) => fs.statSync(file, { bigint: true, throwIfNoEntry: false })
+export const statIfExists = (file: string) => fs.statSync(file, { bigint: true, throwIfNoEntry: false })
 
 const pragma = (db: DatabaseSync, name: string): number =>
   Number(Object.values(db.prepare(`PRAGMA ${name}`).get() ?? {})[0])
 
 /** Reads through a connection that sees the database's own file alone, and leaves no trace (2). */
-export const inside = <A>(filename: string, read: (db: DatabaseSync) => A): A => {
+export const withImmutableConnection = <A>(filename: string, read: (db: DatabaseSync) => A): A => {
   const db = new DatabaseSync(`${pathToFileURL(filename).href}?immutable=1`, { readOnly: true })
   try {
     return read(db)
@@ -52,20 +52,20 @@ export const inside = <A>(filename: string, read: (db: DatabaseSync) => A): A =>
   }
 }
 
-export const contents = (db: DatabaseSync): Contents => ({
-  application: pragma(db, "application_id"),
+export const readHeader = (db: DatabaseSync): DatabaseHeader => ({
+  applicationId: pragma(db, "application_id"),
   format: pragma(db, "user_version"),
   bytes: pragma(db, "page_count") * pragma(db, "page_size")
 })
 
 /** Refuses what is no file, and a file under another name than the one it is used by. */
 const checkPath = (filename: string, stat: fs.BigIntStats): void => {
-  if (stat.isDirectory()) throw unusable(filename, "is a folder: choose another filename")
+  if (stat.isDirectory()) throw invalidPathError(filename, "is a folder: choose another filename")
   // opening a pipe would wait for somebody to write to it
-  if (!stat.isFile()) throw unusable(filename, "is a device or a pipe: choose the path of a file")
+  if (!stat.isFile()) throw invalidPathError(filename, "is a device or a pipe: choose the path of a file")
   // its log lies beside the name it is used by: under another one its newest commits would not be seen
-  if (stat.size > 0n && stat.nlink > 1n && !fs.existsSync(versionFileOf(filename))) {
-    throw unusable(
+  if (stat.size > 0n && stat.nlink > 1n && !fs.existsSync(versionFilePath(filename))) {
+    throw invalidPathError(
       filename,
       "has a second name (a hard link), and was not used by this one: use that one, or delete it"
     )
@@ -75,30 +75,30 @@ const checkPath = (filename: string, stat: fs.BigIntStats): void => {
 const isEmpty = (file: string): boolean => (fs.statSync(file, { throwIfNoEntry: false })?.size ?? 0) === 0
 
 /** Refuses a file that is not ours, is gone, or was cut. */
-export const checkFile = (filename: string, atLeast: number): void => {
-  const stat = statOf(filename)
+export const checkFile = (filename: string, minVersion: number): void => {
+  const stat = statIfExists(filename)
   if (stat !== undefined) checkPath(filename, stat)
   if (stat === undefined || stat.size === 0n) {
-    if (atLeast > FIRST_VERSION) throw gone(filename, atLeast)
+    if (minVersion > FIRST_VERSION) throw missingFileError(filename, minVersion)
     return
   }
-  if (stat.size < HEADER_BYTES) throw foreign(filename, "is no SQLite database")
+  if (stat.size < HEADER_BYTES) throw foreignDatabaseError(filename, "is no SQLite database")
   // a second look, because another process may have written the file's end between the first one's steps
-  if (isWhole(filename) || isWhole(filename)) return
-  if (!isEmpty(`${filename}-journal`)) throw beingMade(filename)
+  if (isComplete(filename) || isComplete(filename)) return
+  if (!isEmpty(`${filename}-journal`)) throw creationInProgressError(filename)
   // who made it may have been done before the journal was looked for
-  if (!isWhole(filename)) throw cut(filename)
+  if (!isComplete(filename)) throw truncatedFileError(filename)
 }
 
 /**
  * Whether a file is as long as its header says. SQLite itself takes what is missing of the last page for zeros, and gives
  * values that nobody wrote. While there is a log, pages may be there alone.
  */
-const isWhole = (filename: string): boolean => {
+const isComplete = (filename: string): boolean => {
   try {
-    const { application, bytes, format } = inside(filename, contents)
-    if (bytes === 0) throw foreign(filename, "is no SQLite database")
-    checkOwner(filename, application, format)
+    const { applicationId, bytes, format } = withImmutableConnection(filename, readHeader)
+    if (bytes === 0) throw foreignDatabaseError(filename, "is no SQLite database")
+    checkFormat(filename, applicationId, format)
     return !isEmpty(`${filename}-wal`) || fs.statSync(filename).size >= bytes
   } catch (cause) {
     if (isMalformed(cause)) return !isEmpty(`${filename}-wal`)
@@ -106,26 +106,26 @@ const isWhole = (filename: string): boolean => {
   }
 }
 
-const checkOwner = (filename: string, application: number, format: number): void => {
-  if (application !== APPLICATION_ID) throw foreign(filename, "is a database of another program")
+const checkFormat = (filename: string, applicationId: number, format: number): void => {
+  if (applicationId !== APPLICATION_ID) throw foreignDatabaseError(filename, "is a database of another program")
   if (format !== FORMAT) throw formatMismatch(filename, format)
 }
 
 /** Refuses a database that has not got all commits that were in it. */
-export const checkVersion = (filename: string, version: number, atLeast: number): void => {
-  if (version < atLeast) throw older(filename, version, atLeast)
+export const checkVersion = (filename: string, version: number, minVersion: number): void => {
+  if (version < minVersion) throw lostCommitsError(filename, version, minVersion)
 }
 
 /**
  * Refuses a database whose log was damaged, without a change to either (3). The connection is given to the caller to
  * close: while it is open, no other one is the last.
  */
-export const lookAtLog = (filename: string, atLeast: number): DatabaseSync | undefined => {
+export const checkWal = (filename: string, minVersion: number): DatabaseSync | undefined => {
   if (!fs.existsSync(`${filename}-wal`)) return undefined
   const db = new DatabaseSync(filename, { readOnly: true, timeout: 0 })
   try {
-    checkOwner(filename, pragma(db, "application_id"), pragma(db, "user_version"))
-    checkVersion(filename, readVersion(filename, prepareVersion(db)), atLeast)
+    checkFormat(filename, pragma(db, "application_id"), pragma(db, "user_version"))
+    checkVersion(filename, readVersion(filename, prepareVersionQuery(db)), minVersion)
     return db
   } catch (cause) {
     db.close()
@@ -133,26 +133,26 @@ export const lookAtLog = (filename: string, atLeast: number): DatabaseSync | und
   }
 }
 
-export const prepareVersion = (db: DatabaseSync) => query(db, "SELECT value FROM meta WHERE name = 'version'")
+export const prepareVersionQuery = (db: DatabaseSync) => prepareArrayQuery(db, "SELECT value FROM meta WHERE name = 'version'")
 
 /** The version; negative while there are cleared ranges (see `kvTable.ts`). */
-export const readSigned = (filename: string, statement: StatementSync): number => {
+export const readSignedVersion = (filename: string, statement: StatementSync): number => {
   const version = statement.get()?.[0]
   if (typeof version !== "number" || !Number.isSafeInteger(version) || Math.abs(version) < FIRST_VERSION) {
-    throw damaged(filename, "does not say which commit was its last")
+    throw corruptFileError(filename, "does not say which commit was its last")
   }
   return version
 }
 
 export const readVersion = (filename: string, statement: StatementSync): number =>
-  Math.abs(readSigned(filename, statement))
+  Math.abs(readSignedVersion(filename, statement))
 
 /**
  * Makes the tables where there are none, in one transaction: whoever looks sees nothing, or a file that says whose it is.
  * It begins without a lock, because pages that are freed can be given back (see docs/OPERATING.md) only if that is said
  * before the first page is made, and a lock makes it.
  */
-export const checkTables = (filename: string, db: DatabaseSync): void => {
+export const ensureTables = (filename: string, db: DatabaseSync): void => {
   if (pragma(db, "page_count") === 0) {
     db.exec(`PRAGMA page_size = ${PAGE_BYTES}`)
     db.exec("BEGIN")
@@ -168,5 +168,5 @@ export const checkTables = (filename: string, db: DatabaseSync): void => {
     db.exec("COMMIT")
   }
   // the newest header may lie in the log, where the file's first bytes do not show it
-  checkOwner(filename, pragma(db, "application_id"), pragma(db, "user_version"))
+  checkFormat(filename, pragma(db, "application_id"), pragma(db, "user_version"))
 }

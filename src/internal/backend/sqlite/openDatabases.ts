@@ -11,48 +11,48 @@
  */
 import * as fs from "node:fs"
 import * as path from "node:path"
-import { statOf } from "./openChecks.ts"
+import { statIfExists } from "./openChecks.ts"
 import type { SqliteStore } from "./store.ts"
 
 /** To be raised whenever what lies in the map, or what can be called on it, changes. */
-const LAYOUT = 2
+const REGISTRY_VERSION = 3
 
-const KEY = Symbol.for(`effect-dgen/SqliteBackend/files/${LAYOUT}`)
+const REGISTRY_KEY = Symbol.for(`effect-dgen/SqliteBackend/files/${REGISTRY_VERSION}`)
 
 /** More links in a row are a circle. */
-const LINKS_LIMIT = 40
+const MAX_SYMLINKS = 40
 
-export interface Shared {
+export interface OpenDatabase {
   readonly id: string
   readonly store: SqliteStore
-  layers: number
+  refCount: number
 }
 
-const global = globalThis as { [KEY]?: Map<string, Shared> }
+const global = globalThis as { [REGISTRY_KEY]?: Map<string, OpenDatabase> }
 
-export const files: Map<string, Shared> = global[KEY] ??= new Map()
+export const openDatabases: Map<string, OpenDatabase> = global[REGISTRY_KEY] ??= new Map()
 
 /** What all names of a file have in common; `undefined` where there is none. */
-export const idOf = (filename: string): string | undefined => {
-  const stat = statOf(filename)
+export const fileId = (filename: string): string | undefined => {
+  const stat = statIfExists(filename)
   return stat === undefined ? undefined : `${stat.dev}:${stat.ino}`
 }
 
 /** The path of a file without links, also of one that is still to be made. */
-export const realPath = (filename: string, links = LINKS_LIMIT): string => {
+export const realPath = (filename: string, links = MAX_SYMLINKS): string => {
   const absolute = path.resolve(filename)
   try {
     return fs.realpathSync(absolute)
   } catch {
-    const folder = path.dirname(absolute)
-    if (!fs.existsSync(folder)) return absolute
-    const place = path.join(fs.realpathSync(folder), path.basename(absolute))
-    const target = targetOf(place)
-    return target === undefined || links === 0 ? place : realPath(path.resolve(path.dirname(place), target), links - 1)
+    const directory = path.dirname(absolute)
+    if (!fs.existsSync(directory)) return absolute
+    const resolved = path.join(fs.realpathSync(directory), path.basename(absolute))
+    const target = readLink(resolved)
+    return target === undefined || links === 0 ? resolved : realPath(path.resolve(path.dirname(resolved), target), links - 1)
   }
 }
 
-const targetOf = (file: string): string | undefined => {
+const readLink = (file: string): string | undefined => {
   try {
     return fs.readlinkSync(file)
   } catch {

@@ -12,29 +12,29 @@ import type { SqliteFile } from "./database.ts"
 /** Well below what anybody notices; the commit's sync comes on top. */
 const PASS_MILLIS = 8
 
-const ROWS_FIRST = 64
-const ROWS_LIMIT = 10_000
+const INITIAL_PASS_ROWS = 64
+const MAX_PASS_ROWS = 10_000
 
 /** So long a process leaves the work to the one that cleared, or that does it already. */
-const OTHERS_MILLIS = 1_000
+const BACKOFF_MILLIS = 1_000
 
-export class Sweeping {
+export class RangeDeleter {
   readonly #file: SqliteFile
-  readonly #passed: () => void
+  readonly #onPass: () => void
   #timer: NodeJS.Timeout | undefined
-  #rows = ROWS_FIRST
+  #passRows = INITIAL_PASS_ROWS
   #isStopped = false
 
   /** `passed` is called after each pass that committed. */
-  constructor(file: SqliteFile, passed: () => void) {
+  constructor(file: SqliteFile, onPass: () => void) {
     this.#file = file
-    this.#passed = passed
+    this.#onPass = onPass
   }
 
   /** There may be something to do: this process cleared a range itself, or another one did. */
-  tend(isOwn: boolean): void {
-    if (this.#isStopped || this.#timer !== undefined || !this.#file.hasCleared) return
-    this.#in(isOwn ? 0 : OTHERS_MILLIS * (1 + Math.random()))
+  scheduleIfNeeded(isLocalClear: boolean): void {
+    if (this.#isStopped || this.#timer !== undefined || !this.#file.hasTombstones) return
+    this.#schedulePass(isLocalClear ? 0 : BACKOFF_MILLIS * (1 + Math.random()))
   }
 
   stop(): void {
@@ -43,30 +43,30 @@ export class Sweeping {
     this.#timer = undefined
   }
 
-  #in(millis: number): void {
+  #schedulePass(millis: number): void {
     this.#timer = setTimeout(() => {
       this.#timer = undefined
-      const pauseMillis = this.#pass()
-      if (this.#file.hasCleared) this.#in(pauseMillis)
+      const pauseMillis = this.#runPass()
+      if (this.#file.hasTombstones) this.#schedulePass(pauseMillis)
     }, millis)
     // what is left is swept when the file is opened again
     this.#timer.unref()
   }
 
   /** One pass; gives the pause after it. */
-  #pass(): number {
+  #runPass(): number {
     const start = performance.now()
     try {
-      this.#file.checkPresence(0)
+      this.#file.checkIdentity(0)
       this.#file.execute("BEGIN IMMEDIATE")
       const version = this.#file.version()
-      this.#file.sweep(this.#rows)
+      this.#file.deleteDeadRows(this.#passRows)
       this.#file.setVersion(version)
-      const tookMillis = performance.now() - start
-      const wanted = this.#rows * Math.min(2, Math.max(0.25, PASS_MILLIS / tookMillis))
-      this.#rows = Math.min(ROWS_LIMIT, Math.max(1, Math.floor(wanted)))
+      const elapsedMillis = performance.now() - start
+      const targetRows = this.#passRows * Math.min(2, Math.max(0.25, PASS_MILLIS / elapsedMillis))
+      this.#passRows = Math.min(MAX_PASS_ROWS, Math.max(1, Math.floor(targetRows)))
       this.#file.execute("COMMIT")
-      this.#passed()
+      this.#onPass()
       return performance.now() - start
     } catch {
       try {
@@ -74,7 +74,7 @@ export class Sweeping {
       } catch {
         // the store's next commit meets the error, and says so
       }
-      return OTHERS_MILLIS * (1 + Math.random())
+      return BACKOFF_MILLIS * (1 + Math.random())
     }
   }
 }

@@ -29,45 +29,45 @@
  */
 import * as Effect from "effect/Effect"
 import { BackendError, Conflict, TransactionTooOld } from "../../../BackendError.ts"
-import { changesOf } from "../embedded/changeSummary.ts"
-import { Busy, type Foreign, OptimisticStore } from "../embedded/optimisticStore.ts"
+import { summarizeChanges } from "../embedded/changeSummary.ts"
+import { BaseStoreBusy, type ExternalChanges, OptimisticStore } from "../embedded/optimisticStore.ts"
 import {
-  type Accepted,
-  type Effects,
-  resolve,
-  type Row,
-  stillHolds,
-  together,
-  type Value
+  type PendingCommit,
+  type ResolvedWrites,
+  resolveMutations,
+  type KvRow,
+  validateReads,
+  mergeWrites,
+  type OptionalValue
 } from "../embedded/pendingCommit.ts"
 import { Signals } from "../shared/localNotifier.ts"
-import { Noticing } from "./changeDetector.ts"
+import { ChangeDetector } from "./changeDetector.ts"
 import * as ChangeLog from "./changeLog.ts"
-import { LogLength } from "./checkpointPolicy.ts"
+import { CheckpointPolicy } from "./checkpointPolicy.ts"
 import type { SqliteFile } from "./database.ts"
-import { isBusy, toBackendError, unknown } from "./errors.ts"
-import { Gathering } from "./groupCommit.ts"
-import { Sweeping } from "./rangeDeleter.ts"
+import { isBusy, toBackendError, toCommitUnknown } from "./errors.ts"
+import { GroupCommitWindow } from "./groupCommit.ts"
+import { RangeDeleter } from "./rangeDeleter.ts"
 import { ReadCache } from "./readCache.ts"
-import { Syncing } from "./walSync.ts"
+import { WalSync } from "./walSync.ts"
 
 /** Longer than any flush of another process, shorter than a call's patience. */
-const LOCK_LIMIT_MILLIS = 10_000
+const LOCK_TIMEOUT_MILLIS = 10_000
 
-const LOCK_RETRY_FIRST_MILLIS = 1
-const LOCK_RETRY_LIMIT_MILLIS = 50
+const LOCK_RETRY_INITIAL_MILLIS = 1
+const LOCK_RETRY_MAX_MILLIS = 50
 
 /** Readers are locked out only while a file is opened, closed or recovered. */
 const READ_RETRY_MILLIS = 5
 
 /** For how long reads go on in files that somebody took away (8). */
-const PRESENCE_READ_MILLIS = 250
+const IDENTITY_CHECK_MILLIS = 250
 
 /** So often all watched keys are read again while others commit, in slices: a net below the log of changes (7). */
-const READ_ALL_MILLIS = 30_000
+const FULL_RECHECK_MILLIS = 30_000
 
 /** Waits in real time: another process keeps no other. */
-export const pause = (millis: number): Effect.Effect<void> =>
+export const sleepRealTime = (millis: number): Effect.Effect<void> =>
   Effect.callback((resume) => {
     const timer = setTimeout(() => resume(Effect.void), millis)
     return Effect.sync(() => clearTimeout(timer))
@@ -78,82 +78,82 @@ export class SqliteStore {
   readonly signals = new Signals()
   readonly #file: SqliteFile
   readonly #cache = new ReadCache()
-  readonly #noticing: Noticing
-  readonly #log: LogLength
-  readonly #sweeping: Sweeping
-  readonly #syncing: Syncing
-  readonly #gathering: Gathering
-  #pending: Array<Accepted> = []
+  readonly #changeDetector: ChangeDetector
+  readonly #checkpoints: CheckpointPolicy
+  readonly #rangeDeleter: RangeDeleter
+  readonly #walSync: WalSync
+  readonly #commitWindow: GroupCommitWindow
+  #pending: Array<PendingCommit> = []
   #scheduled = false
-  #lockTriesSince: number | undefined
-  #lockTries = 0
-  #known: number
-  #seen: number
+  #lockWaitStartMillis: number | undefined
+  #lockAttempts = 0
+  #baseVersion: number
+  #latestVersion: number
   /** A version up to which the file is on the disk (9). */
-  #durable: number
+  #durableVersion: number
   /** The newest version that this process wrote. */
-  #written = 0
+  #writtenVersion = 0
   /** What the newest commits up to `#known` changed. */
-  #changes: ChangeLog.Log
+  #changeLog: ChangeLog.Segments
   /** When all watched keys were read last. */
-  #readAllMillis = performance.now()
+  #lastFullRecheckMillis = performance.now()
   /** SQLite's own count of the changes by others, at the last look. */
   #dataVersion: number
-  #drained: Array<() => void> = []
+  #drainCallbacks: Array<() => void> = []
 
   constructor(file: SqliteFile) {
     this.#file = file
     this.#dataVersion = file.dataVersion()
-    this.#known = this.#seen = file.version()
-    this.#changes = file.changes()
-    this.#durable = file.syncsBeside ? file.durableVersion() : Infinity
+    this.#baseVersion = this.#latestVersion = file.version()
+    this.#changeLog = file.readChangeLog()
+    this.#durableVersion = file.defersSync ? file.durableVersion() : Infinity
     this.store = new OptimisticStore({
       base: {
         get: (key) => this.#get(key),
         range: (begin, end, limit, reverse) => this.#range(begin, end, limit, reverse),
-        unconfirmed: () => this.#cache.unconfirmed,
-        look: () => this.#read(() => this.#look()),
-        durable: (version) => this.#whenDurable(version)
+        hasUnconfirmedReads: () => this.#cache.hasUnconfirmedReads,
+        checkExternal: () => this.#read(() => this.#checkExternal()),
+        awaitDurable: (version) => this.#whenDurable(version)
       },
-      version: this.#known,
+      version: this.#baseVersion,
       shared: true,
-      accepted: (commit) => {
+      onPreCommit: (commit) => {
         this.#pending.push(commit)
         this.#schedule()
       },
-      watching: (some) => some ? this.#noticing.start() : this.#noticing.stop()
+      onWatchingChange: (hasWatches) => hasWatches ? this.#changeDetector.start() : this.#changeDetector.stop()
     })
-    this.#noticing = new Noticing(file, () => !this.store.closed && this.store.lookAgain(), () => this.#known)
-    this.#syncing = new Syncing({
-      start: (done) => file.sync(done),
-      now: () => file.syncNow(),
-      seen: () => this.#seen,
-      ended: (version) => this.#synced(version),
-      failed: (cause) => file.break(cause)
+    this.#changeDetector = new ChangeDetector(file, () => !this.store.closed && this.store.pollExternal(), () => this.#baseVersion)
+    this.#walSync = new WalSync({
+      sync: (done) => file.sync(done),
+      syncBlocking: () => file.syncBlocking(),
+      latestVersion: () => this.#latestVersion,
+      onSynced: (version) => this.#handleSynced(version),
+      onFailed: (cause) => file.markSyncFailed(cause)
     })
     const flush = () => this.#flush()
-    this.#gathering = new Gathering(this.#syncing, {
+    this.#commitWindow = new GroupCommitWindow(this.#walSync, {
       pending: () => this.#pending.length,
       flush,
-      flushSoon: () => file.soon(flush)
+      flushInMicrotask: () => file.runInMicrotask(flush)
     })
-    this.#log = new LogLength(file, {
-      released: () => this.#released(),
-      renewed: () => this.#renewed(),
-      failed: (cause) => this.#syncing.fail(cause)
+    this.#checkpoints = new CheckpointPolicy(file, {
+      onUnblocked: () => this.#resumeFlush(),
+      onWalRestarted: () => this.#handleWalRestart(),
+      onSyncFailed: (cause) => this.#walSync.fail(cause)
     })
-    this.#log.tend()
-    this.#sweeping = new Sweeping(file, () => this.#log.tend())
-    this.#sweeping.tend(false)
+    this.#checkpoints.checkpointIfNeeded()
+    this.#rangeDeleter = new RangeDeleter(file, () => this.#checkpoints.checkpointIfNeeded())
+    this.#rangeDeleter.scheduleIfNeeded(false)
   }
 
   /** Calls back when nothing waits for a flush or a sync, and no other thread has the file open. */
   onDrained(callback: () => void): void {
-    if (this.#pending.length > 0) return void this.#drained.push(() => this.onDrained(callback))
-    this.#syncing.onIdle(() => {
-      this.#log.rest(() => {
-        const isAtRest = this.#pending.length === 0 && this.#syncing.isIdle && this.#log.isAtRest
-        if (!isAtRest) this.onDrained(callback)
+    if (this.#pending.length > 0) return void this.#drainCallbacks.push(() => this.onDrained(callback))
+    this.#walSync.onIdle(() => {
+      this.#checkpoints.stopThread(() => {
+        const isDrained = this.#pending.length === 0 && this.#walSync.isIdle && this.#checkpoints.isThreadStopped
+        if (!isDrained) this.onDrained(callback)
         else callback()
       })
     })
@@ -161,9 +161,9 @@ export class SqliteStore {
 
   close(): void {
     this.store.closed = true
-    this.#noticing.stop()
-    this.#log.stop()
-    this.#sweeping.stop()
+    this.#changeDetector.stop()
+    this.#checkpoints.stop()
+    this.#rangeDeleter.stop()
     this.#file.close()
   }
 
@@ -171,45 +171,45 @@ export class SqliteStore {
 
   #read<A>(run: () => A): A {
     try {
-      this.#file.checkPresence(PRESENCE_READ_MILLIS)
+      this.#file.checkIdentity(IDENTITY_CHECK_MILLIS)
       return run()
     } catch (cause) {
-      this.#file.letGo()
+      this.#file.releaseSnapshot()
       this.#cache.clear()
-      const error = this.#errorOf(cause)
-      throw isBusy(error) ? new Busy(error, pause(READ_RETRY_MILLIS)) : error
+      const error = this.#diagnose(cause)
+      throw isBusy(error) ? new BaseStoreBusy(error, sleepRealTime(READ_RETRY_MILLIS)) : error
     }
   }
 
   /** What a file that was taken away fails with is a consequence (8). */
-  #errorOf(cause: unknown): BackendError {
+  #diagnose(cause: unknown): BackendError {
     try {
-      this.#file.checkPresence(0)
+      this.#file.checkIdentity(0)
       return toBackendError(this.#file.filename, cause)
-    } catch (taken) {
-      return toBackendError(this.#file.filename, taken)
+    } catch (identityError) {
+      return toBackendError(this.#file.filename, identityError)
     }
   }
 
-  #get(key: string): Value {
+  #get(key: string): OptionalValue {
     if (this.#cache.has(key)) return this.#cache.get(key)
     const value = this.#read(() => this.#file.get(key))
-    this.#cache.read(key, value)
-    if (this.#file.isHolding) this.#cache.confirm()
+    this.#cache.recordRead(key, value)
+    if (this.#file.hasSnapshot) this.#cache.confirm()
     return value
   }
 
-  #range(begin: string, end: string, limit: number, reverse: boolean): ReadonlyArray<Row> {
+  #range(begin: string, end: string, limit: number, reverse: boolean): ReadonlyArray<KvRow> {
     if (this.#cache.isEmpty(begin, end)) return []
     const rows = this.#read(() => this.#file.range(begin, end, limit, reverse))
-    this.#cache.readRange(begin, end, rows.length)
-    if (this.#file.isHolding) this.#cache.confirm()
+    this.#cache.recordRangeRead(begin, end, rows.length)
+    if (this.#file.hasSnapshot) this.#cache.confirm()
     return rows
   }
 
   /** What others did to the file since the last look, if they did anything. What is read at once is of the state that it finds. */
-  #look(): Foreign | undefined {
-    const dataVersion = this.#file.hold()
+  #checkExternal(): ExternalChanges | undefined {
+    const dataVersion = this.#file.acquireSnapshot()
     if (dataVersion === this.#dataVersion) {
       this.#cache.confirm()
       return undefined
@@ -218,19 +218,19 @@ export class SqliteStore {
     const version = this.#file.version()
     this.#dataVersion = dataVersion
     // with commits pending, the flush has to find out too (2)
-    if (this.#pending.length === 0) this.#known = version
-    this.#sweeping.tend(false)
-    return this.#foreign(version)
+    if (this.#pending.length === 0) this.#baseVersion = version
+    this.#rangeDeleter.scheduleIfNeeded(false)
+    return this.#readExternalChanges(version)
   }
 
   /** What others changed up to a version (7). */
-  #foreign(version: number): Foreign {
-    this.#changes = this.#file.changes()
-    const changes = ChangeLog.changesBetween(this.#changes, this.#seen, version)
-    this.#seen = version
+  #readExternalChanges(version: number): ExternalChanges {
+    this.#changeLog = this.#file.readChangeLog()
+    const changes = ChangeLog.changesBetween(this.#changeLog, this.#latestVersion, version)
+    this.#latestVersion = version
     const now = performance.now()
-    if (changes !== undefined && now - this.#readAllMillis < READ_ALL_MILLIS) return { version, changes }
-    this.#readAllMillis = now
+    if (changes !== undefined && now - this.#lastFullRecheckMillis < FULL_RECHECK_MILLIS) return { version, changes }
+    this.#lastFullRecheckMillis = now
     return { version, changes: undefined }
   }
 
@@ -239,34 +239,34 @@ export class SqliteStore {
   #schedule(): void {
     if (this.#scheduled) return
     this.#scheduled = true
-    this.#gathering.start()
+    this.#commitWindow.start()
   }
 
   #flush(): void {
     // goes on when it is released
-    if (this.#log.isHeld) return
+    if (this.#checkpoints.isBlockingCommits) return
     this.#scheduled = false
     if (this.#pending.length === 0) return
     let isUnchanged: boolean
     try {
-      this.#file.checkPresence(0)
-      isUnchanged = this.#file.begin(this.#known, this.store.version)
+      this.#file.checkIdentity(0)
+      isUnchanged = this.#file.beginWrite(this.#baseVersion, this.store.version)
     } catch (cause) {
-      return this.#locked(this.#errorOf(cause))
+      return this.#handleBeginFailure(this.#diagnose(cause))
     }
-    this.#lockTriesSince = undefined
-    this.#lockTries = 0
+    this.#lockWaitStartMillis = undefined
+    this.#lockAttempts = 0
     const commits = this.#pending
     this.#pending = []
     try {
-      const version = isUnchanged ? this.#known : this.#file.version()
-      if (version === this.#known) this.#writeAll(commits)
+      const version = isUnchanged ? this.#baseVersion : this.#file.version()
+      if (version === this.#baseVersion) this.#writeAll(commits)
       else this.#revalidate(commits, version)
     } catch (cause) {
-      this.#failed(commits, this.#errorOf(cause))
+      this.#failCommits(commits, this.#diagnose(cause))
     }
-    this.#log.tend()
-    this.#tellDrained()
+    this.#checkpoints.checkpointIfNeeded()
+    this.#notifyDrained()
   }
 
   #flushIn(millis: number): void {
@@ -275,56 +275,56 @@ export class SqliteStore {
   }
 
   /** Nobody else committed: all that was accepted holds (1). */
-  #writeAll(commits: ReadonlyArray<Accepted>): void {
-    const effects = together(commits)
-    this.store.keepOlder()
-    this.#write(effects)
-    this.#end(this.#known, this.store.version, effects)
-    this.#known = this.#seen = this.store.version
-    this.#cache.wrote(effects)
-    this.store.applied()
-    this.#answer(commits)
+  #writeAll(commits: ReadonlyArray<PendingCommit>): void {
+    const writeSet = mergeWrites(commits)
+    this.store.retainOldVersions()
+    this.#write(writeSet)
+    this.#commitFlush(this.#baseVersion, this.store.version, writeSet)
+    this.#baseVersion = this.#latestVersion = this.store.version
+    this.#cache.recordCommit(writeSet)
+    this.store.markApplied()
+    this.#acknowledge(commits)
   }
 
-  #write({ clears, writes }: Effects): void {
+  #write({ clears, writes }: ResolvedWrites): void {
     for (const range of clears) this.#file.clear(range)
     writes.forEach((value, key) => this.#file.write(key, value))
-    if (clears.length > 0) this.#sweeping.tend(true)
+    if (clears.length > 0) this.#rangeDeleter.scheduleIfNeeded(true)
   }
 
   /** Commits what was written, and notes what that was (7). */
-  #end(since: number, version: number, effects: Effects): void {
-    const changes = ChangeLog.append(this.#changes, since, version, changesOf(effects.writes, effects.clears))
+  #commitFlush(since: number, version: number, writeSet: ResolvedWrites): void {
+    const changes = ChangeLog.append(this.#changeLog, since, version, summarizeChanges(writeSet.writes, writeSet.clears))
     this.#file.setVersion(version)
-    this.#file.setChanges(changes, this.#changes)
+    this.#file.writeChangeLog(changes, this.#changeLog)
     this.#file.execute("COMMIT")
-    this.#changes = changes
-    this.#written = version
-    if (!this.#file.syncsBeside) this.#file.keepVersion(version)
+    this.#changeLog = changes
+    this.#writtenVersion = version
+    if (!this.#file.defersSync) this.#file.recordDurableVersion(version)
   }
 
   /** Answers commits that hold, once they are on the disk (9). */
-  #answer(commits: ReadonlyArray<Accepted>): void {
+  #acknowledge(commits: ReadonlyArray<PendingCommit>): void {
     if (commits.length === 0) return
-    const isOwn = this.#written === this.#seen
-    if (this.#seen <= this.#durable || (!isOwn && this.#isDurable(this.#seen))) {
+    const isLatestLocal = this.#writtenVersion === this.#latestVersion
+    if (this.#latestVersion <= this.#durableVersion || (!isLatestLocal && this.#isDurable(this.#latestVersion))) {
       for (const commit of commits) commit.done(undefined)
     } else {
-      const done = commits.map((commit) => (failure?: BackendError) => commit.done(this.#outcomeOf(commit, failure)))
-      this.#syncing.wait(this.#seen, done)
+      const done = commits.map((commit) => (failure?: BackendError) => commit.done(this.#toCommitError(commit, failure)))
+      this.#walSync.wait(this.#latestVersion, done)
     }
   }
 
   /** Nobody knows what became of a commit whose sync failed (10). */
-  #outcomeOf(commit: Accepted, failure: BackendError | undefined): BackendError | undefined {
-    return failure !== undefined && this.#syncing.hasFailed && !commit.isReadOnly ? unknown(failure) : failure
+  #toCommitError(commit: PendingCommit, failure: BackendError | undefined): BackendError | undefined {
+    return failure !== undefined && this.#walSync.hasFailed && !commit.isReadOnly ? toCommitUnknown(failure) : failure
   }
 
   /** Notes that the file is on the disk up to a version, before anybody is told. */
-  #synced(version: number): BackendError | undefined {
+  #handleSynced(version: number): BackendError | undefined {
     try {
-      if (this.#written > this.#durable) this.#file.keepVersion(version)
-      this.#durable = Math.max(this.#durable, version)
+      if (this.#writtenVersion > this.#durableVersion) this.#file.recordDurableVersion(version)
+      this.#durableVersion = Math.max(this.#durableVersion, version)
       return undefined
     } catch (cause) {
       return toBackendError(this.#file.filename, cause)
@@ -335,80 +335,80 @@ export class SqliteStore {
   #whenDurable(version: number): Effect.Effect<void, BackendError> | undefined {
     if (this.#isDurable(version)) return undefined
     return Effect.callback((resume) => {
-      this.#syncing.wait(version, [(failure) => resume(failure === undefined ? Effect.void : Effect.fail(failure))])
+      this.#walSync.wait(version, [(failure) => resume(failure === undefined ? Effect.void : Effect.fail(failure))])
     })
   }
 
   /** Whether this process knows that the file is on the disk up to a version; others may have synced it (4). */
   #isDurable(version: number): boolean {
-    if (version <= this.#durable) return true
-    this.#durable = Math.max(this.#durable, Math.min(this.#file.durableVersion(), this.#seen))
-    return version <= this.#durable
+    if (version <= this.#durableVersion) return true
+    this.#durableVersion = Math.max(this.#durableVersion, Math.min(this.#file.durableVersion(), this.#latestVersion))
+    return version <= this.#durableVersion
   }
 
   /** The thread that began the log anew changed nothing that anybody reads. */
-  #renewed(): void {
+  #handleWalRestart(): void {
     try {
       const dataVersion = this.#file.dataVersion()
-      if (this.#file.version() === this.#known) this.#dataVersion = dataVersion
+      if (this.#file.version() === this.#baseVersion) this.#dataVersion = dataVersion
     } catch {
       // the next look finds out
     }
   }
 
-  #released(): void {
+  #resumeFlush(): void {
     if (this.#scheduled) this.#flush()
   }
 
   /** Others committed: what was read is read again (2). */
-  #revalidate(commits: ReadonlyArray<Accepted>, fileVersion: number): void {
+  #revalidate(commits: ReadonlyArray<PendingCommit>, fileVersion: number): void {
     this.#cache.clear()
     // greater than every version that anybody was told
     let version = Math.max(fileVersion, this.store.version)
     const get = (key: string) => this.#file.get(key)
     const rowsBetween = (begin: string, end: string, limit = Infinity) => this.#file.range(begin, end, limit, false)
-    const refused = new Set<Accepted>()
-    const written: Array<Effects> = []
+    const rejected = new Set<PendingCommit>()
+    const written: Array<ResolvedWrites> = []
     for (const commit of commits) {
-      if (!stillHolds(commit, rowsBetween)) refused.add(commit)
+      if (!validateReads(commit, rowsBetween)) rejected.add(commit)
       else if (!commit.isReadOnly) {
         commit.version = ++version
-        const effects = resolve(commit.request, version, get, rowsBetween)
-        written.push(effects)
-        this.#write(effects)
+        const writeSet = resolveMutations(commit.request, version, get, rowsBetween)
+        written.push(writeSet)
+        this.#write(writeSet)
       }
     }
-    const { changes } = this.#foreign(fileVersion)
+    const { changes } = this.#readExternalChanges(fileVersion)
     const dataVersion = this.#file.dataVersion()
-    if (written.length > 0) this.#end(fileVersion, version, together(written))
+    if (written.length > 0) this.#commitFlush(fileVersion, version, mergeWrites(written))
     else this.#file.execute("ROLLBACK")
     this.#dataVersion = dataVersion
-    this.#known = this.#seen = written.length > 0 ? version : fileVersion
+    this.#baseVersion = this.#latestVersion = written.length > 0 ? version : fileVersion
     this.store.reset({ version, changes })
-    for (const commit of refused) commit.done(refusal(commit))
-    this.#answer(commits.filter((commit) => !refused.has(commit)))
+    for (const commit of rejected) commit.done(revalidationError(commit))
+    this.#acknowledge(commits.filter((commit) => !rejected.has(commit)))
   }
 
-  #locked(error: BackendError): void {
+  #handleBeginFailure(error: BackendError): void {
     const now = performance.now()
-    this.#lockTriesSince ??= now
-    if (isBusy(error) && now - this.#lockTriesSince <= LOCK_LIMIT_MILLIS) {
-      const longest = Math.min(LOCK_RETRY_LIMIT_MILLIS, LOCK_RETRY_FIRST_MILLIS * 2 ** this.#lockTries++)
+    this.#lockWaitStartMillis ??= now
+    if (isBusy(error) && now - this.#lockWaitStartMillis <= LOCK_TIMEOUT_MILLIS) {
+      const maxDelayMillis = Math.min(LOCK_RETRY_MAX_MILLIS, LOCK_RETRY_INITIAL_MILLIS * 2 ** this.#lockAttempts++)
       // two processes that took turns at the same pace would meet again and again
-      return this.#flushIn(Math.random() * longest)
+      return this.#flushIn(Math.random() * maxDelayMillis)
     }
-    this.#lockTriesSince = undefined
-    this.#lockTries = 0
+    this.#lockWaitStartMillis = undefined
+    this.#lockAttempts = 0
     const commits = this.#pending
     this.#pending = []
-    this.#failed(commits, error)
-    this.#tellDrained()
+    this.#failCommits(commits, error)
+    this.#notifyDrained()
   }
 
-  #failed(commits: ReadonlyArray<Accepted>, error: BackendError): void {
+  #failCommits(commits: ReadonlyArray<PendingCommit>, error: BackendError): void {
     this.#cache.clear()
     try {
-      this.#file.letGo()
+      this.#file.releaseSnapshot()
       if (this.#file.inTransaction) this.#file.execute("ROLLBACK")
     } finally {
       this.store.reset({ version: this.store.version, changes: undefined })
@@ -416,13 +416,13 @@ export class SqliteStore {
     }
   }
 
-  #tellDrained(): void {
-    for (const callback of this.#drained.splice(0)) this.onDrained(callback)
+  #notifyDrained(): void {
+    for (const callback of this.#drainCallbacks.splice(0)) this.onDrained(callback)
   }
 }
 
 /** A commit that writes nothing does not conflict: it read what is gone. */
-const refusal = (commit: Accepted): BackendError =>
+const revalidationError = (commit: PendingCommit): BackendError =>
   new BackendError({
     reason: commit.isReadOnly
       ? new TransactionTooOld({ message: "another process wrote what this transaction relied on: run it again" })

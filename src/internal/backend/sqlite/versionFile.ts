@@ -17,8 +17,8 @@ import * as fs from "node:fs"
 import { crc32 } from "node:zlib"
 
 const MAGIC = Buffer.from("dgenver1", "latin1")
-const VERSION_AT = 8
-const CHECKSUM_AT = 16
+const VERSION_OFFSET = 8
+const CHECKSUM_OFFSET = 16
 const RECORD_BYTES = 20
 
 /** What is no file of ours is neither followed nor waited for. Windows has no such flags. */
@@ -30,40 +30,40 @@ const MODE_BITS = 0o777
 /** What a record says that says nothing; a database's first version is 1. */
 const NO_VERSION = 0
 
-export const versionFileOf = (database: string): string => `${database}-version`
+export const versionFilePath = (database: string): string => `${database}-version`
 
 /** Where every record is made. */
-const made = Buffer.allocUnsafeSlow(RECORD_BYTES).fill(MAGIC)
-const checked = made.subarray(0, CHECKSUM_AT)
-const fields = new DataView(made.buffer, made.byteOffset)
+const recordBuffer = Buffer.allocUnsafeSlow(RECORD_BYTES).fill(MAGIC)
+const checksummedBytes = recordBuffer.subarray(0, CHECKSUM_OFFSET)
+const recordView = new DataView(recordBuffer.buffer, recordBuffer.byteOffset)
 
 /** The record of a version, until the next call. */
-const encode = (version: number): Buffer => {
-  fields.setUint32(VERSION_AT, version, true)
-  fields.setUint32(VERSION_AT + 4, version / 2 ** 32, true)
-  fields.setUint32(CHECKSUM_AT, crc32(checked), true)
-  return made
+const encodeRecord = (version: number): Buffer => {
+  recordView.setUint32(VERSION_OFFSET, version, true)
+  recordView.setUint32(VERSION_OFFSET + 4, version / 2 ** 32, true)
+  recordView.setUint32(CHECKSUM_OFFSET, crc32(checksummedBytes), true)
+  return recordBuffer
 }
 
 /** What an open file says; `undefined` where it is no record. */
-const decode = (fd: number): number | undefined => {
+const readRecord = (fd: number): number | undefined => {
   const stat = fs.fstatSync(fd)
   if (!stat.isFile() || stat.size !== RECORD_BYTES) return undefined
   const record = Buffer.alloc(RECORD_BYTES)
   fs.readSync(fd, record, 0, RECORD_BYTES, 0)
-  return versionOf(record)
+  return decodeRecord(record)
 }
 
 /** What a record says; `undefined` where its bytes are none. */
-const versionOf = (record: Buffer): number | undefined => {
-  const version = Number(record.readBigUInt64LE(VERSION_AT))
-  return Number.isSafeInteger(version) && encode(version).equals(record)
+const decodeRecord = (record: Buffer): number | undefined => {
+  const version = Number(record.readBigUInt64LE(VERSION_OFFSET))
+  return Number.isSafeInteger(version) && encodeRecord(version).equals(record)
     ? version
     : undefined
 }
 
 /** As SQLite does for its log: who may write the database may write this, also where the superuser made it. */
-const shareWith = (fd: number, database: string): void => {
+const copyPermissions = (fd: number, database: string): void => {
   const { gid, mode, uid } = fs.statSync(database)
   fs.fchmodSync(fd, mode & MODE_BITS)
   if (process.geteuid?.() === 0) fs.fchownSync(fd, uid, gid)
@@ -71,19 +71,19 @@ const shareWith = (fd: number, database: string): void => {
 
 export class VersionFile {
   /** The version that the database has at least, as of when this was made; 0 where nobody knows. */
-  readonly atLeast: number
+  readonly minVersion: number
   readonly #database: string
-  readonly #found = Buffer.alloc(RECORD_BYTES)
+  readonly #readBuffer = Buffer.alloc(RECORD_BYTES)
   #fd: number | undefined
 
   /** Reads the file of a database, and changes nothing. */
   constructor(database: string) {
     this.#database = database
-    this.atLeast = NO_VERSION
+    this.minVersion = NO_VERSION
     try {
-      const fd = fs.openSync(versionFileOf(database), fs.constants.O_RDONLY | OPEN_FLAGS)
+      const fd = fs.openSync(versionFilePath(database), fs.constants.O_RDONLY | OPEN_FLAGS)
       try {
-        this.atLeast = decode(fd) ?? NO_VERSION
+        this.minVersion = readRecord(fd) ?? NO_VERSION
       } finally {
         fs.closeSync(fd)
       }
@@ -93,7 +93,7 @@ export class VersionFile {
   }
 
   /** Whether the file is there to be written. */
-  get isKept(): boolean {
+  get isOpen(): boolean {
     return this.#fd !== undefined
   }
 
@@ -107,17 +107,17 @@ export class VersionFile {
   }
 
   /** Makes the file, of its full length, so that a full disk does not matter later; the guard is off where it cannot. */
-  prepare(): void {
+  open(): void {
     this.close()
     try {
       const flags = fs.constants.O_RDWR | fs.constants.O_CREAT | OPEN_FLAGS
-      const fd = fs.openSync(versionFileOf(this.#database), flags, 0o600)
+      const fd = fs.openSync(versionFilePath(this.#database), flags, 0o600)
       try {
         const { size } = fs.fstatSync(fd)
-        if (size === 0) shareWith(fd, this.#database)
-        if (decode(fd) === undefined) {
+        if (size === 0) copyPermissions(fd, this.#database)
+        if (readRecord(fd) === undefined) {
           fs.ftruncateSync(fd, RECORD_BYTES)
-          fs.writeSync(fd, encode(NO_VERSION), 0, RECORD_BYTES, 0)
+          fs.writeSync(fd, encodeRecord(NO_VERSION), 0, RECORD_BYTES, 0)
         }
         this.#fd = fd
       } catch (cause) {
@@ -133,8 +133,8 @@ export class VersionFile {
   read(): number {
     if (this.#fd === undefined) return NO_VERSION
     try {
-      if (fs.readSync(this.#fd, this.#found, 0, RECORD_BYTES, 0) !== RECORD_BYTES) return NO_VERSION
-      return versionOf(this.#found) ?? NO_VERSION
+      if (fs.readSync(this.#fd, this.#readBuffer, 0, RECORD_BYTES, 0) !== RECORD_BYTES) return NO_VERSION
+      return decodeRecord(this.#readBuffer) ?? NO_VERSION
     } catch {
       // nobody knows (5)
       return NO_VERSION
@@ -145,7 +145,7 @@ export class VersionFile {
   write(version: number): void {
     if (this.#fd === undefined) return
     try {
-      fs.writeSync(this.#fd, encode(version), 0, RECORD_BYTES, 0)
+      fs.writeSync(this.#fd, encodeRecord(version), 0, RECORD_BYTES, 0)
     } catch {
       // it says less than it could, until the next commit (5)
     }

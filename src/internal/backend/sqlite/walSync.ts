@@ -18,64 +18,64 @@
 import type { BackendError } from "../../../BackendError.ts"
 
 /** What waits for a sync. */
-type Done = (failure: BackendError | undefined) => void
+type Waiter = (failure: BackendError | undefined) => void
 
 /** Well below what anybody notices, and many times what telling one takes. */
-const TELL_MILLIS = 1
+const NOTIFY_SLICE_MILLIS = 1
 
 /** Two half-empty syncs cost more than one that begins later, until it begins later by one. */
-const PATIENCE_SYNCS = 3
+const DELAY_FACTOR = 3
 
 /** A flush costs as much as some commits, however fast the disk is. */
-const PATIENCE_LEAST_MILLIS = 10
+const MIN_DELAY_MILLIS = 10
 
 /** No disk is so slow that callers should notice. */
-const PATIENCE_MOST_MILLIS = 50
+const MAX_DELAY_MILLIS = 50
 
 /** Less than one handler takes, and some times what it takes to wake a thread. */
-const SHORT_MILLIS = 0.5
-const MEAN_SYNCS = 8
+const FAST_SYNC_MILLIS = 0.5
+const MEAN_WINDOW_SYNCS = 8
 
 /** What a common disk takes, and timers would notice. */
-const LONG_MILLIS = 3
+const SLOW_SYNC_MILLIS = 3
 
 /** A sync that runs, or has run. */
-interface Running {
+interface ActiveSync {
   readonly version: number
-  readonly waiting: Array<Done>
+  readonly waiters: Array<Waiter>
 }
 
 /** What a syncing does with the file. */
-export interface Synced {
+export interface WalSyncHooks {
   /** Starts a sync of the log on another thread. */
-  readonly start: (done: (failure: Error | null) => void) => void
+  readonly sync: (done: (failure: Error | null) => void) => void
   /** Syncs the log on this one, or throws. */
-  readonly now: () => void
+  readonly syncBlocking: () => void
   /** The version up to which the log was written, as far as this process saw. */
-  readonly seen: () => number
+  readonly latestVersion: () => number
   /** A sync ended that began when `seen` was this: gives what must be told instead of success. */
-  readonly ended: (version: number) => BackendError | undefined
+  readonly onSynced: (version: number) => BackendError | undefined
   /** The first sync failed: gives what everything fails with. */
-  readonly failed: (failure: unknown) => BackendError
+  readonly onFailed: (failure: unknown) => BackendError
 }
 
-export class Syncing {
-  readonly #file: Synced
+export class WalSync {
+  readonly #hooks: WalSyncHooks
   /** Who is served by the sync that runs, and up to which version. */
-  #running: Running | undefined
+  #active: ActiveSync | undefined
   /** Who is served by the next one. */
-  #next: Array<Done> = []
+  #nextWaiters: Array<Waiter> = []
   /** Who is told what, first things first (4). */
-  readonly #telling: Array<{ readonly waiting: ReadonlyArray<Done>; readonly failure: BackendError | undefined }> = []
-  #told = 0
-  #isPlanned = false
-  #patienceMillis = 0
-  #meanMillis = LONG_MILLIS
+  readonly #notifyQueue: Array<{ readonly waiters: ReadonlyArray<Waiter>; readonly failure: BackendError | undefined }> = []
+  #notifyIndex = 0
+  #isScheduled = false
+  #delayLimitMillis = 0
+  #meanMillis = SLOW_SYNC_MILLIS
   #failure: BackendError | undefined
-  #idle: Array<() => void> = []
+  #idleCallbacks: Array<() => void> = []
 
-  constructor(file: Synced) {
-    this.#file = file
+  constructor(hooks: WalSyncHooks) {
+    this.#hooks = hooks
   }
 
   /** Whether a sync has failed (3). */
@@ -84,102 +84,102 @@ export class Syncing {
   }
 
   /** Whether syncs are done on this thread (5). */
-  get isShort(): boolean {
-    return this.#meanMillis <= SHORT_MILLIS
+  get isFast(): boolean {
+    return this.#meanMillis <= FAST_SYNC_MILLIS
   }
 
   /** Calls back, all of them, when what was written up to a version is on the disk, or never will be known to be. */
-  wait(version: number, waiting: ReadonlyArray<Done>): void {
-    if (this.#failure !== undefined) return this.#tell(waiting, this.#failure)
-    const isCovered = this.#running !== undefined && version <= this.#running.version
-    for (const done of waiting) (isCovered ? this.#running!.waiting : this.#next).push(done)
-    this.#plan()
+  wait(version: number, waiters: ReadonlyArray<Waiter>): void {
+    if (this.#failure !== undefined) return this.#notify(waiters, this.#failure)
+    const isCovered = this.#active !== undefined && version <= this.#active.version
+    for (const waiter of waiters) (isCovered ? this.#active!.waiters : this.#nextWaiters).push(waiter)
+    this.#schedule()
   }
 
   /** Something failed that leaves nobody knowing what is on the disk (3). */
   fail(failure: unknown): void {
     if (this.#failure !== undefined) return
-    const error = this.#failure = this.#file.failed(failure)
-    const waiting = [...this.#running?.waiting.splice(0) ?? [], ...this.#next.splice(0)]
-    this.#tell(waiting, error)
+    const error = this.#failure = this.#hooks.onFailed(failure)
+    const waiters = [...this.#active?.waiters.splice(0) ?? [], ...this.#nextWaiters.splice(0)]
+    this.#notify(waiters, error)
   }
 
   get isIdle(): boolean {
-    return this.#running === undefined && this.#next.length === 0 && this.#telling.length === 0
+    return this.#active === undefined && this.#nextWaiters.length === 0 && this.#notifyQueue.length === 0
   }
 
   /** Calls back when nothing waits. */
   onIdle(callback: () => void): void {
-    this.#idle.push(callback)
-    this.#tellIdle()
+    this.#idleCallbacks.push(callback)
+    this.#notifyIdle()
   }
 
   /** Whether what has waited since then does well to wait for more: some just came, or who was told makes some (2). */
-  isWorthWaiting(sinceMillis: number, cameMore: boolean): boolean {
-    return (cameMore || this.#telling.length > 0) && performance.now() - sinceMillis < this.#patienceMillis
+  shouldDelay(sinceMillis: number, hasNewCommits: boolean): boolean {
+    return (hasNewCommits || this.#notifyQueue.length > 0) && performance.now() - sinceMillis < this.#delayLimitMillis
   }
 
   /** Begins a sync, if none runs, as soon as it is not worth waiting any more. */
-  #plan(since = performance.now()): void {
-    if (this.#isPlanned || this.#running !== undefined || this.#next.length === 0) return
-    if (!this.isWorthWaiting(since, false)) return this.#start()
-    this.#isPlanned = true
+  #schedule(since = performance.now()): void {
+    if (this.#isScheduled || this.#active !== undefined || this.#nextWaiters.length === 0) return
+    if (!this.shouldDelay(since, false)) return this.#start()
+    this.#isScheduled = true
     setImmediate(() => {
-      this.#isPlanned = false
-      this.#plan(since)
+      this.#isScheduled = false
+      this.#schedule(since)
     })
   }
 
   #start(): void {
-    const running: Running = { version: this.#file.seen(), waiting: this.#next }
-    this.#next = []
-    this.#running = running
+    const active: ActiveSync = { version: this.#hooks.latestVersion(), waiters: this.#nextWaiters }
+    this.#nextWaiters = []
+    this.#active = active
     const start = performance.now()
-    const ended = (failure: unknown) => {
-      this.#took(performance.now() - start)
-      this.#ended(running, failure)
+    const onDone = (failure: unknown) => {
+      this.#recordDuration(performance.now() - start)
+      this.#finish(active, failure)
     }
     try {
-      if (!this.isShort) return this.#file.start(ended)
-      this.#file.now()
+      if (!this.isFast) return this.#hooks.sync(onDone)
+      this.#hooks.syncBlocking()
     } catch (failure) {
-      return ended(failure)
+      return onDone(failure)
     }
-    ended(null)
+    onDone(null)
   }
 
-  #took(millis: number): void {
-    this.#meanMillis = millis >= LONG_MILLIS ? LONG_MILLIS : this.#meanMillis + (millis - this.#meanMillis) / MEAN_SYNCS
-    this.#patienceMillis = Math.min(PATIENCE_MOST_MILLIS, Math.max(PATIENCE_LEAST_MILLIS, PATIENCE_SYNCS * millis))
+  #recordDuration(millis: number): void {
+    this.#meanMillis = millis >= SLOW_SYNC_MILLIS ? SLOW_SYNC_MILLIS : this.#meanMillis + (millis - this.#meanMillis) / MEAN_WINDOW_SYNCS
+    this.#delayLimitMillis = Math.min(MAX_DELAY_MILLIS, Math.max(MIN_DELAY_MILLIS, DELAY_FACTOR * millis))
   }
 
-  #ended(running: Running, failure: unknown): void {
+  #finish(active: ActiveSync, failure: unknown): void {
     if (failure !== null) this.fail(failure)
-    this.#running = undefined
-    this.#tell(running.waiting, this.#failure ?? this.#file.ended(running.version))
-    this.#plan()
+    this.#active = undefined
+    this.#notify(active.waiters, this.#failure ?? this.#hooks.onSynced(active.version))
+    this.#schedule()
   }
 
-  #tell(waiting: ReadonlyArray<Done>, failure: BackendError | undefined): void {
-    this.#telling.push({ waiting, failure })
-    if (this.#telling.length === 1) this.#tellSlice()
+  #notify(waiters: ReadonlyArray<Waiter>, failure: BackendError | undefined): void {
+    this.#notifyQueue.push({ waiters, failure })
+    if (this.#notifyQueue.length === 1) this.#notifySlice()
   }
 
-  #tellSlice(): void {
-    const end = performance.now() + TELL_MILLIS
-    for (let first = this.#telling[0]; first !== undefined; first = this.#telling[0]) {
-      while (this.#told < first.waiting.length) {
-        if (performance.now() > end) return void setImmediate(() => this.#tellSlice())
-        first.waiting[this.#told++]!(first.failure)
+  #notifySlice(): void {
+    const deadline = performance.now() + NOTIFY_SLICE_MILLIS
+    for (let first = this.#notifyQueue[0]; first !== undefined; first = this.#notifyQueue[0]) {
+      while (this.#notifyIndex < first.waiters.length) {
+        if (performance.now() > deadline) return void setImmediate(() => this.#notifySlice())
+        first.waiters[this.#notifyIndex++]!(first.failure)
       }
-      this.#told = 0
-      this.#telling.shift()
+      this.#notifyIndex = 0
+      this.#notifyQueue.shift()
     }
-    this.#tellIdle()
+    this.#notifyIdle()
   }
 
-  #tellIdle(): void {
+  #notifyIdle(): void {
     if (!this.isIdle) return
-    for (const callback of this.#idle.splice(0)) callback()
+    for (const callback of this.#idleCallbacks.splice(0)) callback()
   }
 }
