@@ -223,10 +223,10 @@ const runAttempt = <A, E>(state: RetryState<A, E>): Effect.Effect<AttemptOutcome
   Effect.uninterruptibleMask((restore) => {
     state.attempts++
     state.startedMillis = state.clock.currentTimeMillisUnsafe()
-    const begun = evaluateEager(state.target.backend.begin)
-    return isResolved(begun) ?
-      runWithDriver(begun.value, state, state.startedMillis, restore) :
-      Effect.matchEffect(begun, {
+    const beginResult = evaluateEager(state.target.backend.begin)
+    return isResolved(beginResult) ?
+      runWithDriver(beginResult.value, state, state.startedMillis, restore) :
+      Effect.matchEffect(beginResult, {
         onFailure: (error) => Effect.succeed(failed(error, false)),
         onSuccess: (driver) => runWithDriver(driver, state, state.clock.currentTimeMillisUnsafe(), restore)
       })
@@ -322,7 +322,7 @@ const recoverOrRun = <A, E>(
     if (Exit.isFailure(appliedAttempt)) return Effect.failCause(appliedAttempt.cause)
     const result = results[appliedAttempt.value]
     if (result === undefined) {
-      return Effect.map(run, (outcome) => outcome._tag === "Failed" ? { ...outcome, hasLooked: true } : outcome)
+      return Effect.map(run, (outcome) => outcome._tag === "Failed" ? { ...outcome, checkedMarker: true } : outcome)
     }
     marker.hasUnknownCommit = false
     const hookErrors: Array<unknown> = []
