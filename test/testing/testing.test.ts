@@ -185,10 +185,10 @@ describe("StrictMode and states", () => {
           const told = (error: { readonly message: string }, who: string) =>
             assert.match(
               error.message,
-              new RegExp(`Shelf \\["shelf"\\]: the state that .*${who} got was changed in place`)
+              new RegExp(`Shelf \\["shelf"\\]: the state passed to .*${who} was mutated in place`)
             )
           yield* server.priorityCast("Act", what)
-          const isTold = () => lines.some((line) => line.includes("that the action \"Act\" got was changed in place"))
+          const isTold = () => lines.some((line) => line.includes("passed to the action \"Act\" was mutated in place"))
           yield* until(Effect.sync(isTold), Boolean)
           told(yield* Effect.flip(server.call("Do", what)), "the handler of \"Do\"")
           told(yield* Effect.flip(server.priorityCall("Do", what)), "the handler of \"Do\"")

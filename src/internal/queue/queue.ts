@@ -146,8 +146,8 @@ export const length = (tx: Attempt, keys: QueueKeys): Effect.Effect<number> =>
   )
 
 /**
- * Deletes the counters of a queue that is empty. A concurrent push conflicts only if the queue is empty, so a stream of
- * pushes cannot starve the transaction.
+ * Deletes the counters if the queue is empty. A concurrent enqueue conflicts only in that case, so a stream of enqueues
+ * cannot starve the transaction.
  */
 export const clearCountersIfEmpty = (tx: Attempt, keys: QueueKeys): Effect.Effect<void> =>
   Effect.map(allReads([tx.get(keys.push, true), tx.get(keys.pop)]), ([pushed, popped]) => {

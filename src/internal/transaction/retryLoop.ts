@@ -94,7 +94,7 @@ export const transact = <A, E>(
   body: Effect.Effect<A, E, Transaction>,
   observer: TransactionObserver<A> = {}
 ): Effect.Effect<A, E | BackendError> =>
-  Effect.withFiber((fiber) => dieIfInHandler(fiber, "a nested transaction") ?? transactIn(fiber, target, body, observer))
+  Effect.withFiber((fiber) => dieIfInHandler(fiber, "a separate transaction") ?? transactIn(fiber, target, body, observer))
 
 /**
  * Like `transact`, for a caller that already has the current fiber and has checked that it is not in a pure callback.

@@ -1,15 +1,15 @@
 /**
- * The service that transaction effects require: the try that runs them. `Transaction.ts` hands it to users; it stands
- * here, below all that use it.
+ * The service that transaction effects require. At run time it is the current attempt. The public `Transaction` module
+ * re-exports it; it is declared here so that internal modules can import it without a cycle.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type { Attempt } from "./attempt.ts"
 
 /**
- * The one service that a transaction effect may require. Only `Tenant.transact` provides it, and a server to its
- * handlers. Use it as a requirement; its fields are for the library. `Hint` is for the compiler's error where a
- * transaction effect is run without.
+ * The only service that a transaction effect may require. `Tenant.transact` provides it, and a server provides it to
+ * its handlers. Use it only as a requirement: its fields are internal. `Hint` appears in the compiler error when a
+ * transaction effect is run outside a transaction.
  *
  * @since 0.1.0
  * @category services
@@ -25,7 +25,7 @@ export const Transaction: Context.Service<Transaction, { readonly "~effect-dgen/
 /** The key of the `Transaction` service for use inside the library. It resolves to the running attempt. */
 export const CurrentAttempt: Context.Service<Transaction, Attempt> = Context.Service(Transaction.key)
 
-/** Runs with the try that the fiber is in, and with the fiber's context. */
+/** Calls `use` with the current attempt and the fiber's context. */
 export const withAttempt = <A, E, R>(
   use: (tx: Attempt, context: Context.Context<never>) => Effect.Effect<A, E, R>
 ): Effect.Effect<A, E, R | Transaction> =>

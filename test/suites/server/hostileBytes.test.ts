@@ -122,7 +122,7 @@ storeSuite((name, backend) => {
           yield* put(Tuple.pack([first, 0, 1], dead), packValue(data))
           const queue = Ledger.queue({ tuid })
           const [letter] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items
-          assert.include(letter!.cause, "delete it")
+          assert.include(letter!.cause, "Remove it")
           const listed = letter!.bytes.slice()
           letter!.bytes.fill(9)
           const [again] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items

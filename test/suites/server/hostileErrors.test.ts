@@ -203,7 +203,7 @@ storeSuite((name, backend) => {
           })).pipe(Effect.provide(log.layer))
           assert.deepStrictEqual(ran, ["accepted", "committed"], kind)
         }
-        assert.strictEqual(log.count("a hook of a commit threw"), 2 * hostileNames.length)
+        assert.strictEqual(log.count("a commit hook threw"), 2 * hostileNames.length)
       })
     )
   })

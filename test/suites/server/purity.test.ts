@@ -128,7 +128,7 @@ storeSuite((name, backend) => {
             )
           }
           const named = operation === "client.call" ? "call" : operation
-          const sentence = named === "state" || named === "queueLength" ? "a transaction of its own" : named
+          const sentence = named === "state" || named === "queueLength" ? "a separate transaction" : named
           const server = yield* start({ [operation]: Effect.orDie(uses[operation]!) })
           for (const call of [server.call, server.priorityCall]) {
             const error = yield* Effect.flip(call("Do", { what: operation }))
