@@ -8,7 +8,7 @@ import { Backend, type BackendError, DgenServer, FoundationDbBackend, Tenant } f
 import { fork } from "node:child_process"
 import { once } from "node:events"
 import { findFoundationDb, whySkipped } from "../scripts/foundationDb.mjs"
-import { type FdbPackage, type FdbTransaction, importPackage } from "../src/internal/backend/foundationdb/fdbModule.ts"
+import { type FdbModule, type FdbTransaction, importFoundationDb } from "../src/internal/backend/foundationdb/fdbModule.ts"
 import { startCluster } from "../test/foundationdb/throwawayCluster.ts"
 import { median } from "./median.ts"
 
@@ -81,7 +81,7 @@ const tenantOn = (clusterFile: string, path: ReadonlyArray<string>) =>
 
 /** Succeeds with a round of transactions that read and write one key, by the package alone. */
 const bare = Effect.fnUntraced(function*(clusterFile: string) {
-  const fdb = (yield* Effect.promise(importPackage)) as FdbPackage & {
+  const fdb = (yield* Effect.promise(importFoundationDb)) as FdbModule & {
     readonly open: (clusterFile: string) => {
       readonly doTn: (body: (transaction: FdbTransaction) => Promise<void>) => Promise<void>
       readonly close: () => void

@@ -127,7 +127,7 @@ const sizes = Effect.gen(function*() {
   const start = performance.now()
   const show = Effect.fnUntraced(function*(when: string) {
     const call = yield* each(counter.call("Add", { by: 1 }), 1, ROUND_MILLIS)
-    const tables = yield* Effect.promise(() => Promise.all(["log", "data"].map(size)))
+    const tables = yield* Effect.promise(() => Promise.all(["conflict_log", "data"].map(size)))
     const seconds = ((performance.now() - start) / 1_000).toFixed(0)
     console.log(`${seconds} s, ${when}: ${tables.join(", ")}, a queued call ${call.toFixed(1)} ms`)
   })

@@ -20,9 +20,9 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { Backend } from "./Backend.ts"
 import { BackendError, InvalidArgument } from "./BackendError.ts"
-import { importPackage } from "./internal/backend/foundationdb/fdbModule.ts"
+import { importFoundationDb } from "./internal/backend/foundationdb/fdbModule.ts"
 import { make } from "./internal/backend/foundationdb/layer.ts"
-import type { Settings } from "./internal/backend/foundationdb/session.ts"
+import type { FoundationDbSettings } from "./internal/backend/foundationdb/session.ts"
 import { mayContainCredentials } from "./internal/diagnostics/credentials.ts"
 
 /**
@@ -82,7 +82,7 @@ const parseTimeout = (name: string, input: Duration.Input | undefined, fallback:
     : failInvalidOption(`${name} must be a duration of 1 ms to ${MAX_CLIENT_TIMEOUT_MILLIS} ms, not ${String(input)}`)
 }
 
-const parseOptions = Effect.fnUntraced(function*(options: Options): Effect.fn.Return<Settings, BackendError> {
+const parseOptions = Effect.fnUntraced(function*(options: Options): Effect.fn.Return<FoundationDbSettings, BackendError> {
   const clusterFile: unknown = options.clusterFile
   if (clusterFile !== undefined && (typeof clusterFile !== "string" || clusterFile === "")) {
     return yield* failInvalidOption(`clusterFile must be the path of a file, not ${JSON.stringify(clusterFile)}`)
@@ -100,8 +100,8 @@ const parseOptions = Effect.fnUntraced(function*(options: Options): Effect.fn.Re
   }
   return {
     clusterFile,
-    connectLimitMillis: yield* parseTimeout("connectTimeout", options.connectTimeout, DEFAULT_CONNECT_TIMEOUT_MILLIS),
-    transactionLimitMillis: yield* parseTimeout(
+    connectTimeoutMillis: yield* parseTimeout("connectTimeout", options.connectTimeout, DEFAULT_CONNECT_TIMEOUT_MILLIS),
+    transactionTimeoutMillis: yield* parseTimeout(
       "transactionTimeout",
       options.transactionTimeout,
       DEFAULT_TRANSACTION_TIMEOUT_MILLIS
@@ -130,7 +130,7 @@ const parseOptions = Effect.fnUntraced(function*(options: Options): Effect.fn.Re
  * @category layers
  */
 export const layer = (options: Options = {}): Layer.Layer<Backend, BackendError> =>
-  Layer.effect(Backend, Effect.flatMap(parseOptions(options), (settings) => make(settings, importPackage)))
+  Layer.effect(Backend, Effect.flatMap(parseOptions(options), (settings) => make(settings, importFoundationDb)))
 
 /**
  * Creates the backend from options that are read with Effect's `Config`. `config` is one `Config` of all options, or an

@@ -19,12 +19,12 @@ import * as Option from "effect/Option"
 import * as Redacted from "effect/Redacted"
 import { Backend } from "./Backend.ts"
 import { BackendError, InvalidArgument } from "./BackendError.ts"
-import { make, type Settings } from "./internal/backend/postgres/layer.ts"
-import { importPackage, type PgConfig } from "./internal/backend/postgres/pgModule.ts"
+import { make, type PostgresSettings } from "./internal/backend/postgres/layer.ts"
+import { importPg, type PgConfig } from "./internal/backend/postgres/pgModule.ts"
 import { creationScript } from "./internal/backend/postgres/schema.ts"
 import { isConnectionUrl, URL_ADVICE } from "./internal/backend/postgres/url.ts"
-import type { Client } from "./internal/backend/postgres/userTransaction/clientAdapter.ts"
-import { join } from "./internal/backend/postgres/userTransaction/transactWith.ts"
+import type { UserClient } from "./internal/backend/postgres/userTransaction/clientAdapter.ts"
+import { runInUserTransaction } from "./internal/backend/postgres/userTransaction/transactWith.ts"
 import * as Vacuum from "./internal/backend/postgres/vacuum.ts"
 import { mayContainCredentials } from "./internal/diagnostics/credentials.ts"
 import { formatValue } from "./internal/diagnostics/formatValue.ts"
@@ -132,7 +132,7 @@ const validateSchemaName = (schema: unknown): string | undefined =>
       `with pg_, not ${JSON.stringify(schema)}`
     : undefined
 
-const parseOptions = Effect.fnUntraced(function*(options: Options): Effect.fn.Return<Settings, BackendError> {
+const parseOptions = Effect.fnUntraced(function*(options: Options): Effect.fn.Return<PostgresSettings, BackendError> {
   const url = revealSecret(options.url)
   const listen = options.listen === undefined ? url : revealSecret(options.listen.url)
   if (url !== undefined && !isConnectionUrl(url)) return yield* failInvalidOption(`url ${URL_ADVICE}`)
@@ -159,7 +159,7 @@ const parseOptions = Effect.fnUntraced(function*(options: Options): Effect.fn.Re
     listen: toPgConfig(options, timeoutMillis.value, listen),
     schema,
     maxConnections,
-    connectLimitMillis: timeoutMillis.value,
+    connectTimeoutMillis: timeoutMillis.value,
     migrate: options.migrate ?? true
   }
 })
@@ -207,7 +207,7 @@ export const vacuum = (options: Options = {}): Effect.Effect<void, BackendError>
  * @category layers
  */
 export const layer = (options: Options = {}): Layer.Layer<Backend, BackendError> =>
-  Layer.effect(Backend, Effect.flatMap(parseOptions(options), (settings) => make(settings, importPackage)))
+  Layer.effect(Backend, Effect.flatMap(parseOptions(options), (settings) => make(settings, importPg)))
 
 /**
  * Creates the backend from options that are read with Effect's `Config`. `config` is one `Config` of all options, or an
@@ -240,7 +240,7 @@ export type {
    * @since 0.1.0
    * @category models
    */
-  Client
+  UserClient as Client
 }
 
 /**
@@ -291,12 +291,12 @@ export type {
  * @category running
  */
 export const transactWith = <A, E>(
-  client: Client,
+  client: UserClient,
   effect: Effect.Effect<A, E, Transaction>
 ): Effect.Effect<A, E | BackendError, Tenant> =>
   Effect.flatMap(CurrentTenant, (tenant) =>
     Effect.isEffect(effect)
-      ? forbidInHandler("PostgresBackend.transactWith", join(tenant, client, effect))
+      ? forbidInHandler("PostgresBackend.transactWith", runInUserTransaction(tenant, client, effect))
       : Effect.fail(
         new BackendError({
           reason: new InvalidArgument({

@@ -6,7 +6,7 @@ import { spawn } from "node:child_process"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { findFoundationDb } from "../../scripts/foundationDb.mjs"
-import { importPackage } from "../../src/internal/backend/foundationdb/fdbModule.ts"
+import { importFoundationDb } from "../../src/internal/backend/foundationdb/fdbModule.ts"
 import { copy } from "../../src/internal/tools/cli/copy.ts"
 import { Ledger, ledger, ledgerActions } from "../suites/server/ledger.ts"
 import { bytes, commit, get, outcome, put, within, write } from "../support/driver.ts"
@@ -94,7 +94,7 @@ onFoundationDb(
       it.live("a tenant is a directory that other bindings find, and a partition is refused", () =>
         Effect.gen(function*() {
           const backend = yield* build
-          const fdb: any = yield* Effect.promise(importPackage)
+          const fdb: any = yield* Effect.promise(importFoundationDb)
           const db = fdb.open(clusterFile)
           const prefix = yield* backend.directory.open(["interop", "a"])
           assert.deepStrictEqual(yield* backend.directory.open(["interop", "a"]), prefix)

@@ -11,8 +11,8 @@ import { type Fake, fdbError, makeFake } from "./fake.ts"
 
 const settings = {
   clusterFile: undefined,
-  connectLimitMillis: 1_000,
-  transactionLimitMillis: 1_000,
+  connectTimeoutMillis: 1_000,
+  transactionTimeoutMillis: 1_000,
   maxWatches: 100
 }
 

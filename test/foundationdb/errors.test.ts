@@ -4,7 +4,7 @@ import { type BackendError, FoundationDbBackend } from "effect-dgen"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { toBackendError } from "../../src/internal/backend/foundationdb/errors.ts"
-import type { FdbPackage } from "../../src/internal/backend/foundationdb/fdbModule.ts"
+import type { FdbModule } from "../../src/internal/backend/foundationdb/fdbModule.ts"
 import { make } from "../../src/internal/backend/foundationdb/layer.ts"
 import { temporaryFolder } from "../support/temporary.ts"
 import { fdbError, makeFake } from "./fake.ts"
@@ -13,12 +13,12 @@ const folder = temporaryFolder()
 
 const settings = {
   clusterFile: undefined,
-  connectLimitMillis: 50,
-  transactionLimitMillis: 50,
+  connectTimeoutMillis: 50,
+  transactionTimeoutMillis: 50,
   maxWatches: 100
 }
 
-const reasonWith = (from: () => Promise<FdbPackage>): Effect.Effect<BackendError.Reason> =>
+const reasonWith = (from: () => Promise<FdbModule>): Effect.Effect<BackendError.Reason> =>
   Effect.map(Effect.flip(Effect.scoped(make(settings, from))), (error) => error.reason) as never
 
 const refusal = (options: object): Effect.Effect<BackendError.Reason> =>

@@ -5,7 +5,7 @@
 import { Effect } from "effect"
 import type { Backend, BackendError } from "effect-dgen"
 import { makeStore } from "../../src/internal/backend/embedded/memory.ts"
-import type { FdbPackage, FdbTransaction, FdbWatch } from "../../src/internal/backend/foundationdb/fdbModule.ts"
+import type { FdbModule, FdbTransaction, FdbWatch } from "../../src/internal/backend/foundationdb/fdbModule.ts"
 import * as Directory from "../../src/internal/backend/shared/directory.ts"
 import * as Bytes from "../../src/internal/encoding/bytes.ts"
 
@@ -24,7 +24,7 @@ const ofStore = <A>(effect: Effect.Effect<A, BackendError.BackendError>): Promis
   )
 
 export interface Fake {
-  readonly fdb: FdbPackage
+  readonly fdb: FdbModule
   /** The names of the calls of all transactions, in order. */
   readonly calls: Array<string>
   /** Stands between a commit and its answer. */

@@ -3,12 +3,12 @@ import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Layer } from "effect"
 import { Backend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { make } from "../../src/internal/backend/foundationdb/layer.ts"
-import { FORMAT } from "../../src/internal/backend/shared/format.ts"
+import { FORMAT_VERSION } from "../../src/internal/backend/shared/format.ts"
 import { copy } from "../../src/internal/tools/cli/copy.ts"
 import { overwrite, rowsUnder } from "../suites/server/support.ts"
 import { makeFake } from "./fake.ts"
 
-const settings = { clusterFile: undefined, connectLimitMillis: 1_000, transactionLimitMillis: 1_000, maxWatches: 100 }
+const settings = { clusterFile: undefined, connectTimeoutMillis: 1_000, transactionTimeoutMillis: 1_000, maxWatches: 100 }
 
 const cluster = () => {
   const { fdb } = makeFake()
@@ -20,8 +20,8 @@ const read = Effect.provide(Tenant.transact(Transaction.get(["a"])), Tenant.laye
 
 describe("the format marker on FoundationDB", () => {
   const markers: Record<string, readonly [marker: Uint8Array | undefined, says: string]> = {
-    "a lower format version": [Tuple.pack([FORMAT - 1]), `format version ${FORMAT - 1}`],
-    "a higher format version": [Tuple.pack([FORMAT + 1]), `format version ${FORMAT + 1}`],
+    "a lower format version": [Tuple.pack([FORMAT_VERSION - 1]), `format version ${FORMAT_VERSION - 1}`],
+    "a higher format version": [Tuple.pack([FORMAT_VERSION + 1]), `format version ${FORMAT_VERSION + 1}`],
     "a damaged marker": [Uint8Array.of(0xff), "data of an unknown format"],
     "keys and no marker": [undefined, "data of an unknown format"]
   }

@@ -3,17 +3,17 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { afterAll } from "vitest"
 import { findFoundationDb, whySkipped } from "../../scripts/foundationDb.mjs"
-import { type FdbPackage, importPackage } from "../../src/internal/backend/foundationdb/fdbModule.ts"
+import { type FdbModule, importFoundationDb } from "../../src/internal/backend/foundationdb/fdbModule.ts"
 import { make } from "../../src/internal/backend/foundationdb/layer.ts"
-import { LENT_MILLIS } from "../../src/internal/backend/foundationdb/readVersionCache.ts"
+import { READ_VERSION_TTL_MILLIS } from "../../src/internal/backend/foundationdb/readVersionCache.ts"
 import { guessing, writing, wrongGuesses } from "../suites/backend/speculation.ts"
 import { clear, commit, get, outcome, put, within, write } from "../support/driver.ts"
 import { live, standingTime } from "../support/frozenTime.ts"
 import { fdbError, makeFake } from "./fake.ts"
 import { startCluster } from "./throwawayCluster.ts"
 
-const backend = (from: () => Promise<FdbPackage>, clusterFile?: string) =>
-  make({ clusterFile, connectLimitMillis: 10_000, transactionLimitMillis: 10_000, maxWatches: 100 }, from)
+const backend = (from: () => Promise<FdbModule>, clusterFile?: string) =>
+  make({ clusterFile, connectTimeoutMillis: 10_000, transactionTimeoutMillis: 10_000, maxWatches: 100 }, from)
 
 describe("a transaction that guesses, on a client in memory,", () => {
   const { fdb } = makeFake()
@@ -31,9 +31,9 @@ it.live("a version is borrowed by who has read nothing, soon after the cluster g
     assert.isFalse(
       yield* borrows(within(one, (driver) => Effect.andThen(get(driver, "a"), commit(driver, [put("a", "")]))))
     )
-    pass(0.6 * LENT_MILLIS)
+    pass(0.6 * READ_VERSION_TTL_MILLIS)
     assert.isTrue(yield* borrows())
-    pass(0.6 * LENT_MILLIS)
+    pass(0.6 * READ_VERSION_TTL_MILLIS)
     assert.isFalse(yield* borrows())
     fake.onCommit = () => Promise.reject(fdbError(1020))
     assert.deepStrictEqual([yield* borrows(), yield* borrows()], [true, false])
@@ -47,7 +47,7 @@ if (skipped !== undefined) it.skip(`guesses on FoundationDB: ${skipped}`, () => 
 else {
   const cluster = await startCluster(found)
   afterAll(() => cluster.stop())
-  const two = Effect.replicateEffect(backend(importPackage, cluster.clusterFile), 2)
+  const two = Effect.replicateEffect(backend(importFoundationDb, cluster.clusterFile), 2)
   describe("a transaction that guesses, on FoundationDB,", () => {
     wrongGuesses(live, two)
     for (const [key, expected] of [["a", "Conflict"], ["q1", "Conflict"], ["z", "success"]] as const) {

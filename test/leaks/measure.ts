@@ -4,7 +4,7 @@ import type { Backend } from "effect-dgen"
 import { getHeapSpaceStatistics, setFlagsFromString } from "node:v8"
 import { runInNewContext } from "node:vm"
 import type { WatchRequest } from "../../src/Backend.ts"
-import { Signals } from "../../src/internal/backend/shared/localNotifier.ts"
+import { LocalNotifier } from "../../src/internal/backend/shared/localNotifier.ts"
 
 /** What is open now. */
 export interface Open {
@@ -13,7 +13,7 @@ export interface Open {
   listeners: number
 }
 
-class CountedSignals extends Signals {
+class CountedSignals extends LocalNotifier {
   readonly #open: Open
 
   constructor(open: Open) {

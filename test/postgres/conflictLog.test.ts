@@ -6,12 +6,12 @@ import { type Backend, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { bytes, commit, get, point, put, within, write } from "../support/driver.ts"
 import { backends, freshSchema, run, server, session, untilRows } from "./support.ts"
 
-const age = (schema: string) => run(`UPDATE ${schema}.log SET at = at - interval '1 minute'`)
+const age = (schema: string) => run(`UPDATE ${schema}.conflict_log SET committed_at = committed_at - interval '1 minute'`)
 
 /** How many rows the log of the lane with the last commit has. */
 const rowsOf = (schema: string) =>
   Effect.map(
-    run(`SELECT FROM ${schema}.log WHERE lane = (SELECT lane FROM ${schema}.log ORDER BY version DESC LIMIT 1)`),
+    run(`SELECT FROM ${schema}.conflict_log WHERE partition = (SELECT partition FROM ${schema}.conflict_log ORDER BY version DESC LIMIT 1)`),
     (rows) => rows.length
   )
 
@@ -55,7 +55,7 @@ describe("the log", () => {
         // its plans are made while it is short
         yield* Effect.replicateEffect(missing, 5)
         yield* run(
-          `INSERT INTO ${schema}.log (lane, version, origin, at, keys, begins, ends) ` +
+          `INSERT INTO ${schema}.conflict_log (partition, version, writer_id, committed_at, keys, begins, ends) ` +
             `SELECT '', n, 0, now() + interval '1 hour', '{}', '{}', '{}' FROM generate_series(100, ${rows}) n`
         )
         yield* Effect.replicateEffect(missing, 5)
@@ -63,7 +63,7 @@ describe("the log", () => {
       // sessions tell their counts when they end
       yield* untilRows("SELECT FROM pg_stat_activity WHERE application_name = 'effect-dgen' HAVING count(*) = 0")
       const [{ read }] = yield* untilRows(
-        `SELECT idx_tup_read::int AS read FROM pg_stat_user_indexes WHERE relid = '${schema}.log'::regclass AND idx_scan > 0`
+        `SELECT idx_tup_read::int AS read FROM pg_stat_user_indexes WHERE relid = '${schema}.conflict_log'::regclass AND idx_scan > 0`
       )
       assert.isBelow(read, rows)
     }))

@@ -3,7 +3,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
-import { lockOf } from "../../src/internal/backend/postgres/partitions.ts"
+import { partitionLockId } from "../../src/internal/backend/postgres/partitions.ts"
 import { withoutFallbackTimers } from "../support/fallbackTimers.ts"
 import { freshSchema, run, server, session, untilRows } from "./support.ts"
 import { survives } from "./survives.ts"
@@ -55,8 +55,8 @@ const blocking = (schema: string, trigger: string) =>
   `CREATE FUNCTION ${schema}.gate() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_advisory_xact_lock_shared(${GATE}); ` +
   `RETURN NULL; END $$; ${trigger}`
 
-const steps: ReadonlyArray<readonly [title: string, prepare: (schema: string, lane: bigint) => string]> = [
-  ["waits for its turn", (_, lane) => `SELECT ${lane} AS gate`],
+const steps: ReadonlyArray<readonly [title: string, prepare: (schema: string, partition: bigint) => string]> = [
+  ["waits for its turn", (_, partition) => `SELECT ${partition} AS gate`],
   [
     "has checked and is writing",
     (schema) =>
@@ -65,7 +65,7 @@ const steps: ReadonlyArray<readonly [title: string, prepare: (schema: string, la
   ["has written and is committing", (schema) =>
     blocking(
       schema,
-      `CREATE CONSTRAINT TRIGGER gate AFTER INSERT ON ${schema}.log DEFERRABLE INITIALLY DEFERRED FOR EACH ROW ` +
+      `CREATE CONSTRAINT TRIGGER gate AFTER INSERT ON ${schema}.conflict_log DEFERRABLE INITIALLY DEFERRED FOR EACH ROW ` +
         `EXECUTE FUNCTION ${schema}.gate()`
     )]
 ]
@@ -114,8 +114,8 @@ describe("a transaction whose session is terminated is applied once", () => {
     live(`while its commit ${title}`, (schema) =>
       Effect.gen(function*() {
         const [{ store }] = yield* run(`SELECT store::text FROM ${schema}.meta`)
-        const [{ lane }] = yield* run(`SELECT lane FROM ${schema}.log ORDER BY version DESC LIMIT 1`)
-        const lock = lockOf(store, (lane as Buffer).toString("latin1"))
+        const [{ partition }] = yield* run(`SELECT partition FROM ${schema}.conflict_log ORDER BY version DESC LIMIT 1`)
+        const lock = partitionLockId(store, (partition as Buffer).toString("latin1"))
         const [asked] = yield* run(prepare(schema, lock))
         const gate: bigint | string | number = asked?.gate ?? GATE
         const stopper = yield* session
@@ -123,7 +123,7 @@ describe("a transaction whose session is terminated is applied once", () => {
         const bumping = yield* Effect.forkChild(bump())
         yield* untilRows(`SELECT 1 FROM pg_stat_activity WHERE ${OURS} AND wait_event = 'advisory'`)
         yield* terminate("wait_event = 'advisory'")
-        yield* run(`DROP TRIGGER IF EXISTS gate ON ${schema}.data; DROP TRIGGER IF EXISTS gate ON ${schema}.log`).pipe(
+        yield* run(`DROP TRIGGER IF EXISTS gate ON ${schema}.data; DROP TRIGGER IF EXISTS gate ON ${schema}.conflict_log`).pipe(
           Effect.forkChild
         )
         yield* stopper("COMMIT")

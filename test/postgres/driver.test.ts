@@ -3,8 +3,8 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Fiber, type Scope } from "effect"
 import type { Backend } from "effect-dgen"
-import { channelOf } from "../../src/internal/backend/postgres/listener.ts"
-import { lockOf } from "../../src/internal/backend/postgres/partitions.ts"
+import { channelName } from "../../src/internal/backend/postgres/listener.ts"
+import { partitionLockId } from "../../src/internal/backend/postgres/partitions.ts"
 import { between, bytes, clear, commit, get, outcome, point, put, range, within, write } from "../support/driver.ts"
 import { withoutFallbackTimers } from "../support/fallbackTimers.ts"
 import { untilTrue } from "../support/until.ts"
@@ -175,7 +175,7 @@ describe("PostgresBackend's driver", () => {
         Effect.gen(function*() {
           yield* get(driver, "a")
           yield* write(one!, put("b", "1"))
-          yield* run(`DELETE FROM ${schema}.log WHERE version < (SELECT max(version) FROM ${schema}.log)`)
+          yield* run(`DELETE FROM ${schema}.conflict_log WHERE version < (SELECT max(version) FROM ${schema}.conflict_log)`)
           assert.strictEqual(
             yield* outcome(commit(driver, [put("c", "1")], { reads: [point("a")] })),
             "TransactionTooOld"
@@ -191,7 +191,7 @@ describe("PostgresBackend's driver", () => {
       const [one] = yield* backends(1, schema)
       const [{ store }] = yield* run(`SELECT store::text FROM ${schema}.meta`)
       const holder = yield* session
-      yield* holder(`BEGIN; SELECT pg_advisory_xact_lock(${lockOf(store, "")})`)
+      yield* holder(`BEGIN; SELECT pg_advisory_xact_lock(${partitionLockId(store, "")})`)
       const lost = yield* Effect.forkChild(outcome(write(one!, put("a", "1"))))
       yield* untilRows("SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND NOT granted")
       yield* run("SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted")
@@ -246,7 +246,7 @@ describe("PostgresBackend's driver", () => {
           const [{ store }] = yield* run(`SELECT store::text FROM ${schema}.meta`)
           yield* run(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query LIKE " +
-              `'LISTEN ${channelOf(lockOf(store, ""))}'`
+              `'LISTEN ${channelName(partitionLockId(store, ""))}'`
           )
         }
       })

@@ -5,7 +5,7 @@ import { Config, ConfigProvider, Effect, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { types } from "pg"
 import { make } from "../../src/internal/backend/postgres/layer.ts"
-import { FORMAT } from "../../src/internal/backend/shared/format.ts"
+import { FORMAT_VERSION } from "../../src/internal/backend/shared/format.ts"
 import { freshSchema, server } from "./support.ts"
 
 const failure = (options: PostgresBackend.Options) =>
@@ -64,12 +64,12 @@ describe("PostgresBackend.layer", () => {
     schema: freshSchema(),
     migrate: false
   }))
-  for (const format of [FORMAT - 1, FORMAT + 1]) {
+  for (const format of [FORMAT_VERSION - 1, FORMAT_VERSION + 1]) {
     it.live(`a PostgreSQL store of format version ${format} is rejected and not modified`, () =>
       Effect.gen(function*() {
         const schema = freshSchema()
         yield* run(
-          `${PostgresBackend.sql(schema)} DROP FUNCTION ${schema}.look; UPDATE ${schema}.meta SET format = ${format}`
+          `${PostgresBackend.sql(schema)} DROP FUNCTION ${schema}.changes_since; UPDATE ${schema}.meta SET format = ${format}`
         )
         const contents = run(
           `SELECT m.*, (SELECT count(*) FROM pg_proc WHERE pronamespace = '${schema}'::regnamespace) FROM ${schema}.meta m`
@@ -124,7 +124,7 @@ describe("PostgresBackend.layer", () => {
         listen: {},
         schema: "x",
         maxConnections: 3,
-        connectLimitMillis: 1,
+        connectTimeoutMillis: 1,
         migrate: true
       }
       const { reason } = yield* Effect.flip(Effect.scoped(make(settings, () => Promise.reject(missing))))

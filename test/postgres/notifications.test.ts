@@ -1,9 +1,9 @@
 // @module-tag slow
 /** How often a layer looks for commits of others, and tells of its own, on a clock that the test moves. */
 import { afterEach, assert, beforeEach, describe, it, vi } from "vitest"
-import { Telling } from "../../src/internal/backend/postgres/notifier.ts"
+import { CommitNotifier } from "../../src/internal/backend/postgres/notifier.ts"
 import type { Pool } from "../../src/internal/backend/postgres/pool.ts"
-import { Watching } from "../../src/internal/backend/postgres/watches.ts"
+import { WatchRegistry } from "../../src/internal/backend/postgres/watches.ts"
 import { bytes } from "../support/driver.ts"
 
 beforeEach(() => void vi.useFakeTimers())
@@ -12,24 +12,24 @@ afterEach(() => void vi.useRealTimers())
 describe("a layer", () => {
   for (const [hears, looks] of [[true, 3], [false, 240]] as const) {
     it(`that waits and ${hears ? "hears" : "is deaf"} looks ${looks} times in its first minute`, async () => {
-      const look = vi.fn<ConstructorParameters<typeof Watching>[0]["look"]>(() =>
-        Promise.resolve({ newest: 0n, isWhole: true, events: [] })
+      const readChanges = vi.fn<ConstructorParameters<typeof WatchRegistry>[0]["readChanges"]>(() =>
+        Promise.resolve({ newestVersion: 0n, isComplete: true, events: [] })
       )
-      const watching = new Watching({ look, hear: () => {}, isHearing: () => hears })
+      const watching = new WatchRegistry({ readChanges, subscribe: () => {}, isListening: () => hears })
       watching.arm({ key: bytes("a"), fire: () => {}, fail: () => {}, onCancel: undefined }, 0n)
       await vi.advanceTimersByTimeAsync(60_000)
-      assert.lengthOf(look.mock.calls, looks)
+      assert.lengthOf(readChanges.mock.calls, looks)
     })
   }
 
   it("notifies of its first commit at once, and of the commits that follow within 3 ms together", async () => {
     let told = 0
-    const connection = { texts: () => Promise.resolve(told++) }
-    const pool = { take: () => Promise.resolve({ connection, first: "" }), give: () => {} }
-    const telling = new Telling(pool as unknown as Pool)
+    const connection = { queryColumn: () => Promise.resolve(told++) }
+    const pool = { acquire: () => Promise.resolve({ connection, preamble: "" }), release: () => {} }
+    const telling = new CommitNotifier(pool as unknown as Pool)
     const counts: Array<number> = []
     for (const millis of [0, 1, 2, 10, 0]) {
-      telling.tell(0n, 1n)
+      telling.notify(0n, 1n)
       await vi.advanceTimersByTimeAsync(millis)
       counts.push(told)
     }

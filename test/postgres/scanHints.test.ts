@@ -93,9 +93,9 @@ describe("a range that begins with dead rows", () => {
     Effect.gen(function*() {
       const { first, schema, two } = yield* littered()
       yield* Effect.andThen(write(two, put("qc", "")), write(two, put("other", "")))
-      yield* run(`DELETE FROM ${schema}.log WHERE version < (SELECT max(version) FROM ${schema}.log)`)
+      yield* run(`DELETE FROM ${schema}.conflict_log WHERE version < (SELECT max(version) FROM ${schema}.conflict_log)`)
       assert.deepStrictEqual(yield* first, ["qc", "qz"])
-      yield* run(`INSERT INTO ${schema}.data VALUES ('qb', ''); UPDATE ${schema}.log SET at = now()`)
+      yield* run(`INSERT INTO ${schema}.data VALUES ('qb', ''); UPDATE ${schema}.conflict_log SET committed_at = now()`)
       assert.deepStrictEqual(yield* first, ["qb", "qc"])
     }))
 })

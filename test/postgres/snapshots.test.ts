@@ -34,7 +34,7 @@ describe("a shared snapshot", () => {
       const read = Effect.forkChild(within(one!, (driver) => get(driver, "a")), { startImmediately: true })
       const mine = yield* session
       // every read looks at it, and a commit of short keys does not
-      yield* mine(`BEGIN; LOCK ${schema}.long`)
+      yield* mine(`BEGIN; LOCK ${schema}.long_keys`)
       const early = yield* read
       yield* untilRows("SELECT FROM pg_locks WHERE NOT granted")
       yield* write(one!, put("a", "1"))

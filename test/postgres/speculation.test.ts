@@ -151,7 +151,7 @@ describe("Tenant.transact with a guess", () => {
 
   live("does not wait for the store when it is interrupted from outside", function*() {
     const { here, schema } = yield* withKey
-    yield* (yield* session)(`BEGIN; LOCK ${schema}.long`)
+    yield* (yield* session)(`BEGIN; LOCK ${schema}.long_keys`)
     const guessed = yield* Deferred.make<void>()
     const body = Effect.all([guessAbsent(["new"]), Deferred.succeed(guessed, undefined), Effect.never])
     const running = yield* Effect.forkChild(here(Tenant.transact(body)))

@@ -3,7 +3,7 @@ import { Context, Effect, Layer } from "effect"
 import { Backend, PostgresBackend } from "effect-dgen"
 import { Client } from "pg"
 import { afterAll } from "vitest"
-import { lockOf } from "../../src/internal/backend/postgres/partitions.ts"
+import { partitionLockId } from "../../src/internal/backend/postgres/partitions.ts"
 import { until } from "../support/until.ts"
 import { startServer } from "./throwawayServer.ts"
 
@@ -42,10 +42,10 @@ export const session = Effect.gen(function*() {
 
 /** Takes the lock of the lane with the last commit, and succeeds with what gives it up. */
 export const turnOf = Effect.fnUntraced(function*(schema: string) {
-  const [{ lane, store }] = yield* run(
-    `SELECT lane, store FROM ${schema}.log, ${schema}.meta ORDER BY version DESC LIMIT 1`
+  const [{ partition, store }] = yield* run(
+    `SELECT partition, store FROM ${schema}.conflict_log, ${schema}.meta ORDER BY version DESC LIMIT 1`
   )
   const mine = yield* session
-  yield* mine(`BEGIN; SELECT pg_advisory_xact_lock(${lockOf(store, lane.toString("latin1"))})`)
+  yield* mine(`BEGIN; SELECT pg_advisory_xact_lock(${partitionLockId(store, partition.toString("latin1"))})`)
   return mine("COMMIT")
 })

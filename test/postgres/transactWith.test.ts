@@ -313,7 +313,7 @@ describe("PostgresBackend.transactWith", () => {
           yield* Tenant.transact(set("other", 2))
           yield* Effect.promise(() =>
             server.run(
-              `DELETE FROM ${schema}.log l WHERE version < (SELECT max(version) FROM ${schema}.log WHERE lane = l.lane)`
+              `DELETE FROM ${schema}.conflict_log l WHERE version < (SELECT max(version) FROM ${schema}.conflict_log WHERE partition = l.partition)`
             )
           )
           assert.strictEqual(yield* code("COMMIT"), expected)

@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { afterEach, vi } from "vitest"
-import type { Signals } from "../../src/internal/backend/shared/localNotifier.ts"
+import type { LocalNotifier } from "../../src/internal/backend/shared/localNotifier.ts"
 import { LinkedList } from "../../src/internal/runtime/linkedList.ts"
 import { Host } from "../../src/internal/server/host/host.ts"
 import { PendingReplies } from "../../src/internal/tenant/pendingReplies.ts"
@@ -100,7 +100,7 @@ describe("wherever it is interrupted", () => {
       watch.wake()
       yield* interruptedEverywhere(
         awaitWatch(tenant, watch),
-        () => Effect.sync(() => assert.strictEqual((tenant.backend.notifier as Signals).count(watch.keyString), 0))
+        () => Effect.sync(() => assert.strictEqual((tenant.backend.notifier as LocalNotifier).count(watch.keyString), 0))
       )
     }).pipe(Effect.provide(Layer.provide(Tenant.layer(["interruptions"]), store))))
 })

@@ -6,7 +6,7 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { DatabaseSync } from "node:sqlite"
 import { vi } from "vitest"
-import { FORMAT } from "../../src/internal/backend/shared/format.ts"
+import { FORMAT_VERSION } from "../../src/internal/backend/shared/format.ts"
 import { SqliteFile } from "../../src/internal/backend/sqlite/database.ts"
 import { run } from "../../src/internal/tools/cli/command.ts"
 import { commit, get, outcome, point, put, within, write } from "../support/driver.ts"
@@ -120,7 +120,7 @@ describe("SqliteBackend errors", () => {
       yield* refuses(filename, "ForeignDatabase", /no SQLite database/)
     }))
 
-  for (const format of [1, FORMAT - 1, FORMAT + 1, 1_001]) {
+  for (const format of [1, FORMAT_VERSION - 1, FORMAT_VERSION + 1, 1_001]) {
     it.effect(`a SQLite file of format version ${format} is rejected and not modified`, () =>
       Effect.gen(function*() {
         const { dir, filename } = place(`format-${format}`)

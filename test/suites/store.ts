@@ -58,8 +58,8 @@ const stores: Record<ProvidedContext["store"], (root: string) => Opened> = {
     const { fdb } = makeFake()
     const settings = {
       clusterFile: undefined,
-      connectLimitMillis: 1_000,
-      transactionLimitMillis: 1_000,
+      connectTimeoutMillis: 1_000,
+      transactionTimeoutMillis: 1_000,
       maxWatches: 100
     }
     return {

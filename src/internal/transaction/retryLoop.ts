@@ -27,7 +27,7 @@ import * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
 import { type CommitRequest, type DriverTransaction, TRANSACTION_LIMIT_MILLIS } from "../../Backend.ts"
 import type { BackendError } from "../../BackendError.ts"
-import { badGuess } from "../backend/shared/speculation.ts"
+import { speculationConflictError } from "../backend/shared/speculation.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { isResolved, evaluateEager } from "../runtime/eager.ts"
 import { isStackDeep, trackStackDepth } from "../runtime/stackDepth.ts"
@@ -372,7 +372,7 @@ const finishFailedBody = <A, E>(
   if (Cause.hasInterrupts(cause)) {
     // The body may have interrupted itself because of a wrong speculative read, so retry. A fiber that was interrupted
     // from outside ends before the next attempt starts.
-    return Effect.succeed(tx.hasSpeculated ? failed(badGuess(), false) : { _tag: "Done", exit })
+    return Effect.succeed(tx.hasSpeculated ? failed(speculationConflictError(), false) : { _tag: "Done", exit })
   }
   const fence = marker?.hasUnknownCommit === true ? marker.fence(tx.attemptId) : undefined
   return Effect.match(tx.driver.commit(fence ?? EMPTY_COMMIT, () => {}), {

@@ -7,7 +7,7 @@ import type * as Scope from "effect/Scope"
 import { Backend } from "../../../Backend.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Directory from "../shared/directory.ts"
-import { Signals } from "../shared/localNotifier.ts"
+import { LocalNotifier } from "../shared/localNotifier.ts"
 import { OptimisticStore } from "./optimisticStore.ts"
 import { SortedMap } from "./sortedMap.ts"
 
@@ -53,7 +53,7 @@ export const make = (store: OptimisticStore): Effect.Effect<Backend["Service"], 
         commitCanBeUnknown: false,
         begin: session.begin,
         directory: Directory.make(session.begin),
-        notifier: new Signals(),
+        notifier: new LocalNotifier(),
         advanceVersion: (version) => Effect.sync(() => store.advance(Number(version)))
       })
   )

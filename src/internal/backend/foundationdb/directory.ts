@@ -13,19 +13,19 @@ import type { Directory } from "../../../Backend.ts"
 import { BackendError, InvalidArgument } from "../../../BackendError.ts"
 import { toBackendError } from "./errors.ts"
 import type { FdbTransaction } from "./fdbModule.ts"
-import { checkOrMark } from "./formatMarker.ts"
+import { checkOrWriteFormatMarker } from "./formatMarker.ts"
 import type { FoundationDbSession } from "./session.ts"
 import { begin } from "./transaction.ts"
 
 /** Directories are opened rarely: whoever meets more than this meets something else than conflicts. */
-const RETRIES = 100
+const MAX_RETRIES = 100
 
 const BACKOFF = Schedule.min([Schedule.exponential("5 millis"), Schedule.spaced("500 millis")])
 
 const elapsedMillis = () => 0
 
 /** What the directory layer refuses has no code: a partition, a directory of a newer version of the layer. */
-const refusal = (path: ReadonlyArray<string>, cause: unknown): unknown =>
+const toDirectoryError = (path: ReadonlyArray<string>, cause: unknown): unknown =>
   cause instanceof Error && typeof (cause as { readonly code?: unknown }).code !== "number"
     ? new BackendError({
       reason: new InvalidArgument({
@@ -35,22 +35,22 @@ const refusal = (path: ReadonlyArray<string>, cause: unknown): unknown =>
     })
     : cause
 
-const run = <A>(
+const runTransaction = <A>(
   session: FoundationDbSession,
   path: ReadonlyArray<string>,
   use: (transaction: FdbTransaction) => Promise<A>
 ): Effect.Effect<A, BackendError> => {
   let committed = false
-  const once = Effect.acquireUseRelease(
+  const attempt = Effect.acquireUseRelease(
     session.begin,
     (transaction) => {
-      const used = session.run(
-        () => use(transaction).catch((cause: unknown) => Promise.reject(refusal(path, cause))),
+      const result = session.run(
+        () => use(transaction).catch((cause: unknown) => Promise.reject(toDirectoryError(path, cause))),
         "read",
         elapsedMillis
       )
       return Effect.flatMap(
-        used,
+        result,
         (value) =>
           Effect.map(session.run(() => transaction.rawCommit(), "commit", elapsedMillis), () => {
             committed = true
@@ -60,9 +60,9 @@ const run = <A>(
     },
     (transaction) => Effect.sync(() => session.end(transaction, committed))
   )
-  return Effect.retry(once, {
+  return Effect.retry(attempt, {
     schedule: BACKOFF,
-    times: RETRIES,
+    times: MAX_RETRIES,
     while: (error) => error.isRetryable || error.isMaybeCommitted
   })
 }
@@ -71,16 +71,16 @@ const run = <A>(
 export const make = (session: FoundationDbSession): Directory => ({
   open: (path) =>
     Effect.flatMap(
-      run(session, path, (transaction) => session.fdb.directory.createOrOpen(transaction, path)),
+      runTransaction(session, path, (transaction) => session.fdb.directory.createOrOpen(transaction, path)),
       (directory) =>
         Effect.try({
           try: () => new Uint8Array(directory.getSubspace().prefix),
-          catch: (cause) => toBackendError(refusal(path, cause), "read")
+          catch: (cause) => toBackendError(toDirectoryError(path, cause), "read")
         })
-    ).pipe(Effect.tap((prefix) => checkOrMark(begin(session), path, prefix))),
-  exists: (path) => run(session, path, (transaction) => session.fdb.directory.exists(transaction, path)),
+    ).pipe(Effect.tap((prefix) => checkOrWriteFormatMarker(begin(session), path, prefix))),
+  exists: (path) => runTransaction(session, path, (transaction) => session.fdb.directory.exists(transaction, path)),
   list: (path) =>
-    run(session, path, (transaction) =>
+    runTransaction(session, path, (transaction) =>
       // what is not there has no names below it
       (path.length === 0 ? Promise.resolve(true) : session.fdb.directory.exists(transaction, path)).then((exists) =>
         exists ? session.fdb.directory.listAll(transaction, path) : []
@@ -88,7 +88,7 @@ export const make = (session: FoundationDbSession): Directory => ({
   remove: (path) =>
     Effect.suspend(() => {
       let found = false
-      return run(session, path, (transaction) =>
+      return runTransaction(session, path, (transaction) =>
         session.fdb.directory.removeIfExists(transaction, path).then((removed) => {
           found ||= removed
           return found

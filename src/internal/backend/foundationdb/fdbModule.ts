@@ -74,7 +74,7 @@ interface FdbDirectory {
 }
 
 /** The package. */
-export interface FdbPackage {
+export interface FdbModule {
   readonly setAPIVersion: (version: number, headerVersion: number) => void
   readonly open: (
     clusterFile: string | undefined,
@@ -103,14 +103,14 @@ export interface FdbPackage {
 const PACKAGE: string = "foundationdb"
 
 /** Loads the package, which loads FoundationDB's client library. */
-export const importPackage = (): Promise<FdbPackage> =>
-  import(PACKAGE).then((module: { readonly default: FdbPackage }) => module.default)
+export const importFoundationDb = (): Promise<FdbModule> =>
+  import(PACKAGE).then((module: { readonly default: FdbModule }) => module.default)
 
-const INSTALL_LIBRARY =
+const INSTALL_LIBRARY_HINT =
   "Install FoundationDB's client library, 7.1 or newer (the package foundationdb-clients), or name the folder of " +
   "libfdb_c in LD_LIBRARY_PATH before the process starts"
 
-const missing = (message: string, cause: unknown): BackendError =>
+const clientMissingError = (message: string, cause: unknown): BackendError =>
   new BackendError({ reason: new ClientMissing({ message: `FoundationDbBackend.layer: ${message}`, cause }) })
 
 /** Why the package could not be loaded, and what to do. */
@@ -118,35 +118,35 @@ const loadError = (cause: unknown): BackendError => {
   const { code } = Object(cause) as { readonly code?: unknown }
   const text = formatThrownMessage(cause)
   if ((code === "ERR_MODULE_NOT_FOUND" || code === "MODULE_NOT_FOUND") && text.includes(PACKAGE)) {
-    return missing("the package \"foundationdb\" is not installed. Run npm install foundationdb@2", cause)
+    return clientMissingError("the package \"foundationdb\" is not installed. Run npm install foundationdb@2", cause)
   }
   if (text.includes("No native build")) {
-    return missing(
+    return clientMissingError(
       `the package "foundationdb" has no binary for this machine (${text.split("\n")[0]}). Build it: npm rebuild ` +
         "foundationdb, with FoundationDB's headers installed",
       cause
     )
   }
-  return missing(`FoundationDB's client library cannot be loaded: ${text.split("\n")[0]}. ${INSTALL_LIBRARY}`, cause)
+  return clientMissingError(`FoundationDB's client library cannot be loaded: ${text.split("\n")[0]}. ${INSTALL_LIBRARY_HINT}`, cause)
 }
 
 /** Asks for our API, unless the program has already asked for one itself: a process has one. */
-const selectApi = (fdb: FdbPackage): void => {
+const selectApi = (fdb: FdbModule): void => {
   try {
     fdb.setAPIVersion(API_VERSION, API_VERSION)
   } catch (cause) {
     if (formatThrownMessage(cause).includes("already initialized")) return
-    throw missing(
+    throw clientMissingError(
       `FoundationDB's client library does not speak API version ${API_VERSION}: ${formatThrownMessage(cause)}. ` +
-        INSTALL_LIBRARY,
+        INSTALL_LIBRARY_HINT,
       cause
     )
   }
 }
 
 /** The package, ready to connect. Fails with `ClientMissing`. */
-export const load = (from: () => Promise<FdbPackage>): Effect.Effect<FdbPackage, BackendError> =>
+export const load = (importModule: () => Promise<FdbModule>): Effect.Effect<FdbModule, BackendError> =>
   Effect.flatMap(
-    Effect.tryPromise({ try: from, catch: loadError }),
+    Effect.tryPromise({ try: importModule, catch: loadError }),
     (fdb) => Effect.try({ try: () => (selectApi(fdb), fdb), catch: (error) => error as BackendError })
   )

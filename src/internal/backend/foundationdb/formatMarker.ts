@@ -9,35 +9,35 @@ import type { DriverTransaction, KeyValue } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { run } from "../shared/directory.ts"
-import { FORMAT, formatMismatch } from "../shared/format.ts"
+import { runDriverTransaction } from "../shared/directory.ts"
+import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
 
-const formatIn = (first: KeyValue, prefix: Uint8Array): number | undefined => {
+const decodeFormat = (first: KeyValue, prefix: Uint8Array): number | undefined => {
   if (!Tuple.equalsBytes(first.key, prefix)) return undefined
   const [format] = Result.getOrElse(Tuple.unpackResult(first.value), (): Tuple.Tuple => [])
   return typeof format === "number" ? format : undefined
 }
 
 /** Marks an empty directory with the library's format. Rejects one that has another marker, or keys and no marker. */
-export const checkOrMark = (
+export const checkOrWriteFormatMarker = (
   begin: Effect.Effect<DriverTransaction, BackendError>,
   path: ReadonlyArray<string>,
   prefix: Uint8Array
 ): Effect.Effect<void, BackendError> =>
-  run(
+  runDriverTransaction(
     begin,
     Effect.fnUntraced(function*(driver) {
-      const all = { begin: prefix, end: Ranges.endOfRawPrefix(prefix) }
-      const [first] = yield* driver.getRange(all.begin, all.end, { limit: 1, reverse: false })
+      const range = { begin: prefix, end: Ranges.endOfRawPrefix(prefix) }
+      const [first] = yield* driver.getRange(range.begin, range.end, { limit: 1, reverse: false })
       if (first === undefined) {
         return {
           value: undefined,
-          mutations: [{ op: "set" as const, key: prefix, value: Tuple.pack([FORMAT]) }],
-          reads: [all]
+          mutations: [{ op: "set" as const, key: prefix, value: Tuple.pack([FORMAT_VERSION]) }],
+          reads: [range]
         }
       }
-      const found = formatIn(first, prefix)
-      if (found !== FORMAT) return yield* formatMismatch(`The tenant ${JSON.stringify(path)}`, found)
+      const found = decodeFormat(first, prefix)
+      if (found !== FORMAT_VERSION) return yield* formatMismatch(`The tenant ${JSON.stringify(path)}`, found)
       return { value: undefined, mutations: [], reads: [] }
     })
   )

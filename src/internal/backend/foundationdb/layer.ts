@@ -9,36 +9,36 @@ import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
 import { Backend } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import { Signals } from "../shared/localNotifier.ts"
+import { LocalNotifier } from "../shared/localNotifier.ts"
 import * as Directory from "./directory.ts"
-import { type FdbPackage, load } from "./fdbModule.ts"
-import { connect, type Settings } from "./session.ts"
+import { type FdbModule, load } from "./fdbModule.ts"
+import { connect, type FoundationDbSettings } from "./session.ts"
 import { begin } from "./transaction.ts"
 
 /** The wake-ups of this process by the names of clusters (2). */
-const clusters = new Map<string, { readonly signals: Signals; layers: number }>()
+const localNotifiers = new Map<string, { readonly signals: LocalNotifier; layers: number }>()
 
-const signalsOf = (cluster: string): Effect.Effect<Signals, never, Scope.Scope> =>
+const acquireLocalNotifier = (cluster: string): Effect.Effect<LocalNotifier, never, Scope.Scope> =>
   Effect.map(
     Effect.acquireRelease(
       Effect.sync(() => {
-        const shared = clusters.get(cluster) ?? { signals: new Signals(), layers: 0 }
-        shared.layers++
-        clusters.set(cluster, shared)
-        return shared
+        const entry = localNotifiers.get(cluster) ?? { signals: new LocalNotifier(), layers: 0 }
+        entry.layers++
+        localNotifiers.set(cluster, entry)
+        return entry
       }),
-      (shared) => Effect.sync(() => --shared.layers === 0 && clusters.delete(cluster))
+      (entry) => Effect.sync(() => --entry.layers === 0 && localNotifiers.delete(cluster))
     ),
-    (shared) => shared.signals
+    (entry) => entry.signals
   )
 
 /** Loads the package, connects, and gives the backend until the scope ends. */
 export const make = (
-  settings: Settings,
-  from: () => Promise<FdbPackage>
+  settings: FoundationDbSettings,
+  importModule: () => Promise<FdbModule>
 ): Effect.Effect<Backend["Service"], BackendError, Scope.Scope> =>
   Effect.gen(function*() {
-    const fdb = yield* load(from)
+    const fdb = yield* load(importModule)
     const { cluster, session } = yield* Effect.acquireRelease(
       connect(fdb, settings),
       (connected) => connected.session.close,
@@ -50,6 +50,6 @@ export const make = (
       commitCanBeUnknown: true,
       begin: begin(session),
       directory: Directory.make(session),
-      notifier: yield* signalsOf(cluster)
+      notifier: yield* acquireLocalNotifier(cluster)
     })
   })

@@ -11,27 +11,27 @@
  */
 
 /** As long as the client's own cache of versions would keep one (3). */
-export const LENT_MILLIS = 100
+export const READ_VERSION_TTL_MILLIS = 100
 
 const VERSION_BYTES = 8
 
-export class Recent {
+export class ReadVersionCache {
   #version: Uint8Array = Buffer.alloc(VERSION_BYTES)
-  #givenMillis = -Infinity
+  #refreshedAtMillis = -Infinity
 
   /** The version, while it may be lent (3). */
   get version(): Uint8Array | undefined {
-    return performance.now() - this.#givenMillis <= LENT_MILLIS ? this.#version : undefined
+    return performance.now() - this.#refreshedAtMillis <= READ_VERSION_TTL_MILLIS ? this.#version : undefined
   }
 
   /** A commit has succeeded, with a snapshot that was lent to it or one of the cluster's. */
-  committed(stamp: Uint8Array, wasLent: boolean): void {
-    const version = stamp.subarray(0, VERSION_BYTES)
+  recordCommit(versionstamp: Uint8Array, usedCachedVersion: boolean): void {
+    const version = versionstamp.subarray(0, VERSION_BYTES)
     if (Buffer.compare(version, this.#version) > 0) this.#version = Buffer.from(version)
-    if (!wasLent) this.#givenMillis = performance.now()
+    if (!usedCachedVersion) this.#refreshedAtMillis = performance.now()
   }
 
-  failed(): void {
-    this.#givenMillis = -Infinity
+  invalidate(): void {
+    this.#refreshedAtMillis = -Infinity
   }
 }

@@ -12,15 +12,15 @@
  */
 import * as Effect from "effect/Effect"
 import { BackendError, Closed } from "../../../BackendError.ts"
-import { type Doing, toBackendError, toConnectError } from "./errors.ts"
-import type { FdbDatabase, FdbPackage, FdbTransaction, FdbWatch } from "./fdbModule.ts"
-import { Recent } from "./readVersionCache.ts"
+import { type FdbOperationKind, toBackendError, toConnectError } from "./errors.ts"
+import type { FdbDatabase, FdbModule, FdbTransaction, FdbWatch } from "./fdbModule.ts"
+import { ReadVersionCache } from "./readVersionCache.ts"
 
 /** How a layer connects. */
-export interface Settings {
+export interface FoundationDbSettings {
   readonly clusterFile: string | undefined
-  readonly connectLimitMillis: number
-  readonly transactionLimitMillis: number
+  readonly connectTimeoutMillis: number
+  readonly transactionTimeoutMillis: number
   readonly maxWatches: number
 }
 
@@ -37,26 +37,26 @@ const CONNECTION_STRING = Buffer.from("\xff\xff/connection_string", "latin1")
  * So many operations can be under way while the client's network thread is stopped: the package has room for 16 calls
  * back, a commit has two, and some are left for one that has just failed; with no room left the thread would wait for ever.
  */
-const STOPPABLE_OPERATIONS = 7
+const MAX_OPERATIONS_FOR_SAFE_STOP = 7
 
 /** The operations of the process that have not settled, armed watches and connects among them. */
-let underWay = 0
+let processInFlight = 0
 
 export const closedError = (): BackendError =>
   new BackendError({ reason: new Closed({ message: "the store's scope is closed" }) })
 
 export class FoundationDbSession {
-  readonly fdb: FdbPackage
-  readonly recent = new Recent()
+  readonly fdb: FdbModule
+  readonly readVersionCache = new ReadVersionCache()
   readonly #database: FdbDatabase
-  readonly #settings: Settings
-  readonly #reading = new Set<FdbTransaction>()
+  readonly #settings: FoundationDbSettings
+  readonly #cancellable = new Set<FdbTransaction>()
   readonly #watches = new Map<FdbWatch, () => void>()
-  #pending = 0
-  #idle: (() => void) | undefined
+  #inFlight = 0
+  #onIdle: (() => void) | undefined
   #closed = false
 
-  constructor(fdb: FdbPackage, database: FdbDatabase, settings: Settings) {
+  constructor(fdb: FdbModule, database: FdbDatabase, settings: FoundationDbSettings) {
     this.fdb = fdb
     this.#database = database
     this.#settings = settings
@@ -68,7 +68,7 @@ export class FoundationDbSession {
       if (this.#closed) return Effect.fail(closedError())
       try {
         const transaction = this.#database.rawCreateTransaction()
-        this.#reading.add(transaction)
+        this.#cancellable.add(transaction)
         return Effect.succeed(transaction)
       } catch (cause) {
         return Effect.fail(toBackendError(cause, "read"))
@@ -78,22 +78,22 @@ export class FoundationDbSession {
 
   /** Ends a transaction: what it has not committed is cancelled, its watches too. */
   end(transaction: FdbTransaction, committed: boolean): void {
-    if (this.#reading.delete(transaction) && !committed) transaction.rawCancel()
+    if (this.#cancellable.delete(transaction) && !committed) transaction.rawCancel()
   }
 
   /** From now on the transaction is not cancelled when the layer ends (2). */
-  committing(transaction: FdbTransaction): void {
-    this.#reading.delete(transaction)
+  markCommitting(transaction: FdbTransaction): void {
+    this.#cancellable.delete(transaction)
   }
 
   /** Awaits an operation of the client (1). */
-  run<A>(operation: () => Promise<A>, doing: Doing, elapsedMillis: () => number): Effect.Effect<A, BackendError> {
+  run<A>(operation: () => Promise<A>, kind: FdbOperationKind, elapsedMillis: () => number): Effect.Effect<A, BackendError> {
     return Effect.callback((resume) => {
       // the wait for a cluster that does not answer is not the age of the transaction
       const ageMillis = elapsedMillis()
       const failed = (cause: unknown) =>
         resume(Effect.fail(
-          this.#closed && doing === "read" ? closedError() : toBackendError(cause, doing, ageMillis)
+          this.#closed && kind === "read" ? closedError() : toBackendError(cause, kind, ageMillis)
         ))
       let promise: Promise<A>
       try {
@@ -101,14 +101,14 @@ export class FoundationDbSession {
       } catch (cause) {
         return failed(cause)
       }
-      this.#begun()
+      this.#operationStarted()
       promise.then(
         (value) => {
-          this.#settled()
+          this.#operationSettled()
           resume(Effect.succeed(value))
         },
         (cause) => {
-          this.#settled()
+          this.#operationSettled()
           failed(cause)
         }
       )
@@ -116,11 +116,11 @@ export class FoundationDbSession {
   }
 
   /** Follows a watch until it settles; `fail` is told when it is no longer watched. Ends it when `cancel` is called. */
-  follow(watch: FdbWatch, fire: () => void, fail: (error: BackendError) => void): { readonly cancel: () => void } {
-    this.#begun()
-    const settle = (tell: () => void) => {
-      this.#settled()
-      if (this.#watches.delete(watch)) tell()
+  trackWatch(watch: FdbWatch, fire: () => void, fail: (error: BackendError) => void): { readonly cancel: () => void } {
+    this.#operationStarted()
+    const settle = (callback: () => void) => {
+      this.#operationSettled()
+      if (this.#watches.delete(watch)) callback()
     }
     this.#watches.set(watch, () => fail(closedError()))
     watch.promise.then(
@@ -138,56 +138,56 @@ export class FoundationDbSession {
   get close(): Effect.Effect<void> {
     return Effect.suspend(() => {
       this.#closed = true
-      for (const transaction of this.#reading) transaction.rawCancel()
-      this.#reading.clear()
+      for (const transaction of this.#cancellable) transaction.rawCancel()
+      this.#cancellable.clear()
       const watches = [...this.#watches]
       this.#watches.clear()
       for (const [watch, fail] of watches) {
         watch.cancel()
         fail()
       }
-      return this.#quiet
+      return this.#closeWhenIdle
     })
   }
 
   /** Closes the connection when nothing calls back any more (1), or when the client does not keep its time limits. */
-  get #quiet(): Effect.Effect<void> {
+  get #closeWhenIdle(): Effect.Effect<void> {
     return Effect.callback<void>((resume) => {
-      const limit = this.#settings.transactionLimitMillis + CLIENT_GRACE_MILLIS
-      const timer = setTimeout(() => done(), limit)
+      const timeoutMillis = this.#settings.transactionTimeoutMillis + CLIENT_GRACE_MILLIS
+      const timer = setTimeout(() => done(), timeoutMillis)
       const done = () => {
         clearTimeout(timer)
-        this.#idle = undefined
+        this.#onIdle = undefined
         this.#database.close()
         resume(Effect.void)
       }
-      this.#idle = done
-      if (this.#pending === 0) done()
+      this.#onIdle = done
+      if (this.#inFlight === 0) done()
     })
   }
 
-  #begun(): void {
-    this.#pending++
-    underWay++
+  #operationStarted(): void {
+    this.#inFlight++
+    processInFlight++
   }
 
-  #settled(): void {
-    underWay--
-    if (--this.#pending === 0) this.#idle?.()
+  #operationSettled(): void {
+    processInFlight--
+    if (--this.#inFlight === 0) this.#onIdle?.()
   }
 }
 
 /** What the client reports when its time limit is over, for a client that does not report it. */
-const SILENT = Object.assign(new Error("the client is silent"), { code: 1031 })
+const CLIENT_TIMEOUT_ERROR = Object.assign(new Error("the client is silent"), { code: 1031 })
 
 /** A connection, and what its cluster is called. */
-export interface Connected {
+export interface ClusterConnection {
   readonly session: FoundationDbSession
   readonly cluster: string
 }
 
 /** What a cluster is called, the same through every file that leads to it. */
-const nameOf = (connectionString: Uint8Array | undefined, clusterFile: string): string =>
+const clusterName = (connectionString: Uint8Array | undefined, clusterFile: string): string =>
   connectionString === undefined ? clusterFile : Buffer.from(connectionString).toString("latin1").split("@")[0]!
 
 /**
@@ -196,18 +196,18 @@ const nameOf = (connectionString: Uint8Array | undefined, clusterFile: string): 
  * loop, which does not run any more, and the process would never end: then the thread is left alone, and the process may
  * end by a signal.
  */
-const open = (fdb: FdbPackage, settings: Settings): FdbDatabase => {
-  const before = process.listeners("exit")
+const open = (fdb: FdbModule, settings: FoundationDbSettings): FdbDatabase => {
+  const previousListeners = process.listeners("exit")
   const database = fdb.open(settings.clusterFile, {
     max_watches: settings.maxWatches,
-    transaction_timeout: settings.transactionLimitMillis,
+    transaction_timeout: settings.transactionTimeoutMillis,
     transaction_retry_limit: CLIENT_RETRY_LIMIT
   })
   for (const stop of process.listeners("exit")) {
-    if (before.includes(stop)) continue
+    if (previousListeners.includes(stop)) continue
     process.off("exit", stop)
     process.on("exit", (code) => {
-      if (underWay <= STOPPABLE_OPERATIONS) stop(code)
+      if (processInFlight <= MAX_OPERATIONS_FOR_SAFE_STOP) stop(code)
     })
   }
   return database
@@ -218,35 +218,35 @@ const open = (fdb: FdbPackage, settings: Settings): FdbDatabase => {
  * with `Unavailable` when nothing answers within the time limit.
  */
 export const connect = (
-  fdb: FdbPackage,
-  settings: Settings
-): Effect.Effect<Connected, BackendError> => {
-  const limit = settings.connectLimitMillis
+  fdb: FdbModule,
+  settings: FoundationDbSettings
+): Effect.Effect<ClusterConnection, BackendError> => {
+  const timeoutMillis = settings.connectTimeoutMillis
   const clusterFile = settings.clusterFile ?? "the cluster file of FDB_CLUSTER_FILE or the system's default one"
   return Effect.suspend(() => {
     let database: FdbDatabase | undefined
     let transaction: FdbTransaction
     try {
       database = open(fdb, settings)
-      transaction = database.rawCreateTransaction({ timeout: limit })
+      transaction = database.rawCreateTransaction({ timeout: timeoutMillis })
     } catch (cause) {
       database?.close()
-      return Effect.fail(toConnectError(cause, clusterFile, limit))
+      return Effect.fail(toConnectError(cause, clusterFile, timeoutMillis))
     }
     const session = new FoundationDbSession(fdb, database, settings)
-    const answer = Effect.callback<Connected, BackendError>((resume) => {
-      const failed = (cause: unknown) => resume(Effect.fail(toConnectError(cause, clusterFile, limit)))
-      const timer = setTimeout(() => failed(SILENT), limit + CLIENT_GRACE_MILLIS)
-      underWay++
-      const answered = transaction.getReadVersion().then(() => transaction.snapshot().get(CONNECTION_STRING))
-      const settled = answered.finally(() => {
-        underWay--
+    const awaitCluster = Effect.callback<ClusterConnection, BackendError>((resume) => {
+      const failed = (cause: unknown) => resume(Effect.fail(toConnectError(cause, clusterFile, timeoutMillis)))
+      const timer = setTimeout(() => failed(CLIENT_TIMEOUT_ERROR), timeoutMillis + CLIENT_GRACE_MILLIS)
+      processInFlight++
+      const response = transaction.getReadVersion().then(() => transaction.snapshot().get(CONNECTION_STRING))
+      const settled = response.finally(() => {
+        processInFlight--
         clearTimeout(timer)
       })
-      settled.then((found) => resume(Effect.succeed({ session, cluster: nameOf(found, clusterFile) })), failed)
+      settled.then((connectionString) => resume(Effect.succeed({ session, cluster: clusterName(connectionString, clusterFile) })), failed)
       return Effect.sync(() => clearTimeout(timer))
     })
-    return Effect.onError(answer, () => {
+    return Effect.onError(awaitCluster, () => {
       transaction.rawCancel()
       return session.close
     })

@@ -29,18 +29,18 @@ import type {
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { sameValue } from "../embedded/pendingCommit.ts"
-import { badGuess, type Guess, guessAt, isGuessedEmpty } from "../shared/speculation.ts"
+import { speculationConflictError, type SpeculativeRead, findSpeculativeRead, isAssumedEmpty } from "../shared/speculation.ts"
 import { toBackendError } from "./errors.ts"
-import type { FdbPackage, FdbRows, FdbTransaction } from "./fdbModule.ts"
+import type { FdbModule, FdbRows, FdbTransaction } from "./fdbModule.ts"
 import type { FoundationDbSession } from "./session.ts"
 
 /** The longest row limit that the client takes; more rows than that do not fit a transaction's time. */
-const ROW_LIMIT = 2 ** 31 - 1
+const MAX_ROW_LIMIT = 2 ** 31 - 1
 
-const STAMP_BYTES = 10
+const VERSIONSTAMP_BYTES = 10
 
 /** Plain bytes: the package gives buffers. */
-const plain = (bytes: Uint8Array): Uint8Array => new Uint8Array(bytes.buffer, bytes.byteOffset, bytes.byteLength)
+const toUint8Array = (bytes: Uint8Array): Uint8Array => new Uint8Array(bytes.buffer, bytes.byteOffset, bytes.byteLength)
 
 const toVersion = (bytes: Uint8Array): bigint => new DataView(bytes.buffer, bytes.byteOffset).getBigUint64(0)
 
@@ -52,7 +52,7 @@ const withPosition = (bytes: Uint8Array, position: number): Uint8Array => {
   return out
 }
 
-const apply = (fdb: FdbPackage, transaction: FdbTransaction, mutation: Mutation): void => {
+const applyMutation = (fdb: FdbModule, transaction: FdbTransaction, mutation: Mutation): void => {
   const { Add, SetVersionstampedKey, SetVersionstampedValue } = fdb.MutationType
   switch (mutation.op) {
     case "set":
@@ -75,25 +75,25 @@ const apply = (fdb: FdbPackage, transaction: FdbTransaction, mutation: Mutation)
 }
 
 /** Like `Promise.all`, when all have settled: the session counts them as one operation. */
-const allOf = (promises: ReadonlyArray<Promise<unknown>>) =>
+const allAfterSettled = (promises: ReadonlyArray<Promise<unknown>>) =>
   Promise.allSettled(promises).then(() => Promise.all(promises))
 
 /** A watch between its request and the end of its commit (4). */
-interface Arming {
-  readonly succeeded: () => void
-  readonly dropped: () => void
+interface PendingWatch {
+  readonly activate: () => void
+  readonly drop: () => void
 }
 
-const arm = (session: FoundationDbSession, transaction: FdbTransaction, request: WatchRequest): Arming => {
+const arm = (session: FoundationDbSession, transaction: FdbTransaction, request: WatchRequest): PendingWatch => {
   let phase: "committing" | "armed" | "over" = "committing"
-  let settled: (() => void) | undefined
-  const settle = (tell: () => void) => {
+  let deferredCallback: (() => void) | undefined
+  const settle = (callback: () => void) => {
     if (phase === "armed") {
       phase = "over"
-      tell()
-    } else if (phase === "committing") settled = tell
+      callback()
+    } else if (phase === "committing") deferredCallback = callback
   }
-  const { cancel } = session.follow(
+  const { cancel } = session.trackWatch(
     transaction.watch(request.key, { throwAllErrors: true }),
     () => settle(request.fire),
     (error) => settle(() => request.fail(error))
@@ -103,12 +103,12 @@ const arm = (session: FoundationDbSession, transaction: FdbTransaction, request:
     cancel()
   }
   return {
-    succeeded: () => {
+    activate: () => {
       if (phase !== "committing") return
-      phase = settled === undefined ? "armed" : "over"
-      settled?.()
+      phase = deferredCallback === undefined ? "armed" : "over"
+      deferredCallback?.()
     },
-    dropped: () => {
+    drop: () => {
       phase = "over"
       cancel()
     }
@@ -121,9 +121,9 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   readonly #snapshot: FdbTransaction
   #startedMillis: number | undefined
   #committed = false
-  #guesses: Map<string, Guess> | undefined
+  #speculativeReads: Map<string, SpeculativeRead> | undefined
   /** The read of the guesses, once it is asked for. */
-  #checked: Promise<unknown> | undefined
+  #validation: Promise<unknown> | undefined
   readonly #elapsedMillis = () => this.#startedMillis === undefined ? 0 : performance.now() - this.#startedMillis
 
   constructor(session: FoundationDbSession, transaction: FdbTransaction) {
@@ -137,10 +137,10 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   }
 
   assume(range: KeyRange, value: Uint8Array | undefined): boolean {
-    if (this.#startedMillis !== undefined || this.#session.recent.version === undefined) return false
-    if (guessAt(this.#guesses, range.begin) !== undefined) return false
-    this.#guesses ??= new Map()
-    this.#guesses.set(Bytes.toText(range.begin), { range, value })
+    if (this.#startedMillis !== undefined || this.#session.readVersionCache.version === undefined) return false
+    if (findSpeculativeRead(this.#speculativeReads, range.begin) !== undefined) return false
+    this.#speculativeReads ??= new Map()
+    this.#speculativeReads.set(Bytes.toText(range.begin), { range, value })
     return true
   }
 
@@ -149,11 +149,11 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   }
 
   get(key: Uint8Array): Effect.Effect<Uint8Array | undefined, BackendError> {
-    const guess = guessAt(this.#guesses, key)
-    if (guess !== undefined) return Effect.succeed(guess.value)
+    const speculativeRead = findSpeculativeRead(this.#speculativeReads, key)
+    if (speculativeRead !== undefined) return Effect.succeed(speculativeRead.value)
     return Effect.map(
       this.#read(() => this.#snapshot.get(key)),
-      (value) => value === undefined ? undefined : plain(value)
+      (value) => value === undefined ? undefined : toUint8Array(value)
     )
   }
 
@@ -162,16 +162,16 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
     end: Uint8Array,
     options: { readonly limit: number; readonly reverse: boolean }
   ): Effect.Effect<ReadonlyArray<KeyValue>, BackendError> {
-    if (isGuessedEmpty(this.#guesses, { begin, end })) return Effect.succeed([])
-    return this.#rows(begin, end, options.limit, options.reverse, 1, [])
+    if (isAssumedEmpty(this.#speculativeReads, { begin, end })) return Effect.succeed([])
+    return this.#readRange(begin, end, options.limit, options.reverse, 1, [])
   }
 
   commit(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
     return Effect.suspend(() => {
-      const writes = request.mutations.length > 0
-      const isLent = writes && request.watches.length === 0 && this.#borrow()
-      const commit = () => writes ? this.#commitWrite(request, isLent) : this.#commitRead(request)
-      return this.#guesses === undefined ? commit() : Effect.flatMap(this.#read(() => Promise.resolve()), commit)
+      const hasWrites = request.mutations.length > 0
+      const usesCachedVersion = hasWrites && request.watches.length === 0 && this.#tryUseCachedVersion()
+      const commit = () => hasWrites ? this.#commitWrite(request, usesCachedVersion) : this.#commitReadOnly(request)
+      return this.#speculativeReads === undefined ? commit() : Effect.flatMap(this.#read(() => Promise.resolve()), commit)
     })
   }
 
@@ -182,116 +182,116 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   #read<A>(operation: () => Promise<A>): Effect.Effect<A, BackendError> {
     return Effect.suspend(() => {
       this.#startedMillis ??= performance.now()
-      const guesses = this.#guesses
-      if (guesses === undefined) return this.#session.run(operation, "read", this.#elapsedMillis)
-      const checked = () => {
-        this.#checked ??= allOf(Array.from(guesses.values(), (guess) => this.#check(guess)))
-        return allOf([this.#checked, Promise.resolve().then(operation)]).then(([, value]) => value as A)
+      const speculativeReads = this.#speculativeReads
+      if (speculativeReads === undefined) return this.#session.run(operation, "read", this.#elapsedMillis)
+      const validateAndRead = () => {
+        this.#validation ??= allAfterSettled(Array.from(speculativeReads.values(), (speculativeRead) => this.#validate(speculativeRead)))
+        return allAfterSettled([this.#validation, Promise.resolve().then(operation)]).then(([, value]) => value as A)
       }
-      return this.#session.run(checked, "read", this.#elapsedMillis)
+      return this.#session.run(validateAndRead, "read", this.#elapsedMillis)
     })
   }
 
   // @effect-diagnostics-next-line asyncFunction:off
-  async #check({ range: { begin, end }, value }: Guess): Promise<void> {
-    const isRight = value === undefined
-      ? await this.#part(begin, end, 1, false, 1).then(({ more, results }) => results.length === 0 && !more)
+  async #validate({ range: { begin, end }, value }: SpeculativeRead): Promise<void> {
+    const isValid = value === undefined
+      ? await this.#readRangeBatch(begin, end, 1, false, 1).then(({ more, results }) => results.length === 0 && !more)
       : sameValue(await this.#snapshot.get(begin), value)
-    if (!isRight) throw badGuess()
+    if (!isValid) throw speculationConflictError()
   }
 
   /** Takes the layer's newest version for its snapshot, if it may (7). */
-  #borrow(): boolean {
-    const version = this.#startedMillis === undefined ? this.#session.recent.version : undefined
+  #tryUseCachedVersion(): boolean {
+    const version = this.#startedMillis === undefined ? this.#session.readVersionCache.version : undefined
     if (version !== undefined) this.#transaction.setReadVersion(version)
     return version !== undefined
   }
 
-  #part(begin: Uint8Array, end: Uint8Array, limit: number, reverse: boolean, part: number): Promise<FdbRows> {
+  #readRangeBatch(begin: Uint8Array, end: Uint8Array, limit: number, reverse: boolean, iteration: number): Promise<FdbRows> {
     const { StreamingMode, keySelector } = this.#session.fdb
     return this.#snapshot.getRangeNative(
       keySelector.firstGreaterOrEqual(begin),
       keySelector.firstGreaterOrEqual(end),
       // none for the client is 0
-      limit > ROW_LIMIT ? 0 : limit,
+      limit > MAX_ROW_LIMIT ? 0 : limit,
       0,
       StreamingMode.WantAll,
-      part,
+      iteration,
       reverse
     )
   }
 
   /** The rows of a range come in parts. */
-  #rows(
+  #readRange(
     begin: Uint8Array,
     end: Uint8Array,
     limit: number,
     reverse: boolean,
-    part: number,
-    before: Array<KeyValue>
+    iteration: number,
+    rows: Array<KeyValue>
   ): Effect.Effect<ReadonlyArray<KeyValue>, BackendError> {
-    const read = this.#read(() => this.#part(begin, end, limit, reverse, part))
+    const read = this.#read(() => this.#readRangeBatch(begin, end, limit, reverse, iteration))
     return Effect.flatMap(read, ({ more, results }) => {
-      for (const [key, value] of results) before.push({ key: plain(key), value: plain(value) })
-      const left = limit - results.length
+      for (const [key, value] of results) rows.push({ key: toUint8Array(key), value: toUint8Array(value) })
+      const remaining = limit - results.length
       const last = results.at(-1)?.[0]
-      if (!more || left <= 0 || last === undefined) return Effect.succeed(before)
+      if (!more || remaining <= 0 || last === undefined) return Effect.succeed(rows)
       return reverse
-        ? this.#rows(begin, last, left, reverse, part + 1, before)
-        : this.#rows(Bytes.next(last), end, left, reverse, part + 1, before)
+        ? this.#readRange(begin, last, remaining, reverse, iteration + 1, rows)
+        : this.#readRange(Bytes.next(last), end, remaining, reverse, iteration + 1, rows)
     })
   }
 
   /** See (5). The cluster gives such a commit no versionstamp. */
-  #commitRead(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
-    const none = new Uint8Array(STAMP_BYTES)
-    if (request.watches.length === 0) return Effect.succeed(none)
+  #commitReadOnly(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
+    const emptyVersionstamp = new Uint8Array(VERSIONSTAMP_BYTES)
+    if (request.watches.length === 0) return Effect.succeed(emptyVersionstamp)
     const commit = this.#session.run(() => this.#transaction.rawCommit(), "read", this.#elapsedMillis)
-    return this.#armed(request, () => Effect.as(commit, none))
+    return this.#commitWithWatches(request, () => Effect.as(commit, emptyVersionstamp))
   }
 
-  #commitWrite(request: CommitRequest, isLent: boolean): Effect.Effect<Uint8Array, BackendError> {
+  #commitWrite(request: CommitRequest, usesCachedVersion: boolean): Effect.Effect<Uint8Array, BackendError> {
     const transaction = this.#transaction
-    const { recent } = this.#session
-    const guessed = isLent ? Array.from(this.#guesses?.values() ?? [], ({ range }) => range) : []
+    const { readVersionCache } = this.#session
+    const speculatedRanges = usesCachedVersion ? Array.from(this.#speculativeReads?.values() ?? [], ({ range }) => range) : []
     try {
-      for (const { begin, end } of [...request.readConflicts, ...guessed]) transaction.addReadConflictRange(begin, end)
-      for (const mutation of request.mutations) apply(this.#session.fdb, transaction, mutation)
+      for (const { begin, end } of [...request.readConflicts, ...speculatedRanges]) transaction.addReadConflictRange(begin, end)
+      for (const mutation of request.mutations) applyMutation(this.#session.fdb, transaction, mutation)
     } catch (cause) {
       return Effect.fail(toBackendError(cause, "read", this.#elapsedMillis()))
     }
-    return this.#armed(request, () => {
-      this.#session.committing(transaction)
+    return this.#commitWithWatches(request, () => {
+      this.#session.markCommitting(transaction)
       const commit = () => {
         const stamp = transaction.getVersionstamp()
         // of a commit that fails it says only that there is none, and it may say so first
         return transaction.rawCommit().then(() => stamp.promise)
       }
       return Effect.onExitPrimitive(
-        Effect.map(this.#session.run(commit, "commit", this.#elapsedMillis), plain),
-        (exit) => void (Exit.isSuccess(exit) ? recent.committed(exit.value, isLent) : recent.failed())
+        Effect.map(this.#session.run(commit, "commit", this.#elapsedMillis), toUint8Array),
+        (exit) => void (Exit.isSuccess(exit) ? readVersionCache.recordCommit(exit.value, usesCachedVersion) : readVersionCache.invalidate())
       )
     })
   }
 
   /** Arms the watches of a commit (4). */
-  #armed(
+  #commitWithWatches(
     request: CommitRequest,
     commit: () => Effect.Effect<Uint8Array, BackendError>
   ): Effect.Effect<Uint8Array, BackendError> {
-    const watches: Array<Arming> = []
+    const watches: Array<PendingWatch> = []
     try {
       for (const watch of request.watches) watches.push(arm(this.#session, this.#transaction, watch))
     } catch (cause) {
-      for (const watch of watches) watch.dropped()
+      for (const watch of watches) watch.drop()
       return Effect.fail(toBackendError(cause, "read", this.#elapsedMillis()))
     }
     return Effect.onExit(commit(), (exit) =>
       Effect.sync(() => {
         this.#committed = Exit.isSuccess(exit)
         for (const watch of watches) {
-          if (this.#committed) watch.succeeded()
-          else watch.dropped()
+          if (this.#committed) watch.activate()
+          else watch.drop()
         }
       }))
   }

@@ -10,186 +10,186 @@
 import type { KeyRange } from "../../../Backend.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { addBytes } from "../../encoding/counters.ts"
-import type { Guess } from "../shared/speculation.ts"
+import type { SpeculativeRead } from "../shared/speculation.ts"
 import * as Literals from "./literals.ts"
-import { KEY_BYTES, type Lane } from "./partitions.ts"
-import { type Effects, rangeOf } from "./writeSet.ts"
+import { MAX_INDEXED_KEY_BYTES, type Partition } from "./partitions.ts"
+import { type ReadWriteSet, versionstampedKeyRange } from "./writeSet.ts"
 
 /** What a step needs to know of a request. */
-export interface Asked {
-  readonly effects: Effects
+export interface CommitInput {
+  readonly rwSet: ReadWriteSet
   /** The version of its snapshot, or `undefined` when it relies on nothing. */
   readonly readVersion: bigint | undefined
   /** What it has guessed, and no read has checked. */
-  readonly guesses?: ReadonlyArray<Guess> | undefined
+  readonly speculativeReads?: ReadonlyArray<SpeculativeRead> | undefined
 }
 
-interface TextRange {
+interface WrittenRange {
   readonly begin: string
   readonly end: string
-  readonly step: number
+  readonly subBatch: number
 }
 
-const textRange = ({ begin, end }: KeyRange, step: number): TextRange => ({
+const toWrittenRange = ({ begin, end }: KeyRange, subBatch: number): WrittenRange => ({
   begin: Bytes.toText(begin),
   end: Bytes.toText(end),
-  step
+  subBatch
 })
 
 /** What the requests so far write, and in which step at the latest. */
-class Written {
+class WriteTracker {
   readonly #sets = new Map<string, number>()
   readonly #adds = new Map<string, number>()
-  readonly #ranges: Array<TextRange> = []
+  readonly #ranges: Array<WrittenRange> = []
 
   /** The first step that a request may be in. */
-  after({ clears, points, readKeys, readRanges, stamped }: Effects): number {
-    let step = 0
-    const behind = (other: number | undefined) => {
-      if (other !== undefined && other >= step) step = other + 1
+  earliestSubBatch({ clears, points, readKeys, readRanges, versionstamped }: ReadWriteSet): number {
+    let subBatch = 0
+    const orderAfter = (other: number | undefined) => {
+      if (other !== undefined && other >= subBatch) subBatch = other + 1
     }
-    const key = (text: string, isAdd: boolean) => {
-      behind(this.#sets.get(text))
-      if (!isAdd) behind(this.#adds.get(text))
-      for (const range of this.#ranges) if (range.begin <= text && text < range.end) behind(range.step)
+    const visitKey = (keyString: string, isAdd: boolean) => {
+      orderAfter(this.#sets.get(keyString))
+      if (!isAdd) orderAfter(this.#adds.get(keyString))
+      for (const range of this.#ranges) if (range.begin <= keyString && keyString < range.end) orderAfter(range.subBatch)
     }
-    const range = (asked: KeyRange) => {
-      const { begin, end } = textRange(asked, 0)
-      for (const written of this.#ranges) if (written.begin < end && begin < written.end) behind(written.step)
-      for (const [text, at] of this.#sets) if (begin <= text && text < end) behind(at)
-      for (const [text, at] of this.#adds) if (begin <= text && text < end) behind(at)
+    const range = (keyRange: KeyRange) => {
+      const { begin, end } = toWrittenRange(keyRange, 0)
+      for (const writtenRange of this.#ranges) if (writtenRange.begin < end && begin < writtenRange.end) orderAfter(writtenRange.subBatch)
+      for (const [keyString, index] of this.#sets) if (begin <= keyString && keyString < end) orderAfter(index)
+      for (const [keyString, index] of this.#adds) if (begin <= keyString && keyString < end) orderAfter(index)
     }
-    for (const text of readKeys) key(text, false)
-    for (const [text, point] of points) key(text, point.op === "add")
-    for (const one of stamped) if (one.op === "versionstampedValue") key(Bytes.toText(one.key), false)
-    for (const asked of readRanges) range(asked)
-    for (const asked of clears) range(asked)
-    return step
+    for (const keyString of readKeys) visitKey(keyString, false)
+    for (const [keyString, point] of points) visitKey(keyString, point.op === "add")
+    for (const mutation of versionstamped) if (mutation.op === "versionstampedValue") visitKey(Bytes.toText(mutation.key), false)
+    for (const keyRange of readRanges) range(keyRange)
+    for (const keyRange of clears) range(keyRange)
+    return subBatch
   }
 
-  add({ clears, points, stamped }: Effects, step: number): void {
-    for (const [text, point] of points) {
-      if (point.op === "add") this.#adds.set(text, Math.max(step, this.#adds.get(text) ?? 0))
-      else this.#sets.set(text, step)
+  add({ clears, points, versionstamped }: ReadWriteSet, subBatch: number): void {
+    for (const [keyString, point] of points) {
+      if (point.op === "add") this.#adds.set(keyString, Math.max(subBatch, this.#adds.get(keyString) ?? 0))
+      else this.#sets.set(keyString, subBatch)
     }
-    for (const one of stamped) {
-      if (one.op === "versionstampedValue") this.#sets.set(Bytes.toText(one.key), step)
-      else this.#ranges.push(textRange(rangeOf(one), step))
+    for (const mutation of versionstamped) {
+      if (mutation.op === "versionstampedValue") this.#sets.set(Bytes.toText(mutation.key), subBatch)
+      else this.#ranges.push(toWrittenRange(versionstampedKeyRange(mutation), subBatch))
     }
-    for (const range of clears) this.#ranges.push(textRange(range, step))
+    for (const range of clears) this.#ranges.push(toWrittenRange(range, subBatch))
   }
 }
 
 /** The steps of requests, in order. */
-export const stepsOf = <A extends Asked>(requests: ReadonlyArray<A>): ReadonlyArray<ReadonlyArray<A>> => {
+export const splitIntoSubBatches = <A extends CommitInput>(requests: ReadonlyArray<A>): ReadonlyArray<ReadonlyArray<A>> => {
   if (requests.length === 1) return [requests]
-  const written = new Written()
-  const steps: Array<Array<A>> = []
+  const tracker = new WriteTracker()
+  const subBatches: Array<Array<A>> = []
   for (const request of requests) {
-    const step = Math.min(written.after(request.effects), steps.length)
-    if (step === steps.length) steps.push([request])
-    else steps[step]!.push(request)
-    written.add(request.effects, step)
+    const subBatch = Math.min(tracker.earliestSubBatch(request.rwSet), subBatches.length)
+    if (subBatch === subBatches.length) subBatches.push([request])
+    else subBatches[subBatch]!.push(request)
+    tracker.add(request.rwSet, subBatch)
   }
-  return steps
+  return subBatches
 }
 
 /** What all steps of a text have in common. */
-interface Place {
+interface CommitTarget {
   /** The schema's name as it stands in SQL. */
   readonly schema: string
-  readonly origin: bigint
-  readonly lanes: ReadonlyArray<Lane>
+  readonly writerId: bigint
+  readonly partitions: ReadonlyArray<Partition>
   /** The locks of the lanes, sorted: whoever takes several takes them in one order. */
-  readonly locks: ReadonlyArray<bigint>
+  readonly lockIds: ReadonlyArray<bigint>
 }
 
 /** Things of the requests of a step, and for each the number of its request. */
-const numbered = <A>(step: ReadonlyArray<Asked>, of: (asked: Asked) => Iterable<A>): readonly [string, Array<A>] => {
-  const numbers: Array<number> = []
-  const all: Array<A> = []
-  step.forEach((asked, at) => {
-    for (const one of of(asked)) {
-      numbers.push(at + 1)
-      all.push(one)
+const flattenByRequest = <A>(subBatch: ReadonlyArray<CommitInput>, select: (request: CommitInput) => Iterable<A>): readonly [string, Array<A>] => {
+  const requestNumbers: Array<number> = []
+  const items: Array<A> = []
+  subBatch.forEach((request, index) => {
+    for (const item of select(request)) {
+      requestNumbers.push(index + 1)
+      items.push(item)
     }
   })
-  return [Literals.ints(numbers), all]
+  return [Literals.ints(requestNumbers), items]
 }
 
-const keysOf = (all: ReadonlyArray<{ readonly key: Uint8Array }>) => Literals.byteas(all.map(({ key }) => key))
-const beginsOf = (all: ReadonlyArray<KeyRange>) => Literals.byteas(all.map(({ begin }) => begin))
-const endsOf = (all: ReadonlyArray<KeyRange>) => Literals.byteas(all.map(({ end }) => end))
+const keysLiteral = (items: ReadonlyArray<{ readonly key: Uint8Array }>) => Literals.byteas(items.map(({ key }) => key))
+const beginsLiteral = (items: ReadonlyArray<KeyRange>) => Literals.byteas(items.map(({ begin }) => begin))
+const endsLiteral = (items: ReadonlyArray<KeyRange>) => Literals.byteas(items.map(({ end }) => end))
 
 /** What the store's function takes of the requests of a step. */
-export const requestArguments = (step: ReadonlyArray<Asked>): ReadonlyArray<string> => {
+export const requestArguments = (subBatch: ReadonlyArray<CommitInput>): ReadonlyArray<string> => {
   const { bigints, byteas, ints } = Literals
-  const [readOf, reads] = numbered(step, ({ effects }) => effects.readKeys)
-  const [rangeNumbers, ranges] = numbered(step, ({ effects }) => effects.readRanges)
-  const [clearOf, clears] = numbered(step, ({ effects }) => effects.clears)
-  const [writeOf, writes] = numbered(
-    step,
-    ({ effects }) => [...effects.points.values()].filter((one) => one.op !== "add")
+  const [readRequests, reads] = flattenByRequest(subBatch, ({ rwSet }) => rwSet.readKeys)
+  const [rangeRequests, ranges] = flattenByRequest(subBatch, ({ rwSet }) => rwSet.readRanges)
+  const [clearRequests, clears] = flattenByRequest(subBatch, ({ rwSet }) => rwSet.clears)
+  const [writeRequests, writes] = flattenByRequest(
+    subBatch,
+    ({ rwSet }) => [...rwSet.points.values()].filter((mutation) => mutation.op !== "add")
   )
-  const [addOf, adds] = numbered(step, ({ effects }) => [...effects.points.values()].filter((one) => one.op === "add"))
-  const [stampOf, stamped] = numbered(step, ({ effects }) => effects.stamped)
+  const [addRequests, adds] = flattenByRequest(subBatch, ({ rwSet }) => [...rwSet.points.values()].filter((mutation) => mutation.op === "add"))
+  const [stampRequests, stamped] = flattenByRequest(subBatch, ({ rwSet }) => rwSet.versionstamped)
   return [
-    bigints(step.map(({ readVersion }) => readVersion)),
-    readOf,
+    bigints(subBatch.map(({ readVersion }) => readVersion)),
+    readRequests,
     byteas(reads.map(Bytes.fromText)),
-    rangeNumbers,
-    beginsOf(ranges),
-    endsOf(ranges),
-    clearOf,
-    beginsOf(clears),
-    endsOf(clears),
-    writeOf,
-    keysOf(writes),
-    byteas(writes.map((one) => one.op === "set" ? one.value : undefined)),
-    addOf,
-    keysOf(adds),
+    rangeRequests,
+    beginsLiteral(ranges),
+    endsLiteral(ranges),
+    clearRequests,
+    beginsLiteral(clears),
+    endsLiteral(clears),
+    writeRequests,
+    keysLiteral(writes),
+    byteas(writes.map((mutation) => mutation.op === "set" ? mutation.value : undefined)),
+    addRequests,
+    keysLiteral(adds),
     byteas(adds.map(({ operand }) => operand)),
-    stampOf,
-    keysOf(stamped),
+    stampRequests,
+    keysLiteral(stamped),
     byteas(stamped.map(({ value }) => value)),
     ints(stamped.map(({ op, position }) => op === "versionstampedKey" ? position : -1)),
     ints(stamped.map(({ op, position }) => op === "versionstampedValue" ? position : -1))
   ]
 }
 
-const guessArguments = (step: ReadonlyArray<Asked>): ReadonlyArray<string> => {
-  const [guessOf, all] = numbered(step, ({ guesses }) => guesses ?? [])
-  const ranges = all.map(({ range }) => range)
-  return [guessOf, beginsOf(ranges), endsOf(ranges), Literals.byteas(all.map(({ value }) => value))]
+const speculationArguments = (subBatch: ReadonlyArray<CommitInput>): ReadonlyArray<string> => {
+  const [speculativeRequests, items] = flattenByRequest(subBatch, ({ speculativeReads }) => speculativeReads ?? [])
+  const ranges = items.map(({ range }) => range)
+  return [speculativeRequests, beginsLiteral(ranges), endsLiteral(ranges), Literals.byteas(items.map(({ value }) => value))]
 }
 
 /** Whether a step is plain (3), and then the keys that it adds to, each with the sum of its operands. */
-const plainArguments = (step: ReadonlyArray<Asked>): ReadonlyArray<string> => {
-  const other = ["false", Literals.EMPTY, Literals.EMPTY]
+const fastPathArguments = (subBatch: ReadonlyArray<CommitInput>): ReadonlyArray<string> => {
+  const noFastPath = ["false", Literals.EMPTY, Literals.EMPTY]
   const sums = new Map<string, { readonly key: Uint8Array; readonly sum: Uint8Array }>()
-  for (const { effects } of step) {
-    if (effects.stamped.some(({ key }) => key.length > KEY_BYTES)) return other
-    for (const [text, point] of effects.points) {
-      if (text.length > KEY_BYTES) return other
+  for (const { rwSet } of subBatch) {
+    if (rwSet.versionstamped.some(({ key }) => key.length > MAX_INDEXED_KEY_BYTES)) return noFastPath
+    for (const [keyString, point] of rwSet.points) {
+      if (keyString.length > MAX_INDEXED_KEY_BYTES) return noFastPath
       if (point.op !== "add") continue
-      const before = sums.get(text)?.sum
-      if (before !== undefined && before.length !== point.operand.length) return other
-      sums.set(text, { key: point.key, sum: addBytes(before, point.operand) })
+      const previousSum = sums.get(keyString)?.sum
+      if (previousSum !== undefined && previousSum.length !== point.operand.length) return noFastPath
+      sums.set(keyString, { key: point.key, sum: addBytes(previousSum, point.operand) })
     }
   }
-  const all = [...sums.values()]
-  return ["true", keysOf(all), Literals.byteas(all.map(({ sum }) => sum))]
+  const items = [...sums.values()]
+  return ["true", keysLiteral(items), Literals.byteas(items.map(({ sum }) => sum))]
 }
 
 /** The statement that commits a step. An array that is not there costs the server less than an empty one. */
-export const stepText = (place: Place, step: ReadonlyArray<Asked>): string => {
+export const commitSql = (target: CommitTarget, subBatch: ReadonlyArray<CommitInput>): string => {
   const args = [
-    Literals.bigints(place.locks),
-    Literals.byteas(place.lanes.map(Bytes.fromText)),
-    `'${place.origin}'`,
-    ...requestArguments(step),
-    ...guessArguments(step),
-    ...plainArguments(step)
+    Literals.bigints(target.lockIds),
+    Literals.byteas(target.partitions.map(Bytes.fromText)),
+    `'${target.writerId}'`,
+    ...requestArguments(subBatch),
+    ...speculationArguments(subBatch),
+    ...fastPathArguments(subBatch)
   ]
-  return `SELECT ${place.schema}.commit(${args.map((one) => one === Literals.EMPTY ? "NULL" : one).join(",")})`
+  return `SELECT ${target.schema}.commit(${args.map((arg) => arg === Literals.EMPTY ? "NULL" : arg).join(",")})`
 }

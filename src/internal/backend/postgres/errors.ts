@@ -10,19 +10,19 @@ import * as BackendError from "../../../BackendError.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 
 /** What was asked for when it failed. */
-export type Doing = "connect" | "read" | "commit"
+export type PostgresOperation = "connect" | "read" | "commit"
 
 /** The connection is gone, or nothing is known of it. */
 export class ConnectionLost extends Error {
   override readonly name = "ConnectionLost"
 }
 
-interface Answer {
+interface ServerError {
   readonly code: string
   readonly severity: string | undefined
 }
 
-const answerOf = (cause: unknown): Answer | undefined => {
+const toServerError = (cause: unknown): ServerError | undefined => {
   const { code, severity } = Object(cause) as { readonly code?: unknown; readonly severity?: unknown }
   return typeof code === "string" && /^[0-9A-Z]{5}$/.test(code) && typeof severity === "string"
     ? { code, severity }
@@ -30,14 +30,14 @@ const answerOf = (cause: unknown): Answer | undefined => {
 }
 
 /** Whether the connection can no longer be used. */
-export const isLost = (cause: unknown): boolean => {
-  const answer = answerOf(cause)
+export const isConnectionLost = (cause: unknown): boolean => {
+  const serverError = toServerError(cause)
   // an administrator ends a session with 57P01 to 57P05, and 08 are failures of the connection itself
-  return answer === undefined || answer.severity === "FATAL" || answer.severity === "PANIC" ||
-    answer.code.startsWith("57P") || answer.code.startsWith("08")
+  return serverError === undefined || serverError.severity === "FATAL" || serverError.severity === "PANIC" ||
+    serverError.code.startsWith("57P") || serverError.code.startsWith("08")
 }
 
-const advice: Readonly<Record<string, string>> = {
+const HINTS: Readonly<Record<string, string>> = {
   "25006": "the server, or the role, only reads. Connect to the primary; after a failover, to the new one",
   "53100": "the server's disk is full: make room, and run it again",
   "53300": "the server has no room for another connection: raise its max_connections, or lower maxConnections",
@@ -56,7 +56,7 @@ const advice: Readonly<Record<string, string>> = {
   "25001": "the connection begins transactions with another isolation level than it was told"
 }
 
-const invalid = new Set([
+const INVALID_ARGUMENT_CODES = new Set([
   "28P01",
   "28000",
   "3D000",
@@ -72,21 +72,21 @@ const invalid = new Set([
   "55000"
 ])
 
-const reasonOf = (cause: unknown, doing: Doing): BackendError.Reason => {
-  const answer = answerOf(cause)
+const toReason = (cause: unknown, operation: PostgresOperation): BackendError.Reason => {
+  const serverError = toServerError(cause)
   const text = formatThrownMessage(cause)
-  if (doing === "commit" && isLost(cause)) {
+  if (operation === "commit" && isConnectionLost(cause)) {
     return new BackendError.CommitUnknown({
       message: `${text}: look whether it was applied before you run it again`,
       cause
     })
   }
-  const code = answer?.code ?? ""
-  const hint = advice[code]
+  const code = serverError?.code ?? ""
+  const hint = HINTS[code]
   const message = `PostgreSQL: ${text}${code === "" ? "" : ` (${code})`}${hint === undefined ? "" : `: ${hint}`}`
   if (code === "25006") return new BackendError.ReadOnly({ message, cause })
   if (code === "53100") return new BackendError.DiskFull({ message, cause })
-  if (invalid.has(code)) return new BackendError.InvalidArgument({ message, cause })
+  if (INVALID_ARGUMENT_CODES.has(code)) return new BackendError.InvalidArgument({ message, cause })
   if (code === "XX001" || code === "XX002") return new BackendError.Corrupt({ message, cause })
   return new BackendError.Unavailable({
     message: hint === undefined ? `${message}: look at the server's log` : message,
@@ -95,15 +95,15 @@ const reasonOf = (cause: unknown, doing: Doing): BackendError.Reason => {
 }
 
 /** The error of what failed. */
-export const toBackendError = (cause: unknown, doing: Doing): BackendError.BackendError =>
-  BackendError.isBackendError(cause) ? cause : new BackendError.BackendError({ reason: reasonOf(cause, doing) })
+export const toBackendError = (cause: unknown, operation: PostgresOperation): BackendError.BackendError =>
+  BackendError.isBackendError(cause) ? cause : new BackendError.BackendError({ reason: toReason(cause, operation) })
 
 /** What is asked of a layer that has ended. */
 export const closedError = (): BackendError.BackendError =>
   new BackendError.BackendError({ reason: new BackendError.Closed({ message: "the store's scope is closed" }) })
 
 /** What a try meets that has lived for too long. */
-export const overTime = (): BackendError.BackendError =>
+export const transactionTimeoutError = (): BackendError.BackendError =>
   new BackendError.BackendError({
     reason: new BackendError.TransactionTooOld({
       message: `a transaction has ${TRANSACTION_LIMIT_MILLIS} ms: run it again, or make it shorter`
@@ -111,7 +111,7 @@ export const overTime = (): BackendError.BackendError =>
   })
 
 /** What a try meets that has read, or guessed, what is not so any more. */
-export const conflict = (): BackendError.BackendError =>
+export const conflictError = (): BackendError.BackendError =>
   new BackendError.BackendError({
     reason: new BackendError.Conflict({ message: "another commit wrote what this one read: run it again" })
   })

@@ -16,88 +16,88 @@ import type { BackendError } from "../../../BackendError.ts"
 import { TransactionTooOld } from "../../../BackendError.ts"
 import * as Errors from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { type Asked, stepsOf, stepText } from "./commitBatches.ts"
-import type { Texts } from "./connection.ts"
-import { conflict, isLost, toBackendError } from "./errors.ts"
-import { Telling } from "./notifier.ts"
-import { type Lane, lockOf } from "./partitions.ts"
-import type { Lease, Pool } from "./pool.ts"
-import type { Versions } from "./versionCache.ts"
-import type { Effects } from "./writeSet.ts"
+import { type CommitInput, splitIntoSubBatches, commitSql } from "./commitBatches.ts"
+import type { TextColumn } from "./connection.ts"
+import { conflictError, isConnectionLost, toBackendError } from "./errors.ts"
+import { CommitNotifier } from "./notifier.ts"
+import { type Partition, partitionLockId } from "./partitions.ts"
+import type { Checkout, Pool } from "./pool.ts"
+import type { VersionCache } from "./versionCache.ts"
+import type { ReadWriteSet } from "./writeSet.ts"
 
 /** Requests of a group at the most: their conflicts are looked for in one statement. */
-const GROUP_REQUESTS = 256
+const MAX_GROUP_REQUESTS = 256
 
 /** Text of a group, from which on no request is added. */
-const GROUP_BYTES = 4_000_000
+const MAX_GROUP_BYTES = 4_000_000
 
 /** An origin that no layer has. */
-const NOBODY = 0n
+const NO_WRITER_ID = 0n
 
 /** What a commit became. */
-export interface Committed {
+export interface CommitResult {
   readonly version: bigint
-  readonly stamp: Uint8Array
+  readonly versionstamp: Uint8Array
 }
 
-interface Request extends Asked {
-  readonly done: (committed: Committed) => void
-  readonly failed: (error: BackendError) => void
+interface QueuedCommit extends CommitInput {
+  readonly onSuccess: (result: CommitResult) => void
+  readonly onFailure: (error: BackendError) => void
 }
 
-type Steps = ReadonlyArray<ReadonlyArray<Request>>
+type SubBatches = ReadonlyArray<ReadonlyArray<QueuedCommit>>
 
-interface Queue {
-  readonly waiting: Array<Request>
+interface CommitQueue {
+  readonly waiting: Array<QueuedCommit>
   isBusy: boolean
   /** These are committed one by one (2). */
-  alone: number
-  readonly lanes: ReadonlyArray<Lane>
+  unbatchedCount: number
+  readonly partitions: ReadonlyArray<Partition>
   /** Those of its lanes, sorted. */
-  readonly locks: ReadonlyArray<bigint>
+  readonly lockIds: ReadonlyArray<bigint>
 }
 
 /** What the layer hears of commits. */
-export interface Listeners {
-  readonly committed: (lane: Lane, version: bigint, effects: ReadonlyArray<Effects>) => void
+export interface CommitListeners {
+  readonly onCommit: (partition: Partition, version: bigint, rwSets: ReadonlyArray<ReadWriteSet>) => void
 }
 
-const STAMP_BYTES = 10
+const VERSIONSTAMP_BYTES = 10
 
-const stampOf = (version: bigint, place: number): Uint8Array => {
-  const stamp = new Uint8Array(STAMP_BYTES)
+const toVersionstamp = (version: bigint, index: number): Uint8Array => {
+  const stamp = new Uint8Array(VERSIONSTAMP_BYTES)
   Bytes.writeUint32(stamp, 0, Number(version >> 32n))
   Bytes.writeUint32(stamp, 4, Number(BigInt.asUintN(32, version)))
-  Bytes.writeUint16(stamp, 8, place)
+  Bytes.writeUint16(stamp, 8, index)
   return stamp
 }
 
-const tooOld = (): BackendError =>
+const snapshotTooOldError = (): BackendError =>
   new Errors.BackendError({
     reason: new TransactionTooOld({
       message: "the store no longer knows what was written since this transaction's snapshot: run it again"
     })
   })
 
-export class Commits {
+export class GroupCommitter {
   readonly #pool: Pool
   readonly #schema: string
-  readonly #store: string
-  readonly #listeners: Listeners
-  readonly #queues = new Map<string, Queue>()
-  readonly #versions: Versions
-  readonly #telling: Telling
-  #underWay = 0
+  readonly #storeId: string
+  readonly #listeners: CommitListeners
+  readonly #queues = new Map<string, CommitQueue>()
+  readonly #versionCache: VersionCache
+  readonly #notifier: CommitNotifier
+  #inFlight = 0
   /** The layer closes: it waits for what is under way. */
   #onIdle: (() => void) | undefined
-  #origin = randomBytes(8).readBigInt64BE(0)
+  #writerId = randomBytes(8).readBigInt64BE(0)
 
-  constructor(pool: Pool, schema: string, store: string, versions: Versions, listeners: Listeners) {
-    this.#versions = versions
-    this.#telling = new Telling(pool)
+  constructor(pool: Pool, schema: string, storeId: string, versionCache: VersionCache, listeners: CommitListeners) {
+    this.#versionCache = versionCache
+    this.#notifier = new CommitNotifier(pool)
     this.#pool = pool
     this.#schema = schema
-    this.#store = store
+    this.#storeId = storeId
     this.#listeners = listeners
   }
 
@@ -105,120 +105,120 @@ export class Commits {
    * Tells this layer's rows of the log from those of others. A new one comes after each commit without an answer, so that the
    * lost one's row is met like that of another.
    */
-  get origin(): bigint {
-    return this.#origin
+  get writerId(): bigint {
+    return this.#writerId
   }
 
   /** Commits; `done` or `failed` is called once. */
-  submit(request: Request): void {
+  submit(request: QueuedCommit): void {
     // commits of one lane go together; those of several lanes have a queue for each combination
-    const { lanes } = request.effects
-    const name = lanes.length === 1 ? lanes[0]! : lanes.join("\n")
-    let queue = this.#queues.get(name)
+    const { partitions } = request.rwSet
+    const queueKey = partitions.length === 1 ? partitions[0]! : partitions.join("\n")
+    let queue = this.#queues.get(queueKey)
     if (queue === undefined) {
-      const locks = lanes.map((lane) => lockOf(this.#store, lane)).sort((a, b) => a < b ? -1 : a > b ? 1 : 0)
-      queue = { waiting: [], isBusy: false, alone: 0, lanes, locks }
-      this.#queues.set(name, queue)
+      const lockIds = partitions.map((partition) => partitionLockId(this.#storeId, partition)).sort((a, b) => a < b ? -1 : a > b ? 1 : 0)
+      queue = { waiting: [], isBusy: false, unbatchedCount: 0, partitions, lockIds }
+      this.#queues.set(queueKey, queue)
     }
-    this.#underWay++
+    this.#inFlight++
     queue.waiting.push(request)
-    this.#run(queue)
+    this.#schedule(queue)
   }
 
   /** Resolves when nothing is under way, and all is told of. */
-  async idle(): Promise<void> {
-    if (this.#underWay > 0) await new Promise<void>((resolve) => this.#onIdle = resolve)
-    await this.#telling.finish()
+  async drain(): Promise<void> {
+    if (this.#inFlight > 0) await new Promise<void>((resolve) => this.#onIdle = resolve)
+    await this.#notifier.flush()
   }
 
-  #run(queue: Queue): void {
+  #schedule(queue: CommitQueue): void {
     if (queue.isBusy || queue.waiting.length === 0) return
     queue.isBusy = true
     // what is asked for in this macrotask goes along
     setImmediate(() => void this.#commit(queue))
   }
 
-  #next(queue: Queue): ReadonlyArray<Request> {
-    if (queue.alone > 0) {
-      queue.alone--
+  #takeGroup(queue: CommitQueue): ReadonlyArray<QueuedCommit> {
+    if (queue.unbatchedCount > 0) {
+      queue.unbatchedCount--
       return queue.waiting.splice(0, 1)
     }
     let size = 0
     let count = 0
-    while (count < queue.waiting.length && count < GROUP_REQUESTS && size < GROUP_BYTES) {
-      size += queue.waiting[count++]!.effects.size
+    while (count < queue.waiting.length && count < MAX_GROUP_REQUESTS && size < MAX_GROUP_BYTES) {
+      size += queue.waiting[count++]!.rwSet.estimatedSqlBytes
     }
     return queue.waiting.splice(0, count)
   }
 
-  async #commit(queue: Queue): Promise<void> {
-    const group = this.#next(queue)
-    const steps = stepsOf(group)
-    const place = { schema: this.#schema, origin: this.#origin, lanes: queue.lanes, locks: queue.locks }
-    const calls = steps.map((step) => stepText(place, step))
-    const text = `BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; ${calls.join("; ")}; COMMIT`
-    let lease: Lease | undefined
-    let answers: Texts | undefined
+  async #commit(queue: CommitQueue): Promise<void> {
+    const group = this.#takeGroup(queue)
+    const subBatches = splitIntoSubBatches(group)
+    const target = { schema: this.#schema, writerId: this.#writerId, partitions: queue.partitions, lockIds: queue.lockIds }
+    const calls = subBatches.map((subBatch) => commitSql(target, subBatch))
+    const sql = `BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; ${calls.join("; ")}; COMMIT`
+    let checkout: Checkout | undefined
+    let results: TextColumn | undefined
     try {
-      lease = await this.#pool.take()
-      answers = await lease.connection.texts(lease.first + text)
-      this.#pool.give(lease.connection, false)
+      checkout = await this.#pool.acquire()
+      results = await checkout.connection.queryColumn(checkout.preamble + sql)
+      this.#pool.release(checkout.connection, false)
     } catch (cause) {
-      if (lease === undefined) this.#fail(group, toBackendError(cause, "connect"))
+      if (checkout === undefined) this.#fail(group, toBackendError(cause, "connect"))
       else {
-        this.#pool.give(lease.connection, true)
-        if (isLost(cause)) this.#lost(queue)
-        if (isLost(cause) || group.length === 1) this.#fail(group, toBackendError(cause, "commit"))
-        else this.#again(queue, group)
+        this.#pool.release(checkout.connection, true)
+        if (isConnectionLost(cause)) this.#onConnectionLost(queue)
+        if (isConnectionLost(cause) || group.length === 1) this.#fail(group, toBackendError(cause, "commit"))
+        else this.#retryUnbatched(queue, group)
       }
     }
     // who is answered may come again at once
     queue.isBusy = false
-    if (answers !== undefined) this.#settle(queue, steps, answers)
-    this.#run(queue)
+    if (results !== undefined) this.#completeGroup(queue, subBatches, results)
+    this.#schedule(queue)
   }
 
-  #lost({ locks }: Queue): void {
-    this.#origin = randomBytes(8).readBigInt64BE(0)
-    for (const lock of locks) this.#telling.tell(lock, NOBODY)
+  #onConnectionLost({ lockIds }: CommitQueue): void {
+    this.#writerId = randomBytes(8).readBigInt64BE(0)
+    for (const lockId of lockIds) this.#notifier.notify(lockId, NO_WRITER_ID)
   }
 
   /** Nothing of a group was done: each is sent by itself (2). */
-  #again(queue: Queue, group: ReadonlyArray<Request>): void {
+  #retryUnbatched(queue: CommitQueue, group: ReadonlyArray<QueuedCommit>): void {
     queue.waiting.unshift(...group)
-    queue.alone += group.length
+    queue.unbatchedCount += group.length
   }
 
-  #settle({ lanes, locks }: Queue, steps: Steps, answers: Texts): void {
-    steps.forEach((step, at) => {
-      const numbers = answers[at]!.slice(1, -1).split(",")
+  #completeGroup({ partitions, lockIds }: CommitQueue, subBatches: SubBatches, results: TextColumn): void {
+    subBatches.forEach((subBatch, index) => {
+      const numbers = results[index]!.slice(1, -1).split(",")
       const version = BigInt(numbers[0]!)
-      const fates = numbers.slice(1)
-      const applied = step.filter((_, i) => fates[i] === "0")
-      const changed = applied.length > 0 ? lanes : []
-      for (const lane of changed) this.#versions.reached(lane, version)
-      if (changed.length > 0) { for (const lock of locks) this.#telling.tell(lock, this.#origin) }
-      step.forEach((request, i) => {
-        this.#settled()
-        if (fates[i] === "2") this.#versions.doubt(lanes[0]!)
-        if (fates[i] === "0") request.done({ version, stamp: stampOf(version, i) })
-        else request.failed(fates[i] === "1" ? conflict() : tooOld())
+      const statuses = numbers.slice(1)
+      const applied = subBatch.filter((_, i) => statuses[i] === "0")
+      const changed = applied.length > 0 ? partitions : []
+      for (const partition of changed) this.#versionCache.update(partition, version)
+      if (changed.length > 0) { for (const lockId of lockIds) this.#notifier.notify(lockId, this.#writerId) }
+      subBatch.forEach((request, i) => {
+        this.#decrementInFlight()
+        if (statuses[i] === "2") this.#versionCache.invalidate(partitions[0]!)
+        if (statuses[i] === "0") request.onSuccess({ version, versionstamp: toVersionstamp(version, i) })
+        else request.onFailure(statuses[i] === "1" ? conflictError() : snapshotTooOldError())
       })
       // after the answers: the next commit is on its way meanwhile
-      for (const lane of changed) {
-        this.#listeners.committed(lane, version, applied.map(({ effects }) => effects))
+      for (const partition of changed) {
+        this.#listeners.onCommit(partition, version, applied.map(({ rwSet }) => rwSet))
       }
     })
   }
 
-  #fail(group: ReadonlyArray<Request>, error: BackendError): void {
+  #fail(group: ReadonlyArray<QueuedCommit>, error: BackendError): void {
     for (const request of group) {
-      this.#settled()
-      request.failed(error)
+      this.#decrementInFlight()
+      request.onFailure(error)
     }
   }
 
-  #settled(): void {
-    if (--this.#underWay === 0) this.#onIdle?.()
+  #decrementInFlight(): void {
+    if (--this.#inFlight === 0) this.#onIdle?.()
   }
 }

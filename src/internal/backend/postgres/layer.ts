@@ -12,29 +12,29 @@ import { Backend } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Directory from "../shared/directory.ts"
-import { Signals } from "../shared/localNotifier.ts"
+import { LocalNotifier } from "../shared/localNotifier.ts"
 import { Connection } from "./connection.ts"
 import { closedError, toBackendError } from "./errors.ts"
-import { Commits } from "./groupCommit.ts"
-import { Listening } from "./listener.ts"
+import { GroupCommitter } from "./groupCommit.ts"
+import { NotificationListener } from "./listener.ts"
 import * as Literals from "./literals.ts"
-import { notify } from "./notifier.ts"
+import { sendNotifications } from "./notifier.ts"
 import { openStore } from "./openChecks.ts"
-import type { Lane } from "./partitions.ts"
-import { load, type PgConfig, type PgPackage } from "./pgModule.ts"
+import type { Partition } from "./partitions.ts"
+import { load, type PgConfig, type PgModule } from "./pgModule.ts"
 import { Pool } from "./pool.ts"
-import { Snapshots } from "./snapshots.ts"
-import { begin, type Shared } from "./transaction.ts"
-import { Versions } from "./versionCache.ts"
-import { type Seen, Watching } from "./watches.ts"
+import { SnapshotManager } from "./snapshots.ts"
+import { begin, type PostgresContext } from "./transaction.ts"
+import { VersionCache } from "./versionCache.ts"
+import { type ExternalChanges, WatchRegistry } from "./watches.ts"
 
 /** How a layer connects. */
-export interface Settings {
+export interface PostgresSettings {
   readonly connection: PgConfig
   readonly listen: PgConfig
   readonly schema: string
   readonly maxConnections: number
-  readonly connectLimitMillis: number
+  readonly connectTimeoutMillis: number
   readonly migrate: boolean
 }
 
@@ -42,37 +42,37 @@ export interface Settings {
 const CONNECTIONS_PER_COMMITTER = 4
 
 /** The wake-ups of this process by the ids of stores (2). */
-const stores = new Map<string, { readonly signals: Signals; layers: number }>()
+const localNotifiers = new Map<string, { readonly signals: LocalNotifier; layers: number }>()
 
-const signalsOf = (store: string): Effect.Effect<Signals, never, Scope.Scope> =>
+const acquireLocalNotifier = (storeId: string): Effect.Effect<LocalNotifier, never, Scope.Scope> =>
   Effect.map(
     Effect.acquireRelease(
       Effect.sync(() => {
-        const shared = stores.get(store) ?? { signals: new Signals(), layers: 0 }
-        shared.layers++
-        stores.set(store, shared)
-        return shared
+        const entry = localNotifiers.get(storeId) ?? { signals: new LocalNotifier(), layers: 0 }
+        entry.layers++
+        localNotifiers.set(storeId, entry)
+        return entry
       }),
-      (shared) => Effect.sync(() => --shared.layers === 0 && stores.delete(store))
+      (entry) => Effect.sync(() => --entry.layers === 0 && localNotifiers.delete(storeId))
     ),
-    (shared) => shared.signals
+    (entry) => entry.signals
   )
 
 /** What there is behind a backend of this driver. */
-export interface Inside {
-  readonly shared: Shared
-  readonly store: string
+export interface PostgresInternals {
+  readonly context: PostgresContext
+  readonly storeId: string
 }
 
-const insides = new WeakMap<Backend["Service"], Inside>()
+const internalsByBackend = new WeakMap<Backend["Service"], PostgresInternals>()
 
 /** What is behind a backend; `undefined` for one of another store. */
-export const insideOf = (backend: Backend["Service"]): Inside | undefined => insides.get(backend)
+export const getInternals = (backend: Backend["Service"]): PostgresInternals | undefined => internalsByBackend.get(backend)
 
 /** How long it waits before it asks again a server that did not answer. */
-const CONNECT_PAUSE_MILLIS = 100
+const CONNECT_RETRY_DELAY_MILLIS = 100
 
-const prepareOnce = async (pg: PgPackage, settings: Settings): Promise<string> => {
+const prepareOnce = async (pg: PgModule, settings: PostgresSettings): Promise<string> => {
   const connection = await Connection.open(pg, settings.connection)
   try {
     return await openStore(connection, settings.schema, settings.migrate)
@@ -82,36 +82,36 @@ const prepareOnce = async (pg: PgPackage, settings: Settings): Promise<string> =
 }
 
 /** Connects for the first time, and sees to the tables. A server that starts is waited for. */
-const prepare = async (pg: PgPackage, settings: Settings): Promise<string> => {
-  const until = performance.now() + settings.connectLimitMillis
+const prepare = async (pg: PgModule, settings: PostgresSettings): Promise<string> => {
+  const deadline = performance.now() + settings.connectTimeoutMillis
   for (;;) {
     try {
       return await prepareOnce(pg, settings)
     } catch (cause) {
       const error = toBackendError(cause, "connect")
-      if (!error.isRetryable || performance.now() > until) throw error
-      await new Promise((resolve) => setTimeout(resolve, CONNECT_PAUSE_MILLIS))
+      if (!error.isRetryable || performance.now() > deadline) throw error
+      await new Promise((resolve) => setTimeout(resolve, CONNECT_RETRY_DELAY_MILLIS))
     }
   }
 }
 
-interface Parts {
-  readonly shared: Shared
+interface LayerResources {
+  readonly context: PostgresContext
   readonly close: () => Promise<void>
 }
 
-const look =
-  (readers: Pool, schema: string, origin: () => bigint) => async (lane: Lane, since: bigint): Promise<Seen> => {
-    const { connection, first } = await readers.take()
+const makeChangeReader =
+  (readPool: Pool, schema: string, writerId: () => bigint) => async (partition: Partition, since: bigint): Promise<ExternalChanges> => {
+    const { connection, preamble } = await readPool.acquire()
     try {
-      const answers = await connection.query(
-        `${first}SELECT version, whole, keys, begins, ends FROM ` +
-          `${schema}.look(${Literals.bytea(Bytes.fromText(lane))}, ${since}::bigint, ${origin()}::bigint)`
+      const results = await connection.query(
+        `${preamble}SELECT version, is_complete, keys, begins, ends FROM ` +
+          `${schema}.changes_since(${Literals.bytea(Bytes.fromText(partition))}, ${since}::bigint, ${writerId()}::bigint)`
       )
-      const [head, ...rows] = answers[0] as unknown as [[string, boolean], ...Array<Row>]
+      const [summary, ...rows] = results[0] as unknown as [[string, boolean], ...Array<ChangeRow>]
       return {
-        newest: BigInt(head[0]),
-        isWhole: head[1],
+        newestVersion: BigInt(summary[0]),
+        isComplete: summary[1],
         events: rows.map(([version, , keys, begins, ends]) => ({
           version: BigInt(version),
           keys: keys.map((key) => Bytes.toText(key)),
@@ -119,97 +119,97 @@ const look =
         }))
       }
     } finally {
-      readers.give(connection, false)
+      readPool.release(connection, false)
     }
   }
 
-type Row = readonly [
+type ChangeRow = readonly [
   version: string,
-  whole: boolean,
+  isComplete: boolean,
   keys: ReadonlyArray<Uint8Array>,
   begins: ReadonlyArray<Uint8Array>,
   ends: ReadonlyArray<Uint8Array>
 ]
 
-const assemble = (pg: PgPackage, settings: Settings, store: string): Parts => {
+const makeResources = (pg: PgModule, settings: PostgresSettings, storeId: string): LayerResources => {
   const schema = Literals.identifier(settings.schema)
   const open = () => Connection.open(pg, settings.connection)
-  const committers = new Pool(Math.max(1, Math.floor(settings.maxConnections / CONNECTIONS_PER_COMMITTER)), open)
-  const readers = new Pool(
+  const commitPool = new Pool(Math.max(1, Math.floor(settings.maxConnections / CONNECTIONS_PER_COMMITTER)), open)
+  const readPool = new Pool(
     Math.max(1, settings.maxConnections - 1 - Math.floor(settings.maxConnections / CONNECTIONS_PER_COMMITTER)),
     open
   )
-  const versions = new Versions()
-  const commits = new Commits(committers, schema, store, versions, {
-    committed: (lane, version, effects) => watching.committed(lane, version, effects)
+  const versionCache = new VersionCache()
+  const committer = new GroupCommitter(commitPool, schema, storeId, versionCache, {
+    onCommit: (partition, version, rwSets) => watches.recordLocalCommit(partition, version, rwSets)
   })
-  const listening = new Listening(store, {
+  const listener = new NotificationListener(storeId, {
     open: () => Connection.open(pg, settings.listen),
-    notify: (channel, payload) => notify(committers, [[channel, payload]]),
-    origin: () => commits.origin,
-    heard: (lane) => watching.look(lane),
-    changed: () => watching.hearingChanged()
+    notify: (channel, payload) => sendNotifications(commitPool, [[channel, payload]]),
+    writerId: () => committer.writerId,
+    onNotification: (partition) => watches.poll(partition),
+    onStatusChange: () => watches.onListenerStatusChange()
   })
-  const watching = new Watching({
-    look: look(readers, schema, () => commits.origin),
-    hear: (lane) => listening.hear(lane),
-    isHearing: (lane) => listening.isHearing(lane)
+  const watches = new WatchRegistry({
+    readChanges: makeChangeReader(readPool, schema, () => committer.writerId),
+    subscribe: (partition) => listener.subscribe(partition),
+    isListening: (partition) => listener.isListening(partition)
   })
-  const snapshots = new Snapshots(schema, readers, versions)
-  const shared: Shared = { schema, readers, snapshots, versions, commits, watching, isClosed: false }
+  const snapshots = new SnapshotManager(schema, readPool, versionCache)
+  const context: PostgresContext = { schema, readPool, snapshots, versionCache, committer, watches, isClosed: false }
   return {
-    shared,
+    context,
     close: async () => {
-      shared.isClosed = true
-      watching.close(closedError())
-      readers.abort(closedError())
-      await Promise.all([readers.close(), listening.close(), commits.idle()])
-      await committers.close()
+      context.isClosed = true
+      watches.close(closedError())
+      readPool.abort(closedError())
+      await Promise.all([readPool.close(), listener.close(), committer.drain()])
+      await commitPool.close()
     }
   }
 }
 
 /** Loads the package, connects, sees to the tables, and gives the backend until the scope ends. */
 export const make = (
-  settings: Settings,
-  from: () => Promise<PgPackage>
+  settings: PostgresSettings,
+  importModule: () => Promise<PgModule>
 ): Effect.Effect<Backend["Service"], BackendError, Scope.Scope> =>
   Effect.gen(function*() {
-    const pg = yield* load(from)
-    const store = yield* Effect.tryPromise({
+    const pg = yield* load(importModule)
+    const storeId = yield* Effect.tryPromise({
       try: () => prepare(pg, settings),
       catch: (cause) => toBackendError(cause, "connect")
     })
-    const { shared } = yield* Effect.acquireRelease(
-      Effect.sync(() => assemble(pg, settings, store)),
+    const { context } = yield* Effect.acquireRelease(
+      Effect.sync(() => makeResources(pg, settings, storeId)),
       ({ close }) => Effect.promise(close)
     )
-    const opened = begin(shared)
+    const beginTransaction = begin(context)
     const backend = Backend.of({
       name: "postgres",
       processId: globalThis.crypto.getRandomValues(new Uint8Array(16)),
       commitCanBeUnknown: true,
-      begin: opened,
-      directory: Directory.make(opened),
-      notifier: yield* signalsOf(store),
+      begin: beginTransaction,
+      directory: Directory.make(beginTransaction),
+      notifier: yield* acquireLocalNotifier(storeId),
       advanceVersion: (version) =>
         Effect.orDie(
           Effect.tryPromise(async () => {
-            const { connection, first } = await shared.readers.take()
-            const sequence = `${shared.schema}.version`
+            const { connection, preamble } = await context.readPool.acquire()
+            const sequence = `${context.schema}.version`
             try {
               await connection.query(
-                `${first}SELECT setval('${
+                `${preamble}SELECT setval('${
                   sequence.replaceAll("'", "''")
                 }', GREATEST(last_value, ${version}::bigint)) ` +
                   `FROM ${sequence}`
               )
             } finally {
-              shared.readers.give(connection, false)
+              context.readPool.release(connection, false)
             }
           })
         )
     })
-    insides.set(backend, { shared, store })
+    internalsByBackend.set(backend, { context, storeId })
     return backend
   })

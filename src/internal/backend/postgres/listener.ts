@@ -8,73 +8,73 @@
  * 2. `heard` is called once for each lane when it begins to be heard, and for each notification that is not of this layer.
  */
 import type { Connection } from "./connection.ts"
-import { type Lane, lockOf } from "./partitions.ts"
+import { type Partition, partitionLockId } from "./partitions.ts"
 
-const RECONNECT_FIRST_MILLIS = 100
-const RECONNECT_LIMIT_MILLIS = 5_000
+const MIN_RECONNECT_DELAY_MILLIS = 100
+const MAX_RECONNECT_DELAY_MILLIS = 5_000
 
 /** How long the notification of a test may take. */
-const PROBE_MILLIS = 2_000
+const PROBE_TIMEOUT_MILLIS = 2_000
 
 /** How soon it is tried again where notifications do not come in. */
-const PROBE_AGAIN_MILLIS = 60_000
+const PROBE_RETRY_DELAY_MILLIS = 60_000
 
 /** Few channels: a process hears of the lanes that share one with those it waits for. */
-export const CHANNELS = 64n
+export const CHANNEL_COUNT = 64n
 
 export const CHANNEL_PREFIX = "effect_dgen_"
 
 /** The channel of a lane by the number of its lock. */
-export const channelOf = (lock: bigint): string => `${CHANNEL_PREFIX}${BigInt.asUintN(64, lock) % CHANNELS}`
+export const channelName = (lockId: bigint): string => `${CHANNEL_PREFIX}${BigInt.asUintN(64, lockId) % CHANNEL_COUNT}`
 
 /** What a notification says: the lane's lock, and the layer that it comes from. */
-export const payloadOf = (lock: bigint, origin: bigint): string => `${lock} ${origin}`
+export const formatPayload = (lockId: bigint, writerId: bigint): string => `${lockId} ${writerId}`
 
 /** What it asks of the layer. */
-export interface Sources {
+export interface ListenerOptions {
   readonly open: () => Promise<Connection>
   /** Sends a notification through another connection. */
   readonly notify: (channel: string, payload: string) => Promise<void>
-  readonly origin: () => bigint
-  readonly heard: (lane: Lane) => void
+  readonly writerId: () => bigint
+  readonly onNotification: (partition: Partition) => void
   /** What is heard has changed. */
-  readonly changed: () => void
+  readonly onStatusChange: () => void
 }
 
-interface Place {
-  readonly lane: Lane
-  readonly lock: bigint
-  isHeard: boolean
+interface Subscription {
+  readonly partition: Partition
+  readonly lockId: bigint
+  isActive: boolean
 }
 
-export class Listening {
-  readonly #store: string
-  readonly #sources: Sources
+export class NotificationListener {
+  readonly #storeId: string
+  readonly #options: ListenerOptions
   /** By their locks. */
-  readonly #places = new Map<string, Place>()
+  readonly #subscriptions = new Map<string, Subscription>()
   readonly #probes = new Map<string, () => void>()
   #connection: Connection | undefined
   #isOpening = false
   #closed = false
   #timers = new Set<NodeJS.Timeout>()
-  #pauseMillis = RECONNECT_FIRST_MILLIS
+  #reconnectDelayMillis = MIN_RECONNECT_DELAY_MILLIS
 
-  constructor(store: string, sources: Sources) {
-    this.#store = store
-    this.#sources = sources
+  constructor(storeId: string, options: ListenerOptions) {
+    this.#storeId = storeId
+    this.#options = options
   }
 
-  hear(lane: Lane): void {
-    const lock = lockOf(this.#store, lane)
-    if (this.#places.has(String(lock))) return
-    const place = { lane, lock, isHeard: false }
-    this.#places.set(String(lock), place)
+  subscribe(partition: Partition): void {
+    const lockId = partitionLockId(this.#storeId, partition)
+    if (this.#subscriptions.has(String(lockId))) return
+    const subscription = { partition, lockId, isActive: false }
+    this.#subscriptions.set(String(lockId), subscription)
     if (this.#connection === undefined) this.#open()
-    else this.#listen(this.#connection, place)
+    else this.#listen(this.#connection, subscription)
   }
 
-  isHearing(lane: Lane): boolean {
-    return this.#places.get(String(lockOf(this.#store, lane)))?.isHeard === true
+  isListening(partition: Partition): boolean {
+    return this.#subscriptions.get(String(partitionLockId(this.#storeId, partition)))?.isActive === true
   }
 
   async close(): Promise<void> {
@@ -86,36 +86,36 @@ export class Listening {
   #open(): void {
     if (this.#isOpening || this.#closed) return
     this.#isOpening = true
-    this.#sources.open().then(
+    this.#options.open().then(
       (connection) => {
         this.#isOpening = false
         if (this.#closed) return void connection.end()
         this.#connection = connection
-        this.#pauseMillis = RECONNECT_FIRST_MILLIS
-        connection.onNotification(({ payload }) => this.#told(payload ?? ""))
-        connection.onLost(() => this.#lost())
-        for (const place of this.#places.values()) this.#listen(connection, place)
+        this.#reconnectDelayMillis = MIN_RECONNECT_DELAY_MILLIS
+        connection.onNotification(({ payload }) => this.#handleNotification(payload ?? ""))
+        connection.onLost(() => this.#onConnectionLost())
+        for (const subscription of this.#subscriptions.values()) this.#listen(connection, subscription)
       },
       () => {
         this.#isOpening = false
-        this.#openLater()
+        this.#scheduleReconnect()
       }
     )
   }
 
-  #lost(): void {
+  #onConnectionLost(): void {
     this.#connection = undefined
-    for (const place of this.#places.values()) place.isHeard = false
-    this.#sources.changed()
-    this.#openLater()
+    for (const subscription of this.#subscriptions.values()) subscription.isActive = false
+    this.#options.onStatusChange()
+    this.#scheduleReconnect()
   }
 
-  #openLater(): void {
-    this.#later(this.#pauseMillis, () => this.#open())
-    this.#pauseMillis = Math.min(RECONNECT_LIMIT_MILLIS, 2 * this.#pauseMillis)
+  #scheduleReconnect(): void {
+    this.#setTimer(this.#reconnectDelayMillis, () => this.#open())
+    this.#reconnectDelayMillis = Math.min(MAX_RECONNECT_DELAY_MILLIS, 2 * this.#reconnectDelayMillis)
   }
 
-  #later(millis: number, run: () => void): NodeJS.Timeout | undefined {
+  #setTimer(millis: number, run: () => void): NodeJS.Timeout | undefined {
     if (this.#closed) return undefined
     const timer = setTimeout(() => {
       this.#timers.delete(timer)
@@ -126,35 +126,35 @@ export class Listening {
   }
 
   /** Listens, and tries whether it hears (1). */
-  #listen(connection: Connection, place: Place): void {
-    const channel = channelOf(place.lock)
-    const probe = `probe ${place.lock} ${this.#sources.origin()}`
-    const again = this.#later(PROBE_MILLIS, () => {
+  #listen(connection: Connection, subscription: Subscription): void {
+    const channel = channelName(subscription.lockId)
+    const probe = `probe ${subscription.lockId} ${this.#options.writerId()}`
+    const probeTimer = this.#setTimer(PROBE_TIMEOUT_MILLIS, () => {
       this.#probes.delete(probe)
-      this.#later(PROBE_AGAIN_MILLIS, () => {
-        if (this.#connection === connection && !place.isHeard) this.#listen(connection, place)
+      this.#setTimer(PROBE_RETRY_DELAY_MILLIS, () => {
+        if (this.#connection === connection && !subscription.isActive) this.#listen(connection, subscription)
       })
     })
     this.#probes.set(probe, () => {
-      clearTimeout(again)
-      if (again !== undefined) this.#timers.delete(again)
+      clearTimeout(probeTimer)
+      if (probeTimer !== undefined) this.#timers.delete(probeTimer)
       if (this.#connection !== connection) return
-      place.isHeard = true
-      this.#sources.changed()
-      this.#sources.heard(place.lane)
+      subscription.isActive = true
+      this.#options.onStatusChange()
+      this.#options.onNotification(subscription.partition)
     })
     // a connection that fails meanwhile is opened again, and a test that cannot be sent is made again
-    connection.query(`LISTEN ${channel}`).then(() => this.#sources.notify(channel, probe)).catch(() => {})
+    connection.query(`LISTEN ${channel}`).then(() => this.#options.notify(channel, probe)).catch(() => {})
   }
 
-  #told(payload: string): void {
+  #handleNotification(payload: string): void {
     const probe = this.#probes.get(payload)
     if (probe !== undefined) {
       this.#probes.delete(payload)
       return probe()
     }
-    const [lock, origin] = payload.split(" ")
-    const place = this.#places.get(lock ?? "")
-    if (place !== undefined && origin !== String(this.#sources.origin())) this.#sources.heard(place.lane)
+    const [lockId, writerId] = payload.split(" ")
+    const subscription = this.#subscriptions.get(lockId ?? "")
+    if (subscription !== undefined && writerId !== String(this.#options.writerId())) this.#options.onNotification(subscription.partition)
   }
 }

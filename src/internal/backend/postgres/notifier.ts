@@ -6,53 +6,53 @@
  * 1. The first commit is told of at once; while more follow, they are told of together, those of all lanes in one message.
  * 2. None is left untold when the layer closes.
  */
-import { channelOf, payloadOf } from "./listener.ts"
+import { channelName, formatPayload } from "./listener.ts"
 import type { Pool } from "./pool.ts"
 
 /** A lane that commits again and again is told of so often: whoever waits hears of it soon, and each costs a transaction. */
-const TELL_MILLIS = 3
+const NOTIFY_INTERVAL_MILLIS = 3
 
-type Notice = readonly [channel: string, payload: string]
+type Notification = readonly [channel: string, payload: string]
 
 /** Sends notifications in one message. They are made of numbers and our own words: nothing is escaped. */
-export const notify = async (pool: Pool, notices: ReadonlyArray<Notice>): Promise<void> => {
-  const { connection, first } = await pool.take()
+export const sendNotifications = async (pool: Pool, notifications: ReadonlyArray<Notification>): Promise<void> => {
+  const { connection, preamble } = await pool.acquire()
   try {
-    await connection.texts(first + notices.map(([channel, payload]) => `NOTIFY ${channel}, '${payload}'`).join("; "))
+    await connection.queryColumn(preamble + notifications.map(([channel, payload]) => `NOTIFY ${channel}, '${payload}'`).join("; "))
   } finally {
-    pool.give(connection, false)
+    pool.release(connection, false)
   }
 }
 
-export class Telling {
+export class CommitNotifier {
   readonly #pool: Pool
   /** The lanes that others are to be told of, by their locks, and whose commits they are. */
-  readonly #toTell = new Map<bigint, bigint>()
-  #telling: Promise<void> | undefined
+  readonly #pending = new Map<bigint, bigint>()
+  #sending: Promise<void> | undefined
 
   constructor(pool: Pool) {
     this.#pool = pool
   }
 
-  tell(lock: bigint, origin: bigint): void {
+  notify(lockId: bigint, writerId: bigint): void {
     // an origin that is not the layer's any more must not be hidden by one that is: the layer itself has to look
-    if (!this.#toTell.has(lock)) this.#toTell.set(lock, origin)
-    this.#telling ??= this.#tellAll()
+    if (!this.#pending.has(lockId)) this.#pending.set(lockId, writerId)
+    this.#sending ??= this.#sendPending()
   }
 
   /** Resolves when all is told of (2). */
-  async finish(): Promise<void> {
-    await this.#telling
+  async flush(): Promise<void> {
+    await this.#sending
   }
 
-  async #tellAll(): Promise<void> {
-    while (this.#toTell.size > 0) {
-      const notices = Array.from(this.#toTell, ([lock, origin]): Notice => [channelOf(lock), payloadOf(lock, origin)])
-      this.#toTell.clear()
+  async #sendPending(): Promise<void> {
+    while (this.#pending.size > 0) {
+      const notifications = Array.from(this.#pending, ([lockId, writerId]): Notification => [channelName(lockId), formatPayload(lockId, writerId)])
+      this.#pending.clear()
       // whoever waits has a timer behind
-      await notify(this.#pool, notices).catch(() => {})
-      await new Promise((resolve) => setTimeout(resolve, TELL_MILLIS))
+      await sendNotifications(this.#pool, notifications).catch(() => {})
+      await new Promise((resolve) => setTimeout(resolve, NOTIFY_INTERVAL_MILLIS))
     }
-    this.#telling = undefined
+    this.#sending = undefined
   }
 }

@@ -4,26 +4,26 @@
  */
 import { BackendError, InvalidArgument, ReadOnly } from "../../../BackendError.ts"
 import { MAX_CANDIDATES, closestNames, formatSuggestion } from "../../diagnostics/closestNames.ts"
-import { FORMAT, formatMismatch } from "../shared/format.ts"
+import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
 import type { Connection } from "./connection.ts"
 import * as Literals from "./literals.ts"
-import { creationScript, storeExists } from "./schema.ts"
+import { creationScript, storeExistsSql } from "./schema.ts"
 
 /** PostgreSQL 14, as `server_version_num` has it. */
-const SERVER_VERSION = 140_000
+const MIN_SERVER_VERSION = 140_000
 
-const refuse = (message: string): never => {
+const throwInvalidArgument = (message: string): never => {
   throw new BackendError({ reason: new InvalidArgument({ message: `PostgresBackend.layer: ${message}` }) })
 }
 
 /** Rejects a server that cannot hold a store, and tells whether the schema has one. */
 const checkServer = async (connection: Connection, schema: string): Promise<boolean> => {
-  const [answer] = await connection.query(
+  const [rows] = await connection.query(
     "SELECT current_setting('server_version_num')::int, current_setting('server_version'), pg_is_in_recovery(), " +
-      storeExists(schema)
+      storeExistsSql(schema)
   )
-  const [number, version, isStandby, exists] = answer![0] as [number, string, boolean, boolean]
-  if (number < SERVER_VERSION) return refuse(`the server is PostgreSQL ${version}: 14 or newer is needed`)
+  const [versionNumber, version, isStandby, exists] = rows![0] as [number, string, boolean, boolean]
+  if (versionNumber < MIN_SERVER_VERSION) return throwInvalidArgument(`the server is PostgreSQL ${version}: 14 or newer is needed`)
   if (!isStandby) return exists
   throw new BackendError({
     reason: new ReadOnly({
@@ -32,32 +32,32 @@ const checkServer = async (connection: Connection, schema: string): Promise<bool
   })
 }
 
-const storeIdOf = async (connection: Connection, schema: string): Promise<string> => {
-  const [answer] = await connection.query(`SELECT format, store::text FROM ${Literals.identifier(schema)}.meta`)
-  const row = answer![0] as [number, string] | undefined
+const readStoreId = async (connection: Connection, schema: string): Promise<string> => {
+  const [rows] = await connection.query(`SELECT format, store::text FROM ${Literals.identifier(schema)}.meta`)
+  const row = rows![0] as [number, string] | undefined
   if (row === undefined) {
-    return refuse(`the schema ${schema} has a table "meta" that is not this library's: name another`)
+    return throwInvalidArgument(`the schema ${schema} has a table "meta" that is not this library's: name another`)
   }
   const [format, id] = row
-  if (format !== FORMAT) throw formatMismatch(`The store in schema ${schema}`, format)
+  if (format !== FORMAT_VERSION) throw formatMismatch(`The store in schema ${schema}`, format)
   return id
 }
 
 /** The schemas of the database that hold a store, closest to `schema` first. */
 const closestStores = async (connection: Connection, schema: string): Promise<ReadonlyArray<string>> => {
-  const [answer] = await connection.query(
+  const [rows] = await connection.query(
     "SELECT n.nspname::text FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid " +
       "JOIN pg_namespace n ON n.oid = c.relnamespace " +
       `WHERE c.relname = 'meta' AND a.attname = 'store' ORDER BY 1 LIMIT ${MAX_CANDIDATES}`
   )
-  return closestNames(schema, answer!.map(([name]) => name as string))
+  return closestNames(schema, rows!.map(([name]) => name as string))
 }
 
 /** Checks the store of a schema, creating it if it is missing and `mayCreate`. Resolves to the store's id. */
 export const openStore = async (connection: Connection, schema: string, mayCreate: boolean): Promise<string> => {
   if (!await checkServer(connection, schema)) {
     if (!mayCreate) {
-      return refuse(
+      return throwInvalidArgument(
         `there is no store in schema ${schema}, and migrate is false: correct the name, or run what npx effect-dgen sql ` +
           `prints, as a role that may make tables${formatSuggestion(await closestStores(connection, schema))}`
       )
@@ -65,5 +65,5 @@ export const openStore = async (connection: Connection, schema: string, mayCreat
     // Under another isolation level the script would not see a store that was created while it waited for its lock.
     await connection.query(`BEGIN ISOLATION LEVEL READ COMMITTED; ${creationScript(schema)}; COMMIT`)
   }
-  return storeIdOf(connection, schema)
+  return readStoreId(connection, schema)
 }

@@ -18,7 +18,7 @@ export interface PgNotification {
 }
 
 /** Told of a query's end: there is an answer where there is no error. */
-export type PgCallback<A> = (error: Error | null, answer?: A) => void
+export type PgCallback<A> = (error: Error | null, result?: A) => void
 
 /** A query that sends itself, and is told of the server's messages. */
 export interface PgSubmittable {
@@ -45,7 +45,7 @@ export interface PgClient {
 export type PgConfig = Readonly<Record<string, unknown>>
 
 /** The package. */
-export interface PgPackage {
+export interface PgModule {
   readonly Client: new(config: PgConfig) => PgClient
 }
 
@@ -53,8 +53,8 @@ export interface PgPackage {
 const PACKAGE: string = "pg"
 
 /** Loads the package. */
-export const importPackage = (): Promise<PgPackage> =>
-  import(PACKAGE).then((module: { readonly default: PgPackage }) => module.default)
+export const importPg = (): Promise<PgModule> =>
+  import(PACKAGE).then((module: { readonly default: PgModule }) => module.default)
 
 /** Why the package could not be loaded, and what to do. */
 const loadError = (cause: unknown): BackendError => {
@@ -67,5 +67,5 @@ const loadError = (cause: unknown): BackendError => {
 }
 
 /** The package. Fails with `ClientMissing`. */
-export const load = (from: () => Promise<PgPackage>): Effect.Effect<PgPackage, BackendError> =>
-  Effect.tryPromise({ try: from, catch: loadError })
+export const load = (importModule: () => Promise<PgModule>): Effect.Effect<PgModule, BackendError> =>
+  Effect.tryPromise({ try: importModule, catch: loadError })

@@ -15,80 +15,80 @@ import { closedError } from "./errors.ts"
 const ROLLBACK = "ROLLBACK"
 
 /** Whoever works comes again within it, and saves a message. */
-const OPEN_MILLIS = 5
+const ROLLBACK_DELAY_MILLIS = 5
 
 /** A connection, and what comes first on it. */
-export interface Lease {
+export interface Checkout {
   readonly connection: Connection
   /** A statement that must come before those of the new user, or nothing. */
-  readonly first: string
+  readonly preamble: string
 }
 
-interface Idle {
+interface IdleConnection {
   readonly connection: Connection
   /** Ends what the last user left open; absent where nothing is. */
-  readonly ending: NodeJS.Timeout | undefined
+  readonly rollbackTimer: NodeJS.Timeout | undefined
 }
 
-interface Waiting {
-  readonly resolve: (lease: Lease) => void
+interface Waiter {
+  readonly resolve: (checkout: Checkout) => void
   readonly reject: (error: unknown) => void
 }
 
 export class Pool {
-  readonly #size: number
+  readonly #maxSize: number
   readonly #open: () => Promise<Connection>
-  readonly #idle: Array<Idle> = []
+  readonly #idle: Array<IdleConnection> = []
   readonly #all = new Set<Connection>()
-  readonly #waiting: Array<Waiting> = []
+  readonly #waiters: Array<Waiter> = []
   #count = 0
   #closed = false
   #onEmpty: (() => void) | undefined
 
-  constructor(size: number, open: () => Promise<Connection>) {
-    this.#size = size
+  constructor(maxSize: number, open: () => Promise<Connection>) {
+    this.#maxSize = maxSize
     this.#open = open
   }
 
   /** A connection that is free at this moment, if one is. */
-  #takeFree(): Lease | undefined {
+  #tryAcquire(): Checkout | undefined {
     for (let idle = this.#idle.pop(); idle !== undefined; idle = this.#idle.pop()) {
-      const { connection, ending } = idle
-      clearTimeout(ending)
-      if (!connection.isLost) return { connection, first: ending === undefined ? "" : `${ROLLBACK}; ` }
+      const { connection, rollbackTimer } = idle
+      clearTimeout(rollbackTimer)
+      if (!connection.isLost) return { connection, preamble: rollbackTimer === undefined ? "" : `${ROLLBACK}; ` }
     }
     return undefined
   }
 
-  take(): Promise<Lease> {
+  acquire(): Promise<Checkout> {
     if (this.#closed) return Promise.reject(closedError())
-    const free = this.#takeFree()
+    const free = this.#tryAcquire()
     if (free !== undefined) return Promise.resolve(free)
     return new Promise((resolve, reject) => {
-      this.#waiting.push({ resolve, reject })
+      this.#waiters.push({ resolve, reject })
       this.#grow()
     })
   }
 
   /** Gives a connection back; `isOpen` when a transaction may be open on it. */
-  give(connection: Connection, isOpen: boolean): void {
+  release(connection: Connection, inTransaction: boolean): void {
     if (connection.isLost) return
     if (this.#closed) return this.#discard(connection)
-    const next = this.#waiting.shift()
-    if (next !== undefined) return next.resolve({ connection, first: isOpen ? `${ROLLBACK}; ` : "" })
-    const end = () => {
-      this.#forget(connection)
-      connection.query(ROLLBACK).then(() => this.give(connection, false), () => this.#discard(connection))
+    const waiter = this.#waiters.shift()
+    if (waiter !== undefined) return waiter.resolve({ connection, preamble: inTransaction ? `${ROLLBACK}; ` : "" })
+    const rollBack = () => {
+      this.#removeIdle(connection)
+      connection.query(ROLLBACK).then(() => this.release(connection, false), () => this.#discard(connection))
     }
-    this.#idle.push({ connection, ending: isOpen ? setTimeout(end, OPEN_MILLIS) : undefined })
+    this.#idle.push({ connection, rollbackTimer: inTransaction ? setTimeout(rollBack, ROLLBACK_DELAY_MILLIS) : undefined })
   }
 
   /** Ends all connections, once those in use are given back or lost. */
   close(): Promise<void> {
     this.#closed = true
-    for (const { reject } of this.#waiting.splice(0)) reject(closedError())
-    for (const { connection, ending } of this.#idle.splice(0)) {
-      clearTimeout(ending)
+    for (const { reject } of this.#waiters.splice(0)) reject(closedError())
+    for (const { connection, rollbackTimer } of this.#idle.splice(0)) {
+      clearTimeout(rollbackTimer)
       this.#discard(connection)
     }
     return new Promise((resolve) => {
@@ -100,44 +100,44 @@ export class Pool {
   /** Ends what is in use: whoever has it meets the error. */
   abort(error: Error): void {
     for (const connection of Array.from(this.#all)) {
-      if (!this.#idle.some((idle) => idle.connection === connection)) connection.lose(error)
+      if (!this.#idle.some((idle) => idle.connection === connection)) connection.destroy(error)
     }
   }
 
   #grow(): void {
-    if (this.#count >= this.#size) return
+    if (this.#count >= this.#maxSize) return
     this.#count++
     this.#open().then(
       (connection) => {
         this.#all.add(connection)
-        connection.onLost(() => this.#removed(connection))
-        this.give(connection, false)
+        connection.onLost(() => this.#remove(connection))
+        this.release(connection, false)
       },
       (error) => {
         this.#count--
-        this.#waiting.shift()?.reject(error)
+        this.#waiters.shift()?.reject(error)
         if (this.#closed && this.#count === 0) this.#onEmpty?.()
-        else if (this.#waiting.length > 0 && this.#count === 0) this.#grow()
+        else if (this.#waiters.length > 0 && this.#count === 0) this.#grow()
       }
     )
   }
 
   #discard(connection: Connection): void {
-    connection.end().then(() => this.#removed(connection))
+    connection.end().then(() => this.#remove(connection))
   }
 
   /** It is idle no more. */
-  #forget(connection: Connection): void {
-    const at = this.#idle.findIndex((idle) => idle.connection === connection)
-    if (at >= 0) clearTimeout(this.#idle.splice(at, 1)[0]!.ending)
+  #removeIdle(connection: Connection): void {
+    const index = this.#idle.findIndex((idle) => idle.connection === connection)
+    if (index >= 0) clearTimeout(this.#idle.splice(index, 1)[0]!.rollbackTimer)
   }
 
-  #removed(connection: Connection): void {
+  #remove(connection: Connection): void {
     if (!this.#all.delete(connection)) return
     this.#count--
-    this.#forget(connection)
+    this.#removeIdle(connection)
     if (this.#closed) {
       if (this.#count === 0) this.#onEmpty?.()
-    } else if (this.#waiting.length > 0) this.#grow()
+    } else if (this.#waiters.length > 0) this.#grow()
   }
 }

@@ -14,94 +14,94 @@
 import type { KeyRange } from "../../../Backend.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Literals from "./literals.ts"
-import { isWithin, type Lane, laneOf } from "./partitions.ts"
+import { isWithinPartition, type Partition, partitionOf } from "./partitions.ts"
 
 /** So many floors are kept; the one that was not used for the longest time goes. */
-const FLOORS_LIMIT = 1_000
+const MAX_HINTS = 1_000
 
 /** After so many reads from a floor comes one without (3), at the most: `GROWTH` times as many each time that one was slow again. */
-const FLOOR_READS = 500
-const GROWTH = 4
+const MAX_HINTED_READS = 500
+const BUDGET_GROWTH_FACTOR = 4
 
 /** So many rows of the log are looked at for a floor at the most. */
-const LOG_ROWS = 1_000
+const MAX_LOG_ROWS = 1_000
 
 /** A commit: a standby that was promoted before it had everything gives versions again, at other times. */
-export interface Moment {
+export interface CommitId {
   readonly version: bigint
   readonly time: Uint8Array
 }
 
-interface Floor {
+interface ScanHint {
   readonly key: Uint8Array
-  readonly moment: Moment
+  readonly commitId: CommitId
   /** How many reads have begun at it since one was slow, and how many may. */
   readonly reads: number
-  readonly credit: number
+  readonly readBudget: number
 }
 
 /** The function that says where to begin (2), with the settings of its plans. */
-export const frontStatement = (s: string, plans: string): string => `
-CREATE FUNCTION ${s}.front(a_lane bytea, a_version bigint, a_time bytea, a_begin bytea, a_floor bytea)
-RETURNS bytea LANGUAGE plpgsql STABLE ${plans} AS $$
+export const scanStartFunction = (schema: string, plannerSettings: string): string => `
+CREATE FUNCTION ${schema}.scan_start(a_partition bytea, a_version bigint, a_time bytea, a_begin bytea, a_hint bytea)
+RETURNS bytea LANGUAGE plpgsql STABLE ${plannerSettings} AS $$
 BEGIN
-  IF a_time IS DISTINCT FROM (SELECT timestamptz_send(g.at) FROM ${s}.log g WHERE g.lane = a_lane AND g.version = a_version)
-    OR EXISTS (SELECT FROM ${s}.log g WHERE g.lane = a_lane AND g.version > a_version OFFSET ${LOG_ROWS}) THEN
+  IF a_time IS DISTINCT FROM (SELECT timestamptz_send(g.committed_at) FROM ${schema}.conflict_log g WHERE g.partition = a_partition AND g.version = a_version)
+    OR EXISTS (SELECT FROM ${schema}.conflict_log g WHERE g.partition = a_partition AND g.version > a_version OFFSET ${MAX_LOG_ROWS}) THEN
     RETURN a_begin;
   END IF;
-  RETURN COALESCE((SELECT w.k FROM (SELECT unnest(g.keys) k FROM ${s}.log g WHERE g.lane = a_lane AND g.version > a_version) w
-    WHERE w.k >= a_begin AND w.k < a_floor ORDER BY w.k LIMIT 1), a_floor);
+  RETURN COALESCE((SELECT w.k FROM (SELECT unnest(g.keys) k FROM ${schema}.conflict_log g WHERE g.partition = a_partition AND g.version > a_version) w
+    WHERE w.k >= a_begin AND w.k < a_hint ORDER BY w.k LIMIT 1), a_hint);
 END $$`
 
-export class Floors {
+export class ScanHints {
   readonly #schema: string
   /** By the texts of the beginnings of their ranges. */
-  readonly #floors = new Map<string, Floor>()
+  readonly #hints = new Map<string, ScanHint>()
 
   constructor(schema: string) {
     this.#schema = schema
   }
 
   has({ begin }: KeyRange): boolean {
-    return this.#floors.size > 0 && this.#floors.has(Bytes.toText(begin))
+    return this.#hints.size > 0 && this.#hints.has(Bytes.toText(begin))
   }
 
   /** Whether a range was slow time after time. */
   isSlow({ begin }: KeyRange): boolean {
-    return this.#floors.size > 0 && (this.#floors.get(Bytes.toText(begin))?.credit ?? 0) > GROWTH
+    return this.#hints.size > 0 && (this.#hints.get(Bytes.toText(begin))?.readBudget ?? 0) > BUDGET_GROWTH_FACTOR
   }
 
   /** The expression for where a read of a range begins, if it has a floor that is to be used. */
-  frontOf({ begin }: KeyRange): string | undefined {
-    const floor = this.#floors.get(Bytes.toText(begin))
-    if (floor === undefined || floor.reads >= floor.credit) return undefined
+  scanStartSql({ begin }: KeyRange): string | undefined {
+    const hint = this.#hints.get(Bytes.toText(begin))
+    if (hint === undefined || hint.reads >= hint.readBudget) return undefined
     const { bytea } = Literals
-    const { time, version } = floor.moment
-    const args = [bytea(Bytes.fromText(laneOf(begin))), version, bytea(time), bytea(begin), bytea(floor.key)]
-    return `${this.#schema}.front(${args.join(",")})`
+    const { time, version } = hint.commitId
+    const args = [bytea(Bytes.fromText(partitionOf(begin))), version, bytea(time), bytea(begin), bytea(hint.key)]
+    return `${this.#schema}.scan_start(${args.join(",")})`
   }
 
   /** A snapshot of a lane has read a range from its front, and found a first key or none. */
-  found(
-    lane: Lane,
-    moment: Moment,
+  recordRead(
+    partition: Partition,
+    commitId: CommitId,
     range: KeyRange,
-    { first, hadFloor, isSlow }: {
-      readonly first: Uint8Array | undefined
-      readonly hadFloor: boolean
+    { firstKey, usedHint, isSlow }: {
+      readonly firstKey: Uint8Array | undefined
+      readonly usedHint: boolean
       readonly isSlow: boolean
     }
   ): void {
-    const text = Bytes.toText(range.begin)
+    const beginKey = Bytes.toText(range.begin)
     // its end would be a floor below its beginning
-    if (Bytes.toText(range.end) < text) return
-    const before = this.#floors.get(text)
-    const reads = hadFloor ? (before?.reads ?? 0) + 1 : 0
+    if (Bytes.toText(range.end) < beginKey) return
+    const previous = this.#hints.get(beginKey)
+    const reads = usedHint ? (previous?.reads ?? 0) + 1 : 0
     // one slow read may be that of a busy machine
-    const credit = before === undefined ? 1 : hadFloor ? before.credit : Math.min(FLOOR_READS, GROWTH * before.credit)
-    this.#floors.delete(text)
-    if (!(hadFloor || isSlow) || laneOf(range.begin) !== lane || !isWithin(lane, range)) return
-    this.#floors.set(text, { key: new Uint8Array(first ?? range.end), moment, reads, credit })
-    if (this.#floors.size > FLOORS_LIMIT) this.#floors.delete(this.#floors.keys().next().value!)
+    const readBudget = previous === undefined ? 1 : usedHint ? previous.readBudget : Math.min(MAX_HINTED_READS, BUDGET_GROWTH_FACTOR * previous.readBudget)
+    this.#hints.delete(beginKey)
+    if (!(usedHint || isSlow) || partitionOf(range.begin) !== partition || !isWithinPartition(partition, range)) return
+    this.#hints.set(beginKey, { key: new Uint8Array(firstKey ?? range.end), commitId, reads, readBudget })
+    if (this.#hints.size > MAX_HINTS) this.#hints.delete(this.#hints.keys().next().value!)
   }
 }

@@ -16,84 +16,84 @@
  * 5. Plans are made once a session, and must be good for tables of any size: whatever would read a table whole is off.
  * 6. Guesses are checked by one statement, so at one moment, before the lock is taken: it is the read that the try has not made.
  */
-import { FORMAT } from "../shared/format.ts"
+import { FORMAT_VERSION } from "../shared/format.ts"
 import * as Literals from "./literals.ts"
-import { KEY_BYTES } from "./partitions.ts"
-import { frontStatement } from "./scanHints.ts"
-import { heldStatements } from "./stagedWrites.ts"
+import { MAX_INDEXED_KEY_BYTES } from "./partitions.ts"
+import { scanStartFunction } from "./scanHints.ts"
+import { stagedWritesStatements } from "./stagedWrites.ts"
 
 /** The advisory lock under which a store is created: an arbitrary constant. */
 const CREATION_LOCK = 0x6566_6667_656e_0001n
 
 /** So long a log row is kept at least, in seconds: twice the life of a transaction. */
-const LOG_SECONDS = 10
+const LOG_RETENTION_SECONDS = 10
 
-const PLANS = "SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan"
+const PLANNER_SETTINGS = "SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan"
 
-const tables = (s: string): ReadonlyArray<string> => [
+const tableStatements = (s: string): ReadonlyArray<string> => [
   `CREATE TABLE ${s}.meta (format int NOT NULL, store uuid NOT NULL)`,
   `CREATE SEQUENCE ${s}.version`,
   `CREATE TABLE ${s}.data (key bytea PRIMARY KEY, value bytea NOT NULL) WITH (fillfactor = 80, ` +
   `autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_cost_delay = 0)`,
-  `CREATE TABLE ${s}.long (head bytea NOT NULL, key bytea NOT NULL, value bytea NOT NULL)`,
-  `CREATE INDEX long_head ON ${s}.long (head)`,
+  `CREATE TABLE ${s}.long_keys (prefix bytea NOT NULL, key bytea NOT NULL, value bytea NOT NULL)`,
+  `CREATE INDEX long_keys_prefix ON ${s}.long_keys (prefix)`,
   // rows that live for seconds are not worth compressing
-  `CREATE TABLE ${s}.log (lane bytea NOT NULL, version bigint NOT NULL, origin bigint NOT NULL, at timestamptz NOT NULL, ` +
-  `oldest bigint NOT NULL DEFAULT 0, keys bytea[] NOT NULL, begins bytea[] NOT NULL, ends bytea[] NOT NULL, ` +
-  `PRIMARY KEY (lane, version)) WITH (toast_tuple_target = 8160, ` +
+  `CREATE TABLE ${s}.conflict_log (partition bytea NOT NULL, version bigint NOT NULL, writer_id bigint NOT NULL, committed_at timestamptz NOT NULL, ` +
+  `oldest_version bigint NOT NULL DEFAULT 0, keys bytea[] NOT NULL, begins bytea[] NOT NULL, ends bytea[] NOT NULL, ` +
+  `PRIMARY KEY (partition, version)) WITH (toast_tuple_target = 8160, ` +
   `autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_cost_delay = 0)`
 ]
 
 /** The read of a range is slow when it takes longer than this, and than so much more for each row. */
-const SLOW_MICROS = 300
-const ROW_MICROS = 5
+const SLOW_READ_BASE_MICROS = 300
+const SLOW_READ_PER_ROW_MICROS = 5
 
 /**
  * Rows by the number of what was asked for, keys first. Number 0 is the time and the version of the lane's newest commit; a
  * number below says that the range was slow.
  */
-const read = (s: string): string => `
+const readFunction = (s: string): string => `
 CREATE FUNCTION ${s}.read(a_keys bytea[], a_begins bytea[], a_ends bytea[], a_limits bigint[],
-  a_reverse boolean[], a_lane bytea) RETURNS TABLE (i int, k bytea, v bytea) LANGUAGE plpgsql STABLE ${PLANS}
+  a_reverse boolean[], a_partition bytea) RETURNS TABLE (i int, k bytea, v bytea) LANGUAGE plpgsql STABLE ${PLANNER_SETTINGS}
 SET enable_hashjoin = off SET enable_mergejoin = off AS $$
 DECLARE
-  some_long boolean := EXISTS (SELECT FROM ${s}.long);
-  begun timestamptz;
+  has_long_keys boolean := EXISTS (SELECT FROM ${s}.long_keys);
+  started_at timestamptz;
   found_rows bigint;
 BEGIN
-  IF a_lane IS NOT NULL THEN
-    RETURN QUERY SELECT 0, timestamptz_send(l.at), int8send(l.version) FROM ${s}.log l WHERE l.lane = a_lane
+  IF a_partition IS NOT NULL THEN
+    RETURN QUERY SELECT 0, timestamptz_send(l.committed_at), int8send(l.version) FROM ${s}.conflict_log l WHERE l.partition = a_partition
       ORDER BY l.version DESC LIMIT 1;
   END IF;
   IF cardinality(a_keys) > 0 THEN
     RETURN QUERY SELECT q.n::int, NULL::bytea, d.value FROM unnest(a_keys) WITH ORDINALITY q(key, n)
-      JOIN ${s}.data d ON d.key = q.key WHERE length(q.key) <= ${KEY_BYTES};
-    IF some_long THEN
+      JOIN ${s}.data d ON d.key = q.key WHERE length(q.key) <= ${MAX_INDEXED_KEY_BYTES};
+    IF has_long_keys THEN
       RETURN QUERY SELECT q.n::int, NULL::bytea, d.value FROM unnest(a_keys) WITH ORDINALITY q(key, n)
-        JOIN ${s}.long d ON d.head = substring(q.key FOR ${KEY_BYTES}) AND d.key = q.key;
+        JOIN ${s}.long_keys d ON d.prefix = substring(q.key FOR ${MAX_INDEXED_KEY_BYTES}) AND d.key = q.key;
     END IF;
   END IF;
   FOR n IN 1..cardinality(a_begins) LOOP
-    begun := clock_timestamp();
-    IF a_reverse[n] AND some_long THEN
+    started_at := clock_timestamp();
+    IF a_reverse[n] AND has_long_keys THEN
       RETURN QUERY SELECT n + cardinality(a_keys), u.key, u.value FROM (
         (SELECT d.key, d.value FROM ${s}.data d WHERE d.key >= a_begins[n] AND d.key < a_ends[n]
           ORDER BY d.key DESC LIMIT a_limits[n])
         UNION ALL
-        (SELECT d.key, d.value FROM ${s}.long d WHERE d.head >= substring(a_begins[n] FOR ${KEY_BYTES})
-          AND d.head <= substring(a_ends[n] FOR ${KEY_BYTES}) AND d.key >= a_begins[n] AND d.key < a_ends[n]
+        (SELECT d.key, d.value FROM ${s}.long_keys d WHERE d.prefix >= substring(a_begins[n] FOR ${MAX_INDEXED_KEY_BYTES})
+          AND d.prefix <= substring(a_ends[n] FOR ${MAX_INDEXED_KEY_BYTES}) AND d.key >= a_begins[n] AND d.key < a_ends[n]
           ORDER BY d.key DESC LIMIT a_limits[n])
       ) u ORDER BY u.key DESC LIMIT a_limits[n];
     ELSIF a_reverse[n] THEN
       RETURN QUERY SELECT n + cardinality(a_keys), d.key, d.value FROM ${s}.data d
         WHERE d.key >= a_begins[n] AND d.key < a_ends[n] ORDER BY d.key DESC LIMIT a_limits[n];
-    ELSIF some_long THEN
+    ELSIF has_long_keys THEN
       RETURN QUERY SELECT n + cardinality(a_keys), u.key, u.value FROM (
         (SELECT d.key, d.value FROM ${s}.data d WHERE d.key >= a_begins[n] AND d.key < a_ends[n]
           ORDER BY d.key LIMIT a_limits[n])
         UNION ALL
-        (SELECT d.key, d.value FROM ${s}.long d WHERE d.head >= substring(a_begins[n] FOR ${KEY_BYTES})
-          AND d.head <= substring(a_ends[n] FOR ${KEY_BYTES}) AND d.key >= a_begins[n] AND d.key < a_ends[n]
+        (SELECT d.key, d.value FROM ${s}.long_keys d WHERE d.prefix >= substring(a_begins[n] FOR ${MAX_INDEXED_KEY_BYTES})
+          AND d.prefix <= substring(a_ends[n] FOR ${MAX_INDEXED_KEY_BYTES}) AND d.key >= a_begins[n] AND d.key < a_ends[n]
           ORDER BY d.key LIMIT a_limits[n])
       ) u ORDER BY u.key LIMIT a_limits[n];
     ELSE
@@ -101,32 +101,32 @@ BEGIN
         WHERE d.key >= a_begins[n] AND d.key < a_ends[n] ORDER BY d.key LIMIT a_limits[n];
     END IF;
     GET DIAGNOSTICS found_rows = ROW_COUNT;
-    IF clock_timestamp() - begun > (${SLOW_MICROS} + ${ROW_MICROS} * found_rows) * interval '1 microsecond' THEN
+    IF clock_timestamp() - started_at > (${SLOW_READ_BASE_MICROS} + ${SLOW_READ_PER_ROW_MICROS} * found_rows) * interval '1 microsecond' THEN
       RETURN QUERY SELECT -n - cardinality(a_keys), NULL::bytea, NULL::bytea;
     END IF;
   END LOOP;
 END $$`
 
 /** One key, wherever it lies (4). */
-const writeOne = (s: string): string => `
-CREATE FUNCTION ${s}.write_one(a_key bytea, a_value bytea) RETURNS void LANGUAGE plpgsql VOLATILE AS $$
+const writeKeyFunction = (s: string): string => `
+CREATE FUNCTION ${s}.write_key(a_key bytea, a_value bytea) RETURNS void LANGUAGE plpgsql VOLATILE AS $$
 BEGIN
-  IF length(a_key) <= ${KEY_BYTES} THEN
+  IF length(a_key) <= ${MAX_INDEXED_KEY_BYTES} THEN
     IF a_value IS NULL THEN DELETE FROM ${s}.data WHERE key = a_key;
     ELSE
       INSERT INTO ${s}.data (key, value) VALUES (a_key, a_value) ON CONFLICT (key) DO UPDATE SET value = excluded.value;
     END IF;
   ELSE
-    DELETE FROM ${s}.long WHERE head = substring(a_key FOR ${KEY_BYTES}) AND key = a_key;
+    DELETE FROM ${s}.long_keys WHERE prefix = substring(a_key FOR ${MAX_INDEXED_KEY_BYTES}) AND key = a_key;
     IF a_value IS NOT NULL THEN
-      INSERT INTO ${s}.long (head, key, value) VALUES (substring(a_key FOR ${KEY_BYTES}), a_key, a_value);
+      INSERT INTO ${s}.long_keys (prefix, key, value) VALUES (substring(a_key FOR ${MAX_INDEXED_KEY_BYTES}), a_key, a_value);
     END IF;
   END IF;
 END $$`
 
 /** A little-endian addition that wraps, in the operand's length. */
-const plus = (s: string): string => `
-CREATE FUNCTION ${s}.plus(a_old bytea, a_operand bytea) RETURNS bytea LANGUAGE plpgsql IMMUTABLE AS $$
+const addBytesFunction = (s: string): string => `
+CREATE FUNCTION ${s}.add_bytes(a_old bytea, a_operand bytea) RETURNS bytea LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
   sum int := 0;
 BEGIN
@@ -138,219 +138,219 @@ BEGIN
 END $$`
 
 /** An addition to one key, wherever it lies (4). */
-const addOne = (s: string): string => `
-CREATE FUNCTION ${s}.add_one(a_key bytea, a_operand bytea) RETURNS void LANGUAGE plpgsql VOLATILE AS $$
+const addToKeyFunction = (s: string): string => `
+CREATE FUNCTION ${s}.add_to_key(a_key bytea, a_operand bytea) RETURNS void LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
   old bytea;
 BEGIN
-  IF length(a_key) <= ${KEY_BYTES} THEN SELECT value INTO old FROM ${s}.data WHERE key = a_key;
-  ELSE SELECT value INTO old FROM ${s}.long WHERE head = substring(a_key FOR ${KEY_BYTES}) AND key = a_key;
+  IF length(a_key) <= ${MAX_INDEXED_KEY_BYTES} THEN SELECT value INTO old FROM ${s}.data WHERE key = a_key;
+  ELSE SELECT value INTO old FROM ${s}.long_keys WHERE prefix = substring(a_key FOR ${MAX_INDEXED_KEY_BYTES}) AND key = a_key;
   END IF;
-  PERFORM ${s}.write_one(a_key, ${s}.plus(old, a_operand));
+  PERFORM ${s}.write_key(a_key, ${s}.add_bytes(old, a_operand));
 END $$`
 
 /** Which requests of a step have read what was written since: their numbers. */
-const conflicts = (s: string): string => {
-  const since = `FROM ${s}.log l WHERE l.lane = a_lane AND l.version > a_since`
+const findConflictsFunction = (s: string): string => {
+  const since = `FROM ${s}.conflict_log l WHERE l.partition = a_partition AND l.version > a_since`
   const keys = `(SELECT l.version, w.k FROM (SELECT l.version, l.keys ${since}) l, unnest(l.keys) w(k))`
   const ranges =
     `(SELECT l.version, w.b, w.e FROM (SELECT l.version, l.begins, l.ends ${since}) l, unnest(l.begins, l.ends) w(b, e))`
   return `
-CREATE FUNCTION ${s}.conflicts(a_lane bytea, a_since bigint, a_versions bigint[], a_key_of int[],
-  a_keys bytea[], a_range_of int[], a_begins bytea[], a_ends bytea[]) RETURNS int[] LANGUAGE plpgsql VOLATILE ${PLANS} AS $$
+CREATE FUNCTION ${s}.find_conflicts(a_partition bytea, a_since bigint, a_versions bigint[], a_key_requests int[],
+  a_keys bytea[], a_range_requests int[], a_begins bytea[], a_ends bytea[]) RETURNS int[] LANGUAGE plpgsql VOLATILE ${PLANNER_SETTINGS} AS $$
 BEGIN
   RETURN ARRAY(
-    SELECT r.i FROM unnest(a_key_of, a_keys) r(i, k) JOIN ${keys} w ON w.k = r.k WHERE w.version > a_versions[r.i]
+    SELECT r.i FROM unnest(a_key_requests, a_keys) r(i, k) JOIN ${keys} w ON w.k = r.k WHERE w.version > a_versions[r.i]
     UNION ALL
-    SELECT r.i FROM unnest(a_key_of, a_keys) r(i, k), ${ranges} w
+    SELECT r.i FROM unnest(a_key_requests, a_keys) r(i, k), ${ranges} w
       WHERE w.b <= r.k AND r.k < w.e AND w.version > a_versions[r.i]
     UNION ALL
-    SELECT r.i FROM unnest(a_range_of, a_begins, a_ends) r(i, b, e), ${keys} w
+    SELECT r.i FROM unnest(a_range_requests, a_begins, a_ends) r(i, b, e), ${keys} w
       WHERE r.b <= w.k AND w.k < r.e AND w.version > a_versions[r.i]
     UNION ALL
-    SELECT r.i FROM unnest(a_range_of, a_begins, a_ends) r(i, b, e), ${ranges} w
+    SELECT r.i FROM unnest(a_range_requests, a_begins, a_ends) r(i, b, e), ${ranges} w
       WHERE w.b < r.e AND r.b < w.e AND w.version > a_versions[r.i]
   );
 END $$`
 }
 
 /** Shortens a lane's log, under its lock, down to the newest row that is old. Succeeds with the oldest version left (2). */
-const shorten = (s: string): string => `
-CREATE FUNCTION ${s}.shorten(a_lane bytea, a_oldest bigint, a_next bigint) RETURNS bigint LANGUAGE plpgsql VOLATILE
+const trimLogFunction = (s: string): string => `
+CREATE FUNCTION ${s}.trim_log(a_partition bytea, a_oldest bigint, a_next bigint) RETURNS bigint LANGUAGE plpgsql VOLATILE
 AS $$
 DECLARE
-  young bigint := (SELECT g.version FROM ${s}.log g WHERE g.lane = a_lane AND g.version >= a_oldest
-    AND g.at >= clock_timestamp() - interval '${LOG_SECONDS} seconds' ORDER BY g.version LIMIT 1);
-  cut bigint := (SELECT g.version FROM ${s}.log g WHERE g.lane = a_lane AND g.version >= a_oldest
-    AND g.version < COALESCE(young, a_next) ORDER BY g.version DESC LIMIT 1);
+  first_recent bigint := (SELECT g.version FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version >= a_oldest
+    AND g.committed_at >= clock_timestamp() - interval '${LOG_RETENTION_SECONDS} seconds' ORDER BY g.version LIMIT 1);
+  cutoff bigint := (SELECT g.version FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version >= a_oldest
+    AND g.version < COALESCE(first_recent, a_next) ORDER BY g.version DESC LIMIT 1);
 BEGIN
-  DELETE FROM ${s}.log g WHERE g.lane = a_lane AND g.version >= a_oldest AND g.version < cut;
-  RETURN COALESCE(cut, a_oldest);
+  DELETE FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version >= a_oldest AND g.version < cutoff;
+  RETURN COALESCE(cutoff, a_oldest);
 END $$`
 
 /** Of `commit`: refuses who has guessed wrong (6). */
-const checkGuesses = (s: string): string => `
-  IF a_guess_of IS NOT NULL THEN
-    SELECT array_agg(q.i) INTO refused
-      FROM (SELECT unnest(a_guess_of) i, unnest(a_guess_begins) b, unnest(a_guess_ends) e, unnest(a_guess_values) v) q
+const validateSpeculativeReads = (s: string): string => `
+  IF a_speculative_requests IS NOT NULL THEN
+    SELECT array_agg(q.i) INTO rejected
+      FROM (SELECT unnest(a_speculative_requests) i, unnest(a_speculative_begins) b, unnest(a_speculative_ends) e, unnest(a_speculative_values) v) q
       WHERE q.v IS DISTINCT FROM (SELECT d.value FROM ${s}.data d WHERE d.key >= q.b AND d.key < q.e LIMIT 1)
-        OR EXISTS (SELECT FROM ${s}.long d WHERE d.head >= q.b AND d.head <= q.e);
-    IF refused IS NOT NULL THEN
-      FOREACH n IN ARRAY refused LOOP fates[n] := 1; END LOOP;
+        OR EXISTS (SELECT FROM ${s}.long_keys d WHERE d.prefix >= q.b AND d.prefix <= q.e);
+    IF rejected IS NOT NULL THEN
+      FOREACH n IN ARRAY rejected LOOP statuses[n] := 1; END LOOP;
     END IF;
   END IF;`
 
 /** Of `commit`: reads the newest row of a lane's log, which a lane without one gets. */
-const readNewest = (s: string, lane: string): string => `
-  SELECT g.version, g.at, g.oldest INTO own, own_at, own_oldest FROM ${s}.log g WHERE g.lane = ${lane}
+const readNewestLogRow = (s: string, partition: string): string => `
+  SELECT g.version, g.committed_at, g.oldest_version INTO last_version, last_committed_at, oldest_retained FROM ${s}.conflict_log g WHERE g.partition = ${partition}
     ORDER BY g.version DESC LIMIT 1;
   IF NOT FOUND THEN
-    INSERT INTO ${s}.log (lane, version, origin, at, keys, begins, ends)
-      VALUES (${lane}, 0, a_origin, clock_timestamp(), '{}', '{}', '{}')
-      RETURNING version, at, oldest INTO own, own_at, own_oldest;
+    INSERT INTO ${s}.conflict_log (partition, version, writer_id, committed_at, keys, begins, ends)
+      VALUES (${partition}, 0, a_writer_id, clock_timestamp(), '{}', '{}', '{}')
+      RETURNING version, committed_at, oldest_version INTO last_version, last_committed_at, oldest_retained;
   END IF;`
 
 /** Of `commit`: refuses who has missed something. Who has the newest version has not. */
-const checkVersions = (s: string): string => `
-  IF own <> ANY (a_versions) THEN
+const checkConflicts = (s: string): string => `
+  IF last_version <> ANY (a_versions) THEN
     SELECT min(r.v), array_agg(r.v) FILTER (WHERE
-        (SELECT g.version FROM ${s}.log g WHERE g.lane = a_lanes[1] AND g.version = r.v) IS NULL)
-      INTO since, gone FROM (SELECT DISTINCT unnest(a_versions) v) r;
-    refused := ${s}.conflicts(a_lanes[1], since, a_versions, a_read_of, a_reads, a_range_of, a_begins, a_ends);
-    FOR n IN 1..cardinality(fates) LOOP
-      IF a_versions[n] = ANY (gone) THEN fates[n] := 2;
-      ELSIF n = ANY (refused) THEN fates[n] := 1;
+        (SELECT g.version FROM ${s}.conflict_log g WHERE g.partition = a_partitions[1] AND g.version = r.v) IS NULL)
+      INTO since, expired_versions FROM (SELECT DISTINCT unnest(a_versions) v) r;
+    rejected := ${s}.find_conflicts(a_partitions[1], since, a_versions, a_read_requests, a_reads, a_range_requests, a_begins, a_ends);
+    FOR n IN 1..cardinality(statuses) LOOP
+      IF a_versions[n] = ANY (expired_versions) THEN statuses[n] := 2;
+      ELSIF n = ANY (rejected) THEN statuses[n] := 1;
       END IF;
     END LOOP;
   END IF;`
 
 /** Of `commit`: writes what the requests ask for that are not refused. */
-const apply = (s: string): string => {
-  const writes = "(SELECT unnest(a_write_of) i, unnest(a_keys) k, unnest(a_values) v) w WHERE fates[w.i] = 0"
-  const stamped = (bytes: string, places: string) =>
-    `${bytes}[n] := overlay(${bytes}[n] PLACING int8send(stamp) || int2send((a_stamp_of[n] - 1)::int2) ` +
-    `FROM ${places}[n] + 1 FOR 10)`
+const applyWrites = (s: string): string => {
+  const writes = "(SELECT unnest(a_write_requests) i, unnest(a_keys) k, unnest(a_values) v) w WHERE statuses[w.i] = 0"
+  const insertVersionstamp = (bytes: string, offsets: string) =>
+    `${bytes}[n] := overlay(${bytes}[n] PLACING int8send(commit_version) || int2send((a_stamp_requests[n] - 1)::int2) ` +
+    `FROM ${offsets}[n] + 1 FOR 10)`
   return `
-  IF a_clear_of IS NOT NULL THEN
-    FOR n IN 1..cardinality(a_clear_of) LOOP
-      CONTINUE WHEN fates[a_clear_of[n]] <> 0;
+  IF a_clear_requests IS NOT NULL THEN
+    FOR n IN 1..cardinality(a_clear_requests) LOOP
+      CONTINUE WHEN statuses[a_clear_requests[n]] <> 0;
       DELETE FROM ${s}.data d WHERE d.key >= a_clear_begins[n] AND d.key < a_clear_ends[n];
-      DELETE FROM ${s}.long d WHERE d.head >= substring(a_clear_begins[n] FOR ${KEY_BYTES})
-        AND d.head <= substring(a_clear_ends[n] FOR ${KEY_BYTES}) AND d.key >= a_clear_begins[n] AND d.key < a_clear_ends[n];
+      DELETE FROM ${s}.long_keys d WHERE d.prefix >= substring(a_clear_begins[n] FOR ${MAX_INDEXED_KEY_BYTES})
+        AND d.prefix <= substring(a_clear_ends[n] FOR ${MAX_INDEXED_KEY_BYTES}) AND d.key >= a_clear_begins[n] AND d.key < a_clear_ends[n];
     END LOOP;
   END IF;
   IF array_position(a_values, NULL) IS NOT NULL THEN
     DELETE FROM ${s}.data d WHERE d.key = ANY (ARRAY(SELECT w.k FROM ${writes} AND w.v IS NULL));
   END IF;
-  IF a_is_plain AND 0 = ALL (fates) THEN
+  IF a_fast_path AND 0 = ALL (statuses) THEN
     INSERT INTO ${s}.data (key, value) SELECT w.k, w.v FROM (SELECT unnest(a_keys) k, unnest(a_values) v) w
       WHERE w.v IS NOT NULL ON CONFLICT (key) DO UPDATE SET value = excluded.value;
     IF a_sums IS NOT NULL THEN
       INSERT INTO ${s}.data AS d (key, value) SELECT unnest(a_sum_keys), unnest(a_sums)
-        ON CONFLICT (key) DO UPDATE SET value = ${s}.plus(d.value, excluded.value);
+        ON CONFLICT (key) DO UPDATE SET value = ${s}.add_bytes(d.value, excluded.value);
     END IF;
   ELSE
-    INSERT INTO ${s}.data (key, value) SELECT w.k, w.v FROM ${writes} AND w.v IS NOT NULL AND length(w.k) <= ${KEY_BYTES}
+    INSERT INTO ${s}.data (key, value) SELECT w.k, w.v FROM ${writes} AND w.v IS NOT NULL AND length(w.k) <= ${MAX_INDEXED_KEY_BYTES}
       ON CONFLICT (key) DO UPDATE SET value = excluded.value;
-    PERFORM ${s}.write_one(w.k, w.v) FROM ${writes} AND length(w.k) > ${KEY_BYTES};
-    FOR n IN 1..COALESCE(cardinality(a_add_of), 0) LOOP
-      IF fates[a_add_of[n]] = 0 THEN PERFORM ${s}.add_one(a_add_keys[n], a_operands[n]); END IF;
+    PERFORM ${s}.write_key(w.k, w.v) FROM ${writes} AND length(w.k) > ${MAX_INDEXED_KEY_BYTES};
+    FOR n IN 1..COALESCE(cardinality(a_add_requests), 0) LOOP
+      IF statuses[a_add_requests[n]] = 0 THEN PERFORM ${s}.add_to_key(a_add_keys[n], a_operands[n]); END IF;
     END LOOP;
   END IF;
-  IF a_stamp_of IS NOT NULL THEN
-    FOR n IN 1..cardinality(a_stamp_of) LOOP
-      CONTINUE WHEN fates[a_stamp_of[n]] <> 0;
-      IF a_key_places[n] >= 0 THEN ${stamped("a_stamp_keys", "a_key_places")};
-      ELSE ${stamped("a_stamp_values", "a_value_places")};
+  IF a_stamp_requests IS NOT NULL THEN
+    FOR n IN 1..cardinality(a_stamp_requests) LOOP
+      CONTINUE WHEN statuses[a_stamp_requests[n]] <> 0;
+      IF a_key_offsets[n] >= 0 THEN ${insertVersionstamp("a_stamp_keys", "a_key_offsets")};
+      ELSE ${insertVersionstamp("a_stamp_values", "a_value_offsets")};
       END IF;
-      IF a_is_plain THEN
+      IF a_fast_path THEN
         INSERT INTO ${s}.data (key, value) VALUES (a_stamp_keys[n], a_stamp_values[n])
           ON CONFLICT (key) DO UPDATE SET value = excluded.value;
-      ELSE PERFORM ${s}.write_one(a_stamp_keys[n], a_stamp_values[n]);
+      ELSE PERFORM ${s}.write_key(a_stamp_keys[n], a_stamp_values[n]);
       END IF;
     END LOOP;
   END IF;`
 }
 
 /** Of `commit`: appends what was written to the log of each lane. */
-const append = (s: string): string => `
-  IF 0 = ALL (fates) THEN writes := a_keys || COALESCE(a_sum_keys, a_add_keys) || a_stamp_keys;
+const appendToLog = (s: string): string => `
+  IF 0 = ALL (statuses) THEN writes := a_keys || COALESCE(a_sum_keys, a_add_keys) || a_stamp_keys;
   ELSE
-    writes := ARRAY(SELECT w.k FROM unnest(a_write_of || a_add_of || a_stamp_of, a_keys || a_add_keys || a_stamp_keys) w(i, k)
-      WHERE fates[w.i] = 0);
+    writes := ARRAY(SELECT w.k FROM unnest(a_write_requests || a_add_requests || a_stamp_requests, a_keys || a_add_keys || a_stamp_keys) w(i, k)
+      WHERE statuses[w.i] = 0);
     SELECT array_agg(w.b), array_agg(w.e) INTO a_clear_begins, a_clear_ends
-      FROM unnest(a_clear_of, a_clear_begins, a_clear_ends) w(i, b, e) WHERE fates[w.i] = 0;
+      FROM unnest(a_clear_requests, a_clear_begins, a_clear_ends) w(i, b, e) WHERE statuses[w.i] = 0;
   END IF;
-  FOR n IN 1..cardinality(a_lanes) LOOP
-    IF n > 1 THEN ${readNewest(s, "a_lanes[n]")}
+  FOR n IN 1..cardinality(a_partitions) LOOP
+    IF n > 1 THEN ${readNewestLogRow(s, "a_partitions[n]")}
     END IF;
-    IF own_at < date_trunc('second', clock_timestamp()) THEN own_oldest := ${s}.shorten(a_lanes[n], own_oldest, stamp); END IF;
-    INSERT INTO ${s}.log (lane, version, origin, at, oldest, keys, begins, ends) VALUES (a_lanes[n], stamp, a_origin,
-      clock_timestamp(), own_oldest, COALESCE(writes, '{}'), COALESCE(a_clear_begins, '{}'), COALESCE(a_clear_ends, '{}'));
+    IF last_committed_at < date_trunc('second', clock_timestamp()) THEN oldest_retained := ${s}.trim_log(a_partitions[n], oldest_retained, commit_version); END IF;
+    INSERT INTO ${s}.conflict_log (partition, version, writer_id, committed_at, oldest_version, keys, begins, ends) VALUES (a_partitions[n], commit_version, a_writer_id,
+      clock_timestamp(), oldest_retained, COALESCE(writes, '{}'), COALESCE(a_clear_begins, '{}'), COALESCE(a_clear_ends, '{}'));
   END LOOP;`
 
 /**
  * One step (3); an array that is NULL is empty. Succeeds with its version, and for each request with 0 when it was applied,
  * 1 for a conflict or a wrong guess, 2 when its snapshot is too old.
  */
-const commit = (s: string): string => `
-CREATE FUNCTION ${s}.commit(a_locks bigint[], a_lanes bytea[], a_origin bigint,
-  a_versions bigint[], a_read_of int[], a_reads bytea[], a_range_of int[], a_begins bytea[], a_ends bytea[],
-  a_clear_of int[], a_clear_begins bytea[], a_clear_ends bytea[], a_write_of int[], a_keys bytea[], a_values bytea[],
-  a_add_of int[], a_add_keys bytea[], a_operands bytea[],
-  a_stamp_of int[], a_stamp_keys bytea[], a_stamp_values bytea[], a_key_places int[], a_value_places int[],
-  a_guess_of int[], a_guess_begins bytea[], a_guess_ends bytea[], a_guess_values bytea[],
-  a_is_plain boolean, a_sum_keys bytea[], a_sums bytea[]
-) RETURNS bigint[] LANGUAGE plpgsql VOLATILE ${PLANS} AS $$
+const commitFunction = (s: string): string => `
+CREATE FUNCTION ${s}.commit(a_locks bigint[], a_partitions bytea[], a_writer_id bigint,
+  a_versions bigint[], a_read_requests int[], a_reads bytea[], a_range_requests int[], a_begins bytea[], a_ends bytea[],
+  a_clear_requests int[], a_clear_begins bytea[], a_clear_ends bytea[], a_write_requests int[], a_keys bytea[], a_values bytea[],
+  a_add_requests int[], a_add_keys bytea[], a_operands bytea[],
+  a_stamp_requests int[], a_stamp_keys bytea[], a_stamp_values bytea[], a_key_offsets int[], a_value_offsets int[],
+  a_speculative_requests int[], a_speculative_begins bytea[], a_speculative_ends bytea[], a_speculative_values bytea[],
+  a_fast_path boolean, a_sum_keys bytea[], a_sums bytea[]
+) RETURNS bigint[] LANGUAGE plpgsql VOLATILE ${PLANNER_SETTINGS} AS $$
 DECLARE
-  fates bigint[] := array_fill(0::bigint, ARRAY[cardinality(a_versions)]);
+  statuses bigint[] := array_fill(0::bigint, ARRAY[cardinality(a_versions)]);
   l bigint;
   n int;
   is_locked boolean;
-  refused int[];
-  newest bigint;
-  own bigint;
-  own_at timestamptz;
-  own_oldest bigint;
+  rejected int[];
+  max_version bigint;
+  last_version bigint;
+  last_committed_at timestamptz;
+  oldest_retained bigint;
   since bigint;
-  gone bigint[];
-  stamp bigint;
+  expired_versions bigint[];
+  commit_version bigint;
   writes bytea[];
-BEGIN ${checkGuesses(s)}
+BEGIN ${validateSpeculativeReads(s)}
   FOREACH l IN ARRAY a_locks LOOP is_locked := pg_advisory_xact_lock(l) IS NOT NULL; END LOOP;
   IF current_setting('transaction_isolation') <> 'read committed' THEN
     RAISE EXCEPTION 'effect-dgen: a commit must run under READ COMMITTED' USING ERRCODE = '25001';
   END IF;
   IF current_setting('synchronous_commit') = 'off' THEN PERFORM set_config('synchronous_commit', 'on', true); END IF;
-  FOR n IN REVERSE cardinality(a_lanes)..1 LOOP ${readNewest(s, "a_lanes[n]")}
-    newest := GREATEST(newest, own);
-  END LOOP; ${checkVersions(s)}
-  IF 0 <> ALL (fates) THEN RETURN 0::bigint || fates; END IF;
-  stamp := nextval(${Literals.text(`${s}.version`)});
-  IF stamp <= newest THEN stamp := setval(${Literals.text(`${s}.version`)}, newest + 1); END IF; ${apply(s)} ${
-  append(s)
+  FOR n IN REVERSE cardinality(a_partitions)..1 LOOP ${readNewestLogRow(s, "a_partitions[n]")}
+    max_version := GREATEST(max_version, last_version);
+  END LOOP; ${checkConflicts(s)}
+  IF 0 <> ALL (statuses) THEN RETURN 0::bigint || statuses; END IF;
+  commit_version := nextval(${Literals.text(`${s}.version`)});
+  IF commit_version <= max_version THEN commit_version := setval(${Literals.text(`${s}.version`)}, max_version + 1); END IF; ${applyWrites(s)} ${
+  appendToLog(s)
 }
-  RETURN stamp || fates;
+  RETURN commit_version || statuses;
 END $$`
 
 /**
  * What others committed in a lane after a version: first the newest version and whether all since is known, then a row for
  * each step.
  */
-const look = (s: string): string => `
-CREATE FUNCTION ${s}.look(a_lane bytea, a_since bigint, a_origin bigint)
-RETURNS TABLE (version bigint, whole boolean, keys bytea[], begins bytea[], ends bytea[]) LANGUAGE plpgsql STABLE ${PLANS}
+const changesSinceFunction = (s: string): string => `
+CREATE FUNCTION ${s}.changes_since(a_partition bytea, a_since bigint, a_writer_id bigint)
+RETURNS TABLE (version bigint, is_complete boolean, keys bytea[], begins bytea[], ends bytea[]) LANGUAGE plpgsql STABLE ${PLANNER_SETTINGS}
 AS $$
 BEGIN
-  RETURN QUERY SELECT COALESCE((SELECT g.version FROM ${s}.log g WHERE g.lane = a_lane ORDER BY g.version DESC LIMIT 1), 0),
-    EXISTS (SELECT FROM ${s}.log g WHERE g.lane = a_lane AND g.version = a_since)
-      OR NOT EXISTS (SELECT FROM ${s}.log g WHERE g.lane = a_lane), NULL::bytea[], NULL::bytea[], NULL::bytea[];
-  RETURN QUERY SELECT g.version, true, g.keys, g.begins, g.ends FROM ${s}.log g
-    WHERE g.lane = a_lane AND g.version > a_since AND g.origin <> a_origin ORDER BY g.version;
+  RETURN QUERY SELECT COALESCE((SELECT g.version FROM ${s}.conflict_log g WHERE g.partition = a_partition ORDER BY g.version DESC LIMIT 1), 0),
+    EXISTS (SELECT FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version = a_since)
+      OR NOT EXISTS (SELECT FROM ${s}.conflict_log g WHERE g.partition = a_partition), NULL::bytea[], NULL::bytea[], NULL::bytea[];
+  RETURN QUERY SELECT g.version, true, g.keys, g.begins, g.ends FROM ${s}.conflict_log g
+    WHERE g.partition = a_partition AND g.version > a_since AND g.writer_id <> a_writer_id ORDER BY g.version;
 END $$`
 
 /** Whether a schema has a store. It queries the catalog, because a session's cache of names may be older than the lock. */
-export const storeExists = (schema: string): string =>
+export const storeExistsSql = (schema: string): string =>
   "EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace " +
   `WHERE n.nspname = ${Literals.text(schema)} AND c.relname = 'meta')`
 
@@ -360,23 +360,23 @@ export const storeExists = (schema: string): string =>
  */
 export const creationScript = (schema: string): string => {
   const s = Literals.identifier(schema)
-  const steps = [
+  const statements = [
     `PERFORM pg_advisory_xact_lock(${CREATION_LOCK})`,
-    `IF ${storeExists(schema)} THEN RETURN; END IF`,
+    `IF ${storeExistsSql(schema)} THEN RETURN; END IF`,
     `IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = ${Literals.text(schema)}) THEN ` +
     `CREATE SCHEMA IF NOT EXISTS ${s}; END IF`,
-    ...tables(s),
-    read(s),
-    frontStatement(s, PLANS),
-    writeOne(s),
-    plus(s),
-    addOne(s),
-    conflicts(s),
-    shorten(s),
-    commit(s),
-    look(s),
-    ...heldStatements(s),
-    `INSERT INTO ${s}.meta (format, store) VALUES (${FORMAT}, gen_random_uuid())`
+    ...tableStatements(s),
+    readFunction(s),
+    scanStartFunction(s, PLANNER_SETTINGS),
+    writeKeyFunction(s),
+    addBytesFunction(s),
+    addToKeyFunction(s),
+    findConflictsFunction(s),
+    trimLogFunction(s),
+    commitFunction(s),
+    changesSinceFunction(s),
+    ...stagedWritesStatements(s),
+    `INSERT INTO ${s}.meta (format, store) VALUES (${FORMAT_VERSION}, gen_random_uuid())`
   ]
-  return `DO $create$ BEGIN\n\n${steps.map((step) => `${step.trim()};\n\n`).join("")}END $create$`
+  return `DO $create$ BEGIN\n\n${statements.map((statement) => `${statement.trim()};\n\n`).join("")}END $create$`
 }

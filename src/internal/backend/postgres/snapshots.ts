@@ -14,34 +14,34 @@ import { type KeyRange, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../..
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import type { Connection } from "./connection.ts"
-import { closedError, isLost, overTime, toBackendError } from "./errors.ts"
+import { closedError, isConnectionLost, transactionTimeoutError, toBackendError } from "./errors.ts"
 import * as Literals from "./literals.ts"
-import type { Lane } from "./partitions.ts"
+import type { Partition } from "./partitions.ts"
 import type { Pool } from "./pool.ts"
-import { Floors, type Moment } from "./scanHints.ts"
-import type { Versions } from "./versionCache.ts"
+import { ScanHints, type CommitId } from "./scanHints.ts"
+import type { VersionCache } from "./versionCache.ts"
 
 const BEGIN = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
 
 /** So many tries share a snapshot at the most: each waits for the reads of all. */
-const SHARING_TRIES = 32
+const MAX_ATTEMPTS_PER_SNAPSHOT = 32
 
 /** So long nothing is shared (4): as long as a transaction is tried again. */
-const APART_MILLIS = 30_000
+const SHARING_SUSPENSION_MILLIS = 30_000
 
 /** A read of a key, of a range, or of the version alone. */
-export interface Ask {
+export interface SnapshotReadRequest {
   readonly key: Uint8Array | undefined
   readonly range: KeyRange | undefined
   readonly limit: number
   readonly reverse: boolean
-  readonly done: (rows: ReadonlyArray<KeyValue>) => void
-  readonly failed: (error: BackendError) => void
+  readonly onSuccess: (rows: ReadonlyArray<KeyValue>) => void
+  readonly onFailure: (error: BackendError) => void
 }
 
-type Row = readonly [index: number, key: Uint8Array | null, value: Uint8Array]
+type ReadRow = readonly [index: number, key: Uint8Array | null, value: Uint8Array]
 
-const plain = (bytes: Uint8Array): Uint8Array => new Uint8Array(bytes)
+const copyBytes = (bytes: Uint8Array): Uint8Array => new Uint8Array(bytes)
 
 const toVersion = (bytes: Uint8Array): bigint => new DataView(bytes.buffer, bytes.byteOffset).getBigInt64(0)
 
@@ -50,49 +50,49 @@ const toLimit = (limit: number): bigint | undefined =>
   limit <= Number.MAX_SAFE_INTEGER ? BigInt(Math.ceil(limit)) : undefined
 
 /** Where the ranges begin that have floors. */
-type Fronts = ReadonlyMap<Ask, string | undefined>
+type ScanStarts = ReadonlyMap<SnapshotReadRequest, string | undefined>
 
 /** The call that reads all that was asked for, and the version of a lane. */
-const readText = (schema: string, asks: ReadonlyArray<Ask>, fronts: Fronts, lane: Lane | undefined): string => {
-  const keys = asks.flatMap(({ key }) => key === undefined ? [] : [key])
-  const ranges = asks.filter((ask): ask is Ask & { readonly range: KeyRange } => ask.range !== undefined)
+const readSql = (schema: string, requests: ReadonlyArray<SnapshotReadRequest>, scanStarts: ScanStarts, partition: Partition | undefined): string => {
+  const keys = requests.flatMap(({ key }) => key === undefined ? [] : [key])
+  const ranges = requests.filter((request): request is SnapshotReadRequest & { readonly range: KeyRange } => request.range !== undefined)
   const args = [
     Literals.byteas(keys),
-    fronts.size === 0
+    scanStarts.size === 0
       ? Literals.byteas(ranges.map(({ range }) => range.begin))
-      : `ARRAY[${ranges.map((ask) => fronts.get(ask) ?? Literals.bytea(ask.range.begin)).join(",")}]`,
+      : `ARRAY[${ranges.map((request) => scanStarts.get(request) ?? Literals.bytea(request.range.begin)).join(",")}]`,
     Literals.byteas(ranges.map(({ range }) => range.end)),
     Literals.bigints(ranges.map(({ limit }) => toLimit(limit))),
     Literals.booleans(ranges.map(({ reverse }) => reverse)),
-    lane === undefined ? "NULL::bytea" : Literals.bytea(Bytes.fromText(lane))
+    partition === undefined ? "NULL::bytea" : Literals.bytea(Bytes.fromText(partition))
   ]
   return `SELECT i, k, v FROM ${schema}.read(${args.join(",")})`
 }
 
 /** The snapshots of a layer. */
-export class Snapshots {
+export class SnapshotManager {
   readonly schema: string
-  readonly readers: Pool
-  readonly versions: Versions
-  readonly floors: Floors
+  readonly readPool: Pool
+  readonly versionCache: VersionCache
+  readonly scanHints: ScanHints
   /** Those that can be joined (1). */
-  readonly open = new Map<Lane, Snapshot>()
-  apartUntilMillis = 0
+  readonly joinable = new Map<Partition, Snapshot>()
+  sharingResumesAtMillis = 0
 
-  constructor(schema: string, readers: Pool, versions: Versions) {
+  constructor(schema: string, readers: Pool, versions: VersionCache) {
     this.schema = schema
-    this.readers = readers
-    this.versions = versions
-    this.floors = new Floors(schema)
+    this.readPool = readers
+    this.versionCache = versions
+    this.scanHints = new ScanHints(schema)
   }
 
   /** A snapshot that is not taken yet. Who joins asks for something at once, and leaves once. */
-  join(lane: Lane): Snapshot {
-    let snapshot = this.open.get(lane)
-    if (snapshot === undefined || snapshot.joined >= SHARING_TRIES || performance.now() < this.apartUntilMillis) {
-      this.open.set(lane, snapshot = new Snapshot(this, lane))
+  join(partition: Partition): Snapshot {
+    let snapshot = this.joinable.get(partition)
+    if (snapshot === undefined || snapshot.joinedCount >= MAX_ATTEMPTS_PER_SNAPSHOT || performance.now() < this.sharingResumesAtMillis) {
+      this.joinable.set(partition, snapshot = new Snapshot(this, partition))
     }
-    snapshot.joined++
+    snapshot.joinedCount++
     return snapshot
   }
 }
@@ -100,22 +100,22 @@ export class Snapshots {
 export class Snapshot {
   /** Known with the first answer (3). */
   version: bigint | undefined
-  joined = 0
-  readonly #all: Snapshots
-  readonly #lane: Lane
-  #left = 0
+  joinedCount = 0
+  readonly #manager: SnapshotManager
+  readonly #partition: Partition
+  #leftCount = 0
   /** Absent where the lane has no commit. */
-  #moment: Moment | undefined
+  #commitId: CommitId | undefined
   #connection: Connection | undefined
-  #asks: Array<Ask> = []
+  #pendingReads: Array<SnapshotReadRequest> = []
   #isReading = false
   #startedMillis = Infinity
   #timer: NodeJS.Timeout | undefined
   #failure: BackendError | undefined
 
-  constructor(all: Snapshots, lane: Lane) {
-    this.#all = all
-    this.#lane = lane
+  constructor(manager: SnapshotManager, partition: Partition) {
+    this.#manager = manager
+    this.#partition = partition
   }
 
   /** Why nothing more can be read from it, or rely on it. */
@@ -125,106 +125,106 @@ export class Snapshot {
   }
 
   /** Reads; asks are answered in their order, each once. */
-  ask(ask: Ask): void {
-    if (this.#failure !== undefined) return ask.failed(this.#failure)
-    this.#asks.push(ask)
+  read(request: SnapshotReadRequest): void {
+    if (this.#failure !== undefined) return request.onFailure(this.#failure)
+    this.#pendingReads.push(request)
     if (this.#isReading) return
     this.#isReading = true
-    setImmediate(() => void this.#read())
+    setImmediate(() => void this.#sendReads())
   }
 
   leave(): void {
-    this.#left++
-    this.#rest()
+    this.#leftCount++
+    this.#releaseIfDone()
   }
 
   /** Sends what is asked for until there is no more (2). */
-  async #read(): Promise<void> {
-    let asks: ReadonlyArray<Ask> = []
+  async #sendReads(): Promise<void> {
+    let requests: ReadonlyArray<SnapshotReadRequest> = []
     try {
-      let first = this.#connection === undefined ? await this.#connect() : ""
-      while (this.#asks.length > 0) {
-        if (this.#failure !== undefined || this.#left === this.joined) throw this.#failure ?? closedError()
-        asks = this.#asks.splice(0)
-        const fronts = this.#frontsOf(asks)
-        const text = readText(this.#all.schema, asks, fronts, this.version === undefined ? this.#lane : undefined)
-        const [rows] = await this.#connection!.query(first + text)
-        first = ""
-        this.#answer(asks, fronts, rows as unknown as ReadonlyArray<Row>)
-        asks = []
+      let preamble = this.#connection === undefined ? await this.#connect() : ""
+      while (this.#pendingReads.length > 0) {
+        if (this.#failure !== undefined || this.#leftCount === this.joinedCount) throw this.#failure ?? closedError()
+        requests = this.#pendingReads.splice(0)
+        const scanStarts = this.#scanStarts(requests)
+        const sql = readSql(this.#manager.schema, requests, scanStarts, this.version === undefined ? this.#partition : undefined)
+        const [rows] = await this.#connection!.query(preamble + sql)
+        preamble = ""
+        this.#deliverRows(requests, scanStarts, rows as unknown as ReadonlyArray<ReadRow>)
+        requests = []
       }
     } catch (cause) {
-      if (!isLost(cause)) this.#setApart()
+      if (!isConnectionLost(cause)) this.#suspendSharing()
       this.#failure ??= toBackendError(cause, "read")
-      for (const ask of [...asks, ...this.#asks.splice(0)]) ask.failed(this.#failure)
+      for (const request of [...requests, ...this.#pendingReads.splice(0)]) request.onFailure(this.#failure)
     }
     this.#isReading = false
-    this.#rest()
+    this.#releaseIfDone()
   }
 
   /** Takes a connection, and succeeds with what comes first on it. */
   async #connect(): Promise<string> {
-    const { open, readers } = this.#all
+    const { joinable, readPool } = this.#manager
     try {
-      const { connection, first } = await readers.take()
+      const { connection, preamble } = await readPool.acquire()
       this.#connection = connection
       this.#startedMillis = performance.now()
       this.#timer = setTimeout(() => this.#expire(), TRANSACTION_LIMIT_MILLIS)
-      return `${first}${BEGIN}; `
+      return `${preamble}${BEGIN}; `
     } finally {
-      if (open.get(this.#lane) === this) open.delete(this.#lane)
+      if (joinable.get(this.#partition) === this) joinable.delete(this.#partition)
     }
   }
 
-  #frontsOf(asks: ReadonlyArray<Ask>): Fronts {
-    const { floors } = this.#all
+  #scanStarts(requests: ReadonlyArray<SnapshotReadRequest>): ScanStarts {
+    const { scanHints } = this.#manager
     return new Map(
-      asks.filter(({ range }) => range && floors.has(range)).map((ask) => [ask, floors.frontOf(ask.range!)])
+      requests.filter(({ range }) => range && scanHints.has(range)).map((request) => [request, scanHints.scanStartSql(request.range!)])
     )
   }
 
-  #answer(asks: ReadonlyArray<Ask>, fronts: Fronts, rows: ReadonlyArray<Row>): void {
-    const order = [...asks.filter(({ key }) => key !== undefined), ...asks.filter(({ range }) => range !== undefined)]
-    const found = new Map<Ask, Array<KeyValue>>(order.map((ask) => [ask, []]))
-    const slow = new Set<Ask>()
+  #deliverRows(requests: ReadonlyArray<SnapshotReadRequest>, scanStarts: ScanStarts, rows: ReadonlyArray<ReadRow>): void {
+    const order = [...requests.filter(({ key }) => key !== undefined), ...requests.filter(({ range }) => range !== undefined)]
+    const rowsByRequest = new Map<SnapshotReadRequest, Array<KeyValue>>(order.map((request) => [request, []]))
+    const slow = new Set<SnapshotReadRequest>()
     for (const [index, key, value] of rows) {
-      if (index === 0) this.#moment = { version: toVersion(value), time: plain(key!) }
+      if (index === 0) this.#commitId = { version: toVersion(value), time: copyBytes(key!) }
       else if (index < 0) slow.add(order[-index - 1]!)
       else {
-        const ask = order[index - 1]!
-        found.get(ask)!.push({ key: key === null ? ask.key! : plain(key), value: plain(value) })
+        const request = order[index - 1]!
+        rowsByRequest.get(request)!.push({ key: key === null ? request.key! : copyBytes(key), value: copyBytes(value) })
       }
     }
     if (this.version === undefined) {
-      this.version = this.#moment?.version ?? 0n
-      this.#all.versions.reached(this.#lane, this.version)
+      this.version = this.#commitId?.version ?? 0n
+      this.#manager.versionCache.update(this.#partition, this.version)
     }
-    for (const ask of new Set([...slow, ...fronts.keys()])) {
-      if (ask.reverse || ask.limit === 0 || this.#moment === undefined) continue
-      const read = { first: found.get(ask)![0]?.key, hadFloor: fronts.get(ask) !== undefined, isSlow: slow.has(ask) }
-      this.#all.floors.found(this.#lane, this.#moment, ask.range!, read)
+    for (const request of new Set([...slow, ...scanStarts.keys()])) {
+      if (request.reverse || request.limit === 0 || this.#commitId === undefined) continue
+      const outcome = { firstKey: rowsByRequest.get(request)![0]?.key, usedHint: scanStarts.get(request) !== undefined, isSlow: slow.has(request) }
+      this.#manager.scanHints.recordRead(this.#partition, this.#commitId, request.range!, outcome)
     }
-    for (const ask of asks) ask.done(found.get(ask) ?? [])
+    for (const request of requests) request.onSuccess(rowsByRequest.get(request) ?? [])
   }
 
   #expire(): void {
     if (this.#failure !== undefined) return
-    this.#failure = overTime()
-    this.#setApart()
-    this.#rest()
+    this.#failure = transactionTimeoutError()
+    this.#suspendSharing()
+    this.#releaseIfDone()
   }
 
   /** See (4). */
-  #setApart(): void {
-    if (this.joined > 1) this.#all.apartUntilMillis = performance.now() + APART_MILLIS
+  #suspendSharing(): void {
+    if (this.joinedCount > 1) this.#manager.sharingResumesAtMillis = performance.now() + SHARING_SUSPENSION_MILLIS
   }
 
   /** Gives the connection back when no read is under way, and none can come. */
-  #rest(): void {
-    if (this.#isReading || (this.#failure === undefined && this.#left < this.joined)) return
+  #releaseIfDone(): void {
+    if (this.#isReading || (this.#failure === undefined && this.#leftCount < this.joinedCount)) return
     clearTimeout(this.#timer)
     const connection = this.#connection
     this.#connection = undefined
-    if (connection !== undefined) this.#all.readers.give(connection, true)
+    if (connection !== undefined) this.#manager.readPool.release(connection, true)
   }
 }

@@ -11,213 +11,213 @@
  * 5. A row is no one else's to see: it comes and goes within one transaction.
  */
 import * as Bytes from "../../encoding/bytes.ts"
-import { type Asked, requestArguments } from "./commitBatches.ts"
-import { CHANNEL_PREFIX, CHANNELS } from "./listener.ts"
+import { type CommitInput, requestArguments } from "./commitBatches.ts"
+import { CHANNEL_PREFIX, CHANNEL_COUNT } from "./listener.ts"
 import * as Literals from "./literals.ts"
-import type { Lane } from "./partitions.ts"
-import { lockOf } from "./partitions.ts"
+import type { Partition } from "./partitions.ts"
+import { partitionLockId } from "./partitions.ts"
 
 /** What a row has of its requests, as the function `commit` takes it. */
 const COLUMNS = [
   ["versions", "bigint[]"],
-  ["read_of", "int[]"],
+  ["read_requests", "int[]"],
   ["reads", "bytea[]"],
-  ["range_of", "int[]"],
+  ["range_requests", "int[]"],
   ["begins", "bytea[]"],
   ["ends", "bytea[]"],
-  ["clear_of", "int[]"],
+  ["clear_requests", "int[]"],
   ["clear_begins", "bytea[]"],
   ["clear_ends", "bytea[]"],
-  ["write_of", "int[]"],
+  ["write_requests", "int[]"],
   ["write_keys", "bytea[]"],
   ["write_values", "bytea[]"],
-  ["add_of", "int[]"],
+  ["add_requests", "int[]"],
   ["add_keys", "bytea[]"],
   ["operands", "bytea[]"],
-  ["stamp_of", "int[]"],
+  ["stamp_requests", "int[]"],
   ["stamp_keys", "bytea[]"],
   ["stamp_values", "bytea[]"],
-  ["key_places", "int[]"],
-  ["value_places", "int[]"]
+  ["key_offsets", "int[]"],
+  ["value_offsets", "int[]"]
 ] as const
 
-const names = COLUMNS.map(([name]) => name)
+const COLUMN_NAMES = COLUMNS.map(([name]) => name)
 
-const table = (s: string): string =>
-  `CREATE TABLE ${s}.held (xact xid8 NOT NULL, lane bytea NOT NULL, lock bigint NOT NULL, ` +
-  `stamps int NOT NULL, ${
+const tableStatement = (s: string): string =>
+  `CREATE TABLE ${s}.staged_writes (xact xid8 NOT NULL, partition bytea NOT NULL, lock_id bigint NOT NULL, ` +
+  `user_versions int NOT NULL, ${
     COLUMNS.map(([name, type]) => `${name} ${type} NOT NULL`).join(", ")
-  }, PRIMARY KEY (xact, lane))`
+  }, PRIMARY KEY (xact, partition))`
 
 /** Of a transaction: how it runs, which it is, and what it holds. */
-const joined = (s: string): string => `
-CREATE FUNCTION ${s}.joined() RETURNS text LANGUAGE plpgsql VOLATILE SET bytea_output = 'hex' AS $$
+const transactionInfoFunction = (s: string): string => `
+CREATE FUNCTION ${s}.transaction_info() RETURNS text LANGUAGE plpgsql VOLATILE SET bytea_output = 'hex' AS $$
 BEGIN
   RETURN jsonb_build_object(
     'isolation', current_setting('transaction_isolation'),
     'readOnly', current_setting('transaction_read_only') = 'on',
-    'store', (SELECT store FROM ${s}.meta),
-    'backend', pg_backend_pid(),
-    'begun', extract(epoch FROM transaction_timestamp())::text,
-    'isSettled', COALESCE(current_setting('effect_dgen.settled', true) = pg_current_xact_id_if_assigned()::text, false),
-    'held', COALESCE((SELECT jsonb_agg(to_jsonb(h) || jsonb_build_object('versions', h.versions::text[]))
-      FROM ${s}.held h WHERE h.xact = pg_current_xact_id_if_assigned()), '[]'))::text;
+    'storeId', (SELECT store FROM ${s}.meta),
+    'backendPid', pg_backend_pid(),
+    'startedAt', extract(epoch FROM transaction_timestamp())::text,
+    'isFinalized', COALESCE(current_setting('effect_dgen.finalized', true) = pg_current_xact_id_if_assigned()::text, false),
+    'staged', COALESCE((SELECT jsonb_agg(to_jsonb(h) || jsonb_build_object('versions', h.versions::text[]))
+      FROM ${s}.staged_writes h WHERE h.xact = pg_current_xact_id_if_assigned()), '[]'))::text;
 END $$`
 
 /** Holds what a transaction's calls ask for so far, in the place of what they asked for before. */
-const hold = (s: string): string => `
-CREATE FUNCTION ${s}.hold(a_backend int, a_begun text, a_before int, a_lock bigint, a_lane bytea, a_stamps int,
+const stageWritesFunction = (s: string): string => `
+CREATE FUNCTION ${s}.stage_writes(a_backend_pid int, a_started_at text, a_previous_count int, a_lock_id bigint, a_partition bytea, a_user_versions int,
   ${COLUMNS.map(([name, type]) => `a_${name} ${type}`).join(", ")}) RETURNS text LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
-  before int;
+  previous_count int;
 BEGIN
-  IF pg_backend_pid() <> a_backend OR extract(epoch FROM transaction_timestamp())::text <> a_begun THEN
+  IF pg_backend_pid() <> a_backend_pid OR extract(epoch FROM transaction_timestamp())::text <> a_started_at THEN
     RAISE EXCEPTION 'effect-dgen: no transaction is open on this client, or another one than before' USING ERRCODE = '25P01';
   END IF;
-  DELETE FROM ${s}.held h WHERE h.xact = pg_current_xact_id() AND h.lane = a_lane RETURNING cardinality(h.versions) INTO before;
-  IF COALESCE(before, 0) <> a_before THEN
+  DELETE FROM ${s}.staged_writes h WHERE h.xact = pg_current_xact_id() AND h.partition = a_partition RETURNING cardinality(h.versions) INTO previous_count;
+  IF COALESCE(previous_count, 0) <> a_previous_count THEN
     RAISE EXCEPTION 'effect-dgen: one transaction has had two calls at a time' USING ERRCODE = '55000';
   END IF;
-  SET CONSTRAINTS ${s}.commit_held DEFERRED;
-  INSERT INTO ${s}.held (xact, lane, lock, stamps, ${names.join(", ")})
-    VALUES (pg_current_xact_id(), a_lane, a_lock, a_stamps, ${names.map((name) => `a_${name}`).join(", ")});
+  SET CONSTRAINTS ${s}.commit_staged_writes DEFERRED;
+  INSERT INTO ${s}.staged_writes (xact, partition, lock_id, user_versions, ${COLUMN_NAMES.join(", ")})
+    VALUES (pg_current_xact_id(), a_partition, a_lock_id, a_user_versions, ${COLUMN_NAMES.map((name) => `a_${name}`).join(", ")});
   RETURN '';
 END $$`
 
-const commitHeld = (s: string): string => `
-CREATE FUNCTION ${s}.commit_held() RETURNS trigger LANGUAGE plpgsql VOLATILE AS $$
+const commitStagedWritesFunction = (s: string): string => `
+CREATE FUNCTION ${s}.commit_staged_writes() RETURNS trigger LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
-  h ${s}.held;
+  h ${s}.staged_writes;
   l bigint;
-  answer bigint[];
+  result bigint[];
 BEGIN
-  FOR l IN SELECT r.lock FROM ${s}.held r WHERE r.xact = pg_current_xact_id() ORDER BY r.lock LOOP
+  FOR l IN SELECT r.lock_id FROM ${s}.staged_writes r WHERE r.xact = pg_current_xact_id() ORDER BY r.lock_id LOOP
     PERFORM pg_advisory_xact_lock(l);
   END LOOP;
-  FOR h IN SELECT * FROM ${s}.held r WHERE r.xact = pg_current_xact_id() ORDER BY r.lock LOOP
-    answer := ${s}.commit(ARRAY[h.lock], ARRAY[h.lane], 0, ${names.map((name) => `h.${name}`).join(", ")},
+  FOR h IN SELECT * FROM ${s}.staged_writes r WHERE r.xact = pg_current_xact_id() ORDER BY r.lock_id LOOP
+    result := ${s}.commit(ARRAY[h.lock_id], ARRAY[h.partition], 0, ${COLUMN_NAMES.map((name) => `h.${name}`).join(", ")},
       NULL, NULL, NULL, NULL, false, NULL, NULL);
-    IF 0 <> ANY (answer[2:]) THEN
+    IF 0 <> ANY (result[2:]) THEN
       RAISE EXCEPTION 'effect-dgen: another commit wrote what this transaction read, or may have: run it again'
         USING ERRCODE = '40001';
     END IF;
-    PERFORM pg_notify('${CHANNEL_PREFIX}' || ((h.lock % ${CHANNELS} + ${CHANNELS}) % ${CHANNELS}), h.lock || ' 0');
+    PERFORM pg_notify('${CHANNEL_PREFIX}' || ((h.lock_id % ${CHANNEL_COUNT} + ${CHANNEL_COUNT}) % ${CHANNEL_COUNT}), h.lock_id || ' 0');
   END LOOP;
-  DELETE FROM ${s}.held r WHERE r.xact = pg_current_xact_id();
-  PERFORM set_config('effect_dgen.settled', pg_current_xact_id()::text, true);
+  DELETE FROM ${s}.staged_writes r WHERE r.xact = pg_current_xact_id();
+  PERFORM set_config('effect_dgen.finalized', pg_current_xact_id()::text, true);
   RETURN NULL;
 END $$`
 
 /** The statements that make it. */
-export const heldStatements = (s: string): ReadonlyArray<string> => [
-  table(s),
-  joined(s),
-  hold(s),
-  commitHeld(s),
-  `CREATE CONSTRAINT TRIGGER commit_held AFTER INSERT ON ${s}.held DEFERRABLE INITIALLY DEFERRED ` +
-  `FOR EACH ROW EXECUTE FUNCTION ${s}.commit_held()`
+export const stagedWritesStatements = (s: string): ReadonlyArray<string> => [
+  tableStatement(s),
+  transactionInfoFunction(s),
+  stageWritesFunction(s),
+  commitStagedWritesFunction(s),
+  `CREATE CONSTRAINT TRIGGER commit_staged_writes AFTER INSERT ON ${s}.staged_writes DEFERRABLE INITIALLY DEFERRED ` +
+  `FOR EACH ROW EXECUTE FUNCTION ${s}.commit_staged_writes()`
 ]
 
 /** What the calls of a transaction have asked for so far. */
-export interface Held {
+export interface StagedWrites {
   /** What they rely on, each with the version of its snapshot; they write nothing. */
-  readonly reads: ReadonlyArray<Asked>
+  readonly reads: ReadonlyArray<CommitInput>
   readonly clears: ReadonlyArray<{ readonly begin: Uint8Array; readonly end: Uint8Array }>
   /** Without a value: cleared. */
   readonly writes: ReadonlyArray<{ readonly key: Uint8Array; readonly value: Uint8Array | undefined }>
   readonly adds: ReadonlyArray<{ readonly key: Uint8Array; readonly operand: Uint8Array }>
   /** Where the place in the key is below 0, there is one in the value. */
-  readonly stamped: ReadonlyArray<
-    { readonly key: Uint8Array; readonly value: Uint8Array; readonly keyPlace: number; readonly valuePlace: number }
+  readonly versionstamped: ReadonlyArray<
+    { readonly key: Uint8Array; readonly value: Uint8Array; readonly keyOffset: number; readonly valueOffset: number }
   >
   /** So many numbers beside versionstamps are given away. */
-  readonly stamps: number
+  readonly userVersions: number
 }
 
 /** A transaction that is open on a user's client. */
-export interface Joined {
+export interface UserTransactionInfo {
   readonly isolation: string
   readonly readOnly: boolean
-  readonly store: string
-  readonly backend: number
-  readonly begun: string
-  readonly isSettled: boolean
-  readonly held: ReadonlyArray<Row>
+  readonly storeId: string
+  readonly backendPid: number
+  readonly startedAt: string
+  readonly isFinalized: boolean
+  readonly staged: ReadonlyArray<StagedRow>
 }
 
-type Row =
-  & { readonly lane: string; readonly stamps: number; readonly versions: ReadonlyArray<string | null> }
+type StagedRow =
+  & { readonly partition: string; readonly user_versions: number; readonly versions: ReadonlyArray<string | null> }
   & {
-    readonly [Name in Exclude<typeof names[number], "versions">]: ReadonlyArray<any>
+    readonly [Name in Exclude<typeof COLUMN_NAMES[number], "versions">]: ReadonlyArray<any>
   }
 
-const NOTHING: Held = { reads: [], clears: [], writes: [], adds: [], stamped: [], stamps: 0 }
+const NO_STAGED_WRITES: StagedWrites = { reads: [], clears: [], writes: [], adds: [], versionstamped: [], userVersions: 0 }
 
-const bytesOf = (hex: string): Uint8Array => new Uint8Array(Buffer.from(hex.slice(2), "hex"))
+const decodeBytea = (hex: string): Uint8Array => new Uint8Array(Buffer.from(hex.slice(2), "hex"))
 
 /** What asks of a transaction. */
-export const joinedText = (schema: string): string => `SELECT ${schema}.joined()`
+export const transactionInfoSql = (schema: string): string => `SELECT ${schema}.transaction_info()`
 
 /** Its answer. */
-export const readJoined = (answer: string): Joined => JSON.parse(answer)
+export const parseTransactionInfo = (json: string): UserTransactionInfo => JSON.parse(json)
 
 /** What a transaction holds of a lane. */
-export const heldOf = ({ held }: Joined, lane: Lane): Held => {
-  const row = held.find((one) => Bytes.toText(bytesOf(one.lane)) === lane)
-  if (row === undefined) return NOTHING
-  const reads = row.versions.map((version, at): Asked => {
-    const mine = <A>(of: ReadonlyArray<number>, values: ReadonlyArray<A>) => values.filter((_, i) => of[i] === at + 1)
-    const ends = mine(row.range_of, row.ends)
+export const decodeStagedWrites = ({ staged }: UserTransactionInfo, partition: Partition): StagedWrites => {
+  const row = staged.find((candidate) => Bytes.toText(decodeBytea(candidate.partition)) === partition)
+  if (row === undefined) return NO_STAGED_WRITES
+  const reads = row.versions.map((version, index): CommitInput => {
+    const forRequest = <A>(requestNumbers: ReadonlyArray<number>, values: ReadonlyArray<A>) => values.filter((_, i) => requestNumbers[i] === index + 1)
+    const ends = forRequest(row.range_requests, row.ends)
     return {
-      effects: {
+      rwSet: {
         clears: [],
         points: new Map(),
-        stamped: [],
-        readKeys: mine(row.read_of, row.reads).map((key) => Bytes.toText(bytesOf(key))),
-        readRanges: mine(row.range_of, row.begins).map((begin, i) => ({
-          begin: bytesOf(begin),
-          end: bytesOf(ends[i])
+        versionstamped: [],
+        readKeys: forRequest(row.read_requests, row.reads).map((key) => Bytes.toText(decodeBytea(key))),
+        readRanges: forRequest(row.range_requests, row.begins).map((begin, i) => ({
+          begin: decodeBytea(begin),
+          end: decodeBytea(ends[i])
         })),
-        lanes: [lane],
-        size: 0
+        partitions: [partition],
+        estimatedSqlBytes: 0
       },
       readVersion: version === null ? undefined : BigInt(version)
     }
   })
   return {
     reads,
-    clears: row.clear_begins.map((begin, i) => ({ begin: bytesOf(begin), end: bytesOf(row.clear_ends[i]) })),
+    clears: row.clear_begins.map((begin, i) => ({ begin: decodeBytea(begin), end: decodeBytea(row.clear_ends[i]) })),
     writes: row.write_keys.map((key, i) => ({
-      key: bytesOf(key),
-      value: row.write_values[i] === null ? undefined : bytesOf(row.write_values[i])
+      key: decodeBytea(key),
+      value: row.write_values[i] === null ? undefined : decodeBytea(row.write_values[i])
     })),
-    adds: row.add_keys.map((key, i) => ({ key: bytesOf(key), operand: bytesOf(row.operands[i]) })),
-    stamped: row.stamp_keys.map((key, i) => ({
-      key: bytesOf(key),
-      value: bytesOf(row.stamp_values[i]),
-      keyPlace: row.key_places[i],
-      valuePlace: row.value_places[i]
+    adds: row.add_keys.map((key, i) => ({ key: decodeBytea(key), operand: decodeBytea(row.operands[i]) })),
+    versionstamped: row.stamp_keys.map((key, i) => ({
+      key: decodeBytea(key),
+      value: decodeBytea(row.stamp_values[i]),
+      keyOffset: row.key_offsets[i],
+      valueOffset: row.value_offsets[i]
     })),
-    stamps: row.stamps
+    userVersions: row.user_versions
   }
 }
 
 /** What holds the requests of a transaction so far, the last of which has all the writes. */
-export const holdText = (
-  { schema, store }: { readonly schema: string; readonly store: string },
-  { backend, begun }: Joined,
-  lane: Lane,
-  stamps: number,
-  requests: ReadonlyArray<Asked>
+export const stageWritesSql = (
+  { schema, storeId }: { readonly schema: string; readonly storeId: string },
+  { backendPid, startedAt }: UserTransactionInfo,
+  partition: Partition,
+  userVersions: number,
+  requests: ReadonlyArray<CommitInput>
 ): string => {
   const args = [
-    backend,
-    Literals.text(begun),
+    backendPid,
+    Literals.text(startedAt),
     requests.length - 1,
-    `${lockOf(store, lane)}::bigint`,
-    Literals.bytea(Bytes.fromText(lane)),
-    stamps,
+    `${partitionLockId(storeId, partition)}::bigint`,
+    Literals.bytea(Bytes.fromText(partition)),
+    userVersions,
     ...requestArguments(requests)
   ]
-  return `SELECT ${schema}.hold(${args.join(",")})`
+  return `SELECT ${schema}.stage_writes(${args.join(",")})`
 }

@@ -19,52 +19,52 @@ import { BackendError, InvalidArgument } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { suspendEager } from "../../runtime/eager.ts"
 import { sameValue } from "../embedded/pendingCommit.ts"
-import { type Guess, guessAt, isGuessedEmpty } from "../shared/speculation.ts"
-import type { Asked } from "./commitBatches.ts"
-import { closedError, conflict, overTime, toBackendError } from "./errors.ts"
-import type { Commits, Committed } from "./groupCommit.ts"
-import { KEY_BYTES, type Lane, laneOf } from "./partitions.ts"
+import { type SpeculativeRead, findSpeculativeRead, isAssumedEmpty } from "../shared/speculation.ts"
+import type { CommitInput } from "./commitBatches.ts"
+import { closedError, conflictError, transactionTimeoutError, toBackendError } from "./errors.ts"
+import type { GroupCommitter, CommitResult } from "./groupCommit.ts"
+import { MAX_INDEXED_KEY_BYTES, type Partition, partitionOf } from "./partitions.ts"
 import type { Pool } from "./pool.ts"
-import type { Snapshot, Snapshots } from "./snapshots.ts"
-import type { Versions } from "./versionCache.ts"
-import type { Watching } from "./watches.ts"
-import { type Effects, effectsOf } from "./writeSet.ts"
+import type { Snapshot, SnapshotManager } from "./snapshots.ts"
+import type { VersionCache } from "./versionCache.ts"
+import type { WatchRegistry } from "./watches.ts"
+import { type ReadWriteSet, toReadWriteSet } from "./writeSet.ts"
 
-const STAMP_BYTES = 10
+const VERSIONSTAMP_BYTES = 10
 
 /** What transactions of a layer share. */
-export interface Shared {
+export interface PostgresContext {
   /** The schema's name as it stands in SQL. */
   readonly schema: string
-  readonly readers: Pool
-  readonly snapshots: Snapshots
-  readonly versions: Versions
-  readonly commits: Commits
-  readonly watching: Watching
+  readonly readPool: Pool
+  readonly snapshots: SnapshotManager
+  readonly versionCache: VersionCache
+  readonly committer: GroupCommitter
+  readonly watches: WatchRegistry
   isClosed: boolean
 }
 
-const severalDirectories = (): BackendError =>
+const multipleDirectoriesError = (): BackendError =>
   new BackendError({
     reason: new InvalidArgument({ message: "a transaction relies on keys of several directories" })
   })
 
 export class PostgresTransaction implements DriverTransaction, SpeculativeReads {
-  readonly #shared: Shared
+  readonly #context: PostgresContext
   #snapshot: Snapshot | undefined
-  #lane: Lane | undefined
+  #partition: Partition | undefined
   /** Those that no read has checked, by the texts of their first keys. */
-  #guesses: Map<string, Guess> | undefined
+  #speculativeReads: Map<string, SpeculativeRead> | undefined
   /** Its life begins with its first guess, as with a read. */
-  #guessedMillis = Infinity
+  #speculationStartMillis = Infinity
   #hasReadVersion = false
   /** So many guesses are being read. */
-  #checking = 0
-  #isWrong = false
+  #pendingValidations = 0
+  #speculationFailed = false
   #ended = false
 
-  constructor(shared: Shared) {
-    this.#shared = shared
+  constructor(context: PostgresContext) {
+    this.#context = context
   }
 
   get speculativeReads(): SpeculativeReads {
@@ -73,21 +73,21 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
 
   assume(range: KeyRange, value: Uint8Array | undefined): boolean {
     // the commit would walk through what a read steps over
-    if (this.#shared.snapshots.floors.isSlow(range)) return false
-    const text = Bytes.toText(range.begin)
-    if (text.length >= KEY_BYTES || this.#guesses?.has(text) || !this.#takesGuess(laneOf(range.begin))) return false
-    this.#guesses ??= new Map()
-    this.#guesses.set(text, { range, value })
+    if (this.#context.snapshots.scanHints.isSlow(range)) return false
+    const keyString = Bytes.toText(range.begin)
+    if (keyString.length >= MAX_INDEXED_KEY_BYTES || this.#speculativeReads?.has(keyString) || !this.#trySpeculate(partitionOf(range.begin))) return false
+    this.#speculativeReads ??= new Map()
+    this.#speculativeReads.set(keyString, { range, value })
     return true
   }
 
   /** See (2). Without a known version it would have to read all the same (4). */
-  #takesGuess(lane: Lane): boolean {
-    if (this.#snapshot !== undefined || this.#hasReadVersion || (this.#lane ?? lane) !== lane) return false
-    if (this.#guessedMillis !== Infinity) return true
-    if (this.#shared.versions.known(lane) === undefined) return false
-    this.#lane = lane
-    this.#guessedMillis = performance.now()
+  #trySpeculate(partition: Partition): boolean {
+    if (this.#snapshot !== undefined || this.#hasReadVersion || (this.#partition ?? partition) !== partition) return false
+    if (this.#speculationStartMillis !== Infinity) return true
+    if (this.#context.versionCache.get(partition) === undefined) return false
+    this.#partition = partition
+    this.#speculationStartMillis = performance.now()
     return true
   }
 
@@ -99,10 +99,10 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
     return Effect.suspend(() => {
       if (this.#version !== undefined) return Effect.succeed(this.#version)
       // the reads under way bring it
-      if (this.#lane !== undefined) return Effect.map(this.#ask(undefined, undefined), () => this.#version!)
+      if (this.#partition !== undefined) return Effect.map(this.#read(undefined, undefined), () => this.#version!)
       this.#hasReadVersion = true
       return Effect.callback<bigint, BackendError>((resume) => {
-        this.#versionOfAll().then(
+        this.#readGlobalVersion().then(
           (version) => resume(Effect.succeed(version)),
           (cause) => resume(Effect.fail(toBackendError(cause, "read")))
         )
@@ -111,9 +111,9 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   }
 
   get(key: Uint8Array): Effect.Effect<Uint8Array | undefined, BackendError> {
-    const guess = guessAt(this.#guesses, key)
-    if (guess !== undefined) return Effect.succeed(guess.value)
-    return Effect.map(this.#ask(key, undefined), (rows) => rows[0]?.value)
+    const speculativeRead = findSpeculativeRead(this.#speculativeReads, key)
+    if (speculativeRead !== undefined) return Effect.succeed(speculativeRead.value)
+    return Effect.map(this.#read(key, undefined), (rows) => rows[0]?.value)
   }
 
   getRange(
@@ -121,16 +121,16 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
     end: Uint8Array,
     { limit, reverse }: { readonly limit: number; readonly reverse: boolean }
   ): Effect.Effect<ReadonlyArray<KeyValue>, BackendError> {
-    if (isGuessedEmpty(this.#guesses, { begin, end })) return Effect.succeed([])
-    return this.#ask(undefined, { begin, end }, limit, reverse)
+    if (isAssumedEmpty(this.#speculativeReads, { begin, end })) return Effect.succeed([])
+    return this.#read(undefined, { begin, end }, limit, reverse)
   }
 
   commit(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
     return suspendEager(() => {
       const failure = this.#failure()
       if (failure !== undefined) return Effect.fail(failure)
-      if (this.#mustCheck(request)) return Effect.flatMap(this.#ask(undefined, undefined), () => this.commit(request))
-      return request.mutations.length === 0 ? this.#commitRead(request) : this.#commitWrite(request)
+      if (this.#needsValidation(request)) return Effect.flatMap(this.#read(undefined, undefined), () => this.commit(request))
+      return request.mutations.length === 0 ? this.#commitReadOnly(request) : this.#commitWrite(request)
     })
   }
 
@@ -140,136 +140,136 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   }
 
   /** Whether a commit waits for a read of the guesses (3), also for one that is under way, and that the body has given up. */
-  #mustCheck({ mutations, watches }: CommitRequest): boolean {
-    return this.#guesses === undefined
-      ? this.#checking > 0
+  #needsValidation({ mutations, watches }: CommitRequest): boolean {
+    return this.#speculativeReads === undefined
+      ? this.#pendingValidations > 0
       : mutations.length === 0 || watches.length > 0
   }
 
   /** Why it cannot go on. */
   #failure(): BackendError | undefined {
-    if (this.#shared.isClosed) return closedError()
-    if (this.#isWrong) return conflict()
-    return performance.now() - this.#guessedMillis > TRANSACTION_LIMIT_MILLIS ? overTime() : this.#snapshot?.failure()
+    if (this.#context.isClosed) return closedError()
+    if (this.#speculationFailed) return conflictError()
+    return performance.now() - this.#speculationStartMillis > TRANSACTION_LIMIT_MILLIS ? transactionTimeoutError() : this.#snapshot?.failure()
   }
 
-  #ask(
+  #read(
     key: Uint8Array | undefined,
     range: KeyRange | undefined,
     limit = Infinity,
     reverse = false
   ): Effect.Effect<ReadonlyArray<KeyValue>, BackendError> {
     return Effect.callback((resume) => {
-      const failed = (error: BackendError) => resume(Effect.fail(error))
+      const onFailure = (error: BackendError) => resume(Effect.fail(error))
       const failure = this.#failure() ?? (this.#ended ? closedError() : undefined)
-      if (failure !== undefined) return failed(failure)
-      this.#lane ??= laneOf(key ?? range!.begin)
-      this.#snapshot ??= this.#join(this.#lane)
-      const done = (rows: ReadonlyArray<KeyValue>) => this.#isWrong ? failed(conflict()) : resume(Effect.succeed(rows))
-      this.#snapshot.ask({ key, range, limit, reverse, done, failed })
+      if (failure !== undefined) return onFailure(failure)
+      this.#partition ??= partitionOf(key ?? range!.begin)
+      this.#snapshot ??= this.#join(this.#partition)
+      const onSuccess = (rows: ReadonlyArray<KeyValue>) => this.#speculationFailed ? onFailure(conflictError()) : resume(Effect.succeed(rows))
+      this.#snapshot.read({ key, range, limit, reverse, onSuccess, onFailure })
     })
   }
 
   /** Joins a snapshot, and asks it of the guesses before all else (2). */
-  #join(lane: Lane): Snapshot {
-    const snapshot = this.#shared.snapshots.join(lane)
-    for (const { range, value } of this.#guesses?.values() ?? []) {
-      const done = (rows: ReadonlyArray<KeyValue>) => {
-        this.#checking--
-        this.#isWrong ||= !sameValue(rows[0]?.value, value)
+  #join(partition: Partition): Snapshot {
+    const snapshot = this.#context.snapshots.join(partition)
+    for (const { range, value } of this.#speculativeReads?.values() ?? []) {
+      const onSuccess = (rows: ReadonlyArray<KeyValue>) => {
+        this.#pendingValidations--
+        this.#speculationFailed ||= !sameValue(rows[0]?.value, value)
       }
-      this.#checking++
-      snapshot.ask({ key: undefined, range, limit: 1, reverse: false, done, failed: () => {} })
+      this.#pendingValidations++
+      snapshot.read({ key: undefined, range, limit: 1, reverse: false, onSuccess, onFailure: () => {} })
     }
-    this.#guesses = undefined
+    this.#speculativeReads = undefined
     return snapshot
   }
 
   /** Of a try that has read nothing: a version that every later commit of every lane is above. */
-  async #versionOfAll(): Promise<bigint> {
-    const { connection, first } = await this.#shared.readers.take()
+  async #readGlobalVersion(): Promise<bigint> {
+    const { connection, preamble } = await this.#context.readPool.acquire()
     try {
-      const answers = await connection.query(`${first}SELECT last_value FROM ${this.#shared.schema}.version`)
-      return BigInt(answers[0]![0]![0] as string)
+      const results = await connection.query(`${preamble}SELECT last_value FROM ${this.#context.schema}.version`)
+      return BigInt(results[0]![0]![0] as string)
     } finally {
-      this.#shared.readers.give(connection, false)
+      this.#context.readPool.release(connection, false)
     }
   }
 
   /** See (5). A watch needs to know which version it is about. */
-  #commitRead({ watches }: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
-    const none = new Uint8Array(STAMP_BYTES)
-    if (watches.length === 0) return Effect.succeed(none)
-    const lane = laneOf(watches[0]!.key)
-    this.#lane ??= lane
+  #commitReadOnly({ watches }: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
+    const emptyVersionstamp = new Uint8Array(VERSIONSTAMP_BYTES)
+    if (watches.length === 0) return Effect.succeed(emptyVersionstamp)
+    const partition = partitionOf(watches[0]!.key)
+    this.#partition ??= partition
     const version = this.#version === undefined
-      ? Effect.map(this.#ask(undefined, undefined), () => this.#version!)
+      ? Effect.map(this.#read(undefined, undefined), () => this.#version!)
       : Effect.succeed(this.#version)
-    return Effect.map(version, (base) => {
-      for (const watch of watches) this.#shared.watching.arm(watch, base)
-      return none
+    return Effect.map(version, (baseVersion) => {
+      for (const watch of watches) this.#context.watches.arm(watch, baseVersion)
+      return emptyVersionstamp
     })
   }
 
   #commitWrite(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
-    return Effect.flatMapEager(this.asked(request), (asked) => this.#submit(request, asked))
+    return Effect.flatMapEager(this.toCommitInput(request), (input) => this.#submit(request, input))
   }
 
   /** What a commit of it asks for, and the version of the snapshot that it relies on, if it does (4). */
-  asked(request: CommitRequest): Effect.Effect<Asked, BackendError> {
-    let effects: Effects
+  toCommitInput(request: CommitRequest): Effect.Effect<CommitInput, BackendError> {
+    let rwSet: ReadWriteSet
     try {
-      effects = effectsOf(request)
+      rwSet = toReadWriteSet(request)
     } catch (cause) {
       return Effect.fail(toBackendError(cause, "read"))
     }
     const failure = this.#failure()
     if (failure !== undefined) return Effect.fail(failure)
-    if (this.#guessedMillis !== Infinity && effects.lanes[0] !== this.#lane) return Effect.fail(severalDirectories())
-    if (effects.readKeys.length + effects.readRanges.length === 0) {
-      return Effect.succeed({ effects, readVersion: undefined })
+    if (this.#speculationStartMillis !== Infinity && rwSet.partitions[0] !== this.#partition) return Effect.fail(multipleDirectoriesError())
+    if (rwSet.readKeys.length + rwSet.readRanges.length === 0) {
+      return Effect.succeed({ rwSet, readVersion: undefined })
     }
-    const lane = effects.lanes[0]!
+    const partition = rwSet.partitions[0]!
     if (this.#version !== undefined) {
-      return lane === this.#lane
-        ? Effect.succeed({ effects, readVersion: this.#version })
-        : Effect.fail(severalDirectories())
+      return partition === this.#partition
+        ? Effect.succeed({ rwSet, readVersion: this.#version })
+        : Effect.fail(multipleDirectoriesError())
     }
-    const known = this.#shared.versions.known(lane)
-    if (known !== undefined) return Effect.succeed({ effects, readVersion: known })
-    this.#lane = lane
-    return Effect.map(this.#ask(undefined, undefined), () => ({ effects, readVersion: this.#version }))
+    const cachedVersion = this.#context.versionCache.get(partition)
+    if (cachedVersion !== undefined) return Effect.succeed({ rwSet, readVersion: cachedVersion })
+    this.#partition = partition
+    return Effect.map(this.#read(undefined, undefined), () => ({ rwSet, readVersion: this.#version }))
   }
 
   #submit(
     request: CommitRequest,
-    { effects, readVersion }: Asked
+    { rwSet, readVersion }: CommitInput
   ): Effect.Effect<Uint8Array, BackendError> {
     return Effect.callback((resume) => {
       this.close()
-      this.#shared.commits.submit({
-        effects,
+      this.#context.committer.submit({
+        rwSet,
         readVersion,
-        guesses: this.#guesses && [...this.#guesses.values()],
-        done: (committed) => {
-          for (const watch of request.watches) this.#arm(watch, effects, committed)
-          resume(Effect.succeed(committed.stamp))
+        speculativeReads: this.#speculativeReads && [...this.#speculativeReads.values()],
+        onSuccess: (result) => {
+          for (const watch of request.watches) this.#arm(watch, rwSet, result)
+          resume(Effect.succeed(result.versionstamp))
         },
-        failed: (error) => resume(Effect.fail(error))
+        onFailure: (error) => resume(Effect.fail(error))
       })
     })
   }
 
   /** A watch is about what was written, or else about what was seen. */
-  #arm(watch: WatchRequest, effects: Effects, { version }: Committed): void {
-    const text = Bytes.toText(watch.key)
-    const isWritten = effects.points.has(text) ||
-      effects.clears.some(({ begin, end }) => Bytes.toText(begin) <= text && text < Bytes.toText(end)) ||
-      effects.stamped.some((one) => one.op === "versionstampedValue" && Bytes.toText(one.key) === text)
-    this.#shared.watching.arm(watch, isWritten ? version : this.#version ?? version)
+  #arm(watch: WatchRequest, rwSet: ReadWriteSet, { version }: CommitResult): void {
+    const keyString = Bytes.toText(watch.key)
+    const isWritten = rwSet.points.has(keyString) ||
+      rwSet.clears.some(({ begin, end }) => Bytes.toText(begin) <= keyString && keyString < Bytes.toText(end)) ||
+      rwSet.versionstamped.some((mutation) => mutation.op === "versionstampedValue" && Bytes.toText(mutation.key) === keyString)
+    this.#context.watches.arm(watch, isWritten ? version : this.#version ?? version)
   }
 }
 
 /** Begins a transaction. */
-export const begin = (shared: Shared): Effect.Effect<DriverTransaction, BackendError> =>
-  suspendEager(() => shared.isClosed ? Effect.fail(closedError()) : Effect.succeed(new PostgresTransaction(shared)))
+export const begin = (context: PostgresContext): Effect.Effect<DriverTransaction, BackendError> =>
+  suspendEager(() => context.isClosed ? Effect.fail(closedError()) : Effect.succeed(new PostgresTransaction(context)))

@@ -12,7 +12,7 @@ const URL_SYNTAX = new RegExp(String.raw`^//${USER_INFO}${HOST}${DATABASE}(?:\?(
 /** Parameters whose values are never repeated may hold anything. In others, `=` and `@` reveal a wrong separator. */
 const PARAMETER = /^(?:(?:password|sslpassword|options)=.*|(?:user|application_name|ssl\w+)=[^=]*|\w+=[^=@]*|)$/s
 
-const PORT_LIMIT = 65_535
+const MAX_PORT = 65_535
 
 /** What an error says instead of the URL. */
 export const URL_ADVICE = "must have the form postgres://user:password@host:5432/database?name=value, with special " +
@@ -23,6 +23,6 @@ export const isConnectionUrl = (url: unknown): url is string => {
   // a URL that was read from a file ends with a line feed, which the driver ignores
   const rest = typeof url === "string" ? /^postgres(?:ql)?:(.*?)[\r\n]*$/s.exec(url)?.[1] : undefined
   const parts = URL_SYNTAX.exec(rest ?? "")?.groups
-  return parts !== undefined && Number(parts.port ?? 0) <= PORT_LIMIT &&
+  return parts !== undefined && Number(parts.port ?? 0) <= MAX_PORT &&
     (parts.query ?? "").split("&").every((parameter) => PARAMETER.test(parameter))
 }

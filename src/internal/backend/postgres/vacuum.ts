@@ -6,13 +6,13 @@ import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import { toBackendError } from "./errors.ts"
 import * as Literals from "./literals.ts"
-import { importPackage, load, type PgConfig } from "./pgModule.ts"
+import { importPg, load, type PgConfig } from "./pgModule.ts"
 
-const TABLES = ["data", "long", "log"]
+const TABLES = ["data", "long_keys", "conflict_log"]
 
 /** Vacuums the tables of a schema. */
 export const vacuum = (config: PgConfig, schema: string): Effect.Effect<void, BackendError> =>
-  Effect.flatMap(load(importPackage), (pg) =>
+  Effect.flatMap(load(importPg), (pg) =>
     Effect.acquireUseRelease(
       Effect.tryPromise({
         try: async () => {

@@ -3,41 +3,41 @@
  *
  * 1. A known version is one that the lane has reached, and is at least that of every commit that this layer has answered.
  */
-import type { Lane } from "./partitions.ts"
+import type { Partition } from "./partitions.ts"
 
 /** So long a version is known: who relies on it is held against all of the log since then, under the lane's lock. */
-const KNOWN_MILLIS = 1_000
+const VERSION_TTL_MILLIS = 1_000
 
-interface Known {
+interface CachedVersion {
   version: bigint
-  atMillis: number
+  updatedAtMillis: number
 }
 
-export class Versions {
-  readonly #lanes = new Map<Lane, Known>()
+export class VersionCache {
+  readonly #partitions = new Map<Partition, CachedVersion>()
 
   /** A version of a lane (1) whose row of the log is there, most likely. */
-  known(lane: Lane): bigint | undefined {
-    const { atMillis, version } = this.#of(lane)
-    return performance.now() - atMillis > KNOWN_MILLIS ? undefined : version
+  get(partition: Partition): bigint | undefined {
+    const { updatedAtMillis, version } = this.#entry(partition)
+    return performance.now() - updatedAtMillis > VERSION_TTL_MILLIS ? undefined : version
   }
 
   /** A lane has reached a version. */
-  reached(lane: Lane, version: bigint): void {
-    const known = this.#of(lane)
-    if (version < known.version) return
-    known.version = version
-    known.atMillis = performance.now()
+  update(partition: Partition, version: bigint): void {
+    const entry = this.#entry(partition)
+    if (version < entry.version) return
+    entry.version = version
+    entry.updatedAtMillis = performance.now()
   }
 
   /** What is known was of no use: it has to be read anew. */
-  doubt(lane: Lane): void {
-    this.#of(lane).atMillis = -Infinity
+  invalidate(partition: Partition): void {
+    this.#entry(partition).updatedAtMillis = -Infinity
   }
 
-  #of(lane: Lane): Known {
-    let known = this.#lanes.get(lane)
-    if (known === undefined) this.#lanes.set(lane, known = { version: 0n, atMillis: -Infinity })
-    return known
+  #entry(partition: Partition): CachedVersion {
+    let entry = this.#partitions.get(partition)
+    if (entry === undefined) this.#partitions.set(partition, entry = { version: 0n, updatedAtMillis: -Infinity })
+    return entry
   }
 }

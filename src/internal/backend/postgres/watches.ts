@@ -14,166 +14,166 @@
 import type { WatchRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { type Lane, laneOf } from "./partitions.ts"
-import type { Effects } from "./writeSet.ts"
+import { type Partition, partitionOf } from "./partitions.ts"
+import type { ReadWriteSet } from "./writeSet.ts"
 
 /** How late the commit of a process is seen that died before it could tell of it. */
-const QUIET_MILLIS = 30_000
+const LISTENING_POLL_INTERVAL_MILLIS = 30_000
 
 /** How late a commit of another process is seen while nothing can be heard. */
-const DEAF_MILLIS = 250
+const FALLBACK_POLL_INTERVAL_MILLIS = 250
 
 /** So many commits of a lane are remembered. */
-const REMEMBERED = 256
+const MAX_RECENT_COMMITS = 256
 
-interface Range {
+interface StringRange {
   readonly begin: string
   readonly end: string
 }
 
 /** What a commit wrote. */
-interface Event {
+interface CommitEvent {
   readonly version: bigint
   readonly keys: ReadonlyArray<string>
-  readonly ranges: ReadonlyArray<Range>
+  readonly ranges: ReadonlyArray<StringRange>
 }
 
-interface Entry {
+interface ArmedWatch {
   readonly request: WatchRequest
-  readonly base: bigint
+  readonly baseVersion: bigint
 }
 
 /** The events of one kind, own or others', that are remembered: all above `floor`. */
-class Memory {
-  readonly events: Array<Event> = []
-  floor: bigint
+class RecentCommits {
+  readonly events: Array<CommitEvent> = []
+  completeAbove: bigint
 
   constructor(floor: bigint) {
-    this.floor = floor
+    this.completeAbove = floor
   }
 
-  add(event: Event): void {
+  add(event: CommitEvent): void {
     this.events.push(event)
-    if (this.events.length > REMEMBERED) this.floor = this.events.shift()!.version
+    if (this.events.length > MAX_RECENT_COMMITS) this.completeAbove = this.events.shift()!.version
   }
 
   /** Whether a key was written, or may have been, after a version. */
-  hasWritten(key: string, base: bigint): boolean {
-    return base < this.floor || this.events.some((event) => event.version > base && wrote(event, key))
+  mayHaveWritten(key: string, baseVersion: bigint): boolean {
+    return baseVersion < this.completeAbove || this.events.some((event) => event.version > baseVersion && writesKey(event, key))
   }
 }
 
-const wrote = ({ keys, ranges }: Event, key: string): boolean =>
+const writesKey = ({ keys, ranges }: CommitEvent, key: string): boolean =>
   keys.includes(key) || ranges.some(({ begin, end }) => begin <= key && key < end)
 
-interface Place {
-  readonly lane: Lane
-  readonly entries: Map<string, Set<Entry>>
-  readonly own: Memory
+interface PartitionState {
+  readonly partition: Partition
+  readonly entries: Map<string, Set<ArmedWatch>>
+  readonly local: RecentCommits
   /** Of others: those up to its `seen` have been looked at. */
-  others: Memory
-  seen: bigint
-  isLooking: boolean
-  again: boolean
+  external: RecentCommits
+  polledVersion: bigint
+  isPolling: boolean
+  needsRepoll: boolean
 }
 
 /** What others committed in a lane. */
-export interface Seen {
-  readonly newest: bigint
+export interface ExternalChanges {
+  readonly newestVersion: bigint
   /** Whether nothing since the last look is missing. */
-  readonly isWhole: boolean
-  readonly events: ReadonlyArray<Event>
+  readonly isComplete: boolean
+  readonly events: ReadonlyArray<CommitEvent>
 }
 
 /** What the watches ask of the layer. */
-export interface Sources {
-  readonly look: (lane: Lane, since: bigint) => Promise<Seen>
+export interface WatchRegistryOptions {
+  readonly readChanges: (partition: Partition, since: bigint) => Promise<ExternalChanges>
   /** Sees to it that notifications of a lane are heard; `looked` is called each time from when on they are. */
-  readonly hear: (lane: Lane) => void
-  readonly isHearing: (lane: Lane) => boolean
+  readonly subscribe: (partition: Partition) => void
+  readonly isListening: (partition: Partition) => boolean
 }
 
-export class Watching {
-  readonly #places = new Map<Lane, Place>()
-  readonly #sources: Sources
+export class WatchRegistry {
+  readonly #states = new Map<Partition, PartitionState>()
+  readonly #options: WatchRegistryOptions
   #timer: NodeJS.Timeout | undefined
   #count = 0
 
-  constructor(sources: Sources) {
-    this.#sources = sources
+  constructor(options: WatchRegistryOptions) {
+    this.#options = options
   }
 
   /** Arms a watch. */
-  arm(request: WatchRequest, base: bigint): void {
-    const lane = laneOf(request.key)
+  arm(request: WatchRequest, baseVersion: bigint): void {
+    const partition = partitionOf(request.key)
     const key = Bytes.toText(request.key)
-    const place = this.#placeOf(lane)
-    if (place.entries.size === 0) {
-      place.seen = base
-      place.others = new Memory(base)
+    const state = this.#stateFor(partition)
+    if (state.entries.size === 0) {
+      state.polledVersion = baseVersion
+      state.external = new RecentCommits(baseVersion)
     }
-    if (place.own.hasWritten(key, base) || place.others.hasWritten(key, base)) return request.fire()
-    const entry: Entry = { request, base }
-    const entries = place.entries.get(key)
-    if (entries === undefined) place.entries.set(key, new Set([entry]))
+    if (state.local.mayHaveWritten(key, baseVersion) || state.external.mayHaveWritten(key, baseVersion)) return request.fire()
+    const entry: ArmedWatch = { request, baseVersion }
+    const entries = state.entries.get(key)
+    if (entries === undefined) state.entries.set(key, new Set([entry]))
     else entries.add(entry)
     this.#count++
     request.isReliable = true
-    request.onCancel = () => this.#remove(place, key, entry)
-    this.#sources.hear(lane)
+    request.onCancel = () => this.#remove(state, key, entry)
+    this.#options.subscribe(partition)
     if (this.#timer === undefined) this.#schedule()
-    if (place.entries.size === 1 && this.#sources.isHearing(lane)) this.look(lane)
+    if (state.entries.size === 1 && this.#options.isListening(partition)) this.poll(partition)
   }
 
   /** This layer has committed. */
-  committed(lane: Lane, version: bigint, effects: ReadonlyArray<Effects>): void {
-    const place = this.#placeOf(lane)
+  recordLocalCommit(partition: Partition, version: bigint, rwSets: ReadonlyArray<ReadWriteSet>): void {
+    const state = this.#stateFor(partition)
     const keys: Array<string> = []
-    const ranges: Array<Range> = []
-    for (const { clears, points, stamped } of effects) {
-      for (const text of points.keys()) keys.push(text)
-      for (const one of stamped) if (one.op === "versionstampedValue") keys.push(Bytes.toText(one.key))
+    const ranges: Array<StringRange> = []
+    for (const { clears, points, versionstamped } of rwSets) {
+      for (const key of points.keys()) keys.push(key)
+      for (const mutation of versionstamped) if (mutation.op === "versionstampedValue") keys.push(Bytes.toText(mutation.key))
       for (const { begin, end } of clears) ranges.push({ begin: Bytes.toText(begin), end: Bytes.toText(end) })
     }
     const event = { version, keys, ranges }
-    place.own.add(event)
-    this.#happened(place, event)
+    state.local.add(event)
+    this.#fireMatching(state, event)
   }
 
   /** Looks for what others committed in a lane, unless nobody waits for it. */
-  look(lane: Lane): void {
-    const place = this.#places.get(lane)
-    if (place === undefined || place.entries.size === 0) return
-    if (place.isLooking) {
-      place.again = true
+  poll(partition: Partition): void {
+    const state = this.#states.get(partition)
+    if (state === undefined || state.entries.size === 0) return
+    if (state.isPolling) {
+      state.needsRepoll = true
       return
     }
-    place.isLooking = true
-    place.again = false
-    const { others, seen } = place
-    this.#sources.look(lane, seen).then(
-      (found) => {
-        place.isLooking = false
-        if (place.others === others) this.#saw(place, found)
-        if (place.again || place.others !== others) this.look(lane)
+    state.isPolling = true
+    state.needsRepoll = false
+    const { external, polledVersion } = state
+    this.#options.readChanges(partition, polledVersion).then(
+      (changes) => {
+        state.isPolling = false
+        if (state.external === external) this.#applyChanges(state, changes)
+        if (state.needsRepoll || state.external !== external) this.poll(partition)
       },
       () => {
         // the timer looks again
-        place.isLooking = false
+        state.isPolling = false
       }
     )
   }
 
   /** The lanes that somebody waits for. */
-  get lanes(): ReadonlyArray<Lane> {
-    return Array.from(this.#places.values()).filter(({ entries }) => entries.size > 0).map(({ lane }) => lane)
+  get partitions(): ReadonlyArray<Partition> {
+    return Array.from(this.#states.values()).filter(({ entries }) => entries.size > 0).map(({ partition }) => partition)
   }
 
   close(failure: BackendError): void {
     clearTimeout(this.#timer)
     this.#timer = undefined
-    for (const place of this.#places.values()) {
-      for (const entries of Array.from(place.entries.values())) {
+    for (const state of this.#states.values()) {
+      for (const entries of Array.from(state.entries.values())) {
         for (const { request } of Array.from(entries)) {
           request.onCancel?.()
           request.fail(failure)
@@ -182,79 +182,79 @@ export class Watching {
     }
   }
 
-  #saw(place: Place, { events, isWhole, newest }: Seen): void {
-    if (newest > place.seen) place.seen = newest
-    if (!isWhole) {
-      place.others = new Memory(place.seen)
-      for (const [key, entries] of Array.from(place.entries)) {
-        for (const entry of Array.from(entries)) this.#fire(place, key, entry)
+  #applyChanges(state: PartitionState, { events, isComplete, newestVersion }: ExternalChanges): void {
+    if (newestVersion > state.polledVersion) state.polledVersion = newestVersion
+    if (!isComplete) {
+      state.external = new RecentCommits(state.polledVersion)
+      for (const [key, entries] of Array.from(state.entries)) {
+        for (const entry of Array.from(entries)) this.#fire(state, key, entry)
       }
       return
     }
     for (const event of events) {
-      place.others.add(event)
-      this.#happened(place, event)
+      state.external.add(event)
+      this.#fireMatching(state, event)
     }
   }
 
-  #happened(place: Place, event: Event): void {
-    if (place.entries.size === 0) return
-    const tell = (key: string) => {
-      const entries = place.entries.get(key)
+  #fireMatching(state: PartitionState, event: CommitEvent): void {
+    if (state.entries.size === 0) return
+    const fireKey = (key: string) => {
+      const entries = state.entries.get(key)
       if (entries === undefined) return
       for (const entry of Array.from(entries)) {
-        if (entry.base < event.version) this.#fire(place, key, entry)
+        if (entry.baseVersion < event.version) this.#fire(state, key, entry)
       }
     }
-    for (const key of event.keys) tell(key)
+    for (const key of event.keys) fireKey(key)
     for (const { begin, end } of event.ranges) {
-      for (const key of Array.from(place.entries.keys())) if (begin <= key && key < end) tell(key)
+      for (const key of Array.from(state.entries.keys())) if (begin <= key && key < end) fireKey(key)
     }
   }
 
-  #fire(place: Place, key: string, entry: Entry): void {
-    this.#remove(place, key, entry)
+  #fire(state: PartitionState, key: string, entry: ArmedWatch): void {
+    this.#remove(state, key, entry)
     entry.request.fire()
   }
 
-  #remove(place: Place, key: string, entry: Entry): void {
-    const entries = place.entries.get(key)
+  #remove(state: PartitionState, key: string, entry: ArmedWatch): void {
+    const entries = state.entries.get(key)
     if (entries === undefined || !entries.delete(entry)) return
-    if (entries.size === 0) place.entries.delete(key)
+    if (entries.size === 0) state.entries.delete(key)
     if (--this.#count > 0) return
     clearTimeout(this.#timer)
     this.#timer = undefined
   }
 
-  #placeOf(lane: Lane): Place {
-    let place = this.#places.get(lane)
-    if (place === undefined) {
-      place = {
-        lane,
+  #stateFor(partition: Partition): PartitionState {
+    let state = this.#states.get(partition)
+    if (state === undefined) {
+      state = {
+        partition,
         entries: new Map(),
-        own: new Memory(-1n),
-        others: new Memory(-1n),
-        seen: 0n,
-        isLooking: false,
-        again: false
+        local: new RecentCommits(-1n),
+        external: new RecentCommits(-1n),
+        polledVersion: 0n,
+        isPolling: false,
+        needsRepoll: false
       }
-      this.#places.set(lane, place)
+      this.#states.set(partition, state)
     }
-    return place
+    return state
   }
 
   /** Nothing is heard any more, or all is again. */
-  hearingChanged(): void {
+  onListenerStatusChange(): void {
     if (this.#timer !== undefined) this.#schedule()
   }
 
   /** See (3). */
   #schedule(): void {
     clearTimeout(this.#timer)
-    const isDeaf = this.lanes.some((lane) => !this.#sources.isHearing(lane))
+    const needsFallback = this.partitions.some((partition) => !this.#options.isListening(partition))
     this.#timer = setTimeout(() => {
-      for (const lane of this.lanes) this.look(lane)
+      for (const partition of this.partitions) this.poll(partition)
       this.#schedule()
-    }, isDeaf ? DEAF_MILLIS : QUIET_MILLIS)
+    }, needsFallback ? FALLBACK_POLL_INTERVAL_MILLIS : LISTENING_POLL_INTERVAL_MILLIS)
   }
 }

@@ -6,125 +6,125 @@ import type { CommitRequest, KeyRange, Mutation } from "../../../Backend.ts"
 import { BackendError, InvalidArgument } from "../../../BackendError.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { addBytes } from "../../encoding/counters.ts"
-import { type Lane, laneOf, laneOfRange } from "./partitions.ts"
+import { type Partition, partitionOf, partitionOfRange } from "./partitions.ts"
 
-export type Point = Extract<Mutation, { readonly op: "set" | "clear" | "add" }>
-export type Stamped = Extract<Mutation, { readonly op: "versionstampedKey" | "versionstampedValue" }>
+export type PointMutation = Extract<Mutation, { readonly op: "set" | "clear" | "add" }>
+export type VersionstampedMutation = Extract<Mutation, { readonly op: "versionstampedKey" | "versionstampedValue" }>
 
-export interface Effects {
+export interface ReadWriteSet {
   readonly clears: ReadonlyArray<KeyRange>
   /** By the texts of their keys. */
-  readonly points: ReadonlyMap<string, Point>
-  readonly stamped: ReadonlyArray<Stamped>
+  readonly points: ReadonlyMap<string, PointMutation>
+  readonly versionstamped: ReadonlyArray<VersionstampedMutation>
   readonly readKeys: ReadonlyArray<string>
   readonly readRanges: ReadonlyArray<KeyRange>
   /** The lanes that it reads or writes; the one it reads first. */
-  readonly lanes: ReadonlyArray<Lane>
+  readonly partitions: ReadonlyArray<Partition>
   /** About so much text it is. */
-  readonly size: number
+  readonly estimatedSqlBytes: number
 }
 
-const refuse = (message: string): never => {
+const throwInvalidArgument = (message: string): never => {
   throw new BackendError({ reason: new InvalidArgument({ message }) })
 }
 
-const STAMP_BYTES = 10
+const VERSIONSTAMP_BYTES = 10
 
 /** All keys that a versionstamped one can become. */
-export const rangeOf = (mutation: Extract<Stamped, { readonly op: "versionstampedKey" }>): KeyRange => {
-  const begin = mutation.key.slice().fill(0, mutation.position, mutation.position + STAMP_BYTES)
-  return { begin, end: Bytes.next(mutation.key.slice().fill(0xff, mutation.position, mutation.position + STAMP_BYTES)) }
+export const versionstampedKeyRange = (mutation: Extract<VersionstampedMutation, { readonly op: "versionstampedKey" }>): KeyRange => {
+  const begin = mutation.key.slice().fill(0, mutation.position, mutation.position + VERSIONSTAMP_BYTES)
+  return { begin, end: Bytes.next(mutation.key.slice().fill(0xff, mutation.position, mutation.position + VERSIONSTAMP_BYTES)) }
 }
 
-class Writes {
+class WriteSetBuilder {
   readonly clears: Array<KeyRange> = []
-  readonly points = new Map<string, Point>()
-  stamped: Array<Stamped> = []
+  readonly points = new Map<string, PointMutation>()
+  versionstamped: Array<VersionstampedMutation> = []
 
   apply(mutation: Mutation): void {
     switch (mutation.op) {
       case "clearRange":
         return this.#clearRange(mutation)
       case "versionstampedKey":
-        this.stamped.push(mutation)
+        this.versionstamped.push(mutation)
         return
       case "versionstampedValue":
         this.points.delete(Bytes.toText(mutation.key))
-        this.#unstamp(Bytes.toText(mutation.key))
-        this.stamped.push(mutation)
+        this.#removeVersionstampedValue(Bytes.toText(mutation.key))
+        this.versionstamped.push(mutation)
         return
       case "add":
         return this.#add(mutation.key, mutation.operand)
       default: {
-        const text = Bytes.toText(mutation.key)
-        this.#unstamp(text)
-        this.points.set(text, mutation)
+        const keyString = Bytes.toText(mutation.key)
+        this.#removeVersionstampedValue(keyString)
+        this.points.set(keyString, mutation)
       }
     }
   }
 
-  #unstamp(text: string): void {
-    if (this.stamped.length === 0) return
-    this.stamped = this.stamped.filter((one) => one.op === "versionstampedKey" || Bytes.toText(one.key) !== text)
+  #removeVersionstampedValue(keyString: string): void {
+    if (this.versionstamped.length === 0) return
+    this.versionstamped = this.versionstamped.filter((mutation) => mutation.op === "versionstampedKey" || Bytes.toText(mutation.key) !== keyString)
   }
 
   #clearRange(range: KeyRange): void {
     const begin = Bytes.toText(range.begin)
     const end = Bytes.toText(range.end)
-    for (const text of this.points.keys()) if (begin <= text && text < end) this.points.delete(text)
-    this.stamped = this.stamped.filter((one) => {
-      const keys = one.op === "versionstampedKey" ? rangeOf(one) : Bytes.single(one.key)
+    for (const keyString of this.points.keys()) if (begin <= keyString && keyString < end) this.points.delete(keyString)
+    this.versionstamped = this.versionstamped.filter((mutation) => {
+      const keys = mutation.op === "versionstampedKey" ? versionstampedKeyRange(mutation) : Bytes.single(mutation.key)
       const [first, last] = [Bytes.toText(keys.begin), Bytes.toText(keys.end)]
       if (last <= begin || end <= first) return true
       if (begin <= first && last <= end) return false
-      return refuse("a range is cleared that may hold a key whose versionstamp is not known yet")
+      return throwInvalidArgument("a range is cleared that may hold a key whose versionstamp is not known yet")
     })
     this.clears.push({ begin: range.begin, end: range.end })
   }
 
   #add(key: Uint8Array, operand: Uint8Array): void {
-    const text = Bytes.toText(key)
-    if (this.stamped.some((one) => one.op === "versionstampedValue" && Bytes.toText(one.key) === text)) {
-      return refuse("what is written with a versionstamp cannot be added to in the same transaction")
+    const keyString = Bytes.toText(key)
+    if (this.versionstamped.some((mutation) => mutation.op === "versionstampedValue" && Bytes.toText(mutation.key) === keyString)) {
+      return throwInvalidArgument("what is written with a versionstamp cannot be added to in the same transaction")
     }
-    const known = this.points.get(text)
-    if (known?.op === "add") {
-      this.points.set(text, { op: "add", key, operand: addBytes(known.operand, operand) })
-    } else if (known !== undefined) {
-      this.points.set(text, { op: "set", key, value: addBytes(known.op === "set" ? known.value : undefined, operand) })
-    } else this.points.set(text, { op: "add", key, operand })
+    const previous = this.points.get(keyString)
+    if (previous?.op === "add") {
+      this.points.set(keyString, { op: "add", key, operand: addBytes(previous.operand, operand) })
+    } else if (previous !== undefined) {
+      this.points.set(keyString, { op: "set", key, value: addBytes(previous.op === "set" ? previous.value : undefined, operand) })
+    } else this.points.set(keyString, { op: "add", key, operand })
   }
 }
 
-const bytesOf = (one: Point | Stamped): number =>
-  one.key.length + ("value" in one ? one.value.length : "operand" in one ? one.operand.length : 0)
+const mutationSize = (mutation: PointMutation | VersionstampedMutation): number =>
+  mutation.key.length + ("value" in mutation ? mutation.value.length : "operand" in mutation ? mutation.operand.length : 0)
 
 /** The effects of a request. Throws a `BackendError` for what cannot be committed together. */
-export const effectsOf = (request: CommitRequest): Effects => {
-  const writes = new Writes()
-  const lanes = new Set<Lane>()
+export const toReadWriteSet = (request: CommitRequest): ReadWriteSet => {
+  const writes = new WriteSetBuilder()
+  const partitions = new Set<Partition>()
   const readKeys: Array<string> = []
   const readRanges: Array<KeyRange> = []
   let size = 0
   for (const range of request.readConflicts) {
-    lanes.add(laneOfRange(range))
+    partitions.add(partitionOfRange(range))
     const isKey = range instanceof Bytes.Single || Bytes.toText(range.end) === `${Bytes.toText(range.begin)}\0`
     if (isKey) readKeys.push(Bytes.toText(range.begin))
     else readRanges.push(range)
     size += range.begin.length + (isKey ? 0 : range.end.length)
   }
-  if (lanes.size > 1) return refuse("a transaction relies on keys of several directories")
+  if (partitions.size > 1) return throwInvalidArgument("a transaction relies on keys of several directories")
   for (const mutation of request.mutations) writes.apply(mutation)
-  const { clears, points, stamped } = writes
+  const { clears, points, versionstamped } = writes
   for (const range of clears) {
-    lanes.add(laneOfRange(range))
+    partitions.add(partitionOfRange(range))
     size += range.begin.length + range.end.length
   }
-  const count = (one: Point | Stamped) => {
-    lanes.add(laneOf(one.key))
-    size += bytesOf(one)
+  const count = (mutation: PointMutation | VersionstampedMutation) => {
+    partitions.add(partitionOf(mutation.key))
+    size += mutationSize(mutation)
   }
   points.forEach(count)
-  stamped.forEach(count)
-  return { clears, points, stamped, readKeys, readRanges, lanes: [...lanes], size: 2 * size }
+  versionstamped.forEach(count)
+  return { clears, points, versionstamped, readKeys, readRanges, partitions: [...partitions], estimatedSqlBytes: 2 * size }
 }

@@ -19,13 +19,13 @@ import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 
 const ROOT = Uint8Array.of(0xfe)
-const NEXT = Tuple.pack(["next"], ROOT)
+const COUNTER_KEY = Tuple.pack(["next"], ROOT)
 
 /** Directories are opened rarely; who meets so many conflicts in a row meets something else. */
-const CONFLICT_RETRIES = 100
+const MAX_RETRIES = 100
 
 /** A store that is away is asked again after so long: with the retries, for ten seconds. */
-const AWAY_PAUSE_MILLIS = 100
+const UNAVAILABLE_RETRY_DELAY_MILLIS = 100
 
 const pathKey = (path: ReadonlyArray<string>): Uint8Array => Tuple.pack(["path", ...path], ROOT)
 
@@ -39,7 +39,7 @@ const writeRange = (mutation: Mutation): KeyRange =>
   mutation.op === "clearRange" ? { begin: mutation.begin, end: mutation.end } : Bytes.single(mutation.key)
 
 /** Reads, then writes what the plan says, as one transaction. */
-export const run = <A>(
+export const runDriverTransaction = <A>(
   begin: Effect.Effect<DriverTransaction, BackendError>,
   plan: (driver: DriverTransaction) => Effect.Effect<Plan<A>, BackendError>
 ): Effect.Effect<A, BackendError> =>
@@ -58,76 +58,76 @@ export const run = <A>(
             )),
         (driver) => Effect.sync(() => driver.close())
       ),
-      (error) => error.reason._tag === "Unavailable" ? Effect.sleep(AWAY_PAUSE_MILLIS) : Effect.void
+      (error) => error.reason._tag === "Unavailable" ? Effect.sleep(UNAVAILABLE_RETRY_DELAY_MILLIS) : Effect.void
     ),
-    { times: CONFLICT_RETRIES, while: (error) => error.isRetryable || error.isMaybeCommitted }
+    { times: MAX_RETRIES, while: (error) => error.isRetryable || error.isMaybeCommitted }
   )
 
 /** The names below a path: one read each, however many paths lie below them. */
-const namesBelow = Effect.fnUntraced(function*(
+const listChildren = Effect.fnUntraced(function*(
   driver: DriverTransaction,
   path: ReadonlyArray<string>
 ): Effect.fn.Return<ReadonlyArray<string>, BackendError> {
   const key = pathKey(path)
   const { begin, end } = Tuple.range([], key)
   const names: Array<string> = []
-  for (let at = begin;;) {
-    const [row] = yield* driver.getRange(at, end, { limit: 1, reverse: false })
+  for (let cursor = begin;;) {
+    const [row] = yield* driver.getRange(cursor, end, { limit: 1, reverse: false })
     const name = row && Tuple.unpack(row.key, key.length)[0]
     if (typeof name !== "string") return names
     names.push(name)
-    at = Ranges.endOf(pathKey([...path, name]))
+    cursor = Ranges.endOf(pathKey([...path, name]))
   }
 })
 
 /** The directories of a store. */
 export const make = (begin: Effect.Effect<DriverTransaction, BackendError>): Directory => ({
   open: (path) =>
-    run(begin, (driver) =>
+    runDriverTransaction(begin, (driver) =>
       Effect.gen(function*() {
         const key = pathKey(path)
-        const known = yield* driver.get(key)
-        if (known !== undefined) return { value: known, mutations: [], reads: [] }
-        const given = yield* driver.get(NEXT)
-        const number = given === undefined ? 1 : (Tuple.unpack(given)[0] as number) + 1
+        const existing = yield* driver.get(key)
+        if (existing !== undefined) return { value: existing, mutations: [], reads: [] }
+        const counter = yield* driver.get(COUNTER_KEY)
+        const number = counter === undefined ? 1 : (Tuple.unpack(counter)[0] as number) + 1
         const prefix = Tuple.pack([number])
         return {
           value: prefix,
           mutations: [
             { op: "set", key, value: prefix },
-            { op: "set", key: NEXT, value: prefix }
+            { op: "set", key: COUNTER_KEY, value: prefix }
           ],
-          reads: [Bytes.single(key), Bytes.single(NEXT)]
+          reads: [Bytes.single(key), Bytes.single(COUNTER_KEY)]
         }
       })),
   exists: (path) =>
-    run(
+    runDriverTransaction(
       begin,
       (driver) =>
-        Effect.map(driver.get(pathKey(path)), (known) => ({ value: known !== undefined, mutations: [], reads: [] }))
+        Effect.map(driver.get(pathKey(path)), (existing) => ({ value: existing !== undefined, mutations: [], reads: [] }))
     ),
   list: (path) =>
-    run(begin, (driver) => Effect.map(namesBelow(driver, path), (value) => ({ value, mutations: [], reads: [] }))),
+    runDriverTransaction(begin, (driver) => Effect.map(listChildren(driver, path), (value) => ({ value, mutations: [], reads: [] }))),
   remove: (path) =>
     Effect.suspend(() => {
       let found = false
-      return run(begin, (driver) =>
+      return runDriverTransaction(begin, (driver) =>
         Effect.gen(function*() {
           const key = pathKey(path)
-          const below = Tuple.range([], key)
-          const own = yield* driver.get(key)
-          const rows = yield* driver.getRange(below.begin, below.end, { limit: Infinity, reverse: false })
-          const prefixes = [...(own === undefined ? [] : [own]), ...rows.map((row) => row.value)]
+          const descendants = Tuple.range([], key)
+          const pathPrefix = yield* driver.get(key)
+          const rows = yield* driver.getRange(descendants.begin, descendants.end, { limit: Infinity, reverse: false })
+          const prefixes = [...(pathPrefix === undefined ? [] : [pathPrefix]), ...rows.map((row) => row.value)]
           const mutations: Array<Mutation> = prefixes.map((prefix) => ({
             op: "clearRange",
             begin: prefix,
             end: Ranges.endOfRawPrefix(prefix)
           }))
           if (prefixes.length > 0) {
-            mutations.push({ op: "clear", key }, { op: "clearRange", begin: below.begin, end: below.end })
+            mutations.push({ op: "clear", key }, { op: "clearRange", begin: descendants.begin, end: descendants.end })
           }
           found ||= prefixes.length > 0
-          return { value: found, mutations, reads: [Bytes.single(key), below] }
+          return { value: found, mutations, reads: [Bytes.single(key), descendants] }
         }))
     })
 })

@@ -7,12 +7,12 @@
  */
 import { BackendError, FormatMismatch } from "../../../BackendError.ts"
 
-export const FORMAT = 5
+export const FORMAT_VERSION = 5
 
 /** The error for a store that does not have `FORMAT`. `undefined` stands for data without a readable number. */
 export const formatMismatch = (store: string, found: number | undefined): BackendError => {
-  const has = found === undefined ? "data of an unknown format" : `format version ${found}`
-  const message = `${store} has ${has}, but effect-dgen requires format version ${FORMAT}. It was not changed. ` +
+  const description = found === undefined ? "data of an unknown format" : `format version ${found}`
+  const message = `${store} has ${description}, but effect-dgen requires format version ${FORMAT_VERSION}. It was not changed. ` +
     "Open it with the software that wrote it, or use a new one"
   return new BackendError({ reason: new FormatMismatch({ message }) })
 }

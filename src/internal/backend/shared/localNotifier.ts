@@ -7,7 +7,7 @@
  * 1. A listener that was added and not removed is called by every later `notify` of its key.
  * 2. A key without listeners costs no memory.
  */
-export class Signals {
+export class LocalNotifier {
   readonly #listeners = new Map<string, Set<() => void>>()
 
   /** Calls the listeners of a key. */

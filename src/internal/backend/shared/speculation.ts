@@ -5,24 +5,24 @@ import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 
 /** That a range is empty, or the value of the one key that it is. */
-export interface Guess {
+export interface SpeculativeRead {
   readonly range: KeyRange
   readonly value: Uint8Array | undefined
 }
 
 /** By the texts of their first keys. */
-type Guessed = ReadonlyMap<string, Guess>
+type SpeculativeReadsByKey = ReadonlyMap<string, SpeculativeRead>
 
 /** The guess that says what a key holds, if there is one. */
-export const guessAt = (guessed: Guessed | undefined, key: Uint8Array): Guess | undefined =>
-  guessed?.get(Bytes.toText(key))
+export const findSpeculativeRead = (reads: SpeculativeReadsByKey | undefined, key: Uint8Array): SpeculativeRead | undefined =>
+  reads?.get(Bytes.toText(key))
 
 /** Whether exactly this range is guessed to be empty. */
-export const isGuessedEmpty = (guessed: Guessed | undefined, { begin, end }: KeyRange): boolean => {
-  const guess = guessAt(guessed, begin)
-  return guess !== undefined && guess.value === undefined && equalsBytes(guess.range.end, end)
+export const isAssumedEmpty = (reads: SpeculativeReadsByKey | undefined, { begin, end }: KeyRange): boolean => {
+  const read = findSpeculativeRead(reads, begin)
+  return read !== undefined && read.value === undefined && equalsBytes(read.range.end, end)
 }
 
 /** What a try meets whose guess is wrong, or was not checked. */
-export const badGuess = (): BackendError =>
+export const speculationConflictError = (): BackendError =>
   new BackendError({ reason: new Conflict({ message: "what this try guessed may not be so: run it again" }) })

@@ -12,7 +12,7 @@
 import * as fs from "node:fs"
 import { DatabaseSync, type StatementSync } from "node:sqlite"
 import { pathToFileURL } from "node:url"
-import { FORMAT, formatMismatch } from "../shared/format.ts"
+import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
 import { creationInProgressError, truncatedFileError, corruptFileError, foreignDatabaseError, missingFileError, isMalformed, lostCommitsError, invalidPathError } from "./errors.ts"
 import { prepareArrayQuery } from "./kvTable.ts"
 import { versionFilePath } from "./versionFile.ts"
@@ -108,7 +108,7 @@ const isComplete = (filename: string): boolean => {
 
 const checkFormat = (filename: string, applicationId: number, format: number): void => {
   if (applicationId !== APPLICATION_ID) throw foreignDatabaseError(filename, "is a database of another program")
-  if (format !== FORMAT) throw formatMismatch(filename, format)
+  if (format !== FORMAT_VERSION) throw formatMismatch(filename, format)
 }
 
 /** Refuses a database that has not got all commits that were in it. */
@@ -163,7 +163,7 @@ export const ensureTables = (filename: string, db: DatabaseSync): void => {
       db.exec("CREATE TABLE meta (name TEXT PRIMARY KEY, value INTEGER NOT NULL) WITHOUT ROWID")
       db.exec("INSERT INTO meta VALUES ('version', 1)")
       db.exec(`PRAGMA application_id = ${APPLICATION_ID}`)
-      db.exec(`PRAGMA user_version = ${FORMAT}`)
+      db.exec(`PRAGMA user_version = ${FORMAT_VERSION}`)
     }
     db.exec("COMMIT")
   }

@@ -40,7 +40,7 @@ import {
   mergeWrites,
   type OptionalValue
 } from "../embedded/pendingCommit.ts"
-import { Signals } from "../shared/localNotifier.ts"
+import { LocalNotifier } from "../shared/localNotifier.ts"
 import { ChangeDetector } from "./changeDetector.ts"
 import * as ChangeLog from "./changeLog.ts"
 import { CheckpointPolicy } from "./checkpointPolicy.ts"
@@ -75,7 +75,7 @@ export const sleepRealTime = (millis: number): Effect.Effect<void> =>
 
 export class SqliteStore {
   readonly store: OptimisticStore
-  readonly signals = new Signals()
+  readonly signals = new LocalNotifier()
   readonly #file: SqliteFile
   readonly #cache = new ReadCache()
   readonly #changeDetector: ChangeDetector

@@ -8,7 +8,7 @@ import { formatValue } from "../../../diagnostics/formatValue.ts"
 import { toBackendError } from "../errors.ts"
 
 /** A client of `pg`. */
-interface PgClient {
+interface UserPgClient {
   readonly query: (
     query: { readonly text: string; readonly rowMode: "array" }
   ) => Promise<{ readonly rows: ReadonlyArray<ReadonlyArray<unknown>> }>
@@ -21,52 +21,52 @@ interface SqlClient {
   ) => { readonly valuesUnprepared: Effect.Effect<ReadonlyArray<ReadonlyArray<unknown>>, object> }
 }
 
-export type Client = PgClient | SqlClient
+export type UserClient = UserPgClient | SqlClient
 
 /** Errors of the server are found within those of clients. */
-const CAUSES_LIMIT = 5
+const MAX_CAUSE_DEPTH = 5
 
 /** What the server said, where a client wrapped it. */
-const innermost = (error: unknown): unknown => {
-  let at = error
-  for (let depth = 0; depth < CAUSES_LIMIT; depth++) {
-    const { cause, code, reason } = Object(at) as { readonly [name: string]: unknown }
-    if (typeof code === "string") return at
+const unwrapServerError = (error: unknown): unknown => {
+  let current = error
+  for (let depth = 0; depth < MAX_CAUSE_DEPTH; depth++) {
+    const { cause, code, reason } = Object(current) as { readonly [name: string]: unknown }
+    if (typeof code === "string") return current
     const next = reason ?? cause
     if (next === undefined) return error
-    at = next
+    current = next
   }
   return error
 }
 
-const failed = (error: unknown): BackendError => toBackendError(innermost(error), "read")
+const toQueryError = (error: unknown): BackendError => toBackendError(unwrapServerError(error), "read")
 
-const has = (client: unknown, method: string): boolean =>
+const hasMethod = (client: unknown, method: string): boolean =>
   typeof (Object(client) as { readonly [name: string]: unknown })[method] === "function"
 
-const invalid = (message: string): BackendError =>
+const invalidArgument = (message: string): BackendError =>
   new BackendError({ reason: new InvalidArgument({ message: `PostgresBackend.transactWith: ${message}` }) })
 
 /** The text that a statement selects. */
-export const ask = (client: Client, text: string): Effect.Effect<string, BackendError> =>
-  Effect.flatMap(answerOf(client, text), (rows) => {
-    const answer: unknown = rows[0]?.[0]
-    return typeof answer === "string"
-      ? Effect.succeed(answer)
-      : Effect.fail(invalid(`a client of pg answers with rows, not with ${formatValue(rows)}`))
+export const queryText = (client: UserClient, text: string): Effect.Effect<string, BackendError> =>
+  Effect.flatMap(queryRows(client, text), (rows) => {
+    const value: unknown = rows[0]?.[0]
+    return typeof value === "string"
+      ? Effect.succeed(value)
+      : Effect.fail(invalidArgument(`a client of pg answers with rows, not with ${formatValue(rows)}`))
   })
 
 type Rows = ReadonlyArray<ReadonlyArray<unknown>>
 
-const answerOf = (client: Client, text: string): Effect.Effect<Rows, BackendError> => {
-  if (has(client, "unsafe")) {
-    return Effect.mapError((client as SqlClient).unsafe(text).valuesUnprepared, failed)
+const queryRows = (client: UserClient, text: string): Effect.Effect<Rows, BackendError> => {
+  if (hasMethod(client, "unsafe")) {
+    return Effect.mapError((client as SqlClient).unsafe(text).valuesUnprepared, toQueryError)
   }
-  if (has(client, "query")) {
+  if (hasMethod(client, "query")) {
     return Effect.tryPromise({
-      try: () => (client as PgClient).query({ text, rowMode: "array" }).then(({ rows }) => rows),
-      catch: failed
+      try: () => (client as UserPgClient).query({ text, rowMode: "array" }).then(({ rows }) => rows),
+      catch: toQueryError
     })
   }
-  return Effect.fail(invalid(`a client of pg, or an SqlClient, is needed, not ${formatValue(client)}`))
+  return Effect.fail(invalidArgument(`a client of pg, or an SqlClient, is needed, not ${formatValue(client)}`))
 }

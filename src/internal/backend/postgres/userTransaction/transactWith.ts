@@ -20,58 +20,58 @@ import type { TenantRuntime } from "../../../tenant/service.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { runOnce } from "../../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../../transaction/service.ts"
-import { type Inside, insideOf } from "../layer.ts"
-import { laneOf } from "../partitions.ts"
-import { type Held, heldOf, holdText, type Joined, joinedText, readJoined } from "../stagedWrites.ts"
+import { type PostgresInternals, getInternals } from "../layer.ts"
+import { partitionOf } from "../partitions.ts"
+import { type StagedWrites, decodeStagedWrites, stageWritesSql, type UserTransactionInfo, transactionInfoSql, parseTransactionInfo } from "../stagedWrites.ts"
 import { PostgresTransaction } from "../transaction.ts"
-import { ask, type Client } from "./clientAdapter.ts"
+import { queryText, type UserClient } from "./clientAdapter.ts"
 
-const STAMP_BYTES = 10
+const VERSIONSTAMP_BYTES = 10
 
-const invalid = (message: string): BackendError =>
+const invalidArgument = (message: string): BackendError =>
   new BackendError({ reason: new InvalidArgument({ message: `PostgresBackend.transactWith: ${message}` }) })
 
-const problemOf = ({ isSettled, isolation, readOnly, store }: Joined, inside: Inside): string | undefined => {
-  if (store !== inside.store) return "the client's database, or its schema, holds another store than the tenant's"
+const validateTransaction = ({ isFinalized, isolation, readOnly, storeId }: UserTransactionInfo, internals: PostgresInternals): string | undefined => {
+  if (storeId !== internals.storeId) return "the client's database, or its schema, holds another store than the tenant's"
   if (isolation !== "read committed") {
     return `the client's transaction is ${isolation.toUpperCase()}, and must be READ COMMITTED: begin it with ` +
       "BEGIN ISOLATION LEVEL READ COMMITTED. What the effect reads is checked all the same"
   }
   if (readOnly) return "the client's transaction is READ ONLY"
-  return isSettled ? "SET CONSTRAINTS has committed what came before: make no call after it" : undefined
+  return isFinalized ? "SET CONSTRAINTS has committed what came before: make no call after it" : undefined
 }
 
 /** What earlier calls of the transaction wrote is written again, and so it can be read. */
-const writeAgain = (tx: Attempt, held: Held): void => {
-  for (const { begin, end } of held.clears) tx.clearRange(begin, end)
-  for (const { key, value } of held.writes) {
+const replayStagedWrites = (tx: Attempt, staged: StagedWrites): void => {
+  for (const { begin, end } of staged.clears) tx.clearRange(begin, end)
+  for (const { key, value } of staged.writes) {
     if (value === undefined) tx.clear(key)
     else tx.set(key, value)
   }
-  for (const { key, operand } of held.adds) tx.add(key, operand)
-  for (const { key, keyPlace, value, valuePlace } of held.stamped) {
-    if (keyPlace >= 0) tx.setVersionstampedKey(key, keyPlace, value)
-    else tx.setVersionstampedValue(key, value, valuePlace)
+  for (const { key, operand } of staged.adds) tx.add(key, operand)
+  for (const { key, keyOffset, value, valueOffset } of staged.versionstamped) {
+    if (keyOffset >= 0) tx.setVersionstampedKey(key, keyOffset, value)
+    else tx.setVersionstampedValue(key, value, valueOffset)
   }
-  for (let given = 0; given < held.stamps; given++) tx.nextUserVersion()
+  for (let i = 0; i < staged.userVersions; i++) tx.nextUserVersion()
 }
 
 /** A driver's transaction whose commit is the user's. */
-const driverOf = (
-  own: PostgresTransaction,
+const makeStagingDriver = (
+  transaction: PostgresTransaction,
   commit: (request: CommitRequest) => Effect.Effect<void, BackendError>
 ): DriverTransaction => ({
   get readVersion() {
-    return own.readVersion
+    return transaction.readVersion
   },
-  get: (key) => own.get(key),
-  getRange: (begin, end, options) => own.getRange(begin, end, options),
-  commit: (request) => Effect.as(commit(request), new Uint8Array(STAMP_BYTES)),
-  close: () => own.close()
+  get: (key) => transaction.get(key),
+  getRange: (begin, end, options) => transaction.getRange(begin, end, options),
+  commit: (request) => Effect.as(commit(request), new Uint8Array(VERSIONSTAMP_BYTES)),
+  close: () => transaction.close()
 })
 
 /** The place of a transaction that nobody in this process hears of (2). */
-const unheard = (tenant: TenantRuntime) => {
+const withoutLocalNotifications = (tenant: TenantRuntime) => {
   const notifier: Backend["Service"]["notifier"] = { notify: () => {}, listen: () => () => {} }
   return {
     ...tenant,
@@ -81,38 +81,38 @@ const unheard = (tenant: TenantRuntime) => {
 }
 
 /** Runs a transaction effect as part of the transaction that is open on a client. */
-export const join = Effect.fnUntraced(function*<A, E>(
+export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
   tenant: TenantRuntime,
-  client: Client,
+  client: UserClient,
   effect: Effect.Effect<A, E, Transaction>
 ): Effect.fn.Return<A, E | BackendError> {
-  const inside = insideOf(tenant.backend)
-  if (inside === undefined) return yield* invalid(`the tenant's store is ${tenant.backend.name}, and not PostgreSQL`)
-  const { shared, store } = inside
-  const joined = yield* Effect.map(ask(client, joinedText(shared.schema)), readJoined)
-  const problem = problemOf(joined, inside)
-  if (problem !== undefined) return yield* invalid(problem)
-  const lane = laneOf(tenant.prefix)
-  const held = heldOf(joined, lane)
-  const own = new PostgresTransaction(shared)
-  let written: Attempt | undefined
+  const internals = getInternals(tenant.backend)
+  if (internals === undefined) return yield* invalidArgument(`the tenant's store is ${tenant.backend.name}, and not PostgreSQL`)
+  const { context, storeId } = internals
+  const info = yield* Effect.map(queryText(client, transactionInfoSql(context.schema)), parseTransactionInfo)
+  const problem = validateTransaction(info, internals)
+  if (problem !== undefined) return yield* invalidArgument(problem)
+  const partition = partitionOf(tenant.prefix)
+  const staged = decodeStagedWrites(info, partition)
+  const transaction = new PostgresTransaction(context)
+  let attempt: Attempt | undefined
   const body = Effect.flatMap(CurrentAttempt, (tx) => {
-    written = tx
-    writeAgain(tx, held)
+    attempt = tx
+    replayStagedWrites(tx, staged)
     return effect
   })
-  const hold = Effect.fnUntraced(function*(request: CommitRequest): Effect.fn.Return<void, BackendError> {
+  const stage = Effect.fnUntraced(function*(request: CommitRequest): Effect.fn.Return<void, BackendError> {
     if (request.watches.length > 0) {
-      return yield* invalid("nothing can be watched: whether the client commits is not known here")
+      return yield* invalidArgument("nothing can be watched: whether the client commits is not known here")
     }
     if (request.mutations.length + request.readConflicts.length === 0) return
-    const asked = yield* own.asked(request)
-    own.close()
-    const text = holdText({ schema: shared.schema, store }, joined, lane, written!.nextUserVersion(), [
-      ...held.reads,
-      asked
+    const input = yield* transaction.toCommitInput(request)
+    transaction.close()
+    const sql = stageWritesSql({ schema: context.schema, storeId }, info, partition, attempt!.nextUserVersion(), [
+      ...staged.reads,
+      input
     ])
-    yield* ask(client, text)
+    yield* queryText(client, sql)
   })
-  return yield* runOnce(unheard(tenant), driverOf(own, hold), body)
+  return yield* runOnce(withoutLocalNotifications(tenant), makeStagingDriver(transaction, stage), body)
 })
