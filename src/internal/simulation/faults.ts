@@ -1,10 +1,12 @@
 /**
- * A backend that fails as stores do, at places that a seed chooses. It wraps a backend that does not fail.
+ * Seeded fault injection. Wraps a reliable backend so that it fails in the ways that real stores do.
  *
- * 1. A fault is decided before its step, from the node's own random numbers, so that one seed gives one history.
- * 2. Only what a store may do happens: a commit is refused or applied as a whole, also when its answer is lost; an answer
- *    "applied" is never wrong; a commit whose answer was lost may still arrive later, unless it conflicts.
- * 3. A delay uses the `Clock` of the calling fiber, except that of a read: a handler reads too, and its clock is frozen.
+ * 1. Each fault is chosen before its operation, from the simulated process's own random generator, so a seed always
+ *    produces the same history.
+ * 2. Only faults that a real store can produce are injected. A commit is atomic, even if its response is lost. A
+ *    reported success is always true. A commit whose response was lost may still be applied later, unless it conflicts.
+ * 3. Delays use the calling fiber's `Clock`, except for reads, which use the process's clock. Handlers also read, and
+ *    their clock is frozen.
  */
 import type * as Clock from "effect/Clock"
 import * as Duration from "effect/Duration"
@@ -14,27 +16,30 @@ import { BackendError, CommitUnknown, Conflict, TransactionTooOld, Unavailable }
 import type { SeededRandom } from "./random.ts"
 
 /**
- * How often a simulated store fails, as probabilities from 0 to 1: of a step, of a commit, or of a watch.
+ * The fault rates of a simulated store, as probabilities from 0 to 1 per operation, commit or watch.
  *
  * @since 0.1.0
  * @category models
  */
 export interface Faults {
-  /** A commit is refused as a conflict, although there was none. */
+  /** A commit fails with a spurious conflict. */
   readonly conflict?: number | undefined
-  /** A commit ends without an answer: it was applied, was not, or will be a little later. */
+  /**
+   * A commit's response is lost. The commit may have been applied, may be applied shortly afterwards, or may never be
+   * applied.
+   */
   readonly commitUnknown?: number | undefined
-  /** A read or a commit is refused because its snapshot is too old. */
+  /** A read or a commit fails because its snapshot is too old. */
   readonly tooOld?: number | undefined
-  /** From this step on, the store does not answer for up to two seconds. */
+  /** The store becomes unavailable for up to two seconds. */
   readonly unavailable?: number | undefined
-  /** A commit takes up to a second, before or after it is applied. */
+  /** A commit is delayed by up to one second, before or after it is applied. */
   readonly slowCommit?: number | undefined
-  /** A read takes up to a tenth of a second. */
+  /** A read is delayed by up to 100 ms. */
   readonly slowRead?: number | undefined
   /** A watch never fires. */
   readonly lostWatch?: number | undefined
-  /** A watch fires, within a second, although nothing changed. */
+  /** A watch fires within one second, although its key did not change. */
   readonly spuriousWatch?: number | undefined
 }
 
@@ -44,32 +49,32 @@ const OUTAGE_MILLIS = 2_000
 const LATE_COMMIT_MILLIS = 3_000
 const SPURIOUS_MILLIS = 1_000
 
-/** What the wrapper needs of where it runs. */
+/** The parts of the simulation that fault injection needs. */
 export interface FaultEnvironment {
   readonly random: SeededRandom
   readonly faults: Faults
-  /** The time of the store, which no node's clock has. */
+  /** Returns the store's time, which has no clock skew. */
   readonly nowMillis: () => number
-  /** The clock of the node (3). */
+  /** The clock of the simulated process (invariant 3). */
   readonly clock: Clock.Clock
-  /** Called at each step of the node: it may die here, or stand still. */
+  /** Runs at each store operation. The simulation may kill or pause the process here. */
   readonly step: (operation: string) => Effect.Effect<void>
-  /** Runs what goes on even if the node dies. */
+  /** Forks an effect that continues even if the process is killed. */
   readonly detach: (effect: Effect.Effect<void>) => void
-  /** Calls the node back, if it still lives. */
+  /** Runs a callback in the process, unless the process has been killed. */
   readonly callback: (run: () => void) => void
 }
 
 const failure = {
   conflict: () =>
-    new BackendError({ reason: new Conflict({ message: "simulated: another transaction wrote what this one read" }) }),
-  tooOld: () => new BackendError({ reason: new TransactionTooOld({ message: "simulated: the snapshot is too old" }) }),
+    new BackendError({ reason: new Conflict({ message: "simulated fault: another transaction changed a key that this transaction read" }) }),
+  tooOld: () => new BackendError({ reason: new TransactionTooOld({ message: "simulated fault: the snapshot is too old" }) }),
   unknown: () =>
-    new BackendError({ reason: new CommitUnknown({ message: "simulated: the commit's answer was lost" }) }),
-  unavailable: () => new BackendError({ reason: new Unavailable({ message: "simulated: the store does not answer" }) })
+    new BackendError({ reason: new CommitUnknown({ message: "simulated fault: the response to the commit was lost" }) }),
+  unavailable: () => new BackendError({ reason: new Unavailable({ message: "simulated fault: the store is unavailable" }) })
 }
 
-/** A backend that fails. */
+/** Wraps `backend` with fault injection. */
 export const withFaults = (
   backend: Backend["Service"],
   environment: FaultEnvironment,
@@ -77,7 +82,7 @@ export const withFaults = (
 ): Backend["Service"] => {
   let outageUntilMillis = -Infinity
   const { clock, faults, nowMillis, random, step } = environment
-  /** A step of the node: the store may be gone, or go here. */
+  /** Precedes each store operation. It may start an outage, and it fails during one. */
   const contactStore = (operation: string): Effect.Effect<void, BackendError> =>
     Effect.andThen(
       step(operation),
@@ -113,7 +118,7 @@ export const withFaults = (
   return { ...backend, processId, commitCanBeUnknown: true, begin }
 }
 
-/** A transaction of the store that stays open for a commit that arrives late. */
+/** Wraps a driver transaction so that it stays open until a late commit has arrived. */
 class LateCommitDriver {
   readonly commit: DriverTransaction["commit"]
   readonly #driver: DriverTransaction
@@ -130,10 +135,10 @@ class LateCommitDriver {
     if (!this.#hasLateCommit) this.#driver.close()
   }
 
-  /** A commit that was sent now and arrives after a while, whatever became of the transaction. */
+  /** Commits after a delay, even if the caller has closed the transaction in the meantime. */
   commitLate(request: CommitRequest, millis: number): Effect.Effect<void> {
     this.#hasLateCommit = true
-    // a commit that read nothing conflicts with what was written since it was sent
+    // Take the snapshot now, so that a transaction without reads still conflicts with writes made during the delay.
     return Effect.ignore(this.#driver.readVersion).pipe(
       Effect.andThen(Effect.sleep(millis)),
       Effect.andThen(Effect.ignore(this.#driver.commit(request, () => {}))),
@@ -145,7 +150,7 @@ class LateCommitDriver {
   }
 }
 
-/** One commit and its fate. */
+/** Runs one commit with randomly chosen faults. */
 const commit = (
   { callback, detach, faults, random, step }: FaultEnvironment,
   driver: LateCommitDriver,

@@ -1,9 +1,8 @@
 /**
- * Random numbers from a seed, for simulations: the same seed gives the same numbers, whoever asks in the same order.
- * The generator is sfc32: small, fast, and of a long period; nothing here is secret.
+ * A seeded pseudorandom generator for simulations. The same seed and the same sequence of calls produce the same
+ * numbers. The algorithm is sfc32, which is small, fast and has a long period. It is not cryptographically secure.
  */
 
-/** A generator of random numbers. */
 export class SeededRandom {
   #a: number
   #b: number
@@ -14,26 +13,26 @@ export class SeededRandom {
     this.#a = seed >>> 0
     this.#b = Math.floor(seed / 0x1_0000_0000) >>> 0
     this.#c = stream >>> 0
-    // the first numbers of near seeds are alike
+    // Discard the first outputs, which are correlated for similar seeds.
     for (let i = 0; i < 12; i++) this.#next()
   }
 
-  /** A number from 0 (inclusive) to 1 (exclusive). */
+  /** Returns a number from 0 (inclusive) to 1 (exclusive). */
   next(): number {
     return this.#next() / 0x1_0000_0000
   }
 
-  /** A whole number from `low` to `high`, both inclusive. */
+  /** Returns an integer from `low` to `high`, both inclusive. */
   between(low: number, high: number): number {
     return low + Math.floor(this.next() * (high - low + 1))
   }
 
-  /** Whether something of a probability happens. */
+  /** Returns true with the given probability. */
   chance(probability: number | undefined): boolean {
     return probability !== undefined && probability > 0 && this.next() < probability
   }
 
-  /** So many random bytes. */
+  /** Returns `length` random bytes. */
   bytes(length: number): Uint8Array {
     return Uint8Array.from({ length }, () => this.#next() & 0xff)
   }

@@ -1,14 +1,14 @@
 /**
- * Time and turns of a simulation: fibers run one after another, in an order that does not depend on the machine, and when
- * all of them wait the clock moves on to the next moment at which one of them has something to do.
+ * The virtual clock and deterministic scheduler of a simulation. Fibers run one at a time, in an order that does not
+ * depend on the machine. When all fibers are waiting, the clock jumps to the next timer.
  *
- * Owner: one simulation. It runs within one fiber of the real world, which drives it.
+ * Owner: one simulation, which is driven by a single fiber outside the simulation.
  *
- * 1. A task runs when all that was scheduled before it has run. Nothing of the simulation uses the machine's clock,
- *    timers, or scheduler.
- * 2. A process that is dead runs nothing any more: its tasks and timers are dropped. One that stands still has them kept,
- *    and gets them all when it goes on.
- * 3. The clock of a process differs from the simulation's by its skew, which never changes.
+ * 1. Tasks run in the order in which they were scheduled. The simulation never uses the real clock, timers or
+ *    scheduler.
+ * 2. A killed process runs nothing more: its tasks and timers are dropped. The tasks and timers of a paused process are
+ *    deferred until it resumes.
+ * 3. Each process's clock differs from the simulation's clock by a constant skew.
  */
 import type * as Clock from "effect/Clock"
 import * as Duration from "effect/Duration"
@@ -16,10 +16,10 @@ import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
 import type * as Scheduler from "effect/Scheduler"
 
-/** When simulations begin: any time will do, and the same for all. */
+/** The start time of every simulation. The value is arbitrary. */
 const EPOCH_MILLIS = 1_700_000_000_000
 
-/** A body that computes for so long without waiting gives way to others. */
+/** Number of fiber operations after which a running fiber yields. */
 const MAX_OPS_BEFORE_YIELD = 2048
 
 interface Timer {
@@ -30,7 +30,7 @@ interface Timer {
   cancelled: boolean
 }
 
-/** The turns of one process: what it may still run. */
+/** The scheduler, clock and run state of one simulated process. */
 export class ProcessRuntime {
   state: "running" | "paused" | "dead" = "running"
   readonly skewMillis: number
@@ -42,7 +42,7 @@ export class ProcessRuntime {
     this.skewMillis = skewMillis
   }
 
-  /** Runs now or later, or never (2). */
+  /** Runs a task now, defers it if the process is paused, or drops it if the process was killed (invariant 2). */
   dispatch(run: () => void): void {
     if (this.state === "running") run()
     else if (this.state === "paused") this.#deferredTasks.push(run)
@@ -75,7 +75,7 @@ export class ProcessRuntime {
   }
 
   get clock(): Clock.Clock {
-    // a clock shows whole milliseconds, whatever was slept
+    // Sleeps can be fractional, but the clock reports whole milliseconds.
     const millis = () => Math.floor(this.#time.nowMillis + this.skewMillis)
     const nanos = () => BigInt(Math.round((this.#time.nowMillis + this.skewMillis) * 1_000)) * 1_000n
     const monotonic = () => BigInt(Math.round((this.#time.nowMillis - EPOCH_MILLIS) * 1_000)) * 1_000n
@@ -101,7 +101,10 @@ export class VirtualTime {
     this.#tasks.push(task)
   }
 
-  /** Runs at a later time, whatever becomes of any process. */
+  /**
+   * Schedules `run` after `millis` and returns a function that cancels it. A timer without an `owner` survives the end
+   * of any process.
+   */
   setTimer(millis: number, run: () => void, owner?: ProcessRuntime): () => void {
     const timer: Timer = {
       atMillis: this.nowMillis + Math.max(0, millis),
@@ -125,8 +128,8 @@ export class VirtualTime {
   }
 
   /**
-   * One round: all tasks that are there, or else the next timers. Whether there was anything. What tasks leave to
-   * microtasks must have run before the next round.
+   * Runs all queued tasks, or the next timer if there are none. Returns false if there was nothing to run. The caller
+   * must let microtasks finish before the next round.
    */
   runRound(): boolean {
     if (this.#tasks.length > 0) {
@@ -143,7 +146,7 @@ export class VirtualTime {
     }
   }
 
-  /** Timers are in order of their time, and those of one time in the order in which they were set. */
+  /** Inserts a timer in order of due time. Timers with the same due time keep their creation order. */
   #insert(timer: Timer): void {
     let low = 0
     let high = this.#timers.length

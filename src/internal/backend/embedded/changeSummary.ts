@@ -1,26 +1,26 @@
 /**
- * What commits changed, in a few bytes whatever they wrote: for whoever did not see them, and wants to know which of very
- * many keys to read again. More may be named than was changed, never less.
+ * A size-bounded summary of the keys that commits changed. A process that did not see the commits uses it to decide
+ * which watched keys to re-read. A summary may include unchanged keys, but never omits a changed key.
  */
 import * as Bytes from "../../encoding/bytes.ts"
 import type { StringRange, OptionalValue } from "./pendingCommit.ts"
 
-/** Changed keys by their hashes, and ranges of keys that may have been changed. */
+/** Hashes of changed keys, and ranges that may contain changed keys. */
 export interface ChangeSummary {
   readonly hashes: ReadonlyArray<number>
   readonly ranges: ReadonlyArray<StringRange>
 }
 
-/** More keys than this are named by ranges that hold them. */
+/** Maximum number of key hashes. Larger write sets are summarized as ranges. */
 const MAX_HASHES = 256
 
-/** So many ranges name the keys of a large commit: messages of some servers, and what counts them. */
+/** Maximum number of ranges. It is enough for the queues and counters of a few servers. */
 const MAX_RANGES = 12
 
-/** Longer bounds are moved outward. */
+/** Maximum length of a range bound. A range with a longer bound is widened. */
 const MAX_BOUND_BYTES = 64
 
-/** What is written by some commits together. */
+/** Summarizes the writes and range clears of one or more commits. */
 export const summarizeChanges = (writes: ReadonlyMap<string, OptionalValue>, clears: ReadonlyArray<StringRange>): ChangeSummary => {
   const ranges = clears.map(truncateBounds)
   if (writes.size > MAX_HASHES) return { hashes: [], ranges: capRanges([...ranges, ...coveringRanges([...writes.keys()])]) }
@@ -29,7 +29,9 @@ export const summarizeChanges = (writes: ReadonlyMap<string, OptionalValue>, cle
   return { hashes, ranges: capRanges(ranges) }
 }
 
-/** Few ranges that hold all of many keys: cut where neighbours have least in common. */
+/**
+ * Returns at most `MAX_RANGES` ranges that cover all keys, split where adjacent keys have the shortest common prefix.
+ */
 const coveringRanges = (keys: Array<string>): ReadonlyArray<StringRange> => {
   keys.sort()
   const splits: Array<readonly [at: number, common: number]> = []
@@ -45,7 +47,7 @@ const commonPrefixLength = (a: string, b: string): number => {
   return index
 }
 
-/** At most `RANGES_LIMIT` ranges: more are one, from the first begin to the last end. */
+/** Merges the ranges into one covering range if there are more than `MAX_RANGES`. */
 const capRanges = (ranges: ReadonlyArray<StringRange>): ReadonlyArray<StringRange> => {
   if (ranges.length <= MAX_RANGES) return ranges
   return [
@@ -61,7 +63,10 @@ const truncateBounds = ({ begin, end }: StringRange): StringRange => ({
   end: end.length <= MAX_BOUND_BYTES ? end : prefixEnd(end.slice(0, MAX_BOUND_BYTES))
 })
 
-/** The first key that neither is a text nor begins with it; one that nothing comes after stands for itself. */
+/**
+ * Returns the first key after all keys that start with `prefix`. If `prefix` is all 0xff bytes, appends another 0xff
+ * instead.
+ */
 const prefixEnd = (prefix: string): string => {
   let index = prefix.length - 1
   while (index >= 0 && prefix.charCodeAt(index) === 0xff) index--

@@ -1,20 +1,22 @@
 /**
- * The commits that a running transaction may conflict with: which keys and ranges they wrote. Owner: the store.
+ * The keys and ranges written by recent commits, against which active transactions are checked for conflicts.
+ *
+ * Owner: `optimisticStore.ts`.
  */
 import type { CommitRequest, KeyRange } from "../../../Backend.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import type { StringRange, OptionalValue } from "./pendingCommit.ts"
 
-/** One accepted commit. */
+/** The write set of one pre-committed transaction. */
 export interface LoggedCommit {
   readonly version: number
-  /** All keys that it changed. */
+  /** All keys that the commit changed. */
   readonly keys: ReadonlyArray<string>
-  /** The ranges that it cleared, whatever was in them. */
+  /** The ranges that the commit cleared, whether or not they contained keys. */
   readonly ranges: ReadonlyArray<StringRange>
 }
 
-/** A range as text. */
+/** Converts the bounds of a range to latin1 strings. */
 export const toStringRange = (range: KeyRange): StringRange =>
   range instanceof Bytes.Single
     ? { begin: range.text, end: `${range.text}\0` }
@@ -22,7 +24,7 @@ export const toStringRange = (range: KeyRange): StringRange =>
 
 export class ConflictLog {
   readonly #commits: Array<LoggedCommit> = []
-  /** The newest commit that wrote a key. */
+  /** The version of the latest commit that wrote each key. */
   #lastWriteVersions = new Map<string, number>()
 
   get size(): number {
@@ -37,7 +39,7 @@ export class ConflictLog {
     this.#commits.push({ version, keys, ranges })
   }
 
-  /** Whether a commit after `version` wrote into one of the ranges. */
+  /** Returns whether a commit after `version` wrote to any of the ranges in `reads`. */
   conflicts(reads: ReadonlyArray<StringRange>, version: number): boolean {
     if (reads.length === 0 || this.#commits.length === 0) return false
     if (reads.some((read) => (this.#lastWriteVersions.get(read.begin) ?? version) > version && read.begin < read.end)) return true
@@ -57,7 +59,7 @@ export class ConflictLog {
     this.#lastWriteVersions = new Map()
   }
 
-  /** Takes out the commits up to a version. */
+  /** Removes and returns the commits up to and including `version`. */
   removeUpTo(version: number): ReadonlyArray<LoggedCommit> {
     let count = 0
     while (count < this.#commits.length && this.#commits[count]!.version <= version) count++

@@ -1,6 +1,6 @@
 /**
- * A store in memory, and backends on it. Several backends on one store are like several processes on one database:
- * each has its own process id, watches and signals are the store's and the backend's.
+ * The in-memory store and its backends. Several backends on one store behave like several processes on one database.
+ * They share the store's data and watches, and each has its own process id and in-process notifications.
  */
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
@@ -11,7 +11,7 @@ import { LocalNotifier } from "../shared/localNotifier.ts"
 import { OptimisticStore } from "./optimisticStore.ts"
 import { SortedMap } from "./sortedMap.ts"
 
-/** An empty store. What is accepted is as durable as it gets, at once. */
+/** Creates an empty store. Commits are applied and acknowledged immediately. */
 export const makeStore = (): OptimisticStore => {
   const rows = new SortedMap<Bytes.Kept>()
   const store: OptimisticStore = new OptimisticStore({
@@ -42,7 +42,7 @@ export const makeStore = (): OptimisticStore => {
   return store
 }
 
-/** A backend on a store, until the scope ends. */
+/** Creates a backend for `store` that stays open until the scope closes. */
 export const make = (store: OptimisticStore): Effect.Effect<Backend["Service"], never, Scope.Scope> =>
   Effect.map(
     Effect.acquireRelease(Effect.sync(() => store.open()), (session) => Effect.sync(() => session.close())),

@@ -1,23 +1,24 @@
 /**
- * Optimistic transactions of one process over a base that knows only the present: what `MemoryBackend` and
- * `SqliteBackend` share.
+ * In-process optimistic transactions on top of a base store that has only the current value of each key.
+ * `MemoryBackend` and `SqliteBackend` share this module.
  *
- * Owner: one store a backend, used by all fibers of the process; every method runs without interruption, so nothing
- * here is locked. `Base` holds what was written, `#history` what was accepted since and what a running transaction may
- * still ask for, `#log` the commits that a running transaction may conflict with.
+ * Owner: one instance per store, used by all fibers of the process. Every method is synchronous, so no locks are
+ * needed. `BaseStore` contains the applied commits. `#versionStore` contains the pending writes and the old values that
+ * active transactions may read. `#conflictLog` contains the commits that active transactions may conflict with.
  *
- * 1. A commit is accepted at once or refused: refused, when a commit that was accepted after the transaction's snapshot
- *    wrote into one of its read-conflict ranges. Transactions that begin later read what was accepted.
- * 2. A transaction reads the values of its snapshot however many commits are accepted meanwhile.
- * 3. An accepted commit is answered when it is durable, or fails, and one that only read when what it read is. When accepted commits are dropped, every transaction
- *    that could have read them is stale: its next step fails as too old.
- * 4. A transaction never sees two states of a base that others change, nor one older than its beginning: a look
- *    whether they did comes before its first read, and after every read of what the base does not know to be as it was.
- *    If they did, whoever had read before is stale.
- * 5. A range of very many keys is cleared as a range: nothing is read or kept for its rows. A transaction that began before
- *    such a commit was durable, and then reads in the range, is too old: what was there is not kept for it.
- * 6. A transaction lives for `TRANSACTION_LIMIT_MILLIS` from its first read. Nothing is kept for longer than the oldest
- *    living one needs it.
+ * 1. A commit is pre-committed or rejected immediately. It is rejected if a commit after its snapshot wrote to one of
+ *    its read conflict ranges. Later transactions see pre-committed writes.
+ * 2. A transaction reads from its snapshot, regardless of later commits.
+ * 3. A pre-committed transaction is acknowledged when it is durable, or it fails. A read-only transaction is
+ *    acknowledged when its snapshot is durable. If pending commits are dropped, every transaction that could have read
+ *    them becomes stale, and its next operation fails with `TransactionTooOld`.
+ * 4. Even when other processes write to the base store, a transaction sees only one state of it, and never a state from
+ *    before the transaction began. A check for external commits runs before the first read and after every unconfirmed
+ *    read. If the check finds one, all transactions that have already read become stale.
+ * 5. A large range is cleared as a whole, without reading or retaining its rows. A transaction that began before such a
+ *    commit was durable, and then reads in the range, fails with `TransactionTooOld`.
+ * 6. A transaction expires `TRANSACTION_LIMIT_MILLIS` after its first read. Old values and commits are retained only
+ *    while an active transaction may need them.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -48,24 +49,24 @@ import {
 import { VersionStore, type CurrentReader, tooOldError } from "./versionStore.ts"
 import { fireWatch, WatchRegistry } from "./watches.ts"
 
-/** What is durable: reads of the present, without waiting. They may throw a `BackendError`, or `Busy`. */
+/** The underlying storage. Its reads are synchronous and may throw `BackendError` or `BaseStoreBusy`. */
 export interface BaseStore extends CurrentReader {
-  /** Whether something that was read since the last look may be of another state than what was read before it. */
+  /** Returns whether a read since the last `checkExternal` may have seen a different state than earlier reads. */
   readonly hasUnconfirmedReads: () => boolean
-  /** What others did to the base since the last look, or `undefined` when they did nothing. */
+  /** Returns the external changes since the last call, or `undefined` if there were none. */
   readonly checkExternal: () => ExternalChanges | undefined
-  /** What whoever read up to a version waits for before it tells; `undefined` when the base will keep all of that. */
+  /** Returns an effect that waits until `version` is durable, or `undefined` if it already is. */
   readonly awaitDurable: (version: number) => Effect.Effect<void, BackendError> | undefined
 }
 
-/** What others did to the base. */
+/** The changes that other processes made to the base store. */
 export interface ExternalChanges {
   readonly version: number
-  /** `undefined` when nobody knows: anything may be different. */
+  /** `undefined` if the changes are unknown, in which case any key may have changed. */
   readonly changes: ChangeSummary | undefined
 }
 
-/** Thrown by a base that cannot be read at this moment: `wait`, and try again. */
+/** Thrown when the base store is temporarily unreadable. The caller runs `wait` and retries. */
 export class BaseStoreBusy {
   readonly error: BackendError
   readonly wait: Effect.Effect<void>
@@ -75,13 +76,13 @@ export class BaseStoreBusy {
   }
 }
 
-/** How often a busy base is tried before its error is given on. */
+/** Maximum number of retries before the error of a busy base store is returned. */
 const MAX_BUSY_RETRIES = 50
 
-/** How often a first read starts over because others commit at that moment. */
+/** Maximum number of attempts at a transaction's first read, which restarts after a concurrent external commit. */
 const MAX_FIRST_READ_ATTEMPTS = 10
 
-/** A layer's use of a store. */
+/** One layer's access to a store. */
 export interface StoreSession {
   readonly begin: Effect.Effect<DriverTransaction, BackendError>
   readonly close: () => void
@@ -89,15 +90,15 @@ export interface StoreSession {
 
 const error = (reason: Reason) => new BackendError({ reason })
 
-/** What everything of a store fails with after its end. */
-export const closedError = (): BackendError => error(new Closed({ message: "the store's scope is closed" }))
+/** Returns the error for operations on a closed store. */
+export const closedError = (): BackendError => error(new Closed({ message: "the store is closed because its scope has ended" }))
 
-/** One running transaction, as the store knows it. */
+/** The store's record of an open transaction. */
 class ActiveTransaction {
   readVersion: number | undefined
   startedMillis = 0
   stale = false
-  /** Its place among the readers. */
+  /** The transaction's node in `#readers`. */
   readerNode: ListNode<ActiveTransaction> | undefined
   readonly observed: Array<ObservedRange> = []
   readonly clock: Clock.Clock
@@ -112,12 +113,12 @@ class ActiveTransaction {
 }
 
 export class OptimisticStore {
-  /** The version of the newest accepted commit. */
+  /** The version of the latest pre-committed transaction. */
   version: number
   readonly #base: BaseStore
   readonly #versionStore: VersionStore
   readonly #conflictLog = new ConflictLog()
-  /** The transactions that have read, oldest snapshot first. */
+  /** The transactions that have a snapshot, oldest first. */
   readonly #readers = new LinkedList<ActiveTransaction>()
   readonly #watches: WatchRegistry
   readonly #shared: boolean
@@ -128,11 +129,11 @@ export class OptimisticStore {
   constructor(options: {
     readonly base: BaseStore
     readonly version: number
-    /** Whether others change the base, so that what was seen must be kept. */
+    /** Whether other processes write to the base store. If so, read results are recorded for revalidation. */
     readonly shared: boolean
-    /** Takes an accepted commit; calls its `done` when it is durable or failed. */
+    /** Receives each pending commit, and must call its `done` when the commit is durable or has failed. */
     readonly onPreCommit: (commit: PendingCommit) => void
-    /** Told when the first watch comes and when the last one goes. */
+    /** Called with true when the first watch is added, and with false when the last one is removed. */
     readonly onWatchingChange?: (hasWatches: boolean) => void
   }) {
     this.#base = options.base
@@ -143,12 +144,15 @@ export class OptimisticStore {
     this.#watches = new WatchRegistry((key) => this.#versionStore.get(key, this.version), options.onWatchingChange ?? (() => {}))
   }
 
-  /** How many old values and commits are kept for running transactions. */
+  /** Number of old values and commits retained for active transactions. */
   get retainedCount(): number {
     return this.#versionStore.retainedCount + this.#conflictLog.size
   }
 
-  /** What one layer uses of the store: no transaction begins after its end, and watches end with the last one. */
+  /**
+   * Opens a session for one layer. A closed session cannot begin transactions. Closing the last session fails all
+   * watches.
+   */
   open(): StoreSession {
     let open = true
     this.#sessions++
@@ -193,19 +197,24 @@ export class OptimisticStore {
     })
   }
 
-  /** Called before what is pending goes into the base: keeps what running transactions may ask for (2). */
+  /**
+   * Saves the old values that active transactions may read (invariant 2). Must be called before pending writes are
+   * applied.
+   */
   retainOldVersions(): void {
     const oldest = this.#oldestReadVersion()
     if (oldest < this.version) this.#versionStore.retainOldVersions(oldest)
   }
 
-  /** The base holds all that was accepted. */
+  /** Records that all pending writes have been applied to the base store. */
   markApplied(): void {
     this.#versionStore.markApplied(this.version)
     this.#trim()
   }
 
-  /** What was pending is gone, or became something else (3); others may have changed the base meanwhile. */
+  /**
+   * Discards the pending writes after a failed or revalidated flush (invariant 3), and handles any external changes.
+   */
   reset({ changes, version }: ExternalChanges): void {
     const dropped = this.#versionStore.dropPending()
     this.version = Math.max(this.version, version)
@@ -215,7 +224,9 @@ export class OptimisticStore {
     this.#recheck(changes)
   }
 
-  /** Later commits get greater versions than this one. The next commit makes it durable. */
+  /**
+   * Ensures that later commits get versions greater than `version`. The change becomes durable with the next commit.
+   */
   advance(version: number): void {
     this.version = Math.max(this.version, version)
   }
@@ -238,7 +249,7 @@ export class OptimisticStore {
       this.#handleExternal(external)
       transaction.observed.length = 0
     }
-    throw tooOldError("met commits of other processes again and again")
+    throw tooOldError("was repeatedly invalidated by commits of other processes")
   }
 
   #start(transaction: ActiveTransaction, version: number): void {
@@ -250,16 +261,16 @@ export class OptimisticStore {
   #assertActive(transaction: ActiveTransaction): void {
     if (this.closed) throw closedError()
     if (transaction.isExpired) throw tooOldError(`took longer than ${TRANSACTION_LIMIT_MILLIS} ms`)
-    if (transaction.stale) throw tooOldError("read a state that is gone")
+    if (transaction.stale) throw tooOldError("read a snapshot that is no longer valid")
   }
 
-  /** Looks whether others changed the base, for the sake of the watches, and says so. */
+  /** Checks for external commits and updates the watches. Returns true if it found any or if the check failed. */
   pollExternal(): boolean {
     let external: ExternalChanges | undefined
     try {
       external = this.#base.checkExternal()
     } catch {
-      // nobody knows: whoever watches looks for himself, and meets the error
+      // The changes are unknown. A watch whose key cannot be read fires, and its owner's next read reports the error.
       this.#watches.recheckAll()
       return true
     }
@@ -267,7 +278,10 @@ export class OptimisticStore {
     return external !== undefined
   }
 
-  /** Others changed the base: who has read before reads no more (4); what is pending is checked when it is written. */
+  /**
+   * Marks all current readers stale after an external commit (invariant 4). Pending commits are revalidated when they
+   * are flushed.
+   */
   #handleExternal({ changes, version }: ExternalChanges): void {
     this.version = Math.max(this.version, version)
     if (this.#versionStore.isApplied) this.#versionStore.appliedVersion = this.version
@@ -302,12 +316,12 @@ export class OptimisticStore {
     if (request.mutations.length === 0) return this.#commitReadOnly(transaction, request, version)
     const reads = request.readConflicts.map(toStringRange)
     if (this.#conflictLog.conflicts(reads, version)) {
-      throw error(new Conflict({ message: "another transaction wrote what this one read: run it again" }))
+      throw error(new Conflict({ message: "another transaction changed a key that this transaction read. Retry the transaction" }))
     }
     return this.#commitWrite(transaction, request, reads, onPreCommitted)
   }
 
-  /** A commit that writes nothing waits for what it read to be durable (3). */
+  /** Completes a read-only transaction once its snapshot is durable (invariant 3). */
   #commitReadOnly(transaction: ActiveTransaction, request: CommitRequest, version: number): Effect.Effect<Uint8Array, BackendError> {
     this.#armWatches(request, this.#readWatchedValues(request, version))
     this.#readers.remove(transaction.readerNode)
@@ -338,18 +352,18 @@ export class OptimisticStore {
       (begin, end, limit) => this.#versionStore.range(begin, end, limit, false, this.version)
     )
     const expected = this.#readWatchedValues(request, transaction.readVersion ?? this.version)
-    // nothing below throws: the commit is accepted whole
+    // Nothing below throws, so the pre-commit is atomic.
     this.version = version
     this.#versionStore.addPending(version, writeSet)
     this.#readers.remove(transaction.readerNode)
-    // who begins later reads what this commit wrote
+    // Only current readers can conflict with this commit, because later transactions see its writes.
     if (this.#readers.first !== undefined) this.#conflictLog.add(version, request, writeSet.writes)
     this.#armWatches(request, expected, writeSet)
     const { clears, writes } = writeSet
     return this.#submit({ version, request, writes, clears, reads, observed: transaction.observed, isReadOnly: false }, onPreCommitted)
   }
 
-  /** Hands an accepted commit on, and waits until it is durable or dropped. */
+  /** Passes a pending commit to the backend, and waits until it is durable or has failed. */
   #submit(fields: Omit<PendingCommit, "done">, onPreCommitted: () => void): Effect.Effect<Uint8Array, BackendError> {
     let exit: Effect.Effect<Uint8Array, BackendError> | undefined
     let resume: ((effect: Effect.Effect<Uint8Array, BackendError>) => void) | undefined
@@ -362,14 +376,15 @@ export class OptimisticStore {
       observed: fields.observed,
       isReadOnly: fields.isReadOnly,
       done: (failure) => {
-        // watches of a transaction that does not commit are dropped
+        // A failed transaction's watches are cancelled.
         if (failure !== undefined) { for (const watch of fields.request.watches) watch.onCancel?.() }
         exit = failure === undefined ? Effect.succeed(toVersionstamp(commit.version)) : Effect.fail(failure)
         resume?.(exit)
       }
     }
     this.#onPreCommit(commit)
-    // whoever is woken runs at once, and may commit: the commit before it must be in its place
+    // The callbacks below run synchronously and may commit, so this commit must be submitted first to preserve the
+    // order.
     onPreCommitted()
     trackStackDepth(() => {
       for (const range of fields.clears) this.#watches.notifyClear(range, fields.writes)
@@ -387,7 +402,7 @@ export class OptimisticStore {
     return request.watches.map((watch) => this.#versionStore.get(Bytes.toText(watch.key), version))
   }
 
-  /** Arms the watches of a commit. */
+  /** Arms the watches of a commit, each with the value that the transaction read or wrote. */
   #armWatches(request: CommitRequest, expected: ReadonlyArray<OptionalValue>, writeSet?: ResolvedWrites): void {
     if (request.watches.length === 0) return
     request.watches.forEach((watch, index) => {
@@ -396,14 +411,14 @@ export class OptimisticStore {
       const found = isCleared ? undefined : expected[index]
       this.#watches.arm(watch, writeSet?.writes.has(key) ? writeSet.writes.get(key) : found)
     })
-    // what others changed while the watches were armed may already be in what they expect
+    // The expected values may already include a concurrent external commit, so the watches must fire if there was one.
     if (!this.pollExternal()) return
     for (const watch of request.watches) fireWatch(watch)
   }
 
-  // --- memory ---
+  // --- garbage collection ---
 
-  /** The oldest snapshot that may still be asked for (6). */
+  /** Returns the oldest snapshot version still in use, and expires overdue transactions (invariant 6). */
   #oldestReadVersion(): number {
     for (let transaction = this.#readers.first; transaction !== undefined; transaction = this.#readers.first) {
       if (!transaction.isExpired) return transaction.readVersion!
@@ -421,7 +436,7 @@ export class OptimisticStore {
   }
 }
 
-/** Runs a step; what it throws is its failure, and a busy base is tried again. */
+/** Runs `step`, converts a thrown `BackendError` to a failure, and retries while the base store is busy. */
 const retryBusy = <A>(
   step: () => Effect.Effect<A, BackendError>,
   retries = MAX_BUSY_RETRIES

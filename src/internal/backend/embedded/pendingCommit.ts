@@ -1,6 +1,6 @@
 /**
- * What a commit writes, once it is accepted, and whether what it read still holds: pure functions that
- * `optimisticStore.ts` and `backend/sqlite/database.ts` share. Keys are text here, see `encoding/bytes.ts`.
+ * Pure functions that compute a commit's writes and validate its reads, shared by `optimisticStore.ts` and the SQLite
+ * backend. Keys are latin1 strings (see `encoding/bytes.ts`).
  */
 import type { CommitRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
@@ -8,40 +8,39 @@ import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { addBytes } from "../../encoding/counters.ts"
 
-/** A value, or `undefined` for none. */
+/** A value, or `undefined` if the key is absent. */
 export type OptionalValue = Uint8Array | undefined
 
-/** A key and its value. */
 export type KvRow = readonly [key: string, value: Uint8Array]
 
-/** The keys from `begin` to `end`. */
+/** The keys from `begin` (inclusive) to `end` (exclusive). */
 export interface StringRange {
   readonly begin: string
   readonly end: string
 }
 
-/** What a transaction saw of a range: all rows of it. */
+/** A range that a transaction read, with all rows that it contained. */
 export interface ObservedRange extends StringRange {
   readonly rows: ReadonlyArray<KvRow>
 }
 
-/** A commit that was accepted and is not yet durable. */
+/** A commit that is pre-committed but not yet durable. */
 export interface PendingCommit {
-  /** Provisional until it is durable: commits of another process may have come between. */
+  /** Provisional until the commit is written, because revalidation after an external commit assigns a new version. */
   version: number
   readonly request: CommitRequest
-  /** Provisional like the version. */
+  /** Provisional, like `version`. */
   readonly writes: ReadonlyMap<string, OptionalValue>
-  /** Ranges that it cleared before these writes, of so many keys that they are not named. */
+  /** Ranges that are too large to expand into individual keys. They are cleared before `writes` are applied. */
   readonly clears: ReadonlyArray<StringRange>
-  /** What must still hold when other processes wrote meanwhile. */
+  /** The ranges to revalidate after an external commit. */
   readonly reads: ReadonlyArray<StringRange>
   readonly observed: ReadonlyArray<ObservedRange>
   readonly isReadOnly: boolean
   readonly done: (error: BackendError | undefined) => void
 }
 
-/** The ten bytes of a version. */
+/** Encodes a version as a 10-byte versionstamp. */
 export const toVersionstamp = (version: number): Uint8Array => {
   const stamp = new Uint8Array(10)
   Bytes.writeUint32(stamp, 0, Math.floor(version / 2 ** 32))
@@ -49,27 +48,32 @@ export const toVersionstamp = (version: number): Uint8Array => {
   return stamp
 }
 
-/** Whether two values are the same bytes, or both none. */
+/** Returns whether two values have equal bytes or are both absent. */
 export const sameValue = (a: OptionalValue, b: OptionalValue): boolean =>
   a === b || (a !== undefined && b !== undefined && equalsBytes(a, b))
 
-/** The key of a mutation as text; those of our own transactions bring it with them. */
+/** Returns the key of a mutation as a string. Mutations built by this library already carry that string. */
 const mutationKey = (mutation: { readonly key: Uint8Array; readonly text?: string }): string =>
   mutation.text ?? Bytes.toText(mutation.key)
 
-/** A cleared range with more keys is cleared as a range: its rows are not read, and nothing is kept for each of them. */
+/**
+ * Maximum number of keys for which a range clear is expanded into single deletes. A larger range is cleared as a whole,
+ * without reading or retaining its rows.
+ */
 export const MAX_EXPANDED_CLEAR_KEYS = 128
 
-/** What a commit comes to: ranges that are cleared whole, and then the final values of keys. */
+/**
+ * The net result of a commit: the ranges in `clears` are cleared first, and then the final values in `writes` are
+ * applied.
+ */
 export interface ResolvedWrites {
   readonly writes: ReadonlyMap<string, OptionalValue>
   readonly clears: ReadonlyArray<StringRange>
 }
 
-/** Whether a range holds a key. */
 export const containsKey = (range: StringRange, key: string): boolean => range.begin <= key && key < range.end
 
-/** The effects of a commit, given reads of what lies below it. */
+/** Resolves the mutations of a commit to final values. `get` and `rowsBetween` read the state before the commit. */
 export const resolveMutations = (
   request: CommitRequest,
   version: number,
@@ -85,7 +89,7 @@ export const resolveMutations = (
     out.set(toVersionstamp(version), position)
     return out
   }
-  // ranges come first as a rule, and may be very many: then there is no value to look for
+  // Range clears usually come first and can be numerous, so skip the scan of `writes` until it may contain a value.
   let hasValues = false
   const clearRange = (range: StringRange) => {
     if (hasValues) { for (const key of writes.keys()) if (containsKey(range, key)) writes.set(key, undefined) }
@@ -121,7 +125,7 @@ export const resolveMutations = (
   return { writes, clears }
 }
 
-/** The effects of commits, one after another, as those of one. */
+/** Merges the writes of consecutive commits. */
 export const mergeWrites = (commits: ReadonlyArray<ResolvedWrites>): ResolvedWrites => {
   if (commits.length === 1) return commits[0]!
   const writes = new Map<string, OptionalValue>()
@@ -136,7 +140,7 @@ export const mergeWrites = (commits: ReadonlyArray<ResolvedWrites>): ResolvedWri
   return { writes, clears }
 }
 
-/** The parts of a range that none of the others holds, in order. */
+/** Returns the parts of `range` that are outside all of `others`, in order. */
 export const subtractRanges = (range: StringRange, others: ReadonlyArray<StringRange>): ReadonlyArray<StringRange> => {
   let parts: Array<StringRange> = [range]
   for (const other of others) {
@@ -150,7 +154,7 @@ export const subtractRanges = (range: StringRange, others: ReadonlyArray<StringR
   return parts
 }
 
-/** How far a read with a limit saw. */
+/** Returns the part of `range` that a read with a limit actually covered. */
 export const scannedRange = (
   range: StringRange,
   rows: ReadonlyArray<KvRow>,
@@ -163,8 +167,8 @@ export const scannedRange = (
 }
 
 /**
- * Whether all that a commit must rely on is in the store as the transaction saw it. A range that it relies on and did
- * not read entirely does not hold: nobody knows what was there.
+ * Returns whether every read range of a commit still contains the rows that the transaction observed. A range that the
+ * transaction did not read completely fails validation, because its earlier contents are unknown.
  */
 export const validateReads = (
   commit: Pick<PendingCommit, "reads" | "observed">,
@@ -180,7 +184,7 @@ export const validateReads = (
   })
 }
 
-/** What was seen of a range, or `undefined` when a part of it was not. */
+/** Returns the rows observed in `read`, or `undefined` if part of the range was not observed. */
 const observedRows = (read: StringRange, observed: ReadonlyArray<ObservedRange>): ReadonlyMap<string, Uint8Array> | undefined => {
   const rows = new Map<string, Uint8Array>()
   let covered = read.begin

@@ -1,22 +1,29 @@
 /**
- * A map with its keys in order, in chunks, so that an insertion moves few keys however large the map is. Keys are
- * latin1 strings, which order like the bytes they stand for.
+ * An ordered map, stored in chunks so that an insertion moves few keys regardless of the map's size. Keys are latin1
+ * strings, which sort like the bytes that they encode.
  *
- * Most keys are asked for near one that was asked for lately and is as long: the end of a queue, a counter. So for each length
- * the last places are tried before a search. They are hints, checked against the keys, and nothing keeps them right.
+ * Most lookups are close to a recent lookup of a key with the same length, such as the end of a queue or a counter. The
+ * map therefore remembers the last positions for each key length and tries them before a binary search. These hints can
+ * be stale and are validated on every use.
  */
 import { lowerBound } from "../../encoding/bytes.ts"
 
-/** Small enough to move quickly, large enough that a million keys have few chunks. */
+/**
+ * Maximum number of keys per chunk: small enough for fast insertion, and large enough that a million keys need few
+ * chunks.
+ */
 const MAX_CHUNK_KEYS = 128
 
-/** So many go with a key that begins a chunk: keys in falling order would get one each. */
+/**
+ * Minimum number of keys that a split moves to the new chunk. Without it, descending inserts could create one chunk per
+ * key.
+ */
 const MIN_SPLIT_KEYS = 8
 
-/** Lengths that differ by so much share their hints. */
+/** Number of hint buckets. A key's bucket is its length modulo this number. */
 const HINT_BUCKETS = 32
 
-/** A chunk by its number, and a place in it. */
+/** The index of a chunk and an offset within it. */
 interface EntryPosition {
   index: number
   offset: number
@@ -27,7 +34,7 @@ interface Chunk<V> {
   readonly values: Array<V>
 }
 
-/** `splice` is a call of the runtime, and makes an array besides. */
+/** Inserts an item without `splice`, which calls into the V8 runtime and allocates a result array. */
 const insert = <A>(items: Array<A>, offset: number, item: A): void => {
   for (let i = items.length; i > offset; i--) items[i] = items[i - 1]!
   items[offset] = item
@@ -41,7 +48,7 @@ const remove = (items: Array<unknown>, offset: number): void => {
 export class SortedMap<V> {
   #chunks: Array<Chunk<V>> = []
   #size = 0
-  /** Two for each length, the newer first: a queue has two ends. */
+  /** Two hints per bucket, because a queue is accessed at both ends. The more recent hint comes first. */
   readonly #hints = Array.from({ length: 2 * HINT_BUCKETS }, (): EntryPosition => ({ index: 0, offset: 0 }))
 
   get size(): number {
@@ -72,12 +79,12 @@ export class SortedMap<V> {
     insert(values, offset, value)
     this.#size++
     if (keys.length <= MAX_CHUNK_KEYS) return
-    // what comes in order leaves full chunks behind, and has nothing to move
+    // Split after the inserted key, so that ascending inserts leave full chunks and do not shift keys.
     const from = Math.min(Math.max(offset + 1, MAX_CHUNK_KEYS / 2), MAX_CHUNK_KEYS - MIN_SPLIT_KEYS)
     this.#chunks.splice(position.index + 1, 0, { keys: keys.splice(from), values: values.splice(from) })
   }
 
-  /** The last entry whose key is not above a key. */
+  /** Returns the entry with the greatest key that is less than or equal to `key`. */
   floor(key: string): readonly [string, V] | undefined {
     if (this.#size === 0) return undefined
     const { offset, index } = this.#find(key)
@@ -96,7 +103,7 @@ export class SortedMap<V> {
     if (chunk.keys.length === 0) this.#chunks.splice(index, 1)
   }
 
-  /** Takes out the keys from `begin` to `end`, whole chunks of them at a time. */
+  /** Deletes the keys from `begin` (inclusive) to `end` (exclusive), dropping whole chunks where possible. */
   deleteRange(begin: string, end: string): void {
     if (begin >= end) return
     const from = this.#findChunk(begin)
@@ -113,7 +120,7 @@ export class SortedMap<V> {
       chunk.values.splice(low, high - low)
       remaining.push(chunk)
     }
-    // very many arguments of one call would not fit the stack
+    // Spreading the chunks into a `splice` call could overflow the stack.
     this.#chunks = [...this.#chunks.slice(0, from), ...remaining, ...this.#chunks.slice(index)]
   }
 
@@ -122,7 +129,10 @@ export class SortedMap<V> {
     this.#size = 0
   }
 
-  /** The entries from `begin` (inclusive) to `end` (exclusive), at most `limit`, from the end with `reverse`. */
+  /**
+   * Returns up to `limit` entries from `begin` (inclusive) to `end` (exclusive), in descending order if `reverse` is
+   * set.
+   */
   range(begin: string, end: string, limit = Infinity, reverse = false): Array<readonly [string, V]> {
     const out: Array<readonly [string, V]> = []
     if (begin >= end || limit <= 0 || this.#size === 0) return out
@@ -148,7 +158,10 @@ export class SortedMap<V> {
     return out
   }
 
-  /** The place of the last key that is not above a key, in a map that has some; at -1 before all. It holds until the next call. */
+  /**
+   * Returns the position of the greatest key that is less than or equal to `key`, with offset -1 if there is none. The
+   * map must not be empty. The result is valid until the next call.
+   */
   #find(key: string): EntryPosition {
     const slot = 2 * (key.length % HINT_BUCKETS)
     let position = this.#hints[slot]!
@@ -166,7 +179,7 @@ export class SortedMap<V> {
     return position
   }
 
-  /** Whether a place is that of the last key that is not above a key. */
+  /** Returns whether a position points to the greatest key that is less than or equal to `key`. */
   #isFloor({ offset, index }: EntryPosition, key: string): boolean {
     if (index >= this.#chunks.length || offset < 0) return false
     const { keys } = this.#chunks[index]!
@@ -179,12 +192,12 @@ export class SortedMap<V> {
     return !this.#isBelowChunk(index, key) && this.#isBelowChunk(index + 1, key)
   }
 
-  /** Whether a key is below all of a chunk, or there is no such chunk. */
+  /** Returns true if `key` sorts before the chunk's first key, or if the chunk does not exist. */
   #isBelowChunk(index: number, key: string): boolean {
     return index >= this.#chunks.length || key < this.#chunks[index]!.keys[0]!
   }
 
-  /** The chunk where a key is or would go: the last that it is not below, or the first. */
+  /** Returns the index of the chunk for `key`: the last chunk that starts at or before it, or else the first chunk. */
   #findChunk(key: string): number {
     let low = 0
     let high = this.#chunks.length - 1

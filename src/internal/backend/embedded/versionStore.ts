@@ -1,14 +1,16 @@
 /**
- * What a store's keys hold at a version: the base knows only the present, and this knows what it was, and what it will be.
+ * The MVCC version store. The base store has only current values, and this module adds old values and pending writes so
+ * that keys can be read at a given version.
  *
- * Owner: the store (`optimisticStore.ts`), which says when commits are accepted, durable or dropped. `#pending` and `#clears`
- * are what was accepted since the base was written last, `#older` and `#olderClears` what durable commits replaced.
+ * Owner: `optimisticStore.ts`, which reports when commits are pre-committed, applied or dropped. `#pending` and
+ * `#clears` contain the writes not yet applied to the base store. `#oldVersions` and `#appliedClears` record what
+ * applied commits replaced.
  *
- * 1. Reads at the newest version see all that was accepted; reads at an older one see the values of that time, for as long
- *    as they are kept.
- * 2. A range of very many keys is cleared as a range: nothing is read or kept for its rows. A read of an older version in
- *    such a range, once it is durable, fails as too old: what was there is not kept for it.
- * 3. Nothing is kept for longer than the oldest running transaction needs it.
+ * 1. A read at the latest version sees all pending writes. A read at an older version sees the values as of that
+ *    version, while they are retained.
+ * 2. A large range is cleared as a whole, without reading or retaining its rows. Once the clear is applied, a read in
+ *    that range at an older version fails with `TransactionTooOld`.
+ * 3. Old values are retained only while an active transaction may need them.
  */
 import { BackendError, TransactionTooOld } from "../../../BackendError.ts"
 import { type ChangeSummary, summarizeChanges } from "./changeSummary.ts"
@@ -16,50 +18,58 @@ import type { LoggedCommit } from "./conflictLog.ts"
 import { type ResolvedWrites, containsKey, type StringRange, type KvRow, type OptionalValue, subtractRanges } from "./pendingCommit.ts"
 import { SortedMap } from "./sortedMap.ts"
 
-/** Reads of the present. */
+/** Reads the current values of the base store. */
 export interface CurrentReader {
   readonly get: (key: string) => OptionalValue
   readonly range: (begin: string, end: string, limit: number, reverse: boolean) => ReadonlyArray<KvRow>
 }
 
-/** A value that a durable commit replaced: what transactions with a snapshot before `until` read. */
+/** A value that an applied commit replaced. Transactions with a snapshot before `until` read it. */
 interface OldVersion {
   readonly until: number
   readonly value: OptionalValue
 }
 
-/** What an accepted commit made of a key, and what the one before it did, if that is pending, too. */
+/** A pending write to a key, linked to the previous pending write to the same key. */
 interface PendingWrite {
   readonly version: number
   readonly value: OptionalValue
   readonly previous: PendingWrite | undefined
 }
 
-/** A range that an accepted commit cleared whole. */
+/** A range that a commit cleared as a whole. */
 interface RangeClear extends StringRange {
   readonly version: number
 }
 
-/** What a transaction meets whose snapshot cannot be read any more. */
+/** Returns the error for a transaction whose snapshot is no longer readable. */
 export const tooOldError = (reason: string): BackendError =>
-  new BackendError({ reason: new TransactionTooOld({ message: `the transaction ${reason}: run it again` }) })
+  new BackendError({ reason: new TransactionTooOld({ message: `the transaction ${reason}. Retry the transaction` }) })
 
-const CLEARED_RANGE_REASON = "reads in a range that was cleared after its beginning"
+const CLEARED_RANGE_REASON = "read a range that was cleared after it began"
 
 export class VersionStore {
   readonly #base: CurrentReader
-  /** The newest change of each key, but for those of `#last`: a commit that comes alone is in the base before anybody reads it. */
+  /**
+   * The latest pending write to each key, excluding `#unindexedCommit`. The last commit is indexed lazily, because a
+   * single commit is usually applied before any transaction reads it.
+   */
   #changes = new Map<string, PendingWrite>()
   #unindexedCommit: { readonly version: number; readonly writes: ResolvedWrites["writes"] } | undefined
-  /** Its keys in order, but for those of `#unordered`: most are in the base before anybody reads a range. */
+  /**
+   * The keys of `#changes` in order, excluding `#unsortedKeys`. Sorting is lazy, because most keys are applied before
+   * any range read.
+   */
   readonly #sortedKeys = new SortedMap<undefined>()
   #unsortedKeys: Array<string> = []
-  /** The ranges that pending commits cleared, oldest first. */
+  /** The range clears of pending commits, oldest first. */
   #clears: Array<RangeClear> = []
   readonly #oldVersions = new SortedMap<Array<OldVersion>>()
-  /** Those of durable commits: what was in them is gone for transactions with an older snapshot (2). */
+  /**
+   * The range clears of applied commits. Transactions with an older snapshot cannot read these ranges (invariant 2).
+   */
   #appliedClears: Array<RangeClear> = []
-  /** The version up to which the base holds everything. */
+  /** The version up to which all commits are applied to the base store. */
   appliedVersion: number
 
   constructor(base: CurrentReader, version: number) {
@@ -67,12 +77,12 @@ export class VersionStore {
     this.appliedVersion = version
   }
 
-  /** How many old values and ranges are kept. */
+  /** Number of retained old values and range clears. */
   get retainedCount(): number {
     return this.#oldVersions.size + this.#appliedClears.length
   }
 
-  /** Whether the base holds all that was accepted. */
+  /** Whether all pending writes have been applied to the base store. */
   get isApplied(): boolean {
     return this.#pending.size === 0 && this.#clears.length === 0
   }
@@ -87,7 +97,7 @@ export class VersionStore {
     while (change !== undefined && change.version > version) change = change.previous
     if (this.#clears.length > 0) {
       const clear = this.#clears.findLast((range) => range.version <= version && containsKey(range, key))
-      // of one commit, clears come before changes
+      // Within one commit, clears apply before writes.
       if (clear !== undefined && (change === undefined || change.version < clear.version)) return undefined
     }
     return change === undefined ? this.#base.get(key) : change.value
@@ -103,7 +113,7 @@ export class VersionStore {
       : this.#pendingBetween(begin, end)
     const clears = isOld ? [] : this.#clears.filter((clear) => clear.version <= version)
     if (changed.length === 0 && clears.length === 0) return this.#base.range(begin, end, limit, reverse)
-    // every changed key can hide one row of the base at the most
+    // Each changed key can hide at most one row of the base store.
     const fetchLimit = limit + changed.length
     const found = this.#readBaseRanges(subtractRanges({ begin, end }, clears), fetchLimit, reverse)
     const last = found.length >= fetchLimit ? found[found.length - 1]![0] : undefined
@@ -138,7 +148,7 @@ export class VersionStore {
     return found
   }
 
-  /** A commit was accepted: later versions read what it wrote. */
+  /** Adds the writes of a pre-committed transaction. Reads at `version` or later see them. */
   addPending(version: number, { clears, writes }: ResolvedWrites): void {
     for (const clear of clears) this.#clears.push({ ...clear, version })
     this.#indexLastCommit()
@@ -161,7 +171,10 @@ export class VersionStore {
     })
   }
 
-  /** What is pending goes into the base now: keeps what it replaces, for transactions since `oldest`. */
+  /**
+   * Saves the values that the pending writes will replace, for snapshots at `oldest` or later. Must be called before
+   * the writes are applied.
+   */
   retainOldVersions(oldest: number): void {
     for (const clear of this.#clears) if (clear.version > oldest) this.#appliedClears.push(clear)
     for (const [key, newest] of this.#pending.entries()) {
@@ -185,13 +198,13 @@ export class VersionStore {
     }
   }
 
-  /** The base holds all that was accepted, up to a version. */
+  /** Records that all pending writes up to `version` have been applied to the base store. */
   markApplied(version: number): void {
     this.#clearPending()
     this.appliedVersion = version
   }
 
-  /** What was accepted is gone. Gives what that changes. */
+  /** Discards the pending writes and returns a summary of the affected keys. */
   dropPending(): ChangeSummary {
     const dropped = new Map(Array.from(this.#pending.entries(), ([key]) => [key, undefined] as const))
     const cleared = this.#clears
@@ -208,13 +221,15 @@ export class VersionStore {
     this.#unsortedKeys = []
   }
 
-  /** Nobody reads at an older version. */
+  /** Discards all old values. Called when no transaction reads an older version. */
   pruneAll(): void {
     this.#oldVersions.clear()
     this.#appliedClears = []
   }
 
-  /** Nobody reads before a version; `commits` are those up to it. */
+  /**
+   * Discards the old values that only snapshots before `version` need. `commits` are the commits up to that version.
+   */
   prune(version: number, commits: ReadonlyArray<LoggedCommit>): void {
     if (this.#appliedClears.length > 0) this.#appliedClears = this.#appliedClears.filter((clear) => clear.version > version)
     for (const commit of commits) {

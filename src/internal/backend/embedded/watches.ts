@@ -1,11 +1,13 @@
 /**
- * The watches that commits armed, for a store whose changes pass through this process or are looked for.
+ * The armed watches of an embedded store. Local commits notify the registry directly, and external commits cause it to
+ * re-read watched keys.
  *
- * Owner: the store. Lists are copied before they are walked: who is told may arm the next watch at once.
+ * Owner: `optimisticStore.ts`. Lists are copied before iteration, because a watch callback may arm another watch
+ * synchronously.
  *
- * 1. An entry is removed before its watch fires, fails or is cancelled, so each is told at most once.
- * 2. What others changed costs a read for each watched key that may be among it, and nothing for the other watches.
- * 3. Many reads are done in slices of `SLICE_MILLIS`, between which the event loop goes round.
+ * 1. An entry is removed before its watch fires, fails or is cancelled, so each watch is notified at most once.
+ * 2. An external commit costs one read per watched key that it may have changed, and nothing for other watches.
+ * 3. Large rechecks run in slices of `SLICE_MILLIS`, with an event loop iteration between slices.
  */
 import type { WatchRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
@@ -13,10 +15,10 @@ import * as Bytes from "../../encoding/bytes.ts"
 import type { ChangeSummary } from "./changeSummary.ts"
 import { type StringRange, sameValue, type OptionalValue } from "./pendingCommit.ts"
 
-/** So long the watches may keep everything else waiting; a read takes some microseconds. */
+/** Maximum time for which a recheck blocks the event loop. One read takes a few microseconds. */
 const SLICE_MILLIS = 5
 
-/** So many keys are read at once, in the macrotask that found the change. */
+/** Maximum number of keys that are re-read synchronously, in the macrotask that detected the change. */
 const FIRST_SLICE_KEYS = 64
 
 interface WatchEntry {
@@ -28,22 +30,25 @@ interface WatchEntry {
 const NONE: ReadonlyArray<WatchEntry> = []
 
 export class WatchRegistry {
-  /** The watches by the hashes of their keys. */
+  /** The watches, grouped by key hash. */
   readonly #entries = new Map<number, Array<WatchEntry>>()
   #count = 0
-  /** The keys that are to be read again, oldest demand first. */
+  /** The keys to re-read, in FIFO order. */
   readonly #recheckQueue = new Set<string>()
   #isSliceScheduled = false
   readonly #read: (key: string) => OptionalValue
   readonly #onWatchingChange: (some: boolean) => void
 
-  /** `read` gives the present value of a key; `some` is told when the first watch comes and when the last one goes. */
+  /**
+   * `read` returns the current value of a key. `onWatchingChange` is called when the first watch is added and when the
+   * last one is removed.
+   */
   constructor(read: (key: string) => OptionalValue, some: (some: boolean) => void) {
     this.#read = read
     this.#onWatchingChange = some
   }
 
-  /** Arms a watch that fires as soon as the key's value is not `expected`. */
+  /** Arms a watch that fires as soon as the key's value differs from `expected`. */
   arm(watch: WatchRequest, expected: OptionalValue): void {
     const key = Bytes.toText(watch.key)
     const hash = Bytes.hash(key)
@@ -57,12 +62,14 @@ export class WatchRegistry {
     this.#recheck(key)
   }
 
-  /** A key has a value now. */
+  /** Fires the watches on `key` that expect a value other than `value`. */
   notifyKey(key: string, value: OptionalValue): void {
     for (const entry of this.#entriesForKey(key)) if (!sameValue(entry.expected, value)) fireWatch(entry.request)
   }
 
-  /** Keys have values now; the fewer of the written and the watched ones are gone through. */
+  /**
+   * Fires the watches affected by `writes`. Iterates over the written keys or the watched keys, whichever is cheaper.
+   */
   notifyWrites(writes: ReadonlyMap<string, OptionalValue>): void {
     if (this.#count === 0) return
     if (this.#count > 2 * writes.size) return writes.forEach((value, key) => this.notifyKey(key, value))
@@ -71,25 +78,25 @@ export class WatchRegistry {
     for (const key of watched) this.notifyKey(key, writes.get(key))
   }
 
-  /** All keys of a range are gone, but those that were written again. */
+  /** Fires the watches affected by a range clear, except on keys that the same commit wrote again. */
   notifyClear(range: StringRange, writes: ReadonlyMap<string, OptionalValue>): void {
     for (const key of this.#keysInRange(range)) if (!writes.has(key)) this.notifyKey(key, undefined)
   }
 
-  /** Compares the watched keys that others may have changed. */
+  /** Re-reads the watched keys that `changes` may include. */
   recheck(changes: ChangeSummary): void {
     for (const hash of changes.hashes) for (const entry of this.#entries.get(hash) ?? NONE) this.#recheckQueue.add(entry.key)
     for (const range of changes.ranges) for (const key of this.#keysInRange(range)) this.#recheckQueue.add(key)
     this.#recheckSlice(FIRST_SLICE_KEYS)
   }
 
-  /** Compares all watched keys. */
+  /** Re-reads all watched keys. */
   recheckAll(): void {
     for (const entries of this.#entries.values()) for (const { key } of entries) this.#recheckQueue.add(key)
     this.#recheckSlice(FIRST_SLICE_KEYS)
   }
 
-  /** Ends all watches. */
+  /** Removes all watches and fails them with `failure`. */
   failAll(failure: BackendError): void {
     this.#recheckQueue.clear()
     for (const entries of Array.from(this.#entries.values())) {
@@ -122,7 +129,7 @@ export class WatchRegistry {
     if (--this.#count === 0) this.#onWatchingChange(false)
   }
 
-  /** Reads keys again, and leaves to later macrotasks what takes long (3). */
+  /** Re-reads queued keys for one time slice, and schedules the rest for a later macrotask (invariant 3). */
   #recheckSlice(maxKeys: number): void {
     if (this.#recheckQueue.size === 0) return
     const start = performance.now()
@@ -146,13 +153,13 @@ export class WatchRegistry {
     try {
       this.notifyKey(key, this.#read(key))
     } catch {
-      // who watches looks for himself, and meets the error
+      // Fire the watches, so that their owners read the key and receive the error.
       for (const entry of entries) fireWatch(entry.request)
     }
   }
 }
 
-/** Takes a watch out, and fires it. */
+/** Removes a watch and fires it. */
 export const fireWatch = (watch: WatchRequest): void => {
   watch.onCancel?.()
   watch.fire()

@@ -1,31 +1,33 @@
 /**
- * Notices commits of other processes, while somebody in this one waits for them.
+ * Detects external commits while this process has active watches.
  *
- * Owner: `store.ts`. The file system tells at once that a file was written; which one, matters:
+ * Owner: `store.ts`. File system events report writes immediately. How they are handled depends on the watched file:
  *
- * 1. `app.db-version` is written by each process after each of its commits, when others can see it (see
- *    `versionFile.ts`). One look finds it.
- * 2. Where that file cannot be made, the log is watched. It is written before the commit can be seen, and the sync of the
- *    disk lies between. So a look that finds nothing is followed by others, after pauses that double, for as long as a
- *    sync may take.
- * 3. Behind both there is a timer, for a process that died between its commit and the word of it, for file systems that
- *    tell nothing, and for files that come and go. While nothing happens nothing else runs.
- * 4. The file system tells of this process's own commits too. After some of them in a row a timer looks instead, until this
- *    process pauses.
+ * 1. Every process writes `app.db-version` after each of its commits has become visible (see `versionFile.ts`). One
+ *    check after the event therefore finds the commit.
+ * 2. If the version file cannot be created, the WAL is watched instead. The WAL is written before the commit is
+ *    visible, and a disk sync can separate the two. A check that finds nothing is therefore repeated with exponential
+ *    backoff, for as long as a sync may take.
+ * 3. A poll timer is the fallback. It covers a process that crashed between its commit and the version file write, file
+ *    systems without events, and files that are deleted and recreated. Nothing else runs while the store is idle.
+ * 4. Local commits also produce events. After several such events in a row, the detector polls instead of watching,
+ *    until this process stops committing.
  */
 import * as fs from "node:fs"
 import type { SqliteFile } from "./database.ts"
 
-/** How late a commit of another process is seen where the file system does not tell. */
+/** Interval of the fallback poll, which bounds the detection delay when no file system event arrives. */
 const POLL_MILLIS = 250
 
-/** After so many looks that found nothing of others, the file system is asked less often. */
+/**
+ * Number of consecutive events without an external commit after which the detector switches to polling (invariant 4).
+ */
 const MAX_LOCAL_EVENTS = 8
 
-/** How late a commit of another process is seen while this one commits again and again. */
+/** Poll interval while this process commits continuously. */
 const BUSY_POLL_MILLIS = 5
 
-/** The pauses between looks after a write to the log: the first one, and the one after which the timer is soon enough. */
+/** Backoff between checks after a WAL write. Beyond the maximum, the fallback poll takes over. */
 const WAL_RECHECK_INITIAL_MILLIS = 1
 const WAL_RECHECK_MAX_MILLIS = 64
 
@@ -41,7 +43,10 @@ export class ChangeDetector {
   #isCheckScheduled = false
   #localEvents = 0
 
-  /** `look` finds out whether others committed, and says so; `known` is the newest version that this process knows. */
+  /**
+   * `check` returns whether it found an external commit. `currentVersion` returns the newest version known to this
+   * process.
+   */
   constructor(file: SqliteFile, check: () => boolean, known: () => number) {
     this.#file = file
     this.#check = check
@@ -74,7 +79,7 @@ export class ChangeDetector {
       })
       this.#watcher.on("error", () => this.#closeWatcher())
     } catch {
-      // none that can be watched: the timer notices (3)
+      // The file cannot be watched. The fallback poll still runs (invariant 3).
     }
   }
 
@@ -88,14 +93,14 @@ export class ChangeDetector {
     this.#watcher = undefined
   }
 
-  /** One look for all events of a macrotask. */
+  /** Coalesces all events of one macrotask into one check. */
   #scheduleCheck(): void {
     if (this.#isCheckScheduled) return
     this.#isCheckScheduled = true
     setImmediate(() => {
       this.#isCheckScheduled = false
       if (this.#pollTimer === undefined) return
-      // an event may tell that the file was deleted, while this process has it open
+      // The event may mean that the version file was deleted while this process has it open.
       if (this.#watcher === undefined || this.#file.isVersionFileDeleted) this.#restartWatcher()
       if (this.#check()) this.#localEvents = 0
       else if (++this.#localEvents >= MAX_LOCAL_EVENTS) this.#pollWhileBusy()
@@ -103,7 +108,7 @@ export class ChangeDetector {
     })
   }
 
-  /** Looks until the commit can be seen that was being written (2). */
+  /** Repeats the check until the commit that was being written becomes visible (invariant 2). */
   #recheckAfter(millis: number): void {
     clearTimeout(this.#recheckTimer)
     if (millis > WAL_RECHECK_MAX_MILLIS) return
@@ -113,7 +118,7 @@ export class ChangeDetector {
     }, millis)
   }
 
-  /** An event a commit costs more than the commit (4). */
+  /** Switches to polling, because handling one event per commit costs more than the commit itself (invariant 4). */
   #pollWhileBusy(): void {
     this.#localEvents = 0
     this.#closeWatcher()

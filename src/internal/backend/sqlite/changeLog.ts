@@ -1,10 +1,10 @@
 /**
- * What the newest commits of a file changed: two small values beside its version, so that another process learns which of
- * the keys that it watches to read again, instead of reading all of them.
+ * A bounded log of the keys that recent commits changed, stored as two small values next to the database version. Other
+ * processes use it to re-read only the affected watched keys instead of all of them.
  *
- * It holds entries, oldest first. Each leads from the version before a flush to the one after it, and older ones give way
- * to newer ones. Who last looked at a version that no entry leads on from, knows nothing: its entry was too
- * long, or has been dropped.
+ * Entries are ordered oldest first, and new entries evict old ones. Each entry covers one flush, from the version
+ * before it to the version after it. If an entry was too large or has been evicted, the log has a gap, and a reader
+ * that needs that entry cannot tell what changed.
  *
  * ```
  * <bytes: 4> <since: 8> <version: 8> <hashes: 2> <ranges: 2> (<hash: 4>)* (<length: 2> <begin> <length: 2> <end>)*
@@ -13,16 +13,18 @@
 import type { ChangeSummary } from "../embedded/changeSummary.ts"
 import type { StringRange } from "../embedded/pendingCommit.ts"
 
-/** A longer entry is left out. */
+/** Maximum size of an entry. Larger entries are omitted. */
 const MAX_ENTRY_BYTES = 2_048
 
-/** A value up to this length lies in one page with the version that is written with it, and costs no write of its own. */
+/**
+ * Maximum size of the newer segment. At this size it shares a page with the version row and needs no extra page write.
+ */
 const MAX_NEWER_BYTES = 470
 
-/** So much is kept of the entries before them: those of some dozen small commits. */
+/** Maximum size of the older segment, enough for a few dozen small commits. */
 const MAX_OLDER_BYTES = 1_440
 
-/** The entries, in two values. Most commits write only the newer one. */
+/** The two stored values that contain the entries. Most commits write only `newer`. */
 export interface Segments {
   readonly older: Buffer
   readonly newer: Buffer
@@ -30,7 +32,7 @@ export interface Segments {
 
 const HEADER_BYTES = 24
 
-/** Writes an entry of so many bytes at the end of a value. */
+/** Encodes an entry into the last `bytes` bytes of `value`. */
 const writeEntry = (value: Buffer, bytes: number, since: number, version: number, { hashes, ranges }: ChangeSummary) => {
   let offset = value.writeUInt32LE(bytes, value.length - bytes)
   offset = value.writeDoubleLE(since, offset)
@@ -46,7 +48,7 @@ const writeEntry = (value: Buffer, bytes: number, since: number, version: number
   }
 }
 
-/** The newer entries, behind as many of the older ones as fit. */
+/** Returns the entries of `newer`, preceded by as many of the latest entries of `older` as fit. */
 const mergeSegments = (older: Buffer, newer: Buffer): Buffer => {
   for (let offset = 0; offset + HEADER_BYTES <= older.length; offset += Math.max(HEADER_BYTES, older.readUInt32LE(offset))) {
     if (older.length - offset + newer.length <= MAX_OLDER_BYTES) return Buffer.concat([older.subarray(offset), newer])
@@ -54,7 +56,7 @@ const mergeSegments = (older: Buffer, newer: Buffer): Buffer => {
   return newer
 }
 
-/** A log with one more entry. */
+/** Returns the log with one entry appended. */
 export const append = ({ newer, older }: Segments, since: number, version: number, changes: ChangeSummary): Segments => {
   let bytes = HEADER_BYTES + 4 * changes.hashes.length
   for (const { begin, end } of changes.ranges) bytes += 2 + begin.length + 2 + end.length
@@ -81,7 +83,7 @@ const decode = (entry: Buffer): ChangeSummary => {
   return { hashes, ranges }
 }
 
-/** What was changed since a version up to another one; `undefined` when the log does not say. */
+/** Returns the changes after `since` up to `version`, or `undefined` if the log does not cover that interval. */
 export const changesBetween = ({ newer, older }: Segments, since: number, version: number): ChangeSummary | undefined => {
   const log = Buffer.concat([older, newer])
   const hashes: Array<number> = []
@@ -100,7 +102,7 @@ export const changesBetween = ({ newer, older }: Segments, since: number, versio
       coveredVersion = entryVersion
     }
   } catch {
-    // damaged bytes
+    // The stored log is corrupt.
     return undefined
   }
   return coveredVersion === version ? { hashes, ranges } : undefined

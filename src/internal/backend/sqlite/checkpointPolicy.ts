@@ -1,47 +1,58 @@
 /**
- * Keeps the log of a file short: copies it into the database when it is long, and has it begun anew, on another thread (see
- * `checkpointer.ts`). A reader that holds a snapshot keeps SQLite from that, and then the log grows with each commit.
+ * Bounds the size of the WAL by scheduling checkpoints and WAL restarts on a worker thread (see `checkpointer.ts`). A
+ * reader with an open snapshot prevents the restart, and the WAL then grows with every commit.
  *
- * Owner: `store.ts`. Nothing runs while the log is short.
+ * Owner: `store.ts`. Nothing runs while the WAL is small.
  *
- * 1. Most of a log is copied while commits go on. They wait only for the rest, and for the log to be begun anew, which cuts
- *    one that was too long (`journal_size_limit`).
- * 2. What could not be done is tried again from a timer, as long as the log is long; the pauses between the tries double.
- * 3. Readers that take turns would keep a log for ever. So when it is far too long, commits wait for a moment: readers that
- *    come meanwhile need nothing of it, once all of it is in the database, and those before them end.
- * 4. Where there is no such thread, or there can be none, SQLite copies the log in commits.
+ * 1. Most of the WAL is checkpointed concurrently with commits. Commits are blocked only for the remaining frames and
+ *    the restart, which also truncates an oversized WAL (`journal_size_limit`).
+ * 2. An incomplete checkpoint is retried with exponential backoff for as long as the WAL is large.
+ * 3. Overlapping readers could prevent a restart indefinitely. When the WAL is far too large, a forced checkpoint
+ *    therefore blocks commits briefly. Earlier readers finish in that time, and new readers do not need the WAL once it
+ *    is fully checkpointed.
+ * 4. If the worker thread exits or cannot be started, SQLite's automatic checkpoints take over and run inside commits.
  */
 import { Checkpointer, isSyncFailure, type CheckpointResult } from "./checkpointer.ts"
 import { WAL_SIZE_LIMIT_BYTES, type SqliteFile } from "./database.ts"
 
-/** While commits go on a little is always left; more means that a reader holds a snapshot. */
+/**
+ * Maximum number of frames that a passive checkpoint may leave for the restart. Concurrent commits always leave a few.
+ * More than this means that a reader has an open snapshot.
+ */
 const MAX_REMAINING_FRAMES = 1_000
 
-/** How long commits wait at the most for whoever happens to read or write, beside the syncs. */
+/**
+ * Maximum time for which a restart waits for other readers and writers while it blocks commits. Syncs add to this time.
+ */
 const RESTART_TIMEOUT_MILLIS = 10
 
-/** So often the length is looked up, which costs two reads of the log, while the file is short. */
+/**
+ * Number of commits between frame count checks while the WAL file is within its size limit. A check costs two reads.
+ */
 const COMMITS_PER_SIZE_CHECK = 16
 
 const RETRY_INITIAL_MILLIS = 100
 const RETRY_MAX_MILLIS = 10_000
 
-/** From this length on commits wait for readers (3). */
+/** WAL size at which a checkpoint is forced (invariant 3). */
 const FORCE_THRESHOLD_BYTES = 67_108_864
 
-/** How long; as a short backup reads, and less than a caller notices. */
+/**
+ * Maximum time for which a forced checkpoint waits for readers: enough for a short backup, but too short for callers to
+ * notice.
+ */
 const FORCE_TIMEOUT_MILLIS = 500
 
 const FORCE_RETRY_INITIAL_MILLIS = 10_000
 const FORCE_RETRY_MAX_MILLIS = 600_000
 
-/** What the store does about the log. */
+/** Callbacks to the store. */
 export interface CheckpointHooks {
-  /** Commits may go on. */
+  /** Called when commits may resume. */
   readonly onUnblocked: () => void
-  /** The log was begun anew by a commit that changed nothing. */
+  /** Called after a WAL restart, whose commit changed no data. */
   readonly onWalRestarted: () => void
-  /** A sync failed. */
+  /** Called when a sync failed during a checkpoint. */
   readonly onSyncFailed: (cause: unknown) => void
 }
 
@@ -64,17 +75,17 @@ export class CheckpointPolicy {
     this.#hooks = hooks
   }
 
-  /** Whether commits must wait, until `released` is called (1, 3). */
+  /** Whether commits must wait until `onUnblocked` is called (invariants 1 and 3). */
   get isBlockingCommits(): boolean {
     return this.#isBlockingCommits
   }
 
-  /** Whether no other thread has the file open. */
+  /** Whether the worker thread is stopped, so that it does not have the database open. */
   get isThreadStopped(): boolean {
     return !this.#isRunning && this.#thread === undefined
   }
 
-  /** Looks after a log that is too long. */
+  /** Starts a checkpoint if the WAL is too large. */
   checkpointIfNeeded(): void {
     if (this.#isRunning || this.#isStopped || !this.#file.defersSync) return
     if (this.#file.walBytes >= FORCE_THRESHOLD_BYTES && performance.now() >= this.#nextForceAt) this.#start(true)
@@ -86,7 +97,10 @@ export class CheckpointPolicy {
     return this.#commits++ % COMMITS_PER_SIZE_CHECK === 0 && this.#file.needsCheckpoint
   }
 
-  /** Ends the thread, when it has done what it does; calls back then. Another one is started at the next need. */
+  /**
+   * Stops the worker thread after its current checkpoint and calls `onStopped`. The next checkpoint starts a new
+   * thread.
+   */
   stopThread(onStopped: () => void): void {
     if (this.#isRunning) return void this.#idleCallbacks.push(() => this.stopThread(onStopped))
     const thread = this.#thread
@@ -140,7 +154,7 @@ export class CheckpointPolicy {
     try {
       this.#file.checkIdentity(0)
     } catch {
-      // the next commit meets what is wrong
+      // The next commit reports the error.
     }
   }
 
@@ -166,7 +180,7 @@ export class CheckpointPolicy {
     try {
       this.#file.enableAutoCheckpoint()
     } catch {
-      // the next commit meets what is wrong
+      // The next commit reports the error.
     }
   }
 }

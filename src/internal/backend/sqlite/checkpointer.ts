@@ -1,36 +1,40 @@
 /**
- * A thread that copies the log of a file into the database and begins the log anew: both sync, and take milliseconds.
+ * A worker thread that checkpoints and restarts the WAL. Both operations sync to disk and take milliseconds.
  *
- * Owner: `checkpointPolicy.ts`, one a store, started at the first need. Its connection is one like that of another process.
+ * Owner: `checkpointPolicy.ts`. Each store starts one thread on demand. The thread has its own connection, which
+ * behaves like that of another process.
  *
- * 1. What is copied is SQLite's to order: it syncs the log before it copies, and the database before the log is begun anew.
- * 2. The log is begun anew by a commit of the thread itself, which counts the logs and changes nothing else (SQLite writes no
- *    page that stays as it was). So its header, which must be on the disk
- *    before anything comes after it, is synced here and not by the next commit of the store.
- * 3. The thread opens no other file than the one that the store has open, and makes none.
- * 4. It does not keep the process running while it has nothing to do, and is ended before the store's connection is closed,
- *    so that the last connection is the store's.
+ * 1. SQLite orders the syncs: it syncs the WAL before a checkpoint, and the database before a WAL restart.
+ * 2. The thread triggers the restart with its own commit, which only increments a counter (SQLite does not write
+ *    unchanged pages). The new WAL header must be on disk before any frame that follows it, and this commit keeps that
+ *    sync out of the store's next commit.
+ * 3. The thread opens only the file that the store has open, and never creates a database.
+ * 4. An idle thread does not keep the process alive. The thread stops before the store closes its connection, so the
+ *    store's connection is the last to close.
  */
 import { pathToFileURL } from "node:url"
 import { Worker } from "node:worker_threads"
 
-/** What is done with the log. */
+/** A request to the worker thread. */
 export type CheckpointTask =
-  /** Copies what can be copied while others read and write. */
+  /** Checkpoints as many frames as possible without blocking readers or writers. */
   | { readonly _tag: "Copy" }
-  /** Copies the rest and begins the log anew; waits for so long for those who read or write. */
+  /** Checkpoints the remaining frames and restarts the WAL. Waits up to `waitMillis` for readers and writers. */
   | { readonly _tag: "Restart"; readonly waitMillis: number }
 
-/** What became of it. */
+/** The result of a `CheckpointTask`. */
 export interface CheckpointResult {
-  /** The frames of the log that are not in the database yet; 0 when it was begun anew. */
+  /** Number of WAL frames that are not yet checkpointed. It is 0 after a restart. */
   readonly remainingFrames: number
-  /** Whether the log was begun anew. */
+  /** Whether the WAL was restarted. */
   readonly isRestarted: boolean
   readonly error?: { readonly message: string; readonly errcode: number } | undefined
 }
 
-/** As text, because a bundle has no file of this name to start a thread with. */
+/**
+ * Source code of the worker. It is a string because a bundled application has no separate file to start the thread
+ * from.
+ */
 const WORKER_SOURCE = `
 const { statSync } = require("node:fs")
 const { DatabaseSync } = require("node:sqlite")
@@ -42,7 +46,7 @@ const open = () => {
   const { dev, ino } = statSync(workerData.filename, { bigint: true })
   if (dev + ":" + ino !== workerData.identity) {
     opened.close()
-    throw new Error("the file was replaced")
+    throw new Error("the database file was replaced")
   }
   opened.exec("PRAGMA synchronous = NORMAL")
   opened.exec("PRAGMA wal_autocheckpoint = 0")
@@ -80,13 +84,13 @@ parentPort.on("message", (task) => {
 })
 `
 
-/** SQLite's codes for a sync of a file that failed, and of its folder. */
+/** The result codes `SQLITE_IOERR_FSYNC` and `SQLITE_IOERR_DIR_FSYNC`. */
 const SYNC_ERRCODES: ReadonlySet<number | undefined> = new Set([1_034, 1_290])
 
-/** Whether an result leaves nobody knowing what is on the disk. */
+/** Returns whether a task failed in a sync, which leaves the on-disk state unknown. */
 export const isSyncFailure = ({ error }: CheckpointResult): boolean => SYNC_ERRCODES.has(error?.errcode)
 
-/** A thread for one file. */
+/** The worker thread for one database. */
 export class Checkpointer {
   readonly #worker: Worker
   #hasExited = false
@@ -96,7 +100,7 @@ export class Checkpointer {
     const url = `${pathToFileURL(filename).href}?mode=rw`
     this.#worker = new Worker(WORKER_SOURCE, {
       eval: true,
-      // the program has been told already (Node 22)
+      // On Node 22, the main thread has already printed this warning.
       execArgv: ["--disable-warning=ExperimentalWarning"],
       name: "effect-dgen checkpoints",
       workerData: { filename, identity, limitBytes, url }
@@ -110,14 +114,16 @@ export class Checkpointer {
     })
   }
 
-  /** Runs one task at a time; tells `undefined` when the thread is no more. */
+  /**
+   * Runs a task. Only one task may run at a time. `onResult` receives `undefined` if the thread has failed or exited.
+   */
   run(task: CheckpointTask, onResult: (result: CheckpointResult | undefined) => void): void {
     if (this.#hasExited) return onResult(undefined)
     this.#onResult = onResult
     this.#send(task)
   }
 
-  /** Ends the thread; tells when its connection is closed. */
+  /** Stops the thread and calls `onStopped` once its connection is closed. */
   stop(onStopped: () => void): void {
     if (this.#hasExited) return onStopped()
     this.#worker.once("exit", onStopped)
@@ -125,7 +131,7 @@ export class Checkpointer {
   }
 
   #send(task: CheckpointTask | { readonly _tag: "Stop" }): void {
-    // whoever waits for it must live to hear of it
+    // Keep the process alive until the thread responds.
     this.#worker.ref()
     this.#worker.postMessage(task, [])
   }

@@ -1,19 +1,20 @@
 /**
- * One SQLite file with one connection: the table of keys and values. All calls are synchronous and short; a lock that
- * another process holds is reported, never waited for.
+ * The connection to one SQLite file, which stores a key-value table. Calls are synchronous and short. A lock held by
+ * another process causes an error and never blocks.
  *
- * 1. Where `syncsBeside` is true a commit ends before it is on the disk: SQLite writes the log without a sync
- *    (`synchronous=NORMAL`), which leaves the file whole whenever the power goes, and `sync` makes durable what was written
- *    before it. Elsewhere each commit is synced by SQLite, on this thread (`synchronous=FULL`).
- * 2. The log has a descriptor of its own here. No process holds locks on the log, so nothing is lost when it is closed (see
- *    `openChecks.ts`); while this connection is open nobody deletes the log or begins another one, and `fileIdentity.ts` notices
- *    who does.
- * 3. Reads that follow each other share a transaction of SQLite, whose locks cost as much as a read. It ends before the
- *    event loop goes on: no reader is left that keeps the log from being begun anew. A flush that comes earlier goes on in it;
- *    SQLite refuses that when anybody has committed since it began.
+ * 1. If `defersSync` is true, a commit returns before it is durable. SQLite writes the WAL without syncing it
+ *    (`synchronous=NORMAL`), which keeps the database consistent across a power loss, and `sync` makes all earlier
+ *    writes durable. Otherwise SQLite syncs every commit on this thread (`synchronous=FULL`).
+ * 2. This module opens its own descriptor for the WAL. No process holds locks on the WAL, so closing the descriptor
+ *    releases none (see `openChecks.ts`). SQLite never deletes or replaces the WAL while this connection is open, and
+ *    `fileIdentity.ts` detects it if anything else does.
+ * 3. Consecutive reads share one SQLite read transaction (the snapshot), because its locks cost as much as a read. The
+ *    snapshot is released before the event loop continues, so it cannot block a WAL restart. A flush that starts before
+ *    the release upgrades the transaction to a write, which SQLite rejects if another connection has committed since
+ *    the snapshot.
  *
- * Owner: `store.ts`. Before a file is used it is looked at (`openChecks.ts`, `versionFile.ts`), and while it is used it is
- * watched over (`fileIdentity.ts`).
+ * Owner: `store.ts`. The file is validated before use (`openChecks.ts`, `versionFile.ts`) and monitored during use
+ * (`fileIdentity.ts`).
  */
 import * as fs from "node:fs"
 import * as path from "node:path"
@@ -28,21 +29,27 @@ import { checkFile, ensureTables, checkVersion, checkWal, prepareVersionQuery, r
 import { VersionFile, versionFilePath } from "./versionFile.ts"
 
 /**
- * To this length a log that was longer is cut, once nobody reads from it. Between two checkpoints it grows to little more than
- * `LONG_LOG_BYTES`: an ordinary log is never cut, and so never grown again.
+ * Size to which an oversized WAL is truncated once it has no readers. Between checkpoints the WAL grows only slightly
+ * beyond `CHECKPOINT_THRESHOLD_BYTES`, so in normal operation it is never truncated and never has to grow again.
  */
 export const WAL_SIZE_LIMIT_BYTES = 8_388_608
 
-/** At this length the log is copied into the database by another thread; each time, commits wait for a moment. */
+/** WAL size at which the worker thread runs a checkpoint. Each checkpoint blocks commits briefly. */
 const CHECKPOINT_THRESHOLD_BYTES = 6_291_456
 
-/** With so many frames SQLite does it in a commit, where there is no such thread; its own measure. */
+/**
+ * Number of frames at which SQLite checkpoints inside a commit when there is no worker thread. This is SQLite's
+ * default.
+ */
 const AUTO_CHECKPOINT_FRAMES = 1_000
 
-/** Pages that SQLite keeps at the most: those of some ten thousand small servers. Its own measure is an eighth of this. */
+/**
+ * Maximum size of SQLite's page cache, enough for tens of thousands of small servers. SQLite's default is an eighth of
+ * this.
+ */
 const CACHE_KIBIBYTES = 16_384
 
-/** Where they are in the log (https://sqlite.org/fileformat2.html#walformat). */
+/** Sizes and offsets of the WAL file format (https://sqlite.org/fileformat2.html#walformat). */
 const WAL_HEADER_BYTES = 32
 const FRAME_HEADER_BYTES = 24
 const PAGE_SIZE_OFFSET = 8
@@ -51,15 +58,14 @@ const FRAME_SALT_OFFSET = 8
 const SALT_BYTES = 8
 
 /**
- * Whether a log may be synced on another thread, through another descriptor than SQLite's. Known of Linux alone: on macOS and
- * Windows nobody has tried what the power does.
+ * Returns whether the WAL may be synced on another thread through a separate descriptor. This is verified only on
+ * Linux. It has not been tested against power loss on macOS or Windows.
  */
 const canDeferSync = (): boolean => process.platform === "linux"
 
-/** What is chained to it runs before the event loop goes on, and costs less than a tick. */
+/** A resolved promise for scheduling microtasks, which is cheaper than `process.nextTick`. */
 const RESOLVED = Promise.resolve()
 
-/** The connection to one file. */
 export class SqliteFile {
   readonly filename: string
   readonly #db: DatabaseSync
@@ -78,7 +84,7 @@ export class SqliteFile {
   #hasSnapshot = false
   #isReleaseScheduled = false
   #task: (() => void) | undefined
-  /** The version that `begin` wrote in the running transaction. */
+  /** The version that `beginWrite` wrote in the current transaction. */
   #advancedTo: number | undefined
   #fatalError: BackendError | undefined
 
@@ -98,11 +104,11 @@ export class SqliteFile {
     for (const sql of ["BEGIN", "BEGIN IMMEDIATE", "COMMIT", "ROLLBACK"]) this.#statements.set(sql, db.prepare(sql))
   }
 
-  /** Opens a file, or makes it. Throws a `BackendError`, and then changed nothing. */
+  /** Opens or creates a database. On failure, throws a `BackendError` and leaves the files unchanged. */
   static open(filename: string): SqliteFile {
     try {
       const directory = path.dirname(filename)
-      if (!fs.existsSync(directory)) throw invalidPathError(filename, `: the folder ${directory} does not exist: make it first`)
+      if (!fs.existsSync(directory)) throw invalidPathError(filename, `cannot be created: the directory ${directory} does not exist. Create it first`)
       const versionFile = new VersionFile(filename)
       checkFile(filename, versionFile.minVersion)
       const readOnlyConnection = checkWal(filename, versionFile.minVersion)
@@ -135,7 +141,7 @@ export class SqliteFile {
     }
   }
 
-  /** The descriptor of the log that the connection has open (2). */
+  /** Opens a descriptor for the same WAL file that the connection uses (invariant 2). */
   #openWal(): number {
     const fd = fs.openSync(`${this.filename}-wal`, fs.constants.O_RDONLY | fs.constants.O_NOFOLLOW)
     if (this.#fileIdentity?.attachWal(fd) === true) return fd
@@ -143,36 +149,39 @@ export class SqliteFile {
     throw filesChangedError(this.filename, `${this.filename}-wal was replaced`)
   }
 
-  /** Whether commits must be followed by a `sync` (1). */
+  /** Whether commits must be followed by a `sync` (invariant 1). */
   get defersSync(): boolean {
     return this.#walFd !== undefined
   }
 
-  /** Makes durable what was written to the log before this call, on another thread. */
+  /** Makes all earlier WAL writes durable. The sync runs on Node's thread pool. */
   sync(done: (failure: Error | null) => void): void {
     const sync = (failure: Error | null) => failure === null ? fs.fdatasync(this.#walFd!, done) : done(failure)
     if (this.#hasSyncedDirectory) return sync(null)
     this.#hasSyncedDirectory = true
-    // whoever made the log may have died before it made its name durable
+    // The process that created the WAL may have crashed before it synced the directory entry.
     syncDirectory(path.dirname(this.filename), sync)
   }
 
-  /** The same on this thread. */
+  /** Syncs the WAL on the calling thread. */
   syncBlocking(): void {
     fs.fdatasyncSync(this.#walFd!)
   }
 
-  /** From now on everything fails: nobody knows what is on the disk. Gives what with. */
+  /**
+   * Marks the connection as permanently failed, because the on-disk state is unknown. Returns the error for all later
+   * operations.
+   */
   markSyncFailed(cause: unknown): BackendError {
     return this.#fatalError ??= syncFailedError(this.filename, cause)
   }
 
-  /** The version that some process knows to be on the disk. */
+  /** Returns the version that the version file records as durable. */
   durableVersion(): number {
     return this.#versionFile.read()
   }
 
-  /** Whether the log has so many frames that it should be copied into the database. */
+  /** Whether the frames in the WAL exceed the checkpoint threshold. */
   get needsCheckpoint(): boolean {
     if (this.#walFd === undefined || this.walBytes < WAL_HEADER_BYTES) return false
     const header = Buffer.allocUnsafe(WAL_HEADER_BYTES)
@@ -180,17 +189,20 @@ export class SqliteFile {
     fs.readSync(this.#walFd, header, 0, WAL_HEADER_BYTES, 0)
     const frameBytes = FRAME_HEADER_BYTES + header.readUInt32BE(PAGE_SIZE_OFFSET)
     const offset = WAL_HEADER_BYTES + Math.floor(CHECKPOINT_THRESHOLD_BYTES / frameBytes) * frameBytes + FRAME_SALT_OFFSET
-    // frames of a log that was begun anew since have other salts
+    // Frames left over from before the last WAL restart have a different salt.
     return fs.readSync(this.#walFd, salt, 0, SALT_BYTES, offset) === SALT_BYTES &&
       salt.equals(header.subarray(SALT_OFFSET, SALT_OFFSET + SALT_BYTES))
   }
 
-  /** What SQLite does by itself from now on, in commits: nobody else copies the log. */
+  /**
+   * Enables SQLite's automatic checkpoints, which run inside commits. This is the fallback when there is no worker
+   * thread.
+   */
   enableAutoCheckpoint(): void {
     this.mapErrors(() => this.#db.exec(`PRAGMA wal_autocheckpoint = ${AUTO_CHECKPOINT_FRAMES}`))
   }
 
-  /** Runs statements; SQLite's errors come out as `BackendError`. */
+  /** Calls `run` and rethrows its errors as `BackendError`. */
   mapErrors<A>(run: () => A): A {
     try {
       return run()
@@ -200,15 +212,16 @@ export class SqliteFile {
   }
 
   /**
-   * Begins to write. Gives whether the file had a version and no cleared ranges; it then has the next one already, which spares
-   * a small commit some of its statements.
+   * Begins a write transaction. If the database is at `version` and has no range tombstones, sets its version to `next`
+   * and returns true. This compare-and-set saves a small commit several statements.
    */
   beginWrite(version: number, next: number): boolean {
     if (this.#hasSnapshot) {
       try {
         return this.#advanceFrom(version, next)
       } catch {
-        // somebody else writes, or has written (3); any other fault comes again
+        // Another connection is writing or has committed since the snapshot (invariant 3). Any other error recurs
+        // below.
       }
     }
     this.execute("BEGIN IMMEDIATE")
@@ -231,12 +244,15 @@ export class SqliteFile {
     if (sql === "COMMIT") this.#fileIdentity?.afterCommit()
   }
 
-  /** Whether reads are of the state that `hold` found (3). */
+  /** Whether reads use the snapshot from `acquireSnapshot` (invariant 3). */
   get hasSnapshot(): boolean {
     return this.#hasSnapshot
   }
 
-  /** Holds the file's newest state for the reads that follow at once (3); gives its `dataVersion`. */
+  /**
+   * Takes a snapshot of the latest state for the reads that follow immediately (invariant 3). Returns its
+   * `dataVersion`.
+   */
   acquireSnapshot(): number {
     this.releaseSnapshot()
     if (this.#db.isTransaction) return this.dataVersion()
@@ -246,7 +262,10 @@ export class SqliteFile {
     return this.dataVersion()
   }
 
-  /** Runs a task, one at a time, before the event loop goes on and before what is held is let go (3). */
+  /**
+   * Runs `task` in a microtask, before the snapshot is released (invariant 3). Only one task can be scheduled at a
+   * time.
+   */
   runInMicrotask(task: () => void): void {
     this.#task = task
     this.#scheduleRelease()
@@ -260,19 +279,19 @@ export class SqliteFile {
       this.#task = undefined
       this.#isReleaseScheduled = false
       task?.()
-      // whom the task has answered may be reading already
+      // A caller that the task resumed may already be reading from a new snapshot.
       if (!this.#isReleaseScheduled) this.releaseSnapshot()
     })
   }
 
-  /** Reads are of the newest state again. */
+  /** Releases the snapshot, so that later reads see the latest state. */
   releaseSnapshot(): void {
     if (!this.#hasSnapshot) return
     this.#hasSnapshot = false
     try {
       this.#statements.get("ROLLBACK")!.get()
     } catch {
-      // a read that failed has ended the transaction
+      // A failed read has already ended the transaction.
     }
   }
 
@@ -280,7 +299,7 @@ export class SqliteFile {
     return this.#db.isTransaction
   }
 
-  /** The version of the newest commit of any process. */
+  /** Returns the version of the latest commit by any process. */
   version(): number {
     return this.mapErrors(() => {
       const signed = readSignedVersion(this.filename, this.#selectVersion)
@@ -289,7 +308,7 @@ export class SqliteFile {
     })
   }
 
-  /** SQLite's count of the commits by other connections, in no relation to `version`. */
+  /** Returns SQLite's `data_version`, which changes when another connection commits. It is unrelated to `version`. */
   dataVersion(): number {
     return this.mapErrors(() => (this.#selectDataVersion.get() as unknown as [number])[0])
   }
@@ -299,17 +318,17 @@ export class SqliteFile {
     if (signed !== this.#advancedTo) this.mapErrors(() => this.#updateVersion.get(signed))
   }
 
-  /** What the newest commits changed, see `changeLog.ts`. */
+  /** Reads the change log (see `changeLog.ts`). */
   readChangeLog(): Segments {
     const read = (name: string) => {
       const value = this.mapErrors(() => this.#selectMeta.get(name)?.value)
       return value instanceof Uint8Array ? Buffer.from(value) : Buffer.alloc(0)
     }
-    // a commit between the two reads leaves a gap, which says nothing
+    // A commit between the two reads can leave a gap in the log. Readers treat a gap as unknown changes.
     return { older: read("changes_old"), newer: read("changes_new") }
   }
 
-  /** Writes a log over the one that it was made of. */
+  /** Writes the change log. The older segment is skipped if it is the same as in `previous`. */
   writeChangeLog({ newer, older }: Segments, previous: Segments): void {
     this.mapErrors(() => {
       if (older !== previous.older) this.#upsertMeta.get("changes_old", older)
@@ -327,78 +346,86 @@ export class SqliteFile {
     return rows.map(([key, value]) => [key, this.#requireBytes(value)])
   }
 
-  /** SQLite's columns hold values of any type, whoever writes them. */
+  /** Checks the type of a stored value. SQLite columns are dynamically typed, so another writer can store any type. */
   #requireBytes(value: unknown): Uint8Array {
     if (value instanceof Uint8Array) return value
-    throw corruptFileError(this.filename, "holds a value that is not bytes")
+    throw corruptFileError(this.filename, "contains a value that is not a BLOB")
   }
 
   write(key: string, value: Uint8Array | undefined): void {
     this.mapErrors(() => this.#table.write(key, value))
   }
 
-  /** Clears a range within a transaction, and leaves the rows of a long one to `sweep`. */
+  /** Clears a range inside a write transaction. The rows of a large range are left for `deleteDeadRows`. */
   clear(range: StringRange): void {
     this.mapErrors(() => this.#table.clear(range))
   }
 
-  /** Whether rows of cleared ranges are left to delete. */
+  /** Whether any cleared range still has rows to delete. */
   get hasTombstones(): boolean {
     return this.#table.hasTombstones
   }
 
-  /** Deletes so many of them at the most, within a transaction. */
+  /** Deletes up to `maxRows` rows of cleared ranges, inside a write transaction. */
   deleteDeadRows(maxRows: number): void {
     this.mapErrors(() => this.#table.deleteDeadRows(maxRows))
   }
 
-  /** How long the log is, at the last look whether it is there. */
+  /** Size of the WAL file as of the last identity check. */
   get walBytes(): number {
     return this.#fileIdentity?.walBytes ?? 0
   }
 
-  /** Throws when the files at the paths are no longer those that are open, for good; looks unless it just did. */
+  /**
+   * Throws if a sync has failed or the paths no longer refer to the open files. Both failures are permanent. Reuses the
+   * last result if it is newer than `maxAgeMillis`.
+   */
   checkIdentity(maxAgeMillis: number): void {
     if (this.#fatalError !== undefined) throw this.#fatalError
     this.mapErrors(() => this.#fileIdentity?.check(maxAgeMillis, () => this.#salvageWal()))
   }
 
   /**
-   * Notes that a commit is on the disk, before anybody is told of it. Throws when it is not in the files at the paths,
-   * and for whoever opens them was never made.
+   * Records a durable version in the version file. Must be called before the commit is acknowledged. Throws if the
+   * commit went to files that are no longer at their paths, because the next process to open the database would not see
+   * it.
    */
   recordDurableVersion(version: number): void {
     this.mapErrors(() => this.#fileIdentity?.checkCommitted(() => this.#salvageWal()))
     this.#versionFile.write(version)
   }
 
-  /** What to watch for commits of others; `undefined` where only the log tells, and too early (see `changeDetector.ts`). */
+  /**
+   * The file to watch for external commits, or `undefined` if only the WAL can be watched (see `changeDetector.ts`).
+   */
   get versionFilePath(): string | undefined {
     return this.#versionFile.isOpen ? versionFilePath(this.filename) : undefined
   }
 
-  /** Whether somebody deleted the version's file. */
   get isVersionFileDeleted(): boolean {
     return this.#versionFile.isDeleted
   }
 
-  /** Makes the version's file again, if somebody deleted it, and not the database too. */
+  /** Recreates the version file if it was deleted and the database was not. */
   restoreVersionFile(): void {
     if (!this.#versionFile.isDeleted) return
     try {
       this.checkIdentity(0)
       this.#versionFile.open()
     } catch {
-      // there is nothing to guard
+      // The database is gone too, so there is nothing to protect.
     }
   }
 
-  /** What the file is, whatever its name: an id of device and inode. */
+  /** The device and inode of the database, which identify it independently of its path. */
   get identity(): string {
     return this.#fileIdentity!.identity
   }
 
-  /** Saves what was committed into a log that was removed, while no other process can have begun a new one. */
+  /**
+   * Checkpoints a deleted WAL to preserve its commits. This is safe only if no other process can have started a new
+   * WAL.
+   */
   #salvageWal(): boolean {
     this.releaseSnapshot()
     try {
@@ -421,27 +448,27 @@ export class SqliteFile {
   }
 }
 
-/** Makes the names in a folder durable. */
+/** Makes the entries of a directory durable. */
 const syncDirectory = (directory: string, done: (failure: Error | null) => void): void => {
   fs.open(directory, fs.constants.O_RDONLY, (failure, fd) => {
-    // one that may be used and not listed cannot be opened; then SQLite's own sync of it must do
+    // A directory without read permission cannot be opened. SQLite's own directory sync then has to suffice.
     if (failure !== null) return done(null)
-    // not every file system knows how
+    // Some file systems cannot sync a directory, so only EIO counts as a failure.
     fs.fsync(fd, (syncError) => fs.close(fd, () => done(syncError?.code === "EIO" ? syncError : null)))
   })
 }
 
-/** Sets how commits are made durable, of a file that is ours. */
+/** Sets the durability and cache options. The file must already be validated as an effect-dgen database. */
 const configureConnection = (db: DatabaseSync, defersSync: boolean): void => {
   db.exec("PRAGMA journal_mode = WAL")
   db.exec(`PRAGMA journal_size_limit = ${WAL_SIZE_LIMIT_BYTES}`)
   db.exec(`PRAGMA synchronous = ${defersSync ? "NORMAL" : "FULL"}`)
   db.exec(`PRAGMA wal_autocheckpoint = ${defersSync ? 0 : AUTO_CHECKPOINT_FRAMES}`)
   db.exec(`PRAGMA cache_size = -${CACHE_KIBIBYTES}`)
-  // where a plain sync does not reach the disk's platter (macOS)
+  // On macOS, a plain fsync does not flush the drive's write cache.
   db.exec("PRAGMA fullfsync = 1")
   db.exec("PRAGMA checkpoint_fullfsync = 1")
-  // a file that can be read but not written is found out now, not at the first commit
+  // Detect a read-only file now instead of at the first commit.
   db.exec("BEGIN IMMEDIATE")
   db.exec("ROLLBACK")
 }

@@ -1,19 +1,21 @@
 /**
- * Whether the names in a folder still stand for the same files, by one `stat` for all of them: whoever makes, removes or renames
- * one sets the folder's time of change.
+ * Checks with a single `stat` whether the entries of a directory are unchanged. Creating, deleting or renaming an entry
+ * updates the directory's ctime.
  *
- * Owner: `fileIdentity.ts`, which looks at the files themselves after every answer but yes.
+ * Owner: `fileIdentity.ts`, which checks the individual files whenever `isUnchanged` returns false.
  *
- * 1. Two changes within one tick of the system's clock leave the same time. So a time counts only when it has been seen for
- *    `TICK_MILLIS`, and a change that was under way has ended; the answer is no once more after that.
- * 2. Where it is not known that folders have such times, and finer ones than seconds, the answer is always no.
+ * 1. Two changes within one kernel clock tick produce the same ctime. A ctime is therefore trusted only after it has
+ *    been stable for `SETTLE_MILLIS` and any change in progress has finished. `isUnchanged` returns false once more at
+ *    that point.
+ * 2. `isUnchanged` always returns false unless the file system is known to maintain directory ctimes with sub-second
+ *    precision.
  */
 import * as fs from "node:fs"
 
-/** Several times the longest tick that Linux can have. */
+/** Time for which a ctime must be stable: several times the longest clock tick of a Linux kernel. */
 export const SETTLE_MILLIS = 50
 
-/** As `statfs` of Linux names them: ext4, XFS, Btrfs, tmpfs (2). */
+/** The Linux `statfs` types of ext4, XFS, Btrfs and tmpfs (invariant 2). */
 const SUPPORTED_FILE_SYSTEMS: ReadonlySet<number> = new Set([0xef53, 0x58465342, 0x9123683e, 0x01021994])
 
 export class DirectoryStat {
@@ -27,17 +29,20 @@ export class DirectoryStat {
     this.#path = path
   }
 
-  /** Whether all names are as they were at the last no. */
+  /** Returns true if no entry has changed since the last call that returned false. */
   isUnchanged(): boolean {
     try {
       return this.#isSupported && this.#compare(fs.statSync(this.#path))
     } catch {
-      // it is gone, or may not be listed
+      // The directory was deleted or is not readable.
       return this.#isSupported = false
     }
   }
 
-  /** The files could not be looked at after a no. */
+  /**
+   * Discards the cached ctime. Called when the individual files could not be checked after `isUnchanged` returned
+   * false.
+   */
   invalidate(): void {
     this.#lastStat = undefined
   }
@@ -58,7 +63,7 @@ export class DirectoryStat {
     return false
   }
 
-  /** Who reads a folder waits for who changes it (1). */
+  /** Reads the directory, which blocks until any modification in progress has finished (invariant 1). */
   #awaitPendingChanges(): void {
     const listing = fs.opendirSync(this.#path)
     try {

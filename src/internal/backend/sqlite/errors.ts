@@ -1,6 +1,6 @@
 /**
- * What the errors of SQLite and of the file system mean, and the errors of files that are not as they must be. Each says
- * what to do.
+ * Maps SQLite and file system errors to `BackendError`, and builds the errors for invalid database files. Each message
+ * says how to recover.
  */
 import * as fs from "node:fs"
 import * as path from "node:path"
@@ -20,13 +20,13 @@ const SQLITE_FULL = 13
 const SQLITE_CANTOPEN = 14
 const SQLITE_NOTADB = 26
 
-/** Whether an error says that another connection holds the lock. */
+/** Returns whether an error means that another connection holds the lock. */
 export const isBusy = (error: BackendError.BackendError): boolean =>
   error.reason._tag === "Unavailable" && (error.reason.code === SQLITE_BUSY || error.reason.code === SQLITE_LOCKED)
 
 export const wrap = (reason: BackendError.Reason) => new BackendError.BackendError({ reason })
 
-/** What an error of SQLite or of the file system means. */
+/** Converts a SQLite or file system error to a `BackendError`. */
 export const toBackendError = (filename: string, cause: unknown): BackendError.BackendError => {
   if (BackendError.isBackendError(cause)) return cause
   const { code, errcode } = Object(cause) as { readonly code?: string; readonly errcode?: number }
@@ -40,41 +40,41 @@ export const toBackendError = (filename: string, cause: unknown): BackendError.B
     case SQLITE_BUSY:
     case SQLITE_LOCKED:
       return wrap(
-        new BackendError.Unavailable(fields("another process holds the file's lock: let it finish, or end it"))
+        new BackendError.Unavailable(fields("another process holds the database lock. Wait for it to finish, or stop it"))
       )
     case SQLITE_READONLY:
     case SQLITE_PERM:
-      return wrap(new BackendError.ReadOnly(fields("the file cannot be written: give the process write access")))
+      return wrap(new BackendError.ReadOnly(fields("the file is not writable. Give the process write access")))
     case SQLITE_FULL:
-      return wrap(new BackendError.DiskFull(fields("the disk is full: free room, nothing of the commit was written")))
+      return wrap(new BackendError.DiskFull(fields("the disk is full and the commit was not written. Free some disk space")))
     case SQLITE_ERROR:
-      // the statements are always the same: the tables are not
-      return wrap(new BackendError.Corrupt(fields("its tables are not as they were made: restore it from a backup")))
+      // The statements are fixed, so a SQL error means that the schema was altered.
+      return wrap(new BackendError.Corrupt(fields("the tables do not have the expected schema. Restore the file from a backup")))
     case SQLITE_CORRUPT:
-      return wrap(new BackendError.Corrupt(fields("the file is damaged: restore it from a backup")))
+      return wrap(new BackendError.Corrupt(fields("the file is corrupt. Restore it from a backup")))
     case SQLITE_NOTADB:
-      return wrap(new BackendError.ForeignDatabase(fields("the file is no SQLite database: choose another filename")))
+      return wrap(new BackendError.ForeignDatabase(fields("the file is not a SQLite database. Choose another filename")))
     case SQLITE_IOERR:
-      return wrap(new BackendError.Unavailable(fields("reading or writing the file failed: look at its disk")))
+      return wrap(new BackendError.Unavailable(fields("reading or writing the file failed. Check the disk")))
     case SQLITE_CANTOPEN:
       if (isReadOnly(filename)) {
-        return wrap(new BackendError.ReadOnly(fields("the folder cannot be written: give the process write access")))
+        return wrap(new BackendError.ReadOnly(fields("the directory is not writable. Give the process write access")))
       }
       return wrap(
-        new BackendError.InvalidArgument(fields("the file cannot be opened: its folder must exist and be writable"))
+        new BackendError.InvalidArgument(fields("the file cannot be opened. Its directory must exist and be writable"))
       )
   }
   if (READ_ONLY_CODES.has(code)) {
-    return wrap(new BackendError.ReadOnly(fields("the file cannot be written: give the process write access")))
+    return wrap(new BackendError.ReadOnly(fields("the file is not writable. Give the process write access")))
   }
   if (code === "EISDIR" || code === "ENOTDIR") {
-    return wrap(new BackendError.InvalidArgument(fields("a folder is in the file's place: choose another filename")))
+    return wrap(new BackendError.InvalidArgument(fields("the path is a directory or has a file as a parent. Choose another filename")))
   }
   if (code === "ENAMETOOLONG" || code === "ELOOP") {
-    return wrap(new BackendError.InvalidArgument(fields("the file cannot be opened: choose another filename")))
+    return wrap(new BackendError.InvalidArgument(fields("the file cannot be opened. Choose another filename")))
   }
-  if (code === "ERR_OUT_OF_RANGE") return corruptFileError(filename, "holds a number that is none of ours")
-  return wrap(new BackendError.Unavailable(fields("the store failed")))
+  if (code === "ERR_OUT_OF_RANGE") return corruptFileError(filename, "contains an out-of-range number")
+  return wrap(new BackendError.Unavailable(fields("a store operation failed")))
 }
 
 const READ_ONLY_CODES: ReadonlySet<string | undefined> = new Set(["EROFS", "EACCES", "EPERM"])
@@ -82,8 +82,8 @@ const READ_ONLY_CODES: ReadonlySet<string | undefined> = new Set(["EROFS", "EACC
 export const errorCode = (cause: unknown): string | undefined => (cause as { readonly code?: string }).code
 
 /**
- * SQLite does not say why it cannot open a file: whether its folder takes no new one, or the file no writes. Nothing is
- * opened for it (see `database.ts`).
+ * Returns whether the directory or the file is read-only, which SQLite does not report when an open fails. This
+ * function must not open the database file (see `openChecks.ts`).
  */
 const isReadOnly = (filename: string): boolean => {
   try {
@@ -97,24 +97,24 @@ const isReadOnly = (filename: string): boolean => {
 
 export const foreignDatabaseError = (filename: string, problem: string) =>
   wrap(
-    new BackendError.ForeignDatabase({ message: `${filename} ${problem}: choose another filename. It was not changed` })
+    new BackendError.ForeignDatabase({ message: `${filename} ${problem}. Choose another filename. The file was not changed` })
   )
 
 export const corruptFileError = (filename: string, problem: string) =>
-  wrap(new BackendError.Corrupt({ message: `${filename} ${problem}: it is damaged, restore it from a backup` }))
+  wrap(new BackendError.Corrupt({ message: `${filename} ${problem}. The file is corrupt. Restore it from a backup` }))
 
 export const truncatedFileError = (filename: string) =>
   wrap(
     new BackendError.Corrupt({
-      message: `${filename}: the file was cut off: restore it from a backup. It was not changed`
+      message: `${filename} is truncated. Restore it from a backup. The file was not changed`
     })
   )
 
 export const creationInProgressError = (filename: string) =>
   wrap(
     new BackendError.Unavailable({
-      message: `${filename} is just being made by another process. If there is none, one died while it made it, and ` +
-        `nothing is in it: delete it and ${filename}-journal`,
+      message: `${filename} is being created by another process. If no such process is running, it crashed and ` +
+        `the file contains no data. In that case, delete the file and ${filename}-journal`,
       code: SQLITE_BUSY
     })
   )
@@ -125,52 +125,52 @@ export const invalidPathError = (filename: string, problem: string) =>
 export const missingFileError = (filename: string, minVersion: number) =>
   wrap(
     new BackendError.Corrupt({
-      message: `${filename} does not exist or is empty, and commits up to version ${minVersion} were in it: ` +
-        `put it back, with its -wal if it had one, or restore a backup and delete ${versionFilePath(filename)}. ` +
-        `If a new database is meant, delete ${versionFilePath(filename)}. Nothing was changed`
+      message: `${filename} is missing or empty, but it contained commits up to version ${minVersion}. ` +
+        `Put the file back, with its -wal file if it had one, or restore a backup and delete ${versionFilePath(filename)}. ` +
+        `To start a new database, delete ${versionFilePath(filename)}. Nothing was changed`
     })
   )
 
 export const lostCommitsError = (filename: string, version: number, minVersion: number) =>
   wrap(
     new BackendError.Corrupt({
-      message: `${filename} has lost its newest commits, about ${minVersion - version} of them: it ends with version ` +
-        `${version}, and version ${minVersion} was in it. Its log ${filename}-wal was removed or damaged, or the file was ` +
-        `replaced by an older one: put them back, or restore a backup and delete ${versionFilePath(filename)}. ` +
-        `If an older file is there on purpose, delete ${versionFilePath(filename)}. The file was not changed`
+      message: `${filename} has lost about ${minVersion - version} of its latest commits: it is at version ` +
+        `${version} but had reached version ${minVersion}. Either ${filename}-wal was deleted or corrupted, or the database was ` +
+        `replaced by an older copy. Put the original files back, or restore a backup and delete ${versionFilePath(filename)}. ` +
+        `If the older copy is intended, delete ${versionFilePath(filename)}. The file was not changed`
     })
   )
 
-/** What everything fails with once the files at the paths are no longer those that are open. */
+/** Returns the error for all operations once the paths no longer refer to the open files. */
 export const filesChangedError = (filename: string, problem: string) =>
   wrap(
     new BackendError.Corrupt({
-      message: `${problem} while this process had ${filename} open: nothing is read or committed any more. Stop all ` +
-        "processes that use it, see that the database and its -wal are those that you mean, and start again"
+      message: `${problem} while this process had ${filename} open. All further reads and commits fail. Stop all ` +
+        "processes that use the database, check that it and its -wal file are the intended ones, and restart"
     })
   )
 
-/** What everything fails with once a sync has failed: what was written before it may be on the disk, or not. */
+/** Returns the error for all operations after a failed sync. Earlier writes may or may not be on disk. */
 export const syncFailedError = (filename: string, cause: unknown) =>
   wrap(
     new BackendError.Corrupt({
       message:
-        `${filename}: syncing it failed (${formatThrownMessage(cause)}): whether its newest commits are on the disk, ` +
-        "nobody knows. Nothing is read or committed any more. Look at the disk, and start again",
+        `${filename}: sync failed (${formatThrownMessage(cause)}), so the latest commits may not be on disk. ` +
+        "All further reads and commits fail. Check the disk and restart the process",
       cause
     })
   )
 
-/** The same for a commit that waited for the sync. */
+/** Converts a sync failure to `CommitUnknown`, for a commit that was waiting for that sync. */
 export const toCommitUnknown = ({ reason }: BackendError.BackendError) =>
   wrap(new BackendError.CommitUnknown({ message: reason.message, cause: reason }))
 
 const sqliteErrorCode = (cause: unknown): number => (cause as { readonly errcode?: number }).errcode ?? 0
 
-/** Whether SQLite says that pages are missing, or are none. */
+/** Returns whether SQLite reported missing or invalid pages. */
 export const isMalformed = (cause: unknown): boolean => sqliteErrorCode(cause) % 256 === SQLITE_CORRUPT
 
-/** Whether an error tells of what is in a file, and not of what kept the process from looking. */
+/** Returns whether an error was caused by the contents of a file, as opposed to a failure to access it. */
 export const isContentError = (cause: unknown): boolean =>
   BackendError.isBackendError(cause) || sqliteErrorCode(cause) === SQLITE_IOERR_SHORT_READ ||
   [SQLITE_ERROR, SQLITE_CORRUPT, SQLITE_NOTADB].includes(sqliteErrorCode(cause) % 256)

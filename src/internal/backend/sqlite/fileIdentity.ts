@@ -1,20 +1,22 @@
 /**
- * Whether the files that a connection has open are still the ones at their paths. The system lets anybody remove, replace
- * or cut a file that is in use, and SQLite goes on in what nobody will find again.
+ * Checks that the database paths still refer to the files that the connection has open. The operating system allows an
+ * open file to be deleted, replaced or truncated, and SQLite would then keep writing data that no other process can
+ * find.
  *
- * Owner: `database.ts`, which asks around every commit and now and then for its readers.
+ * Owner: `database.ts`, which runs the check before and after every commit, and periodically for reads.
  *
- * 1. No commit is answered unless database, log and `-shm` were there after it.
- * 2. What was found missing once stays so: from then on everything fails, until all is opened again. SQLite itself does
- *    not touch the files at the paths when a connection to others is closed.
- * 3. Nobody but SQLite opens the files (see `openChecks.ts`): here they are asked for with `stat`, and looked into, when that
- *    shows something unusual, through connections of their own.
- * 4. There is no false alarm. A database grows and shrinks when some process copies the log into it, which is seen in its
- *    header; what it says without its log never becomes older.
- * 5. A log that was removed is copied into the database at once, so that what was answered before is not lost, if no other
- *    process can have written a new one: with this one's `-shm` it finds what its own empty log has not, and is refused.
- * 6. While the folder's names, the database and the log's length are as they were, the log is not asked for with `stat`: Linux
- *    gives a file whose time was asked for a new one at its next write, and some file systems then have more to sync.
+ * 1. A commit is acknowledged only if the database, the WAL and the `-shm` file were in place after it.
+ * 2. A detected failure is permanent: all operations fail until the database is reopened. When a connection to replaced
+ *    files closes, SQLite does not touch the files that are now at those paths.
+ * 3. Only SQLite opens the files (see `openChecks.ts`). This module uses `stat`, and reads through a separate SQLite
+ *    connection when `stat` shows something unusual.
+ * 4. There are no false positives. A checkpoint by any process can grow or shrink the database, but it updates the
+ *    header to match, and the version in the main file never decreases.
+ * 5. A deleted WAL is checkpointed immediately to preserve acknowledged commits, provided that no other process can
+ *    have written a new WAL. Another process that uses the same `-shm` file cannot have done so: the index lists frames
+ *    that its empty WAL lacks, so it fails.
+ * 6. The WAL is not passed to `stat` while the directory entries, the database and the WAL size are unchanged. After a
+ *    file's timestamp is queried, Linux updates it on the next write, which gives some file systems more to sync.
  */
 import { type BigIntStats, fstatSync, readSync, statSync } from "node:fs"
 import { dirname } from "node:path"
@@ -27,13 +29,13 @@ import { readHeader, withImmutableConnection, prepareVersionQuery, readVersion, 
 const isSameFile = (a: BigIntStats | undefined, b: BigIntStats | undefined): boolean =>
   a?.ino === b?.ino && a?.dev === b?.dev
 
-/** When a file was written, as a `stat` without bigints says it, which costs less. */
+/** Converts an mtime to the `mtimeMs` that the cheaper, non-bigint `stat` returns. */
 const mtimeMillis = ({ mtimeNs }: BigIntStats): number =>
   Number(mtimeNs / 1_000_000_000n) * 1_000 + Number(mtimeNs % 1_000_000_000n) / 1_000_000
 
 const probeBuffer = Buffer.allocUnsafeSlow(2)
 
-/** Whether an open file has a last byte at this length. */
+/** Returns whether an open file is exactly `bytes` long, without calling `stat`. Returns false for an empty file. */
 const hasSize = (fd: number, bytes: number): boolean => bytes > 0 && readSync(fd, probeBuffer, 0, 2, bytes - 1) === 1
 
 export class FileIdentity {
@@ -43,13 +45,13 @@ export class FileIdentity {
   readonly #walStat: BigIntStats | undefined
   readonly #shmStat: BigIntStats | undefined
   #databaseStat: BigIntStats
-  /** The version that the database has without its log, as far as it was seen. */
+  /** The last observed version of the main database file, ignoring the WAL. */
   #checkpointedVersion = 0
   #failure: BackendError | undefined
   #lastCheckMillis = -Infinity
   walBytes = 0
 
-  /** Of files that a connection has just opened. */
+  /** Records the identity of files that a connection has just opened. */
   constructor(filename: string) {
     this.#filename = filename
     this.#directory = new DirectoryStat(dirname(filename))
@@ -60,51 +62,60 @@ export class FileIdentity {
     this.#inspectModifiedDatabase(this.#databaseStat)
   }
 
-  /** What all names of the database have in common. */
+  /** The device and inode of the database, which are the same for all of its paths. */
   get identity(): string {
     return `${this.#databaseStat.dev}:${this.#databaseStat.ino}`
   }
 
-  /** Takes a descriptor to read from, if it is one of the log, and says so. It stays the caller's to close. */
+  /** Returns whether `fd` refers to the WAL, and if so uses it for size checks. The caller must still close it. */
   attachWal(fd: number): boolean {
     if (isSameFile(fstatSync(fd, { bigint: true }), this.#walStat)) this.#walFd = fd
     return this.#walFd === fd
   }
 
-  /** A commit may have made the log longer: cut back while it is synced, that would look as it did before (1). */
+  /**
+   * Records that a commit grew the WAL. Otherwise a truncation to the old size during the sync would go undetected
+   * (invariant 1).
+   */
   afterCommit(): void {
     try {
       if (this.#walFd === undefined || hasSize(this.#walFd, this.walBytes)) return
       this.walBytes = Math.max(this.walBytes, fstatSync(this.#walFd).size)
     } catch {
-      // the commit is made, and its sync meets what is wrong
+      // The commit has succeeded. The check after its sync reports the error.
     }
   }
 
-  /** Throws what is wrong, if anything is, as of so many milliseconds ago; `saveLog` copies a log that was removed (5). */
+  /**
+   * Throws if the files have changed. Reuses a result newer than `maxAgeMillis`. `salvageWal` checkpoints a deleted WAL
+   * (invariant 5).
+   */
   check(maxAgeMillis: number, salvageWal: () => boolean): void {
     if (this.#failure === undefined && performance.now() - this.#lastCheckMillis >= maxAgeMillis) this.#verify(salvageWal)
     if (this.#failure !== undefined) throw this.#failure
   }
 
-  /** Throws when a commit that was just made is not in the files at the paths. */
+  /** Throws if the latest commit is not in the files that are now at the database paths. */
   checkCommitted(salvageWal: () => boolean): void {
     if (!this.#verify(salvageWal)) throw this.#failure!
   }
 
-  /** Finds out; whether all that was committed is safe though something may be missing. */
+  /**
+   * Checks the files and records any failure. Returns whether all commits are safe, which can be true even if a file is
+   * missing.
+   */
   #verify(salvageWal: () => boolean): boolean {
     this.#lastCheckMillis = performance.now()
     try {
       return this.#isUnchanged() || this.#compareFiles(salvageWal)
     } catch {
       this.#directory.invalidate()
-      // a process that gave up the right to look has the files open all the same (4)
+      // A process that dropped its privileges cannot stat the files, but still has them open (invariant 4).
       return true
     }
   }
 
-  /** Whether a closer look would find nothing new (6). */
+  /** Returns true if a cheap check shows that the full comparison can be skipped (invariant 6). */
   #isUnchanged(): boolean {
     if (this.#failure !== undefined || this.#walFd === undefined || !this.#directory.isUnchanged()) return false
     try {
@@ -124,10 +135,10 @@ export class FileIdentity {
     const problem = databaseProblem ??
       (isSameFile(walStat, this.#walStat) ? this.#findWalTruncation(walStat) : `${name}-wal was ${walStat === undefined ? "removed" : "replaced"}`) ??
       (isSameFile(shmStat, this.#shmStat) ? undefined : `${name}-shm was ${shmStat === undefined ? "removed" : "replaced"}`)
-    // a log that was cut is shorter at one look alone (2)
+    // A WAL truncation is visible to only one check, so an earlier failure still applies (invariant 2).
     if (problem === undefined) return this.#failure === undefined
     this.#failure = filesChangedError(name, problem)
-    // somebody else may have begun to write with what is in its place
+    // Another process may already be writing through the replacement file.
     if (databaseProblem !== undefined || (shmStat !== undefined && !isSameFile(shmStat, this.#shmStat))) return false
     return (walStat?.size ?? 0n) === 0n && !isSameFile(walStat, this.#walStat)
       ? salvageWal()
@@ -142,7 +153,10 @@ export class FileIdentity {
     return this.#inspectModifiedDatabase(stat)
   }
 
-  /** Somebody wrote into the database: as SQLite does, when it copies the log (4), or otherwise. */
+  /**
+   * Distinguishes a checkpoint (invariant 4) from a truncation or an overwrite. Returns a description of the problem,
+   * if any.
+   */
   #inspectModifiedDatabase(stat: BigIntStats): string | undefined {
     const isShorter = stat.size < this.#databaseStat.size
     try {
@@ -150,18 +164,18 @@ export class FileIdentity {
         bytes: isShorter ? readHeader(db).bytes : 0,
         version: readVersion(this.#filename, prepareVersionQuery(db))
       }))
-      if (stat.size < bytes) return `${this.#filename} was cut off`
-      if (version < this.#checkpointedVersion) return `${this.#filename} was overwritten with an older one`
+      if (stat.size < bytes) return `${this.#filename} was truncated`
+      if (version < this.#checkpointedVersion) return `${this.#filename} was overwritten with an older copy`
       this.#checkpointedVersion = version
       this.#databaseStat = stat
     } catch (cause) {
-      // longer, it is being written at this moment: another look will show
-      if (isShorter && isContentError(cause)) return `${this.#filename} was cut off`
+      // If the file did not shrink, a write is in progress and the next check decides.
+      if (isShorter && isContentError(cause)) return `${this.#filename} was truncated`
     }
     return undefined
   }
 
-  /** A log is cut by SQLite when all of it is in the database. Otherwise what was committed cannot be read any more. */
+  /** Detects a WAL truncation that made commits unreadable. SQLite itself truncates only a fully checkpointed WAL. */
   #findWalTruncation(walStat: BigIntStats | undefined): string | undefined {
     const bytes = Number(walStat?.size ?? 0)
     const isShorter = bytes < this.walBytes
@@ -173,7 +187,7 @@ export class FileIdentity {
       readVersion(this.#filename, prepareVersionQuery(db))
       return undefined
     } catch (cause) {
-      return isContentError(cause) ? `${this.#filename}-wal was cut off` : undefined
+      return isContentError(cause) ? `${this.#filename}-wal was truncated` : undefined
     } finally {
       db?.close()
     }

@@ -1,30 +1,35 @@
 /**
- * When accepted commits are flushed: late enough that those which come together share a sync, and no later.
+ * Decides when pending commits are flushed. The window stays open just long enough for concurrent commits to share a
+ * sync.
  *
- * Owner: `store.ts`, one a store.
+ * Owner: `store.ts`, one instance per store.
  *
- * 1. A flush waits until the event loop went round, and longer while that is worth it (see `walSync.ts`).
- * 2. Where syncs are short and `ALONE_IN_ROW` commits have waited for nobody, the next ones are flushed before the loop goes on.
- *    That ends after `ALONE_MILLIS`: then one waits again, so that timers and sockets have their turn, and company is noticed.
- *    It ends after `ALONE_FLUSHES` too: under fake timers the clock stands, or goes back.
+ * 1. A flush waits for one event loop iteration, and longer while more commits are expected (see `walSync.ts`).
+ * 2. If syncs are fast and `SINGLE_WRITER_STREAK` consecutive groups contained only one commit, later commits are
+ *    flushed eagerly, in a microtask. After `EAGER_WINDOW_MILLIS`, one commit waits for the event loop again, so that
+ *    timers and sockets can run and concurrent writers are detected. Eager flushing also stops after
+ *    `MAX_EAGER_FLUSHES`, because under fake timers the clock can stop or move backwards.
  */
 import type { WalSync } from "./walSync.ts"
 
-/** A program with several callers seldom has so many. */
+/**
+ * Number of consecutive single-commit groups that enables eager flushes. Concurrent callers rarely produce such a
+ * streak.
+ */
 export const SINGLE_WRITER_STREAK = 8
 
-/** Timers are no finer. */
+/** Maximum duration of a run of eager flushes. It equals the resolution of timers. */
 export const EAGER_WINDOW_MILLIS = 1
 
-/** More than fit into that time. */
+/** Maximum number of consecutive eager flushes. It is more than fit into `EAGER_WINDOW_MILLIS` of real time. */
 export const MAX_EAGER_FLUSHES = 64
 
-/** What is gathered for. */
+/** Callbacks to the store. */
 export interface GroupCommitHooks {
-  /** How many commits wait. */
+  /** Returns the number of pending commits. */
   readonly pending: () => number
   readonly flush: () => void
-  /** Flushes when what runs now has ended, before the event loop goes on. */
+  /** Flushes in a microtask, before the event loop continues. */
   readonly flushInMicrotask: () => void
 }
 
@@ -42,11 +47,11 @@ export class GroupCommitWindow {
     this.#hooks = hooks
   }
 
-  /** The first commit of a group has come: one flush follows. */
+  /** Opens the window for the first commit of a group. Exactly one flush follows. */
   start(): void {
     const now = performance.now()
     const isSingleWriter = this.#singleCommitStreak >= SINGLE_WRITER_STREAK && now - this.#lastFlushMillis < EAGER_WINDOW_MILLIS
-    if (isSingleWriter && this.#syncTiming.isFast && this.#eagerFlushesLeft-- > 0) this.#hooks.flushInMicrotask() // (2)
+    if (isSingleWriter && this.#syncTiming.isFast && this.#eagerFlushesLeft-- > 0) this.#hooks.flushInMicrotask() // invariant 2
     else this.#wait(now)
   }
 
@@ -54,7 +59,7 @@ export class GroupCommitWindow {
     const pendingBefore = this.#hooks.pending()
     setImmediate(() => {
       const pending = this.#hooks.pending()
-      if (this.#syncTiming.shouldDelay(sinceMillis, pending > pendingBefore)) return this.#wait(sinceMillis) // (1)
+      if (this.#syncTiming.shouldDelay(sinceMillis, pending > pendingBefore)) return this.#wait(sinceMillis) // invariant 1
       this.#singleCommitStreak = pending === 1 ? this.#singleCommitStreak + 1 : 0
       this.#lastFlushMillis = performance.now()
       this.#eagerFlushesLeft = MAX_EAGER_FLUSHES

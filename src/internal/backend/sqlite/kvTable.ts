@@ -1,23 +1,24 @@
 /**
- * The rows of a file, and ranges of them that were cleared but whose rows are not deleted yet: deleting a million rows takes
- * seconds, and a commit that clears them must not.
+ * The key-value table, with range tombstones for large clears. Deleting a million rows takes seconds, so a commit only
+ * records the cleared range and the rows are deleted later.
  *
- * Owner: `database.ts`. All of this is in the file itself, so other processes, and the next ones, see it and go on.
+ * Owner: `database.ts`. All state is stored in the database, so other processes see it and can continue the deletion,
+ * including after a restart.
  *
- * 1. `cleared` holds ranges, disjoint. Rows of `kv` in them are dead. What is written into such a range after the clear lies
- *    in `fresh`, and nothing else does.
- * 2. A pass takes the first keys of a range: it deletes their rows from `kv`, moves there what `fresh` has for them, and
- *    moves the range's begin behind them, in one commit. So what is read is the same before and after it, and a pass that
- *    never came leaves nothing but room that is taken.
- * 3. While there are such ranges the file's version is negative, so a look at the version tells whether to load them.
- * 4. What is known of the ranges is of one state of the file: `seen` is called with each look at the version, `forget`
- *    when a transaction of SQLite is taken back.
+ * 1. `range_tombstones` contains disjoint ranges. Rows of `kv` within these ranges are dead. `kv_staged` contains
+ *    exactly the rows that were written into such a range after it was cleared.
+ * 2. A deletion pass handles the first keys of a tombstone in one commit: it deletes their dead rows, moves their
+ *    staged rows into `kv`, and advances the start of the tombstone. Reads return the same results before and after a
+ *    pass, so a pass that never runs only wastes disk space.
+ * 3. The stored version is negative while tombstones exist, so reading the version shows whether they must be loaded.
+ * 4. The cached tombstones belong to one state of the database. `refreshTombstones` is called on every read of the
+ *    version, and `invalidateTombstones` on every rollback.
  */
 import type { DatabaseSync, StatementSync } from "node:sqlite"
 import * as Bytes from "../../encoding/bytes.ts"
 import { containsKey, type StringRange, subtractRanges } from "../embedded/pendingCommit.ts"
 
-/** So many rows are deleted with the commit that clears them, in a few milliseconds. */
+/** Maximum number of rows that a clear deletes in its own commit, which takes a few milliseconds. */
 const MAX_INLINE_DELETE_ROWS = 500
 
 interface TableStatements {
@@ -27,18 +28,18 @@ interface TableStatements {
   readonly set: StatementSync
   readonly delete: StatementSync
   readonly deleteRange: StatementSync
-  /** The key that so many others of a range come before. */
+  /** Selects the key at a given offset within a range. */
   readonly keyAtOffset: StatementSync
 }
 
-/** A query whose rows are arrays: objects cost the names of their columns each time. */
+/** Prepares a query that returns rows as arrays, which avoids building the column names for every row. */
 export const prepareArrayQuery = (db: DatabaseSync, sql: string): StatementSync => {
   const statement = db.prepare(sql)
   statement.setReturnArrays(true)
   return statement
 }
 
-// SQLite compiles a statement anew at each run when its limit is a parameter, and does not when it is a sum
+// The limit is written as `? + 0` because SQLite recompiles a statement on every run if its limit is a bare parameter.
 const prepareStatements = (db: DatabaseSync, table: string): TableStatements => ({
   get: prepareArrayQuery(db, `SELECT v FROM ${table} WHERE k = ?`),
   forward: prepareArrayQuery(db, `SELECT k, v FROM ${table} WHERE k >= ? AND k < ? ORDER BY k LIMIT ? + 0`),
@@ -52,10 +53,13 @@ const prepareStatements = (db: DatabaseSync, table: string): TableStatements => 
 const encodeKey = (key: string): Buffer => Buffer.from(key, "latin1")
 const decodeKey = (key: unknown): string => Bytes.toText(key as Uint8Array)
 
-/** Most keys and many values are shorter. */
+/** Size of the scratch buffers. Most keys and many values are shorter. */
 const SCRATCH_BYTES = 128
 
-/** Arrays outside of the heap by their lengths, used again and again: SQLite copies what a statement is given. */
+/**
+ * Returns a view for each length over one off-heap buffer. The views can be reused because SQLite copies bound
+ * parameters.
+ */
 const makeScratchViews = (): ReadonlyArray<Uint8Array> => {
   const buffer = new ArrayBuffer(SCRATCH_BYTES)
   return Array.from({ length: SCRATCH_BYTES }, (_, length) => new Uint8Array(buffer, 0, length))
@@ -63,7 +67,7 @@ const makeScratchViews = (): ReadonlyArray<Uint8Array> => {
 
 const [keyScratch, valueScratch] = [makeScratchViews(), makeScratchViews()]
 
-/** The bytes of a key, until the next call. */
+/** Encodes a key into the scratch buffer. The result is valid until the next call. */
 const scratchKey = (key: string): Uint8Array => {
   if (key.length >= SCRATCH_BYTES) return encodeKey(key)
   const array = keyScratch[key.length]!
@@ -78,14 +82,14 @@ const scratchValue = (value: Uint8Array): Uint8Array => {
   return array
 }
 
-/** A row as SQLite gives it: its columns hold values of any type, whoever writes them. */
+/** A row as SQLite returns it. Columns are dynamically typed, so the value can have any type. */
 export type RawRow = readonly [key: string, value: unknown]
 
 export class KvTable {
   readonly #db: DatabaseSync
   readonly #kv: TableStatements
   #staged: TableStatements | undefined
-  /** In order; `undefined` when nobody knows (4). */
+  /** The cached tombstones in key order, or `undefined` if they must be reloaded (invariant 4). */
   #tombstones: ReadonlyArray<StringRange> | undefined
 
   constructor(db: DatabaseSync) {
@@ -93,12 +97,12 @@ export class KvTable {
     this.#kv = prepareStatements(db, "kv")
   }
 
-  /** Whether there are cleared ranges, as of the last look at the version. */
+  /** Whether tombstones may exist, as of the last read of the version. */
   get hasTombstones(): boolean {
     return this.#tombstones === undefined || this.#tombstones.length > 0
   }
 
-  /** The file's version was looked at, and says whether there are cleared ranges. */
+  /** Updates the cached tombstones after a read of the version, whose sign gives `hasTombstones`. */
   refreshTombstones(hasTombstones: boolean): void {
     this.#tombstones = hasTombstones ? this.#loadTombstones() : []
   }
@@ -126,12 +130,15 @@ export class KvTable {
 
   write(key: string, value: Uint8Array | undefined): void {
     const table = this.#tableForKey(key)
-    // `run` would make a report that nobody reads
+    // `get` avoids the result object that `run` allocates.
     if (value === undefined) table.delete.get(scratchKey(key))
     else table.set.get(scratchKey(key), scratchValue(value))
   }
 
-  /** Clears a range, within a transaction of SQLite: few rows are deleted, many are left to passes (2). */
+  /**
+   * Clears a range inside a write transaction. A small range is deleted immediately, and a large one gets a tombstone
+   * (invariant 2).
+   */
   clear(range: StringRange): void {
     const tombstones = this.#getTombstones()
     if (tombstones.some((tombstone) => tombstone.begin < range.end && range.begin < tombstone.end)) {
@@ -146,7 +153,7 @@ export class KvTable {
     if (added.length > 0) this.#addTombstones(added)
   }
 
-  /** Deletes so many dead rows at the most, within a transaction of SQLite (2). */
+  /** Deletes up to `maxRows` dead rows inside a write transaction (invariant 2). */
   deleteDeadRows(maxRows: number): void {
     const first = this.#getTombstones()[0]
     if (first === undefined) return
@@ -191,7 +198,7 @@ export class KvTable {
     return ranges.some((range) => containsKey(range, key)) ? this.#stagedTable() : this.#kv
   }
 
-  /** The parts of a range in order, each with where its living rows are (1). */
+  /** Splits a range into ordered parts, each paired with the table that contains its live rows (invariant 1). */
   #splitByTable(range: StringRange): Array<readonly [TableStatements, StringRange]> {
     const tombstones = this.#getTombstones().filter((tombstone) => tombstone.begin < range.end && range.begin < tombstone.end)
     if (tombstones.length === 0) return [[this.#kv, range]]

@@ -1,13 +1,14 @@
 /**
- * What is looked at before a file is used: whose it is, whether it is whole, and that it has all its commits. What is
- * refused is not changed in any way.
+ * Validates a file before use: it must be an effect-dgen database, must not be truncated, and must contain all its
+ * commits. A rejected file is never modified.
  *
- * 1. Nobody but SQLite opens the database or its `-shm`: when a process closes any descriptor of a file, the system takes
- *    away all locks that the process has on it, those of other connections too. SQLite knows, and closes late.
- * 2. A file is first looked into through a connection that neither locks nor writes nor asks for a log (`immutable`), so
- *    that one that is not ours stays as it is, and so does its folder.
- * 3. While nobody has the file open, its log is looked into through a connection that may only read. The last one that may
- *    write copies what is left of the log into the database, and deletes the log; this one does neither.
+ * 1. Only SQLite may open the database or its `-shm` file. When a process closes any descriptor of a file, POSIX
+ *    releases all of that process's locks on the file, including those of other connections. SQLite handles this by
+ *    deferring its own closes.
+ * 2. The first read uses an `immutable` connection, which does not lock, write or open the WAL. Another application's
+ *    database and its directory therefore stay untouched.
+ * 3. The WAL is validated through a read-only connection, because the database may have no other connection. The last
+ *    writable connection to close checkpoints and deletes the WAL. A read-only connection does neither.
  */
 import * as fs from "node:fs"
 import { DatabaseSync, type StatementSync } from "node:sqlite"
@@ -17,23 +18,26 @@ import { creationInProgressError, truncatedFileError, corruptFileError, foreignD
 import { prepareArrayQuery } from "./kvTable.ts"
 import { versionFilePath } from "./versionFile.ts"
 
-/** "dgen", in the header of every file that this library made. */
+/** The `application_id` of every database that this library creates: "dgen" in ASCII. */
 const APPLICATION_ID = 0x6467656e
 
-/** The version of a database in which nobody has committed anything. */
+/** The version of a database without commits. */
 export const FIRST_VERSION = 1
 
-/** Of new files; half of SQLite's own measure. A commit changes short rows in several places, and writes a whole page for each. */
+/**
+ * Page size of new databases, half of SQLite's default. A commit changes short, scattered rows and writes a full page
+ * for each.
+ */
 const PAGE_BYTES = 2_048
 
-/** A file that is shorter is no database. */
+/** Size of the SQLite file header. A shorter file is not a database. */
 const HEADER_BYTES = 100n
 
-/** What a database's own file says, its log aside. */
+/** Header fields of the main database file, ignoring the WAL. */
 interface DatabaseHeader {
   readonly applicationId: number
   readonly format: number
-  /** What it must have for its pages. */
+  /** The expected file size: page count times page size. */
   readonly bytes: number
 }
 
@@ -42,7 +46,7 @@ export const statIfExists = (file: string) => fs.statSync(file, { bigint: true, 
 const pragma = (db: DatabaseSync, name: string): number =>
   Number(Object.values(db.prepare(`PRAGMA ${name}`).get() ?? {})[0])
 
-/** Reads through a connection that sees the database's own file alone, and leaves no trace (2). */
+/** Calls `read` with a connection that sees only the main database file and has no side effects (invariant 2). */
 export const withImmutableConnection = <A>(filename: string, read: (db: DatabaseSync) => A): A => {
   const db = new DatabaseSync(`${pathToFileURL(filename).href}?immutable=1`, { readOnly: true })
   try {
@@ -58,23 +62,23 @@ export const readHeader = (db: DatabaseSync): DatabaseHeader => ({
   bytes: pragma(db, "page_count") * pragma(db, "page_size")
 })
 
-/** Refuses what is no file, and a file under another name than the one it is used by. */
+/** Rejects a path that is not a regular file, or that is a hard link to a database used under another name. */
 const checkPath = (filename: string, stat: fs.BigIntStats): void => {
-  if (stat.isDirectory()) throw invalidPathError(filename, "is a folder: choose another filename")
-  // opening a pipe would wait for somebody to write to it
-  if (!stat.isFile()) throw invalidPathError(filename, "is a device or a pipe: choose the path of a file")
-  // its log lies beside the name it is used by: under another one its newest commits would not be seen
+  if (stat.isDirectory()) throw invalidPathError(filename, "is a directory. Choose another filename")
+  // Opening a pipe would block until another process writes to it.
+  if (!stat.isFile()) throw invalidPathError(filename, "is a device or a pipe. Choose the path of a regular file")
+  // The WAL path derives from the database path, so opening another hard link would miss the latest commits.
   if (stat.size > 0n && stat.nlink > 1n && !fs.existsSync(versionFilePath(filename))) {
     throw invalidPathError(
       filename,
-      "has a second name (a hard link), and was not used by this one: use that one, or delete it"
+      "has another hard link and was never opened under this name. Use the original name, or delete the other link"
     )
   }
 }
 
 const isEmpty = (file: string): boolean => (fs.statSync(file, { throwIfNoEntry: false })?.size ?? 0) === 0
 
-/** Refuses a file that is not ours, is gone, or was cut. */
+/** Rejects a file that belongs to another application, is truncated, or is missing although it had commits. */
 export const checkFile = (filename: string, minVersion: number): void => {
   const stat = statIfExists(filename)
   if (stat !== undefined) checkPath(filename, stat)
@@ -82,22 +86,22 @@ export const checkFile = (filename: string, minVersion: number): void => {
     if (minVersion > FIRST_VERSION) throw missingFileError(filename, minVersion)
     return
   }
-  if (stat.size < HEADER_BYTES) throw foreignDatabaseError(filename, "is no SQLite database")
-  // a second look, because another process may have written the file's end between the first one's steps
+  if (stat.size < HEADER_BYTES) throw foreignDatabaseError(filename, "is not a SQLite database")
+  // Check twice, because another process may have extended the file during the first check.
   if (isComplete(filename) || isComplete(filename)) return
   if (!isEmpty(`${filename}-journal`)) throw creationInProgressError(filename)
-  // who made it may have been done before the journal was looked for
+  // The creating process may have finished just before the journal check.
   if (!isComplete(filename)) throw truncatedFileError(filename)
 }
 
 /**
- * Whether a file is as long as its header says. SQLite itself takes what is missing of the last page for zeros, and gives
- * values that nobody wrote. While there is a log, pages may be there alone.
+ * Returns whether a file is as long as its header says. SQLite itself pads a truncated last page with zeros and returns
+ * corrupt values. A file with a non-empty WAL always passes, because the missing pages may be in the WAL.
  */
 const isComplete = (filename: string): boolean => {
   try {
     const { applicationId, bytes, format } = withImmutableConnection(filename, readHeader)
-    if (bytes === 0) throw foreignDatabaseError(filename, "is no SQLite database")
+    if (bytes === 0) throw foreignDatabaseError(filename, "is not a SQLite database")
     checkFormat(filename, applicationId, format)
     return !isEmpty(`${filename}-wal`) || fs.statSync(filename).size >= bytes
   } catch (cause) {
@@ -107,18 +111,18 @@ const isComplete = (filename: string): boolean => {
 }
 
 const checkFormat = (filename: string, applicationId: number, format: number): void => {
-  if (applicationId !== APPLICATION_ID) throw foreignDatabaseError(filename, "is a database of another program")
+  if (applicationId !== APPLICATION_ID) throw foreignDatabaseError(filename, "is a database of another application")
   if (format !== FORMAT_VERSION) throw formatMismatch(filename, format)
 }
 
-/** Refuses a database that has not got all commits that were in it. */
+/** Rejects a database that has lost commits. */
 export const checkVersion = (filename: string, version: number, minVersion: number): void => {
   if (version < minVersion) throw lostCommitsError(filename, version, minVersion)
 }
 
 /**
- * Refuses a database whose log was damaged, without a change to either (3). The connection is given to the caller to
- * close: while it is open, no other one is the last.
+ * Rejects a database whose WAL is corrupt, without modifying either file (invariant 3). Returns the read-only
+ * connection, which the caller must close. While it is open, no writable connection can be the last to close.
  */
 export const checkWal = (filename: string, minVersion: number): DatabaseSync | undefined => {
   if (!fs.existsSync(`${filename}-wal`)) return undefined
@@ -135,11 +139,11 @@ export const checkWal = (filename: string, minVersion: number): DatabaseSync | u
 
 export const prepareVersionQuery = (db: DatabaseSync) => prepareArrayQuery(db, "SELECT value FROM meta WHERE name = 'version'")
 
-/** The version; negative while there are cleared ranges (see `kvTable.ts`). */
+/** Reads the stored version, which is negative while range tombstones exist (see `kvTable.ts`). */
 export const readSignedVersion = (filename: string, statement: StatementSync): number => {
   const version = statement.get()?.[0]
   if (typeof version !== "number" || !Number.isSafeInteger(version) || Math.abs(version) < FIRST_VERSION) {
-    throw corruptFileError(filename, "does not say which commit was its last")
+    throw corruptFileError(filename, "has no valid commit version")
   }
   return version
 }
@@ -148,16 +152,16 @@ export const readVersion = (filename: string, statement: StatementSync): number 
   Math.abs(readSignedVersion(filename, statement))
 
 /**
- * Makes the tables where there are none, in one transaction: whoever looks sees nothing, or a file that says whose it is.
- * It begins without a lock, because pages that are freed can be given back (see docs/OPERATING.md) only if that is said
- * before the first page is made, and a lock makes it.
+ * Creates the tables of a new database in one transaction, so other processes see either an empty file or a valid
+ * database. The transaction starts without a lock, because taking one creates the first page and `auto_vacuum` must be
+ * set before that. Incremental vacuum lets operators reclaim free pages (see docs/OPERATING.md).
  */
 export const ensureTables = (filename: string, db: DatabaseSync): void => {
   if (pragma(db, "page_count") === 0) {
     db.exec(`PRAGMA page_size = ${PAGE_BYTES}`)
     db.exec("BEGIN")
     db.exec("PRAGMA auto_vacuum = INCREMENTAL")
-    // another process may have been quicker
+    // Another process may have created the tables first.
     if (pragma(db, "application_id") !== APPLICATION_ID) {
       db.exec("CREATE TABLE kv (k BLOB PRIMARY KEY, v BLOB NOT NULL) WITHOUT ROWID")
       db.exec("CREATE TABLE meta (name TEXT PRIMARY KEY, value INTEGER NOT NULL) WITHOUT ROWID")
@@ -167,6 +171,6 @@ export const ensureTables = (filename: string, db: DatabaseSync): void => {
     }
     db.exec("COMMIT")
   }
-  // the newest header may lie in the log, where the file's first bytes do not show it
+  // Check again through this connection, because the latest header may exist only in the WAL.
   checkFormat(filename, pragma(db, "application_id"), pragma(db, "user_version"))
 }

@@ -1,25 +1,25 @@
 /**
- * The open files of a thread: one connection each, whatever names a file is opened by, and however many copies of this
- * module the program has loaded.
+ * The registry of a thread's open databases. Each database has one connection, regardless of the paths used to open it
+ * and of how many copies of this module the application has loaded.
  *
- * Owner: `SqliteBackend.ts`. The map belongs to the thread (`globalThis`), by device and inode, which all names of a file
- * have in common. Its key holds the number of this layout: copies of other versions do not share what they could not use.
+ * Owner: `SqliteBackend.ts`. The map is stored on `globalThis` and keyed by device and inode. Its symbol includes
+ * `REGISTRY_VERSION`, so incompatible versions of the library use separate maps.
  *
- * They, and worker threads, have connections of their own, as other processes do. That is safe, because the one SQLite
- * that a process has with `node:sqlite` knows of all its connections, and nobody opens the files beside it (see
- * `openChecks.ts`).
+ * Incompatible versions and worker threads open their own connections, as other processes do. This is safe because all
+ * `node:sqlite` connections of a process share one SQLite library, which tracks their descriptors, and nothing else
+ * opens the files (see `openChecks.ts`).
  */
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { statIfExists } from "./openChecks.ts"
 import type { SqliteStore } from "./store.ts"
 
-/** To be raised whenever what lies in the map, or what can be called on it, changes. */
+/** Version of the registry. Increment it whenever the fields or methods of the entries change. */
 const REGISTRY_VERSION = 3
 
 const REGISTRY_KEY = Symbol.for(`effect-dgen/SqliteBackend/files/${REGISTRY_VERSION}`)
 
-/** More links in a row are a circle. */
+/** Maximum number of symbolic links to follow. A longer chain is treated as a loop. */
 const MAX_SYMLINKS = 40
 
 export interface OpenDatabase {
@@ -32,13 +32,13 @@ const global = globalThis as { [REGISTRY_KEY]?: Map<string, OpenDatabase> }
 
 export const openDatabases: Map<string, OpenDatabase> = global[REGISTRY_KEY] ??= new Map()
 
-/** What all names of a file have in common; `undefined` where there is none. */
+/** Returns the device and inode of a file, or `undefined` if the file does not exist. */
 export const fileId = (filename: string): string | undefined => {
   const stat = statIfExists(filename)
   return stat === undefined ? undefined : `${stat.dev}:${stat.ino}`
 }
 
-/** The path of a file without links, also of one that is still to be made. */
+/** Resolves the symbolic links in a path, even if the file does not exist yet. */
 export const realPath = (filename: string, links = MAX_SYMLINKS): string => {
   const absolute = path.resolve(filename)
   try {

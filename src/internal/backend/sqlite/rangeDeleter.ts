@@ -1,21 +1,22 @@
 /**
- * Deletes the rows of ranges that were cleared (see `kvTable.ts`), a few at a time, while the process does other things.
+ * Deletes the dead rows under range tombstones (see `kvTable.ts`) in short background passes.
  *
- * Owner: `store.ts`, one a store. Every process that has the file open does this, so what a dead one left goes on; who finds
- * another one at work waits.
+ * Owner: `store.ts`, one instance per store. Every process that has the database open runs a deleter, so the work
+ * continues after a crash. A deleter backs off while another process holds the write lock.
  *
- * 1. A pass computes for about `PASS_MILLIS`, whatever the rows are like, and is followed by a pause of at least as long.
- * 2. A pass that fails changed nothing. It is tried again later, for as long as the store is open.
+ * 1. The number of rows adapts so that a pass takes about `PASS_MILLIS`. Each pass is followed by a pause of at least
+ *    the same length.
+ * 2. A failed pass changes nothing. It is retried for as long as the store is open.
  */
 import type { SqliteFile } from "./database.ts"
 
-/** Well below what anybody notices; the commit's sync comes on top. */
+/** Target duration of a pass, excluding the sync of its commit. It is too short to cause noticeable latency. */
 const PASS_MILLIS = 8
 
 const INITIAL_PASS_ROWS = 64
 const MAX_PASS_ROWS = 10_000
 
-/** So long a process leaves the work to the one that cleared, or that does it already. */
+/** Minimum delay that leaves the work to another process, which cleared the range or is already deleting its rows. */
 const BACKOFF_MILLIS = 1_000
 
 export class RangeDeleter {
@@ -25,13 +26,16 @@ export class RangeDeleter {
   #passRows = INITIAL_PASS_ROWS
   #isStopped = false
 
-  /** `passed` is called after each pass that committed. */
+  /** `onPass` is called after each committed pass. */
   constructor(file: SqliteFile, onPass: () => void) {
     this.#file = file
     this.#onPass = onPass
   }
 
-  /** There may be something to do: this process cleared a range itself, or another one did. */
+  /**
+   * Schedules a pass if tombstones exist. The pass starts immediately after a local clear, and after a backoff
+   * otherwise.
+   */
   scheduleIfNeeded(isLocalClear: boolean): void {
     if (this.#isStopped || this.#timer !== undefined || !this.#file.hasTombstones) return
     this.#schedulePass(isLocalClear ? 0 : BACKOFF_MILLIS * (1 + Math.random()))
@@ -49,11 +53,11 @@ export class RangeDeleter {
       const pauseMillis = this.#runPass()
       if (this.#file.hasTombstones) this.#schedulePass(pauseMillis)
     }, millis)
-    // what is left is swept when the file is opened again
+    // If the process exits, deletion resumes when the database is next opened.
     this.#timer.unref()
   }
 
-  /** One pass; gives the pause after it. */
+  /** Runs one pass and returns the delay before the next, in milliseconds. */
   #runPass(): number {
     const start = performance.now()
     try {
@@ -72,7 +76,7 @@ export class RangeDeleter {
       try {
         if (this.#file.inTransaction) this.#file.execute("ROLLBACK")
       } catch {
-        // the store's next commit meets the error, and says so
+        // The store's next commit reports the error.
       }
       return BACKOFF_MILLIS * (1 + Math.random())
     }

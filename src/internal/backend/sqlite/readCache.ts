@@ -1,25 +1,27 @@
 /**
- * What a store is known to hold, so that what is read again and again (the version of a state, a counter, the emptiness of
- * a queue) costs no query: values of single keys, and ranges that are empty.
+ * A cache of single-key values and empty ranges. It saves queries for frequent reads, such as a state's version, a
+ * counter, or the check for an empty queue.
  *
- * Owner: a driver, which tells it of every read, of every look whether others changed the store, and of its own
- * commits.
+ * Owner: `store.ts`, which reports every read, every check for external commits and every local commit.
  *
- * 1. All entries are of one state of the store: that of the last look that found no change by others, with this process's
- *    own commits since.
- * 2. What was read since that look is unconfirmed: it is used only after a look that found no change.
- * 3. Memory is bounded: few, short values, whatever the size of the store.
+ * 1. All entries reflect one state of the store: the state at the last check that found no external commit, plus later
+ *    local commits.
+ * 2. Reads since that check are unconfirmed. They enter the cache only when another check finds no external commit.
+ * 3. Memory use is bounded by the number and size of entries, regardless of the size of the store.
  */
 import { fromKept, type Kept, toKept } from "../../encoding/bytes.ts"
 import { type ResolvedWrites, containsKey, type OptionalValue } from "../embedded/pendingCommit.ts"
 import { SortedMap } from "../embedded/sortedMap.ts"
 
-/** Two generations of these are kept: enough for the servers that are busy at one time; some megabytes at the most. */
+/**
+ * Maximum number of keys in each of the two generations. It covers the concurrently busy servers in a few megabytes at
+ * most.
+ */
 const GENERATION_KEYS = 1_024
 
 const MAX_RANGES = 1_024
 
-/** Longer values, such as states, are kept decoded by those who use them. */
+/** Maximum size of a cached value. Higher layers cache larger values, such as states, in decoded form. */
 const MAX_VALUE_BYTES = 1_024
 
 const MAX_KEY_BYTES = 512
@@ -28,21 +30,21 @@ const isCacheable = (key: string, value: OptionalValue): boolean =>
   key.length <= MAX_KEY_BYTES && (value?.length ?? 0) <= MAX_VALUE_BYTES
 
 export class ReadCache {
-  /** `null` for a key that is known to have no value. */
+  /** The young generation. `null` means that the key is known to be absent. */
   #young = new Map<string, Kept | null>()
   #old = new Map<string, Kept | null>()
-  /** The ends of ranges without keys by their begins; disjoint. */
+  /** Disjoint ranges that are known to be empty, as a map from begin key to end key. */
   readonly #emptyRanges = new SortedMap<string>()
   #unconfirmedKeys: Array<readonly [key: string, value: OptionalValue]> = []
   #unconfirmedRanges: Array<readonly [begin: string, end: string]> = []
-  /** Whether something was read since the last look, also what is too long to be kept (2). */
+  /** Whether anything was read since the last check, including values too large to cache (invariant 2). */
   hasUnconfirmedReads = false
 
   has(key: string): boolean {
     return this.#young.has(key) || this.#old.has(key)
   }
 
-  /** The value of a key that `has` found. */
+  /** Returns the cached value of a key for which `has` returned true. */
   get(key: string): OptionalValue {
     let cached = this.#young.get(key)
     if (cached === undefined) this.#insert(key, cached = this.#old.get(key) ?? null)
@@ -54,19 +56,19 @@ export class ReadCache {
     return range !== undefined && end <= range[1]
   }
 
-  /** A key was read from the store. */
+  /** Records an unconfirmed read of one key. */
   recordRead(key: string, value: OptionalValue): void {
     this.hasUnconfirmedReads = true
     if (isCacheable(key, value)) this.#unconfirmedKeys.push([key, value])
   }
 
-  /** A range was read from the store: `rows` of its keys were found. */
+  /** Records an unconfirmed range read. Only empty ranges are cached. */
   recordRangeRead(begin: string, end: string, rowCount: number): void {
     this.hasUnconfirmedReads = true
     if (rowCount === 0 && begin.length + end.length <= MAX_KEY_BYTES) this.#unconfirmedRanges.push([begin, end])
   }
 
-  /** A look found no change: what was read since the last one is of the same state (1). */
+  /** Caches the unconfirmed reads. Called after a check that found no external commit (invariant 1). */
   confirm(): void {
     if (!this.hasUnconfirmedReads) return
     for (const [key, value] of this.#unconfirmedKeys) this.#put(key, value)
@@ -74,9 +76,9 @@ export class ReadCache {
     this.#discardUnconfirmed()
   }
 
-  /** This process committed: what it wrote is known, as it is often read again soon. */
+  /** Applies a local commit to the cache, because written values are often read again soon. */
   recordCommit({ clears, writes }: ResolvedWrites): void {
-    // an unconfirmed value may be older than the one that was written
+    // An unconfirmed read may be older than this commit.
     this.#discardUnconfirmed()
     for (const range of clears) {
       for (const values of [this.#young, this.#old]) {
@@ -87,7 +89,7 @@ export class ReadCache {
       if (!isCacheable(key, value)) {
         this.#young.delete(key)
         this.#old.delete(key)
-        // most of what is cleared was read for the last time, and entries of indexes are read as ranges
+        // Deleted keys are rarely read again, and index entries (empty values) are read as ranges, so neither is added.
       } else if ((value !== undefined && value.length > 0) || this.has(key)) this.#put(key, value)
       if (value === undefined) return
       const range = this.#emptyRanges.floor(key)
@@ -95,7 +97,7 @@ export class ReadCache {
     })
   }
 
-  /** Others changed the store, or nobody knows. */
+  /** Empties the cache. Called after an external commit, or when the state of the store is unknown. */
   clear(): void {
     this.#discardUnconfirmed()
     this.#young.clear()

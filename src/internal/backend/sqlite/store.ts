@@ -1,31 +1,35 @@
 /**
- * The store of one SQLite file in this process: group commit, and the changes of other processes.
+ * The in-process store for one SQLite file. It implements group commit and handles external commits.
  *
- * Owner: the process holds one store a file, shared by all layers of that file and closed with the last of them. The
- * connection is used by this module alone, and is in no transaction of SQLite while the event loop goes round.
+ * Owner: the process has one store per file, shared by all layers for that file and closed with the last of them. Only
+ * this module uses the connection. No SQLite transaction stays open across event loop iterations.
  *
- * 1. Accepted commits wait for the flush at the end of the running macrotask, or a little longer for others that come at
- *    the same time (see `groupCommit.ts`). One flush writes all of them in one transaction, and they are answered when the
- *    log was synced after it: concurrent commits share a sync, and later ones are written while it runs.
- * 2. If another process committed meanwhile, each commit's reads are read again within the flush and compared with what
- *    it saw, in order; a commit that saw something else is refused as a conflict, and the others get new versions. The
- *    group is taken when the lock is held, so no accepted commit is left that relies on what was refused.
- * 3. A lock that another process holds is tried for again from a timer, for `LOCK_LIMIT_MILLIS`; nothing blocks. The
- *    timers are the system's: another process keeps real time whatever `Clock` this one has.
- * 4. If a flush fails, nothing of it is in the file, and all that read it are stale. If it succeeds and was synced, its
- *    version is noted beside the database before its commits are answered, so that a later loss of it is found, and so that
- *    other processes know that it is on the disk (see `versionFile.ts`).
- * 5. `#known` is the file's version as of the newest commit that this process wrote or took notice of with nothing
- *    pending; only while the file has it do pending commits hold without being looked at again (2).
- * 6. `#cache` holds what the file held at the last look, and is emptied by a look or a flush that found a change by
- *    others. It spares queries, not looks: one comes before a transaction's first read (see `backend/embedded/optimisticStore.ts`).
- * 7. `#seen` is the newest version that was read in the file or written to it, and the one that the watches know of. Each
- *    flush notes in the file what it changed, and who looks reads what was changed since `#seen` (see `changeLog.ts`).
- * 8. When the files at the paths are no longer those that are open, reads fail soon and commits at once (see
+ * 1. Pending commits are flushed at the end of the current macrotask, or slightly later if more are arriving (see
+ *    `groupCommit.ts`). A flush writes them in one SQLite transaction, and they are acknowledged after the next WAL
+ *    sync. Concurrent commits share a sync, and later commits are written while it runs.
+ * 2. After an external commit, the flush revalidates the pending commits in order by repeating their reads. A commit
+ *    whose reads have changed fails with a conflict, and the others get new versions. The flush takes the group only
+ *    after it has the write lock, so no remaining pending commit depends on a rejected one.
+ * 3. If another process holds the write lock, the flush retries on a timer for up to `LOCK_TIMEOUT_MILLIS` and never
+ *    blocks. It uses system timers, because other processes run in real time regardless of this process's `Clock`.
+ * 4. A failed flush writes nothing, and every transaction that read its writes becomes stale. After a successful flush
+ *    and sync, the version is written to the version file before the commits are acknowledged. This makes a later loss
+ *    detectable and shows other processes that the version is durable (see `versionFile.ts`).
+ * 5. `#baseVersion` is the database version after the latest local flush, or after the latest external commit that was
+ *    detected while nothing was pending. Pending commits skip revalidation (invariant 2) only if the database is still
+ *    at this version.
+ * 6. `#cache` reflects the database as of the last check for external commits, and is emptied when a check or a flush
+ *    finds one. It saves queries but not checks: every transaction checks before its first read (see
+ *    `backend/embedded/optimisticStore.ts`).
+ * 7. `#latestVersion` is the newest version read from or written to the database, and watches are up to date with it.
+ *    Each flush appends its changes to the change log, and a check reads the changes since `#latestVersion` (see
+ *    `changeLog.ts`).
+ * 8. When the paths no longer refer to the open files, commits fail immediately and reads fail shortly afterwards (see
  *    `fileIdentity.ts`).
- * 9. What is in the file need not be on the disk, whoever wrote it. `#durable` is a version up to which it is. Whoever
- *    relies on a later one, and be it that he only read it, is answered after a sync.
- * 10. When a sync has failed, those who waited for it fail as unknown, and all else fails, until the file is opened again.
+ * 9. A commit by any process can be visible before it is durable. The database is durable up to `#durableVersion`. A
+ *    transaction that read or wrote a later version completes only after a sync, even if it is read-only.
+ * 10. After a failed sync, the commits that waited for it fail with `CommitUnknown`. All other operations fail until
+ *     the database is reopened.
  */
 import * as Effect from "effect/Effect"
 import { BackendError, Conflict, TransactionTooOld } from "../../../BackendError.ts"
@@ -51,22 +55,30 @@ import { RangeDeleter } from "./rangeDeleter.ts"
 import { ReadCache } from "./readCache.ts"
 import { WalSync } from "./walSync.ts"
 
-/** Longer than any flush of another process, shorter than a call's patience. */
+/**
+ * Maximum wait for the write lock. It is longer than any flush by another process and shorter than a call's timeout.
+ */
 const LOCK_TIMEOUT_MILLIS = 10_000
 
 const LOCK_RETRY_INITIAL_MILLIS = 1
 const LOCK_RETRY_MAX_MILLIS = 50
 
-/** Readers are locked out only while a file is opened, closed or recovered. */
+/**
+ * Delay before a busy read is retried. Readers are locked out only while a database is being opened, closed or
+ * recovered.
+ */
 const READ_RETRY_MILLIS = 5
 
-/** For how long reads go on in files that somebody took away (8). */
+/** Maximum time for which reads continue after the files were deleted or replaced (invariant 8). */
 const IDENTITY_CHECK_MILLIS = 250
 
-/** So often all watched keys are read again while others commit, in slices: a net below the log of changes (7). */
+/**
+ * Interval at which an external commit triggers a recheck of all watched keys, as a safety net for the change log
+ * (invariant 7).
+ */
 const FULL_RECHECK_MILLIS = 30_000
 
-/** Waits in real time: another process keeps no other. */
+/** Sleeps on a system timer instead of the `Clock`, because other processes run in real time. */
 export const sleepRealTime = (millis: number): Effect.Effect<void> =>
   Effect.callback((resume) => {
     const timer = setTimeout(() => resume(Effect.void), millis)
@@ -89,15 +101,15 @@ export class SqliteStore {
   #lockAttempts = 0
   #baseVersion: number
   #latestVersion: number
-  /** A version up to which the file is on the disk (9). */
+  /** The version up to which the database is known to be durable (invariant 9). */
   #durableVersion: number
   /** The newest version that this process wrote. */
   #writtenVersion = 0
-  /** What the newest commits up to `#known` changed. */
+  /** The change log of the latest commits up to `#baseVersion`. */
   #changeLog: ChangeLog.Segments
-  /** When all watched keys were read last. */
+  /** Time of the last recheck of all watched keys. */
   #lastFullRecheckMillis = performance.now()
-  /** SQLite's own count of the changes by others, at the last look. */
+  /** SQLite's `data_version` at the last check for external commits. */
   #dataVersion: number
   #drainCallbacks: Array<() => void> = []
 
@@ -147,7 +159,7 @@ export class SqliteStore {
     this.#rangeDeleter.scheduleIfNeeded(false)
   }
 
-  /** Calls back when nothing waits for a flush or a sync, and no other thread has the file open. */
+  /** Calls `callback` when no flush or sync is outstanding and the checkpoint thread has stopped. */
   onDrained(callback: () => void): void {
     if (this.#pending.length > 0) return void this.#drainCallbacks.push(() => this.onDrained(callback))
     this.#walSync.onIdle(() => {
@@ -181,7 +193,10 @@ export class SqliteStore {
     }
   }
 
-  /** What a file that was taken away fails with is a consequence (8). */
+  /**
+   * Converts an error. If the files were deleted or replaced, returns that failure instead, as it is the root cause
+   * (invariant 8).
+   */
   #diagnose(cause: unknown): BackendError {
     try {
       this.#file.checkIdentity(0)
@@ -207,7 +222,10 @@ export class SqliteStore {
     return rows
   }
 
-  /** What others did to the file since the last look, if they did anything. What is read at once is of the state that it finds. */
+  /**
+   * Returns the external changes since the last check, if any. Reads that follow immediately use the same snapshot as
+   * the check.
+   */
   #checkExternal(): ExternalChanges | undefined {
     const dataVersion = this.#file.acquireSnapshot()
     if (dataVersion === this.#dataVersion) {
@@ -217,13 +235,13 @@ export class SqliteStore {
     this.#cache.clear()
     const version = this.#file.version()
     this.#dataVersion = dataVersion
-    // with commits pending, the flush has to find out too (2)
+    // With commits pending, `#baseVersion` stays unchanged so that the flush revalidates them (invariant 2).
     if (this.#pending.length === 0) this.#baseVersion = version
     this.#rangeDeleter.scheduleIfNeeded(false)
     return this.#readExternalChanges(version)
   }
 
-  /** What others changed up to a version (7). */
+  /** Reads the external changes up to `version` from the change log (invariant 7). */
   #readExternalChanges(version: number): ExternalChanges {
     this.#changeLog = this.#file.readChangeLog()
     const changes = ChangeLog.changesBetween(this.#changeLog, this.#latestVersion, version)
@@ -234,7 +252,7 @@ export class SqliteStore {
     return { version, changes: undefined }
   }
 
-  // --- the flush ---
+  // --- flushing ---
 
   #schedule(): void {
     if (this.#scheduled) return
@@ -243,7 +261,7 @@ export class SqliteStore {
   }
 
   #flush(): void {
-    // goes on when it is released
+    // `#resumeFlush` continues when the checkpoint unblocks commits.
     if (this.#checkpoints.isBlockingCommits) return
     this.#scheduled = false
     if (this.#pending.length === 0) return
@@ -274,7 +292,7 @@ export class SqliteStore {
     setTimeout(() => this.#flush(), millis)
   }
 
-  /** Nobody else committed: all that was accepted holds (1). */
+  /** Writes the commits without revalidation, which is valid when there was no external commit (invariant 1). */
   #writeAll(commits: ReadonlyArray<PendingCommit>): void {
     const writeSet = mergeWrites(commits)
     this.store.retainOldVersions()
@@ -292,7 +310,7 @@ export class SqliteStore {
     if (clears.length > 0) this.#rangeDeleter.scheduleIfNeeded(true)
   }
 
-  /** Commits what was written, and notes what that was (7). */
+  /** Updates the version and the change log (invariant 7), and commits the SQLite transaction. */
   #commitFlush(since: number, version: number, writeSet: ResolvedWrites): void {
     const changes = ChangeLog.append(this.#changeLog, since, version, summarizeChanges(writeSet.writes, writeSet.clears))
     this.#file.setVersion(version)
@@ -303,7 +321,7 @@ export class SqliteStore {
     if (!this.#file.defersSync) this.#file.recordDurableVersion(version)
   }
 
-  /** Answers commits that hold, once they are on the disk (9). */
+  /** Acknowledges successful commits once they are durable (invariant 9). */
   #acknowledge(commits: ReadonlyArray<PendingCommit>): void {
     if (commits.length === 0) return
     const isLatestLocal = this.#writtenVersion === this.#latestVersion
@@ -315,12 +333,12 @@ export class SqliteStore {
     }
   }
 
-  /** Nobody knows what became of a commit whose sync failed (10). */
+  /** Returns the error for a commit, if any. A write whose sync failed gets `CommitUnknown` (invariant 10). */
   #toCommitError(commit: PendingCommit, failure: BackendError | undefined): BackendError | undefined {
     return failure !== undefined && this.#walSync.hasFailed && !commit.isReadOnly ? toCommitUnknown(failure) : failure
   }
 
-  /** Notes that the file is on the disk up to a version, before anybody is told. */
+  /** Records that the database is durable up to `version`. Runs before any waiter is notified. */
   #handleSynced(version: number): BackendError | undefined {
     try {
       if (this.#writtenVersion > this.#durableVersion) this.#file.recordDurableVersion(version)
@@ -331,7 +349,7 @@ export class SqliteStore {
     }
   }
 
-  /** What whoever read up to a version waits for before it tells; `undefined` when that is on the disk (9). */
+  /** Returns an effect that waits until `version` is durable, or `undefined` if it already is (invariant 9). */
   #whenDurable(version: number): Effect.Effect<void, BackendError> | undefined {
     if (this.#isDurable(version)) return undefined
     return Effect.callback((resume) => {
@@ -339,20 +357,20 @@ export class SqliteStore {
     })
   }
 
-  /** Whether this process knows that the file is on the disk up to a version; others may have synced it (4). */
+  /** Returns whether `version` is known to be durable, possibly through another process's sync (invariant 4). */
   #isDurable(version: number): boolean {
     if (version <= this.#durableVersion) return true
     this.#durableVersion = Math.max(this.#durableVersion, Math.min(this.#file.durableVersion(), this.#latestVersion))
     return version <= this.#durableVersion
   }
 
-  /** The thread that began the log anew changed nothing that anybody reads. */
+  /** Keeps a WAL restart from counting as an external commit, since it changes no data. */
   #handleWalRestart(): void {
     try {
       const dataVersion = this.#file.dataVersion()
       if (this.#file.version() === this.#baseVersion) this.#dataVersion = dataVersion
     } catch {
-      // the next look finds out
+      // The next check for external commits handles it.
     }
   }
 
@@ -360,10 +378,13 @@ export class SqliteStore {
     if (this.#scheduled) this.#flush()
   }
 
-  /** Others committed: what was read is read again (2). */
+  /**
+   * Repeats the reads of each commit after an external commit, and writes the commits that are still valid (invariant
+   * 2).
+   */
   #revalidate(commits: ReadonlyArray<PendingCommit>, fileVersion: number): void {
     this.#cache.clear()
-    // greater than every version that anybody was told
+    // New versions must be greater than every version already handed out.
     let version = Math.max(fileVersion, this.store.version)
     const get = (key: string) => this.#file.get(key)
     const rowsBetween = (begin: string, end: string, limit = Infinity) => this.#file.range(begin, end, limit, false)
@@ -394,7 +415,7 @@ export class SqliteStore {
     this.#lockWaitStartMillis ??= now
     if (isBusy(error) && now - this.#lockWaitStartMillis <= LOCK_TIMEOUT_MILLIS) {
       const maxDelayMillis = Math.min(LOCK_RETRY_MAX_MILLIS, LOCK_RETRY_INITIAL_MILLIS * 2 ** this.#lockAttempts++)
-      // two processes that took turns at the same pace would meet again and again
+      // Jitter keeps two processes from retrying in lockstep.
       return this.#flushIn(Math.random() * maxDelayMillis)
     }
     this.#lockWaitStartMillis = undefined
@@ -421,10 +442,12 @@ export class SqliteStore {
   }
 }
 
-/** A commit that writes nothing does not conflict: it read what is gone. */
+/**
+ * Returns the error for a failed revalidation. Read-only commits never conflict, so they fail with `TransactionTooOld`.
+ */
 const revalidationError = (commit: PendingCommit): BackendError =>
   new BackendError({
     reason: commit.isReadOnly
-      ? new TransactionTooOld({ message: "another process wrote what this transaction relied on: run it again" })
-      : new Conflict({ message: "another process wrote what this transaction read: run it again" })
+      ? new TransactionTooOld({ message: "another process invalidated this transaction's snapshot. Retry the transaction" })
+      : new Conflict({ message: "another process changed a key that this transaction read. Retry the transaction" })
   })

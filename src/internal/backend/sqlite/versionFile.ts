@@ -1,17 +1,17 @@
 /**
- * The file beside a database that says how far it must reach: `app.db-version` holds the version of the newest commit
- * that some process knows to be on the disk. A database with a smaller one has lost commits. SQLite cannot tell: without
- * its log it takes a database for whole, and it is, but older.
+ * The version file (`app.db-version`), which records the newest version that any process knows to be durable. A
+ * database with a lower version has lost commits. SQLite cannot detect this, because a database without its WAL is
+ * consistent, only older.
  *
- * 1. Only a version whose commit was synced is written, and it is not synced itself. It survives the death of
- *    processes; after a loss of power it may say less than the truth, but never more: there is no false alarm. So who reads
- *    a commit up to this version knows that it is on the disk.
- * 2. Processes write it without a lock. One that writes an older number over another's newer one weakens the guard until
- *    the next commit, and does nothing else.
- * 3. It is read before the database: what others commit in between makes the database newer, never older.
- * 4. Each commit is told to the other processes by the write (see `changeDetector.ts`), which comes when it is on the disk.
- * 5. Bytes that are no record say nothing, and are written over. Nothing about this file makes a commit fail, or the
- *    opening of a database that is whole: where it cannot be read or written, it guards less.
+ * 1. Only synced versions are written, and the version file itself is not synced. It survives process crashes. After a
+ *    power loss it may be too low but never too high, so there are no false positives. Every commit up to the recorded
+ *    version is therefore durable.
+ * 2. Processes write the file without a lock. Overwriting a newer version with an older one only weakens the check
+ *    until the next commit.
+ * 3. The file is read before the database. A commit between the two reads can only make the database newer.
+ * 4. The write, which follows the sync, also notifies other processes of the commit (see `changeDetector.ts`).
+ * 5. An invalid record is ignored and overwritten. A problem with this file never fails a commit or prevents an intact
+ *    database from opening. If the file cannot be read or written, only the check is weakened.
  */
 import * as fs from "node:fs"
 import { crc32 } from "node:zlib"
@@ -21,23 +21,23 @@ const VERSION_OFFSET = 8
 const CHECKSUM_OFFSET = 16
 const RECORD_BYTES = 20
 
-/** What is no file of ours is neither followed nor waited for. Windows has no such flags. */
+/** Flags that avoid following a symbolic link or blocking on a pipe. Windows has neither flag. */
 const OPEN_FLAGS = (fs.constants.O_NOFOLLOW ?? 0) | (fs.constants.O_NONBLOCK ?? 0)
 
-/** The permissions of a file, without its kind. */
+/** Mask of the permission bits of a file mode. */
 const MODE_BITS = 0o777
 
-/** What a record says that says nothing; a database's first version is 1. */
+/** Marks an unknown version. The first version of a database is 1. */
 const NO_VERSION = 0
 
 export const versionFilePath = (database: string): string => `${database}-version`
 
-/** Where every record is made. */
+/** The buffer in which all records are encoded. */
 const recordBuffer = Buffer.allocUnsafeSlow(RECORD_BYTES).fill(MAGIC)
 const checksummedBytes = recordBuffer.subarray(0, CHECKSUM_OFFSET)
 const recordView = new DataView(recordBuffer.buffer, recordBuffer.byteOffset)
 
-/** The record of a version, until the next call. */
+/** Encodes a version. The result is valid until the next call. */
 const encodeRecord = (version: number): Buffer => {
   recordView.setUint32(VERSION_OFFSET, version, true)
   recordView.setUint32(VERSION_OFFSET + 4, version / 2 ** 32, true)
@@ -45,7 +45,7 @@ const encodeRecord = (version: number): Buffer => {
   return recordBuffer
 }
 
-/** What an open file says; `undefined` where it is no record. */
+/** Reads the version from an open file. Returns `undefined` if the file is not a valid record. */
 const readRecord = (fd: number): number | undefined => {
   const stat = fs.fstatSync(fd)
   if (!stat.isFile() || stat.size !== RECORD_BYTES) return undefined
@@ -54,7 +54,7 @@ const readRecord = (fd: number): number | undefined => {
   return decodeRecord(record)
 }
 
-/** What a record says; `undefined` where its bytes are none. */
+/** Decodes a record. Returns `undefined` if it is invalid. */
 const decodeRecord = (record: Buffer): number | undefined => {
   const version = Number(record.readBigUInt64LE(VERSION_OFFSET))
   return Number.isSafeInteger(version) && encodeRecord(version).equals(record)
@@ -62,7 +62,10 @@ const decodeRecord = (record: Buffer): number | undefined => {
     : undefined
 }
 
-/** As SQLite does for its log: who may write the database may write this, also where the superuser made it. */
+/**
+ * Copies the database's mode, and its owner when running as root, as SQLite does for the WAL. Any user who can write
+ * the database can then write this file.
+ */
 const copyPermissions = (fd: number, database: string): void => {
   const { gid, mode, uid } = fs.statSync(database)
   fs.fchmodSync(fd, mode & MODE_BITS)
@@ -70,13 +73,13 @@ const copyPermissions = (fd: number, database: string): void => {
 }
 
 export class VersionFile {
-  /** The version that the database has at least, as of when this was made; 0 where nobody knows. */
+  /** The recorded version at construction time, which the database must have reached. It is 0 if unknown. */
   readonly minVersion: number
   readonly #database: string
   readonly #readBuffer = Buffer.alloc(RECORD_BYTES)
   #fd: number | undefined
 
-  /** Reads the file of a database, and changes nothing. */
+  /** Reads the version file of `database` without creating or modifying it. */
   constructor(database: string) {
     this.#database = database
     this.minVersion = NO_VERSION
@@ -88,16 +91,16 @@ export class VersionFile {
         fs.closeSync(fd)
       }
     } catch {
-      // none, or none that can be read (5)
+      // The file is missing or unreadable (invariant 5).
     }
   }
 
-  /** Whether the file is there to be written. */
+  /** Whether the file is open for writing. */
   get isOpen(): boolean {
     return this.#fd !== undefined
   }
 
-  /** Whether the file that is written has no name any more. */
+  /** Whether the open file has been unlinked. */
   get isDeleted(): boolean {
     try {
       return this.#fd !== undefined && fs.fstatSync(this.#fd).nlink === 0
@@ -106,7 +109,10 @@ export class VersionFile {
     }
   }
 
-  /** Makes the file, of its full length, so that a full disk does not matter later; the guard is off where it cannot. */
+  /**
+   * Opens the file for writing, and creates it at full size so that later writes succeed on a full disk. Failures are
+   * ignored.
+   */
   open(): void {
     this.close()
     try {
@@ -125,29 +131,29 @@ export class VersionFile {
         throw cause
       }
     } catch {
-      // this process's commits are not guarded, until the database is opened again (5)
+      // The loss of this process's commits cannot be detected until the database is reopened (invariant 5).
     }
   }
 
-  /** The version that is known to be on the disk at this moment: some process wrote it after its sync (1). */
+  /** Reads the version that is currently recorded as durable (invariant 1). */
   read(): number {
     if (this.#fd === undefined) return NO_VERSION
     try {
       if (fs.readSync(this.#fd, this.#readBuffer, 0, RECORD_BYTES, 0) !== RECORD_BYTES) return NO_VERSION
       return decodeRecord(this.#readBuffer) ?? NO_VERSION
     } catch {
-      // nobody knows (5)
+      // The version is unknown (invariant 5).
       return NO_VERSION
     }
   }
 
-  /** Notes a commit that was synced. */
+  /** Records a synced version. */
   write(version: number): void {
     if (this.#fd === undefined) return
     try {
       fs.writeSync(this.#fd, encodeRecord(version), 0, RECORD_BYTES, 0)
     } catch {
-      // it says less than it could, until the next commit (5)
+      // The file stays out of date until the next commit (invariant 5).
     }
   }
 

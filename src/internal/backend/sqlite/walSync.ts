@@ -1,71 +1,81 @@
 /**
- * Syncs of the log, on a thread of Node's pool: SQLite writes commits without one, and whoever tells of a commit waits for
- * it here.
+ * Schedules WAL syncs on Node's thread pool. SQLite writes commits without syncing, and transactions wait here until
+ * the versions that they wrote or read are durable.
  *
- * Owner: `store.ts`, one a store.
+ * Owner: `store.ts`, one instance per store.
  *
- * 1. One sync runs at a time. It covers what was in the log when it began; who comes for something later waits for the next
- *    one.
- * 2. Commits that come one after another share a sync: while there are more to come (`isWorthWaiting`), neither the flush nor
- *    the sync begins, but they are put off for no longer than `PATIENCE_SYNCS` times what the last sync took.
- * 3. After a sync that failed nobody knows what is on the disk, and asking again would not tell: the system says so once. All
- *    who wait fail, whoever comes later fails, and nothing is synced any more.
- * 4. Who waited is told in the order in which he came, in slices of `TELL_MILLIS`, between which the event loop goes round:
- *    who is told runs at once, and often has the next commit to make.
- * 5. Where a sync takes less than the way to another thread and back, it is done on this one: while the mean of about the
- *    last `MEAN_SYNCS` is no more than `SHORT_MILLIS`. One that takes `LONG_MILLIS` ends that, and many short ones must follow.
+ * 1. One sync runs at a time. It covers the contents of the WAL at its start. A waiter for a later version waits for
+ *    the next sync.
+ * 2. Commits that arrive close together share a sync. The flush and the sync are delayed while more commits are
+ *    expected (`shouldDelay`), for at most `DELAY_FACTOR` times the duration of the last sync, clamped between
+ *    `MIN_DELAY_MILLIS` and `MAX_DELAY_MILLIS`.
+ * 3. After a failed sync the on-disk state is unknown. Retrying would not help, because the kernel reports the error
+ *    only once. All current and future waiters fail, and no further sync runs.
+ * 4. Waiters are notified in arrival order, in slices of `NOTIFY_SLICE_MILLIS` with an event loop iteration between
+ *    slices. A notified waiter runs synchronously and often starts its next commit.
+ * 5. Syncs run on the calling thread when they are faster than a round trip to the thread pool, that is, while the
+ *    moving average over about `MEAN_WINDOW_SYNCS` syncs is at most `FAST_SYNC_MILLIS`. One sync that takes
+ *    `SLOW_SYNC_MILLIS` moves them back to the pool until many fast syncs have followed.
  */
 import type { BackendError } from "../../../BackendError.ts"
 
-/** What waits for a sync. */
+/** A callback that waits for a sync. */
 type Waiter = (failure: BackendError | undefined) => void
 
-/** Well below what anybody notices, and many times what telling one takes. */
+/** Time slice for notifying waiters. It causes no noticeable latency and is enough for many waiters. */
 const NOTIFY_SLICE_MILLIS = 1
 
-/** Two half-empty syncs cost more than one that begins later, until it begins later by one. */
+/**
+ * Maximum delay as a multiple of the last sync's duration. Up to a point, one delayed sync is cheaper than two
+ * half-full ones.
+ */
 const DELAY_FACTOR = 3
 
-/** A flush costs as much as some commits, however fast the disk is. */
+/** Lower bound of the delay limit. Even on a fast disk, a flush costs as much as several commits. */
 const MIN_DELAY_MILLIS = 10
 
-/** No disk is so slow that callers should notice. */
+/** Upper bound of the delay limit, so that callers do not notice the delay even on a slow disk. */
 const MAX_DELAY_MILLIS = 50
 
-/** Less than one handler takes, and some times what it takes to wake a thread. */
+/**
+ * Mean duration up to which syncs count as fast. It is less than one handler run and a few times the cost of waking a
+ * thread.
+ */
 const FAST_SYNC_MILLIS = 0.5
 const MEAN_WINDOW_SYNCS = 8
 
-/** What a common disk takes, and timers would notice. */
+/** Duration from which a sync counts as slow. It is typical of ordinary disks and would noticeably delay timers. */
 const SLOW_SYNC_MILLIS = 3
 
-/** A sync that runs, or has run. */
+/** A sync in progress, with the version that it covers. */
 interface ActiveSync {
   readonly version: number
   readonly waiters: Array<Waiter>
 }
 
-/** What a syncing does with the file. */
+/** Callbacks to the store. */
 export interface WalSyncHooks {
-  /** Starts a sync of the log on another thread. */
+  /** Starts a WAL sync on the thread pool. */
   readonly sync: (done: (failure: Error | null) => void) => void
-  /** Syncs the log on this one, or throws. */
+  /** Syncs the WAL on the calling thread. Throws on failure. */
   readonly syncBlocking: () => void
-  /** The version up to which the log was written, as far as this process saw. */
+  /** Returns the newest version that this process has seen in the WAL. */
   readonly latestVersion: () => number
-  /** A sync ended that began when `seen` was this: gives what must be told instead of success. */
+  /**
+   * Called after a successful sync that covered `version`. A returned error is passed to the waiters instead of
+   * success.
+   */
   readonly onSynced: (version: number) => BackendError | undefined
-  /** The first sync failed: gives what everything fails with. */
+  /** Called on the first sync failure. Returns the error for all later operations. */
   readonly onFailed: (failure: unknown) => BackendError
 }
 
 export class WalSync {
   readonly #hooks: WalSyncHooks
-  /** Who is served by the sync that runs, and up to which version. */
   #active: ActiveSync | undefined
-  /** Who is served by the next one. */
+  /** Waiters for the next sync. */
   #nextWaiters: Array<Waiter> = []
-  /** Who is told what, first things first (4). */
+  /** FIFO of waiters to notify, with their results (invariant 4). */
   readonly #notifyQueue: Array<{ readonly waiters: ReadonlyArray<Waiter>; readonly failure: BackendError | undefined }> = []
   #notifyIndex = 0
   #isScheduled = false
@@ -78,17 +88,17 @@ export class WalSync {
     this.#hooks = hooks
   }
 
-  /** Whether a sync has failed (3). */
+  /** Whether a sync has failed (invariant 3). */
   get hasFailed(): boolean {
     return this.#failure !== undefined
   }
 
-  /** Whether syncs are done on this thread (5). */
+  /** Whether syncs run on the calling thread (invariant 5). */
   get isFast(): boolean {
     return this.#meanMillis <= FAST_SYNC_MILLIS
   }
 
-  /** Calls back, all of them, when what was written up to a version is on the disk, or never will be known to be. */
+  /** Calls every waiter once `version` is durable, or with an error if a sync fails. */
   wait(version: number, waiters: ReadonlyArray<Waiter>): void {
     if (this.#failure !== undefined) return this.#notify(waiters, this.#failure)
     const isCovered = this.#active !== undefined && version <= this.#active.version
@@ -96,7 +106,7 @@ export class WalSync {
     this.#schedule()
   }
 
-  /** Something failed that leaves nobody knowing what is on the disk (3). */
+  /** Fails all current and future waiters, because the on-disk state is unknown (invariant 3). */
   fail(failure: unknown): void {
     if (this.#failure !== undefined) return
     const error = this.#failure = this.#hooks.onFailed(failure)
@@ -108,18 +118,21 @@ export class WalSync {
     return this.#active === undefined && this.#nextWaiters.length === 0 && this.#notifyQueue.length === 0
   }
 
-  /** Calls back when nothing waits. */
+  /** Calls `callback` when no sync is running and all waiters have been notified. */
   onIdle(callback: () => void): void {
     this.#idleCallbacks.push(callback)
     this.#notifyIdle()
   }
 
-  /** Whether what has waited since then does well to wait for more: some just came, or who was told makes some (2). */
+  /**
+   * Returns whether a flush or sync that has waited since `sinceMillis` should wait longer (invariant 2). More commits
+   * are expected if some just arrived or if waiters are still being notified.
+   */
   shouldDelay(sinceMillis: number, hasNewCommits: boolean): boolean {
     return (hasNewCommits || this.#notifyQueue.length > 0) && performance.now() - sinceMillis < this.#delayLimitMillis
   }
 
-  /** Begins a sync, if none runs, as soon as it is not worth waiting any more. */
+  /** Starts the next sync as soon as none is running and `shouldDelay` returns false. */
   #schedule(since = performance.now()): void {
     if (this.#isScheduled || this.#active !== undefined || this.#nextWaiters.length === 0) return
     if (!this.shouldDelay(since, false)) return this.#start()
