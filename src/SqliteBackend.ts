@@ -56,8 +56,8 @@ const openStore = (filename: string): SqliteStore => {
 const findOrOpen = (filename: string): OpenDatabase => {
   const file = realPath(filename)
   try {
-    const fileId = fileId(file)
-    const existing = fileId === undefined ? undefined : openDatabases.get(fileId)
+    const existingId = fileId(file)
+    const existing = existingId === undefined ? undefined : openDatabases.get(existingId)
     if (existing !== undefined) return existing
     const database = { store: openStore(file), id: fileId(file)!, refCount: 0 }
     openDatabases.set(database.id, database)
