@@ -1,17 +1,20 @@
 /**
- * Durable, distributed servers in the `gen_server` model. A server is state plus a queue of messages in the store of a
- * tenant. It exists as long as they do: processes that run it come and go. Any number of processes can send to it, and
- * any number can consume.
+ * Durable actors in the `gen_server` model. A server is a state and a queue of messages, both kept in a tenant's store,
+ * so it outlives the processes that run it. Its id is a tuple called the tuid. Any number of processes can send to a
+ * server, and any number can consume its queue. A hosted server is a virtual actor: its first message creates it, and a
+ * host runs it when it has work.
  *
- * Handlers are pure: a transaction effect can require `Transaction` and nothing else, so that a batch of messages
- * commits its new state, its answers and the messages it took as one transaction. Side effects are actions: they run
- * after the commit that asked for them, in the process that committed, and are gone with it. Durable ones are kept in the
- * store until they have run.
+ * Calls and casts are durable once they are enqueued. Each takes effect exactly once, in commit order: one transaction
+ * dequeues a batch of messages and writes the new state and the replies. Info and priority messages bypass the queue
+ * and are handled immediately.
  *
- * Messages that a client was told are sent are durable, and each is handled exactly once, in the order they were
- * committed. Info and priority messages are handled at once, past the queue. What you owe: handlers compute and use the
- * operations of `Transaction`, and nothing else; they can run many times before one run counts. A message that needs the
- * world before it can be answered asks for the lock: its locked handler runs between two commits, and may run twice.
+ * Handlers must be pure, because a transaction can run several times before it commits. They may compute and use the
+ * operations of `Transaction`, and nothing else. There are three places for side effects:
+ *
+ * - An action runs after the commit, in the process that committed, at most once.
+ * - A durable action is written to a transactional outbox and runs at least once.
+ * - A locked handler runs between two commits while the queue is paused. Use it when the reply depends on a side
+ *   effect. It can run more than once.
  *
  * @since 0.1.0
  */
@@ -111,8 +114,8 @@ export type { StateVersions } from "./internal/server/definition/versions.ts"
 export { call, cast, info } from "./Protocol.ts"
 
 /**
- * Who waits for an answer: a handler of a call gets it, and may keep it in the state, to answer later with `replyTo`.
- * `C` is the call, where the type says which (see `fromOf`); `any` is some call.
+ * Identifies the caller of a call. The handler receives it as `from`, and can store it in the state to reply later with
+ * `replyTo`. `C` is the call's definition (see `fromOf`), or `any` for any call of the server.
  *
  * @since 0.1.0
  * @category models
@@ -120,7 +123,7 @@ export { call, cast, info } from "./Protocol.ts"
 export type From<C = any> = ProtocolTypes.From<C>
 
 /**
- * The state of a server, by its class.
+ * The state type of a server definition.
  *
  * **Example** (Types of a definition)
  *
@@ -148,7 +151,7 @@ export type From<C = any> = ProtocolTypes.From<C>
 export type State<C extends ProtocolTypes.HasServerTypes> = ProtocolTypes.ServerTypesOf<C>["state"]
 
 /**
- * The payload of a message of a server, by its class and the message's tag; `void` where there is none.
+ * The payload type of the message `Tag`, or `void` if the message has no payload.
  *
  * @since 0.1.0
  * @category types
@@ -158,7 +161,7 @@ export type Payload<C extends ProtocolTypes.HasServerTypes, Tag extends keyof Pr
 >
 
 /**
- * What a call of a server succeeds with, by its class and the call's tag.
+ * The success type of the call `Tag`.
  *
  * @since 0.1.0
  * @category types
@@ -168,7 +171,7 @@ export type Success<C extends ProtocolTypes.HasServerTypes, Tag extends Protocol
 >
 
 /**
- * What a call of a server declares to fail with, by its class and the call's tag; `never` where it declares nothing.
+ * The declared error type of the call `Tag`, or `never` if the call declares none.
  *
  * @since 0.1.0
  * @category types
@@ -178,7 +181,7 @@ export type Error<C extends ProtocolTypes.HasServerTypes, Tag extends ProtocolTy
 >
 
 /**
- * The payload of an action of a server, by its class and the action's tag; `void` where there is none.
+ * The payload type of the action `Tag`, or `void` if the action has no payload.
  *
  * @since 0.1.0
  * @category types
@@ -188,43 +191,43 @@ export type ActionPayload<C extends ProtocolTypes.HasServerTypes, Tag extends ke
 >
 
 /**
- * The schema of `From`, for states that keep callers.
+ * The schema of `From`. Use it to store callers in the state for a deferred reply.
  *
- * **Example** (A bell that answers all who wait for it)
+ * **Example** (A barrier that replies to all waiting callers)
  *
  * ```ts import.meta.vitest
  * import { Effect, Exit, Fiber, Layer, Schema } from "effect"
  * import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
  *
- * class Bell extends DgenServer.Service<Bell>()("Bell", {
+ * class Barrier extends DgenServer.Service<Barrier>()("Barrier", {
  *   state: Schema.Array(DgenServer.From),
  *   messages: {
  *     Wait: DgenServer.call({ success: Schema.String }),
- *     Ring: DgenServer.call({ success: Schema.Int })
+ *     Release: DgenServer.call({ success: Schema.Int })
  *   }
  * }) {}
  *
- * const BellLive = Bell.layer(Bell.behaviour({
+ * const BarrierLive = Barrier.layer(Barrier.behaviour({
  *   init: Effect.succeed([]),
  *   handlers: {
  *     Wait: (_, waiting, { from }) => DgenServer.noReply([...waiting, from]),
- *     Ring: Effect.fnUntraced(function*(_, waiting) {
- *       for (const from of waiting) yield* Bell.replyTo(from, Exit.succeed("it rang"))
+ *     Release: Effect.fnUntraced(function*(_, waiting) {
+ *       for (const from of waiting) yield* Barrier.replyTo(from, Exit.succeed("released"))
  *       return DgenServer.reply(waiting.length, [])
  *     })
  *   }
  * }))
  *
  * const program = Effect.gen(function*() {
- *   const bell = yield* Bell
- *   const waits = yield* Effect.forkChild(bell.call("Wait"))
- *   const rung = yield* Effect.repeat(bell.call("Ring"), { until: (answered) => answered === 1 })
- *   return [rung, yield* Fiber.join(waits)]
+ *   const barrier = yield* Barrier
+ *   const waiter = yield* Effect.forkChild(barrier.call("Wait"))
+ *   const released = yield* Effect.repeat(barrier.call("Release"), { until: (count) => count === 1 })
+ *   return [released, yield* Fiber.join(waiter)]
  * })
  *
  * const TestStore = Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))
- * await Effect.runPromise(program.pipe(Effect.provide(BellLive.pipe(Layer.provide(TestStore)))))
- * // => [1, "it rang"]
+ * await Effect.runPromise(program.pipe(Effect.provide(BarrierLive.pipe(Layer.provide(TestStore)))))
+ * // => [1, "released"]
  * ```
  *
  * @since 0.1.0
@@ -233,9 +236,10 @@ export type ActionPayload<C extends ProtocolTypes.HasServerTypes, Tag extends ke
 export const From: Schema.Codec<From, unknown, never, never> = FromSchema
 
 /**
- * The schema of callers of one call, for states that keep them: `replyTo` then takes that call's answers alone.
+ * Returns the schema of `From` for one specific call. With such a `From`, `replyTo` accepts only the success and error
+ * types of that call.
  *
- * **Example** (A state whose callers wait for one call)
+ * **Example** (Typed deferred replies)
  *
  * ```ts import.meta.vitest
  * import { Effect, Exit, Schema } from "effect"
@@ -243,18 +247,18 @@ export const From: Schema.Codec<From, unknown, never, never> = FromSchema
  *
  * const Wait = DgenServer.call({ success: Schema.String })
  *
- * class Bell extends DgenServer.Service<Bell>()("Bell", {
+ * class Barrier extends DgenServer.Service<Barrier>()("Barrier", {
  *   state: Schema.Array(DgenServer.fromOf(Wait)),
- *   messages: { Wait, Ring: DgenServer.call({ success: Schema.Int }) }
+ *   messages: { Wait, Release: DgenServer.call({ success: Schema.Int }) }
  * }) {}
  *
- * const behaviour = Bell.behaviour({
+ * const behaviour = Barrier.behaviour({
  *   init: Effect.succeed([]),
  *   handlers: {
  *     Wait: (_, waiting, { from }) => DgenServer.noReply([...waiting, from]),
- *     Ring: Effect.fnUntraced(function*(_, waiting) {
- *       // with Exit.succeed(1) this does not compile: it is no answer to Wait
- *       for (const from of waiting) yield* Bell.replyTo(from, Exit.succeed("it rang"))
+ *     Release: Effect.fnUntraced(function*(_, waiting) {
+ *       // Exit.succeed(1) would not compile, because Wait succeeds with a string.
+ *       for (const from of waiting) yield* Barrier.replyTo(from, Exit.succeed("released"))
  *       return DgenServer.reply(waiting.length, [])
  *     })
  *   }
@@ -272,8 +276,8 @@ export const fromOf = <C extends ProtocolTypes.Call<any, any, any, boolean>>(
 ): Schema.Codec<From<C>, unknown, never, never> => FromSchema as any
 
 /**
- * A message that became a dead letter, as its handler sees it: `payload` is decoded, and `undefined` where that is not
- * possible.
+ * A dead-lettered message, as passed to the dead-letter handler. `payload` is the decoded payload, or `undefined` if it
+ * cannot be decoded.
  *
  * @since 0.1.0
  * @category models
@@ -282,7 +286,7 @@ export interface DeadLetter extends Model.DeadLetterMessage {}
 
 export {
   /**
-   * The longest time that a call may wait.
+   * Maximum `timeout` of a call, in milliseconds (24 hours).
    *
    * @since 0.1.0
    * @category limits
@@ -292,7 +296,7 @@ export {
 
 export {
   /**
-   * The most messages that one transaction may take.
+   * Maximum value of `consumeK`, the number of messages that one transaction handles.
    *
    * @since 0.1.0
    * @category limits
@@ -301,17 +305,19 @@ export {
 } from "./internal/server/validation.ts"
 
 /**
- * Defines a durable action: it is kept in the store from the commit that asks for it until its handler has succeeded. The
- * durable actions of one server run one after the other, in the order in which they were asked for, each at least once,
- * whichever process dies: in any process that runs servers of the definition. They have no order among the others.
+ * Defines a durable action. The handler's transaction writes the action to an outbox, where it stays until it succeeds
+ * or is dead. It runs at least once, even if processes crash, in any process that runs servers of the definition.
  *
- * A handler that fails is tried again as `retry` and `maxAttempts` say, and holds up what its server asked for after it; one
- * that has failed for good is set aside as dead (`requeueDead`). Its `id` is the same on every attempt: give it to whoever
- * can tell by it that something was done already.
+ * The durable actions of one server run one at a time, in the order in which they were requested. They are not ordered
+ * relative to non-durable actions.
  *
- * Throws a `TypeError` for options that cannot be used.
+ * A failed attempt is retried according to `retry` and `maxAttempts`, and blocks the server's later durable actions in
+ * the meantime. When the retries are exhausted, the action is marked dead until an operator requeues or removes it. The
+ * action's `id` is the same on every attempt: pass it to external services as an idempotency key.
  *
- * **Example** (A mail that is sent although its process may die)
+ * Throws a `TypeError` if an option is invalid.
+ *
+ * **Example** (Sending an email at least once)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer, Schema } from "effect"
@@ -335,9 +341,9 @@ export {
  *
  * const sent: Array<string> = []
  * const OrdersActions = Orders.layerActions({
- *   // its `id` is the same on both attempts: a mail service that is given it sends no mail twice
+ *   // The context's `id` is the same on both attempts, so a mail service could use it to deduplicate.
  *   Confirm: ({ order, to }, { attempt }) =>
- *     attempt === 1 ? Effect.fail("the line was busy") : Effect.sync(() => void sent.push(`order ${order} to ${to}`))
+ *     attempt === 1 ? Effect.fail("connection refused") : Effect.sync(() => void sent.push(`order ${order} to ${to}`))
  * })
  *
  * const TestStore = Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))
@@ -366,15 +372,15 @@ export const durable = <const P extends ProtocolTypes.PayloadInput = undefined>(
 ): DurableTypes.Durable<ProtocolTypes.PayloadSchema<P>> => OutboxDefinition.durable(options) as any
 
 /**
- * The outcome that answers a call, keeps a state, and asks for actions after the commit.
+ * Creates an outcome that replies to a call with `value`, stores `state` and runs `actions` after the commit.
  *
- * **Example** (What a handler returns)
+ * **Example** (The result of a call handler)
  *
  * ```ts import.meta.vitest
  * import { DgenServer } from "effect-dgen"
  *
- * DgenServer.reply("the answer", { count: 1 })
- * // => { _tag: "Reply", value: "the answer", state: { count: 1 }, actions: [] }
+ * DgenServer.reply("ok", { count: 1 })
+ * // => { _tag: "Reply", value: "ok", state: { count: 1 }, actions: [] }
  * ```
  *
  * @since 0.1.0
@@ -387,7 +393,8 @@ export const reply = <const Value, const State, Server extends string = never>(
 ): Reply<Value, State, Server> => ({ _tag: "Reply", value, state, actions })
 
 /**
- * The outcome that keeps a state and answers nothing.
+ * Creates an outcome that stores `state` and runs `actions` after the commit, without replying. If the message is a
+ * call, its caller keeps waiting for a later `replyTo`.
  *
  * @since 0.1.0
  * @category outcomes
@@ -398,8 +405,8 @@ export const noReply = <const State, Server extends string = never>(
 ): NoReply<State, Server> => ({ _tag: "NoReply", state, actions })
 
 /**
- * The outcome that keeps a state and then stops this process's handle; a waiting call fails with `ServerStopped`. The
- * durable server stays.
+ * Creates an outcome that stores `state` and then stops this process's handle. A waiting call fails with
+ * `ServerStopped`. The stored state and queue are not deleted.
  *
  * @since 0.1.0
  * @category outcomes
@@ -411,10 +418,11 @@ export const stop = <const State, Server extends string = never>(
 ): Stop<State, Server> => ({ _tag: "Stop", reason, state, actions })
 
 /**
- * The outcome that keeps a state and asks for the lock: the message's locked handler runs next, outside of any
- * transaction, and until it ends no other queued message is handled.
+ * Creates an outcome that stores `state` and acquires the server's lock. The message's locked handler then runs outside
+ * any transaction, and no other queued message is handled until it finishes. The message must be defined with `locks:
+ * true`.
  *
- * **Example** (Work between two commits)
+ * **Example** (A side effect between two commits)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer, Schema } from "effect"
@@ -431,7 +439,7 @@ export const stop = <const State, Server extends string = never>(
  * })
  *
  * const PageLocked = Page.layerLocked({
- *   // here anything may be used: a file, an HTTP client, another server
+ *   // A locked handler can use files, HTTP clients and other servers.
  *   Load: ({ name }, state) =>
  *     Effect.map(
  *       Effect.promise(() => Promise.resolve(`the text of ${name}`)),
@@ -456,10 +464,11 @@ export const stop = <const State, Server extends string = never>(
 export const lock = <const State>(state: State): Lock<State> => ({ _tag: "Lock", state })
 
 /**
- * What a locked handler returns to make its outcome from the state as it is when the lock ends: `apply` is pure, and runs
- * in the transaction that gives the lock back.
+ * Creates a result for a locked handler that computes the outcome from the latest state. Use it when priority or info
+ * messages can change the state while the lock is held. `apply` must be pure: it runs in the transaction that releases
+ * the lock.
  *
- * **Example** (Counting, whatever was counted while the lock was held)
+ * **Example** (Adding to the latest total)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer, Schema } from "effect"
@@ -495,9 +504,9 @@ export const update = <State, Outcome, E = never>(
 ): Update<State, Outcome, E> => ({ _tag: "Update", apply })
 
 /**
- * The first state of a server whose `init` chooses the tuid.
+ * Creates an `init` result that sets both the initial state and the tuid of a started server.
  *
- * **Example** (A server that says itself where it lies)
+ * **Example** (Choosing the tuid in `init`)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer, Schema } from "effect"
@@ -526,14 +535,14 @@ export const update = <State, Outcome, E = never>(
 export const at = <const State>(tuid: Tuple.Tuple, state: State): At<State> => ({ _tag: "At", tuid, state })
 
 /**
- * The versions of a state, for definitions whose states change their shape: the first schema, then `to` with each later one
- * and a pure function that makes its state of the one before. The state's type is that of the newest schema.
+ * Declares the schema versions of a state. Pass the first schema, then call `to` with each later schema and a pure
+ * function that migrates the previous state. The state has the type of the latest schema.
  *
- * The number of its version is stored with a state. An older one is taken through the steps when it is read, and written
- * whole in its new shape with the first change. A number that the program does not know is refused before anything is
- * read. A state whose schema declared no versions has version 1. An optional field needs no version.
+ * A state is stored with its version number. An older state is migrated when it is read, and is rewritten in full on
+ * its first change. A state with an unknown version is rejected before it is read. A schema without declared versions
+ * is version 1. Adding an optional field does not require a new version.
  *
- * **Example** (A cart that got an owner)
+ * **Example** (Adding an owner to a cart)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer, Schema } from "effect"
@@ -554,7 +563,7 @@ export const at = <const State>(tuid: Tuple.Tuple, state: State): At<State> => (
  *   handlers: { Items: (_, state) => DgenServer.reply(state.lines, state) }
  * })
  * const behaviour = Cart.behaviour({
- *   init: Effect.succeed({ owner: "nobody", items: [] }),
+ *   init: Effect.succeed({ owner: "guest", items: [] }),
  *   handlers: { Items: (_, state) => DgenServer.reply(state.items, state) }
  * })
  *
@@ -574,12 +583,21 @@ export const at = <const State>(tuid: Tuple.Tuple, state: State): At<State> => (
 export const versions = <S extends ProtocolTypes.PureSchema>(schema: S): StateVersions<S> => Versions.versions(schema)
 
 /**
- * Defines a server: its name, its state, its messages and its actions. Extend the class that it returns.
+ * Defines a server. Pass a name or a `Protocol`, and extend the returned class.
  *
- * With `hosted: true` nobody starts its servers: the first message makes one, any message wakes it, and `layerHost` runs
- * them, in as many processes as there are (see the second example). A server has at most `maxTimers` timers (100,000). With
- * `maxQueueLength` (1 or more) messages to a server with so many waiting are refused with `QueueFull`. What became of a
- * message with a key is kept for `idempotencyRetention` from its answer on (24 hours), of `maxIdempotencyKeys` messages at the most (100,000).
+ * - `state`: the schema of the state, or its `versions`.
+ * - `messages`: the calls, casts and info messages by tag. Omit it when passing a `Protocol`.
+ * - `actions`: the actions by tag. Each is a payload schema, an object of schemas, or a `durable` action.
+ * - `hosted`: if `true`, the servers are virtual actors. The first message creates a server, and any process that
+ *   provides `layerHost` runs it when it has work (see the second example). Default: `false`.
+ * - `maxTimers`: maximum number of timers per server. Default and maximum: 100,000.
+ * - `maxQueueLength`: maximum number of queued messages per server. Sending more fails with `QueueFull`. Default: no
+ *   limit.
+ * - `idempotencyRetention`: how long the result of a message with an idempotency key is retained after its reply.
+ *   Default: 24 hours.
+ * - `maxIdempotencyKeys`: maximum number of retained idempotency keys per server. Default and maximum: 100,000.
+ *
+ * Throws a `TypeError` if the definition is invalid.
  *
  * **Example** (A counter)
  *
@@ -625,7 +643,7 @@ export const versions = <S extends ProtocolTypes.PureSchema>(schema: S): StateVe
  * // => [1, 3]
  * ```
  *
- * **Example** (A server for each user)
+ * **Example** (One hosted server per user)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer, Schema } from "effect"
@@ -678,7 +696,7 @@ export const Service = <Self>(): {
 } =>
 (nameOrProtocol: string | ProtocolTypes.Protocol<string, ProtocolTypes.Messages>, options: unknown): any => Services.define(nameOrProtocol, options)
 
-/** What a server does not show: all of its definition but its name and its messages. */
+/** The part of a definition that is not in its protocol: everything except the name and the messages. */
 interface DefinitionOptions<S, A, H> {
   readonly state: S
   readonly actions?: A

@@ -1,10 +1,10 @@
 /**
- * What can be said to a server, and nothing of what it is made of: its name, and its messages with their schemas. This module
- * uses `effect` and nothing of Node, so that a browser and a server can share a file of definitions. What the server does
- * not show, its state and its actions, is added by `DgenServer.Service`, in a file that only servers read.
+ * The public interface of a server: its name and the schemas of its messages. This module imports only `effect` and no
+ * Node APIs, so browser and backend code can share one protocol file. `DgenServer.Service` adds the state and the
+ * actions in a file that only the backend imports.
  *
- * What you owe: the file of definitions imports `effect` and this module (and `effect-dgen/DgenProxy`, for clients), each by
- * its own path: `effect-dgen` itself brings the stores along.
+ * A shared protocol file must import `effect-dgen/Protocol` (and `effect-dgen/DgenProxy`, for clients) by subpath.
+ * Importing `effect-dgen` itself also loads the storage backends.
  *
  * @since 0.1.0
  */
@@ -15,10 +15,16 @@ import type * as ProtocolTypes from "./internal/server/definition/protocol.ts"
 export type { Call, Cast, Info, Protocol } from "./internal/server/definition/protocol.ts"
 
 /**
- * Defines a call: a message that is answered, with a value of `success` (default: nothing) or an `error` (default:
- * none). With `locks: true` its handler may return `lock`.
+ * Defines a call: a message whose caller waits for a reply.
  *
- * **Example** (A call with all it can have, and one with nothing)
+ * - `payload`: a schema or an object of schemas. Default: no payload.
+ * - `success`: the schema of the reply. Default: `Schema.Void`.
+ * - `error`: the schema of the errors that the handler can fail with. Default: `Schema.Never`.
+ * - `locks`: whether the handler may return `DgenServer.lock`. Default: `false`.
+ *
+ * Throws a `TypeError` if an option is invalid.
+ *
+ * **Example** (Calls with and without schemas)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer, Schema } from "effect"
@@ -74,7 +80,8 @@ export const call = <
 } = {}): ProtocolTypes.Call<ProtocolTypes.PayloadSchema<P>, S, E, L> => Compile.compileMessage("call", options) as any
 
 /**
- * Defines a cast: a message that is queued and not answered. With `locks: true` its handler may return `lock`.
+ * Defines a cast: a queued message without a reply. `payload` is a schema or an object of schemas. With `locks: true`
+ * the handler may return `DgenServer.lock`. Throws a `TypeError` if an option is invalid.
  *
  * @since 0.1.0
  * @category definitions
@@ -84,8 +91,8 @@ export const cast = <const P extends ProtocolTypes.PayloadInput = undefined, con
 ): ProtocolTypes.Cast<ProtocolTypes.PayloadSchema<P>, L> => Compile.compileMessage("cast", options) as any
 
 /**
- * Defines an info message: handled at once, past the queue, and not answered. One that crashes is lost. With
- * `locks: true` its handler may return `lock`.
+ * Defines an info message. It bypasses the queue, is handled immediately and has no reply. It is not stored, so it is
+ * lost if its handler crashes. The options are the same as for `cast`.
  *
  * @since 0.1.0
  * @category definitions
@@ -95,16 +102,17 @@ export const info = <const P extends ProtocolTypes.PayloadInput = undefined, con
 ): ProtocolTypes.Info<ProtocolTypes.PayloadSchema<P>, L> => Compile.compileMessage("info", options) as any
 
 /**
- * Names a server, and what can be said to it. `DgenServer.Service` takes it in place of a name and messages.
+ * Creates a protocol from a server name and its messages. `DgenServer.Service` accepts the protocol in place of a name
+ * and `messages`. Throws a `TypeError` if the name is not a string of 1 to 256 bytes or a message is invalid.
  *
- * **Example** (A protocol for browsers, and the server behind it)
+ * **Example** (A protocol shared by browser and backend)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer, Schema } from "effect"
  * import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
  * import * as Protocol from "effect-dgen/Protocol"
  *
- * // a file that a browser reads too
+ * // Shared with the browser.
  * const CartProtocol = Protocol.make("Cart", {
  *   messages: {
  *     Add: Protocol.cast({ payload: { sku: Schema.String } }),
@@ -112,7 +120,7 @@ export const info = <const P extends ProtocolTypes.PayloadInput = undefined, con
  *   }
  * })
  *
- * // one that only servers read
+ * // Backend only.
  * class Cart extends DgenServer.Service<Cart>()(CartProtocol, {
  *   hosted: true,
  *   state: Schema.Array(Schema.String)

@@ -115,19 +115,22 @@ export * as DgenProxyServer from "./DgenProxyServer.ts"
 export * as DgenQueue from "./DgenQueue.ts"
 
 /**
- * Durable, distributed servers in the `gen_server` model. A server is state plus a queue of messages in the store of a
- * tenant. It exists as long as they do: processes that run it come and go. Any number of processes can send to it, and
- * any number can consume.
+ * Durable actors in the `gen_server` model. A server is a state and a queue of messages, both kept in a tenant's store,
+ * so it outlives the processes that run it. Its id is a tuple called the tuid. Any number of processes can send to a
+ * server, and any number can consume its queue. A hosted server is a virtual actor: its first message creates it, and a
+ * host runs it when it has work.
  *
- * Handlers are pure: a transaction effect can require `Transaction` and nothing else, so that a batch of messages
- * commits its new state, its answers and the messages it took as one transaction. Side effects are actions: they run
- * after the commit that asked for them, in the process that committed, and are gone with it. Durable ones are kept in the
- * store until they have run.
+ * Calls and casts are durable once they are enqueued. Each takes effect exactly once, in commit order: one transaction
+ * dequeues a batch of messages and writes the new state and the replies. Info and priority messages bypass the queue
+ * and are handled immediately.
  *
- * Messages that a client was told are sent are durable, and each is handled exactly once, in the order they were
- * committed. Info and priority messages are handled at once, past the queue. What you owe: handlers compute and use the
- * operations of `Transaction`, and nothing else; they can run many times before one run counts. A message that needs the
- * world before it can be answered asks for the lock: its locked handler runs between two commits, and may run twice.
+ * Handlers must be pure, because a transaction can run several times before it commits. They may compute and use the
+ * operations of `Transaction`, and nothing else. There are three places for side effects:
+ *
+ * - An action runs after the commit, in the process that committed, at most once.
+ * - A durable action is written to a transactional outbox and runs at least once.
+ * - A locked handler runs between two commits while the queue is paused. Use it when the reply depends on a side
+ *   effect. It can run more than once.
  *
  * @since 0.1.0
  */
@@ -190,12 +193,12 @@ export * as MemoryBackend from "./MemoryBackend.ts"
 export * as PostgresBackend from "./PostgresBackend.ts"
 
 /**
- * What can be said to a server, and nothing of what it is made of: its name, and its messages with their schemas. This module
- * uses `effect` and nothing of Node, so that a browser and a server can share a file of definitions. What the server does
- * not show, its state and its actions, is added by `DgenServer.Service`, in a file that only servers read.
+ * The public interface of a server: its name and the schemas of its messages. This module imports only `effect` and no
+ * Node APIs, so browser and backend code can share one protocol file. `DgenServer.Service` adds the state and the
+ * actions in a file that only the backend imports.
  *
- * What you owe: the file of definitions imports `effect` and this module (and `effect-dgen/DgenProxy`, for clients), each by
- * its own path: `effect-dgen` itself brings the stores along.
+ * A shared protocol file must import `effect-dgen/Protocol` (and `effect-dgen/DgenProxy`, for clients) by subpath.
+ * Importing `effect-dgen` itself also loads the storage backends.
  *
  * @since 0.1.0
  */

@@ -113,11 +113,11 @@ describe("a handler may not return", () => {
   })
 
   it("a state alone, or nothing", () => {
-    // @ts-expect-error a handler returns an outcome, as DgenServer.noReply(state) makes one, and not the state
+    // @ts-expect-error a handler must return an outcome such as DgenServer.noReply(state), not the state
     handle({ Add: (_, state) => state })
-    // @ts-expect-error a handler returns an outcome, as DgenServer.noReply(state) makes one, and not the state
+    // @ts-expect-error a handler must return an outcome such as DgenServer.noReply(state), not the state
     handle({ Value: (_, state) => ({ ...state, count: 1 }) })
-    // @ts-expect-error a handler returns an outcome, as DgenServer.noReply(state) makes one, and not the state
+    // @ts-expect-error a handler must return an outcome such as DgenServer.noReply(state), not the state
     handle({ Add: (_, state) => Effect.succeed(state) })
     // @ts-expect-error Type 'undefined' is not assignable to type
     handle({ Add: () => undefined })
@@ -126,11 +126,11 @@ describe("a handler may not return", () => {
   })
 
   it("a reply in a cast or an info message", () => {
-    // @ts-expect-error Property '"only a call is answered: return noReply"' is missing in type 'Reply<
+    // @ts-expect-error Property '"only a call can reply: return noReply"' is missing in type 'Reply<
     handle({ Add: (_, state) => DgenServer.reply(1, state) })
-    // @ts-expect-error only a call is answered: return noReply
+    // @ts-expect-error only a call can reply: return noReply
     handle({ Add: (_, state) => Effect.succeed(DgenServer.reply(1, state)) })
-    // @ts-expect-error Property '"only a call is answered: return noReply"' is missing in type 'Reply<
+    // @ts-expect-error Property '"only a call can reply: return noReply"' is missing in type 'Reply<
     handle({ Tick: (_, state) => DgenServer.reply(undefined, state) })
   })
 

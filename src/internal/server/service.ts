@@ -1,6 +1,6 @@
 /**
- * From a user's definition to the service class: has checked what programs without types can get wrong, and hands the
- * rest to the runtime.
+ * Builds the service class for a definition. Its methods validate their arguments, because untyped callers can pass
+ * anything, and then delegate to the runtime.
  */
 import * as Context from "effect/Context"
 import * as DateTime from "effect/DateTime"
@@ -47,12 +47,12 @@ import {
   resolveTuid
 } from "./validation.ts"
 
-/** Where a service class keeps its definition, for the tools of `effect-dgen/testing`. */
+/** The property under which a service class stores its compiled definition. `effect-dgen/testing` reads it. */
 export const DefinitionKey = Symbol.for("effect-dgen/DgenServer/definition")
 
 type StartOptions = Options & { readonly tuid: Tuple.Tuple }
 
-/** The services that hold a server's handlers with side effects. */
+/** Creates the service keys of a definition's side-effect handlers, and an effect that looks the handlers up. */
 const makeHandlerServices = (definition: Model.Definition) => {
   const { actions, messages, name } = definition
   const key = (suffix: string) => `effect-dgen/server/${name}/${suffix}`
@@ -69,13 +69,16 @@ const makeHandlerServices = (definition: Model.Definition) => {
   return { Actions, Locked, DeadLetters, effects }
 }
 
-/** For handlers that run later: within their own server, also where a handler of another one builds their layer. */
+/**
+ * Captures the current services for handlers that run later. It omits `RunsIn`, so that handlers whose layer is built
+ * inside another server's handler are not attributed to that server.
+ */
 const captureServices = Effect.map(
   Effect.context<any>(),
   (context): Context.Context<any> => captureContext(Context.omit(RunsIn)(context))
 )
 
-/** A layer of handlers, with the services of where it is built. */
+/** Returns a layer that provides `handlers`, bound to the services that are available when the layer is built. */
 const handlersLayer = (
   service: Context.Service<any, any>,
   server: string,
@@ -106,7 +109,6 @@ const withTuid = <A, E>(
 ): Effect.Effect<A, E | InvalidTuid, Transaction> =>
   Effect.suspend(() => Effect.flatMap(resolveTuid(definition, address), use))
 
-/** Which server the options of a timer say. */
 const addressFromTimerOptions = (options: unknown): Address | undefined =>
   Predicate.hasProperty(options, "tuid") ? { tuid: (options as Address).tuid } : undefined
 
@@ -118,7 +120,7 @@ const lockInfo = ({ attempts, kind, millis, tag, token }: Lock) => ({
   attempts
 })
 
-/** A client, with timers; that of a hosted server can kill it. */
+/** Creates a client, including its timer methods. The client of a hosted server also has `kill`. */
 const makeClient = (definition: Model.Definition, tuid: Tuple.Tuple) =>
   Effect.flatMap(CurrentTenant, (tenant) =>
     Effect.mapEager(Clients.keysOf(definition, tenant, tuid), (keys) => {
@@ -127,18 +129,18 @@ const makeClient = (definition: Model.Definition, tuid: Tuple.Tuple) =>
       return definition.hosted ? Object.assign(client, { kill: Effect.suspend(() => remove(located)) }) : client
     }))
 
-/** The keys of the server whose handler runs. */
+/** Returns a function that builds the keys of the server whose handler is running. */
 const selfKeys = (definition: Model.Definition, operation: string) =>
   Effect.map(self(definition, operation), (tuid) => (prefix: Uint8Array) => new ServerKeys(prefix, tuid, definition))
 
-/** The service class of a name or a protocol, and the options beside it; throws a `TypeError` for what is no definition. */
+/** Implements `DgenServer.Service`. Throws a `TypeError` if the definition is invalid. */
 export const define = (nameOrProtocol: string | Protocol<string, Messages>, options: unknown): object => {
   const [name, definitionOptions] = resolveNameAndOptions(nameOrProtocol, options)
   const definition = compileDefinition(name, definitionOptions)
   return Object.assign(make(definition), isProtocol(nameOrProtocol) ? nameOrProtocol : compileProtocol(name, definitionOptions))
 }
 
-/** Everything of a service class but its types. */
+/** Creates the untyped service class. */
 const make = (definition: Model.Definition): object => {
   const { name } = definition
   const Base = Context.Service<any, any>()(`effect-dgen/server/${name}`)
@@ -158,10 +160,10 @@ const make = (definition: Model.Definition): object => {
     behaviour: (input: any) => makeBehaviour(definition, input),
     action: (tag: string, payload?: unknown): Model.ActionRequest => ({ server: name, tag, payload }),
     layerActions: (handlers: any) =>
-      handlersLayer(Actions, name, "handler of the action", [...definition.actions.keys()], handlers),
+      handlersLayer(Actions, name, "action handler", [...definition.actions.keys()], handlers),
     layerLocked: (handlers: any) => handlersLayer(Locked, name, "locked handler", lockingTags, handlers),
     layerDeadLetter: (handler: (deadLetter: Model.DeadLetterMessage) => Effect.Effect<void, never, any>) => {
-      if (!Predicate.isFunction(handler)) throw new TypeError(`${name}: the handler of dead letters must be a function`)
+      if (!Predicate.isFunction(handler)) throw new TypeError(`${name}: the dead-letter handler must be a function`)
       return Layer.effect(
         DeadLetters,
         Effect.map(
@@ -247,7 +249,7 @@ const makeBehaviour = (
   definition: Model.Definition,
   input: { readonly init: any; readonly handlers: Record<string, Model.Handler> }
 ): Model.Behaviour => {
-  if (!Predicate.isObject(input)) throw new TypeError(`${definition.name}: a behaviour has init and handlers`)
+  if (!Predicate.isObject(input)) throw new TypeError(`${definition.name}: a behaviour must be an object with init and handlers`)
   checkHandlers(definition.name, "handler", definition.messages.keys(), input.handlers)
   if (!Effect.isEffect(input.init) && !Predicate.isFunction(input.init)) {
     throw new TypeError(`${definition.name}: init must be an Effect, or a function that returns one`)
@@ -263,7 +265,7 @@ const makeBehaviour = (
   return { definition, init, handlers: new Map(Object.entries(input.handlers)) }
 }
 
-/** The key of a cast that is part of a transaction stands beside its tuid. */
+/** Extracts the idempotency key from the last argument of `castTx`, which also contains the tuid. */
 const extractIdempotencyOptions = (address: Address | undefined): unknown =>
   Predicate.isObject(address) && (address as IdempotencyOptions).idempotencyKey !== undefined
     ? { idempotencyKey: (address as IdempotencyOptions).idempotencyKey }
@@ -289,13 +291,13 @@ const withCallOptions = (
   )
 }
 
-/** What goes past the queue has no key. */
+/** Fails if the options contain an idempotency key, which out-of-band messages do not support. */
 const rejectIdempotencyKey = ({ name }: Model.Definition, operation: string, options: unknown) =>
   Predicate.isObject(options) && (options as CallOptions).idempotencyKey !== undefined
-    ? Effect.fail(new InvalidOption({ server: name, option: "idempotencyKey", problem: `is not taken by ${operation}: use call` }))
+    ? Effect.fail(new InvalidOption({ server: name, option: "idempotencyKey", problem: `is not supported by ${operation}; use call instead` }))
     : Effect.undefined
 
-/** A call without a payload may have its options in the payload's place. */
+/** Returns whether `value` contains only call options. A call without a payload can pass its options first. */
 const isCallOptions = (value: unknown): boolean =>
   Predicate.isObject(value) && Object.keys(value).every((name) => name === "timeout" || name === "idempotencyKey")
 

@@ -1,6 +1,6 @@
 /**
- * What programs without types can get wrong where they start and call servers: refused before anything is done, with the
- * server's name.
+ * Validates the arguments for starting, hosting, listing and calling servers, because untyped callers can pass
+ * anything. Validation runs before any other work, and each error names the definition.
  */
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
@@ -18,16 +18,16 @@ import type { HostOptions, Options, Address } from "./definition/options.ts"
 import type { ListQuery } from "./lifecycle/list.ts"
 import { problemOfTuid } from "./storage/layout.ts"
 
-/** A call waits five seconds when it does not say how long (as in Erlang). */
+/** Default timeout of a call, the same as in Erlang. */
 const DEFAULT_CALL_TIMEOUT = Duration.seconds(5)
 
-/** Longer than a deployment takes from its first process to its last. */
+/** Default `undecodableGrace`. It is longer than a typical rolling deployment. */
 const DEFAULT_UNDECODABLE_GRACE = Duration.minutes(10)
 
-/** A larger batch would not fit a transaction's five seconds. */
+/** Maximum `consumeK`. A larger batch would not fit in a transaction's five-second limit. */
 export const CONSUME_K_LIMIT = 1_000
 
-/** Actions and locked handlers have so long to end with their server: less than supervisors wait before they kill. */
+/** Default `shutdownGrace`. It is shorter than process supervisors usually wait before they kill a process. */
 const DEFAULT_SHUTDOWN_GRACE = Duration.seconds(10)
 
 type StartOptions = Options & { readonly tuid: Tuple.Tuple }
@@ -35,32 +35,32 @@ type StartOptions = Options & { readonly tuid: Tuple.Tuple }
 const invalid = (server: string, option: string, problem: string) =>
   Effect.fail(new InvalidOption({ server, option, problem }))
 
-/** The options of a start, with their defaults. */
+/** Validates the options of `start` and `layer`, and applies the defaults. */
 export const checkStartOptions = (server: string, options: StartOptions): Effect.Effect<Model.Options, InvalidOption> => {
   if (!Predicate.isObject(options)) return invalid(server, "options", `must be an object, not ${formatValue(options)}`)
   const { consumeK = 1, deadLetterThreshold = Infinity, lockTimeout = Duration.infinity } = options
   if (!Number.isInteger(consumeK) || consumeK < 1 || consumeK > CONSUME_K_LIMIT) {
-    return invalid(server, "consumeK", `must be a whole number from 1 to ${CONSUME_K_LIMIT}, not ${formatValue(consumeK)}`)
+    return invalid(server, "consumeK", `must be an integer from 1 to ${CONSUME_K_LIMIT}, not ${formatValue(consumeK)}`)
   }
   if (deadLetterThreshold !== Infinity && (!Number.isInteger(deadLetterThreshold) || deadLetterThreshold < 1)) {
     const actual = formatValue(deadLetterThreshold)
-    return invalid(server, "deadLetterThreshold", `must be a whole number above zero, or Infinity, not ${actual}`)
+    return invalid(server, "deadLetterThreshold", `must be a positive integer or Infinity, not ${actual}`)
   }
   const lockTimeoutMillis = millisOfDuration(lockTimeout)
   if (!(lockTimeoutMillis > 0)) {
-    return invalid(server, "lockTimeout", `must be a duration above zero, not ${formatValue(lockTimeout)}`)
+    return invalid(server, "lockTimeout", `must be a positive duration, not ${formatValue(lockTimeout)}`)
   }
   const { actionTimeout = Duration.infinity, shutdownGrace = DEFAULT_SHUTDOWN_GRACE } = options
   const shutdownGraceMillis = millisOfDuration(shutdownGrace)
   if (!(shutdownGraceMillis >= 0)) return invalid(server, "shutdownGrace", `must be a duration, not ${formatValue(shutdownGrace)}`)
   const actionTimeoutMillis = millisOfDuration(actionTimeout)
   if (!(actionTimeoutMillis > 0)) {
-    return invalid(server, "actionTimeout", `must be a duration above zero, not ${formatValue(actionTimeout)}`)
+    return invalid(server, "actionTimeout", `must be a positive duration, not ${formatValue(actionTimeout)}`)
   }
   const { undecodableGrace = DEFAULT_UNDECODABLE_GRACE } = options
   const undecodableGraceMillis = millisOfDuration(undecodableGrace)
   if (!(undecodableGraceMillis >= 0)) {
-    return invalid(server, "undecodableGrace", `must be a duration, zero or more, not ${formatValue(undecodableGrace)}`)
+    return invalid(server, "undecodableGrace", `must be a non-negative duration, not ${formatValue(undecodableGrace)}`)
   }
   for (const option of ["consume", "reset", "cache"] as const) {
     const value: unknown = options[option]
@@ -86,15 +86,15 @@ export const checkStartOptions = (server: string, options: StartOptions): Effect
   })
 }
 
-/** How many servers a host lets work at a time, run locked, and keep, when it does not say. */
+/** Default limits of a host: running servers, running locked handlers and cached idle servers. */
 const HOST_DEFAULTS = { concurrency: 64, maxLocked: 1_000, maxResident: 10_000 }
 
-/** More of anything is a mistake: each costs a fiber or a state in memory. */
+/** Maximum value of each host limit. Every unit costs a fiber or a cached state, so a larger value is a mistake. */
 const MAX_HOST_OPTION = 1_000_000
 
 const DEFAULT_IDLE_TIME_TO_LIVE = Duration.minutes(5)
 
-/** The options of a host, with their defaults. */
+/** Validates the options of `layerHost` and applies the defaults. */
 export const checkHostOptions = (
   server: string,
   input: HostOptions | undefined
@@ -106,17 +106,17 @@ export const checkHostOptions = (
     const value = options[option] ?? HOST_DEFAULTS[option]
     const min = option === "maxResident" ? 0 : 1
     if (!Number.isInteger(value) || value < min || value > MAX_HOST_OPTION) {
-      return invalid(server, option, `must be a whole number from ${min} to ${MAX_HOST_OPTION}, not ${formatValue(value)}`)
+      return invalid(server, option, `must be an integer from ${min} to ${MAX_HOST_OPTION}, not ${formatValue(value)}`)
     }
     limits[option] = value
   }
   for (const option of ["consume", "reset", "tuid"]) {
-    if (option in options) return invalid(server, option, "is no option of a host: leave it out")
+    if (option in options) return invalid(server, option, "is not supported by layerHost; remove it")
   }
   const { idleTimeToLive = DEFAULT_IDLE_TIME_TO_LIVE } = options
   const idleTimeToLiveMillis = millisOfDuration(idleTimeToLive)
   if (!(idleTimeToLiveMillis > 0)) {
-    return invalid(server, "idleTimeToLive", `must be a duration above zero, not ${formatValue(idleTimeToLive)}`)
+    return invalid(server, "idleTimeToLive", `must be a positive duration, not ${formatValue(idleTimeToLive)}`)
   }
   return Effect.map(
     checkStartOptions(server, { ...options, tuid: [server] }),
@@ -124,13 +124,13 @@ export const checkHostOptions = (
   )
 }
 
-/** How many durable actions run together, when their worker does not say: as many as a host lets servers work. */
+/** Default number of concurrent durable actions, the same as a host's default `concurrency`. */
 const DEFAULT_DURABLE_CONCURRENCY = 64
 
-/** More is a mistake: each holds a lease that has to be renewed. */
+/** Maximum number of concurrent durable actions. Each one holds a lease that must be renewed. */
 const MAX_DURABLE_CONCURRENCY = 10_000
 
-/** The options of a worker of durable actions, with their defaults. */
+/** Validates the options of `layerDurable` and applies the defaults. */
 export const checkDurableWorkerOptions = (
   server: string,
   options: DurableWorkerOptions | undefined = {}
@@ -139,22 +139,22 @@ export const checkDurableWorkerOptions = (
   const { concurrency = DEFAULT_DURABLE_CONCURRENCY, shutdownGrace = DEFAULT_SHUTDOWN_GRACE }: DurableWorkerOptions = options
   if (!Number.isInteger(concurrency) || concurrency < 1 || concurrency > MAX_DURABLE_CONCURRENCY) {
     const range = `from 1 to ${MAX_DURABLE_CONCURRENCY}`
-    return invalid(server, "concurrency", `must be a whole number ${range}, not ${formatValue(concurrency)}`)
+    return invalid(server, "concurrency", `must be an integer ${range}, not ${formatValue(concurrency)}`)
   }
   if (!(millisOfDuration(shutdownGrace) >= 0)) return invalid(server, "shutdownGrace", `must be a duration, not ${formatValue(shutdownGrace)}`)
   return Effect.succeed({ concurrency, shutdownGrace })
 }
 
-/** Tuids that one look lists, when it does not say, and at the most. */
+/** Default and maximum number of tuids per page. */
 const DEFAULT_PAGE_SIZE = 100
 const MAX_PAGE_SIZE = 1_000
 
-/** Which servers to list. */
+/** Validates the options of `list` and applies the defaults. */
 export const checkListOptions = (server: string, options: unknown = {}): Effect.Effect<ListQuery, InvalidOption> => {
   if (!Predicate.isObject(options)) return invalid(server, "options", `must be an object, not ${formatValue(options)}`)
   const { cursor, limit = DEFAULT_PAGE_SIZE, prefix } = options as Record<string, unknown>
   if (!Number.isInteger(limit) || (limit as number) < 1 || (limit as number) > MAX_PAGE_SIZE) {
-    return invalid(server, "limit", `must be a whole number from 1 to ${MAX_PAGE_SIZE}, not ${formatValue(limit)}`)
+    return invalid(server, "limit", `must be an integer from 1 to ${MAX_PAGE_SIZE}, not ${formatValue(limit)}`)
   }
   for (const [option, value] of [["prefix", prefix], ["cursor", cursor]] as const) {
     const problem = value === undefined ? undefined : problemOfTuid(value)
@@ -163,29 +163,29 @@ export const checkListOptions = (server: string, options: unknown = {}): Effect.
   return Effect.succeed({ prefix, cursor, limit } as ListQuery)
 }
 
-/** Whether a behaviour is one of a definition. */
+/** Fails unless `behaviour` was created for `definition`. */
 export const checkBehaviour = (
   definition: Model.Definition,
   behaviour: Model.Behaviour
 ): Effect.Effect<void, InvalidOption> =>
   (behaviour as Model.Behaviour | null | undefined)?.definition === definition
     ? Effect.void
-    : invalid(definition.name, "behaviour", `must be made by the behaviour function of ${definition.name}`)
+    : invalid(definition.name, "behaviour", `must be created with ${definition.name}.behaviour`)
 
-/** The time limit of a call, from its options. */
+/** Validates the `timeout` option of a call and returns it in milliseconds. */
 export const checkCallTimeout = (
   server: string,
   options: { readonly timeout?: Duration.Input | undefined }
 ): Effect.Effect<number, InvalidOption> => {
-  if (!Predicate.isObject(options)) return invalid(server, "timeout", `must be in an object, not ${formatValue(options)}`)
+  if (!Predicate.isObject(options)) return invalid(server, "timeout", `must be passed in an options object, not as ${formatValue(options)}`)
   const { timeout = DEFAULT_CALL_TIMEOUT } = options
   const millis = millisOfDuration(timeout)
   return millis > 0 && millis <= MAX_CALL_TIMEOUT_MILLIS
     ? Effect.succeed(millis)
-    : invalid(server, "timeout", `must be a duration above zero, at most 24 hours, not ${formatValue(timeout)}`)
+    : invalid(server, "timeout", `must be a positive duration of at most 24 hours, not ${formatValue(timeout)}`)
 }
 
-/** The tuid of one of many servers; the default is the server's name. */
+/** Returns the validated tuid of an address. The default is `[name]`. */
 export const resolveTuid = (
   definition: Model.Definition,
   address: Address | undefined
@@ -197,8 +197,9 @@ export const resolveTuid = (
 }
 
 /**
- * The same, without validating the tuid. An argument that fails to name a server must not address the default one: for a
- * non-object, a misspelt option or a hosted server's undefined tuid, the result is invalid and is rejected where it is used.
+ * Like `resolveTuid`, but without validation. A malformed address must not select the default server. For a non-object,
+ * a misspelled option or an undefined tuid of a hosted server, this returns an invalid tuid, which is rejected when it
+ * is used.
  */
 export const resolveTuidUnchecked = ({ hosted, name }: Model.Definition, address: Address | undefined): Tuple.Tuple => {
   if (address === undefined) return [name]
@@ -206,9 +207,9 @@ export const resolveTuidUnchecked = ({ hosted, name }: Model.Definition, address
   return problemOfOptions(address, hosted ? ["idempotencyKey"] : ["idempotencyKey", "tuid"]) === undefined ? [name] : undefined as never
 }
 
-/** Throws a `TypeError` where an object of functions has none of some names. */
+/** Throws a `TypeError` unless `handlers` has a function for every tag. */
 export const checkHandlers = (server: string, label: string, tags: Iterable<string>, handlers: unknown): void => {
   const byTag = Predicate.isObject(handlers) ? handlers : {}
   const missing = [...tags].filter((tag) => !Predicate.isFunction(byTag[tag]))
-  if (missing.length > 0) throw new TypeError(`${server}: there is no ${label} for ${missing.join(", ")}`)
+  if (missing.length > 0) throw new TypeError(`${server}: missing ${label} for ${missing.join(", ")}`)
 }

@@ -299,9 +299,9 @@ const badDefinitions = () => {
     "an error that is no schema": [() => parts.call({ error: "x" }), /DgenServer.call: error/],
     "a lock that is neither": [() => parts.call({ locks: "yes" }), /DgenServer.call: locks/],
     "no behaviour": [() => loose.behaviour(undefined), /Till: a behaviour/],
-    "no handlers": [() => loose.behaviour({ init: Effect.succeed({ total: 0 }) }), /Till: there is no handler/],
+    "no handlers": [() => loose.behaviour({ init: Effect.succeed({ total: 0 }) }), /Till: missing handler/],
     "no init": [() => loose.behaviour({ handlers }), /Till: init/],
-    "no actions": [() => loose.layerActions(undefined), /Till: there is no handler of the action for Print/],
+    "no actions": [() => loose.layerActions(undefined), /Till: missing action handler for Print/],
     "no handler of dead letters": [() => loose.layerDeadLetter(5), /Till: the handler of dead letters/]
   }
   describe("definitions that are none", () => {

@@ -1,7 +1,4 @@
-/**
- * What a program does with a server, as types: its service class, its handles and clients, and what each of them can fail
- * with. `DgenServer` exports them.
- */
+/** The public types of the service class, handles and clients, and their error unions. `DgenServer` exports them. */
 import type * as Context from "effect/Context"
 import type * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
@@ -26,18 +23,18 @@ import type * as ProtocolTypes from "./protocol.ts"
 import type { ActionsOf, DeadLettersOf, Hosted, LockedOf, Requirements } from "./requirements.ts"
 
 /**
- * What a cast can fail with. Nothing was written then.
+ * The errors of `cast` and `castAll`. A rejected cast writes nothing.
  *
  * @since 0.1.0
  * @category errors
  */
 export type CastError = InvalidMessageError | Errors.QueueFull | Errors.InvalidOption | BackendError
 
-/** What a message can be refused with, whichever way it takes. */
+/** The errors that can reject any message, whether queued or out of band. */
 type InvalidMessageError = Errors.InvalidPayload | Errors.UnknownMessage | Errors.PayloadTooLarge
 
 /**
- * What a cast as part of a transaction can fail with. It has written nothing then.
+ * The errors of a cast inside a transaction. A failed cast writes nothing.
  *
  * @since 0.1.0
  * @category errors
@@ -45,7 +42,7 @@ type InvalidMessageError = Errors.InvalidPayload | Errors.UnknownMessage | Error
 export type CastTxError = InvalidMessageError | Errors.QueueFull | Errors.InvalidOption | Errors.InvalidTuid
 
 /**
- * What setting a timer can fail with. It has written nothing then.
+ * The errors of setting a timer. A failed operation writes nothing.
  *
  * @since 0.1.0
  * @category errors
@@ -53,7 +50,8 @@ export type CastTxError = InvalidMessageError | Errors.QueueFull | Errors.Invali
 export type CastLaterError = CastTxError | Errors.TooManyTimers
 
 /**
- * A timer that is set: the message that it sends, when it is due next, and its period if it comes again.
+ * A pending timer. `tag` is the cast that it sends, `due` is the next time it fires, and `period` is `undefined` unless
+ * it repeats.
  *
  * @since 0.1.0
  * @category models
@@ -66,7 +64,7 @@ export interface TimerInfo {
 }
 
 /**
- * What a message that goes past the queue can fail with.
+ * The errors of `priorityCast` and `info`, which bypass the queue.
  *
  * @since 0.1.0
  * @category errors
@@ -81,7 +79,7 @@ export type PriorityError =
   | Errors.ServerKilled
 
 /**
- * What a call can fail with besides its own error.
+ * The errors of a call, in addition to its declared error.
  *
  * @since 0.1.0
  * @category errors
@@ -97,8 +95,11 @@ export type CallError =
   | Errors.WouldDeadlock
 
 /**
- * What is known of a key: its message was handled and is not answered yet, it is done, with its answer (a cast's is
- * nothing), or no message with it has been handled, or was within `idempotencyRetention`.
+ * The status of an idempotency key:
+ *
+ * - `Waiting`: the message was handled, but has no reply yet.
+ * - `Done`: the message is complete, and `exit` is its reply (`void` for a cast).
+ * - `Unknown`: no message with this key was handled within `idempotencyRetention`.
  *
  * @since 0.1.0
  * @category models
@@ -109,7 +110,7 @@ export type IdempotencyResult<Success, Error> =
   | { readonly _tag: "Unknown" }
 
 /**
- * What a start can fail with besides its `init`'s error. Nothing was written then.
+ * The errors of starting a server, in addition to the error of `init`. A rejected start writes nothing.
  *
  * @since 0.1.0
  * @category errors
@@ -121,35 +122,39 @@ export type StartError =
   | BackendError
 
 /**
- * What any process can do with a server.
+ * Sends messages to a server and reads its state. Any process can use a client, without running the server.
  *
  * @since 0.1.0
  * @category models
  */
 export interface Client<M, State> {
   /**
-   * Sends a message and waits for its answer, five seconds if it does not say how long.
-   * A call whose time is over, or that is interrupted, may still be handled. With a `key` it can be sent again: within the
-   * definition's `idempotencyRetention` all messages with one key take effect once, and get the same answer.
+   * Sends a call and waits for its reply. Fails with `CallTimeout` after `timeout` (default: 5 seconds, maximum: 24
+   * hours).
+   *
+   * A call that timed out or was interrupted may still be handled. Pass an `idempotencyKey` to retry it safely: within
+   * the definition's `idempotencyRetention`, all messages with the same key take effect once and receive the same
+   * reply.
    */
   readonly call: <T extends ProtocolTypes.CallTag<M>>(
     tag: T,
     ...args: ProtocolTypes.CallArgs<ProtocolTypes.PayloadOf<M[T]>>
   ) => Effect.Effect<ProtocolTypes.SuccessOf<M[T]>, ProtocolTypes.ErrorOf<M[T]> | CallError>
   /**
-   * Sends a message: it is durable when the effect succeeds. With a `key` it takes effect once, however often it is sent.
+   * Sends a cast. The message is durable when the effect succeeds. With an `idempotencyKey`, it takes effect once even
+   * if it is sent repeatedly.
    */
   readonly cast: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,
     ...args: ProtocolTypes.PayloadArgs<ProtocolTypes.PayloadOf<M[T]>, [options?: ProtocolTypes.IdempotencyOptions]>
   ) => Effect.Effect<void, CastError>
-  /** Sends messages, all or none, in their order. */
+  /** Sends several casts atomically and in order. */
   readonly castAll: (messages: ReadonlyArray<CastInput<M>>) => Effect.Effect<void, CastError>
   /**
-   * Sets a timer: the message is cast at its time, whoever runs the server then. An id that has a timer already gets this
-   * one in its place, and what the earlier one has sent and nobody has handled counts no more. Succeeds with the id.
+   * Sets a durable timer that sends a cast when it is due, and returns the timer's id. Reusing an `id` replaces the
+   * existing timer and discards its messages that have not been handled yet.
    *
-   * **Example** (A reminder that is put off, and one that is cancelled)
+   * **Example** (Replacing and cancelling timers)
    *
    * ```ts import.meta.vitest
    * import { Effect, Layer, Schema } from "effect"
@@ -170,7 +175,7 @@ export interface Client<M, State> {
    *   yield* diary.castLater("Note", { text: "water the plants" }, { every: "1 day", id: "plants" })
    *   yield* diary.castLater("Note", { text: "call Ada" }, { delay: "1 hour", id: "ada" })
    *   const set = (yield* diary.timers).map(({ id }) => id)
-   *   // the same id: this one takes the place of the one before
+   *   // Reusing the id replaces the previous timer.
    *   yield* diary.castLater("Note", { text: "call Ada now" }, { delay: "10 millis", id: "ada" })
    *   const prevented = yield* diary.cancelTimer("plants")
    *   const notes = yield* Effect.repeat(diary.state, { until: (notes) => notes?.length === 1 })
@@ -186,42 +191,45 @@ export interface Client<M, State> {
     tag: T,
     ...args: ProtocolTypes.TimerArgs<ProtocolTypes.PayloadOf<M[T]>, TimerOptions>
   ) => Effect.Effect<string, CastLaterError | BackendError>
-  /** Cancels a timer. Succeeds with whether that prevented a message. */
+  /** Cancels a timer. Returns `true` if this prevented a message from being handled. */
   readonly cancelTimer: (id: string) => Effect.Effect<boolean, Errors.InvalidOption | BackendError>
-  /** The timers that are set, in the order of their times. */
+  /** The pending timers, ordered by due time. */
   readonly timers: Effect.Effect<ReadonlyArray<TimerInfo>, BackendError>
-  /** What is known of a key. A message that still waits in the queue is not known. */
+  /** Returns the status of an idempotency key. A message that is still in the queue is reported as `Unknown`. */
   readonly result: (
     idempotencyKey: string
   ) => Effect.Effect<
     IdempotencyResult<ProtocolTypes.SuccessOf<M[ProtocolTypes.CallTag<M>]>, ProtocolTypes.ErrorOf<M[ProtocolTypes.CallTag<M>]>>,
     Errors.InvalidOption | BackendError
   >
-  /** How many messages wait, or are under the lock; one that came past the queue does not count. */
+  /**
+   * The number of queued messages, including a queued message that holds the lock. Out-of-band messages are not
+   * counted.
+   */
   readonly queueLength: Effect.Effect<number, BackendError>
-  /** Whether the lock is held. */
+  /** Whether the server is locked. */
   readonly locked: Effect.Effect<boolean, StateError | BackendError>
-  /** The state in the store; `undefined` where the server was never started. */
+  /** The stored state, or `undefined` if the server has none, for example because it was never started. */
   readonly state: Effect.Effect<State | undefined, StateError | BackendError>
 }
 
 /**
- * What a program can do with a server of a hosted definition, with no host at hand.
+ * A client of a hosted server. It does not require a host in this process.
  *
  * @since 0.1.0
  * @category models
  */
 export interface KillableClient<M, State> extends Client<M, State> {
   /**
-   * Deletes the server with all that it has: state, queue, dead letters, lock, timers, and its places in indexes. Calls
-   * that wait fail with `ServerKilled`. The next message makes it anew.
+   * Deletes the server's state, queue, dead letters, lock, timers and index entries. Waiting calls fail with
+   * `ServerKilled`. The next message creates the server again.
    */
   readonly kill: Effect.Effect<void, BackendError>
 }
 
 /**
- * A server of a hosted definition, in a process that hosts it: messages can go past its queue. After the host's scope
- * they fail with `ServerStopped`.
+ * A client of a hosted server in a process that hosts its definition. It can also send out-of-band messages, which fail
+ * with `ServerStopped` once the host's scope has closed.
  *
  * @since 0.1.0
  * @category models
@@ -231,7 +239,7 @@ export interface HostedClient<M, State>
 {}
 
 /**
- * A cast's tag, its payload, and its key, if it has one.
+ * One cast for `castAll`: its tag, its payload and its options.
  *
  * @since 0.1.0
  * @category models
@@ -243,43 +251,52 @@ export type CastInput<M> = {
 }[ProtocolTypes.CastTag<M>]
 
 /**
- * A server that runs in this process.
+ * The handle of a server that runs in this process.
  *
  * @since 0.1.0
  * @category models
  */
 export interface Handle<M, State> extends Client<M, State> {
   readonly tuid: Tuple.Tuple
-  /** Like `call`, past the queue, and without a key. A crash of the handler is answered with `HandlerCrashed`. */
+  /**
+   * Like `call`, but bypasses the queue and takes no idempotency key. Fails with `HandlerCrashed` if the handler
+   * crashes.
+   */
   readonly priorityCall: <T extends ProtocolTypes.CallTag<M>>(
     tag: T,
     ...args: ProtocolTypes.CallArgs<ProtocolTypes.PayloadOf<M[T]>, ProtocolTypes.PriorityCallOptions>
   ) => Effect.Effect<ProtocolTypes.SuccessOf<M[T]>, ProtocolTypes.ErrorOf<M[T]> | CallError>
-  /** Handles a cast at once, past the queue; one that crashes fails with `HandlerCrashed` and is lost. */
+  /**
+   * Handles a cast immediately, bypassing the queue. If the handler crashes, fails with `HandlerCrashed` and does not
+   * retry.
+   */
   readonly priorityCast: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,
     ...args: ProtocolTypes.PayloadArgs<ProtocolTypes.PayloadOf<M[T]>>
   ) => Effect.Effect<void, PriorityError>
-  /** Handles an info message at once, past the queue; one that crashes fails with `HandlerCrashed` and is lost. */
+  /**
+   * Handles an info message immediately, bypassing the queue. If the handler crashes, fails with `HandlerCrashed` and
+   * does not retry.
+   */
   readonly info: <T extends ProtocolTypes.InfoTag<M>>(
     tag: T,
     ...args: ProtocolTypes.PayloadArgs<ProtocolTypes.PayloadOf<M[T]>>
   ) => Effect.Effect<void, PriorityError>
   /**
-   * Ends this process's handle after the transaction in flight and its actions. Calls of the handle that wait, and
-   * later ones, fail with `ServerStopped`. The durable server stays.
+   * Stops this handle after the current transaction and its actions have finished. Waiting and later calls on this
+   * handle fail with `ServerStopped`. The stored state and queue are not deleted.
    */
   readonly stop: (reason?: unknown) => Effect.Effect<void>
   /**
-   * Deletes the durable server: its state, queue, dead letters and lock. Calls that wait fail with `ServerKilled`, and so
-   * do later calls, priority and info messages of a handle, in any process. Only a new start makes the server again; a
-   * later `cast` is queued for that.
+   * Deletes the server's state, queue, dead letters and lock. Waiting calls fail with `ServerKilled`, as do later
+   * calls, priority messages and info messages on a handle in any process. Only starting the server creates it again; a
+   * later `cast` stays queued until then.
    */
   readonly kill: Effect.Effect<void, BackendError>
 }
 
 /**
- * The pure part of a server: how its state begins and what its messages do.
+ * The pure code of a server: `init` and the message handlers. `E` is the error type of `init`.
  *
  * @since 0.1.0
  * @category models
@@ -305,7 +322,8 @@ export interface LockInfo {
 }
 
 /**
- * A server's definition: a service, and what starts it.
+ * The class that `DgenServer.Service` returns. It is the service key of the server's handle, and has the static methods
+ * that implement, run and address servers of the definition.
  *
  * @since 0.1.0
  * @category models
@@ -313,42 +331,47 @@ export interface LockInfo {
 export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted extends boolean = false>
   extends Context.ServiceClass<Self, Name, Handle<M, State>>, ProtocolTypes.HasServerTypes<State, M, A>, ProtocolTypes.Protocol<Name, M>
 {
-  /** The pure part: `init`, which makes the first state, and a handler for each message. */
+  /**
+   * Creates a behaviour from `init`, which produces the initial state, and one handler per message. Throws a
+   * `TypeError` if `init` or a handler is missing.
+   */
   readonly behaviour: <E = never>(options: {
     readonly init: IsHosted extends true ? ProtocolTypes.HostedInit<State, E> : ProtocolTypes.Init<State, E>
     readonly handlers: ProtocolTypes.Handlers<M, State, Name>
   }) => Behaviour<Self, E>
-  /** An action for an outcome. */
+  /** Creates an action request to include in an outcome. */
   readonly action: <T extends keyof A & string>(
     tag: T,
     ...args: ProtocolTypes.PayloadArgs<ProtocolTypes.ActionPayload<A[T]>>
   ) => ActionRequest<Name>
   /**
-   * The action handlers, with whatever services they need. Those of durable actions get `(payload, { id, tuid, attempt })`, and
-   * may fail: that is a failed attempt.
+   * Provides the action handlers, which can require any services. A regular handler receives `(payload, state, { id,
+   * tuid })`. A durable action's handler receives `(payload, { id, tuid, attempt })` and may fail, which counts as a
+   * failed attempt.
    */
   readonly layerActions: <H extends ProtocolTypes.ActionHandlers<A, State, any>>(
     handlers: H & ProtocolTypes.ActionHandlers<A, State, any> & ProtocolTypes.NoExtraKeys<H, keyof A>
   ) => Layer.Layer<ActionsOf<Name>, never, ProtocolTypes.ServicesOf<H>>
   /**
-   * The locked handlers, with whatever services they need. They run outside of any
-   * transaction and may run twice.
+   * Provides the locked handlers, which can require any services. They run outside any transaction, and can run more
+   * than once for the same message.
    */
   readonly layerLocked: <H extends ProtocolTypes.LockedHandlers<M, State, Name, any>>(
     handlers: H & ProtocolTypes.LockedHandlers<M, State, Name, any> & ProtocolTypes.NoExtraKeys<H, ProtocolTypes.LockingTag<M>>
   ) => Layer.Layer<LockedOf<Name>, never, ProtocolTypes.ServicesOf<H>>
-  /** The handler of dead letters, with whatever services it needs. It is optional. */
+  /** Provides an optional handler that is called when a message is dead-lettered. It can require any services. */
   readonly layerDeadLetter: <R>(
     handler: (deadLetter: Model.DeadLetterMessage) => Effect.Effect<void, never, R>
   ) => Layer.Layer<DeadLettersOf<Name>, never, R>
-  /** The one server of this name, as a layer; its tuid is `[name]`. */
+  /** Starts the singleton server of this definition, whose tuid is `[name]`, and provides its handle. */
   readonly layer: <E>(
     behaviour: Behaviour<Self, E>,
     options?: Options
   ) => Layer.Layer<Self, E | StartError, Tenant | Requirements<M, A, Name>>
   /**
-   * Runs the durable actions of this definition's servers in this process until the layer's scope closes: for a process that
-   * runs none of the servers. Who starts or hosts some runs them as well. Fails with `InvalidOption`.
+   * Runs this definition's durable actions until the layer's scope closes. Use it in a process that runs no servers of
+   * the definition; `layer`, `start` and `layerHost` already run them. Fails with `InvalidOption` if an option is
+   * invalid.
    */
   readonly layerDurable: [DurableTag<A>] extends [never] ? `declare an action of ${Name} with DgenServer.durable` : (
     options?: DurableWorkerOptions
@@ -358,21 +381,26 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
     : DurableActions<
       { [T in DurableTag<A>]: DurableAction<T, ProtocolTypes.ActionPayload<A[T]>> }[DurableTag<A>]
     >
-  /** Starts one of many servers of this definition. */
+  /** Starts the server with the given `tuid` and returns its handle. The handle stops when the scope closes. */
   readonly start: <E>(
     behaviour: Behaviour<Self, E>,
     options: Options & { readonly tuid: Tuple.Tuple }
   ) => Effect.Effect<Handle<M, State>, E | StartError, Scope.Scope | Tenant | Requirements<M, A, Name>>
-  /** A client of a server that others run; the default tuid is `[name]`. */
+  /**
+   * Returns a client that sends messages without running the server. The tuid is required for a hosted definition, and
+   * otherwise defaults to `[name]`.
+   */
   readonly client: IsHosted extends true
     ? (address: HostedAddress) => Effect.Effect<KillableClient<M, State>, Errors.InvalidTuid, Tenant>
     : (address?: Address) => Effect.Effect<Client<M, State>, Errors.InvalidTuid, Tenant>
   /**
-   * Hosts the servers of this definition: whichever has something to do is run, in whatever process hosts it. Requires the
-   * definition's `hosted: true`, an `init` that cannot fail, and a finite `lockTimeout` where messages lock. Fails with
-   * `InvalidOption` where an option cannot be used, or where this tenant's layer has a host of the definition already.
+   * Runs a host for this definition. A server with pending work is run by one of the processes that host its
+   * definition.
    *
-   * **Example** (Sensors that nobody starts)
+   * Requires `hosted: true`, an `init` that cannot fail, and a finite `lockTimeout` if any message locks. Fails with
+   * `InvalidOption` if an option is invalid or the tenant layer already has a host for this definition.
+   *
+   * **Example** (Sensors that are created on demand)
    *
    * ```ts import.meta.vitest
    * import { Effect, Layer, Schema } from "effect"
@@ -396,7 +424,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    * }))
    *
    * const program = Effect.gen(function*() {
-   *   // any process can do this, with a tenant's layer and no host
+   *   // A client needs only a tenant layer, not a host.
    *   const cellar = yield* Sensor.client({ tuid: ["sensor", "cellar"] })
    *   const roof = yield* Sensor.client({ tuid: ["sensor", "roof"] })
    *   yield* cellar.cast("Measured", { value: 12 })
@@ -415,10 +443,10 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
     ) => Layer.Layer<Hosted<Name>, StartError, Tenant | Requirements<M, A, Name>>
     : `define ${Name} with hosted: true`
   /**
-   * A server in this process's host, for messages that go past its queue: a client with `info`, `priorityCall` and
-   * `priorityCast`. Fails with `InvalidTuid`.
+   * Returns a client that uses this process's host, and therefore also has `info`, `priorityCall` and `priorityCast`.
+   * Fails with `InvalidTuid` if the tuid is invalid.
    *
-   * **Example** (A look that does not wait in the queue)
+   * **Example** (Bypassing the queue of a hosted server)
    *
    * ```ts import.meta.vitest
    * import { Effect, Layer, Schema } from "effect"
@@ -428,23 +456,23 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    *   hosted: true,
    *   state: Schema.Array(Schema.String),
    *   messages: {
-   *     Enter: DgenServer.cast({ payload: { who: Schema.String } }),
-   *     Who: DgenServer.call({ success: Schema.Array(Schema.String) })
+   *     Enter: DgenServer.cast({ payload: { name: Schema.String } }),
+   *     Members: DgenServer.call({ success: Schema.Array(Schema.String) })
    *   }
    * }) {}
    *
    * const RoomHost = Room.layerHost(Room.behaviour({
    *   init: Effect.succeed([]),
    *   handlers: {
-   *     Enter: ({ who }, state) => DgenServer.noReply([...state, who]),
-   *     Who: (_, state) => DgenServer.reply(state, state)
+   *     Enter: ({ name }, state) => DgenServer.noReply([...state, name]),
+   *     Members: (_, state) => DgenServer.reply(state, state)
    *   }
    * }))
    *
    * const program = Effect.gen(function*() {
    *   const room = yield* Room.hosted({ tuid: ["room", 1] })
-   *   yield* room.priorityCast("Enter", { who: "ada" })
-   *   return yield* room.priorityCall("Who")
+   *   yield* room.priorityCast("Enter", { name: "ada" })
+   *   return yield* room.priorityCall("Members")
    * })
    *
    * const TestStore = Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))
@@ -456,10 +484,13 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
     ? (address: HostedAddress) => Effect.Effect<HostedClient<M, State>, Errors.InvalidTuid, Hosted<Name>>
     : `define ${Name} with hosted: true`
   /**
-   * The tuids of the servers of this definition that have a state, in their order: those that begin with `prefix` (itself
-   * included), after the one that `after` says; at most `limit` of them, 100 if it does not say, 1,000 at the most.
+   * Returns one page of the tuids of this definition's servers that have a state, in tuple order.
    *
-   * **Example** (All servers, page by page)
+   * - `prefix`: include only tuids that equal or start with this tuple.
+   * - `cursor`: the `cursor` of the previous page.
+   * - `limit`: the page size, from 1 to 1,000. Default: 100.
+   *
+   * **Example** (Listing servers page by page)
    *
    * ```ts import.meta.vitest
    * import { Effect, Layer, Schema } from "effect"
@@ -497,15 +528,15 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
       readonly limit?: number | undefined
     }
   ) => Effect.Effect<Page<Tuple.Tuple, Tuple.Tuple>, Errors.InvalidOption, Transaction>
-  /** Sets a timer as part of a transaction; the options say which server. */
+  /** Sets a timer in the current transaction and returns its id. The `tuid` option selects the server. */
   readonly castLaterTx: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,
     ...args: ProtocolTypes.TimerArgs<ProtocolTypes.PayloadOf<M[T]>, TimerOptions & (IsHosted extends true ? HostedAddress : Address)>
   ) => Effect.Effect<string, CastLaterError, Transaction>
   /**
-   * Sets a timer of the server whose handler runs: a defect elsewhere. Succeeds with its id.
+   * Sets a timer for the server whose handler is running, and returns its id. Calling it outside a handler is a defect.
    *
-   * **Example** (A session that ends when nothing came for a while)
+   * **Example** (A session that expires when idle)
    *
    * ```ts import.meta.vitest
    * import { Effect, Layer, Schema } from "effect"
@@ -521,7 +552,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    *   init: Effect.succeed({ seen: 0 }),
    *   handlers: {
    *     Seen: Effect.fnUntraced(function*(_, { seen }) {
-   *       // one id, one timer: each look puts the end off
+   *       // Reusing the id postpones the expiry on every call.
    *       yield* Effect.orDie(Session.castLaterSelfTx("End", { delay: "20 millis", id: "end" }))
    *       return DgenServer.reply(seen + 1, { seen: seen + 1 })
    *     }),
@@ -532,7 +563,7 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
    * const program = Effect.gen(function*() {
    *   const session = yield* Session.client({ tuid: ["session", "ada"] })
    *   const seen = yield* session.call("Seen")
-   *   // nobody comes any more
+   *   // No further calls arrive, so the timer terminates the session.
    *   return [seen, yield* Effect.repeat(session.state, { until: (state) => state === undefined })]
    * })
    *
@@ -545,38 +576,39 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
     tag: T,
     ...args: ProtocolTypes.TimerArgs<ProtocolTypes.PayloadOf<M[T]>, TimerOptions>
   ) => Effect.Effect<string, CastLaterError, Transaction>
-  /** Cancels a timer as part of a transaction. Succeeds with whether that prevented a message. */
+  /** Cancels a timer in the current transaction. Returns `true` if this prevented a message from being handled. */
   readonly cancelTimerTx: (
     id: string,
     ...address: AddressArgs<IsHosted>
   ) => Effect.Effect<boolean, Errors.InvalidOption | Errors.InvalidTuid, Transaction>
-  /** Cancels a timer of the server whose handler runs: a defect elsewhere. */
+  /** Cancels a timer of the server whose handler is running. Calling it outside a handler is a defect. */
   readonly cancelTimerSelfTx: (id: string) => Effect.Effect<boolean, Errors.InvalidOption, Transaction>
   /**
-   * A cast to the server whose handler runs, as part of its transaction: a defect elsewhere. A full queue does not refuse
-   * it.
+   * Sends a cast to the server whose handler is running, in the handler's transaction. It is exempt from
+   * `maxQueueLength`. Calling it outside a handler is a defect.
    */
   readonly castSelfTx: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,
     ...args: ProtocolTypes.PayloadArgs<ProtocolTypes.PayloadOf<M[T]>, [options?: ProtocolTypes.IdempotencyOptions]>
   ) => Effect.Effect<void, Exclude<CastTxError, Errors.QueueFull>, Transaction>
-  /** A cast as part of a transaction. */
+  /** Sends a cast in the current transaction. The message is enqueued only if the transaction commits. */
   readonly castTx: <T extends ProtocolTypes.CastTag<M>>(
     tag: T,
     ...args: IsHosted extends true ? ProtocolTypes.HostedArgs<ProtocolTypes.PayloadOf<M[T]>, HostedAddress & ProtocolTypes.IdempotencyOptions>
       : ProtocolTypes.PayloadArgs<ProtocolTypes.PayloadOf<M[T]>, [address?: Address & ProtocolTypes.IdempotencyOptions]>
   ) => Effect.Effect<void, CastTxError, Transaction>
-  /** Several casts as part of a transaction. */
+  /** Sends several casts in the current transaction, in order. */
   readonly castAllTx: (
     messages: ReadonlyArray<CastInput<M>>,
     ...address: AddressArgs<IsHosted>
   ) => Effect.Effect<void, CastTxError, Transaction>
   /**
-   * Answers a call whose handler returned `noReply`, as part of a transaction. A caller that does not wait any more is no
-   * failure; a caller of another server, or an answer of another type, is a defect.
+   * Sends a deferred reply, in the current transaction, to a call whose handler returned `noReply`. Succeeds even if
+   * the caller is no longer waiting. A `from` of another definition, or a reply that does not match the call's schemas,
+   * is a defect.
    */
   readonly replyTo: <C = any>(from: ProtocolTypes.From<C>, exit: ProtocolTypes.ReplyExitFor<M, C>) => Effect.Effect<void, never, Transaction>
-  /** The queue of a server, for `DgenQueue`. */
+  /** Returns a server's queue, for use with `DgenQueue`. */
   readonly queue: (...address: AddressArgs<IsHosted>) => DgenQueue
   /** The lock of a server, if it is held: for operators. */
   readonly lock: (

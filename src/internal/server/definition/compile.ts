@@ -1,6 +1,6 @@
 /**
- * From what a user wrote to what the runtime works on: messages and definitions, checked when they are made. What is none
- * is a mistake of the program, and a `TypeError` that names it.
+ * Validates user-written messages and definitions, and compiles them to the runtime model. An invalid definition is a
+ * programming error, so these functions throw a `TypeError`.
  */
 import * as Duration from "effect/Duration"
 import * as Predicate from "effect/Predicate"
@@ -24,7 +24,7 @@ import { isStateVersions, getVersionSchemas, type StateVersions } from "./versio
 
 const isSchema = (value: unknown): value is PureSchema => Schema.isSchema(value)
 
-/** The schema of a payload's definition; throws a `TypeError` for what is none. */
+/** Converts a `payload` option to a schema. Throws a `TypeError` if the option is invalid. */
 export const toPayloadSchema = (label: string, payload: PayloadInput): PureSchema | undefined => {
   if (payload === undefined || isSchema(payload)) return payload
   if (!Predicate.isObject(payload) || !Object.values(payload).every(isSchema)) {
@@ -33,13 +33,13 @@ export const toPayloadSchema = (label: string, payload: PayloadInput): PureSchem
   return Schema.Struct(payload) as unknown as PureSchema
 }
 
-/** A schema of a definition; throws a `TypeError` for what is none. */
+/** Returns `schema`, or throws a `TypeError` if it is not a schema. */
 const requireSchema = (label: string, schema: PureSchema): PureSchema => {
   if (isSchema(schema)) return schema
   throw new TypeError(`${label} must be a schema, not ${formatValue(schema)}`)
 }
 
-/** A message as the user's constructors make it. */
+/** Implements the `call`, `cast` and `info` constructors. */
 export const compileMessage = (kind: Model.MessageKind, options: {
   readonly payload?: PayloadInput
   readonly success?: PureSchema | undefined
@@ -59,32 +59,34 @@ export const compileMessage = (kind: Model.MessageKind, options: {
   } as any
 }
 
-/** The name of a definition is part of every key of its servers. */
+/** Maximum size of a definition's name, in bytes. The name is part of every key of its servers. */
 const MAX_NAME_BYTES = 256
 
-/** Why a value cannot be the name of a definition, if it cannot. */
+/** Returns the reason why `name` is not a valid definition name, or `undefined` if it is valid. */
 export const validateDefinitionName = (name: unknown): string | undefined => {
   if (typeof name !== "string" || name === "" || !name.isWellFormed()) {
-    return `must be a text, and not empty, not ${formatValue(name)}`
+    return `must be a non-empty string, not ${formatValue(name)}`
   }
-  // A key escapes NUL as two bytes.
+  // The tuple encoding escapes NUL as two bytes.
   const bytes = utf8Length(name.replaceAll("\0", "00"))
-  return bytes > MAX_NAME_BYTES ? `has ${bytes} bytes, and the limit is ${MAX_NAME_BYTES}: shorten it` : undefined
+  return bytes > MAX_NAME_BYTES ? `is ${bytes} bytes long; shorten it to at most ${MAX_NAME_BYTES} bytes` : undefined
 }
 
-/** The name of a durable action stands in the keys of jobs, beside its server's. */
+/** Maximum size of a durable action's tag, in bytes. Job keys contain both the tag and the definition's name. */
 const MAX_DURABLE_TAG_BYTES = 256
 
-/** Timers of one server: more are better many servers. */
+/** Default and maximum number of timers per server. Larger workloads should be spread over several servers. */
 const MAX_TIMERS = 100_000
 
-/** Keys of one server: more are better many servers, or a shorter retention. */
+/**
+ * Default and maximum number of idempotency keys per server. Larger workloads need more servers or a shorter retention.
+ */
 const MAX_IDEMPOTENCY_KEYS = 100_000
 
-/** Longer than anybody sends a message again for. */
+/** Default retention of idempotency records. It is longer than senders usually keep retrying. */
 const DEFAULT_IDEMPOTENCY_RETENTION = Duration.hours(24)
 
-/** What `Date` holds has room for it. */
+/** Maximum retention (100 years), which keeps expiry times within the range of `Date`. */
 const MAX_IDEMPOTENCY_RETENTION_MILLIS = 100 * 366 * 24 * 60 * 60_000
 
 const isPositiveInteger = (value: unknown, max: number): value is number =>
@@ -97,46 +99,44 @@ interface LimitOptions {
   readonly idempotencyRetention?: unknown
 }
 
-/** Throws a `TypeError` for a limit that is none. */
+/** Throws a `TypeError` if a limit is invalid. */
 const checkLimits = (
   name: string,
   { idempotencyRetention = DEFAULT_IDEMPOTENCY_RETENTION, maxIdempotencyKeys = MAX_IDEMPOTENCY_KEYS, maxQueueLength, maxTimers = MAX_TIMERS }: LimitOptions
 ): void => {
   if (!isPositiveInteger(maxIdempotencyKeys, MAX_IDEMPOTENCY_KEYS)) {
-    throw new TypeError(`${name}: maxIdempotencyKeys must be a whole number from 1 to ${MAX_IDEMPOTENCY_KEYS}, not ${formatValue(maxIdempotencyKeys)}`)
+    throw new TypeError(`${name}: maxIdempotencyKeys must be an integer from 1 to ${MAX_IDEMPOTENCY_KEYS}, not ${formatValue(maxIdempotencyKeys)}`)
   }
   const retentionMillis = millisOfDuration(idempotencyRetention)
   if (!(retentionMillis > 0 && retentionMillis <= MAX_IDEMPOTENCY_RETENTION_MILLIS)) {
     throw new TypeError(
-      `${name}: idempotencyRetention must be a duration above zero, at most 100 years, not ${formatValue(idempotencyRetention)}`
+      `${name}: idempotencyRetention must be a positive duration of at most 100 years, not ${formatValue(idempotencyRetention)}`
     )
   }
   if (!isPositiveInteger(maxTimers, MAX_TIMERS)) {
-    throw new TypeError(`${name}: maxTimers must be a whole number from 1 to ${MAX_TIMERS}, not ${formatValue(maxTimers)}`)
+    throw new TypeError(`${name}: maxTimers must be an integer from 1 to ${MAX_TIMERS}, not ${formatValue(maxTimers)}`)
   }
   if (maxQueueLength !== undefined && !isPositiveInteger(maxQueueLength, Number.MAX_SAFE_INTEGER)) {
-    throw new TypeError(`${name}: maxQueueLength must be a whole number, 1 or more, not ${formatValue(maxQueueLength)}`)
+    throw new TypeError(`${name}: maxQueueLength must be a positive integer, not ${formatValue(maxQueueLength)}`)
   }
 }
 
 const utf8Length = (text: string): number => new TextEncoder().encode(text).length
 
-/** Throws a `TypeError` where names of durable actions are no part of a job's type. */
+/** Throws a `TypeError` if the tag of a durable action cannot be used in a job type name. */
 const checkDurableTags = (name: string, actions: object): void => {
   const tags = Object.entries(actions).flatMap(([tag, action]) => getDurableOptions(action) === undefined ? [] : [tag])
   for (const tag of tags) {
     const bytes = utf8Length(tag)
     if (bytes === 0 || bytes > MAX_DURABLE_TAG_BYTES || !tag.isWellFormed()) {
       throw new TypeError(
-        `${name}: the name of a durable action must be a text of 1 to ${MAX_DURABLE_TAG_BYTES} bytes, not ${
-          formatValue(tag)
-        }`
+        `${name}: the tag of a durable action must be a string of 1 to ${MAX_DURABLE_TAG_BYTES} bytes, not ${formatValue(tag)}`
       )
     }
   }
 }
 
-/** Throws a `TypeError` for what no server can be named, and for what it cannot be told. */
+/** Throws a `TypeError` if the name or the messages are invalid. */
 const checkProtocol = (label: string, name: unknown, options: { readonly messages: unknown }): void => {
   const problem = validateDefinitionName(name)
   if (problem !== undefined) throw new TypeError(`${label}: the name ${problem}`)
@@ -145,12 +145,12 @@ const checkProtocol = (label: string, name: unknown, options: { readonly message
   if (!Predicate.isObject(messages)) throw new TypeError(`${name}: messages must be an object, not ${formatValue(messages)}`)
   for (const [tag, definition] of Object.entries(messages)) {
     if (!Predicate.hasProperty(definition, MessageTypeId)) {
-      throw new TypeError(`${name}: the message "${tag}" must be made with DgenServer.call, cast or info`)
+      throw new TypeError(`${name}: the message "${tag}" must be defined with DgenServer.call, cast or info`)
     }
   }
 }
 
-/** The protocol of a server; throws a `TypeError` for what is none. */
+/** Implements `Protocol.make`. Throws a `TypeError` if the name or the messages are invalid. */
 export const compileProtocol = (name: string, options: { readonly messages: Messages }): Protocol<string, Messages> => {
   checkProtocol("Protocol.make", name, options)
   return { [ProtocolTypeId]: { name, messages: options.messages } }
@@ -160,8 +160,8 @@ export const isProtocol = (value: unknown): value is Protocol<string, Messages> 
   Predicate.hasProperty(value, ProtocolTypeId)
 
 /**
- * The name and the options of a definition, wherever its messages stand: in the options, beside a name, or in a protocol.
- * Throws a `TypeError` where they stand in both.
+ * Normalizes both argument forms of `DgenServer.Service` to a name and options that include `messages`. Throws a
+ * `TypeError` if both a protocol and the options define messages.
  */
 export const resolveNameAndOptions = (
   nameOrProtocol: string | Protocol<string, Messages>,
@@ -170,11 +170,11 @@ export const resolveNameAndOptions = (
   if (!isProtocol(nameOrProtocol)) return [nameOrProtocol, options]
   const { messages, name } = nameOrProtocol[ProtocolTypeId]
   if (!Predicate.isObject(options)) return [name, options as never]
-  if ("messages" in options) throw new TypeError(`${name}: its protocol has the messages: leave them out here`)
+  if ("messages" in options) throw new TypeError(`${name}: the protocol already defines the messages; remove the messages option`)
   return [name, { ...options, messages } as never]
 }
 
-/** Throws a `TypeError` for what no server can be. */
+/** Throws a `TypeError` if the definition is invalid. */
 const checkDefinition = (
   name: string,
   options: { readonly messages: unknown; readonly actions?: unknown; readonly hosted?: unknown } & LimitOptions
@@ -189,7 +189,7 @@ const checkDefinition = (
   checkDurableTags(name, actions)
 }
 
-/** The runtime's model of a definition; throws a `TypeError` for what is none. */
+/** Returns the runtime model of a definition. Throws a `TypeError` if the definition is invalid. */
 export const compileDefinition = (name: string, options: {
   readonly state: PureSchema | StateVersions<any>
   readonly messages: Messages
@@ -204,7 +204,7 @@ export const compileDefinition = (name: string, options: {
   return buildDefinition(name, options)
 }
 
-/** The schemas of a state, from the newest one back. */
+/** Returns the latest state schema and the previous versions, oldest first. */
 const compileStateSchemas = (name: string, state: PureSchema | StateVersions<any>) =>
   isStateVersions(state)
     ? {

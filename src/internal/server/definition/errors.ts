@@ -1,14 +1,14 @@
 /**
- * What can go wrong with a server: typed errors that name the server, its tuid as text, the message (`tag`) and the
- * field, and say what to do.
+ * The typed errors of servers. Where they apply, `server` is the definition's name, `tuid` is the formatted tuid, and
+ * `tag` is the message's tag.
  */
 import * as Schema from "effect/Schema"
 
 export { InvalidOption } from "../../diagnostics/invalidOption.ts"
 
 /**
- * A call had no answer within its time limit. What became of its message is not known: it may have been handled, or be
- * under way. One that waits in the queue stays there until a process runs the server.
+ * A call received no reply within its `timeout`. The outcome is unknown: the message may have been handled, may be in
+ * progress, or may stay queued until a process runs the server. Retrying is safe only with an idempotency key.
  *
  * @since 0.1.0
  * @category errors
@@ -20,14 +20,14 @@ export class CallTimeout extends Schema.TaggedError<CallTimeout>("effect-dgen/Dg
   timeoutMillis: Schema.Number
 }) {
   override get message(): string {
-    return `${this.server} ${this.tuid}: no answer to "${this.tag}" within ${this.timeoutMillis} ms. If it waits in the ` +
-      "queue, it stays there until a process runs the server. Look whether it was handled before you send it again"
+    return `${this.server} ${this.tuid}: call "${this.tag}" timed out after ${this.timeoutMillis} ms. It may still be processed: a queued message waits until a ` +
+      "process runs the server. Retry with the same idempotencyKey, or first check whether it was handled"
   }
 }
 
 /**
- * The handler of a priority call died, or a locked handler where no `deadLetterThreshold` is set, or the answer of a call
- * does not fit its schema or a transaction.
+ * A handler crashed and the message will not be retried. This applies to out-of-band messages, to locked handlers when
+ * no `deadLetterThreshold` is set, and to replies that do not match their schema or are too large for a transaction.
  *
  * @since 0.1.0
  * @category errors
@@ -46,8 +46,8 @@ export class HandlerCrashed
 }
 
 /**
- * The message was taken off the queue, because handling it failed as often as the server's `deadLetterThreshold` says.
- * It lies with the dead letters: requeue it when the cause is fixed.
+ * The message failed `deadLetterThreshold` delivery attempts and was moved from the queue to the dead letters. Requeue
+ * it after fixing the cause.
  *
  * @since 0.1.0
  * @category errors
@@ -62,13 +62,13 @@ export class DeadLettered
   })
 {
   override get message(): string {
-    return `${this.server} ${this.tuid}: handling "${this.tag}" failed ${this.attempts} times, it is now a dead letter: ${this.cause}`
+    return `${this.server} ${this.tuid}: message "${this.tag}" was dead-lettered after ${this.attempts} failed attempts: ${this.cause}`
   }
 }
 
 /**
- * The lock of the message was broken while its locked handler ran: what the handler came to was not written, but what it
- * did to the world has happened. With `requeued` the message will be handled again.
+ * The lock was broken while the message's locked handler was running. The handler's outcome was discarded, but its side
+ * effects have happened. If `requeued` is `true`, the message will be handled again.
  *
  * @since 0.1.0
  * @category errors
@@ -80,13 +80,13 @@ export class LockFenced extends Schema.TaggedError<LockFenced>("effect-dgen/Dgen
   requeued: Schema.Boolean
 }) {
   override get message(): string {
-    return `${this.server} ${this.tuid}: the lock of "${this.tag}" was broken before its handler ended: its outcome was not written` +
-      (this.requeued ? ", and the message is handled again" : ". Send it again if it must be handled")
+    return `${this.server} ${this.tuid}: the lock for "${this.tag}" was broken before its handler finished, so the outcome was discarded` +
+      (this.requeued ? ". The message was requeued" : ". Send it again if it must be handled")
   }
 }
 
 /**
- * A message that came past the queue asked for the lock while it is held. Nothing was written.
+ * An out-of-band message requested the lock while the server was already locked. Nothing was written.
  *
  * @since 0.1.0
  * @category errors
@@ -97,12 +97,13 @@ export class Locked extends Schema.TaggedError<Locked>("effect-dgen/DgenServer/L
   tag: Schema.String
 }) {
   override get message(): string {
-    return `${this.server} ${this.tuid}: "${this.tag}" asks for the lock, and it is held: call it through the queue, or try again`
+    return `${this.server} ${this.tuid}: "${this.tag}" requested the lock, but the server is already locked. Send it through the queue, or retry later`
   }
 }
 
 /**
- * This process's handle of the server has stopped. The durable server stays: start it again.
+ * The server's handle in this process has stopped. The stored state and queue are intact, so the server can be started
+ * again.
  *
  * @since 0.1.0
  * @category errors
@@ -115,12 +116,13 @@ export class ServerStopped
   })
 {
   override get message(): string {
-    return `${this.server} ${this.tuid}: stopped in this process: ${this.reason}. Its state and queue stay: start it again`
+    return `${this.server} ${this.tuid}: stopped in this process: ${this.reason}. The state and queue are still stored; start the server again`
   }
 }
 
 /**
- * The server has no state in the store any more. Only a new start brings it back.
+ * The server's state was deleted, by `kill` or `terminate`. A started server must be started again; a hosted server is
+ * created again by its next message.
  *
  * @since 0.1.0
  * @category errors
@@ -132,12 +134,12 @@ export class ServerKilled
   })
 {
   override get message(): string {
-    return `${this.server} ${this.tuid}: has no state in the store any more. Start it to initialise it again`
+    return `${this.server} ${this.tuid}: the server's state was deleted. Start the server to initialise it again`
   }
 }
 
 /**
- * A message is larger than fits a transaction. Nothing was written.
+ * A message is too large for one transaction. Nothing was written.
  *
  * @since 0.1.0
  * @category errors
@@ -152,12 +154,13 @@ export class PayloadTooLarge
   })
 {
   override get message(): string {
-    return `${this.server} ${this.tuid}: "${this.tag}" has ${this.bytes} bytes, and at most ${this.limitBytes} fit: send a reference to the data instead`
+    return `${this.server} ${this.tuid}: message "${this.tag}" is ${this.bytes} bytes, which exceeds the limit of ${this.limitBytes} bytes. Send a reference to the data instead`
   }
 }
 
 /**
- * A payload does not fit its message's schema. Nothing was written.
+ * A payload does not match its message's schema. `field` is the path of the invalid value, and is empty for the payload
+ * itself. Nothing was written.
  *
  * @since 0.1.0
  * @category errors
@@ -172,14 +175,12 @@ export class InvalidPayload
   })
 {
   override get message(): string {
-    return `${this.server} ${this.tuid}: the payload of "${this.tag}"${
-      this.field === "" ? "" : ` at "${this.field}"`
-    } does not fit its schema: ${this.problem}`
+    return `${this.server} ${this.tuid}: the payload of "${this.tag}"${this.field === "" ? "" : ` at "${this.field}"`} does not match its schema: ${this.problem}`
   }
 }
 
 /**
- * A message that the server's protocol does not have, or not of this kind. Nothing was written.
+ * The server's protocol has no message with this tag, or the message is of another kind. Nothing was written.
  *
  * @since 0.1.0
  * @category errors
@@ -198,7 +199,7 @@ export class UnknownMessage
 }
 
 /**
- * A tuid cannot be a key. Nothing was written.
+ * The value is not a valid tuid. Nothing was written.
  *
  * @since 0.1.0
  * @category errors
@@ -208,13 +209,13 @@ export class InvalidTuid extends Schema.TaggedError<InvalidTuid>("effect-dgen/Dg
   problem: Schema.String
 }) {
   override get message(): string {
-    return `${this.server}: the tuid cannot be used: ${this.problem}`
+    return `${this.server}: invalid tuid: ${this.problem}`
   }
 }
 
 /**
- * A call of a server to itself that would wait for its own end: it has to go through the queue, and the queue waits for the
- * action, the locked handler or the dead-letter handler that calls. Nothing was written. Send a cast, or use `priorityCall`.
+ * An action, locked handler or dead-letter handler made a queued call to its own server. The queue is paused until that
+ * handler finishes, so the call could never complete. Nothing was written. Use `cast` or `priorityCall` instead.
  *
  * @since 0.1.0
  * @category errors
@@ -227,13 +228,14 @@ export class WouldDeadlock
   })
 {
   override get message(): string {
-    return `${this.server} ${this.tuid}: an action or a locked handler of this very server calls "${this.tag}" through the queue, which ` +
-      "waits for it to end: it would wait for itself. Send a cast, or use priorityCall"
+    return `${this.server} ${this.tuid}: the queued call "${this.tag}" would deadlock, because it comes from the server's own action or locked handler ` +
+      "and the queue is paused until that finishes. Use cast or priorityCall instead"
   }
 }
 
 /**
- * The defect of an action, or of a dead-letter handler, that took longer than the server's `actionTimeout`.
+ * The defect raised when an action or a dead-letter handler exceeds the server's `actionTimeout`. `description` names
+ * the action or handler.
  *
  * @since 0.1.0
  * @category errors
@@ -247,13 +249,13 @@ export class ActionTimeout
   })
 {
   override get message(): string {
-    return `${this.server} ${this.tuid}: ${this.description} took longer than the actionTimeout of ${this.timeoutMillis} ms and was ended. What ` +
-      "takes long belongs into a background job"
+    return `${this.server} ${this.tuid}: ${this.description} exceeded the actionTimeout of ${this.timeoutMillis} ms and was interrupted. ` +
+      "Move long-running work to a background job"
   }
 }
 
 /**
- * The defect of a callback that ran on, in steps, for longer than a transaction may take (5 seconds).
+ * The defect raised when a handler is still computing at the end of its transaction's time limit (5 seconds).
  *
  * @since 0.1.0
  * @category errors
@@ -269,14 +271,14 @@ export class HandlerTimeout extends Schema.TaggedError<HandlerTimeout>("effect-d
   }
 ) {
   override get message(): string {
-    return `${this.server} ${this.tuid}: the handler of "${this.tag}" has computed for ${this.elapsedMillis} ms when its transaction came to ` +
-      `its limit of ${this.limitMillis} ms, and was ended. Do less in one message, or compute in an action or under a lock`
+    return `${this.server} ${this.tuid}: the handler of "${this.tag}" had run for ${this.elapsedMillis} ms when its transaction reached ` +
+      `the limit of ${this.limitMillis} ms, and was interrupted. Do less work per message, or move it to an action or a locked handler`
   }
 }
 
 /**
- * The defect of a callback that waited for something other than its transaction, or used an `operation` that would take
- * effect outside of it.
+ * The defect raised when a handler waits for something other than its transaction, or uses an `operation` that would
+ * take effect outside the transaction.
  *
  * @since 0.1.0
  * @category errors
@@ -293,14 +295,14 @@ export class ImpureHandler extends Schema.TaggedError<ImpureHandler>("effect-dge
   override get message(): string {
     const handler = `${this.server} ${this.tuid}: the handler of "${this.tag}"`
     return this.operation === undefined
-      ? `${handler} waits for something outside its transaction. Handlers can run many times: do it in an action`
-      : `${handler} uses ${this.operation}, which is not part of its transaction and would happen with each of its runs: ` +
-        "send with castTx, read and write with Transaction, or do it in an action"
+      ? `${handler} waited for something outside its transaction. Handlers can run more than once; move this work to an action`
+      : `${handler} used ${this.operation}, which is not transactional and would be repeated on every retry. ` +
+        "Send with castTx, read and write with Transaction, or move this work to an action"
   }
 }
 
 /**
- * A server has as many timers as its definition's `maxTimers` allows. Nothing was set.
+ * The server already has `maxTimers` timers. The timer was not set.
  *
  * @since 0.1.0
  * @category errors
@@ -313,13 +315,13 @@ export class TooManyTimers
   })
 {
   override get message(): string {
-    return `${this.server} ${this.tuid}: it has ${this.limit} timers already, as many as it may: cancel some, or raise maxTimers`
+    return `${this.server} ${this.tuid}: the limit of ${this.limit} timers is reached. Cancel some timers, or raise maxTimers`
   }
 }
 
 /**
- * As many messages wait for a server as its definition's `maxQueueLength` allows, or fewer, and these do not fit beside
- * them. Nothing was written: send again later. A handler that does not catch it runs again after a pause.
+ * The new messages would make the server's queue longer than `maxQueueLength`. Nothing was written, so it is safe to
+ * retry later. A handler that does not catch this error is retried after a delay.
  *
  * @since 0.1.0
  * @category errors
@@ -331,14 +333,13 @@ export class QueueFull extends Schema.TaggedError<QueueFull>("effect-dgen/DgenSe
   limit: Schema.Number
 }) {
   override get message(): string {
-    return `${this.server} ${this.tuid}: ${this.length} messages wait, and at most ${this.limit} may: send again later, or raise ` +
+    return `${this.server} ${this.tuid}: the queue is full (${this.length} messages, limit ${this.limit}). Retry later, or raise ` +
       "maxQueueLength"
   }
 }
 
 /**
- * The key has been used on this server with another message, or another payload. Nothing was handled: this message must
- * have a key of its own.
+ * The idempotency key was already used on this server for a different message or payload. This message was not handled.
  *
  * @since 0.1.0
  * @category errors
@@ -350,15 +351,14 @@ export class IdempotencyKeyReused extends Schema.TaggedError<IdempotencyKeyReuse
   idempotencyKey: Schema.String
 }) {
   override get message(): string {
-    return `${this.server} ${this.tuid}: the key of "${this.tag}", ${
-      JSON.stringify(this.idempotencyKey)
-    }, belongs to another message or ` +
-      "payload: what is sent again must be the same, and what is not needs a key of its own"
+    return `${this.server} ${this.tuid}: message "${this.tag}" reuses the idempotency key ${JSON.stringify(this.idempotencyKey)} of a different message or ` +
+      "payload. A retry must be identical to the original; a new message needs a new key"
   }
 }
 
 /**
- * A server has as many keys as its definition's `maxIdempotencyKeys` allows, and the message has a new one. It was not handled.
+ * The message has a new idempotency key, and the server already retains `maxIdempotencyKeys` keys. The message was not
+ * handled.
  *
  * @since 0.1.0
  * @category errors
@@ -370,7 +370,7 @@ export class TooManyIdempotencyKeys extends Schema.TaggedError<TooManyIdempotenc
   limit: Schema.Number
 }) {
   override get message(): string {
-    return `${this.server} ${this.tuid}: "${this.tag}" has a new key, and there are ${this.limit} already, as many as there may ` +
-      "be: send it again later, or shorten idempotencyRetention"
+    return `${this.server} ${this.tuid}: message "${this.tag}" was rejected because the limit of ${this.limit} idempotency keys is reached. ` +
+      "Retry later, or shorten idempotencyRetention"
   }
 }

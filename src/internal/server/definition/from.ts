@@ -1,4 +1,4 @@
-/** Who waits for an answer, as a value that a state can keep. */
+/** The schema of `From`, which lets a state store a caller for a deferred reply. */
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import * as SchemaGetter from "effect/SchemaGetter"
@@ -21,7 +21,7 @@ const Tuid = Schema.Uint8Array.pipe(
   })
 )
 
-/** The schema of a caller: kept whole, wherever in a state it is. */
+/** The schema of a caller. It is always stored as one value, wherever it appears in a state. */
 export const From: Schema.Codec<Model.From, unknown, never, never> = Schema.Struct({
   server: Schema.String,
   tag: Schema.String,

@@ -1,6 +1,6 @@
 /**
- * What the runtime of servers knows of a definition: names, kinds and codecs, with all types erased. `compile.ts`
- * makes these values from what a user wrote; everything above works on them alone.
+ * The runtime model of a server definition: names, kinds and codecs, with the user's types erased. `compile.ts` builds
+ * it from the user's definition, and the rest of the runtime uses only this model.
  */
 import type * as DateTime from "effect/DateTime"
 import type * as Effect from "effect/Effect"
@@ -11,17 +11,16 @@ import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import type { DurableContext, DurableOptions } from "./durable.ts"
 
-/** A codec that needs no service. */
+/** A codec that requires no services. */
 export type AnyCodec = Schema.Codec<any, any, never, never>
 
-/** The kinds of messages. */
 export type MessageKind = "call" | "cast" | "info"
 
-/** One message of a protocol. */
+/** A message of a definition. */
 export interface Message {
   readonly tag: string
   readonly kind: MessageKind
-  /** Whether its handler may ask for the lock. */
+  /** Whether the handler may return `lock`. */
   readonly locks: boolean
   /** `undefined` when the message has no payload. */
   readonly payload: AnyCodec | undefined
@@ -29,47 +28,46 @@ export interface Message {
   readonly error: AnyCodec
 }
 
-/** One action of a protocol. */
+/** An action of a definition. */
 export interface Action {
   readonly tag: string
   readonly payload: AnyCodec | undefined
-  /** How it is run, if it is durable. */
+  /** The options of a durable action, or `undefined` for a regular action. */
   readonly durable: DurableOptions | undefined
 }
 
-/** A server's protocol and state. */
+/** A compiled server definition. */
 export interface Definition {
   readonly name: string
-  /** Whether any message wakes its servers, in whatever process hosts it; else each is started. */
+  /** Whether a host runs the servers on demand. Otherwise the application starts each server. */
   readonly hosted: boolean
-  /** How many timers one of its servers can have. */
+  /** Maximum number of timers per server. */
   readonly maxTimers: number
-  /** How many messages may wait before others are refused; `Infinity` where nobody looks. */
+  /** Maximum number of queued messages per server, or `Infinity` if there is no limit. */
   readonly maxQueueLength: number
-  /** How many keys one of its servers can have, and how long the answer to a message with a key is kept. */
+  /** Maximum number of idempotency records per server. */
   readonly maxIdempotencyKeys: number
   readonly idempotencyRetentionMillis: number
-  /** The newest schema of the state. */
+  /** The latest schema of the state. */
   readonly state: AnyCodec
-  /** Those before it, oldest first, and the steps from each to the next. */
+  /** The previous schemas, oldest first. Each `step` migrates a state to the next version. */
   readonly previousVersions: ReadonlyArray<{ readonly schema: AnyCodec; readonly step: (state: any) => unknown }>
   readonly messages: ReadonlyMap<string, Message>
   readonly actions: ReadonlyMap<string, Action>
-  /** Whether some of them are durable. */
   readonly hasDurableActions: boolean
 }
 
-/** An action that an outcome asks for. */
+/** An action requested by an outcome. */
 export interface ActionRequest {
   readonly server: string
   readonly tag: string
   readonly payload: unknown
 }
 
-/** What a handler returned. */
+/** The result of a message handler. */
 export type Outcome = FinalOutcome | { readonly _tag: "Lock"; readonly state: unknown }
 
-/** What ends the handling of a message. */
+/** An outcome that completes the handling of a message: any outcome except `Lock`. */
 export type FinalOutcome =
   | {
     readonly _tag: "Reply"
@@ -85,39 +83,39 @@ export type FinalOutcome =
     readonly actions: ReadonlyArray<ActionRequest>
   }
 
-/** What a locked handler returned: an outcome, or one that is made from the state as it is when the lock ends. */
+/** The result of a locked handler: an outcome, or a function that computes one from the latest state. */
 export type LockedOutcome =
   | FinalOutcome
   | { readonly _tag: "Update"; readonly apply: (state: unknown) => FinalOutcome | PureEffect<FinalOutcome> }
 
 type PureEffect<A> = Effect.Effect<A, unknown, Transaction>
 
-/** Who waits for an answer: kept in the envelope, and by users in their state. */
+/** Identifies the caller of a call. It is derived from the envelope, and users can store it in their state. */
 export interface From {
   readonly server: string
   readonly tag: string
   readonly tuid: Tuple.Tuple
-  /** The tenant layer that waits, the call's number there, and when the call was made. */
+  /** The id of the calling tenant layer. `id` below is the call's sequence number within that layer. */
   readonly process: Uint8Array
   readonly id: number
   readonly sentAtMillis: number
-  /** The key of the call and the id of its message, where it has a key. */
+  /** Present, together with `messageId`, only if the call has an idempotency key. */
   readonly idempotencyKey?: string
   readonly messageId?: string
 }
 
-/** What a handler gets besides payload and state. */
+/** The third argument of a message handler. */
 export interface HandlerContext {
   readonly from: From | undefined
   readonly attempt: number
-  /** Tells this message from every other one of its server; priority and info messages have one too. */
+  /** The message id, unique within the server. Priority and info messages also have one. */
   readonly id: string
   readonly tuid: Tuple.Tuple
-  /** The timer that sent the message, and the time that it was set for. */
+  /** The id and due time of the timer that sent the message, if any. */
   readonly timer: { readonly id: string; readonly due: DateTime.Utc } | undefined
 }
 
-/** What locked handlers get besides payload and state. */
+/** The third argument of a locked handler. */
 export interface LockedContext extends HandlerContext {
   readonly kind: MessageKind
 }
@@ -128,20 +126,20 @@ export type Handler = (
   context: HandlerContext
 ) => Outcome | Effect.Effect<Outcome, unknown, Transaction>
 
-/** What `init` returned: the state, and the tuid when it chose one with `DgenServer.at`. */
+/** The result of `init`. `tuid` is set only if `init` returned `DgenServer.at`. */
 export interface InitialState {
   readonly tuid: Tuple.Tuple | undefined
   readonly state: unknown
 }
 
-/** The pure part of a server. */
+/** The pure code of a server: `init` and the message handlers. */
 export interface Behaviour {
   readonly definition: Definition
   readonly init: (options: { readonly tuid: Tuple.Tuple }) => Effect.Effect<InitialState, unknown, Transaction>
   readonly handlers: ReadonlyMap<string, Handler>
 }
 
-/** What handlers of actions get besides payload and state: the server, and the id of the message that asked. */
+/** The third argument of an action handler. `id` is the id of the message that requested the action. */
 export interface ActionContext {
   readonly tuid: Tuple.Tuple
   readonly id: string
@@ -161,7 +159,7 @@ export type LockedHandler = (
   context: LockedContext
 ) => LockedOutcome | Effect.Effect<LockedOutcome, unknown, never>
 
-/** A message that was taken off the queue for good, as its handler sees it. */
+/** A dead-lettered message, as passed to the dead-letter handler. */
 export interface DeadLetterMessage extends LockedContext {
   readonly tag: string
   readonly payload: unknown
@@ -171,34 +169,34 @@ export interface DeadLetterMessage extends LockedContext {
 
 export type DeadLetterHandler = (deadLetter: DeadLetterMessage) => Effect.Effect<void, never, never>
 
-/** A server's handlers with side effects; their services are already provided. */
+/** The handlers of a server that may have side effects. Their services are already provided. */
 export interface SideEffectHandlers {
-  /** Those of durable actions are `DurableHandler`s. */
+  /** The entries for durable actions are actually `DurableHandler`s. */
   readonly actions: ReadonlyMap<string, ActionHandler>
   readonly locked: ReadonlyMap<string, LockedHandler>
   readonly deadLetter: DeadLetterHandler | undefined
 }
 
-/** Checked options of a running server, durations in milliseconds. */
+/** The validated options of a running server, with defaults applied. */
 export interface Options {
   readonly tuid: Tuple.Tuple
   readonly consume: boolean
   readonly reset: boolean
   readonly consumeK: number
   readonly cache: boolean
-  /** `Infinity` when messages are never taken off the queue for failing. */
+  /** `Infinity` if failing messages are never dead-lettered. */
   readonly deadLetterThreshold: number
-  /** How long a message that this version cannot read is left alone. */
+  /** How long an undecodable message is left in the queue for another version of the application. */
   readonly undecodableGraceMillis: number
-  /** `Infinity` when locks are never broken. */
+  /** `Infinity` if locks never expire. */
   readonly lockTimeoutMillis: number
   readonly restart: Schedule.Schedule<unknown, unknown> | undefined
   readonly shutdownGraceMillis: number
-  /** `Infinity` when actions may take as long as they like. */
+  /** `Infinity` if actions have no timeout. */
   readonly actionTimeoutMillis: number
 }
 
-/** Checked options of a host. */
+/** The validated options of a host, with defaults applied. */
 export interface HostOptions extends Omit<Options, "tuid"> {
   readonly concurrency: number
   readonly maxLocked: number
@@ -206,16 +204,17 @@ export interface HostOptions extends Omit<Options, "tuid"> {
   readonly idleTimeToLiveMillis: number
 }
 
-/** A cast's tag, its payload, and its options. */
 export type CastInput = readonly [tag: string, payload?: unknown, options?: unknown]
 
-/** What is known of a key. */
+/** The status of an idempotency key. */
 export type IdempotencyResult =
   | { readonly _tag: "Waiting" }
   | { readonly _tag: "Done"; readonly exit: ReplyExit }
   | { readonly _tag: "Unknown" }
 
-/** What the runtime gives back; `DgenServer` types it. Errors are `CallError`s, `BackendError`s and schema errors. */
+/**
+ * The untyped client, to which `DgenServer` adds types. It fails with `CallError`s, `BackendError`s and schema errors.
+ */
 export interface Client {
   readonly call: (
     tag: string,
@@ -231,7 +230,7 @@ export interface Client {
   readonly state: Effect.Effect<unknown, any>
 }
 
-/** A running server of this process. */
+/** The untyped handle of a server that runs in this process. */
 export interface Handle extends Client {
   readonly tuid: Tuple.Tuple
   readonly priorityCall: (tag: string, payload: unknown, timeoutMillis: number) => Effect.Effect<unknown, unknown>
@@ -241,5 +240,5 @@ export interface Handle extends Client {
   readonly kill: Effect.Effect<void, any>
 }
 
-/** An answer to a call. */
+/** The decoded reply to a call. */
 export type ReplyExit = Exit.Exit<unknown, unknown>

@@ -1,6 +1,5 @@
 /**
- * What programs say beside a definition: how a server runs in a process, how a process hosts servers, which server is
- * meant, and when a timer is due. `DgenServer` exports these types.
+ * The option types for starting servers, hosting them, addressing them and setting timers. `DgenServer` exports them.
  */
 import type * as Cron from "effect/Cron"
 import type * as DateTime from "effect/DateTime"
@@ -9,74 +8,78 @@ import type * as Schedule from "effect/Schedule"
 import type * as Tuple from "../../../Tuple.ts"
 
 /**
- * How a server runs in this process.
+ * Options for running a server in this process.
  *
  * @since 0.1.0
  * @category models
  */
 export interface Options {
-  /** Whether this process takes messages off the queue, or only sends. Default: `true`. */
+  /** Whether this process consumes the queue. If `false`, the handle only sends messages. Default: `true`. */
   readonly consume?: boolean | undefined
-  /** Whether to put the state of `init` over the one that exists. Default: `false`. */
+  /** Whether to replace an existing state with the result of `init`. Default: `false`. */
   readonly reset?: boolean | undefined
   /**
-   * How often handling a message may fail before it is taken off the queue, as a dead letter. Default: `Infinity`, it is
-   * tried for ever.
+   * Number of failed delivery attempts after which a message is dead-lettered. Default: `Infinity`, which retries
+   * forever.
    */
   readonly deadLetterThreshold?: number | undefined
-  /** The most messages that one transaction takes, 1 to 1,000; calls run inline only at 1. Default: 1. */
+  /** Maximum number of messages per transaction, from 1 to 1,000. Calls run inline only when it is 1. Default: 1. */
   readonly consumeK?: number | undefined
   /**
-   * How long a lock may be held before other consumers break it, and queue its message again. Default: `Infinity`, never: a holder that died with the
-   * lock then blocks the queue until an operator breaks it.
+   * How long a lock can be held before another consumer breaks it and requeues its message. Default: `Infinity`. With
+   * the default, a process that crashes while holding the lock blocks the queue until an operator unlocks the server.
    */
   readonly lockTimeout?: Duration.Input | undefined
   /**
-   * How long a message that this version of the program cannot read (an unknown tag, a payload of another schema) is left
-   * in its place for another version, from its first meeting on; only then does it fail like one whose handler crashes.
-   * The messages behind it wait. Default: 10 minutes.
+   * How long an undecodable message (an unknown tag, or a payload with a different schema) stays at the head of the
+   * queue, so that another version of the application can handle it. The period starts when the message is first seen,
+   * and later messages are blocked during it. Afterwards the message is treated as if its handler had crashed. Default:
+   * 10 minutes.
    */
   readonly undecodableGrace?: Duration.Input | undefined
-  /** Whether to keep the state in memory while no other process changes it. Default: `true`. */
+  /** Whether to cache the state in memory until another process changes it. Default: `true`. */
   readonly cache?: boolean | undefined
-  /** When the consumer comes back after a crash; it starts over after a commit. Default: exponential, 30 s at most. */
+  /**
+   * The backoff for restarting the consumer after a crash. A commit resets it. Default: exponential, from 50 ms up to
+   * 30 seconds.
+   */
   readonly restart?: Schedule.Schedule<unknown, unknown> | undefined
   /**
-   * How long actions and locked handlers that run may go on when the server's scope closes, or the handle is stopped, all
-   * together. Then they are interrupted, and messages under the lock are queued again. Default: 10 seconds.
+   * Total time that running actions and locked handlers have to finish when the scope closes or the handle stops. They
+   * are then interrupted, and a message that holds the lock is requeued. Default: 10 seconds.
    */
   readonly shutdownGrace?: Duration.Input | undefined
   /**
-   * How long one action, or the handler of one dead letter, may take; then it is interrupted, and counts as crashed.
-   * Default: `Infinity`; one that has run for 30 seconds is warned about.
+   * Timeout for one action or one run of the dead-letter handler. A handler that exceeds it is interrupted and counts
+   * as crashed. Default: `Infinity`. A warning is logged after 30 seconds.
    */
   readonly actionTimeout?: Duration.Input | undefined
 }
 
 /**
- * How a process hosts the servers of a definition.
+ * Options for hosting a definition's servers in this process.
  *
  * @since 0.1.0
  * @category models
  */
 export interface HostOptions extends Omit<Options, "consume" | "reset"> {
   /**
-   * When a server is taken up again after a crash; it starts over after a commit. A schedule that has ended begins anew
-   * after a minute. Default: exponential, 30 s at most.
+   * The backoff for running a server again after a crash. A commit resets it. If the schedule ends, it restarts after
+   * one minute. Default: exponential, from 50 ms up to 30 seconds.
    */
   readonly restart?: Schedule.Schedule<unknown, unknown> | undefined
-  /** How many servers work at a time in this process. Default: 64. */
+  /** Maximum number of servers that this host runs concurrently. Default: 64. */
   readonly concurrency?: number | undefined
-  /** How many locked handlers run at a time; beyond it, messages that may lock wait. Default: 1,000. */
+  /** Maximum number of concurrent locked handlers. At the limit, messages that can lock wait. Default: 1,000. */
   readonly maxLocked?: number | undefined
-  /** How long a server that has nothing to do keeps its state in memory. Default: 5 minutes. */
+  /** How long the state of an idle server stays cached in memory. Default: 5 minutes. */
   readonly idleTimeToLive?: Duration.Input | undefined
-  /** How many such servers may. Default: 10,000. */
+  /** Maximum number of idle servers whose state is cached in memory. Default: 10,000. */
   readonly maxResident?: number | undefined
 }
 
 /**
- * Which of many servers of one definition.
+ * Selects one server of a definition. `tuid` defaults to `[name]`.
  *
  * @since 0.1.0
  * @category models
@@ -86,7 +89,7 @@ export interface Address {
 }
 
 /**
- * Which of the servers of a hosted definition.
+ * Selects one server of a hosted definition. There is no default tuid.
  *
  * @since 0.1.0
  * @category models
@@ -95,14 +98,23 @@ export interface HostedAddress {
   readonly tuid: Tuple.Tuple
 }
 
-/** Which server: of a hosted definition it has to be said. */
+/** The trailing address argument, which is required for a hosted definition. */
 export type AddressArgs<IsHosted extends boolean> = IsHosted extends true ? [address: HostedAddress] : [address?: Address]
 
 /**
- * When a timer is due: after a time, at a time, again and again after a period (of a second or more, counted from
- * `first`, which is one period from now if it is absent), or when a cron expression says so (in UTC, if no zone is given).
- * Of ticks that passed while nobody ran the server the latest is made up for; with `missed: "skip"` none is that is more
- * than a minute late. An `id` has 1 to 256 bytes; without one, the timer gets one that no other has.
+ * Options of a timer. Specify exactly one of:
+ *
+ * - `delay`: fires once after this duration.
+ * - `at`: fires once at this time.
+ * - `every`: repeats with this period, which must be at least one second. It starts at `first`, which defaults to one
+ *   period from now.
+ * - `cron`: repeats according to a cron expression, evaluated in `timeZone` (default: UTC).
+ *
+ * `missed` controls the occurrences that passed while no process ran the server. `"latest"` (the default) fires the
+ * most recent one. `"skip"` drops every occurrence that is more than a minute late.
+ *
+ * `id` is a string of 1 to 256 bytes, and defaults to a unique id. Only a timer that fires once can have an
+ * `idempotencyKey`.
  *
  * @since 0.1.0
  * @category models

@@ -1,13 +1,13 @@
 /**
- * The outcomes of handlers and what actions answer, as values with the types that keep one server's outcomes out of
- * another's.
+ * The values that handlers and actions return. The `Server` type parameter prevents a handler from requesting another
+ * definition's actions.
  */
 import type * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 
 /**
- * An action that an outcome asks for, of the server with the name `Server`.
+ * A request to run an action of the definition named `Server`.
  *
  * @since 0.1.0
  * @category models
@@ -19,7 +19,7 @@ export interface ActionRequest<out Server extends string = string> {
 }
 
 /**
- * The outcome that answers a call.
+ * The outcome that replies to a call. Create it with `reply`.
  *
  * @since 0.1.0
  * @category models
@@ -32,7 +32,7 @@ export interface Reply<out Value, out State, out Server extends string = never> 
 }
 
 /**
- * The outcome that answers nothing.
+ * The outcome that sends no reply. Create it with `noReply`.
  *
  * @since 0.1.0
  * @category models
@@ -44,7 +44,7 @@ export interface NoReply<out State, out Server extends string = never> {
 }
 
 /**
- * The outcome that stops this process's handle after the commit.
+ * The outcome that stops this process's handle after the commit. Create it with `stop`.
  *
  * @since 0.1.0
  * @category models
@@ -57,8 +57,8 @@ export interface Stop<out State, out Server extends string = never> {
 }
 
 /**
- * The outcome that asks for the lock: the message's locked handler runs after the commit, outside of any transaction,
- * and no other queued message is handled until it ends.
+ * The outcome that acquires the lock. The message's locked handler runs after the commit, outside any transaction, and
+ * no other queued message is handled until it finishes. Create it with `lock`.
  *
  * @since 0.1.0
  * @category models
@@ -69,7 +69,8 @@ export interface Lock<out State> {
 }
 
 /**
- * What a locked handler returns to make its outcome from the state as it is when the lock ends.
+ * A locked handler's result that computes the outcome from the latest state when the lock is released. Create it with
+ * `update`.
  *
  * @since 0.1.0
  * @category models
@@ -80,7 +81,7 @@ export interface Update<in State, out Outcome, out E> {
 }
 
 /**
- * The first state of a server whose `init` chooses its tuid.
+ * An `init` result that sets both the initial state and the tuid. Create it with `at`.
  *
  * @since 0.1.0
  * @category models
@@ -92,12 +93,12 @@ export interface At<out State> {
 }
 
 /**
- * In place of what a handler may not return. The one property that such a value would need is what the compiler says of
- * it.
+ * The following types stand in for results that a handler must not return. Each has one impossible property, whose name
+ * appears in the compiler's error message and explains the mistake.
  */
 export interface ReplyNotAllowed {
   readonly _tag: "Reply"
-  readonly "only a call is answered: return noReply": never
+  readonly "only a call can reply: return noReply": never
 }
 export interface LockNotAllowed {
   readonly _tag: "Lock"
@@ -105,20 +106,20 @@ export interface LockNotAllowed {
 }
 export interface SecondLockNotAllowed {
   readonly _tag: "Lock"
-  readonly "a locked handler holds the lock already: return reply, noReply or stop": never
+  readonly "a locked handler already holds the lock: return reply, noReply or stop": never
 }
 export interface UpdateNotAllowed {
   readonly _tag: "Update"
   readonly "only a locked handler may return update": never
 }
 export type BareStateNotAllowed<State> = unknown extends State ? never : State & {
-  readonly "a handler returns an outcome, as DgenServer.noReply(state) makes one, and not the state": never
+  readonly "a handler must return an outcome such as DgenServer.noReply(state), not the state": never
 }
 
 const HaltTypeId = "~effect-dgen/DgenServer/Halt"
 
 /**
- * What an action answers to skip the other actions of its message.
+ * The type of `halt`.
  *
  * @since 0.1.0
  * @category models
@@ -128,9 +129,9 @@ export interface Halt {
 }
 
 /**
- * What an action answers to skip the other actions of its message.
+ * Return this value from an action handler to skip the remaining actions of the same message.
  *
- * **Example** (Nothing to deliver)
+ * **Example** (Skipping delivery to a blocked recipient)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer, Schema } from "effect"
@@ -152,7 +153,7 @@ export interface Halt {
  *
  * const delivered: Array<string> = []
  * const PostActions = Post.layerActions({
- *   Check: ({ to }) => Effect.succeed(to === "nobody" ? DgenServer.halt : undefined),
+ *   Check: ({ to }) => Effect.succeed(to === "blocked" ? DgenServer.halt : undefined),
  *   Deliver: ({ to }) => Effect.sync(() => void delivered.push(to))
  * })
  *
@@ -162,7 +163,7 @@ export interface Halt {
  *
  * const program = Effect.gen(function*() {
  *   const post = yield* Post
- *   yield* post.castAll([["Send", { to: "nobody" }], ["Send", { to: "ada" }]])
+ *   yield* post.castAll([["Send", { to: "blocked" }], ["Send", { to: "ada" }]])
  *   yield* Effect.repeat(post.queueLength, { until: (waiting) => waiting === 0 })
  * })
  *
@@ -176,13 +177,12 @@ export interface Halt {
  */
 export const halt: Halt = { [HaltTypeId]: HaltTypeId }
 
-/** Whether an action answered `halt`. */
 export const isHalt = (value: unknown): value is Halt => value === halt
 
 const TerminateTypeId = "~effect-dgen/DgenServer/Terminate"
 
 /**
- * What stands in place of the next state to end the server.
+ * The type of `terminate`.
  *
  * @since 0.1.0
  * @category models
@@ -192,11 +192,11 @@ export interface Terminate {
 }
 
 /**
- * What an outcome has in place of the next state to end the server: its state and its timers are deleted with this commit,
- * and its call is answered. What waits in its queue stays; the next message begins a new life with `init`, where the
- * server is hosted. The handle of a server that was started ends with `ServerKilled`.
+ * Pass this value as the state of an outcome to delete the server. The commit deletes the state and the timers, and
+ * still delivers the reply. Queued messages are retained. For a hosted server, the next message creates a new
+ * incarnation with `init`. The handle of a started server fails with `ServerKilled` from then on.
  *
- * **Example** (An order that is done)
+ * **Example** (Deleting a completed order)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer, Schema } from "effect"
@@ -235,5 +235,4 @@ export interface Terminate {
  */
 export const terminate: Terminate = { [TerminateTypeId]: TerminateTypeId }
 
-/** Whether a next state is none: the server ends. */
 export const isTerminate = (value: unknown): value is Terminate => value === terminate

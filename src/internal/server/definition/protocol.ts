@@ -1,6 +1,6 @@
 /**
- * What a user writes of a server, as types: its messages and actions, and the handlers, arguments and outcomes that follow
- * from them. `compile.ts` makes the runtime's model of it.
+ * The types of a user's definition: its messages and actions, and the handlers, arguments and outcomes derived from
+ * them. `compile.ts` converts a definition to the runtime model.
  */
 import type * as Duration from "effect/Duration"
 import type * as Effect from "effect/Effect"
@@ -28,32 +28,32 @@ import type {
 } from "./outcome.ts"
 import type { StateVersions } from "./versions.ts"
 
-/** A schema whose codec needs no service. */
+/** A schema that requires no services. */
 export type PureSchema = Schema.Codec<any, any, never, never>
 
-/** The fields of a struct, each a schema whose codec needs no service. */
+/** Struct fields whose schemas require no services. */
 export type PureFields = { readonly [field: string]: PureSchema }
 
-/** The state's type: that of its schema, or of its newest version. */
+/** The type of a state schema, or of its latest version. */
 export type StateType<S> = S extends StateVersions<infer Newest> ? Newest["Type"]
   : S extends PureSchema ? S["Type"]
   : never
 
-/** A payload: a schema, the fields of a struct, or none. */
+/** The `payload` option: a schema, struct fields, or `undefined` for no payload. */
 export type PayloadInput = PureSchema | PureFields | undefined
 
-/** The schema that a payload's definition stands for. */
+/** The schema for a `payload` option. */
 export type PayloadSchema<P> = P extends PureSchema ? P
   : P extends PureFields ? Schema.Struct<P>
   : undefined
 
-/** The value of a payload; `void` when there is none. */
+/** The type of a payload schema, or `void` if there is no payload. */
 export type PayloadType<P> = P extends Schema.Constraint ? P["Type"] : void
 
 export const MessageTypeId = "~effect-dgen/DgenServer/Message"
 
 /**
- * A call: it is answered.
+ * The definition of a call: a message whose caller waits for a reply.
  *
  * @since 0.1.0
  * @category models
@@ -67,7 +67,7 @@ export interface Call<Payload, Success, Error, Locks extends boolean = false> {
 }
 
 /**
- * A cast: it is handled some time after it was sent, and not answered.
+ * The definition of a cast: a queued message without a reply.
  *
  * @since 0.1.0
  * @category models
@@ -79,7 +79,7 @@ export interface Cast<Payload, Locks extends boolean = false> {
 }
 
 /**
- * An info message: it is handled at once, past the queue, and not answered.
+ * The definition of an info message, which bypasses the queue and has no reply.
  *
  * @since 0.1.0
  * @category models
@@ -91,8 +91,8 @@ export interface Info<Payload, Locks extends boolean = false> {
 }
 
 /**
- * Any message of a protocol. It says nothing of the types inside: as a bound with `any` in it, it would be what an
- * omitted `error` is inferred from, and that error would be `any` instead of `never`.
+ * Any message definition. It deliberately omits the schema types: if this constraint contained `any`, an omitted
+ * `error` would be inferred as `any` instead of `never`.
  */
 export interface AnyMessage {
   readonly [MessageTypeId]: "call" | "cast" | "info"
@@ -103,7 +103,7 @@ export type Messages = { readonly [tag: string]: AnyMessage }
 export const ProtocolTypeId = "~effect-dgen/Protocol"
 
 /**
- * What can be said to a server: its name and its messages.
+ * The public interface of a server: its name and its messages.
  *
  * @since 0.1.0
  * @category models
@@ -114,12 +114,12 @@ export interface Protocol<out Name extends string, out M> {
 
 export type Actions = { readonly [tag: string]: PureSchema | PureFields | AnyDurable }
 
-/** The value of an action's payload; `void` when there is none. */
+/** The payload type of an action, or `void` if there is no payload. */
 export type ActionPayload<Action> = PayloadType<Action extends Durable<infer P> ? P : PayloadSchema<Action>>
 
 /**
- * The tags of a protocol's calls, casts and infos, and of the messages whose handlers may ask for the lock. As a
- * property's type, they have no name that an error would show instead of the tags.
+ * The tags of a protocol's calls, casts, info messages and locking messages. The indirection through `["tags"]` makes
+ * compiler errors show the tags instead of the alias name.
  */
 export type CallTag<M> = {
   readonly tags: { [T in keyof M]: M[T] extends Call<any, any, any, any> ? T : never }[keyof M] & string
@@ -143,8 +143,8 @@ export type ErrorOf<Message> = Message extends Call<any, any, infer E, any> ?
   : never
 
 /**
- * Who waits for the answer of a call: a handler of a call gets it, and may keep it in the state, to answer later with
- * `replyTo`. `C` is the call, where the type says which; `any` is some call.
+ * Identifies the caller of a call. The handler can store it in the state to reply later with `replyTo`. `C` is the
+ * call's definition, or `any` for any call of the server.
  *
  * @since 0.1.0
  * @category models
@@ -153,11 +153,11 @@ export interface From<in out C = any> extends Model.From {
   readonly "~effect-dgen/DgenServer/From"?: (call: C) => C
 }
 
-/** What answers a caller: exactly what its call declares, or, of some call, what any of the server's calls does. */
+/** The reply that `replyTo` accepts: the types of the call `C`, or of all the server's calls if `C` is `any`. */
 export type ReplyExitFor<M, C> = 0 extends 1 & C ? Exit.Exit<SuccessOf<M[CallTag<M>]>, ErrorOf<M[CallTag<M>]>>
   : Exit.Exit<SuccessOf<C>, ErrorOf<C>>
 
-/** What tells the types of a definition from the class that it is. */
+/** The phantom property that carries a definition's types on its class. */
 export const ServerTypesId = "~effect-dgen/DgenServer/Types"
 export interface ServerTypes<State, M, A> {
   readonly state: State
@@ -169,51 +169,49 @@ export interface HasServerTypes<State = any, M = any, A = any> {
 }
 export type ServerTypesOf<C> = C extends { readonly [ServerTypesId]?: infer T } ? Extract<T, ServerTypes<any, any, any>> : never
 
-/** What tells a message from every other one of its server that means something else: a text of 1 to 256 bytes. */
+/** `idempotencyKey` is a string of 1 to 256 bytes. Messages to one server with the same key take effect once. */
 export interface IdempotencyOptions {
   readonly idempotencyKey?: string | undefined
 }
 
-/** What a call past the queue may be told beside its payload. */
 export interface PriorityCallOptions {
   readonly timeout?: Duration.Input | undefined
 }
 
-/** What a call may be told beside its payload. */
 export interface CallOptions extends IdempotencyOptions {
   readonly timeout?: Duration.Input | undefined
 }
 
-/** The arguments of a call behind its tag: where there is no payload, the options may come in its place. */
+/** The arguments of a call after its tag. If the call has no payload, the options can come first. */
 export type CallArgs<P, Options = CallOptions> = HasNoPayload<P> extends true ?
   [options?: Options | undefined, behind?: Options]
   : [payload: P, options?: Options]
 
-/** Whether a payload's type is that of no payload; `any` is a payload. */
+/** Whether `P` is the type of an absent payload. `any` counts as a payload. */
 export type HasNoPayload<P> = unknown extends P ? false : [P] extends [void] ? true : false
 
-/** The payload argument, left out where there is none. */
+/** The payload argument, which is optional if the message has no payload, followed by `Rest`. */
 export type PayloadArgs<P, Rest extends ReadonlyArray<unknown> = []> = HasNoPayload<P> extends true
   ? [payload?: undefined, ...rest: Rest]
   : [payload: P, ...rest: Rest]
 
-/** The payload, left out where there is none, and what follows it. */
+/** The payload and options of a timer. The payload can be omitted if the message has none. */
 export type TimerArgs<P, Timing> = HasNoPayload<P> extends true ? [when: Timing] | [payload: undefined, when: Timing]
   : [payload: P, when: Timing]
 
-/** What ends the handling of a message. */
+/** The outcomes that complete the handling of a message. */
 export type FinalOutcomeOf<Message, State, Name extends string> = Message extends Call<any, any, any, any>
   ? Reply<SuccessOf<Message>, State | Terminate, Name> | NoReply<State | Terminate, Name> | Stop<State, Name>
   : NoReply<State | Terminate, Name> | Stop<State, Name> | ReplyNotAllowed
 
-/** What a handler of a message may return. */
+/** The results that a message handler may return. */
 export type OutcomeOf<Message, State, Name extends string> =
   | FinalOutcomeOf<Message, State, Name>
   | (Message extends { readonly locks: true } ? Lock<State> : LockNotAllowed)
   | UpdateNotAllowed
   | BareStateNotAllowed<State>
 
-/** What a locked handler of a message may return. */
+/** The results that a locked handler may return. */
 export type LockedOutcomeOf<Message, State, Name extends string> =
   | FinalOutcomeOf<Message, State, Name>
   | Update<State, FinalOutcomeOf<Message, State, Name>, ErrorOf<Message>>
@@ -221,19 +219,24 @@ export type LockedOutcomeOf<Message, State, Name extends string> =
   | BareStateNotAllowed<State>
 
 /**
- * What a handler gets besides payload and state: who waits (`from`, in calls), which attempt this is, an `id` that tells
- * the message from every other one of its server, and the server's tuid.
+ * The third argument of a message handler:
+ *
+ * - `from`: the caller, if the message is a call.
+ * - `attempt`: the number of this delivery attempt.
+ * - `id`: the message id, unique within the server.
+ * - `tuid`: the server's tuid.
+ * - `timer`: the id and due time of the timer that sent the message, if any.
  *
  * @since 0.1.0
  * @category models
  */
 export interface HandlerContext<out Caller extends From | undefined = From | undefined> extends Model.HandlerContext {
-  /** Who waits: in the handler of a call always somebody, elsewhere nobody. */
+  /** The caller. It is always defined for a call, and `undefined` for other messages. */
   readonly from: Caller
 }
 
 /**
- * What a locked handler, and a dead-letter handler, get: the same, and the message's kind.
+ * The context of a locked handler or a dead-letter handler: a `HandlerContext` plus the message's `kind`.
  *
  * @since 0.1.0
  * @category models
@@ -242,20 +245,19 @@ export interface LockedContext<out Caller extends From | undefined = From | unde
   readonly kind: Model.MessageKind
 }
 
-/** Who waits in a handler of a message. */
+/** The type of `from` in the handler of `Message`. */
 export type CallerOf<Message> = Message extends Call<any, any, any, any> ? From<Message> : undefined
 
-/** A handler of a message. */
 export type Handler<Message, State, Name extends string> = (
   payload: PayloadOf<Message>,
   state: State,
   context: HandlerContext<CallerOf<Message>>
 ) => OutcomeOf<Message, State, Name> | Effect.Effect<OutcomeOf<Message, State, Name>, ErrorOf<Message>, Transaction>
 
-/** A handler for each message. */
+/** One handler per message. */
 export type Handlers<M, State, Name extends string> = { readonly [T in keyof M]: Handler<M[T], State, Name> }
 
-/** A locked handler for each message that locks. */
+/** One locked handler per message that is defined with `locks: true`. */
 export type LockedHandlers<M, State, Name extends string, R> = {
   readonly [T in LockingTag<M>]: (
     payload: PayloadOf<M[T]>,
@@ -264,31 +266,34 @@ export type LockedHandlers<M, State, Name extends string, R> = {
   ) => LockedOutcomeOf<M[T], State, Name> | Effect.Effect<LockedOutcomeOf<M[T], State, Name>, ErrorOf<M[T]>, R>
 }
 
-/** How a first state is made. */
+/** The result of `init`: the initial state, optionally with a tuid. */
 export type InitResult<State> = State | At<State>
 export type Init<State, E> =
   | Effect.Effect<InitResult<State>, E, Transaction>
   | ((options: { readonly tuid: Tuple.Tuple }) => Effect.Effect<InitResult<State>, E, Transaction>)
 
-/** How the first state of a hosted server is made: any message may make it, so it lies where that says. */
+/** The `init` of a hosted server. It cannot return `at`, because the first message already determines the tuid. */
 export type HostedInit<State, E> =
   | Effect.Effect<State, E, Transaction>
   | ((options: { readonly tuid: Tuple.Tuple }) => Effect.Effect<State, E, Transaction>)
 
-/** The payload argument, and which server after it. */
+/** The payload argument, followed by the required address. */
 export type HostedArgs<P, Address> = HasNoPayload<P> extends true ? [payload: undefined, address: Address]
   : [payload: P, address: Address]
 
 /**
- * What a handler of an action gets besides payload and state: the server's `tuid`, and the `id` of the message that asked
- * for it, which tells the message from every other one of its server.
+ * The third argument of an action handler: the server's `tuid`, and the `id` of the message that requested the action.
+ * The id is unique within the server.
  *
  * @since 0.1.0
  * @category models
  */
 export type ActionContext = Model.ActionContext
 
-/** A handler for each action: one of a durable action may fail, and gets no state, which is another one by then. */
+/**
+ * One handler per action. The handler of a durable action may fail. It receives no state, because the state may have
+ * changed by the time it runs.
+ */
 export type ActionHandlers<A, State, R> = {
   readonly [T in keyof A]: A[T] extends AnyDurable ? (
       payload: ActionPayload<A[T]>,
@@ -297,10 +302,10 @@ export type ActionHandlers<A, State, R> = {
     : (payload: ActionPayload<A[T]>, state: State, context: ActionContext) => Effect.Effect<void | Halt, never, R>
 }
 
-/** What keeps a record of handlers from having other keys, with the error that the user sees. */
+/** Rejects handlers for undeclared tags. The string literal appears in the compiler's error message. */
 export type NoExtraKeys<H, Keys> = { readonly [T in Exclude<keyof H, Keys>]: "the server declares no such handler" }
 
-/** The services that a record of action handlers needs, all together. */
+/** The union of the services that a record of handlers requires. */
 export type ServicesOf<H> = {
   [T in keyof H]: H[T] extends (...args: any) => infer Result
     ? Result extends Effect.Effect<any, any, infer R> ? R : never

@@ -1,11 +1,11 @@
 /**
- * What the parts of a program give each other for a server, as services by its name: the handlers that have services of
- * their own, and the host. `DgenServer` exports these types.
+ * The service identifiers of a definition's side-effect handlers and its host, parameterised by the definition's name.
+ * `DgenServer` exports them.
  */
 import type * as ProtocolTypes from "./protocol.ts"
 
 /**
- * The action handlers of a server, as a service. `Hint` is for the compiler's error where the layer is missing.
+ * The service that `layerActions` provides. `Hint` appears in the compiler's error message when the layer is missing.
  *
  * @since 0.1.0
  * @category models
@@ -19,7 +19,7 @@ export interface ActionsOf<
 }
 
 /**
- * The locked handlers of a server, as a service. `Hint` is for the compiler's error where the layer is missing.
+ * The service that `layerLocked` provides. `Hint` appears in the compiler's error message when the layer is missing.
  *
  * @since 0.1.0
  * @category models
@@ -30,7 +30,7 @@ export interface LockedOf<in out Name extends string, out Hint extends string = 
 }
 
 /**
- * The dead-letter handler of a server, as a service. No server requires it.
+ * The service that `layerDeadLetter` provides. It is always optional.
  *
  * @since 0.1.0
  * @category models
@@ -40,7 +40,8 @@ export interface DeadLettersOf<in out Name extends string> {
 }
 
 /**
- * What running a server needs besides its tenant: its action handlers, and its locked handlers, if it has any.
+ * The services that a server requires in addition to `Tenant`: its action handlers and its locked handlers, if the
+ * definition needs them.
  *
  * @since 0.1.0
  * @category models
@@ -51,7 +52,7 @@ export type Requirements<M, A, Name extends string> = [keyof A] extends [never]
   : ActionsOf<Name> | LockedOf<Name>
 
 /**
- * The host of a definition in this process, as a service.
+ * The service that `layerHost` provides: the definition's host in this process.
  *
  * @since 0.1.0
  * @category models

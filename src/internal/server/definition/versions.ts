@@ -1,30 +1,28 @@
-/**
- * States that change their shape: the schemas that a state has had, oldest first, and the pure steps from one to the next.
- */
+/** State schema versioning: the list of a state's schemas, oldest first, and the pure migrations between them. */
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 
-/** A schema whose codec needs no service. */
+/** A schema that requires no services. */
 type PureSchema = Schema.Codec<any, any, never, never>
 
 const TypeId = "~effect-dgen/DgenServer/StateVersions"
 
 /**
- * The versions of a state: what `DgenServer.versions` begins, and `to` adds to.
+ * The schema versions of a state. Create them with `DgenServer.versions` and add versions with `to`.
  *
  * @since 0.1.0
  * @category models
  */
 export interface StateVersions<out S extends PureSchema> {
   readonly [TypeId]: ReadonlyArray<PureSchema>
-  /** The newest one: the state's type is its type. */
+  /** The latest schema, which determines the type of the state. */
   readonly schema: S
-  /** What makes each version of the one before it. */
+  /** The functions that convert each version to the next, oldest first. */
   readonly migrations: ReadonlyArray<(state: any) => unknown>
   /**
-   * Adds a version: its schema, and a pure function that makes a state of it from one of the version before. Fields that
-   * the function leaves over from the older state are dropped.
+   * Adds a version. `migrate` is a pure function that converts a state of the previous version. Fields in its result
+   * that the new schema does not declare are dropped.
    */
   readonly to: <N extends PureSchema>(schema: N, migrate: (state: S["Type"]) => N["Type"]) => StateVersions<N>
 }
@@ -45,17 +43,17 @@ const make = <S extends PureSchema>(
     to: (next, migrate) => {
       if (!Predicate.isFunction(migrate)) {
         const range = `from ${allSchemas.length} to ${allSchemas.length + 1}`
-        throw new TypeError(`DgenServer.versions: the step ${range} must be a function, not ${formatValue(migrate)}`)
+        throw new TypeError(`DgenServer.versions: the migration ${range} must be a function, not ${formatValue(migrate)}`)
       }
       return make(allSchemas, next, [...migrations, migrate])
     }
   }
 }
 
-/** The first version of a state. */
+/** Declares version 1 of a state. */
 export const versions = <S extends PureSchema>(schema: S): StateVersions<S> => make([], schema, [])
 
 export const isStateVersions = (value: unknown): value is StateVersions<PureSchema> => Predicate.hasProperty(value, TypeId)
 
-/** The schemas, oldest first. */
+/** Returns the schemas of all versions, oldest first. */
 export const getVersionSchemas = (value: StateVersions<PureSchema>): ReadonlyArray<PureSchema> => value[TypeId]
