@@ -1,11 +1,11 @@
 /**
- * Tenants as directories of FoundationDB's directory layer, through the package's own implementation of it: the other
- * bindings see and open the same directories.
+ * Maps tenants to directories of FoundationDB's directory layer. It uses the npm package's implementation of that
+ * layer, so other bindings can open the same directories.
  *
- * 1. Opening twice is as good as once, so an unknown commit is run again. A removal that was applied without an answer
- *    finds nothing when it is run again: it was there if any run found it.
- * 2. Directories carry no layer of ours, and are opened whatever their layer is. A partition has no keys of its own and
- *    is refused.
+ * 1. Opening is idempotent, so a commit with an unknown result is retried. The retry of a removal that was already
+ *    applied finds nothing, so `remove` returns true if any attempt found the directory.
+ * 2. Directories are created without a layer name and are opened whatever their layer name is. A directory partition
+ *    cannot contain keys of its own and is rejected.
  */
 import * as Effect from "effect/Effect"
 import * as Schedule from "effect/Schedule"
@@ -17,14 +17,20 @@ import { checkOrWriteFormatMarker } from "./formatMarker.ts"
 import type { FoundationDbSession } from "./session.ts"
 import { begin } from "./transaction.ts"
 
-/** Directories are opened rarely: whoever meets more than this meets something else than conflicts. */
+/**
+ * Maximum number of retries. Directories are opened rarely, so more failures than this indicate a problem other than
+ * conflicts.
+ */
 const MAX_RETRIES = 100
 
 const BACKOFF = Schedule.min([Schedule.exponential("5 millis"), Schedule.spaced("500 millis")])
 
 const elapsedMillis = () => 0
 
-/** What the directory layer refuses has no code: a partition, a directory of a newer version of the layer. */
+/**
+ * Converts an error of the directory layer to `InvalidArgument`. Such errors have no code. Examples are a directory
+ * partition and a directory written by a newer version of the directory layer.
+ */
 const toDirectoryError = (path: ReadonlyArray<string>, cause: unknown): unknown =>
   cause instanceof Error && typeof (cause as { readonly code?: unknown }).code !== "number"
     ? new BackendError({
@@ -67,7 +73,7 @@ const runTransaction = <A>(
   })
 }
 
-/** The directories of a cluster. */
+/** Creates the `Directory` service for a cluster. */
 export const make = (session: FoundationDbSession): Directory => ({
   open: (path) =>
     Effect.flatMap(
@@ -81,7 +87,7 @@ export const make = (session: FoundationDbSession): Directory => ({
   exists: (path) => runTransaction(session, path, (transaction) => session.fdb.directory.exists(transaction, path)),
   list: (path) =>
     runTransaction(session, path, (transaction) =>
-      // what is not there has no names below it
+      // A path that does not exist has no children.
       (path.length === 0 ? Promise.resolve(true) : session.fdb.directory.exists(transaction, path)).then((exists) =>
         exists ? session.fdb.directory.listAll(transaction, path) : []
       ).then((names) => names.map((name) => Buffer.from(name).toString()))),

@@ -1,24 +1,25 @@
 /**
- * The npm package `foundationdb`: what this library uses of it, and how it is loaded. The package is optional, so
- * nothing here is imported from it, its types neither.
+ * Loads the npm package `foundationdb` and declares the parts of its API that this library uses. The package is
+ * optional, so nothing is imported from it statically, not even types.
  *
- * The package starts FoundationDB's network thread with the first connection and stops it when the process exits: a
- * network that was stopped cannot be started again, so no scope ends it. The thread does not keep a process alive;
- * what does is an operation or a watch that has not ended (see `session.ts`).
+ * The package starts FoundationDB's network thread on the first connection and stops it when the process exits. A
+ * stopped network cannot be restarted, so no scope stops it. The thread does not keep the process alive, but a pending
+ * operation or watch does (see `session.ts`).
  */
 import * as Effect from "effect/Effect"
 import { BackendError, ClientMissing } from "../../../BackendError.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 
-/** The API that is asked of the client library: that of FoundationDB 7.1, which later ones speak too. */
+/**
+ * The API version requested from the client library. It is the API of FoundationDB 7.1, which later clients also
+ * support.
+ */
 export const API_VERSION = 710
 
-/** An error of FoundationDB. */
 export interface FdbError extends Error {
   readonly code: number
 }
 
-/** An armed watch. */
 export interface FdbWatch {
   readonly promise: Promise<boolean>
   readonly cancel: () => void
@@ -31,13 +32,12 @@ interface FdbKeySelector {
   readonly _isKeySelector: true
 }
 
-/** Rows of a range, and whether there are more. */
+/** One batch of a range read. `more` is true if further rows remain. */
 export interface FdbRows {
   readonly results: ReadonlyArray<readonly [Uint8Array, Uint8Array]>
   readonly more: boolean
 }
 
-/** One transaction. */
 export interface FdbTransaction {
   readonly snapshot: () => FdbTransaction
   readonly get: (key: Uint8Array) => Promise<Uint8Array | undefined>
@@ -73,7 +73,6 @@ interface FdbDirectory {
   readonly getSubspace: () => { readonly prefix: Uint8Array }
 }
 
-/** The package. */
 export interface FdbModule {
   readonly setAPIVersion: (version: number, headerVersion: number) => void
   readonly open: (
@@ -99,21 +98,21 @@ export interface FdbModule {
   readonly StreamingMode: { readonly WantAll: number }
 }
 
-// no literal: whoever compiles this without the package must not need it
+// A variable instead of a literal specifier, so that this file compiles without the package.
 const PACKAGE: string = "foundationdb"
 
-/** Loads the package, which loads FoundationDB's client library. */
+/** Imports the package, which loads FoundationDB's native client library. */
 export const importFoundationDb = (): Promise<FdbModule> =>
   import(PACKAGE).then((module: { readonly default: FdbModule }) => module.default)
 
 const INSTALL_LIBRARY_HINT =
-  "Install FoundationDB's client library, 7.1 or newer (the package foundationdb-clients), or name the folder of " +
-  "libfdb_c in LD_LIBRARY_PATH before the process starts"
+  "Install FoundationDB's client library 7.1 or newer (package foundationdb-clients), or add the folder of " +
+  "libfdb_c to LD_LIBRARY_PATH before the process starts"
 
 const clientMissingError = (message: string, cause: unknown): BackendError =>
   new BackendError({ reason: new ClientMissing({ message: `FoundationDbBackend.layer: ${message}`, cause }) })
 
-/** Why the package could not be loaded, and what to do. */
+/** Converts an import failure to a `ClientMissing` error with installation advice. */
 const loadError = (cause: unknown): BackendError => {
   const { code } = Object(cause) as { readonly code?: unknown }
   const text = formatThrownMessage(cause)
@@ -122,29 +121,29 @@ const loadError = (cause: unknown): BackendError => {
   }
   if (text.includes("No native build")) {
     return clientMissingError(
-      `the package "foundationdb" has no binary for this machine (${text.split("\n")[0]}). Build it: npm rebuild ` +
-        "foundationdb, with FoundationDB's headers installed",
+      `the package "foundationdb" has no binary for this machine (${text.split("\n")[0]}). Run npm rebuild ` +
+        "foundationdb with FoundationDB's headers installed",
       cause
     )
   }
   return clientMissingError(`FoundationDB's client library cannot be loaded: ${text.split("\n")[0]}. ${INSTALL_LIBRARY_HINT}`, cause)
 }
 
-/** Asks for our API, unless the program has already asked for one itself: a process has one. */
+/** Selects the API version, unless the application has already selected one. A process can select only one version. */
 const selectApi = (fdb: FdbModule): void => {
   try {
     fdb.setAPIVersion(API_VERSION, API_VERSION)
   } catch (cause) {
     if (formatThrownMessage(cause).includes("already initialized")) return
     throw clientMissingError(
-      `FoundationDB's client library does not speak API version ${API_VERSION}: ${formatThrownMessage(cause)}. ` +
+      `FoundationDB's client library does not support API version ${API_VERSION}: ${formatThrownMessage(cause)}. ` +
         INSTALL_LIBRARY_HINT,
       cause
     )
   }
 }
 
-/** The package, ready to connect. Fails with `ClientMissing`. */
+/** Loads the package and selects the API version, or fails with `ClientMissing`. */
 export const load = (importModule: () => Promise<FdbModule>): Effect.Effect<FdbModule, BackendError> =>
   Effect.flatMap(
     Effect.tryPromise({ try: importModule, catch: loadError }),

@@ -1,7 +1,7 @@
 /**
- * The format version of a directory (`backend/shared/format.ts`). A cluster is shared with other applications and has no header of its
- * own, so each directory records the version under the key that equals its prefix. No tuple packs to that key, and it is removed
- * with the directory.
+ * Stores and checks the format version of a directory (`backend/shared/format.ts`). A cluster is shared with other
+ * applications and has no store-wide header, so each directory records the version under the key that equals its
+ * prefix. No tuple encodes to that key, and the key is removed with the directory.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -18,7 +18,10 @@ const decodeFormat = (first: KeyValue, prefix: Uint8Array): number | undefined =
   return typeof format === "number" ? format : undefined
 }
 
-/** Marks an empty directory with the library's format. Rejects one that has another marker, or keys and no marker. */
+/**
+ * Writes the format marker to an empty directory. Fails if the directory has a different format version, or has keys
+ * but no marker.
+ */
 export const checkOrWriteFormatMarker = (
   begin: Effect.Effect<DriverTransaction, BackendError>,
   path: ReadonlyArray<string>,

@@ -1,9 +1,9 @@
 /**
- * The backend of a cluster: what a layer holds, and what it shares with the others of this process.
+ * Builds the FoundationDB backend for one cluster.
  *
- * 1. A layer has a connection of its own, with its own settings, that is closed with its scope.
- * 2. Wake-ups are shared by all layers of a cluster, whichever file led to it: a commit through one wakes who waits in
- *    another.
+ * 1. Each layer has its own connection and settings. The connection closes with the layer's scope.
+ * 2. All layers of a process that use the same cluster share one local notifier, even if their cluster files differ. A
+ *    commit through one layer wakes the waiters of the others.
  */
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
@@ -15,7 +15,7 @@ import { type FdbModule, load } from "./fdbModule.ts"
 import { connect, type FoundationDbSettings } from "./session.ts"
 import { begin } from "./transaction.ts"
 
-/** The wake-ups of this process by the names of clusters (2). */
+/** The local notifiers of this process by cluster name, with their reference counts (invariant 2). */
 const localNotifiers = new Map<string, { readonly signals: LocalNotifier; layers: number }>()
 
 const acquireLocalNotifier = (cluster: string): Effect.Effect<LocalNotifier, never, Scope.Scope> =>
@@ -32,7 +32,7 @@ const acquireLocalNotifier = (cluster: string): Effect.Effect<LocalNotifier, nev
     (entry) => entry.signals
   )
 
-/** Loads the package, connects, and gives the backend until the scope ends. */
+/** Loads the package, connects, and returns a backend that is valid until the scope closes. */
 export const make = (
   settings: FoundationDbSettings,
   importModule: () => Promise<FdbModule>

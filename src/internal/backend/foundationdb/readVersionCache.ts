@@ -1,16 +1,19 @@
 /**
- * The version of a layer's newest commit. A transaction that writes, and has read nothing of the cluster, takes it for its snapshot,
- * and spares the way there and back for a new one: all that it relies on is held against the commits since.
+ * Caches the version of the layer's newest commit. A transaction that writes without having read from the cluster uses
+ * it as its read version, which saves a round trip. The cluster checks that transaction's read conflicts against all
+ * commits since the cached version.
  *
  * Owner: the layer's session.
  *
- * 1. The version is at least that of every commit that the layer has answered.
- * 2. It says nothing of what the cluster holds: others may have committed under the same version, after this layer.
- * 3. A cluster that is overloaded or locked says so by holding versions back. So one is lent only for `LENT_MILLIS` after the
- *    cluster gave one to a commit, and not after a commit that failed.
+ * 1. The cached version is at least the version of every commit that the layer has acknowledged.
+ * 2. The cached version implies nothing about the stored data. Other clients may have committed after this layer under
+ *    the same version.
+ * 3. An overloaded or locked cluster throttles clients by withholding read versions. The cache is therefore valid only
+ *    for `READ_VERSION_TTL_MILLIS` after a commit that got its read version from the cluster, and a failed commit
+ *    invalidates it.
  */
 
-/** As long as the client's own cache of versions would keep one (3). */
+/** Time to live in milliseconds (invariant 3). It matches the client library's own read version cache. */
 export const READ_VERSION_TTL_MILLIS = 100
 
 const VERSION_BYTES = 8
@@ -19,12 +22,12 @@ export class ReadVersionCache {
   #version: Uint8Array = Buffer.alloc(VERSION_BYTES)
   #refreshedAtMillis = -Infinity
 
-  /** The version, while it may be lent (3). */
+  /** The cached version, or `undefined` if it has expired (invariant 3). */
   get version(): Uint8Array | undefined {
     return performance.now() - this.#refreshedAtMillis <= READ_VERSION_TTL_MILLIS ? this.#version : undefined
   }
 
-  /** A commit has succeeded, with a snapshot that was lent to it or one of the cluster's. */
+  /** Records a successful commit. Only a commit that got its read version from the cluster renews the time to live. */
   recordCommit(versionstamp: Uint8Array, usedCachedVersion: boolean): void {
     const version = versionstamp.subarray(0, VERSION_BYTES)
     if (Buffer.compare(version, this.#version) > 0) this.#version = Buffer.from(version)

@@ -1,14 +1,14 @@
 /**
- * A layer's connection to a cluster: what of it is under way, and how it ends.
+ * A layer's connection to a cluster. The session tracks in-flight operations and implements shutdown.
  *
- * Owner: the layer. Its transactions, watches and directories belong to it, and end with it.
+ * Owner: the layer. The layer's transactions, watches and directory operations belong to the session and end with it.
  *
- * 1. Every operation of the client is counted until it settles: Node is kept alive by each of them, so a process can
- *    only end by itself when none is left. The client calls back from its own thread; a connection is closed when
- *    nothing calls back any more.
- * 2. After `close` no operation begins. Transactions that read are cancelled, armed watches fail as closed, and commits
- *    under way are waited for: each has a time limit of its own.
- * 3. Fibers are resumed with nothing left to do here, because they run at once.
+ * 1. Every client operation is counted until it settles. Each pending operation keeps Node.js alive, so the process can
+ *    exit only when none remains. The client invokes callbacks from its own thread, so the connection is closed only
+ *    when no callback is outstanding.
+ * 2. No operation starts after `close`. Transactions that are not yet committing are cancelled, and armed watches fail
+ *    with `Closed`. `close` waits for in-flight commits, each of which has its own timeout.
+ * 3. Resuming a fiber is the last step of every callback, because the fiber runs synchronously.
  */
 import * as Effect from "effect/Effect"
 import { BackendError, Closed } from "../../../BackendError.ts"
@@ -16,7 +16,6 @@ import { type FdbOperationKind, toBackendError, toConnectError } from "./errors.
 import type { FdbDatabase, FdbModule, FdbTransaction, FdbWatch } from "./fdbModule.ts"
 import { ReadVersionCache } from "./readVersionCache.ts"
 
-/** How a layer connects. */
 export interface FoundationDbSettings {
   readonly clusterFile: string | undefined
   readonly connectTimeoutMillis: number
@@ -24,22 +23,29 @@ export interface FoundationDbSettings {
   readonly maxWatches: number
 }
 
-/** The retry loop is ours: the client's own, which only directories could reach, is cut off. */
+/**
+ * Maximum number of retries in the client's own retry loop. This library retries transactions itself, so only the
+ * directory layer could use that loop.
+ */
 const CLIENT_RETRY_LIMIT = 10
 
-/** How much later than the client's own time limit a client that does not keep it is given up. */
+/** Additional time in milliseconds to wait for a client that does not enforce its own timeout. */
 const CLIENT_GRACE_MILLIS = 2_000
 
-/** A special key that the client answers itself: the coordinators, and before the `@` the cluster's name and id. */
+/**
+ * A special key that the client resolves locally. Its value is the cluster's name and id, then `@` and the
+ * coordinators.
+ */
 const CONNECTION_STRING = Buffer.from("\xff\xff/connection_string", "latin1")
 
 /**
- * So many operations can be under way while the client's network thread is stopped: the package has room for 16 calls
- * back, a commit has two, and some are left for one that has just failed; with no room left the thread would wait for ever.
+ * Maximum number of in-flight operations with which the client's network thread can be stopped safely. The package's
+ * callback queue holds 16 entries, a commit uses two, and the remainder is reserved for an operation that has just
+ * failed. If the queue were full, the thread would block forever.
  */
 const MAX_OPERATIONS_FOR_SAFE_STOP = 7
 
-/** The operations of the process that have not settled, armed watches and connects among them. */
+/** Number of unsettled operations in this process, including armed watches and connection attempts. */
 let processInFlight = 0
 
 export const closedError = (): BackendError =>
@@ -62,7 +68,7 @@ export class FoundationDbSession {
     this.#settings = settings
   }
 
-  /** A transaction that `end` has to be called for. */
+  /** Creates a transaction. The caller must pass it to `end`. */
   get begin(): Effect.Effect<FdbTransaction, BackendError> {
     return Effect.suspend(() => {
       if (this.#closed) return Effect.fail(closedError())
@@ -76,20 +82,20 @@ export class FoundationDbSession {
     })
   }
 
-  /** Ends a transaction: what it has not committed is cancelled, its watches too. */
+  /** Ends a transaction. If it has not committed, this cancels the transaction and its watches. */
   end(transaction: FdbTransaction, committed: boolean): void {
     if (this.#cancellable.delete(transaction) && !committed) transaction.rawCancel()
   }
 
-  /** From now on the transaction is not cancelled when the layer ends (2). */
+  /** Exempts a committing transaction from cancellation when the layer closes (invariant 2). */
   markCommitting(transaction: FdbTransaction): void {
     this.#cancellable.delete(transaction)
   }
 
-  /** Awaits an operation of the client (1). */
+  /** Runs a client operation and counts it until it settles (invariant 1). */
   run<A>(operation: () => Promise<A>, kind: FdbOperationKind, elapsedMillis: () => number): Effect.Effect<A, BackendError> {
     return Effect.callback((resume) => {
-      // the wait for a cluster that does not answer is not the age of the transaction
+      // Measure the age now, so that it excludes the time spent waiting for an unresponsive cluster.
       const ageMillis = elapsedMillis()
       const failed = (cause: unknown) =>
         resume(Effect.fail(
@@ -115,7 +121,10 @@ export class FoundationDbSession {
     })
   }
 
-  /** Follows a watch until it settles; `fail` is told when it is no longer watched. Ends it when `cancel` is called. */
+  /**
+   * Tracks a watch until it settles. Calls `fire` when the key changes, or `fail` if the key can no longer be watched.
+   * Neither is called after `cancel`.
+   */
   trackWatch(watch: FdbWatch, fire: () => void, fail: (error: BackendError) => void): { readonly cancel: () => void } {
     this.#operationStarted()
     const settle = (callback: () => void) => {
@@ -134,7 +143,7 @@ export class FoundationDbSession {
     }
   }
 
-  /** Ends everything of the layer (2). */
+  /** Closes the session (invariant 2). */
   get close(): Effect.Effect<void> {
     return Effect.suspend(() => {
       this.#closed = true
@@ -150,7 +159,9 @@ export class FoundationDbSession {
     })
   }
 
-  /** Closes the connection when nothing calls back any more (1), or when the client does not keep its time limits. */
+  /**
+   * Closes the connection when no callback is outstanding (invariant 1), or when the client has exceeded its timeouts.
+   */
   get #closeWhenIdle(): Effect.Effect<void> {
     return Effect.callback<void>((resume) => {
       const timeoutMillis = this.#settings.transactionTimeoutMillis + CLIENT_GRACE_MILLIS
@@ -177,24 +188,26 @@ export class FoundationDbSession {
   }
 }
 
-/** What the client reports when its time limit is over, for a client that does not report it. */
-const CLIENT_TIMEOUT_ERROR = Object.assign(new Error("the client is silent"), { code: 1031 })
+/** Substitute for the client's own timeout error, used if the client fails to report one. */
+const CLIENT_TIMEOUT_ERROR = Object.assign(new Error("the client did not respond"), { code: 1031 })
 
-/** A connection, and what its cluster is called. */
+/** An open session and the name of its cluster. */
 export interface ClusterConnection {
   readonly session: FoundationDbSession
   readonly cluster: string
 }
 
-/** What a cluster is called, the same through every file that leads to it. */
+/** Returns the cluster's name and id, which are the same in every cluster file for that cluster. */
 const clusterName = (connectionString: Uint8Array | undefined, clusterFile: string): string =>
   connectionString === undefined ? clusterFile : Buffer.from(connectionString).toString("latin1").split("@")[0]!
 
 /**
- * Opens a connection. With the first one, the package stops and awaits its network thread when the process exits, so that
- * it does not run into what the process takes down. Where many operations are under way that thread waits for the event
- * loop, which does not run any more, and the process would never end: then the thread is left alone, and the process may
- * end by a signal.
+ * Opens a connection and guards the package's `exit` listener.
+ *
+ * On the first connection, the package registers an `exit` listener that stops and joins the network thread, so that
+ * the thread does not use resources that the process is tearing down. With many operations in flight, that thread waits
+ * for the event loop, which no longer runs, and the process would hang. In that case the listener is skipped, and the
+ * process may terminate with a signal.
  */
 const open = (fdb: FdbModule, settings: FoundationDbSettings): FdbDatabase => {
   const previousListeners = process.listeners("exit")
@@ -214,15 +227,15 @@ const open = (fdb: FdbModule, settings: FoundationDbSettings): FdbDatabase => {
 }
 
 /**
- * Connects to a cluster, and waits until it answers. Fails with `InvalidArgument` for a file that cannot be used, and
- * with `Unavailable` when nothing answers within the time limit.
+ * Connects to a cluster and waits for its first response. Fails with `InvalidArgument` if the cluster file is unusable,
+ * and with `Unavailable` if the cluster does not respond within the connect timeout.
  */
 export const connect = (
   fdb: FdbModule,
   settings: FoundationDbSettings
 ): Effect.Effect<ClusterConnection, BackendError> => {
   const timeoutMillis = settings.connectTimeoutMillis
-  const clusterFile = settings.clusterFile ?? "the cluster file of FDB_CLUSTER_FILE or the system's default one"
+  const clusterFile = settings.clusterFile ?? "the default cluster file (FDB_CLUSTER_FILE or the system default)"
   return Effect.suspend(() => {
     let database: FdbDatabase | undefined
     let transaction: FdbTransaction

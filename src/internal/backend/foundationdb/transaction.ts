@@ -1,19 +1,21 @@
 /**
- * A driver's transaction on a cluster.
+ * The FoundationDB implementation of `DriverTransaction`.
  *
- * Owner: one try of one transaction.
+ * Owner: one transaction attempt.
  *
- * 1. Reads are snapshot reads for the cluster: the read conflicts come from the request alone.
- * 2. They are added before the mutations: the client takes out of a read conflict what the transaction has written by
- *    then, and a read of a key that is also written would be forgotten.
- * 3. Write conflicts are the cluster's: it adds them for every mutation, for versionstamped keys with their final key.
- * 4. A watch is armed after the mutations, so it compares with what they write. It is told of nothing before the commit
- *    succeeded; after a commit that failed, never.
- * 5. A commit that writes nothing asks the cluster for nothing, unless it arms watches: what was read is durable.
- * 6. It takes guesses until it reads. They are read beside its first read, or before its commit, and nothing is answered or committed
- *    unless all were right.
- * 7. One that writes, arms no watch and has not read borrows its version (`readVersionCache.ts`). Its guesses are then read from the past, so
- *    all of them are read conflicts, also those that it has read by snapshot.
+ * 1. All reads are snapshot reads. Read conflict ranges come only from the commit request.
+ * 2. Read conflict ranges are added before the mutations. The client removes already written keys from a new read
+ *    conflict range, so a key that is both read and written would otherwise lose its read conflict.
+ * 3. FoundationDB adds the write conflict range of every mutation itself. For a versionstamped key it uses the final
+ *    key.
+ * 4. Watches are armed after the mutations, so they compare against the written values. A watch's callbacks run only
+ *    after the commit has succeeded, and never if the commit fails.
+ * 5. A commit without writes is not sent unless it arms watches. The data that it read is already durable.
+ * 6. Speculative reads are accepted until the first real read. They are validated concurrently with that read, or
+ *    before the commit. No real read or commit succeeds unless all of them were correct.
+ * 7. A transaction that writes, arms no watch and has not read uses the cached read version (`readVersionCache.ts`).
+ *    Its speculative reads are then validated at a past version, so all of them become read conflicts, including those
+ *    made as snapshot reads.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -34,17 +36,17 @@ import { toBackendError } from "./errors.ts"
 import type { FdbModule, FdbRows, FdbTransaction } from "./fdbModule.ts"
 import type { FoundationDbSession } from "./session.ts"
 
-/** The longest row limit that the client takes; more rows than that do not fit a transaction's time. */
+/** Largest row limit that the client accepts. A transaction cannot read more rows than this within its time limit. */
 const MAX_ROW_LIMIT = 2 ** 31 - 1
 
 const VERSIONSTAMP_BYTES = 10
 
-/** Plain bytes: the package gives buffers. */
+/** Converts a `Buffer` from the package to a plain `Uint8Array`, without copying. */
 const toUint8Array = (bytes: Uint8Array): Uint8Array => new Uint8Array(bytes.buffer, bytes.byteOffset, bytes.byteLength)
 
 const toVersion = (bytes: Uint8Array): bigint => new DataView(bytes.buffer, bytes.byteOffset).getBigUint64(0)
 
-/** The cluster reads where a versionstamp goes from the last four bytes. */
+/** Appends the versionstamp's offset as four little-endian bytes, as FoundationDB expects. */
 const withPosition = (bytes: Uint8Array, position: number): Uint8Array => {
   const out = new Uint8Array(bytes.length + 4)
   out.set(bytes)
@@ -74,11 +76,14 @@ const applyMutation = (fdb: FdbModule, transaction: FdbTransaction, mutation: Mu
   }
 }
 
-/** Like `Promise.all`, when all have settled: the session counts them as one operation. */
+/**
+ * Like `Promise.all`, but waits for all promises to settle before it rejects, because the session counts them as one
+ * operation.
+ */
 const allAfterSettled = (promises: ReadonlyArray<Promise<unknown>>) =>
   Promise.allSettled(promises).then(() => Promise.all(promises))
 
-/** A watch between its request and the end of its commit (4). */
+/** A watch whose commit has not finished yet (invariant 4). */
 interface PendingWatch {
   readonly activate: () => void
   readonly drop: () => void
@@ -122,7 +127,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   #startedMillis: number | undefined
   #committed = false
   #speculativeReads: Map<string, SpeculativeRead> | undefined
-  /** The read of the guesses, once it is asked for. */
+  /** The validation of the speculative reads, once it has started. */
   #validation: Promise<unknown> | undefined
   readonly #elapsedMillis = () => this.#startedMillis === undefined ? 0 : performance.now() - this.#startedMillis
 
@@ -200,7 +205,10 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
     if (!isValid) throw speculationConflictError()
   }
 
-  /** Takes the layer's newest version for its snapshot, if it may (7). */
+  /**
+   * Sets the cached read version if the transaction has not read yet (invariant 7). Returns whether the version was
+   * set.
+   */
   #tryUseCachedVersion(): boolean {
     const version = this.#startedMillis === undefined ? this.#session.readVersionCache.version : undefined
     if (version !== undefined) this.#transaction.setReadVersion(version)
@@ -212,7 +220,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
     return this.#snapshot.getRangeNative(
       keySelector.firstGreaterOrEqual(begin),
       keySelector.firstGreaterOrEqual(end),
-      // none for the client is 0
+      // The client treats 0 as no limit.
       limit > MAX_ROW_LIMIT ? 0 : limit,
       0,
       StreamingMode.WantAll,
@@ -221,7 +229,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
     )
   }
 
-  /** The rows of a range come in parts. */
+  /** Reads a range in batches and appends the results to `rows`. */
   #readRange(
     begin: Uint8Array,
     end: Uint8Array,
@@ -242,7 +250,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
     })
   }
 
-  /** See (5). The cluster gives such a commit no versionstamp. */
+  /** Completes a commit without writes (invariant 5). Such a commit gets no versionstamp. */
   #commitReadOnly(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
     const emptyVersionstamp = new Uint8Array(VERSIONSTAMP_BYTES)
     if (request.watches.length === 0) return Effect.succeed(emptyVersionstamp)
@@ -264,7 +272,8 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
       this.#session.markCommitting(transaction)
       const commit = () => {
         const stamp = transaction.getVersionstamp()
-        // of a commit that fails it says only that there is none, and it may say so first
+        // Await the commit first. If it fails, the versionstamp promise may reject earlier, with an error that hides
+        // the cause.
         return transaction.rawCommit().then(() => stamp.promise)
       }
       return Effect.onExitPrimitive(
@@ -274,7 +283,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
     })
   }
 
-  /** Arms the watches of a commit (4). */
+  /** Arms the request's watches and then runs the commit (invariant 4). */
   #commitWithWatches(
     request: CommitRequest,
     commit: () => Effect.Effect<Uint8Array, BackendError>
@@ -297,6 +306,5 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   }
 }
 
-/** Begins a transaction. */
 export const begin = (session: FoundationDbSession): Effect.Effect<DriverTransaction, BackendError> =>
   Effect.map(session.begin, (transaction) => new FoundationDbTransaction(session, transaction))

@@ -1,11 +1,13 @@
 /**
- * Requests that are committed together, divided into steps (see `schema.ts`), and the text of a step. Pure.
+ * Splits the requests of a group commit into sub-batches (see `schema.ts`) and builds the SQL that commits each
+ * sub-batch. All functions here are pure.
  *
- * 1. A request comes in a later step than those before it that write what it reads, or what it writes. Additions to one key
- *    may be in one step: their order does not matter.
- * 2. What a versionstamped key becomes is known to nobody else: only ranges that hold it can meet it.
- * 3. A step is plain when it writes no long key, and all operands of one key have one length. If all its requests are applied,
- *    their additions to a key are then one.
+ * 1. If an earlier request writes a key that a later request reads or writes, the later request goes into a later
+ *    sub-batch. Atomic adds to the same key may share a sub-batch, because they commute.
+ * 2. No other request can know the final value of a versionstamped key, so only a range that contains the key can
+ *    conflict with it.
+ * 3. A sub-batch qualifies for the fast path if it writes no long key and, for each key, all add operands have the same
+ *    length. If all its requests are applied, the adds to each key are applied as a single sum.
  */
 import type { KeyRange } from "../../../Backend.ts"
 import * as Bytes from "../../encoding/bytes.ts"
@@ -15,12 +17,12 @@ import * as Literals from "./literals.ts"
 import { MAX_INDEXED_KEY_BYTES, type Partition } from "./partitions.ts"
 import { type ReadWriteSet, versionstampedKeyRange } from "./writeSet.ts"
 
-/** What a step needs to know of a request. */
+/** One commit request, in the form that the SQL function `commit` needs. */
 export interface CommitInput {
   readonly rwSet: ReadWriteSet
-  /** The version of its snapshot, or `undefined` when it relies on nothing. */
+  /** Version of the request's snapshot, or `undefined` if the request has no read conflicts. */
   readonly readVersion: bigint | undefined
-  /** What it has guessed, and no read has checked. */
+  /** Speculative reads that have not been validated yet. */
   readonly speculativeReads?: ReadonlyArray<SpeculativeRead> | undefined
 }
 
@@ -36,13 +38,13 @@ const toWrittenRange = ({ begin, end }: KeyRange, subBatch: number): WrittenRang
   subBatch
 })
 
-/** What the requests so far write, and in which step at the latest. */
+/** Tracks the keys and ranges that earlier requests write, and the last sub-batch that writes each of them. */
 class WriteTracker {
   readonly #sets = new Map<string, number>()
   readonly #adds = new Map<string, number>()
   readonly #ranges: Array<WrittenRange> = []
 
-  /** The first step that a request may be in. */
+  /** Returns the index of the first sub-batch that a request may join (invariant 1). */
   earliestSubBatch({ clears, points, readKeys, readRanges, versionstamped }: ReadWriteSet): number {
     let subBatch = 0
     const orderAfter = (other: number | undefined) => {
@@ -80,7 +82,7 @@ class WriteTracker {
   }
 }
 
-/** The steps of requests, in order. */
+/** Splits requests into sub-batches, in commit order. */
 export const splitIntoSubBatches = <A extends CommitInput>(requests: ReadonlyArray<A>): ReadonlyArray<ReadonlyArray<A>> => {
   if (requests.length === 1) return [requests]
   const tracker = new WriteTracker()
@@ -94,17 +96,20 @@ export const splitIntoSubBatches = <A extends CommitInput>(requests: ReadonlyArr
   return subBatches
 }
 
-/** What all steps of a text have in common. */
+/** The arguments that all sub-batches of a group share. */
 interface CommitTarget {
-  /** The schema's name as it stands in SQL. */
+  /** Schema name, quoted as a SQL identifier. */
   readonly schema: string
   readonly writerId: bigint
   readonly partitions: ReadonlyArray<Partition>
-  /** The locks of the lanes, sorted: whoever takes several takes them in one order. */
+  /** Advisory lock ids of the partitions. They are sorted so that all commits acquire them in the same order. */
   readonly lockIds: ReadonlyArray<bigint>
 }
 
-/** Things of the requests of a step, and for each the number of its request. */
+/**
+ * Concatenates the selected items of all requests. Returns a SQL array with the 1-based request number of each item,
+ * and the items.
+ */
 const flattenByRequest = <A>(subBatch: ReadonlyArray<CommitInput>, select: (request: CommitInput) => Iterable<A>): readonly [string, Array<A>] => {
   const requestNumbers: Array<number> = []
   const items: Array<A> = []
@@ -121,7 +126,7 @@ const keysLiteral = (items: ReadonlyArray<{ readonly key: Uint8Array }>) => Lite
 const beginsLiteral = (items: ReadonlyArray<KeyRange>) => Literals.byteas(items.map(({ begin }) => begin))
 const endsLiteral = (items: ReadonlyArray<KeyRange>) => Literals.byteas(items.map(({ end }) => end))
 
-/** What the store's function takes of the requests of a step. */
+/** Builds the arguments of `commit` that describe the reads and writes of a sub-batch. */
 export const requestArguments = (subBatch: ReadonlyArray<CommitInput>): ReadonlyArray<string> => {
   const { bigints, byteas, ints } = Literals
   const [readRequests, reads] = flattenByRequest(subBatch, ({ rwSet }) => rwSet.readKeys)
@@ -163,7 +168,10 @@ const speculationArguments = (subBatch: ReadonlyArray<CommitInput>): ReadonlyArr
   return [speculativeRequests, beginsLiteral(ranges), endsLiteral(ranges), Literals.byteas(items.map(({ value }) => value))]
 }
 
-/** Whether a step is plain (3), and then the keys that it adds to, each with the sum of its operands. */
+/**
+ * Builds the fast-path arguments of `commit`: whether the sub-batch qualifies (invariant 3) and, if it does, the keys
+ * that it adds to and the sum of the operands for each key.
+ */
 const fastPathArguments = (subBatch: ReadonlyArray<CommitInput>): ReadonlyArray<string> => {
   const noFastPath = ["false", Literals.EMPTY, Literals.EMPTY]
   const sums = new Map<string, { readonly key: Uint8Array; readonly sum: Uint8Array }>()
@@ -181,7 +189,7 @@ const fastPathArguments = (subBatch: ReadonlyArray<CommitInput>): ReadonlyArray<
   return ["true", keysLiteral(items), Literals.byteas(items.map(({ sum }) => sum))]
 }
 
-/** The statement that commits a step. An array that is not there costs the server less than an empty one. */
+/** Builds the statement that commits a sub-batch. Empty arrays are sent as NULL, which is cheaper for PostgreSQL. */
 export const commitSql = (target: CommitTarget, subBatch: ReadonlyArray<CommitInput>): string => {
   const args = [
     Literals.bigints(target.lockIds),

@@ -1,26 +1,32 @@
 /**
- * One connection to a server.
+ * One connection to a PostgreSQL server.
  *
- * Owner: whoever has it from a pool, one at a time.
+ * Owner: the caller that acquired it from a pool. It has one owner at a time.
  *
- * 1. A text of statements is one message; nothing depends on what an earlier message left in the session, so a pooler may
- *    stand between that gives each transaction another session.
- * 2. It is lost at the first error that is not an answer to a statement, and whoever waits is told so. A server that does not
- *    answer within the time limit is given up like one that is gone.
+ * 1. Each SQL string is sent as one protocol message and relies on no session state from earlier messages. It therefore
+ *    works through a pooler that assigns each transaction a different session.
+ * 2. Any error other than a statement error marks the connection as lost and rejects all pending queries. A query
+ *    timeout has the same effect.
  */
 import { ConnectionLost, isConnectionLost } from "./errors.ts"
 import type { PgCallback, PgClient, PgConfig, PgNotification, PgModule, PgResult, PgSubmittable } from "./pgModule.ts"
 
-/** Longer than a transaction lives, and than a busy server makes a commit wait for its turn. */
+/**
+ * Query timeout in milliseconds. It exceeds both the transaction time limit and the time that a commit waits for its
+ * lock on a busy PostgreSQL server.
+ */
 export const QUERY_TIMEOUT_MILLIS = 20_000
 
-/** The first column of each row, as the server wrote it. */
+/** The first column of each row, in PostgreSQL's text format. */
 export type TextColumn = ReadonlyArray<string | null>
 
-/** A query past the package's results and parsers of types: those are the whole program's, and anybody may set them. */
+/**
+ * A query that bypasses the result objects and type parsers of `pg`. The parsers are global, and the application may
+ * replace them.
+ */
 class TextColumnQuery implements PgSubmittable {
   readonly text: string
-  /** The package's time limit, and who traces it, put theirs in its place. */
+  /** Mutable because the query timeout of `pg` and tracing libraries replace it with a wrapper. */
   callback: PgCallback<TextColumn>
   readonly #values: Array<string | null> = []
 
@@ -54,19 +60,21 @@ export class Connection {
   readonly #client: PgClient
   #lostError: Error | undefined
   #onLost: (() => void) | undefined
-  /** What fails the queries under way. */
+  /** The `reject` functions of the queries in flight. */
   readonly #pendingRejects = new Set<(error: Error) => void>()
-  /** Begun anew by a query that finds none under way. It keeps no process running: the socket does. */
+  /**
+   * Restarted when a query is sent on an idle connection. The timer does not keep the process alive; the socket does.
+   */
   readonly #queryTimer = setTimeout(() => {
     if (this.#pendingRejects.size > 0) {
-      this.destroy(new ConnectionLost(`the server did not answer within ${QUERY_TIMEOUT_MILLIS} ms`))
+      this.destroy(new ConnectionLost(`the server did not respond within ${QUERY_TIMEOUT_MILLIS} ms`))
     }
   }, QUERY_TIMEOUT_MILLIS).unref()
 
   private constructor(client: PgClient) {
     this.#client = client
     client.on("error", (error) => this.destroy(error))
-    client.on("end", () => this.destroy(new ConnectionLost("the connection ended")))
+    client.on("end", () => this.destroy(new ConnectionLost("the connection ended unexpectedly")))
   }
 
   static async open(pg: PgModule, config: PgConfig): Promise<Connection> {
@@ -94,7 +102,7 @@ export class Connection {
     this.#client.on("notification", listener)
   }
 
-  /** Runs a text of statements, and succeeds with the rows of those that select. */
+  /** Runs one or more statements and returns the rows of each SELECT. */
   async query(text: string): Promise<ReadonlyArray<PgResult["rows"]>> {
     const result = await this.#send<PgResult | ReadonlyArray<PgResult>>((callback) =>
       this.#client.query({ text, rowMode: "array" }).then((results) => callback(null, results), callback)
@@ -103,7 +111,7 @@ export class Connection {
     return results.filter(({ command }) => command === "SELECT").map(({ rows }) => rows)
   }
 
-  /** Runs a text of statements that answer with one column, or with none. */
+  /** Runs one or more statements that return at most one column, and returns the values as text. */
   queryColumn(text: string): Promise<TextColumn> {
     return this.#send((callback) => this.#client.query(new TextColumnQuery(text, callback)))
   }
@@ -121,7 +129,7 @@ export class Connection {
     })
   }
 
-  /** Gives it up (2). */
+  /** Marks the connection as lost, destroys its socket and rejects all pending queries (invariant 2). */
   destroy(error: Error): void {
     if (this.#lostError !== undefined) return
     this.#lostError = error
@@ -131,7 +139,7 @@ export class Connection {
     this.#onLost?.()
   }
 
-  /** Ends it in order. */
+  /** Closes the connection gracefully. */
   async end(): Promise<void> {
     if (this.#lostError !== undefined) return
     this.#onLost = undefined

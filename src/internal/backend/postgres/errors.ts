@@ -1,18 +1,18 @@
 /**
- * What PostgreSQL and its connections fail with, as reasons of a `BackendError`.
+ * Maps PostgreSQL errors and connection errors to `BackendError` reasons.
  *
- * 1. An error that the server answers to a statement says that its transaction was rolled back. `CommitUnknown` comes only
- *    from a commit whose connection ended without an answer; an answer that ends the connection (FATAL) is as good as none.
- * 2. What is not known is `Unavailable`: running again is safe, and ends with the retry time limit.
+ * 1. A statement error means that the transaction was rolled back. `CommitUnknown` occurs only when the connection of a
+ *    commit ends without a response. A FATAL error ends the connection and counts as no response.
+ * 2. An unrecognised error maps to `Unavailable`. Retrying it is safe, and the retry time limit bounds the retries.
  */
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import * as BackendError from "../../../BackendError.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 
-/** What was asked for when it failed. */
+/** The kind of operation that failed. */
 export type PostgresOperation = "connect" | "read" | "commit"
 
-/** The connection is gone, or nothing is known of it. */
+/** The connection is closed or in an unknown state. */
 export class ConnectionLost extends Error {
   override readonly name = "ConnectionLost"
 }
@@ -29,31 +29,31 @@ const toServerError = (cause: unknown): ServerError | undefined => {
     : undefined
 }
 
-/** Whether the connection can no longer be used. */
+/** Returns whether the error leaves the connection unusable. */
 export const isConnectionLost = (cause: unknown): boolean => {
   const serverError = toServerError(cause)
-  // an administrator ends a session with 57P01 to 57P05, and 08 are failures of the connection itself
+  // 57P01 to 57P05 mean that an operator ended the session. Class 08 covers connection exceptions.
   return serverError === undefined || serverError.severity === "FATAL" || serverError.severity === "PANIC" ||
     serverError.code.startsWith("57P") || serverError.code.startsWith("08")
 }
 
 const HINTS: Readonly<Record<string, string>> = {
-  "25006": "the server, or the role, only reads. Connect to the primary; after a failover, to the new one",
-  "53100": "the server's disk is full: make room, and run it again",
-  "53300": "the server has no room for another connection: raise its max_connections, or lower maxConnections",
-  "28P01": "check the user and the password",
-  "28000": "check the user, and what pg_hba.conf lets in",
-  "3D000": "the database does not exist: create it, or correct its name",
+  "25006": "the server or the role is read-only. Connect to the primary (after a failover, to the new primary)",
+  "53100": "the server's disk is full. Free some space and retry",
+  "53300": "the server has no free connection slots. Raise its max_connections or lower maxConnections",
+  "28P01": "check the user name and password",
+  "28000": "check the user name and the rules in pg_hba.conf",
+  "3D000": "the database does not exist. Create it or correct its name",
   "42501":
-    "the role may not do this. It needs USAGE on the schema, all rights on its tables and its sequence, and EXECUTE " +
-    "on its functions; to make them it needs CREATE on the database",
-  "42P01": "a table of the store is missing: build the layer with migrate, or run the statements that make it",
-  "42883": "a function of the store is missing: build the layer with migrate, or run the statements that make it",
-  "42P07": "the schema has a table whose name the store needs: choose another schema",
-  "25P01": "begin a transaction on the client first, and give the client itself and not a pool",
-  "25P02": "the transaction has failed before: roll it back",
-  "55000": "call one after the other",
-  "25001": "the connection begins transactions with another isolation level than it was told"
+    "the role lacks a privilege. It needs USAGE on the schema, ALL on its tables and sequence, and EXECUTE " +
+    "on its functions. To create these objects, it needs CREATE on the database",
+  "42P01": "a table of the store is missing. Build the layer with migrate, or run the schema creation script",
+  "42883": "a function of the store is missing. Build the layer with migrate, or run the schema creation script",
+  "42P07": "the schema already has a table with a name that the store needs. Choose another schema",
+  "25P01": "begin a transaction on the client first, and pass the client itself, not a pool",
+  "25P02": "the transaction has already failed. Roll it back",
+  "55000": "wait for each transactWith call to finish before starting the next",
+  "25001": "the connection did not use the requested isolation level"
 }
 
 const INVALID_ARGUMENT_CODES = new Set([
@@ -77,7 +77,7 @@ const toReason = (cause: unknown, operation: PostgresOperation): BackendError.Re
   const text = formatThrownMessage(cause)
   if (operation === "commit" && isConnectionLost(cause)) {
     return new BackendError.CommitUnknown({
-      message: `${text}: look whether it was applied before you run it again`,
+      message: `${text}: the commit may have been applied. Check before you retry it`,
       cause
     })
   }
@@ -89,29 +89,29 @@ const toReason = (cause: unknown, operation: PostgresOperation): BackendError.Re
   if (INVALID_ARGUMENT_CODES.has(code)) return new BackendError.InvalidArgument({ message, cause })
   if (code === "XX001" || code === "XX002") return new BackendError.Corrupt({ message, cause })
   return new BackendError.Unavailable({
-    message: hint === undefined ? `${message}: look at the server's log` : message,
+    message: hint === undefined ? `${message}: check the PostgreSQL server log` : message,
     cause
   })
 }
 
-/** The error of what failed. */
+/** Converts any thrown value to a `BackendError`. */
 export const toBackendError = (cause: unknown, operation: PostgresOperation): BackendError.BackendError =>
   BackendError.isBackendError(cause) ? cause : new BackendError.BackendError({ reason: toReason(cause, operation) })
 
-/** What is asked of a layer that has ended. */
+/** Creates the error for an operation on a closed layer. */
 export const closedError = (): BackendError.BackendError =>
   new BackendError.BackendError({ reason: new BackendError.Closed({ message: "the store's scope is closed" }) })
 
-/** What a try meets that has lived for too long. */
+/** Creates the error for a transaction attempt that exceeded the time limit. */
 export const transactionTimeoutError = (): BackendError.BackendError =>
   new BackendError.BackendError({
     reason: new BackendError.TransactionTooOld({
-      message: `a transaction has ${TRANSACTION_LIMIT_MILLIS} ms: run it again, or make it shorter`
+      message: `the transaction exceeded its limit of ${TRANSACTION_LIMIT_MILLIS} ms. Retry it or make it shorter`
     })
   })
 
-/** What a try meets that has read, or guessed, what is not so any more. */
+/** Creates the error for a transaction attempt whose reads, including speculative reads, are out of date. */
 export const conflictError = (): BackendError.BackendError =>
   new BackendError.BackendError({
-    reason: new BackendError.Conflict({ message: "another commit wrote what this one read: run it again" })
+    reason: new BackendError.Conflict({ message: "another transaction changed a key that this transaction read. Retry it" })
   })

@@ -1,15 +1,17 @@
 /**
- * The commits of a layer.
+ * Group commit for one layer.
  *
- * Owner: the layer. A lane has one group under way; what comes meanwhile makes up the next one.
+ * Owner: the layer. Each partition has at most one group in flight. Requests that arrive in the meantime form the next
+ * group.
  *
- * 1. A group is one message: begin, its steps, commit. So no client can hold a lane's lock while it does something else.
- * 2. Each request is answered once: after the group's COMMIT, with its version or as a conflict; as unknown when the
- *    connection was lost on the way; or with the server's error, that rolled the group back. Of such a group each request is
- *    committed again by itself, so that one's fault is not another's.
- * 3. A request that relies on something has a read version from before it is sent, even if its transaction read nothing: a
- *    message that arrives late, after the request was made again, must find what came between.
- * 4. A group that was committed, or may have been, is told of to other processes afterwards (`notifier.ts`).
+ * 1. A group is sent as one message that contains BEGIN, the sub-batches and COMMIT. A client therefore cannot stall
+ *    while it holds a partition's lock.
+ * 2. Each request completes exactly once. After the group's COMMIT, it gets its version or a conflict. If the
+ *    connection is lost, it fails with `CommitUnknown`. If a PostgreSQL error rolls back the group, each request is
+ *    retried alone, so that only the request that caused the error fails with it.
+ * 3. A request with read conflicts has a read version from before it was sent, even if its transaction read nothing. A
+ *    delayed message that arrives after the request was retried must conflict with the commits in between.
+ * 4. After a group has committed, or may have committed, other processes are notified (`notifier.ts`).
  */
 import { randomBytes } from "node:crypto"
 import type { BackendError } from "../../../BackendError.ts"
@@ -25,16 +27,15 @@ import type { Checkout, Pool } from "./pool.ts"
 import type { VersionCache } from "./versionCache.ts"
 import type { ReadWriteSet } from "./writeSet.ts"
 
-/** Requests of a group at the most: their conflicts are looked for in one statement. */
+/** Maximum number of requests in a group. Their conflicts are checked in a single statement. */
 const MAX_GROUP_REQUESTS = 256
 
-/** Text of a group, from which on no request is added. */
+/** Estimated SQL size in bytes at which a group accepts no more requests. */
 const MAX_GROUP_BYTES = 4_000_000
 
-/** An origin that no layer has. */
+/** A writer id that matches no layer, so that every layer acts on the notification. */
 const NO_WRITER_ID = 0n
 
-/** What a commit became. */
 export interface CommitResult {
   readonly version: bigint
   readonly versionstamp: Uint8Array
@@ -50,14 +51,14 @@ type SubBatches = ReadonlyArray<ReadonlyArray<QueuedCommit>>
 interface CommitQueue {
   readonly waiting: Array<QueuedCommit>
   isBusy: boolean
-  /** These are committed one by one (2). */
+  /** Number of requests at the head of `waiting` that must be committed one at a time (invariant 2). */
   unbatchedCount: number
   readonly partitions: ReadonlyArray<Partition>
-  /** Those of its lanes, sorted. */
+  /** Advisory lock ids of the partitions, sorted. */
   readonly lockIds: ReadonlyArray<bigint>
 }
 
-/** What the layer hears of commits. */
+/** Callbacks through which the layer observes its own commits. */
 export interface CommitListeners {
   readonly onCommit: (partition: Partition, version: bigint, rwSets: ReadonlyArray<ReadWriteSet>) => void
 }
@@ -75,7 +76,7 @@ const toVersionstamp = (version: bigint, index: number): Uint8Array => {
 const snapshotTooOldError = (): BackendError =>
   new Errors.BackendError({
     reason: new TransactionTooOld({
-      message: "the store no longer knows what was written since this transaction's snapshot: run it again"
+      message: "the transaction's snapshot is older than the conflict log. Retry the transaction"
     })
   })
 
@@ -88,7 +89,7 @@ export class GroupCommitter {
   readonly #versionCache: VersionCache
   readonly #notifier: CommitNotifier
   #inFlight = 0
-  /** The layer closes: it waits for what is under way. */
+  /** Set while the layer is closing. Called when no request is in flight. */
   #onIdle: (() => void) | undefined
   #writerId = randomBytes(8).readBigInt64BE(0)
 
@@ -102,16 +103,16 @@ export class GroupCommitter {
   }
 
   /**
-   * Tells this layer's rows of the log from those of others. A new one comes after each commit without an answer, so that the
-   * lost one's row is met like that of another.
+   * Identifies this layer's rows in the conflict log. The id changes after each commit with an unknown result, so that
+   * the layer treats that commit's row as an external commit.
    */
   get writerId(): bigint {
     return this.#writerId
   }
 
-  /** Commits; `done` or `failed` is called once. */
+  /** Enqueues a commit. Exactly one of `onSuccess` and `onFailure` is called, once. */
   submit(request: QueuedCommit): void {
-    // commits of one lane go together; those of several lanes have a queue for each combination
+    // There is one queue per partition, and one per combination of partitions that a commit spans.
     const { partitions } = request.rwSet
     const queueKey = partitions.length === 1 ? partitions[0]! : partitions.join("\n")
     let queue = this.#queues.get(queueKey)
@@ -125,7 +126,7 @@ export class GroupCommitter {
     this.#schedule(queue)
   }
 
-  /** Resolves when nothing is under way, and all is told of. */
+  /** Resolves when no request is in flight and all notifications have been sent. */
   async drain(): Promise<void> {
     if (this.#inFlight > 0) await new Promise<void>((resolve) => this.#onIdle = resolve)
     await this.#notifier.flush()
@@ -134,7 +135,7 @@ export class GroupCommitter {
   #schedule(queue: CommitQueue): void {
     if (queue.isBusy || queue.waiting.length === 0) return
     queue.isBusy = true
-    // what is asked for in this macrotask goes along
+    // Wait so that the other requests submitted in this macrotask join the group.
     setImmediate(() => void this.#commit(queue))
   }
 
@@ -172,7 +173,7 @@ export class GroupCommitter {
         else this.#retryUnbatched(queue, group)
       }
     }
-    // who is answered may come again at once
+    // Reset the flag first, because a completion callback may submit a new request synchronously.
     queue.isBusy = false
     if (results !== undefined) this.#completeGroup(queue, subBatches, results)
     this.#schedule(queue)
@@ -183,7 +184,7 @@ export class GroupCommitter {
     for (const lockId of lockIds) this.#notifier.notify(lockId, NO_WRITER_ID)
   }
 
-  /** Nothing of a group was done: each is sent by itself (2). */
+  /** Requeues the requests of a rolled-back group, to be committed one at a time (invariant 2). */
   #retryUnbatched(queue: CommitQueue, group: ReadonlyArray<QueuedCommit>): void {
     queue.waiting.unshift(...group)
     queue.unbatchedCount += group.length
@@ -204,7 +205,7 @@ export class GroupCommitter {
         if (statuses[i] === "0") request.onSuccess({ version, versionstamp: toVersionstamp(version, i) })
         else request.onFailure(statuses[i] === "1" ? conflictError() : snapshotTooOldError())
       })
-      // after the answers: the next commit is on its way meanwhile
+      // Listeners run after the completion callbacks, so that they do not delay the next commit.
       for (const partition of changed) {
         this.#listeners.onCommit(partition, version, applied.map(({ rwSet }) => rwSet))
       }

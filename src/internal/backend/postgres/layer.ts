@@ -1,10 +1,12 @@
 /**
- * The backend of a schema: what a layer holds, and what it shares with the others of this process.
+ * Builds the PostgreSQL backend for one schema.
  *
- * 1. A layer has connections of its own: some read, at least one commits, and one listens when somebody waits. Transactions
- *    keep a reading one while their bodies run, so those that commit are apart: a commit never waits for a body.
- * 2. Wake-ups are shared by all layers of a store, however they are connected.
- * 3. When the scope closes, reads end, commits under way are waited for, watches fail, and then the connections close.
+ * 1. Each layer has its own connections: a read pool, a commit pool with at least one connection, and a LISTEN
+ *    connection that is opened for the first watch. A transaction holds a read connection while its body runs. The
+ *    pools are separate so that a commit never waits for a transaction body.
+ * 2. All layers of a process that use the same store share one local notifier, whatever their connection settings.
+ * 3. When the scope closes, the layer aborts reads, waits for in-flight commits, fails all watches and then closes its
+ *    connections.
  */
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
@@ -28,7 +30,6 @@ import { begin, type PostgresContext } from "./transaction.ts"
 import { VersionCache } from "./versionCache.ts"
 import { type ExternalChanges, WatchRegistry } from "./watches.ts"
 
-/** How a layer connects. */
 export interface PostgresSettings {
   readonly connection: PgConfig
   readonly listen: PgConfig
@@ -38,10 +39,10 @@ export interface PostgresSettings {
   readonly migrate: boolean
 }
 
-/** Of so many connections, one commits. */
+/** The commit pool gets one in this many of `maxConnections`. */
 const CONNECTIONS_PER_COMMITTER = 4
 
-/** The wake-ups of this process by the ids of stores (2). */
+/** The local notifiers of this process by store id, with their reference counts (invariant 2). */
 const localNotifiers = new Map<string, { readonly signals: LocalNotifier; layers: number }>()
 
 const acquireLocalNotifier = (storeId: string): Effect.Effect<LocalNotifier, never, Scope.Scope> =>
@@ -58,7 +59,7 @@ const acquireLocalNotifier = (storeId: string): Effect.Effect<LocalNotifier, nev
     (entry) => entry.signals
   )
 
-/** What there is behind a backend of this driver. */
+/** The internals of a PostgreSQL backend that `transactWith` needs. */
 export interface PostgresInternals {
   readonly context: PostgresContext
   readonly storeId: string
@@ -66,10 +67,10 @@ export interface PostgresInternals {
 
 const internalsByBackend = new WeakMap<Backend["Service"], PostgresInternals>()
 
-/** What is behind a backend; `undefined` for one of another store. */
+/** Returns the internals of a backend, or `undefined` if it is not a PostgreSQL backend. */
 export const getInternals = (backend: Backend["Service"]): PostgresInternals | undefined => internalsByBackend.get(backend)
 
-/** How long it waits before it asks again a server that did not answer. */
+/** Delay in milliseconds between attempts to open the first connection. */
 const CONNECT_RETRY_DELAY_MILLIS = 100
 
 const prepareOnce = async (pg: PgModule, settings: PostgresSettings): Promise<string> => {
@@ -81,7 +82,10 @@ const prepareOnce = async (pg: PgModule, settings: PostgresSettings): Promise<st
   }
 }
 
-/** Connects for the first time, and sees to the tables. A server that starts is waited for. */
+/**
+ * Opens the first connection, checks or creates the store, and returns the store id. Retries until the connect timeout,
+ * because the PostgreSQL server may still be starting.
+ */
 const prepare = async (pg: PgModule, settings: PostgresSettings): Promise<string> => {
   const deadline = performance.now() + settings.connectTimeoutMillis
   for (;;) {
@@ -169,7 +173,7 @@ const makeResources = (pg: PgModule, settings: PostgresSettings, storeId: string
   }
 }
 
-/** Loads the package, connects, sees to the tables, and gives the backend until the scope ends. */
+/** Loads `pg`, connects, checks or creates the store, and returns a backend that is valid until the scope closes. */
 export const make = (
   settings: PostgresSettings,
   importModule: () => Promise<PgModule>

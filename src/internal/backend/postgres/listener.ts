@@ -1,11 +1,12 @@
 /**
- * The connection that hears of commits of other processes.
+ * The LISTEN connection, which receives notifications of commits by other processes.
  *
- * Owner: the layer. It is opened when somebody waits for the first time, and opened again whenever it is lost.
+ * Owner: the layer. The connection is opened for the first watch and reopened whenever it is lost.
  *
- * 1. A lane is heard from the moment on at which a notification that this layer sent through another connection has come in:
- *    a pooler may take LISTEN and deliver nothing. From then on nothing is missed until the connection is lost.
- * 2. `heard` is called once for each lane when it begins to be heard, and for each notification that is not of this layer.
+ * 1. A partition's subscription becomes active when a probe notification, sent by this layer through another
+ *    connection, arrives. The probe is needed because a pooler may accept LISTEN and never deliver notifications. An
+ *    active subscription misses no notification until the connection is lost.
+ * 2. `onNotification` is called once when a subscription becomes active, and for every notification from another layer.
  */
 import type { Connection } from "./connection.ts"
 import { type Partition, partitionLockId } from "./partitions.ts"
@@ -13,31 +14,33 @@ import { type Partition, partitionLockId } from "./partitions.ts"
 const MIN_RECONNECT_DELAY_MILLIS = 100
 const MAX_RECONNECT_DELAY_MILLIS = 5_000
 
-/** How long the notification of a test may take. */
+/** Time in milliseconds to wait for a probe notification. */
 const PROBE_TIMEOUT_MILLIS = 2_000
 
-/** How soon it is tried again where notifications do not come in. */
+/** Delay in milliseconds before a probe that timed out is repeated. */
 const PROBE_RETRY_DELAY_MILLIS = 60_000
 
-/** Few channels: a process hears of the lanes that share one with those it waits for. */
+/**
+ * Number of notification channels. Partitions share channels, so a process also receives notifications for partitions
+ * that it does not watch.
+ */
 export const CHANNEL_COUNT = 64n
 
 export const CHANNEL_PREFIX = "effect_dgen_"
 
-/** The channel of a lane by the number of its lock. */
+/** Returns the notification channel of the partition with the given lock id. */
 export const channelName = (lockId: bigint): string => `${CHANNEL_PREFIX}${BigInt.asUintN(64, lockId) % CHANNEL_COUNT}`
 
-/** What a notification says: the lane's lock, and the layer that it comes from. */
+/** Formats a notification payload: the partition's lock id and the sender's writer id. */
 export const formatPayload = (lockId: bigint, writerId: bigint): string => `${lockId} ${writerId}`
 
-/** What it asks of the layer. */
 export interface ListenerOptions {
   readonly open: () => Promise<Connection>
   /** Sends a notification through another connection. */
   readonly notify: (channel: string, payload: string) => Promise<void>
   readonly writerId: () => bigint
   readonly onNotification: (partition: Partition) => void
-  /** What is heard has changed. */
+  /** Called when a subscription becomes active or the connection is lost. */
   readonly onStatusChange: () => void
 }
 
@@ -50,7 +53,7 @@ interface Subscription {
 export class NotificationListener {
   readonly #storeId: string
   readonly #options: ListenerOptions
-  /** By their locks. */
+  /** Keyed by lock id. */
   readonly #subscriptions = new Map<string, Subscription>()
   readonly #probes = new Map<string, () => void>()
   #connection: Connection | undefined
@@ -125,7 +128,7 @@ export class NotificationListener {
     return timer
   }
 
-  /** Listens, and tries whether it hears (1). */
+  /** Runs LISTEN and sends a probe to verify that notifications arrive (invariant 1). */
   #listen(connection: Connection, subscription: Subscription): void {
     const channel = channelName(subscription.lockId)
     const probe = `probe ${subscription.lockId} ${this.#options.writerId()}`
@@ -143,7 +146,7 @@ export class NotificationListener {
       this.#options.onStatusChange()
       this.#options.onNotification(subscription.partition)
     })
-    // a connection that fails meanwhile is opened again, and a test that cannot be sent is made again
+    // Errors can be ignored: a lost connection is reopened, and a probe that could not be sent is repeated.
     connection.query(`LISTEN ${channel}`).then(() => this.#options.notify(channel, probe)).catch(() => {})
   }
 

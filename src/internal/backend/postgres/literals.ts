@@ -1,17 +1,19 @@
 /**
- * Values as the text of statements: a commit, or a transaction's first read, is one message that holds several statements,
- * and such a message has no parameters. Bytes go as hexadecimal digits and numbers as numbers, so nothing of a user's is
- * ever read as SQL; the `E` makes backslashes mean the same under every setting of the server. Arrays have the types of the
- * arguments that they are.
+ * Formats values as SQL literals. A commit, and the first read of a transaction, send several statements in one
+ * message, and such a message cannot have bind parameters.
+ *
+ * Bytes are written in hexadecimal and numbers in decimal, so user data is never parsed as SQL. The `E` prefix gives
+ * backslashes the same meaning under every server setting. Array literals are untyped and take the type of the function
+ * parameter.
  */
 import * as Bytes from "../../encoding/bytes.ts"
 
-/** An array without elements. */
+/** The empty array. */
 export const EMPTY = "'{}'"
 
 export const bytea = (bytes: Uint8Array): string => `E'\\\\x${Bytes.toHex(bytes)}'::bytea`
 
-/** `undefined` is NULL. */
+/** Formats a `bytea[]` literal. `undefined` becomes NULL. */
 export const byteas = (values: ReadonlyArray<Uint8Array | undefined>): string => {
   if (values.length === 0) return EMPTY
   let text = ""
@@ -21,15 +23,15 @@ export const byteas = (values: ReadonlyArray<Uint8Array | undefined>): string =>
 
 export const ints = (values: ReadonlyArray<number>): string => `'{${values.join()}}'`
 
-/** `undefined` is NULL. */
+/** Formats a `bigint[]` literal. `undefined` becomes NULL. */
 export const bigints = (values: ReadonlyArray<bigint | undefined>): string =>
   `'{${values.map((value) => value === undefined ? "NULL" : String(value)).join()}}'`
 
 export const booleans = (values: ReadonlyArray<boolean>): string =>
   `'{${values.map((value) => value ? "t" : "f").join()}}'`
 
-/** A name that stands for itself, whatever characters it has. */
+/** Quotes an identifier, which may contain any characters. */
 export const identifier = (name: string): string => `"${name.replaceAll("\"", "\"\"")}"`
 
-/** A text; it must have no backslash. */
+/** Quotes a string. The string must not contain a backslash. */
 export const text = (value: string): string => `'${value.replaceAll("'", "''")}'`

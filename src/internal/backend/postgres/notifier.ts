@@ -1,20 +1,27 @@
 /**
- * How other processes are told that a lane has changed: after the commit, by a message of its own.
+ * Notifies other processes that a partition has changed. NOTIFY is sent after the commit, in a separate message.
  *
- * Owner: the layer's commits.
+ * Owner: the layer's `GroupCommitter`.
  *
- * 1. The first commit is told of at once; while more follow, they are told of together, those of all lanes in one message.
- * 2. None is left untold when the layer closes.
+ * 1. The notification for the first commit is sent immediately. Notifications for the commits that follow are coalesced
+ *    into one message per interval, for all partitions.
+ * 2. All pending notifications are sent before the layer closes.
  */
 import { channelName, formatPayload } from "./listener.ts"
 import type { Pool } from "./pool.ts"
 
-/** A lane that commits again and again is told of so often: whoever waits hears of it soon, and each costs a transaction. */
+/**
+ * Minimum interval between NOTIFY messages, in milliseconds. A shorter interval wakes watchers sooner, but each message
+ * costs a transaction.
+ */
 const NOTIFY_INTERVAL_MILLIS = 3
 
 type Notification = readonly [channel: string, payload: string]
 
-/** Sends notifications in one message. They are made of numbers and our own words: nothing is escaped. */
+/**
+ * Sends notifications in one message. Channels and payloads contain only numbers and fixed words, so they need no
+ * escaping.
+ */
 export const sendNotifications = async (pool: Pool, notifications: ReadonlyArray<Notification>): Promise<void> => {
   const { connection, preamble } = await pool.acquire()
   try {
@@ -26,7 +33,7 @@ export const sendNotifications = async (pool: Pool, notifications: ReadonlyArray
 
 export class CommitNotifier {
   readonly #pool: Pool
-  /** The lanes that others are to be told of, by their locks, and whose commits they are. */
+  /** The writer id to announce for each partition with a pending notification, keyed by lock id. */
   readonly #pending = new Map<bigint, bigint>()
   #sending: Promise<void> | undefined
 
@@ -35,12 +42,13 @@ export class CommitNotifier {
   }
 
   notify(lockId: bigint, writerId: bigint): void {
-    // an origin that is not the layer's any more must not be hidden by one that is: the layer itself has to look
+    // Keep the earlier writer id. If that id is no longer the layer's current one, this layer must also act on the
+    // notification and poll the conflict log.
     if (!this.#pending.has(lockId)) this.#pending.set(lockId, writerId)
     this.#sending ??= this.#sendPending()
   }
 
-  /** Resolves when all is told of (2). */
+  /** Resolves when all pending notifications have been sent (invariant 2). */
   async flush(): Promise<void> {
     await this.#sending
   }
@@ -49,7 +57,7 @@ export class CommitNotifier {
     while (this.#pending.size > 0) {
       const notifications = Array.from(this.#pending, ([lockId, writerId]): Notification => [channelName(lockId), formatPayload(lockId, writerId)])
       this.#pending.clear()
-      // whoever waits has a timer behind
+      // A failed NOTIFY only delays watchers, because they also poll on a timer.
       await sendNotifications(this.#pool, notifications).catch(() => {})
       await new Promise((resolve) => setTimeout(resolve, NOTIFY_INTERVAL_MILLIS))
     }

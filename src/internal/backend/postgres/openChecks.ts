@@ -1,6 +1,6 @@
 /**
- * What is checked before a store is used: the server's version and role, and the store's format. A missing store is created; an
- * existing one is never altered.
+ * Checks that run before a store is used: the PostgreSQL version, that the server is a primary, and the store's format
+ * version. A missing store is created. An existing store is never altered.
  */
 import { BackendError, InvalidArgument, ReadOnly } from "../../../BackendError.ts"
 import { MAX_CANDIDATES, closestNames, formatSuggestion } from "../../diagnostics/closestNames.ts"
@@ -9,25 +9,25 @@ import type { Connection } from "./connection.ts"
 import * as Literals from "./literals.ts"
 import { creationScript, storeExistsSql } from "./schema.ts"
 
-/** PostgreSQL 14, as `server_version_num` has it. */
+/** PostgreSQL 14, in the format of `server_version_num`. */
 const MIN_SERVER_VERSION = 140_000
 
 const throwInvalidArgument = (message: string): never => {
   throw new BackendError({ reason: new InvalidArgument({ message: `PostgresBackend.layer: ${message}` }) })
 }
 
-/** Rejects a server that cannot hold a store, and tells whether the schema has one. */
+/** Rejects an outdated PostgreSQL server or a standby. Returns whether the schema contains a store. */
 const checkServer = async (connection: Connection, schema: string): Promise<boolean> => {
   const [rows] = await connection.query(
     "SELECT current_setting('server_version_num')::int, current_setting('server_version'), pg_is_in_recovery(), " +
       storeExistsSql(schema)
   )
   const [versionNumber, version, isStandby, exists] = rows![0] as [number, string, boolean, boolean]
-  if (versionNumber < MIN_SERVER_VERSION) return throwInvalidArgument(`the server is PostgreSQL ${version}: 14 or newer is needed`)
+  if (versionNumber < MIN_SERVER_VERSION) return throwInvalidArgument(`the server runs PostgreSQL ${version}, but version 14 or newer is required`)
   if (!isStandby) return exists
   throw new BackendError({
     reason: new ReadOnly({
-      message: "PostgresBackend.layer: the server is a standby, which only reads: connect to its primary"
+      message: "PostgresBackend.layer: the server is a read-only standby. Connect to its primary"
     })
   })
 }
@@ -36,14 +36,14 @@ const readStoreId = async (connection: Connection, schema: string): Promise<stri
   const [rows] = await connection.query(`SELECT format, store::text FROM ${Literals.identifier(schema)}.meta`)
   const row = rows![0] as [number, string] | undefined
   if (row === undefined) {
-    return throwInvalidArgument(`the schema ${schema} has a table "meta" that is not this library's: name another`)
+    return throwInvalidArgument(`schema ${schema} has a table "meta" that effect-dgen did not create. Choose another schema`)
   }
   const [format, id] = row
   if (format !== FORMAT_VERSION) throw formatMismatch(`The store in schema ${schema}`, format)
   return id
 }
 
-/** The schemas of the database that hold a store, closest to `schema` first. */
+/** Returns the names of the schemas that contain a store, the most similar to `schema` first. */
 const closestStores = async (connection: Connection, schema: string): Promise<ReadonlyArray<string>> => {
   const [rows] = await connection.query(
     "SELECT n.nspname::text FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid " +
@@ -53,13 +53,13 @@ const closestStores = async (connection: Connection, schema: string): Promise<Re
   return closestNames(schema, rows!.map(([name]) => name as string))
 }
 
-/** Checks the store of a schema, creating it if it is missing and `mayCreate`. Resolves to the store's id. */
+/** Checks the store in a schema and returns its id. Creates a missing store if `mayCreate` is true. */
 export const openStore = async (connection: Connection, schema: string, mayCreate: boolean): Promise<string> => {
   if (!await checkServer(connection, schema)) {
     if (!mayCreate) {
       return throwInvalidArgument(
-        `there is no store in schema ${schema}, and migrate is false: correct the name, or run what npx effect-dgen sql ` +
-          `prints, as a role that may make tables${formatSuggestion(await closestStores(connection, schema))}`
+        `there is no store in schema ${schema}, and migrate is false. Correct the schema name, or run the output of ` +
+          `npx effect-dgen sql as a role that can create tables${formatSuggestion(await closestStores(connection, schema))}`
       )
     }
     // Under another isolation level the script would not see a store that was created while it waited for its lock.

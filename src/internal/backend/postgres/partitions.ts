@@ -1,8 +1,9 @@
 /**
- * Lanes: the parts of the store that commit beside each other, each with a lock and a log of its own. A directory is one,
- * found by the prefix of its keys (`backend/shared/directory.ts`), and so is all that lies outside of directories.
+ * Partitions are the parts of a store that commit independently. Each has its own advisory lock and conflict log. Every
+ * directory is a partition, identified by its key prefix (`backend/shared/directory.ts`). All keys outside directories
+ * form one more partition.
  *
- * 1. Every key has one lane. A range that a transaction relies on, or clears, lies within one.
+ * 1. Every key belongs to exactly one partition. A read conflict range or a cleared range must not span partitions.
  */
 import { createHash } from "node:crypto"
 import type { KeyRange } from "../../../Backend.ts"
@@ -11,23 +12,29 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 
-/** A lane, as the text of the prefix of its keys. */
+/** The key prefix of a partition, as a latin1 string. */
 export type Partition = string
 
-/** Longer keys do not fit an index, and lie in a table of their own. */
+/**
+ * Maximum key length in bytes for the table `data`. Longer keys do not fit in an index entry and are stored in
+ * `long_keys`.
+ */
 export const MAX_INDEXED_KEY_BYTES = 2_000
 
-/** The first bytes of packed numbers that are positive, of one byte to eight. */
+/** The range of tuple type codes for positive integers of one to eight bytes. */
 const MIN_INTEGER_TYPE_CODE = 0x15
 const MAX_INTEGER_TYPE_CODE = 0x1c
 
 const isIntegerTypeCode = (byte: number | undefined): byte is number =>
   byte !== undefined && byte >= MIN_INTEGER_TYPE_CODE && byte <= MAX_INTEGER_TYPE_CODE
 
-/** Most keys have the lane of the one before, and maps know that text at a glance. */
+/**
+ * The previous result of `partitionOf`. Consecutive keys usually share a partition, and reusing the string makes map
+ * lookups faster.
+ */
 let lastPartition: Partition = ""
 
-/** The lane of a key. */
+/** Returns the partition that contains a key. */
 export const partitionOf = (key: Uint8Array): Partition => {
   const prefixLength = isIntegerTypeCode(key[0]) ? Math.min(key.length, 2 + key[0] - MIN_INTEGER_TYPE_CODE) : 0
   let matchesLast = lastPartition.length === prefixLength
@@ -35,23 +42,26 @@ export const partitionOf = (key: Uint8Array): Partition => {
   return matchesLast ? lastPartition : lastPartition = Bytes.textUpTo(key, prefixLength)
 }
 
-/** Whether a range that begins in a lane ends in it. */
+/** Returns whether a range that begins in the partition also ends in it. */
 export const isWithinPartition = (partition: Partition, { begin, end }: KeyRange): boolean => {
   if (partitionOf(end) === partition) return partition !== "" || !((begin[0] ?? 0) < MIN_INTEGER_TYPE_CODE && (end[0] ?? 0) > MAX_INTEGER_TYPE_CODE)
   return partition !== "" && Tuple.equalsBytes(end, Ranges.endOfRawPrefix(Bytes.fromText(partition)))
 }
 
-/** The lane of a range (1). */
+/** Returns the partition that contains a range. Throws if the range spans partitions (invariant 1). */
 export const partitionOfRange = (range: KeyRange): Partition => {
   const partition = partitionOf(range.begin)
   if (range instanceof Bytes.Single || isWithinPartition(partition, range)) return partition
   throw new BackendError({
     reason: new InvalidArgument({
-      message: "a range of keys spans several directories: read or clear one after the other"
+      message: "the key range spans several directories. Read or clear each directory separately"
     })
   })
 }
 
-/** Sixty-four bits that stand for a lane of a store: the number of its lock, and its name in notifications. */
+/**
+ * Returns a 64-bit hash of a store id and a partition. It is the partition's advisory lock key and identifies the
+ * partition in notifications.
+ */
 export const partitionLockId = (storeId: string, partition: Partition): bigint =>
   createHash("sha256").update(`effect-dgen\0${storeId}\0`).update(partition, "latin1").digest().readBigInt64BE(0)

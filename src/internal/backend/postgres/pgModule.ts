@@ -1,12 +1,12 @@
 /**
- * The npm package `pg`: what this library uses of it, and how it is loaded. The package is optional, so nothing here is
- * imported from it, its types neither.
+ * Loads the npm package `pg` and declares the parts of its API that this library uses. The package is optional, so
+ * nothing is imported from it statically, not even types.
  */
 import * as Effect from "effect/Effect"
 import { BackendError, ClientMissing } from "../../../BackendError.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 
-/** One statement's answer; a text of several statements has one for each. */
+/** The result of one statement. A query with several statements returns one result for each. */
 export interface PgResult {
   readonly command: string
   readonly rows: ReadonlyArray<ReadonlyArray<unknown>>
@@ -17,15 +17,14 @@ export interface PgNotification {
   readonly payload?: string | undefined
 }
 
-/** Told of a query's end: there is an answer where there is no error. */
+/** Called when a query completes. `result` is set if `error` is null. */
 export type PgCallback<A> = (error: Error | null, result?: A) => void
 
-/** A query that sends itself, and is told of the server's messages. */
+/** A custom query object, which sends itself and receives PostgreSQL's protocol messages. */
 export interface PgSubmittable {
   readonly submit: (connection: { readonly query: (text: string) => void }) => void
 }
 
-/** A connection. */
 export interface PgClient {
   readonly connect: () => Promise<unknown>
   readonly query: {
@@ -41,22 +40,20 @@ export interface PgClient {
   readonly connection: { readonly stream: { readonly destroy: () => void } }
 }
 
-/** How a client connects: what `pg` takes, of which this library sets some itself. */
+/** Connection options for `pg`. This library sets some of them itself. */
 export type PgConfig = Readonly<Record<string, unknown>>
 
-/** The package. */
 export interface PgModule {
   readonly Client: new(config: PgConfig) => PgClient
 }
 
-// no literal: whoever compiles this without the package must not need it
+// A variable instead of a literal specifier, so that this file compiles without the package.
 const PACKAGE: string = "pg"
 
-/** Loads the package. */
 export const importPg = (): Promise<PgModule> =>
   import(PACKAGE).then((module: { readonly default: PgModule }) => module.default)
 
-/** Why the package could not be loaded, and what to do. */
+/** Converts an import failure to a `ClientMissing` error with installation advice. */
 const loadError = (cause: unknown): BackendError => {
   const { code } = Object(cause) as { readonly code?: unknown }
   const text = formatThrownMessage(cause)
@@ -66,6 +63,6 @@ const loadError = (cause: unknown): BackendError => {
   return new BackendError({ reason: new ClientMissing({ message: `PostgresBackend.layer: ${message}`, cause }) })
 }
 
-/** The package. Fails with `ClientMissing`. */
+/** Loads the package, or fails with `ClientMissing`. */
 export const load = (importModule: () => Promise<PgModule>): Effect.Effect<PgModule, BackendError> =>
   Effect.tryPromise({ try: importModule, catch: loadError })

@@ -1,32 +1,35 @@
 /**
- * Connections that are used by one at a time, and opened when they are needed.
+ * A connection pool. Connections are opened on demand, and each has one user at a time.
  *
  * Owner: the layer.
  *
- * 1. Whoever takes a connection gives it back once. A lost one is not given again.
- * 2. Who waits is served in order. With nobody left to give back a connection, the first to wait tries to open one, and
- *    meets the error if that fails.
- * 3. What the last user left open is ended in front of the next one's first statement, or soon when nobody comes: a snapshot
- *    that stays open keeps vacuum from all tables.
+ * 1. Every acquired connection is released exactly once. A lost connection is never reused.
+ * 2. Waiters are served in FIFO order. If no connection remains to be released, the pool opens one for the first waiter
+ *    and rejects that waiter if the attempt fails.
+ * 3. A transaction left open by the previous user is rolled back before the next user's first statement, or after a
+ *    short delay if the connection stays idle. An open snapshot blocks vacuum on all tables.
  */
 import type { Connection } from "./connection.ts"
 import { closedError } from "./errors.ts"
 
 const ROLLBACK = "ROLLBACK"
 
-/** Whoever works comes again within it, and saves a message. */
+/**
+ * Delay in milliseconds before an idle connection's open transaction is rolled back. Under load the connection is
+ * reused sooner, which saves a round trip.
+ */
 const ROLLBACK_DELAY_MILLIS = 5
 
-/** A connection, and what comes first on it. */
+/** An acquired connection. */
 export interface Checkout {
   readonly connection: Connection
-  /** A statement that must come before those of the new user, or nothing. */
+  /** SQL that the caller must prepend to its first query. Empty if no transaction is open. */
   readonly preamble: string
 }
 
 interface IdleConnection {
   readonly connection: Connection
-  /** Ends what the last user left open; absent where nothing is. */
+  /** Rolls back the transaction that the previous user left open. `undefined` if there is none. */
   readonly rollbackTimer: NodeJS.Timeout | undefined
 }
 
@@ -50,7 +53,7 @@ export class Pool {
     this.#open = open
   }
 
-  /** A connection that is free at this moment, if one is. */
+  /** Returns an idle connection, if there is one. */
   #tryAcquire(): Checkout | undefined {
     for (let idle = this.#idle.pop(); idle !== undefined; idle = this.#idle.pop()) {
       const { connection, rollbackTimer } = idle
@@ -70,7 +73,7 @@ export class Pool {
     })
   }
 
-  /** Gives a connection back; `isOpen` when a transaction may be open on it. */
+  /** Returns a connection to the pool. `inTransaction` must be true if a transaction may still be open on it. */
   release(connection: Connection, inTransaction: boolean): void {
     if (connection.isLost) return
     if (this.#closed) return this.#discard(connection)
@@ -83,7 +86,7 @@ export class Pool {
     this.#idle.push({ connection, rollbackTimer: inTransaction ? setTimeout(rollBack, ROLLBACK_DELAY_MILLIS) : undefined })
   }
 
-  /** Ends all connections, once those in use are given back or lost. */
+  /** Closes all connections. Connections in use are closed when they are released or lost. */
   close(): Promise<void> {
     this.#closed = true
     for (const { reject } of this.#waiters.splice(0)) reject(closedError())
@@ -97,7 +100,7 @@ export class Pool {
     })
   }
 
-  /** Ends what is in use: whoever has it meets the error. */
+  /** Destroys the connections in use. Their queries fail with `error`. */
   abort(error: Error): void {
     for (const connection of Array.from(this.#all)) {
       if (!this.#idle.some((idle) => idle.connection === connection)) connection.destroy(error)
@@ -126,7 +129,6 @@ export class Pool {
     connection.end().then(() => this.#remove(connection))
   }
 
-  /** It is idle no more. */
   #removeIdle(connection: Connection): void {
     const index = this.#idle.findIndex((idle) => idle.connection === connection)
     if (index >= 0) clearTimeout(this.#idle.splice(index, 1)[0]!.rollbackTimer)

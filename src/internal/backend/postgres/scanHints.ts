@@ -1,32 +1,40 @@
 /**
- * Where the read of a range may begin. What is taken from the front of a queue stays in the index until vacuum has passed, and
- * whoever asks for the first row walks through all of that.
+ * Scan hints let a range read skip dead index entries. Rows deleted from the head of a queue stay in the index until
+ * vacuum removes them, and without a hint every read of the first row scans past all of them.
  *
- * Owner: the layer's snapshots.
+ * Owner: the layer's `SnapshotManager`.
  *
- * 1. A floor says that at some commit there was no key from the beginning of a range up to it: a snapshot has seen that.
- * 2. A key that lies there in a later snapshot was written since, so it is in the log. The server begins at the lowest such key,
- *    or at the floor; and at the range's beginning unless its snapshot has that very commit in the log, and so all later ones.
- *    What is read is the same with a floor as without one.
- * 3. Only ranges that the server has found slow have floors, since the look at the log has its price. Now and then one is read
- *    without, and loses it if that was quick.
+ * 1. A hint records that the snapshot of a given commit found no key between the beginning of the range and the hint's
+ *    key.
+ * 2. If a later snapshot has a key in that gap, the key was written after that commit and is therefore in the conflict
+ *    log. The scan starts at the lowest such key, or otherwise at the hint. The hint is used only if the snapshot's
+ *    conflict log contains that exact commit, and therefore all later ones. If it does not, the scan starts at the
+ *    beginning of the range. A read returns the same rows with and without a hint.
+ * 3. Only ranges that PostgreSQL reported as slow get hints, because checking the conflict log has a cost. Periodically
+ *    a range is read without its hint, and the hint is dropped if that read is fast.
  */
 import type { KeyRange } from "../../../Backend.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Literals from "./literals.ts"
 import { isWithinPartition, type Partition, partitionOf } from "./partitions.ts"
 
-/** So many floors are kept; the one that was not used for the longest time goes. */
+/** Maximum number of hints. The least recently used hint is evicted. */
 const MAX_HINTS = 1_000
 
-/** After so many reads from a floor comes one without (3), at the most: `GROWTH` times as many each time that one was slow again. */
+/**
+ * Maximum number of reads that use a hint before one read goes without it (invariant 3). A hint's budget starts at 1
+ * and is multiplied by `BUDGET_GROWTH_FACTOR` each time the unhinted read is still slow.
+ */
 const MAX_HINTED_READS = 500
 const BUDGET_GROWTH_FACTOR = 4
 
-/** So many rows of the log are looked at for a floor at the most. */
+/** Maximum number of conflict log rows to check for a hint. */
 const MAX_LOG_ROWS = 1_000
 
-/** A commit: a standby that was promoted before it had everything gives versions again, at other times. */
+/**
+ * Identifies a commit. The version alone is not unique, because a standby that was promoted while lagging reuses
+ * versions.
+ */
 export interface CommitId {
   readonly version: bigint
   readonly time: Uint8Array
@@ -35,27 +43,30 @@ export interface CommitId {
 interface ScanHint {
   readonly key: Uint8Array
   readonly commitId: CommitId
-  /** How many reads have begun at it since one was slow, and how many may. */
+  /** Number of reads that have used the hint since the last slow read. `readBudget` is the maximum. */
   readonly reads: number
   readonly readBudget: number
 }
 
-/** The function that says where to begin (2), with the settings of its plans. */
+/** Defines the SQL function `scan_start`, which returns the key at which a hinted read starts (invariant 2). */
 export const scanStartFunction = (schema: string, plannerSettings: string): string => `
 CREATE FUNCTION ${schema}.scan_start(a_partition bytea, a_version bigint, a_time bytea, a_begin bytea, a_hint bytea)
 RETURNS bytea LANGUAGE plpgsql STABLE ${plannerSettings} AS $$
 BEGIN
-  IF a_time IS DISTINCT FROM (SELECT timestamptz_send(g.committed_at) FROM ${schema}.conflict_log g WHERE g.partition = a_partition AND g.version = a_version)
-    OR EXISTS (SELECT FROM ${schema}.conflict_log g WHERE g.partition = a_partition AND g.version > a_version OFFSET ${MAX_LOG_ROWS}) THEN
+  IF a_time IS DISTINCT FROM (SELECT timestamptz_send(g.committed_at) FROM ${schema}.conflict_log g
+      WHERE g.partition = a_partition AND g.version = a_version)
+    OR EXISTS (SELECT FROM ${schema}.conflict_log g
+      WHERE g.partition = a_partition AND g.version > a_version OFFSET ${MAX_LOG_ROWS}) THEN
     RETURN a_begin;
   END IF;
-  RETURN COALESCE((SELECT w.k FROM (SELECT unnest(g.keys) k FROM ${schema}.conflict_log g WHERE g.partition = a_partition AND g.version > a_version) w
+  RETURN COALESCE((SELECT w.k FROM (SELECT unnest(g.keys) k FROM ${schema}.conflict_log g
+      WHERE g.partition = a_partition AND g.version > a_version) w
     WHERE w.k >= a_begin AND w.k < a_hint ORDER BY w.k LIMIT 1), a_hint);
 END $$`
 
 export class ScanHints {
   readonly #schema: string
-  /** By the texts of the beginnings of their ranges. */
+  /** Keyed by the range's begin key. */
   readonly #hints = new Map<string, ScanHint>()
 
   constructor(schema: string) {
@@ -66,12 +77,15 @@ export class ScanHints {
     return this.#hints.size > 0 && this.#hints.has(Bytes.toText(begin))
   }
 
-  /** Whether a range was slow time after time. */
+  /** Returns whether reads of the range have been slow repeatedly. */
   isSlow({ begin }: KeyRange): boolean {
     return this.#hints.size > 0 && (this.#hints.get(Bytes.toText(begin))?.readBudget ?? 0) > BUDGET_GROWTH_FACTOR
   }
 
-  /** The expression for where a read of a range begins, if it has a floor that is to be used. */
+  /**
+   * Returns the SQL expression for the start key of a read, or `undefined` if the range has no hint or the hint's
+   * budget is used up.
+   */
   scanStartSql({ begin }: KeyRange): string | undefined {
     const hint = this.#hints.get(Bytes.toText(begin))
     if (hint === undefined || hint.reads >= hint.readBudget) return undefined
@@ -81,7 +95,7 @@ export class ScanHints {
     return `${this.#schema}.scan_start(${args.join(",")})`
   }
 
-  /** A snapshot of a lane has read a range from its front, and found a first key or none. */
+  /** Updates a range's hint after a forward read. `firstKey` is `undefined` if the range was empty. */
   recordRead(
     partition: Partition,
     commitId: CommitId,
@@ -93,11 +107,11 @@ export class ScanHints {
     }
   ): void {
     const beginKey = Bytes.toText(range.begin)
-    // its end would be a floor below its beginning
+    // The end of an inverted range would become a hint below the range's beginning.
     if (Bytes.toText(range.end) < beginKey) return
     const previous = this.#hints.get(beginKey)
     const reads = usedHint ? (previous?.reads ?? 0) + 1 : 0
-    // one slow read may be that of a busy machine
+    // Start with a budget of 1, because a single slow read may only mean that the machine was busy.
     const readBudget = previous === undefined ? 1 : usedHint ? previous.readBudget : Math.min(MAX_HINTED_READS, BUDGET_GROWTH_FACTOR * previous.readBudget)
     this.#hints.delete(beginKey)
     if (!(usedHint || isSlow) || partitionOf(range.begin) !== partition || !isWithinPartition(partition, range)) return

@@ -1,20 +1,23 @@
 /**
- * What the store is made of in PostgreSQL: its tables and its functions.
+ * The tables and functions of a PostgreSQL store.
  *
- * 1. A commit holds its lanes' locks from before it looks at the log to its end. PostgreSQL shows a transaction to others before
- *    it releases its locks, and each statement of a volatile function under READ COMMITTED has a snapshot of its own: so
- *    what follows the lock sees every commit of the lane before it, and versions grow in the order in which commits can be
- *    seen. Whoever sees a version sees all that came before it in its lane.
- * 2. The newest row of a lane's log that a snapshot sees is the snapshot's version. That row stays for as long as all later
- *    ones do: rows are removed from the oldest on, under the lock. A read version whose row is gone is too old. The
- *    first commit of each second removes them, whoever makes it. Each row says which one is the oldest, so that nobody walks
- *    through those that are removed and not vacuumed yet.
- * 3. A step is requests of which none reads or writes what an earlier one writes, additions apart. It has one version, and its
- *    requests are told apart by their place in it.
- * 4. An index takes no row above 2,704 bytes. Keys above `KEY_BYTES` lie in a table of their own, under an index of their
- *    first bytes.
- * 5. Plans are made once a session, and must be good for tables of any size: whatever would read a table whole is off.
- * 6. Guesses are checked by one statement, so at one moment, before the lock is taken: it is the read that the try has not made.
+ * 1. A commit acquires the locks of its partitions before it reads the conflict log, and holds them until it ends.
+ *    PostgreSQL makes a transaction visible before it releases its locks, and under READ COMMITTED each statement of a
+ *    volatile function takes a new snapshot. The statements after the lock therefore see every earlier commit of the
+ *    partition, and versions increase in the order in which commits become visible. A snapshot that sees a version sees
+ *    all earlier versions of that partition.
+ * 2. The version of a snapshot is the version of the newest conflict log row that it sees for the partition. Rows are
+ *    deleted oldest first, under the lock, so if a row exists then all later rows exist. A read version whose row was
+ *    deleted is too old. The first commit of each second, from any process, trims the log. Each row records the oldest
+ *    retained version, so that trimming does not scan deleted rows that have not been vacuumed yet.
+ * 3. In a sub-batch, no request reads or writes a key that an earlier request writes, except for atomic adds. A
+ *    sub-batch has one version, and its requests are distinguished by their index.
+ * 4. An index entry is limited to 2,704 bytes. Keys longer than `MAX_INDEXED_KEY_BYTES` are stored in `long_keys`,
+ *    which is indexed by key prefix.
+ * 5. Query plans are cached per session and must suit tables of any size, so sequential scans and bitmap scans are
+ *    disabled.
+ * 6. Speculative reads are validated by a single statement, and therefore at a single point in time, before the lock is
+ *    acquired. That statement replaces the read that the transaction attempt skipped.
  */
 import { FORMAT_VERSION } from "../shared/format.ts"
 import * as Literals from "./literals.ts"
@@ -22,10 +25,10 @@ import { MAX_INDEXED_KEY_BYTES } from "./partitions.ts"
 import { scanStartFunction } from "./scanHints.ts"
 import { stagedWritesStatements } from "./stagedWrites.ts"
 
-/** The advisory lock under which a store is created: an arbitrary constant. */
+/** Key of the advisory lock that is held while a store is created. The value is arbitrary. */
 const CREATION_LOCK = 0x6566_6667_656e_0001n
 
-/** So long a log row is kept at least, in seconds: twice the life of a transaction. */
+/** Minimum retention of a conflict log row, in seconds: twice the transaction time limit. */
 const LOG_RETENTION_SECONDS = 10
 
 const PLANNER_SETTINGS = "SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan"
@@ -37,20 +40,25 @@ const tableStatements = (s: string): ReadonlyArray<string> => [
   `autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_cost_delay = 0)`,
   `CREATE TABLE ${s}.long_keys (prefix bytea NOT NULL, key bytea NOT NULL, value bytea NOT NULL)`,
   `CREATE INDEX long_keys_prefix ON ${s}.long_keys (prefix)`,
-  // rows that live for seconds are not worth compressing
-  `CREATE TABLE ${s}.conflict_log (partition bytea NOT NULL, version bigint NOT NULL, writer_id bigint NOT NULL, committed_at timestamptz NOT NULL, ` +
+  // The high `toast_tuple_target` avoids compressing rows that exist for only a few seconds.
+  `CREATE TABLE ${s}.conflict_log (partition bytea NOT NULL, version bigint NOT NULL, writer_id bigint NOT NULL, ` +
+  `committed_at timestamptz NOT NULL, ` +
   `oldest_version bigint NOT NULL DEFAULT 0, keys bytea[] NOT NULL, begins bytea[] NOT NULL, ends bytea[] NOT NULL, ` +
   `PRIMARY KEY (partition, version)) WITH (toast_tuple_target = 8160, ` +
   `autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_cost_delay = 0)`
 ]
 
-/** The read of a range is slow when it takes longer than this, and than so much more for each row. */
+/**
+ * A range read is slow if it takes longer than the base time plus the per-row time for each row returned, in
+ * microseconds.
+ */
 const SLOW_READ_BASE_MICROS = 300
 const SLOW_READ_PER_ROW_MICROS = 5
 
 /**
- * Rows by the number of what was asked for, keys first. Number 0 is the time and the version of the lane's newest commit; a
- * number below says that the range was slow.
+ * Defines `read`, which reads keys and ranges. Column `i` is the 1-based number of the read that a row belongs to, with
+ * keys numbered before ranges. The row with `i = 0` has the time and version of the partition's newest commit. A
+ * negative `i` reports that range read `-i` was slow.
  */
 const readFunction = (s: string): string => `
 CREATE FUNCTION ${s}.read(a_keys bytea[], a_begins bytea[], a_ends bytea[], a_limits bigint[],
@@ -62,8 +70,8 @@ DECLARE
   found_rows bigint;
 BEGIN
   IF a_partition IS NOT NULL THEN
-    RETURN QUERY SELECT 0, timestamptz_send(l.committed_at), int8send(l.version) FROM ${s}.conflict_log l WHERE l.partition = a_partition
-      ORDER BY l.version DESC LIMIT 1;
+    RETURN QUERY SELECT 0, timestamptz_send(l.committed_at), int8send(l.version) FROM ${s}.conflict_log l
+      WHERE l.partition = a_partition ORDER BY l.version DESC LIMIT 1;
   END IF;
   IF cardinality(a_keys) > 0 THEN
     RETURN QUERY SELECT q.n::int, NULL::bytea, d.value FROM unnest(a_keys) WITH ORDINALITY q(key, n)
@@ -101,13 +109,14 @@ BEGIN
         WHERE d.key >= a_begins[n] AND d.key < a_ends[n] ORDER BY d.key LIMIT a_limits[n];
     END IF;
     GET DIAGNOSTICS found_rows = ROW_COUNT;
-    IF clock_timestamp() - started_at > (${SLOW_READ_BASE_MICROS} + ${SLOW_READ_PER_ROW_MICROS} * found_rows) * interval '1 microsecond' THEN
+    IF clock_timestamp() - started_at
+      > (${SLOW_READ_BASE_MICROS} + ${SLOW_READ_PER_ROW_MICROS} * found_rows) * interval '1 microsecond' THEN
       RETURN QUERY SELECT -n - cardinality(a_keys), NULL::bytea, NULL::bytea;
     END IF;
   END LOOP;
 END $$`
 
-/** One key, wherever it lies (4). */
+/** Defines `write_key`, which sets or deletes one key in `data` or `long_keys` (invariant 4). */
 const writeKeyFunction = (s: string): string => `
 CREATE FUNCTION ${s}.write_key(a_key bytea, a_value bytea) RETURNS void LANGUAGE plpgsql VOLATILE AS $$
 BEGIN
@@ -124,7 +133,7 @@ BEGIN
   END IF;
 END $$`
 
-/** A little-endian addition that wraps, in the operand's length. */
+/** Defines `add_bytes`, a wrapping little-endian addition whose result has the operand's length. */
 const addBytesFunction = (s: string): string => `
 CREATE FUNCTION ${s}.add_bytes(a_old bytea, a_operand bytea) RETURNS bytea LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
@@ -137,7 +146,7 @@ BEGIN
   RETURN a_operand;
 END $$`
 
-/** An addition to one key, wherever it lies (4). */
+/** Defines `add_to_key`, which applies an atomic add to one key in `data` or `long_keys` (invariant 4). */
 const addToKeyFunction = (s: string): string => `
 CREATE FUNCTION ${s}.add_to_key(a_key bytea, a_operand bytea) RETURNS void LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
@@ -149,7 +158,9 @@ BEGIN
   PERFORM ${s}.write_key(a_key, ${s}.add_bytes(old, a_operand));
 END $$`
 
-/** Which requests of a step have read what was written since: their numbers. */
+/**
+ * Defines `find_conflicts`, which returns the numbers of the requests that read a key written after their read version.
+ */
 const findConflictsFunction = (s: string): string => {
   const since = `FROM ${s}.conflict_log l WHERE l.partition = a_partition AND l.version > a_since`
   const keys = `(SELECT l.version, w.k FROM (SELECT l.version, l.keys ${since}) l, unnest(l.keys) w(k))`
@@ -157,7 +168,8 @@ const findConflictsFunction = (s: string): string => {
     `(SELECT l.version, w.b, w.e FROM (SELECT l.version, l.begins, l.ends ${since}) l, unnest(l.begins, l.ends) w(b, e))`
   return `
 CREATE FUNCTION ${s}.find_conflicts(a_partition bytea, a_since bigint, a_versions bigint[], a_key_requests int[],
-  a_keys bytea[], a_range_requests int[], a_begins bytea[], a_ends bytea[]) RETURNS int[] LANGUAGE plpgsql VOLATILE ${PLANNER_SETTINGS} AS $$
+  a_keys bytea[], a_range_requests int[], a_begins bytea[], a_ends bytea[])
+RETURNS int[] LANGUAGE plpgsql VOLATILE ${PLANNER_SETTINGS} AS $$
 BEGIN
   RETURN ARRAY(
     SELECT r.i FROM unnest(a_key_requests, a_keys) r(i, k) JOIN ${keys} w ON w.k = r.k WHERE w.version > a_versions[r.i]
@@ -174,7 +186,10 @@ BEGIN
 END $$`
 }
 
-/** Shortens a lane's log, under its lock, down to the newest row that is old. Succeeds with the oldest version left (2). */
+/**
+ * Defines `trim_log`, which deletes all expired rows of a partition's conflict log except the newest, and returns the
+ * oldest retained version (invariant 2). The caller must hold the partition's lock.
+ */
 const trimLogFunction = (s: string): string => `
 CREATE FUNCTION ${s}.trim_log(a_partition bytea, a_oldest bigint, a_next bigint) RETURNS bigint LANGUAGE plpgsql VOLATILE
 AS $$
@@ -188,11 +203,12 @@ BEGIN
   RETURN COALESCE(cutoff, a_oldest);
 END $$`
 
-/** Of `commit`: refuses who has guessed wrong (6). */
+/** Builds the part of `commit` that rejects requests with a wrong speculative read (invariant 6). */
 const validateSpeculativeReads = (s: string): string => `
   IF a_speculative_requests IS NOT NULL THEN
     SELECT array_agg(q.i) INTO rejected
-      FROM (SELECT unnest(a_speculative_requests) i, unnest(a_speculative_begins) b, unnest(a_speculative_ends) e, unnest(a_speculative_values) v) q
+      FROM (SELECT unnest(a_speculative_requests) i, unnest(a_speculative_begins) b,
+        unnest(a_speculative_ends) e, unnest(a_speculative_values) v) q
       WHERE q.v IS DISTINCT FROM (SELECT d.value FROM ${s}.data d WHERE d.key >= q.b AND d.key < q.e LIMIT 1)
         OR EXISTS (SELECT FROM ${s}.long_keys d WHERE d.prefix >= q.b AND d.prefix <= q.e);
     IF rejected IS NOT NULL THEN
@@ -200,23 +216,30 @@ const validateSpeculativeReads = (s: string): string => `
     END IF;
   END IF;`
 
-/** Of `commit`: reads the newest row of a lane's log, which a lane without one gets. */
+/**
+ * Builds the part of `commit` that reads the newest row of a partition's conflict log, or inserts an initial row if the
+ * log is empty.
+ */
 const readNewestLogRow = (s: string, partition: string): string => `
-  SELECT g.version, g.committed_at, g.oldest_version INTO last_version, last_committed_at, oldest_retained FROM ${s}.conflict_log g WHERE g.partition = ${partition}
-    ORDER BY g.version DESC LIMIT 1;
+  SELECT g.version, g.committed_at, g.oldest_version INTO last_version, last_committed_at, oldest_retained
+    FROM ${s}.conflict_log g WHERE g.partition = ${partition} ORDER BY g.version DESC LIMIT 1;
   IF NOT FOUND THEN
     INSERT INTO ${s}.conflict_log (partition, version, writer_id, committed_at, keys, begins, ends)
       VALUES (${partition}, 0, a_writer_id, clock_timestamp(), '{}', '{}', '{}')
       RETURNING version, committed_at, oldest_version INTO last_version, last_committed_at, oldest_retained;
   END IF;`
 
-/** Of `commit`: refuses who has missed something. Who has the newest version has not. */
+/**
+ * Builds the part of `commit` that rejects conflicting and too old requests. The check is skipped if all requests read
+ * the newest version.
+ */
 const checkConflicts = (s: string): string => `
   IF last_version <> ANY (a_versions) THEN
     SELECT min(r.v), array_agg(r.v) FILTER (WHERE
         (SELECT g.version FROM ${s}.conflict_log g WHERE g.partition = a_partitions[1] AND g.version = r.v) IS NULL)
       INTO since, expired_versions FROM (SELECT DISTINCT unnest(a_versions) v) r;
-    rejected := ${s}.find_conflicts(a_partitions[1], since, a_versions, a_read_requests, a_reads, a_range_requests, a_begins, a_ends);
+    rejected := ${s}.find_conflicts(a_partitions[1], since, a_versions, a_read_requests, a_reads,
+      a_range_requests, a_begins, a_ends);
     FOR n IN 1..cardinality(statuses) LOOP
       IF a_versions[n] = ANY (expired_versions) THEN statuses[n] := 2;
       ELSIF n = ANY (rejected) THEN statuses[n] := 1;
@@ -224,7 +247,7 @@ const checkConflicts = (s: string): string => `
     END LOOP;
   END IF;`
 
-/** Of `commit`: writes what the requests ask for that are not refused. */
+/** Builds the part of `commit` that applies the writes of the requests that were not rejected. */
 const applyWrites = (s: string): string => {
   const writes = "(SELECT unnest(a_write_requests) i, unnest(a_keys) k, unnest(a_values) v) w WHERE statuses[w.i] = 0"
   const insertVersionstamp = (bytes: string, offsets: string) =>
@@ -236,7 +259,8 @@ const applyWrites = (s: string): string => {
       CONTINUE WHEN statuses[a_clear_requests[n]] <> 0;
       DELETE FROM ${s}.data d WHERE d.key >= a_clear_begins[n] AND d.key < a_clear_ends[n];
       DELETE FROM ${s}.long_keys d WHERE d.prefix >= substring(a_clear_begins[n] FOR ${MAX_INDEXED_KEY_BYTES})
-        AND d.prefix <= substring(a_clear_ends[n] FOR ${MAX_INDEXED_KEY_BYTES}) AND d.key >= a_clear_begins[n] AND d.key < a_clear_ends[n];
+        AND d.prefix <= substring(a_clear_ends[n] FOR ${MAX_INDEXED_KEY_BYTES})
+        AND d.key >= a_clear_begins[n] AND d.key < a_clear_ends[n];
     END LOOP;
   END IF;
   IF array_position(a_values, NULL) IS NOT NULL THEN
@@ -250,7 +274,8 @@ const applyWrites = (s: string): string => {
         ON CONFLICT (key) DO UPDATE SET value = ${s}.add_bytes(d.value, excluded.value);
     END IF;
   ELSE
-    INSERT INTO ${s}.data (key, value) SELECT w.k, w.v FROM ${writes} AND w.v IS NOT NULL AND length(w.k) <= ${MAX_INDEXED_KEY_BYTES}
+    INSERT INTO ${s}.data (key, value) SELECT w.k, w.v FROM ${writes}
+      AND w.v IS NOT NULL AND length(w.k) <= ${MAX_INDEXED_KEY_BYTES}
       ON CONFLICT (key) DO UPDATE SET value = excluded.value;
     PERFORM ${s}.write_key(w.k, w.v) FROM ${writes} AND length(w.k) > ${MAX_INDEXED_KEY_BYTES};
     FOR n IN 1..COALESCE(cardinality(a_add_requests), 0) LOOP
@@ -272,31 +297,38 @@ const applyWrites = (s: string): string => {
   END IF;`
 }
 
-/** Of `commit`: appends what was written to the log of each lane. */
+/** Builds the part of `commit` that appends the written keys and ranges to the conflict log of each partition. */
 const appendToLog = (s: string): string => `
   IF 0 = ALL (statuses) THEN writes := a_keys || COALESCE(a_sum_keys, a_add_keys) || a_stamp_keys;
   ELSE
-    writes := ARRAY(SELECT w.k FROM unnest(a_write_requests || a_add_requests || a_stamp_requests, a_keys || a_add_keys || a_stamp_keys) w(i, k)
-      WHERE statuses[w.i] = 0);
+    writes := ARRAY(SELECT w.k FROM unnest(a_write_requests || a_add_requests || a_stamp_requests,
+      a_keys || a_add_keys || a_stamp_keys) w(i, k) WHERE statuses[w.i] = 0);
     SELECT array_agg(w.b), array_agg(w.e) INTO a_clear_begins, a_clear_ends
       FROM unnest(a_clear_requests, a_clear_begins, a_clear_ends) w(i, b, e) WHERE statuses[w.i] = 0;
   END IF;
   FOR n IN 1..cardinality(a_partitions) LOOP
     IF n > 1 THEN ${readNewestLogRow(s, "a_partitions[n]")}
     END IF;
-    IF last_committed_at < date_trunc('second', clock_timestamp()) THEN oldest_retained := ${s}.trim_log(a_partitions[n], oldest_retained, commit_version); END IF;
-    INSERT INTO ${s}.conflict_log (partition, version, writer_id, committed_at, oldest_version, keys, begins, ends) VALUES (a_partitions[n], commit_version, a_writer_id,
-      clock_timestamp(), oldest_retained, COALESCE(writes, '{}'), COALESCE(a_clear_begins, '{}'), COALESCE(a_clear_ends, '{}'));
+    IF last_committed_at < date_trunc('second', clock_timestamp()) THEN
+      oldest_retained := ${s}.trim_log(a_partitions[n], oldest_retained, commit_version);
+    END IF;
+    INSERT INTO ${s}.conflict_log (partition, version, writer_id, committed_at, oldest_version, keys, begins, ends)
+      VALUES (a_partitions[n], commit_version, a_writer_id, clock_timestamp(), oldest_retained,
+        COALESCE(writes, '{}'), COALESCE(a_clear_begins, '{}'), COALESCE(a_clear_ends, '{}'));
   END LOOP;`
 
 /**
- * One step (3); an array that is NULL is empty. Succeeds with its version, and for each request with 0 when it was applied,
- * 1 for a conflict or a wrong guess, 2 when its snapshot is too old.
+ * Defines `commit`, which commits one sub-batch (invariant 3). A NULL array counts as empty. Each `*_requests` array
+ * holds the 1-based request number for the corresponding elements of the arrays that follow it.
+ *
+ * The result is the commit version followed by one status per request: 0 if the request was applied, 1 for a conflict
+ * or a wrong speculative read, and 2 if its snapshot is too old.
  */
 const commitFunction = (s: string): string => `
 CREATE FUNCTION ${s}.commit(a_locks bigint[], a_partitions bytea[], a_writer_id bigint,
   a_versions bigint[], a_read_requests int[], a_reads bytea[], a_range_requests int[], a_begins bytea[], a_ends bytea[],
-  a_clear_requests int[], a_clear_begins bytea[], a_clear_ends bytea[], a_write_requests int[], a_keys bytea[], a_values bytea[],
+  a_clear_requests int[], a_clear_begins bytea[], a_clear_ends bytea[],
+  a_write_requests int[], a_keys bytea[], a_values bytea[],
   a_add_requests int[], a_add_keys bytea[], a_operands bytea[],
   a_stamp_requests int[], a_stamp_keys bytea[], a_stamp_values bytea[], a_key_offsets int[], a_value_offsets int[],
   a_speculative_requests int[], a_speculative_begins bytea[], a_speculative_ends bytea[], a_speculative_values bytea[],
@@ -327,36 +359,44 @@ BEGIN ${validateSpeculativeReads(s)}
   END LOOP; ${checkConflicts(s)}
   IF 0 <> ALL (statuses) THEN RETURN 0::bigint || statuses; END IF;
   commit_version := nextval(${Literals.text(`${s}.version`)});
-  IF commit_version <= max_version THEN commit_version := setval(${Literals.text(`${s}.version`)}, max_version + 1); END IF; ${applyWrites(s)} ${
-  appendToLog(s)
-}
+  IF commit_version <= max_version THEN
+    commit_version := setval(${Literals.text(`${s}.version`)}, max_version + 1);
+  END IF; ${applyWrites(s)} ${appendToLog(s)}
   RETURN commit_version || statuses;
 END $$`
 
 /**
- * What others committed in a lane after a version: first the newest version and whether all since is known, then a row for
- * each step.
+ * Defines `changes_since`, which returns the commits of other writers in a partition after a given version. The first
+ * row has the newest version and whether the conflict log still covers the whole interval. Each further row is one
+ * sub-batch.
  */
 const changesSinceFunction = (s: string): string => `
 CREATE FUNCTION ${s}.changes_since(a_partition bytea, a_since bigint, a_writer_id bigint)
-RETURNS TABLE (version bigint, is_complete boolean, keys bytea[], begins bytea[], ends bytea[]) LANGUAGE plpgsql STABLE ${PLANNER_SETTINGS}
-AS $$
+RETURNS TABLE (version bigint, is_complete boolean, keys bytea[], begins bytea[], ends bytea[])
+LANGUAGE plpgsql STABLE ${PLANNER_SETTINGS} AS $$
 BEGIN
-  RETURN QUERY SELECT COALESCE((SELECT g.version FROM ${s}.conflict_log g WHERE g.partition = a_partition ORDER BY g.version DESC LIMIT 1), 0),
+  RETURN QUERY SELECT
+    COALESCE((SELECT g.version FROM ${s}.conflict_log g WHERE g.partition = a_partition
+      ORDER BY g.version DESC LIMIT 1), 0),
     EXISTS (SELECT FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version = a_since)
-      OR NOT EXISTS (SELECT FROM ${s}.conflict_log g WHERE g.partition = a_partition), NULL::bytea[], NULL::bytea[], NULL::bytea[];
+      OR NOT EXISTS (SELECT FROM ${s}.conflict_log g WHERE g.partition = a_partition),
+    NULL::bytea[], NULL::bytea[], NULL::bytea[];
   RETURN QUERY SELECT g.version, true, g.keys, g.begins, g.ends FROM ${s}.conflict_log g
     WHERE g.partition = a_partition AND g.version > a_since AND g.writer_id <> a_writer_id ORDER BY g.version;
 END $$`
 
-/** Whether a schema has a store. It queries the catalog, because a session's cache of names may be older than the lock. */
+/**
+ * Builds a SQL condition that is true if a schema contains a store. It queries the catalog tables, because the
+ * session's name cache may predate the acquisition of the creation lock.
+ */
 export const storeExistsSql = (schema: string): string =>
   "EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace " +
   `WHERE n.nspname = ${Literals.text(schema)} AND c.relname = 'meta')`
 
 /**
- * One statement that creates the store in a schema, and does nothing where there is one, of whatever format. Processes that start
- * together take turns. The schema is looked for first, because even `IF NOT EXISTS` needs the right to create schemas.
+ * Builds a single statement that creates a store in a schema. The statement does nothing if a store of any format
+ * already exists. An advisory lock serializes processes that start at the same time. The statement checks for the
+ * schema first, because even `CREATE SCHEMA IF NOT EXISTS` requires the privilege to create schemas.
  */
 export const creationScript = (schema: string): string => {
   const s = Literals.identifier(schema)

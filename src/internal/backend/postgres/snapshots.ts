@@ -1,14 +1,18 @@
 /**
- * The snapshots that tries read from, each a REPEATABLE READ READ ONLY transaction of PostgreSQL.
+ * The snapshots from which transaction attempts read. Each snapshot is a REPEATABLE READ READ ONLY transaction in
+ * PostgreSQL.
  *
- * Owner: the tries that have joined it; it ends when the last one has left, or when its time is over.
+ * Owner: the attempts that have joined the snapshot. It ends when the last attempt leaves or when it reaches the
+ * transaction time limit.
  *
- * 1. Tries of one lane that begin to read together share a snapshot, and its connection. Nobody joins once its first message is
- *    sent: so it is taken after each of them began, and holds all that was committed before that.
- * 2. Reads that are asked for in one macrotask, or while others are under way, travel in one message.
- * 3. Its version is that of the newest commit of the lane that it sees.
- * 4. Its life begins when it has a connection. Who shares it shares its time, and its failure: after one was too short, or a
- *    statement of it was refused, each try has its own for a while, so that none fails again and again for another.
+ * 1. Attempts in the same partition that start reading at the same time share a snapshot and its connection. No attempt
+ *    can join after the first message is sent. The snapshot is therefore taken after each attempt began, and contains
+ *    everything committed before then.
+ * 2. Reads that are requested in the same macrotask, or while other reads are in flight, are sent in one message.
+ * 3. The version of a snapshot is the version of the newest commit that it sees in the partition.
+ * 4. The time limit starts when the snapshot acquires a connection. Attempts that share a snapshot also share its time
+ *    limit and its errors. After a shared snapshot times out or one of its statements fails, sharing is suspended for a
+ *    while, so that one attempt cannot repeatedly cause others to fail.
  */
 import { type KeyRange, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
@@ -23,13 +27,16 @@ import type { VersionCache } from "./versionCache.ts"
 
 const BEGIN = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
 
-/** So many tries share a snapshot at the most: each waits for the reads of all. */
+/** Maximum number of attempts that share a snapshot. Each attempt waits for the reads of all the others. */
 const MAX_ATTEMPTS_PER_SNAPSHOT = 32
 
-/** So long nothing is shared (4): as long as a transaction is tried again. */
+/**
+ * Duration in milliseconds for which sharing is suspended (invariant 4). It matches the retry time limit of a
+ * transaction.
+ */
 const SHARING_SUSPENSION_MILLIS = 30_000
 
-/** A read of a key, of a range, or of the version alone. */
+/** A read of a key or a range. A request with neither only fetches the snapshot's version. */
 export interface SnapshotReadRequest {
   readonly key: Uint8Array | undefined
   readonly range: KeyRange | undefined
@@ -45,14 +52,20 @@ const copyBytes = (bytes: Uint8Array): Uint8Array => new Uint8Array(bytes)
 
 const toVersion = (bytes: Uint8Array): bigint => new DataView(bytes.buffer, bytes.byteOffset).getBigInt64(0)
 
-/** Any number must do: a statement that is refused fails all who share it. */
+/**
+ * Converts a row limit to a valid SQL value. It must accept any number, because a failed statement fails all attempts
+ * that share the snapshot.
+ */
 const toLimit = (limit: number): bigint | undefined =>
   limit <= Number.MAX_SAFE_INTEGER ? BigInt(Math.ceil(limit)) : undefined
 
-/** Where the ranges begin that have floors. */
+/** The SQL expression for the start key of each range read that has a scan hint. */
 type ScanStarts = ReadonlyMap<SnapshotReadRequest, string | undefined>
 
-/** The call that reads all that was asked for, and the version of a lane. */
+/**
+ * Builds the statement that performs the requested reads. If `partition` is given, the statement also reads its
+ * version.
+ */
 const readSql = (schema: string, requests: ReadonlyArray<SnapshotReadRequest>, scanStarts: ScanStarts, partition: Partition | undefined): string => {
   const keys = requests.flatMap(({ key }) => key === undefined ? [] : [key])
   const ranges = requests.filter((request): request is SnapshotReadRequest & { readonly range: KeyRange } => request.range !== undefined)
@@ -69,13 +82,13 @@ const readSql = (schema: string, requests: ReadonlyArray<SnapshotReadRequest>, s
   return `SELECT i, k, v FROM ${schema}.read(${args.join(",")})`
 }
 
-/** The snapshots of a layer. */
+/** Creates and shares the snapshots of one layer. */
 export class SnapshotManager {
   readonly schema: string
   readonly readPool: Pool
   readonly versionCache: VersionCache
   readonly scanHints: ScanHints
-  /** Those that can be joined (1). */
+  /** The snapshot of each partition that attempts can still join (invariant 1). */
   readonly joinable = new Map<Partition, Snapshot>()
   sharingResumesAtMillis = 0
 
@@ -86,7 +99,10 @@ export class SnapshotManager {
     this.scanHints = new ScanHints(schema)
   }
 
-  /** A snapshot that is not taken yet. Who joins asks for something at once, and leaves once. */
+  /**
+   * Returns a snapshot that has not been taken yet. The caller must request a read immediately and must call `leave`
+   * exactly once.
+   */
   join(partition: Partition): Snapshot {
     let snapshot = this.joinable.get(partition)
     if (snapshot === undefined || snapshot.joinedCount >= MAX_ATTEMPTS_PER_SNAPSHOT || performance.now() < this.sharingResumesAtMillis) {
@@ -98,13 +114,13 @@ export class SnapshotManager {
 }
 
 export class Snapshot {
-  /** Known with the first answer (3). */
+  /** Set when the first response arrives (invariant 3). */
   version: bigint | undefined
   joinedCount = 0
   readonly #manager: SnapshotManager
   readonly #partition: Partition
   #leftCount = 0
-  /** Absent where the lane has no commit. */
+  /** The newest commit in the snapshot, or `undefined` if the partition has no commits. */
   #commitId: CommitId | undefined
   #connection: Connection | undefined
   #pendingReads: Array<SnapshotReadRequest> = []
@@ -118,13 +134,13 @@ export class Snapshot {
     this.#partition = partition
   }
 
-  /** Why nothing more can be read from it, or rely on it. */
+  /** Returns the error that prevents further reads from this snapshot and commits based on it, if there is one. */
   failure(): BackendError | undefined {
     if (performance.now() - this.#startedMillis > TRANSACTION_LIMIT_MILLIS) this.#expire()
     return this.#failure
   }
 
-  /** Reads; asks are answered in their order, each once. */
+  /** Enqueues a read. Reads complete in request order, each exactly once. */
   read(request: SnapshotReadRequest): void {
     if (this.#failure !== undefined) return request.onFailure(this.#failure)
     this.#pendingReads.push(request)
@@ -138,7 +154,7 @@ export class Snapshot {
     this.#releaseIfDone()
   }
 
-  /** Sends what is asked for until there is no more (2). */
+  /** Sends pending reads until none remain (invariant 2). */
   async #sendReads(): Promise<void> {
     let requests: ReadonlyArray<SnapshotReadRequest> = []
     try {
@@ -162,7 +178,7 @@ export class Snapshot {
     this.#releaseIfDone()
   }
 
-  /** Takes a connection, and succeeds with what comes first on it. */
+  /** Acquires a connection and returns the SQL that must precede the first read. */
   async #connect(): Promise<string> {
     const { joinable, readPool } = this.#manager
     try {
@@ -214,12 +230,12 @@ export class Snapshot {
     this.#releaseIfDone()
   }
 
-  /** See (4). */
+  /** Suspends sharing if this failed snapshot was shared (invariant 4). */
   #suspendSharing(): void {
     if (this.joinedCount > 1) this.#manager.sharingResumesAtMillis = performance.now() + SHARING_SUSPENSION_MILLIS
   }
 
-  /** Gives the connection back when no read is under way, and none can come. */
+  /** Releases the connection if no read is in flight and no further read is possible. */
   #releaseIfDone(): void {
     if (this.#isReading || (this.#failure === undefined && this.#leftCount < this.joinedCount)) return
     clearTimeout(this.#timer)

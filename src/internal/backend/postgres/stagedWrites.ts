@@ -1,14 +1,18 @@
 /**
- * What a transaction of the user's own holds of this store until it commits: a row of what it relies on and writes.
+ * Staged writes: the reads and writes of this library inside a caller-managed transaction. They are stored in the table
+ * `staged_writes` until that transaction commits.
  *
- * 1. A transaction has one row a lane, that each call writes anew, so a savepoint that is rolled back takes what came after
- *    it along. What the calls rely on stays apart, each with the version of its own snapshot; what they write is one.
- * 2. The row is committed by a deferred trigger, within the user's COMMIT: only there the lanes' locks are taken, all of
- *    them in their order, before the first is committed. The trigger is deferred whatever the user's constraints are, and
- *    who makes them immediate afterwards has made the store's part final: no call comes after it.
- * 3. A conflict is a serialization failure, so is a snapshot that is too old: the user's transaction is to be run again.
- * 4. The trigger tells of the commit within it, since nobody else would know of it.
- * 5. A row is no one else's to see: it comes and goes within one transaction.
+ * 1. A transaction has one row per partition, and each `transactWith` call replaces that row. Rolling back to a
+ *    savepoint therefore undoes the later calls. The read conflicts of each call are stored separately, with the
+ *    version of that call's snapshot. The writes of all calls are merged.
+ * 2. A deferred trigger commits the rows during the application's COMMIT. Only then are the partition locks acquired:
+ *    all of them, in sorted order, before the first row is committed. Each call defers the trigger, whatever the
+ *    application's constraint mode is. If the application later makes constraints immediate, the trigger runs and the
+ *    staged writes become final. No further call is allowed after that.
+ * 3. A conflict, or a snapshot that is too old, raises a serialization failure. The application must retry its
+ *    transaction.
+ * 4. The trigger sends the notification inside the transaction, because no library code runs after the commit.
+ * 5. A row is never visible to other transactions, because one transaction both inserts and deletes it.
  */
 import * as Bytes from "../../encoding/bytes.ts"
 import { type CommitInput, requestArguments } from "./commitBatches.ts"
@@ -17,7 +21,7 @@ import * as Literals from "./literals.ts"
 import type { Partition } from "./partitions.ts"
 import { partitionLockId } from "./partitions.ts"
 
-/** What a row has of its requests, as the function `commit` takes it. */
+/** The columns that describe the staged requests, in the order of the parameters of `commit`. */
 const COLUMNS = [
   ["versions", "bigint[]"],
   ["read_requests", "int[]"],
@@ -49,7 +53,7 @@ const tableStatement = (s: string): string =>
     COLUMNS.map(([name, type]) => `${name} ${type} NOT NULL`).join(", ")
   }, PRIMARY KEY (xact, partition))`
 
-/** Of a transaction: how it runs, which it is, and what it holds. */
+/** Defines `transaction_info`, which returns the current transaction's settings, identity and staged writes as JSON. */
 const transactionInfoFunction = (s: string): string => `
 CREATE FUNCTION ${s}.transaction_info() RETURNS text LANGUAGE plpgsql VOLATILE SET bytea_output = 'hex' AS $$
 BEGIN
@@ -64,23 +68,27 @@ BEGIN
       FROM ${s}.staged_writes h WHERE h.xact = pg_current_xact_id_if_assigned()), '[]'))::text;
 END $$`
 
-/** Holds what a transaction's calls ask for so far, in the place of what they asked for before. */
+/** Defines `stage_writes`, which replaces the current transaction's row for a partition (invariant 1). */
 const stageWritesFunction = (s: string): string => `
-CREATE FUNCTION ${s}.stage_writes(a_backend_pid int, a_started_at text, a_previous_count int, a_lock_id bigint, a_partition bytea, a_user_versions int,
+CREATE FUNCTION ${s}.stage_writes(a_backend_pid int, a_started_at text, a_previous_count int, a_lock_id bigint,
+  a_partition bytea, a_user_versions int,
   ${COLUMNS.map(([name, type]) => `a_${name} ${type}`).join(", ")}) RETURNS text LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
   previous_count int;
 BEGIN
   IF pg_backend_pid() <> a_backend_pid OR extract(epoch FROM transaction_timestamp())::text <> a_started_at THEN
-    RAISE EXCEPTION 'effect-dgen: no transaction is open on this client, or another one than before' USING ERRCODE = '25P01';
+    RAISE EXCEPTION 'effect-dgen: no transaction is open on this client, or the transaction changed during the call'
+      USING ERRCODE = '25P01';
   END IF;
-  DELETE FROM ${s}.staged_writes h WHERE h.xact = pg_current_xact_id() AND h.partition = a_partition RETURNING cardinality(h.versions) INTO previous_count;
+  DELETE FROM ${s}.staged_writes h WHERE h.xact = pg_current_xact_id() AND h.partition = a_partition
+    RETURNING cardinality(h.versions) INTO previous_count;
   IF COALESCE(previous_count, 0) <> a_previous_count THEN
-    RAISE EXCEPTION 'effect-dgen: one transaction has had two calls at a time' USING ERRCODE = '55000';
+    RAISE EXCEPTION 'effect-dgen: concurrent transactWith calls in one transaction' USING ERRCODE = '55000';
   END IF;
   SET CONSTRAINTS ${s}.commit_staged_writes DEFERRED;
   INSERT INTO ${s}.staged_writes (xact, partition, lock_id, user_versions, ${COLUMN_NAMES.join(", ")})
-    VALUES (pg_current_xact_id(), a_partition, a_lock_id, a_user_versions, ${COLUMN_NAMES.map((name) => `a_${name}`).join(", ")});
+    VALUES (pg_current_xact_id(), a_partition, a_lock_id, a_user_versions,
+      ${COLUMN_NAMES.map((name) => `a_${name}`).join(", ")});
   RETURN '';
 END $$`
 
@@ -98,17 +106,18 @@ BEGIN
     result := ${s}.commit(ARRAY[h.lock_id], ARRAY[h.partition], 0, ${COLUMN_NAMES.map((name) => `h.${name}`).join(", ")},
       NULL, NULL, NULL, NULL, false, NULL, NULL);
     IF 0 <> ANY (result[2:]) THEN
-      RAISE EXCEPTION 'effect-dgen: another commit wrote what this transaction read, or may have: run it again'
+      RAISE EXCEPTION 'effect-dgen: another transaction may have changed a key that this transaction read. Retry it'
         USING ERRCODE = '40001';
     END IF;
-    PERFORM pg_notify('${CHANNEL_PREFIX}' || ((h.lock_id % ${CHANNEL_COUNT} + ${CHANNEL_COUNT}) % ${CHANNEL_COUNT}), h.lock_id || ' 0');
+    PERFORM pg_notify('${CHANNEL_PREFIX}' || ((h.lock_id % ${CHANNEL_COUNT} + ${CHANNEL_COUNT}) % ${CHANNEL_COUNT}),
+      h.lock_id || ' 0');
   END LOOP;
   DELETE FROM ${s}.staged_writes r WHERE r.xact = pg_current_xact_id();
   PERFORM set_config('effect_dgen.finalized', pg_current_xact_id()::text, true);
   RETURN NULL;
 END $$`
 
-/** The statements that make it. */
+/** Returns the statements that create the table, functions and trigger for staged writes. */
 export const stagedWritesStatements = (s: string): ReadonlyArray<string> => [
   tableStatement(s),
   transactionInfoFunction(s),
@@ -118,23 +127,23 @@ export const stagedWritesStatements = (s: string): ReadonlyArray<string> => [
   `FOR EACH ROW EXECUTE FUNCTION ${s}.commit_staged_writes()`
 ]
 
-/** What the calls of a transaction have asked for so far. */
+/** The reads and writes that earlier calls in a transaction have staged for one partition. */
 export interface StagedWrites {
-  /** What they rely on, each with the version of its snapshot; they write nothing. */
+  /** The read conflicts of each call, with the version of its snapshot. These entries contain no writes. */
   readonly reads: ReadonlyArray<CommitInput>
   readonly clears: ReadonlyArray<{ readonly begin: Uint8Array; readonly end: Uint8Array }>
-  /** Without a value: cleared. */
+  /** An `undefined` value clears the key. */
   readonly writes: ReadonlyArray<{ readonly key: Uint8Array; readonly value: Uint8Array | undefined }>
   readonly adds: ReadonlyArray<{ readonly key: Uint8Array; readonly operand: Uint8Array }>
-  /** Where the place in the key is below 0, there is one in the value. */
+  /** A negative `keyOffset` means that the versionstamp is in the value, at `valueOffset`. */
   readonly versionstamped: ReadonlyArray<
     { readonly key: Uint8Array; readonly value: Uint8Array; readonly keyOffset: number; readonly valueOffset: number }
   >
-  /** So many numbers beside versionstamps are given away. */
+  /** Number of versionstamp user versions allocated so far. */
   readonly userVersions: number
 }
 
-/** A transaction that is open on a user's client. */
+/** Describes the transaction that is open on the application's client. */
 export interface UserTransactionInfo {
   readonly isolation: string
   readonly readOnly: boolean
@@ -155,13 +164,11 @@ const NO_STAGED_WRITES: StagedWrites = { reads: [], clears: [], writes: [], adds
 
 const decodeBytea = (hex: string): Uint8Array => new Uint8Array(Buffer.from(hex.slice(2), "hex"))
 
-/** What asks of a transaction. */
 export const transactionInfoSql = (schema: string): string => `SELECT ${schema}.transaction_info()`
 
-/** Its answer. */
 export const parseTransactionInfo = (json: string): UserTransactionInfo => JSON.parse(json)
 
-/** What a transaction holds of a lane. */
+/** Decodes the writes that a transaction has staged for a partition. */
 export const decodeStagedWrites = ({ staged }: UserTransactionInfo, partition: Partition): StagedWrites => {
   const row = staged.find((candidate) => Bytes.toText(decodeBytea(candidate.partition)) === partition)
   if (row === undefined) return NO_STAGED_WRITES
@@ -202,7 +209,9 @@ export const decodeStagedWrites = ({ staged }: UserTransactionInfo, partition: P
   }
 }
 
-/** What holds the requests of a transaction so far, the last of which has all the writes. */
+/**
+ * Builds the statement that stages all of a transaction's requests so far. The last request contains all the writes.
+ */
 export const stageWritesSql = (
   { schema, storeId }: { readonly schema: string; readonly storeId: string },
   { backendPid, startedAt }: UserTransactionInfo,

@@ -1,16 +1,19 @@
 /**
- * A driver's transaction on a server.
+ * The PostgreSQL implementation of `DriverTransaction`.
  *
- * Owner: one try of one transaction.
+ * Owner: one transaction attempt.
  *
- * 1. All its reads are from one snapshot (`snapshots.ts`), which it joins with the first of them, and leaves before its commit or
- *    at its end. Its lane is that of its first read or guess.
- * 2. It takes guesses until it has a snapshot. They are read with the first read, and no read is answered unless all were right:
- *    a body never sees a wrong guess beside what the store holds.
- * 3. Guesses that no read has checked travel with the commit, whose version is one from before it is sent. A commit that writes
- *    nothing, or arms a watch, reads them.
- * 4. A commit that relies on something and has read nothing takes a version that the layer knows, or reads one first.
- * 5. A commit that writes nothing commits nothing: PostgreSQL shows a commit to others when it is durable.
+ * 1. All reads use one snapshot (`snapshots.ts`). The transaction joins the snapshot on its first read and leaves it
+ *    before the commit or on close. The first read or speculative read determines the transaction's partition.
+ * 2. Speculative reads are accepted until the transaction has a snapshot. The first real read validates them, and no
+ *    real read succeeds unless all of them were correct. A transaction body therefore never sees a wrong speculative
+ *    value together with real data.
+ * 3. Speculative reads that are still unvalidated are sent with the commit, which uses a read version from before it is
+ *    sent. A commit that writes nothing or arms a watch validates them with a read first.
+ * 4. A commit that has read conflicts but no snapshot uses the cached version of the partition, or reads the version
+ *    first.
+ * 5. A commit without writes is not sent. The data that it read is durable, because PostgreSQL makes only durable
+ *    commits visible.
  */
 import * as Effect from "effect/Effect"
 import type { CommitRequest, DriverTransaction, SpeculativeReads, KeyRange, KeyValue, WatchRequest } from "../../../Backend.ts"
@@ -32,9 +35,9 @@ import { type ReadWriteSet, toReadWriteSet } from "./writeSet.ts"
 
 const VERSIONSTAMP_BYTES = 10
 
-/** What transactions of a layer share. */
+/** The state that all transactions of a layer share. */
 export interface PostgresContext {
-  /** The schema's name as it stands in SQL. */
+  /** Schema name, quoted as a SQL identifier. */
   readonly schema: string
   readonly readPool: Pool
   readonly snapshots: SnapshotManager
@@ -46,19 +49,19 @@ export interface PostgresContext {
 
 const multipleDirectoriesError = (): BackendError =>
   new BackendError({
-    reason: new InvalidArgument({ message: "a transaction relies on keys of several directories" })
+    reason: new InvalidArgument({ message: "the transaction reads keys from several directories. Use one transaction per directory" })
   })
 
 export class PostgresTransaction implements DriverTransaction, SpeculativeReads {
   readonly #context: PostgresContext
   #snapshot: Snapshot | undefined
   #partition: Partition | undefined
-  /** Those that no read has checked, by the texts of their first keys. */
+  /** Unvalidated speculative reads, keyed by the begin key of their range. */
   #speculativeReads: Map<string, SpeculativeRead> | undefined
-  /** Its life begins with its first guess, as with a read. */
+  /** Time of the first speculative read. Like a real read, it starts the transaction time limit. */
   #speculationStartMillis = Infinity
   #hasReadVersion = false
-  /** So many guesses are being read. */
+  /** Number of speculative reads whose validation is in flight. */
   #pendingValidations = 0
   #speculationFailed = false
   #ended = false
@@ -72,7 +75,7 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   }
 
   assume(range: KeyRange, value: Uint8Array | undefined): boolean {
-    // the commit would walk through what a read steps over
+    // Validation in `commit` uses no scan hints, so it would scan the dead rows that a real read skips.
     if (this.#context.snapshots.scanHints.isSlow(range)) return false
     const keyString = Bytes.toText(range.begin)
     if (keyString.length >= MAX_INDEXED_KEY_BYTES || this.#speculativeReads?.has(keyString) || !this.#trySpeculate(partitionOf(range.begin))) return false
@@ -81,7 +84,10 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
     return true
   }
 
-  /** See (2). Without a known version it would have to read all the same (4). */
+  /**
+   * Returns whether a speculative read in the partition is allowed (invariant 2), and starts speculation if so. Without
+   * a cached version, speculation saves nothing, because the commit would need a read anyway (invariant 4).
+   */
   #trySpeculate(partition: Partition): boolean {
     if (this.#snapshot !== undefined || this.#hasReadVersion || (this.#partition ?? partition) !== partition) return false
     if (this.#speculationStartMillis !== Infinity) return true
@@ -98,7 +104,7 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   get readVersion(): Effect.Effect<bigint, BackendError> {
     return Effect.suspend(() => {
       if (this.#version !== undefined) return Effect.succeed(this.#version)
-      // the reads under way bring it
+      // The version arrives with the response to the snapshot's first read.
       if (this.#partition !== undefined) return Effect.map(this.#read(undefined, undefined), () => this.#version!)
       this.#hasReadVersion = true
       return Effect.callback<bigint, BackendError>((resume) => {
@@ -139,14 +145,17 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
     this.#ended = true
   }
 
-  /** Whether a commit waits for a read of the guesses (3), also for one that is under way, and that the body has given up. */
+  /**
+   * Returns whether the commit must wait for speculative reads to be validated (invariant 3). This includes a
+   * validation that is still in flight for a read that the body abandoned.
+   */
   #needsValidation({ mutations, watches }: CommitRequest): boolean {
     return this.#speculativeReads === undefined
       ? this.#pendingValidations > 0
       : mutations.length === 0 || watches.length > 0
   }
 
-  /** Why it cannot go on. */
+  /** Returns the error that prevents the transaction from continuing, if there is one. */
   #failure(): BackendError | undefined {
     if (this.#context.isClosed) return closedError()
     if (this.#speculationFailed) return conflictError()
@@ -170,7 +179,7 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
     })
   }
 
-  /** Joins a snapshot, and asks it of the guesses before all else (2). */
+  /** Joins a snapshot and enqueues the validation of all speculative reads ahead of any other read (invariant 2). */
   #join(partition: Partition): Snapshot {
     const snapshot = this.#context.snapshots.join(partition)
     for (const { range, value } of this.#speculativeReads?.values() ?? []) {
@@ -185,7 +194,10 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
     return snapshot
   }
 
-  /** Of a try that has read nothing: a version that every later commit of every lane is above. */
+  /**
+   * Reads a lower bound for the version of every later commit in any partition. Used when the attempt has not read
+   * anything.
+   */
   async #readGlobalVersion(): Promise<bigint> {
     const { connection, preamble } = await this.#context.readPool.acquire()
     try {
@@ -196,7 +208,10 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
     }
   }
 
-  /** See (5). A watch needs to know which version it is about. */
+  /**
+   * Completes a commit without writes (invariant 5). Watches need a base version, so this may read the snapshot's
+   * version.
+   */
   #commitReadOnly({ watches }: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
     const emptyVersionstamp = new Uint8Array(VERSIONSTAMP_BYTES)
     if (watches.length === 0) return Effect.succeed(emptyVersionstamp)
@@ -215,7 +230,10 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
     return Effect.flatMapEager(this.toCommitInput(request), (input) => this.#submit(request, input))
   }
 
-  /** What a commit of it asks for, and the version of the snapshot that it relies on, if it does (4). */
+  /**
+   * Converts a commit request to a `CommitInput`. If the request has read conflicts, this also determines its read
+   * version (invariant 4).
+   */
   toCommitInput(request: CommitRequest): Effect.Effect<CommitInput, BackendError> {
     let rwSet: ReadWriteSet
     try {
@@ -260,7 +278,10 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
     })
   }
 
-  /** A watch is about what was written, or else about what was seen. */
+  /**
+   * Arms a watch. Its base version is the commit version if this commit wrote the key, and otherwise the snapshot's
+   * version if there is one.
+   */
   #arm(watch: WatchRequest, rwSet: ReadWriteSet, { version }: CommitResult): void {
     const keyString = Bytes.toText(watch.key)
     const isWritten = rwSet.points.has(keyString) ||
@@ -270,6 +291,5 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   }
 }
 
-/** Begins a transaction. */
 export const begin = (context: PostgresContext): Effect.Effect<DriverTransaction, BackendError> =>
   suspendEager(() => context.isClosed ? Effect.fail(closedError()) : Effect.succeed(new PostgresTransaction(context)))

@@ -1,7 +1,7 @@
 /**
- * Validation of connection URLs. The driver and the server repeat the host, user and database in their errors, and a
- * lenient parser moves part of a password there when it contains an unescaped `/`, `?` or `#`, or follows a wrong
- * separator. So an ambiguous URL is rejected before it is used, with a message that repeats none of it.
+ * Validates connection URLs. Errors from `pg` and PostgreSQL include the host, user and database. A lenient parser
+ * moves part of the password into those fields if the password contains an unescaped `/`, `?` or `#`, or follows the
+ * wrong separator. An ambiguous URL is therefore rejected before use, with a message that includes no part of it.
  */
 
 const USER_INFO = String.raw`(?:(?:(?!%3a)[^\s:/?#=])*(?::[^/?#]*)?@)?`
@@ -9,18 +9,21 @@ const HOST = String.raw`(?:\[[\da-f:.]+\]|[\p{L}\p{N}_.%-]*)(?::(?<port>\d{0,5})
 const DATABASE = String.raw`(?:/[^\s?#@=:]*)?`
 const URL_SYNTAX = new RegExp(String.raw`^//${USER_INFO}${HOST}${DATABASE}(?:\?(?<query>[^#]*))?$`, "iu")
 
-/** Parameters whose values are never repeated may hold anything. In others, `=` and `@` reveal a wrong separator. */
+/**
+ * Matches a valid query parameter. Parameters whose values never appear in errors may contain anything. In other
+ * parameters, `=` or `@` indicates a wrong separator.
+ */
 const PARAMETER = /^(?:(?:password|sslpassword|options)=.*|(?:user|application_name|ssl\w+)=[^=]*|\w+=[^=@]*|)$/s
 
 const MAX_PORT = 65_535
 
-/** What an error says instead of the URL. */
+/** Error text for an invalid URL. */
 export const URL_ADVICE = "must have the form postgres://user:password@host:5432/database?name=value, with special " +
-  "characters percent-encoded. It is not shown, because it may hold a password"
+  "characters percent-encoded. The URL is not shown because it may contain a password"
 
-/** Whether a value is a URL in which every part is unambiguous. */
+/** Returns whether a value is a connection URL in which every part is unambiguous. */
 export const isConnectionUrl = (url: unknown): url is string => {
-  // a URL that was read from a file ends with a line feed, which the driver ignores
+  // A URL read from a file may end with a newline, which `pg` ignores.
   const rest = typeof url === "string" ? /^postgres(?:ql)?:(.*?)[\r\n]*$/s.exec(url)?.[1] : undefined
   const parts = URL_SYNTAX.exec(rest ?? "")?.groups
   return parts !== undefined && Number(parts.port ?? 0) <= MAX_PORT &&

@@ -1,6 +1,6 @@
 /**
- * The store's tables vacuumed by hand, each by a statement of its own: for who does not want to wait for autovacuum. It takes
- * as long as it takes, so it has a connection of its own, without a limit.
+ * Manual VACUUM of the store's tables, for applications that do not want to wait for autovacuum. Each table is vacuumed
+ * by a separate statement. VACUUM can take arbitrarily long, so it uses a dedicated connection without a query timeout.
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
@@ -10,14 +10,14 @@ import { importPg, load, type PgConfig } from "./pgModule.ts"
 
 const TABLES = ["data", "long_keys", "conflict_log"]
 
-/** Vacuums the tables of a schema. */
+/** Vacuums the store's tables in a schema. */
 export const vacuum = (config: PgConfig, schema: string): Effect.Effect<void, BackendError> =>
   Effect.flatMap(load(importPg), (pg) =>
     Effect.acquireUseRelease(
       Effect.tryPromise({
         try: async () => {
           const client = new pg.Client(config)
-          // its loss is an answer to the statement that runs
+          // A connection error also rejects the running query, which reports it.
           client.on("error", () => {})
           await client.connect()
           return client

@@ -1,11 +1,15 @@
 /**
- * What a layer knows of the versions of lanes, from its own reads and commits.
+ * Caches the newest version of each partition that the layer has seen in its own reads and commits.
  *
- * 1. A known version is one that the lane has reached, and is at least that of every commit that this layer has answered.
+ * 1. The partition has reached the cached version, and the cached version is at least the version of every commit that
+ *    this layer has acknowledged.
  */
 import type { Partition } from "./partitions.ts"
 
-/** So long a version is known: who relies on it is held against all of the log since then, under the lane's lock. */
+/**
+ * Time to live of a cached version, in milliseconds. A commit that uses the version is checked against all later
+ * conflict log rows while it holds the partition's lock, so an old version is expensive.
+ */
 const VERSION_TTL_MILLIS = 1_000
 
 interface CachedVersion {
@@ -16,13 +20,16 @@ interface CachedVersion {
 export class VersionCache {
   readonly #partitions = new Map<Partition, CachedVersion>()
 
-  /** A version of a lane (1) whose row of the log is there, most likely. */
+  /**
+   * Returns a recent version of the partition (invariant 1), whose conflict log row most likely still exists. Returns
+   * `undefined` if the entry has expired.
+   */
   get(partition: Partition): bigint | undefined {
     const { updatedAtMillis, version } = this.#entry(partition)
     return performance.now() - updatedAtMillis > VERSION_TTL_MILLIS ? undefined : version
   }
 
-  /** A lane has reached a version. */
+  /** Records that a partition has reached a version. */
   update(partition: Partition, version: bigint): void {
     const entry = this.#entry(partition)
     if (version < entry.version) return
@@ -30,7 +37,7 @@ export class VersionCache {
     entry.updatedAtMillis = performance.now()
   }
 
-  /** What is known was of no use: it has to be read anew. */
+  /** Expires a partition's entry, so that the version is read from the store again. */
   invalidate(partition: Partition): void {
     this.#entry(partition).updatedAtMillis = -Infinity
   }

@@ -1,15 +1,17 @@
 /**
- * The watches of a layer.
+ * The watches of one layer.
  *
- * Owner: the layer. A watch has a base: the version of which its transaction saw, or wrote, the key's value.
+ * Owner: the layer. Each watch has a base version: the version at which its transaction read or wrote the key.
  *
- * 1. A watch fires at the first commit above its base that wrote its key. This layer's own commits are told here as they are
- *    answered; those of others are looked for in the lane's log, in which all of them are, in order.
- * 2. Of both, the latest are remembered, for watches whose base is older. A watch whose base is older than what is remembered
- *    fires at once: to fire without a change is allowed.
- * 3. It is looked when a notification comes, after connecting to hear them, and by a timer behind: in a quiet store one small
- *    query a lane each `QUIET_MILLIS`. While nothing can be heard the timer is quick.
- * 4. An entry is taken out before its watch is told, so each is told once.
+ * 1. A watch fires on the first commit after its base version that wrote its key. The layer reports its own commits
+ *    directly when they complete. External commits are found by polling the partition's conflict log, which contains
+ *    all commits in order.
+ * 2. Recent local and external commits are retained for watches that are armed with an older base version. If the base
+ *    version is older than the retained commits, the watch fires immediately. Spurious firing is allowed.
+ * 3. The conflict log is polled when a notification arrives, when a subscription becomes active, and on a timer. In an
+ *    idle store, the timer costs one small query per partition every `LISTENING_POLL_INTERVAL_MILLIS`. The interval is
+ *    shorter while notifications are unavailable.
+ * 4. A watch is removed before its callback runs, so each watch completes once.
  */
 import type { WatchRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
@@ -17,13 +19,16 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { type Partition, partitionOf } from "./partitions.ts"
 import type { ReadWriteSet } from "./writeSet.ts"
 
-/** How late the commit of a process is seen that died before it could tell of it. */
+/**
+ * Poll interval in milliseconds while notifications work. It bounds the delay for a commit whose process crashed before
+ * sending NOTIFY.
+ */
 const LISTENING_POLL_INTERVAL_MILLIS = 30_000
 
-/** How late a commit of another process is seen while nothing can be heard. */
+/** Poll interval in milliseconds while notifications are unavailable. */
 const FALLBACK_POLL_INTERVAL_MILLIS = 250
 
-/** So many commits of a lane are remembered. */
+/** Maximum number of recent commits that a `RecentCommits` buffer retains. */
 const MAX_RECENT_COMMITS = 256
 
 interface StringRange {
@@ -31,7 +36,7 @@ interface StringRange {
   readonly end: string
 }
 
-/** What a commit wrote. */
+/** The keys and ranges that one commit wrote. */
 interface CommitEvent {
   readonly version: bigint
   readonly keys: ReadonlyArray<string>
@@ -43,7 +48,10 @@ interface ArmedWatch {
   readonly baseVersion: bigint
 }
 
-/** The events of one kind, own or others', that are remembered: all above `floor`. */
+/**
+ * A bounded buffer of a partition's local or external commits. It contains all such commits with a version above
+ * `completeAbove`.
+ */
 class RecentCommits {
   readonly events: Array<CommitEvent> = []
   completeAbove: bigint
@@ -57,7 +65,7 @@ class RecentCommits {
     if (this.events.length > MAX_RECENT_COMMITS) this.completeAbove = this.events.shift()!.version
   }
 
-  /** Whether a key was written, or may have been, after a version. */
+  /** Returns whether the key was, or may have been, written after `baseVersion`. */
   mayHaveWritten(key: string, baseVersion: bigint): boolean {
     return baseVersion < this.completeAbove || this.events.some((event) => event.version > baseVersion && writesKey(event, key))
   }
@@ -70,25 +78,24 @@ interface PartitionState {
   readonly partition: Partition
   readonly entries: Map<string, Set<ArmedWatch>>
   readonly local: RecentCommits
-  /** Of others: those up to its `seen` have been looked at. */
+  /** External commits up to `polledVersion`. */
   external: RecentCommits
   polledVersion: bigint
   isPolling: boolean
   needsRepoll: boolean
 }
 
-/** What others committed in a lane. */
+/** The result of polling a partition's conflict log for external commits. */
 export interface ExternalChanges {
   readonly newestVersion: bigint
-  /** Whether nothing since the last look is missing. */
+  /** False if the conflict log no longer covers the whole interval since the previous poll. */
   readonly isComplete: boolean
   readonly events: ReadonlyArray<CommitEvent>
 }
 
-/** What the watches ask of the layer. */
 export interface WatchRegistryOptions {
   readonly readChanges: (partition: Partition, since: bigint) => Promise<ExternalChanges>
-  /** Sees to it that notifications of a lane are heard; `looked` is called each time from when on they are. */
+  /** Subscribes to a partition's notifications. The layer calls `poll` each time the subscription becomes active. */
   readonly subscribe: (partition: Partition) => void
   readonly isListening: (partition: Partition) => boolean
 }
@@ -103,7 +110,7 @@ export class WatchRegistry {
     this.#options = options
   }
 
-  /** Arms a watch. */
+  /** Registers a watch, or fires it immediately if its key may have changed since `baseVersion`. */
   arm(request: WatchRequest, baseVersion: bigint): void {
     const partition = partitionOf(request.key)
     const key = Bytes.toText(request.key)
@@ -125,7 +132,7 @@ export class WatchRegistry {
     if (state.entries.size === 1 && this.#options.isListening(partition)) this.poll(partition)
   }
 
-  /** This layer has committed. */
+  /** Records a commit of this layer and fires the watches on the keys that it wrote. */
   recordLocalCommit(partition: Partition, version: bigint, rwSets: ReadonlyArray<ReadWriteSet>): void {
     const state = this.#stateFor(partition)
     const keys: Array<string> = []
@@ -140,7 +147,7 @@ export class WatchRegistry {
     this.#fireMatching(state, event)
   }
 
-  /** Looks for what others committed in a lane, unless nobody waits for it. */
+  /** Polls a partition's conflict log for external commits. Does nothing if the partition has no watches. */
   poll(partition: Partition): void {
     const state = this.#states.get(partition)
     if (state === undefined || state.entries.size === 0) return
@@ -158,13 +165,13 @@ export class WatchRegistry {
         if (state.needsRepoll || state.external !== external) this.poll(partition)
       },
       () => {
-        // the timer looks again
+        // The timer retries the poll.
         state.isPolling = false
       }
     )
   }
 
-  /** The lanes that somebody waits for. */
+  /** The partitions that have at least one watch. */
   get partitions(): ReadonlyArray<Partition> {
     return Array.from(this.#states.values()).filter(({ entries }) => entries.size > 0).map(({ partition }) => partition)
   }
@@ -243,12 +250,12 @@ export class WatchRegistry {
     return state
   }
 
-  /** Nothing is heard any more, or all is again. */
+  /** Adjusts the poll interval after notifications became available or unavailable. */
   onListenerStatusChange(): void {
     if (this.#timer !== undefined) this.#schedule()
   }
 
-  /** See (3). */
+  /** Restarts the poll timer (invariant 3). */
   #schedule(): void {
     clearTimeout(this.#timer)
     const needsFallback = this.partitions.some((partition) => !this.#options.isListening(partition))

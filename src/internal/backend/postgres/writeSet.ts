@@ -1,6 +1,6 @@
 /**
- * What a commit asks for, in the few kinds of writes that the store's function applies, in this order: ranges cleared, keys
- * written or cleared, additions, and what holds the commit's versionstamp.
+ * Reduces a commit request to its read conflicts and the four kinds of write that the SQL function `commit` applies, in
+ * this order: range clears, sets and clears of single keys, atomic adds, and versionstamped writes.
  */
 import type { CommitRequest, KeyRange, Mutation } from "../../../Backend.ts"
 import { BackendError, InvalidArgument } from "../../../BackendError.ts"
@@ -13,14 +13,14 @@ export type VersionstampedMutation = Extract<Mutation, { readonly op: "versionst
 
 export interface ReadWriteSet {
   readonly clears: ReadonlyArray<KeyRange>
-  /** By the texts of their keys. */
+  /** Keyed by the key as a latin1 string. */
   readonly points: ReadonlyMap<string, PointMutation>
   readonly versionstamped: ReadonlyArray<VersionstampedMutation>
   readonly readKeys: ReadonlyArray<string>
   readonly readRanges: ReadonlyArray<KeyRange>
-  /** The lanes that it reads or writes; the one it reads first. */
+  /** The partitions that the request reads or writes. If it reads a partition, that partition is first. */
   readonly partitions: ReadonlyArray<Partition>
-  /** About so much text it is. */
+  /** Approximate size of the request as SQL text. */
   readonly estimatedSqlBytes: number
 }
 
@@ -30,7 +30,7 @@ const throwInvalidArgument = (message: string): never => {
 
 const VERSIONSTAMP_BYTES = 10
 
-/** All keys that a versionstamped one can become. */
+/** Returns the range of all keys that a versionstamped key can become. */
 export const versionstampedKeyRange = (mutation: Extract<VersionstampedMutation, { readonly op: "versionstampedKey" }>): KeyRange => {
   const begin = mutation.key.slice().fill(0, mutation.position, mutation.position + VERSIONSTAMP_BYTES)
   return { begin, end: Bytes.next(mutation.key.slice().fill(0xff, mutation.position, mutation.position + VERSIONSTAMP_BYTES)) }
@@ -77,7 +77,7 @@ class WriteSetBuilder {
       const [first, last] = [Bytes.toText(keys.begin), Bytes.toText(keys.end)]
       if (last <= begin || end <= first) return true
       if (begin <= first && last <= end) return false
-      return throwInvalidArgument("a range is cleared that may hold a key whose versionstamp is not known yet")
+      return throwInvalidArgument("cannot clear a range that may contain a versionstamped key written in the same transaction")
     })
     this.clears.push({ begin: range.begin, end: range.end })
   }
@@ -85,7 +85,7 @@ class WriteSetBuilder {
   #add(key: Uint8Array, operand: Uint8Array): void {
     const keyString = Bytes.toText(key)
     if (this.versionstamped.some((mutation) => mutation.op === "versionstampedValue" && Bytes.toText(mutation.key) === keyString)) {
-      return throwInvalidArgument("what is written with a versionstamp cannot be added to in the same transaction")
+      return throwInvalidArgument("cannot add to a versionstamped value in the transaction that wrote it")
     }
     const previous = this.points.get(keyString)
     if (previous?.op === "add") {
@@ -99,7 +99,9 @@ class WriteSetBuilder {
 const mutationSize = (mutation: PointMutation | VersionstampedMutation): number =>
   mutation.key.length + ("value" in mutation ? mutation.value.length : "operand" in mutation ? mutation.operand.length : 0)
 
-/** The effects of a request. Throws a `BackendError` for what cannot be committed together. */
+/**
+ * Computes the read-write set of a request. Throws a `BackendError` if its operations cannot be combined in one commit.
+ */
 export const toReadWriteSet = (request: CommitRequest): ReadWriteSet => {
   const writes = new WriteSetBuilder()
   const partitions = new Set<Partition>()
@@ -113,7 +115,7 @@ export const toReadWriteSet = (request: CommitRequest): ReadWriteSet => {
     else readRanges.push(range)
     size += range.begin.length + (isKey ? 0 : range.end.length)
   }
-  if (partitions.size > 1) return throwInvalidArgument("a transaction relies on keys of several directories")
+  if (partitions.size > 1) return throwInvalidArgument("the transaction reads keys from several directories. Use one transaction per directory")
   for (const mutation of request.mutations) writes.apply(mutation)
   const { clears, points, versionstamped } = writes
   for (const range of clears) {

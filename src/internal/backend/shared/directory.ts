@@ -1,15 +1,15 @@
 /**
- * Directories of stores that have none of their own: paths of names, each with a short prefix that is never given
- * again. The table of paths lies under one byte, the directories under another.
+ * A directory layer for stores that have no native one. It maps each path to a short key prefix, and never reuses a
+ * prefix. The path table and the directory contents use different first bytes.
  *
  * ```
  * 0xFE "path" <name> ...   the prefix of a path
- * 0xFE "next"              how many were given
- * 0x15..0x1C <n>           the directories
+ * 0xFE "next"              the number of prefixes allocated
+ * 0x15..0x1C <n>           the contents of directory n
  * ```
  *
- * 1. Opening twice is as good as once, so a commit without an answer is run again. A removal that was applied without an
- *    answer finds nothing when it is run again: it was there if any run found it.
+ * 1. Opening is idempotent, so a commit with an unknown result is retried. The retry of a removal that was already
+ *    applied finds nothing, so `remove` returns true if any attempt found the directory.
  */
 import * as Effect from "effect/Effect"
 import type { Directory, DriverTransaction, KeyRange, Mutation } from "../../../Backend.ts"
@@ -21,10 +21,15 @@ import * as Ranges from "../../encoding/tuple/ranges.ts"
 const ROOT = Uint8Array.of(0xfe)
 const COUNTER_KEY = Tuple.pack(["next"], ROOT)
 
-/** Directories are opened rarely; who meets so many conflicts in a row meets something else. */
+/**
+ * Maximum number of retries. Directories are opened rarely, so more failures than this indicate a problem other than
+ * conflicts.
+ */
 const MAX_RETRIES = 100
 
-/** A store that is away is asked again after so long: with the retries, for ten seconds. */
+/**
+ * Delay in milliseconds before a retry when the store is unavailable. With `MAX_RETRIES`, this allows for ten seconds.
+ */
 const UNAVAILABLE_RETRY_DELAY_MILLIS = 100
 
 const pathKey = (path: ReadonlyArray<string>): Uint8Array => Tuple.pack(["path", ...path], ROOT)
@@ -38,7 +43,7 @@ interface Plan<A> {
 const writeRange = (mutation: Mutation): KeyRange =>
   mutation.op === "clearRange" ? { begin: mutation.begin, end: mutation.end } : Bytes.single(mutation.key)
 
-/** Reads, then writes what the plan says, as one transaction. */
+/** Runs `plan` and commits the mutations that it returns in one driver transaction, with retries. */
 export const runDriverTransaction = <A>(
   begin: Effect.Effect<DriverTransaction, BackendError>,
   plan: (driver: DriverTransaction) => Effect.Effect<Plan<A>, BackendError>
@@ -63,7 +68,7 @@ export const runDriverTransaction = <A>(
     { times: MAX_RETRIES, while: (error) => error.isRetryable || error.isMaybeCommitted }
   )
 
-/** The names below a path: one read each, however many paths lie below them. */
+/** Lists the direct children of a path. Uses one read per child, regardless of the number of deeper descendants. */
 const listChildren = Effect.fnUntraced(function*(
   driver: DriverTransaction,
   path: ReadonlyArray<string>
@@ -80,7 +85,7 @@ const listChildren = Effect.fnUntraced(function*(
   }
 })
 
-/** The directories of a store. */
+/** Creates the `Directory` service for a store. */
 export const make = (begin: Effect.Effect<DriverTransaction, BackendError>): Directory => ({
   open: (path) =>
     runDriverTransaction(begin, (driver) =>

@@ -1,11 +1,11 @@
 /**
- * Wake-ups within one process: a commit tells those who wait for it directly, with no detour through the store.
+ * In-process notifications. A commit wakes local waiters directly, without a round trip through the store.
  *
- * Owner: the backend, one a store and process. A signal is a hint and carries no data: who is woken looks into the
- * store.
+ * Owner: the backend. There is one notifier per store and process. A notification is only a hint and carries no data,
+ * so a woken waiter must read the store.
  *
- * 1. A listener that was added and not removed is called by every later `notify` of its key.
- * 2. A key without listeners costs no memory.
+ * 1. A registered listener is called by every later `notify` of its key until it is removed.
+ * 2. A key without listeners uses no memory.
  */
 export class LocalNotifier {
   readonly #listeners = new Map<string, Set<() => void>>()
@@ -14,11 +14,11 @@ export class LocalNotifier {
   notify(key: string): void {
     const listeners = this.#listeners.get(key)
     if (listeners === undefined) return
-    // a listener may add itself again while this runs: each that is here now is called once
+    // Iterate over a copy, because a listener may register itself again. Each current listener is called once.
     for (const listener of Array.from(listeners)) listener()
   }
 
-  /** Adds a listener; the function it returns removes it. */
+  /** Registers a listener and returns a function that removes it. */
   listen(key: string, listener: () => void): () => void {
     let listeners = this.#listeners.get(key)
     if (listeners === undefined) {
@@ -33,7 +33,7 @@ export class LocalNotifier {
     }
   }
 
-  /** How many listeners a key has. */
+  /** Returns the number of listeners for a key. */
   count(key: string): number {
     return this.#listeners.get(key)?.size ?? 0
   }

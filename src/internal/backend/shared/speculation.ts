@@ -1,28 +1,32 @@
-/** What a driver's transaction has guessed (`Guesses` in `Backend.ts`), and the reads that this answers. Owner: the transaction. */
+/**
+ * Speculative reads of a driver transaction (see `Backend.ts`), and the lookups that serve reads from them.
+ *
+ * Owner: the transaction.
+ */
 import type { KeyRange } from "../../../Backend.ts"
 import { BackendError, Conflict } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 
-/** That a range is empty, or the value of the one key that it is. */
+/** An assumption that a range is empty (`value` is `undefined`), or that a single-key range contains `value`. */
 export interface SpeculativeRead {
   readonly range: KeyRange
   readonly value: Uint8Array | undefined
 }
 
-/** By the texts of their first keys. */
+/** Keyed by the begin key of the range, as a latin1 string. */
 type SpeculativeReadsByKey = ReadonlyMap<string, SpeculativeRead>
 
-/** The guess that says what a key holds, if there is one. */
+/** Returns the speculative read whose range begins at `key`, if there is one. */
 export const findSpeculativeRead = (reads: SpeculativeReadsByKey | undefined, key: Uint8Array): SpeculativeRead | undefined =>
   reads?.get(Bytes.toText(key))
 
-/** Whether exactly this range is guessed to be empty. */
+/** Returns whether exactly this range is assumed to be empty. */
 export const isAssumedEmpty = (reads: SpeculativeReadsByKey | undefined, { begin, end }: KeyRange): boolean => {
   const read = findSpeculativeRead(reads, begin)
   return read !== undefined && read.value === undefined && equalsBytes(read.range.end, end)
 }
 
-/** What a try meets whose guess is wrong, or was not checked. */
+/** Creates the conflict error for an attempt whose speculative read was wrong or was not validated. */
 export const speculationConflictError = (): BackendError =>
-  new BackendError({ reason: new Conflict({ message: "what this try guessed may not be so: run it again" }) })
+  new BackendError({ reason: new Conflict({ message: "a speculative read of this transaction attempt may be wrong. Retry the transaction" }) })

@@ -1,20 +1,20 @@
 /**
- * Clients of users' own that have a transaction open: how one is asked for the one value of a statement. Nothing is imported
- * from their packages; a client is known by what it can do.
+ * Runs a single-value query on the application's own database client, inside its open transaction. Clients are
+ * recognised by their methods, so nothing is imported from their packages.
  */
 import * as Effect from "effect/Effect"
 import { BackendError, InvalidArgument } from "../../../../BackendError.ts"
 import { formatValue } from "../../../diagnostics/formatValue.ts"
 import { toBackendError } from "../errors.ts"
 
-/** A client of `pg`. */
+/** A `pg` client. */
 interface UserPgClient {
   readonly query: (
     query: { readonly text: string; readonly rowMode: "array" }
   ) => Promise<{ readonly rows: ReadonlyArray<ReadonlyArray<unknown>> }>
 }
 
-/** Effect's `SqlClient`: what its statements run on is in the context of the fiber. */
+/** Effect's `SqlClient`. It takes the connection for each statement from the fiber's context. */
 interface SqlClient {
   readonly unsafe: (
     text: string
@@ -23,10 +23,10 @@ interface SqlClient {
 
 export type UserClient = UserPgClient | SqlClient
 
-/** Errors of the server are found within those of clients. */
+/** Maximum depth to which nested causes are searched for a PostgreSQL error. */
 const MAX_CAUSE_DEPTH = 5
 
-/** What the server said, where a client wrapped it. */
+/** Returns the PostgreSQL error that a client error wraps, or the error itself if there is none. */
 const unwrapServerError = (error: unknown): unknown => {
   let current = error
   for (let depth = 0; depth < MAX_CAUSE_DEPTH; depth++) {
@@ -47,13 +47,13 @@ const hasMethod = (client: unknown, method: string): boolean =>
 const invalidArgument = (message: string): BackendError =>
   new BackendError({ reason: new InvalidArgument({ message: `PostgresBackend.transactWith: ${message}` }) })
 
-/** The text that a statement selects. */
+/** Runs a statement and returns the single text value that it selects. */
 export const queryText = (client: UserClient, text: string): Effect.Effect<string, BackendError> =>
   Effect.flatMap(queryRows(client, text), (rows) => {
     const value: unknown = rows[0]?.[0]
     return typeof value === "string"
       ? Effect.succeed(value)
-      : Effect.fail(invalidArgument(`a client of pg answers with rows, not with ${formatValue(rows)}`))
+      : Effect.fail(invalidArgument(`expected the pg client to return rows, but got ${formatValue(rows)}`))
   })
 
 type Rows = ReadonlyArray<ReadonlyArray<unknown>>
@@ -68,5 +68,5 @@ const queryRows = (client: UserClient, text: string): Effect.Effect<Rows, Backen
       catch: toQueryError
     })
   }
-  return Effect.fail(invalidArgument(`a client of pg, or an SqlClient, is needed, not ${formatValue(client)}`))
+  return Effect.fail(invalidArgument(`expected a pg client or an SqlClient, but got ${formatValue(client)}`))
 }

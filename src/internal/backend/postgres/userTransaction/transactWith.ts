@@ -1,13 +1,15 @@
 /**
- * A transaction effect as part of a transaction that is open on a user's client.
+ * Runs a transaction effect inside a caller-managed transaction.
  *
- * Owner: the calling fiber. The transaction is the user's, who commits it or rolls it back.
+ * Owner: the calling fiber. The application owns the PostgreSQL transaction and commits it or rolls it back.
  *
- * 1. The effect reads through the store's own connections, from one snapshot, and over it sees what earlier calls of the same
- *    transaction wrote: that lies in a row of the transaction (`backend/postgres/stagedWrites.ts`), which is written anew with each call.
- * 2. Nobody of this process is told anything, and nothing is remembered: whether the transaction commits is not known here.
- *    Answers and wake-ups go the way of those from other processes.
- * 3. What it relies on is held even if it writes nothing, because the user may write what follows from it.
+ * 1. The effect reads from one snapshot, through the layer's own connections. It also sees the writes of earlier calls
+ *    in the same transaction. Those writes are staged in a row that each call replaces
+ *    (`backend/postgres/stagedWrites.ts`).
+ * 2. No local notifications are sent and nothing is cached, because this code never learns whether the transaction
+ *    commits. Replies and notifications arrive through the store, as they do for external commits.
+ * 3. Read conflicts are staged even if the effect writes nothing, because the application's own writes may depend on
+ *    those reads.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -32,16 +34,16 @@ const invalidArgument = (message: string): BackendError =>
   new BackendError({ reason: new InvalidArgument({ message: `PostgresBackend.transactWith: ${message}` }) })
 
 const validateTransaction = ({ isFinalized, isolation, readOnly, storeId }: UserTransactionInfo, internals: PostgresInternals): string | undefined => {
-  if (storeId !== internals.storeId) return "the client's database, or its schema, holds another store than the tenant's"
+  if (storeId !== internals.storeId) return "the client is connected to a different store than the tenant. Check its database and schema"
   if (isolation !== "read committed") {
-    return `the client's transaction is ${isolation.toUpperCase()}, and must be READ COMMITTED: begin it with ` +
-      "BEGIN ISOLATION LEVEL READ COMMITTED. What the effect reads is checked all the same"
+    return `the client's transaction is ${isolation.toUpperCase()}, but must be READ COMMITTED. Begin it with ` +
+      "BEGIN ISOLATION LEVEL READ COMMITTED. The effect's reads are still checked for conflicts"
   }
   if (readOnly) return "the client's transaction is READ ONLY"
-  return isFinalized ? "SET CONSTRAINTS has committed what came before: make no call after it" : undefined
+  return isFinalized ? "SET CONSTRAINTS has already applied the earlier calls. No further call is allowed in this transaction" : undefined
 }
 
-/** What earlier calls of the transaction wrote is written again, and so it can be read. */
+/** Applies the staged writes of earlier calls to the attempt, so that its reads see them. */
 const replayStagedWrites = (tx: Attempt, staged: StagedWrites): void => {
   for (const { begin, end } of staged.clears) tx.clearRange(begin, end)
   for (const { key, value } of staged.writes) {
@@ -56,7 +58,7 @@ const replayStagedWrites = (tx: Attempt, staged: StagedWrites): void => {
   for (let i = 0; i < staged.userVersions; i++) tx.nextUserVersion()
 }
 
-/** A driver's transaction whose commit is the user's. */
+/** Wraps a driver transaction so that `commit` stages the request instead of committing it. */
 const makeStagingDriver = (
   transaction: PostgresTransaction,
   commit: (request: CommitRequest) => Effect.Effect<void, BackendError>
@@ -70,7 +72,7 @@ const makeStagingDriver = (
   close: () => transaction.close()
 })
 
-/** The place of a transaction that nobody in this process hears of (2). */
+/** Returns a copy of the tenant that delivers no notifications or replies within this process (invariant 2). */
 const withoutLocalNotifications = (tenant: TenantRuntime) => {
   const notifier: Backend["Service"]["notifier"] = { notify: () => {}, listen: () => () => {} }
   return {
@@ -80,14 +82,14 @@ const withoutLocalNotifications = (tenant: TenantRuntime) => {
   }
 }
 
-/** Runs a transaction effect as part of the transaction that is open on a client. */
+/** Runs a transaction effect inside the transaction that is open on `client`. */
 export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
   tenant: TenantRuntime,
   client: UserClient,
   effect: Effect.Effect<A, E, Transaction>
 ): Effect.fn.Return<A, E | BackendError> {
   const internals = getInternals(tenant.backend)
-  if (internals === undefined) return yield* invalidArgument(`the tenant's store is ${tenant.backend.name}, and not PostgreSQL`)
+  if (internals === undefined) return yield* invalidArgument(`the tenant's store is ${tenant.backend.name}, not PostgreSQL`)
   const { context, storeId } = internals
   const info = yield* Effect.map(queryText(client, transactionInfoSql(context.schema)), parseTransactionInfo)
   const problem = validateTransaction(info, internals)
@@ -103,7 +105,7 @@ export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
   })
   const stage = Effect.fnUntraced(function*(request: CommitRequest): Effect.fn.Return<void, BackendError> {
     if (request.watches.length > 0) {
-      return yield* invalidArgument("nothing can be watched: whether the client commits is not known here")
+      return yield* invalidArgument("watches are not supported, because the library cannot know whether the client will commit")
     }
     if (request.mutations.length + request.readConflicts.length === 0) return
     const input = yield* transaction.toCommitInput(request)
