@@ -1,16 +1,15 @@
 /**
- * Background jobs: durable, scheduled, leased work. A job has a type, an id and data. Its creator adds it, in the same
- * commit as whatever else the creator writes. A worker, in any process, takes it, shows signs of life while it works,
- * and finishes it, in the same commit as the result.
+ * Durable background jobs with scheduling, retries and leases. A job has a type, an id and data. A producer adds a job
+ * in the same transaction as its other writes. A worker in any process claims the job, sends heartbeats while it runs,
+ * and finishes it in the same transaction as its result.
  *
- * A job runs at least once: when its holder dies, or is silent for the type's timeout, it is pending again and another
- * worker takes it. At most one holder's writes count: each run has a lock, and every `update`, `finish` and
- * `resubmitJob` of a holder that lost it fails with `Halt`, and then nothing of its transaction is written. Of the due
- * jobs the one with the highest priority is taken first, then the one that was due first; a job that is due later is
- * taken at its time. A job can wait for the end of others.
+ * A job runs at least once. If the lease owner crashes or sends no heartbeat for `leaseTimeout`, the job returns to
+ * pending and another worker claims it. Each attempt has its own fencing token: after the lease is lost, `update`,
+ * `finish` and `resubmitJob` fail with `Halt`, and their transaction writes nothing. Due jobs are claimed by priority,
+ * highest first, and then by due time. A job can be scheduled for a later time and can depend on other jobs.
  *
- * What you owe: a handler's side effects outside the store can happen twice, so make them idempotent; what a holder
- * writes to the store belongs in a transaction with `update` or `finish`, so that only the holder's writes count.
+ * Side effects outside the store can happen more than once, so handlers must make them idempotent. Write to the store
+ * in the same transaction as `update` or `finish`, so that only the lease owner's writes commit.
  *
  * @since 0.1.0
  */
@@ -88,7 +87,7 @@ export type { HandlerContext } from "./internal/jobs/worker/context.ts"
 export type { BatchContext, BatchWorkerOptions, WorkerOptions } from "./internal/jobs/worker/layer.ts"
 
 /**
- * The longest data of a job, packed.
+ * Maximum size of a job's encoded data, in bytes.
  *
  * @since 0.1.0
  * @category limits
@@ -96,7 +95,7 @@ export type { BatchContext, BatchWorkerOptions, WorkerOptions } from "./internal
 export const DATA_LIMIT_BYTES = Model.DATA_LIMIT_BYTES
 
 /**
- * The longest id, and the longest concurrency key, packed.
+ * Maximum size of a packed job id or concurrency key, in bytes.
  *
  * @since 0.1.0
  * @category limits
@@ -104,7 +103,8 @@ export const DATA_LIMIT_BYTES = Model.DATA_LIMIT_BYTES
 export const ID_LIMIT_BYTES = Model.ID_LIMIT_BYTES
 
 /**
- * The state of a job. A `dead` one has used up its attempts; it stays until it is requeued, resubmitted or removed.
+ * The state of a job. A `dead` job is not retried, usually because it has used all its attempts. It stays dead until it
+ * is requeued, resubmitted or removed.
  *
  * @since 0.1.0
  * @category models
@@ -112,7 +112,7 @@ export const ID_LIMIT_BYTES = Model.ID_LIMIT_BYTES
 export type JobState = State
 
 /**
- * What a write of a job's holder can fail with. Nothing was written then.
+ * The errors of a lease owner's write, such as `update` or `finish`. The failed operation wrote nothing.
  *
  * @since 0.1.0
  * @category errors
@@ -120,7 +120,7 @@ export type JobState = State
 export type LeaseError = Halt | InvalidOption | InvalidData | JobTooLarge
 
 /**
- * So many runs in a window of time: 1 to 1,000 in 1 ms to a year.
+ * Allows at most `limit` attempts (1 to 1,000) to start in any `window` (1 ms to one year).
  *
  * @since 0.1.0
  * @category models
@@ -131,62 +131,69 @@ export interface RateLimit {
 }
 
 /**
- * How the jobs of a type are kept and run.
+ * The options of a job type.
  *
  * @since 0.1.0
  * @category models
  */
 export interface Options<S extends Schema.Codec<any, any, never, never>> {
-  /** The schema of the data: anything that JSON can hold. */
+  /** The schema of a job's data. Its encoded form must be representable as JSON. */
   readonly data: S
   /**
-   * How long a holder may be silent before its job is pending again: 30 seconds if absent, 100 ms at least. `setTimeout`
-   * stores another one, which wins.
+   * The time without a heartbeat after which a lease expires and the job returns to pending. The default is 30 seconds
+   * and the minimum is 100 ms. A value stored with `setLeaseTimeout` takes precedence.
    */
   readonly leaseTimeout?: Duration.Input | undefined
   /**
-   * How long a job waits after a failed attempt; when the schedule ends, the job is dead. From one second doubling up to
-   * five minutes if absent, without an end. The schedule gets what the handler failed with.
+   * The delays between failed attempts. The `Schedule` receives the handler's error, and the job is dead when the
+   * `Schedule` ends. The default starts at one second, doubles up to five minutes and never ends.
    */
   readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
-  /** After so many attempts a job that fails, or whose holder went silent, is dead: `Infinity` if absent. */
+  /**
+   * Maximum number of attempts. A job is dead when its last attempt fails or loses its lease. The default is
+   * `Infinity`.
+   */
   readonly maxAttempts?: number | undefined
   /**
-   * How long a job stays that has ended: a duration for finished jobs, or one for each kind. 7 days for finished ones and
-   * 90 days for dead ones if absent; `Infinity` keeps them until they are removed. A finished job with 0 is removed when it
-   * finishes. Jobs are removed as long as some process works on, accepts from or watches the type.
+   * How long finished and dead jobs stay in the store. A single duration applies to finished jobs only. The defaults
+   * are 7 days for finished jobs and 90 days for dead jobs. `Infinity` retains jobs until they are removed, and 0
+   * removes a finished job as it finishes. Expired jobs are removed only while some process runs a worker, calls
+   * `accept` or has a subscription for the type.
    */
   readonly retention?:
     | Duration.Input
     | { readonly finished?: Duration.Input | undefined; readonly dead?: Duration.Input | undefined }
     | undefined
   /**
-   * How long a job whose data does not fit the schema waits, from when a worker first met it, for a version of the program
-   * that can read it: 10 minutes if absent. Then it is dead, with the reason in its `error`.
+   * How long a job with undecodable data waits for a version of the application that can decode it, measured from when
+   * a worker first saw the job. After that the job is dead, with the reason in its `error`. The default is 10 minutes.
    */
   readonly undecodableGrace?: Duration.Input | undefined
-  /** So many jobs of this type run together, in all processes: `Infinity` if absent. */
+  /** Maximum number of running jobs of this type, across all processes. The default is `Infinity`. */
   readonly maxRunning?: number | undefined
-  /** So many jobs that were added with one `key` run together, in all processes: `Infinity` if absent. */
+  /** Maximum number of running jobs with the same `concurrencyKey`, across all processes. The default is `Infinity`. */
   readonly maxRunningPerConcurrencyKey?: number | undefined
   /**
-   * A due job counts as one priority higher each time it has waited for so long, so that low priorities get their turn
-   * while there are always higher ones: at least 1 ms; never, if absent. Processes with another one order the same jobs
-   * their way.
+   * Prevents starvation of low priorities: the effective priority of a due job rises by one each time it has waited for
+   * this duration. The minimum is 1 ms; by default jobs do not age. The value is not stored, so each process orders
+   * jobs by its own setting.
    */
   readonly aging?: Duration.Input | undefined
-  /** So many runs of this type begin in any window of that length, in all processes: no limit if absent. */
+  /**
+   * Limits how many attempts of this type start per time window, across all processes. There is no limit by default.
+   */
   readonly rateLimit?: RateLimit | undefined
   /**
-   * The same for the jobs that were added with one `key`. A job that has to wait for its key is due again when its turn
-   * comes, after those of the key that were due before it.
+   * Limits how many attempts with the same `concurrencyKey` start per time window, across all processes. A job over the
+   * limit is rescheduled for the next free slot, after the jobs with that key that were due earlier. There is no limit
+   * by default.
    */
   readonly rateLimitPerConcurrencyKey?: RateLimit | undefined
 }
 
 /**
- * The jobs of one type: what `make` gives. Operations that require `Transaction` commit with whatever else their
- * transaction writes; those that fail have written nothing.
+ * The definition of a job type, as returned by `make`. An operation that requires `Transaction` commits together with
+ * the other writes of its transaction, and writes nothing if it fails.
  *
  * @since 0.1.0
  * @category models
@@ -194,14 +201,16 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
 export interface JobType<in out A> {
   readonly type: Tuple.Element
 
-  // --- creation (transaction effects) ---
+  // --- producing and managing jobs (transaction effects) ---
 
   /**
-   * Adds a job, pending until its time, and until the jobs of `after` have ended. Succeeds with what was done; fails with
-   * `JobExists` when the id is there and `ifExists` is not `"resubmit"` or `"ignore"`, with `ParentNotFound` when a job of
-   * `after` is not there. A resubmitted job keeps its priority and key.
+   * Adds a job and returns whether it was added, resubmitted or ignored. The job is pending until it is due and all
+   * jobs in `dependsOn` have ended. A resubmitted job keeps its priority and concurrency key.
    *
-   * **Example** (A job that waits for others)
+   * Fails with `JobExists` if the id is in use, unless `ifExists` is `"resubmit"` or `"ignore"`. Fails with
+   * `ParentNotFound` if a job in `dependsOn` does not exist.
+   *
+   * **Example** (A job with dependencies)
    *
    * ```ts import.meta.vitest
    * import { Effect, Layer, Option, Schema } from "effect"
@@ -240,15 +249,18 @@ export interface JobType<in out A> {
   >
 
   /**
-   * Removes a job in any state. Its holder, if it has one, gets `Halt`, a handler is interrupted. A job whose row is
-   * damaged is removed too: what lies in the indexes for it is cleared by whoever meets it, and it is counted until then.
+   * Removes a job in any state. If the job is running, its handler is interrupted and the lease owner's next write
+   * fails with `Halt`. A job with a damaged row can be removed too. It remains in `counts` until a later scan finds and
+   * clears its index entries.
    */
   remove(id: Tuple.Element): Effect.Effect<void, JobNotFound | InvalidId, Transaction>
 
   /**
-   * Asks for another run: a pending job gets the new time and data, if some are given; a finished or dead one is pending
-   * again, at once or at its time; a running one is pending again once it is finished, with the new data. Succeeds with
-   * the state that the job is in now.
+   * Requests another run of a job and returns the job's new state.
+   *
+   * - A pending job gets the new `scheduledAt` and `data`, if they are given.
+   * - A finished or dead job returns to pending, due immediately or at `scheduledAt`.
+   * - A running job returns to pending, with the new data, after it finishes.
    */
   resubmit(
     id: Tuple.Element,
@@ -256,87 +268,91 @@ export interface JobType<in out A> {
   ): Effect.Effect<JobState, JobNotFound | InvalidData | InvalidId | InvalidOption | JobTooLarge, Transaction>
 
   /**
-   * Gives a waiting job another priority, or another key (`undefined` takes it away), or both; what is left out stays.
-   * Succeeds with whether the job was waiting: one that runs or has ended stays as it is.
+   * Changes the priority or the concurrency key of a pending job. An omitted field is unchanged, and `concurrencyKey:
+   * undefined` removes the key. Returns `false` and changes nothing if the job is not pending.
    */
   move(
     id: Tuple.Element,
     changes: { readonly priority?: number | undefined; readonly concurrencyKey?: Tuple.Element | undefined }
   ): Effect.Effect<boolean, JobNotFound | InvalidId | InvalidOption, Transaction>
 
-  /** The data of a job, as its holder last wrote it. */
+  /** Returns the stored data of a job, including the lease owner's latest update. */
   getData(id: Tuple.Element): Effect.Effect<A, JobNotFound | UndecodableData | InvalidId, Transaction>
 
-  /** The state of a job. */
+  /** Returns the state of a job. */
   getState(id: Tuple.Element): Effect.Effect<JobState, JobNotFound | InvalidId, Transaction>
 
-  /** Stores the type's activity timeout, for all processes: at least 100 ms. */
+  /** Stores a lease timeout that overrides `leaseTimeout` in all processes. The minimum is 100 ms. */
   setLeaseTimeout(timeout: Duration.Input): Effect.Effect<void, InvalidOption, Transaction>
 
-  /** The type's activity timeout: the stored one, or the definition's. */
+  /** Returns the stored lease timeout, or the definition's `leaseTimeout` if none is stored. */
   readonly getLeaseTimeout: Effect.Effect<Duration.Duration, never, Transaction>
 
-  /** Nothing of this type is taken any more, in any process, until `resume`. Running jobs go on. */
+  /** Stops all processes from claiming jobs of this type until `resume`. Running jobs continue. */
   readonly pause: Effect.Effect<void, never, Transaction>
 
-  /** Ends a pause. */
+  /** Allows jobs of this type to be claimed again after `pause`. */
   readonly resume: Effect.Effect<void, never, Transaction>
 
-  /** Whether the type is paused. */
+  /** Returns whether the type is paused. */
   readonly isPaused: Effect.Effect<boolean, never, Transaction>
 
-  // --- processing (transaction effects of a holder) ---
+  // --- lease owner operations (transaction effects) ---
 
   /**
-   * A sign of life, with new data if some is given. Owed at least once per timeout; workers do it by themselves.
-   * Succeeds with the job as it is now.
+   * Renews the lease, stores `data` if it is given, and returns the updated job. The lease owner must call it at least
+   * once per lease timeout. Workers renew their leases automatically.
    */
   update(job: Job<A>, data?: A): Effect.Effect<Job<A>, LeaseError, Transaction>
 
-  /** An `update` whose data is computed from the stored data. */
+  /** Renews the lease like `update`, and replaces the stored data with the result of `change`. */
   updateProgress(
     job: Job<A>,
     change: (data: A) => A
   ): Effect.Effect<Job<A>, LeaseError | UndecodableData, Transaction>
 
-  /** Ends the run well, with final data if some is given. */
+  /** Completes the attempt successfully, and stores `data` if it is given. */
   finish(job: Job<A>, data?: A): Effect.Effect<void, LeaseError, Transaction>
 
-  /** Asks for another run after this one. */
+  /** Requests another run after the current attempt, renews the lease and returns the updated job. */
   resubmitJob(
     job: Job<A>,
     options?: { readonly scheduledAt?: DateTime.DateTime.Input | undefined }
   ): Effect.Effect<Job<A>, Halt | InvalidOption, Transaction>
 
-  /** Whether another run was asked for; `false` for a job that is lost. */
+  /** Returns whether another run has been requested. Returns `false` if the lease is lost. */
   isResubmitted(job: Job<A>): Effect.Effect<boolean, InvalidOption, Transaction>
 
   /**
-   * Ends the run badly: the job is pending again after the delay that `retry` says, or dead. Succeeds with which of them.
+   * Completes the attempt as failed and returns the job's new state. The job is pending again after the `retry` delay,
+   * or dead if it has no attempts left.
    */
   fail(job: Job<A>, error: unknown): Effect.Effect<JobState, Halt | InvalidOption, Transaction>
 
-  /** Hands the job back: pending at once, the attempt not counted. */
+  /** Returns the job to pending immediately, without counting the attempt. */
   release(job: Job<A>): Effect.Effect<void, Halt | InvalidOption, Transaction>
 
-  // --- looking (transaction effects) ---
+  // --- queries and dead jobs (transaction effects) ---
 
-  /** How many jobs there are in each state. */
+  /** Returns the number of jobs in each state. */
   readonly counts: Effect.Effect<Listing.Counts, never, Transaction>
 
   /**
-   * A page of jobs: pending ones that were due at once in the order they are taken, then those that are due at a time
-   * in theirs (those that wait for a place of their key come last),
-   * finished and dead ones by the time they ended, others by id.
+   * Returns one page of jobs. The order depends on `state`:
+   *
+   * - `"pending"`: jobs that were due immediately and then scheduled jobs, each in claim order, followed by parked jobs
+   *   and jobs that wait for dependencies.
+   * - `"finished"` and `"dead"`: by end time.
+   * - `"running"` or no state: by id.
    */
   list(options?: Listing.ListOptions): Effect.Effect<Page<Listing.ListedJob<A>>, InvalidOption, Transaction>
 
-  /** The jobs that a job waits for, or waited for, in the order in which they were named first. */
+  /** Returns a job's parents and their states, in the order of `dependsOn`. */
   parents(
     id: Tuple.Element
   ): Effect.Effect<ReadonlyArray<Dependencies.Parent>, JobNotFound | InvalidId, Transaction>
 
-  /** Those of them that are of another definition's type, with what they left when they finished. */
+  /** Returns a job's parents of the type `parentType`, with the final data of each finished parent. */
   results<B>(
     id: Tuple.Element,
     parentType: JobType<B>
@@ -346,7 +362,10 @@ export interface JobType<in out A> {
     Transaction
   >
 
-  /** A dead job is pending at once, its attempts back to 0. Succeeds with whether it was dead. */
+  /**
+   * Returns a dead job to pending, due immediately, and resets its attempts to 0. Returns `false` and changes nothing
+   * if the job is not dead.
+   */
   requeue(id: Tuple.Element): Effect.Effect<boolean, JobNotFound | InvalidId, Transaction>
 
   // --- schedules (transaction effects) ---
@@ -377,24 +396,26 @@ export interface JobType<in out A> {
    */
   removeSchedule(name: string): Effect.Effect<void, ScheduleNotFound | InvalidOption, Transaction>
 
-  // --- ordinary effects ---
+  // --- operations that run their own transactions ---
 
   /**
-   * Removes all jobs of the type, or those of a `state`, or those that `where` says yes to, in bounded transactions one
-   * after the other; succeeds with how many they were. Jobs that come meanwhile can be met or not.
+   * Removes all jobs that match `state` and `where`, or all jobs of the type if there is no filter, and returns their
+   * number. It runs a series of bounded transactions, so jobs that are added meanwhile may or may not be included.
    */
   removeAll(options?: Bulk.BulkOptions<A>): Effect.Effect<number, InvalidOption | BackendError, Tenant>
 
   /**
-   * The same to run jobs again, their attempts back to 0: dead ones, or with `state: "finished"` finished ones, that
-   * `where` says yes to.
+   * Requeues all dead jobs that match `where`, resets their attempts to 0 and returns their number. With `state:
+   * "finished"` it requeues finished jobs instead. Like `removeAll`, it runs a series of bounded transactions.
    */
   requeueAll(options?: Bulk.BulkOptions<A>): Effect.Effect<number, InvalidOption | BackendError, Tenant>
 
   /**
-   * Takes a job, and waits for one if none is due: for good, or until `timeout` has passed, then with `Option.none()`.
-   * With `maxScheduledTime`, jobs due up to then are taken, instead of those due now. The caller holds the job: it owes
-   * an `update` per timeout, and `finish`, `fail` or `release`.
+   * Claims a job, waiting until one is due. Returns `Option.none()` if `timeout` passes first; by default it waits
+   * indefinitely. With `maxScheduledTime` it claims a job that is due by that time instead of by now.
+   *
+   * The caller becomes the lease owner. It must call `update` at least once per lease timeout, and end the attempt with
+   * `finish`, `fail` or `release`.
    */
   accept(options?: {
     readonly maxScheduledTime?: DateTime.DateTime.Input | undefined
@@ -402,8 +423,9 @@ export interface JobType<in out A> {
   }): Effect.Effect<Option.Option<Job<A>>, InvalidOption | BackendError, Tenant>
 
   /**
-   * Subscribes to a job's changes, with its state and data as they are now: await them with `Jobs.wait`. States in
-   * between can be missed, the latest one and the removal cannot.
+   * Subscribes to the changes of a job until the scope closes. The subscription holds the job's current state and data;
+   * pass it to `Jobs.wait` for the next change. Intermediate states can be skipped, but the latest state and the
+   * removal are always delivered.
    */
   subscribe(
     id: Tuple.Element
@@ -413,7 +435,10 @@ export interface JobType<in out A> {
     Scope.Scope | Tenant
   >
 
-  /** The job as it is now and each of its changes, as `subscribe` sees them; ends after the removal. */
+  /**
+   * Streams the current state of a job and then its changes, with the same guarantees as `subscribe`. The stream ends
+   * after the job is removed.
+   */
   changes(
     id: Tuple.Element
   ): Stream.Stream<
@@ -423,9 +448,14 @@ export interface JobType<in out A> {
   >
 
   /**
-   * A worker: takes jobs, runs the handler for each, renews their leases, and finishes them with what the handler
-   * returns (nothing: the data stays). A failed handler is a failed attempt. A handler whose lease is lost is
-   * interrupted. The end of the layer's scope lets handlers end within `grace`, then hands their jobs back.
+   * Runs a worker, which claims jobs, runs `handler` for each and renews their leases.
+   *
+   * - If the handler succeeds, the job is finished. A returned value replaces the job's data.
+   * - If the handler fails, the attempt fails.
+   * - If the lease is lost, the handler is interrupted.
+   *
+   * When the layer's scope closes, running handlers have `shutdownGrace` to complete. Their jobs are released after
+   * that.
    */
   layerWorker<E, R>(
     handler: (job: Job<A>, context: HandlerContext<A>) => Effect.Effect<A | void, E, R>,
@@ -433,10 +463,13 @@ export interface JobType<in out A> {
   ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>>
 
   /**
-   * A worker whose handler gets several jobs at once: up to `maxJobs`, or what came within `maxWait`. It answers with a
-   * `Result` for each of them, in their order: success with final data or nothing, or a failure, which is a failed
-   * attempt of that job alone. With nothing instead, all of them are finished. What it fails with or dies of is a failed
-   * attempt of each. Leases, retries, limits and the end of the scope are those of `layerWorker`, job by job.
+   * Runs a worker whose handler receives jobs in batches. A batch starts when it has `maxJobs` jobs, or `maxWait` after
+   * its first job was claimed.
+   *
+   * The handler returns one `Result` per job, in the same order. A success finishes the job, with optional final data,
+   * and a failure fails the attempt of that job only. If the handler returns nothing, all jobs are finished. If the
+   * handler itself fails or dies, the attempt of every job fails. Leases, retries, limits and shutdown apply to each
+   * job as in `layerWorker`.
    *
    * **Example** (One request for many jobs)
    *
@@ -450,7 +483,7 @@ export interface JobType<in out A> {
    * const Worker = Mails.layerBatchWorker((jobs) =>
    *   Effect.sync(() => {
    *     sizes.push(jobs.length)
-   *     return jobs.map(({ data }) => data.to === "" ? Result.fail("nobody") : Result.succeed(undefined))
+   *     return jobs.map(({ data }) => data.to === "" ? Result.fail("no recipient") : Result.succeed(undefined))
    *   }), { maxJobs: 3 })
    *
    * const program = Effect.gen(function*() {
@@ -475,29 +508,35 @@ export interface JobType<in out A> {
   ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>>
 
   /**
-   * Somebody who is told of each job of this type that dies: after the commit, one after the other, in the process whose
-   * transaction ended the job, which is the one that ran it, or noticed that its holder went silent. So have it wherever
-   * jobs of the type are taken or watched. What a process knows of dead jobs and has not told when it dies itself is not
-   * told, nor what dies while 32 MB wait to be told, which is logged: `list({ state: "dead" })` has them all.
+   * Calls `handler` for each job of this type that becomes dead, one job at a time and after the commit. Only the
+   * process that marked the job dead is notified: the process that ran the job, or the one that found its lease
+   * expired. Provide this layer in every process that claims or subscribes to jobs of the type.
+   *
+   * Delivery is at most once. Notifications are buffered in memory, up to 32 MB, and are lost if the process crashes or
+   * the buffer is full. A full buffer is logged. `list({ state: "dead" })` returns all dead jobs.
    */
   layerDeadJob<R>(
     handler: (dead: FailureEvents.DeadJob<A>) => Effect.Effect<unknown, never, R>
   ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>>
 
   /**
-   * Adds a job at each tick of a cron expression, with the id `[name, tick in milliseconds]`. Any number of processes
-   * can run it: a tick is handled at most once. The schedule begins with the first start of a layer of its name, and
-   * anew when its expression or zone is another one, and when no process ran it for its `catchUpWindow`.
+   * Runs the schedule `name`, which adds a job at each occurrence of a cron expression. The job's id is `[name,
+   * occurrence in milliseconds since the epoch]`. Any number of processes can run the same schedule, and each
+   * occurrence is handled at most once.
+   *
+   * The schedule starts when a layer with its name is first built. It restarts from the current time if its expression
+   * or time zone changes, or if no process has run it for `catchUpWindow`.
    */
   layerCron(name: string, options: CronOptions<A>): Layer.Layer<never, InvalidOption, Tenant>
 }
 
 /**
- * Defines the jobs of a type: a string, a number or any other element of a tuple, or a tuple. Nothing is written, and
- * nothing runs: a definition is a value that creators, workers and onlookers share. One that cannot be used makes every
- * operation fail with `InvalidOption`.
+ * Defines a job type. `type` is a string, a number, any other tuple element or a tuple. The definition is a plain value
+ * that producers, workers and subscribers share; creating it writes and starts nothing.
  *
- * **Example** (A job from its creation to its end)
+ * Throws a `TypeError` if `type` or an option is invalid.
+ *
+ * **Example** (Adding, claiming and finishing a job)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer, Option, Schema } from "effect"
@@ -568,14 +607,17 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
 }
 
 /**
- * Waits for the next change of a subscribed job, or of the first of several that has one: what came since the
- * subscription, or since the last wait. With `state`, for a change to that state; a job that is in it already, and was
- * not given by a wait before, is given at once. A job that has finished or died comes to no other state but `"removed"`
- * until somebody asks for another run: that ends a wait for such a state, too, so look at the `state` of what is given. A removal is always
- * given, and nothing follows it. Succeeds with `Option.none()` when the timeout has passed, or when nothing can follow.
+ * Waits for the next change of a subscribed job, or for the first change among several subscriptions. A change since
+ * the subscription started, or since the previous `wait`, is returned immediately. Returns `Option.none()` when
+ * `timeout` passes or when no further change is possible.
  *
- * Fails with `BackendError` when the tenant's layer has ended, with `UndecodableData` when the job's data does not fit its
- * schema, with `InvalidOption` for what is no subscription, and for options that are none.
+ * With `state`, waits until the job is in that state. A job that is already in that state is returned immediately,
+ * unless an earlier `wait` returned it. The wait also ends when the job is finished or dead (unless `state` is
+ * `"removed"`), because such a job does not run again by itself. Check the `state` of the result. A removal is always
+ * returned and is the last change.
+ *
+ * Fails with `BackendError` if the tenant layer has closed, with `UndecodableData` if the job's data cannot be decoded,
+ * and with `InvalidOption` if a subscription or an option is invalid.
  *
  * @since 0.1.0
  * @category subscriptions
@@ -590,8 +632,8 @@ export const wait = <A>(
   Subscriptions.wait(subscriptions, options)
 
 /**
- * Ends a subscription before its scope does; waits for it end. What is no subscription is a mistake of the program: it
- * dies with `InvalidOption`.
+ * Ends a subscription before its scope closes. Pending waits on the subscription end too. Dies with `InvalidOption` if
+ * the argument is not a subscription.
  *
  * @since 0.1.0
  * @category subscriptions

@@ -152,18 +152,17 @@ export * as DgenServer from "./DgenServer.ts"
 export * as FoundationDbBackend from "./FoundationDbBackend.ts"
 
 /**
- * Background jobs: durable, scheduled, leased work. A job has a type, an id and data. Its creator adds it, in the same
- * commit as whatever else the creator writes. A worker, in any process, takes it, shows signs of life while it works,
- * and finishes it, in the same commit as the result.
+ * Durable background jobs with scheduling, retries and leases. A job has a type, an id and data. A producer adds a job
+ * in the same transaction as its other writes. A worker in any process claims the job, sends heartbeats while it runs,
+ * and finishes it in the same transaction as its result.
  *
- * A job runs at least once: when its holder dies, or is silent for the type's timeout, it is pending again and another
- * worker takes it. At most one holder's writes count: each run has a lock, and every `update`, `finish` and
- * `resubmitJob` of a holder that lost it fails with `Halt`, and then nothing of its transaction is written. Of the due
- * jobs the one with the highest priority is taken first, then the one that was due first; a job that is due later is
- * taken at its time. A job can wait for the end of others.
+ * A job runs at least once. If the lease owner crashes or sends no heartbeat for `leaseTimeout`, the job returns to
+ * pending and another worker claims it. Each attempt has its own fencing token: after the lease is lost, `update`,
+ * `finish` and `resubmitJob` fail with `Halt`, and their transaction writes nothing. Due jobs are claimed by priority,
+ * highest first, and then by due time. A job can be scheduled for a later time and can depend on other jobs.
  *
- * What you owe: a handler's side effects outside the store can happen twice, so make them idempotent; what a holder
- * writes to the store belongs in a transaction with `update` or `finish`, so that only the holder's writes count.
+ * Side effects outside the store can happen more than once, so handlers must make them idempotent. Write to the store
+ * in the same transaction as `update` or `finish`, so that only the lease owner's writes commit.
  *
  * @since 0.1.0
  */

@@ -113,7 +113,7 @@ jobsSuite("schedules", ({ timed }) => {
           Logger.make(({ cause, message }) => void lines.push(`${message} ${Cause.pretty(cause)}`))
         ])))
         yield* TestClock.adjust(MINUTE)
-        yield* untilTrue(() => lines.some((line) => line.includes("its data could not be had")))
+        yield* untilTrue(() => lines.some((line) => line.includes("its data could not be produced")))
         assert.isUndefined(yield* acceptNow(Work), kind)
         isBroken = false
         yield* TestClock.adjust(MINUTE)

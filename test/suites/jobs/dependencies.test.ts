@@ -359,7 +359,7 @@ const refusals = ({ live }: Harness) => {
       assert.strictEqual((yield* Effect.flip(transact(Sums.parents("s"))))._tag, "JobNotFound")
       yield* transact(Sums.add("s", { of: "" }, { dependsOn: [] }))
       const none = yield* Effect.flip(transact(untyped(Sums).results!("s", {})))
-      assert.strictEqual((none as Jobs.InvalidOption).option, "of")
+      assert.strictEqual((none as Jobs.InvalidOption).option, "parentType")
     })
   )
 }

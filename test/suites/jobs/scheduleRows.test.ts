@@ -78,7 +78,7 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
             clock.aheadMillis += 730 * DAY
             yield* pass("1 minute")
             yield* untilNext(hour(13) + 730 * DAY)
-            assert.isTrue(lines.some((line) => line.includes("no process ran it since 2030-01-15")))
+            assert.isTrue(lines.some((line) => line.includes("no process has run it since 2030-01-15")))
             clock.aheadMillis -= 730 * DAY
             yield* pass("1 minute")
             yield* untilNext(hour(13))

@@ -229,7 +229,7 @@ jobsSuite("refusals", ({ live, timed }) => {
       const { items } = yield* transact(Work.list({ state: "dead" }))
       assert.deepStrictEqual(items.map(({ id }) => id), ["old"])
       assert.isTrue(Result.isFailure(items[0]!.data))
-      assert.include(items[0]!.error, "cannot be read")
+      assert.include(items[0]!.error, "cannot be decoded")
       yield* transact(Work.resubmit("old", { data: data(2) }))
       assert.deepStrictEqual((yield* acceptNow(Work))!.data, data(2))
     })

@@ -151,7 +151,7 @@ jobsSuite("workers", ({ live, timed }) => {
       yield* transact(Once.add("one", data(1)))
       yield* opened(Once.layerWorker(() => Effect.succeed({ wrong: true } as any)))
       yield* untilState(Once, "one", "dead")
-      assert.include((yield* transact(Once.list({ state: "dead" }))).items[0]!.error, "does not fit")
+      assert.include((yield* transact(Once.list({ state: "dead" }))).items[0]!.error, "does not match")
     })
   )
 

@@ -1,6 +1,4 @@
-/**
- * What can go wrong with a job: typed errors that name the type, the job and the field, and say what to do.
- */
+/** The typed errors of job operations. Each message names the job type, the job and any affected field. */
 import * as Schema from "effect/Schema"
 import { Suggestions, formatSuggestion } from "../../diagnostics/closestNames.ts"
 import { render } from "../../diagnostics/formatElement.ts"
@@ -14,31 +12,31 @@ const jobFields = { type: Schema.Unknown, id: Schema.Unknown }
 const formatJob = (error: { readonly type: unknown; readonly id: unknown }): string =>
   `job ${render(error.id)} of type ${render(error.type)}`
 
-/** The defect of a row that cannot be read. */
+/** Returns the defect for a job row that cannot be decoded. */
 export const damagedRowError = (type: unknown, id: unknown): Error =>
-  new Error(`${formatJob({ type, id })}: its row cannot be read because it is damaged. Remove the job by its id`)
+  new Error(`${formatJob({ type, id })}: the stored row is damaged and cannot be read. Remove the job by its id`)
 
 /**
- * There is a job of this id already. Nothing was written.
+ * A job with this id already exists. Nothing was written.
  *
  * @since 0.1.0
  * @category errors
  */
 export class JobExists extends Schema.TaggedError<JobExists>("effect-dgen/Jobs/JobExists")("JobExists", jobFields) {
   override get message(): string {
-    return `${formatJob(this)} exists. Use another id, or add with ifExists: "resubmit" or "ignore"`
+    return `${formatJob(this)} already exists. Use another id, or set ifExists to "resubmit" or "ignore"`
   }
 }
 
 /**
- * There is no job of this id. Nothing was written.
+ * No job with this id exists. Nothing was written.
  *
  * @since 0.1.0
  * @category errors
  */
 export class JobNotFound extends Schema.TaggedError<JobNotFound>("effect-dgen/Jobs/JobNotFound")("JobNotFound", {
   ...jobFields,
-  /** The closest existing ids, when `Admin` reports the error. */
+  /** The most similar existing ids. Only `Admin` sets this field. */
   suggestions: Suggestions
 }) {
   override get message(): string {
@@ -47,9 +45,8 @@ export class JobNotFound extends Schema.TaggedError<JobNotFound>("effect-dgen/Jo
 }
 
 /**
- * A job that another one should wait for is not there. Nothing was written. A job waits only for jobs that were added
- * before it, so that no two can wait for each other; one that is gone, by its retention or by `remove`, cannot be named
- * any more.
+ * A job in `dependsOn` does not exist. Nothing was written. A job can depend only on jobs that were added before it,
+ * which rules out cycles. A job that was removed, explicitly or after its retention, can no longer be a parent.
  *
  * @since 0.1.0
  * @category errors
@@ -62,28 +59,26 @@ export class ParentNotFound
   })
 {
   override get message(): string {
-    return `${formatJob(this)} cannot wait for ${
-      formatJob({ type: this.parentType, id: this.parentId })
-    }, which does not exist: ` +
-      "add that one first, or leave it out if it has ended and is gone"
+    return `${formatJob(this)} depends on ${formatJob({ type: this.parentType, id: this.parentId })}, which does not exist. ` +
+      "Add the parent first, or omit it if it has already ended and been removed"
   }
 }
 
 /**
- * The caller does not hold the job any more: it was finished, removed, handed back, or went silent for its type's
- * timeout and was given to another. Nothing was written. Stop working on it.
+ * The caller no longer has the job's lease: the job was finished, removed or released, or its lease expired. Nothing
+ * was written. Stop working on the job.
  *
  * @since 0.1.0
  * @category errors
  */
 export class Halt extends Schema.TaggedError<Halt>("effect-dgen/Jobs/Halt")("Halt", jobFields) {
   override get message(): string {
-    return `${formatJob(this)} is no longer held by this caller, and nothing was written: stop working on it`
+    return `${formatJob(this)}: the caller no longer has the lease, and nothing was written. Stop working on the job`
   }
 }
 
 /**
- * Data does not fit the schema of its type. Nothing was written.
+ * The data does not match the schema of the job type. Nothing was written.
  *
  * @since 0.1.0
  * @category errors
@@ -95,13 +90,13 @@ export class InvalidData extends Schema.TaggedError<InvalidData>("effect-dgen/Jo
 }) {
   override get message(): string {
     const location = this.field === "" ? "" : ` at "${this.field}"`
-    return `${formatJob(this)}: its data${location} does not fit the schema: ${this.problem}`
+    return `${formatJob(this)}: the data${location} does not match the schema: ${this.problem}`
   }
 }
 
 /**
- * Stored data cannot be read with the schema of its type. The job was not changed. Read it with a schema that knows the
- * older form, or resubmit it with new data.
+ * The stored data cannot be decoded with the schema of the job type. The job was not changed. Read it with a schema
+ * that accepts the older format, or resubmit it with new data.
  *
  * @since 0.1.0
  * @category errors
@@ -115,12 +110,12 @@ export class UndecodableData
 {
   override get message(): string {
     const location = this.field === "" ? "" : ` at "${this.field}"`
-    return `${formatJob(this)}: its stored data${location} cannot be read: ${this.problem}. Resubmit it with new data`
+    return `${formatJob(this)}: the stored data${location} cannot be decoded: ${this.problem}. Resubmit the job with new data`
   }
 }
 
 /**
- * Data is larger than a job can hold. Nothing was written.
+ * The encoded data exceeds `DATA_LIMIT_BYTES`. Nothing was written.
  *
  * @since 0.1.0
  * @category errors
@@ -131,13 +126,13 @@ export class JobTooLarge extends Schema.TaggedError<JobTooLarge>("effect-dgen/Jo
   limitBytes: Schema.Number
 }) {
   override get message(): string {
-    return `${formatJob(this)}: its data has ${this.bytes} bytes, and at most ${this.limitBytes} fit: ` +
-      "keep the data elsewhere, and a reference to it in the job"
+    return `${formatJob(this)}: the data is ${this.bytes} bytes, which exceeds the limit of ${this.limitBytes}. ` +
+      "Store the data elsewhere and put a reference to it in the job"
   }
 }
 
 /**
- * An id cannot be a key. Nothing was written.
+ * The id is not a tuple element, or it exceeds `ID_LIMIT_BYTES`. Nothing was written.
  *
  * @since 0.1.0
  * @category errors
@@ -147,12 +142,12 @@ export class InvalidId extends Schema.TaggedError<InvalidId>("effect-dgen/Jobs/I
   problem: Schema.String
 }) {
   override get message(): string {
-    return `type ${render(this.type)}: the id cannot be used: ${this.problem}`
+    return `jobs of type ${render(this.type)}: invalid id: ${this.problem}`
   }
 }
 
 /**
- * There is no schedule of this name. Nothing was written.
+ * The job type has no schedule with this name. Nothing was written.
  *
  * @since 0.1.0
  * @category errors
@@ -161,12 +156,12 @@ export class ScheduleNotFound
   extends Schema.TaggedError<ScheduleNotFound>("effect-dgen/Jobs/ScheduleNotFound")("ScheduleNotFound", {
     type: Schema.Unknown,
     name: Schema.String,
-    /** The closest existing names, when `Admin` reports the error. */
+    /** The most similar existing names. Only `Admin` sets this field. */
     suggestions: Suggestions
   })
 {
   override get message(): string {
-    return `jobs of type ${render(this.type)}: there is no schedule ${render(this.name)}: ` +
-      `no process has started its layerCron, or it was removed${formatSuggestion(this.suggestions)}`
+    return `jobs of type ${render(this.type)}: schedule ${render(this.name)} does not exist: ` +
+      `no process has started it with layerCron, or it was removed${formatSuggestion(this.suggestions)}`
   }
 }

@@ -1,56 +1,55 @@
 /**
- * Where the jobs of a type lie in their tenant. Type and id are each one element of a tuple, so that no type's prefix
- * contains another's, and no job's another's (rule R6).
+ * The key layout of one job type in a tenant. The type and the id are each a single tuple element, so the prefix of one
+ * type or job never contains the keys of another (rule R6).
  *
  * ```
- * <library> "j" <type> "job" <id>                        the row, see kept/row.ts
- *                      "chunk" <id> <n>                  data that does not fit the row
- *                      "now" <-priority> <order> <ms> <id>
- *                                                        jobs that wait and were due at once, in the order of commits;
- *                                                        pages of pending jobs begin here, so it sorts before the queue
- *                      "pending" <-priority> <ms> <id>   jobs that wait for a time, in the order they are due
- *                      "pending-parked" <key> <-priority> <ms> <id>
- *                                                        jobs that wait for a place of their key; pages of pending
- *                                                        jobs go on here, so it sorts behind the queue
- *                      "pending-parked-now" <key> <-priority> <order> <ms> <id>
- *                                                        the same of jobs that were due at once
- *                      "pending-waits" <id>              jobs that wait for the end of others; the last part of such pages
- *                      "parent" <id> <n>                 the jobs that a job waits for, or waited for, and how they ended
- *                      "parent-data" <id> <n>            what they left, if it is short
- *                      "dependents-id" <id>                     the name of those who wait for a job in this life of it
- *                      "dependents" <family> <type> <id>   they, with the number that the job has among what they wait for
- *                      "outcome" <family>                   how a job ended of which not all children have been told
- *                      "concurrency" <key>                      how many jobs of a key run
- *                      "rate"                            when runs of the type began lately, see kept/rates.ts
- *                      "rate" <key>                      when runs of a key did, and which slots were given
- *                      "rate-expiry" <ms> <key>             when that may be cleared
- *                      "lease" <id>                        a running job's entry below: 12 bytes
- *                      "heartbeat" <12 bytes>             running jobs by their last sign of life: versionstamp and number
- *                      "ended" <state> <ms> <id>         finished and dead jobs by the time they ended
- *                      "count" "run" <from> <to>         counters of the changes into and out of running
- *                      "count" "other" <from> <to>        counters of all other changes
- *                      "watch" "pending"                  changes when a job may be taken that could not before
- *                      "watch" "changed"                  changes when a job's state or data does
- *                      "watch" "revoked"                  changes when somebody takes a running job from its holder
- *                      "settings"                        stored timeout, pause
- *                      "timeout-changed"                 the versionstamp of the last change of the stored timeout
- *                      "watch" "schedules"                changes when somebody changes a schedule from outside
- *                      "manifest"                          what of the data is redacted, see kept/record.ts
- *                      "cron" <name>                     what a schedule has seen to, see schedules/row.ts
+ * <library> "j" <type>
+ *   "job" <id>                                    the job row (storage/row.ts)
+ *   "chunk" <id> <n>                              data that is too large for the row
+ *   "now" <-priority> <order> <ms> <id>           pending jobs that were due immediately, in commit order
+ *   "pending" <-priority> <ms> <id>               scheduled jobs, in order of due time
+ *   "pending-parked" <key> <-priority> <ms> <id>  scheduled jobs whose concurrency key is at its limit
+ *   "pending-parked-now" <key> <-priority> <order> <ms> <id>
+ *                                                 parked jobs that were due immediately
+ *   "pending-waits" <id>                          jobs that wait for their parents
+ *   "parent" <id> <n>                             a job's parents and their outcomes
+ *   "parent-data" <id> <n>                        a parent's final data, if it is small
+ *   "dependents-id" <id>                          the DependentsId of a job
+ *   "dependents" <dependents id> <type> <id>      a dependent; the value is the job's index among its parents
+ *   "outcome" <dependents id>                     an outcome that has not reached all dependents yet
+ *   "concurrency" <key>                           number of running jobs with a concurrency key
+ *   "rate"                                        recent start times of the type (storage/rateLimits.ts)
+ *   "rate" <key>                                  recent start times and reserved slots of a key
+ *   "rate-expiry" <ms> <key>                      when a key's rate entry can be cleared
+ *   "lease" <id>                                  the versionstamp of a running job's heartbeat key
+ *   "heartbeat" <12-byte versionstamp>            running jobs, in order of their last heartbeat
+ *   "ended" <state> <ms> <id>                     finished and dead jobs, in order of end time
+ *   "count" "run" <from> <to>                     counters of transitions into and out of running
+ *   "count" "other" <from> <to>                   counters of all other transitions
+ *   "watch" "pending"                             changes when a job becomes claimable
+ *   "watch" "changed"                             changes when a job's state or data changes
+ *   "watch" "revoked"                             changes when a lease is revoked
+ *   "watch" "schedules"                           changes when an admin operation changes a schedule
+ *   "settings"                                    the stored lease timeout and the paused flag
+ *   "timeout-changed"                             the versionstamp of the last change of the lease timeout
+ *   "manifest"                                    the redaction mask of the data (storage/manifest.ts)
+ *   "cron" <name>                                 the row of a schedule (schedules/row.ts)
  * ```
  *
- * The activity entry carries the versionstamp of the commit that wrote it, so that how long a holder has been silent is
- * seen without comparing the clocks of two machines.
+ * `list` pages through the five indexes of pending jobs in key order, so their names must sort in the order shown.
+ *
+ * A heartbeat key contains the versionstamp of the commit that wrote it, so lease expiry can be detected without
+ * comparing the clocks of two machines.
  */
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 
-/** Ten bytes of the commit, two of the place within it. */
+/** Size of a versionstamp in bytes: 10 for the commit and 2 for the order within the commit. */
 export const STAMP_BYTES = 12
 
-/** The states as the store holds them: their place in this list. */
+/** The job states. A row stores its state as an index into this array. */
 export const STATES = ["pending", "running", "finished", "dead"] as const
 
 export type State = (typeof STATES)[number]
@@ -58,8 +57,8 @@ export type State = (typeof STATES)[number]
 export const isState = (value: unknown): value is State => STATES.includes(value as State)
 
 /**
- * A position in the pending queue: the order in which jobs are taken. The priority is negated by a subtraction: `-0` is
- * another element than `0`.
+ * A position in the pending queue, which is sorted in claim order. Keys negate the priority with `0 - priority`,
+ * because `-0` and `0` are different tuple elements.
  */
 export interface Position {
   readonly priority: number
@@ -67,18 +66,22 @@ export interface Position {
   readonly id: Tuple.Element
 }
 
-/** The position of a job that was due at once when it came: the version that its commit began with, instead of a clock. */
+/**
+ * The position of a job that was due immediately. `order` is the read version of the transaction that added the job, so
+ * the order does not depend on clocks.
+ */
 export interface ImmediatePosition extends Position {
   readonly order: number
 }
 
 /**
- * Names those who wait for a job, in one life of it: a job that is added again under the same id has another family. The
- * version that its transaction began with, and a mark that no other family of that version has.
+ * Identifies the set of dependents of one incarnation of a job. A job that is added again with the same id gets a new
+ * `DependentsId`. It consists of the read version of the creating transaction and a nonce that is unique for that
+ * version.
  */
-export type DependentsId = readonly [version: number, mark: number]
+export type DependentsId = readonly [version: number, nonce: number]
 
-/** The keys of one type in one tenant. */
+/** The keys of one job type in one tenant. */
 export class JobKeys {
   readonly prefix: Uint8Array
   readonly jobs: Uint8Array
@@ -102,7 +105,7 @@ export class JobKeys {
   #lastJob: Uint8Array | undefined
   #lastLease: Uint8Array | undefined
 
-  /** Throws a `TupleError` when the type cannot be a key. */
+  /** Throws a `TupleError` if the type is not a valid tuple element. */
   constructor(tenantPrefix: Uint8Array, type: Tuple.Element) {
     const pack = (...elements: Tuple.Tuple) => Tuple.pack(elements, this.prefix)
     this.prefix = Tuple.pack(["j", type], libraryPrefix(tenantPrefix))
@@ -124,7 +127,7 @@ export class JobKeys {
     this.settings = pack("settings")
   }
 
-  // keys are kept for every type that was used: those that few types need are made when they are
+  // Instances are cached per type, so rarely used keys are computed on demand to save memory.
 
   get schedulesWatchKey(): Uint8Array {
     return Tuple.pack(["watch", "schedules"], this.prefix)
@@ -146,12 +149,12 @@ export class JobKeys {
     return Tuple.pack(["timeout-changed"], this.prefix)
   }
 
-  /** An id as the value of an activity entry. */
+  /** Encodes an id as the value of a heartbeat key. */
   packId(id: Tuple.Element): Uint8Array {
     return Tuple.pack([id])
   }
 
-  /** `undefined` for a value that is no id. */
+  /** Decodes the value of a heartbeat key. Returns `undefined` if it is malformed. */
   unpackId(value: Uint8Array): Tuple.Element | undefined {
     return Result.getOrElse(Tuple.unpackResult(value), () => [])[0]
   }
@@ -161,7 +164,10 @@ export class JobKeys {
     return this.#lastJob ??= Bytes.lasting(Tuple.pack([id], this.jobs))
   }
 
-  /** What happens to a job asks for its keys again and again. An id that its owner can change is another one each time. */
+  /**
+   * Points the one-entry key cache at `id`, because an operation requests the keys of the same job repeatedly. Object
+   * ids are mutable, so they always reset the cache.
+   */
   #selectId(id: Tuple.Element): void {
     if (typeof id !== "object" && Object.is(id, this.#lastId)) return
     this.#lastId = id
@@ -184,12 +190,12 @@ export class JobKeys {
     return Tuple.pack([0 - priority, order, scheduledAt, id], this.immediate)
   }
 
-  /** Where the next lower priority begins, among jobs of `now` or of `pending`. */
+  /** Returns the first key of the next lower priority under `prefix`, which is `immediate` or `pending`. */
   nextPriorityStart(prefix: Uint8Array, priority: number): Uint8Array {
     return Tuple.pack([1 - priority], prefix)
   }
 
-  /** `undefined` for a key that is no position. */
+  /** Decodes a key under `pending`. Returns `undefined` if it is malformed. */
   decodePendingKey(pendingKey: Uint8Array): Position | undefined {
     const unpacked = Tuple.unpackResult(pendingKey, this.pending.length)
     if (Result.isFailure(unpacked) || unpacked.success.length !== 3) return undefined
@@ -199,7 +205,7 @@ export class JobKeys {
       : undefined
   }
 
-  /** The same of a job that was due at once. */
+  /** Decodes a key under `immediate`. Returns `undefined` if it is malformed. */
   decodeImmediateKey(immediateKey: Uint8Array): Position | undefined {
     const unpacked = Tuple.unpackResult(immediateKey, this.immediate.length)
     if (Result.isFailure(unpacked) || unpacked.success.length !== 4) return undefined
@@ -229,7 +235,7 @@ export class JobKeys {
     return Tuple.range(["pending-parked-now", key], this.prefix)
   }
 
-  /** `undefined` for a key that is no position of a parked job, of either kind. */
+  /** Decodes a key under `parked` or `parkedImmediate`. Returns `undefined` if it is malformed. */
   decodeParkedKey(key: Uint8Array): Position | undefined {
     const elements = Result.getOrElse(Tuple.unpackResult(key, this.prefix.length), () => [])
     const [scheduledAt, id] = elements.slice(-2)
@@ -240,8 +246,8 @@ export class JobKeys {
   }
 
   /**
-   * The id of a parked job, or of one in `pending`, or of one in `ended`: always the last element. `undefined` for a key
-   * that is no tuple.
+   * Returns the last element of a key, which is the job id in the parked, pending and ended indexes. Returns
+   * `undefined` if the key is not a tuple.
    */
   lastElement(key: Uint8Array, prefix: Uint8Array): Tuple.Element | undefined {
     return Result.getOrElse(Tuple.unpackResult(key, prefix.length), () => []).at(-1)
@@ -308,7 +314,7 @@ export class JobKeys {
     return Tuple.pack([state, endedAt, id], this.ended)
   }
 
-  /** When the job of such a key ended; 0 for a key that does not say so. */
+  /** Returns the end time in a key under `ended`, or 0 if the key is malformed. */
   endedAt(endedKey: Uint8Array): number {
     const time = Result.getOrElse(Tuple.unpackResult(endedKey, this.ended.length), () => [])[1]
     return typeof time === "number" ? time : 0
@@ -318,12 +324,12 @@ export class JobKeys {
     return Tuple.range([state], this.ended)
   }
 
-  /** The end of the range of those that ended before a time. */
+  /** Returns the exclusive end key of the jobs that ended before `millis`. */
   endedBefore(state: State, millis: number): Uint8Array {
     return Tuple.pack([state, millis], this.ended)
   }
 
-  /** The counter of one change of state; `none` is no job at all. */
+  /** Returns the counter key of a state transition. `"none"` means that the job does not exist. */
   transition(from: State | "none", to: State | "none"): Uint8Array {
     const group = from === "running" || to === "running" ? "run" : "other"
     return (this.#transitionKeys[from] ??= {})[to] ??= Bytes.lasting(Tuple.pack([group, from, to], this.transitions))

@@ -1,6 +1,4 @@
-/**
- * What the jobs of one type are to the runtime: the definition with its options checked, and its keys in a tenant.
- */
+/** The runtime model of a job type: its validated options, its codec and its keys in a tenant. */
 import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
 import * as DateTime from "effect/DateTime"
@@ -23,61 +21,71 @@ import { withAttempt } from "../../transaction/service.ts"
 import { InvalidData, InvalidId, InvalidOption, JobTooLarge, render, UndecodableData } from "./errors.ts"
 import { JobKeys } from "./layout.ts"
 
-/** The longest data: with that of the next run beside it, it still leaves room in a transaction. */
+/**
+ * Maximum size of a job's encoded data, in bytes. The current and the resubmitted data together must fit in one
+ * transaction.
+ */
 export const DATA_LIMIT_BYTES = 4_000_000
 
-/** The longest packed id, and the longest key: both lie in one key of the store, with the type and two numbers. */
+/**
+ * Maximum size of a packed id or concurrency key, in bytes. Both must fit in one store key, together with the type and
+ * two numbers.
+ */
 export const ID_LIMIT_BYTES = 4_000
 
-/** The longest packed type, for the same reason. */
+/** Maximum size of a packed type, in bytes. The type is part of every store key. */
 export const MAX_TYPE_BYTES = 1_500
 
-/** The shortest activity timeout: heartbeats are commits, and there are three of them in a timeout. */
+/** Minimum lease timeout, in milliseconds. A worker commits three heartbeats per timeout. */
 export const MIN_LEASE_TIMEOUT_MILLIS = 100
 
-/** So many priorities on both sides of 0: a worker may have to look at each one that is in use. */
+/** Maximum absolute value of a priority. A claim may have to scan every priority that is in use. */
 export const MAX_PRIORITY = 100
 
-/** A schedule is followed for so many steps; a later attempt waits as long as this one. */
+/** Maximum number of retry `Schedule` steps to replay. Later attempts reuse the delay of the last step. */
 const MAX_REPLAY_STEPS = 1_000
 
-/** So many runs in a window of time. */
+/** A validated rate limit: at most `limit` attempts start in any `windowMillis`. */
 export interface Rate {
   readonly limit: number
   readonly windowMillis: number
 }
 
-/** The most runs that a rate can allow in its window: each is written down with its time. */
+/** Maximum `limit` of a rate limit. The start time of every attempt in the window is stored. */
 export const MAX_RUNS_PER_WINDOW = 1_000
 
-/** A window is no longer than this: longer ones are schedules. */
+/** Maximum window of a rate limit, in milliseconds. Longer periods call for a schedule. */
 const MAX_RATE_WINDOW_MILLIS = 366 * 86_400_000
 
 export interface JobTypeModel {
   readonly type: Tuple.Element
   readonly schema: Schema.Constraint
   readonly codec: Codec
-  /** What of the data is redacted. */
+  /** Returns the redaction mask of the data. */
   readonly mask: () => Mask
   readonly leaseTimeoutMillis: number
   readonly retry: Schedule.Schedule<unknown, unknown>
   readonly maxAttempts: number
-  /** How long a finished and a dead job stay; `Infinity` until they are removed. */
+  /** Retention of finished jobs, in milliseconds. `Infinity` retains them until they are removed. */
   readonly retentionMillis: number
+  /** Retention of dead jobs, in milliseconds. */
   readonly deadRetentionMillis: number
-  /** Nobody has said how long: a process that does not use the type need not stay awake for it. */
+  /**
+   * Whether the definition sets `retention`. If not, a process that no longer uses the type does not keep running its
+   * cleaner.
+   */
   readonly hasExplicitRetention: boolean
-  /** How long a job with data that this version cannot read waits for one that can. */
+  /** How long a job with undecodable data waits for a version that can decode it, in milliseconds. */
   readonly undecodableGraceMillis: number
   readonly maxRunning: number
   readonly maxRunningPerConcurrencyKey: number
-  /** A due job counts as one priority higher each time it has waited for so long; `Infinity` for never. */
+  /** The wait after which a due job gains one priority level, in milliseconds. `Infinity` disables aging. */
   readonly agingMillis: number
   readonly rateLimit: Rate | undefined
   readonly rateLimitPerConcurrencyKey: Rate | undefined
   /**
-   * What follows, in the same transaction, when a job has finished, died, or is removed before it did either: `data` is what
-   * is stored of it.
+   * A hook that runs in the transaction in which a job is finished, marked dead, or removed before it ended. `data` is
+   * the job's encoded data.
    */
   readonly onEnded: ((jobScope: JobScope, id: Tuple.Element, data: Uint8Array) => Effect.Effect<void>) | undefined
 }
@@ -101,7 +109,7 @@ interface RateInput {
   readonly window: Duration.Input
 }
 
-/** `undefined` for what is no rate. */
+/** Returns the validated rate limit, or `undefined` if the input is absent or invalid. */
 const parseRate = (input: RateInput | undefined): Rate | undefined => {
   if (typeof input !== "object" || input === null) return undefined
   const windowMillis = Math.ceil(parseDurationMillis(input.window) ?? 0)
@@ -110,22 +118,21 @@ const parseRate = (input: RateInput | undefined): Rate | undefined => {
   return isRate ? { limit: input.limit, windowMillis } : undefined
 }
 
-/** A holder may be silent for so long unless its type says otherwise. */
 const DEFAULT_LEASE_TIMEOUT = "30 seconds"
 
-/** As for messages of servers: longer than a deploy takes to reach every process. */
+/** Longer than a deploy takes to reach every process. Undecodable server messages have the same default. */
 const UNDECODABLE_GRACE_DEFAULT = "10 minutes"
 
-/** How long jobs stay that have ended, for both kinds or for each. */
+/** The retention of finished jobs, or separate retentions for finished and dead jobs. */
 export type Retention = Duration.Input | {
   readonly finished?: Duration.Input | undefined
   readonly dead?: Duration.Input | undefined
 }
 
-/** Long enough to look at what was done; nothing grows for ever. */
+/** Long enough to inspect recent work, while still bounding the size of the store. */
 const DEFAULT_FINISHED_RETENTION = "7 days"
 
-/** What died waits for somebody who decides, and people go on holiday. */
+/** Dead jobs need an operator's decision, which can take weeks. */
 const DEFAULT_DEAD_RETENTION = "90 days"
 
 interface RetentionByState {
@@ -133,7 +140,10 @@ interface RetentionByState {
   readonly dead: Duration.Input
 }
 
-/** What is not by state is a duration, which can be an object, too: that of finished jobs. */
+/**
+ * Applies the retention defaults. A duration can be an object too, so only an object with `finished` or `dead` is per
+ * state. Any other value is the retention of finished jobs.
+ */
 const resolveRetention = (retention: Retention | undefined): RetentionByState => {
   const isByState = typeof retention === "object" && retention !== null &&
     ("finished" in retention || "dead" in retention)
@@ -143,23 +153,23 @@ const resolveRetention = (retention: Retention | undefined): RetentionByState =>
   return { dead, finished }
 }
 
-/** A failed job runs again soon at first, and every five minutes in the end. */
+/** The default retry policy: exponential backoff from one second, capped at five minutes. */
 export const defaultRetry: Schedule.Schedule<unknown, unknown> = Schedule.min([
   Schedule.exponential("1 second"),
   Schedule.spaced("5 minutes")
 ])
 
-/** A duration in milliseconds, `undefined` for what is none. */
+/** Converts a duration to milliseconds. Returns `undefined` if it is invalid or negative. */
 export const parseDurationMillis = (input: unknown): number | undefined => {
   const millis = millisOfDuration(input)
   return millis >= 0 ? millis : undefined
 }
 
-/** Whether a value is a whole number from 1, or `Infinity`. */
+/** Returns whether a value is a positive integer or `Infinity`. */
 export const isCount = (value: unknown): value is number =>
   value === Infinity || (Number.isSafeInteger(value) && (value as number) >= 1)
 
-/** Whether a value is a priority. */
+/** Returns whether a value is an integer within the priority range. */
 export const isPriority = (value: unknown): value is number =>
   Number.isInteger(value) && Math.abs(value as number) <= MAX_PRIORITY
 
@@ -169,15 +179,15 @@ interface Prioritized {
 }
 
 /**
- * Which of two due jobs is taken first, as a sort has it. With aging a job that is due for one step of it longer is as
- * urgent as one of the next higher priority: as both age alike, their order does not change while they wait.
+ * Returns a comparator that sorts due jobs in claim order. With aging, waiting `agingMillis` longer is worth one
+ * priority level. All jobs age at the same rate, so their relative order does not change over time.
  */
 export const compareClaimOrder = ({ agingMillis }: JobTypeModel) => (a: Prioritized, b: Prioritized): number =>
   agingMillis === Infinity || a.priority === b.priority
     ? b.priority - a.priority || a.scheduledAt - b.scheduledAt
     : (a.scheduledAt - a.priority * agingMillis) - (b.scheduledAt - b.priority * agingMillis) || b.priority - a.priority
 
-/** What is wrong with an activity timeout, if something is. */
+/** Returns the problem with a lease timeout, or `undefined` if it is valid. */
 export const validateLeaseTimeout = (millis: number | undefined): string | undefined =>
   millis === undefined || !Number.isFinite(millis) || millis < MIN_LEASE_TIMEOUT_MILLIS
     ? `must be a finite duration of at least ${MIN_LEASE_TIMEOUT_MILLIS} ms`
@@ -187,7 +197,7 @@ const validateType = (type: Tuple.Element): string | undefined => {
   const packed = Tuple.packResult([type])
   if (Result.isFailure(packed)) return `must be a tuple element: ${packed.failure.message}`
   return packed.success.length > MAX_TYPE_BYTES
-    ? `is too long: packed it has ${packed.success.length} bytes, and at most ${MAX_TYPE_BYTES} fit`
+    ? `is too long: it packs to ${packed.success.length} bytes, and the limit is ${MAX_TYPE_BYTES}`
     : undefined
 }
 
@@ -199,13 +209,13 @@ export const validateDefinition = (
   const problem = (option: string, requirement: string | undefined) =>
     requirement === undefined ? undefined : { option, problem: requirement }
   const checkCount = (option: "maxAttempts" | "maxRunning" | "maxRunningPerConcurrencyKey") =>
-    problem(option, isCount(options[option] ?? 1) ? undefined : "must be a whole number of at least 1, or Infinity")
+    problem(option, isCount(options[option] ?? 1) ? undefined : "must be an integer of at least 1, or Infinity")
   const checkRate = (option: "rateLimit" | "rateLimitPerConcurrencyKey") =>
     problem(
       option,
       options[option] === undefined || parseRate(options[option]) !== undefined
         ? undefined
-        : `must be { limit, window }: a whole number from 1 to ${MAX_RUNS_PER_WINDOW}, and a duration of 1 ms to a year`
+        : `must be { limit, window }, with an integer limit from 1 to ${MAX_RUNS_PER_WINDOW} and a window from 1 ms to one year`
     )
   return problem("type", validateType(type)) ??
     problem("data", Schema.isSchema(options.data) ? undefined : "must be a schema") ??
@@ -213,7 +223,7 @@ export const validateDefinition = (
     problem(
       "retention",
       Object.values(resolveRetention(options.retention)).some((duration) => parseDurationMillis(duration) === undefined)
-        ? "must be a duration, or { finished, dead } with a duration each"
+        ? "must be a duration, or { finished, dead } with a duration for each"
         : undefined
     ) ??
     problem(
@@ -234,13 +244,13 @@ export const validateDefinition = (
 
 const models = new WeakMap<object, JobTypeModel>()
 
-/** Remembers whose model it is. */
+/** Associates a definition with its model and returns the definition. */
 export const registerModel = <D extends object>(definition: D, model: JobTypeModel): D => {
   models.set(definition, model)
   return definition
 }
 
-/** The model of what `Jobs.make` gave; `undefined` for what it did not give. */
+/** Returns the model of a definition, or `undefined` if the value did not come from `Jobs.make`. */
 export const getModel = (definition: unknown): JobTypeModel | undefined =>
   typeof definition === "object" && definition !== null ? models.get(definition) : undefined
 
@@ -276,13 +286,13 @@ export const make = (type: Tuple.Element, input: JobTypeOptions): JobTypeModel =
 
 let genericTemplate: JobTypeModel | undefined
 
-/** The model of a type to those who have no definition of it: they know its jobs, and neither their data nor its options. */
+/** Returns a model with default options and an unknown schema, for code that does not have the type's definition. */
 export const genericModel = (type: Tuple.Element): JobTypeModel => ({
   ...genericTemplate ??= make("", { data: Schema.Unknown }),
   type
 })
 
-/** The options of an operation: an object, or none. */
+/** Validates that the options of an operation are an object. `undefined` becomes an empty object. */
 export const requireOptions = <O extends object>(
   model: JobTypeModel,
   options: O | undefined
@@ -291,7 +301,7 @@ export const requireOptions = <O extends object>(
     ? Effect.succeed(options ?? {} as O)
     : Effect.fail(new InvalidOption({ type: model.type, option: "options", problem: "must be an object" }))
 
-/** How long a caller is ready to wait, in milliseconds. */
+/** Converts the `timeout` option of a waiting operation to milliseconds. The default is `Infinity`. */
 export const parseWaitTimeout = (
   model: JobTypeModel,
   timeout: Duration.Input | undefined
@@ -303,8 +313,8 @@ export const parseWaitTimeout = (
 }
 
 /**
- * A string that two elements share when they are one key. Most are strings or whole numbers, and need not be packed: the
- * letter in front is none that a packed element begins with.
+ * Returns a `Map` key for a tuple element. Two elements get the same string if they pack to the same bytes. Strings and
+ * integers, the common cases, skip packing: no packed element starts with their prefix letter.
  */
 export const elementToMapKey = (element: Tuple.Element): string => {
   if (typeof element === "string") return `s${element}`
@@ -314,10 +324,10 @@ export const elementToMapKey = (element: Tuple.Element): string => {
     : Bytes.toText(Tuple.pack([element]))
 }
 
-/** Types of a tenant whose keys are remembered: a program can have any number, and use each once. */
+/** Maximum number of types per tenant whose keys are cached. An application can use any number of types. */
 const MAX_CACHED_TYPES = 200
 
-/** A tenant's prefix, and a type: the keys are computed once. */
+/** The cached `JobKeys`, by tenant prefix and type. */
 const keysCache = new WeakMap<Uint8Array, Map<string, JobKeys>>()
 
 export const getJobKeys = (tenantPrefix: Uint8Array, type: Tuple.Element): JobKeys => {
@@ -336,14 +346,17 @@ export const getJobKeys = (tenantPrefix: Uint8Array, type: Tuple.Element): JobKe
   return keys
 }
 
-/** Where an operation works. */
+/** The context of a job operation: the job type, the transaction attempt and the type's keys. */
 export interface JobScope {
   readonly model: JobTypeModel
   readonly tx: Attempt
   readonly keys: JobKeys
 }
 
-/** Runs an operation in the surrounding transaction; a write that was refused ends the try. */
+/**
+ * Runs an operation in the current transaction. If the attempt rejected one of its writes, the operation dies with that
+ * failure.
+ */
 export const withJobScope = <A, E>(
   model: JobTypeModel,
   use: (jobScope: JobScope, context: Context.Context<never>) => Effect.Effect<A, E>
@@ -358,23 +371,23 @@ export const withJobScope = <A, E>(
     )
   })
 
-/** Refuses an id that cannot be a key. */
+/** Fails with `InvalidId` if the id cannot be part of a store key. */
 export const checkId = (model: JobTypeModel, id: Tuple.Element): Effect.Effect<void, InvalidId> => {
   const problem = validateElement(id)
   return problem === undefined ? Effect.void : Effect.fail(new InvalidId({ type: model.type, problem }))
 }
 
-/** Why an element cannot be part of a job's keys, if it cannot. */
+/** Returns the reason why an element cannot be part of a job's keys, or `undefined` if it is valid. */
 export const validateElement = (element: Tuple.Element): string | undefined => {
   if (Number.isSafeInteger(element)) return undefined
   const packed = Tuple.packResult([element])
   if (Result.isFailure(packed)) return packed.failure.message
   return packed.success.length > ID_LIMIT_BYTES
-    ? `packed it has ${packed.success.length} bytes, and at most ${ID_LIMIT_BYTES} fit`
+    ? `it packs to ${packed.success.length} bytes, and the limit is ${ID_LIMIT_BYTES}`
     : undefined
 }
 
-/** Data as it is stored. */
+/** Encodes a job's data for storage and checks its size. */
 export const encodeData = (
   model: JobTypeModel,
   id: Tuple.Element,
@@ -392,7 +405,7 @@ export const encodeData = (
   )
 }
 
-/** Data as its schema has it. */
+/** Decodes a job's stored data with the schema of its type. */
 export const decodeData = (
   model: JobTypeModel,
   id: Tuple.Element,
@@ -406,14 +419,14 @@ export const decodeData = (
     (problem) => new UndecodableData({ type: model.type, id, ...problem })
   )
 
-/** No time is later than this: who waits until then waits for ever. */
+/** The latest time that a `Date` can represent, in milliseconds since the epoch. */
 export const MAX_TIME_MILLIS = 8.64e15
 
 /** Converts a stored time to a `DateTime`. The time is clamped, because a damaged row can hold any number. */
 export const toDateTime = (millis: number): DateTime.Utc =>
   DateTime.makeUnsafe(Math.max(-MAX_TIME_MILLIS, Math.min(millis, MAX_TIME_MILLIS)) || 0)
 
-/** Follows a schedule for so many steps. */
+/** Replays `attempts` steps of a `Schedule` and returns the last delay in milliseconds. */
 const replaySchedule = Effect.fnUntraced(function*(
   schedule: Schedule.Schedule<unknown, unknown>,
   attempts: number,
@@ -431,9 +444,10 @@ const replaySchedule = Effect.fnUntraced(function*(
 })
 
 /**
- * How long a job waits after so many attempts, or `undefined` when its schedule has ended: also by a mistake of its
- * author, or by a wait beyond all times. Only the count is stored, so the schedule is followed from its start: any
- * process comes to the same answer.
+ * Returns the delay in milliseconds before the next attempt, or `undefined` if the job must not be retried. That is the
+ * case when `maxAttempts` is reached, when the `Schedule` ends or dies, and when the delay ends after
+ * `MAX_TIME_MILLIS`. Only the attempt count is stored, so the `Schedule` is replayed from its start, and every process
+ * computes the same delay.
  */
 export const retryDelay = (
   model: JobTypeModel,
@@ -442,12 +456,12 @@ export const retryDelay = (
   failure: unknown
 ): Effect.Effect<number | undefined> => {
   if (attempts >= model.maxAttempts) return Effect.undefined
-  // a schedule that has ended says so as a failure
+  // A `Schedule` signals its end with a failure.
   return Effect.catchCause(replaySchedule(model.retry, attempts, nowMillis, failure), (cause) =>
     Cause.hasDies(cause)
       ? Effect.as(
         logError(
-          `jobs of type ${render(model.type)}: the schedule "retry" died, so this run was the last`,
+          `jobs of type ${render(model.type)}: the retry Schedule threw a defect, so the job will not be retried`,
           cause
         ),
         undefined

@@ -1,7 +1,9 @@
 /**
- * What is done to many jobs at once: in passes, each a transaction of its own that does a bounded share. A pass does what
- * it does to the jobs as they are then; what comes meanwhile can be met or not. What comes behind the last job of the
- * beginning is not met: a job that is run again and dies again at once comes there, and there would be no end.
+ * Bulk removal and requeueing. The work is split into passes, each a bounded transaction that sees the jobs as they are
+ * at that time. Jobs that are added meanwhile may or may not be included.
+ *
+ * The scan stops at the entry that was last when the operation started. Otherwise a requeued job that fails again
+ * immediately would reappear at the end, and the operation would never finish.
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
@@ -20,25 +22,25 @@ import type { Row } from "../storage/row.ts"
 import { askAgain } from "../storage/stateMachine.ts"
 import { encodeCursor, lastCursor, type ListedJob, toListedJob, readPage } from "./list.ts"
 
-/** Jobs that one pass looks at. */
+/** Maximum number of jobs that one pass scans. */
 const MAX_JOBS_PER_PASS = 200
 
 /**
- * Which jobs are meant: those of a state, if one is given, that `where` says yes to, if it is given. A filter that is
- * present and `undefined` fails with `InvalidOption`, so that a missing value never selects every job.
+ * The filters of `removeAll` and `requeueAll`. A job must match all given filters. A filter that is present but
+ * `undefined` fails with `InvalidOption`, so that a missing value never selects every job.
  *
  * @since 0.1.0
  * @category models
  */
 export interface BulkOptions<in A> {
   readonly state?: State
-  /** Gets a job as a list shows it. It can be asked more than once about a job. */
+  /** Returns `true` to select a job. It can be called more than once for the same job. */
   readonly where?: (job: ListedJob<A>) => boolean
 }
 
-/** For those who show how far it has come. */
+/** Progress reporting for admin tools. */
 interface ProgressOptions {
-  /** Is told after each pass how many there have been so far. */
+  /** Called after each pass with the number of jobs changed so far. */
   readonly onProgress?: ((count: number) => void) | undefined
 }
 
@@ -46,7 +48,10 @@ const OPTION_NAMES = ["state", "where", "onProgress"]
 
 type BulkError = InvalidOption | BackendError
 
-/** One pass over a page, or the first part of one: succeeds with how many jobs it changed, and where the next one begins. */
+/**
+ * Runs one pass over a page of jobs, stopping early if the transaction's budget is used up. Returns the number of
+ * changed jobs and the cursor of the next pass.
+ */
 const runPass = (
   model: JobTypeModel,
   { state, where }: { readonly state: State | undefined; readonly where: BulkOptions<any>["where"] },
@@ -69,7 +74,8 @@ const runPass = (
               return yield* new InvalidOption({ type: model.type, option: "where", problem })
             }
             const row = yield* tryLoad(jobScope, job.id)
-            // the page looks by snapshot, and one that went can have ended others of it: what counts is the row
+            // The page is a snapshot read, and removing an earlier job can change its dependents, so check the row
+            // again.
             if (
               row === undefined || row === "unreadable" || (state !== undefined && row.state !== job.row.state)
             ) continue
@@ -95,11 +101,11 @@ const applyToAll = Effect.fnUntraced(function*(
     return yield* new InvalidOption({
       type: model.type,
       option: "where",
-      problem: "must be a function, or be left out"
+      problem: "must be a function, or be omitted"
     })
   }
   if ("state" in input && !allowedStates.includes(input.state)) {
-    const problem = `must be one of ${allowedStates.join(", ")}, or be left out`
+    const problem = `must be one of ${allowedStates.join(", ")}, or be omitted`
     return yield* new InvalidOption({ type: model.type, option: "state", problem })
   }
   const options = { state: input.state ?? defaultState, where: input.where }
@@ -116,18 +122,18 @@ const applyToAll = Effect.fnUntraced(function*(
   return total
 })
 
-/** Removes all that are meant. */
+/** Removes all matching jobs and returns their number. */
 export const removeAll = (
   model: JobTypeModel,
   options: BulkOptions<any> & ProgressOptions = {}
 ): Effect.Effect<number, BulkError, Tenant> => applyToAll(model, options, undefined, STATES, removeJob)
 
-/** What is done to a job that has ended, so that it runs again. */
+/** Returns a finished or dead job to pending. */
 export type RequeueJob = (jobScope: JobScope, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
 
 const requeueNow: RequeueJob = (jobScope, id, row) => askAgain(jobScope, id, row, { scheduledAt: undefined, data: undefined })
 
-/** Runs all again that are meant: dead ones, unless finished ones are asked for. */
+/** Requeues all matching jobs and returns their number. The default `state` is `"dead"`. */
 export const requeueAll = (
   model: JobTypeModel,
   options: BulkOptions<any> & ProgressOptions = {},

@@ -1,6 +1,4 @@
-/**
- * Jobs that wait for others, as programs see them: which ones, how they ended, and what they left.
- */
+/** The public side of job dependencies: validates `dependsOn`, and reads a job's parents and their results. */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
@@ -19,11 +17,11 @@ import type { Parent as ParentRef } from "../storage/dependents.ts"
 import { load } from "../storage/indexes.ts"
 import { type ParentRow, readParents, readResult, sameElement } from "../storage/parents.ts"
 
-/** More than this are a mistake: a job of its own can gather what others left. */
+/** Maximum number of parents of one job. A larger fan-in needs intermediate jobs. */
 const MAX_PARENTS = 1_000
 
 /**
- * A job that another one waits for: its definition, as `Jobs.make` gave it, and its id.
+ * A reference to a parent job: its definition, as returned by `Jobs.make`, and its id.
  *
  * @since 0.1.0
  * @category models
@@ -34,26 +32,26 @@ export interface ParentInput {
 }
 
 /**
- * What makes a job wait for others.
+ * The options of `add` that make a job depend on other jobs.
  *
  * @since 0.1.0
  * @category models
  */
 export interface DependencyOptions {
   /**
-   * The job waits until these have ended, up to 1,000, of any type in the same tenant. They must be there, and can have
-   * ended already. Not together with `ifExists: "resubmit"`.
+   * The parents of the job: up to 1,000 jobs of any type in the same tenant. The job runs after all of them have ended.
+   * They must exist and may have ended already. Cannot be combined with `ifExists: "resubmit"`.
    */
   readonly dependsOn?: ParentInput | ReadonlyArray<ParentInput> | undefined
   /**
-   * What becomes of the job when one of them dies, or is removed before it has ended: `"fail"`, if absent, makes it dead
-   * at once, with the reason in its `error`; `"run"` lets it run when all have ended.
+   * The policy for a parent that becomes dead or is removed before it ends. `"fail"`, the default, marks the job dead
+   * immediately, with the reason in its `error`. `"run"` runs the job once all parents have ended.
    */
   readonly onParentFailure?: "fail" | "run" | undefined
 }
 
 /**
- * A job that another one waits for, or waited for. `removed` is one that was removed before it had ended.
+ * A parent of a job. Its state is `"waiting"` until it ends, and `"removed"` if it was removed before it ended.
  *
  * @since 0.1.0
  * @category models
@@ -62,13 +60,13 @@ export interface Parent {
   readonly type: Tuple.Element
   readonly id: Tuple.Element
   readonly state: "waiting" | "finished" | "dead" | "removed"
-  /** What a dead one failed with; empty for others. */
+  /** The error of a dead parent. It is empty in all other states. */
   readonly error: string
 }
 
 /**
- * How a job ended that another one waited for. A finished one whose data was too long to be kept for those who waited
- * (60,000 bytes) and that was removed since is `removed`, too.
+ * The outcome of a parent, with its final data if it finished. Data above 60,000 bytes is not copied to dependents, so
+ * a finished parent with larger data is reported as `"removed"` once it has been removed.
  *
  * @since 0.1.0
  * @category models
@@ -80,7 +78,7 @@ export type ParentResult<A> =
     | { readonly state: "waiting" | "dead" | "removed"; readonly data: undefined }
   )
 
-/** A definition, as far as it tells what the data of its jobs is. */
+/** The part of a definition from which the type of its data is inferred. */
 export interface TypedDefinition<out A> {
   readonly type: Tuple.Element
   getData(id: Tuple.Element): Effect.Effect<A, unknown, Transaction>
@@ -89,7 +87,7 @@ export interface TypedDefinition<out A> {
 const invalid = (model: JobTypeModel, option: string, problem: string) =>
   Effect.fail(new InvalidOption({ type: model.type, option, problem }))
 
-/** What is asked for, checked: each job once. */
+/** Validates the dependency options and returns the parents without duplicates. */
 export const checkDependencies = (
   model: JobTypeModel,
   { dependsOn, ifExists, onParentFailure = "fail" }: DependencyOptions & { readonly ifExists?: unknown }
@@ -102,14 +100,14 @@ export const checkDependencies = (
     return invalid(
       model,
       "dependsOn",
-      `names ${inputs.length} jobs, and at most ${MAX_PARENTS} fit: let another job gather some`
+      `lists ${inputs.length} jobs, and the limit is ${MAX_PARENTS}. Group them under intermediate jobs`
     )
   }
   if (inputs.length > 0 && ifExists === "resubmit") {
     return invalid(
       model,
       "dependsOn",
-      "cannot be used together with ifExists: \"resubmit\": what is there keeps what it waits for"
+      "cannot be combined with ifExists: \"resubmit\", because an existing job keeps its dependencies"
     )
   }
   const parents = new Map<string, ParentRef>()
@@ -117,10 +115,10 @@ export const checkDependencies = (
     const { id, job } = (typeof input === "object" ? input : undefined) as ParentInput | null | undefined ?? {}
     const parent = getModel(job)
     if (parent === undefined) {
-      return invalid(model, "dependsOn", "must be { job, id }, with a job that Jobs.make gave, or several")
+      return invalid(model, "dependsOn", "must be { job, id } or an array of them, where job is a definition from Jobs.make")
     }
     const problem = validateElement(id!)
-    if (problem !== undefined) return invalid(model, "dependsOn", `names an id that cannot be used: ${problem}`)
+    if (problem !== undefined) return invalid(model, "dependsOn", `contains an invalid id: ${problem}`)
     parents.set(JSON.stringify([elementToMapKey(parent.type), elementToMapKey(id!)]), { type: parent.type, id: id! })
   }
   return Effect.succeed({ parents: [...parents.values()], dies: onParentFailure === "fail" })
@@ -158,7 +156,7 @@ export const results = <B>(
   withJobScope(model, (jobScope) =>
     Effect.gen(function*() {
       const parent = getModel(parentType)
-      if (parent === undefined) return yield* invalid(model, "of", "must be what Jobs.make gave")
+      if (parent === undefined) return yield* invalid(model, "parentType", "must be a definition from Jobs.make")
       const rows = (yield* loadParents(jobScope, id)).filter(({ type }) => sameElement(type, parent.type))
       return yield* Effect.forEach(rows, (row) => readParentResult<B>(jobScope, id, parent, row))
     }))

@@ -1,5 +1,5 @@
 /**
- * Looking at many jobs: how many there are by state, and pages of them. By snapshot: looking conflicts with nobody.
+ * Counts and lists the jobs of a type with snapshot reads, which cause no conflicts. Also removes the oldest dead jobs.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
@@ -20,7 +20,7 @@ import { removeEnded } from "../storage/removal.ts"
 import { decode, readData, type Row } from "../storage/row.ts"
 
 /**
- * The most jobs of one page, and the most that one transaction purges.
+ * Maximum number of jobs in one page.
  *
  * @since 0.1.0
  * @category limits
@@ -29,11 +29,13 @@ export const PAGE_LIMIT = 1_000
 
 const DEFAULT_PAGE_SIZE = 100
 
-/** A page ends early when its data has so many bytes: a transaction must be read in its five seconds. */
+/**
+ * Size of job data, in bytes, at which a page ends early. A transaction must complete its reads within five seconds.
+ */
 const MAX_PAGE_BYTES = 5_000_000
 
 /**
- * How many jobs there are in each state.
+ * The number of jobs in each state.
  *
  * @since 0.1.0
  * @category models
@@ -55,7 +57,7 @@ export const counts = (model: JobTypeModel): Effect.Effect<Counts, never, Transa
     })
   })
 
-/** How many runs have begun since the type was used first. */
+/** Returns the total number of attempts that have ever started for the type. */
 export const runs = (model: JobTypeModel): Effect.Effect<number, never, Transaction> =>
   withJobScope(model, ({ keys, tx }) => {
     const { begin, end } = Tuple.range([], keys.runTransitions)
@@ -67,7 +69,7 @@ export const runs = (model: JobTypeModel): Effect.Effect<number, never, Transact
   })
 
 /**
- * A job as a list shows it.
+ * A job as returned by `list`.
  *
  * @since 0.1.0
  * @category models
@@ -75,38 +77,39 @@ export const runs = (model: JobTypeModel): Effect.Effect<number, never, Transact
 export interface ListedJob<out A> {
   readonly id: Tuple.Element
   readonly state: State
-  /** The data, or why it cannot be read. */
+  /** The decoded data, or the decoding error. */
   readonly data: Result.Result<A, UndecodableData>
-  /** Runs that began since the job was added, resubmitted or requeued. */
+  /** Number of attempts that started since the job was added, resubmitted or requeued. */
   readonly attempts: number
   readonly priority: number
-  /** When the job is or was due. */
+  /** The time at which the job is or was due. */
   readonly scheduledAt: DateTime.Utc
   readonly addedAt: DateTime.Utc
-  /** When the job was finished or died; `undefined` if it did neither. */
+  /** The time at which the job became finished or dead. It is `undefined` in the other states. */
   readonly endedAt: DateTime.Utc | undefined
-  /** What the last run failed with; empty if it did not. */
+  /** The error of the last attempt, or an empty string if that attempt did not fail. */
   readonly error: string
+  /** Whether another run has been requested for after the current attempt. */
   readonly isResubmitted: boolean
-  /** How many jobs it waits for that have not ended; 0 for one that waits for none. */
+  /** Number of parents that have not ended yet. */
   readonly waitsFor: number
 }
 
 /**
- * Which jobs a page shows: those of one state, or all.
+ * The options of `list`. Without `state`, jobs in all states are listed.
  *
  * @since 0.1.0
  * @category models
  */
 export interface ListOptions {
   readonly state?: State | undefined
-  /** 1 to 1,000; 100 if absent. */
+  /** Maximum number of jobs in the page, from 1 to 1,000. The default is 100. */
   readonly limit?: number | undefined
-  /** The `next` of the page before. */
+  /** The `cursor` of the previous page. */
   readonly cursor?: string | undefined
 }
 
-/** The ranges that hold the jobs of a state, one after the other. */
+/** Returns the key ranges that index the jobs in a state, in listing order. */
 const indexRanges = (
   { keys }: JobScope,
   state: State | undefined
@@ -129,27 +132,27 @@ const checkOptions = (model: JobTypeModel, options: ListOptions): InvalidOption 
   const { cursor, limit = DEFAULT_PAGE_SIZE, state } = options
   if (state !== undefined && !isState(state)) return problem("state", `must be one of ${STATES.join(", ")}`)
   if (!Number.isInteger(limit) || limit < 1 || limit > PAGE_LIMIT) {
-    return problem("limit", `must be a whole number from 1 to ${PAGE_LIMIT}`)
+    return problem("limit", `must be an integer from 1 to ${PAGE_LIMIT}`)
   }
   if (cursor !== undefined && (typeof cursor !== "string" || !/^[0-9a-f]*$/.test(cursor) || cursor.length % 2 === 1)) {
-    return problem("cursor", "must be the `cursor` of a page")
+    return problem("cursor", "must be the cursor of a previous page")
   }
   return undefined
 }
 
-/** A row of a page as pages name it: its key, without the type's prefix. */
+/** Encodes an index key as a cursor: the key without the type's prefix, in hexadecimal. */
 export const encodeCursor = ({ keys }: JobScope, key: Uint8Array): string =>
   Buffer.from(key.subarray(keys.prefix.length)).toString("hex")
 
 const decodeCursor = ({ keys }: JobScope, cursor: string | undefined): Uint8Array | undefined =>
   cursor === undefined ? undefined : Bytes.concat(keys.prefix, new Uint8Array(Buffer.from(cursor, "hex")))
 
-/** Pages up to a row, and no further: more may come all the time. */
+/** List options with an inclusive upper bound, which lets a scan finish while jobs are being added. */
 interface BoundedListOptions extends ListOptions {
   readonly upTo?: string | undefined
 }
 
-/** The last row of all pages of a state, or of all states, as they are now; `undefined` when they are empty. */
+/** Returns the cursor of the last entry in a state, or in all states. Returns `undefined` if there are no entries. */
 export const lastCursor = (
   model: JobTypeModel,
   state: State | undefined
@@ -163,7 +166,7 @@ export const lastCursor = (
       return undefined
     }))
 
-/** The rows of a page, over its ranges. */
+/** Reads up to `limit + 1` index entries, across the ranges of the state. */
 const readIndexEntries = Effect.fnUntraced(function*(jobScope: JobScope, options: BoundedListOptions, limit: number) {
   const { keys, tx } = jobScope
   const from = decodeCursor(jobScope, options.cursor)
@@ -179,7 +182,7 @@ const readIndexEntries = Effect.fnUntraced(function*(jobScope: JobScope, options
   return rows
 })
 
-/** Whether a key in the range of a state is its job's: damage can leave entries behind. */
+/** Returns whether an index entry matches the job's row. A damaged row can leave stale entries behind. */
 const isCurrentEntry = (
   { keys }: JobScope,
   state: State | undefined,
@@ -200,7 +203,6 @@ const listInScope = Effect.fnUntraced(
   }
 )
 
-/** A stored job as a list shows it. */
 export const toListedJob = (model: JobTypeModel, { data, id, row }: StoredJob): ListedJob<any> => ({
   id,
   state: row.state,
@@ -215,7 +217,7 @@ export const toListedJob = (model: JobTypeModel, { data, id, row }: StoredJob): 
   waitsFor: isWaiting(row) ? row.parents!.waits : 0
 })
 
-/** A job as it is stored, and the key by which the page has found it. */
+/** An undecoded job and the index key under which it was found. */
 export interface StoredJob {
   readonly key: Uint8Array
   readonly id: Tuple.Element
@@ -223,7 +225,7 @@ export interface StoredJob {
   readonly data: Uint8Array
 }
 
-/** A page of jobs as they are stored; `looked` is how many entries it has looked at. */
+/** A page of undecoded jobs. `scanned` is the number of index entries read, including stale ones. */
 export interface StoredJobPage {
   readonly rows: ReadonlyArray<StoredJob>
   readonly scanned: number
@@ -266,7 +268,7 @@ interface RemoveDeadOptions {
   readonly limit?: number | undefined
 }
 
-/** Removes the dead jobs that died first, a bounded number; succeeds with how many they were. */
+/** Removes up to `limit` dead jobs (1,000 by default), oldest first, in one transaction. Returns their number. */
 export const removeOldestDead = (
   model: JobTypeModel,
   options: RemoveDeadOptions = {}

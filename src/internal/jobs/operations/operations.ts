@@ -1,6 +1,6 @@
 /**
- * The transaction effects on one job: what a creator and a holder can ask for. Everything is checked before anything is
- * written.
+ * The transaction effects on a single job, for producers and lease owners. Each operation validates all of its input
+ * before it writes.
  */
 import type * as Context from "effect/Context"
 import type * as DateTime from "effect/DateTime"
@@ -51,33 +51,38 @@ import * as StateMachine from "../storage/stateMachine.ts"
 import { checkDependencies, type DependencyOptions } from "./dependencies.ts"
 
 /**
- * How a job is added.
+ * The options of `add`.
  *
  * @since 0.1.0
  * @category models
  */
 export interface AddOptions extends DependencyOptions {
-  /** When the job is due: at once if absent. Not together with `delay`. */
+  /** The time at which the job is due. By default it is due immediately. Cannot be combined with `delay`. */
   readonly scheduledAt?: DateTime.DateTime.Input | undefined
-  /** How long after now the job is due. Not together with `scheduledAt`. */
+  /** The time from now until the job is due. Cannot be combined with `scheduledAt`. */
   readonly delay?: Duration.Input | undefined
-  /** What happens when the id is there already: `"error"` if absent. */
+  /**
+   * The policy for an id that is already in use: fail with `JobExists` (`"error"`, the default), resubmit the existing
+   * job with the new data, or leave it unchanged.
+   */
   readonly ifExists?: "error" | "resubmit" | "ignore" | undefined
-  /** A whole number from -100 to 100, 0 if absent: of the due jobs the highest is taken first. */
+  /** An integer from -100 to 100. Due jobs with a higher priority are claimed first. The default is 0. */
   readonly priority?: number | undefined
-  /** What `maxRunningPerConcurrencyKey` counts by: any element of a tuple, or a tuple. */
+  /**
+   * Groups jobs for `maxRunningPerConcurrencyKey` and `rateLimitPerConcurrencyKey`. It can be any tuple element or a
+   * tuple.
+   */
   readonly concurrencyKey?: Tuple.Element | undefined
 }
 
 /**
- * What an `add` did.
+ * The result of `add`. `"resubmitted"` and `"ignored"` mean that the id was in use and `ifExists` was applied.
  *
  * @since 0.1.0
  * @category models
  */
 export type AddResult = "added" | "resubmitted" | "ignored"
 
-/** What an `add` can fail with. */
 export type AddError = InvalidId | InvalidOption | InvalidData | JobTooLarge | JobExists | ParentNotFound
 
 type InputError = InvalidId | InvalidOption
@@ -85,7 +90,7 @@ type InputError = InvalidId | InvalidOption
 const invalid = (model: JobTypeModel, option: string, problem: string) =>
   Effect.fail(new InvalidOption({ type: model.type, option, problem }))
 
-/** A time in milliseconds, or `undefined` where none is given. */
+/** Converts a time option to milliseconds since the epoch. Returns `undefined` if the option is absent. */
 export const parseTimeOption = (
   model: JobTypeModel,
   option: string,
@@ -95,17 +100,17 @@ export const parseTimeOption = (
   const millis = millisOfTime(input)
   return Math.abs(millis) <= MAX_TIME_MILLIS
     ? Effect.succeed(Math.round(millis) + 0)
-    : invalid(model, option, "must be a time: a DateTime, a Date, milliseconds since 1970 or an ISO string")
+    : invalid(model, option, "must be a time: a DateTime, a Date, milliseconds since the epoch or an ISO string")
 }
 
 const resolveDueTime = Effect.fnUntraced(function*(model: JobTypeModel, options: AddOptions, now: number) {
   const scheduledAt = yield* parseTimeOption(model, "scheduledAt", options.scheduledAt)
   if (options.delay === undefined) return scheduledAt
-  if (scheduledAt !== undefined) return yield* invalid(model, "delay", "cannot be used together with scheduledAt")
+  if (scheduledAt !== undefined) return yield* invalid(model, "delay", "cannot be combined with scheduledAt")
   const millis = parseDurationMillis(options.delay)
   if (millis === 0) return undefined
   return millis === undefined || now + millis > MAX_TIME_MILLIS
-    ? yield* invalid(model, "delay", "must be a duration that ends at some time")
+    ? yield* invalid(model, "delay", "must be a finite duration that ends within the range of a Date")
     : Math.round(now + millis)
 })
 
@@ -115,14 +120,14 @@ const checkBasicOptions = Effect.fnUntraced(function*(model: JobTypeModel, optio
     return yield* invalid(model, "ifExists", "must be \"error\", \"resubmit\" or \"ignore\"")
   }
   if (!isPriority(priority)) {
-    return yield* invalid(model, "priority", `must be a whole number from -${MAX_PRIORITY} to ${MAX_PRIORITY}`)
+    return yield* invalid(model, "priority", `must be an integer from -${MAX_PRIORITY} to ${MAX_PRIORITY}`)
   }
   const problem = concurrencyKey === undefined ? undefined : validateElement(concurrencyKey)
-  if (problem !== undefined) return yield* invalid(model, "concurrencyKey", `cannot be used: ${problem}`)
+  if (problem !== undefined) return yield* invalid(model, "concurrencyKey", `is invalid: ${problem}`)
   return { ifExists, priority: priority + 0, key: concurrencyKey }
 })
 
-/** All that an add asks for, checked. */
+/** Validates the id and all options of `add`, and applies the defaults. */
 const checkAddOptions = Effect.fnUntraced(
   function*(model: JobTypeModel, id: Tuple.Element, input: AddOptions | undefined, now: number) {
     const options = yield* requireOptions(model, input)
@@ -133,7 +138,7 @@ const checkAddOptions = Effect.fnUntraced(
   }
 )
 
-/** What most adds ask for, who have no options: there is nothing to check. */
+/** The result of `checkAddOptions` for an `add` without options, which is the common case and skips validation. */
 const DEFAULT_ADD_OPTIONS: Effect.Success<ReturnType<typeof checkAddOptions>> = {
   ifExists: "error",
   priority: 0,
@@ -143,7 +148,10 @@ const DEFAULT_ADD_OPTIONS: Effect.Success<ReturnType<typeof checkAddOptions>> = 
   scheduledAt: undefined
 }
 
-/** Encodes data for the store, and records its secrets: this process may be newer than every worker. */
+/**
+ * Encodes data for storage and adds its redaction mask to the manifest, because this process may run a newer version
+ * than any worker.
+ */
 const encodeToStore = ({ model, tx }: JobScope, id: Tuple.Element, data: unknown) =>
   Effect.flatMapEager(
     encodeData(model, id, data),
@@ -161,7 +169,9 @@ export const add = (
 ): Effect.Effect<AddResult, AddError, Transaction> =>
   withJobScope(model, (jobScope, context) => addInScope(jobScope, id, data, input, context))
 
-/** The same in a transaction that is at hand, and in the context of its fiber. It begins at once. */
+/**
+ * Adds a job in an existing scope. `context` is the calling fiber's context, which supplies the trace. Runs eagerly.
+ */
 export const addInScope = Effect.fnUntracedEager(function*(
   jobScope: JobScope,
   id: Tuple.Element,
@@ -201,8 +211,8 @@ export const addInScope = Effect.fnUntracedEager(function*(
 })
 
 /**
- * Adds a job that is due at once, of data that lies in the store already: whoever adds it may not know its type. The id must
- * be new.
+ * Adds a job that is due immediately, with already encoded data, so the caller does not need the type's schema. The id
+ * must not be in use.
  */
 export const addEncoded = (
   jobScope: JobScope,
@@ -222,7 +232,7 @@ const requireRow = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<Row, I
     (row) => row === undefined ? Effect.fail(new JobNotFound({ type: jobScope.model.type, id })) : Effect.succeed(row)
   )
 
-/** Removes a job, also one whose row is damaged: nobody could get rid of it otherwise. */
+/** Removes a job. It also accepts a job with a damaged row, which cannot be deleted in any other way. */
 export const remove = (
   model: JobTypeModel,
   id: Tuple.Element
@@ -267,7 +277,7 @@ const resubmitInScope = Effect.fnUntraced(function*(
   return (yield* StateMachine.askAgain(jobScope, id, row, { scheduledAt, data })).state
 })
 
-/** A waiting job has another priority, another key, or both; succeeds with whether it was waiting. */
+/** Changes the priority or concurrency key of a pending job. Returns whether the job was pending. */
 export const move = (
   model: JobTypeModel,
   id: Tuple.Element,
@@ -287,7 +297,7 @@ export const move = (
       return true
     }))
 
-/** A dead job is pending again, its attempts back to 0. */
+/** Returns a dead job to pending and resets its attempts. Returns whether the job was dead. */
 export const requeue = (
   model: JobTypeModel,
   id: Tuple.Element
@@ -316,7 +326,7 @@ export const getData = (
 ): Effect.Effect<any, InvalidId | JobNotFound | UndecodableData, Transaction> =>
   withJobScope(model, (jobScope) => Effect.flatMap(requireRow(jobScope, id), (row) => readDecoded(jobScope, id, row)))
 
-/** A job as its holder's operation finds it. */
+/** A job whose lease has been verified, with its stored row and fencing token. */
 interface LeasedJob {
   readonly jobScope: JobScope
   readonly job: Job<unknown>
@@ -324,7 +334,10 @@ interface LeasedJob {
   readonly token: Uint8Array
 }
 
-/** Runs a holder's operation: the job must be of this type, and still be held. */
+/**
+ * Runs a lease owner's operation. Fails with `InvalidOption` if the job is not of this type, and with `Halt` if the
+ * lease is lost.
+ */
 const withLease = <A, E>(
   model: JobTypeModel,
   job: Job<unknown>,
@@ -332,14 +345,14 @@ const withLease = <A, E>(
 ): Effect.Effect<A, E | Halt | InvalidOption, Transaction> =>
   withJobScope(model, (jobScope): Effect.Effect<A, E | Halt | InvalidOption> => {
     const token = lockOf(job)
-    // a type can be an array: what counts is what it packs to
+    // A type can be an array, so compare the packed values.
     if (token === undefined || !sameElement(job.type, model.type)) {
-      return invalid(model, "job", "must be a job of this type that accept gave, or a handler got")
+      return invalid(model, "job", "must be a job of this type that was returned by accept or passed to a handler")
     }
     return Effect.flatMap(Indexes.loadHeld(jobScope, job.id, token), (row) => use({ jobScope, job, row, token }))
   })
 
-/** The same for an operation that ends the run. */
+/** Like `withLease`, for an operation that ends the attempt. Records that this process ended the lease itself. */
 const withEndingLease = <A, E>(
   model: JobTypeModel,
   job: Job<unknown>,
@@ -381,7 +394,7 @@ const changeData = Effect.fnUntraced(function*(
   return yield* renewWith(leased, change(yield* readDecoded(jobScope, job.id, row)))
 })
 
-/** Renews a lease with new data. The returned job has the data as a reader of the store gets it. */
+/** Renews a lease and stores new data. The returned job has the data as decoded from its stored form. */
 const renewWith = Effect.fnUntraced(function*(
   { job, token, jobScope, row }: LeasedJob,
   data: unknown

@@ -1,6 +1,6 @@
 /**
- * What can be asked of schedules from outside, by any process, whether it runs them or not: transaction effects on what
- * the store keeps of them.
+ * Admin operations on schedules. They are transaction effects on the stored row, so they work in any process, whether
+ * or not it runs the schedule.
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
@@ -11,10 +11,13 @@ import { touchedOf } from "../storage/deferredWrites.ts"
 import { tryLoad } from "../storage/indexes.ts"
 import * as Row from "./row.ts"
 
-/** So many schedules of a type are listed. */
+/** Maximum number of schedules listed per type. */
 const MAX_LISTED_SCHEDULES = 1_000
 
-/** So many runs can be asked for that nobody has begun: more are a sign that no process runs the schedule. */
+/**
+ * Maximum number of requested runs that have not been added yet. Reaching it suggests that no process runs the
+ * schedule.
+ */
 const MAX_PENDING_RUNS = 100
 
 /**
@@ -60,7 +63,7 @@ export const list = (model: JobTypeModel): Effect.Effect<ReadonlyArray<Scheduled
 
 type ScheduleError = ScheduleNotFound | InvalidOption
 
-/** Changes a schedule, and tells the processes that run it. */
+/** Runs `use` on the row of an existing schedule, and notifies the processes that run the schedule. */
 const withSchedule = <A>(
   model: JobTypeModel,
   name: string,
@@ -87,7 +90,7 @@ const updateRow = (
     (jobScope, row) => Effect.sync(() => Row.write(jobScope, name, update(row, jobScope.tx.timeMillis)))
   )
 
-/** The row of a schedule that begins now. */
+/** Returns the row of a schedule that restarts at `nowMillis`, with nothing to catch up. */
 const restartAt = (row: Row.Row, nowMillis: number): Row.Row => ({
   ...row,
   watermarkMillis: nowMillis,
@@ -113,7 +116,7 @@ export const run = (
   withSchedule(model, name, (jobScope, row) => {
     if (row.requestedRuns.length >= MAX_PENDING_RUNS) {
       const problem =
-        `names a schedule with ${MAX_PENDING_RUNS} runs that were asked for and not begun: does a process run it?`
+        `refers to a schedule that already has ${MAX_PENDING_RUNS} requested runs waiting. Check that a process runs the schedule`
       return Effect.fail(new InvalidOption({ type: model.type, option: "name", problem }))
     }
     return Effect.map(nextFreeRunTime(jobScope, name, row), (millis) => {
@@ -122,7 +125,10 @@ export const run = (
     })
   })
 
-/** A time of which there is no job, and that is no tick: now, or soon after. */
+/**
+ * Returns the first time from now that is free for the id of a requested run: it is after all earlier requests, is not
+ * the next occurrence and has no job.
+ */
 const nextFreeRunTime = Effect.fnUntraced(function*(jobScope: JobScope, name: string, { nextMillis, requestedRuns }: Row.Row) {
   let millis = Math.max(jobScope.tx.timeMillis, 1 + (requestedRuns.at(-1) ?? -Infinity))
   while (millis === nextMillis || (yield* tryLoad(jobScope, [name, millis])) !== undefined) millis++

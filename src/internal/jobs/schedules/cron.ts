@@ -1,23 +1,24 @@
 /**
- * Jobs that are added at the ticks of a cron expression.
+ * Runs a schedule, which adds a job at each occurrence of a cron expression.
  *
- * Owner: one fiber a layer; any number of processes can run the same schedule. A row of the store (row.ts) keeps what the
- * schedule has seen to.
+ * Owner: one fiber per layer. Any number of processes can run the same schedule. The schedule's row (row.ts) stores the
+ * watermark, the time up to which all occurrences are handled.
  *
- * 1. Who handles ticks reads the row and writes it in the transaction that adds the jobs: a tick is handled at most once,
- *    in whatever process.
- * 2. A schedule begins now, and nothing before is missed, when the store does not know it, when another expression or
- *    zone wrote the row, when nobody ran it for its `catchUpWindow`, and when the row's next tick lies further ahead than the
- *    schedule can reach: then a clock was wrong.
- * 3. A process that has run the schedule goes on from what it has seen to itself where another expression has written the
- *    row, or a clock that was wrong, or where the row is damaged: while a deploy replaces one process after the other, both
- *    expressions have their ticks, and one process with a wrong clock takes none from the others. A tick that the row says
- *    is seen to has no second job for it.
- * 4. A tick is missed when nobody handled it before the next one, or within `LATE_LIMIT_MILLIS`. The schedule's policy
- *    says what happens then.
- * 5. A tick whose data cannot be had gets no job, and is told of in the log. It keeps no other tick from its job.
- * 6. A row that was removed under a process that runs the schedule is not written again by it: the schedule rests until
- *    a layer of its name is started.
+ * 1. The transaction that adds the jobs also reads and writes the row, so each occurrence is handled at most once
+ *    across all processes.
+ * 2. A schedule restarts from the current time, without catching up, if it has no row, if the row was written for
+ *    another expression or time zone, if no process ran it for `catchUpWindow`, or if the stored next occurrence is
+ *    impossibly far ahead, which means that a clock was wrong.
+ * 3. A process that is already running the schedule continues from its own watermark if the row is damaged, or was
+ *    written for another expression or with a wrong clock. During a rolling deploy both expressions therefore fire, and
+ *    a process with a wrong clock does not suppress the occurrences of the others. An occurrence that the row records
+ *    as handled gets no second job.
+ * 4. An occurrence is missed if it was not handled before the next occurrence or within `MAX_LATENESS_MILLIS`. The
+ *    `missed` option decides whether it gets a job.
+ * 5. If the data for an occurrence cannot be produced, the failure is logged and that occurrence gets no job. Other
+ *    occurrences are not affected.
+ * 6. A running process does not recreate a row that was removed. The schedule stays inactive until a layer with its
+ *    name starts.
  */
 import * as Cause from "effect/Cause"
 import * as DateTime from "effect/DateTime"
@@ -46,33 +47,38 @@ import { addInScope } from "../operations/operations.ts"
 import { type CronOptions, type CronSchedule, parseCronOptions } from "./options.ts"
 import * as Row from "./row.ts"
 
-/** A tick that is handled so late counts as missed: longer than a restart takes, shorter than most schedules' steps. */
+/**
+ * Delay in milliseconds after which an occurrence counts as missed. It is longer than a restart and shorter than the
+ * interval of most schedules.
+ */
 const MAX_LATENESS_MILLIS = 60_000
 
-/** Ticks that one transaction handles; the next one goes on. */
+/** Maximum number of occurrences that one transaction handles. The next transaction continues with the rest. */
 const MAX_OCCURRENCES_PER_TRANSACTION = 100
 
 const RETRY_DELAY_MILLIS = 1_000
 
-/** So often the row says that a process runs the schedule, and more often where little rest makes it begin anew. */
+/** Maximum interval between heartbeats in the row, in milliseconds. A short `catchUpWindow` shortens the interval. */
 const MAX_HEARTBEAT_INTERVAL_MILLIS = 12 * 3_600_000
 const HEARTBEATS_PER_WINDOW = 4
 const MIN_HEARTBEAT_INTERVAL_MILLIS = 60_000
-/** Who runs it and has not said so for so many times as long has not run it. */
+/**
+ * Number of heartbeat intervals without a heartbeat after which even a running process treats the schedule as stopped.
+ */
 const MAX_MISSED_HEARTBEATS = 2
 
 const heartbeatInterval = ({ catchUpWindowMillis }: CronSchedule): number =>
   Math.max(MIN_HEARTBEAT_INTERVAL_MILLIS, Math.min(MAX_HEARTBEAT_INTERVAL_MILLIS, catchUpWindowMillis / HEARTBEATS_PER_WINDOW))
 
-/** What a fiber remembers of its last turn. */
+/** The state that a schedule's fiber carries from one iteration to the next. */
 interface SchedulerState {
-  /** What it has seen to; `undefined` before its first turn. */
+  /** The watermark of this process. It is `undefined` before the first iteration. */
   readonly watermarkMillis: number | undefined
-  /** The last turn left ticks for the next one: they are not missed anew. */
+  /** Whether the last iteration left occurrences unhandled. `missedLimit` is not applied to them again. */
   readonly isCatchingUp: boolean
 }
 
-/** Something that the log is told of once the turn is committed. */
+/** A message that is logged after the iteration commits. */
 interface LogEntry {
   readonly message: string
   readonly cause?: Cause.Cause<unknown> | undefined
@@ -80,7 +86,7 @@ interface LogEntry {
 }
 
 interface IterationResult extends SchedulerState {
-  /** When the fiber has something to do. */
+  /** The time of the next occurrence or heartbeat, whichever is earlier. */
   readonly wakeAtMillis: number
   readonly logEntries: ReadonlyArray<LogEntry>
   readonly observed: ObservedValue
@@ -88,7 +94,10 @@ interface IterationResult extends SchedulerState {
 
 const formatTime = (millis: number): string => DateTime.formatIso(DateTime.makeUnsafe(millis))
 
-/** From where the ticks are to be seen to (2, 3), and what is to be told of it. */
+/**
+ * Returns the time after which occurrences must be handled, and a warning if the schedule restarts (invariants 2 and
+ * 3).
+ */
 const resolveStart = (
   schedule: CronSchedule,
   row: Row.Row | "damaged" | undefined,
@@ -97,25 +106,25 @@ const resolveStart = (
 ): { readonly from: number; readonly warning?: string } => {
   if (row === undefined) return { from: now }
   const localWatermark = Math.min(watermarkMillis ?? now, now)
-  if (row === "damaged") return { from: localWatermark, warning: "begins anew: what was written of it cannot be read" }
+  if (row === "damaged") return { from: localWatermark, warning: "was restarted because its stored row cannot be read" }
   if (row.identity !== schedule.identity) {
     return watermarkMillis === undefined
-      ? { from: now, warning: `begins now: it was ${row.expression} (${row.timeZone}) before` }
+      ? { from: now, warning: `was restarted because its expression changed from ${row.expression} (${row.timeZone})` }
       : { from: localWatermark }
   }
-  // while a schedule is paused, and after that, its next tick says nothing
+  // The stored next occurrence is meaningless while the schedule is paused.
   if (row.isPaused) return { from: now }
   const furthest = Math.max(row.watermarkMillis, row.nextMillis ?? -Infinity)
   if (isBeyondReach(schedule.ticks, furthest, now)) {
-    const problem = `its next tick was said to be ${formatTime(furthest)}, which it cannot reach from ${formatTime(now)}`
-    return { from: localWatermark, warning: `begins now: ${problem}, so a clock was wrong` }
+    const problem = `its stored next occurrence ${formatTime(furthest)} is too far ahead of the current time ${formatTime(now)}`
+    return { from: localWatermark, warning: `was restarted because a clock was wrong: ${problem}` }
   }
-  // also for who ran it all the time, as far as it knows: its machine slept, or its clock was set
+  // This also applies to a process that never stopped the schedule: its machine may have slept, or its clock jumped.
   const minGapMillis = watermarkMillis === undefined ? 0 : MAX_MISSED_HEARTBEATS * heartbeatInterval(schedule)
   if (now - row.heartbeatMillis > Math.max(minGapMillis, effectiveCatchUpWindow(schedule, row))) {
-    return { from: now, warning: `begins now: no process ran it since ${formatTime(row.heartbeatMillis)}` }
+    return { from: now, warning: `was restarted because no process has run it since ${formatTime(row.heartbeatMillis)}` }
   }
-  // somebody whose clock is behind has let it begin now
+  // The schedule may have been restarted by a process whose clock is behind.
   const wasRestarted = row.nextMillis === undefined && watermarkMillis !== undefined
   return { from: wasRestarted && now - row.watermarkMillis > CLOCK_DIFFERENCE_MILLIS ? now : row.watermarkMillis }
 }
@@ -127,14 +136,14 @@ const effectiveCatchUpWindow = ({ catchUpWindowMillis, ticks }: CronSchedule, { 
 }
 
 interface DueOccurrences {
-  /** The ticks that get a job. */
+  /** The occurrences that get a job. */
   readonly occurrences: ReadonlyArray<number>
   readonly watermarkMillis: number
   readonly hasMore: boolean
   readonly warning?: string
 }
 
-/** Which ticks get a job (4), and up to where all are seen to. */
+/** Selects the occurrences that get a job (invariant 4) and computes the new watermark. */
 const selectOccurrences = Effect.fnUntraced(function*(
   schedule: CronSchedule,
   from: number,
@@ -144,12 +153,12 @@ const selectOccurrences = Effect.fnUntraced(function*(
   if (schedule.missed === "all") {
     const start = isCatchingUp ? from : yield* startOfLatest(schedule.ticks, from, now, schedule.missedLimit)
     const occurrences = ticksBetween(schedule.ticks, start, now, MAX_OCCURRENCES_PER_TRANSACTION)
-    const skipped = `ticks up to ${formatTime(start)} are left out: only the latest ${schedule.missedLimit} of those that were missed`
+    const skipped = `skipped missed occurrences up to ${formatTime(start)}`
     return {
       occurrences,
       watermarkMillis: occurrences.at(-1) ?? start,
       hasMore: occurrences.length === MAX_OCCURRENCES_PER_TRANSACTION,
-      ...start === from ? {} : { warning: `${skipped} are made up for` }
+      ...start === from ? {} : { warning: `${skipped} and catches up only the latest ${schedule.missedLimit}` }
     }
   }
   const latest = latestTick(schedule.ticks, now)
@@ -158,10 +167,10 @@ const selectOccurrences = Effect.fnUntraced(function*(
   return { occurrences: isLate && schedule.missed === "skip" ? [] : [latest], watermarkMillis: latest, hasMore: false }
 })
 
-/** Adds the job of a tick, or tells why there is none (5). */
+/** Adds the job for an occurrence. Returns a log entry if that fails (invariant 5). */
 const addJob = (jobScope: JobScope, schedule: CronSchedule, occurrence: number): Effect.Effect<LogEntry | undefined> => {
   const toLogEntry = (cause: Cause.Cause<unknown>): LogEntry => ({
-    message: `has no job for its tick ${occurrence} (${formatTime(occurrence)}): its data could not be had`,
+    message: `added no job for occurrence ${occurrence} (${formatTime(occurrence)}) because its data could not be produced`,
     cause,
     isError: true
   })
@@ -173,12 +182,12 @@ const addJob = (jobScope: JobScope, schedule: CronSchedule, occurrence: number):
   return Effect.match(added, { onFailure: (error) => toLogEntry(Cause.fail(error)), onSuccess: () => undefined })
 }
 
-/** One transaction: handles what is due. */
+/** Handles the due occurrences and the requested runs in one transaction. */
 const runIteration = Effect.fnUntraced(function*(jobScope: JobScope, schedule: CronSchedule, state: SchedulerState, observed: ObservedValue) {
   const now = jobScope.tx.timeMillis
   const stored = yield* Row.read(jobScope, schedule.name)
   const isFirst = state.watermarkMillis === undefined
-  // a row that is gone was removed (6)
+  // A missing row means that the schedule was removed (invariant 6).
   if (stored === undefined && !isFirst) return { ...state, wakeAtMillis: now + heartbeatInterval(schedule), logEntries: [], observed }
   const { from, warning } = resolveStart(schedule, stored, state, now)
   const row = stored === "damaged" ? undefined : stored
@@ -211,7 +220,10 @@ const runIteration = Effect.fnUntraced(function*(jobScope: JobScope, schedule: C
   return { watermarkMillis: due.watermarkMillis, isCatchingUp: due.hasMore, wakeAtMillis, logEntries, observed }
 })
 
-/** Whether a turn has something to write. What another expression wrote stays until there is something to handle (3). */
+/**
+ * Returns whether an iteration must write the row. After the first iteration, a row written for another expression is
+ * left unchanged until there is work to record (invariant 3).
+ */
 const needsWrite = (schedule: CronSchedule, row: Row.Row, isFirst: boolean, due: DueOccurrences, from: number, now: number): boolean => {
   if (row.requestedRuns.length > 0) return true
   if (row.identity !== schedule.identity) return isFirst || due.watermarkMillis !== from
@@ -221,7 +233,7 @@ const needsWrite = (schedule: CronSchedule, row: Row.Row, isFirst: boolean, due:
 
 const scheduleWatches = new WeakMap<Hub, SharedWatch>()
 
-/** The bell of a type's schedules, made when the first one is run. */
+/** Returns the shared watch on a type's schedules, creating it on first use. */
 const getScheduleWatch = (runtime: Hub): SharedWatch => {
   let watch = scheduleWatches.get(runtime)
   if (watch === undefined) {
@@ -232,7 +244,7 @@ const getScheduleWatch = (runtime: Hub): SharedWatch => {
   return watch
 }
 
-/** Runs a schedule for ever. */
+/** Runs a schedule until it is interrupted. */
 const runCron = (runtime: Hub, model: JobTypeModel, schedule: CronSchedule): Effect.Effect<never> => {
   const watch = getScheduleWatch(runtime)
   const label = `jobs of type ${render(model.type)}: the schedule ${render(schedule.name)}`
@@ -256,7 +268,7 @@ const runCron = (runtime: Hub, model: JobTypeModel, schedule: CronSchedule): Eff
   return Effect.forever(
     Effect.catchCause(
       iteration,
-      (cause) => Effect.andThen(logError(`${label} failed, trying again`, cause), Effect.sleep(RETRY_DELAY_MILLIS))
+      (cause) => Effect.andThen(logError(`${label} failed and will be retried`, cause), Effect.sleep(RETRY_DELAY_MILLIS))
     )
   )
 }

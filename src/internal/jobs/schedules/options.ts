@@ -1,6 +1,4 @@
-/**
- * A schedule of jobs with its options checked.
- */
+/** The options of a schedule and their validation. */
 import type * as Cron from "effect/Cron"
 import type * as Duration from "effect/Duration"
 import * as Result from "effect/Result"
@@ -8,55 +6,66 @@ import { type Expression, expressionOf } from "../../recurrence/cronExpression.t
 import { InvalidOption } from "../definition/errors.ts"
 import { validateElement, isPriority, type JobTypeModel, parseDurationMillis, MAX_PRIORITY } from "../definition/model.ts"
 
-/** So many missed ticks are made up for at the most unless a schedule says otherwise, and so many it can say. */
+/** Default and maximum value of `missedLimit`. */
 const DEFAULT_MISSED_LIMIT = 1_000
 const MAX_MISSED_LIMIT = 10_000
 
-/** A schedule that nobody ran for so long is taken up again: nothing of that time is missed. */
 const DEFAULT_CATCH_UP_WINDOW = "30 days"
 
 /**
- * When and how jobs are added by the clock.
+ * The options of `layerCron`.
  *
  * @since 0.1.0
  * @category models
  */
 export interface CronOptions<A> {
   /**
-   * Five fields (minute, hour, day of the month, month, day of the week), six (with seconds first), one of `@hourly`,
-   * `@daily`, `@midnight`, `@weekly`, `@monthly`, `@yearly` and `@annually`, or a `Cron`.
+   * The cron expression. It has five fields (minute, hour, day of the month, month, day of the week) or six (seconds
+   * first), or is one of `@hourly`, `@daily`, `@midnight`, `@weekly`, `@monthly`, `@yearly` and `@annually`. A `Cron`
+   * value is also accepted.
    */
   readonly cron: string | Cron.Cron
-  /** An IANA name, such as `"Europe/Berlin"`; UTC if absent. Not together with a `Cron`, which has its own. */
+  /**
+   * An IANA time zone, such as `"Europe/Berlin"`. The default is UTC. Cannot be combined with a `Cron` value, which has
+   * its own time zone.
+   */
   readonly timeZone?: string | undefined
   /**
-   * Where the clock is put back, and shows an hour twice: whether a time of an expression with hours of its own is the
-   * `"earlier"` one (if absent), the `"later"` one, or `"both"`. Expressions whose hours begin with a star always go on.
-   * Not together with a `Cron`, which has its own.
+   * The policy for a local time that occurs twice when daylight saving time ends: run at the `"earlier"` time (the
+   * default), at the `"later"` time, or at `"both"`. Expressions whose hour field starts with `*` always run through
+   * both hours. Cannot be combined with a `Cron` value, which has its own policy.
    */
   readonly onDstOverlap?: Cron.DstOverlapPolicy | undefined
   /**
-   * Where the clock is put forward, and skips an hour: whether times of an expression with hours of its own that are
-   * skipped `"run"` once, when the clock is put forward (if absent), or are a `"skip"`.
+   * The policy for local times that are skipped when daylight saving time starts: `"run"` once when the clock jumps
+   * (the default), or `"skip"` them. It applies only to expressions with specific hours.
    */
   readonly onDstGap?: "run" | "skip" | undefined
   /**
-   * What happens with ticks that passed while no process ran: `"latest"` (if absent) adds a job for the latest of them,
-   * `"skip"` does so only if that one is less than a minute late, `"all"` adds a job for each, `missedLimit` at the most.
+   * The policy for occurrences that passed while no process ran the schedule.
+   *
+   * - `"latest"`, the default, adds a job for the latest occurrence.
+   * - `"skip"` adds a job for the latest occurrence only if it is less than a minute late.
+   * - `"all"` adds a job for each occurrence, up to `missedLimit`.
    */
   readonly missed?: "skip" | "latest" | "all" | undefined
-  /** With `missed: "all"`, so many of the missed ticks get a job, the latest ones: 1,000 if absent, 10,000 at the most. */
+  /**
+   * Maximum number of missed occurrences that get a job with `missed: "all"`. The latest ones are chosen. The default
+   * is 1,000 and the maximum is 10,000.
+   */
   readonly missedLimit?: number | undefined
   /**
-   * A schedule that no process ran for longer than this begins anew, and nothing of that time is made up for: 30 days if
-   * absent, or twice the time between its ticks if that is longer.
+   * If no process has run the schedule for longer than this, it restarts from the current time without catching up. The
+   * default is 30 days. The window is never shorter than twice the interval between occurrences.
    */
   readonly catchUpWindow?: Duration.Input | undefined
   /**
-   * The data of a tick's job; a function gets the tick's time in milliseconds since 1970. A tick for which it throws, or
-   * gives data that does not fit the schema, gets no job: that is logged as an error, and the next tick comes.
+   * The data of each job, or a function that computes it from the time of the occurrence in milliseconds since the
+   * epoch. If the function throws or returns invalid data, the error is logged, that occurrence gets no job and the
+   * schedule continues.
    */
   readonly data: A | ((occurrenceMillis: number) => A)
+  /** The priority of each job, an integer from -100 to 100. The default is 0. */
   readonly priority?: number | undefined
 }
 
@@ -69,7 +78,7 @@ export interface CronSchedule extends Expression {
   readonly makeData: (occurrenceMillis: number) => unknown
 }
 
-/** A time that no tick is later than: for the length of an id. */
+/** An upper bound for occurrence times, used to check the size of the longest possible job id. */
 const MAX_OCCURRENCE_MILLIS = Number.MAX_SAFE_INTEGER
 
 const validateCronOptions = (
@@ -79,24 +88,24 @@ const validateCronOptions = (
 ): readonly [string, string] | undefined => {
   const { data, missed = "latest", missedLimit = 1, priority = 0, catchUpWindow = DEFAULT_CATCH_UP_WINDOW } = options
   if (typeof name !== "string" || name.length === 0 || !name.isWellFormed()) {
-    return ["name", "must be a string that is not empty"]
+    return ["name", "must be a non-empty string"]
   }
   const idProblem = validateElement([name, MAX_OCCURRENCE_MILLIS])
-  if (idProblem !== undefined) return ["name", `cannot be part of an id: ${idProblem}`]
+  if (idProblem !== undefined) return ["name", `cannot be part of a job id: ${idProblem}`]
   if (!["skip", "latest", "all"].includes(missed)) return ["missed", "must be \"skip\", \"latest\" or \"all\""]
   if (!Number.isInteger(missedLimit) || missedLimit < 1 || missedLimit > MAX_MISSED_LIMIT) {
-    return ["missedLimit", `must be a whole number from 1 to ${MAX_MISSED_LIMIT}`]
+    return ["missedLimit", `must be an integer from 1 to ${MAX_MISSED_LIMIT}`]
   }
   if (parseDurationMillis(catchUpWindow) === undefined) return ["catchUpWindow", "must be a duration"]
   if (!isPriority(priority)) {
-    return ["priority", `must be a whole number from -${MAX_PRIORITY} to ${MAX_PRIORITY}`]
+    return ["priority", `must be an integer from -${MAX_PRIORITY} to ${MAX_PRIORITY}`]
   }
   return typeof data !== "function" && Result.isFailure(model.codec.encode(data))
-    ? ["data", "must fit the schema of the type, or be a function"]
+    ? ["data", "must match the schema of the job type, or be a function"]
     : undefined
 }
 
-/** A schedule with its options checked. */
+/** Validates the options of a schedule and applies the defaults. */
 export const parseCronOptions = (
   model: JobTypeModel,
   name: string,

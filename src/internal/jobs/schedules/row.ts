@@ -1,5 +1,6 @@
 /**
- * What the store keeps of a schedule: up to where its ticks are seen to, and what was asked of it from outside.
+ * The stored row of a schedule: its watermark, whether it is paused, and its requested runs. Times are in milliseconds
+ * since the epoch.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -7,24 +8,26 @@ import { packValue, unpackOwn } from "../../encoding/codec.ts"
 import { isTime } from "../../tenant/limits.ts"
 import type { JobScope } from "../definition/model.ts"
 
-/** The first field of every row. */
+/** The format version, stored as the first field of every row. */
 const FORMAT = 1
 
 export interface Row {
-  /** Of the expression that wrote the row: another one begins anew. */
+  /** Identifies the expression that wrote the row. A different expression restarts the schedule. */
   readonly identity: string
   readonly expression: string
   readonly timeZone: string
-  /** All ticks up to here are seen to. */
+  /** All occurrences up to this time have been handled. */
   readonly watermarkMillis: number
-  /** The last tick that was seen to; `undefined` before the first. */
+  /** The last handled occurrence. It is `undefined` before the first. */
   readonly lastMillis: number | undefined
-  /** The next tick after `handledMillis`; `undefined` until a process that knows the expression has said it. */
+  /**
+   * The first occurrence after `watermarkMillis`. It is `undefined` until a process that runs the schedule computes it.
+   */
   readonly nextMillis: number | undefined
-  /** When a process that runs the schedule was last seen, to within half a day. */
+  /** The last heartbeat of a process that runs the schedule. It is written at least every 12 hours. */
   readonly heartbeatMillis: number
   readonly isPaused: boolean
-  /** Runs that were asked for by hand, by the number that their job's id will have. */
+  /** The runs that an operator requested, each as the time in the id of its future job. */
   readonly requestedRuns: ReadonlyArray<number>
 }
 
@@ -45,7 +48,7 @@ const encode = (row: Row): Uint8Array =>
 const isString = (value: unknown): boolean => typeof value === "string"
 const isTimeOrNull = (value: unknown): boolean => value === null || isTime(value)
 
-/** What the fields of a row are, in their order. */
+/** The validator of each field, in stored order. */
 const FIELD_CHECKS: ReadonlyArray<(value: any) => boolean> = [
   (format) => format === FORMAT,
   isString,
