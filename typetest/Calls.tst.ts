@@ -151,9 +151,9 @@ describe("castAll", () => {
       Effect.Effect<void, DgenServer.CastError>
     >()
     expect<Parameters<typeof counter.castAll>[0][number]>().type.toBe<
-      | readonly [tag: "Add", payload: { readonly by: number }, options?: { readonly key?: string | undefined }]
-      | readonly [tag: "Clear", payload?: undefined, options?: { readonly key?: string | undefined }]
-      | readonly [tag: "Sync", payload: string, options?: { readonly key?: string | undefined }]
+      | readonly [tag: "Add", payload: { readonly by: number }, options?: { readonly idempotencyKey?: string | undefined }]
+      | readonly [tag: "Clear", payload?: undefined, options?: { readonly idempotencyKey?: string | undefined }]
+      | readonly [tag: "Sync", payload: string, options?: { readonly idempotencyKey?: string | undefined }]
     >()
   })
 
@@ -246,7 +246,7 @@ describe("a key", () => {
   })
 
   it("does not go past the queue, nor with a timer that comes again", () => {
-    // @ts-expect-error 'key' does not exist in type 'PriorityOptions'
+    // @ts-expect-error 'idempotencyKey' does not exist in type 'PriorityCallOptions'
     counter.priorityCall("Increment", { by: 1 }, { idempotencyKey: "order-17" })
     // @ts-expect-error Expected 2 arguments, but got 3
     counter.priorityCast("Add", { by: 1 }, { idempotencyKey: "order-17" })

@@ -113,7 +113,7 @@ storeSuite((store, backend) => {
         const account = yield* accounts("n".repeat(256), false).open(["t".repeat(8_998)])
         yield* account.call("Close", { idempotencyKey: "\0".repeat(256) })
         for (const name of ["n".repeat(257), "\0".repeat(129)]) {
-          assert.throws(() => accounts(name, false), TypeError, "the limit is 256")
+          assert.throws(() => accounts(name, false), TypeError, "at most 256 bytes")
         }
       })
     )

@@ -302,7 +302,7 @@ const badDefinitions = () => {
     "no handlers": [() => loose.behaviour({ init: Effect.succeed({ total: 0 }) }), /Till: missing handler/],
     "no init": [() => loose.behaviour({ handlers }), /Till: init/],
     "no actions": [() => loose.layerActions(undefined), /Till: missing action handler for Print/],
-    "no handler of dead letters": [() => loose.layerDeadLetter(5), /Till: the handler of dead letters/]
+    "no handler of dead letters": [() => loose.layerDeadLetter(5), /Till: the dead-letter handler/]
   }
   describe("definitions that are none", () => {
     for (const [what, [make, says]] of Object.entries(cases)) {

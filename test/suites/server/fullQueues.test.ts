@@ -297,7 +297,7 @@ storeSuite((name, backend) => {
         for (const maxQueueLength of [0, -1, 1.5, NaN, Infinity, "1" as any]) {
           assert.throws(
             () => DgenServer.Service<any>()("Wrong", { state, messages: {}, maxQueueLength }),
-            /maxQueueLength must be a whole number/
+            /maxQueueLength must be a positive integer/
           )
         }
       })

@@ -95,7 +95,7 @@ storeSuite((name, backend) => {
           const told = (error: { readonly _tag: string; readonly message: string }, tag: string, expected: string) => {
             assert.strictEqual(error._tag, tag)
             assert.include(error.message, "Monk")
-            assert.include(error.message, `"${expected}" waits for something outside its transaction`)
+            assert.include(error.message, `"${expected}" waited for something outside its transaction`)
           }
           told(yield* Effect.flip(server.call("Do", { what })), "DeadLettered", "Do")
           told(yield* Effect.flip(server.priorityCall("Do", { what })), "HandlerCrashed", "Do")
@@ -132,7 +132,7 @@ storeSuite((name, backend) => {
           const server = yield* start({ [operation]: Effect.orDie(uses[operation]!) })
           for (const call of [server.call, server.priorityCall]) {
             const error = yield* Effect.flip(call("Do", { what: operation }))
-            assert.include(error.message, `uses ${sentence}, which is not part of its transaction`)
+            assert.include(error.message, `used ${sentence}, which is not transactional`)
           }
           assert.deepStrictEqual(yield* other.state, { done: [] })
           assert.isUndefined(yield* Tenant.transact(Transaction.get(["k"])))
