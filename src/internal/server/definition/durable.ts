@@ -1,6 +1,6 @@
 /**
- * Durable actions, as a definition declares them and as programs look at them: actions that are kept in the store until
- * they have run. `DgenServer` exports these types.
+ * The public types of durable actions, which are stored in a transactional outbox until they have run. `DgenServer`
+ * exports them.
  */
 import type * as Duration from "effect/Duration"
 import type * as Effect from "effect/Effect"
@@ -13,13 +13,13 @@ import type { InvalidOption, InvalidPayload } from "./errors.ts"
 
 export const DurableTypeId = "~effect-dgen/DgenServer/Durable"
 
-/** A durable action, whatever its payload. */
+/** A durable action with any payload. */
 export interface AnyDurable {
   readonly [DurableTypeId]: DurableOptions
 }
 
 /**
- * An action that is kept in the store from the commit that asks for it until it has run.
+ * The definition of a durable action. Create it with `DgenServer.durable`.
  *
  * @since 0.1.0
  * @category models
@@ -29,38 +29,44 @@ export interface Durable<out Payload> extends AnyDurable {
 }
 
 /**
- * How a durable action is run.
+ * The retry and lease options of a durable action.
  *
  * @since 0.1.0
  * @category models
  */
 export interface DurableOptions {
   /**
-   * How long it waits after a failed attempt; when the schedule ends, it is dead. From one second doubling up to five minutes
-   * if absent, without an end. The schedule gets what the handler failed with.
+   * The backoff between attempts. Its input is the handler's error. When the schedule ends, the action is dead.
+   * Default: exponential, from 1 second up to 5 minutes, without end.
    */
   readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
-  /** After so many attempts that failed, or whose process died, it is dead: `Infinity` if absent. */
+  /**
+   * Number of attempts after which the action is dead. An attempt whose process crashed also counts. Default:
+   * `Infinity`.
+   */
   readonly maxAttempts?: number | undefined
   /**
-   * How long the process that runs it may give no sign of life before another one runs it again: 30 seconds if absent, 100 ms
-   * at least. It bounds no handler: one that goes on in a living process is not run again, and not ended.
+   * How long the process that runs the action can miss heartbeats before another process retries the action. This does
+   * not limit the handler's run time: a live process keeps renewing the lease. Default: 30 seconds. Minimum: 100 ms.
    */
   readonly leaseTimeout?: Duration.Input | undefined
 }
 
-/** The options of a durable action; `undefined` for what is none. */
+/** Returns the options of a durable action, or `undefined` if `action` is not durable. */
 export const getDurableOptions = (action: unknown): DurableOptions | undefined =>
   Predicate.hasProperty(action, DurableTypeId) ? action[DurableTypeId] as DurableOptions : undefined
 
-/** The tags of the durable actions of a record, and of the others. */
+/** The tags of the durable actions in `A`. */
 export type DurableTag<A> = {
   readonly tags: { [T in keyof A]: A[T] extends AnyDurable ? T : never }[keyof A] & string
 }["tags"]
 
 /**
- * What a handler of a durable action gets besides its payload: the server's `tuid`, an `id` that is the same on every run of
- * this action and no other's, and which attempt this is, from 1.
+ * The second argument of a durable action's handler:
+ *
+ * - `id`: the action's unique id, which is the same on every attempt.
+ * - `tuid`: the tuid of the server that requested the action.
+ * - `attempt`: the attempt number, starting at 1.
  *
  * @since 0.1.0
  * @category models
@@ -159,14 +165,14 @@ export interface DurableActions<Action> {
 }
 
 /**
- * How a process runs the durable actions of a definition's servers.
+ * Options of `layerDurable`.
  *
  * @since 0.1.0
  * @category models
  */
 export interface DurableWorkerOptions {
-  /** How many run together, each of another server: 64 if absent. */
+  /** Maximum number of durable actions that run concurrently. Actions of the same server never overlap. Default: 64. */
   readonly concurrency?: number | undefined
-  /** How long they may go on when the layer's scope closes: 10 seconds if absent. */
+  /** Time that running actions have to finish when the layer's scope closes. Default: 10 seconds. */
   readonly shutdownGrace?: Duration.Input | undefined
 }
