@@ -1,13 +1,15 @@
 /**
- * The seam between this library and a store.
+ * The interface between this library and a store.
  *
- * A backend is an ordered key-value store with optimistic transactions: every read sees one snapshot, a commit is
- * refused when another transaction wrote what this one read, and a commit that succeeded is durable. A driver gives
- * only that: snapshots, reads, commits with their conflict ranges, and watches. Everything a program sees above it is
- * written once for all stores: reading one's own writes, limits, the retry loop, idempotence (`Transaction`, `Tenant`).
+ * A backend is an ordered key-value store with optimistic transactions. All reads of a transaction see one snapshot. A
+ * commit is rejected if another transaction has written a key that this transaction read, and a successful commit is
+ * durable. A driver implements only snapshots, reads, commits with conflict ranges, and watches. `Transaction` and
+ * `Tenant` implement the rest once for all stores: read-your-writes, size limits, the retry loop and idempotent
+ * commits.
  *
- * Programs do not call a backend; they provide one of the layers `SqliteBackend.layer`, `MemoryBackend.layer` or
- * `FoundationDbBackend.layer`. Whoever writes another driver owes what each of its operations says here.
+ * Applications do not call a backend directly. They provide `SqliteBackend.layer`, `PostgresBackend.layer`,
+ * `FoundationDbBackend.layer` or `MemoryBackend.layer`. A new driver must implement the contract that is documented on
+ * each operation here.
  *
  * @stability unstable
  * @since 0.1.0
@@ -17,7 +19,8 @@ import type * as Effect from "effect/Effect"
 import type { BackendError } from "./BackendError.ts"
 
 /**
- * The longest key in bytes, counted from the tenant, its prefix allowance included (FoundationDB's limit).
+ * Maximum size of a key in bytes, including `KEY_PREFIX_ALLOWANCE_BYTES` for the tenant's prefix. This is
+ * FoundationDB's limit.
  *
  * @since 0.1.0
  * @category limits
@@ -25,8 +28,8 @@ import type { BackendError } from "./BackendError.ts"
 export const KEY_LIMIT_BYTES = 10_000
 
 /**
- * What every key is charged for its tenant's prefix, whatever its length in the store at hand, so that what fits one
- * store fits all.
+ * Number of bytes of every key that are reserved for the tenant's prefix. The allowance is the same whatever the actual
+ * prefix length, so that a key that fits in one store fits in all.
  *
  * @since 0.1.0
  * @category limits
@@ -34,7 +37,7 @@ export const KEY_LIMIT_BYTES = 10_000
 export const KEY_PREFIX_ALLOWANCE_BYTES = 64
 
 /**
- * The longest value in bytes (FoundationDB's limit).
+ * Maximum size of a value in bytes. This is FoundationDB's limit.
  *
  * @since 0.1.0
  * @category limits
@@ -42,8 +45,8 @@ export const KEY_PREFIX_ALLOWANCE_BYTES = 64
 export const VALUE_LIMIT_BYTES = 100_000
 
 /**
- * The largest transaction in bytes: keys and values of its mutations, and both ends of its conflict ranges
- * (FoundationDB's limit).
+ * Maximum size of a transaction in bytes. The size counts the keys and values of its mutations and both bounds of each
+ * conflict range. This is FoundationDB's limit.
  *
  * @since 0.1.0
  * @category limits
@@ -51,7 +54,7 @@ export const VALUE_LIMIT_BYTES = 100_000
 export const TRANSACTION_LIMIT_BYTES = 10_000_000
 
 /**
- * The longest life of a transaction, from its first read to its commit (FoundationDB's limit).
+ * Maximum duration of a transaction in milliseconds, from its first read to its commit. This is FoundationDB's limit.
  *
  * @since 0.1.0
  * @category limits
@@ -59,7 +62,7 @@ export const TRANSACTION_LIMIT_BYTES = 10_000_000
 export const TRANSACTION_LIMIT_MILLIS = 5_000
 
 /**
- * A key and its value, as the store holds them.
+ * A stored key and its value.
  *
  * @since 0.1.0
  * @category models
@@ -81,10 +84,14 @@ export interface KeyRange {
 }
 
 /**
- * One write of a commit. Mutations apply in their order. `add` is a little-endian addition that wraps, on a missing
- * value it starts from zero, and the result has the operand's length. The versionstamped forms replace the ten bytes
- * at `position` with the commit's versionstamp: 8 bytes commit version and 2 bytes order, big-endian, greater than
- * that of every earlier commit and of every read version before it.
+ * One write of a commit. Mutations are applied in order.
+ *
+ * `add` is a little-endian addition that wraps on overflow. A missing value counts as zero, and the result has the
+ * length of the operand.
+ *
+ * `versionstampedKey` and `versionstampedValue` replace the 10 bytes at `position` with the commit's versionstamp: an
+ * 8-byte commit version and a 2-byte order, both big-endian. The versionstamp is greater than that of every earlier
+ * commit and than every earlier read version.
  *
  * @since 0.1.0
  * @category models
@@ -108,9 +115,11 @@ export type Mutation =
   }
 
 /**
- * A watch that a commit arms. The driver calls `fire` once when the key's value differs from what the transaction
- * saw, or wrote (spurious calls are allowed, lost ones only across a lost connection), or `fail` when it can watch no
- * longer; it sets `onCancel` to what frees its side. Watches of a transaction that does not commit are dropped.
+ * A watch that becomes active when its transaction commits. If the transaction does not commit, the watch is discarded.
+ *
+ * The driver calls `fire` once, when the key's value differs from the value that the transaction read or wrote.
+ * Spurious calls are allowed. A change may be missed only if the connection is lost. The driver calls `fail` if it can
+ * no longer watch the key, and sets `onCancel` to a function that releases its resources for the watch.
  *
  * @since 0.1.0
  * @category models
@@ -120,13 +129,16 @@ export interface WatchRequest {
   readonly fire: () => void
   readonly fail: (error: BackendError) => void
   onCancel: (() => void) | undefined
-  /** A driver whose watches are lost with the whole store only says so here: who waits then looks again less often. */
+  /**
+   * The driver sets this to `true` if the watch cannot be lost unless the whole store fails. Waiters then poll less
+   * often.
+   */
   isReliable?: boolean
 }
 
 /**
- * What a driver is asked to commit. `writeConflicts` covers all mutations but those with a versionstamped key, whose
- * final key only the driver knows.
+ * The writes, conflict ranges and watches of a commit. `writeConflicts` covers all mutations except those with a
+ * versionstamped key, because only the driver knows their final key.
  *
  * @since 0.1.0
  * @category models
@@ -139,31 +151,30 @@ export interface CommitRequest {
 }
 
 /**
- * What a driver across a network may offer, to spare a transaction the way there and back for reads whose answers are likely.
- * A transaction with a wrong guess fails with `Conflict`: at its first read of the store, or at its commit, also one that
- * writes nothing.
+ * An optional capability of networked drivers that saves the round trip for a read with a predictable result.
+ *
+ * If an assumption is wrong, the transaction fails with `Conflict` at its first read from the store or at its commit,
+ * even if it is read-only.
  *
  * @since 0.1.0
  * @category models
  */
 export interface SpeculativeReads {
   /**
-   * Guesses that a range is empty, or the value of the one key that it is; reads of exactly that are answered so. Returns
-   * whether the driver takes the guess.
+   * Assumes that `range` is empty (`value` is `undefined`), or that the single key in `range` has `value`. Reads of
+   * exactly that range then return the assumed result. Returns whether the driver accepted the assumption.
    */
   readonly assume: (range: KeyRange, value: Uint8Array | undefined) => boolean
 }
 
 /**
- * One transaction of a driver. Its snapshot is taken at the first read, or at the commit when there was none.
+ * One transaction of a driver. Its snapshot is taken at the first read, or at the commit if it reads nothing.
  *
  * @since 0.1.0
  * @category models
  */
 export interface DriverTransaction {
-  /**
-   * A lower bound of the commit version this transaction can get: that of its snapshot.
-   */
+  /** The version of the snapshot. It is a lower bound for the commit version of this transaction. */
   readonly readVersion: Effect.Effect<bigint, BackendError>
   readonly get: (key: Uint8Array) => Effect.Effect<Uint8Array | undefined, BackendError>
   readonly getRange: (
@@ -172,76 +183,78 @@ export interface DriverTransaction {
     options: { readonly limit: number; readonly reverse: boolean }
   ) => Effect.Effect<ReadonlyArray<KeyValue>, BackendError>
   /**
-   * Commits, and succeeds with the ten bytes of the versionstamp once the commit is durable. A driver that orders
-   * commits in this process before they are durable calls `accepted` at the moment from which later transactions of
-   * this process read these writes; it may still fail afterwards, and then what read them fails with it. A commit
-   * that writes nothing succeeds when all that its transaction read is durable (at once, mostly), and never conflicts.
+   * Commits the transaction and returns the 10-byte versionstamp once the commit is durable.
+   *
+   * A driver that orders commits in this process before they are durable calls `onPreCommit` as soon as the writes are
+   * visible to later transactions of this process. The commit can still fail after that, and the transactions that read
+   * its writes then fail too.
+   *
+   * A read-only commit never conflicts. It succeeds once everything that the transaction read is durable, which is
+   * usually immediately.
    */
   readonly commit: (request: CommitRequest, onPreCommit: () => void) => Effect.Effect<Uint8Array, BackendError>
-  /**
-   * Ends the transaction. Always called once, after a commit too.
-   */
+  /** Ends the transaction. The library calls it exactly once, whether or not the transaction committed. */
   readonly close: () => void
-  /**
-   * Absent where a driver takes no guesses.
-   */
+  /** Absent if the driver does not support speculative reads. */
   readonly speculativeReads?: SpeculativeReads | undefined
 }
 
 /**
- * Opens and removes directories: paths of names, each with a short key prefix of its own.
+ * Opens and removes directories. A directory is a path of names that maps to a short, unique key prefix.
  *
  * @since 0.1.0
  * @category models
  */
 export interface Directory {
-  /** The prefix of a path, made when it does not exist. */
+  /** Returns the key prefix of a path, and creates the directory if it does not exist. */
   readonly open: (path: ReadonlyArray<string>) => Effect.Effect<Uint8Array, BackendError>
-  /** Removes a path, all below it and all their keys. Succeeds with whether there was one. */
+  /** Removes a directory, its subdirectories and all their keys. Returns whether the directory existed. */
   readonly remove: (path: ReadonlyArray<string>) => Effect.Effect<boolean, BackendError>
   /**
-   * Whether there is a path, and the names directly below one, or at the top for an empty path: for tools. Nothing is made.
-   * Absent where a driver does not know them.
+   * Returns whether a directory exists, without creating it. Only admin tools use `exists` and `list`, and a driver may
+   * omit them.
    */
   readonly exists?: ((path: ReadonlyArray<string>) => Effect.Effect<boolean, BackendError>) | undefined
+  /** Returns the names of a path's direct subdirectories. An empty path lists the top level. */
   readonly list?: ((path: ReadonlyArray<string>) => Effect.Effect<ReadonlyArray<string>, BackendError>) | undefined
 }
 
 /**
- * Wake-ups within one process: hints without data, for who waits for a key. A listener that was added and not removed
- * is called by every later `notify` of its key.
+ * Delivers notifications within one process. A notification carries no data; it tells a waiter to read the store again.
+ * Every `notify` calls all listeners that are registered for its key at that time.
  *
  * @since 0.1.0
  * @category models
  */
 export interface Notifier {
   readonly notify: (key: string) => void
-  /** Adds a listener; the function it returns removes it. */
+  /** Registers a listener and returns a function that removes it. */
   readonly listen: (key: string, listener: () => void) => () => void
 }
 
 /**
- * A store, as the rest of the library uses it.
+ * The service through which the library accesses a store.
  *
  * @since 0.1.0
  * @category services
  */
 export class Backend extends Context.Service<Backend, {
-  /** What the store is called in errors, spans and metrics: `"sqlite"`, `"memory"`, `"foundationdb"`. */
+  /** The name of the store in errors, spans and metrics: `"sqlite"`, `"postgres"`, `"foundationdb"` or `"memory"`. */
   readonly name: string
-  /** Sixteen bytes that no other process, and no other layer of this one, has: random, made with the layer. */
+  /** 16 random bytes, generated when the layer is built. They identify the layer among all layers in all processes. */
   readonly processId: Uint8Array
   /**
-   * Whether a commit can fail with `CommitUnknown` in a store that goes on, so that `transact` must make itself idempotent.
+   * Whether a commit can fail with `CommitUnknown` while the store remains usable. If so, `transact` writes commit
+   * markers to make its retries idempotent.
    */
   readonly commitCanBeUnknown: boolean
   readonly begin: Effect.Effect<DriverTransaction, BackendError>
   readonly directory: Directory
-  /** What is known at once within this process; shared by all layers on the same store. */
+  /** The in-process notifier, shared by all layers on the same store. */
   readonly notifier: Notifier
   /**
-   * Makes all later commits have greater versionstamps than a version, for data that comes from another store with
-   * its versionstamps. Absent where the store alone says what its versions are.
+   * Ensures that all later commits have a versionstamp greater than `version`. It is used when data with versionstamps
+   * is copied from another store. Absent if the store does not allow its versions to be set.
    */
   readonly advanceVersion?: ((version: bigint) => Effect.Effect<void>) | undefined
 }>()("effect-dgen/Backend") {}

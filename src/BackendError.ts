@@ -1,10 +1,11 @@
 /**
- * The one error of the stores: `BackendError`, with a `reason` that says what happened, whether running the
- * transaction again can help (`isRetryable`), and whether the transaction may have been applied all the same
- * (`isMaybeCommitted`).
+ * The error type of all stores. A `BackendError` has a `reason` that identifies the failure. `isRetryable` is true if
+ * running the transaction again can succeed, and `isMaybeCommitted` is true if the transaction may have been applied
+ * despite the error.
  *
- * `Tenant.transact` retries what is retryable by itself, so what reaches a program is final for that call: each
- * reason's `message` says what to do about it. Handle one reason with `Effect.catchReason("BackendError", ...)`.
+ * `Tenant.transact` retries retryable errors automatically, so an error that reaches the application is final for that
+ * call. The `message` of each reason says what to do. To handle a single reason, use
+ * `Effect.catchReason("BackendError", ...)`.
  *
  * @since 0.1.0
  */
@@ -12,9 +13,7 @@ import * as Schema from "effect/Schema"
 
 const TypeId = "~effect-dgen/BackendError"
 
-/**
- * An unexpected fault of the store, kept whole: `code` is the store's own error code where it has one.
- */
+/** The fields of every reason. `code` is the store's own error code, if any, and `cause` is the original error. */
 const fields = {
   message: Schema.String,
   code: Schema.optionalKey(Schema.Union([Schema.String, Schema.Number])),
@@ -22,8 +21,8 @@ const fields = {
 }
 
 /**
- * Another transaction wrote what this one read. `transact` runs the body again by itself; it surfaces only when the
- * retry time limit is over.
+ * Another transaction wrote a key that this transaction read. `transact` retries automatically, so applications see
+ * this error only after the retry time limit has passed.
  *
  * @since 0.1.0
  * @category errors
@@ -33,15 +32,14 @@ export class Conflict extends Schema.TaggedError<Conflict>("effect-dgen/BackendE
   get isRetryable(): boolean {
     return true
   }
-  /** Whether the transaction may have been applied all the same. */
+  /** Whether the transaction may have been applied despite the error. */
   get isMaybeCommitted(): boolean {
     return false
   }
 }
 
 /**
- * The transaction lived longer than 5 seconds, or its snapshot can no longer be read. `transact` runs the body again by
- * itself.
+ * The transaction ran for more than 5 seconds, or its snapshot is no longer readable. `transact` retries automatically.
  *
  * @since 0.1.0
  * @category errors
@@ -56,14 +54,14 @@ export class TransactionTooOld
   get isRetryable(): boolean {
     return true
   }
-  /** Whether the transaction may have been applied all the same. */
+  /** Whether the transaction may have been applied despite the error. */
   get isMaybeCommitted(): boolean {
     return false
   }
 }
 
 /**
- * The store did not say whether the commit was applied, and it cannot be found out any more.
+ * The store did not report whether the commit was applied, and the outcome can no longer be determined.
  *
  * @since 0.1.0
  * @category errors
@@ -75,14 +73,15 @@ export class CommitUnknown
   get isRetryable(): boolean {
     return false
   }
-  /** Whether the transaction may have been applied all the same. */
+  /** Whether the transaction may have been applied despite the error. */
   get isMaybeCommitted(): boolean {
     return true
   }
 }
 
 /**
- * The store does not answer: no cluster, a lock that another process holds too long, a connection that is gone.
+ * The store is not responding. For example, the cluster is unreachable, the connection was lost, or another process has
+ * held a lock for too long.
  *
  * @since 0.1.0
  * @category errors
@@ -94,14 +93,14 @@ export class Unavailable
   get isRetryable(): boolean {
     return true
   }
-  /** Whether the transaction may have been applied all the same. */
+  /** Whether the transaction may have been applied despite the error. */
   get isMaybeCommitted(): boolean {
     return false
   }
 }
 
 /**
- * A key is longer than a store accepts (10,000 bytes, of which 64 are kept for the tenant's prefix).
+ * A key exceeds the limit of 10,000 bytes, of which 64 are reserved for the tenant's prefix.
  *
  * @since 0.1.0
  * @category errors
@@ -113,14 +112,14 @@ export class KeyTooLarge
   get isRetryable(): boolean {
     return false
   }
-  /** Whether the transaction may have been applied all the same. */
+  /** Whether the transaction may have been applied despite the error. */
   get isMaybeCommitted(): boolean {
     return false
   }
 }
 
 /**
- * A value is longer than a store accepts (100,000 bytes).
+ * A value exceeds the limit of 100,000 bytes.
  *
  * @since 0.1.0
  * @category errors
@@ -132,14 +131,14 @@ export class ValueTooLarge
   get isRetryable(): boolean {
     return false
   }
-  /** Whether the transaction may have been applied all the same. */
+  /** Whether the transaction may have been applied despite the error. */
   get isMaybeCommitted(): boolean {
     return false
   }
 }
 
 /**
- * A transaction writes and reads more than a store accepts in one commit (10,000,000 bytes).
+ * The mutations and conflict ranges of a transaction exceed the limit of 10,000,000 bytes.
  *
  * @since 0.1.0
  * @category errors
@@ -154,14 +153,14 @@ export class TransactionTooLarge
   get isRetryable(): boolean {
     return false
   }
-  /** Whether the transaction may have been applied all the same. */
+  /** Whether the transaction may have been applied despite the error. */
   get isMaybeCommitted(): boolean {
     return false
   }
 }
 
 /**
- * A transaction read a key or value that it had itself written with a versionstamp, which is not known before the
+ * A transaction read a versionstamped key or value that it had written itself. The versionstamp is not known until the
  * commit.
  *
  * @since 0.1.0
@@ -177,15 +176,15 @@ export class AccessedUnreadable
   get isRetryable(): boolean {
     return false
   }
-  /** Whether the transaction may have been applied all the same. */
+  /** Whether the transaction may have been applied despite the error. */
   get isMaybeCommitted(): boolean {
     return false
   }
 }
 
 /**
- * An argument cannot be used: an empty tenant path, a key element the tuple encoding does not know, a value that is not
- * bytes.
+ * An argument is invalid, such as an empty tenant path, a key element that the tuple encoding does not support, or a
+ * value that is not a `Uint8Array`.
  *
  * @since 0.1.0
  * @category errors
@@ -197,14 +196,14 @@ export class InvalidArgument
   get isRetryable(): boolean {
     return false
   }
-  /** Whether the transaction may have been applied all the same. */
+  /** Whether the transaction may have been applied despite the error. */
   get isMaybeCommitted(): boolean {
     return false
   }
 }
 
 /**
- * The file is a database, or a file, that this library did not make. It was not changed.
+ * The file or database was not created by this library. It was not modified.
  *
  * @since 0.1.0
  * @category errors
@@ -216,15 +215,15 @@ export class ForeignDatabase
   get isRetryable(): boolean {
     return false
   }
-  /** Whether the transaction may have been applied all the same. */
+  /** Whether the transaction may have been applied despite the error. */
   get isMaybeCommitted(): boolean {
     return false
   }
 }
 
 /**
- * The store was written in another format version than this library's, lower or higher, and was not changed. SQLite and
- * PostgreSQL fail with it when the backend's layer is built, FoundationDB when a tenant is opened.
+ * The store has an older or newer format version than this library uses. It was not modified. SQLite and PostgreSQL
+ * report this when the backend layer is built, and FoundationDB when a tenant is opened.
  *
  * @since 0.1.0
  * @category errors
@@ -236,14 +235,14 @@ export class FormatMismatch
   get isRetryable(): boolean {
     return false
   }
-  /** Whether the transaction may have been applied all the same. */
+  /** Whether the transaction may have been applied despite the error. */
   get isMaybeCommitted(): boolean {
     return false
   }
 }
 
 /**
- * The store cannot be written: a read-only file, folder or file system.
+ * The store is not writable, for example because its file, directory or file system is read-only.
  *
  * @since 0.1.0
  * @category errors
@@ -253,14 +252,14 @@ export class ReadOnly extends Schema.TaggedError<ReadOnly>("effect-dgen/BackendE
   get isRetryable(): boolean {
     return false
   }
-  /** Whether the transaction may have been applied all the same. */
+  /** Whether the transaction may have been applied despite the error. */
   get isMaybeCommitted(): boolean {
     return false
   }
 }
 
 /**
- * The disk, or the quota, has no room for the commit. Nothing of it was written.
+ * The disk is full or the quota is exhausted. No part of the commit was written.
  *
  * @since 0.1.0
  * @category errors
@@ -270,14 +269,14 @@ export class DiskFull extends Schema.TaggedError<DiskFull>("effect-dgen/BackendE
   get isRetryable(): boolean {
     return false
   }
-  /** Whether the transaction may have been applied all the same. */
+  /** Whether the transaction may have been applied despite the error. */
   get isMaybeCommitted(): boolean {
     return false
   }
 }
 
 /**
- * The store's file is damaged, has lost its newest commits, or was taken away while it was open.
+ * The store's file is damaged, has lost its latest commits, or was removed while it was open.
  *
  * @since 0.1.0
  * @category errors
@@ -287,14 +286,14 @@ export class Corrupt extends Schema.TaggedError<Corrupt>("effect-dgen/BackendErr
   get isRetryable(): boolean {
     return false
   }
-  /** Whether the transaction may have been applied all the same. */
+  /** Whether the transaction may have been applied despite the error. */
   get isMaybeCommitted(): boolean {
     return false
   }
 }
 
 /**
- * A client library or a package that the backend needs is not installed, or too old.
+ * A client library or package that the backend requires is missing or too old.
  *
  * @since 0.1.0
  * @category errors
@@ -306,7 +305,7 @@ export class ClientMissing
   get isRetryable(): boolean {
     return false
   }
-  /** Whether the transaction may have been applied all the same. */
+  /** Whether the transaction may have been applied despite the error. */
   get isMaybeCommitted(): boolean {
     return false
   }
@@ -323,14 +322,14 @@ export class Closed extends Schema.TaggedError<Closed>("effect-dgen/BackendError
   get isRetryable(): boolean {
     return false
   }
-  /** Whether the transaction may have been applied all the same. */
+  /** Whether the transaction may have been applied despite the error. */
   get isMaybeCommitted(): boolean {
     return false
   }
 }
 
 /**
- * Every reason a store can give.
+ * The union of all reasons for a `BackendError`.
  *
  * @since 0.1.0
  * @category models
@@ -354,7 +353,7 @@ export type Reason =
   | Closed
 
 /**
- * The schema of every reason a store can give.
+ * The schema of `Reason`.
  *
  * @since 0.1.0
  * @category models
@@ -379,7 +378,7 @@ export const Reason: Schema.Codec<Reason, unknown> = Schema.Union([
 ]) as any
 
 /**
- * What fails when a store fails. `reason` says why, `message` repeats its sentence.
+ * A store operation failed. `reason` identifies the failure, and `message` contains the reason's tag and message.
  *
  * @since 0.1.0
  * @category errors
@@ -395,16 +394,16 @@ export class BackendError extends Schema.TaggedError<BackendError>("effect-dgen/
   get isRetryable(): boolean {
     return this.reason.isRetryable
   }
-  /** Whether the transaction may have been applied all the same. */
+  /** Whether the transaction may have been applied despite the error. */
   get isMaybeCommitted(): boolean {
     return this.reason.isMaybeCommitted
   }
 }
 
 /**
- * Whether a value is a `BackendError`.
+ * Returns whether a value is a `BackendError`.
  *
- * **Example** (One reason by its name)
+ * **Example** (Catching one reason by its tag)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer } from "effect"
@@ -417,7 +416,7 @@ export class BackendError extends Schema.TaggedError<BackendError>("effect-dgen/
  *
  * await Effect.runPromise(program)
  * // => "InvalidArgument"
- * BackendError.isBackendError(new Error("of something else"))
+ * BackendError.isBackendError(new Error("unrelated"))
  * // => false
  * ```
  *

@@ -1,11 +1,13 @@
 /**
- * A durable first-in-first-out queue with its dead letters: what a server's messages lie in. All operations are
- * transaction effects, so that a push or a take commits with whatever else its transaction writes.
+ * A durable FIFO queue with dead letters. Every server stores its messages in such a queue, and the `queue` method of
+ * its definition returns it. All operations except `requeueAll` are transaction effects, so they commit atomically with
+ * the other writes of their transaction.
  *
- * Items are ordered by the commits that pushed them, and within one commit by the order of the pushes. Pushes never
- * conflict with each other, nor with a consumer; two consumers that take the same item conflict, and one of them runs
- * again. A server's queue is named by the server's `queue`; what you push there yourself must be messages of that
- * server, so for sending use `cast` and `castTx`, and this module for looking and for its dead letters.
+ * Items are ordered by commit, and within a commit by the order in which they were pushed. A push never conflicts with
+ * another push or with a consumer. Two consumers that take the same item conflict, and one of them is retried.
+ *
+ * Anything pushed to a server's queue must be an encoded message of that server. Send messages with `cast` or `castTx`,
+ * and use this module to inspect the queue and to manage its dead letters.
  *
  * @since 0.1.0
  */
@@ -32,15 +34,15 @@ import type { Transaction, Watch } from "./Transaction.ts"
 
 export type { Page }
 
-/** So many items fit a transaction that takes or lists them. */
+/** Default and maximum number of items that one operation consumes or lists. */
 const DEFAULT_LIMIT = 100
 const MAX_LIMIT = 1_000
 
-/** So much of a wrong argument is enough to know it by. */
+/** Maximum number of characters of an invalid argument that an error message shows. */
 const MAX_ARGUMENT_CHARACTERS = 60
 
 /**
- * A queue, as a server names it.
+ * A reference to a server's queue. The `queue` method of a definition returns it.
  *
  * @since 0.1.0
  * @category models
@@ -48,39 +50,45 @@ const MAX_ARGUMENT_CHARACTERS = 60
 export interface DgenQueue extends QueueRef {}
 
 /**
- * An item that was taken: `id` tells it from all others of its queue, and later items have greater ones; `attempts` is
- * how often handling it has failed.
+ * An item that was consumed from a queue.
  *
  * @since 0.1.0
  * @category models
  */
 export interface Item {
+  /** The id of the item, unique within its queue. Later items have greater ids. */
   readonly id: string
+  /** The number of failed delivery attempts. */
   readonly attempts: number
   readonly bytes: Uint8Array
 }
 
 /**
- * A message that was taken off the queue because handling it failed too often: its tag and
- * payload (as plain data; `undefined` when the bytes cannot be read), how often it was tried, when it died, and why. Parts
- * of the payload that its schema redacts or does not describe are `Redacted` values. `bytes` contains them in clear text,
- * and is then not enumerable.
+ * A message that was moved out of the queue, usually after too many failed delivery attempts.
  *
  * @since 0.1.0
  * @category models
  */
 export interface DeadLetter {
   readonly id: string
+  /** The tag of the message, or `undefined` if the message cannot be decoded. */
   readonly tag: string | undefined
+  /**
+   * The encoded payload, or `undefined` if the message cannot be decoded. Parts that the schema redacts or does not
+   * describe are `Redacted` values.
+   */
   readonly payload: unknown
+  /** The number of failed delivery attempts. */
   readonly attempts: number
   readonly deadLetteredAt: DateTime.Utc
+  /** A description of the failure. */
   readonly cause: string
+  /** The stored message, without redaction. The property is not enumerable if any part of `payload` is redacted. */
   readonly bytes: Uint8Array
 }
 
 /**
- * There is no dead letter of that id in the queue. Nothing was written.
+ * The queue has no dead letter with this id. Nothing was written.
  *
  * @since 0.1.0
  * @category errors
@@ -88,12 +96,12 @@ export interface DeadLetter {
 export class DeadLetterNotFound
   extends Schema.TaggedError<DeadLetterNotFound>("effect-dgen/DgenQueue/DeadLetterNotFound")("DeadLetterNotFound", {
     id: Schema.String,
-    /** The closest existing ids, when `Admin` reports the error. */
+    /** The most similar existing ids. Only `Admin` operations set this field. */
     suggestions: Suggestions
   })
 {
   override get message(): string {
-    return `there is no dead letter ${this.id}: it was requeued or deleted, or it is another queue's. List them again` +
+    return `dead letter ${this.id} not found: it was requeued or removed, or belongs to another queue. List the dead letters again` +
       formatSuggestion(this.suggestions)
   }
 }
@@ -103,7 +111,7 @@ const withQueue = <A, E>(
   use: (tx: Attempt, keys: QueueKeys) => Effect.Effect<A, E>
 ): Effect.Effect<A, E, Transaction> =>
   Effect.flatMap(CurrentAttempt, (tx) => {
-    if (!isQueueRef(queue)) return failInvalidArgument(tx, "the first argument must be a queue of a server")
+    if (!isQueueRef(queue)) return failInvalidArgument(tx, "the first argument must be a server's queue")
     const keys = Result.try({ try: () => queueKeys(queue, tx.prefix), catch: formatThrownMessage })
     return Result.isFailure(keys) ? failInvalidArgument(tx, keys.failure) : use(tx, keys.success)
   })
@@ -113,7 +121,7 @@ const failInvalidArgument = (tx: Attempt, problem: string, operation = ""): Effe
   return Effect.die(tx.failure)
 }
 
-/** Runs what only writes; what is refused fails the try. */
+/** Runs a write-only operation on a queue, and aborts the attempt if the operation has failed it. */
 const writeToQueue = (
   queue: DgenQueue,
   use: (tx: Attempt, keys: QueueKeys) => void
@@ -123,17 +131,17 @@ const writeToQueue = (
     return tx.failure === undefined ? Effect.void : Effect.die(tx.failure)
   })
 
-/** What is wrong with a limit, if it is none. */
+/** Returns an error message if `limit` is invalid. */
 const validateLimit = (limit: unknown): string | undefined =>
   Number.isInteger(limit) && (limit as number) >= 1 && (limit as number) <= MAX_LIMIT
     ? undefined
-    : `the limit must be a whole number from 1 to ${MAX_LIMIT}, not ${formatValue(limit)}`
+    : `limit must be an integer from 1 to ${MAX_LIMIT}, not ${formatValue(limit)}`
 
 /**
- * Adds items at the end, in their order.
+ * Appends items to the queue, in order.
  *
  * @since 0.1.0
- * @category pushing
+ * @category writing
  */
 export const pushAll = (
   queue: DgenQueue,
@@ -149,10 +157,11 @@ export const pushAll = (
   })
 
 /**
- * Takes the first items, at most `limit` (1 to 1,000), oldest first.
+ * Removes and returns up to `limit` items from the head of the queue, oldest first. A `limit` that is not an integer
+ * from 1 to 1,000 fails the transaction with `InvalidArgument`.
  *
  * @since 0.1.0
- * @category taking
+ * @category writing
  */
 export const consume = (
   queue: DgenQueue,
@@ -173,19 +182,22 @@ export const consume = (
   })
 
 /**
- * How many items wait, or are under the lock of their server. By snapshot: it conflicts with nobody.
+ * Returns the number of items in the queue, including a message whose locked handler is running. This is a snapshot
+ * read, so it causes no conflicts.
  *
  * @since 0.1.0
- * @category looking
+ * @category reading
  */
 export const length = (queue: DgenQueue): Effect.Effect<number, never, Transaction> => withQueue(queue, Queue.length)
 
 /**
- * A watch that fires when something is pushed, armed when this transaction commits: await its `changed` afterwards.
- * Make it in a transaction that writes nothing, because a watch is a read conflict.
+ * Creates a watch that fires when an item is pushed. The watch becomes active when the transaction commits; await its
+ * `changed` effect after that.
+ *
+ * A watch adds a read conflict, so create it in a read-only transaction.
  *
  * @since 0.1.0
- * @category looking
+ * @category reading
  */
 export const watchPush = (queue: DgenQueue): Effect.Effect<Watch, never, Transaction> =>
   withQueue(queue, (tx, keys) => Effect.sync(() => toPublicWatch(watchKey(tx, keys.push))))
@@ -194,7 +206,7 @@ const delete_ = (queue: DgenQueue): Effect.Effect<void, never, Transaction> => w
 
 export {
   /**
-   * Removes all items, dead letters and counters.
+   * Deletes all items, dead letters and counters of the queue.
    *
    * @since 0.1.0
    * @category deleting
@@ -203,11 +215,13 @@ export {
 }
 
 /**
- * The first dead letters, at most `limit` (1 to 1,000, default 100), in the order in which they died, after the one with
- * the id `after` if it is given. By snapshot: looking conflicts with nobody. A limit or an `after` that is none fails the
- * transaction with `InvalidArgument`. A row that cannot be read is listed too, with its bytes, so that it can be deleted.
+ * Returns a page of dead letters, in the order in which they were dead-lettered. `limit` is the maximum page size, from
+ * 1 to 1,000 (default 100). To read the next page, pass the `cursor` of the previous page.
  *
- * **Example** (A message that cannot be handled)
+ * This is a snapshot read, so it causes no conflicts. An invalid `limit` or `cursor` fails the transaction with
+ * `InvalidArgument`. A row that cannot be decoded is also listed, with its raw bytes, so that it can be removed.
+ *
+ * **Example** (Listing a message whose handler throws)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer, Logger, Schema } from "effect"
@@ -274,13 +288,13 @@ const toDeadLetter = (row: DeadLetters.DeadLetterRow, redactPayload: RedactPaylo
     at: DateTime.makeUnsafe(row.millis),
     cause: row.cause
   }
-  // what the payload hides is in the bytes in clear: who prints the letter does not print them
+  // `bytes` contains redacted values in clear text. It is not enumerable in that case, so that logging omits it.
   const bytes = { value: row.message, enumerable: envelope !== undefined && payload === envelope.payload }
   return Object.defineProperty(letter, "bytes", bytes) as unknown as DeadLetter
 }
 
 /**
- * How many dead letters there are. By snapshot: it conflicts with nobody.
+ * Returns the number of dead letters. This is a snapshot read, so it causes no conflicts.
  *
  * @since 0.1.0
  * @category dead letters
@@ -289,10 +303,10 @@ export const deadLetterCount = (queue: DgenQueue): Effect.Effect<number, never, 
   withQueue(queue, (tx, keys) => Queue.count(tx, keys.deadCount))
 
 /**
- * Moves a dead letter back to the end of the queue, with no attempts behind it, for when the cause is fixed. Fails with
- * `DeadLetterNotFound`.
+ * Moves a dead letter to the end of the queue and resets its delivery attempts. Use it after fixing the cause of the
+ * failure. Fails with `DeadLetterNotFound`.
  *
- * **Example** (Handling it when the handler is mended)
+ * **Example** (Requeuing a message after fixing its handler)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer, Logger, Schema } from "effect"
@@ -365,7 +379,7 @@ const requireFound = (isFound: boolean, id: string): Effect.Effect<void, DeadLet
   isFound ? Effect.void : Effect.fail(new DeadLetterNotFound({ id: formatValue(id) }))
 
 /**
- * Removes a dead letter for good. Fails with `DeadLetterNotFound`.
+ * Permanently deletes a dead letter. Fails with `DeadLetterNotFound`.
  *
  * @since 0.1.0
  * @category dead letters
@@ -380,7 +394,7 @@ export const remove = (
   )
 
 /**
- * Removes all dead letters for good.
+ * Permanently deletes all dead letters and returns their number. The items in the queue are not affected.
  *
  * @since 0.1.0
  * @category dead letters

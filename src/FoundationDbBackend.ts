@@ -1,13 +1,16 @@
 /**
- * The distributed backend: a FoundationDB cluster, shared by any number of processes of any number of machines. A commit
- * that was reported survives the loss of as many machines as the cluster's redundancy says.
+ * The distributed backend: a FoundationDB cluster, shared by any number of processes on any number of machines. An
+ * acknowledged commit survives as many machine failures as the cluster's redundancy mode allows.
  *
- * It uses the npm package `foundationdb`, an optional peer dependency that this module alone imports, when its layer is
- * built, and FoundationDB's client library (`libfdb_c`), 7.1 or newer. Where one of them is missing or nothing answers,
- * the layer fails with an error that says what to install or to check; nothing waits for ever.
+ * Requirements:
  *
- * What you owe: the two installations, a cluster file that the process may read and write (the client keeps it up to
- * date), and Node's main thread (the package cannot be used in a worker). `docs/OPERATING.md` says more.
+ * - The npm package `foundationdb`, an optional peer dependency that is imported only when the layer is built.
+ * - The FoundationDB client library (`libfdb_c`), version 7.1 or newer.
+ * - A cluster file that the process can read and write, because the client keeps it up to date.
+ * - Node's main thread. The package does not work in a worker thread.
+ *
+ * If a requirement is missing or the cluster does not respond, the layer fails with an error that says what to install
+ * or check. It never waits indefinitely. See `docs/OPERATING.md` for details.
  *
  * @since 0.1.0
  */
@@ -26,8 +29,8 @@ import type { FoundationDbSettings } from "./internal/backend/foundationdb/sessi
 import { mayContainCredentials } from "./internal/diagnostics/credentials.ts"
 
 /**
- * How long the layer waits for a cluster's first answer, in milliseconds: longer than a recovery of a healthy cluster
- * takes, shorter than a person's patience.
+ * Default time to wait for the cluster's first response, in milliseconds. It exceeds the recovery time of a healthy
+ * cluster.
  *
  * @since 0.1.0
  * @category limits
@@ -35,8 +38,8 @@ import { mayContainCredentials } from "./internal/diagnostics/credentials.ts"
 export const DEFAULT_CONNECT_TIMEOUT_MILLIS = 10_000
 
 /**
- * How long one transaction may take before the client gives it up, in milliseconds. Beyond the 5 seconds that the
- * cluster lets a transaction live, so that it is met only where nothing answers.
+ * Default client-side timeout of a transaction, in milliseconds. It exceeds the cluster's 5-second transaction limit,
+ * so it expires only if the cluster is not responding.
  *
  * @since 0.1.0
  * @category limits
@@ -44,8 +47,7 @@ export const DEFAULT_CONNECT_TIMEOUT_MILLIS = 10_000
 export const DEFAULT_TRANSACTION_TIMEOUT_MILLIS = 10_000
 
 /**
- * How many watches a connection may have: each running server has one, and each tenant layer with open calls has one.
- * The client's own default is 10,000, and 1,000,000 the most that it takes.
+ * Default maximum number of watches per connection. The client's own default is 10,000.
  *
  * @since 0.1.0
  * @category limits
@@ -54,20 +56,26 @@ export const DEFAULT_MAX_WATCHES = 100_000
 
 const MAX_CLIENT_WATCHES = 1_000_000
 
-/** The client's time limits are 32 bit numbers of milliseconds. */
+/** The client stores timeouts as 32-bit integers. */
 const MAX_CLIENT_TIMEOUT_MILLIS = 2 ** 31 - 1
 
 /**
- * How to connect. `clusterFile` defaults to the file that `FDB_CLUSTER_FILE` names, else to the system's own; a layer
- * fails when no cluster answers within `connectTimeout`.
+ * The options of the FoundationDB backend.
  *
  * @since 0.1.0
  * @category models
  */
 export interface Options {
+  /** The path of the cluster file. Default: `FDB_CLUSTER_FILE` if it is set, otherwise the system's default cluster file. */
   readonly clusterFile?: string | undefined
+  /** How long the layer waits for the cluster's first response before it fails. Default: 10 seconds. */
   readonly connectTimeout?: Duration.Input | undefined
+  /** How long the client waits for a transaction before it gives up. Default: 10 seconds. */
   readonly transactionTimeout?: Duration.Input | undefined
+  /**
+   * Maximum number of watches on the connection, from 1 to 1,000,000. Default: 100,000. Each running server uses one watch,
+   * and so does each tenant layer with pending calls.
+   */
   readonly maxWatches?: number | undefined
 }
 
@@ -88,7 +96,7 @@ const parseOptions = Effect.fnUntraced(function*(options: Options): Effect.fn.Re
     return yield* failInvalidOption(`clusterFile must be the path of a file, not ${JSON.stringify(clusterFile)}`)
   }
   if (typeof clusterFile === "string" && !fs.existsSync(clusterFile)) {
-    const displayPath = mayContainCredentials(clusterFile) ? "(not shown: it may hold a password)" : path.resolve(clusterFile)
+    const displayPath = mayContainCredentials(clusterFile) ? "(not shown: it may contain a password)" : path.resolve(clusterFile)
     return yield* failInvalidOption(
       `the cluster file ${displayPath} does not exist. Copy it from a server of the cluster, often ` +
         "/etc/foundationdb/fdb.cluster"
@@ -96,7 +104,7 @@ const parseOptions = Effect.fnUntraced(function*(options: Options): Effect.fn.Re
   }
   const maxWatches = options.maxWatches ?? DEFAULT_MAX_WATCHES
   if (!Number.isInteger(maxWatches) || maxWatches < 1 || maxWatches > MAX_CLIENT_WATCHES) {
-    return yield* failInvalidOption(`maxWatches must be a whole number of 1 to ${MAX_CLIENT_WATCHES}, not ${String(maxWatches)}`)
+    return yield* failInvalidOption(`maxWatches must be an integer from 1 to ${MAX_CLIENT_WATCHES}, not ${String(maxWatches)}`)
   }
   return {
     clusterFile,
@@ -111,11 +119,15 @@ const parseOptions = Effect.fnUntraced(function*(options: Options): Effect.fn.Re
 })
 
 /**
- * The backend of a cluster. Fails with `BackendError`: `ClientMissing` without the package `foundationdb` or a client
- * library of 7.1 or newer, `InvalidArgument` for an option or a cluster file that cannot be used, `Unavailable` when no
- * cluster answers within `connectTimeout`.
+ * Provides the backend for a FoundationDB cluster.
  *
- * **Example** (A tenant on the cluster of a file)
+ * Fails with `BackendError`, with one of these reasons:
+ *
+ * - `ClientMissing`: the package `foundationdb` is not installed, or the client library is missing or older than 7.1.
+ * - `InvalidArgument`: an option or the cluster file is invalid.
+ * - `Unavailable`: the cluster did not respond within `connectTimeout`.
+ *
+ * **Example** (A tenant on FoundationDB)
  *
  * ```ts
  * import { Layer } from "effect"

@@ -1,6 +1,7 @@
 /**
- * A backend in memory, for tests: the same optimistic transactions, limits, watches and errors as the durable ones,
- * and gone with its scope. Two transactions that conflict on FoundationDB conflict here, and two that do not, do not.
+ * An in-memory backend for tests. It has the same optimistic transactions, limits, watches and errors as the durable
+ * backends, and its data is discarded when its scope closes. Two transactions conflict here exactly when they would
+ * conflict on FoundationDB.
  *
  * @since 0.1.0
  */
@@ -13,10 +14,10 @@ import { type Faults, withFaults } from "./internal/simulation/faults.ts"
 import { SeededRandom } from "./internal/simulation/random.ts"
 
 /**
- * An empty store. Each time the layer is built it is a store of its own, which is gone when the layer's scope closes.
- * Building it requires nothing and cannot fail.
+ * Provides an empty in-memory store. Each build of the layer creates a separate store, which is discarded when the
+ * layer's scope closes. The layer has no requirements and cannot fail.
  *
- * **Example** (A server in a test)
+ * **Example** (Running a server in a test)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer, Schema } from "effect"
@@ -50,9 +51,11 @@ import { SeededRandom } from "./internal/simulation/random.ts"
 export const layer: Layer.Layer<Backend> = Layer.effect(Backend, Effect.suspend(() => make(makeStore())))
 
 /**
- * A store of its own that fails where the seed says, for tests of one process: commits conflict or lose their answers,
- * snapshots are too old, watches are lost, the store is slow or away for a while. One seed gives one history under a
- * `TestClock`. Several processes, and their deaths, are what `Simulation` of `effect-dgen/testing` simulates.
+ * Provides an empty in-memory store that injects faults, for single-process tests. The faults are conflicts, commits
+ * with an unknown result, expired snapshots, lost watches, delays and temporary outages. `faults` sets the probability
+ * of each. Under a `TestClock`, the same `seed` always produces the same run.
+ *
+ * To simulate several processes and their crashes, use `Simulation` from `effect-dgen/testing`.
  *
  * @since 0.1.0
  * @category layers

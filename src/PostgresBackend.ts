@@ -1,13 +1,13 @@
 /**
- * The backend for a PostgreSQL server, 14 or newer, shared by any number of processes. A commit that was reported is in the
- * server's log on the disk, and on its synchronous standbys where there are some.
+ * The backend for PostgreSQL 14 or newer. Any number of processes can share the database. An acknowledged commit has
+ * been flushed to the server's write-ahead log, and to its synchronous standbys if it has any.
  *
- * It uses the npm package `pg`, an optional peer dependency that this module alone imports, when its layer is built. The
- * layer makes the tables it needs, in a schema of its own, unless it is told not to.
+ * The backend requires the npm package `pg`, an optional peer dependency that is imported only when the layer is built.
+ * It also requires a role with access to the schema, and enough free connections on the server. By default, the layer
+ * creates its tables in a dedicated schema.
  *
- * What you owe: the package, a role that may use the schema, and connections that the server has room for. Between the program
- * and the server there may be a pooler in transaction mode; commits of other processes are then heard at once only through
- * `listen`, a connection around the pooler, and seen every 250 ms without it.
+ * A connection pooler in transaction mode is supported. With a pooler, set `listen` to a direct connection, so that
+ * commits of other processes are noticed immediately. Otherwise the backend polls for them every 250 ms.
  *
  * @since 0.1.0
  */
@@ -34,7 +34,7 @@ import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
 
 /**
- * The schema in which a store lies, unless another is named.
+ * Default name of the schema that contains the store.
  *
  * @since 0.1.0
  * @category limits
@@ -42,8 +42,7 @@ import type { Transaction } from "./Transaction.ts"
 export const DEFAULT_SCHEMA = "effect_dgen"
 
 /**
- * How many connections a layer opens at the most: one listens, a quarter commits, and the rest reads, one for each transaction
- * whose body runs, or for those that began to read together.
+ * Default maximum number of connections of a layer.
  *
  * @since 0.1.0
  * @category limits
@@ -51,7 +50,7 @@ export const DEFAULT_SCHEMA = "effect_dgen"
 export const DEFAULT_MAX_CONNECTIONS = 10
 
 /**
- * How long the layer waits for a server that does not answer, in milliseconds.
+ * Default time to wait for a server that is not responding, in milliseconds.
  *
  * @since 0.1.0
  * @category limits
@@ -61,12 +60,12 @@ export const DEFAULT_CONNECT_TIMEOUT_MILLIS = 10_000
 const MIN_POOL_SIZE = 3
 const MAX_POOL_SIZE = 1_000
 
-/** PostgreSQL's limit for names. */
+/** Maximum length of a PostgreSQL identifier, in bytes. */
 const MAX_IDENTIFIER_BYTES = 63
 
 /**
- * How to connect: a `url`, or its parts; what is left out comes from the variables that PostgreSQL's own tools read
- * (`PGHOST`, `PGUSER` and so on). `ssl` is what the package `pg` takes.
+ * The options of the PostgreSQL backend. Pass either `url` or the individual connection parameters. A missing parameter
+ * is read from PostgreSQL's standard environment variables, such as `PGHOST` and `PGUSER`.
  *
  * @since 0.1.0
  * @category models
@@ -79,14 +78,24 @@ export interface Options {
   readonly database?: string | undefined
   readonly user?: string | undefined
   readonly password?: string | Redacted.Redacted | undefined
+  /** The TLS settings, passed to `pg` unchanged. */
   readonly ssl?: boolean | object | undefined
-  /** Where the store lies; several stores of one database lie in several schemas. */
+  /**
+   * The schema that contains the store. Use one schema per store to keep several stores in one database. Default:
+   * `"effect_dgen"`.
+   */
   readonly schema?: string | undefined
+  /**
+   * Maximum number of connections, from 3 to 1,000. Default: 10. One connection listens for notifications, a quarter are
+   * used for commits, and the rest for reads. A running transaction uses one read connection, which it shares with
+   * transactions that started reading at the same time.
+   */
   readonly maxConnections?: number | undefined
+  /** How long to wait for a server that is not responding. Default: 10 seconds. */
   readonly connectTimeout?: Duration.Input | undefined
-  /** Where to hear of other processes' commits, when `url` leads to a pooler in transaction mode. */
+  /** A direct connection for `LISTEN`. Set it if `url` points to a pooler in transaction mode. */
   readonly listen?: { readonly url: string | Redacted.Redacted } | undefined
-  /** With `false`, nothing is made: a layer fails when its tables are missing. */
+  /** Whether the layer creates missing tables. If `false`, the layer fails when they are missing. Default: `true`. */
   readonly migrate?: boolean | undefined
 }
 
@@ -112,16 +121,18 @@ const toPgConfig = (options: Options, timeoutMillis: number, url: unknown): PgCo
   application_name: "effect-dgen"
 })
 
-/** The options that the driver and the server repeat in their errors, with the variables that stand in for them. */
+/**
+ * The options that `pg` and the server echo in error messages, each with the environment variable that is its default.
+ */
 const ECHOED_OPTIONS = [["host", "PGHOST"], ["database", "PGDATABASE"], ["user", "PGUSER"]] as const
 
-// `pg` reads the process's environment, whatever the `ConfigProvider` is
+// `pg` reads `process.env` directly and ignores the `ConfigProvider`.
 const findMisplacedUrl = (options: Options) =>
   // @effect-diagnostics-next-line processEnv:off
   ECHOED_OPTIONS.find(([option, variable]) => mayContainCredentials(options[option] ?? process.env[variable] ?? ""))
 
 const misplacedUrlMessage = (option: string): string =>
-  `${option} looks like a connection string: pass that as url. It is not shown, because it may hold a password`
+  `${option} looks like a connection string: pass that as url. The value is not shown, because it may contain a password`
 
 const validateSchemaName = (schema: unknown): string | undefined =>
   typeof schema === "string" && mayContainCredentials(schema)
@@ -145,9 +156,7 @@ const parseOptions = Effect.fnUntraced(function*(options: Options): Effect.fn.Re
   const maxConnections = options.maxConnections ?? DEFAULT_MAX_CONNECTIONS
   if (!Number.isInteger(maxConnections) || maxConnections < MIN_POOL_SIZE || maxConnections > MAX_POOL_SIZE) {
     return yield* failInvalidOption(
-      `maxConnections must be a whole number of ${MIN_POOL_SIZE} to ${MAX_POOL_SIZE}, not ${
-        String(maxConnections)
-      }`
+      `maxConnections must be an integer from ${MIN_POOL_SIZE} to ${MAX_POOL_SIZE}, not ${String(maxConnections)}`
     )
   }
   const timeoutMillis = Option.map(Duration.fromInput(options.connectTimeout ?? DEFAULT_CONNECT_TIMEOUT_MILLIS), Duration.toMillis)
@@ -165,8 +174,10 @@ const parseOptions = Effect.fnUntraced(function*(options: Options): Effect.fn.Re
 })
 
 /**
- * The script that creates a store, for a database whose application may not create tables itself: run it once, as a role that
- * may, and build the layer with `migrate: false`. It is atomic, and leaves an existing store as it is. Throws a `BackendError` for a name that the layer would refuse.
+ * Returns the SQL script that creates a store in `schema` (default `"effect_dgen"`). Use it if the application's role
+ * may not create tables: run the script once as a privileged role, and build the layer with `migrate: false`.
+ *
+ * The script is atomic and does not modify an existing store. Throws a `BackendError` if the schema name is invalid.
  *
  * @since 0.1.0
  * @category migrations
@@ -178,8 +189,8 @@ export const sql = (schema: string = DEFAULT_SCHEMA): string => {
 }
 
 /**
- * Vacuums the tables of a store, for who does not want to wait for autovacuum; programs go on meanwhile. Fails with
- * `BackendError`.
+ * Vacuums the store's tables immediately, instead of waiting for autovacuum. Applications can keep running in the
+ * meantime. Fails with `BackendError`.
  *
  * @since 0.1.0
  * @category migrations
@@ -188,11 +199,18 @@ export const vacuum = (options: Options = {}): Effect.Effect<void, BackendError>
   Effect.flatMap(parseOptions(options), ({ connection, schema }) => Vacuum.vacuum(connection, schema))
 
 /**
- * The backend of a server. Fails with `BackendError`: `ClientMissing` without the package `pg`, `InvalidArgument` for options
- * that cannot be used, a database that does not exist, a role without rights or a server before PostgreSQL 14, `ReadOnly` for
- * a standby, `FormatMismatch` for a store of another format version, `Unavailable` when nothing answers.
+ * Provides the backend for a PostgreSQL database.
  *
- * **Example** (A tenant on a server)
+ * Fails with `BackendError`, with one of these reasons:
+ *
+ * - `ClientMissing`: the package `pg` is not installed.
+ * - `InvalidArgument`: an option is invalid, the database does not exist, the role lacks privileges, or the server is
+ *   older than PostgreSQL 14.
+ * - `ReadOnly`: the server is a standby.
+ * - `FormatMismatch`: the store has a different format version.
+ * - `Unavailable`: the server is not responding.
+ *
+ * **Example** (A tenant on PostgreSQL)
  *
  * ```ts
  * import { Layer } from "effect"
@@ -234,8 +252,8 @@ export const layerConfig = (config: Config.Wrap<Options>): Layer.Layer<Backend, 
 
 export type {
   /**
-   * A client with an open transaction: one of `pg` (a client, or one that a pool lent; not the pool), or the `SqlClient` of
-   * Effect that works on PostgreSQL, within its `withTransaction`.
+   * A client with an open transaction. It is either a `pg` client (standalone or checked out from a pool, but not the
+   * pool itself), or an Effect `SqlClient` for PostgreSQL inside its `withTransaction`.
    *
    * @since 0.1.0
    * @category models
@@ -244,24 +262,29 @@ export type {
 }
 
 /**
- * Makes a transaction effect part of a transaction that is open on a client of yours: what it writes is there with the
- * client's `COMMIT`, together with your own statements, or not at all. Requires a `Tenant` on this backend whose store lies
- * in the client's database. Succeeds when what it writes is held by your transaction, not when it is committed: casts are
- * handled, jobs run and answers are given after your `COMMIT`.
+ * Runs a transaction effect inside a transaction that the caller has opened on `client`. The effect's writes are
+ * staged, and the caller's `COMMIT` applies them atomically with the caller's own statements. Casts are handled, jobs
+ * run and replies are delivered only after that `COMMIT`. Requires a `Tenant` on this backend whose store is in the
+ * client's database.
  *
- * The effect runs once, on a snapshot of its own, and sees what earlier calls within the same transaction wrote. If others
- * change what it has read before you commit, your `COMMIT` fails with a serialization failure (`40001`), like one of your
- * own: roll back, and run the whole transaction again. So it does when what was read is older than 10 seconds; what reads
- * nothing, as a cast, can wait for minutes.
+ * The effect runs once, on its own snapshot, and sees the writes of earlier `transactWith` calls in the same
+ * transaction. The `COMMIT` fails with a serialization failure (`40001`) if another transaction has changed data that
+ * the effect read, or if the reads are more than 10 seconds old. In that case, roll back and retry the whole
+ * transaction. An effect that reads nothing, such as a cast, can stay uncommitted for minutes.
  *
- * Your transaction must be `READ COMMITTED`. Calls within it come one after the other, and none after `SET CONSTRAINTS` has
- * made deferred constraints immediate. A savepoint that is rolled back takes the calls since then along. A transaction with
- * such a call cannot be prepared for two-phase commit.
+ * Restrictions:
  *
- * Fails with what the effect fails with, and then it has left nothing in your transaction, or with `BackendError`:
- * `InvalidArgument` without an open transaction, under another isolation level, in another database, for a watch.
+ * - The isolation level must be `READ COMMITTED`.
+ * - Calls in the same transaction must be sequential, and must not follow a `SET CONSTRAINTS` that makes deferred
+ *   constraints immediate.
+ * - Rolling back to a savepoint also discards the writes of the calls made after that savepoint.
+ * - The transaction cannot be prepared for two-phase commit.
  *
- * **Example** (An order and its message, together or not at all)
+ * If the effect fails, `transactWith` fails with its error and stages nothing. It can also fail with `BackendError`.
+ * The reason is `InvalidArgument` if no transaction is open, the isolation level is different, the client is connected
+ * to another database, or the effect creates a watch.
+ *
+ * **Example** (Inserting an order and sending a message atomically)
  *
  * ```ts
  * import { Effect, Schema } from "effect"

@@ -1,14 +1,22 @@
 /**
- * The embedded backend: one SQLite file, used by any number of processes of one machine, with nothing to install. A
- * commit that was reported survives a crash and a loss of power, and concurrent commits of a process share a disk sync. On
- * Linux the sync runs on another thread, and so does the copying of the log into the database: the event loop waits for neither.
+ * The embedded backend: one SQLite file, shared by any number of processes on one machine. It requires no installation.
+ * An acknowledged commit survives a crash or a power loss, and concurrent commits of a process share one disk sync. On
+ * Linux, syncs and WAL checkpoints run on other threads and do not block the event loop.
  *
- * What you owe: the file lies on a local disk (not on a network file system), in a folder that exists. Nobody in the
- * process opens it but Node's own SQLite, not even to copy it: closing any descriptor drops the locks of the process. Beside
- * it lie its log (`-wal`), which may hold the newest commits alone, what processes share (`-shm`), and the version that it
- * must reach (`-version`): a file that lost commits is refused with `Corrupt`, so whoever restores an older one deletes its
- * `-version`. Files that are removed, replaced or cut while they are open are noticed before the next commit is answered. When a
- * sync fails, the commits that waited for it fail with `CommitUnknown`, and all else with `Corrupt`, until the file is opened again.
+ * Requirements:
+ *
+ * - The file must be on a local disk, not on a network file system, and its directory must exist.
+ * - Within the process, only Node's built-in SQLite may open the file, even to copy it. Closing any other descriptor of
+ *   the file releases the process's locks.
+ *
+ * Three files are stored next to the database. `-wal` is the write-ahead log, which may hold the only copy of the
+ * latest commits. `-shm` is memory shared between processes. `-version` records the version that the database must have
+ * reached: a database that has lost commits is rejected with `Corrupt`. Delete the `-version` file when you restore a
+ * backup.
+ *
+ * If a file is removed, replaced or truncated while it is open, the backend detects this before it acknowledges the
+ * next commit. If a sync fails, the commits that were waiting for it fail with `CommitUnknown`, and all other
+ * operations fail with `Corrupt` until the file is reopened.
  *
  * @since 0.1.0
  */
@@ -27,7 +35,7 @@ import { openDatabases, fileId, realPath, type OpenDatabase } from "./internal/b
 import { sleepRealTime, SqliteStore } from "./internal/backend/sqlite/store.ts"
 import { mayContainCredentials } from "./internal/diagnostics/credentials.ts"
 
-/** A file that another process is just making or recovering is tried again, this often. */
+/** Maximum number of retries to open a file that another process is creating or recovering. */
 const MAX_OPEN_RETRIES = 500
 const OPEN_RETRY_MILLIS = 10
 
@@ -52,7 +60,7 @@ const openStore = (filename: string): SqliteStore => {
   }
 }
 
-/** The open file of a name, opened if it is not. */
+/** Returns the open database for a filename, and opens it first if necessary. */
 const findOrOpen = (filename: string): OpenDatabase => {
   const file = realPath(filename)
   try {
@@ -81,7 +89,7 @@ const acquire = (filename: string, retriesLeft = MAX_OPEN_RETRIES): Effect.Effec
     }
   })
 
-/** Waits for what was accepted, then closes the file unless another layer has come to use it. */
+/** Waits for pre-committed transactions to finish, then closes the database unless another layer is using it. */
 const release = (database: OpenDatabase): Effect.Effect<void> =>
   Effect.callback<void>((resume) => {
     database.refCount--
@@ -96,15 +104,20 @@ const release = (database: OpenDatabase): Effect.Effect<void> =>
   })
 
 /**
- * The backend of a file, made when it does not exist; a relative `filename` begins at the working directory. Layers of
- * one file in one thread share its connection, by whatever names, and the last one closes it when its commits are on the
- * disk; worker threads have connections of their own, as processes do.
+ * Provides the backend for a SQLite file, and creates the file if it does not exist.
  *
- * Fails with `BackendError`: `InvalidArgument` for a folder that does not exist, for a device or a pipe, for a hard
- * link that is not the name in use, and for `":memory:"` (use `MemoryBackend`), `ForeignDatabase`, `FormatMismatch`, `ReadOnly`, `DiskFull` or `Corrupt`, each of which says what to
- * do and changed nothing; `Unavailable` when another process held the file's lock for five seconds.
+ * Within a thread, all layers for the same file share one connection, even if they use different paths. The last layer
+ * closes the connection once its commits are durable. Each worker thread and each process has its own connection.
  *
- * **Example** (What was written is there when the file is opened again)
+ * Fails with `BackendError`, with one of these reasons:
+ *
+ * - `InvalidArgument`: the directory does not exist, the path is a device or a pipe, the path is a second hard link to
+ *   a file that is in use, or `filename` is `":memory:"` (use `MemoryBackend` instead).
+ * - `ForeignDatabase`, `FormatMismatch`, `ReadOnly`, `DiskFull` or `Corrupt`: the message says what to do. The file was
+ *   not modified.
+ * - `Unavailable`: another process held the file's lock for 5 seconds.
+ *
+ * **Example** (Data persists when the file is reopened)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer } from "effect"
@@ -113,16 +126,16 @@ const release = (database: OpenDatabase): Effect.Effect<void> =>
  * import * as os from "node:os"
  * import * as path from "node:path"
  *
- * const folder = fs.mkdtempSync(path.join(os.tmpdir(), "docs-"))
+ * const directory = fs.mkdtempSync(path.join(os.tmpdir(), "docs-"))
  * const store = Tenant.layer(["docs"]).pipe(
- *   Layer.provide(SqliteBackend.layer({ filename: path.join(folder, "app.db") }))
+ *   Layer.provide(SqliteBackend.layer({ filename: path.join(directory, "app.db") }))
  * )
  *
  * await Effect.runPromise(Tenant.transact(Transaction.set(["k"], Uint8Array.of(1))).pipe(Effect.provide(store)))
  * await Effect.runPromise(Tenant.transact(Transaction.get(["k"])).pipe(Effect.provide(store)))
  * // => Uint8Array.of(1)
  *
- * fs.rmSync(folder, { recursive: true })
+ * fs.rmSync(directory, { recursive: true })
  * ```
  *
  * @since 0.1.0
@@ -138,13 +151,13 @@ export const layer = (options: Options): Layer.Layer<Backend, BackendError> =>
           reason: new InvalidArgument({
             message:
               `SqliteBackend.layer: the filename must be the path of a file, not ${Formatter.format(filename)}. ` +
-              "For a store in memory use MemoryBackend.layer"
+              "For an in-memory store, use MemoryBackend.layer"
           })
         })
       }
       if (mayContainCredentials(filename) && !fs.existsSync(path.dirname(filename))) {
         const message = "SqliteBackend.layer: the filename looks like a connection string: pass the path of a file. " +
-          "It is not shown, because it may hold a password"
+          "The value is not shown, because it may contain a password"
         return yield* new BackendError({ reason: new InvalidArgument({ message }) })
       }
       const { store } = yield* Effect.acquireRelease(acquire(filename), release)

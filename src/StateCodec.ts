@@ -1,30 +1,32 @@
 /**
- * How a server's state lies in the store. A codec reads and writes one value under a prefix, as part of a transaction,
- * and an update writes only what changed.
+ * Maps a server's state to keys in the store. A codec reads and writes one value under a key prefix as part of a
+ * transaction, and an update writes only the parts that changed.
  *
- * The schema of a state says how it is split:
+ * The schema of the state determines how it is split into keys:
  *
- * - *assigns*: a `Struct`, a `Class`, or a `Record` with string keys. A key an entry.
- * - *components*: an array of structs (or classes, or unions of them) with a string `id`. A key an item, and one for its
- *   place in the list, so that moving an item writes its place alone. Also a `HashMap` that `components` annotates.
- * - *term*: all else. The value as a whole, in pieces that fit a value of the store.
+ * - *assigns*: a `Struct`, a `Class`, or a `Record` with string keys. Each entry has its own key.
+ * - *components*: an array of structs (or classes, or unions of them) with a string `id`. Each item has one key for its
+ *   value and one for its position, so moving an item writes only its position. A `HashMap` that is annotated with
+ *   `components` is also stored this way.
+ * - *term*: anything else. The value is stored as a whole, in chunks if it is large.
  *
- * These nest: a list in a struct has its items in keys of their own. A struct that is one of many, a record's entry or
- * a list's item, is kept whole, unless a record or a list is somewhere in it. A schema with a transformation of the
- * whole, and the inner levels of a recursive schema, are terms. `term`, `assigns` and `components` annotate a schema to
- * choose otherwise.
+ * These kinds nest: the items of a list inside a struct have their own keys. A struct that is a record entry or a list
+ * item is stored as a term, unless it contains a record or a list. A schema with a top-level transformation is stored
+ * as a term, and so are the inner levels of a recursive schema. The annotations `term`, `assigns` and `components`
+ * override these defaults.
  *
- * What is guaranteed: how a part is stored is written with it, so a state is read as it was written, also after its
- * schema became another kind; the part takes its new form when it next changes. Checks of a whole struct or list run
- * whenever a part of it changed, and on every read. State that does not fit its schema is refused with its path, and
- * nothing is written.
+ * The storage kind of each part is stored with the part. A state therefore remains readable after its schema changes to
+ * another kind, and each part is converted the next time it changes. The checks of a struct or list run on every read
+ * and whenever one of its parts changes. A state that does not match its schema is rejected with the path of the
+ * mismatch, and nothing is written.
  *
- * What the schema at hand does not know, a newer version's entry, item field or record entry, stays as it is: entries as
- * they lie, and fields inside of other parts with what is written in their place, as deep as the schema has structs. In a
- * list whose items have no `id`, they go with the item of the same content, or at the same place.
+ * Data that the current schema does not declare is preserved, such as entries, item fields and record entries written
+ * by a newer version of the application. Unknown entries are left untouched. Unknown fields inside a rewritten part are
+ * copied to the new value, at every depth at which the schema has structs. In a list whose items have no `id`, unknown
+ * fields stay with the item that has the same content or, failing that, the same index.
  *
- * What the user owes: a state is never changed in place. Parts that are the same objects as before are taken to be
- * unchanged; so a handler that wants little written changes little, and keeps the other objects.
+ * Never mutate a state in place. The codec compares parts by reference and treats an identical object as unchanged. To
+ * keep writes small, a handler should replace only the parts that change and reuse the other objects.
  *
  * @since 0.1.0
  */
@@ -50,8 +52,10 @@ import { CurrentAttempt } from "./internal/transaction/service.ts"
 const TypeId = "~effect-dgen/StateCodec/Stored"
 
 /**
- * The state in the store, or the state to be written, does not fit its schema: `field` is where (names of entries, ids
- * or positions of items, with dots between), `problem` what, `server` whose state it is, where it is a server's.
+ * A stored state (`operation: "decode"`) or a state to be written (`operation: "encode"`) does not match its schema.
+ *
+ * `field` is the dot-separated path of the mismatch, made of entry names and item ids or indexes. `problem` describes
+ * the mismatch. `server` and `tuid` are set if the state belongs to a server.
  *
  * @since 0.1.0
  * @category errors
@@ -67,14 +71,14 @@ export class StateError extends Schema.TaggedError<StateError>("effect-dgen/Stat
     const subject = this.server === undefined ? "the state" : `${[this.server, this.tuid].join(" ").trim()}: the state`
     const location = this.field === "" ? subject : `${subject} at "${this.field}"`
     return this.operation === "decode"
-      ? `${location} in the store does not fit its schema: ${this.problem}. Change the schema so that it reads old data`
-      : `${location} does not fit its schema: ${this.problem}`
+      ? `${location} in the store does not match its schema: ${this.problem}. Change the schema so that it accepts the stored data`
+      : `${location} does not match its schema: ${this.problem}`
   }
 }
 
 /**
- * A value as it is in the store. Besides the value it knows how each part is stored; whoever keeps it can write a new
- * value over it without reading again, as long as the store still has what it had then.
+ * A value together with the stored layout of its parts. Pass it to `write` to update the value without reading it
+ * again. It is valid only as long as the stored value has not changed.
  *
  * @since 0.1.0
  * @category models
@@ -85,21 +89,24 @@ export interface Stored<out A> {
 }
 
 /**
- * Reads and writes one value under a prefix.
+ * Reads and writes one value under a key prefix.
  *
  * @since 0.1.0
  * @category models
  */
 export interface StateCodec<A> {
   /**
-   * What is under a prefix; `undefined` when there is nothing. Fails with `StateError` when it does not fit the schema.
+   * Returns the value stored under `prefix`, or `undefined` if there is none. Fails with `StateError` if the stored
+   * value does not match the schema.
    */
   readonly read: (prefix: Uint8Array) => Effect.Effect<Stored<A> | undefined, StateError, Transaction>
   /**
-   * Writes a value under a prefix over what was read or written there last; with `undefined` it replaces whatever is
-   * there. Parts of the value that are the same objects as in `previous` are neither looked at nor written. Succeeds
-   * with what a `read` gives from then on; fails with `StateError`, and writes nothing, when the value does not fit
-   * the schema.
+   * Writes `value` under `prefix` and returns what a subsequent `read` would return.
+   *
+   * `previous` is the result of the last `read` or `write` at this prefix. Parts of `value` that are the same objects
+   * as in `previous` are skipped. If `previous` is `undefined`, everything under the prefix is replaced.
+   *
+   * Fails with `StateError`, and writes nothing, if the value does not match the schema.
    */
   readonly write: (
     prefix: Uint8Array,
@@ -107,7 +114,7 @@ export interface StateCodec<A> {
     value: A
   ) => Effect.Effect<Stored<A>, StateError, Transaction>
   /**
-   * `write`, at once, for who has the transaction at hand.
+   * The synchronous form of `write`, for callers that already have the transaction attempt.
    *
    * @internal
    */
@@ -118,32 +125,35 @@ export interface StateCodec<A> {
     value: A
   ) => Result.Result<Stored<A>, StateError>
   /**
-   * What `write` would succeed with, without writing; `undefined` if it would fail.
+   * Returns the result that `write` would have, without writing. Returns `undefined` if `write` would fail.
    *
    * @internal
    */
   readonly preview: (prefix: Uint8Array, previous: Stored<A> | undefined, value: A) => Stored<A> | undefined
   /**
-   * Writes a value in place of whatever is under a prefix, comparing with it key by key: for a value that was not read
-   * there with this codec. Fails with `StateError`, and writes nothing, when the value does not fit the schema; writes
-   * nothing and succeeds with `undefined` when the difference does not fit a transaction.
+   * Replaces whatever is stored under `prefix` with `value`, and writes only the keys that differ. Use it if the stored
+   * value was not read with this codec.
+   *
+   * Returns `undefined`, and writes nothing, if the difference is too large for one transaction. Fails with
+   * `StateError`, and writes nothing, if the value does not match the schema.
    */
   readonly replace: (prefix: Uint8Array, value: A) => Effect.Effect<Stored<A> | undefined, StateError, Transaction>
   /**
-   * What two changes of `base` come to together: `mine`, and the one that made `fresh` of it. Changes of different
-   * entries go together; where both changed one entry, or the order of one list, there is none. Fails with `StateError`
-   * when `mine` does not fit the schema.
+   * Performs a three-way merge of `ours` and `theirs`, which both derive from `base`. Changes to different entries are
+   * combined. Returns `None` if both sides changed the same entry or the order of the same list. Fails with
+   * `StateError` if `ours` does not match the schema.
    */
   readonly merge: (base: A, ours: A, theirs: A) => Effect.Effect<Option.Option<A>, StateError>
 }
 
-/** What a replaced state may write: it leaves room in a transaction for what else it does. */
+/** Maximum number of bytes that `replace` writes. The limit leaves capacity for the transaction's other writes. */
 const MAX_REPLACE_BYTES = 8_000_000
 
 const codecCache = new WeakMap<object, StateCodec<any>>()
 
 /**
- * The codec of a schema. Throws an `Error` when an annotation asks for what its schema cannot be.
+ * Returns the codec for a schema. Throws an `Error` if the schema cannot be stored in the way that an annotation
+ * requests.
  *
  * @since 0.1.0
  * @category constructors
@@ -209,18 +219,20 @@ const tryCodec = <A>(operation: "encode" | "decode", evaluate: () => A): Effect.
 
 const toStateError = (operation: "encode" | "decode", cause: unknown): StateError => {
   if (isInstanceOf(cause, Refused)) return new StateError({ operation, field: cause.field, problem: cause.problem })
-  // what is read then is ours; what is written is a program's, and can throw when it is looked at
+  // Decoding only touches the library's own data, so any other exception is a bug. Encoding reads the application's
+  // objects, whose getters can throw.
   if (operation === "decode") throw cause
-  return new StateError({ operation, field: "", problem: `it threw when it was read: ${formatThrownMessage(cause)}` })
+  return new StateError({ operation, field: "", problem: `reading the value threw an exception: ${formatThrownMessage(cause)}` })
 }
 
 const annotateStorage = (kind: Override) => <S extends Schema.Top>(schema: S): S["Rebuild"] =>
   schema.annotate({ [ANNOTATION]: kind })
 
 /**
- * Keeps values of a schema whole, whatever it is: for parts that are small, or change as a whole anyway.
+ * Annotates a schema so that its values are stored as a whole. Use it for parts that are small or always change
+ * together.
  *
- * **Example** (A point in one key)
+ * **Example** (Storing a point under one key)
  *
  * ```ts import.meta.vitest
  * import { Schema } from "effect"
@@ -241,11 +253,11 @@ const annotateStorage = (kind: Override) => <S extends Schema.Top>(schema: S): S
 export const term: <S extends Schema.Top>(schema: S) => S["Rebuild"] = annotateStorage("term")
 
 /**
- * Gives each entry of a struct, a class or a record a key of its own, also where it is one of many and would be kept
- * whole: for entries that are large. `make` throws when the schema has a transformation of the whole, or is something
- * else.
+ * Annotates a struct, class or record schema so that each entry has its own key, even in a list item or record entry,
+ * which would otherwise be stored as a term. Use it for large entries. `make` throws if the schema is of another kind
+ * or has a top-level transformation.
  *
- * **Example** (Documents whose text is not written again with their title)
+ * **Example** (Changing a document's title without rewriting its text)
  *
  * ```ts import.meta.vitest
  * import { Schema } from "effect"
@@ -264,14 +276,15 @@ export const term: <S extends Schema.Top>(schema: S) => S["Rebuild"] = annotateS
 export const assigns: <S extends Schema.Top>(schema: S) => S["Rebuild"] = annotateStorage("assigns")
 
 /**
- * Says that a list must be kept as components, so that `make` throws when it cannot be: because its items have no
- * string `id` that is stored as it is, or the list has a transformation.
+ * Annotates a list or map schema so that it is stored as components. `make` throws if that is impossible: the items
+ * have no string `id` that is encoded unchanged, or the list has a transformation.
  *
- * A `Schema.HashMap` with string keys, which is a term otherwise, gets a key for each entry by it; an entry is kept whole.
- * That is the collection for very many: a change costs the same however large the map is, while an array or a record is
- * copied and gone through. Code without the annotation reads such a map, and writes it whole.
+ * A `Schema.HashMap` with string keys is stored as a term by default. With this annotation, each entry is stored as a
+ * term under its own key. Use such a map for very large collections: the cost of a change does not depend on the size
+ * of the map, whereas an array or a record is copied and scanned. Code without the annotation can still read the map,
+ * and writes it back as a term.
  *
- * **Example** (A list that must stay cheap to change)
+ * **Example** (Ensuring that a list is stored item by item)
  *
  * ```ts import.meta.vitest
  * import { Schema } from "effect"
@@ -284,7 +297,7 @@ export const assigns: <S extends Schema.Top>(schema: S) => S["Rebuild"] = annota
  * // => 1
  * ```
  *
- * **Example** (A map that may grow)
+ * **Example** (A large map)
  *
  * ```ts import.meta.vitest
  * import { HashMap, Schema } from "effect"

@@ -1,8 +1,9 @@
 /**
- * A subspace: all keys that begin with one prefix, and the tuples behind it.
+ * A subspace is the set of all keys with a common prefix. It packs tuples into keys under that prefix and unpacks them
+ * again.
  *
- * Keys of one subspace never lie in another one, unless one prefix begins with the other. A subspace is a value: it
- * holds its prefix, touches no store, and never changes.
+ * Two subspaces share no keys unless one prefix starts with the other. A subspace is an immutable value and does not
+ * access the store.
  *
  * @since 0.1.0
  */
@@ -14,7 +15,7 @@ import * as Tuple from "./Tuple.ts"
 const TypeId = "~effect-dgen/Subspace"
 
 /**
- * The keys that begin with `prefix`.
+ * The set of keys that start with `prefix`.
  *
  * @since 0.1.0
  * @category models
@@ -22,47 +23,51 @@ const TypeId = "~effect-dgen/Subspace"
 export interface Subspace {
   readonly [TypeId]: typeof TypeId
 
-  /** The bytes that all keys of this subspace begin with. They must not be written to. */
+  /** The prefix of all keys in this subspace. Do not modify it. */
   readonly prefix: Uint8Array
 
-  /** The key of a tuple in this subspace. Throws a `TupleError` wherever `Tuple.pack` does. */
+  /** Returns the key of a tuple in this subspace. Throws a `TupleError` in the same cases as `Tuple.pack`. */
   pack(tuple: Tuple.Tuple): Uint8Array
 
   /**
-   * The key of a tuple with exactly one incomplete versionstamp, and where in the key the store has to fill it in.
-   * Throws a `TupleError` wherever `Tuple.packVersionstamped` does.
+   * Returns the key of a tuple with exactly one incomplete versionstamp, and the offset of the versionstamp in the key.
+   * Throws a `TupleError` in the same cases as `Tuple.packVersionstamped`.
    */
   packVersionstamped(tuple: Tuple.Tuple): Tuple.Versionstamped
 
   /**
-   * The tuple of a key. Throws a `TupleError` if the key is not in this subspace, or holds no tuple behind the
-   * prefix.
+   * Returns the tuple of a key. Throws a `TupleError` if the key is not in this subspace, or if the bytes after the
+   * prefix are not a tuple.
    */
   unpack(key: Uint8Array): Array<Tuple.Element>
 
   /**
-   * Whether a key begins with this subspace's prefix. The prefix itself does. A prefix made from a tuple is matched by whole
-   * elements: the subspace `["a"]` does not contain the key of `["a\0"]`, although that begins with the same bytes.
+   * Returns whether a key starts with this subspace's prefix, or is equal to it. A prefix that was created from a tuple
+   * matches whole elements only: the subspace `["a"]` does not contain the key of `["a\0"]`, although that key starts
+   * with the same bytes.
    */
   contains(key: Uint8Array): boolean
 
   /**
-   * The range of all keys in this subspace that are `tuple` (empty if absent) with at least one more element. The
-   * key of the tuple itself is not in it. Throws a `TupleError` wherever `Tuple.pack` does.
+   * Returns the range of all keys in this subspace that extend `tuple` (default `[]`) by at least one element. The
+   * range excludes the key of `tuple` itself. Throws a `TupleError` in the same cases as `Tuple.pack`.
    */
   range(tuple?: Tuple.Tuple): Tuple.KeyRange
 
-  /** The subspace of all keys that begin with these elements. Throws a `TupleError` wherever `Tuple.pack` does. */
+  /**
+   * Returns the nested subspace whose prefix is extended by `elements`. Throws a `TupleError` in the same cases as
+   * `Tuple.pack`.
+   */
   sub(...elements: Tuple.Tuple): Subspace
 }
 
 class SubspaceImpl implements Subspace {
   readonly [TypeId]: typeof TypeId = TypeId
   readonly prefix: Uint8Array
-  /** Whether the prefix ends in a packed tuple element, and not in raw bytes. */
+  /** Whether the prefix ends in a packed tuple element rather than in raw bytes. */
   readonly endsInElement: boolean
 
-  // the bytes belong to the subspace from here on
+  // Takes ownership of `prefix`.
   constructor(prefix: Uint8Array, endsInElement: boolean) {
     this.prefix = prefix
     this.endsInElement = endsInElement
@@ -102,14 +107,14 @@ class SubspaceImpl implements Subspace {
 }
 
 /**
- * Makes a subspace from the bytes of its prefix, which are copied, or from a tuple, which is packed. Without an
- * argument it is the subspace of all keys.
+ * Creates a subspace from a raw prefix, which is copied, or from a tuple, which is packed. Without an argument, it
+ * returns the subspace of all keys.
  *
  * **Details**
  *
- * Throws a `TupleError` if the prefix is neither, and wherever `Tuple.pack` does.
+ * Throws a `TupleError` if `prefix` is neither a `Uint8Array` nor a tuple, and in the same cases as `Tuple.pack`.
  *
- * **Example** (Keys of one subject)
+ * **Example** (Nested subspaces)
  *
  * ```ts import.meta.vitest
  * import { Subspace } from "effect-dgen"
@@ -134,7 +139,7 @@ export const make = (prefix: Uint8Array | Tuple.Tuple = []): Subspace =>
     : new SubspaceImpl(Tuple.pack(prefix), prefix.length > 0)
 
 /**
- * Whether a value is a subspace.
+ * Returns whether a value is a `Subspace`.
  *
  * @since 0.1.0
  * @category guards

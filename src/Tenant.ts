@@ -1,10 +1,11 @@
 /**
- * A tenant: a backend and a directory path, whose keys no other tenant sees. All transactions run in one.
+ * A tenant is an isolated part of a store, identified by a directory path. Every transaction runs in one tenant and
+ * cannot see the keys of any other.
  *
- * `Tenant.transact` runs a transaction effect atomically: its reads see one snapshot, its writes appear at once and
- * are durable when it succeeds, and when it fails nothing of it was written. It runs the effect again when the store
- * says so (a conflict, a snapshot that is too old), for at most 30 seconds. It is applied once, also on stores whose
- * commit can end without an answer.
+ * `Tenant.transact` runs a transaction effect atomically. Its reads see one snapshot. If it succeeds, its writes become
+ * visible together and are durable; if the effect fails, nothing is written. After a retryable error, such as a
+ * conflict or an expired snapshot, the effect is retried for up to 30 seconds. A transaction is never applied twice,
+ * even on stores where the result of a commit can be unknown.
  *
  * @since 0.1.0
  */
@@ -31,10 +32,13 @@ import * as Tuple from "./Tuple.ts"
 
 export { Tenant }
 
-/** Layers are numbered for each process id, which no other backend has. */
+/** The next layer number for each backend's `processId`. */
 const instanceCounters = new WeakMap<object, { next: number }>()
 
-/** One process can build several layers on one store: each has calls and slots of its own. */
+/**
+ * Returns a unique id for a tenant layer. A process can build several layers on one store, and each layer has its own
+ * pending replies and commit markers.
+ */
 const makeInstanceId = (backend: Backend["Service"]): Uint8Array => {
   let counter = instanceCounters.get(backend.processId)
   if (counter === undefined) instanceCounters.set(backend.processId, counter = { next: 0 })
@@ -48,14 +52,16 @@ const failInvalidArgument = (message: string): Effect.Effect<never, BackendError
   Effect.fail(new BackendError({ reason: new InvalidArgument({ message }) }))
 
 /**
- * The tenant of a directory path, made when it does not exist: one or more non-empty strings. Requires a `Backend`.
- * Fails with `BackendError`: `InvalidArgument` when the path cannot be used, `FormatMismatch` when the tenant was
- * written in another format version, or what the store fails with.
+ * Provides the tenant at `path`, and creates it if it does not exist. The path consists of one or more non-empty
+ * strings. Requires a `Backend`.
  *
- * Layers of one path on one store share its keys; two paths share none, also where one begins with the other. When the
- * layer's scope closes, its calls that wait fail with `ServerStopped`.
+ * Layers with the same path on the same store share their keys. Different paths share no keys, even if one path is a
+ * prefix of the other. When the layer's scope closes, its pending calls fail with `ServerStopped`.
  *
- * **Example** (Two tenants on one store)
+ * Fails with `BackendError`. The reason is `InvalidArgument` if the path is invalid, `FormatMismatch` if the tenant has
+ * a different format version, or any other failure of the store.
+ *
+ * **Example** (Two tenants in one store)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer } from "effect"
@@ -112,14 +118,17 @@ export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendE
   )
 
 /**
- * Runs a transaction effect as one atomic, durable commit. Requires a `Tenant`. Fails with what the effect fails with,
- * and then nothing was written, or with `BackendError`. An interruption before the commit leaves nothing; a commit that
- * began is waited for.
+ * Runs a transaction effect and commits its writes atomically and durably. Requires a `Tenant`.
  *
- * The effect runs again when it conflicts, so it may run many times; only the last run counts. One run may take 5
- * seconds, and no new one begins 30 seconds after the first: it then fails with the error of the last run.
+ * If the effect fails, `transact` fails with its error and writes nothing. Failures of the store are reported as
+ * `BackendError`. An interruption before the commit writes nothing; an interruption during the commit waits for the
+ * commit to finish.
  *
- * **Example** (Counting)
+ * The effect is retried after a conflict, so it can run many times. Only the last attempt takes effect. An attempt may
+ * take up to 5 seconds. No attempt starts more than 30 seconds after the first; `transact` then fails with the error of
+ * the last attempt.
+ *
+ * **Example** (Incrementing a value)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer } from "effect"
@@ -153,10 +162,12 @@ export const transact = <A, E>(
   })
 
 /**
- * Removes a path with everything under it: keys, servers, and paths below. Requires a `Backend`. Succeeds with whether
- * there was one; fails with `BackendError`. Stop what runs there first: what still runs loses its state.
+ * Deletes the tenant at `path` with all its keys, servers and nested tenants, and returns whether it existed. Requires
+ * a `Backend`. Fails with `BackendError`.
  *
- * **Example** (Removing what lies below a path)
+ * Stop the tenant's servers and workers first. Any that are still running lose their state.
+ *
+ * **Example** (Removing a tenant and its nested tenants)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer } from "effect"

@@ -1,14 +1,16 @@
 /**
- * Transaction effects: what may read and write a tenant's keys. A transaction effect is an `Effect<A, E, Transaction>`;
- * such effects compose, and `Tenant.transact` makes one atomic, durable commit of any composition.
+ * Operations that read and write the keys of a tenant. Each operation is a transaction effect: an `Effect<A, E,
+ * Transaction>`. Transaction effects compose like any other effect, and `Tenant.transact` commits the composed effect
+ * atomically and durably.
  *
- * A transaction effect sees one snapshot with its own writes over it. It commits as a whole or leaves nothing. It may
- * run more than once before it commits, so it must do nothing but compute and use the operations of this module:
- * because its requirement is `Transaction` and nothing else, no other service gets into one. A failure of the store is
- * no failure of an operation here: it ends the try, beyond any catch in the body, and appears in the error of
- * `Tenant.transact`.
+ * A transaction effect sees one snapshot of the store, plus its own writes. Either all its writes are committed or none
+ * are. It can run more than once before it commits, so it must have no side effects other than the operations of this
+ * module. The types help to enforce this: `Transaction` is the only service that it may require.
  *
- * Keys are tuples under the tenant (see `Tuple`); values are bytes.
+ * A failure of the store is not in the error channel of these operations. It aborts the attempt, cannot be caught
+ * inside the transaction, and is reported by `Tenant.transact`.
+ *
+ * Keys are tuples (see `Tuple`) and are local to the tenant. Values are bytes.
  *
  * @since 0.1.0
  */
@@ -24,8 +26,8 @@ import * as Tuple from "./Tuple.ts"
 
 export {
   /**
-   * The one service that a transaction effect may require. Only `Tenant.transact` provides it, and a server to its
-   * handlers. Use it as a requirement; its fields are for the library.
+   * The only service that a transaction effect may require. `Tenant.transact` provides it, and a server provides it to
+   * its handlers. The service is opaque: use it through the operations of this module.
    *
    * @since 0.1.0
    * @category services
@@ -45,8 +47,8 @@ export interface KeyValue {
 }
 
 /**
- * A range of keys: all that begin with a tuple and have more elements, or those from `begin` (inclusive) to `end`
- * (exclusive).
+ * A range of keys. A tuple selects all keys that extend it by at least one element. An object selects the keys from
+ * `begin` (inclusive) to `end` (exclusive).
  *
  * @since 0.1.0
  * @category models
@@ -55,7 +57,7 @@ export type Range = Tuple.Tuple | { readonly begin: Tuple.Tuple; readonly end: T
 
 export type {
   /**
-   * A watch on a key, armed by the commit of the transaction that made it.
+   * A watch on a key. It becomes active when the transaction that created it commits.
    *
    * @since 0.1.0
    * @category models
@@ -63,7 +65,7 @@ export type {
   Watch
 }
 
-/** Runs `use` with the try and the packed key; a key that cannot be packed ends the try. */
+/** Calls `use` with the current attempt and the packed key. An invalid key aborts the attempt. */
 const withKey = <A>(
   operation: string,
   key: Tuple.Tuple,
@@ -74,7 +76,9 @@ const withKey = <A>(
     return packed === undefined ? abortAttempt(tx) : use(tx, packed)
   })
 
-/** What is refused fails the try: the loop answers with its reason, whatever this effect ends with. */
+/**
+ * Stops an attempt that has already failed. The retry loop reports `tx.failure`, even if the body catches the defect.
+ */
 const abortAttempt = (tx: Attempt): Effect.Effect<never> => Effect.die(tx.failure)
 
 const withKeyAndValue = (
@@ -90,10 +94,13 @@ const withKeyAndValue = (
   })
 
 /**
- * The value of a key, or `undefined`; what this transaction wrote before is seen. A later change of the key by another
- * transaction makes this one conflict, and run again; with `snapshot: true` it does not.
+ * Returns the value of a key, or `undefined` if the key does not exist. The read sees earlier writes of the same
+ * transaction.
  *
- * **Example** (Reading one's own write)
+ * If another transaction changes the key before this one commits, this transaction conflicts and is retried. With
+ * `snapshot: true`, the read causes no conflict.
+ *
+ * **Example** (Reading a write of the same transaction)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer } from "effect"
@@ -125,15 +132,17 @@ export const get = (
     return Effect.map(read, (value) => value === undefined ? undefined : copy(value))
   })
 
-/** The store may keep what it gave: whoever has a copy may change it. */
+/** Copies a value. The store may retain the original, and the caller is free to modify the result. */
 const copy = (value: Uint8Array): Uint8Array => new Uint8Array(value)
 
 /**
- * The keys and values of a range, in the order of the tuples: at most `limit` of them (all, when there is none), from
- * the end with `reverse`. What this transaction wrote before is seen. A later change within what was read, a key that
- * is added there too, makes this transaction conflict; with `snapshot: true` it does not.
+ * Returns the keys and values in a range, in tuple order. `limit` is the maximum number of results (default: no limit),
+ * and `reverse` reads from the end of the range. The read sees earlier writes of the same transaction.
  *
- * **Example** (The last key of a subject)
+ * If another transaction changes, adds or removes a key in the part of the range that was read, this transaction
+ * conflicts and is retried. With `snapshot: true`, the read causes no conflict.
+ *
+ * **Example** (Reading a prefix, its last key and a bounded range)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer } from "effect"
@@ -182,7 +191,7 @@ const decodeRows = (
     const key = Tuple.unpackResult(row.key, offset)
     if (Result.isFailure(key)) {
       const { message } = key.failure
-      tx.fail(new Corrupt({ message: `Transaction.getRange: the store has a key that is no tuple: ${message}` }))
+      tx.fail(new Corrupt({ message: `Transaction.getRange: a stored key is not a valid tuple: ${message}` }))
       return abortAttempt(tx)
     }
     decoded.push({ key: key.success, value: copy(row.value) })
@@ -191,8 +200,10 @@ const decodeRows = (
 }
 
 /**
- * Writes a value, over the one that was there. A key may have 9,936 bytes as it is packed under the tenant, a value
- * 100,000; more ends the transaction with `BackendError` (`KeyTooLarge`, `ValueTooLarge`) before anything is written.
+ * Sets the value of a key, replacing any existing value.
+ *
+ * The packed key may have up to 9,936 bytes, and the value up to 100,000 bytes. Exceeding a limit fails the transaction
+ * with `BackendError` (`KeyTooLarge` or `ValueTooLarge`), and nothing is written.
  *
  * @since 0.1.0
  * @category writing
@@ -201,7 +212,7 @@ export const set = (key: Tuple.Tuple, value: Uint8Array): Effect.Effect<void, ne
   withKeyAndValue("Transaction.set", key, value, (tx, packed, bytes) => tx.set(packed, bytes))
 
 /**
- * Removes a key. Nothing happens where there is none.
+ * Deletes a key. Does nothing if the key does not exist.
  *
  * @since 0.1.0
  * @category writing
@@ -213,9 +224,9 @@ export const clear = (key: Tuple.Tuple): Effect.Effect<void, never, Transaction>
   })
 
 /**
- * Removes all keys of a range, without reading them. Its size in the transaction does not depend on how many there are.
+ * Deletes all keys in a range without reading them. The number of keys does not affect the size of the transaction.
  *
- * **Example** (Removing a subject)
+ * **Example** (Deleting all keys under a tuple)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer } from "effect"
@@ -246,8 +257,9 @@ export const clearRange = (range: Range): Effect.Effect<void, never, Transaction
   })
 
 /**
- * Adds to a counter: a signed 64-bit little-endian integer that wraps, zero when missing. `amount` is a safe integer or
- * a `bigint`. Additions of several transactions do not conflict with each other.
+ * Atomically adds `amount`, a safe integer or a `bigint`, to a counter. A counter is a signed 64-bit little-endian
+ * integer that wraps on overflow, and a missing key counts as zero. Concurrent additions do not conflict with each
+ * other.
  *
  * **Example** (Counting without conflicts)
  *
@@ -283,11 +295,13 @@ export const add = (key: Tuple.Tuple, amount: number | bigint): Effect.Effect<vo
   })
 
 /**
- * Writes a value under a key with one incomplete versionstamp (`Tuple.Versionstamp.incomplete()`), which the commit
- * fills in: keys of later commits are greater. A tuple with none or several ends the transaction with
- * `InvalidArgument`; reading such a key in the same transaction ends it with `AccessedUnreadable`.
+ * Sets a value under a key that contains one incomplete versionstamp (`Tuple.Versionstamp.incomplete()`). The store
+ * fills in the versionstamp at commit, so the keys of later commits sort after those of earlier commits.
  *
- * **Example** (A log in the order of its commits)
+ * The transaction fails with `InvalidArgument` unless the key contains exactly one incomplete versionstamp. Reading the
+ * key in the same transaction fails it with `AccessedUnreadable`.
+ *
+ * **Example** (A log in commit order)
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer } from "effect"
@@ -324,9 +338,11 @@ export const setVersionstampedKey = (
   })
 
 /**
- * Writes a packed tuple with one incomplete versionstamp as the value of a key; the commit fills the stamp in. Read it
- * with `Tuple.unpack`. A tuple with none or several ends the transaction with `InvalidArgument`; reading the key in the
- * same transaction ends it with `AccessedUnreadable`.
+ * Sets the value of a key to a packed tuple that contains one incomplete versionstamp. The store fills in the
+ * versionstamp at commit. Decode the value with `Tuple.unpack`.
+ *
+ * The transaction fails with `InvalidArgument` unless the tuple contains exactly one incomplete versionstamp. Reading
+ * the key in the same transaction fails it with `AccessedUnreadable`.
  *
  * @since 0.1.0
  * @category writing
@@ -343,8 +359,8 @@ export const setVersionstampedValue = (
   })
 
 /**
- * A watch on a key, armed when this transaction commits: await its `changed` afterwards, outside the transaction. It
- * tells of changes since the state that the transaction saw, or left.
+ * Creates a watch on a key. The watch becomes active when the transaction commits; await its `changed` effect outside
+ * the transaction. It fires when the value differs from the value that the transaction saw or wrote.
  *
  * **Example** (Waiting for another transaction)
  *
@@ -375,7 +391,7 @@ export const watch = (key: Tuple.Tuple): Effect.Effect<Watch, never, Transaction
   })
 
 /**
- * The time of this try in milliseconds since 1970: the same for all that the try does.
+ * The time of the current transaction attempt, in milliseconds since the Unix epoch. It is constant within an attempt.
  *
  * @since 0.1.0
  * @category reading

@@ -1,19 +1,22 @@
 /**
- * Tuples as keys: FoundationDB's tuple encoding, byte for byte the same as in its other bindings.
+ * Encodes tuples as keys. The format is FoundationDB's tuple encoding, and is byte-compatible with its other language
+ * bindings.
  *
- * A tuple is an array of elements. Packed, tuples sort as their elements do: element by element, a tuple before every
- * longer tuple that begins with it. So the keys of one subject lie together, and a range of keys is a prefix.
+ * A tuple is an array of elements. Packed tuples sort element by element, and a tuple sorts before every longer tuple
+ * that starts with it. Keys with common leading elements are therefore adjacent and can be read as one range.
  *
- * The encoding is canonical. Equal tuples give equal bytes, and `unpack` accepts only bytes that `pack` makes, so two
- * different keys are never one tuple. `1` and `1n` are the same element. Unpacking gives back what was packed, with
- * three exceptions: an integer comes back as a `number` where it is a safe integer and as a `bigint` where it is not;
- * a `Double` comes back as a plain `number` where that would be packed the same; and a `Buffer` comes back as a plain
- * `Uint8Array`.
+ * The encoding is canonical: equal tuples produce equal bytes, and `unpack` accepts only bytes that `pack` can produce,
+ * so two different keys never decode to the same tuple. `1` and `1n` are the same element. Unpacking returns the values
+ * that were packed, with three exceptions:
  *
- * What the user owes: strings without lone surrogates, numbers whose kind does not change. A `number` that is a safe
- * integer is packed as an integer, any other as a double (also `-0`, `NaN`, the infinities and integers beyond
- * `Number.MAX_SAFE_INTEGER`), and all integers sort before all doubles: `[2]` sorts before `[0.5]`. Where integers
- * and fractions must sort among each other, wrap them all in `Double`.
+ * - An integer is returned as a `number` if it is a safe integer, and as a `bigint` otherwise.
+ * - A `Double` is returned as a plain `number` if that number has the same encoding.
+ * - A `Buffer` is returned as a plain `Uint8Array`.
+ *
+ * Strings must not contain lone surrogates. A `number` is packed as an integer if it is a safe integer, and as a double
+ * otherwise, including `-0`, `NaN`, the infinities and integers beyond `Number.MAX_SAFE_INTEGER`. All integers sort
+ * before all doubles, so `[2]` sorts before `[0.5]`. To sort integers and fractions numerically, wrap all of them in
+ * `Double`.
  *
  * @since 0.1.0
  */
@@ -35,8 +38,8 @@ export {
 import * as Ranges from "./internal/encoding/tuple/ranges.ts"
 
 /**
- * An array of elements, each a `null`, boolean, number, bigint, string, `Uint8Array`, `Float`, `Double`, `Uuid`,
- * `Versionstamp`, or another tuple.
+ * An array of elements. An element is `null`, a boolean, a number, a bigint, a string, a `Uint8Array`, a `Float`, a
+ * `Double`, a `Uuid`, a `Versionstamp` or a nested tuple.
  *
  * @since 0.1.0
  * @category models
@@ -44,7 +47,7 @@ import * as Ranges from "./internal/encoding/tuple/ranges.ts"
 export type Tuple = ReadonlyArray<Element>
 
 /**
- * A range of keys: from `begin`, which is part of it, to `end`, which is not.
+ * The keys from `begin` (inclusive) to `end` (exclusive).
  *
  * @since 0.1.0
  * @category models
@@ -55,11 +58,11 @@ export interface KeyRange {
 }
 
 /**
- * A packed tuple whose versionstamp the store fills in at the commit.
+ * A packed tuple with an incomplete versionstamp, which the store fills in at commit.
  *
  * **Details**
  *
- * `bytes` holds ten bytes `0xff` in the versionstamp's place, which begins at `position`.
+ * `bytes` contains a placeholder of ten `0xff` bytes at the offset `position`.
  *
  * @since 0.1.0
  * @category models
@@ -70,16 +73,17 @@ export interface Versionstamped {
 }
 
 /**
- * Packs a tuple, behind `prefix` if one is given.
+ * Packs a tuple into bytes, after the optional `prefix`.
  *
  * **Details**
  *
- * Costs one allocation, the result, for a tuple of strings, bytes and numbers. Throws a `TupleError` that names the
- * element if the tuple holds something a tuple cannot hold: a value of another type, a string with a lone surrogate,
- * an integer of more than 255 bytes, more than 100 tuples inside each other, or an incomplete versionstamp; and if
- * the result would have more than 10,000,000 bytes.
+ * For a tuple of strings, bytes and numbers, the result is the only allocation.
  *
- * **Example** (Keys sort as their elements do)
+ * Throws a `TupleError` that identifies the element if the tuple contains a value of an unsupported type, a string with
+ * a lone surrogate, an integer of more than 255 bytes, more than 100 levels of nesting, or an incomplete versionstamp.
+ * It also throws if the result would exceed 10,000,000 bytes.
+ *
+ * **Example** (Keys sort by their elements)
  *
  * ```ts import.meta.vitest
  * import { Tuple } from "effect-dgen"
@@ -96,7 +100,7 @@ export interface Versionstamped {
 export const pack = (tuple: Tuple, prefix?: Uint8Array): Uint8Array => packTuple(tuple, prefix)
 
 /**
- * Packs a tuple as `pack` does, and gives the `TupleError` as a value: for tuples that come from outside.
+ * Packs a tuple like `pack`, but returns a `Result` instead of throwing a `TupleError`. Use it for untrusted input.
  *
  * @since 0.1.0
  * @category encoding
@@ -105,13 +109,14 @@ export const packResult = (tuple: Tuple, prefix?: Uint8Array): Result.Result<Uin
   asResult(() => packTuple(tuple, prefix))
 
 /**
- * Packs a tuple that holds exactly one incomplete versionstamp, at any depth.
+ * Packs a tuple that contains exactly one incomplete versionstamp, at any depth.
  *
  * **Details**
  *
- * Throws a `TupleError` if the tuple holds no incomplete versionstamp or several, and wherever `pack` does.
+ * Throws a `TupleError` if the tuple contains no incomplete versionstamp or more than one, and for any other element
+ * that `pack` rejects.
  *
- * **Example** (Where the store fills the stamp in)
+ * **Example** (Locating the versionstamp placeholder)
  *
  * ```ts import.meta.vitest
  * import { Tuple } from "effect-dgen"
@@ -127,13 +132,13 @@ export const packResult = (tuple: Tuple, prefix?: Uint8Array): Result.Result<Uin
 export const packVersionstamped = (tuple: Tuple, prefix?: Uint8Array): Versionstamped => packStampedTuple(tuple, prefix)
 
 /**
- * Reads the tuple that `bytes` hold from `offset` (0 if absent) to the end.
+ * Unpacks the tuple in `bytes`, from `offset` (default 0) to the end. The elements share no memory with `bytes`.
  *
  * **Details**
  *
- * The bytes may come from anywhere. What `pack` or `packVersionstamped` cannot have made is refused with a
- * `TupleError` that tells the offset: cut off elements, unknown type codes, strings that are not UTF-8, integers that
- * have a shorter form, more than 100 tuples inside each other. The elements share no memory with the bytes.
+ * The input may be untrusted. Bytes that neither `pack` nor `packVersionstamped` can produce are rejected with a
+ * `TupleError` that reports the offset: truncated elements, unknown type codes, invalid UTF-8, integers that are not in
+ * their shortest form, and more than 100 levels of nesting.
  *
  * @since 0.1.0
  * @category decoding
@@ -141,9 +146,9 @@ export const packVersionstamped = (tuple: Tuple, prefix?: Uint8Array): Versionst
 export const unpack = (bytes: Uint8Array, offset = 0): Array<Element> => unpackTuple(bytes, offset)
 
 /**
- * Reads a tuple as `unpack` does, and gives the `TupleError` as a value: for bytes that come from outside.
+ * Unpacks a tuple like `unpack`, but returns a `Result` instead of throwing a `TupleError`. Use it for untrusted input.
  *
- * **Example** (Bytes from outside)
+ * **Example** (Rejecting invalid bytes)
  *
  * ```ts import.meta.vitest
  * import { Result } from "effect"
@@ -169,13 +174,14 @@ const asResult = <A>(evaluate: () => A): Result.Result<A, TupleError> => {
 }
 
 /**
- * The range of all keys that are this tuple with at least one more element. The tuple itself is not in it.
+ * Returns the range of all keys that extend `tuple` by at least one element. The range excludes the key of `tuple`
+ * itself.
  *
  * **Details**
  *
- * Throws a `TupleError` wherever `pack` does.
+ * Throws a `TupleError` in the same cases as `pack`.
  *
- * **Example** (All keys below one)
+ * **Example** (All keys under a tuple)
  *
  * ```ts import.meta.vitest
  * import { Tuple } from "effect-dgen"
@@ -200,14 +206,14 @@ const asResult = <A>(evaluate: () => A): Result.Result<A, TupleError> => {
 export const range = (tuple: Tuple, prefix?: Uint8Array): KeyRange => Ranges.descendants(packTuple(tuple, prefix))
 
 /**
- * The first key that does not begin with `prefix`: the end of the range of all keys that do.
+ * Returns the exclusive end of the range of all keys that start with `prefix`.
  *
  * **Details**
  *
- * Use it for raw bytes, and `range` for tuples: packed `["a\0"]` begins with the bytes of packed `["a"]`, so a range that
- * ends at `strinc(pack(["a"]))` includes the keys of both.
+ * Use it for raw bytes, and use `range` for tuples. Packed `["a\0"]` starts with the bytes of packed `["a"]`, so a
+ * range that ends at `strinc(pack(["a"]))` includes the keys of both.
  *
- * Throws a `TupleError` if there is none, because `prefix` is empty or holds only bytes `0xff`.
+ * Throws a `TupleError` if `prefix` is empty or consists only of `0xff` bytes, because no such key exists.
  *
  * @since 0.1.0
  * @category ranges
@@ -215,11 +221,11 @@ export const range = (tuple: Tuple, prefix?: Uint8Array): KeyRange => Ranges.des
 export const strinc = (prefix: Uint8Array): Uint8Array => Ranges.endOfRawPrefix(prefix)
 
 /**
- * Compares two tuples as their packed bytes would compare, without packing them.
+ * Compares two tuples in the order of their packed bytes, without packing them.
  *
  * **Details**
  *
- * Throws a `TupleError` if it meets an element that a tuple cannot hold.
+ * Throws a `TupleError` if the comparison reaches an unsupported element.
  *
  * **Example** (Integers sort before doubles)
  *
@@ -238,7 +244,7 @@ export const strinc = (prefix: Uint8Array): Uint8Array => Ranges.endOfRawPrefix(
 export const compare = (a: Tuple, b: Tuple): -1 | 0 | 1 => orderTuples(a, b, 0)
 
 /**
- * Compares two keys byte by byte, a key before every longer key that begins with it.
+ * Compares two keys lexicographically. A key sorts before every longer key that starts with it.
  *
  * @since 0.1.0
  * @category ordering
@@ -246,7 +252,7 @@ export const compare = (a: Tuple, b: Tuple): -1 | 0 | 1 => orderTuples(a, b, 0)
 export const compareBytes = (a: Uint8Array, b: Uint8Array): -1 | 0 | 1 => orderBytes(a, b)
 
 /**
- * Whether two keys hold the same bytes.
+ * Returns whether two keys contain the same bytes.
  *
  * @since 0.1.0
  * @category ordering

@@ -28,15 +28,17 @@
 export * as Admin from "./Admin.ts"
 
 /**
- * The seam between this library and a store.
+ * The interface between this library and a store.
  *
- * A backend is an ordered key-value store with optimistic transactions: every read sees one snapshot, a commit is
- * refused when another transaction wrote what this one read, and a commit that succeeded is durable. A driver gives
- * only that: snapshots, reads, commits with their conflict ranges, and watches. Everything a program sees above it is
- * written once for all stores: reading one's own writes, limits, the retry loop, idempotence (`Transaction`, `Tenant`).
+ * A backend is an ordered key-value store with optimistic transactions. All reads of a transaction see one snapshot. A
+ * commit is rejected if another transaction has written a key that this transaction read, and a successful commit is
+ * durable. A driver implements only snapshots, reads, commits with conflict ranges, and watches. `Transaction` and
+ * `Tenant` implement the rest once for all stores: read-your-writes, size limits, the retry loop and idempotent
+ * commits.
  *
- * Programs do not call a backend; they provide one of the layers `SqliteBackend.layer`, `MemoryBackend.layer` or
- * `FoundationDbBackend.layer`. Whoever writes another driver owes what each of its operations says here.
+ * Applications do not call a backend directly. They provide `SqliteBackend.layer`, `PostgresBackend.layer`,
+ * `FoundationDbBackend.layer` or `MemoryBackend.layer`. A new driver must implement the contract that is documented on
+ * each operation here.
  *
  * @stability unstable
  * @since 0.1.0
@@ -44,12 +46,13 @@ export * as Admin from "./Admin.ts"
 export * as Backend from "./Backend.ts"
 
 /**
- * The one error of the stores: `BackendError`, with a `reason` that says what happened, whether running the
- * transaction again can help (`isRetryable`), and whether the transaction may have been applied all the same
- * (`isMaybeCommitted`).
+ * The error type of all stores. A `BackendError` has a `reason` that identifies the failure. `isRetryable` is true if
+ * running the transaction again can succeed, and `isMaybeCommitted` is true if the transaction may have been applied
+ * despite the error.
  *
- * `Tenant.transact` retries what is retryable by itself, so what reaches a program is final for that call: each
- * reason's `message` says what to do about it. Handle one reason with `Effect.catchReason("BackendError", ...)`.
+ * `Tenant.transact` retries retryable errors automatically, so an error that reaches the application is final for that
+ * call. The `message` of each reason says what to do. To handle a single reason, use
+ * `Effect.catchReason("BackendError", ...)`.
  *
  * @since 0.1.0
  */
@@ -102,13 +105,15 @@ export * as DgenProxy from "./DgenProxy.ts"
 export * as DgenProxyServer from "./DgenProxyServer.ts"
 
 /**
- * A durable first-in-first-out queue with its dead letters: what a server's messages lie in. All operations are
- * transaction effects, so that a push or a take commits with whatever else its transaction writes.
+ * A durable FIFO queue with dead letters. Every server stores its messages in such a queue, and the `queue` method of
+ * its definition returns it. All operations except `requeueAll` are transaction effects, so they commit atomically with
+ * the other writes of their transaction.
  *
- * Items are ordered by the commits that pushed them, and within one commit by the order of the pushes. Pushes never
- * conflict with each other, nor with a consumer; two consumers that take the same item conflict, and one of them runs
- * again. A server's queue is named by the server's `queue`; what you push there yourself must be messages of that
- * server, so for sending use `cast` and `castTx`, and this module for looking and for its dead letters.
+ * Items are ordered by commit, and within a commit by the order in which they were pushed. A push never conflicts with
+ * another push or with a consumer. Two consumers that take the same item conflict, and one of them is retried.
+ *
+ * Anything pushed to a server's queue must be an encoded message of that server. Send messages with `cast` or `castTx`,
+ * and use this module to inspect the queue and to manage its dead letters.
  *
  * @since 0.1.0
  */
@@ -137,15 +142,18 @@ export * as DgenQueue from "./DgenQueue.ts"
 export * as DgenServer from "./DgenServer.ts"
 
 /**
- * The distributed backend: a FoundationDB cluster, shared by any number of processes of any number of machines. A commit
- * that was reported survives the loss of as many machines as the cluster's redundancy says.
+ * The distributed backend: a FoundationDB cluster, shared by any number of processes on any number of machines. An
+ * acknowledged commit survives as many machine failures as the cluster's redundancy mode allows.
  *
- * It uses the npm package `foundationdb`, an optional peer dependency that this module alone imports, when its layer is
- * built, and FoundationDB's client library (`libfdb_c`), 7.1 or newer. Where one of them is missing or nothing answers,
- * the layer fails with an error that says what to install or to check; nothing waits for ever.
+ * Requirements:
  *
- * What you owe: the two installations, a cluster file that the process may read and write (the client keeps it up to
- * date), and Node's main thread (the package cannot be used in a worker). `docs/OPERATING.md` says more.
+ * - The npm package `foundationdb`, an optional peer dependency that is imported only when the layer is built.
+ * - The FoundationDB client library (`libfdb_c`), version 7.1 or newer.
+ * - A cluster file that the process can read and write, because the client keeps it up to date.
+ * - Node's main thread. The package does not work in a worker thread.
+ *
+ * If a requirement is missing or the cluster does not respond, the layer fails with an error that says what to install
+ * or check. It never waits indefinitely. See `docs/OPERATING.md` for details.
  *
  * @since 0.1.0
  */
@@ -169,23 +177,24 @@ export * as FoundationDbBackend from "./FoundationDbBackend.ts"
 export * as Jobs from "./Jobs.ts"
 
 /**
- * A backend in memory, for tests: the same optimistic transactions, limits, watches and errors as the durable ones,
- * and gone with its scope. Two transactions that conflict on FoundationDB conflict here, and two that do not, do not.
+ * An in-memory backend for tests. It has the same optimistic transactions, limits, watches and errors as the durable
+ * backends, and its data is discarded when its scope closes. Two transactions conflict here exactly when they would
+ * conflict on FoundationDB.
  *
  * @since 0.1.0
  */
 export * as MemoryBackend from "./MemoryBackend.ts"
 
 /**
- * The backend for a PostgreSQL server, 14 or newer, shared by any number of processes. A commit that was reported is in the
- * server's log on the disk, and on its synchronous standbys where there are some.
+ * The backend for PostgreSQL 14 or newer. Any number of processes can share the database. An acknowledged commit has
+ * been flushed to the server's write-ahead log, and to its synchronous standbys if it has any.
  *
- * It uses the npm package `pg`, an optional peer dependency that this module alone imports, when its layer is built. The
- * layer makes the tables it needs, in a schema of its own, unless it is told not to.
+ * The backend requires the npm package `pg`, an optional peer dependency that is imported only when the layer is built.
+ * It also requires a role with access to the schema, and enough free connections on the server. By default, the layer
+ * creates its tables in a dedicated schema.
  *
- * What you owe: the package, a role that may use the schema, and connections that the server has room for. Between the program
- * and the server there may be a pooler in transaction mode; commits of other processes are then heard at once only through
- * `listen`, a connection around the pooler, and seen every 250 ms without it.
+ * A connection pooler in transaction mode is supported. With a pooler, set `listen` to a direct connection, so that
+ * commits of other processes are noticed immediately. Otherwise the backend polls for them every 250 ms.
  *
  * @since 0.1.0
  */
@@ -204,107 +213,124 @@ export * as PostgresBackend from "./PostgresBackend.ts"
 export * as Protocol from "./Protocol.ts"
 
 /**
- * The embedded backend: one SQLite file, used by any number of processes of one machine, with nothing to install. A
- * commit that was reported survives a crash and a loss of power, and concurrent commits of a process share a disk sync. On
- * Linux the sync runs on another thread, and so does the copying of the log into the database: the event loop waits for neither.
+ * The embedded backend: one SQLite file, shared by any number of processes on one machine. It requires no installation.
+ * An acknowledged commit survives a crash or a power loss, and concurrent commits of a process share one disk sync. On
+ * Linux, syncs and WAL checkpoints run on other threads and do not block the event loop.
  *
- * What you owe: the file lies on a local disk (not on a network file system), in a folder that exists. Nobody in the
- * process opens it but Node's own SQLite, not even to copy it: closing any descriptor drops the locks of the process. Beside
- * it lie its log (`-wal`), which may hold the newest commits alone, what processes share (`-shm`), and the version that it
- * must reach (`-version`): a file that lost commits is refused with `Corrupt`, so whoever restores an older one deletes its
- * `-version`. Files that are removed, replaced or cut while they are open are noticed before the next commit is answered. When a
- * sync fails, the commits that waited for it fail with `CommitUnknown`, and all else with `Corrupt`, until the file is opened again.
+ * Requirements:
+ *
+ * - The file must be on a local disk, not on a network file system, and its directory must exist.
+ * - Within the process, only Node's built-in SQLite may open the file, even to copy it. Closing any other descriptor of
+ *   the file releases the process's locks.
+ *
+ * Three files are stored next to the database. `-wal` is the write-ahead log, which may hold the only copy of the
+ * latest commits. `-shm` is memory shared between processes. `-version` records the version that the database must have
+ * reached: a database that has lost commits is rejected with `Corrupt`. Delete the `-version` file when you restore a
+ * backup.
+ *
+ * If a file is removed, replaced or truncated while it is open, the backend detects this before it acknowledges the
+ * next commit. If a sync fails, the commits that were waiting for it fail with `CommitUnknown`, and all other
+ * operations fail with `Corrupt` until the file is reopened.
  *
  * @since 0.1.0
  */
 export * as SqliteBackend from "./SqliteBackend.ts"
 
 /**
- * How a server's state lies in the store. A codec reads and writes one value under a prefix, as part of a transaction,
- * and an update writes only what changed.
+ * Maps a server's state to keys in the store. A codec reads and writes one value under a key prefix as part of a
+ * transaction, and an update writes only the parts that changed.
  *
- * The schema of a state says how it is split:
+ * The schema of the state determines how it is split into keys:
  *
- * - *assigns*: a `Struct`, a `Class`, or a `Record` with string keys. A key an entry.
- * - *components*: an array of structs (or classes, or unions of them) with a string `id`. A key an item, and one for its
- *   place in the list, so that moving an item writes its place alone. Also a `HashMap` that `components` annotates.
- * - *term*: all else. The value as a whole, in pieces that fit a value of the store.
+ * - *assigns*: a `Struct`, a `Class`, or a `Record` with string keys. Each entry has its own key.
+ * - *components*: an array of structs (or classes, or unions of them) with a string `id`. Each item has one key for its
+ *   value and one for its position, so moving an item writes only its position. A `HashMap` that is annotated with
+ *   `components` is also stored this way.
+ * - *term*: anything else. The value is stored as a whole, in chunks if it is large.
  *
- * These nest: a list in a struct has its items in keys of their own. A struct that is one of many, a record's entry or
- * a list's item, is kept whole, unless a record or a list is somewhere in it. A schema with a transformation of the
- * whole, and the inner levels of a recursive schema, are terms. `term`, `assigns` and `components` annotate a schema to
- * choose otherwise.
+ * These kinds nest: the items of a list inside a struct have their own keys. A struct that is a record entry or a list
+ * item is stored as a term, unless it contains a record or a list. A schema with a top-level transformation is stored
+ * as a term, and so are the inner levels of a recursive schema. The annotations `term`, `assigns` and `components`
+ * override these defaults.
  *
- * What is guaranteed: how a part is stored is written with it, so a state is read as it was written, also after its
- * schema became another kind; the part takes its new form when it next changes. Checks of a whole struct or list run
- * whenever a part of it changed, and on every read. State that does not fit its schema is refused with its path, and
- * nothing is written.
+ * The storage kind of each part is stored with the part. A state therefore remains readable after its schema changes to
+ * another kind, and each part is converted the next time it changes. The checks of a struct or list run on every read
+ * and whenever one of its parts changes. A state that does not match its schema is rejected with the path of the
+ * mismatch, and nothing is written.
  *
- * What the schema at hand does not know, a newer version's entry, item field or record entry, stays as it is: entries as
- * they lie, and fields inside of other parts with what is written in their place, as deep as the schema has structs. In a
- * list whose items have no `id`, they go with the item of the same content, or at the same place.
+ * Data that the current schema does not declare is preserved, such as entries, item fields and record entries written
+ * by a newer version of the application. Unknown entries are left untouched. Unknown fields inside a rewritten part are
+ * copied to the new value, at every depth at which the schema has structs. In a list whose items have no `id`, unknown
+ * fields stay with the item that has the same content or, failing that, the same index.
  *
- * What the user owes: a state is never changed in place. Parts that are the same objects as before are taken to be
- * unchanged; so a handler that wants little written changes little, and keeps the other objects.
+ * Never mutate a state in place. The codec compares parts by reference and treats an identical object as unchanged. To
+ * keep writes small, a handler should replace only the parts that change and reuse the other objects.
  *
  * @since 0.1.0
  */
 export * as StateCodec from "./StateCodec.ts"
 
 /**
- * A subspace: all keys that begin with one prefix, and the tuples behind it.
+ * A subspace is the set of all keys with a common prefix. It packs tuples into keys under that prefix and unpacks them
+ * again.
  *
- * Keys of one subspace never lie in another one, unless one prefix begins with the other. A subspace is a value: it
- * holds its prefix, touches no store, and never changes.
+ * Two subspaces share no keys unless one prefix starts with the other. A subspace is an immutable value and does not
+ * access the store.
  *
  * @since 0.1.0
  */
 export * as Subspace from "./Subspace.ts"
 
 /**
- * A tenant: a backend and a directory path, whose keys no other tenant sees. All transactions run in one.
+ * A tenant is an isolated part of a store, identified by a directory path. Every transaction runs in one tenant and
+ * cannot see the keys of any other.
  *
- * `Tenant.transact` runs a transaction effect atomically: its reads see one snapshot, its writes appear at once and
- * are durable when it succeeds, and when it fails nothing of it was written. It runs the effect again when the store
- * says so (a conflict, a snapshot that is too old), for at most 30 seconds. It is applied once, also on stores whose
- * commit can end without an answer.
+ * `Tenant.transact` runs a transaction effect atomically. Its reads see one snapshot. If it succeeds, its writes become
+ * visible together and are durable; if the effect fails, nothing is written. After a retryable error, such as a
+ * conflict or an expired snapshot, the effect is retried for up to 30 seconds. A transaction is never applied twice,
+ * even on stores where the result of a commit can be unknown.
  *
  * @since 0.1.0
  */
 export * as Tenant from "./Tenant.ts"
 
 /**
- * Transaction effects: what may read and write a tenant's keys. A transaction effect is an `Effect<A, E, Transaction>`;
- * such effects compose, and `Tenant.transact` makes one atomic, durable commit of any composition.
+ * Operations that read and write the keys of a tenant. Each operation is a transaction effect: an `Effect<A, E,
+ * Transaction>`. Transaction effects compose like any other effect, and `Tenant.transact` commits the composed effect
+ * atomically and durably.
  *
- * A transaction effect sees one snapshot with its own writes over it. It commits as a whole or leaves nothing. It may
- * run more than once before it commits, so it must do nothing but compute and use the operations of this module:
- * because its requirement is `Transaction` and nothing else, no other service gets into one. A failure of the store is
- * no failure of an operation here: it ends the try, beyond any catch in the body, and appears in the error of
- * `Tenant.transact`.
+ * A transaction effect sees one snapshot of the store, plus its own writes. Either all its writes are committed or none
+ * are. It can run more than once before it commits, so it must have no side effects other than the operations of this
+ * module. The types help to enforce this: `Transaction` is the only service that it may require.
  *
- * Keys are tuples under the tenant (see `Tuple`); values are bytes.
+ * A failure of the store is not in the error channel of these operations. It aborts the attempt, cannot be caught
+ * inside the transaction, and is reported by `Tenant.transact`.
+ *
+ * Keys are tuples (see `Tuple`) and are local to the tenant. Values are bytes.
  *
  * @since 0.1.0
  */
 export * as Transaction from "./Transaction.ts"
 
 /**
- * Tuples as keys: FoundationDB's tuple encoding, byte for byte the same as in its other bindings.
+ * Encodes tuples as keys. The format is FoundationDB's tuple encoding, and is byte-compatible with its other language
+ * bindings.
  *
- * A tuple is an array of elements. Packed, tuples sort as their elements do: element by element, a tuple before every
- * longer tuple that begins with it. So the keys of one subject lie together, and a range of keys is a prefix.
+ * A tuple is an array of elements. Packed tuples sort element by element, and a tuple sorts before every longer tuple
+ * that starts with it. Keys with common leading elements are therefore adjacent and can be read as one range.
  *
- * The encoding is canonical. Equal tuples give equal bytes, and `unpack` accepts only bytes that `pack` makes, so two
- * different keys are never one tuple. `1` and `1n` are the same element. Unpacking gives back what was packed, with
- * three exceptions: an integer comes back as a `number` where it is a safe integer and as a `bigint` where it is not;
- * a `Double` comes back as a plain `number` where that would be packed the same; and a `Buffer` comes back as a plain
- * `Uint8Array`.
+ * The encoding is canonical: equal tuples produce equal bytes, and `unpack` accepts only bytes that `pack` can produce,
+ * so two different keys never decode to the same tuple. `1` and `1n` are the same element. Unpacking returns the values
+ * that were packed, with three exceptions:
  *
- * What the user owes: strings without lone surrogates, numbers whose kind does not change. A `number` that is a safe
- * integer is packed as an integer, any other as a double (also `-0`, `NaN`, the infinities and integers beyond
- * `Number.MAX_SAFE_INTEGER`), and all integers sort before all doubles: `[2]` sorts before `[0.5]`. Where integers
- * and fractions must sort among each other, wrap them all in `Double`.
+ * - An integer is returned as a `number` if it is a safe integer, and as a `bigint` otherwise.
+ * - A `Double` is returned as a plain `number` if that number has the same encoding.
+ * - A `Buffer` is returned as a plain `Uint8Array`.
+ *
+ * Strings must not contain lone surrogates. A `number` is packed as an integer if it is a safe integer, and as a double
+ * otherwise, including `-0`, `NaN`, the infinities and integers beyond `Number.MAX_SAFE_INTEGER`. All integers sort
+ * before all doubles, so `[2]` sorts before `[0.5]`. To sort integers and fractions numerically, wrap all of them in
+ * `Double`.
  *
  * @since 0.1.0
  */
