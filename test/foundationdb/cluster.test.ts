@@ -72,7 +72,7 @@ onFoundationDb(
           const dead = path.join(folder, "dead.cluster")
           fs.writeFileSync(dead, "test:test@127.0.0.1:1")
           const { code, out } = yield* child(dead, ["500 millis"])
-          assert.match(out, /^Unavailable: .*no cluster answered within 500 ms.*dead\.cluster/)
+          assert.match(out, /^Unavailable: .*no cluster responded within 500 ms.*dead\.cluster/)
           assert.strictEqual(code, 0)
         }))
 

@@ -96,7 +96,7 @@ describe("FoundationDbBackend.layer", () => {
       // the client enforces the time limit, and the layer does not try again
       assert.deepStrictEqual(begin.mock.calls, [[{ timeout: 50 }]])
       assert.strictEqual(reason._tag, "Unavailable")
-      assert.match(reason.message, /no cluster answered within 50 ms.*FDB_CLUSTER_FILE.*fdbcli --exec status/)
+      assert.match(reason.message, /no cluster responded within 50 ms.*FDB_CLUSTER_FILE.*fdbcli --exec status/)
       assert.strictEqual(fake.closed, 1)
     }))
 

@@ -179,7 +179,7 @@ describe("PostgresBackend.layer", () => {
     Effect.gen(function*() {
       const schema = freshSchema()
       const marks = Effect.map(
-        run(`SELECT count(*)::int AS count FROM ${schema}.data WHERE position('slot'::bytea IN key) > 0`),
+        run(`SELECT count(*)::int AS count FROM ${schema}.data WHERE position('commit'::bytea IN key) > 0`),
         ([{ count }]) => count as number
       )
       yield* Effect.gen(function*() {
@@ -207,9 +207,9 @@ describe("PostgresBackend.layer", () => {
     }))
   for (
     const [tag, code, says] of [
-      ["DiskFull", "53100", "make room"],
+      ["DiskFull", "53100", "Free some space"],
       ["ReadOnly", "25006", "primary"],
-      ["InvalidArgument", "42501", "rights on its tables"]
+      ["InvalidArgument", "42501", "ALL on its tables"]
     ] as const
   ) {
     it.live(`tells what to do when a commit meets the server's error ${code}`, () =>

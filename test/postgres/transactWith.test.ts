@@ -344,12 +344,12 @@ describe("PostgresBackend.transactWith", () => {
     refused("under REPEATABLE READ", "READ COMMITTED", "BEGIN ISOLATION LEVEL REPEATABLE READ", write)
     refused("under SERIALIZABLE", "READ COMMITTED", "BEGIN ISOLATION LEVEL SERIALIZABLE", write)
     refused("where nothing can be written", "READ ONLY", "BEGIN READ ONLY", write)
-    refused("a watch", "watched", "BEGIN", (pg) => transactWith(pg, Transaction.watch(["n"])))
-    refused("what is no client", "a client of pg", "BEGIN", () => transactWith({} as any, set("n", 1)))
+    refused("a watch", "watches are not supported", "BEGIN", (pg) => transactWith(pg, Transaction.watch(["n"])))
+    refused("what is no client", "expected a pg client", "BEGIN", () => transactWith({} as any, set("n", 1)))
     refused("what is no effect", "must be an Effect", "BEGIN", (pg) => transactWith(pg, 1 as any))
     refused(
       "two calls at a time",
-      "one after the other",
+      "before starting the next",
       "BEGIN",
       (pg) => Effect.all([write(pg), write(pg)], { concurrency: "unbounded" })
     )
@@ -360,7 +360,7 @@ describe("PostgresBackend.transactWith", () => {
       ))
     refused(
       "a transaction that has failed",
-      "roll it back",
+      "Roll it back",
       "BEGIN",
       (pg) => Effect.andThen(Effect.promise(() => pg.query("SELECT 1 / 0").catch(() => {})), write(pg))
     )
