@@ -90,11 +90,11 @@ interface PendingWatch {
 }
 
 const arm = (session: FoundationDbSession, transaction: FdbTransaction, request: WatchRequest): PendingWatch => {
-  let phase: "committing" | "armed" | "over" = "committing"
+  let phase: "committing" | "armed" | "finished" = "committing"
   let deferredCallback: (() => void) | undefined
   const settle = (callback: () => void) => {
     if (phase === "armed") {
-      phase = "over"
+      phase = "finished"
       callback()
     } else if (phase === "committing") deferredCallback = callback
   }
@@ -104,17 +104,17 @@ const arm = (session: FoundationDbSession, transaction: FdbTransaction, request:
     (error) => settle(() => request.fail(error))
   )
   request.onCancel = () => {
-    phase = "over"
+    phase = "finished"
     cancel()
   }
   return {
     activate: () => {
       if (phase !== "committing") return
-      phase = deferredCallback === undefined ? "armed" : "over"
+      phase = deferredCallback === undefined ? "armed" : "finished"
       deferredCallback?.()
     },
     drop: () => {
-      phase = "over"
+      phase = "finished"
       cancel()
     }
   }

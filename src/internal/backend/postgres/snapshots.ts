@@ -92,10 +92,10 @@ export class SnapshotManager {
   readonly joinable = new Map<Partition, Snapshot>()
   sharingResumesAtMillis = 0
 
-  constructor(schema: string, readers: Pool, versions: VersionCache) {
+  constructor(schema: string, readPool: Pool, versionCache: VersionCache) {
     this.schema = schema
-    this.readPool = readers
-    this.versionCache = versions
+    this.readPool = readPool
+    this.versionCache = versionCache
     this.scanHints = new ScanHints(schema)
   }
 
