@@ -95,14 +95,14 @@ describe("options of a group", () => {
 describe("a protocol", () => {
   it("has a name and messages", () => {
     const make = Protocol.make as (name: unknown, options?: unknown) => unknown
-    assert.throws(() => make("", { messages }), /Protocol.make: the name must be a text/)
+    assert.throws(() => make("", { messages }), /Protocol.make: the name must be a non-empty string/)
     assert.throws(() => make("Cart"), /Cart: the definition must be an object/)
     assert.throws(() => make("Cart", { messages: { Add: {} } }), /"Add" must be made with/)
   })
   it("has the messages alone: a server that is made of it has no others", () => {
     const CartProtocol = Protocol.make("Cart", { messages })
     const service = DgenServer.Service<never>() as (protocol: unknown, options?: unknown) => unknown
-    assert.throws(() => service(CartProtocol, { state: Schema.Int, messages }), /its protocol has the messages/)
+    assert.throws(() => service(CartProtocol, { state: Schema.Int, messages }), /the protocol already defines the messages/)
     assert.throws(() => service(CartProtocol), /Cart: the definition must be an object/)
   })
 })

@@ -90,7 +90,7 @@ describe("a handler that computes past the time of its transaction", () => {
             const error: any = yield* passing(Effect.flip(send as Effect.Effect<unknown, DgenServer.CallError>))
             assert.strictEqual(error._tag, tag, way)
             assert.include(error.message, "HandlerTimeout", way)
-            assert.include(error.message, "Do less in one message", way)
+            assert.include(error.message, "Do less work per message", way)
           }
           assert.strictEqual(yield* server.priorityCall("Do", "a"), 1)
           yield* server.kill
