@@ -280,17 +280,17 @@ const validatePeekOptions = (
 const toDeadLetter = (row: DeadLetters.DeadLetterRow, redactPayload: RedactPayload): DeadLetter => {
   const envelope = Result.getOrUndefined(Envelopes.decode(row.message))
   const payload = redactPayload(envelope?.tag, envelope?.payload)
-  const letter = {
+  const letter: Omit<DeadLetter, "bytes"> = {
     id: row.id,
     tag: envelope?.tag,
     payload,
     attempts: row.attempts,
-    at: DateTime.makeUnsafe(row.millis),
+    deadLetteredAt: DateTime.makeUnsafe(row.millis),
     cause: row.cause
   }
   // `bytes` contains redacted values in clear text. It is not enumerable in that case, so that logging omits it.
   const bytes = { value: row.message, enumerable: envelope !== undefined && payload === envelope.payload }
-  return Object.defineProperty(letter, "bytes", bytes) as unknown as DeadLetter
+  return Object.defineProperty(letter, "bytes", bytes) as DeadLetter
 }
 
 /**

@@ -109,7 +109,7 @@ storeSuite((name, backend) => {
             )
             const { error } = exit.cause.reasons[0]
             assert.strictEqual(error._tag, "ServerStopped")
-            assert.include(error.reason, "does not fit its schema")
+            assert.include(error.reason, "does not match its schema")
             if (what === "of another type") assert.include(error.reason, "inner.count")
             assert.strictEqual(logs.count("state cannot be read"), 1)
             // the cast waits, uncharged, for a version that reads the state
@@ -129,7 +129,7 @@ storeSuite((name, backend) => {
             const before = yield* rows
             const error: any = yield* Effect.flip(server[operation]("Add", { by: 1 }))
             assert.strictEqual(error._tag, "ServerStopped")
-            assert.include(error.reason, "does not fit its schema")
+            assert.include(error.reason, "does not match its schema")
             assert.strictEqual((yield* Effect.flip(server.call("Add", { by: 1 })))._tag, "ServerStopped")
             assert.deepStrictEqual(yield* rows, before)
           })
