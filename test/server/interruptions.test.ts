@@ -70,7 +70,7 @@ describe("wherever it is interrupted", () => {
       it.live(`a ${what} of ${who} happens once at the most, and leaves the way free`, () =>
         Effect.gen(function*() {
           const calls = lentBy(PendingReplies.prototype, "register", "unregister")
-          const holds = lentBy(Host.prototype, "hold", "release")
+          const holds = lentBy(Host.prototype, "pin", "release")
           const entered = vi.spyOn(LinkedList.prototype, "append")
           const server = yield* make
           let sent = 0

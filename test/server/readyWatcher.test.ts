@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer } from "effect"
 import { MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import * as Counters from "../../src/internal/encoding/counters.ts"
-import { Bells } from "../../src/internal/server/host/readyWatcher.ts"
+import { ReadyWatcher } from "../../src/internal/server/host/readyWatcher.ts"
 import { bellOf, indexesOf } from "../../src/internal/server/storage/readyIndex.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
@@ -36,17 +36,17 @@ describe("a host without room", () => {
           const heard = new Set<string>()
           const [full, all] = yield* Effect.all([Deferred.make<void>(), Deferred.make<void>()])
           let hasRoom = false
-          const bells: Bells = new Bells({
+          const bells: ReadyWatcher = new ReadyWatcher({
             tenant,
             indexes: indexesOf(tenant.prefix, "Hive"),
-            due: () => Effect.void,
+            fireAlarms: () => Effect.void,
             offer: (tuid) => {
               if (!hasRoom && heard.size === ROOM) {
                 Deferred.doneUnsafe(full, Effect.void)
                 return false
               }
               // it is made, and finds no room, while the page is at others
-              if (when === "during" && hasRoom && heard.size === ROOM) bells.missed(BELL)
+              if (when === "during" && hasRoom && heard.size === ROOM) bells.requestScan(BELL)
               heard.add(JSON.stringify(tuid))
               if (heard.size === tuids.length) Deferred.doneUnsafe(all, Effect.void)
               return true
@@ -56,9 +56,9 @@ describe("a host without room", () => {
           yield* Effect.forkScoped(bells.listen)
           yield* Deferred.await(full)
           yield* enter([first!])
-          if (when === "before") bells.missed(BELL)
+          if (when === "before") bells.requestScan(BELL)
           hasRoom = true
-          bells.call()
+          bells.wake()
           yield* Deferred.await(all)
           assert.strictEqual(heard.size, tuids.length)
         }).pipe(
@@ -77,10 +77,10 @@ describe("a host whose own ring was seen and dropped, because another process wa
         const indexes = indexesOf(tenant.prefix, "Hive")
         const [first, second] = tuids
         const heard = new Map([first!, second!].map((tuid) => [JSON.stringify(tuid), Deferred.makeUnsafe<void>()]))
-        const bells = new Bells({
+        const bells = new ReadyWatcher({
           tenant,
           indexes,
-          due: () => Effect.void,
+          fireAlarms: () => Effect.void,
           offer: (tuid) => {
             Deferred.doneUnsafe(heard.get(JSON.stringify(tuid))!, Effect.void)
             return true
@@ -92,7 +92,7 @@ describe("a host whose own ring was seen and dropped, because another process wa
         yield* Effect.andThen(enter([first!]), rings)
         yield* Effect.forkScoped(bells.listen)
         yield* Deferred.await(heard.get(JSON.stringify(first))!)
-        const own = bells.ringing(BELL)
+        const own = bells.beginNotification(BELL)
         if (!drops) yield* rings
         own.onPreCommitted()
         if (!drops) own.onCommit()

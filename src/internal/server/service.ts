@@ -26,7 +26,7 @@ import type * as Model from "./definition/model.ts"
 import type { HostOptions, Options, Address } from "./definition/options.ts"
 import type { CallOptions, IdempotencyOptions, Messages, Protocol } from "./definition/protocol.ts"
 import type { Host } from "./host/host.ts"
-import { host, hosted } from "./host/start.ts"
+import { startHost, makeHostedClient } from "./host/start.ts"
 import { remove } from "./lifecycle/kill.ts"
 import { list } from "./lifecycle/list.ts"
 import { operationsOf } from "./outbox/admin.ts"
@@ -194,7 +194,7 @@ const make = (definition: Model.Definition): object => {
         HostService,
         Effect.flatMap(
           Effect.andThen(checkBehaviour(definition, behaviour), checkHostOptions(name, options)),
-          (validated) => Effect.flatMap(effects, (handlers) => host(behaviour, handlers, validated))
+          (validated) => Effect.flatMap(effects, (handlers) => startHost(behaviour, handlers, validated))
         )
       ),
     hosted: (address?: Address) =>
@@ -202,7 +202,7 @@ const make = (definition: Model.Definition): object => {
         Effect.service(HostService),
         (localHost: Host) =>
           Effect.map(
-            hosted(localHost, resolveTuidUnchecked(definition, address)),
+            makeHostedClient(localHost, resolveTuidUnchecked(definition, address)),
             (client) => ({ ...toPublicHandle(definition, client), kill: client.kill })
           )
       ),

@@ -33,193 +33,193 @@ import { record, retried } from "../dispatch/metrics.ts"
 import { type HeldLogs, PureRunner } from "../dispatch/purity.ts"
 import { keep, prepare, type Prepared } from "../outbox/enqueue.ts"
 import { headOf } from "../storage/state.ts"
-import { frontOf } from "./inlinePrecheck.ts"
-import { type Direct, type Progress, type Ran, TO_QUEUE } from "./outOfBand.ts"
+import { readHeaderAndQueueHead } from "./inlinePrecheck.ts"
+import { type DirectMessage, type MessageProgress, type DirectResult, ENQUEUE } from "./outOfBand.ts"
 
 /** So many calls at the most: what one of them breaks is done again for all. */
-const CALLS_LIMIT = 100
+const MAX_BATCH_CALLS = 100
 
 /** After so long, 20 ms, no further handler begins (4): nobody waits for long for the first one's answer. */
-const HANDLING_NANOS = 20_000_000n
+const MAX_BATCH_NANOS = 20_000_000n
 
 /** A call in line, and what it came to. */
-export interface Waiting {
-  readonly direct: Direct
+export interface InlineWaiter {
+  readonly input: DirectMessage
   /** What its handler runs in (5). */
   readonly context: Context.Context<never>
   /** It was set apart (1). */
-  isAlone: boolean
-  ran: Ran | Progress | undefined
+  isUnbatched: boolean
+  result: DirectResult | MessageProgress | undefined
   /** Its commit is unknown (2). */
   failure: BackendError | undefined
-  next: Waiting | undefined
+  next: InlineWaiter | undefined
   /** Done when it has the permit; absent where it had it at once. */
   readonly permit: Deferred.Deferred<void> | undefined
 }
 
 /** The calls in line of a server. */
-interface Line {
-  last: Waiting | undefined
+interface WaitQueue {
+  last: InlineWaiter | undefined
   /** Who is given the permit at this moment. One that is done at once has its next one stand here: no stack grows. */
-  readonly passing: Array<Waiting>
+  readonly handoffs: Array<InlineWaiter>
 }
 
 /** So often the permit is given on in one go: who gave it first is answered after that, and callers may come again for ever. */
-const PASSES_LIMIT = 256
+const MAX_SYNC_HANDOFFS = 256
 
-const lines = new WeakMap<Server, Line>()
+const waitQueues = new WeakMap<Server, WaitQueue>()
 
 /** Puts a call in line. */
-export const enter = (server: Server, direct: Direct, context: Context.Context<never>): Waiting => {
-  const { key, message } = direct
-  const isPlain = key === undefined && !message.locks && server.tenant.backend.commitCanBeUnknown
-  let line = lines.get(server)
-  if (line === undefined) lines.set(server, line = { last: undefined, passing: [] })
-  const permit = line.last && Deferred.makeUnsafe<void>()
-  const waiting = { direct, context, isAlone: !isPlain, ran: undefined, failure: undefined, next: undefined, permit }
-  if (line.last !== undefined) line.last.next = waiting
-  return line.last = waiting
+export const joinWaitQueue = (server: Server, input: DirectMessage, context: Context.Context<never>): InlineWaiter => {
+  const { key, message } = input
+  const isBatchable = key === undefined && !message.locks && server.tenant.backend.commitCanBeUnknown
+  let queue = waitQueues.get(server)
+  if (queue === undefined) waitQueues.set(server, queue = { last: undefined, handoffs: [] })
+  const permit = queue.last && Deferred.makeUnsafe<void>()
+  const waiter = { input, context, isUnbatched: !isBatchable, result: undefined, failure: undefined, next: undefined, permit }
+  if (queue.last !== undefined) queue.last.next = waiter
+  return queue.last = waiter
 }
 
 /** The call that has the permit leaves the line, and gives it on. */
-export const leave = (server: Server, waiting: Waiting): void => {
-  const line = lines.get(server)!
-  const { next } = waiting
-  waiting.next = undefined
-  if (next === undefined) line.last = undefined
-  else if (line.passing.push(next) === 1) {
-    for (let passes = 1; line.passing.length > 0; passes++) {
-      Deferred.doneUnsafe(line.passing[0]!.permit!, passes < PASSES_LIMIT ? Effect.void : Effect.yieldNow)
-      line.passing.shift()
+export const leaveWaitQueue = (server: Server, waiter: InlineWaiter): void => {
+  const queue = waitQueues.get(server)!
+  const { next } = waiter
+  waiter.next = undefined
+  if (next === undefined) queue.last = undefined
+  else if (queue.handoffs.push(next) === 1) {
+    for (let handoffCount = 1; queue.handoffs.length > 0; handoffCount++) {
+      Deferred.doneUnsafe(queue.handoffs[0]!.permit!, handoffCount < MAX_SYNC_HANDOFFS ? Effect.void : Effect.yieldNow)
+      queue.handoffs.shift()
     }
   }
 }
 
 /** Something sets a call apart (1). */
-class Apart {
-  readonly _tag = "Apart"
+class Unbatchable {
+  readonly _tag = "Unbatchable"
 }
 
-const APART = new Apart()
+const UNBATCHABLE = new Unbatchable()
 
-const apart = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, Apart, R> =>
-  Effect.mapErrorEager(effect, () => APART)
+const orUnbatchable = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, Unbatchable, R> =>
+  Effect.mapErrorEager(effect, () => UNBATCHABLE)
 
 /** What the calls of a transaction came to: the first ones, as many as there was time for. */
-type Outcomes = ReadonlyArray<Ran> | undefined
+type CallResults = ReadonlyArray<DirectResult> | undefined
 
-const body = Effect.fnUntraced(function*(
+const runCalls = Effect.fnUntraced(function*(
   server: Server,
-  calls: ReadonlyArray<Waiting>
-): Effect.fn.Return<Outcomes, Apart, Transaction> {
+  calls: ReadonlyArray<InlineWaiter>
+): Effect.fn.Return<CallResults, Unbatchable, Transaction> {
   const tx = yield* CurrentAttempt
-  const [bytes, queued] = yield* frontOf(server, tx)
-  if (bytes === undefined) return yield* Effect.fail(APART)
+  const [headerBytes, queued] = yield* readHeaderAndQueueHead(server, tx)
+  if (headerBytes === undefined) return yield* Effect.fail(UNBATCHABLE)
   if (queued.length > 0) return undefined
-  const head = yield* apart(headOf(bytes))
-  if (head.lock !== undefined) return undefined
-  const loaded = yield* apart(loadState(server, head))
+  const header = yield* orUnbatchable(headOf(headerBytes))
+  if (header.lock !== undefined) return undefined
+  const loaded = yield* orUnbatchable(loadState(server, header))
   runsFor(tx, server.definition, server.tuid)
-  const begunNanos = yield* Clock.monotonicTimeNanos
-  const lines: Array<HeldLogs> = []
+  const startNanos = yield* Clock.monotonicTimeNanos
+  const logBuffers: Array<HeldLogs> = []
   const durable: Array<Prepared> = []
-  const handled: Array<Ran> = []
-  const asStored = storedView(server, loaded)
-  let current = loaded.state
+  const results: Array<DirectResult> = []
+  const toStoredState = storedView(server, loaded)
+  let state = loaded.state
   for (const [index, call] of calls.entries()) {
     if (index > 0) {
-      if ((yield* Clock.monotonicTimeNanos) - begunNanos > HANDLING_NANOS) break
+      if ((yield* Clock.monotonicTimeNanos) - startNanos > MAX_BATCH_NANOS) break
       yield* yieldIfTimeSliceOver
     }
-    const { logs, prepared, ran } = yield* Effect.updateContext<One, Apart, never, never>(
-      one(server, tx, call, index, asStored(current)),
+    const { logs, prepared, result } = yield* Effect.updateContext<BatchedCall, Unbatchable, never, never>(
+      one(server, tx, call, index, toStoredState(state)),
       () => call.context
     )
-    current = ran.handled.state
-    lines.push(logs)
+    state = result.handled.state
+    logBuffers.push(logs)
     durable.push(...prepared)
-    handled.push(ran)
+    results.push(result)
   }
-  const saved = yield* apart(save(server, tx, loaded, current))
+  const saved = yield* orUnbatchable(save(server, tx, loaded, state))
   yield* keep(server, tx, durable)
   tx.onCommit.push(() => {
-    for (const logs of lines) logs.release()
-    for (const ran of handled) record(server, server.metrics.outcome(ran.handled.outcome), 1)
+    for (const logs of logBuffers) logs.release()
+    for (const result of results) record(server, server.metrics.outcome(result.handled.outcome), 1)
   })
-  return handled.map((ran): Ran => ({ ...ran, handled: { ...ran.handled, state: saved.state } }))
+  return results.map((result): DirectResult => ({ ...result, handled: { ...result.handled, state: saved.state } }))
 })
 
 /** One of the calls, on the state that the one before left. */
 const one = Effect.fnUntraced(function*(
   server: Server,
   tx: Attempt,
-  { context, direct }: Waiting,
+  { context, input }: InlineWaiter,
   index: number,
-  current: unknown
-): Effect.fn.Return<One, Apart> {
-  const { caller, message } = direct
-  const bytes = idOf(tx.attemptId, index)
-  const id = bytes.toString("hex")
-  const runner = new PureRunner(server, tx, context, bytes)
+  state: unknown
+): Effect.fn.Return<BatchedCall, Unbatchable> {
+  const { caller, message } = input
+  const idBytes = makeMessageId(tx.attemptId, index)
+  const id = idBytes.toString("hex")
+  const runner = new PureRunner(server, tx, context, idBytes)
   const { logs } = runner
   openInline(tx, caller)
-  const handled = yield* apart(handle(server, runner, { ...direct, id }, current, undefined))
-  const answer = answerOf(message, handled) ?? inlineAnswer(tx)
-  if (handled.stopped || handled.locks || handled.terminates === true || answer === undefined) {
-    return yield* Effect.fail(APART)
+  const handled = yield* orUnbatchable(handle(server, runner, { ...input, id }, state, undefined))
+  const reply = answerOf(message, handled) ?? inlineAnswer(tx)
+  if (handled.stopped || handled.locks || handled.terminates === true || reply === undefined) {
+    return yield* Effect.fail(UNBATCHABLE)
   }
-  const { durable, ordinary } = yield* apart(prepare(server, handled, { tag: message.tag, logs, index: undefined }))
-  const progress = { _tag: "Handled", answer } as const
-  const ran = { handled: { ...handled, actions: ordinary }, id, progress, acquired: undefined, caller }
-  return { logs, prepared: durable, ran }
+  const { durable, ordinary } = yield* orUnbatchable(prepare(server, handled, { tag: message.tag, logs, index: undefined }))
+  const progress = { _tag: "Handled", reply } as const
+  const result = { handled: { ...handled, actions: ordinary }, id, progress, acquired: undefined, caller }
+  return { logs, prepared: durable, result }
 })
 
-interface One {
+interface BatchedCall {
   readonly logs: HeldLogs
   readonly prepared: ReadonlyArray<Prepared>
-  readonly ran: Ran
+  readonly result: DirectResult
 }
 
 /** No other message has it: one that runs alone has the id of its transaction, which is shorter. */
-const idOf = (operationId: Uint8Array, index: number): Buffer => {
+const makeMessageId = (attemptId: Uint8Array, index: number): Buffer => {
   const id = Buffer.alloc(TRANSACTION_ID_BYTES + 2)
-  id.set(operationId.subarray(0, TRANSACTION_ID_BYTES))
+  id.set(attemptId.subarray(0, TRANSACTION_ID_BYTES))
   id.writeUInt16BE(index, TRANSACTION_ID_BYTES)
   return id
 }
 
 /** Handles those behind a call with it, if there are some; else, or where one of them is set apart, nothing has happened. */
-export const together = (server: Server, first: Waiting): Effect.Effect<void> =>
+export const runCallBatch = (server: Server, first: InlineWaiter): Effect.Effect<void> =>
   Effect.suspend(() => {
-    const calls = isEnded(server) ? [] : behind(first)
+    const calls = isEnded(server) ? [] : collectBatch(first)
     if (calls.length < 2) return Effect.void
-    const setApart = Effect.sync(() => {
-      for (const one of calls) one.isAlone = true
+    const markUnbatched = Effect.sync(() => {
+      for (const call of calls) call.isUnbatched = true
     })
     return Effect.catchDefect(
-      Effect.matchEffect(transact(server.tenant, body(server, calls), { maxAttempts: 1 }), {
-        onSuccess: (outcomes) =>
-          Effect.sync(() => calls.forEach((one, at) => one.ran = outcomes === undefined ? TO_QUEUE : outcomes[at])),
+      Effect.matchEffect(transact(server.tenant, runCalls(server, calls), { maxAttempts: 1 }), {
+        onSuccess: (results) =>
+          Effect.sync(() => calls.forEach((call, index) => call.result = results === undefined ? ENQUEUE : results[index])),
         onFailure: (error) => {
-          if (error._tag === "Apart") return setApart
-          if (error.isMaybeCommitted) return Effect.sync(() => calls.forEach((one) => one.failure = error))
+          if (error._tag === "Unbatchable") return markUnbatched
+          if (error.isMaybeCommitted) return Effect.sync(() => calls.forEach((call) => call.failure = error))
           retried(server, error)
-          if (error.reason._tag !== "Conflict") return setApart
+          if (error.reason._tag !== "Conflict") return markUnbatched
           // others wrote meanwhile: the next one tries with those behind it
-          first.isAlone = true
+          first.isUnbatched = true
           return Effect.void
         }
       }),
-      () => setApart
+      () => markUnbatched
     )
   })
 
 /** A call and those that stand behind it, up to one that is set apart. */
-const behind = (first: Waiting): ReadonlyArray<Waiting> => {
-  const calls: Array<Waiting> = []
-  for (let one: Waiting | undefined = first; one !== undefined && calls.length < CALLS_LIMIT; one = one.next) {
-    if (one.isAlone || (one.ran ?? one.failure) !== undefined) break
-    calls.push(one)
+const collectBatch = (first: InlineWaiter): ReadonlyArray<InlineWaiter> => {
+  const calls: Array<InlineWaiter> = []
+  for (let call: InlineWaiter | undefined = first; call !== undefined && calls.length < MAX_BATCH_CALLS; call = call.next) {
+    if (call.isUnbatched || (call.result ?? call.failure) !== undefined) break
+    calls.push(call)
   }
   return calls
 }

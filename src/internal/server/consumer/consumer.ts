@@ -40,29 +40,29 @@ import { HeldLogs } from "../dispatch/purity.ts"
 import { afterDeath, charge, isOfMessage } from "../recovery/attempts.ts"
 import { sweepWaiting } from "../recovery/staleCalls.ts"
 import { identityOf } from "../storage/layout.ts"
-import { type Batch, batchBody, type Pace } from "./batch.ts"
-import { type Acquired, runLocked } from "./lockedHandler.ts"
+import { type BatchResult, batchBody, type ConsumerState } from "./batch.ts"
+import { type AcquiredLock, runLocked } from "./lockedHandler.ts"
 
 /** How the consumer comes back after a crash: quickly at first, never more often than every 30 seconds in the end. */
-export const defaultRestart: Schedule.Schedule<unknown, unknown> = Schedule.min([
+export const defaultRestartSchedule: Schedule.Schedule<unknown, unknown> = Schedule.min([
   Schedule.exponential("50 millis"),
   Schedule.spaced("30 seconds")
 ])
 
 /** How long a consumer waits before it looks again, when the store cannot tell it of changes. */
-const LOOK_AGAIN_MILLIS = 500
+const WATCH_RETRY_MILLIS = 500
 
 /** A batch that lost to others so often in a row is too long for the times between them. */
-const CONFLICTS_LIMIT = 2
+const MAX_CONFLICTS = 2
 
 /** Between two sweeps of one consumer; each is a small transaction, and nothing depends on its hour. */
-const SWEEP_MILLIS = 10 * 60_000
+const STALE_CALL_SWEEP_MILLIS = 10 * 60_000
 
-type Idle = Extract<Batch, { _tag: "Idle" }>
+type IdleResult = Extract<BatchResult, { _tag: "Idle" }>
 
 /** A locked handler died, and its message has been put back: the consumer goes on after a pause (3). */
-class LockedCrash {
-  readonly _tag = "LockedCrash"
+class LockedHandlerCrash {
+  readonly _tag = "LockedHandlerCrash"
   readonly cause: Cause.Cause<unknown>
   constructor(cause: Cause.Cause<unknown>) {
     this.cause = cause
@@ -70,54 +70,54 @@ class LockedCrash {
 }
 
 /** Runs the locked section of a lock that a batch acquired, or lets somebody run it. */
-type RunLock<E> = (acquired: Acquired) => Effect.Effect<void, BackendError | Unreadable | E>
+type RunLockedSection<E> = (acquired: AcquiredLock) => Effect.Effect<void, BackendError | Unreadable | E>
 
 /**
  * How a consumer, or a host, begins with a server. A host is woken for timers, and measures a queue that keeps it busy: a
  * server that wakes for one message reads nothing for either.
  */
-export const paceOf = (server: Server, nowMillis = 0): Pace => ({
-  limit: server.options.consumeK,
-  mayRest: true,
-  lockPlace: undefined,
+export const makeConsumerState = (server: Server, nowMillis = 0): ConsumerState => ({
+  batchLimit: server.options.consumeK,
+  mayClearMarker: true,
+  lockPermit: undefined,
   anewMillis: -Infinity,
-  timers: { dueMillis: server.isHosted ? Infinity : 0, lookedMillis: nowMillis },
-  seen: [],
-  at: 0,
-  measuredMillis: nowMillis,
+  timers: { dueMillis: server.isHosted ? Infinity : 0, checkedMillis: nowMillis },
+  items: [],
+  currentIndex: 0,
+  queueMeasuredMillis: nowMillis,
   logs: HeldLogs.none,
-  met: undefined,
-  sighting: undefined
+  undecodableWait: undefined,
+  observedLock: undefined
 })
 
 /** One turn: a batch, its actions, its lock. Succeeds with what the batch came to. */
-export const turn = <E = never>(
+export const runTurn = <E = never>(
   server: Server,
-  pace: Pace,
-  runLock: RunLock<E>
-): Effect.Effect<Batch, Crash | Unreadable | BackendError | E> => {
-  pace.seen = []
-  const run = transact(server.tenant, batchBody(server, pace), {
-    onRetry: (error, tries) => {
+  consumer: ConsumerState,
+  runSection: RunLockedSection<E>
+): Effect.Effect<BatchResult, Crash | Unreadable | BackendError | E> => {
+  consumer.items = []
+  const run = transact(server.tenant, batchBody(server, consumer), {
+    onRetry: (error, attempts) => {
       const { _tag } = error.reason
       // whoever pushes again and again must not be met again and again
-      if (_tag === "Conflict") pace.mayRest = false
-      if (_tag === "TransactionTooOld" || _tag === "Conflict" && tries > CONFLICTS_LIMIT) pace.limit = halved(pace)
-      pace.seen = []
+      if (_tag === "Conflict") consumer.mayClearMarker = false
+      if (_tag === "TransactionTooOld" || _tag === "Conflict" && attempts > MAX_CONFLICTS) consumer.batchLimit = halveBatchLimit(consumer)
+      consumer.items = []
       retried(server, error)
     }
   })
   return Effect.flatMap(
     traced(run, "DgenServer.consume", () => ({ attributes: identityOf(server) })),
-    (batch): Effect.Effect<Batch, BackendError | Unreadable | E> => {
+    (batch): Effect.Effect<BatchResult, BackendError | Unreadable | E> => {
       switch (batch._tag) {
-        case "Again":
-          return Effect.as(batch.died === undefined ? Effect.void : afterDeath(server, batch.died), batch)
+        case "Continue":
+          return Effect.as(batch.deadLetter === undefined ? Effect.void : afterDeath(server, batch.deadLetter), batch)
         case "Idle":
-          return Effect.as(steppedBack(server, pace, batch), batch)
-        case "Done":
-          pace.limit = Math.min(server.options.consumeK, Math.max(1, pace.limit * 2))
-          return Effect.as(afterBatch(server, batch, runLock), batch)
+          return Effect.as(logUndecodableOnce(server, consumer, batch), batch)
+        case "Processed":
+          consumer.batchLimit = Math.min(server.options.consumeK, Math.max(1, consumer.batchLimit * 2))
+          return Effect.as(afterBatch(server, batch, runSection), batch)
         default:
           return Effect.succeed(batch)
       }
@@ -126,105 +126,105 @@ export const turn = <E = never>(
 }
 
 /** Says once why the consumer leaves its first message alone. */
-const steppedBack = (server: Server, pace: Pace, { unread }: Idle): Effect.Effect<void> => {
-  const { met } = pace
-  if (unread === undefined || met === undefined || met.told) return Effect.void
-  met.told = true
-  const what = unread.tag === undefined ? "a message" : `"${unread.tag}"`
-  return logWarning(`${server.name}: this version cannot read ${what}, and waits for one that can: ${unread.problem}`)
+const logUndecodableOnce = (server: Server, consumer: ConsumerState, { undecodable }: IdleResult): Effect.Effect<void> => {
+  const { undecodableWait } = consumer
+  if (undecodable === undefined || undecodableWait === undefined || undecodableWait.isLogged) return Effect.void
+  undecodableWait.isLogged = true
+  const subject = undecodable.tag === undefined ? "a message" : `"${undecodable.tag}"`
+  return logWarning(`${server.name}: this version cannot read ${subject}, and waits for one that can: ${undecodable.problem}`)
 }
 
 const afterBatch = <E>(
   server: Server,
-  batch: Extract<Batch, { _tag: "Done" }>,
-  runLock: RunLock<E>
+  batch: Extract<BatchResult, { _tag: "Processed" }>,
+  runSection: RunLockedSection<E>
 ): Effect.Effect<void, BackendError | Unreadable | E> => {
   record(server, server.metrics.batchSize, batch.count)
   return Effect.andThen(
     runActions(server, batch.actions, batch.state),
-    batch.acquired === undefined ? Effect.void : runLock(batch.acquired)
+    batch.acquired === undefined ? Effect.void : runSection(batch.acquired)
   )
 }
 
-const halved = (pace: Pace): number => Math.max(1, Math.floor(pace.seen.length / 2))
+const halveBatchLimit = (consumer: ConsumerState): number => Math.max(1, Math.floor(consumer.items.length / 2))
 
 /** What a failed batch says about its messages and the next batch (1, 2). */
-const learn = (server: Server, pace: Pace, error: Crash | BackendError): Effect.Effect<void, BackendError> => {
-  const [first] = pace.seen
-  const alone = pace.seen.length === 1 ? first : undefined
+const recordFailure = (server: Server, consumer: ConsumerState, error: Crash | BackendError): Effect.Effect<void, BackendError> => {
+  const [first] = consumer.items
+  const onlyItem = consumer.items.length === 1 ? first : undefined
   if (error._tag === "BackendError") {
     const { _tag } = error.reason
     if (_tag !== "TransactionTooLarge" && _tag !== "TransactionTooOld") {
-      const culprit = isOfMessage(error) ? pace.seen[pace.at] : undefined
-      pace.logs.release()
-      return culprit === undefined ? Effect.void : charge(server, culprit, error.message)
+      const failedItem = isOfMessage(error) ? consumer.items[consumer.currentIndex] : undefined
+      consumer.logs.release()
+      return failedItem === undefined ? Effect.void : charge(server, failedItem, error.message)
     }
-    pace.limit = halved(pace)
-    if (alone === undefined) return Effect.void
-    pace.logs.release()
-    return charge(server, alone, error.message)
+    consumer.batchLimit = halveBatchLimit(consumer)
+    if (onlyItem === undefined) return Effect.void
+    consumer.logs.release()
+    return charge(server, onlyItem, error.message)
   }
   error.logs.release()
   if (error.full !== undefined) return Effect.void
-  const culprit = error.index === undefined ? alone : pace.seen[error.index]
-  if (culprit !== undefined) return charge(server, culprit, formatCause(error.cause))
-  pace.limit = halved(pace)
+  const failedItem = error.index === undefined ? onlyItem : consumer.items[error.index]
+  if (failedItem !== undefined) return charge(server, failedItem, formatCause(error.cause))
+  consumer.batchLimit = halveBatchLimit(consumer)
   return Effect.void
 }
 
 /** Runs a locked section; one whose handler died is a crash of the consumer (3). */
-const section = (server: Server, acquired: Acquired): Effect.Effect<void, BackendError | LockedCrash | Unreadable> =>
+const runLockedSection = (server: Server, acquired: AcquiredLock): Effect.Effect<void, BackendError | LockedHandlerCrash | Unreadable> =>
   Effect.flatMap(
     runLocked(server, acquired),
-    (ended) => ended._tag === "Crashed" ? Effect.fail(new LockedCrash(ended.cause)) : Effect.void
+    (result) => result._tag === "Crashed" ? Effect.fail(new LockedHandlerCrash(result.cause)) : Effect.void
   )
 
 /** Ends the watches of a batch that had nothing to do. */
-export const cancelWatches = ({ also, watch }: Idle): void => {
+export const cancelWatches = ({ extraWatch, watch }: IdleResult): void => {
   watch.cancel()
-  also?.cancel()
+  extraWatch?.cancel()
 }
 
 /** A turn, and the wait after it if there was nothing to do; the watch ends with it, also where an interruption came before the wait. */
-const turnAndWait = (server: Server, pace: Pace, wait: (batch: Idle) => Effect.Effect<void>) =>
+const turnAndWait = (server: Server, consumer: ConsumerState, wait: (batch: IdleResult) => Effect.Effect<void>) =>
   Effect.uninterruptibleMask((restore) =>
-    Effect.tap(Effect.exit(turn(server, pace, (acquired) => section(server, acquired))), (exit) => {
+    Effect.tap(Effect.exit(runTurn(server, consumer, (acquired) => runLockedSection(server, acquired))), (exit) => {
       if (Exit.isFailure(exit)) return Effect.void
-      if (exit.value._tag === "Gone") gone(server)
+      if (exit.value._tag === "Killed") gone(server)
       if (exit.value._tag !== "Idle") return Effect.void
-      return Effect.ensuring(restore(wait(exit.value)), Effect.sync(() => cancelWatches(exit.value as Idle)))
+      return Effect.ensuring(restore(wait(exit.value)), Effect.sync(() => cancelWatches(exit.value as IdleResult)))
     })
   )
 
 /** The consumer of a server: an end of it that nobody foresaw ends the handle, which says so (5). */
 export const consume = (server: Server): Effect.Effect<void> =>
-  Effect.catchCause(live(server), (cause) =>
+  Effect.catchCause(consumerLoop(server), (cause) =>
     Effect.andThen(
       Effect.sync(() => stop(server, `its consumer ended unexpectedly: ${formatCause(cause)}`)),
       reportInternalError("consumer", `${server.name}: the consumer ended unexpectedly, and the handle with it`, cause)
     ))
 
 /** The consumer's life: turns, and its restarts (3). Ends when the handle ends. */
-const live = Effect.fnUntraced(function*(server: Server) {
-  const pace = paceOf(server)
-  const restart = server.options.restart ?? defaultRestart
+const consumerLoop = Effect.fnUntraced(function*(server: Server) {
+  const consumer = makeConsumerState(server)
+  const restart = server.options.restart ?? defaultRestartSchedule
   const clock = yield* Clock.Clock
   let sweptMillis = clock.currentTimeMillisUnsafe()
-  const idle = (batch: Idle) =>
+  const onIdle = (batch: IdleResult) =>
     Effect.suspend(() => {
-      if (clock.currentTimeMillisUnsafe() - sweptMillis <= SWEEP_MILLIS) return waitFor(server, batch)
+      if (clock.currentTimeMillisUnsafe() - sweptMillis <= STALE_CALL_SWEEP_MILLIS) return waitForWork(server, batch)
       sweptMillis = clock.currentTimeMillisUnsafe()
-      return Effect.andThen(sweepWaiting(server), waitFor(server, batch))
+      return Effect.andThen(sweepWaiting(server), waitForWork(server, batch))
     })
   let step = yield* Schedule.toStepWithSleep(restart)
-  let isStepped = false
+  let hasRestarted = false
   while (!isEnded(server)) {
-    const exit = yield* turnAndWait(server, pace, idle)
+    const exit = yield* turnAndWait(server, consumer, onIdle)
     if (Exit.isSuccess(exit)) {
-      if (server.arriving !== undefined && exit.value._tag === "Done" && exit.value.isAll) yield* server.arriving.next
+      if (server.arriving !== undefined && exit.value._tag === "Processed" && exit.value.isDrained) yield* server.arriving.next
       // most turns follow a success, and a schedule that has not begun starts nowhere else
-      if (isStepped) step = yield* Schedule.toStepWithSleep(restart)
-      isStepped = false
+      if (hasRestarted) step = yield* Schedule.toStepWithSleep(restart)
+      hasRestarted = false
       continue
     }
     const error = exit.cause.reasons.find((reason) => reason._tag === "Fail")?.error
@@ -237,49 +237,49 @@ const live = Effect.fnUntraced(function*(server: Server) {
       return yield* logWarning(`${server.name}: stops, because its store was closed`)
     }
     // what a locked handler died of has been logged and counted
-    if (!(error instanceof LockedCrash)) yield* failed(server, pace, exit.cause)
-    isStepped = true
+    if (!(error instanceof LockedHandlerCrash)) yield* handleTurnFailure(server, consumer, exit.cause)
+    hasRestarted = true
     const pause = Effect.raceFirst(step(Cause.squash(exit.cause)), Deferred.await(server.ended))
-    const again = yield* Effect.exit(pause)
-    if (Exit.isFailure(again) && !Cause.hasInterruptsOnly(again.cause)) yield* giveUp(server)
+    const pauseExit = yield* Effect.exit(pause)
+    if (Exit.isFailure(pauseExit) && !Cause.hasInterruptsOnly(pauseExit.cause)) yield* stopAfterLastRestart(server)
   }
 })
 
 /** Tells of a turn that failed, and learns from it (1, 2). */
-export const failed = (
+export const handleTurnFailure = (
   server: Server,
-  pace: Pace,
-  exit: Cause.Cause<Crash | LockedCrash | Unreadable | BackendError>
+  consumer: ConsumerState,
+  cause: Cause.Cause<Crash | LockedHandlerCrash | Unreadable | BackendError>
 ): Effect.Effect<void> => {
-  const error = exit.reasons.find((reason) => reason._tag === "Fail")?.error as Crash | BackendError | undefined
-  const full = error instanceof Crash ? error.full : undefined
-  if (full === undefined) record(server, server.metrics.outcome("crash"), 1)
-  const what = error === undefined ? "consuming" : whatOf(pace, error)
-  const told = full === undefined
+  const error = cause.reasons.find((reason) => reason._tag === "Fail")?.error as Crash | BackendError | undefined
+  const queueFull = error instanceof Crash ? error.full : undefined
+  if (queueFull === undefined) record(server, server.metrics.outcome("crash"), 1)
+  const subject = error === undefined ? "consuming" : describeFailedOperation(consumer, error)
+  const log = queueFull === undefined
     ? logError(
-      `${server.name}: ${what} crashed, the consumer restarts`,
-      error instanceof Crash ? error.cause : exit
+      `${server.name}: ${subject} crashed, the consumer restarts`,
+      error instanceof Crash ? error.cause : cause
     )
-    : logWarning(`${server.name}: ${what} waits for room: ${full.message}`)
-  if (error === undefined) return told
+    : logWarning(`${server.name}: ${subject} waits for room: ${queueFull.message}`)
+  if (error === undefined) return log
   return Effect.andThen(
-    told,
+    log,
     Effect.catch(
-      Effect.uninterruptible(learn(server, pace, error)),
+      Effect.uninterruptible(recordFailure(server, consumer, error)),
       (failure) => logWarning(`${server.name}: a failed attempt could not be counted`, failure)
     )
   )
 }
 
 /** What was under way: the message that the store refused is named like one whose handler died. */
-const whatOf = (pace: Pace, error: Crash | BackendError): string => {
+const describeFailedOperation = (consumer: ConsumerState, error: Crash | BackendError): string => {
   if (error instanceof Crash) return error.what
-  const culprit = isOfMessage(error) ? pace.seen[pace.at] : undefined
-  const envelope = culprit && Result.getOrUndefined(Envelopes.decode(culprit.message))
+  const failedItem = isOfMessage(error) ? consumer.items[consumer.currentIndex] : undefined
+  const envelope = failedItem && Result.getOrUndefined(Envelopes.decode(failedItem.message))
   return envelope === undefined ? "consuming" : `handling "${envelope.tag}"`
 }
 
-const giveUp = (server: Server): Effect.Effect<void> =>
+const stopAfterLastRestart = (server: Server): Effect.Effect<void> =>
   logError(`${server.name}: the restart schedule has ended, the consumer stops`).pipe(
     Effect.andThen(Effect.sync(() => {
       record(server, server.metrics.ended, 1)
@@ -288,17 +288,17 @@ const giveUp = (server: Server): Effect.Effect<void> =>
   )
 
 /** Waits for the key to change, for the time that is due, or for the handle's end. */
-const waitFor = (server: Server, { also, dueMillis, watch }: Idle): Effect.Effect<void> => {
+const waitForWork = (server: Server, { extraWatch, dueMillis, watch }: IdleResult): Effect.Effect<void> => {
   if (isEnded(server)) return Effect.void
   server.wakeIdle = watch.wake
   return Effect.catch(
-    also === undefined
+    extraWatch === undefined
       ? awaitWatch(server.tenant, watch, dueMillis)
-      : Effect.raceFirst(awaitWatch(server.tenant, watch, dueMillis), awaitWatch(server.tenant, also)),
+      : Effect.raceFirst(awaitWatch(server.tenant, watch, dueMillis), awaitWatch(server.tenant, extraWatch)),
     (error) =>
       Effect.andThen(
         logWarning(`${server.name}: watching the store failed, looking again`, error),
-        Effect.raceFirst(Effect.sleep(LOOK_AGAIN_MILLIS), Deferred.await(server.ended))
+        Effect.raceFirst(Effect.sleep(WATCH_RETRY_MILLIS), Deferred.await(server.ended))
       )
   )
 }

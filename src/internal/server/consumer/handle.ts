@@ -38,18 +38,18 @@ import { kill } from "../lifecycle/kill.ts"
 import { identityOf } from "../storage/layout.ts"
 import { timersOf } from "../timers/client.ts"
 import { runInline, runPriority } from "./inlineCall.ts"
-import { type Direct, type Progress, TO_QUEUE } from "./outOfBand.ts"
-import { close } from "./shutdown.ts"
+import { type DirectMessage, type MessageProgress, ENQUEUE } from "./outOfBand.ts"
+import { shutDown } from "./shutdown.ts"
 
-const UNSENT: Sent = { trace: undefined, millis: 0 }
+const NO_SEND_METADATA: Sent = { trace: undefined, millis: 0 }
 
 /** The handler's input for a message that bypasses the queue. It has the limits and the round trip of a queued one. */
-const direct = (
+const toDirectMessage = (
   server: Server,
   checked: Checked,
   caller: Envelopes.Caller | undefined
-): Effect.Effect<Direct, InvalidPayload | PayloadTooLarge> =>
-  Effect.fromResult(Result.flatMap(toBytes(server, checked, caller, UNSENT), (bytes) => {
+): Effect.Effect<DirectMessage, InvalidPayload | PayloadTooLarge> =>
+  Effect.fromResult(Result.flatMap(toBytes(server, checked, caller, NO_SEND_METADATA), (bytes) => {
     const { key, message } = checked
     const data = Result.getOrThrow(Envelopes.decode(bytes)).payload
     const decoded = message.payload === undefined ? Result.succeed(undefined) : codecOf(message.payload).decode(data)
@@ -61,34 +61,34 @@ const direct = (
   }))
 
 /** Runs within the server's scope, which waits for it, and tells the caller how far the message got, as soon as that is known (1). */
-const inScope = <E>(
+const forkInServer = <E>(
   server: Server,
-  run: (progress: (progress: Progress) => void) => Effect.Effect<void, E>
-): Effect.Effect<Progress, E> =>
+  run: (progress: (progress: MessageProgress) => void) => Effect.Effect<void, E>
+): Effect.Effect<MessageProgress, E> =>
   Effect.withFiber((fiber) => {
-    const reached = Deferred.makeUnsafe<Progress, E>()
+    const firstProgress = Deferred.makeUnsafe<MessageProgress, E>()
     const work = Effect.onExitPrimitive(
-      run((progress) => void Deferred.doneUnsafe(reached, Exit.succeed(progress))),
+      run((progress) => void Deferred.doneUnsafe(firstProgress, Exit.succeed(progress))),
       (exit) => {
         server.inFlight.leave()
-        const isHeard = Exit.isSuccess(exit) || Deferred.doneUnsafe(reached, exit as Exit.Exit<never, E>)
-        return isHeard ? undefined : tellUnheard(server, exit.cause)
+        const isReported = Exit.isSuccess(exit) || Deferred.doneUnsafe(firstProgress, exit as Exit.Exit<never, E>)
+        return isReported ? undefined : logLateFailure(server, exit.cause)
       }
     )
     server.inFlight.enter()
-    const within: Within = { place: server, holdsQueue: false, isOver: false }
-    trackStackDepth(() => Effect.runForkWith(contextIn(within, fiber.context))(work, { uninterruptible: true }))
-    return reached.effect ?? Deferred.await(reached)
+    const reentrancy: Within = { place: server, holdsQueue: false, isOver: false }
+    trackStackDepth(() => Effect.runForkWith(contextIn(reentrancy, fiber.context))(work, { uninterruptible: true }))
+    return firstProgress.effect ?? Deferred.await(firstProgress)
   })
 
 /** What failed after its caller was answered: the end of a lock has been logged, everything else has not. */
-const tellUnheard = (server: Server, cause: Cause.Cause<unknown>): Effect.Effect<void> =>
+const logLateFailure = (server: Server, cause: Cause.Cause<unknown>): Effect.Effect<void> =>
   cause.reasons.every((reason) => reason._tag === "Fail" && !(reason.error instanceof BackendError))
     ? Effect.void
     : reportInternalError("message", `${server.name}: what followed an answered message failed`, cause)
 
 /** What is asked of an ended handle fails at once. */
-const unlessEnded = <A, E>(
+const failIfEnded = <A, E>(
   server: Server,
   effect: Effect.Effect<A, E>
 ): Effect.Effect<A, E | ServerStopped | ServerKilled> =>
@@ -99,67 +99,67 @@ const unlessEnded = <A, E>(
   )
 
 /** What waits ends when the handle ends (2), or the host of a hosted server. */
-const endOf = (server: Server): Listen<ServerStopped | ServerKilled> => (cut) => {
-  const ending = server.host ?? server
-  const ended = () =>
-    cut(Effect.flatMap(Deferred.await(ending.ended), (end) => Effect.as(Effect.yieldNow, endError(server, end))))
-  const waiting = ending.onEnd ??= new LinkedList()
-  const spot = waiting.append(ended)
-  if (Deferred.isDoneUnsafe(ending.ended)) ended()
-  return () => waiting.remove(spot)
+const onServerEnd = (server: Server): Listen<ServerStopped | ServerKilled> => (cancel) => {
+  const owner = server.host ?? server
+  const listener = () =>
+    cancel(Effect.flatMap(Deferred.await(owner.ended), (end) => Effect.as(Effect.yieldNow, endError(server, end))))
+  const listeners = owner.onEnd ??= new LinkedList()
+  const node = listeners.append(listener)
+  if (Deferred.isDoneUnsafe(owner.ended)) listener()
+  return () => listeners.remove(node)
 }
 
-const untilEnded = <A, E>(server: Server, effect: Effect.Effect<A, E>) => unlessCut(effect, endOf(server))
+const cancelOnEnd = <A, E>(server: Server, effect: Effect.Effect<A, E>) => unlessCut(effect, onServerEnd(server))
 
 /** A call that locks may be answered before its lock ends. That it waits with its key is told to who has queued it alone. */
-const orAnswered = <E>(
+const raceWithEarlyReply = <E>(
   server: Server,
   { message }: Checked,
   call: Clients.OpenCall,
   effect: Effect.Effect<Uint8Array, E>
 ): Effect.Effect<Uint8Array, E | ServerStopped> => {
   if (!message.locks) return effect
-  const answered = Effect.flatMap(
+  const earlyReply = Effect.flatMap(
     Clients.awaitAnswer(server, call),
-    (answer) => Answers.isWaits(answer) ? Effect.never : Effect.succeed(answer)
+    (reply) => Answers.isWaits(reply) ? Effect.never : Effect.succeed(reply)
   )
-  return Effect.raceFirst(answered, effect)
+  return Effect.raceFirst(earlyReply, effect)
 }
 
 /** A call's way from the handle to its answer. */
-type Way = (server: Server, checked: Checked, call: Clients.OpenCall) => Effect.Effect<Uint8Array, unknown>
+type CallRoute = (server: Server, checked: Checked, call: Clients.OpenCall) => Effect.Effect<Uint8Array, unknown>
 
 /** An inline call that may lock needs a place of its host; it waits for one in the queue. */
-const runInPlace: typeof runInline = (server, input, progress) => {
+const runInlineWithPermit: typeof runInline = (server, input, progress) => {
   if (server.host === undefined || !input.message.locks) return runInline(server, input, progress)
   const permit = server.host.sparePlace()
   return permit === undefined
-    ? Effect.sync(() => progress(TO_QUEUE))
+    ? Effect.sync(() => progress(ENQUEUE))
     : Effect.ensuring(runInline(server, input, progress), Effect.sync(permit.release))
 }
 
-const inline: Way = (server, checked, call) =>
-  Effect.flatMapEager(direct(server, checked, call.caller), (input) =>
-    orAnswered(
+const inlineRoute: CallRoute = (server, checked, call) =>
+  Effect.flatMapEager(toDirectMessage(server, checked, call.caller), (input) =>
+    raceWithEarlyReply(
       server,
       checked,
       call,
-      Effect.flatMap(inScope(server, (progress) => runInPlace(server, input, progress)), (progress) => {
+      Effect.flatMap(forkInServer(server, (progress) => runInlineWithPermit(server, input, progress)), (progress) => {
         switch (progress._tag) {
           case "Handled":
-            return Effect.succeed(progress.answer!)
-          case "Keyed":
-            return untilEnded(server, Clients.withKey(server, checked.key!))
-          case "Waits":
-            return untilEnded(server, Clients.awaitAnswer(server, call))
-          case "Queue":
-            return untilEnded(server, Clients.queued(server, checked, call, progress.attempts, progress.isTried))
+            return Effect.succeed(progress.reply!)
+          case "Duplicate":
+            return cancelOnEnd(server, Clients.withKey(server, checked.key!))
+          case "ReplyPending":
+            return cancelOnEnd(server, Clients.awaitAnswer(server, call))
+          case "Enqueue":
+            return cancelOnEnd(server, Clients.queued(server, checked, call, progress.attempts, progress.wasAttempted))
         }
       })
     ))
 
 /** A call without an answer of a handle that does not consume: the server may be gone, and nobody has told the handle. */
-const unlessGone = <A, E>(server: Server, effect: Effect.Effect<A, E>): Effect.Effect<A, E | ServerKilled> =>
+const detectKillOnTimeout = <A, E>(server: Server, effect: Effect.Effect<A, E>): Effect.Effect<A, E | ServerKilled> =>
   server.options.consume ? effect : Effect.catchIf(
     effect,
     (error) => error instanceof CallTimeout,
@@ -171,61 +171,61 @@ const unlessGone = <A, E>(server: Server, effect: Effect.Effect<A, E>): Effect.E
       })
   )
 
-const pastQueue: Way = (server, checked, call) =>
-  orAnswered(
+const priorityRoute: CallRoute = (server, checked, call) =>
+  raceWithEarlyReply(
     server,
     checked,
     call,
     Effect.flatMap(
       Effect.flatMap(
-        direct(server, checked, call.caller),
-        (input) => inScope(server, (progress) => runPriority(server, input, progress))
+        toDirectMessage(server, checked, call.caller),
+        (input) => forkInServer(server, (progress) => runPriority(server, input, progress))
       ),
       (progress) =>
         progress._tag === "Handled"
-          ? Effect.succeed(progress.answer!)
-          : untilEnded(server, Clients.awaitAnswer(server, call))
+          ? Effect.succeed(progress.reply!)
+          : cancelOnEnd(server, Clients.awaitAnswer(server, call))
     )
   )
 
-const calling = (server: Server, operation: string, way: Way): Client["call"] => (tag, payload, timeoutMillis, key) => {
-  const run = Clients.answerTo(server, way, check(server, ["call"], operation, tag, payload, key))
-  const limit = Clients.timeLimit(server, tag, timeoutMillis)
+const makeCallMethod = (server: Server, operation: string, route: CallRoute): Client["call"] => (tag, payload, timeoutMillis, idempotencyKey) => {
+  const run = Clients.answerTo(server, route, check(server, ["call"], operation, tag, payload, idempotencyKey))
+  const timeout = Clients.timeLimit(server, tag, timeoutMillis)
   // the other ways are waited for while their handlers run, and listen for the end only afterwards
-  const cut = unlessCut<unknown, unknown, unknown>(run, way === Clients.queued ? either(limit, endOf(server)) : limit)
-  const call = traced(cut, "DgenServer.call", () => ({ attributes: { ...identityOf(server), tag } }))
-  return unlessEnded(server, unlessGone(server, call))
+  const cancellable = unlessCut<unknown, unknown, unknown>(run, route === Clients.queued ? either(timeout, onServerEnd(server)) : timeout)
+  const call = traced(cancellable, "DgenServer.call", () => ({ attributes: { ...identityOf(server), tag } }))
+  return failIfEnded(server, detectKillOnTimeout(server, call))
 }
 
 /** Handles a message that is no call at once. */
-const telling = (server: Server, kinds: ReadonlyArray<MessageKind>, operation: string) => (tag: string, payload: unknown) =>
+const makeOneWayMethod = (server: Server, kinds: ReadonlyArray<MessageKind>, operation: string) => (tag: string, payload: unknown) =>
   forbidInHandler(
     operation,
-    unlessEnded(
+    failIfEnded(
       server,
       Effect.flatMap(
         Effect.fromResult(check(server, kinds, operation, tag, payload)),
         (checked) =>
           Effect.flatMap(
-            direct(server, checked, undefined),
-            (input) => Effect.asVoid(inScope(server, (progress) => runPriority(server, input, progress)))
+            toDirectMessage(server, checked, undefined),
+            (input) => Effect.asVoid(forkInServer(server, (progress) => runPriority(server, input, progress)))
           )
       )
     )
   )
 
 /** How a server is called: inline where it may be. */
-export const callOf = (server: Server): Client["call"] =>
-  calling(server, "call", server.options.consume && server.options.consumeK === 1 ? inline : Clients.queued)
+export const makeCall = (server: Server): Client["call"] =>
+  makeCallMethod(server, "call", server.options.consume && server.options.consumeK === 1 ? inlineRoute : Clients.queued)
 
 /** The handle of a server. */
 export const make = (server: Server): Handle & ReturnType<typeof timersOf> => ({
-  ...Clients.make(server, callOf(server)),
+  ...Clients.make(server, makeCall(server)),
   ...timersOf(server),
   tuid: server.tuid,
-  priorityCall: calling(server, "priorityCall", pastQueue),
-  priorityCast: telling(server, ["cast"], "priorityCast"),
-  info: telling(server, ["info"], "info"),
-  stop: (reason) => forbidInHandler("stop", close(server, reason === undefined ? "stop was called" : formatValue(reason))),
-  kill: Effect.suspend(() => Effect.andThen(kill(server), close(server, "the server was killed")))
+  priorityCall: makeCallMethod(server, "priorityCall", priorityRoute),
+  priorityCast: makeOneWayMethod(server, ["cast"], "priorityCast"),
+  info: makeOneWayMethod(server, ["info"], "info"),
+  stop: (reason) => forbidInHandler("stop", shutDown(server, reason === undefined ? "stop was called" : formatValue(reason))),
+  kill: Effect.suspend(() => Effect.andThen(kill(server), shutDown(server, "the server was killed")))
 })

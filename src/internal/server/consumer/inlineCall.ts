@@ -59,49 +59,49 @@ import { end } from "../lifecycle/terminate.ts"
 import { keep, prepare } from "../outbox/enqueue.ts"
 import { afterDeath, buryDirect, isOfMessage } from "../recovery/attempts.ts"
 import { identityOf } from "../storage/layout.ts"
-import { enter, leave, together } from "./callBatcher.ts"
-import { frontOf } from "./inlinePrecheck.ts"
-import { acquire, type Acquired, runLocked } from "./lockedHandler.ts"
-import { type Direct, type Progress, type Ran, TO_QUEUE } from "./outOfBand.ts"
+import { joinWaitQueue, leaveWaitQueue, runCallBatch } from "./callBatcher.ts"
+import { readHeaderAndQueueHead } from "./inlinePrecheck.ts"
+import { acquireLock, type AcquiredLock, runLocked } from "./lockedHandler.ts"
+import { type DirectMessage, type MessageProgress, type DirectResult, ENQUEUE } from "./outOfBand.ts"
 
-type Failure = BackendError | ServerKilled | ServerStopped | HandlerCrashed | Locked | LockFenced
+type DirectFailure = BackendError | ServerKilled | ServerStopped | HandlerCrashed | Locked | LockFenced
 
-const TRIED: Progress = { _tag: "Queue", attempts: 0, isTried: true }
+const ENQUEUE_AFTER_ATTEMPT: MessageProgress = { _tag: "Enqueue", attempts: 0, wasAttempted: true }
 
-const body = (server: Server, direct: Direct, inline: boolean, held: Held) =>
+const transactionBody = (server: Server, direct: DirectMessage, isInline: boolean, logHolder: Held) =>
   withAttempt((tx, context) => {
     const runner = new PureRunner(server, tx, context)
-    held.logs = runner.logs
-    return handleIn(tx, runner, server, direct, inline)
+    logHolder.logs = runner.logs
+    return handleDirect(tx, runner, server, direct, isInline)
   })
 
-const handleIn = Effect.fnUntracedEager(function*(
+const handleDirect = Effect.fnUntracedEager(function*(
   tx: Attempt,
   runner: PureRunner,
   server: Server,
-  direct: Direct,
-  inline: boolean
-): Effect.fn.Return<Ran | Progress | undefined, Crash | Unreadable | ServerKilled | Locked, Transaction> {
+  direct: DirectMessage,
+  isInline: boolean
+): Effect.fn.Return<DirectResult | MessageProgress | undefined, Crash | Unreadable | ServerKilled | Locked, Transaction> {
   const { logs } = runner
   const { key } = direct
-  const front = inline ? frontOf(server, tx) : allReads([tx.get(server.keys.head), Effect.succeed([])])
-  const [bytes, waiting] = key === undefined
-    ? yield* front
-    : (yield* allReads([front, tx.prefetch(() => rowsOf(server, [{ key }]))]))[0]
-  if (bytes === undefined && !server.isHosted) return yield* new ServerKilled(identityOf(server))
+  const precheck = isInline ? readHeaderAndQueueHead(server, tx) : allReads([tx.get(server.keys.head), Effect.succeed([])])
+  const [headerBytes, queued] = key === undefined
+    ? yield* precheck
+    : (yield* allReads([precheck, tx.prefetch(() => rowsOf(server, [{ key }]))]))[0]
+  if (headerBytes === undefined && !server.isHosted) return yield* new ServerKilled(identityOf(server))
   const id = tx.transactionId
-  if (waiting.length > 0) return undefined
+  if (queued.length > 0) return undefined
   const { tag } = direct.message
-  const wrong = (error: StateError | Unreadable) =>
+  const toSaveError = (error: StateError | Unreadable) =>
     error instanceof Unreadable ? error : new Crash([tag], Cause.die(error), logs, undefined)
-  const head = bytes && (yield* readableHead(bytes))
-  const cached = head && cachedState(server, head)
-  const loaded = cached ?? (yield* loadOrInit(server, runner, head))
+  const header = headerBytes && (yield* readableHead(headerBytes))
+  const cached = header && cachedState(server, header)
+  const loaded = cached ?? (yield* loadOrInit(server, runner, header))
   const isLocked = loaded.head.lock !== undefined
-  if (inline && isLocked) return undefined
+  if (isInline && isLocked) return undefined
   if (key !== undefined) {
-    const met = yield* meet(server, tx, { ...direct, key }, id, direct.data)
-    if (met._tag !== "Fresh") return progressOf(server, met)
+    const lookup = yield* meet(server, tx, { ...direct, key }, id, direct.data)
+    if (lookup._tag !== "Fresh") return lookupToProgress(server, lookup)
   }
   runsFor(tx, server.definition, server.tuid)
   openInline(tx, direct.caller)
@@ -109,19 +109,19 @@ const handleIn = Effect.fnUntracedEager(function*(
   const handled = yield* handle(server, runner, input, loaded.state, undefined)
   if ((handled.locks || handled.terminates) && isLocked) return yield* new Locked({ ...identityOf(server), tag })
   const { durable, ordinary } = yield* prepare(server, handled, { tag, logs, index: undefined })
-  const kept = handled.locks && inline ? { message: yield* envelopeOf(direct, tx), attempts: 0 } : undefined
-  const lock = handled.locks ? acquire(server, tx, input, kept) : undefined
-  const answer = answerOf(input.message, handled) ?? inlineAnswer(tx)
-  if (key !== undefined) yield* conclude(server, tx, input, handled, answer)
+  const lockedMessage = handled.locks && isInline ? { message: yield* encodeAsQueued(direct, tx), attempts: 0 } : undefined
+  const lock = handled.locks ? acquireLock(server, tx, input, lockedMessage) : undefined
+  const handlerReply = answerOf(input.message, handled) ?? inlineAnswer(tx)
+  if (key !== undefined) yield* conclude(server, tx, input, handled, handlerReply)
   // a server that terminates cannot answer later
-  const reply = answer ?? (handled.terminates === true ? Answers.killed : undefined)
-  const isWaiting = reply === undefined && input.caller !== undefined
-  const isNeeded = lock !== undefined || isWaiting
-  const keyed = keyedChange(server, loaded.head, key !== undefined)
-  const change = lock === undefined ? keyed : { lock, ...keyed }
+  const reply = handlerReply ?? (handled.terminates === true ? Answers.killed : undefined)
+  const isReplyPending = reply === undefined && input.caller !== undefined
+  const mustPersist = lock !== undefined || isReplyPending
+  const idempotencyChange = keyedChange(server, loaded.head, key !== undefined)
+  const change = lock === undefined ? idempotencyChange : { lock, ...idempotencyChange }
   const saved = handled.terminates === true
     ? yield* end(server, tx, handled.state)
-    : yield* Effect.mapErrorEager(save(server, tx, loaded, handled.state, change, isNeeded), wrong)
+    : yield* Effect.mapErrorEager(save(server, tx, loaded, handled.state, change, mustPersist), toSaveError)
   if (durable.length > 0) yield* keep(server, tx, durable)
   tx.onCommit.push(() => {
     logs.release()
@@ -130,10 +130,10 @@ const handleIn = Effect.fnUntracedEager(function*(
   // before the answer: who has it finds the handle stopped
   if (handled.stopped) tx.onCommit.push(() => stop(server, formatValue(handled.stop)))
   if (handled.terminates === true && !server.isHosted) tx.onCommit.push(() => gone(server))
-  if (isWaiting) markWaiting(tx, server.keys, input.caller, lock === undefined)
+  if (isReplyPending) markWaiting(tx, server.keys, input.caller, lock === undefined)
   return {
     handled: { ...handled, state: saved.state, actions: ordinary },
-    progress: isWaiting ? { _tag: "Waits" } : { _tag: "Handled", answer: reply },
+    progress: isReplyPending ? { _tag: "ReplyPending" } : { _tag: "Handled", reply },
     id: input.id,
     acquired: lock && { lock, input, span: handled.span, ...saved },
     caller: input.caller
@@ -141,13 +141,13 @@ const handleIn = Effect.fnUntracedEager(function*(
 })
 
 /** What becomes of a call that is not handled, for its key. */
-const progressOf = ({ definition }: Server, met: Exclude<Met, { readonly _tag: "Fresh" }>): Progress => {
-  if (met._tag === "TooMany") return { _tag: "Handled", answer: Answers.tooManyKeys(definition.maxIdempotencyKeys) }
-  return Answers.isWaits(met.answer) ? { _tag: "Keyed" } : { _tag: "Handled", answer: met.answer }
+const lookupToProgress = ({ definition }: Server, lookup: Exclude<Met, { readonly _tag: "Fresh" }>): MessageProgress => {
+  if (lookup._tag === "TooMany") return { _tag: "Handled", reply: Answers.tooManyKeys(definition.maxIdempotencyKeys) }
+  return Answers.isWaits(lookup.answer) ? { _tag: "Duplicate" } : { _tag: "Handled", reply: lookup.answer }
 }
 
 /** The message of an inline call, as if it had been queued. */
-const envelopeOf = ({ caller, data, key, message }: Direct, tx: Attempt): Effect.Effect<Uint8Array> =>
+const encodeAsQueued = ({ caller, data, key, message }: DirectMessage, tx: Attempt): Effect.Effect<Uint8Array> =>
   Effect.map(
     sentNow,
     ({ trace }) =>
@@ -155,78 +155,78 @@ const envelopeOf = ({ caller, data, key, message }: Direct, tx: Attempt): Effect
   )
 
 /** What comes after the commit: the answer, the actions, the lock. */
-const after = (
+const afterCommit = (
   server: Server,
-  ran: Ran,
-  progress: (progress: Progress) => void
-): Effect.Effect<void, Failure> => {
-  const { acquired, handled } = ran
+  result: DirectResult,
+  progress: (progress: MessageProgress) => void
+): Effect.Effect<void, DirectFailure> => {
+  const { acquired, handled } = result
   const requests = acquired === undefined ? handled.actions : []
-  const rest = acquired !== undefined
-    ? locked(server, acquired, progress)
+  const followUp = acquired !== undefined
+    ? runLockedSection(server, acquired, progress)
     : requests.length === 0
     ? Effect.void
-    : runActions(server, [{ id: ran.id, span: handled.span, requests }], handled.state)
-  if (requests.length > 0 && ran.progress._tag === "Handled") {
+    : runActions(server, [{ id: result.id, span: handled.span, requests }], handled.state)
+  if (requests.length > 0 && result.progress._tag === "Handled") {
     // who is answered runs at once: the actions of his next call must not begin before these
-    return Effect.flatMap(Effect.forkChild(rest, { startImmediately: true, uninterruptible: true }), (actions) => {
-      progress(ran.progress)
+    return Effect.flatMap(Effect.forkChild(followUp, { startImmediately: true, uninterruptible: true }), (actions) => {
+      progress(result.progress)
       return Fiber.join(actions)
     })
   }
   // a call that locks hears how its lock ends, if it was not answered before
-  if (acquired === undefined || ran.progress._tag === "Handled" && ran.caller !== undefined) progress(ran.progress)
-  return ran.progress._tag === "Waits" ? Effect.andThen(forgetIfGone(server, ran.caller), rest) : rest
+  if (acquired === undefined || result.progress._tag === "Handled" && result.caller !== undefined) progress(result.progress)
+  return result.progress._tag === "ReplyPending" ? Effect.andThen(clearMarkerIfCallerLeft(server, result.caller), followUp) : followUp
 }
 
 /** Takes away the key of a call that ended before the commit that says that it waits. */
-const forgetIfGone = (server: Server, caller: Envelopes.Caller | undefined): Effect.Effect<void> =>
+const clearMarkerIfCallerLeft = (server: Server, caller: Envelopes.Caller | undefined): Effect.Effect<void> =>
   caller === undefined || server.tenant.pendingReplies.has(caller.instance, caller.id)
     ? Effect.void
     : Effect.ignore(forget(server.tenant, server.keys, caller))
 
 /** Runs the locked handler; its end is the message's. */
-const locked = (
+const runLockedSection = (
   server: Server,
-  acquired: Acquired,
-  progress: (progress: Progress) => void
-): Effect.Effect<void, Failure> =>
+  acquired: AcquiredLock,
+  progress: (progress: MessageProgress) => void
+): Effect.Effect<void, DirectFailure> =>
   Effect.flatMap(
-    Effect.catchTag(runLocked(server, acquired), "Unreadable", (error) => failed(server, error)),
-    (ended): Effect.Effect<void, Failure> => {
+    Effect.catchTag(runLocked(server, acquired), "Unreadable", (error) => failServerError(server, error)),
+    (result): Effect.Effect<void, DirectFailure> => {
       const { message } = acquired.input
-      const named = { ...identityOf(server), tag: message.tag }
-      switch (ended._tag) {
-        case "Answered":
-          if (ended.crashed !== undefined && message.kind !== "call") {
-            return Effect.fail(new HandlerCrashed({ ...named, cause: ended.crashed }))
+      const errorFields = { ...identityOf(server), tag: message.tag }
+      switch (result._tag) {
+        case "Completed":
+          if (result.crashCause !== undefined && message.kind !== "call") {
+            return Effect.fail(new HandlerCrashed({ ...errorFields, cause: result.crashCause }))
           }
           progress(
-            ended.answer === undefined && message.kind === "call"
-              ? { _tag: "Waits" }
-              : { _tag: "Handled", answer: ended.answer }
+            result.reply === undefined && message.kind === "call"
+              ? { _tag: "ReplyPending" }
+              : { _tag: "Handled", reply: result.reply }
           )
           return Effect.void
         case "Crashed":
-          progress({ _tag: "Waits" })
+          progress({ _tag: "ReplyPending" })
           return Effect.void
         case "Fenced":
-          if (!ended.requeued) return Effect.fail(new LockFenced({ ...named, requeued: false }))
-          progress({ _tag: "Waits" })
+          if (!result.requeued) return Effect.fail(new LockFenced({ ...errorFields, requeued: false }))
+          progress({ _tag: "ReplyPending" })
           return Effect.void
         case "Killed":
-          return Effect.fail(new ServerKilled(named))
+          return Effect.fail(new ServerKilled(errorFields))
         case "Interrupted":
-          return Effect.fail(new ServerStopped({ ...named, reason: "the server stopped while the locked handler ran" }))
+          return Effect.fail(new ServerStopped({ ...errorFields, reason: "the server stopped while the locked handler ran" }))
       }
     }
   )
 
 /** A failure that is not the message's own; one of the server ends the handle. */
-const failed = (
+const failServerError = (
   server: Server,
   error: BackendError | Unreadable | ServerKilled | Locked
-): Effect.Effect<never, Failure> => {
+): Effect.Effect<never, DirectFailure> => {
   if (error._tag === "ServerKilled") gone(server)
   if (error._tag !== "Unreadable") return Effect.fail(error)
   return Effect.andThen(
@@ -236,144 +236,144 @@ const failed = (
 }
 
 /** What came too late fails, unless a host loads the server again. */
-const ended = (server: Server): Effect.Effect<Progress, Failure> =>
+const ended = (server: Server): Effect.Effect<MessageProgress, DirectFailure> =>
   server.host !== undefined && !Deferred.isDoneUnsafe(server.host.ended)
-    ? Effect.succeed(TO_QUEUE)
+    ? Effect.succeed(ENQUEUE)
     : Effect.flatMap(Deferred.await(server.ended), (end) => Effect.fail(endError(server, end)))
 
 /** What the store refuses of a message is its crash. */
-const crashOf = (direct: Direct, held: Held) => (error: BackendError | Crash | Unreadable | ServerKilled | Locked) =>
+const toCrashIfMessageError = (direct: DirectMessage, logHolder: Held) => (error: BackendError | Crash | Unreadable | ServerKilled | Locked) =>
   error._tag === "BackendError" && isOfMessage(error)
-    ? new Crash([direct.message.tag], Cause.die(error), held.logs, undefined)
+    ? new Crash([direct.message.tag], Cause.die(error), logHolder.logs, undefined)
     : error
 
 /** A transaction whose failure, or death, is its message's crash where the message did that; strict mode tells its caller. */
-const orCrash = <A>(
+const catchAsCrash = <A>(
   run: Effect.Effect<A, BackendError | Crash | Unreadable | ServerKilled | Locked>,
-  direct: Direct,
-  held: Held
+  direct: DirectMessage,
+  logHolder: Held
 ) =>
   Effect.catchDefect(
-    Effect.mapError(run, crashOf(direct, held)),
+    Effect.mapError(run, toCrashIfMessageError(direct, logHolder)),
     (defect) =>
       isInstanceOf(defect, ImpureTransaction)
         ? Effect.die(defect)
-        : Effect.fail(new Crash([direct.message.tag], Cause.die(defect), held.logs, undefined))
+        : Effect.fail(new Crash([direct.message.tag], Cause.die(defect), logHolder.logs, undefined))
   )
 
 /** What a call conflicted with may have been the end of the server: then there is no queue to go to. */
-const unlessKilled = (server: Server): Effect.Effect<Progress, Failure> =>
+const enqueueUnlessKilled = (server: Server): Effect.Effect<MessageProgress, DirectFailure> =>
   Effect.flatMap(
     // the next message of a hosted server begins its life
     server.isHosted ? Effect.succeed(true) : Effect.orElseSucceed(exists(server), () => true),
-    (still): Effect.Effect<Progress, Failure> =>
-      still ? Effect.succeed(TRIED) : failed(server, new ServerKilled(identityOf(server)))
+    (doesExist): Effect.Effect<MessageProgress, DirectFailure> =>
+      doesExist ? Effect.succeed(ENQUEUE_AFTER_ATTEMPT) : failServerError(server, new ServerKilled(identityOf(server)))
   )
 
 /** Runs a call inline, or says that it has to be queued (2). */
 export const runInline = (
   server: Server,
-  direct: Direct,
-  progress: (progress: Progress) => void
-): Effect.Effect<void, Failure> =>
+  direct: DirectMessage,
+  progress: (progress: MessageProgress) => void
+): Effect.Effect<void, DirectFailure> =>
   Effect.withFiber((fiber) => {
-    const waiting = enter(server, direct, fiber.context)
-    let permitted = true
+    const waiter = joinWaitQueue(server, direct, fiber.context)
+    let holdsPermit = true
     const release = () => {
-      if (!permitted) return
-      permitted = false
-      leave(server, waiting)
+      if (!holdsPermit) return
+      holdsPermit = false
+      leaveWaitQueue(server, waiter)
     }
-    const held: Held = { logs: HeldLogs.none }
-    const run = transact(server.tenant, body(server, direct, true, held), {
+    const logHolder: Held = { logs: HeldLogs.none }
+    const run = transact(server.tenant, transactionBody(server, direct, true, logHolder), {
       maxAttempts: 1,
       // the end of the handle comes with the commit: who waits behind it must not overtake it
-      onPreCommitted: (ran) => ran !== undefined && "handled" in ran && ran.handled.stopped ? undefined : release()
+      onPreCommitted: (result) => result !== undefined && "handled" in result && result.handled.stopped ? undefined : release()
     })
     const attempt = Effect.catchCause(run, (cause) =>
       Effect.catch(
-        orCrash(Effect.failCause(cause), direct, held),
-        (error): Effect.Effect<Progress | Crash, Failure> => {
+        catchAsCrash(Effect.failCause(cause), direct, logHolder),
+        (error): Effect.Effect<MessageProgress | Crash, DirectFailure> => {
           if (error._tag === "Crash") return Effect.succeed(error)
           if (error._tag !== "BackendError" || !error.isRetryable) {
-            return failed(server, error)
+            return failServerError(server, error)
           }
           retried(server, error)
-          return unlessKilled(server)
+          return enqueueUnlessKilled(server)
         }
       ))
-    const settled = Effect.suspend((): typeof attempt => {
-      if (waiting.failure !== undefined) return failed(server, waiting.failure)
-      if (waiting.ran !== undefined) return Effect.succeed(waiting.ran)
-      waiting.isAlone = true
+    const resolveCall = Effect.suspend((): typeof attempt => {
+      if (waiter.failure !== undefined) return failServerError(server, waiter.failure)
+      if (waiter.result !== undefined) return Effect.succeed(waiter.result)
+      waiter.isUnbatched = true
       // the call before it may have ended the handle: nothing is handled after that
       return isEnded(server) ? ended(server) : attempt
     })
-    const inTurn = waiting.permit === undefined
-      ? settled
-      : Effect.andThen(Deferred.await(waiting.permit), Effect.andThen(together(server, waiting), settled))
+    const withPermit = waiter.permit === undefined
+      ? resolveCall
+      : Effect.andThen(Deferred.await(waiter.permit), Effect.andThen(runCallBatch(server, waiter), resolveCall))
     return Effect.flatMap(
-      Effect.onExitPrimitive(inTurn, () => void release()),
-      (ran = TO_QUEUE) => {
-        if ("handled" in ran) return after(server, ran, progress)
-        return ran._tag === "Crash" ? crashedInline(server, direct, ran, progress) : Effect.sync(() => progress(ran))
+      Effect.onExitPrimitive(withPermit, () => void release()),
+      (result = ENQUEUE) => {
+        if ("handled" in result) return afterCommit(server, result, progress)
+        return result._tag === "Crash" ? handleInlineCrash(server, direct, result, progress) : Effect.sync(() => progress(result))
       }
     )
   })
 
 /** The crash was the first attempt (2): the message is queued, or dies at a threshold of one. */
-const crashedInline = (
+const handleInlineCrash = (
   server: Server,
-  direct: Direct,
+  direct: DirectMessage,
   error: Crash,
-  progress: (progress: Progress) => void
+  progress: (progress: MessageProgress) => void
 ): Effect.Effect<void, BackendError> => {
   error.logs.release()
   // it waits in its place of the queue until there is room where its handler sends to
-  if (error.full !== undefined) return Effect.sync(() => progress(TRIED))
+  if (error.full !== undefined) return Effect.sync(() => progress(ENQUEUE_AFTER_ATTEMPT))
   record(server, server.metrics.outcome("crash"), 1)
-  const told = (what: string) => logError(`${server.name}: ${error.what} inline crashed, ${what}`, error.cause)
+  const logCrash = (consequence: string) => logError(`${server.name}: ${error.what} inline crashed, ${consequence}`, error.cause)
   if (server.options.deadLetterThreshold > 1) {
     return Effect.andThen(
-      told("it is queued"),
-      Effect.sync(() => progress({ _tag: "Queue", attempts: 1, isTried: true }))
+      logCrash("it is queued"),
+      Effect.sync(() => progress({ _tag: "Enqueue", attempts: 1, wasAttempted: true }))
     )
   }
   const { caller, data, key, message, trace } = direct
-  const buried = Effect.flatMap(Clock.currentTimeMillis, (millis) =>
+  const writeDeadLetter = Effect.flatMap(Clock.currentTimeMillis, (millis) =>
     buryDirect(server, {
       message: Envelopes.encode({ tag: message.tag, payload: data, caller, trace, millis, key }),
       attempts: 1,
       cause: formatCause(error.cause)
     }))
-  return Effect.flatMap(Effect.andThen(told("it dies"), buried), (died) => {
-    progress({ _tag: "Handled", answer: Answers.deadLettered(died.attempts, died.cause) })
-    return afterDeath(server, died)
+  return Effect.flatMap(Effect.andThen(logCrash("it dies"), writeDeadLetter), (deadLetter) => {
+    progress({ _tag: "Handled", reply: Answers.deadLettered(deadLetter.attempts, deadLetter.cause) })
+    return afterDeath(server, deadLetter)
   })
 }
 
 /** Runs a priority or info message. */
 export const runPriority = (
   server: Server,
-  direct: Direct,
-  progress: (progress: Progress) => void
-): Effect.Effect<void, Failure> => {
-  const held: Held = { logs: HeldLogs.none }
-  const run = transact(server.tenant, body(server, direct, false, held), { onRetry: (error) => retried(server, error) })
+  direct: DirectMessage,
+  progress: (progress: MessageProgress) => void
+): Effect.Effect<void, DirectFailure> => {
+  const logHolder: Held = { logs: HeldLogs.none }
+  const run = transact(server.tenant, transactionBody(server, direct, false, logHolder), { onRetry: (error) => retried(server, error) })
   return Effect.flatMap(
     Effect.catch(
-      orCrash(run, direct, held),
-      (error): Effect.Effect<never, Failure> =>
-        error._tag === "Crash" ? crashedPriority(server, direct, error) : failed(server, error)
+      catchAsCrash(run, direct, logHolder),
+      (error): Effect.Effect<never, DirectFailure> =>
+        error._tag === "Crash" ? handlePriorityCrash(server, direct, error) : failServerError(server, error)
     ),
-    (ran) => {
-      if (ran === undefined) return Effect.void
-      return "handled" in ran ? after(server, ran, progress) : Effect.sync(() => progress(ran))
+    (result) => {
+      if (result === undefined) return Effect.void
+      return "handled" in result ? afterCommit(server, result, progress) : Effect.sync(() => progress(result))
     }
   )
 }
 
-const crashedPriority = (server: Server, direct: Direct, crash: Crash): Effect.Effect<never, HandlerCrashed> => {
+const handlePriorityCrash = (server: Server, direct: DirectMessage, crash: Crash): Effect.Effect<never, HandlerCrashed> => {
   crash.logs.release()
   record(server, server.metrics.outcome("crash"), 1)
   return Effect.andThen(

@@ -15,26 +15,26 @@ import { speculate, MIN_HIT_STREAK } from "../../transaction/speculation.ts"
 import type { Server } from "../dispatch/instance.ts"
 import * as Header from "../storage/header.ts"
 
-type Front = readonly [head: Uint8Array | undefined, queued: ReadonlyArray<Queue.Item>]
+type PrecheckResult = readonly [head: Uint8Array | undefined, queued: ReadonlyArray<Queue.Item>]
 
 /** Of servers whose last calls found what they would have guessed: how many did, and the last one's head. */
-const calm = new WeakMap<Server, { readonly calls: number; readonly head: Header.Head }>()
+const hitStreaks = new WeakMap<Server, { readonly hits: number; readonly header: Header.Head }>()
 
 /** Reads a server's head and first message, or guesses them (1). */
-export const frontOf = (server: Server, tx: Attempt): Effect.Effect<Front> => {
+export const readHeaderAndQueueHead = (server: Server, tx: Attempt): Effect.Effect<PrecheckResult> => {
   const { cache, keys } = server
   const read = () => allReads([tx.get(keys.head), Queue.peek(tx, keys, 1)])
   if (tx.driver.speculativeReads === undefined || cache === undefined) return read()
-  const before = calm.get(server)
-  if (before !== undefined && before.calls >= MIN_HIT_STREAK) {
-    speculate(tx, Bytes.single(keys.head), Header.encode({ ...before.head, version: cache.version }))
+  const streak = hitStreaks.get(server)
+  if (streak !== undefined && streak.hits >= MIN_HIT_STREAK) {
+    speculate(tx, Bytes.single(keys.head), Header.encode({ ...streak.header, version: cache.version }))
     speculate(tx, keys.allItems, undefined)
   }
-  return Effect.mapEager(read(), (front) => {
-    const head = front[0] && Result.getOrUndefined(Header.decode(front[0]))
-    const isCalm = tx.maySpeculate && head?.version === cache.version && head.lock === undefined && front[1].length === 0
-    if (isCalm) calm.set(server, { calls: (before?.calls ?? 0) + 1, head })
-    else calm.delete(server)
-    return front
+  return Effect.mapEager(read(), (result) => {
+    const header = result[0] && Result.getOrUndefined(Header.decode(result[0]))
+    const isHit = tx.maySpeculate && header?.version === cache.version && header.lock === undefined && result[1].length === 0
+    if (isHit) hitStreaks.set(server, { hits: (streak?.hits ?? 0) + 1, header })
+    else hitStreaks.delete(server)
+    return result
   })
 }

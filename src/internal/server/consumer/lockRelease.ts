@@ -56,10 +56,10 @@ import type { Head, Lock } from "../storage/header.ts"
 import { headOf, writeHead } from "../storage/state.ts"
 
 /** How often a handler runs again for one lock, when others keep changing what it changes. */
-export const RERUNS_LIMIT = 5
+export const MAX_RERUNS = 5
 
 /** A lock that this process has just acquired. */
-export interface Acquired {
+export interface AcquiredLock {
   readonly lock: Lock
   readonly input: Incoming
   /** The span that its handler ran in. */
@@ -70,9 +70,9 @@ export interface Acquired {
 }
 
 /** How a locked section ended. */
-export type Ended =
+export type LockedSectionResult =
   /** The message was handled; `crashed` says how its locked handler died, if it did. */
-  | { readonly _tag: "Answered"; readonly answer: Uint8Array | undefined; readonly crashed: string | undefined }
+  | { readonly _tag: "Completed"; readonly reply: Uint8Array | undefined; readonly crashCause: string | undefined }
   /** Its message is put back, or a dead letter; `requeued` is false where it came past the queue. */
   | { readonly _tag: "Fenced"; readonly requeued: boolean }
   /** The locked handler died, and its message is put back, or a dead letter (4). */
@@ -82,40 +82,40 @@ export type Ended =
   | { readonly _tag: "Killed" }
 
 /** What the transaction after a run of the handler came to. */
-export type Finished =
-  | { readonly _tag: "Again"; readonly state: unknown; readonly version: string }
+export type ReleaseResult =
+  | { readonly _tag: "Rerun"; readonly state: unknown; readonly version: string }
   | {
-    readonly _tag: "Done"
-    readonly ended: Ended
+    readonly _tag: "Finished"
+    readonly result: LockedSectionResult
     readonly handled?: Handled
-    readonly died?: Died | undefined
+    readonly deadLetter?: Died | undefined
     /** Why the state could not be read. */
     readonly unreadable?: Unreadable
   }
 
 /** A run of a locked handler. */
-export interface Run {
+export interface LockedRun {
   readonly exit: Exit.Exit<LockedOutcome, unknown>
   /** What the handler was given. */
   readonly state: unknown
   readonly version: string
   readonly isLast: boolean
-  readonly held: Held
+  readonly logHolder: Held
 }
 
 /** The transaction after a run; one that cannot be written ends the lock as a crash (4). */
-export const finish = (
+export const finishLockedRun = (
   server: Server,
-  acquired: Acquired,
-  run: Run
-): Effect.Effect<Finished, BackendError | Unreadable> => {
+  acquired: AcquiredLock,
+  run: LockedRun
+): Effect.Effect<ReleaseResult, BackendError | Unreadable> => {
   // a store that is away holds up the end, and does not take it away: nobody else can end a lock without a time limit
-  const attempt = (exit: Run["exit"]) =>
-    Effect.retry(transact(server.tenant, finishBody(server, acquired, { ...run, exit })), {
-      while: (error) => error._tag === "BackendError" && isAway(error) && !Deferred.isDoneUnsafe(server.expired),
-      schedule: Schedule.spaced(LOOK_AGAIN_MILLIS)
+  const attempt = (exit: LockedRun["exit"]) =>
+    Effect.retry(transact(server.tenant, releaseBody(server, acquired, { ...run, exit })), {
+      while: (error) => error._tag === "BackendError" && isTransientFailure(error) && !Deferred.isDoneUnsafe(server.expired),
+      schedule: Schedule.spaced(STORE_RETRY_MILLIS)
     })
-  const crashed = (cause: Cause.Cause<unknown>) =>
+  const releaseAfterCrash = (cause: Cause.Cause<unknown>) =>
     Effect.andThen(
       logCrash(server, acquired, cause),
       Effect.catchIf(
@@ -125,159 +125,159 @@ export const finish = (
       )
     )
   if (Exit.isFailure(run.exit)) {
-    const crash = crashOf(acquired.input.message, run.exit.cause)
-    if (crash !== undefined) return crashed(crash)
+    const crash = toCrashCause(acquired.input.message, run.exit.cause)
+    if (crash !== undefined) return releaseAfterCrash(crash)
   }
   return Effect.catchDefect(
     Effect.catch(attempt(run.exit), (error) => {
       if (error._tag === "Crash") {
         error.logs.release()
-        return crashed(error.cause)
+        return releaseAfterCrash(error.cause)
       }
       if (error._tag === "Unreadable") return Effect.fail(error)
-      if (error._tag !== "StateError" && !isTooMuch(error)) return Effect.fail(error)
-      run.held.logs.release()
-      return crashed(Cause.die(error))
+      if (error._tag !== "StateError" && !exceedsStoreLimits(error)) return Effect.fail(error)
+      run.logHolder.logs.release()
+      return releaseAfterCrash(Cause.die(error))
     }),
-    (defect) => crashed(Cause.die(defect))
+    (defect) => releaseAfterCrash(Cause.die(defect))
   )
 }
 
-const logCrash = (server: Server, { input, lock }: Acquired, cause: Cause.Cause<unknown>): Effect.Effect<void> => {
-  const what = `${server.name}: the locked handler of "${input.message.tag}"`
-  const full = lock.attempts === undefined ? undefined : fullIn(cause)
-  return full === undefined
-    ? logError(`${what} crashed, ${fateOf(server, lock)}`, cause)
-    : logWarning(`${what} waits for room, and its message is queued again: ${full.message}`)
+const logCrash = (server: Server, { input, lock }: AcquiredLock, cause: Cause.Cause<unknown>): Effect.Effect<void> => {
+  const subject = `${server.name}: the locked handler of "${input.message.tag}"`
+  const queueFull = lock.attempts === undefined ? undefined : fullIn(cause)
+  return queueFull === undefined
+    ? logError(`${subject} crashed, ${describeCrashConsequence(server, lock)}`, cause)
+    : logWarning(`${subject} waits for room, and its message is queued again: ${queueFull.message}`)
 }
 
 /** Between two tries on a store that does not answer, or has no room. */
-export const LOOK_AGAIN_MILLIS = 500
+export const STORE_RETRY_MILLIS = 500
 
 /** Whether what the handler came to is more than the store takes. */
-const isTooMuch = (error: BackendError): boolean => isOfMessage(error) || error.reason._tag === "TransactionTooOld"
+const exceedsStoreLimits = (error: BackendError): boolean => isOfMessage(error) || error.reason._tag === "TransactionTooOld"
 
 /** Whether a transaction surely wrote nothing, and the store may take it later: when it answers, or has room again. */
-const isAway = (error: BackendError): boolean =>
-  !error.isMaybeCommitted && !isTooMuch(error) && error.reason._tag !== "Closed"
+const isTransientFailure = (error: BackendError): boolean =>
+  !error.isMaybeCommitted && !exceedsStoreLimits(error) && error.reason._tag !== "Closed"
 
 /** What a handler died of; it died of nothing when it failed with its call's error, or had to end. */
-const crashOf = (message: Message, cause: Cause.Cause<unknown>): Cause.Cause<unknown> | undefined => {
+const toCrashCause = (message: Message, cause: Cause.Cause<unknown>): Cause.Cause<unknown> | undefined => {
   if (pauses(message, cause)) return Cause.die(Cause.squash(cause))
   if (Cause.hasFails(cause)) return message.kind === "call" ? undefined : Cause.die(Cause.squash(cause))
   return Cause.hasInterruptsOnly(cause) ? undefined : cause
 }
 
 /** Whether the message of a handler that died is tried again, at least as far as its threshold (4). */
-const isTriedAgain = ({ options }: Server, { attempts }: Lock): boolean =>
+const isRetriedAfterCrash = ({ options }: Server, { attempts }: Lock): boolean =>
   attempts !== undefined && options.deadLetterThreshold < Infinity
 
 /** What becomes of the message of a handler that died, in words. */
-const fateOf = (server: Server, lock: Lock): string => {
+const describeCrashConsequence = (server: Server, lock: Lock): string => {
   if (lock.attempts === undefined) return "its message came past the queue and is lost"
-  if (!isTriedAgain(server, lock)) return "its message is lost: without a deadLetterThreshold it is not tried again"
+  if (!isRetriedAfterCrash(server, lock)) return "its message is lost: without a deadLetterThreshold it is not tried again"
   return lock.attempts + 1 < server.options.deadLetterThreshold ? "its message is queued again" : "its message dies"
 }
 
-const finishBody = Effect.fnUntraced(function*(
+const releaseBody = Effect.fnUntraced(function*(
   server: Server,
-  acquired: Acquired,
-  run: Run
-): Effect.fn.Return<Finished, Crash | StateError | Unreadable, Transaction> {
+  acquired: AcquiredLock,
+  run: LockedRun
+): Effect.fn.Return<ReleaseResult, Crash | StateError | Unreadable, Transaction> {
   const tx = yield* CurrentAttempt
   const { keys } = server
-  const bytes = yield* tx.get(keys.head)
-  if (bytes === undefined) return { _tag: "Done", ended: { _tag: "Killed" } }
-  const head = yield* Effect.mapError(headOf(bytes), (error) => new Unreadable(error))
+  const headerBytes = yield* tx.get(keys.head)
+  if (headerBytes === undefined) return { _tag: "Finished", result: { _tag: "Killed" } }
+  const header = yield* Effect.mapError(headOf(headerBytes), (error) => new Unreadable(error))
   const { token } = acquired.lock
-  if (head.lock === undefined || !equalsBytes(head.lock.token, token)) {
-    return { _tag: "Done", ended: { _tag: "Fenced", requeued: acquired.lock.attempts !== undefined } }
+  if (header.lock === undefined || !equalsBytes(header.lock.token, token)) {
+    return { _tag: "Finished", result: { _tag: "Fenced", requeued: acquired.lock.attempts !== undefined } }
   }
   if (Exit.isFailure(run.exit) && !Cause.hasFails(run.exit.cause)) {
     const { cause } = run.exit
-    if (Cause.hasInterruptsOnly(cause)) return yield* letGo(server, tx, acquired, head)
+    if (Cause.hasInterruptsOnly(cause)) return yield* releaseInterrupted(server, tx, acquired, header)
     if (acquired.lock.attempts !== undefined && fullIn(cause) !== undefined) {
-      return yield* waitForRoom(server, tx, acquired, head, cause)
+      return yield* releaseOnQueueFull(server, tx, acquired, header, cause)
     }
-    if (isTriedAgain(server, acquired.lock)) return yield* tryAgain(server, tx, acquired, head, cause)
+    if (isRetriedAfterCrash(server, acquired.lock)) return yield* releaseCrashed(server, tx, acquired, header, cause)
   }
-  const found = yield* Effect.result(loadState(server, head))
-  if (Result.isFailure(found)) {
-    const released = yield* letGo(server, tx, acquired, head)
-    return { ...released, unreadable: new Unreadable(found.failure) }
+  const loadResult = yield* Effect.result(loadState(server, header))
+  if (Result.isFailure(loadResult)) {
+    const released = yield* releaseInterrupted(server, tx, acquired, header)
+    return { ...released, unreadable: new Unreadable(loadResult.failure) }
   }
-  const loaded = found.success
-  const handled = yield* outcomeOf(server, tx, acquired, run, loaded)
+  const loaded = loadResult.success
+  const handled = yield* applyOutcome(server, tx, acquired, run, loaded)
   if (handled === undefined) {
-    if (run.isLast) return yield* giveUp(server, tx, acquired, loaded)
-    yield* save(server, tx, loaded, loaded.state, { lock: { ...head.lock, millis: tx.timeMillis } })
-    return { _tag: "Again", state: loaded.state, version: loaded.head.version }
+    if (run.isLast) return yield* releaseAfterLastRerun(server, tx, acquired, loaded)
+    yield* save(server, tx, loaded, loaded.state, { lock: { ...header.lock, millis: tx.timeMillis } })
+    return { _tag: "Rerun", state: loaded.state, version: loaded.head.version }
   }
   const { tag } = acquired.input.message
-  const { durable, ordinary } = yield* prepare(server, handled, { tag, logs: run.held.logs, index: undefined })
-  const keyed = conclude(server, tx, acquired.input, handled, answerOf(acquired.input.message, handled))
-  let committed = handled.state
-  let ended: Ended
+  const { durable, ordinary } = yield* prepare(server, handled, { tag, logs: run.logHolder.logs, index: undefined })
+  const recordResult = conclude(server, tx, acquired.input, handled, answerOf(acquired.input.message, handled))
+  let committedState = handled.state
+  let result: LockedSectionResult
   if (handled.terminates === true) {
     keys.notify(tx)
     // before the end, which fails the keys and calls that are still open
-    yield* keyed
-    ended = yield* answer(server, tx, acquired, handled)
+    yield* recordResult
+    result = yield* sendReply(server, tx, acquired, handled)
     yield* end(server, tx, handled.state)
     if (!server.isHosted) tx.onCommit.unshift(() => gone(server))
   } else {
-    const written = yield* Effect.result(unlock(server, tx, loaded, handled.state))
-    if (Result.isFailure(written)) {
-      if (!(written.failure instanceof Unreadable)) return yield* Effect.fail(written.failure)
-      return { ...yield* letGo(server, tx, acquired, head), unreadable: written.failure }
+    const saveResult = yield* Effect.result(saveAndUnlock(server, tx, loaded, handled.state))
+    if (Result.isFailure(saveResult)) {
+      if (!(saveResult.failure instanceof Unreadable)) return yield* Effect.fail(saveResult.failure)
+      return { ...yield* releaseInterrupted(server, tx, acquired, header), unreadable: saveResult.failure }
     }
-    committed = written.success.state
-    yield* keyed
-    ended = yield* answer(server, tx, acquired, handled)
+    committedState = saveResult.success.state
+    yield* recordResult
+    result = yield* sendReply(server, tx, acquired, handled)
   }
   yield* keep(server, tx, durable)
   forget(tx, keys, token)
-  return { _tag: "Done", ended, handled: { ...handled, state: committed, actions: ordinary } }
+  return { _tag: "Finished", result, handled: { ...handled, state: committedState, actions: ordinary } }
 })
 
 /** Ends a lock whose message has to be handled anew, and not by its own fault: no attempt is counted. */
-const letGo = (server: Server, tx: Attempt, { lock }: Acquired, head: Head) =>
+const releaseInterrupted = (server: Server, tx: Attempt, { lock }: AcquiredLock, header: Head) =>
   Effect.map(
-    free(server, tx, head, lock, lock.attempts, ""),
-    (died) => ({ _tag: "Done", ended: { _tag: "Interrupted" }, died } as const)
+    releaseAndRequeue(server, tx, header, lock, lock.attempts, ""),
+    (deadLetter) => ({ _tag: "Finished", result: { _tag: "Interrupted" }, deadLetter } as const)
   )
 
 /** Ends the lock of a handler that died: the state stays what it is, the message has one attempt more (4). */
-const tryAgain = (
+const releaseCrashed = (
   server: Server,
   tx: Attempt,
-  { lock }: Acquired,
-  head: Head,
+  { lock }: AcquiredLock,
+  header: Head,
   cause: Cause.Cause<unknown>
 ) =>
   Effect.map(
-    free(server, tx, head, lock, lock.attempts! + 1, formatCause(cause), server.options.deadLetterThreshold),
-    (died) => ({ _tag: "Done", ended: { _tag: "Crashed", cause }, died } as const)
+    releaseAndRequeue(server, tx, header, lock, lock.attempts! + 1, formatCause(cause), server.options.deadLetterThreshold),
+    (deadLetter) => ({ _tag: "Finished", result: { _tag: "Crashed", cause }, deadLetter } as const)
   )
 
 /** Ends the lock of a handler that met a full queue: no attempt is counted. */
-const waitForRoom = (
+const releaseOnQueueFull = (
   server: Server,
   tx: Attempt,
-  { lock }: Acquired,
-  head: Head,
+  { lock }: AcquiredLock,
+  header: Head,
   cause: Cause.Cause<unknown>
 ) =>
   Effect.map(
-    free(server, tx, head, lock, lock.attempts, ""),
-    (died) => ({ _tag: "Done", ended: { _tag: "Crashed", cause }, died } as const)
+    releaseAndRequeue(server, tx, header, lock, lock.attempts, ""),
+    (deadLetter) => ({ _tag: "Finished", result: { _tag: "Crashed", cause }, deadLetter } as const)
   )
 
 /** Writes the head without the lock, and puts its message back. */
-const free = (
+const releaseAndRequeue = (
   server: Server,
   tx: Attempt,
-  head: Head,
+  header: Head,
   { token }: Lock,
   attempts: number | undefined,
   cause: string,
@@ -285,25 +285,25 @@ const free = (
 ): Effect.Effect<Died | undefined> => {
   signalKey(server.tenant, tx, server.keys.head)
   server.keys.notify(tx)
-  writeHead(tx, server.keys, { ...head, lock: undefined })
+  writeHead(tx, server.keys, { ...header, lock: undefined })
   return attempts === undefined
     ? Effect.undefined
     : requeue(tx, server.keys, token, { attempts, threshold, cause })
 }
 
 /** Writes the state, and the head without the lock; wakes those of this process who wait. */
-const unlock = (server: Server, tx: Attempt, loaded: Loaded, value: unknown, change: HeadChange = {}) => {
+const saveAndUnlock = (server: Server, tx: Attempt, loaded: Loaded, state: unknown, change: HeadChange = {}) => {
   signalKey(server.tenant, tx, server.keys.head)
   server.keys.notify(tx)
-  return save(server, tx, loaded, value, { lock: undefined, ...change })
+  return save(server, tx, loaded, state, { lock: undefined, ...change })
 }
 
 /** What the handling of the message comes to on the fresh state; `undefined` when the handler must run again (3). */
-const outcomeOf = Effect.fnUntraced(function*(
+const applyOutcome = Effect.fnUntraced(function*(
   server: Server,
   tx: Attempt,
-  { input }: Acquired,
-  run: Run,
+  { input }: AcquiredLock,
+  run: LockedRun,
   loaded: Loaded
 ): Effect.fn.Return<Handled | undefined, Crash | StateError, Transaction> {
   if (Exit.isFailure(run.exit)) {
@@ -314,7 +314,7 @@ const outcomeOf = Effect.fnUntraced(function*(
   }
   const outcome = run.exit.value
   const runner = new PureRunner(server, tx, yield* Effect.context<never>())
-  const logs = run.held.logs = runner.logs
+  const logs = run.logHolder.logs = runner.logs
   const problem = problemOfLocked(server, input.message, outcome)
   if (problem !== undefined) {
     return yield* Effect.fail(new Crash([input.message.tag], Cause.die(new TypeError(problem)), logs, undefined))
@@ -340,38 +340,38 @@ const outcomeOf = Effect.fnUntraced(function*(
 })
 
 /** Answers the call behind the lock, if there is one. */
-const answer = Effect.fnUntraced(
-  function*(server: Server, tx: Attempt, acquired: Acquired, handled: Handled): Effect.fn.Return<Ended> {
+const sendReply = Effect.fnUntraced(
+  function*(server: Server, tx: Attempt, acquired: AcquiredLock, handled: Handled): Effect.fn.Return<LockedSectionResult> {
     const { input } = acquired
-    const bytes = handled.crashed === undefined ? answerOf(input.message, handled) : Answers.crashed(handled.crashed)
+    const reply = handled.crashed === undefined ? answerOf(input.message, handled) : Answers.crashed(handled.crashed)
     if (handled.stopped) tx.onCommit.unshift(() => stop(server, formatValue(handled.stop)))
     if (input.caller !== undefined) {
-      yield* bytes === undefined
+      yield* reply === undefined
         ? leaveOpen(tx, server.keys, input.caller)
-        : answerCaller(server.keys, tx, input.caller, bytes)
+        : answerCaller(server.keys, tx, input.caller, reply)
     }
-    return { _tag: "Answered", answer: bytes, crashed: handled.crashed }
+    return { _tag: "Completed", reply, crashCause: handled.crashed }
   }
 )
 
 /** The handler ran as often as it may: it counts as fenced (3). */
-const giveUp = Effect.fnUntraced(function*(
+const releaseAfterLastRerun = Effect.fnUntraced(function*(
   server: Server,
   tx: Attempt,
-  { lock }: Acquired,
+  { lock }: AcquiredLock,
   loaded: Loaded
-): Effect.fn.Return<Finished, StateError | Unreadable, Transaction> {
-  yield* unlock(server, tx, loaded, loaded.state)
-  const ended = { _tag: "Fenced", requeued: lock.attempts !== undefined } as const
-  if (lock.attempts === undefined) return { _tag: "Done", ended }
+): Effect.fn.Return<ReleaseResult, StateError | Unreadable, Transaction> {
+  yield* saveAndUnlock(server, tx, loaded, loaded.state)
+  const result = { _tag: "Fenced", requeued: lock.attempts !== undefined } as const
+  if (lock.attempts === undefined) return { _tag: "Finished", result }
   const { deadLetterThreshold } = server.options
   return {
-    _tag: "Done",
-    ended,
-    died: yield* requeue(tx, server.keys, lock.token, {
+    _tag: "Finished",
+    result,
+    deadLetter: yield* requeue(tx, server.keys, lock.token, {
       attempts: lock.attempts + 1,
       threshold: deadLetterThreshold,
-      cause: `others changed what its locked handler changes, ${RERUNS_LIMIT + 1} times in a row`
+      cause: `others changed what its locked handler changes, ${MAX_RERUNS + 1} times in a row`
     })
   }
 })

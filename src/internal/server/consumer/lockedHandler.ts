@@ -47,12 +47,12 @@ import type { Lock } from "../storage/header.ts"
 import * as Header from "../storage/header.ts"
 import { identityOf } from "../storage/layout.ts"
 import { giveWork } from "../storage/readyIndex.ts"
-import { type Acquired, type Ended, finish, LOOK_AGAIN_MILLIS, RERUNS_LIMIT } from "./lockRelease.ts"
+import { type AcquiredLock, type LockedSectionResult, finishLockedRun, STORE_RETRY_MILLIS, MAX_RERUNS } from "./lockRelease.ts"
 
-export type { Acquired } from "./lockRelease.ts"
+export type { AcquiredLock } from "./lockRelease.ts"
 
 /** Makes a lock in the transaction that runs; `queued` is the message to keep, with its failed attempts (2). */
-export const acquire = (
+export const acquireLock = (
   server: Server,
   tx: Attempt,
   input: Incoming,
@@ -67,47 +67,47 @@ export const acquire = (
 }
 
 /** Runs the locked handler of a lock, and gives the lock back. */
-export const runLocked = (server: Server, acquired: Acquired): Effect.Effect<Ended, BackendError | Unreadable> =>
-  traced(sectionOf(server, acquired), "DgenServer.locked", () => ({
+export const runLocked = (server: Server, acquired: AcquiredLock): Effect.Effect<LockedSectionResult, BackendError | Unreadable> =>
+  traced(runSection(server, acquired), "DgenServer.locked", () => ({
     ...parentOption(acquired.span),
     attributes: { ...identityOf(server), tag: acquired.input.message.tag, message: acquired.input.id }
   }))
 
-const sectionOf = Effect.fnUntraced(function*(server: Server, acquired: Acquired) {
+const runSection = Effect.fnUntraced(function*(server: Server, acquired: AcquiredLock) {
   let { state, version } = acquired
   for (let reruns = 0;; reruns++) {
     const exit = yield* runHandler(server, acquired, state)
-    const finished = yield* finish(server, acquired, {
+    const release = yield* finishLockedRun(server, acquired, {
       exit,
       state,
       version,
-      isLast: reruns >= RERUNS_LIMIT,
-      held: { logs: HeldLogs.none }
+      isLast: reruns >= MAX_RERUNS,
+      logHolder: { logs: HeldLogs.none }
     })
-    if (finished._tag === "Again") {
-      state = finished.state
-      version = finished.version
+    if (release._tag === "Rerun") {
+      state = release.state
+      version = release.version
       continue
     }
-    const { died, ended, handled, unreadable } = finished
+    const { deadLetter, result, handled, unreadable } = release
     if (unreadable !== undefined) yield* stopUnreadable(server, unreadable)
-    if (ended._tag === "Killed") gone(server)
-    if (ended._tag === "Fenced") yield* logFenced(server, acquired, ended.requeued)
-    if (ended._tag === "Crashed" && fullIn(ended.cause) === undefined) {
+    if (result._tag === "Killed") gone(server)
+    if (result._tag === "Fenced") yield* logFenced(server, acquired, result.requeued)
+    if (result._tag === "Crashed" && fullIn(result.cause) === undefined) {
       record(server, server.metrics.outcome("crash"), 1)
     }
-    if (died !== undefined) yield* afterDeath(server, died)
+    if (deadLetter !== undefined) yield* afterDeath(server, deadLetter)
     if (handled !== undefined) {
       record(server, server.metrics.outcome(handled.crashed === undefined ? handled.outcome : "crash"), 1)
     }
     if (handled !== undefined) {
       yield* runActions(server, [{ id: acquired.input.id, span: undefined, requests: handled.actions }], handled.state)
     }
-    return ended
+    return result
   }
 })
 
-const logFenced = (server: Server, acquired: Acquired, requeued: boolean) =>
+const logFenced = (server: Server, acquired: AcquiredLock, requeued: boolean) =>
   logWarning(
     `${server.name}: the lock of "${acquired.input.message.tag}" was broken, the handler's outcome is not written ` +
       (requeued ? "and its message has been put back" : "and its caller is told")
@@ -119,7 +119,7 @@ const logFenced = (server: Server, acquired: Acquired, requeued: boolean) =>
  */
 const runHandler = (
   server: Server,
-  acquired: Acquired,
+  acquired: AcquiredLock,
   state: unknown
 ): Effect.Effect<Exit.Exit<LockedOutcome, unknown>> => {
   const { input, lock } = acquired
@@ -129,28 +129,28 @@ const runHandler = (
     return (Effect.isEffect(result) ? result : Effect.succeed(result)) as Effect.Effect<LockedOutcome, unknown>
   })
   const run = guarded(server, `the locked handler of "${input.message.tag}"`, state, handling)
-  const bounds = { holdsQueue: true, until: untilBroken(server, lock) }
+  const bounds = { holdsQueue: true, until: awaitLockLoss(server, lock) }
   return Effect.map(runOutside(server, run, bounds), ({ cut, exit }) => {
-    const isOwn = exit !== undefined && !(Exit.isFailure(exit) && Cause.hasInterruptsOnly(exit.cause))
-    if (isOwn) return exit
+    const hasOwnExit = exit !== undefined && !(Exit.isFailure(exit) && Cause.hasInterruptsOnly(exit.cause))
+    if (hasOwnExit) return exit
     return cut === undefined ? Exit.die(new Error("the locked handler interrupted itself")) : Exit.interrupt()
   })
 }
 
 /** Ends when a lock is held no more. */
-const untilBroken = (server: Server, { token }: Lock): Effect.Effect<void> => {
-  const look = transact(
+const awaitLockLoss = (server: Server, { token }: Lock): Effect.Effect<void> => {
+  const checkLock = transact(
     server.tenant,
     Effect.flatMap(CurrentAttempt, (tx) =>
       Effect.map(tx.get(server.keys.head), (bytes) => {
-        const head = bytes === undefined ? undefined : Result.getOrUndefined(Header.decode(bytes))
-        const isHeld = head?.lock !== undefined && equalsBytes(head.lock.token, token)
+        const header = bytes === undefined ? undefined : Result.getOrUndefined(Header.decode(bytes))
+        const isHeld = header?.lock !== undefined && equalsBytes(header.lock.token, token)
         return isHeld ? watchKey(tx, server.keys.head) : undefined
       }))
   )
   const wait = Effect.uninterruptibleMask((restore) =>
     Effect.flatMap(
-      look,
+      checkLock,
       (watch) =>
         watch === undefined
           ? Effect.succeed(true)
@@ -158,7 +158,7 @@ const untilBroken = (server: Server, { token }: Lock): Effect.Effect<void> => {
     )
   )
   return Effect.asVoid(Effect.repeat(
-    Effect.catch(wait, () => Effect.as(Effect.sleep(LOOK_AGAIN_MILLIS), false)),
+    Effect.catch(wait, () => Effect.as(Effect.sleep(STORE_RETRY_MILLIS), false)),
     { until: (isBroken) => isBroken }
   ))
 }

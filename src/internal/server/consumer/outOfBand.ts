@@ -3,30 +3,30 @@
  */
 import type * as Envelopes from "../../queue/envelope.ts"
 import type { Handled, Incoming } from "../dispatch/invoke.ts"
-import type { Acquired } from "./lockedHandler.ts"
+import type { AcquiredLock } from "./lockedHandler.ts"
 
 /** A message without the id that its transaction gives it; `data` is its payload as plain data. */
-export type Direct = Omit<Incoming, "id"> & { readonly data: unknown }
+export type DirectMessage = Omit<Incoming, "id"> & { readonly data: unknown }
 
 /** How far a message got. */
-export type Progress =
+export type MessageProgress =
   /** It was handled; a call that is answered has the bytes of its answer. */
-  | { readonly _tag: "Handled"; readonly answer: Uint8Array | undefined }
+  | { readonly _tag: "Handled"; readonly reply: Uint8Array | undefined }
   /** It was handled, and its answer comes later. */
-  | { readonly _tag: "Waits" }
+  | { readonly _tag: "ReplyPending" }
   /** An earlier message with its key is under way: it has that one's answer. */
-  | { readonly _tag: "Keyed" }
+  | { readonly _tag: "Duplicate" }
   /** It has to go through the queue, with so many attempts behind it; one whose handler ran is not refused there. */
-  | { readonly _tag: "Queue"; readonly attempts: number; readonly isTried: boolean }
+  | { readonly _tag: "Enqueue"; readonly attempts: number; readonly wasAttempted: boolean }
 
 /** What the transaction of a message that was handled came to. */
-export interface Ran {
+export interface DirectResult {
   readonly handled: Handled
   readonly id: string
-  readonly progress: Progress
-  readonly acquired: Acquired | undefined
+  readonly progress: MessageProgress
+  readonly acquired: AcquiredLock | undefined
   readonly caller: Envelopes.Caller | undefined
 }
 
 /** It found messages in the queue, or a lock, before its handler ran. */
-export const TO_QUEUE: Progress = { _tag: "Queue", attempts: 0, isTried: false }
+export const ENQUEUE: MessageProgress = { _tag: "Enqueue", attempts: 0, wasAttempted: false }

@@ -20,19 +20,19 @@ import { type Server, stop } from "../dispatch/instance.ts"
 import { endsWithin, INTERRUPT_LIMIT_MILLIS } from "../dispatch/sideEffectRunner.ts"
 
 /** An interruption, and a transaction after it. */
-const LEAVE_LIMIT_MILLIS = INTERRUPT_LIMIT_MILLIS + TRANSACTION_LIMIT_MILLIS
+const ABANDON_AFTER_MILLIS = INTERRUPT_LIMIT_MILLIS + TRANSACTION_LIMIT_MILLIS
 
 /** Ends a handle, and waits until nothing of it runs any more (3, 4). */
-export const close = (server: Server, reason: string): Effect.Effect<void> =>
+export const shutDown = (server: Server, reason: string): Effect.Effect<void> =>
   Effect.suspend(() => {
     stop(server, reason)
     return Effect.andThen(
-      beginGrace(server),
-      Effect.flatMap(runsWithin(server), (isOwn) => isOwn ? Effect.void : settled(server))
+      startGracePeriod(server),
+      Effect.flatMap(runsWithin(server), (isReentrant) => isReentrant ? Effect.void : awaitInFlight(server))
     )
   })
 
-const beginGrace = (server: Server): Effect.Effect<void> =>
+const startGracePeriod = (server: Server): Effect.Effect<void> =>
   Effect.suspend(() => {
     if (server.isClosing) return Effect.void
     server.isClosing = true
@@ -43,11 +43,11 @@ const beginGrace = (server: Server): Effect.Effect<void> =>
     ))
   })
 
-const settled = (server: Server): Effect.Effect<void> =>
+const awaitInFlight = (server: Server): Effect.Effect<void> =>
   Effect.andThen(
     Effect.raceFirst(server.inFlight.idle, Deferred.await(server.expired)),
     Effect.flatMap(
-      endsWithin(server.inFlight.idle, LEAVE_LIMIT_MILLIS),
+      endsWithin(server.inFlight.idle, ABANDON_AFTER_MILLIS),
       (isIdle) =>
         isIdle
           ? Effect.void

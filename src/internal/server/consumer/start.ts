@@ -29,8 +29,8 @@ import { keepRecord } from "../storage/manifest.ts"
 import { moveWake, readWake } from "../storage/readyIndex.ts"
 import { addToList, headOf, named, readState, writeHead } from "../storage/state.ts"
 import { consume } from "./consumer.ts"
-import * as Handles from "./handle.ts"
-import { close } from "./shutdown.ts"
+import * as ServerHandle from "./handle.ts"
+import { shutDown } from "./shutdown.ts"
 
 export { castAllTx, castSelfTx } from "../client/enqueue.ts"
 
@@ -39,7 +39,7 @@ const initialise = Effect.fnUntraced(function*(
   behaviour: Behaviour,
   options: Options,
   tenant: TenantRuntime,
-  own: ServerKeys
+  defaultKeys: ServerKeys
 ) {
   const { definition } = behaviour
   const tx = yield* CurrentAttempt
@@ -48,21 +48,21 @@ const initialise = Effect.fnUntraced(function*(
   const { logs } = runner
   const init = runner.run("init", Effect.suspend(() => behaviour.init({ tuid: options.tuid })))
   const initial = yield* Effect.tapCause(init, () => Effect.sync(() => logs.release()))
-  const keys = initial.tuid === undefined ? own : yield* Clients.keysOf(definition, tenant, initial.tuid)
+  const keys = initial.tuid === undefined ? defaultKeys : yield* Clients.keysOf(definition, tenant, initial.tuid)
   const bytes = yield* tx.get(keys.head)
-  const head = bytes === undefined ? undefined : yield* headOf(bytes)
-  if (head === undefined || options.reset) yield* writeFirst(behaviour, tx, keys, head, initial.state)
-  else yield* readState(definition, keys, head)
+  const header = bytes === undefined ? undefined : yield* headOf(bytes)
+  if (header === undefined || options.reset) yield* writeInitialState(behaviour, tx, keys, header, initial.state)
+  else yield* readState(definition, keys, header)
   tx.onCommit.push(() => logs.release())
   return keys
 })
 
 /** Writes the first state; a lock stays as it is. */
-const writeFirst = (
+const writeInitialState = (
   behaviour: Behaviour,
   tx: Attempt,
   keys: ServerKeys,
-  head: Head | undefined,
+  header: Head | undefined,
   initial: unknown
 ) =>
   Effect.gen(function*() {
@@ -71,23 +71,23 @@ const writeFirst = (
     yield* StateCodec.make(definition.state).write(keys.state, undefined, initial)
     const version = Bytes.toText(tx.attemptId)
     // one that is reset has the newest version, too
-    const kept = head ?? { ...first(definition), isKeyed: yield* adoptRecords(tx, keys) }
-    writeHead(tx, keys, { ...kept, version, stateVersion: newest(definition) })
+    const baseHeader = header ?? { ...first(definition), isKeyed: yield* adoptIdempotencyRecords(tx, keys) }
+    writeHead(tx, keys, { ...baseHeader, version, stateVersion: newest(definition) })
     // whoever watches for pushes sees when the key goes, and with it the server
     tx.add(keys.push, Counters.amountBytes(0))
   })
 
 /** Takes the expiry of an earlier incarnation's idempotency records back from `expiry.ts`. Succeeds with whether it has any. */
-const adoptRecords = (tx: Attempt, keys: ServerKeys): Effect.Effect<boolean> =>
+const adoptIdempotencyRecords = (tx: Attempt, keys: ServerKeys): Effect.Effect<boolean> =>
   keys.isHosted ? Effect.succeed(false) : Effect.map(tx.get(keys.wake), (bytes) => {
     if (bytes !== undefined) moveWake(tx, keys, readWake(bytes), undefined)
     return bytes !== undefined
   })
 
 /** Two definitions with one name in one tenant layer would read each other's messages. */
-export const register = ({ definition }: Behaviour, tenant: TenantRuntime): Effect.Effect<void, InvalidOption> => {
-  const known = tenant.definitions.get(definition.name)
-  if (known !== undefined && known !== definition) {
+export const registerDefinition = ({ definition }: Behaviour, tenant: TenantRuntime): Effect.Effect<void, InvalidOption> => {
+  const registered = tenant.definitions.get(definition.name)
+  if (registered !== undefined && registered !== definition) {
     return Effect.fail(
       new InvalidOption({
         server: definition.name,
@@ -101,17 +101,17 @@ export const register = ({ definition }: Behaviour, tenant: TenantRuntime): Effe
 }
 
 /** Whether a lock of a holder that died would be held for ever. */
-const isForever = ({ definition, options }: Server): boolean =>
+const hasUnboundedLocks = ({ definition, options }: Server): boolean =>
   options.lockTimeoutMillis === Infinity && [...definition.messages.values()].some((message) => message.locks)
 
 /** Runs the consumer until the handle ends, which waits for it. */
 const runConsumer = (server: Server): Effect.Effect<unknown> =>
   Effect.suspend(() => {
     server.inFlight.enter()
-    const within: Within = { place: server, holdsQueue: true, isOver: false }
+    const reentrancy: Within = { place: server, holdsQueue: true, isOver: false }
     return Effect.forkDetach(
       Effect.ensuring(
-        runningIn(within, consume(server)),
+        runningIn(reentrancy, consume(server)),
         Effect.sync(() => server.inFlight.leave())
       )
     )
@@ -121,11 +121,11 @@ const runConsumer = (server: Server): Effect.Effect<unknown> =>
 export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: SideEffectHandlers, options: Options) {
   const tenant = yield* CurrentTenant
   const { definition } = behaviour
-  const own = yield* Clients.keysOf(definition, tenant, options.tuid)
-  yield* register(behaviour, tenant)
+  const defaultKeys = yield* Clients.keysOf(definition, tenant, options.tuid)
+  yield* registerDefinition(behaviour, tenant)
   const keys: ServerKeys = yield* named(
     { definition, keys: options },
-    transact(tenant, initialise(behaviour, options, tenant, own))
+    transact(tenant, initialise(behaviour, options, tenant, defaultKeys))
   )
   const parent = yield* Scope.Scope
   const scope = yield* Scope.fork(parent)
@@ -140,16 +140,16 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
     keys,
     context
   })
-  const closed = close(server, "the server's scope closed")
+  const shutdown = shutDown(server, "the server's scope closed")
   const worker = options.consume ? share(definition, effects.actions, options.shutdownGraceMillis) : Effect.succeed(Effect.void)
   // both together: there is one grace period for the whole end
   yield* Effect.uninterruptible(
     Effect.flatMap(
       worker,
-      (leave) => Scope.addFinalizer(scope, Effect.all([closed, leave], { concurrency: "unbounded", discard: true }))
+      (releaseWorker) => Scope.addFinalizer(scope, Effect.all([shutdown, releaseWorker], { concurrency: "unbounded", discard: true }))
     )
   )
-  if (isForever(server)) {
+  if (hasUnboundedLocks(server)) {
     yield* logWarning(
       `${server.name}: has messages that lock, and no lockTimeout: if a process dies under the lock, the queue stands ` +
         "still until an operator breaks it. Set lockTimeout"
@@ -157,5 +157,5 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
   }
   if (!definition.hosted) yield* startExpiry(tenant, definition.name)
   if (options.consume) yield* runConsumer(server)
-  return Handles.make(server)
+  return ServerHandle.make(server)
 })

@@ -15,20 +15,20 @@ import type { Server } from "../dispatch/instance.ts"
 import { type Incoming, incoming, type Unread } from "../dispatch/invoke.ts"
 
 /** What a consumer has seen of the message that it steps back from, on its own clock (1). */
-export interface Met {
-  readonly name: string
-  readonly millis: number
+export interface UndecodableWait {
+  readonly itemId: string
+  readonly firstSeenMillis: number
   /** Whether the log has it. */
-  told: boolean
+  isLogged: boolean
   pauseMillis: number
 }
 
 /** Between two looks at a message that is left alone; its change is seen at once, where the store can tell of it. */
-const PAUSE_FIRST_MILLIS = 1_000
-const PAUSE_LIMIT_MILLIS = 30_000
+const INITIAL_PAUSE_MILLIS = 1_000
+const MAX_PAUSE_MILLIS = 30_000
 
 /** The message of an item, or why there is none. */
-export const read = (
+export const decodeItem = (
   server: Server,
   item: Queue.Item,
   envelope: Result.Result<Envelopes.Envelope, string>
@@ -38,25 +38,25 @@ export const read = (
     : Result.fail({ tag: undefined, problem: envelope.failure, isForeign: false })
 
 /** For how long a message is still left alone (1). */
-export const graceLeft = (
+export const remainingGraceMillis = (
   server: Server,
   tx: Attempt,
-  seen: { met: Met | undefined },
+  consumer: { undecodableWait: UndecodableWait | undefined },
   item: Queue.Item
 ): Effect.Effect<number> =>
   Effect.flatMap(Clock.monotonicTimeNanos, (nanos) => {
     const { undecodableGraceMillis } = server.options
     const now = Number(nanos / 1_000_000n)
-    const name = formatId(server.keys.items, item)
-    if (seen.met?.name !== name) seen.met = { name, millis: now, told: false, pauseMillis: PAUSE_FIRST_MILLIS }
+    const itemId = formatId(server.keys.items, item)
+    if (consumer.undecodableWait?.itemId !== itemId) consumer.undecodableWait = { itemId, firstSeenMillis: now, isLogged: false, pauseMillis: INITIAL_PAUSE_MILLIS }
     const since = item.firstSeenMillis ?? tx.timeMillis
-    const left = undecodableGraceMillis - Math.max(0, tx.timeMillis - since, now - seen.met.millis)
-    return left <= 0 || item.firstSeenMillis !== undefined ? Effect.succeed(left) : Effect.as(Queue.recordFirstSeen(tx, item), left)
+    const remainingMillis = undecodableGraceMillis - Math.max(0, tx.timeMillis - since, now - consumer.undecodableWait.firstSeenMillis)
+    return remainingMillis <= 0 || item.firstSeenMillis !== undefined ? Effect.succeed(remainingMillis) : Effect.as(Queue.recordFirstSeen(tx, item), remainingMillis)
   })
 
 /** How long to wait before the next look: longer each time. */
-export const pauseOf = ({ met }: { readonly met: Met | undefined }): number => {
-  const { pauseMillis } = met!
-  met!.pauseMillis = Math.min(PAUSE_LIMIT_MILLIS, 2 * pauseMillis)
+export const nextPauseMillis = ({ undecodableWait }: { readonly undecodableWait: UndecodableWait | undefined }): number => {
+  const { pauseMillis } = undecodableWait!
+  undecodableWait!.pauseMillis = Math.min(MAX_PAUSE_MILLIS, 2 * pauseMillis)
   return pauseMillis
 }

@@ -4,52 +4,52 @@
  */
 import type * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
-import type { Pace } from "../consumer/batch.ts"
+import type { ConsumerState } from "../consumer/batch.ts"
 import type { Server } from "../dispatch/instance.ts"
 
-type Status = "lined" | "working" | "aside" | "resting"
+type ActivationStatus = "queued" | "running" | "suspended" | "idle"
 
 /** A server that has something to do here, or whose state is kept. */
-export interface Known {
-  readonly text: string
+export interface Activation {
+  readonly id: string
   readonly tuid: Tuple.Tuple
-  status: Status
+  status: ActivationStatus
   /** The entry that was heard of last. */
-  entry: string
+  readyMarker: string
   /** Whether something was heard while it was at work (3). */
-  isCalled: boolean
+  wasNotified: boolean
   /** Locked sections and calls past the queue that are under way (6). */
-  holds: number
+  pinCount: number
   /** Whether its locked section runs, or the pause after a crash: nothing else can be done here (7). */
-  isHeld: boolean
+  isBlocked: boolean
   /** Whether its last turn, or its locked handler, crashed. */
   hasCrashed: boolean
-  resident: Resident | undefined
+  resident: ResidentServer | undefined
 }
 
 /** What is kept of a server between its turns. */
-export interface Resident {
+export interface ResidentServer {
   readonly server: Server
-  readonly pace: Pace
-  step: ((input: unknown) => Effect.Effect<unknown, unknown>) | undefined
+  readonly consumer: ConsumerState
+  restartStep: ((input: unknown) => Effect.Effect<unknown, unknown>) | undefined
   /** The same after locked handlers that died; it starts over after one that lived. */
-  lockStep: ((input: unknown) => Effect.Effect<unknown, unknown>) | undefined
-  unreadableMillis: number
-  usedMillis: number
+  lockRestartStep: ((input: unknown) => Effect.Effect<unknown, unknown>) | undefined
+  unreadablePauseMillis: number
+  lastUsedMillis: number
 }
 
 /** A server that is heard of for the first time. */
-export const newlyKnown = (text: string, tuid: Tuple.Tuple, status: Status): Known => ({
-  text,
+export const makeActivation = (id: string, tuid: Tuple.Tuple, status: ActivationStatus): Activation => ({
+  id,
   tuid,
   status,
-  entry: "",
-  isCalled: false,
-  holds: 0,
-  isHeld: false,
+  readyMarker: "",
+  wasNotified: false,
+  pinCount: 0,
+  isBlocked: false,
   hasCrashed: false,
   resident: undefined
 })
 
 /** Whether something of it is under way that its state is kept for (6). */
-export const isInUse = ({ holds, resident }: Known): boolean => holds > 0 || resident?.server.inFlight.isIdle === false
+export const isInUse = ({ pinCount, resident }: Activation): boolean => pinCount > 0 || resident?.server.inFlight.isIdle === false

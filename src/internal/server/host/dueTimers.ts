@@ -14,44 +14,44 @@ import { type IndexKeys, tuidOfKey, wakeUp } from "../storage/readyIndex.ts"
 import { fire } from "../timers/fire.ts"
 
 /** Bytes of timers' messages that the transaction which finds them due sends itself. */
-const DUE_LIMIT_BYTES = 500_000
+const MAX_FIRED_BYTES = 500_000
 
 /**
  * Sends the timers that wake-ups are due for, as many as fit a transaction; the other servers get an entry. The keys are in
  * order, and not none.
  */
-export const sendDueTimers = Effect.fnUntraced(function*(
+export const fireDueAlarms = Effect.fnUntraced(function*(
   definition: Behaviour["definition"],
   indexes: IndexKeys,
-  rows: ReadonlyArray<Uint8Array>
+  alarmKeys: ReadonlyArray<Uint8Array>
 ): Effect.fn.Return<void, never, Transaction> {
   const tx = yield* CurrentAttempt
   // one read tells which of them other hosts have left
-  const range = { limit: 2 * rows.length, snapshot: true }
-  const found = yield* tx.getRange(rows[0]!, Bytes.next(rows.at(-1)!), range)
-  const left = new Set(found.map(({ key }) => Bytes.toText(key)))
-  const known = rows.filter((row) => left.has(Bytes.toText(row))).map((row) => {
-    tx.addReadConflict(Bytes.single(row))
-    const tuid = tuidOfKey(row, indexes.wakes, 1)
-    return { row, keys: tuid && new ServerKeys(tx.prefix, tuid, definition) }
+  const readOptions = { limit: 2 * alarmKeys.length, snapshot: true }
+  const rows = yield* tx.getRange(alarmKeys[0]!, Bytes.next(alarmKeys.at(-1)!), readOptions)
+  const remainingKeys = new Set(rows.map(({ key }) => Bytes.toText(key)))
+  const alarms = alarmKeys.filter((alarmKey) => remainingKeys.has(Bytes.toText(alarmKey))).map((alarmKey) => {
+    tx.addReadConflict(Bytes.single(alarmKey))
+    const tuid = tuidOfKey(alarmKey, indexes.wakes, 1)
+    return { alarmKey, keys: tuid && new ServerKeys(tx.prefix, tuid, definition) }
   })
-  yield* tx.prefetch(() => known.flatMap(({ keys }) => keys ? [keys.head, keys.wake] : []))
+  yield* tx.prefetch(() => alarms.flatMap(({ keys }) => keys ? [keys.head, keys.wake] : []))
   let bytes = 0
-  for (const { keys, row } of known) {
+  for (const { keys, alarmKey } of alarms) {
     if (keys === undefined) {
-      tx.clear(row)
+      tx.clear(alarmKey)
       continue
     }
-    const head = yield* tx.get(keys.head)
-    const isReadable = head === undefined || Result.isSuccess(Header.decode(head))
-    if (!isReadable || bytes > DUE_LIMIT_BYTES) wakeUp(tx, keys, row)
+    const headerBytes = yield* tx.get(keys.head)
+    const isReadable = headerBytes === undefined || Result.isSuccess(Header.decode(headerBytes))
+    if (!isReadable || bytes > MAX_FIRED_BYTES) wakeUp(tx, keys, alarmKey)
     else {
-      tx.clear(row)
-      const looked = yield* fire({ definition, keys, name: definition.name }, tx, false)
-      bytes += looked.bytes
+      tx.clear(alarmKey)
+      const fired = yield* fire({ definition, keys, name: definition.name }, tx, false)
+      bytes += fired.bytes
       // the rest of very many, or a clock that was set back: overdue, so that whoever runs it writes the next wake-up
-      const dueMillis = Math.min(looked.dueMillis, looked.keysDueMillis)
-      if (dueMillis <= tx.timeMillis || looked.done === 0 && dueMillis < Infinity) {
+      const dueMillis = Math.min(fired.dueMillis, fired.keysDueMillis)
+      if (dueMillis <= tx.timeMillis || fired.done === 0 && dueMillis < Infinity) {
         wakeUp(tx, keys, indexes.wake(dueMillis, keys.tuid))
       }
     }

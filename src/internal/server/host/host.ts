@@ -40,11 +40,11 @@ import { guardContext } from "../../telemetry/userContext.ts"
 import type { LocalHost, ShardNotification } from "../../tenant/localHosts.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { RunsIn, runsWithin, type Within } from "../client/reentrancy.ts"
-import type { Batch } from "../consumer/batch.ts"
-import { cancelWatches, defaultRestart, failed, paceOf, turn } from "../consumer/consumer.ts"
-import * as Handles from "../consumer/handle.ts"
-import { type Acquired, runLocked } from "../consumer/lockedHandler.ts"
-import { close } from "../consumer/shutdown.ts"
+import type { BatchResult } from "../consumer/batch.ts"
+import { cancelWatches, defaultRestartSchedule, handleTurnFailure, makeConsumerState, runTurn } from "../consumer/consumer.ts"
+import * as ServerHandle from "../consumer/handle.ts"
+import { type AcquiredLock, runLocked } from "../consumer/lockedHandler.ts"
+import { shutDown } from "../consumer/shutdown.ts"
 import type { Behaviour, SideEffectHandlers, HostOptions } from "../definition/model.ts"
 import { atRest } from "../dispatch/gauges.ts"
 import {
@@ -61,43 +61,43 @@ import type { Crash } from "../dispatch/invoke.ts"
 import { endsWithin } from "../dispatch/sideEffectRunner.ts"
 import { ServerKeys, textOfTuid } from "../storage/layout.ts"
 import { indexesOf, type IndexKeys } from "../storage/readyIndex.ts"
-import { isInUse, type Known, newlyKnown, type Resident } from "./activation.ts"
-import { sendDueTimers } from "./dueTimers.ts"
-import { Resting } from "./idleCache.ts"
+import { isInUse, type Activation, makeActivation, type ResidentServer } from "./activation.ts"
+import { fireDueAlarms } from "./dueTimers.ts"
+import { IdleCache } from "./idleCache.ts"
 import { LockPermits } from "./lockPermits.ts"
-import { Life } from "./membership.ts"
-import { Bells } from "./readyWatcher.ts"
-import { Line } from "./runQueue.ts"
+import { Membership } from "./membership.ts"
+import { ReadyWatcher } from "./readyWatcher.ts"
+import { RunQueue } from "./runQueue.ts"
 
 /** Servers in the line: enough to keep any `concurrency` busy while the next page is read. */
-const LINE_LIMIT = 4_096
+const MAX_RUN_QUEUE_SIZE = 4_096
 
 /** Whoever waits for a time looks at the clock at least so often: it can be set, and machines sleep. */
-const CLOCK_LOOK_MILLIS = 60_000
+const MAX_SLEEP_MILLIS = 60_000
 
 /** A server whose state cannot be read is looked at again after so long, and twice as long each time. */
-const UNREADABLE_FIRST_MILLIS = 1_000
+const INITIAL_UNREADABLE_PAUSE_MILLIS = 1_000
 
 /** A server whose turn ended as nobody foresaw is taken up again after so long. */
-const UNFORESEEN_PAUSE_MILLIS = 1_000
+const INTERNAL_ERROR_PAUSE_MILLIS = 1_000
 
 /** A server whose restart schedule has ended is left alone for so long. */
-const GIVEN_UP_MILLIS = 60_000
+const RESTART_COOLDOWN_MILLIS = 60_000
 
-const CLOSED = "the host's scope closed"
+const CLOSED_REASON = "the host's scope closed"
 
 /** What a host runs of a server: its end waits for it, and the queue waits meanwhile. */
-const counted = <A, E>(server: Server, run: Effect.Effect<A, E>): Effect.Effect<A, E> =>
+const trackInFlight = <A, E>(server: Server, run: Effect.Effect<A, E>): Effect.Effect<A, E> =>
   Effect.suspend(() => {
     server.inFlight.enter()
-    const within: Within = { place: server, holdsQueue: true, isOver: false }
+    const reentrancy: Within = { place: server, holdsQueue: true, isOver: false }
     return Effect.ensuring(
-      Effect.provideService(run, RunsIn, within),
+      Effect.provideService(run, RunsIn, reentrancy),
       Effect.sync(() => server.inFlight.leave())
     )
   })
 
-export interface Parts {
+export interface HostConfig {
   readonly tenant: TenantRuntime
   readonly behaviour: Behaviour
   readonly effects: SideEffectHandlers
@@ -106,36 +106,36 @@ export interface Parts {
 }
 
 export class Host implements LocalHost {
-  readonly #parts: Parts
+  readonly #config: HostConfig
   readonly #name: string
-  readonly #life: Life
+  readonly #membership: Membership
   readonly #indexes: IndexKeys
-  readonly #bells: Bells
-  readonly #known = new Map<string, Known>()
+  readonly #watcher: ReadyWatcher
+  readonly #activations = new Map<string, Activation>()
   /** The known servers at rest whose state is kept (6). */
-  readonly #resting: Resting
-  readonly #line = new Line<Known>()
-  readonly #places: LockPermits<Known>
-  readonly #lent: Lent = { ended: Deferred.makeUnsafe(), sparePlace: () => this.#places.spare() }
-  readonly #idle = Latch.makeUnsafe(true)
+  readonly #idleCache: IdleCache
+  readonly #runQueue = new RunQueue<Activation>()
+  readonly #lockPermits: LockPermits<Activation>
+  readonly #hostServices: Lent = { ended: Deferred.makeUnsafe(), sparePlace: () => this.#lockPermits.tryAcquireSpare() }
+  readonly #noTasks = Latch.makeUnsafe(true)
   readonly #closing = Latch.makeUnsafe(false)
-  #busy = 0
-  #working = 0
+  #taskCount = 0
+  #runningTurns = 0
   #isClosed = false
 
-  constructor(parts: Parts) {
-    const { behaviour, tenant } = parts
-    this.#parts = { ...parts, context: guardContext(parts.context) }
+  constructor(config: HostConfig) {
+    const { behaviour, tenant } = config
+    this.#config = { ...config, context: guardContext(config.context) }
     this.#name = behaviour.definition.name
-    this.#resting = new Resting(parts.options, (known) => this.#forget(known))
-    this.#places = new LockPermits(parts.options.maxLocked, (known) => this.#enter(known, known.entry))
-    this.#life = Life.of(tenant)
+    this.#idleCache = new IdleCache(config.options, (activation) => this.#passivate(activation))
+    this.#lockPermits = new LockPermits(config.options.maxLocked, (activation) => this.#enqueue(activation, activation.readyMarker))
+    this.#membership = Membership.of(tenant)
     this.#indexes = indexesOf(tenant.prefix, this.#name)
-    this.#bells = new Bells({
+    this.#watcher = new ReadyWatcher({
       tenant,
       indexes: this.#indexes,
-      offer: (tuid, entry) => this.#offer(tuid, Bytes.toText(entry)),
-      due: (keys) => sendDueTimers(behaviour.definition, this.#indexes, keys)
+      offer: (tuid, readyMarker) => this.#offer(tuid, Bytes.toText(readyMarker)),
+      fireAlarms: (keys) => fireDueAlarms(behaviour.definition, this.#indexes, keys)
     })
   }
 
@@ -146,86 +146,86 @@ export class Host implements LocalHost {
     tag: string,
     payload: unknown,
     timeoutMillis: number,
-    key?: string
+    idempotencyKey?: string
   ): Effect.Effect<unknown, unknown> | undefined {
-    if (this.#isClosed || !this.#life.isMine(this.#name, Tuple.pack(tuid))) return undefined
-    return withFinalizer((atEnd) => {
-      const { release, server } = this.hold(tuid)
-      atEnd(() => void release())
-      return Handles.callOf(server)(tag, payload, timeoutMillis, key)
+    if (this.#isClosed || !this.#membership.isPreferredHost(this.#name, Tuple.pack(tuid))) return undefined
+    return withFinalizer((addFinalizer) => {
+      const { release, server } = this.pin(tuid)
+      addFinalizer(() => void release())
+      return ServerHandle.makeCall(server)(tag, payload, timeoutMillis, idempotencyKey)
     })
   }
 
-  beginNotification(bell: number): ShardNotification {
-    return this.#bells.ringing(bell)
+  beginNotification(shard: number): ShardNotification {
+    return this.#watcher.beginNotification(shard)
   }
 
-  wake(packed: Uint8Array, entry: Uint8Array, bell: number): boolean {
-    if (this.#isClosed || !this.#life.isMine(this.#name, packed)) return false
-    if (!this.#offer(Tuple.unpack(packed), Bytes.toText(entry), packed)) this.#bells.missed(bell)
+  wake(packed: Uint8Array, readyMarker: Uint8Array, shard: number): boolean {
+    if (this.#isClosed || !this.#membership.isPreferredHost(this.#name, packed)) return false
+    if (!this.#offer(Tuple.unpack(packed), Bytes.toText(readyMarker), packed)) this.#watcher.requestScan(shard)
     return true
   }
 
   /** A server has something to do. Whether there was room for it, or it is not this host's. */
-  #offer(tuid: Tuple.Tuple, entry: string, packed = Tuple.pack(tuid)): boolean {
-    const text = Bytes.toText(packed)
-    const known = this.#known.get(text)
-    if (known === undefined) {
-      if (this.#isClosed || !this.#life.isMine(this.#name, packed)) return true
-      if (this.#line.size >= LINE_LIMIT) return false
-      this.#enter(newlyKnown(text, tuid, "aside"), entry)
+  #offer(tuid: Tuple.Tuple, readyMarker: string, packed = Tuple.pack(tuid)): boolean {
+    const id = Bytes.toText(packed)
+    const activation = this.#activations.get(id)
+    if (activation === undefined) {
+      if (this.#isClosed || !this.#membership.isPreferredHost(this.#name, packed)) return true
+      if (this.#runQueue.size >= MAX_RUN_QUEUE_SIZE) return false
+      this.#enqueue(makeActivation(id, tuid, "suspended"), readyMarker)
       return true
     }
-    const isNew = known.entry !== entry
-    known.entry = entry
-    if (known.status === "working") known.isCalled ||= isNew
-    else if (known.status === "resting" || known.status === "aside" && isNew && !known.isHeld) {
-      this.#enter(known, entry)
+    const isNew = activation.readyMarker !== readyMarker
+    activation.readyMarker = readyMarker
+    if (activation.status === "running") activation.wasNotified ||= isNew
+    else if (activation.status === "idle" || activation.status === "suspended" && isNew && !activation.isBlocked) {
+      this.#enqueue(activation, readyMarker)
     }
     return true
   }
 
   /** Puts a server at the end of the line. */
-  #enter(known: Known, entry: string): void {
+  #enqueue(activation: Activation, readyMarker: string): void {
     if (this.#isClosed) return
-    known.entry = entry
-    known.status = "lined"
-    this.#known.set(known.text, known)
-    this.#resting.delete(known)
-    this.#places.waiting.delete(known)
-    this.#line.push(known, known.hasCrashed)
-    this.#pump()
+    activation.readyMarker = readyMarker
+    activation.status = "queued"
+    this.#activations.set(activation.id, activation)
+    this.#idleCache.delete(activation)
+    this.#lockPermits.waiters.delete(activation)
+    this.#runQueue.push(activation, activation.hasCrashed)
+    this.#startTurns()
   }
 
   /** The hosts of the definition are others: so is the share of this one. */
-  #shareChanged(): void {
-    for (const known of this.#resting.servers) {
-      if (!isInUse(known) && !this.#life.isMine(this.#name, Tuple.pack(known.tuid))) this.#forget(known)
+  #onMembershipChange(): void {
+    for (const activation of this.#idleCache.activations) {
+      if (!isInUse(activation) && !this.#membership.isPreferredHost(this.#name, Tuple.pack(activation.tuid))) this.#passivate(activation)
     }
-    this.#bells.lookAgain()
+    this.#watcher.rescanAll()
   }
 
   // --- what it does ---
 
   /** Lets servers of the line work while there are places (2). */
-  #pump(): void {
-    while (!this.#isClosed && this.#working < this.#parts.options.concurrency) {
-      const known = this.#line.take()
-      if (known === undefined) return
-      known.status = "working"
-      known.isCalled = false
-      this.#working++
-      this.#run(
+  #startTurns(): void {
+    while (!this.#isClosed && this.#runningTurns < this.#config.options.concurrency) {
+      const activation = this.#runQueue.dequeue()
+      if (activation === undefined) return
+      activation.status = "running"
+      activation.wasNotified = false
+      this.#runningTurns++
+      this.#fork(
         Effect.ensuring(
-          Effect.catchCause(this.#work(known), (cause) =>
+          Effect.catchCause(this.#runTurn(activation), (cause) =>
             Effect.andThen(
-              Effect.sync(() => this.#setAside(known, UNFORESEEN_PAUSE_MILLIS)),
-              reportInternalError("hosts", `${this.#name} ${textOfTuid(known.tuid)}: its turn ended unexpectedly`, cause)
+              Effect.sync(() => this.#suspend(activation, INTERNAL_ERROR_PAUSE_MILLIS)),
+              reportInternalError("hosts", `${this.#name} ${textOfTuid(activation.tuid)}: its turn ended unexpectedly`, cause)
             )),
           Effect.sync(() => {
-            this.#working--
-            this.#pump()
-            if (this.#line.size < LINE_LIMIT / 2) this.#bells.call()
+            this.#runningTurns--
+            this.#startTurns()
+            if (this.#runQueue.size < MAX_RUN_QUEUE_SIZE / 2) this.#watcher.wake()
           })
         )
       )
@@ -233,215 +233,215 @@ export class Host implements LocalHost {
   }
 
   /** Runs in the background; the end of the host waits for it. */
-  #run(effect: Effect.Effect<void>): void {
-    this.#busy++
-    this.#idle.closeUnsafe()
+  #fork(effect: Effect.Effect<void>): void {
+    this.#taskCount++
+    this.#noTasks.closeUnsafe()
     const run = Effect.ensuring(
       Effect.catchCause(effect, (cause) => reportInternalError("hosts", `${this.#name}: a host met what nobody foresaw`, cause)),
       Effect.sync(() => {
-        if (--this.#busy === 0) this.#idle.openUnsafe()
+        if (--this.#taskCount === 0) this.#noTasks.openUnsafe()
       })
     )
-    trackStackDepth(() => Effect.runForkWith(this.#parts.context)(run))
+    trackStackDepth(() => Effect.runForkWith(this.#config.context)(run))
   }
 
   /** One batch of a server, and where the server goes after it. */
-  #work(known: Known): Effect.Effect<void> {
+  #runTurn(activation: Activation): Effect.Effect<void> {
     return Effect.suspend(() => {
-      const resident = this.#residentOf(known)
-      const { pace, server } = resident
-      pace.mayRest = true
-      const permit = pace.lockPlace = this.#places.claim()
-      let hasLocked = false
-      const run = turn(server, pace, (acquired) => {
+      const resident = this.#getResident(activation)
+      const { consumer, server } = resident
+      consumer.mayClearMarker = true
+      const permit = consumer.lockPermit = this.#lockPermits.makePermit()
+      let hasAcquiredLock = false
+      const run = runTurn(server, consumer, (acquired) => {
         // the place is the section's from here on
-        hasLocked = true
-        return this.#section(known, resident, acquired, permit)
+        hasAcquiredLock = true
+        return this.#forkLockedSection(activation, resident, acquired, permit)
       })
-      const settled = Effect.flatMap(
-        Effect.exit(counted(server, run)),
-        (exit) => Exit.isSuccess(exit) ? this.#settle(known, resident, exit.value) : this.#failed(known, resident, exit)
+      const turnAndReschedule = Effect.flatMap(
+        Effect.exit(trackInFlight(server, run)),
+        (exit) => Exit.isSuccess(exit) ? this.#reschedule(activation, resident, exit.value) : this.#onTurnFailure(activation, resident, exit)
       )
-      return Effect.ensuring(settled, Effect.sync(() => hasLocked || permit.release()))
+      return Effect.ensuring(turnAndReschedule, Effect.sync(() => hasAcquiredLock || permit.release()))
     })
   }
 
-  #settle(known: Known, resident: Resident, batch: Batch): Effect.Effect<void> {
+  #reschedule(activation: Activation, resident: ResidentServer, batch: BatchResult): Effect.Effect<void> {
     return Effect.sync(() => {
-      known.hasCrashed = false
-      resident.step = undefined
-      resident.unreadableMillis = UNREADABLE_FIRST_MILLIS
-      if (isEnded(resident.server)) known.resident = undefined
+      activation.hasCrashed = false
+      resident.restartStep = undefined
+      resident.unreadablePauseMillis = INITIAL_UNREADABLE_PAUSE_MILLIS
+      if (isEnded(resident.server)) activation.resident = undefined
       switch (batch._tag) {
         case "Idle":
           cancelWatches(batch)
-          return this.#setAside(known, batch.dueMillis)
-        case "Full":
-          known.status = "aside"
-          return void this.#places.waiting.add(known)
-        case "Done":
+          return this.#suspend(activation, batch.dueMillis)
+        case "NoLockPermit":
+          activation.status = "suspended"
+          return void this.#lockPermits.waiters.add(activation)
+        case "Processed":
         case "Empty":
-          if (batch._tag === "Done" && batch.acquired !== undefined) return this.#setAside(known, Infinity)
-          return batch.rests && !known.isCalled ? this.#rest(known) : this.#enter(known, known.entry)
+          if (batch._tag === "Processed" && batch.acquired !== undefined) return this.#suspend(activation, Infinity)
+          return batch.isMarkerCleared && !activation.wasNotified ? this.#markIdle(activation) : this.#enqueue(activation, activation.readyMarker)
         default:
-          return this.#enter(known, known.entry)
+          return this.#enqueue(activation, activation.readyMarker)
       }
     })
   }
 
   /** Sets a server aside until its time has come, or it hears of another entry (3). */
-  #setAside(known: Known, millis: number): void {
-    if (known.isCalled && !known.isHeld) return this.#enter(known, known.entry)
-    known.status = "aside"
+  #suspend(activation: Activation, millis: number): void {
+    if (activation.wasNotified && !activation.isBlocked) return this.#enqueue(activation, activation.readyMarker)
+    activation.status = "suspended"
     if (millis === Infinity) return
-    const { entry } = known
-    this.#sleep(Math.min(millis, CLOCK_LOOK_MILLIS), () => {
-      if (known.status === "aside" && known.entry === entry) this.#enter(known, entry)
+    const { readyMarker } = activation
+    this.#sleep(Math.min(millis, MAX_SLEEP_MILLIS), () => {
+      if (activation.status === "suspended" && activation.readyMarker === readyMarker) this.#enqueue(activation, readyMarker)
     })
   }
 
-  #sleep(millis: number, then: () => void): void {
-    Effect.runForkWith(this.#parts.context)(
+  #sleep(millis: number, callback: () => void): void {
+    Effect.runForkWith(this.#config.context)(
       Effect.raceFirst(
-        Effect.andThen(Effect.sleep(Math.max(1, millis)), Effect.sync(then)),
+        Effect.andThen(Effect.sleep(Math.max(1, millis)), Effect.sync(callback)),
         this.#closing.await
       )
     )
   }
 
-  #failed(
-    known: Known,
-    resident: Resident,
+  #onTurnFailure(
+    activation: Activation,
+    resident: ResidentServer,
     exit: Exit.Failure<unknown, Crash | Unreadable | BackendError>
   ): Effect.Effect<void> {
     const error = exit.cause.reasons.find((reason) => reason._tag === "Fail")?.error
     if (error instanceof Unreadable) {
-      const pause = resident.unreadableMillis
-      resident.unreadableMillis = Math.min(CLOCK_LOOK_MILLIS, pause * 2)
+      const pause = resident.unreadablePauseMillis
+      resident.unreadablePauseMillis = Math.min(MAX_SLEEP_MILLIS, pause * 2)
       return Effect.andThen(
         logError(`${resident.server.name}: its state cannot be read, it is tried again`, error.error),
-        Effect.sync(() => this.#setAside(known, pause))
+        Effect.sync(() => this.#suspend(activation, pause))
       )
     }
     return Effect.gen({ self: this }, function*() {
-      known.isHeld = true
-      known.hasCrashed = true
-      known.status = "aside"
-      yield* counted(resident.server, failed(resident.server, resident.pace, exit.cause))
+      activation.isBlocked = true
+      activation.hasCrashed = true
+      activation.status = "suspended"
+      yield* trackInFlight(resident.server, handleTurnFailure(resident.server, resident.consumer, exit.cause))
       // a place is held by who works, and not by who waits
-      this.#run(Effect.andThen(this.#pause(resident, "step", exit.cause), Effect.sync(() => this.#letGo(known))))
+      this.#fork(Effect.andThen(this.#backOff(resident, "restartStep", exit.cause), Effect.sync(() => this.#unblock(activation))))
     })
   }
 
   /** What held a server is over (7). */
-  #letGo(known: Known): void {
-    known.isHeld = false
-    if (known.status === "aside") this.#enter(known, known.entry)
+  #unblock(activation: Activation): void {
+    activation.isBlocked = false
+    if (activation.status === "suspended") this.#enqueue(activation, activation.readyMarker)
   }
 
   /** The locked section of a server: it holds a place for locks, and none of those who work (2, 5). */
-  #section(known: Known, resident: Resident, acquired: Acquired, permit: LockPermit): Effect.Effect<void> {
+  #forkLockedSection(activation: Activation, resident: ResidentServer, acquired: AcquiredLock, permit: LockPermit): Effect.Effect<void> {
     return Effect.sync(() => {
       const { server } = resident
-      known.holds++
-      known.isHeld = true
+      activation.pinCount++
+      activation.isBlocked = true
       const section = Effect.catchCause(
-        counted(server, runLocked(server, acquired)),
+        trackInFlight(server, runLocked(server, acquired)),
         (cause) => Effect.as(logWarning(`${server.name}: the end of a lock could not be written`, cause), undefined)
       )
-      this.#run(Effect.flatMap(section, (ended) => {
-        known.holds--
+      this.#fork(Effect.flatMap(section, (ended) => {
+        activation.pinCount--
         permit.release()
-        const pause = ended?._tag === "Crashed" ? this.#pause(resident, "lockStep", ended.cause) : Effect.void
-        if (ended?._tag === "Answered") resident.lockStep = undefined
-        return Effect.ensuring(pause, Effect.sync(() => this.#letGo(known)))
+        const pause = ended?._tag === "Crashed" ? this.#backOff(resident, "lockRestartStep", ended.cause) : Effect.void
+        if (ended?._tag === "Completed") resident.lockRestartStep = undefined
+        return Effect.ensuring(pause, Effect.sync(() => this.#unblock(activation)))
       }))
     })
   }
 
   /** The pause after a crash (7). */
-  #pause(resident: Resident, of: "step" | "lockStep", cause: Cause.Cause<unknown>): Effect.Effect<void> {
+  #backOff(resident: ResidentServer, stepField: "restartStep" | "lockRestartStep", cause: Cause.Cause<unknown>): Effect.Effect<void> {
     return Effect.gen({ self: this }, function*() {
-      const step = resident[of] ??= yield* Schedule.toStepWithSleep(this.#parts.options.restart ?? defaultRestart)
+      const step = resident[stepField] ??= yield* Schedule.toStepWithSleep(this.#config.options.restart ?? defaultRestartSchedule)
       const closing = this.#closing.await
       const exit = yield* Effect.exit(Effect.raceFirst(Effect.exit(step(Cause.squash(cause))), closing))
       const hasEnded = Exit.isFailure(exit) || exit.value !== undefined && Exit.isFailure(exit.value)
       if (!hasEnded || this.#isClosed) return
-      resident[of] = undefined
+      resident[stepField] = undefined
       yield* logError(`${resident.server.name}: the restart schedule has ended, it begins anew in a minute`)
-      yield* Effect.raceFirst(Effect.sleep(GIVEN_UP_MILLIS), closing)
+      yield* Effect.raceFirst(Effect.sleep(RESTART_COOLDOWN_MILLIS), closing)
     })
   }
 
   // --- what it keeps ---
 
-  #residentOf(known: Known): Resident {
-    const { behaviour, context, effects, options, tenant } = this.#parts
-    if (known.resident !== undefined && !isEnded(known.resident.server)) return known.resident
+  #getResident(activation: Activation): ResidentServer {
+    const { behaviour, context, effects, options, tenant } = this.#config
+    if (activation.resident !== undefined && !isEnded(activation.resident.server)) return activation.resident
     const { definition } = behaviour
-    const keys = new ServerKeys(tenant.prefix, known.tuid, definition)
+    const keys = new ServerKeys(tenant.prefix, activation.tuid, definition)
     const server = make({
       definition,
       behaviour,
       effects,
-      options: { ...options, tuid: known.tuid },
+      options: { ...options, tuid: activation.tuid },
       tenant,
-      tuid: known.tuid,
+      tuid: activation.tuid,
       keys,
       context,
-      host: this.#lent
+      host: this.#hostServices
     })
-    return known.resident = {
+    return activation.resident = {
       server,
-      pace: paceOf(server, Context.get(context, Clock.Clock).currentTimeMillisUnsafe()),
-      step: undefined,
-      lockStep: undefined,
-      unreadableMillis: UNREADABLE_FIRST_MILLIS,
-      usedMillis: 0
+      consumer: makeConsumerState(server, Context.get(context, Clock.Clock).currentTimeMillisUnsafe()),
+      restartStep: undefined,
+      lockRestartStep: undefined,
+      unreadablePauseMillis: INITIAL_UNREADABLE_PAUSE_MILLIS,
+      lastUsedMillis: 0
     }
   }
 
   /** A server has nothing to do: its state stays for a while (6). */
-  #rest(known: Known): void {
-    known.status = "resting"
-    if (known.resident === undefined) return this.#forget(known)
-    atRest(known.resident.server)
-    this.#resting.add(known, Context.get(this.#parts.context, Clock.Clock))
+  #markIdle(activation: Activation): void {
+    activation.status = "idle"
+    if (activation.resident === undefined) return this.#passivate(activation)
+    atRest(activation.resident.server)
+    this.#idleCache.add(activation, Context.get(this.#config.context, Clock.Clock))
   }
 
   /** Keeps nothing of a server at rest. */
-  #forget(known: Known): void {
-    this.#resting.delete(known)
-    this.#known.delete(known.text)
-    if (known.resident !== undefined) stop(known.resident.server, "its state is kept no longer")
+  #passivate(activation: Activation): void {
+    this.#idleCache.delete(activation)
+    this.#activations.delete(activation.id)
+    if (activation.resident !== undefined) stop(activation.resident.server, "its state is kept no longer")
   }
 
   /** A server for what goes past its queue, held until `release`; `undefined` where another host works on it first. */
-  hold(tuid: Tuple.Tuple): { readonly server: Server; readonly release: () => void } {
+  pin(tuid: Tuple.Tuple): { readonly server: Server; readonly release: () => void } {
     const packed = Tuple.pack(tuid)
-    const text = Bytes.toText(packed)
-    let known = this.#known.get(text)
-    if (known === undefined) {
-      known = newlyKnown(text, tuid, "resting")
-      this.#known.set(text, known)
+    const id = Bytes.toText(packed)
+    let activation = this.#activations.get(id)
+    if (activation === undefined) {
+      activation = makeActivation(id, tuid, "idle")
+      this.#activations.set(id, activation)
     }
-    const held = known
-    held.holds++
+    const pinned = activation
+    pinned.pinCount++
     return {
-      server: this.#residentOf(held).server,
+      server: this.#getResident(pinned).server,
       release: () => {
-        held.holds--
-        if (held.status === "resting") this.#rest(held)
+        pinned.pinCount--
+        if (pinned.status === "idle") this.#markIdle(pinned)
       }
     }
   }
 
   get definition(): Behaviour["definition"] {
-    return this.#parts.behaviour.definition
+    return this.#config.behaviour.definition
   }
 
   get tenant(): TenantRuntime {
-    return this.#parts.tenant
+    return this.#config.tenant
   }
 
   get isClosed(): boolean {
@@ -453,10 +453,10 @@ export class Host implements LocalHost {
   /** Hosts from now on, until it is closed; what listens ends with the scope. */
   get open(): Effect.Effect<void, never, Scope.Scope> {
     return Effect.gen({ self: this }, function*() {
-      yield* this.#life.join(this.#name, () => this.#shareChanged())
-      const listen = keepRunning("hosts", `${this.#name}: the host's bells`, this.#bells.listen)
+      yield* this.#membership.join(this.#name, () => this.#onMembershipChange())
+      const listen = keepRunning("hosts", `${this.#name}: the host's bells`, this.#watcher.listen)
       yield* Effect.forkScoped(Effect.raceFirst(listen, this.#closing.await))
-      yield* Effect.forkScoped(keepRunning("hosts", `${this.#name}: the host's sweep`, this.#resting.sweep))
+      yield* Effect.forkScoped(keepRunning("hosts", `${this.#name}: the host's sweep`, this.#idleCache.evictionLoop))
     })
   }
 
@@ -465,23 +465,23 @@ export class Host implements LocalHost {
     return Effect.suspend(() => {
       this.#isClosed = true
       this.#closing.openUnsafe()
-      tellEnd(this.#lent, { reason: CLOSED, killed: false })
+      tellEnd(this.#hostServices, { reason: CLOSED_REASON, killed: false })
       const busy: Array<Server> = []
-      for (const { resident } of this.#known.values()) {
+      for (const { resident } of this.#activations.values()) {
         if (resident === undefined) continue
-        if (resident.server.inFlight.isIdle) stop(resident.server, CLOSED)
+        if (resident.server.inFlight.isIdle) stop(resident.server, CLOSED_REASON)
         else busy.push(resident.server)
       }
       // what a server of the host runs does not wait for its own end
-      const isOwn = Effect.map(Effect.forEach(busy, runsWithin), (own) => own.includes(true))
-      const ended = Effect.flatMap(isOwn, (own) =>
+      const isReentrant = Effect.map(Effect.forEach(busy, runsWithin), (reentrant) => reentrant.includes(true))
+      const ended = Effect.flatMap(isReentrant, (reentrant) =>
         Effect.all([
           // each of them in bounded time; what else runs waits for nothing but a transaction
-          Effect.forEach(busy, (server) => close(server, CLOSED), { concurrency: "unbounded", discard: true }),
-          own ? Effect.void : endsWithin(this.#idle.await, TRANSACTION_LIMIT_MILLIS)
+          Effect.forEach(busy, (server) => shutDown(server, CLOSED_REASON), { concurrency: "unbounded", discard: true }),
+          reentrant ? Effect.void : endsWithin(this.#noTasks.await, TRANSACTION_LIMIT_MILLIS)
         ], { discard: true }))
       // the others take its share meanwhile: it must not stand still for the grace period
-      return Effect.all([ended, this.#life.leave(this.#name)], { concurrency: "unbounded", discard: true })
+      return Effect.all([ended, this.#membership.leave(this.#name)], { concurrency: "unbounded", discard: true })
     })
   }
 }

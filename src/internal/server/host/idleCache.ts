@@ -7,63 +7,63 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
 import type { HostOptions } from "../definition/model.ts"
-import { isInUse, type Known } from "./activation.ts"
+import { isInUse, type Activation } from "./activation.ts"
 
-const millisOf = (clock: Clock.Clock): number => Number(clock.monotonicTimeNanosUnsafe() / 1_000_000n)
+const monotonicMillis = (clock: Clock.Clock): number => Number(clock.monotonicTimeNanosUnsafe() / 1_000_000n)
 
-export class Resting {
+export class IdleCache {
   /** The one that rests longest comes first. */
-  readonly #servers = new Map<string, Known>()
+  readonly #activations = new Map<string, Activation>()
   readonly #options: Pick<HostOptions, "idleTimeToLiveMillis" | "maxResident">
-  readonly #letGo: (known: Known) => void
-  readonly #some = Latch.makeUnsafe(false)
+  readonly #passivate: (activation: Activation) => void
+  readonly #nonEmpty = Latch.makeUnsafe(false)
 
   /** `letGo` deletes a server. */
-  constructor(options: Pick<HostOptions, "idleTimeToLiveMillis" | "maxResident">, letGo: (known: Known) => void) {
+  constructor(options: Pick<HostOptions, "idleTimeToLiveMillis" | "maxResident">, passivate: (activation: Activation) => void) {
     this.#options = options
-    this.#letGo = letGo
+    this.#passivate = passivate
   }
 
-  get servers(): Iterable<Known> {
-    return this.#servers.values()
+  get activations(): Iterable<Activation> {
+    return this.#activations.values()
   }
 
   /** A server comes to rest; those that have rested longest make room for it. */
-  add(known: Known, clock: Clock.Clock): void {
-    known.resident!.usedMillis = millisOf(clock)
-    this.#servers.delete(known.text)
-    this.#servers.set(known.text, known)
-    this.#some.openUnsafe()
-    for (const oldest of this.#servers.values()) {
-      if (this.#servers.size <= this.#options.maxResident) break
-      if (!isInUse(oldest)) this.#letGo(oldest)
+  add(activation: Activation, clock: Clock.Clock): void {
+    activation.resident!.lastUsedMillis = monotonicMillis(clock)
+    this.#activations.delete(activation.id)
+    this.#activations.set(activation.id, activation)
+    this.#nonEmpty.openUnsafe()
+    for (const oldest of this.#activations.values()) {
+      if (this.#activations.size <= this.#options.maxResident) break
+      if (!isInUse(oldest)) this.#passivate(oldest)
     }
   }
 
-  delete(known: Known): void {
-    this.#servers.delete(known.text)
+  delete(activation: Activation): void {
+    this.#activations.delete(activation.id)
   }
 
   /** Lets go of those who have rested for too long, for ever. */
-  get sweep(): Effect.Effect<never> {
+  get evictionLoop(): Effect.Effect<never> {
     const { idleTimeToLiveMillis } = this.#options
     return Effect.forever(Effect.gen({ self: this }, function*() {
-      yield* this.#some.await
-      const now = millisOf(yield* Clock.Clock)
+      yield* this.#nonEmpty.await
+      const now = monotonicMillis(yield* Clock.Clock)
       let waitMillis = idleTimeToLiveMillis
-      for (const known of this.#servers.values()) {
-        if (isInUse(known)) {
-          known.resident!.usedMillis = now
+      for (const activation of this.#activations.values()) {
+        if (isInUse(activation)) {
+          activation.resident!.lastUsedMillis = now
           continue
         }
-        const left = known.resident!.usedMillis + idleTimeToLiveMillis - now
-        if (left > 0) {
-          waitMillis = left
+        const remainingMillis = activation.resident!.lastUsedMillis + idleTimeToLiveMillis - now
+        if (remainingMillis > 0) {
+          waitMillis = remainingMillis
           break
         }
-        this.#letGo(known)
+        this.#passivate(activation)
       }
-      if (this.#servers.size === 0) this.#some.closeUnsafe()
+      if (this.#activations.size === 0) this.#nonEmpty.closeUnsafe()
       yield* Effect.sleep(Math.max(1, waitMillis))
     }))
   }

@@ -11,36 +11,36 @@ import type { LockPermit } from "../dispatch/instance.ts"
 
 export class LockPermits<A> {
   /** Those who found no place, in their order. */
-  readonly waiting = new Set<A>()
-  readonly #admit: (one: A) => void
-  #free: number
+  readonly waiters = new Set<A>()
+  readonly #admit: (waiter: A) => void
+  #available: number
 
   /** `admit` lets one try again, and takes it out of `waiting`. */
-  constructor(permits: number, admit: (one: A) => void) {
-    this.#free = permits
+  constructor(permits: number, admit: (waiter: A) => void) {
+    this.#available = permits
     this.#admit = admit
   }
 
   /** The claim of one turn, or of one inline call (1). */
-  claim(): LockPermit {
-    let isTaken = false
+  makePermit(): LockPermit {
+    let isAcquired = false
     return {
       tryAcquire: () => {
-        if (isTaken || this.#free === 0) return isTaken
-        this.#free--
-        return isTaken = true
+        if (isAcquired || this.#available === 0) return isAcquired
+        this.#available--
+        return isAcquired = true
       },
       release: () => {
-        if (isTaken) this.#free++
-        isTaken = false
-        if (this.#free > 0 && this.waiting.size > 0) this.#admit(this.waiting.values().next().value!)
+        if (isAcquired) this.#available++
+        isAcquired = false
+        if (this.#available > 0 && this.waiters.size > 0) this.#admit(this.waiters.values().next().value!)
       }
     }
   }
 
   /** A place for who has not waited: none while others do. */
-  spare(): LockPermit | undefined {
-    const permit = this.claim()
-    return this.waiting.size === 0 && permit.tryAcquire() ? permit : undefined
+  tryAcquireSpare(): LockPermit | undefined {
+    const permit = this.makePermit()
+    return this.waiters.size === 0 && permit.tryAcquire() ? permit : undefined
   }
 }

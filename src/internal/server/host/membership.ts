@@ -29,80 +29,80 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import { hash } from "../storage/readyIndex.ts"
 
 /** Three signs fit a lease. */
-export const BEAT_MILLIS = 3_000
+export const HEARTBEAT_MILLIS = 3_000
 
 /** A host that has not renewed its row for so long is not there. */
 export const LEASE_MILLIS = 10_000
 
-const FORGOTTEN_MILLIS = 10 * LEASE_MILLIS
+const STALE_ROW_MILLIS = 10 * LEASE_MILLIS
 
 /** Rows of one look: more processes do not host one tenant. */
-const ROWS_LIMIT = 10_000
+const MAX_ROWS = 10_000
 
 /** A store that does not answer must not hold up the end of a program. */
-const FAREWELL_MILLIS = 2_000
+const DEREGISTER_TIMEOUT_MILLIS = 2_000
 
-interface Other {
-  readonly beat: number
+interface Peer {
+  readonly sequence: number
   /** When its number was first seen. */
-  readonly sinceMillis: number
+  readonly changedMillis: number
   /** Whether it was seen to renew its row (2). */
-  readonly renewed: boolean
+  readonly isLive: boolean
   readonly names: ReadonlySet<string>
 }
 
-const rowsPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["h"], libraryPrefix(tenant))
+const heartbeatPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["h"], libraryPrefix(tenant))
 
-const rowOf = (bytes: Uint8Array): { readonly beat: number; readonly names: ReadonlySet<string> } | undefined => {
+const decodeHeartbeat = (bytes: Uint8Array): { readonly sequence: number; readonly names: ReadonlySet<string> } | undefined => {
   const data = Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data) || typeof data[0] !== "number" || !Array.isArray(data[1])) return undefined
-  return { beat: data[0], names: new Set(data[1].filter((name) => typeof name === "string")) }
+  return { sequence: data[0], names: new Set(data[1].filter((name) => typeof name === "string")) }
 }
 
 /** The hosts of a tenant, as one of its layers sees them. */
-export class Life {
+export class Membership {
   readonly #tenant: TenantRuntime
   readonly #key: Uint8Array
-  readonly #others = new Map<string, Other>()
+  readonly #peers = new Map<string, Peer>()
   /** What is told when the hosts of a definition change. */
-  readonly #own = new Map<string, () => void>()
+  readonly #listeners = new Map<string, () => void>()
   /** The seeds of the hosts of a definition that are there, this one included. */
   readonly #seeds = new Map<string, ReadonlyArray<readonly [layer: string, seed: number]>>()
-  readonly #self: string
+  readonly #selfId: string
   /** One sign at a time: the row is away for good when the last host has ended (1). */
-  readonly #turn = Semaphore.makeUnsafe(1)
-  #beat = 0
-  #isBeating = false
+  readonly #writeLock = Semaphore.makeUnsafe(1)
+  #sequence = 0
+  #isRunning = false
   #fiber: Fiber.Fiber<void> | undefined
 
   private constructor(tenant: TenantRuntime) {
     this.#tenant = tenant
-    this.#key = Tuple.pack([tenant.instance], rowsPrefix(tenant.prefix))
-    this.#self = Bytes.toText(tenant.instance)
+    this.#key = Tuple.pack([tenant.instance], heartbeatPrefix(tenant.prefix))
+    this.#selfId = Bytes.toText(tenant.instance)
   }
 
-  static #lives = new WeakMap<object, Life>()
+  static #byTenant = new WeakMap<object, Membership>()
 
   /** The one of a tenant layer. */
-  static of(tenant: TenantRuntime): Life {
-    let life = Life.#lives.get(tenant)
-    if (life === undefined) Life.#lives.set(tenant, life = new Life(tenant))
-    return life
+  static of(tenant: TenantRuntime): Membership {
+    let membership = Membership.#byTenant.get(tenant)
+    if (membership === undefined) Membership.#byTenant.set(tenant, membership = new Membership(tenant))
+    return membership
   }
 
   /** Hosts a definition from now on; `changed` is called when its hosts change. */
-  join(name: string, changed: () => void): Effect.Effect<void> {
+  join(name: string, onChange: () => void): Effect.Effect<void> {
     return Effect.suspend(() => {
-      this.#own.set(name, changed)
+      this.#listeners.set(name, onChange)
       this.#seeds.delete(name)
       // a first sign that fails is followed by others
-      const first = Effect.ignore(this.#look)
-      if (this.#isBeating) return first
-      this.#isBeating = true
+      const firstHeartbeat = Effect.ignore(this.#heartbeat)
+      if (this.#isRunning) return firstHeartbeat
+      this.#isRunning = true
       return Effect.flatMap(
         Effect.andThen(
-          first,
-          Effect.forkIn(keepRunning("hosts", "the signs of life of hosts", this.#beats), this.#tenant.scope)
+          firstHeartbeat,
+          Effect.forkIn(keepRunning("hosts", "the signs of life of hosts", this.#heartbeatLoop), this.#tenant.scope)
         ),
         (fiber) =>
           Effect.sync(() => {
@@ -115,122 +115,122 @@ export class Life {
   /** Hosts a definition no more; the last one takes the row away (1). */
   leave(name: string): Effect.Effect<void> {
     return Effect.suspend(() => {
-      this.#own.delete(name)
-      if (this.#own.size > 0) return Effect.ignore(this.#look)
+      this.#listeners.delete(name)
+      if (this.#listeners.size > 0) return Effect.ignore(this.#heartbeat)
       const fiber = this.#fiber
       this.#fiber = undefined
-      this.#isBeating = false
+      this.#isRunning = false
       const clear = transact(this.#tenant, Effect.map(CurrentAttempt, (tx) => tx.clear(this.#key)))
-      const farewell = Effect.andThen(
+      const deregister = Effect.andThen(
         fiber === undefined ? Effect.void : Fiber.interrupt(fiber),
-        this.#turn.withPermit(clear)
+        this.#writeLock.withPermit(clear)
       )
-      return Effect.ignore(Effect.timeoutOption(Effect.interruptible(farewell), FAREWELL_MILLIS))
+      return Effect.ignore(Effect.timeoutOption(Effect.interruptible(deregister), DEREGISTER_TIMEOUT_MILLIS))
     })
   }
 
   /** Whether this layer works first on a server of a definition that it hosts (3). */
-  isMine(name: string, packed: Uint8Array): boolean {
+  isPreferredHost(name: string, packedTuid: Uint8Array): boolean {
     let seeds = this.#seeds.get(name)
-    if (seeds === undefined) this.#seeds.set(name, seeds = this.#seedsOf(name))
+    if (seeds === undefined) this.#seeds.set(name, seeds = this.#computeSeeds(name))
     if (seeds.length === 1) return true
-    let best = -1
-    let first = ""
-    for (const [layer, seed] of seeds) {
-      const score = hash(packed, seed)
-      if (score > best || score === best && layer > first) {
-        best = score
-        first = layer
+    let bestScore = -1
+    let bestId = ""
+    for (const [instanceId, seed] of seeds) {
+      const score = hash(packedTuid, seed)
+      if (score > bestScore || score === bestScore && instanceId > bestId) {
+        bestScore = score
+        bestId = instanceId
       }
     }
-    return first === this.#self
+    return bestId === this.#selfId
   }
 
-  #seedsOf(name: string): ReadonlyArray<readonly [string, number]> {
-    const layers = [this.#self]
-    for (const [layer, other] of this.#others) if (other.renewed && other.names.has(name)) layers.push(layer)
-    return layers.map((layer) => [layer, hash(Bytes.fromText(layer))] as const)
+  #computeSeeds(name: string): ReadonlyArray<readonly [string, number]> {
+    const instanceIds = [this.#selfId]
+    for (const [instanceId, peer] of this.#peers) if (peer.isLive && peer.names.has(name)) instanceIds.push(instanceId)
+    return instanceIds.map((instanceId) => [instanceId, hash(Bytes.fromText(instanceId))] as const)
   }
 
   /** A sign of life, and a look at the others', again and again; a store that is away is asked again at the next beat. */
-  get #beats(): Effect.Effect<never> {
-    const beat = Effect.catchCause(
-      this.#look,
+  get #heartbeatLoop(): Effect.Effect<never> {
+    const heartbeat = Effect.catchCause(
+      this.#heartbeat,
       (cause) => logDebug("a host's sign of life could not be written, it is tried again", cause)
     )
-    return Effect.interruptible(Effect.forever(Effect.andThen(Effect.sleep(BEAT_MILLIS), beat)))
+    return Effect.interruptible(Effect.forever(Effect.andThen(Effect.sleep(HEARTBEAT_MILLIS), heartbeat)))
   }
 
-  get #look() {
-    const { begin, end } = Tuple.range([], rowsPrefix(this.#tenant.prefix))
+  get #heartbeat() {
+    const { begin, end } = Tuple.range([], heartbeatPrefix(this.#tenant.prefix))
     const body = Effect.flatMap(CurrentAttempt, (tx) => {
-      tx.set(this.#key, packValue([++this.#beat, [...this.#own.keys()]]))
-      return tx.getRange(begin, end, { limit: ROWS_LIMIT, snapshot: true })
+      tx.set(this.#key, packValue([++this.#sequence, [...this.#listeners.keys()]]))
+      return tx.getRange(begin, end, { limit: MAX_ROWS, snapshot: true })
     })
-    const sign = Effect.suspend(() => this.#own.size === 0 ? Effect.succeed([]) : transact(this.#tenant, body))
-    return this.#turn.withPermit(Effect.flatMap(sign, (rows) =>
+    const writeAndRead = Effect.suspend(() => this.#listeners.size === 0 ? Effect.succeed([]) : transact(this.#tenant, body))
+    return this.#writeLock.withPermit(Effect.flatMap(writeAndRead, (rows) =>
       Effect.flatMap(Clock.monotonicTimeNanos, (nanos) => {
         const now = Number(nanos / 1_000_000n)
-        const before = this.#present()
+        const before = this.#snapshot()
         const seen = new Set<string>()
         for (const { key, value } of rows) {
           const instance =
-            Result.getOrElse(Tuple.unpackResult(key, rowsPrefix(this.#tenant.prefix).length), () => [])[0]
-          const row = rowOf(value)
+            Result.getOrElse(Tuple.unpackResult(key, heartbeatPrefix(this.#tenant.prefix).length), () => [])[0]
+          const row = decodeHeartbeat(value)
           if (!(instance instanceof Uint8Array) || instance.length !== INSTANCE_BYTES || row === undefined) continue
-          const layer = Bytes.toText(instance)
-          if (layer === this.#self) continue
-          seen.add(layer)
-          this.#see(layer, row, now)
+          const instanceId = Bytes.toText(instance)
+          if (instanceId === this.#selfId) continue
+          seen.add(instanceId)
+          this.#observe(instanceId, row, now)
         }
-        const forgotten: Array<Uint8Array> = []
-        for (const [layer, other] of this.#others) {
-          if (!seen.has(layer)) this.#others.delete(layer)
-          else if (now - other.sinceMillis > FORGOTTEN_MILLIS) forgotten.push(Bytes.fromText(layer))
-          else if (now - other.sinceMillis > LEASE_MILLIS && other.renewed) {
-            this.#others.set(layer, { ...other, renewed: false })
+        const stale: Array<Uint8Array> = []
+        for (const [instanceId, peer] of this.#peers) {
+          if (!seen.has(instanceId)) this.#peers.delete(instanceId)
+          else if (now - peer.changedMillis > STALE_ROW_MILLIS) stale.push(Bytes.fromText(instanceId))
+          else if (now - peer.changedMillis > LEASE_MILLIS && peer.isLive) {
+            this.#peers.set(instanceId, { ...peer, isLive: false })
           }
         }
-        this.#tell(before)
-        return this.#forget(forgotten)
+        this.#notifyChanges(before)
+        return this.#clearStaleRows(stale)
       })))
   }
 
-  #see(layer: string, row: { readonly beat: number; readonly names: ReadonlySet<string> }, now: number): void {
-    const known = this.#others.get(layer)
-    if (known === undefined) {
-      this.#others.set(layer, { ...row, sinceMillis: now, renewed: false })
-    } else if (known.beat !== row.beat) {
-      this.#others.set(layer, { ...row, sinceMillis: now, renewed: true })
+  #observe(instanceId: string, row: { readonly sequence: number; readonly names: ReadonlySet<string> }, now: number): void {
+    const peer = this.#peers.get(instanceId)
+    if (peer === undefined) {
+      this.#peers.set(instanceId, { ...row, changedMillis: now, isLive: false })
+    } else if (peer.sequence !== row.sequence) {
+      this.#peers.set(instanceId, { ...row, changedMillis: now, isLive: true })
     }
   }
 
   /** Who is there, definition by definition, as text. */
-  #present(): Map<string, string> {
-    const present = new Map<string, string>()
-    for (const name of this.#own.keys()) {
-      present.set(name, this.#seedsOf(name).map(([layer]) => layer).sort().join())
+  #snapshot(): Map<string, string> {
+    const members = new Map<string, string>()
+    for (const name of this.#listeners.keys()) {
+      members.set(name, this.#computeSeeds(name).map(([instanceId]) => instanceId).sort().join())
     }
-    return present
+    return members
   }
 
-  #tell(before: ReadonlyMap<string, string>): void {
-    for (const [name, present] of this.#present()) {
-      if (before.get(name) === present) continue
+  #notifyChanges(before: ReadonlyMap<string, string>): void {
+    for (const [name, members] of this.#snapshot()) {
+      if (before.get(name) === members) continue
       this.#seeds.delete(name)
-      this.#own.get(name)?.()
+      this.#listeners.get(name)?.()
     }
   }
 
   /** Clears rows that nobody renews (4), if they are still as they were. */
-  #forget(layers: ReadonlyArray<Uint8Array>) {
-    if (layers.length === 0) return Effect.void
+  #clearStaleRows(instanceIds: ReadonlyArray<Uint8Array>) {
+    if (instanceIds.length === 0) return Effect.void
     const body = Effect.flatMap(CurrentAttempt, (tx) =>
-      Effect.forEach(layers, (instance) => {
-        const key = Tuple.pack([instance], rowsPrefix(tx.prefix))
+      Effect.forEach(instanceIds, (instance) => {
+        const key = Tuple.pack([instance], heartbeatPrefix(tx.prefix))
         return Effect.map(tx.get(key), (value) => {
-          const row = value === undefined ? undefined : rowOf(value)
-          if (row?.beat === this.#others.get(Bytes.toText(instance))?.beat) tx.clear(key)
+          const row = value === undefined ? undefined : decodeHeartbeat(value)
+          if (row?.sequence === this.#peers.get(Bytes.toText(instance))?.sequence) tx.clear(key)
         })
       }, { discard: true }))
     return transact(this.#tenant, body)

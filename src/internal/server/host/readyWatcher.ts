@@ -36,125 +36,125 @@ import { BELLS, type IndexKeys, tuidOfKey } from "../storage/readyIndex.ts"
 const PAGE_ROWS = 256
 
 /** A lost watch costs this much waiting, and up to half as much again. */
-const WATCH_LIMIT_MILLIS = 30_000
+const WATCH_TIMEOUT_MILLIS = 30_000
 
 /** Between two looks at the bells: those who ring meanwhile share one. */
-const PAUSE_MILLIS = 5
+const DEBOUNCE_MILLIS = 5
 
 /** So long a bell that rings by commits of this process, which have not all ended, is taken to ring by them alone. */
-const UNSURE_MILLIS = 50
+const MAX_AMBIGUOUS_MILLIS = 50
 
 /** After a failure of the store. */
-const AWAY_MILLIS = 500
+const STORE_RETRY_MILLIS = 500
 
 /** Due wake-ups that one look reads. */
-const WAKES_ROWS = 1_000
+const MAX_ALARMS_PER_SCAN = 1_000
 
 /** So many of them one transaction is for, and so many transactions are under way: one waits for the disk, others read. */
-const WAKES_AT_ONCE = 25
-const WAKES_UNDER_WAY = 16
+const ALARMS_PER_TRANSACTION = 25
+const ALARM_CONCURRENCY = 16
 
 /** What bells lead to. */
-export interface Listening {
+export interface ReadyWatcherHost {
   readonly tenant: TenantRuntime
   readonly indexes: IndexKeys
   /** A server has something to do. Whether there was room for it. */
-  readonly offer: (tuid: Tuple.Tuple, entry: Uint8Array) => boolean
+  readonly offer: (tuid: Tuple.Tuple, readyMarker: Uint8Array) => boolean
   /** Does what wake-ups are due for. */
-  readonly due: (keys: ReadonlyArray<Uint8Array>) => Effect.Effect<void, never, Transaction>
+  readonly fireAlarms: (keys: ReadonlyArray<Uint8Array>) => Effect.Effect<void, never, Transaction>
 }
 
 /** What is known of the rings of one bell. */
-interface Count {
+interface ShardCounts {
   /** This process's own that were accepted, and those of tries that have not ended. */
-  own: number
-  open: number
+  local: number
+  inFlight: number
   /** Not more than there were of others at the last look; `undefined` before it. */
-  others: bigint | undefined
+  external: bigint | undefined
   /** Since when the bell has shown what may be an own ring or not. */
-  unsureMillis: number | undefined
+  ambiguousSinceMillis: number | undefined
 }
 
 /** A look at the entries of one bell that has not ended. */
-interface Look {
+interface ShardScan {
   /** Where its next page begins; `undefined` at its begin. */
-  readonly from: Uint8Array | undefined
+  readonly cursor: Uint8Array | undefined
   /** Whether it begins again after its end (2). */
-  readonly isAgain: boolean
+  readonly needsRescan: boolean
 }
 
-const WHOLE: Look = { from: undefined, isAgain: false }
+const FULL_SCAN: ShardScan = { cursor: undefined, needsRescan: false }
 
 /** What a transaction saw of the bells. */
-interface Shown {
+interface CounterSnapshot {
   readonly values: ReadonlyArray<bigint>
   /** How many own rings were accepted before it began to read. */
-  readonly own: ReadonlyArray<number>
+  readonly local: ReadonlyArray<number>
 }
 
-export class Bells {
-  readonly #host: Listening
-  readonly #counts: Array<Count> = Array.from(
+export class ReadyWatcher {
+  readonly #host: ReadyWatcherHost
+  readonly #counts: Array<ShardCounts> = Array.from(
     { length: BELLS },
-    () => ({ own: 0, open: 0, others: undefined, unsureMillis: undefined })
+    () => ({ local: 0, inFlight: 0, external: undefined, ambiguousSinceMillis: undefined })
   )
   /** The bells with entries that nobody has looked at, the one whose turn it is first. */
-  readonly #unseen = new Map<number, Look>()
-  #called: Deferred.Deferred<void> = Deferred.makeUnsafe()
+  readonly #pendingScans = new Map<number, ShardScan>()
+  #wakeSignal: Deferred.Deferred<void> = Deferred.makeUnsafe()
   /** The watches of the last look: they end with it, also where an interruption comes before its wait. */
-  #armed: ReadonlyArray<KeyWatch> = []
+  #watches: ReadonlyArray<KeyWatch> = []
 
-  constructor(host: Listening) {
+  constructor(host: ReadyWatcherHost) {
     this.#host = host
   }
 
   /** A try of this process is about to ring. */
-  ringing(bell: number): ShardNotification {
-    const count = this.#counts[bell]!
-    count.open++
-    let isOver = false
+  beginNotification(shard: number): ShardNotification {
+    const counts = this.#counts[shard]!
+    counts.inFlight++
+    let hasEnded = false
     let isCounted = false
-    let stays = false
+    let isDurable = false
     const onPreCommitted = () => {
       if (isCounted) return
       isCounted = true
-      count.own++
+      counts.local++
       // its commit was unknown, and it has been taken for another's
-      if (isOver && count.others !== undefined) count.others--
+      if (hasEnded && counts.external !== undefined) counts.external--
     }
     return {
       onPreCommitted,
       onCommit: () => {
-        stays = true
+        isDurable = true
         onPreCommitted()
       },
       onEnd: () => {
-        isOver = true
-        count.open--
-        if (!isCounted || stays) return
+        hasEnded = true
+        counts.inFlight--
+        if (!isCounted || isDurable) return
         // it was dropped: a look that took it for an own ring may have missed one of others
         isCounted = false
-        count.own--
-        this.call()
+        counts.local--
+        this.wake()
       }
     }
   }
 
   /** Looks at all entries again: the host's share is another. */
-  lookAgain(): void {
-    for (let bell = 0; bell < BELLS; bell++) this.#unseen.set(bell, WHOLE)
-    this.call()
+  rescanAll(): void {
+    for (let shard = 0; shard < BELLS; shard++) this.#pendingScans.set(shard, FULL_SCAN)
+    this.wake()
   }
 
   /** Looks again at the entries of one bell. */
-  missed(bell: number): void {
-    const from = this.#unseen.get(bell)?.from
-    this.#unseen.set(bell, { from, isAgain: from !== undefined })
+  requestScan(shard: number): void {
+    const cursor = this.#pendingScans.get(shard)?.cursor
+    this.#pendingScans.set(shard, { cursor, needsRescan: cursor !== undefined })
   }
 
   /** The host has room again. */
-  call(): void {
-    Deferred.doneUnsafe(this.#called, Exit.void)
+  wake(): void {
+    Deferred.doneUnsafe(this.#wakeSignal, Exit.void)
   }
 
   /** Listens for ever. */
@@ -162,43 +162,43 @@ export class Bells {
     return Effect.forever(
       Effect.catchCause(
         Effect.suspend(() => {
-          this.#called = Deferred.makeUnsafe()
-          return Effect.andThen(this.#looks(), this.#wait)
+          this.#wakeSignal = Deferred.makeUnsafe()
+          return Effect.andThen(this.#runScans(), this.#wait)
         }),
         (cause) =>
           Effect.andThen(
             logWarning("a host could not look for servers that have something to do, it tries again", cause),
-            Effect.sleep(AWAY_MILLIS)
+            Effect.sleep(STORE_RETRY_MILLIS)
           )
       )
-    ).pipe(Effect.ensuring(Effect.sync(() => this.#armed.forEach((watch) => watch.cancel()))))
+    ).pipe(Effect.ensuring(Effect.sync(() => this.#watches.forEach((watch) => watch.cancel()))))
   }
 
   /** Looks at the entries of the bells that rang, as long as there is room (2). */
-  #looks(): Effect.Effect<void, BackendError> {
+  #runScans(): Effect.Effect<void, BackendError> {
     return Effect.suspend(() => {
-      const next = this.#unseen.entries().next()
+      const next = this.#pendingScans.entries().next()
       if (next.done === true) return Effect.void
-      const [bell, look] = next.value
+      const [shard, look] = next.value
       // to the end of the line: the others' turn comes before its next page
-      this.#unseen.delete(bell)
+      this.#pendingScans.delete(shard)
       /** What the look comes to; what was missed during the page has begun another (2). */
-      const goesOn = (from: Uint8Array | undefined) =>
-        this.#unseen.set(bell, { from, isAgain: from !== undefined && (look.isAgain || this.#unseen.has(bell)) })
+      const continueAt = (cursor: Uint8Array | undefined) =>
+        this.#pendingScans.set(shard, { cursor, needsRescan: cursor !== undefined && (look.needsRescan || this.#pendingScans.has(shard)) })
       return Effect.flatMap(
-        Effect.onError(this.#page(bell, look.from), () => Effect.sync(() => goesOn(look.from))),
-        (rest) => {
-          if (rest !== undefined) goesOn(rest.from)
-          else if (look.isAgain) goesOn(undefined)
-          return rest?.isFull === true ? Effect.void : this.#looks()
+        Effect.onError(this.#scanPage(shard, look.cursor), () => Effect.sync(() => continueAt(look.cursor))),
+        (nextPage) => {
+          if (nextPage !== undefined) continueAt(nextPage.from)
+          else if (look.needsRescan) continueAt(undefined)
+          return nextPage?.isFull === true ? Effect.void : this.#runScans()
         }
       )
     })
   }
 
   /** One page of entries. Succeeds with where the next one begins, if there may be one. */
-  #page(bell: number, cursor: Uint8Array | undefined) {
-    const prefix = this.#host.indexes.entries(bell)
+  #scanPage(shard: number, cursor: Uint8Array | undefined) {
+    const prefix = this.#host.indexes.entries(shard)
     const { begin, end } = Tuple.range([], prefix)
     const read = Effect.flatMap(
       CurrentAttempt,
@@ -216,126 +216,126 @@ export class Bells {
   /** Reads and watches all bells, and waits for one to ring, for a wake-up, or for the host (1, 3). */
   get #wait(): Effect.Effect<void, BackendError> {
     return Effect.flatMap(
-      transact(this.#host.tenant, this.#arm),
-      ({ armed, dueMillis, first, shown }) =>
+      transact(this.#host.tenant, this.#readAndWatch),
+      ({ watches, dueMillis, firstAlarm, snapshot }) =>
         Effect.flatMap(Clock.monotonicTimeNanos, (nanos) => {
-          const ended = Effect.sync(() => {
-            for (const watch of armed) watch.cancel()
+          const cancelWatches = Effect.sync(() => {
+            for (const watch of watches) watch.cancel()
           })
-          const { rang, sureMillis } = this.#learn(shown, Number(nanos / 1_000_000n))
-          if (dueMillis === 0) return Effect.andThen(ended, this.#wakeDue(first[0]!.key))
-          if (rang) return ended
-          return Effect.flatMap(Random.nextBetween(WATCH_LIMIT_MILLIS, 1.5 * WATCH_LIMIT_MILLIS), (limitMillis) => {
-            const ring = Effect.raceAllFirst([
-              Deferred.await(this.#called),
-              this.#signalled,
-              Effect.sleep(Math.min(limitMillis, dueMillis, sureMillis)),
-              ...armed.map((watch) => Deferred.await(watch.deferred))
+          const { needsScan, recheckMillis } = this.#compareCounters(snapshot, Number(nanos / 1_000_000n))
+          if (dueMillis === 0) return Effect.andThen(cancelWatches, this.#fireDueAlarms(firstAlarm[0]!.key))
+          if (needsScan) return cancelWatches
+          return Effect.flatMap(Random.nextBetween(WATCH_TIMEOUT_MILLIS, 1.5 * WATCH_TIMEOUT_MILLIS), (timeoutMillis) => {
+            const notified = Effect.raceAllFirst([
+              Deferred.await(this.#wakeSignal),
+              this.#localNotification,
+              Effect.sleep(Math.min(timeoutMillis, dueMillis, recheckMillis)),
+              ...watches.map((watch) => Deferred.await(watch.deferred))
             ])
-            return Effect.andThen(Effect.ensuring(ring, ended), Effect.sleep(PAUSE_MILLIS))
+            return Effect.andThen(Effect.ensuring(notified, cancelWatches), Effect.sleep(DEBOUNCE_MILLIS))
           })
         })
     )
   }
 
   /** Whether others rang, and when a bell that may have been rung by others has to be looked at. */
-  #learn(shown: Shown, nowMillis: number): { readonly rang: boolean; readonly sureMillis: number } {
-    let rang = false
-    let sureMillis = Infinity
-    for (const [bell, count] of this.#counts.entries()) {
-      const value = shown.values[bell]!
-      const atMost = value - BigInt(shown.own[bell]!)
-      const atLeast = value - BigInt(count.own + count.open)
-      const { others } = count
-      if (others !== undefined && atMost <= others) {
-        count.unsureMillis = undefined
+  #compareCounters(snapshot: CounterSnapshot, nowMillis: number): { readonly needsScan: boolean; readonly recheckMillis: number } {
+    let needsScan = false
+    let recheckMillis = Infinity
+    for (const [shard, counts] of this.#counts.entries()) {
+      const value = snapshot.values[shard]!
+      const maxExternal = value - BigInt(snapshot.local[shard]!)
+      const minExternal = value - BigInt(counts.local + counts.inFlight)
+      const { external } = counts
+      if (external !== undefined && maxExternal <= external) {
+        counts.ambiguousSinceMillis = undefined
         continue
       }
-      const isSure = others === undefined || atLeast > others
-      count.unsureMillis ??= nowMillis
-      const leftMillis = count.unsureMillis + UNSURE_MILLIS - nowMillis
-      if (!isSure && leftMillis > 0) {
-        sureMillis = Math.min(sureMillis, leftMillis)
+      const isExternal = external === undefined || minExternal > external
+      counts.ambiguousSinceMillis ??= nowMillis
+      const remainingMillis = counts.ambiguousSinceMillis + MAX_AMBIGUOUS_MILLIS - nowMillis
+      if (!isExternal && remainingMillis > 0) {
+        recheckMillis = Math.min(recheckMillis, remainingMillis)
         continue
       }
-      rang = true
-      count.unsureMillis = undefined
-      count.others = others === undefined || atLeast > others ? atLeast : others
-      this.missed(bell)
+      needsScan = true
+      counts.ambiguousSinceMillis = undefined
+      counts.external = external === undefined || minExternal > external ? minExternal : external
+      this.requestScan(shard)
     }
-    return { rang, sureMillis }
+    return { needsScan, recheckMillis }
   }
 
   /** Ends when a commit of this process rings a bell. */
-  get #signalled(): Effect.Effect<void> {
+  get #localNotification(): Effect.Effect<void> {
     const { indexes, tenant } = this.#host
     return Effect.callback<void>((resume) => {
-      const stops = Array.from(
+      const unsubscribers = Array.from(
         { length: BELLS },
-        (_, bell) =>
-          tenant.backend.notifier.listen(Bytes.toText(indexes.bell(bell)), () => {
-            for (const stop of stops) stop()
+        (_, shard) =>
+          tenant.backend.notifier.listen(Bytes.toText(indexes.bell(shard)), () => {
+            for (const unsubscribe of unsubscribers) unsubscribe()
             resume(Effect.void)
           })
       )
       return Effect.sync(() => {
-        for (const stop of stops) stop()
+        for (const unsubscribe of unsubscribers) unsubscribe()
       })
     })
   }
 
   /** The transaction that reads and watches. */
-  get #arm() {
+  get #readAndWatch() {
     const { indexes } = this.#host
     return Effect.gen({ self: this }, function*() {
       const tx = yield* CurrentAttempt
-      const bells = Tuple.range([], indexes.bells)
-      const wakes = Tuple.range([], indexes.wakes)
-      const own = this.#counts.map((count) => count.own)
-      const [rows, first] = yield* allReads([
-        tx.getRange(bells.begin, bells.end, { limit: BELLS, snapshot: true }),
-        tx.getRange(wakes.begin, wakes.end, { limit: 1, snapshot: true })
+      const counterRange = Tuple.range([], indexes.bells)
+      const alarmRange = Tuple.range([], indexes.wakes)
+      const local = this.#counts.map((counts) => counts.local)
+      const [rows, firstAlarm] = yield* allReads([
+        tx.getRange(counterRange.begin, counterRange.end, { limit: BELLS, snapshot: true }),
+        tx.getRange(alarmRange.begin, alarmRange.end, { limit: 1, snapshot: true })
       ])
-      const found = new Map(rows.map((row) => [Bytes.toText(row.key), Counters.readBigint(row.value)]))
-      const keys = Array.from({ length: BELLS }, (_, bell) => indexes.bell(bell))
-      const values = keys.map((key) => found.get(Bytes.toText(key)) ?? 0n)
-      const armed = this.#armed = keys.map((key) => watchKey(tx, key))
-      const due = first.length === 0 ? Infinity : dueOf(first[0]!.key, indexes)
-      return { armed, first, shown: { values, own }, dueMillis: Math.max(0, due - tx.timeMillis) }
+      const counters = new Map(rows.map((row) => [Bytes.toText(row.key), Counters.readBigint(row.value)]))
+      const keys = Array.from({ length: BELLS }, (_, shard) => indexes.bell(shard))
+      const values = keys.map((key) => counters.get(Bytes.toText(key)) ?? 0n)
+      const watches = this.#watches = keys.map((key) => watchKey(tx, key))
+      const due = firstAlarm.length === 0 ? Infinity : decodeAlarmMillis(firstAlarm[0]!.key, indexes)
+      return { watches, firstAlarm, snapshot: { values, local }, dueMillis: Math.max(0, due - tx.timeMillis) }
     })
   }
 
   /** Does what wake-ups are due for: whoever works on their servers hears of it like of any other message. */
-  #wakeDue(first: Uint8Array): Effect.Effect<void, BackendError> {
-    const { due, indexes, tenant } = this.#host
-    const look = Effect.flatMap(CurrentAttempt, (tx) => {
-      const later = Tuple.pack([Math.floor(tx.timeMillis) + 1], indexes.wakes)
+  #fireDueAlarms(firstAlarm: Uint8Array): Effect.Effect<void, BackendError> {
+    const { fireAlarms, indexes, tenant } = this.#host
+    const readDueAlarms = Effect.flatMap(CurrentAttempt, (tx) => {
+      const dueEnd = Tuple.pack([Math.floor(tx.timeMillis) + 1], indexes.wakes)
       // one whose key says no time may lie anywhere
-      const end = Tuple.compareBytes(first, later) < 0 ? later : Ranges.endOf(indexes.wakes)
+      const end = Tuple.compareBytes(firstAlarm, dueEnd) < 0 ? dueEnd : Ranges.endOf(indexes.wakes)
       return Effect.map(
-        tx.getRange(first, end, { limit: WAKES_ROWS, snapshot: true }),
-        (rows) => rows.map((row) => row.key).filter((key) => dueOf(key, indexes) <= tx.timeMillis)
+        tx.getRange(firstAlarm, end, { limit: MAX_ALARMS_PER_SCAN, snapshot: true }),
+        (rows) => rows.map((row) => row.key).filter((key) => decodeAlarmMillis(key, indexes) <= tx.timeMillis)
       )
     })
     return Effect.flatMap(
-      transact(tenant, look),
+      transact(tenant, readDueAlarms),
       (keys) =>
-        Effect.forEach(partsOf(keys), (part) => transact(tenant, due(part)), {
-          concurrency: WAKES_UNDER_WAY,
+        Effect.forEach(toAlarmBatches(keys), (batch) => transact(tenant, fireAlarms(batch)), {
+          concurrency: ALARM_CONCURRENCY,
           discard: true
         })
     )
   }
 }
 
-const partsOf = (keys: ReadonlyArray<Uint8Array>): ReadonlyArray<ReadonlyArray<Uint8Array>> =>
+const toAlarmBatches = (keys: ReadonlyArray<Uint8Array>): ReadonlyArray<ReadonlyArray<Uint8Array>> =>
   Array.from(
-    { length: Math.ceil(keys.length / WAKES_AT_ONCE) },
-    (_, part) => keys.slice(part * WAKES_AT_ONCE, (part + 1) * WAKES_AT_ONCE)
+    { length: Math.ceil(keys.length / ALARMS_PER_TRANSACTION) },
+    (_, batch) => keys.slice(batch * ALARMS_PER_TRANSACTION, (batch + 1) * ALARMS_PER_TRANSACTION)
   )
 
 /** When a wake-up is due: at once, where its key says nothing, so that it goes. */
-const dueOf = (key: Uint8Array, indexes: IndexKeys): number => {
+const decodeAlarmMillis = (key: Uint8Array, indexes: IndexKeys): number => {
   try {
     const [millis] = Tuple.unpack(key, indexes.wakes.length)
     return typeof millis === "number" ? millis : 0

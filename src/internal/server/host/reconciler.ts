@@ -34,50 +34,50 @@ import { giveWork, indexesOf, readWake, tuidOfKey, wakeUp } from "../storage/rea
 import { beyondReach, firstTimer } from "../timers/fire.ts"
 
 /** A wrong clock costs about a minute (rule T2). Every process of a tenant looks so often, and up to half as long again. */
-const LOOK_MILLIS = 50_000
+const PASS_INTERVAL_MILLIS = 50_000
 
 /** Servers that one look goes through. */
-const SERVERS = 10
+const SERVERS_PER_PASS = 10
 
 /** Wake-ups of a definition that one look reads: at the far end, and further on. */
-const FAR_WAKES = 10
+const ALARMS_PER_PAGE = 10
 
-const looking = new WeakSet<object>()
+const startedTenants = new WeakSet<object>()
 
 /** Looks again and again, as long as the tenant's layer has hosts. */
-export const repair = (tenant: TenantRuntime): Effect.Effect<void> =>
+export const startReconciler = (tenant: TenantRuntime): Effect.Effect<void> =>
   Effect.suspend(() => {
-    if (looking.has(tenant)) return Effect.void
-    looking.add(tenant)
-    const run = keepRunning("hosts", "the look for servers without an entry", looks(tenant))
+    if (startedTenants.has(tenant)) return Effect.void
+    startedTenants.add(tenant)
+    const run = keepRunning("hosts", "the look for servers without an entry", reconcileLoop(tenant))
     return Effect.asVoid(Effect.forkIn(Effect.interruptible(run), tenant.scope))
   })
 
 /** Where the look at the wake-ups of each definition goes on. */
-type Cursors = Map<string, Uint8Array>
+type AlarmCursors = Map<string, Uint8Array>
 
-const looks = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect.fn.Return<never> {
-  const cursors: Cursors = new Map()
+const reconcileLoop = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect.fn.Return<never> {
+  const cursors: AlarmCursors = new Map()
   const hosts = Context.get(tenant.services, CurrentLocalHosts)
-  let setting = yield* clockSetting
-  const look = Effect.gen(function*() {
+  let previousOffset = yield* clockOffset
+  const pass = Effect.gen(function*() {
     const hosted = [...hosts?.keys() ?? []]
     if (hosted.length === 0) return
-    const now = yield* clockSetting
-    yield* transact(tenant, lookAtServers(new Set(hosted)))
-    for (const name of hosted) yield* lookAtWakes(tenant, name, cursors, setting - now > CLOCK_DIFFERENCE_MILLIS)
-    setting = now
+    const offset = yield* clockOffset
+    yield* transact(tenant, reconcileServers(new Set(hosted)))
+    for (const name of hosted) yield* reconcileAlarms(tenant, name, cursors, previousOffset - offset > CLOCK_DIFFERENCE_MILLIS)
+    previousOffset = offset
   })
-  const safe = Effect.catchCause(
-    look,
+  const loggedPass = Effect.catchCause(
+    pass,
     (cause) => logWarning("the look for servers without an entry failed, it is tried again", cause)
   )
-  const pause = Effect.flatMap(Random.nextBetween(LOOK_MILLIS, 1.5 * LOOK_MILLIS), (millis) => Effect.sleep(millis))
-  return yield* Effect.forever(Effect.andThen(pause, safe))
+  const pause = Effect.flatMap(Random.nextBetween(PASS_INTERVAL_MILLIS, 1.5 * PASS_INTERVAL_MILLIS), (millis) => Effect.sleep(millis))
+  return yield* Effect.forever(Effect.andThen(pause, loggedPass))
 })
 
 /** What the clock shows, less the time that has passed: it changes when the clock is set. */
-const clockSetting = Effect.map(
+const clockOffset = Effect.map(
   Clock.Clock,
   (clock) => clock.currentTimeMillisUnsafe() - Number(clock.monotonicTimeNanosUnsafe() / 1_000_000n)
 )
@@ -85,78 +85,78 @@ const clockSetting = Effect.map(
 const cursorKey = (tenant: Uint8Array): Uint8Array => Tuple.pack(["repair"], libraryPrefix(tenant))
 
 /** Goes through some servers (2). */
-const lookAtServers = Effect.fnUntraced(
+const reconcileServers = Effect.fnUntraced(
   function*(hosted: ReadonlySet<string>): Effect.fn.Return<void, never, Transaction> {
     const tx = yield* CurrentAttempt
     const { begin, end } = Tuple.range([], serversPrefix(tx.prefix))
-    let at = (yield* tx.get(cursorKey(tx.prefix))) ?? begin
-    for (let count = 0; count < SERVERS; count++) {
-      const found = yield* firstServer(tx, { begin: at, end })
-      at = found?.next ?? begin
+    let cursor = (yield* tx.get(cursorKey(tx.prefix))) ?? begin
+    for (let count = 0; count < SERVERS_PER_PASS; count++) {
+      const found = yield* firstServer(tx, { begin: cursor, end })
+      cursor = found?.next ?? begin
       if (found === undefined) break
-      if (found.address !== undefined && hosted.has(found.address.name)) yield* lookAtServer(tx, found.address)
+      if (found.address !== undefined && hosted.has(found.address.name)) yield* reconcileServer(tx, found.address)
     }
-    tx.set(cursorKey(tx.prefix), at)
+    tx.set(cursorKey(tx.prefix), cursor)
   }
 )
 
 /** Gives a server an entry that it should have and has not. */
-const lookAtServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }: Address) {
+const reconcileServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }: Address) {
   const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: true })
-  const [entry, head, [item], first] = yield* Effect.all([
+  const [readyMarker, header, [item], timer] = yield* Effect.all([
     tx.get(keys.ref.entry, true),
     tx.get(keys.head, true),
     Queue.peek(tx, keys, 1),
     firstTimer(tx, keys)
   ], { concurrency: "unbounded" })
-  if (entry !== undefined) return
-  if (item !== undefined || hasLock(head)) return giveWork(tx, keys.ref)
-  if (first === undefined) return
-  const wake = readWake(yield* tx.get(keys.wake, true))
-  const row = keys.ref.indexes.wake(wake ?? 0, tuid)
-  const isWoken = wake !== undefined && wake <= first.due && (yield* tx.get(row, true)) !== undefined
-  if (!isWoken) wakeUp(tx, keys, row)
+  if (readyMarker !== undefined) return
+  if (item !== undefined || hasLockedMessage(header)) return giveWork(tx, keys.ref)
+  if (timer === undefined) return
+  const alarmMillis = readWake(yield* tx.get(keys.wake, true))
+  const alarmKey = keys.ref.indexes.wake(alarmMillis ?? 0, tuid)
+  const hasAlarm = alarmMillis !== undefined && alarmMillis <= timer.due && (yield* tx.get(alarmKey, true)) !== undefined
+  if (!hasAlarm) wakeUp(tx, keys, alarmKey)
 })
 
 /** Whether a server is locked, or has messages that are kept beside its queue. */
-const hasLock = (bytes: Uint8Array | undefined): boolean => {
-  const head = bytes === undefined ? undefined : Result.getOrUndefined(Header.decode(bytes))
-  return head !== undefined && Header.kept(head) > 0
+const hasLockedMessage = (bytes: Uint8Array | undefined): boolean => {
+  const header = bytes === undefined ? undefined : Result.getOrUndefined(Header.decode(bytes))
+  return header !== undefined && Header.kept(header) > 0
 }
 
 /** Wakes servers whose first timer lies further ahead than it can reach: at the far end first, and further on each time. */
-const lookAtWakes = Effect.fnUntraced(
-  function*(tenant: TenantRuntime, name: string, cursors: Cursors, isWhole: boolean) {
-    const walk = Effect.fnUntraced(function*(from: Uint8Array | undefined) {
-      let page = yield* transact(tenant, pageOfWakes(name, from))
+const reconcileAlarms = Effect.fnUntraced(
+  function*(tenant: TenantRuntime, name: string, cursors: AlarmCursors, isFullScan: boolean) {
+    const scan = Effect.fnUntraced(function*(start: Uint8Array | undefined) {
+      let page = yield* transact(tenant, reconcileAlarmPage(name, start))
       while (page.next !== undefined) {
-        if (!isWhole && !page.hasWrong) break
-        page = yield* transact(tenant, pageOfWakes(name, page.next))
+        if (!isFullScan && !page.foundSkewed) break
+        page = yield* transact(tenant, reconcileAlarmPage(name, page.next))
       }
       return page.next
     })
-    const far = yield* walk(undefined)
-    const on = far && (yield* walk(cursors.get(name) ?? far))
-    if (on === undefined) cursors.delete(name)
-    else cursors.set(name, on)
+    const afterLatest = yield* scan(undefined)
+    const nextCursor = afterLatest && (yield* scan(cursors.get(name) ?? afterLatest))
+    if (nextCursor === undefined) cursors.delete(name)
+    else cursors.set(name, nextCursor)
   }
 )
 
 /** Does so for the wake-ups before one, or at the far end. Succeeds with where to go on, and whether it found some. */
-const pageOfWakes = Effect.fnUntraced(function*(name: string, until: Uint8Array | undefined) {
+const reconcileAlarmPage = Effect.fnUntraced(function*(name: string, until: Uint8Array | undefined) {
   const tx = yield* CurrentAttempt
   const indexes = indexesOf(tx.prefix, name)
   const { begin, end } = Tuple.range([], indexes.wakes)
-  const rows = yield* tx.getRange(begin, until ?? end, { limit: FAR_WAKES, reverse: true, snapshot: true })
-  let hasWrong = false
+  const rows = yield* tx.getRange(begin, until ?? end, { limit: ALARMS_PER_PAGE, reverse: true, snapshot: true })
+  let foundSkewed = false
   for (const { key } of rows) {
     const tuid = tuidOfKey(key, indexes.wakes, 1)
     if (tuid === undefined) continue
     const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: true })
     if ((yield* beyondReach(tx, keys)).length === 0) continue
-    hasWrong = true
+    foundSkewed = true
     // as one that is due: it is gone if the server is, or was woken by another process
     if ((yield* tx.get(key)) !== undefined) wakeUp(tx, keys, key)
   }
-  return { hasWrong, next: rows.length < FAR_WAKES ? undefined : rows.at(-1)!.key }
+  return { foundSkewed, next: rows.length < ALARMS_PER_PAGE ? undefined : rows.at(-1)!.key }
 })

@@ -5,54 +5,54 @@
  */
 
 /** With four, crashing servers take a quarter of the turns at the most while others wait. */
-const CRASHED_TURNS = 4
+const CRASHED_TURN_INTERVAL = 4
 
 /** So many that left are kept before the line is moved together. */
-const LEFT_LIMIT = 4_096
+const COMPACT_THRESHOLD = 4_096
 
-class Lane<A> {
+class Fifo<A> {
   #items: Array<A> = []
-  #at = 0
+  #offset = 0
 
   get size(): number {
-    return this.#items.length - this.#at
+    return this.#items.length - this.#offset
   }
 
   push(item: A): void {
     this.#items.push(item)
   }
 
-  take(): A | undefined {
+  dequeue(): A | undefined {
     if (this.size === 0) return undefined
-    const item = this.#items[this.#at++]
-    if (this.#at > LEFT_LIMIT && this.#at * 2 > this.#items.length) {
-      this.#items = this.#items.slice(this.#at)
-      this.#at = 0
+    const item = this.#items[this.#offset++]
+    if (this.#offset > COMPACT_THRESHOLD && this.#offset * 2 > this.#items.length) {
+      this.#items = this.#items.slice(this.#offset)
+      this.#offset = 0
     }
     return item
   }
 }
 
-export class Line<A> {
-  readonly #others = new Lane<A>()
-  readonly #crashed = new Lane<A>()
+export class RunQueue<A> {
+  readonly #healthy = new Fifo<A>()
+  readonly #crashed = new Fifo<A>()
   #turn = 0
 
   /** How many wait that have not crashed. */
   get size(): number {
-    return this.#others.size
+    return this.#healthy.size
   }
 
   push(item: A, hasCrashed: boolean): void {
-    const lane = hasCrashed ? this.#crashed : this.#others
-    lane.push(item)
+    const queue = hasCrashed ? this.#crashed : this.#healthy
+    queue.push(item)
   }
 
   /** The one whose turn it is, if there is one. */
-  take(): A | undefined {
-    const [first, second] = ++this.#turn % CRASHED_TURNS === 0
-      ? [this.#crashed, this.#others]
-      : [this.#others, this.#crashed]
-    return first.take() ?? second.take()
+  dequeue(): A | undefined {
+    const [first, second] = ++this.#turn % CRASHED_TURN_INTERVAL === 0
+      ? [this.#crashed, this.#healthy]
+      : [this.#healthy, this.#crashed]
+    return first.dequeue() ?? second.dequeue()
   }
 }

@@ -18,8 +18,8 @@ import { CurrentTenant } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import * as Clients from "../client/client.ts"
-import * as Handles from "../consumer/handle.ts"
-import { register } from "../consumer/start.ts"
+import * as ServerHandle from "../consumer/handle.ts"
+import { registerDefinition } from "../consumer/start.ts"
 import { InvalidOption, ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Client, SideEffectHandlers, HostOptions, Handle } from "../definition/model.ts"
 import { remove } from "../lifecycle/kill.ts"
@@ -28,19 +28,19 @@ import { identityOf } from "../storage/layout.ts"
 import { keepRecord } from "../storage/manifest.ts"
 import { timersOf } from "../timers/client.ts"
 import { Host } from "./host.ts"
-import { repair } from "./reconciler.ts"
+import { startReconciler } from "./reconciler.ts"
 
-const refused = (server: string, option: string, problem: string): Effect.Effect<never, InvalidOption> =>
+const invalidOption = (server: string, option: string, problem: string): Effect.Effect<never, InvalidOption> =>
   Effect.fail(new InvalidOption({ server, option, problem }))
 
 /** Hosts the servers of a definition until the scope closes. */
-export const host = Effect.fnUntraced(function*(behaviour: Behaviour, effects: SideEffectHandlers, options: HostOptions) {
+export const startHost = Effect.fnUntraced(function*(behaviour: Behaviour, effects: SideEffectHandlers, options: HostOptions) {
   const { definition } = behaviour
   const { name } = definition
-  if (!definition.hosted) return yield* refused(name, "hosted", "must be true in the definition of servers with a host")
-  const locks = [...definition.messages.values()].some((message) => message.locks)
-  if (locks && options.lockTimeoutMillis === Infinity) {
-    return yield* refused(
+  if (!definition.hosted) return yield* invalidOption(name, "hosted", "must be true in the definition of servers with a host")
+  const hasLockingMessages = [...definition.messages.values()].some((message) => message.locks)
+  if (hasLockingMessages && options.lockTimeoutMillis === Infinity) {
+    return yield* invalidOption(
       name,
       "lockTimeout",
       "must be set: some messages lock, and a host that dies must lose its locks"
@@ -48,30 +48,30 @@ export const host = Effect.fnUntraced(function*(behaviour: Behaviour, effects: S
   }
   const tenant = yield* CurrentTenant
   const hosts = Context.get(tenant.services, CurrentLocalHosts)!
-  yield* register(behaviour, tenant)
+  yield* registerDefinition(behaviour, tenant)
   yield* transact(tenant, Effect.flatMap(CurrentAttempt, (tx) => keepRecord(tx, definition)))
   const context = yield* Effect.context<never>()
   const parent = yield* forkTenantScope(tenant)
   if (hosts.has(name)) {
-    return yield* refused(
+    return yield* invalidOption(
       name,
       "layerHost",
       "has been built for this tenant's layer already: one host a process is enough"
     )
   }
-  const made = new Host({ tenant, behaviour, effects, options, context })
-  hosts.set(name, made)
+  const host = new Host({ tenant, behaviour, effects, options, context })
+  hosts.set(name, host)
   yield* Scope.addFinalizer(parent, Effect.sync(() => hosts.delete(name)))
-  yield* repair(tenant)
+  yield* startReconciler(tenant)
   // both end together: there is one grace period for the whole end
   yield* Effect.uninterruptibleMask((restore) =>
-    Effect.flatMap(share(definition, effects.actions, options.shutdownGraceMillis), (leave) => {
-      const end = Effect.all([made.close, leave], { concurrency: "unbounded", discard: true })
+    Effect.flatMap(share(definition, effects.actions, options.shutdownGraceMillis), (releaseWorker) => {
+      const shutdown = Effect.all([host.close, releaseWorker], { concurrency: "unbounded", discard: true })
       // added last, it comes first: nothing is taken from the moment when the scope closes
-      return Effect.ensuring(restore(Scope.provide(made.open, parent)), Scope.addFinalizer(parent, end))
+      return Effect.ensuring(restore(Scope.provide(host.open, parent)), Scope.addFinalizer(parent, shutdown))
     })
   )
-  return made
+  return host
 })
 
 /** What a client of a hosted server can do in the process that hosts it. */
@@ -80,29 +80,29 @@ type HostedClient = Client & Pick<Handle, "tuid" | "priorityCall" | "priorityCas
 }
 
 /** A client that goes past the queue, for as long as the host is there (2). */
-export const hosted = Effect.fnUntraced(function*(made: Host, tuid: Tuple.Tuple) {
-  const { definition, tenant } = made
+export const makeHostedClient = Effect.fnUntraced(function*(host: Host, tuid: Tuple.Tuple) {
+  const { definition, tenant } = host
   const keys = yield* Clients.keysOf(definition, tenant, tuid)
   const client = Clients.client({ definition, tenant, keys })
   const stopped = () => new ServerStopped({ ...identityOf({ definition, keys }), reason: "the host's scope closed" })
-  const past = <A extends ReadonlyArray<any>, B>(
-    use: (running: Handle) => (...args: A) => Effect.Effect<B, any>
+  const withPinnedServer = <A extends ReadonlyArray<any>, B>(
+    use: (handle: Handle) => (...args: A) => Effect.Effect<B, any>
   ) =>
   (...args: A): Effect.Effect<B, any> =>
-    withFinalizer((atEnd) => {
-      if (made.isClosed) return Effect.fail(stopped())
-      const { release, server } = made.hold(tuid)
-      atEnd(() => void release())
-      return use(Handles.make(server))(...args)
+    withFinalizer((addFinalizer) => {
+      if (host.isClosed) return Effect.fail(stopped())
+      const { release, server } = host.pin(tuid)
+      addFinalizer(() => void release())
+      return use(ServerHandle.make(server))(...args)
     })
   return {
     ...client,
     ...timersOf({ definition, tenant, keys }),
     tuid,
     kill: remove({ definition, tenant, keys }),
-    call: past((running) => running.call),
-    priorityCall: past((running) => running.priorityCall),
-    priorityCast: past((running) => running.priorityCast),
-    info: past((running) => running.info)
+    call: withPinnedServer((handle) => handle.call),
+    priorityCall: withPinnedServer((handle) => handle.priorityCall),
+    priorityCast: withPinnedServer((handle) => handle.priorityCast),
+    info: withPinnedServer((handle) => handle.info)
   } satisfies HostedClient
 })
