@@ -103,7 +103,7 @@ const write = (count: number) =>
           for (const { key, value } of rows) {
             state.set(Buffer.concat([keys.prefix, key.subarray(own.prefix.length)]), value)
           }
-          state.set(keys.ref.listed, new Uint8Array(0))
+          state.set(keys.ref.listKey, new Uint8Array(0))
         }
       }))
     }

@@ -93,7 +93,7 @@ export const write = (
 ): Effect.Effect<string, SampleError> =>
   Effect.gen(function*() {
     const definition = definitionOf(service)
-    const version = Header.newest(definition)
+    const version = Header.latestStateVersion(definition)
     const file = join(options.folder, `version-${version}.json`)
     const rows = yield* inEmptyStore(
       file,
@@ -133,7 +133,7 @@ export const check = (
       samples.push(yield* read(definition, join(folder, name)))
     }
     samples.sort((a, b) => a.version - b.version)
-    for (let version = 1; version <= Header.newest(definition); version++) {
+    for (let version = 1; version <= Header.latestStateVersion(definition); version++) {
       if (!samples.some((sample) => sample.version === version)) {
         return yield* new SampleError({ file: folder, problem: `there is no sample of version ${version}: write one` })
       }
@@ -158,7 +158,7 @@ const read = (definition: Definition, file: string): Effect.Effect<Sample, Sampl
         for (const [key, value] of rows) {
           transaction.set(Buffer.concat([keys.state, Buffer.from(key, "hex")]), Buffer.from(value, "hex"))
         }
-        const head = { ...Header.first(definition), stateVersion: version }
+        const head = { ...Header.initialHeader(definition), stateVersion: version }
         return (yield* readState(definition, keys, head)).state
       })
     )

@@ -8,7 +8,7 @@ import { TestClock } from "effect/testing"
 import * as Bytes from "../../src/internal/encoding/bytes.ts"
 import { codecOf } from "../../src/internal/encoding/codec.ts"
 import type { Message } from "../../src/internal/server/definition/model.ts"
-import { digestOf } from "../../src/internal/server/idempotency/fingerprint.ts"
+import { computeFingerprint } from "../../src/internal/server/idempotency/fingerprint.ts"
 
 const seed = Number(process.env.SEED ?? Date.now() % 1_000_000)
 
@@ -17,7 +17,7 @@ type AnySchema = Schema.Codec<any, any>
 /** Decodes data as a consumer does, and fingerprints the result. */
 const receive = (schema: AnySchema, data: unknown, tag = "Pay") => {
   const value = Result.getOrThrow(codecOf(schema).decode(data))
-  return { value, fingerprint: Bytes.toHex(digestOf({ tag, payload: schema } as Message, value, data)) }
+  return { value, fingerprint: Bytes.toHex(computeFingerprint({ tag, payload: schema } as Message, value, data)) }
 }
 
 const send = (schema: AnySchema, value: unknown) => receive(schema, Result.getOrThrow(codecOf(schema).encode(value)))

@@ -5,9 +5,9 @@ import { Tuple } from "effect-dgen"
 import { packValue, unpackValue } from "../../src/internal/encoding/codec.ts"
 import * as Pieces from "../../src/internal/queue/chunks.ts"
 import * as Envelopes from "../../src/internal/queue/envelope.ts"
-import * as Answers from "../../src/internal/server/client/replyCodec.ts"
+import * as Replies from "../../src/internal/server/client/replyCodec.ts"
 import type { Definition, Message } from "../../src/internal/server/definition/model.ts"
-import * as Heads from "../../src/internal/server/storage/header.ts"
+import * as Header from "../../src/internal/server/storage/header.ts"
 import type { SeededRandom } from "../../src/internal/simulation/random.ts"
 import { byTier } from "../support/tier.ts"
 import { changed, plain, randomBytes, randomOf, reshaped, seed } from "./bytes.ts"
@@ -113,28 +113,28 @@ describe("hostile bytes", () => {
 
   const token = new Uint8Array(20).fill(9)
   const version = "v".repeat(22)
-  const lock: Heads.Lock = { token, millis: 5, tag: "Slow", kind: "call", attempts: 0 }
-  const heads: ReadonlyArray<Heads.Head> = [
-    { version, lock: undefined, stateVersion: 1, isKeyed: false },
-    { version, lock, stateVersion: 1, isKeyed: false },
+  const lock: Header.ServerLock = { token, millis: 5, tag: "Slow", kind: "call", attempts: 0 }
+  const heads: ReadonlyArray<Header.ServerHeader> = [
+    { version, lock: undefined, stateVersion: 1, hasIdempotencyRecords: false },
+    { version, lock, stateVersion: 1, hasIdempotencyRecords: false },
     {
       version,
       lock: { ...lock, kind: "cast", attempts: undefined },
       stateVersion: 3,
-      isKeyed: true
+      hasIdempotencyRecords: true
     }
   ]
   const headShapes = [[1, false, [token, 5, "Slow", "call", null]], [3, true, null]]
   const readsHead = (bytes: Uint8Array): boolean => {
-    const read = Heads.decode(bytes)
+    const read = Header.decode(bytes)
     if (Result.isFailure(read)) return false
-    assert.deepStrictEqual(Result.getOrThrow(Heads.decode(Heads.encode(read.success))), read.success)
+    assert.deepStrictEqual(Result.getOrThrow(Header.decode(Header.encode(read.success))), read.success)
     const { attempts, token } = read.success.lock ?? lock
     assert.strictEqual(token.length, 20)
     assert.isTrue(attempts === undefined || (Number.isSafeInteger(attempts) && attempts >= 0))
     return true
   }
-  hostile("are a head or none", 4, heads.map(Heads.encode), [], readsHead)
+  hostile("are a head or none", 4, heads.map(Header.encode), [], readsHead)
   hostile(
     "behind a version are a head or none",
     5,
@@ -165,20 +165,20 @@ describe("hostile bytes", () => {
     error: Schema.Union([Schema.Literal("no"), Schema.Uint8Array])
   }
   const answers = [
-    Answers.encode(message, Exit.succeed({ at: new Date(0), items: [1, "a"] })),
-    Answers.encode(message, Exit.fail("no")),
-    Answers.crashed("why"),
-    Answers.stopped("why"),
-    Answers.deadLettered(3, "why"),
-    Answers.killed,
-    Answers.keyReused("k"),
-    Answers.tooManyKeys(3)
+    Replies.encode(message, Exit.succeed({ at: new Date(0), items: [1, "a"] })),
+    Replies.encode(message, Exit.fail("no")),
+    Replies.crashed("why"),
+    Replies.stopped("why"),
+    Replies.deadLettered(3, "why"),
+    Replies.killed,
+    Replies.keyReused("k"),
+    Replies.tooManyKeys(3)
   ]
   const answerShapes = answers.map((bytes) => Result.getOrThrow(unpackValue(bytes)) as ReadonlyArray<unknown>)
   hostile("are an answer, or one that says that they are none", 6, answers, answerShapes, (bytes) => {
-    const read = Answers.decode({ definition, keys: { tuid: ["Vault"] } }, message, bytes)
+    const read = Replies.decode({ definition, keys: { tuid: ["Vault"] } }, message, bytes)
     if (Exit.isSuccess(read)) {
-      const again = Answers.decode({ definition, keys: { tuid: ["Vault"] } }, message, Answers.encode(message, read))
+      const again = Replies.decode({ definition, keys: { tuid: ["Vault"] } }, message, Replies.encode(message, read))
       assert.deepStrictEqual(again, read)
       return true
     }

@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Layer, Logger, type Scope } from "effect"
 import { type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { TestClock } from "effect/testing"
-import * as Heads from "../../src/internal/server/storage/header.ts"
+import * as Header from "../../src/internal/server/storage/header.ts"
 import { grains, Mill, mill, type Run, startMill } from "../suites/server/failureServer.ts"
 import { Desk, done, held, type Locked, startDesk } from "../suites/server/lockServer.ts"
 import {
@@ -98,11 +98,11 @@ describe("time and locks", () => {
       const client = yield* Desk.client()
       const call = yield* Effect.forkChild(client.call("Work", { item: "a" }, { timeout: "24 hours" }))
       yield* begun
-      const { head } = yield* keysOf(["Desk"])
-      const [row] = yield* rowsUnder(head)
-      const stored: any = Heads.decode(row!.value)
+      const { header } = yield* keysOf(["Desk"])
+      const [row] = yield* rowsUnder(header)
+      const stored: any = Header.decode(row!.value)
       const lock = { ...stored.success.lock, millis: 365 * 24 * 60 * 60 * 1_000 }
-      yield* overwrite([{ op: "set", key: head, value: Heads.encode({ ...stored.success, lock }) }])
+      yield* overwrite([{ op: "set", key: header, value: Header.encode({ ...stored.success, lock }) }])
       yield* startDesk(locked, { lockTimeout: "10 minutes" })
       yield* pass("599 seconds")
       assert.isTrue(yield* client.locked)

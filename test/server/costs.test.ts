@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Logger, Schema, type Scope } from "effect"
 import { type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
-import { indexesOf } from "../../src/internal/server/storage/readyIndex.ts"
+import { getIndexKeys } from "../../src/internal/server/storage/readyIndex.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { inside, keysOf, tapped } from "../suites/server/support.ts"
 import { itVirtual } from "../support/itVirtual.ts"
@@ -56,8 +56,8 @@ const counted = (definition: string, tuid: Tuple.Tuple) =>
     const { prefix } = yield* keysOf(tuid, definition)
     const tenant = yield* CurrentTenant
     const name = nameIn(prefix)
-    const { bells, list, wakes, work } = indexesOf(tenant.prefix, "Hosted")
-    const places = { entry: work, bell: bells, wake: wakes, listed: list }
+    const { watchKeys, list, alarms, ready } = getIndexKeys(tenant.prefix, "Hosted")
+    const places = { entry: ready, bell: watchKeys, wake: alarms, listed: list }
     const seen: Array<string> = []
     const waits = { rests: yield* Deferred.make<void>() }
     const note = (what: string, key: Uint8Array) => {
@@ -80,7 +80,7 @@ const counted = (definition: string, tuid: Tuple.Tuple) =>
           }
         }),
       after: ({ mutations }) =>
-        mutations.some((mutation) => mutation.op === "clear" && isUnder(work, mutation.key)) ? rests : Effect.void
+        mutations.some((mutation) => mutation.op === "clear" && isUnder(ready, mutation.key)) ? rests : Effect.void
     })
     return {
       context,

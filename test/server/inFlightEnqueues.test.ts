@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { afterEach, beforeEach, vi } from "vitest"
-import { Arriving } from "../../src/internal/server/client/inFlightEnqueues.ts"
+import { InFlightEnqueues } from "../../src/internal/server/client/inFlightEnqueues.ts"
 import { live } from "../support/frozenTime.ts"
 import { interruptedEverywhere } from "../support/interrupting.ts"
 
@@ -70,10 +70,10 @@ describe("the wait for a call", () => {
   for (const end of ["fails", "takes too long"]) {
     it.live(`ends when its push ${end}, and leaves no timer`, () =>
       Effect.gen(function*() {
-        const arriving = new Arriving()
+        const arriving = new InFlightEnqueues()
         const fails = yield* Latch.make()
-        const push = yield* begin(arriving.during(caller, Effect.andThen(fails.await, Effect.fail("refused"))))
-        const waiting = yield* begin(arriving.next)
+        const push = yield* begin(arriving.track(caller, Effect.andThen(fails.await, Effect.fail("refused"))))
+        const waiting = yield* begin(arriving.awaitNext)
         assert.isUndefined(waiting.pollUnsafe())
         if (end === "fails") yield* Effect.andThen(fails.open, Fiber.await(push))
         else vi.advanceTimersByTime(10)
@@ -83,10 +83,10 @@ describe("the wait for a call", () => {
   }
 
   it.live("does not begin for a push that was interrupted", () => {
-    const arriving = new Arriving()
-    return interruptedEverywhere(arriving.during(caller, Effect.void), () => {
-      arriving.take()
-      return Effect.map(begin(arriving.next), (waiting) => assert.isDefined(waiting.pollUnsafe()))
+    const arriving = new InFlightEnqueues()
+    return interruptedEverywhere(arriving.track(caller, Effect.void), () => {
+      arriving.takeCompleted()
+      return Effect.map(begin(arriving.awaitNext), (waiting) => assert.isDefined(waiting.pollUnsafe()))
     })
   })
 })

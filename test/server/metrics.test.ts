@@ -26,11 +26,11 @@ describe("metrics count", () => {
     counted(
       `transactions that run again, and those that do for a conflict (consumeK ${consumeK})`,
       Effect.gen(function*() {
-        const { head } = yield* keysOf(["Mill"])
+        const { header } = yield* keysOf(["Mill"])
         let refuse = 0
         const tenant = yield* tapped({
           before: ({ mutations }) =>
-            refuse > 0 && mutations.some(touches(head))
+            refuse > 0 && mutations.some(touches(header))
               ? Effect.andThen(Effect.sync(() => void refuse--), Effect.fail(conflict))
               : Effect.void
         })

@@ -4,7 +4,7 @@ import { Deferred, Effect, Layer } from "effect"
 import { MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import * as Counters from "../../src/internal/encoding/counters.ts"
 import { ReadyWatcher } from "../../src/internal/server/host/readyWatcher.ts"
-import { bellOf, indexesOf } from "../../src/internal/server/storage/readyIndex.ts"
+import { shardOf, getIndexKeys } from "../../src/internal/server/storage/readyIndex.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { itVirtual } from "../support/itVirtual.ts"
@@ -13,7 +13,7 @@ const BELL = 0
 
 /** Servers of one bell, in the order of their entries. */
 const tuids = Array.from({ length: 20_000 }, (_, n): Tuple.Tuple => ["server", n])
-  .filter((tuid) => bellOf(Tuple.pack(tuid)) === BELL)
+  .filter((tuid) => shardOf(Tuple.pack(tuid)) === BELL)
 
 /** Offers that find room before there is none. */
 const ROOM = 300
@@ -21,7 +21,7 @@ const ROOM = 300
 /** Writes the entries of servers, as somebody in another process. */
 const enter = (entered: ReadonlyArray<Tuple.Tuple>) =>
   Tenant.transact(Effect.map(CurrentAttempt, (tx) => {
-    const entries = indexesOf(tx.prefix, "Hive").entries(BELL)
+    const entries = getIndexKeys(tx.prefix, "Hive").shardPrefix(BELL)
     for (const tuid of entered) tx.set(Tuple.pack([tuid], entries), Uint8Array.of(1))
   }))
 
@@ -38,7 +38,7 @@ describe("a host without room", () => {
           let hasRoom = false
           const bells: ReadyWatcher = new ReadyWatcher({
             tenant,
-            indexes: indexesOf(tenant.prefix, "Hive"),
+            indexes: getIndexKeys(tenant.prefix, "Hive"),
             fireAlarms: () => Effect.void,
             offer: (tuid) => {
               if (!hasRoom && heard.size === ROOM) {
@@ -74,7 +74,7 @@ describe("a host whose own ring was seen and dropped, because another process wa
     itVirtual(`hears of the ring of another after one that was ${what}`, () =>
       Effect.gen(function*() {
         const tenant = yield* CurrentTenant
-        const indexes = indexesOf(tenant.prefix, "Hive")
+        const indexes = getIndexKeys(tenant.prefix, "Hive")
         const [first, second] = tuids
         const heard = new Map([first!, second!].map((tuid) => [JSON.stringify(tuid), Deferred.makeUnsafe<void>()]))
         const bells = new ReadyWatcher({
@@ -87,7 +87,7 @@ describe("a host whose own ring was seen and dropped, because another process wa
           }
         })
         const rings = Tenant.transact(
-          Effect.map(CurrentAttempt, (tx) => tx.add(indexes.bell(BELL), Counters.PLUS_ONE))
+          Effect.map(CurrentAttempt, (tx) => tx.add(indexes.watchKey(BELL), Counters.PLUS_ONE))
         )
         yield* Effect.andThen(enter([first!]), rings)
         yield* Effect.forkScoped(bells.listen)

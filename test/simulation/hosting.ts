@@ -7,9 +7,9 @@
 import { DateTime, Effect, Exit, Layer, Option, Random, Result, Schema } from "effect"
 import { BackendError, DgenServer, Tenant, Transaction, Tuple } from "effect-dgen"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
-import * as Heads from "../../src/internal/server/storage/header.ts"
+import * as Header from "../../src/internal/server/storage/header.ts"
 import { ServerKeys, serversPrefix } from "../../src/internal/server/storage/layout.ts"
-import { IndexKeys, readWake } from "../../src/internal/server/storage/readyIndex.ts"
+import { IndexKeys, decodeAlarm } from "../../src/internal/server/storage/readyIndex.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import type { World } from "../../src/testing/Simulation.ts"
 import { by } from "../support/setClock.ts"
@@ -234,23 +234,23 @@ const look = Effect.gen(function*() {
   const under = (prefix: Uint8Array) => tx.getRange(prefix, Ranges.endOf(prefix), { snapshot: true })
   const own = Tuple.pack([NAME], serversPrefix(tx.prefix))
   const [work, wakes, rows] = yield* Effect.all([
-    under(indexes.work),
-    under(indexes.wakes),
+    under(indexes.ready),
+    under(indexes.alarms),
     under(own)
   ])
   const servers = new Map<string, Seen>()
   for (const { key, value } of rows) {
     const [tuid, part, due] = Tuple.unpack(key, own.length) as [Tuple.Tuple, string, number]
     const keys = new ServerKeys(tx.prefix, tuid, { name: NAME, hosted: true })
-    const seen = servers.get(keys.text) ?? { tuid, hasWork: false, firstTimer: undefined, wake: undefined }
-    servers.set(keys.text, seen)
+    const seen = servers.get(keys.prefixString) ?? { tuid, hasWork: false, firstTimer: undefined, wake: undefined }
+    servers.set(keys.prefixString, seen)
     if (part === "item") seen.hasWork = true
     if (part === "head") {
-      const head = Result.getOrThrow(Heads.decode(value))
+      const head = Result.getOrThrow(Header.decode(value))
       seen.hasWork ||= head.lock !== undefined
     }
     if (part === "timer") seen.firstTimer ??= due
-    if (part === "wake") seen.wake = readWake(value)
+    if (part === "wake") seen.wake = decodeAlarm(value)
   }
   const entries = new Set(work.map(({ key }) => Buffer.from(key).toString("hex")))
   const due = new Set(wakes.map(({ key }) => Buffer.from(key).toString("hex")))
@@ -260,10 +260,10 @@ const look = Effect.gen(function*() {
 type Looked = Effect.Success<typeof look>
 
 const hasEntry = ({ entries, prefix }: Looked, tuid: Tuple.Tuple): boolean =>
-  entries.has(Buffer.from(new ServerKeys(prefix, tuid, { name: NAME, hosted: true }).ref.entry).toString("hex"))
+  entries.has(Buffer.from(new ServerKeys(prefix, tuid, { name: NAME, hosted: true }).ref.readyKey).toString("hex"))
 
 const hasWake = ({ due, indexes }: Looked, { tuid, wake }: Seen): boolean =>
-  wake !== undefined && due.has(Buffer.from(indexes.wake(wake, tuid)).toString("hex"))
+  wake !== undefined && due.has(Buffer.from(indexes.alarmKey(wake, tuid)).toString("hex"))
 
 /** What does not hold at any moment: a server that has something to do has an entry, one that has timers is woken in time. */
 const missing = (looked: Looked): ReadonlyArray<string> =>

@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"
 import { Tenant } from "effect-dgen"
 import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
-import { moveWake } from "../../src/internal/server/storage/readyIndex.ts"
+import { moveAlarm } from "../../src/internal/server/storage/readyIndex.ts"
 import * as Rows from "../../src/internal/server/timers/storage.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
@@ -19,7 +19,7 @@ describe("a host that looks", () => {
       for (const [bee, client] of bees.entries()) {
         yield* client.cast("Fly")
         const { ref } = yield* keysOf(tuidOf(bee))
-        yield* Tenant.transact(Effect.map(CurrentAttempt, (tx) => tx.clear(ref.entry)))
+        yield* Tenant.transact(Effect.map(CurrentAttempt, (tx) => tx.clear(ref.readyKey)))
       }
       yield* world.spawn("host", host)
       yield* Effect.sleep("40 seconds")
@@ -34,7 +34,7 @@ describe("a host that looks", () => {
       yield* bee.castLater("Fly", { delay: "1 second" })
       const { ref } = yield* keysOf(tuidOf(1))
       yield* Tenant.transact(Effect.map(CurrentAttempt, (tx) => {
-        tx.clearRange(ref.indexes.wake(0, ref.tuid), ref.indexes.wake(1e14, ref.tuid))
+        tx.clearRange(ref.indexes.alarmKey(0, ref.tuid), ref.indexes.alarmKey(1e14, ref.tuid))
       }))
       yield* world.spawn("host", host)
       yield* Effect.sleep("100 seconds")
@@ -73,6 +73,6 @@ const putAhead = (millis: number) =>
       Rows.clear(tx, keys, held.place!, held.mark)
       Rows.write(tx, keys, { ...row!.timer!, ...place })
       tx.set(id, Rows.encodeHeld({ mark: held.mark, place }))
-      moveWake(tx, keys, held.place!.due, place.due)
+      moveAlarm(tx, keys, held.place!.due, place.due)
     }))
   })

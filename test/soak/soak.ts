@@ -15,7 +15,7 @@ import { Admin, type Backend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { type ChildProcess, fork } from "node:child_process"
 import * as path from "node:path"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
-import * as Heads from "../../src/internal/server/storage/header.ts"
+import * as Header from "../../src/internal/server/storage/header.ts"
 import { ServerKeys } from "../../src/internal/server/storage/layout.ts"
 import { SeededRandom } from "../../src/internal/simulation/random.ts"
 import { processPrefix } from "../../src/internal/tenant/layout.ts"
@@ -293,9 +293,9 @@ const isAtRest = Effect.gen(function*() {
   return yield* Tenant.transact(Effect.gen(function*() {
     const tx = yield* CurrentAttempt
     const { begin, end } = Tuple.range([], keys.items)
-    const [items, bytes] = yield* Effect.all([tx.getRange(begin, end, { limit: 1 }), tx.get(keys.head)])
+    const [items, bytes] = yield* Effect.all([tx.getRange(begin, end, { limit: 1 }), tx.get(keys.header)])
     if (items.length > 0 || bytes === undefined) return false
-    const head = yield* Effect.fromResult(Heads.decode(bytes)).pipe(Effect.orDie)
+    const head = yield* Effect.fromResult(Header.decode(bytes)).pipe(Effect.orDie)
     return head.lock === undefined
   }))
 })

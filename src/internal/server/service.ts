@@ -16,8 +16,8 @@ import { CurrentTenant } from "../tenant/service.ts"
 import { dieIfInHandler } from "../transaction/handlerGuard.ts"
 import * as Clients from "./client/client.ts"
 import { replyTo } from "./client/deferredReply.ts"
-import { checkKey, self } from "./client/enqueue.ts"
-import { RunsIn } from "./client/reentrancy.ts"
+import { checkIdempotencyKey, self } from "./client/enqueue.ts"
+import { CurrentExecution } from "./client/reentrancy.ts"
 import * as Runtime from "./consumer/start.ts"
 import { isProtocol, compileDefinition, resolveNameAndOptions, compileProtocol } from "./definition/compile.ts"
 import type { DurableWorkerOptions } from "./definition/durable.ts"
@@ -32,8 +32,8 @@ import { list } from "./lifecycle/list.ts"
 import { operationsOf } from "./outbox/admin.ts"
 import { open } from "./outbox/worker.ts"
 import * as LockAdmin from "./recovery/lockAdmin.ts"
-import type { Lock } from "./storage/header.ts"
-import { queueOf, ServerKeys } from "./storage/layout.ts"
+import type { ServerLock } from "./storage/header.ts"
+import { serverQueueRef, ServerKeys } from "./storage/layout.ts"
 import { argumentsOf, cancelTimerTx, castLaterTx, timersOf } from "./timers/client.ts"
 import {
   checkBehaviour,
@@ -75,7 +75,7 @@ const makeHandlerServices = (definition: Model.Definition) => {
  */
 const captureServices = Effect.map(
   Effect.context<any>(),
-  (context): Context.Context<any> => captureContext(Context.omit(RunsIn)(context))
+  (context): Context.Context<any> => captureContext(Context.omit(CurrentExecution)(context))
 )
 
 /** Returns a layer that provides `handlers`, bound to the services that are available when the layer is built. */
@@ -112,7 +112,7 @@ const withTuid = <A, E>(
 const addressFromTimerOptions = (options: unknown): Address | undefined =>
   Predicate.hasProperty(options, "tuid") ? { tuid: (options as Address).tuid } : undefined
 
-const lockInfo = ({ attempts, kind, millis, tag, token }: Lock) => ({
+const lockInfo = ({ attempts, kind, millis, tag, token }: ServerLock) => ({
   token: Buffer.from(token).toString("hex"),
   since: DateTime.makeUnsafe(millis),
   tag,
@@ -123,9 +123,9 @@ const lockInfo = ({ attempts, kind, millis, tag, token }: Lock) => ({
 /** Creates a client, including its timer methods. The client of a hosted server also has `kill`. */
 const makeClient = (definition: Model.Definition, tuid: Tuple.Tuple) =>
   Effect.flatMap(CurrentTenant, (tenant) =>
-    Effect.mapEager(Clients.keysOf(definition, tenant, tuid), (keys) => {
+    Effect.mapEager(Clients.makeServerKeys(definition, tenant, tuid), (keys) => {
       const located = { definition, tenant, keys }
-      const client = Object.assign(toPublicClient(definition, Clients.client(located)), timersOf(located))
+      const client = Object.assign(toPublicClient(definition, Clients.makeQueuedClient(located)), timersOf(located))
       return definition.hosted ? Object.assign(client, { kill: Effect.suspend(() => remove(located)) }) : client
     }))
 
@@ -238,7 +238,7 @@ const make = (definition: Model.Definition): object => {
     castAllTx: (messages: any, address?: Address) =>
       withTuid(definition, address, (tuid) => Runtime.castAllTx(definition, tuid, "castAllTx", messages)),
     replyTo: (from: Model.From, exit: any) => replyTo(definition, from, exit),
-    queue: (address?: Address) => queueOf(definition, resolveTuidUnchecked(definition, address)),
+    queue: (address?: Address) => serverQueueRef(definition, resolveTuidUnchecked(definition, address)),
     lock: (address?: Address) =>
       withTuid(definition, address, (tuid) => Effect.map(LockAdmin.lock(definition, tuid), Option.map(lockInfo))),
     unlock: (address?: Address) => withTuid(definition, address, (tuid) => LockAdmin.unlock(definition, tuid))
@@ -283,7 +283,7 @@ const withCallOptions = (
       : [undefined, args[0]]
   const timeout = checkCallTimeout(definition.name, options as CallOptions)
   const idempotencyKey = operation === "call"
-    ? Effect.fromResult(checkKey(definition.name, options))
+    ? Effect.fromResult(checkIdempotencyKey(definition.name, options))
     : rejectIdempotencyKey(definition, operation, options)
   return Effect.withFiber((fiber) =>
     dieIfInHandler(fiber, operation) ??

@@ -16,7 +16,7 @@ import { InvalidOption, InvalidTuid } from "./definition/errors.ts"
 import type * as Model from "./definition/model.ts"
 import type { HostOptions, Options, Address } from "./definition/options.ts"
 import type { ListQuery } from "./lifecycle/list.ts"
-import { problemOfTuid } from "./storage/layout.ts"
+import { validateTuid } from "./storage/layout.ts"
 
 /** Default timeout of a call, the same as in Erlang. */
 const DEFAULT_CALL_TIMEOUT = Duration.seconds(5)
@@ -157,7 +157,7 @@ export const checkListOptions = (server: string, options: unknown = {}): Effect.
     return invalid(server, "limit", `must be an integer from 1 to ${MAX_PAGE_SIZE}, not ${formatValue(limit)}`)
   }
   for (const [option, value] of [["prefix", prefix], ["cursor", cursor]] as const) {
-    const problem = value === undefined ? undefined : problemOfTuid(value)
+    const problem = value === undefined ? undefined : validateTuid(value)
     if (problem !== undefined) return invalid(server, option, `must be a tuple: ${problem}`)
   }
   return Effect.succeed({ prefix, cursor, limit } as ListQuery)
@@ -192,7 +192,7 @@ export const resolveTuid = (
 ): Effect.Effect<Tuple.Tuple, InvalidTuid> => {
   const { hosted, name } = definition
   const tuid = resolveTuidUnchecked(definition, address)
-  const problem = problemOfTuid(tuid, hosted)
+  const problem = validateTuid(tuid, hosted)
   return problem === undefined ? Effect.succeed(tuid) : Effect.fail(new InvalidTuid({ server: name, problem }))
 }
 

@@ -31,8 +31,8 @@ export const recordMetric = <A>(metric: Metric.Metric<A, unknown>, value: A): Ef
   Effect.withFiber((fiber) => Effect.sync(() => recordMetricSync(metric, value, fiber.context)))
 
 /** Logs an internal error and increments the internal error counter. */
-export const reportInternalError = (where: InternalErrorSource, message: string, detail: unknown): Effect.Effect<void> =>
-  Effect.andThen(recordMetric(Metric.withAttributes(counter, { where }), 1), logError(message, detail))
+export const reportInternalError = (component: InternalErrorSource, message: string, detail: unknown): Effect.Effect<void> =>
+  Effect.andThen(recordMetric(Metric.withAttributes(counter, { where: component }), 1), logError(message, detail))
 
 /**
  * Runs an application effect in a child fiber. Untyped code can supply a value that is not an effect, which terminates

@@ -43,11 +43,11 @@ export class ImpureTransaction extends Schema.TaggedError<ImpureTransaction>("ef
 export class StateChanged extends Schema.TaggedError<StateChanged>("effect-dgen/testing/StateChanged")("StateChanged", {
   server: Schema.String,
   tuid: Schema.String,
-  what: Schema.String,
+  handler: Schema.String,
   problem: Schema.String
 }) {
   override get message(): string {
-    return `${this.server} ${this.tuid}: the state passed to ${this.what} was mutated in place (${this.problem}). The change ` +
+    return `${this.server} ${this.tuid}: the state passed to ${this.handler} was mutated in place (${this.problem}). The change ` +
       "would be lost. Return a new state instead, such as { ...state, count }"
   }
 }

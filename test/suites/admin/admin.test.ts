@@ -5,7 +5,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Redacted, Schema, Stream } from "effect"
 import { Admin, DgenServer, Jobs, Tenant, type Transaction, Tuple } from "effect-dgen"
-import { recordKey } from "../../../src/internal/server/storage/manifest.ts"
+import { manifestKey } from "../../../src/internal/server/storage/manifest.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { elsewhere, fast, inside, overwrite, rowsUnder, scan, testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
@@ -150,7 +150,7 @@ storeSuite((store, backend) => {
           yield* Effect.scoped(Effect.andThen(run(), until(clerk.queueLength, (length) => length === 0)))
           yield* clerk.cast("Write", { text: "b" })
           const { prefix } = yield* CurrentTenant
-          yield* overwrite([{ op: "clear", key: recordKey(prefix, name) }])
+          yield* overwrite([{ op: "clear", key: manifestKey(prefix, name) }])
           assert.strictEqual((yield* look(Admin.servers.get(name, tuid))).state?._tag, "Hidden")
           const [hidden] = (yield* look(Admin.servers.queue(name, tuid))).items
           assert.strictEqual(hidden?.payload._tag, "Hidden")

@@ -75,7 +75,7 @@ const host = (options?: DgenServer.HostOptions, pay?: Effect.Effect<void>) =>
     return { context, close: Scope.close(scope, Exit.void) }
   })
 
-const entries = Effect.flatMap(CurrentTenant, ({ prefix }) => rowsUnder(new IndexKeys(prefix, "Cart").work))
+const entries = Effect.flatMap(CurrentTenant, ({ prefix }) => rowsUnder(new IndexKeys(prefix, "Cart").ready))
 
 const atRest = until(entries, (rows) => rows.length === 0)
 
@@ -233,7 +233,7 @@ storeSuite((name, backend) => {
       "lose nothing that is sent while their entry is taken away",
       Effect.gen(function*() {
         const { prefix } = yield* CurrentTenant
-        const work = Buffer.from(new IndexKeys(prefix, "Cart").work)
+        const work = Buffer.from(new IndexKeys(prefix, "Cart").ready)
         const cart = yield* Cart.client(seven)
         let sent = 0
         const hooked = yield* tapped({
@@ -304,18 +304,18 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const { prefix } = yield* CurrentTenant
         const keys = yield* keysOf(seven.tuid, "Cart")
-        const { work } = new IndexKeys(prefix, "Cart")
+        const { ready } = new IndexKeys(prefix, "Cart")
         const locked = yield* Deferred.make<void>()
         const dying = yield* host({ shutdownGrace: 1 }, Effect.andThen(Deferred.succeed(locked, undefined), Effect.never))
         const caller = yield* inside(yield* elsewhere)(Cart.client(seven))
         const pays = yield* Effect.forkChild(caller.call("Pay", undefined, { timeout: "1 minute" }))
         yield* Deferred.await(locked)
-        const left = [...(yield* rowsUnder(keys.prefix)), ...(yield* rowsUnder(work))]
+        const left = [...(yield* rowsUnder(keys.prefix)), ...(yield* rowsUnder(ready))]
         yield* dying.close
         // the store as it was when the lock was held
         yield* overwrite([
           { op: "clearRange", begin: keys.prefix, end: Ranges.endOf(keys.prefix) },
-          { op: "clearRange", begin: work, end: Ranges.endOf(work) },
+          { op: "clearRange", begin: ready, end: Ranges.endOf(ready) },
           ...left.map(({ key, value }) => ({ op: "set" as const, key, value }))
         ])
         yield* host({ lockTimeout: "50 millis" })

@@ -61,8 +61,8 @@ const host = (pay: Effect.Effect<void> = Effect.void) =>
   ))
 
 const indexes = Effect.flatMap(CurrentTenant, ({ prefix }) => {
-  const { list, wakes, work } = new IndexKeys(prefix, "Order")
-  return Effect.map(Effect.all([list, wakes, work].map(rowsUnder)), (rows) => rows.map((of) => of.length))
+  const { list, alarms, ready } = new IndexKeys(prefix, "Order")
+  return Effect.map(Effect.all([list, alarms, ready].map(rowsUnder)), (rows) => rows.map((of) => of.length))
 })
 
 storeSuite((name, backend) => {

@@ -1,7 +1,7 @@
 /** The server that the suites of keys run, started and hosted: it counts what took effect. */
 import { Deferred, Effect, Exit, Layer, Schema } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
-import { rowKey } from "../../../src/internal/server/storage/idempotencyRecords.ts"
+import { recordKey } from "../../../src/internal/server/storage/idempotencyRecords.ts"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { fast, scan, tapped } from "../server/support.ts"
@@ -147,7 +147,7 @@ export const waitsWith = (key: string) =>
   Effect.gen(function*() {
     const { prefix } = yield* CurrentTenant
     const rows = ["Till", "HostedTill"].map((name) =>
-      rowKey(new ServerKeys(prefix, tuid, { name, hosted: false }), key)
+      recordKey(new ServerKeys(prefix, tuid, { name, hosted: false }), key)
     )
     const waiting = yield* Deferred.make<void>()
     const context = yield* tapped({

@@ -205,17 +205,17 @@ storeSuite((name, backend) => {
     live(
       "never run before their commit, and once when it had to be tried again",
       Effect.gen(function*() {
-        const { head } = yield* keysOf(["Clerk"])
+        const { header } = yield* keysOf(["Clerk"])
         const order: Array<string> = []
         const refusals = { left: 0 }
         const tenant = yield* tapped({
           before: ({ mutations }) =>
             Effect.suspend(() => {
-              if (!mutations.some(touches(head))) return Effect.void
+              if (!mutations.some(touches(header))) return Effect.void
               order.push(refusals.left > 0 ? "refused" : "commit")
               return refusals.left-- > 0 ? Effect.fail(conflict) : Effect.void
             }),
-          after: ({ mutations }) => Effect.sync(() => mutations.some(touches(head)) && void order.push("committed"))
+          after: ({ mutations }) => Effect.sync(() => mutations.some(touches(header)) && void order.push("committed"))
         })
         const { lines, start } = hire((line) => Effect.sync(() => void order.push(line)))
         const server = yield* inside(tenant)(start({ consumeK: 2 }))
@@ -238,12 +238,12 @@ storeSuite((name, backend) => {
       live(
         `of a ${operation} run although its caller times out or goes`,
         Effect.gen(function*() {
-          const { head } = yield* keysOf(["Clerk"])
+          const { header } = yield* keysOf(["Clerk"])
           const begun = yield* Ref.make(yield* Deferred.make<void>())
           const go = yield* Ref.make(yield* Deferred.make<void>())
           const tenant = yield* tapped({
             before: ({ mutations }) =>
-              mutations.some(touches(head)) && !mutations.some((mutation) => mutation.op === "add")
+              mutations.some(touches(header)) && !mutations.some((mutation) => mutation.op === "add")
                 ? Effect.gen(function*() {
                   yield* Deferred.succeed(yield* Ref.get(begun), undefined)
                   yield* Deferred.await(yield* Ref.get(go))

@@ -167,12 +167,12 @@ storeSuite((name, backend) => {
     live(
       "an inline call that conflicts is queued, and handled once",
       Effect.gen(function*() {
-        const { head } = yield* keysOf(["Gate"])
+        const { header } = yield* keysOf(["Gate"])
         const refusals = { left: 0 }
         const tenant = yield* tapped({
           before: ({ mutations }) =>
             Effect.suspend(() =>
-              refusals.left > 0 && mutations.some(touches(head)) && refusals.left-- > 0
+              refusals.left > 0 && mutations.some(touches(header)) && refusals.left-- > 0
                 ? Effect.fail(conflict)
                 : Effect.void
             )
@@ -254,10 +254,10 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const begun = yield* Deferred.make<void>()
           const go = yield* Deferred.make<void>()
-          const { head } = yield* keysOf(["Gate"])
+          const { header } = yield* keysOf(["Gate"])
           const tenant = yield* tapped({
             before: ({ mutations }) =>
-              mutations.some(touches(head)) && !mutations.some((m) => m.op === "add")
+              mutations.some(touches(header)) && !mutations.some((m) => m.op === "add")
                 ? Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go))
                 : Effect.void
           })

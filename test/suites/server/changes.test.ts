@@ -55,7 +55,7 @@ const shelf = (list: Items) =>
 /** A shelf that can be started again, and what its commits ask of the store. */
 const counted = (list: Items, options: DgenServer.Options) =>
   Effect.gen(function*() {
-    const { head, prefix, state } = yield* keysOf(["Shelf"])
+    const { header, prefix, state } = yield* keysOf(["Shelf"])
     const asked: Array<Backend.Mutation> = []
     const tenant = yield* tapped({ before: ({ mutations }) => Effect.sync(() => void asked.push(...mutations)) })
     const within = (key: Uint8Array) => (mutation: Backend.Mutation) =>
@@ -83,7 +83,7 @@ const counted = (list: Items, options: DgenServer.Options) =>
           asked.length = 0
           yield* call
           const ofState = asked.filter(within(state))
-          const heads = asked.filter(within(head)).length
+          const heads = asked.filter(within(header)).length
           const others = asked.filter(within(prefix)).length - ofState.length - heads
           const clears = ofState.filter((mutation) => mutation.op.startsWith("clear")).length
           return { sets: ofState.length - clears, clears, heads, others }

@@ -266,11 +266,11 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const gate = yield* Latch.make(false)
         const reached = yield* Latch.make(false)
-        const { head } = yield* keysOf(tuid, "Small")
+        const { header } = yield* keysOf(tuid, "Small")
         let held = true
         const tenant = yield* tapped({
           before: ({ mutations }) =>
-            held && mutations.some((mutation) => "key" in mutation && Buffer.compare(mutation.key, head) === 0)
+            held && mutations.some((mutation) => "key" in mutation && Buffer.compare(mutation.key, header) === 0)
               ? Effect.andThen(reached.open, gate.await)
               : Effect.void
         })
@@ -288,7 +288,7 @@ storeSuite((name, backend) => {
         yield* client.castAll([["Keep", { item: "x" }], ["Keep", { item: "y" }]]).pipe(Effect.ignore)
         yield* gate.open
         assert.isAbove(yield* Fiber.join(call), 1)
-        assert.isAbove((yield* rowsUnder(head)).length, 0)
+        assert.isAbove((yield* rowsUnder(header)).length, 0)
       })
     )
     test(

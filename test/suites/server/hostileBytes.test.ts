@@ -102,9 +102,9 @@ storeSuite((name, backend) => {
       live(
         `in the head (${what}): the handle stops with what is wrong, and can be killed`,
         Effect.gen(function*() {
-          const { head } = yield* keysOf(tuid)
+          const { header } = yield* keysOf(tuid)
           const server = yield* startLedger()
-          yield* put(head, new Uint8Array(Buffer.concat([new Uint8Array(22), packValue(data)])))
+          yield* put(header, new Uint8Array(Buffer.concat([new Uint8Array(22), packValue(data)])))
           assert.strictEqual((yield* Effect.flip(server.locked))._tag, "StateError")
           assert.strictEqual((yield* Effect.flip(server.call("Sum")))._tag, "ServerStopped")
           assert.strictEqual((yield* Effect.flip(startLedger()))._tag, "StateError")

@@ -233,13 +233,13 @@ storeSuite((name, backend) => {
         const working = yield* Effect.forkChild(here.call("Work", { item: "x".repeat(300_000) }))
         yield* begun
         // transactions in flight
-        const { head } = yield* keysOf(["Desk"])
+        const { header } = yield* keysOf(["Desk"])
         const committing = yield* Deferred.make<void>()
         const commit = yield* Deferred.make<void>()
         let hold = false
         const tenant = yield* tapped({
           before: ({ mutations }) =>
-            hold && mutations.some(touches(head))
+            hold && mutations.some(touches(header))
               ? Effect.andThen(Deferred.succeed(committing, undefined), Deferred.await(commit))
               : Effect.void
         })
@@ -312,11 +312,11 @@ storeSuite((name, backend) => {
     live.startedOnly("a hosted server is evicted instead of ending")(
       "by stop takes nothing more, also in a batch that has begun",
       Effect.gen(function*() {
-        const { head } = yield* keysOf(["Mill"])
+        const { header } = yield* keysOf(["Mill"])
         let ending: Effect.Effect<void> = Effect.void
         const met = yield* Deferred.make<void>()
         const tenant = yield* tapped({
-          gets: (key) => void (Buffer.compare(key, head) === 0 && Effect.runFork(ending))
+          gets: (key) => void (Buffer.compare(key, header) === 0 && Effect.runFork(ending))
         })
         const runs: Array<Run> = []
         const server = yield* inside(tenant)(startMill({}, runs))

@@ -95,12 +95,12 @@ storeSuite((name, backend) => {
         const call = yield* Effect.forkChild(client.call("Work", { item: "a" }, { timeout: "20 seconds" }))
         assert.strictEqual((yield* begun).attempt, 1)
         const { locked: other, runs } = quick()
-        const { head } = yield* keysOf(["Desk"])
+        const { header } = yield* keysOf(["Desk"])
         const lengths: Array<number> = []
         const context = yield* Effect.context<Tenant.Tenant>()
         const tenant = yield* tapped({
           after: ({ mutations }) =>
-            mutations.some(touches(head))
+            mutations.some(touches(header))
               ? Effect.map(Effect.provideContext(Effect.orDie(client.queueLength), context), (length) => {
                 lengths.push(length)
               })

@@ -123,7 +123,7 @@ storeSuite((name, backend) => {
       "pushes while an inline call commits do not make it run again, and are ordered after it",
       Effect.gen(function*() {
         const runs: Array<string> = []
-        const { begun, control, go, tenant } = yield* Effect.flatMap(keysOf(["Book"]), ({ head }) => heldUp(head))
+        const { begun, control, go, tenant } = yield* Effect.flatMap(keysOf(["Book"]), ({ header }) => heldUp(header))
         const server = yield* inside(tenant)(start({}, runs))
         const sender = yield* Book.client()
         control.hold = true

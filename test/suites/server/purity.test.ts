@@ -181,11 +181,11 @@ storeSuite((name, backend) => {
     live(
       "see a clock that stands and numbers that are equal on every try, and other ones for other messages",
       Effect.gen(function*() {
-        const { head } = yield* keysOf(["Monk"])
+        const { header } = yield* keysOf(["Monk"])
         let refusals = 0
         const tenant = yield* tapped({
           before: ({ mutations }) =>
-            Effect.suspend(() => mutations.some(touches(head)) && refusals-- > 0 ? Effect.fail(conflict) : Effect.void)
+            Effect.suspend(() => mutations.some(touches(header)) && refusals-- > 0 ? Effect.fail(conflict) : Effect.void)
         })
         const tries: Array<ReadonlyArray<number>> = []
         // the clock outside the handler moves while the handler runs
@@ -227,13 +227,13 @@ storeSuite((name, backend) => {
           live(
             `appear once although the handler ran four times (${operation}, consumeK ${consumeK})`,
             Effect.gen(function*() {
-              const { head } = yield* keysOf(["Monk"])
+              const { header } = yield* keysOf(["Monk"])
               let refusals = 0
               let runs = 0
               const tenant = yield* tapped({
                 before: ({ mutations }) =>
                   Effect.suspend(() =>
-                    mutations.some(touches(head)) && refusals-- > 0 ? Effect.fail(conflict) : Effect.void
+                    mutations.some(touches(header)) && refusals-- > 0 ? Effect.fail(conflict) : Effect.void
                   )
               })
               const logs = keptLogs()

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Schema } from "effect"
 import { packValue } from "../../../src/internal/encoding/codec.ts"
-import * as Heads from "../../../src/internal/server/storage/header.ts"
+import * as Header from "../../../src/internal/server/storage/header.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { elsewhere, fast, inside, keptLogs, keysOf, overwrite, rowsUnder, testsOf, until } from "./support.ts"
@@ -50,7 +50,7 @@ const garble = (garbage: Uint8Array) =>
     const keys = yield* keysOf(["Count"])
     const state = yield* rowsUnder(keys.state)
     yield* overwrite([
-      { op: "set", key: keys.head, value: Heads.encode({ ...Heads.first({ previousVersions: [] }), version: "v".repeat(22) }) },
+      { op: "set", key: keys.header, value: Header.encode({ ...Header.initialHeader({ previousVersions: [] }), version: "v".repeat(22) }) },
       ...state.filter((row) => row.value.length > 0).map((row) => ({
         op: "set" as const,
         key: row.key,
@@ -140,8 +140,8 @@ storeSuite((name, backend) => {
       "with a head that says nothing, too",
       Effect.gen(function*() {
         const server = yield* start()
-        const { head } = yield* keysOf(["Count"])
-        yield* overwrite([{ op: "set", key: head, value: Uint8Array.of(1, 2, 3) }])
+        const { header } = yield* keysOf(["Count"])
+        yield* overwrite([{ op: "set", key: header, value: Uint8Array.of(1, 2, 3) }])
         yield* server.cast("AddCast", { by: 1 })
         yield* until(Effect.exit(server.call("Add", { by: 1 })), Exit.isFailure)
         const other = yield* elsewhere

@@ -52,12 +52,12 @@ storeSuite((name, backend) => {
     live(
       "with a full disk when a lock ends holds it up, and it ends when there is room",
       Effect.gen(function*() {
-        const { head } = yield* keysOf(["Desk"])
+        const { header } = yield* keysOf(["Desk"])
         let refused = 0
         let isFull = false
         const tenant = yield* tapped({
           before: ({ mutations }) => {
-            if (!isFull || !mutations.some(touches(head))) return Effect.void
+            if (!isFull || !mutations.some(touches(header))) return Effect.void
             if (++refused >= 2) isFull = false
             return Effect.fail(full)
           }
@@ -99,11 +99,11 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const committing = yield* Deferred.make<void>()
         const commit = yield* Deferred.make<void>()
-        const { head } = yield* keysOf(["Mill"])
+        const { header } = yield* keysOf(["Mill"])
         let hold = false
         const tenant = yield* tapped({
           before: ({ mutations }) =>
-            hold && mutations.some(touches(head))
+            hold && mutations.some(touches(header))
               ? Effect.andThen(Deferred.succeed(committing, undefined), Deferred.await(commit))
               : Effect.void
         })

@@ -69,7 +69,7 @@ const kinds = {
 const timerRows = (hosted: boolean) =>
   Effect.flatMap(CurrentTenant, ({ prefix }) => {
     const keys = new ServerKeys(prefix, tuid, { name: hosted ? "Hosted" : "Started", hosted })
-    return Effect.all([rowsUnder(keys.timers), rowsUnder(keys.timerIds), rowsUnder(keys.ref.indexes.wakes)])
+    return Effect.all([rowsUnder(keys.timers), rowsUnder(keys.timerIds), rowsUnder(keys.ref.indexes.alarms)])
   })
 
 storeSuite((name, backend) => {

@@ -15,59 +15,59 @@ import { type KeyWatch, awaitWatch, watchKey } from "../../transaction/watch.ts"
 import type { Definition, IdempotencyResult } from "../definition/model.ts"
 import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
 import type { ServerKeys } from "../storage/layout.ts"
-import * as Answers from "./replyCodec.ts"
+import * as Replies from "./replyCodec.ts"
 
-interface Located {
+interface ResultSource {
   readonly definition: Definition
   readonly tenant: TenantRuntime
   readonly keys: ServerKeys
 }
 
 /** Waits with a key until its message has ended. Succeeds with the bytes of its answer (1). */
-export const awaitKey = ({ keys, tenant }: Located, key: string): Effect.Effect<Uint8Array, BackendError> => {
-  const look = transact(
+export const awaitResult = ({ keys, tenant }: ResultSource, key: string): Effect.Effect<Uint8Array, BackendError> => {
+  const readOrWatch = transact(
     tenant,
     Effect.flatMap(
       CurrentAttempt,
       (tx) =>
-        Effect.flatMap(IdempotencyRecords.read(tx, keys, key), (row): Effect.Effect<Uint8Array | KeyWatch> => {
-          if (row?._tag === "Open") return Effect.sync(() => watchKey(tx, IdempotencyRecords.rowKey(keys, key)))
-          return row === undefined
-            ? Effect.succeed(Answers.killed)
-            : Effect.map(IdempotencyRecords.answerOf(tx, keys, key, row), (answer) => answer ?? Answers.killed)
+        Effect.flatMap(IdempotencyRecords.read(tx, keys, key), (record): Effect.Effect<Uint8Array | KeyWatch> => {
+          if (record?._tag === "Open") return Effect.sync(() => watchKey(tx, IdempotencyRecords.recordKey(keys, key)))
+          return record === undefined
+            ? Effect.succeed(Replies.killed)
+            : Effect.map(IdempotencyRecords.readReply(tx, keys, key, record), (reply) => reply ?? Replies.killed)
         })
     )
   )
   const step = Effect.uninterruptibleMask((restore) =>
-    Effect.flatMap(look, (found): Effect.Effect<Uint8Array | undefined, BackendError> =>
-      found instanceof Uint8Array
-        ? Effect.succeed(found)
-        : Effect.as(Effect.ensuring(restore(awaitWatch(tenant, found)), Effect.sync(found.cancel)), undefined))
+    Effect.flatMap(readOrWatch, (replyOrWatch): Effect.Effect<Uint8Array | undefined, BackendError> =>
+      replyOrWatch instanceof Uint8Array
+        ? Effect.succeed(replyOrWatch)
+        : Effect.as(Effect.ensuring(restore(awaitWatch(tenant, replyOrWatch)), Effect.sync(replyOrWatch.cancel)), undefined))
   )
-  return Effect.map(Effect.repeat(step, { until: (answer) => answer !== undefined }), (answer) => answer!)
+  return Effect.map(Effect.repeat(step, { until: (reply) => reply !== undefined }), (reply) => reply!)
 }
 
 /** What is known of a key. */
-export const result = (located: Located, key: string): Effect.Effect<IdempotencyResult, BackendError> =>
+export const readResult = (server: ResultSource, key: string): Effect.Effect<IdempotencyResult, BackendError> =>
   transact(
-    located.tenant,
+    server.tenant,
     Effect.flatMap(CurrentAttempt, (tx) =>
-      Effect.flatMap(IdempotencyRecords.read(tx, located.keys, key), (row): Effect.Effect<IdempotencyResult> => {
-        if (row?._tag === "Open") {
+      Effect.flatMap(IdempotencyRecords.read(tx, server.keys, key), (record): Effect.Effect<IdempotencyResult> => {
+        if (record?._tag === "Open") {
           return Effect.succeed({ _tag: "Waiting" })
         }
-        if (row?._tag !== "Done" || row.endMillis <= tx.timeMillis) {
+        if (record?._tag !== "Done" || record.expiryMillis <= tx.timeMillis) {
           return Effect.succeed({ _tag: "Unknown" })
         }
         return Effect.map(
-          IdempotencyRecords.answerOf(tx, located.keys, key, row),
-          (answer) => ({ _tag: "Done", exit: exitOf(located, row.tag, answer) })
+          IdempotencyRecords.readReply(tx, server.keys, key, record),
+          (reply) => ({ _tag: "Done", exit: decodeExit(server, record.tag, reply) })
         )
       }))
   )
 
-const exitOf = (located: Located, tag: string, answer: Uint8Array | undefined) => {
-  const message = located.definition.messages.get(tag)
-  if (answer === undefined || message === undefined) return Exit.void
-  return Answers.decode(located, message, answer)
+const decodeExit = (server: ResultSource, tag: string, reply: Uint8Array | undefined) => {
+  const message = server.definition.messages.get(tag)
+  if (reply === undefined || message === undefined) return Exit.void
+  return Replies.decode(server, message, reply)
 }

@@ -7,34 +7,34 @@ import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 
 /** Calls `cut` with what makes the error when its time has come; what it returns ends the listening. */
-export type Listen<E> = (cut: (error: Effect.Effect<E>) => void, context: Context.Context<never>) => () => void
+export type CancelSignal<E> = (cancel: (error: Effect.Effect<E>) => void, context: Context.Context<never>) => () => void
 
 /** Whichever of two comes first. */
-export const either = <A, B>(first: Listen<A>, second: Listen<B>): Listen<A | B> => (cut, context) => {
-  const stopFirst = first(cut, context)
-  const stopSecond = second(cut, context)
+export const eitherSignal = <A, B>(first: CancelSignal<A>, second: CancelSignal<B>): CancelSignal<A | B> => (cancel, context) => {
+  const unsubscribeFirst = first(cancel, context)
+  const unsubscribeSecond = second(cancel, context)
   return () => {
-    stopFirst()
-    stopSecond()
+    unsubscribeFirst()
+    unsubscribeSecond()
   }
 }
 
 /** Runs an effect, which is interrupted when it is cut; an end that it comes to while the error is made wins. */
-export const unlessCut = <A, E, Cut>(effect: Effect.Effect<A, E>, listen: Listen<Cut>): Effect.Effect<A, E | Cut> =>
+export const withCancellation = <A, E, CancelError>(effect: Effect.Effect<A, E>, signal: CancelSignal<CancelError>): Effect.Effect<A, E | CancelError> =>
   Effect.withFiber(({ context }) => {
-    let running: Fiber.Fiber<A, E> | undefined
-    let stopListening: (() => void) | undefined
-    const run = Effect.callback<A, E | Cut>((resume) => {
+    let pendingFiber: Fiber.Fiber<A, E> | undefined
+    let unsubscribe: (() => void) | undefined
+    const run = Effect.callback<A, E | CancelError>((resume) => {
       const fiber = Effect.runForkWith(context)(effect)
       const exit = fiber.pollUnsafe()
       if (exit !== undefined) return resume(exit)
-      running = fiber
+      pendingFiber = fiber
       fiber.addObserver(resume)
-      const orEnd = (error: Cut): Effect.Effect<A, E | Cut> => fiber.pollUnsafe() ?? Effect.fail(error)
-      stopListening = listen((error) => resume(Effect.flatMap(error, orEnd)), context)
+      const exitOrFail = (error: CancelError): Effect.Effect<A, E | CancelError> => fiber.pollUnsafe() ?? Effect.fail(error)
+      unsubscribe = signal((error) => resume(Effect.flatMap(error, exitOrFail)), context)
     })
     return Effect.onExitPrimitive(run, () => {
-      stopListening?.()
-      return running !== undefined && running.pollUnsafe() === undefined ? Fiber.interrupt(running) : undefined
+      unsubscribe?.()
+      return pendingFiber !== undefined && pendingFiber.pollUnsafe() === undefined ? Fiber.interrupt(pendingFiber) : undefined
     })
   })

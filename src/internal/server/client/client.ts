@@ -33,87 +33,87 @@ import {
   type WouldDeadlock
 } from "../definition/errors.ts"
 import type { Client, Definition } from "../definition/model.ts"
-import { type Addressed, identityOf, problemOfTuid, ServerKeys } from "../storage/layout.ts"
-import { headOf, named, readState } from "../storage/state.ts"
-import { awaitKey, result } from "./awaitResult.ts"
-import { type Listen, unlessCut } from "./cancellation.ts"
-import { beforePushOf, check, type Checked, checkKey, encodeCasts, push, sentBy, sentNow, toBytes } from "./enqueue.ts"
-import type { Arriving } from "./inFlightEnqueues.ts"
-import { deadlockIn } from "./reentrancy.ts"
-import * as Answers from "./replyCodec.ts"
+import { type AddressedServer, serverIdentity, validateTuid, ServerKeys } from "../storage/layout.ts"
+import { decodeHeader, withServerIdentity, readState } from "../storage/state.ts"
+import { awaitResult, readResult } from "./awaitResult.ts"
+import { type CancelSignal, withCancellation } from "./cancellation.ts"
+import { makeBeforePush, checkMessage, type CheckedMessage, checkIdempotencyKey, encodeCasts, push, getSendMetadata, currentSendMetadata, encodeMessage } from "./enqueue.ts"
+import type { InFlightEnqueues } from "./inFlightEnqueues.ts"
+import { detectDeadlock } from "./reentrancy.ts"
+import * as Replies from "./replyCodec.ts"
 import { markWaiting } from "./replyDelivery.ts"
 
 /** The keys of a server, or what is wrong with its tuid. */
-export const keysOf = (
+export const makeServerKeys = (
   definition: Definition,
   tenant: TenantRuntime,
   tuid: Tuple.Tuple
 ): Effect.Effect<ServerKeys, InvalidTuid> => {
-  const problem = problemOfTuid(tuid, definition.hosted)
+  const problem = validateTuid(tuid, definition.hosted)
   return problem === undefined
     ? Effect.succeed(new ServerKeys(tenant.prefix, tuid, definition))
     : Effect.fail(new InvalidTuid({ server: definition.name, problem }))
 }
 
 /** Cuts a call at its time limit, whatever it waits for. */
-export const timeLimit = (who: Addressed, tag: string, timeoutMillis: number): Listen<CallTimeout> => (cut, context) =>
+export const timeoutSignal = (server: AddressedServer, tag: string, timeoutMillis: number): CancelSignal<CallTimeout> => (cancel, context) =>
   setSharedTimeout(
     Context.get(context, Clock.Clock),
     context,
     timeoutMillis,
     EXACT,
-    () => cut(Effect.succeed(new CallTimeout({ ...identityOf(who), tag, timeoutMillis })))
+    () => cancel(Effect.succeed(new CallTimeout({ ...serverIdentity(server), tag, timeoutMillis })))
   )
 
 /** A server as its clients know it. */
-export interface Located {
+export interface ClientTarget {
   readonly definition: Definition
   readonly tenant: TenantRuntime
   readonly keys: ServerKeys
   /** Of a handle whose consumer waits for its calls. */
-  readonly arriving?: Arriving | undefined
+  readonly inFlightEnqueues?: InFlightEnqueues | undefined
 }
 
 /** A call that is registered with its tenant's layer (1). */
-export interface OpenCall {
+export interface RegisteredCall {
   readonly caller: Caller
-  readonly answer: Effect.Effect<Uint8Array, "stopped">
+  readonly reply: Effect.Effect<Uint8Array, "stopped">
 }
 
 /** Runs `use` with a registered call. */
 const withCall = <A, E>(
-  { keys, tenant }: Located,
-  use: (call: OpenCall) => Effect.Effect<A, E>
+  { keys, tenant }: ClientTarget,
+  use: (call: RegisteredCall) => Effect.Effect<A, E>
 ): Effect.Effect<A, E> =>
-  withFinalizer((atEnd, fiber) => {
+  withFinalizer((addFinalizer, fiber) => {
     const clock = fiber.getRef(Clock.Clock)
     const { reply, unregister, id } = tenant.pendingReplies.register()
     // a test's clock may show fractions, and an envelope holds whole milliseconds
     const caller = { instance: tenant.instance, id, millis: Math.floor(clock.currentTimeMillisUnsafe()) }
-    atEnd((exit) => {
+    addFinalizer((exit) => {
       unregister()
-      return Exit.isSuccess(exit) || isUnsent(exit) ? undefined : Effect.ignore(forget(tenant, keys, caller))
+      return Exit.isSuccess(exit) || wasNeverEnqueued(exit) ? undefined : Effect.ignore(clearWaitingMarker(tenant, keys, caller))
     })
-    return use({ caller, answer: reply })
+    return use({ caller, reply })
   })
 
 /** A call that was checked, from there to what its caller gets. */
-export const answerTo = <To extends Located>(
-  to: To,
-  way: (to: To, checked: Checked, call: OpenCall) => Effect.Effect<Uint8Array, unknown>,
-  checked: ReturnType<typeof check>
+export const runCall = <Target extends ClientTarget>(
+  target: Target,
+  send: (target: Target, checked: CheckedMessage, call: RegisteredCall) => Effect.Effect<Uint8Array, unknown>,
+  checked: ReturnType<typeof checkMessage>
 ): Effect.Effect<unknown, unknown> =>
   Result.isFailure(checked) ? Effect.fail(checked.failure) : Effect.flatMap(
-    withCall(to, (call) => way(to, checked.success, call)),
-    (bytes) => Answers.decode(to, checked.success.message, bytes)
+    withCall(target, (call) => send(target, checked.success, call)),
+    (bytes) => Replies.decode(target, checked.success.message, bytes)
   )
 
 /** Whether a call was refused before anything of it was written: there is nothing to take away. */
-const isUnsent = ({ cause }: Exit.Failure<unknown, unknown>): boolean =>
+const wasNeverEnqueued = ({ cause }: Exit.Failure<unknown, unknown>): boolean =>
   cause.reasons.every((reason) => reason._tag === "Fail" && isInstanceOf(reason.error, QueueFull))
 
 /** Takes away the key that says that a call waits, where there may be one. */
-export const forget = (
+export const clearWaitingMarker = (
   tenant: TenantRuntime,
   keys: ServerKeys,
   caller: Caller
@@ -124,86 +124,86 @@ export const forget = (
   )
 
 /** Waits for the bytes of an answer. */
-export const awaitAnswer = (
-  located: Located,
-  call: Pick<OpenCall, "answer">
+export const awaitReply = (
+  target: ClientTarget,
+  call: Pick<RegisteredCall, "reply">
 ): Effect.Effect<Uint8Array, ServerStopped> =>
   Effect.mapError(
-    call.answer,
-    () => new ServerStopped({ ...identityOf(located), reason: "the scope of this process's tenant layer closed" })
+    call.reply,
+    () => new ServerStopped({ ...serverIdentity(target), reason: "the scope of this process's tenant layer closed" })
   )
 
 /** Pushes a call and waits for the bytes of its answer; one that was tried already has its place whatever waits. */
-export const queued = (located: Located, checked: Checked, call: OpenCall, attempts = 0, isTried = false) =>
-  Effect.withFiber((fiber): Effect.Effect<Uint8Array, Unanswered> => {
-    const { keys, tenant } = located
-    const deadlock = deadlockIn(fiber, located, checked.message.tag)
+export const queuedCall = (target: ClientTarget, checked: CheckedMessage, call: RegisteredCall, attempts = 0, wasAttempted = false) =>
+  Effect.withFiber((fiber): Effect.Effect<Uint8Array, QueuedCallError> => {
+    const { keys, tenant } = target
+    const deadlock = detectDeadlock(fiber, target, checked.message.tag)
     if (deadlock !== undefined) return Effect.fail(deadlock)
-    const item = toBytes(located, checked, call.caller, sentBy(fiber))
+    const item = encodeMessage(target, checked, call.caller, getSendMetadata(fiber))
     if (Result.isFailure(item)) return Effect.fail(item.failure)
     const write = (tx: Attempt) => {
       markWaiting(tx, keys, call.caller)
       push(tx, keys, [item.success], attempts)
     }
-    const pushed = tenant.enqueueBatcher.enqueue(item.success.length, write, isTried ? undefined : beforePushOf(located, 1))
-    const answer = Effect.flatMap(
-      located.arriving?.during(call.caller, pushed) ?? pushed,
-      () => awaitAnswer(located, call)
+    const enqueued = tenant.enqueueBatcher.enqueue(item.success.length, write, wasAttempted ? undefined : makeBeforePush(target, 1))
+    const reply = Effect.flatMap(
+      target.inFlightEnqueues?.track(call.caller, enqueued) ?? enqueued,
+      () => awaitReply(target, call)
     )
     const { key } = checked
     return key === undefined
-      ? answer
-      : Effect.filterOrElse(answer, (bytes) => !Answers.isWaits(bytes), () => withKey(located, key))
+      ? reply
+      : Effect.filterOrElse(reply, (bytes) => !Replies.isInProgress(bytes), () => awaitOriginalReply(target, key))
   })
 
-type Unanswered = BackendError | InvalidPayload | PayloadTooLarge | QueueFull | ServerStopped | WouldDeadlock
+type QueuedCallError = BackendError | InvalidPayload | PayloadTooLarge | QueueFull | ServerStopped | WouldDeadlock
 
 /** Waits with the key of another call: for its answer, or for the end of the tenant's layer. */
-export const withKey = (located: Located, key: string): Effect.Effect<Uint8Array, BackendError | ServerStopped> =>
-  withFinalizer((atEnd) => {
-    const { reply, unregister } = located.tenant.pendingReplies.register()
-    atEnd(() => void unregister())
-    return Effect.raceFirst(awaitKey(located, key), awaitAnswer(located, { answer: reply }))
+export const awaitOriginalReply = (target: ClientTarget, key: string): Effect.Effect<Uint8Array, BackendError | ServerStopped> =>
+  withFinalizer((addFinalizer) => {
+    const { reply, unregister } = target.tenant.pendingReplies.register()
+    addFinalizer(() => void unregister())
+    return Effect.raceFirst(awaitResult(target, key), awaitReply(target, { reply }))
   })
 
 /** Whether there is a server. */
-export const exists = ({ keys, tenant }: Located): Effect.Effect<boolean, BackendError> =>
+export const exists = ({ keys, tenant }: ClientTarget): Effect.Effect<boolean, BackendError> =>
   transact(
     tenant,
-    Effect.flatMap(CurrentAttempt, (tx) => Effect.map(tx.get(keys.head), (head) => head !== undefined))
+    Effect.flatMap(CurrentAttempt, (tx) => Effect.map(tx.get(keys.header), (header) => header !== undefined))
   )
 
 const isLocked = (keys: ServerKeys) =>
   Effect.flatMap(CurrentAttempt, (tx) =>
     Effect.flatMap(
-      tx.get(keys.head),
+      tx.get(keys.header),
       (bytes) =>
-        bytes === undefined ? Effect.succeed(false) : Effect.map(headOf(bytes), (head) => head.lock !== undefined)
+        bytes === undefined ? Effect.succeed(false) : Effect.map(decodeHeader(bytes), (header) => header.lock !== undefined)
     ))
 
-const stateOf = (definition: Definition, keys: ServerKeys) =>
+const readCurrentState = (definition: Definition, keys: ServerKeys) =>
   Effect.flatMap(CurrentAttempt, (tx) =>
-    Effect.flatMap(tx.get(keys.head), (bytes) =>
+    Effect.flatMap(tx.get(keys.header), (bytes) =>
       bytes === undefined
         ? Effect.undefined
-        : Effect.flatMap(headOf(bytes), (head) => Effect.map(readState(definition, keys, head), (read) => read.state))))
+        : Effect.flatMap(decodeHeader(bytes), (header) => Effect.map(readState(definition, keys, header), (read) => read.state))))
 
 /** A client of a server whose keys are known. */
-export const make = (located: Located, call: Client["call"]): Client => {
-  const { definition, keys, tenant } = located
+export const make = (target: ClientTarget, call: Client["call"]): Client => {
+  const { definition, keys, tenant } = target
   const run = <A, E>(body: Effect.Effect<A, E, Transaction>): Effect.Effect<A, E | BackendError> =>
     transact(tenant, body)
   const send = (operation: string, messages: Parameters<Client["castAll"]>[0]) =>
     forbidInHandler(
       operation,
-      Effect.flatMap(sentNow, (sent): Effect.Effect<void, unknown> => {
-        const items = encodeCasts(located, operation, messages, sent)
+      Effect.flatMap(currentSendMetadata, (metadata): Effect.Effect<void, unknown> => {
+        const items = encodeCasts(target, operation, messages, metadata)
         return Result.isFailure(items)
           ? Effect.fail(items.failure)
           : tenant.enqueueBatcher.enqueue(
             items.success.reduce((bytes, item) => bytes + item.length, 0),
             (tx) => push(tx, keys, items.success),
-            beforePushOf(located, items.success.length)
+            makeBeforePush(target, items.success.length)
           )
       })
     )
@@ -213,28 +213,28 @@ export const make = (located: Located, call: Client["call"]): Client => {
     castAll: (messages) => send("castAll", messages),
     result: (key) =>
       Effect.flatMap(
-        Effect.fromResult(checkKey(definition.name, { idempotencyKey: key ?? null })),
-        (checked) => result(located, checked!)
+        Effect.fromResult(checkIdempotencyKey(definition.name, { idempotencyKey: key ?? null })),
+        (checked) => readResult(target, checked!)
       ),
     // made when they are run: very many handles never look
     queueLength: Effect.suspend(() => run(Effect.flatMap(CurrentAttempt, (tx) => Queue.length(tx, keys)))),
-    locked: Effect.suspend(() => named(located, run(isLocked(keys)))),
-    state: Effect.suspend(() => named(located, run(stateOf(definition, keys))))
+    locked: Effect.suspend(() => withServerIdentity(target, run(isLocked(keys)))),
+    state: Effect.suspend(() => withServerIdentity(target, run(readCurrentState(definition, keys))))
   }
 }
 
 /** A client that only publishes and looks: every call goes through the queue. */
-export const client = (located: Located): Client => {
-  const { definition, keys: { tuid }, tenant } = located
+export const makeQueuedClient = (target: ClientTarget): Client => {
+  const { definition, keys: { tuid }, tenant } = target
   const hosts = definition.hosted ? Context.get(tenant.services, CurrentLocalHosts) : undefined
   return make(
-    located,
+    target,
     (tag, payload, timeoutMillis, key) =>
       Effect.suspend(() =>
         hosts?.get(definition.name)?.call(tuid, tag, payload, timeoutMillis, key) ??
-          unlessCut(
-            answerTo(located, queued, check(located, ["call"], "call", tag, payload, key)),
-            timeLimit(located, tag, timeoutMillis)
+          withCancellation(
+            runCall(target, queuedCall, checkMessage(target, ["call"], "call", tag, payload, key)),
+            timeoutSignal(target, tag, timeoutMillis)
           )
       )
   )

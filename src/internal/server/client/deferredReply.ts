@@ -10,14 +10,14 @@ import { checkerOf } from "../../encoding/codec.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { From as FromSchema } from "../definition/from.ts"
 import type { Definition, From } from "../definition/model.ts"
-import { settle } from "../storage/idempotencyRecords.ts"
-import { problemOfTuid, ServerKeys } from "../storage/layout.ts"
-import * as Answers from "./replyCodec.ts"
-import { answerCaller } from "./replyDelivery.ts"
+import { complete } from "../storage/idempotencyRecords.ts"
+import { validateTuid, ServerKeys } from "../storage/layout.ts"
+import * as Replies from "./replyCodec.ts"
+import { replyIfWaiting } from "./replyDelivery.ts"
 
-const fits = checkerOf(FromSchema)
+const checkFrom = checkerOf(FromSchema)
 
-const isFrom = (value: From): boolean => Result.isSuccess(fits(value)) && problemOfTuid(value.tuid) === undefined
+const isFrom = (value: From): boolean => Result.isSuccess(checkFrom(value)) && validateTuid(value.tuid) === undefined
 
 /** Answers a call, if it still waits. A caller of another server, or an answer of another type, is a defect. */
 export const replyTo = (
@@ -26,20 +26,20 @@ export const replyTo = (
   exit: Exit.Exit<unknown, unknown>
 ): Effect.Effect<void, never, Transaction> =>
   Effect.flatMap(CurrentAttempt, (tx): Effect.Effect<unknown> => {
-    const wrong = (problem: string) => Effect.die(new TypeError(`${definition.name}.replyTo: ${problem}`))
-    if (!isFrom(from)) return wrong(`a caller is what a handler of a call gets as its from, not ${formatValue(from)}`)
-    if (!Exit.isExit(exit)) return wrong(`an answer is an Exit, not ${formatValue(exit)}`)
+    const invalid = (problem: string) => Effect.die(new TypeError(`${definition.name}.replyTo: ${problem}`))
+    if (!isFrom(from)) return invalid(`a caller is what a handler of a call gets as its from, not ${formatValue(from)}`)
+    if (!Exit.isExit(exit)) return invalid(`an answer is an Exit, not ${formatValue(exit)}`)
     const message = from.server === definition.name ? definition.messages.get(from.tag) : undefined
     if (message === undefined || message.kind !== "call") {
-      return wrong(`the caller waits for "${from.tag}" of ${from.server}, not of this server`)
+      return invalid(`the caller waits for "${from.tag}" of ${from.server}, not of this server`)
     }
-    const { bytes, problem } = Answers.encodeChecked(message, exit)
-    if (problem !== undefined) return wrong(problem)
+    const { bytes, problem } = Replies.encodeChecked(message, exit)
+    if (problem !== undefined) return invalid(problem)
     const caller = { instance: from.process, id: from.id, millis: from.sentAtMillis }
     const keys = new ServerKeys(tx.prefix, from.tuid, definition)
-    const answered = answerCaller(keys, tx, caller, bytes)
+    const delivered = replyIfWaiting(keys, tx, caller, bytes)
     const { idempotencyKey, messageId: id } = from
     return idempotencyKey === undefined || id === undefined
-      ? answered
-      : Effect.andThen(answered, settle(tx, definition, keys, { key: idempotencyKey, message: id, tag: from.tag, answer: bytes }))
+      ? delivered
+      : Effect.andThen(delivered, complete(tx, definition, keys, { key: idempotencyKey, messageId: id, tag: from.tag, reply: bytes }))
   }).pipe(Effect.asVoid)

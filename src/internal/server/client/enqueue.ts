@@ -20,17 +20,17 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { InvalidOption, InvalidPayload, PayloadTooLarge, QueueFull, UnknownMessage } from "../definition/errors.ts"
 import type { CastInput, Definition, MessageKind, Message } from "../definition/model.ts"
-import { identityOf, ServerKeys } from "../storage/layout.ts"
-import { declareSecrets, sendsSecrets } from "../storage/manifest.ts"
+import { serverIdentity, ServerKeys } from "../storage/layout.ts"
+import { declareSecrets, hasSecretPayloads } from "../storage/manifest.ts"
 
 /** The longest message: it leaves room in a transaction for the state it changes. */
-export const MESSAGE_LIMIT_BYTES = 50 * VALUE_LIMIT_BYTES
+export const MAX_MESSAGE_BYTES = 50 * VALUE_LIMIT_BYTES
 
 /** Messages that are sent together share a transaction, with room for what else it writes. */
-const TOGETHER_LIMIT_BYTES = 9_000_000
+const MAX_CAST_BATCH_BYTES = 9_000_000
 
 /** What a piece of a queued message is charged beside its bytes: its key three times, and its share of a counter. */
-const KEYS_BYTES = 512
+const CHUNK_OVERHEAD_BYTES = 512
 
 /** Whom a message is sent to. */
 export interface Recipient {
@@ -39,44 +39,44 @@ export interface Recipient {
 }
 
 /** A checked message; `data` is its payload as plain data. */
-export interface Checked {
+export interface CheckedMessage {
   readonly message: Message
   readonly data: unknown
   readonly key?: string | undefined
 }
 
-type Refused = InvalidPayload | UnknownMessage | InvalidOption
+type MessageValidationError = InvalidPayload | UnknownMessage | InvalidOption
 
 /** The key that the options of a message say, if they do. */
-export const checkKey = (server: string, options: unknown): Result.Result<string | undefined, InvalidOption> => {
-  const refused = (option: string, problem: string) => Result.fail(new InvalidOption({ server, option, problem }))
+export const checkIdempotencyKey = (server: string, options: unknown): Result.Result<string | undefined, InvalidOption> => {
+  const invalid = (option: string, problem: string) => Result.fail(new InvalidOption({ server, option, problem }))
   if (options === undefined) return Result.succeed(undefined)
-  if (!Predicate.isObject(options)) return refused("options", `must be an object, not ${formatValue(options)}`)
+  if (!Predicate.isObject(options)) return invalid("options", `must be an object, not ${formatValue(options)}`)
   const { idempotencyKey: key } = options as { readonly idempotencyKey?: unknown }
   return key === undefined || Envelopes.isIdempotencyKey(key)
     ? Result.succeed(key)
-    : refused("idempotencyKey", `must be a text of 1 to ${Envelopes.MAX_IDEMPOTENCY_KEY_BYTES} bytes, not ${formatValue(key)}`)
+    : invalid("idempotencyKey", `must be a text of 1 to ${Envelopes.MAX_IDEMPOTENCY_KEY_BYTES} bytes, not ${formatValue(key)}`)
 }
 
 /** Checks a message against a protocol. */
-export const check = (
-  who: Recipient,
+export const checkMessage = (
+  server: Recipient,
   kinds: ReadonlyArray<MessageKind>,
   operation: string,
   tag: string,
   payload: unknown,
   key?: string
-): Result.Result<Checked, Refused> => {
-  const { definition } = who
+): Result.Result<CheckedMessage, MessageValidationError> => {
+  const { definition } = server
   const message = typeof tag === "string" ? definition.messages.get(tag) : undefined
   if (message === undefined || !kinds.includes(message.kind)) {
-    const known = [...definition.messages.values()].filter((other) => kinds.includes(other.kind)).map((m) => m.tag)
+    const acceptedTags = [...definition.messages.values()].filter((other) => kinds.includes(other.kind)).map((m) => m.tag)
     const problem = message === undefined ? `there is no such message` : `it is a ${message.kind}`
     return Result.fail(
       new UnknownMessage({
-        ...identityOf(who),
+        ...serverIdentity(server),
         tag: formatValue(tag),
-        problem: `${operation} cannot send it: ${problem}. It takes one of: ${known.join(", ")}`
+        problem: `${operation} cannot send it: ${problem}. It takes one of: ${acceptedTags.join(", ")}`
       })
     )
   }
@@ -84,21 +84,21 @@ export const check = (
     return payload === undefined
       ? Result.succeed({ message, data: null, key })
       : Result.fail(
-        new InvalidPayload({ ...identityOf(who), tag, field: "", problem: "this message takes no payload" })
+        new InvalidPayload({ ...serverIdentity(server), tag, field: "", problem: "this message takes no payload" })
       )
   }
   return Result.match(codecOf(message.payload).encode(payload), {
-    onFailure: ({ field, problem }) => Result.fail(new InvalidPayload({ ...identityOf(who), tag, field, problem })),
+    onFailure: ({ field, problem }) => Result.fail(new InvalidPayload({ ...serverIdentity(server), tag, field, problem })),
     onSuccess: (data) => Result.succeed({ message, data, key })
   })
 }
 
 /** The bytes of a checked message. */
-export const toBytes = (
-  who: Recipient,
-  checked: Checked,
+export const encodeMessage = (
+  server: Recipient,
+  checked: CheckedMessage,
   caller: Envelopes.Caller | undefined,
-  sent: Sent
+  metadata: SendMetadata
 ): Result.Result<Uint8Array, PayloadTooLarge | InvalidPayload> => {
   const { tag } = checked.message
   const packed = Result.mapError(
@@ -107,16 +107,16 @@ export const toBytes = (
       payload: checked.data,
       caller,
       key: checked.key,
-      trace: sent.trace,
-      millis: sent.millis
+      trace: metadata.trace,
+      millis: metadata.millis
     }),
-    (problem) => new InvalidPayload({ ...identityOf(who), tag, ...problem })
+    (problem) => new InvalidPayload({ ...serverIdentity(server), tag, ...problem })
   )
   return Result.flatMap(
     packed,
     (bytes): Result.Result<Uint8Array, PayloadTooLarge> =>
-      bytes.length <= MESSAGE_LIMIT_BYTES ? Result.succeed(bytes) : Result.fail(
-        new PayloadTooLarge({ ...identityOf(who), tag, bytes: bytes.length, limitBytes: MESSAGE_LIMIT_BYTES })
+      bytes.length <= MAX_MESSAGE_BYTES ? Result.succeed(bytes) : Result.fail(
+        new PayloadTooLarge({ ...serverIdentity(server), tag, bytes: bytes.length, limitBytes: MAX_MESSAGE_BYTES })
       )
   )
 }
@@ -136,84 +136,84 @@ export const push = (
  * Refuses messages that a server has no room for. Nothing is read of a server without a limit; the look is by snapshot, so
  * pushes conflict with nobody. A handler is not refused by its own server's queue: it would wait for itself.
  */
-const room = (
+const checkCapacity = (
   tx: Attempt,
-  who: Recipient,
+  server: Recipient,
   count: number
 ): Effect.Effect<void, QueueFull> => {
-  const limit = who.definition.maxQueueLength
-  if (limit === Infinity || count === 0 || isSelf(tx, who)) return Effect.void
-  return Effect.flatMap(Queue.length(tx, who.keys), (length) =>
+  const limit = server.definition.maxQueueLength
+  if (limit === Infinity || count === 0 || isCurrentServer(tx, server)) return Effect.void
+  return Effect.flatMap(Queue.length(tx, server.keys), (length) =>
     length + count <= limit
       ? Effect.void
-      : Effect.fail(new QueueFull({ ...identityOf(who), length, limit })))
+      : Effect.fail(new QueueFull({ ...serverIdentity(server), length, limit })))
 }
 
 /** Precedes the push of `count` messages. */
-const beforePush = (tx: Attempt, who: Recipient, count: number): Effect.Effect<void, QueueFull> =>
-  Effect.flatMapEager(room(tx, who, count), () => declareSecrets(tx, who.definition))
+const beforePush = (tx: Attempt, server: Recipient, count: number): Effect.Effect<void, QueueFull> =>
+  Effect.flatMapEager(checkCapacity(tx, server, count), () => declareSecrets(tx, server.definition))
 
 /** The same for the tenant's batcher; `undefined` if the push needs no read. */
-export const beforePushOf = (who: Recipient, count: number) =>
-  who.definition.maxQueueLength === Infinity && !sendsSecrets(who.definition)
+export const makeBeforePush = (server: Recipient, count: number) =>
+  server.definition.maxQueueLength === Infinity && !hasSecretPayloads(server.definition)
     ? undefined
-    : (tx: Attempt) => beforePush(tx, who, count)
+    : (tx: Attempt) => beforePush(tx, server, count)
 
 /** Where and when a message is sent. */
-export type Sent = Pick<Envelopes.Envelope, "trace" | "millis">
+export type SendMetadata = Pick<Envelopes.Envelope, "trace" | "millis">
 
 /** The span that a fiber is in, and its time. */
-export const sentBy = (fiber: Fiber.Fiber<unknown, unknown>): Sent => ({
+export const getSendMetadata = (fiber: Fiber.Fiber<unknown, unknown>): SendMetadata => ({
   trace: currentTraceContext(fiber.context),
   millis: fiber.getRef(Clock.Clock).currentTimeMillisUnsafe()
 })
 
 /** The same of the current one. */
-export const sentNow: Effect.Effect<Sent> = Effect.withFiber((fiber) => Effect.succeed(sentBy(fiber)))
+export const currentSendMetadata: Effect.Effect<SendMetadata> = Effect.withFiber((fiber) => Effect.succeed(getSendMetadata(fiber)))
 
 /** A cast's tag, payload and options: one without a payload may have its options in the payload's place. */
-const argumentsOf = ({ messages }: Definition, message: CastInput): CastInput => {
+const normalizeCast = ({ messages }: Definition, message: CastInput): CastInput => {
   const [tag, payload, options] = message
-  const takesNone = messages.has(tag) && messages.get(tag)!.payload === undefined
-  return takesNone && options === undefined && isKeyAlone(payload) ? [tag, undefined, payload] : message
+  const hasNoPayload = messages.has(tag) && messages.get(tag)!.payload === undefined
+  return hasNoPayload && options === undefined && hasOnlyIdempotencyKey(payload) ? [tag, undefined, payload] : message
 }
 
-const isKeyAlone = (value: unknown): boolean => Predicate.isObject(value) && Object.keys(value).join() === "idempotencyKey"
+const hasOnlyIdempotencyKey = (value: unknown): boolean => Predicate.isObject(value) && Object.keys(value).join() === "idempotencyKey"
 
 /** Checks and encodes casts, all or none. */
 export const encodeCasts = (
-  who: Recipient,
+  server: Recipient,
   operation: string,
   messages: ReadonlyArray<CastInput>,
-  sent: Sent
-): Result.Result<Array<Uint8Array>, Refused | PayloadTooLarge> => {
+  metadata: SendMetadata
+): Result.Result<Array<Uint8Array>, MessageValidationError | PayloadTooLarge> => {
   const items: Array<Uint8Array> = []
-  const noMessage = (value: unknown) =>
+  const invalidMessage = (value: unknown) =>
     Result.fail(
       new UnknownMessage({
-        ...identityOf(who),
+        ...serverIdentity(server),
         tag: formatValue(value),
         problem: `${operation} cannot send it: it takes an array of messages, each [tag, payload]`
       })
     )
-  if (!Array.isArray(messages)) return noMessage(messages)
+  if (!Array.isArray(messages)) return invalidMessage(messages)
   for (const message of messages) {
-    if (!Array.isArray(message)) return noMessage(message)
-    const [tag, payload, options] = argumentsOf(who.definition, message as unknown as CastInput)
+    if (!Array.isArray(message)) return invalidMessage(message)
+    const [tag, payload, options] = normalizeCast(server.definition, message as unknown as CastInput)
     const bytes = Result.flatMap(
-      checkKey(who.definition.name, options) as Result.Result<string | undefined, Refused | PayloadTooLarge>,
+      checkIdempotencyKey(server.definition.name, options) as Result.Result<string | undefined, MessageValidationError | PayloadTooLarge>,
       (key) =>
         Result.flatMap(
-          check(who, ["cast"], operation, tag, payload, key) as Result.Result<Checked, Refused | PayloadTooLarge>,
-          (checked) => toBytes(who, checked, undefined, sent)
+          checkMessage(server, ["cast"], operation, tag, payload, key) as Result.Result<CheckedMessage, MessageValidationError | PayloadTooLarge>,
+          (checked) => encodeMessage(server, checked, undefined, metadata)
         )
     )
     if (Result.isFailure(bytes)) return Result.fail(bytes.failure)
     items.push(bytes.success)
   }
-  const bytes = items.reduce((sum, item) => sum + item.length + KEYS_BYTES * Math.ceil(item.length / CHUNK_BYTES), 0)
-  return bytes <= TOGETHER_LIMIT_BYTES ? Result.succeed(items) : Result.fail(
-    new PayloadTooLarge({ ...identityOf(who), tag: operation, bytes, limitBytes: TOGETHER_LIMIT_BYTES })
+  const bytes = items.reduce((sum, item) => sum + item.length + CHUNK_OVERHEAD_BYTES * Math.ceil(item.length / CHUNK_BYTES), 0)
+  return bytes <= MAX_CAST_BATCH_BYTES ? Result.succeed(items) : Result.fail(
+    new PayloadTooLarge({ ...serverIdentity(server), tag: operation, bytes, limitBytes: MAX_CAST_BATCH_BYTES })
   )
 }
 
@@ -223,35 +223,35 @@ export const castAllTx = (
   tuid: Tuple.Tuple,
   operation: string,
   messages: ReadonlyArray<CastInput>
-): Effect.Effect<void, Refused | PayloadTooLarge | QueueFull, Transaction> =>
+): Effect.Effect<void, MessageValidationError | PayloadTooLarge | QueueFull, Transaction> =>
   Effect.flatMap(CurrentAttempt, (tx) =>
-    Effect.flatMap(sentNow, (sent) => {
-      const who = { definition, keys: new ServerKeys(tx.prefix, tuid, definition) }
+    Effect.flatMap(currentSendMetadata, (metadata) => {
+      const server = { definition, keys: new ServerKeys(tx.prefix, tuid, definition) }
       return Effect.flatMap(
-        Effect.fromResult(encodeCasts(who, operation, messages, sent)),
+        Effect.fromResult(encodeCasts(server, operation, messages, metadata)),
         (items) =>
-          Effect.flatMap(beforePush(tx, who, items.length), () => {
-            push(tx, who.keys, items)
+          Effect.flatMap(beforePush(tx, server, items.length), () => {
+            push(tx, server.keys, items)
             return Queue.dieIfAborted(tx)
           })
       )
     }))
 
-const SELF = Symbol("effect-dgen/server/self")
+const CURRENT_SERVER = Symbol("effect-dgen/server/self")
 
 /** Says whose handlers a transaction runs. */
-export const runsFor = (tx: Attempt, definition: Definition, tuid: Tuple.Tuple): void =>
-  tx.setLocal(SELF, { definition, tuid } satisfies Self)
+export const setCurrentServer = (tx: Attempt, definition: Definition, tuid: Tuple.Tuple): void =>
+  tx.setLocal(CURRENT_SERVER, { definition, tuid } satisfies CurrentServer)
 
-interface Self {
+interface CurrentServer {
   readonly definition: Definition
   readonly tuid: Tuple.Tuple
 }
 
 /** Whether a transaction runs the handlers of this very server. */
-const isSelf = (tx: Attempt, { definition, keys }: Recipient): boolean => {
-  const running = tx.getLocal<Self>(SELF)
-  return running?.definition === definition && Tuple.equalsBytes(Tuple.pack(running.tuid), Tuple.pack(keys.tuid))
+const isCurrentServer = (tx: Attempt, { definition, keys }: Recipient): boolean => {
+  const current = tx.getLocal<CurrentServer>(CURRENT_SERVER)
+  return current?.definition === definition && Tuple.equalsBytes(Tuple.pack(current.tuid), Tuple.pack(keys.tuid))
 }
 
 /** The tuid of the server whose handler runs; a defect outside of one. */
@@ -260,9 +260,9 @@ export const self = (
   operation: string
 ): Effect.Effect<Tuple.Tuple, never, Transaction> =>
   Effect.flatMap(CurrentAttempt, (tx) => {
-    const running = tx.getLocal<Self>(SELF)
-    return running?.definition === definition
-      ? Effect.succeed(running.tuid)
+    const current = tx.getLocal<CurrentServer>(CURRENT_SERVER)
+    return current?.definition === definition
+      ? Effect.succeed(current.tuid)
       : Effect.die(new TypeError(`${definition.name}.${operation}: only a handler of ${definition.name} has a self`))
   })
 
@@ -271,5 +271,5 @@ export const castSelfTx = (
   definition: Definition,
   operation: string,
   messages: ReadonlyArray<CastInput>
-): Effect.Effect<void, Refused | PayloadTooLarge | QueueFull, Transaction> =>
+): Effect.Effect<void, MessageValidationError | PayloadTooLarge | QueueFull, Transaction> =>
   Effect.flatMap(self(definition, operation), (tuid) => castAllTx(definition, tuid, operation, messages))

@@ -13,46 +13,46 @@ import { systemClock } from "../../runtime/timeSlice.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
 
 /** So long what others have sent meanwhile waits for it at the most: a commit of a cluster that is well. */
-const ARRIVAL_LIMIT_MILLIS = 10
+const MAX_WAIT_MILLIS = 10
 
 /** So many are remembered: the consumer may stand still, or there is none. */
-const COME_LIMIT = 100
+const MAX_TRACKED_CALLS = 100
 
-export class Arriving {
-  #underWay = 0
+export class InFlightEnqueues {
+  #inFlightCount = 0
   /** The calls that have arrived since the consumer's last look began. */
-  readonly #come: Array<Caller> = []
-  #onCome: (() => void) | undefined
+  readonly #completed: Array<Caller> = []
+  #onCompleted: (() => void) | undefined
 
   /** Runs the push of a call. */
-  during<E>(caller: Caller, push: Effect.Effect<void, E>): Effect.Effect<void, E> {
-    return withFinalizer((atEnd) => {
-      this.#underWay++
-      atEnd(() => {
-        this.#underWay--
-        if (this.#come.length < COME_LIMIT) this.#come.push(caller)
-        return void this.#onCome?.()
+  track<E>(caller: Caller, push: Effect.Effect<void, E>): Effect.Effect<void, E> {
+    return withFinalizer((addFinalizer) => {
+      this.#inFlightCount++
+      addFinalizer(() => {
+        this.#inFlightCount--
+        if (this.#completed.length < MAX_TRACKED_CALLS) this.#completed.push(caller)
+        return void this.#onCompleted?.()
       })
       return push
     })
   }
 
   /** A look begins: the calls that have arrived since the last one. */
-  take(): ReadonlyArray<Caller> {
-    return this.#come.splice(0)
+  takeCompleted(): ReadonlyArray<Caller> {
+    return this.#completed.splice(0)
   }
 
   /** Ends when a call has arrived, if one is under way. Nobody waits under a test's clock. */
-  get next(): Effect.Effect<void> {
-    if (this.#underWay === 0 || this.#come.length > 0) return Effect.void
+  get awaitNext(): Effect.Effect<void> {
+    if (this.#inFlightCount === 0 || this.#completed.length > 0) return Effect.void
     return Effect.withFiber((fiber) =>
       fiber.getRef(Clock.Clock) !== systemClock ? Effect.void : Effect.callback((resume) => {
-        const goOn = this.#onCome = () => {
+        const wake = this.#onCompleted = () => {
           cancel()
-          this.#onCome = undefined
+          this.#onCompleted = undefined
           resume(Effect.void)
         }
-        const cancel = setSharedTimeout(systemClock, fiber.context, ARRIVAL_LIMIT_MILLIS, EXACT, goOn)
+        const cancel = setSharedTimeout(systemClock, fiber.context, MAX_WAIT_MILLIS, EXACT, wake)
       })
     )
   }

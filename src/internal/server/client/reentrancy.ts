@@ -11,57 +11,57 @@ import { equalsBytes } from "../../../Tuple.ts"
 import { guardContext } from "../../telemetry/userContext.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { WouldDeadlock } from "../definition/errors.ts"
-import { identityOf, type ServerKeys } from "../storage/layout.ts"
+import { serverIdentity, type ServerKeys } from "../storage/layout.ts"
 
 /** Which server. */
-interface Place {
+interface ServerLocation {
   readonly definition: { readonly name: string }
   readonly tenant: TenantRuntime
   readonly keys: ServerKeys
 }
 
 /** What a server runs. */
-export interface Within {
-  readonly place: Place
+export interface ServerExecution {
+  readonly server: ServerLocation
   /** Whether the server's queue waits for it. */
-  readonly holdsQueue: boolean
+  readonly blocksQueue: boolean
   /** It has ended: what it left behind is nobody's any more. */
-  isOver: boolean
+  isFinished: boolean
 }
 
 /** Within what the current fiber runs, if a server runs it. */
-export const RunsIn = Context.Reference<Within | undefined>("effect-dgen/server/RunsIn", {
+export const CurrentExecution = Context.Reference<ServerExecution | undefined>("effect-dgen/server/RunsIn", {
   defaultValue: () => undefined
 })
 
-const isOf = (within: Within | undefined, { keys, tenant }: Place): within is Within =>
-  within !== undefined && !within.isOver && within.place.tenant.backend === tenant.backend &&
-  equalsBytes(within.place.keys.prefix, keys.prefix)
+const belongsTo = (execution: ServerExecution | undefined, { keys, tenant }: ServerLocation): execution is ServerExecution =>
+  execution !== undefined && !execution.isFinished && execution.server.tenant.backend === tenant.backend &&
+  equalsBytes(execution.server.keys.prefix, keys.prefix)
 
 /** Whether the current fiber is run by a server. */
-export const runsWithin = (place: Place): Effect.Effect<boolean> =>
-  Effect.withFiber((fiber) => Effect.succeed(isOf(fiber.getRef(RunsIn), place)))
+export const isInsideServer = (location: ServerLocation): Effect.Effect<boolean> =>
+  Effect.withFiber((fiber) => Effect.succeed(belongsTo(fiber.getRef(CurrentExecution), location)))
 
 /** What a fiber is refused with that would wait for a queue which waits for it. */
-export const deadlockIn = (
+export const detectDeadlock = (
   fiber: Fiber.Fiber<unknown, unknown>,
-  place: Place,
+  location: ServerLocation,
   tag: string
 ): WouldDeadlock | undefined => {
-  const within = fiber.getRef(RunsIn)
-  return isOf(within, place) && within.holdsQueue ? new WouldDeadlock({ ...identityOf(place), tag }) : undefined
+  const execution = fiber.getRef(CurrentExecution)
+  return belongsTo(execution, location) && execution.blocksQueue ? new WouldDeadlock({ ...serverIdentity(location), tag }) : undefined
 }
 
 /**
  * Runs what belongs to a server within it: its lines say whose they are, and whatever its users' loggers and tracers throw
  * is theirs alone.
  */
-export const runningIn = <A, E>(within: Within, effect: Effect.Effect<A, E>): Effect.Effect<A, E> =>
-  Effect.updateContext(effect, (context: Context.Context<never>) => contextIn(within, context))
+export const withExecution = <A, E>(execution: ServerExecution, effect: Effect.Effect<A, E>): Effect.Effect<A, E> =>
+  Effect.updateContext(effect, (context: Context.Context<never>) => executionContext(execution, context))
 
 /** The context of what runs so. */
-export const contextIn = (within: Within, context: Context.Context<never>): Context.Context<never> => {
-  const { server, tuid } = identityOf(within.place)
+export const executionContext = (execution: ServerExecution, context: Context.Context<never>): Context.Context<never> => {
+  const { server, tuid } = serverIdentity(execution.server)
   const annotations = { ...Context.get(context, References.CurrentLogAnnotations), server, tuid }
-  return Context.add(Context.add(guardContext(context), References.CurrentLogAnnotations, annotations), RunsIn, within)
+  return Context.add(Context.add(guardContext(context), References.CurrentLogAnnotations, annotations), CurrentExecution, execution)
 }

@@ -21,120 +21,120 @@ import { signalKey } from "../../transaction/watch.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 
 /** What says that a call waits: for its turn, or, handled and left open, for somebody who answers it. */
-const WAITS = Uint8Array.of(1)
-const IS_OPEN = Uint8Array.of(2)
+const WAITING = Uint8Array.of(1)
+const DEFERRED = Uint8Array.of(2)
 
 /** Calls that were left open, of one server that ends: more do not fit the transaction that ends it. */
-const OPEN_LIMIT = 20_000
+const MAX_WAITING_MARKERS = 20_000
 
-interface OpenCall {
+interface InlineCallReply {
   readonly caller: Caller
-  answer: Uint8Array | undefined
+  reply: Uint8Array | undefined
 }
 
-const OPEN_CALL = Symbol("effect-dgen/server/openCall")
+const INLINE_CALL = Symbol("effect-dgen/server/openCall")
 
-const openCallOf = (tx: Attempt): OpenCall | undefined => tx.getLocal<OpenCall>(OPEN_CALL)
+const getInlineCall = (tx: Attempt): InlineCallReply | undefined => tx.getLocal<InlineCallReply>(INLINE_CALL)
 
-const isCaller = (a: Caller, b: Caller): boolean => a.id === b.id && Tuple.equalsBytes(a.instance, b.instance)
+const isSameCaller = (a: Caller, b: Caller): boolean => a.id === b.id && Tuple.equalsBytes(a.instance, b.instance)
 
 /** Says that a call waits for its answer. */
-export const markWaiting = (tx: Attempt, keys: ServerKeys, caller: Caller, isOpen = false): void => {
+export const markWaiting = (tx: Attempt, keys: ServerKeys, caller: Caller, isDeferred = false): void => {
   Context.get(tx.keyspace.services, CurrentProcessHeartbeat)?.renewIfDue(tx)
-  tx.set(keys.waitingKey(caller.millis, caller.instance, caller.id), isOpen ? IS_OPEN : WAITS)
+  tx.set(keys.waitingKey(caller.millis, caller.instance, caller.id), isDeferred ? DEFERRED : WAITING)
 }
 
 /** Says that a call was handled and left open, if it still waits. */
-export const leaveOpen = (tx: Attempt, keys: ServerKeys, caller: Caller): Effect.Effect<void> => {
+export const markDeferred = (tx: Attempt, keys: ServerKeys, caller: Caller): Effect.Effect<void> => {
   const key = keys.waitingKey(caller.millis, caller.instance, caller.id)
-  return Effect.map(tx.get(key), (waiting) => waiting === undefined ? undefined : tx.set(key, IS_OPEN))
+  return Effect.map(tx.get(key), (waiting) => waiting === undefined ? undefined : tx.set(key, DEFERRED))
 }
 
 /** The rows of the calls that were left open. */
-export const openCalls = (tx: Attempt, keys: ServerKeys): Effect.Effect<ReadonlyArray<KeyValue>> => {
+export const readDeferredCalls = (tx: Attempt, keys: ServerKeys): Effect.Effect<ReadonlyArray<KeyValue>> => {
   const { begin, end } = Tuple.range([], keys.waiting)
   return Effect.map(
-    tx.getRange(begin, end, { limit: OPEN_LIMIT }),
-    (rows) => rows.filter(({ value }) => value[0] === IS_OPEN[0])
+    tx.getRange(begin, end, { limit: MAX_WAITING_MARKERS }),
+    (rows) => rows.filter(({ value }) => value[0] === DEFERRED[0])
   )
 }
 
 /** Says that a call is handled in this very transaction (2). */
-export const openInline = (tx: Attempt, caller: Caller | undefined): void => {
-  if (caller !== undefined) tx.setLocal(OPEN_CALL, { caller, answer: undefined } satisfies OpenCall)
+export const registerInlineCall = (tx: Attempt, caller: Caller | undefined): void => {
+  if (caller !== undefined) tx.setLocal(INLINE_CALL, { caller, reply: undefined } satisfies InlineCallReply)
 }
 
 /** The answer that this transaction gave to the call that it handles, if it did. */
-export const inlineAnswer = (tx: Attempt): Uint8Array | undefined => openCallOf(tx)?.answer
+export const getInlineReply = (tx: Attempt): Uint8Array | undefined => getInlineCall(tx)?.reply
 
 /** Answers a call with the commit of a transaction, if it still waits. */
-export const answerCaller = (
+export const replyIfWaiting = (
   keys: ServerKeys,
   tx: Attempt,
   caller: Caller,
-  answer: Uint8Array
+  reply: Uint8Array
 ): Effect.Effect<void> => {
-  const open = openCallOf(tx)
-  if (open !== undefined && isCaller(open.caller, caller)) {
-    open.answer ??= answer
+  const inlineCall = getInlineCall(tx)
+  if (inlineCall !== undefined && isSameCaller(inlineCall.caller, caller)) {
+    inlineCall.reply ??= reply
     return Effect.void
   }
   const key = keys.waitingKey(caller.millis, caller.instance, caller.id)
   return Effect.mapEager(tx.get(key), (waiting) => {
     if (waiting === undefined) return
     tx.clear(key)
-    sendAnswer(tx, caller, answer)
+    sendReply(tx, caller, reply)
   })
 }
 
 /** Sends an answer to a call whose waiting key is taken care of. */
-export const sendAnswer = (
+export const sendReply = (
   tx: Attempt,
   caller: Pick<Caller, "instance" | "id">,
-  answer: Uint8Array
+  reply: Uint8Array
 ): void => {
-  const calls = Context.get(tx.keyspace.services, CurrentPendingReplies)
-  if (calls !== undefined && calls.has(caller.instance, caller.id)) {
-    tx.onCommit.push(() => calls.resolve(caller.id, Exit.succeed(answer)))
+  const pendingReplies = Context.get(tx.keyspace.services, CurrentPendingReplies)
+  if (pendingReplies !== undefined && pendingReplies.has(caller.instance, caller.id)) {
+    tx.onCommit.push(() => pendingReplies.resolve(caller.id, Exit.succeed(reply)))
     return
   }
-  writeReply(tx, caller.instance, caller.id, answer)
-  ring(tx, caller.instance)
+  writeReply(tx, caller.instance, caller.id, reply)
+  notifyProcess(tx, caller.instance)
 }
 
-const ring = (tx: Attempt, instance: Uint8Array): void =>
+const notifyProcess = (tx: Attempt, instance: Uint8Array): void =>
   signalKey(tx.keyspace, tx, Tuple.pack(["watch"], processPrefix(tx.prefix, instance)))
 
 /** The calls of one layer. */
-interface OfLayer {
+interface ProcessCalls {
   readonly instance: Uint8Array
   readonly ids: Array<number>
 }
 
 /** Calls by their layers: many calls take little memory so. */
-export class Callers {
-  readonly #layers = new Map<string, OfLayer>()
+export class CallerSet {
+  readonly #byProcess = new Map<string, ProcessCalls>()
 
   add({ id, instance }: Pick<Caller, "instance" | "id">): void {
     const key = Bytes.toText(instance)
-    const known = this.#layers.get(key)
-    if (known === undefined) this.#layers.set(key, { instance, ids: [id] })
-    else known.ids.push(id)
+    const existing = this.#byProcess.get(key)
+    if (existing === undefined) this.#byProcess.set(key, { instance, ids: [id] })
+    else existing.ids.push(id)
   }
 
   /** Sends all of them the same short answer, as `sendAnswer` does; any number fits a transaction. */
-  send(tx: Attempt, answer: Uint8Array): void {
-    const calls = Context.get(tx.keyspace.services, CurrentPendingReplies)
-    for (const { ids, instance } of this.#layers.values()) {
-      const away = calls === undefined ? ids : ids.filter((id) => !calls.has(instance, id))
-      if (calls !== undefined && away.length < ids.length) {
+  send(tx: Attempt, reply: Uint8Array): void {
+    const pendingReplies = Context.get(tx.keyspace.services, CurrentPendingReplies)
+    for (const { ids, instance } of this.#byProcess.values()) {
+      const remoteIds = pendingReplies === undefined ? ids : ids.filter((id) => !pendingReplies.has(instance, id))
+      if (pendingReplies !== undefined && remoteIds.length < ids.length) {
         tx.onCommit.push(() => {
-          for (const id of ids) calls.resolve(id, Exit.succeed(answer))
+          for (const id of ids) pendingReplies.resolve(id, Exit.succeed(reply))
         })
       }
-      if (away.length === 0) continue
-      writeSharedReply(tx, instance, away, answer)
-      ring(tx, instance)
+      if (remoteIds.length === 0) continue
+      writeSharedReply(tx, instance, remoteIds, reply)
+      notifyProcess(tx, instance)
     }
   }
 }

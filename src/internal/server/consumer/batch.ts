@@ -27,34 +27,34 @@ import { isTimeSliceOver, nextTimeSlice } from "../../runtime/timeSlice.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import { type KeyWatch, signalKey, watchKey } from "../../transaction/watch.ts"
-import { runsFor } from "../client/enqueue.ts"
-import * as Answers from "../client/replyCodec.ts"
-import { answerCaller, leaveOpen } from "../client/replyDelivery.ts"
-import type { Asked } from "../dispatch/actions.ts"
-import { atRest, measured, type Measures } from "../dispatch/gauges.ts"
+import { setCurrentServer } from "../client/enqueue.ts"
+import * as Replies from "../client/replyCodec.ts"
+import { replyIfWaiting, markDeferred } from "../client/replyDelivery.ts"
+import type { MessageActions } from "../dispatch/actions.ts"
+import { resetGauges, recordGauges, type QueueSample } from "../dispatch/gauges.ts"
 import {
-  gone,
-  type HeadChange,
+  stopKilled,
+  type HeaderChange,
   isEnded,
   loadOrInit,
   type LockPermit,
-  readableHead,
+  decodeHeaderOrUnreadable,
   save,
-  type Server,
+  type ServerInstance,
   stop,
-  storedView,
-  Unreadable
+  makeStateNormalizer,
+  UnreadableState
 } from "../dispatch/instance.ts"
-import { answerOf, Crash, handle, type Handled, type Incoming, type Unread } from "../dispatch/invoke.ts"
+import { encodeResultReply, HandlerCrash, handle, type HandlerResult, type IncomingMessage, type DecodeFailure } from "../dispatch/invoke.ts"
 import { record } from "../dispatch/metrics.ts"
-import { type Held, PureRunner } from "../dispatch/purity.ts"
-import { conclude, keyedChange, meet, rowsOf } from "../idempotency/deduplicate.ts"
-import { end } from "../lifecycle/terminate.ts"
+import { type AttemptLogs, PureRunner } from "../dispatch/purity.ts"
+import { updateIdempotencyRecord, idempotencyHeaderChange, deduplicate, idempotencyPrefetchKeys } from "../idempotency/deduplicate.ts"
+import { terminate } from "../lifecycle/terminate.ts"
 import { keep, prepare, type Prepared } from "../outbox/enqueue.ts"
-import { BROKEN, bury, type Died, requeue } from "../recovery/requeue.ts"
-import type { Head, Lock } from "../storage/header.ts"
-import { readWake, takeWork } from "../storage/readyIndex.ts"
-import { writeHead } from "../storage/state.ts"
+import { LOCK_BROKEN_CAUSE, writeDeadLetter, type NewDeadLetter, requeue } from "../recovery/requeue.ts"
+import type { ServerHeader, ServerLock } from "../storage/header.ts"
+import { decodeAlarm, clearReady } from "../storage/readyIndex.ts"
+import { writeHeader } from "../storage/state.ts"
 import { counts, fire } from "../timers/fire.ts"
 import { acquireLock, type AcquiredLock } from "./lockedHandler.ts"
 import { remainingGraceMillis, type UndecodableWait, nextPauseMillis, decodeItem } from "./undecodable.ts"
@@ -81,19 +81,19 @@ export type BatchResult =
     readonly extraWatch?: KeyWatch
     readonly dueMillis: number
     /** Why the first message is left alone, if that is why (5). */
-    readonly undecodable?: Unread
+    readonly undecodable?: DecodeFailure
   }
   /** A hosted server's queue is empty; `rests` says that its entry is gone. */
   | { readonly _tag: "Empty"; readonly isMarkerCleared: boolean }
   /** The first message may lock, and there is no place for another lock. */
   | { readonly _tag: "NoLockPermit" }
   /** Something was put in order: look again. */
-  | { readonly _tag: "Continue"; readonly deadLetter: Died | undefined }
+  | { readonly _tag: "Continue"; readonly deadLetter: NewDeadLetter | undefined }
   | { readonly _tag: "Killed" }
   | {
     readonly _tag: "Processed"
     readonly state: unknown
-    readonly actions: ReadonlyArray<Asked>
+    readonly actions: ReadonlyArray<MessageActions>
     readonly acquired: AcquiredLock | undefined
     readonly count: number
     /** Whether it had room for more messages than it found. */
@@ -103,7 +103,7 @@ export type BatchResult =
   }
 
 /** How much the next batches take, and what this consumer has seen of locks; kept from batch to batch. */
-export interface ConsumerState extends Held {
+export interface ConsumerState extends AttemptLogs {
   /** The most messages that the next batch takes. */
   batchLimit: number
   /** Whether a batch that sees the end of a hosted server's queue takes its entry away. */
@@ -127,21 +127,21 @@ export interface ConsumerState extends Held {
 }
 
 /** The body of a batch. */
-export const batchBody = (server: Server, consumer: ConsumerState): Effect.Effect<BatchResult, Crash | Unreadable, Transaction> =>
+export const batchBody = (server: ServerInstance, consumer: ConsumerState): Effect.Effect<BatchResult, HandlerCrash | UnreadableState, Transaction> =>
   withAttempt((tx, context) => runBatch(server, tx, context, consumer))
 
 const runBatch = Effect.fnUntracedEager(function*(
-  server: Server,
+  server: ServerInstance,
   tx: Attempt,
   context: Context.Context<never>,
   consumer: ConsumerState
-): Effect.fn.Return<BatchResult, Crash | Unreadable, Transaction> {
+): Effect.fn.Return<BatchResult, HandlerCrash | UnreadableState, Transaction> {
   const [headerBytes, peeked] = yield* allReads([
-    tx.get(server.keys.head),
+    tx.get(server.keys.header),
     // one more than it takes shows whether these are the last ones
     Queue.peek(tx, server.keys, server.isHosted ? consumer.batchLimit + 1 : consumer.batchLimit),
     tx.prefetch(() =>
-      server.arriving?.take().slice(0, consumer.batchLimit).map(({ id, instance, millis }) =>
+      server.inFlightEnqueues?.takeCompleted().slice(0, consumer.batchLimit).map(({ id, instance, millis }) =>
         server.keys.waitingKey(millis, instance, id)
       ) ?? []
     )
@@ -150,16 +150,16 @@ const runBatch = Effect.fnUntracedEager(function*(
   // it was told to end while this was read: what waits is for the next one who runs it
   if (isEnded(server)) return { _tag: "Continue", deadLetter: undefined }
   if (tx.timeMillis - consumer.queueMeasuredMillis >= QUEUE_LENGTH_INTERVAL_MILLIS) yield* measureQueueLength(server, tx, consumer)
-  const header = headerBytes && (yield* readableHead(headerBytes))
+  const header = headerBytes && (yield* decodeHeaderOrUnreadable(headerBytes))
   const isLockedOrEmpty = header?.lock !== undefined || peeked.length === 0
   if (isLockedOrEmpty || shouldCheckTimers(consumer, tx.timeMillis)) {
-    const { done, dueMillis, keysDueMillis } = yield* fire(server, tx, header?.isKeyed === true, consumer)
+    const { done, dueMillis, keysDueMillis } = yield* fire(server, tx, header?.hasIdempotencyRecords === true, consumer)
     consumer.timers = { dueMillis: done > 0 ? 0 : dueMillis, checkedMillis: tx.timeMillis }
-    server.keysDueMillis = keysDueMillis
+    server.nextExpiryMillis = keysDueMillis
     if (done > 0) return { _tag: "Continue", deadLetter: undefined }
   }
   if (header?.lock !== undefined) return yield* awaitOrBreakLock(server, tx, consumer, header, header.lock)
-  if (peeked.length === 0) atRest(server)
+  if (peeked.length === 0) resetGauges(server)
   if (peeked.length === 0 && server.isHosted) {
     return { _tag: "Empty", isMarkerCleared: yield* tryClearReadyMarker(server, tx, consumer, undefined) }
   }
@@ -173,7 +173,7 @@ const runBatch = Effect.fnUntracedEager(function*(
     // whatever it was of: one message alone is charged, and a batch comes down to that
     (defect) => {
       const tags = items.flatMap((item) => envelopeTags(Envelopes.decode(item.message)))
-      return Effect.fail(new Crash(tags, Cause.die(defect), consumer.logs, undefined))
+      return Effect.fail(new HandlerCrash(tags, Cause.die(defect), consumer.logs, undefined))
     }
   )
 })
@@ -187,18 +187,18 @@ const millisUntilNextTimer = ({ timers }: ConsumerState, nowMillis: number): num
   timers.dueMillis === Infinity ? Infinity : Math.min(MAX_SLEEP_MILLIS, Math.max(1, timers.dueMillis - nowMillis))
 
 /** How long to wait for the end of the next key: nothing depends on its minute, and others settle keys too. */
-const millisUntilNextExpiry = ({ keysDueMillis }: Server, header: Head | undefined, nowMillis: number): number => {
-  if (keysDueMillis === Infinity) return header?.isKeyed === true ? EXPIRY_CHECK_INTERVAL_MILLIS : Infinity
-  return Math.min(EXPIRY_CHECK_INTERVAL_MILLIS, Math.max(1, keysDueMillis - nowMillis))
+const millisUntilNextExpiry = ({ nextExpiryMillis }: ServerInstance, header: ServerHeader | undefined, nowMillis: number): number => {
+  if (nextExpiryMillis === Infinity) return header?.hasIdempotencyRecords === true ? EXPIRY_CHECK_INTERVAL_MILLIS : Infinity
+  return Math.min(EXPIRY_CHECK_INTERVAL_MILLIS, Math.max(1, nextExpiryMillis - nowMillis))
 }
 
 /** Notes what is seen of a server that this process still runs. */
-const updateGauges = (server: Server, values: Partial<Measures>): void => {
-  if (!isEnded(server)) measured(server, values)
+const updateGauges = (server: ServerInstance, values: Partial<QueueSample>): void => {
+  if (!isEnded(server)) recordGauges(server, values)
 }
 
 /** Measures the queue's length. */
-const measureQueueLength = (server: Server, tx: Attempt, consumer: ConsumerState): Effect.Effect<void> =>
+const measureQueueLength = (server: ServerInstance, tx: Attempt, consumer: ConsumerState): Effect.Effect<void> =>
   Effect.map(Queue.length(tx, server.keys), (length) => {
     consumer.queueMeasuredMillis = tx.timeMillis
     updateGauges(server, { queueLength: length })
@@ -206,11 +206,11 @@ const measureQueueLength = (server: Server, tx: Attempt, consumer: ConsumerState
 
 /** Breaks the lock if it is over its time (2); else there is nothing to do until it ends, or until then. */
 const awaitOrBreakLock = (
-  server: Server,
+  server: ServerInstance,
   tx: Attempt,
   consumer: ConsumerState,
-  header: Head,
-  lock: Lock
+  header: ServerHeader,
+  lock: ServerLock
 ): Effect.Effect<BatchResult> =>
   Effect.flatMap(Clock.monotonicTimeNanos, (nanos): Effect.Effect<BatchResult> => {
     const remainingMillis = remainingLockMillis(server, consumer, lock, Number(nanos / 1_000_000n), tx.timeMillis)
@@ -218,27 +218,27 @@ const awaitOrBreakLock = (
       // an earlier timer is told of by the bell of pushes: it is sent although the server is locked
       const extraWatch = watchKey(tx, server.keys.push)
       const dueMillis = Math.min(remainingMillis, millisUntilNextTimer(consumer, tx.timeMillis))
-      return Effect.succeed({ _tag: "Idle", watch: watchKey(tx, server.keys.head), extraWatch, dueMillis })
+      return Effect.succeed({ _tag: "Idle", watch: watchKey(tx, server.keys.header), extraWatch, dueMillis })
     }
-    signalKey(server.tenant, tx, server.keys.head)
+    signalKey(server.tenant, tx, server.keys.header)
     return Effect.map(breakLock(server, tx, { ...header, lock: undefined }, lock), (deadLetter) => ({ _tag: "Continue", deadLetter }))
   })
 
 /** Writes the head without a lock that is broken, and puts its message back, if it has one. */
 const breakLock = (
-  server: Server,
+  server: ServerInstance,
   tx: Attempt,
-  header: Head,
-  { attempts, token }: Pick<Lock, "token" | "attempts">
-): Effect.Effect<Died | undefined> => {
-  writeHead(tx, server.keys, header)
+  header: ServerHeader,
+  { attempts, token }: Pick<ServerLock, "token" | "attempts">
+): Effect.Effect<NewDeadLetter | undefined> => {
+  writeHeader(tx, server.keys, header)
   if (attempts === undefined) return Effect.undefined
   const threshold = server.options.deadLetterThreshold
-  return requeue(tx, server.keys, token, { attempts: attempts + 1, threshold, cause: BROKEN })
+  return requeue(tx, server.keys, token, { attempts: attempts + 1, threshold, cause: LOCK_BROKEN_CAUSE })
 }
 
 /** How long a lock may still be left alone: by its own time, or by our own clock. */
-const remainingLockMillis = (server: Server, consumer: ConsumerState, lock: Lock, monotonicMillis: number, nowMillis: number): number => {
+const remainingLockMillis = (server: ServerInstance, consumer: ConsumerState, lock: ServerLock, monotonicMillis: number, nowMillis: number): number => {
   const lockId = `${Buffer.from(lock.token).toString("hex")} ${lock.millis}`
   if (consumer.observedLock?.lock !== lockId) consumer.observedLock = { lock: lockId, millis: monotonicMillis }
   const { lockTimeoutMillis } = server.options
@@ -255,17 +255,17 @@ const isolateFailedItem = (items: ReadonlyArray<Queue.Item>): ReadonlyArray<Queu
 }
 
 const processItems = Effect.fnUntracedEager(function*(
-  server: Server,
+  server: ServerInstance,
   tx: Attempt,
   runner: PureRunner,
   consumer: ConsumerState,
-  header: Head | undefined,
+  header: ServerHeader | undefined,
   items: ReadonlyArray<Queue.Item>,
   /** How many messages it saw: the items are all that there are when it took as many. */
   peekedCount: number
-): Effect.fn.Return<BatchResult, Crash | Unreadable, Transaction> {
+): Effect.fn.Return<BatchResult, HandlerCrash | UnreadableState, Transaction> {
   const { logs } = runner
-  runsFor(tx, server.definition, server.tuid)
+  setCurrentServer(tx, server.definition, server.tuid)
   consumer.items = items
   consumer.logs = logs
   const loaded = yield* loadOrInit(server, runner, header)
@@ -273,16 +273,16 @@ const processItems = Effect.fnUntracedEager(function*(
   // once each, and only those that the batch comes to: it may end at its first message
   const envelopeAt = (index: number) => decoded[index] ??= Envelopes.decode(items[index]!.message)
   yield* tx.prefetch(() => keysToPrefetch(server, items.length, envelopeAt))
-  const actions: Array<Asked> = []
+  const actions: Array<MessageActions> = []
   const durable: Array<Prepared> = []
-  const outcomes: Array<Handled["outcome"] | "void" | "repeated"> = []
-  const toStoredState = storedView(server, loaded)
+  const outcomes: Array<HandlerResult["outcome"] | "void" | "repeated"> = []
+  const toStoredState = makeStateNormalizer(server, loaded)
   let state = loaded.state
   let takenCount = 0
   let hasIdempotencyKeys = false
   // a call that will be answered later: its server must be there then
   let hasDeferredReply = false
-  let last: { readonly handled: Handled; readonly item: Queue.Item; readonly input: AcquiredLock["input"] } | undefined
+  let last: { readonly handled: HandlerResult; readonly item: Queue.Item; readonly input: AcquiredLock["input"] } | undefined
   for (const [index, item] of items.entries()) {
     consumer.currentIndex = index
     const envelope = envelopeAt(index)
@@ -291,7 +291,7 @@ const processItems = Effect.fnUntracedEager(function*(
       if (index > 0) break
       return yield* deadLetterItem(server, tx, item, envelope, message.failure.problem)
     }
-    if (Result.isFailure(message) && message.failure.isForeign) {
+    if (Result.isFailure(message) && message.failure.mayBeOtherVersion) {
       if (index > 0) break
       const idle = yield* waitForCompatibleVersion(server, tx, consumer, item, message.failure)
       if (idle !== undefined) return idle
@@ -302,7 +302,7 @@ const processItems = Effect.fnUntracedEager(function*(
     }
     const { timer } = Result.getOrElse(envelope, () => ({ timer: undefined }))
     const idempotencyKey = Result.isSuccess(message) ? message.success.key : undefined
-    const rollback = timer === undefined && idempotencyKey === undefined ? undefined : runner.mark()
+    const rollback = timer === undefined && idempotencyKey === undefined ? undefined : runner.savepoint()
     if (timer !== undefined && !(yield* counts(tx, server.keys, timer))) {
       takenCount++
       outcomes.push("void")
@@ -328,9 +328,9 @@ const processItems = Effect.fnUntracedEager(function*(
     const result = isResolved(processing) ? processing.value : yield* Effect.catch(
       Effect.catchDefect(
         processing,
-        (defect) => Effect.fail(new Crash(envelopeTags(envelope), Cause.die(defect), logs, index))
+        (defect) => Effect.fail(new HandlerCrash(envelopeTags(envelope), Cause.die(defect), logs, index))
       ),
-      (error) => error.full !== undefined && index > 0 ? Effect.undefined : Effect.fail(error)
+      (error) => error.queueFull !== undefined && index > 0 ? Effect.undefined : Effect.fail(error)
     )
     if (result === undefined) {
       // the mark of its timer too, and its key
@@ -339,7 +339,7 @@ const processItems = Effect.fnUntracedEager(function*(
     }
     const { handled, input, prepared } = result
     takenCount++
-    hasDeferredReply ||= input.caller !== undefined && handled.answer === undefined && !handled.stopped
+    hasDeferredReply ||= input.caller !== undefined && handled.reply === undefined && !handled.stopped
     state = handled.state
     if (prepared.ordinary.length > 0) actions.push({ id: input.id, span: handled.span, requests: prepared.ordinary })
     durable.push(...prepared.durable)
@@ -352,20 +352,20 @@ const processItems = Effect.fnUntracedEager(function*(
   Queue.take(tx, server.keys, items.slice(0, takenCount))
   const lock = last?.handled.locks ? acquireLock(server, tx, last.input, last.item) : undefined
   const saved = last?.handled.terminates === true
-    ? yield* end(server, tx, state)
+    ? yield* terminate(server, tx, state)
     : yield* Effect.mapErrorEager(
       save(
         server,
         tx,
         loaded,
         state,
-        toHeaderChange(lock, keyedChange(server, loaded.head, hasIdempotencyKeys)),
+        toHeaderChange(lock, idempotencyHeaderChange(server, loaded.header, hasIdempotencyKeys)),
         lock !== undefined || hasDeferredReply
       ),
       (error) => {
-        if (error instanceof Unreadable) return error
+        if (error instanceof UnreadableState) return error
         const tags = items.slice(0, takenCount).flatMap((_, index) => envelopeTags(envelopeAt(index)))
-        return new Crash(tags, Cause.die(error), logs, takenCount === 1 ? 0 : undefined)
+        return new HandlerCrash(tags, Cause.die(error), logs, takenCount === 1 ? 0 : undefined)
       }
     )
   yield* keep(server, tx, durable)
@@ -375,9 +375,9 @@ const processItems = Effect.fnUntracedEager(function*(
     for (const outcome of outcomes) record(server, server.metrics.outcome(outcome), 1)
   })
   // before the answers: who has one finds the lines written, and the handle stopped
-  tx.onCommit.unshift(() => logs.release())
-  if (last?.handled.terminates === true && !server.isHosted) tx.onCommit.unshift(() => gone(server))
-  if (last?.handled.stopped) tx.onCommit.unshift(() => stop(server, formatValue(last.handled.stop)))
+  tx.onCommit.unshift(() => logs.flush())
+  if (last?.handled.terminates === true && !server.isHosted) tx.onCommit.unshift(() => stopKilled(server))
+  if (last?.handled.stopped) tx.onCommit.unshift(() => stop(server, formatValue(last.handled.stopReason)))
   return {
     _tag: "Processed",
     state: saved.state,
@@ -390,31 +390,31 @@ const processItems = Effect.fnUntracedEager(function*(
 })
 
 /** What a batch changes of the head beside the state's version. */
-const toHeaderChange = (lock: Lock | undefined, idempotencyChange: HeadChange | undefined): HeadChange | undefined =>
+const toHeaderChange = (lock: ServerLock | undefined, idempotencyChange: HeaderChange | undefined): HeaderChange | undefined =>
   lock === undefined ? idempotencyChange : { lock, ...idempotencyChange }
 
 /** Looks at the key of a message. A call that is not handled is answered, a cast there is no place for is to be buried. */
 const deduplicateItem = Effect.fnUntraced(function*(
-  server: Server,
+  server: ServerInstance,
   tx: Attempt,
-  input: Incoming,
+  input: IncomingMessage,
   envelope: Result.Result<Envelopes.Envelope, string>
 ): Effect.fn.Return<"handle" | "skip" | "deadLetter"> {
   const payload = Result.getOrUndefined(envelope)?.payload
-  const lookup = yield* meet(server, tx, { ...input, key: input.key! }, input.id, payload)
+  const lookup = yield* deduplicate(server, tx, { ...input, key: input.key! }, input.id, payload)
   if (lookup._tag === "Fresh") return "handle"
-  if (lookup._tag === "TooMany" && input.message.kind !== "call") return "deadLetter"
-  const reply = lookup._tag === "TooMany" ? Answers.tooManyKeys(server.definition.maxIdempotencyKeys) : lookup.answer
-  if (input.caller !== undefined) yield* answerCaller(server.keys, tx, input.caller, reply)
+  if (lookup._tag === "TooManyKeys" && input.message.kind !== "call") return "deadLetter"
+  const reply = lookup._tag === "TooManyKeys" ? Replies.tooManyKeys(server.definition.maxIdempotencyKeys) : lookup.reply
+  if (input.caller !== undefined) yield* replyIfWaiting(server.keys, tx, input.caller, reply)
   return "skip"
 })
 
-const formatTooManyKeys = ({ definition: { maxIdempotencyKeys } }: Server): string =>
+const formatTooManyKeys = ({ definition: { maxIdempotencyKeys } }: ServerInstance): string =>
   `its key is new, and the server has ${maxIdempotencyKeys} keys already: send it again later, or shorten idempotencyRetention`
 
 /** Dead-letters the first message without an attempt, whatever the threshold. */
 const deadLetterItem = (
-  server: Server,
+  server: ServerInstance,
   tx: Attempt,
   item: Queue.Item,
   envelope: Result.Result<Envelopes.Envelope, string>,
@@ -423,16 +423,16 @@ const deadLetterItem = (
   const id = Result.getOrUndefined(envelope)?.id ?? formatStamp(item.stamp)
   const deadLetter = { id, message: Envelopes.withId(item.message, id), attempts: item.attempts, cause }
   Queue.take(tx, server.keys, [item])
-  return Effect.as(bury(tx, server.keys, deadLetter), { _tag: "Continue", deadLetter })
+  return Effect.as(writeDeadLetter(tx, server.keys, deadLetter), { _tag: "Continue", deadLetter })
 }
 
 /** What becomes of a first message that is none of this version's (5); `undefined` when it fails like any other. */
 const waitForCompatibleVersion = (
-  server: Server,
+  server: ServerInstance,
   tx: Attempt,
   consumer: ConsumerState,
   item: Queue.Item,
-  undecodable: Unread
+  undecodable: DecodeFailure
 ): Effect.Effect<BatchResult | undefined> =>
   Effect.map(remainingGraceMillis(server, tx, consumer, item), (remainingMillis): BatchResult | undefined =>
     remainingMillis > 0
@@ -440,7 +440,7 @@ const waitForCompatibleVersion = (
       : undefined)
 
 /** Whether the handler of a message may ask for the lock. */
-const mayLock = (server: Server, envelope: Result.Result<Envelopes.Envelope, string>): boolean =>
+const mayLock = (server: ServerInstance, envelope: Result.Result<Envelopes.Envelope, string>): boolean =>
   Result.isSuccess(envelope) && server.definition.messages.get(envelope.success.tag)?.locks === true
 
 /**
@@ -448,7 +448,7 @@ const mayLock = (server: Server, envelope: Result.Result<Envelopes.Envelope, str
  * see makes it conflict. The counters of an empty queue go with the entry. Succeeds with whether the entry is gone.
  */
 const tryClearReadyMarker = (
-  server: Server,
+  server: ServerInstance,
   tx: Attempt,
   consumer: ConsumerState,
   last: Queue.Item | undefined
@@ -458,11 +458,11 @@ const tryClearReadyMarker = (
   const queueRange = keys.allItems
   tx.addReadConflict({ begin: last === undefined ? queueRange.begin : Bytes.next(last.keys.at(-1)!), end: queueRange.end })
   // a timer whose wake-up has come has to be sent first; one that is set meanwhile makes this transaction conflict
-  const readIsAlarmDue = Effect.map(tx.get(keys.wake), (bytes) => (readWake(bytes) ?? Infinity) <= tx.timeMillis)
+  const readIsAlarmDue = Effect.map(tx.get(keys.alarm), (bytes) => (decodeAlarm(bytes) ?? Infinity) <= tx.timeMillis)
   return Effect.flatMap(
     readIsAlarmDue,
     (isAlarmDue) =>
-      isAlarmDue ? Effect.succeed(false) : Effect.map(takeWork(tx, keys.ref), (isCleared) => {
+      isAlarmDue ? Effect.succeed(false) : Effect.map(clearReady(tx, keys.ref), (isCleared) => {
         if (isCleared) {
           tx.clear(keys.push)
           tx.clear(keys.pop)
@@ -474,7 +474,7 @@ const tryClearReadyMarker = (
 
 /** What says of the calls of a batch that they wait, and their keys, up to the message that must be its last. */
 const keysToPrefetch = (
-  server: Server,
+  server: ServerInstance,
   count: number,
   envelopeAt: (index: number) => Result.Result<Envelopes.Envelope, string>
 ): ReadonlyArray<Uint8Array> => {
@@ -488,18 +488,18 @@ const keysToPrefetch = (
     if (caller !== undefined) keys.push(server.keys.waitingKey(caller.millis, caller.instance, caller.id))
     if (server.definition.messages.get(tag)?.locks !== false) break
   }
-  return [...keys, ...rowsOf(server, envelopes)]
+  return [...keys, ...idempotencyPrefetchKeys(server, envelopes)]
 }
 
 const envelopeTags = (envelope: Result.Result<Envelopes.Envelope, string>): ReadonlyArray<string> =>
   Result.isSuccess(envelope) ? [envelope.success.tag] : []
 
 const processItem = Effect.fnUntracedEager(function*(
-  server: Server,
+  server: ServerInstance,
   tx: Attempt,
   runner: PureRunner,
   envelope: Result.Result<Envelopes.Envelope, string>,
-  message: Result.Result<Incoming, Unread>,
+  message: Result.Result<IncomingMessage, DecodeFailure>,
   index: number,
   state: unknown
 ) {
@@ -508,17 +508,17 @@ const processItem = Effect.fnUntracedEager(function*(
     updateGauges(server, { oldestMillis: Math.max(0, tx.timeMillis - envelope.success.millis) })
   }
   if (Result.isFailure(message)) {
-    return yield* Effect.fail(new Crash(envelopeTags(envelope), Cause.die(new Error(message.failure.problem)), logs, index))
+    return yield* Effect.fail(new HandlerCrash(envelopeTags(envelope), Cause.die(new Error(message.failure.problem)), logs, index))
   }
   const input = message.success
   const handled = yield* handle(server, runner, input, state, index)
   const prepared = yield* prepare(server, handled, { tag: input.message.tag, logs, index })
-  const reply = answerOf(input.message, handled)
-  if (input.key !== undefined) yield* conclude(server, tx, input, handled, reply)
+  const reply = encodeResultReply(input.message, handled)
+  if (input.key !== undefined) yield* updateIdempotencyRecord(server, tx, input, handled, reply)
   if (input.caller !== undefined && !handled.locks) {
     yield* reply === undefined
-      ? leaveOpen(tx, server.keys, input.caller)
-      : answerCaller(server.keys, tx, input.caller, reply)
+      ? markDeferred(tx, server.keys, input.caller)
+      : replyIfWaiting(server.keys, tx, input.caller, reply)
   }
   return { handled, input, prepared }
 })

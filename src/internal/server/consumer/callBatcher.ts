@@ -25,14 +25,14 @@ import { yieldIfTimeSliceOver } from "../../runtime/timeSlice.ts"
 import { type Attempt, TRANSACTION_ID_BYTES } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import { runsFor } from "../client/enqueue.ts"
-import { inlineAnswer, openInline } from "../client/replyDelivery.ts"
-import { isEnded, loadState, save, type Server, storedView } from "../dispatch/instance.ts"
-import { answerOf, handle } from "../dispatch/invoke.ts"
-import { record, retried } from "../dispatch/metrics.ts"
-import { type HeldLogs, PureRunner } from "../dispatch/purity.ts"
+import { setCurrentServer } from "../client/enqueue.ts"
+import { getInlineReply, registerInlineCall } from "../client/replyDelivery.ts"
+import { isEnded, loadState, save, type ServerInstance, makeStateNormalizer } from "../dispatch/instance.ts"
+import { encodeResultReply, handle } from "../dispatch/invoke.ts"
+import { record, recordRetry } from "../dispatch/metrics.ts"
+import { type LogBuffer, PureRunner } from "../dispatch/purity.ts"
 import { keep, prepare, type Prepared } from "../outbox/enqueue.ts"
-import { headOf } from "../storage/state.ts"
+import { decodeHeader } from "../storage/state.ts"
 import { readHeaderAndQueueHead } from "./inlinePrecheck.ts"
 import { type DirectMessage, type MessageProgress, type DirectResult, ENQUEUE } from "./outOfBand.ts"
 
@@ -67,10 +67,10 @@ interface WaitQueue {
 /** So often the permit is given on in one go: who gave it first is answered after that, and callers may come again for ever. */
 const MAX_SYNC_HANDOFFS = 256
 
-const waitQueues = new WeakMap<Server, WaitQueue>()
+const waitQueues = new WeakMap<ServerInstance, WaitQueue>()
 
 /** Puts a call in line. */
-export const joinWaitQueue = (server: Server, input: DirectMessage, context: Context.Context<never>): InlineWaiter => {
+export const joinWaitQueue = (server: ServerInstance, input: DirectMessage, context: Context.Context<never>): InlineWaiter => {
   const { key, message } = input
   const isBatchable = key === undefined && !message.locks && server.tenant.backend.commitCanBeUnknown
   let queue = waitQueues.get(server)
@@ -82,7 +82,7 @@ export const joinWaitQueue = (server: Server, input: DirectMessage, context: Con
 }
 
 /** The call that has the permit leaves the line, and gives it on. */
-export const leaveWaitQueue = (server: Server, waiter: InlineWaiter): void => {
+export const leaveWaitQueue = (server: ServerInstance, waiter: InlineWaiter): void => {
   const queue = waitQueues.get(server)!
   const { next } = waiter
   waiter.next = undefined
@@ -109,22 +109,22 @@ const orUnbatchable = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A
 type CallResults = ReadonlyArray<DirectResult> | undefined
 
 const runCalls = Effect.fnUntraced(function*(
-  server: Server,
+  server: ServerInstance,
   calls: ReadonlyArray<InlineWaiter>
 ): Effect.fn.Return<CallResults, Unbatchable, Transaction> {
   const tx = yield* CurrentAttempt
   const [headerBytes, queued] = yield* readHeaderAndQueueHead(server, tx)
   if (headerBytes === undefined) return yield* Effect.fail(UNBATCHABLE)
   if (queued.length > 0) return undefined
-  const header = yield* orUnbatchable(headOf(headerBytes))
+  const header = yield* orUnbatchable(decodeHeader(headerBytes))
   if (header.lock !== undefined) return undefined
   const loaded = yield* orUnbatchable(loadState(server, header))
-  runsFor(tx, server.definition, server.tuid)
+  setCurrentServer(tx, server.definition, server.tuid)
   const startNanos = yield* Clock.monotonicTimeNanos
-  const logBuffers: Array<HeldLogs> = []
+  const logBuffers: Array<LogBuffer> = []
   const durable: Array<Prepared> = []
   const results: Array<DirectResult> = []
-  const toStoredState = storedView(server, loaded)
+  const toStoredState = makeStateNormalizer(server, loaded)
   let state = loaded.state
   for (const [index, call] of calls.entries()) {
     if (index > 0) {
@@ -143,7 +143,7 @@ const runCalls = Effect.fnUntraced(function*(
   const saved = yield* orUnbatchable(save(server, tx, loaded, state))
   yield* keep(server, tx, durable)
   tx.onCommit.push(() => {
-    for (const logs of logBuffers) logs.release()
+    for (const logs of logBuffers) logs.flush()
     for (const result of results) record(server, server.metrics.outcome(result.handled.outcome), 1)
   })
   return results.map((result): DirectResult => ({ ...result, handled: { ...result.handled, state: saved.state } }))
@@ -151,7 +151,7 @@ const runCalls = Effect.fnUntraced(function*(
 
 /** One of the calls, on the state that the one before left. */
 const one = Effect.fnUntraced(function*(
-  server: Server,
+  server: ServerInstance,
   tx: Attempt,
   { context, input }: InlineWaiter,
   index: number,
@@ -162,9 +162,9 @@ const one = Effect.fnUntraced(function*(
   const id = idBytes.toString("hex")
   const runner = new PureRunner(server, tx, context, idBytes)
   const { logs } = runner
-  openInline(tx, caller)
+  registerInlineCall(tx, caller)
   const handled = yield* orUnbatchable(handle(server, runner, { ...input, id }, state, undefined))
-  const reply = answerOf(message, handled) ?? inlineAnswer(tx)
+  const reply = encodeResultReply(message, handled) ?? getInlineReply(tx)
   if (handled.stopped || handled.locks || handled.terminates === true || reply === undefined) {
     return yield* Effect.fail(UNBATCHABLE)
   }
@@ -175,7 +175,7 @@ const one = Effect.fnUntraced(function*(
 })
 
 interface BatchedCall {
-  readonly logs: HeldLogs
+  readonly logs: LogBuffer
   readonly prepared: ReadonlyArray<Prepared>
   readonly result: DirectResult
 }
@@ -189,7 +189,7 @@ const makeMessageId = (attemptId: Uint8Array, index: number): Buffer => {
 }
 
 /** Handles those behind a call with it, if there are some; else, or where one of them is set apart, nothing has happened. */
-export const runCallBatch = (server: Server, first: InlineWaiter): Effect.Effect<void> =>
+export const runCallBatch = (server: ServerInstance, first: InlineWaiter): Effect.Effect<void> =>
   Effect.suspend(() => {
     const calls = isEnded(server) ? [] : collectBatch(first)
     if (calls.length < 2) return Effect.void
@@ -203,7 +203,7 @@ export const runCallBatch = (server: Server, first: InlineWaiter): Effect.Effect
         onFailure: (error) => {
           if (error._tag === "Unbatchable") return markUnbatched
           if (error.isMaybeCommitted) return Effect.sync(() => calls.forEach((call) => call.failure = error))
-          retried(server, error)
+          recordRetry(server, error)
           if (error.reason._tag !== "Conflict") return markUnbatched
           // others wrote meanwhile: the next one tries with those behind it
           first.isUnbatched = true

@@ -33,13 +33,13 @@ import { isClosed } from "../../tenant/lifetime.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { awaitWatch } from "../../transaction/watch.ts"
 import { runActions } from "../dispatch/actions.ts"
-import { gone, isEnded, type Server, stop, stopUnreadable, Unreadable } from "../dispatch/instance.ts"
-import { Crash } from "../dispatch/invoke.ts"
-import { record, retried } from "../dispatch/metrics.ts"
-import { HeldLogs } from "../dispatch/purity.ts"
-import { afterDeath, charge, isOfMessage } from "../recovery/attempts.ts"
-import { sweepWaiting } from "../recovery/staleCalls.ts"
-import { identityOf } from "../storage/layout.ts"
+import { stopKilled, isEnded, type ServerInstance, stop, stopUnreadable, UnreadableState } from "../dispatch/instance.ts"
+import { HandlerCrash } from "../dispatch/invoke.ts"
+import { record, recordRetry } from "../dispatch/metrics.ts"
+import { LogBuffer } from "../dispatch/purity.ts"
+import { reportDeadLetter, recordDeliveryFailure, isCausedByMessage } from "../recovery/attempts.ts"
+import { sweepStaleCalls } from "../recovery/staleCalls.ts"
+import { serverIdentity } from "../storage/layout.ts"
 import { type BatchResult, batchBody, type ConsumerState } from "./batch.ts"
 import { type AcquiredLock, runLocked } from "./lockedHandler.ts"
 
@@ -70,13 +70,13 @@ class LockedHandlerCrash {
 }
 
 /** Runs the locked section of a lock that a batch acquired, or lets somebody run it. */
-type RunLockedSection<E> = (acquired: AcquiredLock) => Effect.Effect<void, BackendError | Unreadable | E>
+type RunLockedSection<E> = (acquired: AcquiredLock) => Effect.Effect<void, BackendError | UnreadableState | E>
 
 /**
  * How a consumer, or a host, begins with a server. A host is woken for timers, and measures a queue that keeps it busy: a
  * server that wakes for one message reads nothing for either.
  */
-export const makeConsumerState = (server: Server, nowMillis = 0): ConsumerState => ({
+export const makeConsumerState = (server: ServerInstance, nowMillis = 0): ConsumerState => ({
   batchLimit: server.options.consumeK,
   mayClearMarker: true,
   lockPermit: undefined,
@@ -85,17 +85,17 @@ export const makeConsumerState = (server: Server, nowMillis = 0): ConsumerState 
   items: [],
   currentIndex: 0,
   queueMeasuredMillis: nowMillis,
-  logs: HeldLogs.none,
+  logs: LogBuffer.none,
   undecodableWait: undefined,
   observedLock: undefined
 })
 
 /** One turn: a batch, its actions, its lock. Succeeds with what the batch came to. */
 export const runTurn = <E = never>(
-  server: Server,
+  server: ServerInstance,
   consumer: ConsumerState,
   runSection: RunLockedSection<E>
-): Effect.Effect<BatchResult, Crash | Unreadable | BackendError | E> => {
+): Effect.Effect<BatchResult, HandlerCrash | UnreadableState | BackendError | E> => {
   consumer.items = []
   const run = transact(server.tenant, batchBody(server, consumer), {
     onRetry: (error, attempts) => {
@@ -104,15 +104,15 @@ export const runTurn = <E = never>(
       if (_tag === "Conflict") consumer.mayClearMarker = false
       if (_tag === "TransactionTooOld" || _tag === "Conflict" && attempts > MAX_CONFLICTS) consumer.batchLimit = halveBatchLimit(consumer)
       consumer.items = []
-      retried(server, error)
+      recordRetry(server, error)
     }
   })
   return Effect.flatMap(
-    traced(run, "DgenServer.consume", () => ({ attributes: identityOf(server) })),
-    (batch): Effect.Effect<BatchResult, BackendError | Unreadable | E> => {
+    traced(run, "DgenServer.consume", () => ({ attributes: serverIdentity(server) })),
+    (batch): Effect.Effect<BatchResult, BackendError | UnreadableState | E> => {
       switch (batch._tag) {
         case "Continue":
-          return Effect.as(batch.deadLetter === undefined ? Effect.void : afterDeath(server, batch.deadLetter), batch)
+          return Effect.as(batch.deadLetter === undefined ? Effect.void : reportDeadLetter(server, batch.deadLetter), batch)
         case "Idle":
           return Effect.as(logUndecodableOnce(server, consumer, batch), batch)
         case "Processed":
@@ -126,7 +126,7 @@ export const runTurn = <E = never>(
 }
 
 /** Says once why the consumer leaves its first message alone. */
-const logUndecodableOnce = (server: Server, consumer: ConsumerState, { undecodable }: IdleResult): Effect.Effect<void> => {
+const logUndecodableOnce = (server: ServerInstance, consumer: ConsumerState, { undecodable }: IdleResult): Effect.Effect<void> => {
   const { undecodableWait } = consumer
   if (undecodable === undefined || undecodableWait === undefined || undecodableWait.isLogged) return Effect.void
   undecodableWait.isLogged = true
@@ -135,10 +135,10 @@ const logUndecodableOnce = (server: Server, consumer: ConsumerState, { undecodab
 }
 
 const afterBatch = <E>(
-  server: Server,
+  server: ServerInstance,
   batch: Extract<BatchResult, { _tag: "Processed" }>,
   runSection: RunLockedSection<E>
-): Effect.Effect<void, BackendError | Unreadable | E> => {
+): Effect.Effect<void, BackendError | UnreadableState | E> => {
   record(server, server.metrics.batchSize, batch.count)
   return Effect.andThen(
     runActions(server, batch.actions, batch.state),
@@ -149,31 +149,31 @@ const afterBatch = <E>(
 const halveBatchLimit = (consumer: ConsumerState): number => Math.max(1, Math.floor(consumer.items.length / 2))
 
 /** What a failed batch says about its messages and the next batch (1, 2). */
-const recordFailure = (server: Server, consumer: ConsumerState, error: Crash | BackendError): Effect.Effect<void, BackendError> => {
+const recordFailure = (server: ServerInstance, consumer: ConsumerState, error: HandlerCrash | BackendError): Effect.Effect<void, BackendError> => {
   const [first] = consumer.items
   const onlyItem = consumer.items.length === 1 ? first : undefined
   if (error._tag === "BackendError") {
     const { _tag } = error.reason
     if (_tag !== "TransactionTooLarge" && _tag !== "TransactionTooOld") {
-      const failedItem = isOfMessage(error) ? consumer.items[consumer.currentIndex] : undefined
-      consumer.logs.release()
-      return failedItem === undefined ? Effect.void : charge(server, failedItem, error.message)
+      const failedItem = isCausedByMessage(error) ? consumer.items[consumer.currentIndex] : undefined
+      consumer.logs.flush()
+      return failedItem === undefined ? Effect.void : recordDeliveryFailure(server, failedItem, error.message)
     }
     consumer.batchLimit = halveBatchLimit(consumer)
     if (onlyItem === undefined) return Effect.void
-    consumer.logs.release()
-    return charge(server, onlyItem, error.message)
+    consumer.logs.flush()
+    return recordDeliveryFailure(server, onlyItem, error.message)
   }
-  error.logs.release()
-  if (error.full !== undefined) return Effect.void
+  error.logs.flush()
+  if (error.queueFull !== undefined) return Effect.void
   const failedItem = error.index === undefined ? onlyItem : consumer.items[error.index]
-  if (failedItem !== undefined) return charge(server, failedItem, formatCause(error.cause))
+  if (failedItem !== undefined) return recordDeliveryFailure(server, failedItem, formatCause(error.cause))
   consumer.batchLimit = halveBatchLimit(consumer)
   return Effect.void
 }
 
 /** Runs a locked section; one whose handler died is a crash of the consumer (3). */
-const runLockedSection = (server: Server, acquired: AcquiredLock): Effect.Effect<void, BackendError | LockedHandlerCrash | Unreadable> =>
+const runLockedSection = (server: ServerInstance, acquired: AcquiredLock): Effect.Effect<void, BackendError | LockedHandlerCrash | UnreadableState> =>
   Effect.flatMap(
     runLocked(server, acquired),
     (result) => result._tag === "Crashed" ? Effect.fail(new LockedHandlerCrash(result.cause)) : Effect.void
@@ -186,18 +186,18 @@ export const cancelWatches = ({ extraWatch, watch }: IdleResult): void => {
 }
 
 /** A turn, and the wait after it if there was nothing to do; the watch ends with it, also where an interruption came before the wait. */
-const turnAndWait = (server: Server, consumer: ConsumerState, wait: (batch: IdleResult) => Effect.Effect<void>) =>
+const turnAndWait = (server: ServerInstance, consumer: ConsumerState, wait: (batch: IdleResult) => Effect.Effect<void>) =>
   Effect.uninterruptibleMask((restore) =>
     Effect.tap(Effect.exit(runTurn(server, consumer, (acquired) => runLockedSection(server, acquired))), (exit) => {
       if (Exit.isFailure(exit)) return Effect.void
-      if (exit.value._tag === "Killed") gone(server)
+      if (exit.value._tag === "Killed") stopKilled(server)
       if (exit.value._tag !== "Idle") return Effect.void
       return Effect.ensuring(restore(wait(exit.value)), Effect.sync(() => cancelWatches(exit.value as IdleResult)))
     })
   )
 
 /** The consumer of a server: an end of it that nobody foresaw ends the handle, which says so (5). */
-export const consume = (server: Server): Effect.Effect<void> =>
+export const consume = (server: ServerInstance): Effect.Effect<void> =>
   Effect.catchCause(consumerLoop(server), (cause) =>
     Effect.andThen(
       Effect.sync(() => stop(server, `its consumer ended unexpectedly: ${formatCause(cause)}`)),
@@ -205,7 +205,7 @@ export const consume = (server: Server): Effect.Effect<void> =>
     ))
 
 /** The consumer's life: turns, and its restarts (3). Ends when the handle ends. */
-const consumerLoop = Effect.fnUntraced(function*(server: Server) {
+const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance) {
   const consumer = makeConsumerState(server)
   const restart = server.options.restart ?? defaultRestartSchedule
   const clock = yield* Clock.Clock
@@ -214,21 +214,21 @@ const consumerLoop = Effect.fnUntraced(function*(server: Server) {
     Effect.suspend(() => {
       if (clock.currentTimeMillisUnsafe() - sweptMillis <= STALE_CALL_SWEEP_MILLIS) return waitForWork(server, batch)
       sweptMillis = clock.currentTimeMillisUnsafe()
-      return Effect.andThen(sweepWaiting(server), waitForWork(server, batch))
+      return Effect.andThen(sweepStaleCalls(server), waitForWork(server, batch))
     })
   let step = yield* Schedule.toStepWithSleep(restart)
   let hasRestarted = false
   while (!isEnded(server)) {
     const exit = yield* turnAndWait(server, consumer, onIdle)
     if (Exit.isSuccess(exit)) {
-      if (server.arriving !== undefined && exit.value._tag === "Processed" && exit.value.isDrained) yield* server.arriving.next
+      if (server.inFlightEnqueues !== undefined && exit.value._tag === "Processed" && exit.value.isDrained) yield* server.inFlightEnqueues.awaitNext
       // most turns follow a success, and a schedule that has not begun starts nowhere else
       if (hasRestarted) step = yield* Schedule.toStepWithSleep(restart)
       hasRestarted = false
       continue
     }
     const error = exit.cause.reasons.find((reason) => reason._tag === "Fail")?.error
-    if (error instanceof Unreadable) {
+    if (error instanceof UnreadableState) {
       yield* stopUnreadable(server, error)
       return
     }
@@ -247,18 +247,18 @@ const consumerLoop = Effect.fnUntraced(function*(server: Server) {
 
 /** Tells of a turn that failed, and learns from it (1, 2). */
 export const handleTurnFailure = (
-  server: Server,
+  server: ServerInstance,
   consumer: ConsumerState,
-  cause: Cause.Cause<Crash | LockedHandlerCrash | Unreadable | BackendError>
+  cause: Cause.Cause<HandlerCrash | LockedHandlerCrash | UnreadableState | BackendError>
 ): Effect.Effect<void> => {
-  const error = cause.reasons.find((reason) => reason._tag === "Fail")?.error as Crash | BackendError | undefined
-  const queueFull = error instanceof Crash ? error.full : undefined
+  const error = cause.reasons.find((reason) => reason._tag === "Fail")?.error as HandlerCrash | BackendError | undefined
+  const queueFull = error instanceof HandlerCrash ? error.queueFull : undefined
   if (queueFull === undefined) record(server, server.metrics.outcome("crash"), 1)
   const subject = error === undefined ? "consuming" : describeFailedOperation(consumer, error)
   const log = queueFull === undefined
     ? logError(
       `${server.name}: ${subject} crashed, the consumer restarts`,
-      error instanceof Crash ? error.cause : cause
+      error instanceof HandlerCrash ? error.cause : cause
     )
     : logWarning(`${server.name}: ${subject} waits for room: ${queueFull.message}`)
   if (error === undefined) return log
@@ -272,23 +272,23 @@ export const handleTurnFailure = (
 }
 
 /** What was under way: the message that the store refused is named like one whose handler died. */
-const describeFailedOperation = (consumer: ConsumerState, error: Crash | BackendError): string => {
-  if (error instanceof Crash) return error.what
-  const failedItem = isOfMessage(error) ? consumer.items[consumer.currentIndex] : undefined
+const describeFailedOperation = (consumer: ConsumerState, error: HandlerCrash | BackendError): string => {
+  if (error instanceof HandlerCrash) return error.description
+  const failedItem = isCausedByMessage(error) ? consumer.items[consumer.currentIndex] : undefined
   const envelope = failedItem && Result.getOrUndefined(Envelopes.decode(failedItem.message))
   return envelope === undefined ? "consuming" : `handling "${envelope.tag}"`
 }
 
-const stopAfterLastRestart = (server: Server): Effect.Effect<void> =>
+const stopAfterLastRestart = (server: ServerInstance): Effect.Effect<void> =>
   logError(`${server.name}: the restart schedule has ended, the consumer stops`).pipe(
     Effect.andThen(Effect.sync(() => {
-      record(server, server.metrics.ended, 1)
+      record(server, server.metrics.consumersEnded, 1)
       stop(server, "the consumer crashed and its restart schedule has ended")
     }))
   )
 
 /** Waits for the key to change, for the time that is due, or for the handle's end. */
-const waitForWork = (server: Server, { extraWatch, dueMillis, watch }: IdleResult): Effect.Effect<void> => {
+const waitForWork = (server: ServerInstance, { extraWatch, dueMillis, watch }: IdleResult): Effect.Effect<void> => {
   if (isEnded(server)) return Effect.void
   server.wakeIdle = watch.wake
   return Effect.catch(

@@ -20,11 +20,11 @@ import { trackStackDepth } from "../../runtime/stackDepth.ts"
 import { reportInternalError } from "../../telemetry/defects.ts"
 import { traced } from "../../telemetry/tracing.ts"
 import { forbidInHandler } from "../../transaction/handlerGuard.ts"
-import { either, type Listen, unlessCut } from "../client/cancellation.ts"
+import { eitherSignal, type CancelSignal, withCancellation } from "../client/cancellation.ts"
 import * as Clients from "../client/client.ts"
-import { check, type Checked, type Sent, toBytes } from "../client/enqueue.ts"
-import { contextIn, type Within } from "../client/reentrancy.ts"
-import * as Answers from "../client/replyCodec.ts"
+import { checkMessage, type CheckedMessage, type SendMetadata, encodeMessage } from "../client/enqueue.ts"
+import { executionContext, type ServerExecution } from "../client/reentrancy.ts"
+import * as Replies from "../client/replyCodec.ts"
 import {
   CallTimeout,
   InvalidPayload,
@@ -33,36 +33,36 @@ import {
   type ServerStopped
 } from "../definition/errors.ts"
 import type { Client, MessageKind, Handle } from "../definition/model.ts"
-import { endError, gone, isEnded, type Server } from "../dispatch/instance.ts"
+import { toStopError, stopKilled, isEnded, type ServerInstance } from "../dispatch/instance.ts"
 import { kill } from "../lifecycle/kill.ts"
-import { identityOf } from "../storage/layout.ts"
+import { serverIdentity } from "../storage/layout.ts"
 import { timersOf } from "../timers/client.ts"
 import { runInline, runPriority } from "./inlineCall.ts"
 import { type DirectMessage, type MessageProgress, ENQUEUE } from "./outOfBand.ts"
 import { shutDown } from "./shutdown.ts"
 
-const NO_SEND_METADATA: Sent = { trace: undefined, millis: 0 }
+const NO_SEND_METADATA: SendMetadata = { trace: undefined, millis: 0 }
 
 /** The handler's input for a message that bypasses the queue. It has the limits and the round trip of a queued one. */
 const toDirectMessage = (
-  server: Server,
-  checked: Checked,
+  server: ServerInstance,
+  checked: CheckedMessage,
   caller: Envelopes.Caller | undefined
 ): Effect.Effect<DirectMessage, InvalidPayload | PayloadTooLarge> =>
-  Effect.fromResult(Result.flatMap(toBytes(server, checked, caller, NO_SEND_METADATA), (bytes) => {
+  Effect.fromResult(Result.flatMap(encodeMessage(server, checked, caller, NO_SEND_METADATA), (bytes) => {
     const { key, message } = checked
     const data = Result.getOrThrow(Envelopes.decode(bytes)).payload
     const decoded = message.payload === undefined ? Result.succeed(undefined) : codecOf(message.payload).decode(data)
     return Result.mapBoth(decoded, {
       onFailure: ({ field, problem }) =>
-        new InvalidPayload({ ...identityOf(server), tag: message.tag, field, problem }),
+        new InvalidPayload({ ...serverIdentity(server), tag: message.tag, field, problem }),
       onSuccess: (payload) => ({ message, payload, data, caller, attempt: 1, trace: undefined, timer: undefined, key })
     })
   }))
 
 /** Runs within the server's scope, which waits for it, and tells the caller how far the message got, as soon as that is known (1). */
 const forkInServer = <E>(
-  server: Server,
+  server: ServerInstance,
   run: (progress: (progress: MessageProgress) => void) => Effect.Effect<void, E>
 ): Effect.Effect<MessageProgress, E> =>
   Effect.withFiber((fiber) => {
@@ -76,63 +76,63 @@ const forkInServer = <E>(
       }
     )
     server.inFlight.enter()
-    const reentrancy: Within = { place: server, holdsQueue: false, isOver: false }
-    trackStackDepth(() => Effect.runForkWith(contextIn(reentrancy, fiber.context))(work, { uninterruptible: true }))
+    const reentrancy: ServerExecution = { server, blocksQueue: false, isFinished: false }
+    trackStackDepth(() => Effect.runForkWith(executionContext(reentrancy, fiber.context))(work, { uninterruptible: true }))
     return firstProgress.effect ?? Deferred.await(firstProgress)
   })
 
 /** What failed after its caller was answered: the end of a lock has been logged, everything else has not. */
-const logLateFailure = (server: Server, cause: Cause.Cause<unknown>): Effect.Effect<void> =>
+const logLateFailure = (server: ServerInstance, cause: Cause.Cause<unknown>): Effect.Effect<void> =>
   cause.reasons.every((reason) => reason._tag === "Fail" && !(reason.error instanceof BackendError))
     ? Effect.void
     : reportInternalError("message", `${server.name}: what followed an answered message failed`, cause)
 
 /** What is asked of an ended handle fails at once. */
 const failIfEnded = <A, E>(
-  server: Server,
+  server: ServerInstance,
   effect: Effect.Effect<A, E>
 ): Effect.Effect<A, E | ServerStopped | ServerKilled> =>
   Effect.suspend((): Effect.Effect<A, E | ServerStopped | ServerKilled> =>
     isEnded(server)
-      ? Effect.flatMap(Deferred.await(server.ended), (end) => Effect.fail(endError(server, end)))
+      ? Effect.flatMap(Deferred.await(server.ended), (end) => Effect.fail(toStopError(server, end)))
       : effect
   )
 
 /** What waits ends when the handle ends (2), or the host of a hosted server. */
-const onServerEnd = (server: Server): Listen<ServerStopped | ServerKilled> => (cancel) => {
+const onServerEnd = (server: ServerInstance): CancelSignal<ServerStopped | ServerKilled> => (cancel) => {
   const owner = server.host ?? server
   const listener = () =>
-    cancel(Effect.flatMap(Deferred.await(owner.ended), (end) => Effect.as(Effect.yieldNow, endError(server, end))))
+    cancel(Effect.flatMap(Deferred.await(owner.ended), (end) => Effect.as(Effect.yieldNow, toStopError(server, end))))
   const listeners = owner.onEnd ??= new LinkedList()
   const node = listeners.append(listener)
   if (Deferred.isDoneUnsafe(owner.ended)) listener()
   return () => listeners.remove(node)
 }
 
-const cancelOnEnd = <A, E>(server: Server, effect: Effect.Effect<A, E>) => unlessCut(effect, onServerEnd(server))
+const cancelOnEnd = <A, E>(server: ServerInstance, effect: Effect.Effect<A, E>) => withCancellation(effect, onServerEnd(server))
 
 /** A call that locks may be answered before its lock ends. That it waits with its key is told to who has queued it alone. */
 const raceWithEarlyReply = <E>(
-  server: Server,
-  { message }: Checked,
-  call: Clients.OpenCall,
+  server: ServerInstance,
+  { message }: CheckedMessage,
+  call: Clients.RegisteredCall,
   effect: Effect.Effect<Uint8Array, E>
 ): Effect.Effect<Uint8Array, E | ServerStopped> => {
   if (!message.locks) return effect
   const earlyReply = Effect.flatMap(
-    Clients.awaitAnswer(server, call),
-    (reply) => Answers.isWaits(reply) ? Effect.never : Effect.succeed(reply)
+    Clients.awaitReply(server, call),
+    (reply) => Replies.isInProgress(reply) ? Effect.never : Effect.succeed(reply)
   )
   return Effect.raceFirst(earlyReply, effect)
 }
 
 /** A call's way from the handle to its answer. */
-type CallRoute = (server: Server, checked: Checked, call: Clients.OpenCall) => Effect.Effect<Uint8Array, unknown>
+type CallRoute = (server: ServerInstance, checked: CheckedMessage, call: Clients.RegisteredCall) => Effect.Effect<Uint8Array, unknown>
 
 /** An inline call that may lock needs a place of its host; it waits for one in the queue. */
 const runInlineWithPermit: typeof runInline = (server, input, progress) => {
   if (server.host === undefined || !input.message.locks) return runInline(server, input, progress)
-  const permit = server.host.sparePlace()
+  const permit = server.host.tryAcquireLockPermit()
   return permit === undefined
     ? Effect.sync(() => progress(ENQUEUE))
     : Effect.ensuring(runInline(server, input, progress), Effect.sync(permit.release))
@@ -149,25 +149,25 @@ const inlineRoute: CallRoute = (server, checked, call) =>
           case "Handled":
             return Effect.succeed(progress.reply!)
           case "Duplicate":
-            return cancelOnEnd(server, Clients.withKey(server, checked.key!))
+            return cancelOnEnd(server, Clients.awaitOriginalReply(server, checked.key!))
           case "ReplyPending":
-            return cancelOnEnd(server, Clients.awaitAnswer(server, call))
+            return cancelOnEnd(server, Clients.awaitReply(server, call))
           case "Enqueue":
-            return cancelOnEnd(server, Clients.queued(server, checked, call, progress.attempts, progress.wasAttempted))
+            return cancelOnEnd(server, Clients.queuedCall(server, checked, call, progress.attempts, progress.wasAttempted))
         }
       })
     ))
 
 /** A call without an answer of a handle that does not consume: the server may be gone, and nobody has told the handle. */
-const detectKillOnTimeout = <A, E>(server: Server, effect: Effect.Effect<A, E>): Effect.Effect<A, E | ServerKilled> =>
+const detectKillOnTimeout = <A, E>(server: ServerInstance, effect: Effect.Effect<A, E>): Effect.Effect<A, E | ServerKilled> =>
   server.options.consume ? effect : Effect.catchIf(
     effect,
     (error) => error instanceof CallTimeout,
     (error) =>
       Effect.flatMap(Effect.option(Clients.exists(server)), (exists): Effect.Effect<never, E | ServerKilled> => {
         if (Option.getOrElse(exists, () => true)) return Effect.fail(error)
-        gone(server)
-        return Effect.fail(new ServerKilled(identityOf(server)))
+        stopKilled(server)
+        return Effect.fail(new ServerKilled(serverIdentity(server)))
       })
   )
 
@@ -184,27 +184,27 @@ const priorityRoute: CallRoute = (server, checked, call) =>
       (progress) =>
         progress._tag === "Handled"
           ? Effect.succeed(progress.reply!)
-          : cancelOnEnd(server, Clients.awaitAnswer(server, call))
+          : cancelOnEnd(server, Clients.awaitReply(server, call))
     )
   )
 
-const makeCallMethod = (server: Server, operation: string, route: CallRoute): Client["call"] => (tag, payload, timeoutMillis, idempotencyKey) => {
-  const run = Clients.answerTo(server, route, check(server, ["call"], operation, tag, payload, idempotencyKey))
-  const timeout = Clients.timeLimit(server, tag, timeoutMillis)
+const makeCallMethod = (server: ServerInstance, operation: string, route: CallRoute): Client["call"] => (tag, payload, timeoutMillis, idempotencyKey) => {
+  const run = Clients.runCall(server, route, checkMessage(server, ["call"], operation, tag, payload, idempotencyKey))
+  const timeout = Clients.timeoutSignal(server, tag, timeoutMillis)
   // the other ways are waited for while their handlers run, and listen for the end only afterwards
-  const cancellable = unlessCut<unknown, unknown, unknown>(run, route === Clients.queued ? either(timeout, onServerEnd(server)) : timeout)
-  const call = traced(cancellable, "DgenServer.call", () => ({ attributes: { ...identityOf(server), tag } }))
+  const cancellable = withCancellation<unknown, unknown, unknown>(run, route === Clients.queuedCall ? eitherSignal(timeout, onServerEnd(server)) : timeout)
+  const call = traced(cancellable, "DgenServer.call", () => ({ attributes: { ...serverIdentity(server), tag } }))
   return failIfEnded(server, detectKillOnTimeout(server, call))
 }
 
 /** Handles a message that is no call at once. */
-const makeOneWayMethod = (server: Server, kinds: ReadonlyArray<MessageKind>, operation: string) => (tag: string, payload: unknown) =>
+const makeOneWayMethod = (server: ServerInstance, kinds: ReadonlyArray<MessageKind>, operation: string) => (tag: string, payload: unknown) =>
   forbidInHandler(
     operation,
     failIfEnded(
       server,
       Effect.flatMap(
-        Effect.fromResult(check(server, kinds, operation, tag, payload)),
+        Effect.fromResult(checkMessage(server, kinds, operation, tag, payload)),
         (checked) =>
           Effect.flatMap(
             toDirectMessage(server, checked, undefined),
@@ -215,11 +215,11 @@ const makeOneWayMethod = (server: Server, kinds: ReadonlyArray<MessageKind>, ope
   )
 
 /** How a server is called: inline where it may be. */
-export const makeCall = (server: Server): Client["call"] =>
-  makeCallMethod(server, "call", server.options.consume && server.options.consumeK === 1 ? inlineRoute : Clients.queued)
+export const makeCall = (server: ServerInstance): Client["call"] =>
+  makeCallMethod(server, "call", server.options.consume && server.options.consumeK === 1 ? inlineRoute : Clients.queuedCall)
 
 /** The handle of a server. */
-export const make = (server: Server): Handle & ReturnType<typeof timersOf> => ({
+export const make = (server: ServerInstance): Handle & ReturnType<typeof timersOf> => ({
   ...Clients.make(server, makeCall(server)),
   ...timersOf(server),
   tuid: server.tuid,

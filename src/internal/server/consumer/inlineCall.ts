@@ -32,33 +32,33 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { withAttempt } from "../../transaction/service.ts"
 import { ImpureTransaction } from "../../transaction/strictMode.ts"
-import { exists, forget } from "../client/client.ts"
-import { runsFor, sentNow } from "../client/enqueue.ts"
-import * as Answers from "../client/replyCodec.ts"
-import { inlineAnswer, markWaiting, openInline } from "../client/replyDelivery.ts"
+import { exists, clearWaitingMarker } from "../client/client.ts"
+import { setCurrentServer, currentSendMetadata } from "../client/enqueue.ts"
+import * as Replies from "../client/replyCodec.ts"
+import { getInlineReply, markWaiting, registerInlineCall } from "../client/replyDelivery.ts"
 import { HandlerCrashed, Locked, LockFenced, ServerKilled, ServerStopped } from "../definition/errors.ts"
 import { runActions } from "../dispatch/actions.ts"
 import {
   cachedState,
-  endError,
-  gone,
+  toStopError,
+  stopKilled,
   isEnded,
   loadOrInit,
-  readableHead,
+  decodeHeaderOrUnreadable,
   save,
-  type Server,
+  type ServerInstance,
   stop,
   stopUnreadable,
-  Unreadable
+  UnreadableState
 } from "../dispatch/instance.ts"
-import { answerOf, Crash, handle, type Incoming } from "../dispatch/invoke.ts"
-import { record, retried } from "../dispatch/metrics.ts"
-import { type Held, HeldLogs, PureRunner } from "../dispatch/purity.ts"
-import { conclude, keyedChange, meet, type Met, rowsOf } from "../idempotency/deduplicate.ts"
-import { end } from "../lifecycle/terminate.ts"
+import { encodeResultReply, HandlerCrash, handle, type IncomingMessage } from "../dispatch/invoke.ts"
+import { record, recordRetry } from "../dispatch/metrics.ts"
+import { type AttemptLogs, LogBuffer, PureRunner } from "../dispatch/purity.ts"
+import { updateIdempotencyRecord, idempotencyHeaderChange, deduplicate, type DeduplicationResult, idempotencyPrefetchKeys } from "../idempotency/deduplicate.ts"
+import { terminate } from "../lifecycle/terminate.ts"
 import { keep, prepare } from "../outbox/enqueue.ts"
-import { afterDeath, buryDirect, isOfMessage } from "../recovery/attempts.ts"
-import { identityOf } from "../storage/layout.ts"
+import { reportDeadLetter, deadLetterUnqueued, isCausedByMessage } from "../recovery/attempts.ts"
+import { serverIdentity } from "../storage/layout.ts"
 import { joinWaitQueue, leaveWaitQueue, runCallBatch } from "./callBatcher.ts"
 import { readHeaderAndQueueHead } from "./inlinePrecheck.ts"
 import { acquireLock, type AcquiredLock, runLocked } from "./lockedHandler.ts"
@@ -68,7 +68,7 @@ type DirectFailure = BackendError | ServerKilled | ServerStopped | HandlerCrashe
 
 const ENQUEUE_AFTER_ATTEMPT: MessageProgress = { _tag: "Enqueue", attempts: 0, wasAttempted: true }
 
-const transactionBody = (server: Server, direct: DirectMessage, isInline: boolean, logHolder: Held) =>
+const transactionBody = (server: ServerInstance, direct: DirectMessage, isInline: boolean, logHolder: AttemptLogs) =>
   withAttempt((tx, context) => {
     const runner = new PureRunner(server, tx, context)
     logHolder.logs = runner.logs
@@ -78,58 +78,58 @@ const transactionBody = (server: Server, direct: DirectMessage, isInline: boolea
 const handleDirect = Effect.fnUntracedEager(function*(
   tx: Attempt,
   runner: PureRunner,
-  server: Server,
+  server: ServerInstance,
   direct: DirectMessage,
   isInline: boolean
-): Effect.fn.Return<DirectResult | MessageProgress | undefined, Crash | Unreadable | ServerKilled | Locked, Transaction> {
+): Effect.fn.Return<DirectResult | MessageProgress | undefined, HandlerCrash | UnreadableState | ServerKilled | Locked, Transaction> {
   const { logs } = runner
   const { key } = direct
-  const precheck = isInline ? readHeaderAndQueueHead(server, tx) : allReads([tx.get(server.keys.head), Effect.succeed([])])
+  const precheck = isInline ? readHeaderAndQueueHead(server, tx) : allReads([tx.get(server.keys.header), Effect.succeed([])])
   const [headerBytes, queued] = key === undefined
     ? yield* precheck
-    : (yield* allReads([precheck, tx.prefetch(() => rowsOf(server, [{ key }]))]))[0]
-  if (headerBytes === undefined && !server.isHosted) return yield* new ServerKilled(identityOf(server))
+    : (yield* allReads([precheck, tx.prefetch(() => idempotencyPrefetchKeys(server, [{ key }]))]))[0]
+  if (headerBytes === undefined && !server.isHosted) return yield* new ServerKilled(serverIdentity(server))
   const id = tx.transactionId
   if (queued.length > 0) return undefined
   const { tag } = direct.message
-  const toSaveError = (error: StateError | Unreadable) =>
-    error instanceof Unreadable ? error : new Crash([tag], Cause.die(error), logs, undefined)
-  const header = headerBytes && (yield* readableHead(headerBytes))
+  const toSaveError = (error: StateError | UnreadableState) =>
+    error instanceof UnreadableState ? error : new HandlerCrash([tag], Cause.die(error), logs, undefined)
+  const header = headerBytes && (yield* decodeHeaderOrUnreadable(headerBytes))
   const cached = header && cachedState(server, header)
   const loaded = cached ?? (yield* loadOrInit(server, runner, header))
-  const isLocked = loaded.head.lock !== undefined
+  const isLocked = loaded.header.lock !== undefined
   if (isInline && isLocked) return undefined
   if (key !== undefined) {
-    const lookup = yield* meet(server, tx, { ...direct, key }, id, direct.data)
+    const lookup = yield* deduplicate(server, tx, { ...direct, key }, id, direct.data)
     if (lookup._tag !== "Fresh") return lookupToProgress(server, lookup)
   }
-  runsFor(tx, server.definition, server.tuid)
-  openInline(tx, direct.caller)
-  const input: Incoming = { ...direct, id }
+  setCurrentServer(tx, server.definition, server.tuid)
+  registerInlineCall(tx, direct.caller)
+  const input: IncomingMessage = { ...direct, id }
   const handled = yield* handle(server, runner, input, loaded.state, undefined)
-  if ((handled.locks || handled.terminates) && isLocked) return yield* new Locked({ ...identityOf(server), tag })
+  if ((handled.locks || handled.terminates) && isLocked) return yield* new Locked({ ...serverIdentity(server), tag })
   const { durable, ordinary } = yield* prepare(server, handled, { tag, logs, index: undefined })
   const lockedMessage = handled.locks && isInline ? { message: yield* encodeAsQueued(direct, tx), attempts: 0 } : undefined
   const lock = handled.locks ? acquireLock(server, tx, input, lockedMessage) : undefined
-  const handlerReply = answerOf(input.message, handled) ?? inlineAnswer(tx)
-  if (key !== undefined) yield* conclude(server, tx, input, handled, handlerReply)
+  const handlerReply = encodeResultReply(input.message, handled) ?? getInlineReply(tx)
+  if (key !== undefined) yield* updateIdempotencyRecord(server, tx, input, handled, handlerReply)
   // a server that terminates cannot answer later
-  const reply = handlerReply ?? (handled.terminates === true ? Answers.killed : undefined)
+  const reply = handlerReply ?? (handled.terminates === true ? Replies.killed : undefined)
   const isReplyPending = reply === undefined && input.caller !== undefined
   const mustPersist = lock !== undefined || isReplyPending
-  const idempotencyChange = keyedChange(server, loaded.head, key !== undefined)
+  const idempotencyChange = idempotencyHeaderChange(server, loaded.header, key !== undefined)
   const change = lock === undefined ? idempotencyChange : { lock, ...idempotencyChange }
   const saved = handled.terminates === true
-    ? yield* end(server, tx, handled.state)
+    ? yield* terminate(server, tx, handled.state)
     : yield* Effect.mapErrorEager(save(server, tx, loaded, handled.state, change, mustPersist), toSaveError)
   if (durable.length > 0) yield* keep(server, tx, durable)
   tx.onCommit.push(() => {
-    logs.release()
+    logs.flush()
     record(server, server.metrics.outcome(handled.outcome), 1)
   })
   // before the answer: who has it finds the handle stopped
-  if (handled.stopped) tx.onCommit.push(() => stop(server, formatValue(handled.stop)))
-  if (handled.terminates === true && !server.isHosted) tx.onCommit.push(() => gone(server))
+  if (handled.stopped) tx.onCommit.push(() => stop(server, formatValue(handled.stopReason)))
+  if (handled.terminates === true && !server.isHosted) tx.onCommit.push(() => stopKilled(server))
   if (isReplyPending) markWaiting(tx, server.keys, input.caller, lock === undefined)
   return {
     handled: { ...handled, state: saved.state, actions: ordinary },
@@ -141,22 +141,22 @@ const handleDirect = Effect.fnUntracedEager(function*(
 })
 
 /** What becomes of a call that is not handled, for its key. */
-const lookupToProgress = ({ definition }: Server, lookup: Exclude<Met, { readonly _tag: "Fresh" }>): MessageProgress => {
-  if (lookup._tag === "TooMany") return { _tag: "Handled", reply: Answers.tooManyKeys(definition.maxIdempotencyKeys) }
-  return Answers.isWaits(lookup.answer) ? { _tag: "Duplicate" } : { _tag: "Handled", reply: lookup.answer }
+const lookupToProgress = ({ definition }: ServerInstance, lookup: Exclude<DeduplicationResult, { readonly _tag: "Fresh" }>): MessageProgress => {
+  if (lookup._tag === "TooManyKeys") return { _tag: "Handled", reply: Replies.tooManyKeys(definition.maxIdempotencyKeys) }
+  return Replies.isInProgress(lookup.reply) ? { _tag: "Duplicate" } : { _tag: "Handled", reply: lookup.reply }
 }
 
 /** The message of an inline call, as if it had been queued. */
 const encodeAsQueued = ({ caller, data, key, message }: DirectMessage, tx: Attempt): Effect.Effect<Uint8Array> =>
   Effect.map(
-    sentNow,
+    currentSendMetadata,
     ({ trace }) =>
       Envelopes.encode({ tag: message.tag, payload: data, caller, trace, millis: Math.floor(tx.timeMillis), key })
   )
 
 /** What comes after the commit: the answer, the actions, the lock. */
 const afterCommit = (
-  server: Server,
+  server: ServerInstance,
   result: DirectResult,
   progress: (progress: MessageProgress) => void
 ): Effect.Effect<void, DirectFailure> => {
@@ -180,14 +180,14 @@ const afterCommit = (
 }
 
 /** Takes away the key of a call that ended before the commit that says that it waits. */
-const clearMarkerIfCallerLeft = (server: Server, caller: Envelopes.Caller | undefined): Effect.Effect<void> =>
+const clearMarkerIfCallerLeft = (server: ServerInstance, caller: Envelopes.Caller | undefined): Effect.Effect<void> =>
   caller === undefined || server.tenant.pendingReplies.has(caller.instance, caller.id)
     ? Effect.void
-    : Effect.ignore(forget(server.tenant, server.keys, caller))
+    : Effect.ignore(clearWaitingMarker(server.tenant, server.keys, caller))
 
 /** Runs the locked handler; its end is the message's. */
 const runLockedSection = (
-  server: Server,
+  server: ServerInstance,
   acquired: AcquiredLock,
   progress: (progress: MessageProgress) => void
 ): Effect.Effect<void, DirectFailure> =>
@@ -195,7 +195,7 @@ const runLockedSection = (
     Effect.catchTag(runLocked(server, acquired), "Unreadable", (error) => failServerError(server, error)),
     (result): Effect.Effect<void, DirectFailure> => {
       const { message } = acquired.input
-      const errorFields = { ...identityOf(server), tag: message.tag }
+      const errorFields = { ...serverIdentity(server), tag: message.tag }
       switch (result._tag) {
         case "Completed":
           if (result.crashCause !== undefined && message.kind !== "call") {
@@ -224,55 +224,55 @@ const runLockedSection = (
 
 /** A failure that is not the message's own; one of the server ends the handle. */
 const failServerError = (
-  server: Server,
-  error: BackendError | Unreadable | ServerKilled | Locked
+  server: ServerInstance,
+  error: BackendError | UnreadableState | ServerKilled | Locked
 ): Effect.Effect<never, DirectFailure> => {
-  if (error._tag === "ServerKilled") gone(server)
+  if (error._tag === "ServerKilled") stopKilled(server)
   if (error._tag !== "Unreadable") return Effect.fail(error)
   return Effect.andThen(
     stopUnreadable(server, error),
-    new ServerStopped({ ...identityOf(server), reason: formatThrownMessage(error.error) })
+    new ServerStopped({ ...serverIdentity(server), reason: formatThrownMessage(error.error) })
   )
 }
 
 /** What came too late fails, unless a host loads the server again. */
-const ended = (server: Server): Effect.Effect<MessageProgress, DirectFailure> =>
+const ended = (server: ServerInstance): Effect.Effect<MessageProgress, DirectFailure> =>
   server.host !== undefined && !Deferred.isDoneUnsafe(server.host.ended)
     ? Effect.succeed(ENQUEUE)
-    : Effect.flatMap(Deferred.await(server.ended), (end) => Effect.fail(endError(server, end)))
+    : Effect.flatMap(Deferred.await(server.ended), (end) => Effect.fail(toStopError(server, end)))
 
 /** What the store refuses of a message is its crash. */
-const toCrashIfMessageError = (direct: DirectMessage, logHolder: Held) => (error: BackendError | Crash | Unreadable | ServerKilled | Locked) =>
-  error._tag === "BackendError" && isOfMessage(error)
-    ? new Crash([direct.message.tag], Cause.die(error), logHolder.logs, undefined)
+const toCrashIfMessageError = (direct: DirectMessage, logHolder: AttemptLogs) => (error: BackendError | HandlerCrash | UnreadableState | ServerKilled | Locked) =>
+  error._tag === "BackendError" && isCausedByMessage(error)
+    ? new HandlerCrash([direct.message.tag], Cause.die(error), logHolder.logs, undefined)
     : error
 
 /** A transaction whose failure, or death, is its message's crash where the message did that; strict mode tells its caller. */
 const catchAsCrash = <A>(
-  run: Effect.Effect<A, BackendError | Crash | Unreadable | ServerKilled | Locked>,
+  run: Effect.Effect<A, BackendError | HandlerCrash | UnreadableState | ServerKilled | Locked>,
   direct: DirectMessage,
-  logHolder: Held
+  logHolder: AttemptLogs
 ) =>
   Effect.catchDefect(
     Effect.mapError(run, toCrashIfMessageError(direct, logHolder)),
     (defect) =>
       isInstanceOf(defect, ImpureTransaction)
         ? Effect.die(defect)
-        : Effect.fail(new Crash([direct.message.tag], Cause.die(defect), logHolder.logs, undefined))
+        : Effect.fail(new HandlerCrash([direct.message.tag], Cause.die(defect), logHolder.logs, undefined))
   )
 
 /** What a call conflicted with may have been the end of the server: then there is no queue to go to. */
-const enqueueUnlessKilled = (server: Server): Effect.Effect<MessageProgress, DirectFailure> =>
+const enqueueUnlessKilled = (server: ServerInstance): Effect.Effect<MessageProgress, DirectFailure> =>
   Effect.flatMap(
     // the next message of a hosted server begins its life
     server.isHosted ? Effect.succeed(true) : Effect.orElseSucceed(exists(server), () => true),
     (doesExist): Effect.Effect<MessageProgress, DirectFailure> =>
-      doesExist ? Effect.succeed(ENQUEUE_AFTER_ATTEMPT) : failServerError(server, new ServerKilled(identityOf(server)))
+      doesExist ? Effect.succeed(ENQUEUE_AFTER_ATTEMPT) : failServerError(server, new ServerKilled(serverIdentity(server)))
   )
 
 /** Runs a call inline, or says that it has to be queued (2). */
 export const runInline = (
-  server: Server,
+  server: ServerInstance,
   direct: DirectMessage,
   progress: (progress: MessageProgress) => void
 ): Effect.Effect<void, DirectFailure> =>
@@ -284,7 +284,7 @@ export const runInline = (
       holdsPermit = false
       leaveWaitQueue(server, waiter)
     }
-    const logHolder: Held = { logs: HeldLogs.none }
+    const logHolder: AttemptLogs = { logs: LogBuffer.none }
     const run = transact(server.tenant, transactionBody(server, direct, true, logHolder), {
       maxAttempts: 1,
       // the end of the handle comes with the commit: who waits behind it must not overtake it
@@ -293,12 +293,12 @@ export const runInline = (
     const attempt = Effect.catchCause(run, (cause) =>
       Effect.catch(
         catchAsCrash(Effect.failCause(cause), direct, logHolder),
-        (error): Effect.Effect<MessageProgress | Crash, DirectFailure> => {
+        (error): Effect.Effect<MessageProgress | HandlerCrash, DirectFailure> => {
           if (error._tag === "Crash") return Effect.succeed(error)
           if (error._tag !== "BackendError" || !error.isRetryable) {
             return failServerError(server, error)
           }
-          retried(server, error)
+          recordRetry(server, error)
           return enqueueUnlessKilled(server)
         }
       ))
@@ -323,16 +323,16 @@ export const runInline = (
 
 /** The crash was the first attempt (2): the message is queued, or dies at a threshold of one. */
 const handleInlineCrash = (
-  server: Server,
+  server: ServerInstance,
   direct: DirectMessage,
-  error: Crash,
+  error: HandlerCrash,
   progress: (progress: MessageProgress) => void
 ): Effect.Effect<void, BackendError> => {
-  error.logs.release()
+  error.logs.flush()
   // it waits in its place of the queue until there is room where its handler sends to
-  if (error.full !== undefined) return Effect.sync(() => progress(ENQUEUE_AFTER_ATTEMPT))
+  if (error.queueFull !== undefined) return Effect.sync(() => progress(ENQUEUE_AFTER_ATTEMPT))
   record(server, server.metrics.outcome("crash"), 1)
-  const logCrash = (consequence: string) => logError(`${server.name}: ${error.what} inline crashed, ${consequence}`, error.cause)
+  const logCrash = (consequence: string) => logError(`${server.name}: ${error.description} inline crashed, ${consequence}`, error.cause)
   if (server.options.deadLetterThreshold > 1) {
     return Effect.andThen(
       logCrash("it is queued"),
@@ -341,25 +341,25 @@ const handleInlineCrash = (
   }
   const { caller, data, key, message, trace } = direct
   const writeDeadLetter = Effect.flatMap(Clock.currentTimeMillis, (millis) =>
-    buryDirect(server, {
+    deadLetterUnqueued(server, {
       message: Envelopes.encode({ tag: message.tag, payload: data, caller, trace, millis, key }),
       attempts: 1,
       cause: formatCause(error.cause)
     }))
   return Effect.flatMap(Effect.andThen(logCrash("it dies"), writeDeadLetter), (deadLetter) => {
-    progress({ _tag: "Handled", reply: Answers.deadLettered(deadLetter.attempts, deadLetter.cause) })
-    return afterDeath(server, deadLetter)
+    progress({ _tag: "Handled", reply: Replies.deadLettered(deadLetter.attempts, deadLetter.cause) })
+    return reportDeadLetter(server, deadLetter)
   })
 }
 
 /** Runs a priority or info message. */
 export const runPriority = (
-  server: Server,
+  server: ServerInstance,
   direct: DirectMessage,
   progress: (progress: MessageProgress) => void
 ): Effect.Effect<void, DirectFailure> => {
-  const logHolder: Held = { logs: HeldLogs.none }
-  const run = transact(server.tenant, transactionBody(server, direct, false, logHolder), { onRetry: (error) => retried(server, error) })
+  const logHolder: AttemptLogs = { logs: LogBuffer.none }
+  const run = transact(server.tenant, transactionBody(server, direct, false, logHolder), { onRetry: (error) => recordRetry(server, error) })
   return Effect.flatMap(
     Effect.catch(
       catchAsCrash(run, direct, logHolder),
@@ -373,11 +373,11 @@ export const runPriority = (
   )
 }
 
-const handlePriorityCrash = (server: Server, direct: DirectMessage, crash: Crash): Effect.Effect<never, HandlerCrashed> => {
-  crash.logs.release()
+const handlePriorityCrash = (server: ServerInstance, direct: DirectMessage, crash: HandlerCrash): Effect.Effect<never, HandlerCrashed> => {
+  crash.logs.flush()
   record(server, server.metrics.outcome("crash"), 1)
   return Effect.andThen(
-    logError(`${server.name}: ${crash.what} crashed, it is lost`, crash.cause),
-    new HandlerCrashed({ ...identityOf(server), tag: direct.message.tag, cause: formatCause(crash.cause) })
+    logError(`${server.name}: ${crash.description} crashed, it is lost`, crash.cause),
+    new HandlerCrashed({ ...serverIdentity(server), tag: direct.message.tag, cause: formatCause(crash.cause) })
   )
 }

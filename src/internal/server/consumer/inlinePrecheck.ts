@@ -12,22 +12,22 @@ import * as Queue from "../../queue/queue.ts"
 import { allReads } from "../../runtime/eager.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { speculate, MIN_HIT_STREAK } from "../../transaction/speculation.ts"
-import type { Server } from "../dispatch/instance.ts"
+import type { ServerInstance } from "../dispatch/instance.ts"
 import * as Header from "../storage/header.ts"
 
 type PrecheckResult = readonly [head: Uint8Array | undefined, queued: ReadonlyArray<Queue.Item>]
 
 /** Of servers whose last calls found what they would have guessed: how many did, and the last one's head. */
-const hitStreaks = new WeakMap<Server, { readonly hits: number; readonly header: Header.Head }>()
+const hitStreaks = new WeakMap<ServerInstance, { readonly hits: number; readonly header: Header.ServerHeader }>()
 
 /** Reads a server's head and first message, or guesses them (1). */
-export const readHeaderAndQueueHead = (server: Server, tx: Attempt): Effect.Effect<PrecheckResult> => {
+export const readHeaderAndQueueHead = (server: ServerInstance, tx: Attempt): Effect.Effect<PrecheckResult> => {
   const { cache, keys } = server
-  const read = () => allReads([tx.get(keys.head), Queue.peek(tx, keys, 1)])
+  const read = () => allReads([tx.get(keys.header), Queue.peek(tx, keys, 1)])
   if (tx.driver.speculativeReads === undefined || cache === undefined) return read()
   const streak = hitStreaks.get(server)
   if (streak !== undefined && streak.hits >= MIN_HIT_STREAK) {
-    speculate(tx, Bytes.single(keys.head), Header.encode({ ...streak.header, version: cache.version }))
+    speculate(tx, Bytes.single(keys.header), Header.encode({ ...streak.header, version: cache.version }))
     speculate(tx, keys.allItems, undefined)
   }
   return Effect.mapEager(read(), (result) => {

@@ -21,47 +21,47 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { signalKey } from "../../transaction/watch.ts"
-import { runsFor } from "../client/enqueue.ts"
-import * as Answers from "../client/replyCodec.ts"
-import { answerCaller, leaveOpen } from "../client/replyDelivery.ts"
+import { setCurrentServer } from "../client/enqueue.ts"
+import * as Replies from "../client/replyCodec.ts"
+import { replyIfWaiting, markDeferred } from "../client/replyDelivery.ts"
 import type { LockedOutcome, Message, FinalOutcome } from "../definition/model.ts"
-import { fullIn, pauses } from "../dispatch/backpressure.ts"
+import { findQueueFull, isBackpressure } from "../dispatch/backpressure.ts"
 import {
-  gone,
-  type HeadChange,
-  type Loaded,
+  stopKilled,
+  type HeaderChange,
+  type LoadedState,
   loadState,
   save,
-  type Server,
+  type ServerInstance,
   stop,
-  Unreadable
+  UnreadableState
 } from "../dispatch/instance.ts"
 import {
-  answerOf,
-  Crash,
-  type Handled,
-  handledOf,
-  type Incoming,
-  nothing,
-  problemOfLocked,
-  settle
+  encodeResultReply,
+  HandlerCrash,
+  type HandlerResult,
+  toHandlerResult,
+  type IncomingMessage,
+  unchangedResult,
+  validateLockedOutcome,
+  runHandler
 } from "../dispatch/invoke.ts"
-import { type Held, PureRunner } from "../dispatch/purity.ts"
-import { conclude } from "../idempotency/deduplicate.ts"
-import { end } from "../lifecycle/terminate.ts"
+import { type AttemptLogs, PureRunner } from "../dispatch/purity.ts"
+import { updateIdempotencyRecord } from "../idempotency/deduplicate.ts"
+import { terminate } from "../lifecycle/terminate.ts"
 import { keep, prepare } from "../outbox/enqueue.ts"
-import { isOfMessage } from "../recovery/attempts.ts"
-import { type Died, forget, requeue } from "../recovery/requeue.ts"
-import type { Head, Lock } from "../storage/header.ts"
-import { headOf, writeHead } from "../storage/state.ts"
+import { isCausedByMessage } from "../recovery/attempts.ts"
+import { type NewDeadLetter, clearLockedMessage, requeue } from "../recovery/requeue.ts"
+import type { ServerHeader, ServerLock } from "../storage/header.ts"
+import { decodeHeader, writeHeader } from "../storage/state.ts"
 
 /** How often a handler runs again for one lock, when others keep changing what it changes. */
 export const MAX_RERUNS = 5
 
 /** A lock that this process has just acquired. */
 export interface AcquiredLock {
-  readonly lock: Lock
-  readonly input: Incoming
+  readonly lock: ServerLock
+  readonly input: IncomingMessage
   /** The span that its handler ran in. */
   readonly span: Tracer.AnySpan | undefined
   /** The state that the commit left, and its version. */
@@ -87,10 +87,10 @@ export type ReleaseResult =
   | {
     readonly _tag: "Finished"
     readonly result: LockedSectionResult
-    readonly handled?: Handled
-    readonly deadLetter?: Died | undefined
+    readonly handled?: HandlerResult
+    readonly deadLetter?: NewDeadLetter | undefined
     /** Why the state could not be read. */
-    readonly unreadable?: Unreadable
+    readonly unreadable?: UnreadableState
   }
 
 /** A run of a locked handler. */
@@ -100,19 +100,19 @@ export interface LockedRun {
   readonly state: unknown
   readonly version: string
   readonly isLast: boolean
-  readonly logHolder: Held
+  readonly logHolder: AttemptLogs
 }
 
 /** The transaction after a run; one that cannot be written ends the lock as a crash (4). */
 export const finishLockedRun = (
-  server: Server,
+  server: ServerInstance,
   acquired: AcquiredLock,
   run: LockedRun
-): Effect.Effect<ReleaseResult, BackendError | Unreadable> => {
+): Effect.Effect<ReleaseResult, BackendError | UnreadableState> => {
   // a store that is away holds up the end, and does not take it away: nobody else can end a lock without a time limit
   const attempt = (exit: LockedRun["exit"]) =>
     Effect.retry(transact(server.tenant, releaseBody(server, acquired, { ...run, exit })), {
-      while: (error) => error._tag === "BackendError" && isTransientFailure(error) && !Deferred.isDoneUnsafe(server.expired),
+      while: (error) => error._tag === "BackendError" && isTransientFailure(error) && !Deferred.isDoneUnsafe(server.graceExpired),
       schedule: Schedule.spaced(STORE_RETRY_MILLIS)
     })
   const releaseAfterCrash = (cause: Cause.Cause<unknown>) =>
@@ -131,21 +131,21 @@ export const finishLockedRun = (
   return Effect.catchDefect(
     Effect.catch(attempt(run.exit), (error) => {
       if (error._tag === "Crash") {
-        error.logs.release()
+        error.logs.flush()
         return releaseAfterCrash(error.cause)
       }
       if (error._tag === "Unreadable") return Effect.fail(error)
       if (error._tag !== "StateError" && !exceedsStoreLimits(error)) return Effect.fail(error)
-      run.logHolder.logs.release()
+      run.logHolder.logs.flush()
       return releaseAfterCrash(Cause.die(error))
     }),
     (defect) => releaseAfterCrash(Cause.die(defect))
   )
 }
 
-const logCrash = (server: Server, { input, lock }: AcquiredLock, cause: Cause.Cause<unknown>): Effect.Effect<void> => {
+const logCrash = (server: ServerInstance, { input, lock }: AcquiredLock, cause: Cause.Cause<unknown>): Effect.Effect<void> => {
   const subject = `${server.name}: the locked handler of "${input.message.tag}"`
-  const queueFull = lock.attempts === undefined ? undefined : fullIn(cause)
+  const queueFull = lock.attempts === undefined ? undefined : findQueueFull(cause)
   return queueFull === undefined
     ? logError(`${subject} crashed, ${describeCrashConsequence(server, lock)}`, cause)
     : logWarning(`${subject} waits for room, and its message is queued again: ${queueFull.message}`)
@@ -155,7 +155,7 @@ const logCrash = (server: Server, { input, lock }: AcquiredLock, cause: Cause.Ca
 export const STORE_RETRY_MILLIS = 500
 
 /** Whether what the handler came to is more than the store takes. */
-const exceedsStoreLimits = (error: BackendError): boolean => isOfMessage(error) || error.reason._tag === "TransactionTooOld"
+const exceedsStoreLimits = (error: BackendError): boolean => isCausedByMessage(error) || error.reason._tag === "TransactionTooOld"
 
 /** Whether a transaction surely wrote nothing, and the store may take it later: when it answers, or has room again. */
 const isTransientFailure = (error: BackendError): boolean =>
@@ -163,32 +163,32 @@ const isTransientFailure = (error: BackendError): boolean =>
 
 /** What a handler died of; it died of nothing when it failed with its call's error, or had to end. */
 const toCrashCause = (message: Message, cause: Cause.Cause<unknown>): Cause.Cause<unknown> | undefined => {
-  if (pauses(message, cause)) return Cause.die(Cause.squash(cause))
+  if (isBackpressure(message, cause)) return Cause.die(Cause.squash(cause))
   if (Cause.hasFails(cause)) return message.kind === "call" ? undefined : Cause.die(Cause.squash(cause))
   return Cause.hasInterruptsOnly(cause) ? undefined : cause
 }
 
 /** Whether the message of a handler that died is tried again, at least as far as its threshold (4). */
-const isRetriedAfterCrash = ({ options }: Server, { attempts }: Lock): boolean =>
+const isRetriedAfterCrash = ({ options }: ServerInstance, { attempts }: ServerLock): boolean =>
   attempts !== undefined && options.deadLetterThreshold < Infinity
 
 /** What becomes of the message of a handler that died, in words. */
-const describeCrashConsequence = (server: Server, lock: Lock): string => {
+const describeCrashConsequence = (server: ServerInstance, lock: ServerLock): string => {
   if (lock.attempts === undefined) return "its message came past the queue and is lost"
   if (!isRetriedAfterCrash(server, lock)) return "its message is lost: without a deadLetterThreshold it is not tried again"
   return lock.attempts + 1 < server.options.deadLetterThreshold ? "its message is queued again" : "its message dies"
 }
 
 const releaseBody = Effect.fnUntraced(function*(
-  server: Server,
+  server: ServerInstance,
   acquired: AcquiredLock,
   run: LockedRun
-): Effect.fn.Return<ReleaseResult, Crash | StateError | Unreadable, Transaction> {
+): Effect.fn.Return<ReleaseResult, HandlerCrash | StateError | UnreadableState, Transaction> {
   const tx = yield* CurrentAttempt
   const { keys } = server
-  const headerBytes = yield* tx.get(keys.head)
+  const headerBytes = yield* tx.get(keys.header)
   if (headerBytes === undefined) return { _tag: "Finished", result: { _tag: "Killed" } }
-  const header = yield* Effect.mapError(headOf(headerBytes), (error) => new Unreadable(error))
+  const header = yield* Effect.mapError(decodeHeader(headerBytes), (error) => new UnreadableState(error))
   const { token } = acquired.lock
   if (header.lock === undefined || !equalsBytes(header.lock.token, token)) {
     return { _tag: "Finished", result: { _tag: "Fenced", requeued: acquired.lock.attempts !== undefined } }
@@ -196,7 +196,7 @@ const releaseBody = Effect.fnUntraced(function*(
   if (Exit.isFailure(run.exit) && !Cause.hasFails(run.exit.cause)) {
     const { cause } = run.exit
     if (Cause.hasInterruptsOnly(cause)) return yield* releaseInterrupted(server, tx, acquired, header)
-    if (acquired.lock.attempts !== undefined && fullIn(cause) !== undefined) {
+    if (acquired.lock.attempts !== undefined && findQueueFull(cause) !== undefined) {
       return yield* releaseOnQueueFull(server, tx, acquired, header, cause)
     }
     if (isRetriedAfterCrash(server, acquired.lock)) return yield* releaseCrashed(server, tx, acquired, header, cause)
@@ -204,18 +204,18 @@ const releaseBody = Effect.fnUntraced(function*(
   const loadResult = yield* Effect.result(loadState(server, header))
   if (Result.isFailure(loadResult)) {
     const released = yield* releaseInterrupted(server, tx, acquired, header)
-    return { ...released, unreadable: new Unreadable(loadResult.failure) }
+    return { ...released, unreadable: new UnreadableState(loadResult.failure) }
   }
   const loaded = loadResult.success
   const handled = yield* applyOutcome(server, tx, acquired, run, loaded)
   if (handled === undefined) {
     if (run.isLast) return yield* releaseAfterLastRerun(server, tx, acquired, loaded)
     yield* save(server, tx, loaded, loaded.state, { lock: { ...header.lock, millis: tx.timeMillis } })
-    return { _tag: "Rerun", state: loaded.state, version: loaded.head.version }
+    return { _tag: "Rerun", state: loaded.state, version: loaded.header.version }
   }
   const { tag } = acquired.input.message
   const { durable, ordinary } = yield* prepare(server, handled, { tag, logs: run.logHolder.logs, index: undefined })
-  const recordResult = conclude(server, tx, acquired.input, handled, answerOf(acquired.input.message, handled))
+  const recordResult = updateIdempotencyRecord(server, tx, acquired.input, handled, encodeResultReply(acquired.input.message, handled))
   let committedState = handled.state
   let result: LockedSectionResult
   if (handled.terminates === true) {
@@ -223,12 +223,12 @@ const releaseBody = Effect.fnUntraced(function*(
     // before the end, which fails the keys and calls that are still open
     yield* recordResult
     result = yield* sendReply(server, tx, acquired, handled)
-    yield* end(server, tx, handled.state)
-    if (!server.isHosted) tx.onCommit.unshift(() => gone(server))
+    yield* terminate(server, tx, handled.state)
+    if (!server.isHosted) tx.onCommit.unshift(() => stopKilled(server))
   } else {
     const saveResult = yield* Effect.result(saveAndUnlock(server, tx, loaded, handled.state))
     if (Result.isFailure(saveResult)) {
-      if (!(saveResult.failure instanceof Unreadable)) return yield* Effect.fail(saveResult.failure)
+      if (!(saveResult.failure instanceof UnreadableState)) return yield* Effect.fail(saveResult.failure)
       return { ...yield* releaseInterrupted(server, tx, acquired, header), unreadable: saveResult.failure }
     }
     committedState = saveResult.success.state
@@ -236,12 +236,12 @@ const releaseBody = Effect.fnUntraced(function*(
     result = yield* sendReply(server, tx, acquired, handled)
   }
   yield* keep(server, tx, durable)
-  forget(tx, keys, token)
+  clearLockedMessage(tx, keys, token)
   return { _tag: "Finished", result, handled: { ...handled, state: committedState, actions: ordinary } }
 })
 
 /** Ends a lock whose message has to be handled anew, and not by its own fault: no attempt is counted. */
-const releaseInterrupted = (server: Server, tx: Attempt, { lock }: AcquiredLock, header: Head) =>
+const releaseInterrupted = (server: ServerInstance, tx: Attempt, { lock }: AcquiredLock, header: ServerHeader) =>
   Effect.map(
     releaseAndRequeue(server, tx, header, lock, lock.attempts, ""),
     (deadLetter) => ({ _tag: "Finished", result: { _tag: "Interrupted" }, deadLetter } as const)
@@ -249,10 +249,10 @@ const releaseInterrupted = (server: Server, tx: Attempt, { lock }: AcquiredLock,
 
 /** Ends the lock of a handler that died: the state stays what it is, the message has one attempt more (4). */
 const releaseCrashed = (
-  server: Server,
+  server: ServerInstance,
   tx: Attempt,
   { lock }: AcquiredLock,
-  header: Head,
+  header: ServerHeader,
   cause: Cause.Cause<unknown>
 ) =>
   Effect.map(
@@ -262,10 +262,10 @@ const releaseCrashed = (
 
 /** Ends the lock of a handler that met a full queue: no attempt is counted. */
 const releaseOnQueueFull = (
-  server: Server,
+  server: ServerInstance,
   tx: Attempt,
   { lock }: AcquiredLock,
-  header: Head,
+  header: ServerHeader,
   cause: Cause.Cause<unknown>
 ) =>
   Effect.map(
@@ -275,53 +275,53 @@ const releaseOnQueueFull = (
 
 /** Writes the head without the lock, and puts its message back. */
 const releaseAndRequeue = (
-  server: Server,
+  server: ServerInstance,
   tx: Attempt,
-  header: Head,
-  { token }: Lock,
+  header: ServerHeader,
+  { token }: ServerLock,
   attempts: number | undefined,
   cause: string,
   threshold = Infinity
-): Effect.Effect<Died | undefined> => {
-  signalKey(server.tenant, tx, server.keys.head)
+): Effect.Effect<NewDeadLetter | undefined> => {
+  signalKey(server.tenant, tx, server.keys.header)
   server.keys.notify(tx)
-  writeHead(tx, server.keys, { ...header, lock: undefined })
+  writeHeader(tx, server.keys, { ...header, lock: undefined })
   return attempts === undefined
     ? Effect.undefined
     : requeue(tx, server.keys, token, { attempts, threshold, cause })
 }
 
 /** Writes the state, and the head without the lock; wakes those of this process who wait. */
-const saveAndUnlock = (server: Server, tx: Attempt, loaded: Loaded, state: unknown, change: HeadChange = {}) => {
-  signalKey(server.tenant, tx, server.keys.head)
+const saveAndUnlock = (server: ServerInstance, tx: Attempt, loaded: LoadedState, state: unknown, change: HeaderChange = {}) => {
+  signalKey(server.tenant, tx, server.keys.header)
   server.keys.notify(tx)
   return save(server, tx, loaded, state, { lock: undefined, ...change })
 }
 
 /** What the handling of the message comes to on the fresh state; `undefined` when the handler must run again (3). */
 const applyOutcome = Effect.fnUntraced(function*(
-  server: Server,
+  server: ServerInstance,
   tx: Attempt,
   { input }: AcquiredLock,
   run: LockedRun,
-  loaded: Loaded
-): Effect.fn.Return<Handled | undefined, Crash | StateError, Transaction> {
+  loaded: LoadedState
+): Effect.fn.Return<HandlerResult | undefined, HandlerCrash | StateError, Transaction> {
   if (Exit.isFailure(run.exit)) {
     const failure = run.exit.cause.reasons.find((reason) => reason._tag === "Fail")
     return failure === undefined
-      ? { ...nothing(loaded.state), crashed: formatCause(run.exit.cause) }
-      : { ...nothing(loaded.state), answer: Exit.fail(failure.error) }
+      ? { ...unchangedResult(loaded.state), crashCause: formatCause(run.exit.cause) }
+      : { ...unchangedResult(loaded.state), reply: Exit.fail(failure.error) }
   }
   const outcome = run.exit.value
   const runner = new PureRunner(server, tx, yield* Effect.context<never>())
   const logs = run.logHolder.logs = runner.logs
-  const problem = problemOfLocked(server, input.message, outcome)
+  const problem = validateLockedOutcome(server, input.message, outcome)
   if (problem !== undefined) {
-    return yield* Effect.fail(new Crash([input.message.tag], Cause.die(new TypeError(problem)), logs, undefined))
+    return yield* Effect.fail(new HandlerCrash([input.message.tag], Cause.die(new TypeError(problem)), logs, undefined))
   }
   if (outcome._tag === "Update") {
-    runsFor(tx, server.definition, server.tuid)
-    tx.onCommit.push(() => logs.release())
+    setCurrentServer(tx, server.definition, server.tuid)
+    tx.onCommit.push(() => logs.flush())
     const callback = Effect.suspend(() => {
       const result = outcome.apply(loaded.state)
       return (Effect.isEffect(result) ? result : Effect.succeed(result)) as Effect.Effect<
@@ -330,37 +330,37 @@ const applyOutcome = Effect.fnUntraced(function*(
         Transaction
       >
     })
-    return yield* settle(server, runner, input, loaded.state, undefined, callback)
+    return yield* runHandler(server, runner, input, loaded.state, undefined, callback)
   }
-  const handled = handledOf(outcome, loaded.state)
+  const handled = toHandlerResult(outcome, loaded.state)
   if (handled.terminates === true) return handled
-  if (run.version === loaded.head.version) return handled
+  if (run.version === loaded.header.version) return handled
   const merged = yield* server.codec.merge(run.state, handled.state, loaded.state)
   return Option.isNone(merged) ? undefined : { ...handled, state: merged.value }
 })
 
 /** Answers the call behind the lock, if there is one. */
 const sendReply = Effect.fnUntraced(
-  function*(server: Server, tx: Attempt, acquired: AcquiredLock, handled: Handled): Effect.fn.Return<LockedSectionResult> {
+  function*(server: ServerInstance, tx: Attempt, acquired: AcquiredLock, handled: HandlerResult): Effect.fn.Return<LockedSectionResult> {
     const { input } = acquired
-    const reply = handled.crashed === undefined ? answerOf(input.message, handled) : Answers.crashed(handled.crashed)
-    if (handled.stopped) tx.onCommit.unshift(() => stop(server, formatValue(handled.stop)))
+    const reply = handled.crashCause === undefined ? encodeResultReply(input.message, handled) : Replies.crashed(handled.crashCause)
+    if (handled.stopped) tx.onCommit.unshift(() => stop(server, formatValue(handled.stopReason)))
     if (input.caller !== undefined) {
       yield* reply === undefined
-        ? leaveOpen(tx, server.keys, input.caller)
-        : answerCaller(server.keys, tx, input.caller, reply)
+        ? markDeferred(tx, server.keys, input.caller)
+        : replyIfWaiting(server.keys, tx, input.caller, reply)
     }
-    return { _tag: "Completed", reply, crashCause: handled.crashed }
+    return { _tag: "Completed", reply, crashCause: handled.crashCause }
   }
 )
 
 /** The handler ran as often as it may: it counts as fenced (3). */
 const releaseAfterLastRerun = Effect.fnUntraced(function*(
-  server: Server,
+  server: ServerInstance,
   tx: Attempt,
   { lock }: AcquiredLock,
-  loaded: Loaded
-): Effect.fn.Return<ReleaseResult, StateError | Unreadable, Transaction> {
+  loaded: LoadedState
+): Effect.fn.Return<ReleaseResult, StateError | UnreadableState, Transaction> {
   yield* saveAndUnlock(server, tx, loaded, loaded.state)
   const result = { _tag: "Fenced", requeued: lock.attempts !== undefined } as const
   if (lock.attempts === undefined) return { _tag: "Finished", result }

@@ -34,46 +34,46 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import { awaitWatch, watchKey } from "../../transaction/watch.ts"
 import type { LockedOutcome } from "../definition/model.ts"
 import { runActions } from "../dispatch/actions.ts"
-import { fullIn } from "../dispatch/backpressure.ts"
-import { guarded } from "../dispatch/freezeState.ts"
-import { gone, type Server, stopUnreadable, type Unreadable } from "../dispatch/instance.ts"
-import { contextOf, type Incoming } from "../dispatch/invoke.ts"
+import { findQueueFull } from "../dispatch/backpressure.ts"
+import { guardState } from "../dispatch/freezeState.ts"
+import { stopKilled, type ServerInstance, stopUnreadable, type UnreadableState } from "../dispatch/instance.ts"
+import { makeHandlerContext, type IncomingMessage } from "../dispatch/invoke.ts"
 import { record } from "../dispatch/metrics.ts"
-import { HeldLogs } from "../dispatch/purity.ts"
-import { runOutside } from "../dispatch/sideEffectRunner.ts"
-import { afterDeath } from "../recovery/attempts.ts"
-import { keep } from "../recovery/requeue.ts"
-import type { Lock } from "../storage/header.ts"
+import { LogBuffer } from "../dispatch/purity.ts"
+import { runSideEffect } from "../dispatch/sideEffectRunner.ts"
+import { reportDeadLetter } from "../recovery/attempts.ts"
+import { storeLockedMessage } from "../recovery/requeue.ts"
+import type { ServerLock } from "../storage/header.ts"
 import * as Header from "../storage/header.ts"
-import { identityOf } from "../storage/layout.ts"
-import { giveWork } from "../storage/readyIndex.ts"
+import { serverIdentity } from "../storage/layout.ts"
+import { markReady } from "../storage/readyIndex.ts"
 import { type AcquiredLock, type LockedSectionResult, finishLockedRun, STORE_RETRY_MILLIS, MAX_RERUNS } from "./lockRelease.ts"
 
 export type { AcquiredLock } from "./lockRelease.ts"
 
 /** Makes a lock in the transaction that runs; `queued` is the message to keep, with its failed attempts (2). */
 export const acquireLock = (
-  server: Server,
+  server: ServerInstance,
   tx: Attempt,
-  input: Incoming,
+  input: IncomingMessage,
   queued: { readonly message: Uint8Array; readonly attempts: number } | undefined
-): Lock => {
+): ServerLock => {
   const token = tx.attemptId.slice(0, TRANSACTION_ID_BYTES)
-  if (queued !== undefined) keep(tx, server.keys, token, detachFromTimer(withId(queued.message, input.id)))
+  if (queued !== undefined) storeLockedMessage(tx, server.keys, token, detachFromTimer(withId(queued.message, input.id)))
   const { kind, tag } = input.message
   // its entry stays while it is locked: whoever takes the server over sees the lock, and breaks it in time
-  if (server.definition.hosted) giveWork(tx, server.keys.ref)
+  if (server.definition.hosted) markReady(tx, server.keys.ref)
   return { token, millis: tx.timeMillis, tag, kind, attempts: queued?.attempts }
 }
 
 /** Runs the locked handler of a lock, and gives the lock back. */
-export const runLocked = (server: Server, acquired: AcquiredLock): Effect.Effect<LockedSectionResult, BackendError | Unreadable> =>
+export const runLocked = (server: ServerInstance, acquired: AcquiredLock): Effect.Effect<LockedSectionResult, BackendError | UnreadableState> =>
   traced(runSection(server, acquired), "DgenServer.locked", () => ({
     ...parentOption(acquired.span),
-    attributes: { ...identityOf(server), tag: acquired.input.message.tag, message: acquired.input.id }
+    attributes: { ...serverIdentity(server), tag: acquired.input.message.tag, message: acquired.input.id }
   }))
 
-const runSection = Effect.fnUntraced(function*(server: Server, acquired: AcquiredLock) {
+const runSection = Effect.fnUntraced(function*(server: ServerInstance, acquired: AcquiredLock) {
   let { state, version } = acquired
   for (let reruns = 0;; reruns++) {
     const exit = yield* runHandler(server, acquired, state)
@@ -82,7 +82,7 @@ const runSection = Effect.fnUntraced(function*(server: Server, acquired: Acquire
       state,
       version,
       isLast: reruns >= MAX_RERUNS,
-      logHolder: { logs: HeldLogs.none }
+      logHolder: { logs: LogBuffer.none }
     })
     if (release._tag === "Rerun") {
       state = release.state
@@ -91,14 +91,14 @@ const runSection = Effect.fnUntraced(function*(server: Server, acquired: Acquire
     }
     const { deadLetter, result, handled, unreadable } = release
     if (unreadable !== undefined) yield* stopUnreadable(server, unreadable)
-    if (result._tag === "Killed") gone(server)
+    if (result._tag === "Killed") stopKilled(server)
     if (result._tag === "Fenced") yield* logFenced(server, acquired, result.requeued)
-    if (result._tag === "Crashed" && fullIn(result.cause) === undefined) {
+    if (result._tag === "Crashed" && findQueueFull(result.cause) === undefined) {
       record(server, server.metrics.outcome("crash"), 1)
     }
-    if (deadLetter !== undefined) yield* afterDeath(server, deadLetter)
+    if (deadLetter !== undefined) yield* reportDeadLetter(server, deadLetter)
     if (handled !== undefined) {
-      record(server, server.metrics.outcome(handled.crashed === undefined ? handled.outcome : "crash"), 1)
+      record(server, server.metrics.outcome(handled.crashCause === undefined ? handled.outcome : "crash"), 1)
     }
     if (handled !== undefined) {
       yield* runActions(server, [{ id: acquired.input.id, span: undefined, requests: handled.actions }], handled.state)
@@ -107,7 +107,7 @@ const runSection = Effect.fnUntraced(function*(server: Server, acquired: Acquire
   }
 })
 
-const logFenced = (server: Server, acquired: AcquiredLock, requeued: boolean) =>
+const logFenced = (server: ServerInstance, acquired: AcquiredLock, requeued: boolean) =>
   logWarning(
     `${server.name}: the lock of "${acquired.input.message.tag}" was broken, the handler's outcome is not written ` +
       (requeued ? "and its message has been put back" : "and its caller is told")
@@ -118,34 +118,34 @@ const logFenced = (server: Server, acquired: AcquiredLock, requeued: boolean) =>
  * interrupted, as far as anybody will know.
  */
 const runHandler = (
-  server: Server,
+  server: ServerInstance,
   acquired: AcquiredLock,
   state: unknown
 ): Effect.Effect<Exit.Exit<LockedOutcome, unknown>> => {
   const { input, lock } = acquired
   const handler = server.effects.locked.get(input.message.tag)!
   const handling = Effect.suspend(() => {
-    const result = handler(input.payload, state, { ...contextOf(server, input), kind: lock.kind })
+    const result = handler(input.payload, state, { ...makeHandlerContext(server, input), kind: lock.kind })
     return (Effect.isEffect(result) ? result : Effect.succeed(result)) as Effect.Effect<LockedOutcome, unknown>
   })
-  const run = guarded(server, `the locked handler of "${input.message.tag}"`, state, handling)
-  const bounds = { holdsQueue: true, until: awaitLockLoss(server, lock) }
-  return Effect.map(runOutside(server, run, bounds), ({ cut, exit }) => {
+  const run = guardState(server, `the locked handler of "${input.message.tag}"`, state, handling)
+  const bounds = { blocksQueue: true, abandonWhen: awaitLockLoss(server, lock) }
+  return Effect.map(runSideEffect(server, run, bounds), ({ cancelReason, exit }) => {
     const hasOwnExit = exit !== undefined && !(Exit.isFailure(exit) && Cause.hasInterruptsOnly(exit.cause))
     if (hasOwnExit) return exit
-    return cut === undefined ? Exit.die(new Error("the locked handler interrupted itself")) : Exit.interrupt()
+    return cancelReason === undefined ? Exit.die(new Error("the locked handler interrupted itself")) : Exit.interrupt()
   })
 }
 
 /** Ends when a lock is held no more. */
-const awaitLockLoss = (server: Server, { token }: Lock): Effect.Effect<void> => {
+const awaitLockLoss = (server: ServerInstance, { token }: ServerLock): Effect.Effect<void> => {
   const checkLock = transact(
     server.tenant,
     Effect.flatMap(CurrentAttempt, (tx) =>
-      Effect.map(tx.get(server.keys.head), (bytes) => {
+      Effect.map(tx.get(server.keys.header), (bytes) => {
         const header = bytes === undefined ? undefined : Result.getOrUndefined(Header.decode(bytes))
         const isHeld = header?.lock !== undefined && equalsBytes(header.lock.token, token)
-        return isHeld ? watchKey(tx, server.keys.head) : undefined
+        return isHeld ? watchKey(tx, server.keys.header) : undefined
       }))
   )
   const wait = Effect.uninterruptibleMask((restore) =>

@@ -2,11 +2,11 @@
  * Messages that run at once, past the queue: what they are, and how far they get.
  */
 import type * as Envelopes from "../../queue/envelope.ts"
-import type { Handled, Incoming } from "../dispatch/invoke.ts"
+import type { HandlerResult, IncomingMessage } from "../dispatch/invoke.ts"
 import type { AcquiredLock } from "./lockedHandler.ts"
 
 /** A message without the id that its transaction gives it; `data` is its payload as plain data. */
-export type DirectMessage = Omit<Incoming, "id"> & { readonly data: unknown }
+export type DirectMessage = Omit<IncomingMessage, "id"> & { readonly data: unknown }
 
 /** How far a message got. */
 export type MessageProgress =
@@ -21,7 +21,7 @@ export type MessageProgress =
 
 /** What the transaction of a message that was handled came to. */
 export interface DirectResult {
-  readonly handled: Handled
+  readonly handled: HandlerResult
   readonly id: string
   readonly progress: MessageProgress
   readonly acquired: AcquiredLock | undefined

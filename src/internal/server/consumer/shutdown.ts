@@ -15,39 +15,39 @@ import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import { logWarning } from "../../telemetry/logging.ts"
-import { runsWithin } from "../client/reentrancy.ts"
-import { type Server, stop } from "../dispatch/instance.ts"
-import { endsWithin, INTERRUPT_LIMIT_MILLIS } from "../dispatch/sideEffectRunner.ts"
+import { isInsideServer } from "../client/reentrancy.ts"
+import { type ServerInstance, stop } from "../dispatch/instance.ts"
+import { completesWithin, INTERRUPT_TIMEOUT_MILLIS } from "../dispatch/sideEffectRunner.ts"
 
 /** An interruption, and a transaction after it. */
-const ABANDON_AFTER_MILLIS = INTERRUPT_LIMIT_MILLIS + TRANSACTION_LIMIT_MILLIS
+const ABANDON_AFTER_MILLIS = INTERRUPT_TIMEOUT_MILLIS + TRANSACTION_LIMIT_MILLIS
 
 /** Ends a handle, and waits until nothing of it runs any more (3, 4). */
-export const shutDown = (server: Server, reason: string): Effect.Effect<void> =>
+export const shutDown = (server: ServerInstance, reason: string): Effect.Effect<void> =>
   Effect.suspend(() => {
     stop(server, reason)
     return Effect.andThen(
       startGracePeriod(server),
-      Effect.flatMap(runsWithin(server), (isReentrant) => isReentrant ? Effect.void : awaitInFlight(server))
+      Effect.flatMap(isInsideServer(server), (isReentrant) => isReentrant ? Effect.void : awaitInFlight(server))
     )
   })
 
-const startGracePeriod = (server: Server): Effect.Effect<void> =>
+const startGracePeriod = (server: ServerInstance): Effect.Effect<void> =>
   Effect.suspend(() => {
     if (server.isClosing) return Effect.void
     server.isClosing = true
-    const grace = endsWithin(server.inFlight.idle, server.options.shutdownGraceMillis)
+    const grace = completesWithin(server.inFlight.idle, server.options.shutdownGraceMillis)
     return Effect.asVoid(Effect.forkDetach(
-      Effect.flatMap(grace, (isIdle) => isIdle ? Effect.void : Deferred.succeed(server.expired, undefined)),
+      Effect.flatMap(grace, (isIdle) => isIdle ? Effect.void : Deferred.succeed(server.graceExpired, undefined)),
       { startImmediately: true }
     ))
   })
 
-const awaitInFlight = (server: Server): Effect.Effect<void> =>
+const awaitInFlight = (server: ServerInstance): Effect.Effect<void> =>
   Effect.andThen(
-    Effect.raceFirst(server.inFlight.idle, Deferred.await(server.expired)),
+    Effect.raceFirst(server.inFlight.idle, Deferred.await(server.graceExpired)),
     Effect.flatMap(
-      endsWithin(server.inFlight.idle, ABANDON_AFTER_MILLIS),
+      completesWithin(server.inFlight.idle, ABANDON_AFTER_MILLIS),
       (isIdle) =>
         isIdle
           ? Effect.void

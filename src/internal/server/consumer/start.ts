@@ -16,18 +16,18 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import * as Clients from "../client/client.ts"
-import { runningIn, type Within } from "../client/reentrancy.ts"
+import { withExecution, type ServerExecution } from "../client/reentrancy.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import type { Behaviour, SideEffectHandlers, Options } from "../definition/model.ts"
-import { make, type Server } from "../dispatch/instance.ts"
+import { make, type ServerInstance } from "../dispatch/instance.ts"
 import { PureRunner } from "../dispatch/purity.ts"
 import { startExpiry } from "../lifecycle/expiry.ts"
 import { share } from "../outbox/worker.ts"
-import { first, type Head, newest } from "../storage/header.ts"
+import { initialHeader, type ServerHeader, latestStateVersion } from "../storage/header.ts"
 import type { ServerKeys } from "../storage/layout.ts"
-import { keepRecord } from "../storage/manifest.ts"
-import { moveWake, readWake } from "../storage/readyIndex.ts"
-import { addToList, headOf, named, readState, writeHead } from "../storage/state.ts"
+import { writeManifest } from "../storage/manifest.ts"
+import { moveAlarm, decodeAlarm } from "../storage/readyIndex.ts"
+import { addToList, decodeHeader, withServerIdentity, readState, writeHeader } from "../storage/state.ts"
 import { consume } from "./consumer.ts"
 import * as ServerHandle from "./handle.ts"
 import { shutDown } from "./shutdown.ts"
@@ -43,17 +43,17 @@ const initialise = Effect.fnUntraced(function*(
 ) {
   const { definition } = behaviour
   const tx = yield* CurrentAttempt
-  yield* keepRecord(tx, definition)
+  yield* writeManifest(tx, definition)
   const runner = new PureRunner({ definition, keys: options }, tx, yield* Effect.context<never>())
   const { logs } = runner
   const init = runner.run("init", Effect.suspend(() => behaviour.init({ tuid: options.tuid })))
-  const initial = yield* Effect.tapCause(init, () => Effect.sync(() => logs.release()))
-  const keys = initial.tuid === undefined ? defaultKeys : yield* Clients.keysOf(definition, tenant, initial.tuid)
-  const bytes = yield* tx.get(keys.head)
-  const header = bytes === undefined ? undefined : yield* headOf(bytes)
+  const initial = yield* Effect.tapCause(init, () => Effect.sync(() => logs.flush()))
+  const keys = initial.tuid === undefined ? defaultKeys : yield* Clients.makeServerKeys(definition, tenant, initial.tuid)
+  const bytes = yield* tx.get(keys.header)
+  const header = bytes === undefined ? undefined : yield* decodeHeader(bytes)
   if (header === undefined || options.reset) yield* writeInitialState(behaviour, tx, keys, header, initial.state)
   else yield* readState(definition, keys, header)
-  tx.onCommit.push(() => logs.release())
+  tx.onCommit.push(() => logs.flush())
   return keys
 })
 
@@ -62,7 +62,7 @@ const writeInitialState = (
   behaviour: Behaviour,
   tx: Attempt,
   keys: ServerKeys,
-  header: Head | undefined,
+  header: ServerHeader | undefined,
   initial: unknown
 ) =>
   Effect.gen(function*() {
@@ -71,16 +71,16 @@ const writeInitialState = (
     yield* StateCodec.make(definition.state).write(keys.state, undefined, initial)
     const version = Bytes.toText(tx.attemptId)
     // one that is reset has the newest version, too
-    const baseHeader = header ?? { ...first(definition), isKeyed: yield* adoptIdempotencyRecords(tx, keys) }
-    writeHead(tx, keys, { ...baseHeader, version, stateVersion: newest(definition) })
+    const baseHeader = header ?? { ...initialHeader(definition), hasIdempotencyRecords: yield* adoptIdempotencyRecords(tx, keys) }
+    writeHeader(tx, keys, { ...baseHeader, version, stateVersion: latestStateVersion(definition) })
     // whoever watches for pushes sees when the key goes, and with it the server
     tx.add(keys.push, Counters.amountBytes(0))
   })
 
 /** Takes the expiry of an earlier incarnation's idempotency records back from `expiry.ts`. Succeeds with whether it has any. */
 const adoptIdempotencyRecords = (tx: Attempt, keys: ServerKeys): Effect.Effect<boolean> =>
-  keys.isHosted ? Effect.succeed(false) : Effect.map(tx.get(keys.wake), (bytes) => {
-    if (bytes !== undefined) moveWake(tx, keys, readWake(bytes), undefined)
+  keys.isHosted ? Effect.succeed(false) : Effect.map(tx.get(keys.alarm), (bytes) => {
+    if (bytes !== undefined) moveAlarm(tx, keys, decodeAlarm(bytes), undefined)
     return bytes !== undefined
   })
 
@@ -101,17 +101,17 @@ export const registerDefinition = ({ definition }: Behaviour, tenant: TenantRunt
 }
 
 /** Whether a lock of a holder that died would be held for ever. */
-const hasUnboundedLocks = ({ definition, options }: Server): boolean =>
+const hasUnboundedLocks = ({ definition, options }: ServerInstance): boolean =>
   options.lockTimeoutMillis === Infinity && [...definition.messages.values()].some((message) => message.locks)
 
 /** Runs the consumer until the handle ends, which waits for it. */
-const runConsumer = (server: Server): Effect.Effect<unknown> =>
+const runConsumer = (server: ServerInstance): Effect.Effect<unknown> =>
   Effect.suspend(() => {
     server.inFlight.enter()
-    const reentrancy: Within = { place: server, holdsQueue: true, isOver: false }
+    const reentrancy: ServerExecution = { server, blocksQueue: true, isFinished: false }
     return Effect.forkDetach(
       Effect.ensuring(
-        runningIn(reentrancy, consume(server)),
+        withExecution(reentrancy, consume(server)),
         Effect.sync(() => server.inFlight.leave())
       )
     )
@@ -121,9 +121,9 @@ const runConsumer = (server: Server): Effect.Effect<unknown> =>
 export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: SideEffectHandlers, options: Options) {
   const tenant = yield* CurrentTenant
   const { definition } = behaviour
-  const defaultKeys = yield* Clients.keysOf(definition, tenant, options.tuid)
+  const defaultKeys = yield* Clients.makeServerKeys(definition, tenant, options.tuid)
   yield* registerDefinition(behaviour, tenant)
-  const keys: ServerKeys = yield* named(
+  const keys: ServerKeys = yield* withServerIdentity(
     { definition, keys: options },
     transact(tenant, initialise(behaviour, options, tenant, defaultKeys))
   )

@@ -11,8 +11,8 @@ import { formatId, formatStamp } from "../../queue/chunks.ts"
 import type * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import type { Server } from "../dispatch/instance.ts"
-import { type Incoming, incoming, type Unread } from "../dispatch/invoke.ts"
+import type { ServerInstance } from "../dispatch/instance.ts"
+import { type IncomingMessage, decodeIncoming, type DecodeFailure } from "../dispatch/invoke.ts"
 
 /** What a consumer has seen of the message that it steps back from, on its own clock (1). */
 export interface UndecodableWait {
@@ -29,17 +29,17 @@ const MAX_PAUSE_MILLIS = 30_000
 
 /** The message of an item, or why there is none. */
 export const decodeItem = (
-  server: Server,
+  server: ServerInstance,
   item: Queue.Item,
   envelope: Result.Result<Envelopes.Envelope, string>
-): Result.Result<Incoming, Unread> =>
+): Result.Result<IncomingMessage, DecodeFailure> =>
   Result.isSuccess(envelope)
-    ? incoming(server, envelope.success, item.attempts + 1, envelope.success.id ?? formatStamp(item.stamp))
-    : Result.fail({ tag: undefined, problem: envelope.failure, isForeign: false })
+    ? decodeIncoming(server, envelope.success, item.attempts + 1, envelope.success.id ?? formatStamp(item.stamp))
+    : Result.fail({ tag: undefined, problem: envelope.failure, mayBeOtherVersion: false })
 
 /** For how long a message is still left alone (1). */
 export const remainingGraceMillis = (
-  server: Server,
+  server: ServerInstance,
   tx: Attempt,
   consumer: { undecodableWait: UndecodableWait | undefined },
   item: Queue.Item

@@ -10,27 +10,27 @@ import { QueueFull } from "../definition/errors.ts"
 import type { Message } from "../definition/model.ts"
 
 /** So deep lies an error in the causes of others; what goes in a circle ends there. */
-const DEPTH_LIMIT = 10
+const MAX_CAUSE_DEPTH = 10
 
 /** Of the errors that one error holds, so many are looked at. */
-const ERRORS_LIMIT = 10
+const MAX_NESTED_ERRORS = 10
 
-const look = (value: unknown, depth: number): QueueFull | undefined => {
+const findInError = (value: unknown, depth: number): QueueFull | undefined => {
   if (isInstanceOf(value, QueueFull)) return value
-  if (depth >= DEPTH_LIMIT || !Predicate.isObject(value)) return undefined
-  if (Cause.isCause(value)) return among(value, depth + 1)
+  if (depth >= MAX_CAUSE_DEPTH || !Predicate.isObject(value)) return undefined
+  if (Cause.isCause(value)) return findInCause(value, depth + 1)
   const { cause, errors } = value as { readonly cause?: unknown; readonly errors?: unknown }
-  const found = look(cause, depth + 1)
+  const found = findInError(cause, depth + 1)
   if (found !== undefined || !Array.isArray(errors)) return found
-  return errors.slice(0, ERRORS_LIMIT).map((error) => look(error, depth + 1)).find((full) => full !== undefined)
+  return errors.slice(0, MAX_NESTED_ERRORS).map((error) => findInError(error, depth + 1)).find((queueFull) => queueFull !== undefined)
 }
 
-const among = (cause: Cause.Cause<unknown>, depth: number): QueueFull | undefined => {
+const findInCause = (cause: Cause.Cause<unknown>, depth: number): QueueFull | undefined => {
   for (const reason of cause.reasons) {
     const found = reason._tag === "Fail"
-      ? look(reason.error, depth)
+      ? findInError(reason.error, depth)
       : reason._tag === "Die"
-      ? look(reason.defect, depth)
+      ? findInError(reason.defect, depth)
       : undefined
     if (found !== undefined) return found
   }
@@ -38,11 +38,11 @@ const among = (cause: Cause.Cause<unknown>, depth: number): QueueFull | undefine
 }
 
 /** The full queue in a cause. What is thrown can throw when it is looked at. */
-export const fullIn = (cause: Cause.Cause<unknown>): QueueFull | undefined => tryOr(() => among(cause, 0), undefined)
+export const findQueueFull = (cause: Cause.Cause<unknown>): QueueFull | undefined => tryOr(() => findInCause(cause, 0), undefined)
 
 /** Whether a call's handler waits for room: one that declares what it failed with answers with it. */
-export const pauses = (message: Message, cause: Cause.Cause<unknown>): boolean => {
-  if (fullIn(cause) === undefined) return false
+export const isBackpressure = (message: Message, cause: Cause.Cause<unknown>): boolean => {
+  if (findQueueFull(cause) === undefined) return false
   const failure = cause.reasons.find((reason) => reason._tag === "Fail")
   return failure === undefined || message.kind !== "call" || Result.isFailure(checkerOf(message.error)(failure.error))
 }

@@ -9,16 +9,16 @@ import * as Metric from "effect/Metric"
 import { tryOr } from "../../diagnostics/formatValue.ts"
 
 /** What is measured of a server. */
-export interface Measures {
+export interface QueueSample {
   readonly queueLength: number
   readonly oldestMillis: number
 }
 
 /** Whose measurements: handles of one server in one store show the same queue. */
-interface Measured {
+interface GaugeSource {
   readonly context: Context.Context<never>
   readonly definition: { readonly name: string }
-  readonly keys: { readonly text: string }
+  readonly keys: { readonly prefixString: string }
   readonly tenant: { readonly backend: object }
 }
 
@@ -30,53 +30,53 @@ const oldestMillis = Metric.gauge("effect_dgen_oldest_message_age_millis", {
   description: "Milliseconds that the oldest of the messages had waited which servers of a name last took; 0 when idle"
 })
 
-class Together {
-  readonly #measures = new Map<Measured, Measures>()
+class GaugeAggregate {
+  readonly #samples = new Map<GaugeSource, QueueSample>()
 
-  set(server: Measured, measures: Partial<Measures>): void {
-    const known = this.#measures.get(server)
+  set(server: GaugeSource, sample: Partial<QueueSample>): void {
+    const previous = this.#samples.get(server)
     const next = {
-      queueLength: measures.queueLength ?? known?.queueLength ?? 0,
-      oldestMillis: measures.oldestMillis ?? known?.oldestMillis ?? 0
+      queueLength: sample.queueLength ?? previous?.queueLength ?? 0,
+      oldestMillis: sample.oldestMillis ?? previous?.oldestMillis ?? 0
     }
     // idle servers are many, and add nothing
-    if (next.queueLength === 0 && next.oldestMillis === 0) this.#measures.delete(server)
-    else this.#measures.set(server, next)
+    if (next.queueLength === 0 && next.oldestMillis === 0) this.#samples.delete(server)
+    else this.#samples.set(server, next)
   }
 
   get queueLength(): number {
     const lengths = new Map<object, Map<string, number>>()
-    for (const [{ keys, tenant }, { queueLength }] of this.#measures) {
-      const ofStore = lengths.get(tenant.backend) ?? new Map<string, number>()
-      lengths.set(tenant.backend, ofStore.set(keys.text, queueLength))
+    for (const [{ keys, tenant }, { queueLength }] of this.#samples) {
+      const byServer = lengths.get(tenant.backend) ?? new Map<string, number>()
+      lengths.set(tenant.backend, byServer.set(keys.prefixString, queueLength))
     }
     let sum = 0
-    for (const ofStore of lengths.values()) for (const length of ofStore.values()) sum += length
+    for (const byServer of lengths.values()) for (const length of byServer.values()) sum += length
     return sum
   }
 
   get oldestMillis(): number {
     let oldest = 0
-    for (const measures of this.#measures.values()) oldest = Math.max(oldest, measures.oldestMillis)
+    for (const sample of this.#samples.values()) oldest = Math.max(oldest, sample.oldestMillis)
     return oldest
   }
 }
 
-const registries = new WeakMap<object, Map<string, Together>>()
+const registries = new WeakMap<object, Map<string, GaugeAggregate>>()
 
 /** The gauges that a server belongs to, registered at their first use. */
-const togetherOf = ({ context, definition: { name } }: Measured): Together => {
+const getAggregate = ({ context, definition: { name } }: GaugeSource): GaugeAggregate => {
   const registry = Context.get(context, Metric.MetricRegistry)
   let byName = registries.get(registry)
   if (byName === undefined) registries.set(registry, byName = new Map())
-  let together = byName.get(name)
-  if (together === undefined) {
-    const made = together = new Together()
-    byName.set(name, made)
-    register(queueLength, name, context, () => made.queueLength)
-    register(oldestMillis, name, context, () => made.oldestMillis)
+  let aggregate = byName.get(name)
+  if (aggregate === undefined) {
+    const created = aggregate = new GaugeAggregate()
+    byName.set(name, created)
+    register(queueLength, name, context, () => created.queueLength)
+    register(oldestMillis, name, context, () => created.oldestMillis)
   }
-  return together
+  return aggregate
 }
 
 const register = (
@@ -93,8 +93,8 @@ const register = (
 }
 
 /** Notes what was seen of a server; whatever a registry throws is its own. */
-export const measured = (server: Measured, measures: Partial<Measures>): void =>
-  tryOr(() => togetherOf(server).set(server, measures), undefined)
+export const recordGauges = (server: GaugeSource, sample: Partial<QueueSample>): void =>
+  tryOr(() => getAggregate(server).set(server, sample), undefined)
 
 /** A server has nothing to do, or its handle has ended. */
-export const atRest = (server: Measured): void => measured(server, { queueLength: 0, oldestMillis: 0 })
+export const resetGauges = (server: GaugeSource): void => recordGauges(server, { queueLength: 0, oldestMillis: 0 })

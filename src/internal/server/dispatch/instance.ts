@@ -28,20 +28,20 @@ import { CHANGED_IN_PLACE } from "../../state/listDiff.ts"
 import { logError } from "../../telemetry/logging.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { Arriving } from "../client/inFlightEnqueues.ts"
+import { InFlightEnqueues } from "../client/inFlightEnqueues.ts"
 import { ServerKilled, ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Definition, SideEffectHandlers, Options } from "../definition/model.ts"
 import * as Header from "../storage/header.ts"
-import { identityOf, type ServerKeys } from "../storage/layout.ts"
-import { addToList, headOf, Outdated, readState, writeHead } from "../storage/state.ts"
-import { atRest } from "./gauges.ts"
-import { metricsOf, type ServerMetrics } from "./metrics.ts"
+import { serverIdentity, type ServerKeys } from "../storage/layout.ts"
+import { addToList, decodeHeader, OutdatedState, readState, writeHeader } from "../storage/state.ts"
+import { resetGauges } from "./gauges.ts"
+import { getServerMetrics, type ServerMetrics } from "./metrics.ts"
 import type { PureRunner } from "./purity.ts"
 
 type Stored = StateCodec.Stored<unknown>
 
 /** What the parts of a running server share. */
-export interface Server extends Ending {
+export interface ServerInstance extends ShutdownSignal {
   readonly definition: Definition
   /** Its definition's name and its tuid, for people to read. */
   readonly name: string
@@ -52,22 +52,22 @@ export interface Server extends Ending {
   readonly tuid: Tuple.Tuple
   readonly keys: ServerKeys
   readonly codec: StateCodec.StateCodec<unknown>
-  readonly inFlight: InFlight
+  readonly inFlight: InFlightWork
   /** Where it has a consumer of its own, on a store across a network. */
-  readonly arriving: Arriving | undefined
+  readonly inFlightEnqueues: InFlightEnqueues | undefined
   /** What the server was started in: for its metrics. */
   readonly context: Context.Context<never>
   /** Whether a host runs it: any message makes it, and its entry says that it has something to do. */
   readonly isHosted: boolean
   /** What that host lends it. */
-  readonly host?: Lent | undefined
+  readonly host?: HostServices | undefined
   readonly metrics: ServerMetrics
-  readonly expired: Deferred.Deferred<void>
+  readonly graceExpired: Deferred.Deferred<void>
   /** Whether the grace period has begun. */
   isClosing: boolean
-  cache: Saved | undefined
+  cache: SavedState | undefined
   /** When the first key of a started server ends, as far as its consumer knows. */
-  keysDueMillis: number
+  nextExpiryMillis: number
   /** Ends the wait of a consumer that has nothing to do. */
   wakeIdle: (() => void) | undefined
 }
@@ -80,27 +80,27 @@ export interface LockPermit {
 }
 
 /** What calls wait until: the end of a handle, or of a host. */
-interface Ending {
-  readonly ended: Deferred.Deferred<End>
+interface ShutdownSignal {
+  readonly ended: Deferred.Deferred<StopInfo>
   /** The calls that wait (3); made for the first one. */
   onEnd?: LinkedList<() => void> | undefined
 }
 
 /** Says that the end has come; whether that is news. */
-export const tellEnd = (ending: Ending, why: End): boolean => {
-  if (!Deferred.doneUnsafe(ending.ended, Exit.succeed(why))) return false
-  ending.onEnd?.values.forEach((ended) => ended())
+export const signalShutdown = (signal: ShutdownSignal, info: StopInfo): boolean => {
+  if (!Deferred.doneUnsafe(signal.ended, Exit.succeed(info))) return false
+  signal.onEnd?.values.forEach((listener) => listener())
   return true
 }
 
 /** What a server has of its host. Calls wait until the host's end: a server that stops is loaded again for them. */
-export interface Lent extends Ending {
+export interface HostServices extends ShutdownSignal {
   /** A place for the lock of an inline call, if one is free. */
-  readonly sparePlace: () => LockPermit | undefined
+  readonly tryAcquireLockPermit: () => LockPermit | undefined
 }
 
 /** Why a handle takes no messages any more. */
-export interface End {
+export interface StopInfo {
   readonly reason: string
   readonly killed: boolean
 }
@@ -109,7 +109,7 @@ export interface End {
  * What runs of a handle: its consumer, and messages past the queue. The scope waits for them itself, because it waits for
  * a bounded time, and a fiber belongs to a scope only when its first step has returned, which can be what closes it.
  */
-class InFlight {
+class InFlightWork {
   #count = 0
   readonly #idle = Latch.makeUnsafe(true)
 
@@ -134,22 +134,22 @@ class InFlight {
 /** A server from its parts. */
 export const make = (
   parts: Omit<
-    Server,
+    ServerInstance,
     | "name"
     | "isHosted"
     | "codec"
     | "inFlight"
-    | "arriving"
+    | "inFlightEnqueues"
     | "onEnd"
     | "metrics"
     | "ended"
-    | "expired"
+    | "graceExpired"
     | "isClosing"
     | "cache"
-    | "keysDueMillis"
+    | "nextExpiryMillis"
     | "wakeIdle"
   >
-): Server => ({
+): ServerInstance => ({
   definition: parts.definition,
   behaviour: parts.behaviour,
   effects: parts.effects,
@@ -162,48 +162,48 @@ export const make = (
   host: parts.host,
   name: `${parts.definition.name} ${parts.keys.tuidText}`,
   codec: StateCodec.make(parts.definition.state),
-  inFlight: new InFlight(),
-  arriving: parts.host === undefined && parts.tenant.backend.commitCanBeUnknown ? new Arriving() : undefined,
+  inFlight: new InFlightWork(),
+  inFlightEnqueues: parts.host === undefined && parts.tenant.backend.commitCanBeUnknown ? new InFlightEnqueues() : undefined,
   onEnd: undefined,
-  metrics: metricsOf(parts.definition.name),
-  ended: Deferred.makeUnsafe<End>(),
-  expired: Deferred.makeUnsafe<void>(),
+  metrics: getServerMetrics(parts.definition.name),
+  ended: Deferred.makeUnsafe<StopInfo>(),
+  graceExpired: Deferred.makeUnsafe<void>(),
   isClosing: false,
   cache: undefined,
-  keysDueMillis: Infinity,
+  nextExpiryMillis: Infinity,
   wakeIdle: undefined
 })
 
-const end = (server: Server, why: End): void => {
-  if (!tellEnd(server, why)) return
-  atRest(server)
+const end = (server: ServerInstance, info: StopInfo): void => {
+  if (!signalShutdown(server, info)) return
+  resetGauges(server)
   server.wakeIdle?.()
 }
 
 /** Stops a server's handle, once (3). */
-export const stop = (server: Server, reason: string): void => end(server, { reason, killed: false })
+export const stop = (server: ServerInstance, reason: string): void => end(server, { reason, killed: false })
 
 /** Ends a server's handle whose state is gone, once (3). */
-export const gone = (server: Server): void => end(server, { reason: "the server was killed", killed: true })
+export const stopKilled = (server: ServerInstance): void => end(server, { reason: "the server was killed", killed: true })
 
 /** Stops a server's handle whose state cannot be read: no message is to blame (rule R16). */
-export const stopUnreadable = (server: Server, { error }: Unreadable): Effect.Effect<void> =>
+export const stopUnreadable = (server: ServerInstance, { error }: UnreadableState): Effect.Effect<void> =>
   Effect.andThen(
     logError(`${server.name}: stops, because its state cannot be read`, error),
     Effect.sync(() => stop(server, formatThrownMessage(error)))
   )
 
 /** Whether a server's handle has ended. */
-export const isEnded = (server: Server): boolean => Deferred.isDoneUnsafe(server.ended)
+export const isEnded = (server: ServerInstance): boolean => Deferred.isDoneUnsafe(server.ended)
 
 /** The error of whoever meets the end of a handle. */
-export const endError = (server: Server, end: End): ServerStopped | ServerKilled =>
-  end.killed
-    ? new ServerKilled(identityOf(server))
-    : new ServerStopped({ ...identityOf(server), reason: end.reason })
+export const toStopError = (server: ServerInstance, info: StopInfo): ServerStopped | ServerKilled =>
+  info.killed
+    ? new ServerKilled(serverIdentity(server))
+    : new ServerStopped({ ...serverIdentity(server), reason: info.reason })
 
 /** The state of a server, which stops it when it cannot be read. */
-export class Unreadable {
+export class UnreadableState {
   readonly _tag = "Unreadable"
   readonly error: StateCodec.StateError
   constructor(error: StateCodec.StateError) {
@@ -212,50 +212,50 @@ export class Unreadable {
 }
 
 /** The state of a server within a transaction, and its head. */
-export interface Loaded {
-  readonly head: Header.Head
+export interface LoadedState {
+  readonly header: Header.ServerHeader
   readonly state: unknown
   /** Absent of a server that `init` has just made. */
-  readonly stored: Stored | Outdated | undefined
+  readonly stored: Stored | OutdatedState | undefined
 }
 
 /** The head of its bytes, for who runs the server. */
-export const readableHead = (bytes: Uint8Array): Effect.Effect<Header.Head, Unreadable> =>
-  Effect.mapErrorEager(headOf(bytes), (error) => new Unreadable(error))
+export const decodeHeaderOrUnreadable = (bytes: Uint8Array): Effect.Effect<Header.ServerHeader, UnreadableState> =>
+  Effect.mapErrorEager(decodeHeader(bytes), (error) => new UnreadableState(error))
 
 /** The state that belongs to a head, if the cache has that version (1). */
-export const cachedState = ({ cache, options }: Server, head: Header.Head): Loaded | undefined =>
-  options.cache && cache?.version === head.version ? { head, state: cache.state, stored: cache.stored } : undefined
+export const cachedState = ({ cache, options }: ServerInstance, header: Header.ServerHeader): LoadedState | undefined =>
+  options.cache && cache?.version === header.version ? { header, state: cache.state, stored: cache.stored } : undefined
 
 /** The state that belongs to a head, from the cache or the store. */
 export const loadState = (
-  server: Server,
-  head: Header.Head
-): Effect.Effect<Loaded, StateCodec.StateError, Transaction> => {
-  const cached = cachedState(server, head)
+  server: ServerInstance,
+  header: Header.ServerHeader
+): Effect.Effect<LoadedState, StateCodec.StateError, Transaction> => {
+  const cached = cachedState(server, header)
   return cached === undefined
-    ? Effect.map(readState(server.definition, server.keys, head), (read) => ({ head, ...read }))
+    ? Effect.map(readState(server.definition, server.keys, header), (read) => ({ header, ...read }))
     : Effect.succeed(cached)
 }
 
 /** The state that a message is handled on: that of `init` where there is no head. */
 export const loadOrInit = (
-  server: Server,
+  server: ServerInstance,
   runner: PureRunner,
-  head: Header.Head | undefined
-): Effect.Effect<Loaded, Unreadable, Transaction> =>
-  head === undefined
-    ? newborn(server, runner)
-    : Effect.mapErrorEager(loadState(server, head), (error) => new Unreadable(error))
+  header: Header.ServerHeader | undefined
+): Effect.Effect<LoadedState, UnreadableState, Transaction> =>
+  header === undefined
+    ? runInit(server, runner)
+    : Effect.mapErrorEager(loadState(server, header), (error) => new UnreadableState(error))
 
 /** What a transaction changes of the head besides the version. */
-export type HeadChange = Partial<Pick<Header.Head, "lock" | "isKeyed">>
+export type HeaderChange = Partial<Pick<Header.ServerHeader, "lock" | "hasIdempotencyRecords">>
 
 /** A state as the store has it after a commit, and its version. */
-export interface Saved {
+export interface SavedState {
   readonly version: string
   readonly state: unknown
-  readonly stored: Stored | Outdated | undefined
+  readonly stored: Stored | OutdatedState | undefined
 }
 
 /**
@@ -263,32 +263,32 @@ export interface Saved {
  * `init` has just made is written when it is another than that, or when something of it is left (`isNeeded`).
  */
 export const save = (
-  server: Server,
-  transaction: Attempt,
-  loaded: Loaded,
+  server: ServerInstance,
+  tx: Attempt,
+  loaded: LoadedState,
   state: unknown,
-  change?: HeadChange,
-  isNeeded = change !== undefined
-): Effect.Effect<Saved, StateCodec.StateError | Unreadable, Transaction> => {
-  if (loaded.state === state && (loaded.stored !== undefined || !isNeeded)) {
-    if (change !== undefined) writeHead(transaction, server.keys, { ...loaded.head, ...change })
+  change?: HeaderChange,
+  mustCreate = change !== undefined
+): Effect.Effect<SavedState, StateCodec.StateError | UnreadableState, Transaction> => {
+  if (loaded.state === state && (loaded.stored !== undefined || !mustCreate)) {
+    if (change !== undefined) writeHeader(tx, server.keys, { ...loaded.header, ...change })
     return Effect.succeed(
-      cacheAt(server, transaction, { version: loaded.head.version, state, stored: loaded.stored })
+      cacheOnPreCommit(server, tx, { version: loaded.header.version, state, stored: loaded.stored })
     )
   }
   const { codec, definition, keys } = server
-  const written: Effect.Effect<Stored, StateCodec.StateError | Unreadable, Transaction> =
-    loaded.stored instanceof Outdated
+  const written: Effect.Effect<Stored, StateCodec.StateError | UnreadableState, Transaction> =
+    loaded.stored instanceof OutdatedState
       ? Effect.flatMap(
         codec.replace(keys.state, state),
-        (stored) => stored === undefined ? Effect.fail(tooLarge(loaded.head, definition)) : Effect.succeed(stored)
+        (stored) => stored === undefined ? Effect.fail(migrationTooLarge(loaded.header, definition)) : Effect.succeed(stored)
       )
-      : writeOver(server, transaction, loaded.stored, state)
+      : writeState(server, tx, loaded.stored, state)
   return Effect.mapEager(written, (stored) => {
-    const version = Bytes.toText(transaction.attemptId)
-    if (loaded.stored === undefined) addToList(transaction, keys)
-    writeHead(transaction, keys, { ...loaded.head, ...change, version, stateVersion: Header.newest(definition) })
-    return cacheAt(server, transaction, { version, state: stored.value, stored })
+    const version = Bytes.toText(tx.attemptId)
+    if (loaded.stored === undefined) addToList(tx, keys)
+    writeHeader(tx, keys, { ...loaded.header, ...change, version, stateVersion: Header.latestStateVersion(definition) })
+    return cacheOnPreCommit(server, tx, { version, state: stored.value, stored })
   })
 }
 
@@ -296,8 +296,8 @@ export const save = (
  * Returns a function that turns each state of a batch into what the next handler would read had it been committed, so
  * that batching does not change what handlers see. A state that does not fit is passed on, and `save` rejects it.
  */
-export const storedView = ({ codec, keys }: Server, loaded: Loaded): (state: unknown) => unknown => {
-  let stored = loaded.stored instanceof Outdated ? undefined : loaded.stored
+export const makeStateNormalizer = ({ codec, keys }: ServerInstance, loaded: LoadedState): (state: unknown) => unknown => {
+  let stored = loaded.stored instanceof OutdatedState ? undefined : loaded.stored
   let latest = loaded.state
   return (state) => {
     const next = Object.is(state, latest) ? undefined : codec.preview(keys.state, stored, state)
@@ -308,41 +308,41 @@ export const storedView = ({ codec, keys }: Server, loaded: Loaded): (state: unk
 }
 
 /** A cached state that is found changed in place is forgotten: no later message could be written over it (1). */
-const writeOver = (server: Server, transaction: Attempt, stored: Stored | undefined, state: unknown) => {
-  const written = server.codec.writeIn(transaction, server.keys.state, stored, state)
+const writeState = (server: ServerInstance, tx: Attempt, stored: Stored | undefined, state: unknown) => {
+  const written = server.codec.writeIn(tx, server.keys.state, stored, state)
   if (written._tag === "Failure" && written.failure.problem === CHANGED_IN_PLACE) server.cache = undefined
   return Effect.fromResult(written)
 }
 
 /** The first write of a state in its newest shape is more than a transaction takes: that is the fault of no message. */
-const tooLarge = ({ stateVersion }: Header.Head, definition: Definition): Unreadable =>
-  new Unreadable(
+const migrationTooLarge = ({ stateVersion }: Header.ServerHeader, definition: Definition): UnreadableState =>
+  new UnreadableState(
     new StateCodec.StateError({
       operation: "encode",
       field: "",
       problem:
-        `it has version ${stateVersion}, and what changes with version ${Header.newest(definition)} does not fit one ` +
+        `it has version ${stateVersion}, and what changes with version ${Header.latestStateVersion(definition)} does not fit one ` +
         "transaction: make a version between them that changes less"
     })
   )
 
 /** The state that `init` gives a server that has none: of a hosted one, whose first message makes it. */
-const newborn = (
-  server: Server,
+const runInit = (
+  server: ServerInstance,
   runner: PureRunner
-): Effect.Effect<Loaded, never> =>
+): Effect.Effect<LoadedState, never> =>
   Effect.map(
     Effect.orDie(runner.run("init", suspendEager(() => server.behaviour.init({ tuid: server.tuid })))),
     ({ state }) => ({
-      head: Header.first(server.definition),
+      header: Header.initialHeader(server.definition),
       state: (server.codec.preview(server.keys.state, undefined, state) ?? { value: state }).value,
       stored: undefined
     })
   )
 
-const cacheAt = (server: Server, transaction: Attempt, saved: Saved): Saved => {
+const cacheOnPreCommit = (server: ServerInstance, tx: Attempt, saved: SavedState): SavedState => {
   if (server.options.cache && saved.stored !== undefined) {
-    transaction.onPreCommitted.push(() => {
+    tx.onPreCommitted.push(() => {
       server.cache = saved
     })
   }

@@ -27,7 +27,7 @@ import { monotonicMillis } from "../../runtime/timeSlice.ts"
 import type { TraceContext } from "../../telemetry/traceContext.ts"
 import { traced } from "../../telemetry/tracing.ts"
 import { INSTANCE_BYTES } from "../../tenant/limits.ts"
-import * as Answers from "../client/replyCodec.ts"
+import * as Replies from "../client/replyCodec.ts"
 import type { QueueFull } from "../definition/errors.ts"
 import type {
   ActionRequest,
@@ -40,53 +40,53 @@ import type {
   FinalOutcome
 } from "../definition/model.ts"
 import { isTerminate } from "../definition/outcome.ts"
-import { identityOf } from "../storage/layout.ts"
-import { fullIn, pauses } from "./backpressure.ts"
-import { guarded } from "./freezeState.ts"
-import type { Server } from "./instance.ts"
+import { serverIdentity } from "../storage/layout.ts"
+import { findQueueFull, isBackpressure } from "./backpressure.ts"
+import { guardState } from "./freezeState.ts"
+import type { ServerInstance } from "./instance.ts"
 import { record } from "./metrics.ts"
-import type { HeldLogs, PureRunner } from "./purity.ts"
+import type { LogBuffer, PureRunner } from "./purity.ts"
 
 /** A message whose handling must not commit (2). */
-export class Crash {
+export class HandlerCrash {
   readonly _tag = "Crash"
   /** The names of the messages that it was about: several, when only the state that they came to cannot be kept. */
   readonly tags: ReadonlyArray<string>
   readonly cause: Cause.Cause<unknown>
-  readonly logs: HeldLogs
+  readonly logs: LogBuffer
   /** The message's place in its batch, when it is known which one it was. */
   readonly index: number | undefined
   /** The full queue that its handler waits for (4). */
-  readonly full: QueueFull | undefined
-  constructor(tags: ReadonlyArray<string>, cause: Cause.Cause<unknown>, logs: HeldLogs, index: number | undefined) {
+  readonly queueFull: QueueFull | undefined
+  constructor(tags: ReadonlyArray<string>, cause: Cause.Cause<unknown>, logs: LogBuffer, index: number | undefined) {
     this.tags = tags
     this.cause = cause
     this.logs = logs
     this.index = index
-    this.full = fullIn(cause)
+    this.queueFull = findQueueFull(cause)
   }
 
   /** What crashed, for people to read. */
-  get what(): string {
-    return `handling ${namesOf(this.tags)}`
+  get description(): string {
+    return `handling ${formatTags(this.tags)}`
   }
 }
 
 /** A line of the log names so many messages. */
-const NAMES_LIMIT = 5
+const MAX_LOGGED_TAGS = 5
 
-const namesOf = (tags: ReadonlyArray<string>): string => {
+const formatTags = (tags: ReadonlyArray<string>): string => {
   if (tags.length === 0) return "a message that cannot be read"
-  const some = tags.slice(0, NAMES_LIMIT).map((tag) => `"${tag}"`).join(", ")
-  return tags.length > NAMES_LIMIT ? `${some} and ${tags.length - NAMES_LIMIT} more` : some
+  const listed = tags.slice(0, MAX_LOGGED_TAGS).map((tag) => `"${tag}"`).join(", ")
+  return tags.length > MAX_LOGGED_TAGS ? `${listed} and ${tags.length - MAX_LOGGED_TAGS} more` : listed
 }
 
 /** What handling a message came to. */
-export interface Handled {
+export interface HandlerResult {
   readonly state: unknown
-  readonly answer: ReplyExit | undefined
+  readonly reply: ReplyExit | undefined
   readonly actions: ReadonlyArray<ActionRequest>
-  readonly stop: unknown
+  readonly stopReason: unknown
   readonly stopped: boolean
   /** Whether the message asks for the lock. */
   readonly locks: boolean
@@ -97,11 +97,11 @@ export interface Handled {
   /** The span of its handler's run, where there is a tracer: what it asks for belongs under it. */
   readonly span?: Tracer.AnySpan | undefined
   /** What the caller of a locked handler that died is told. */
-  readonly crashed?: string
+  readonly crashCause?: string
 }
 
 /** A message ready to be handled. */
-export interface Incoming {
+export interface IncomingMessage {
   readonly message: Message
   readonly payload: unknown
   readonly caller: Caller | undefined
@@ -113,24 +113,24 @@ export interface Incoming {
 }
 
 /** The caller of a call whose message names none. */
-const NOBODY: Caller = { instance: new Uint8Array(INSTANCE_BYTES), id: 0, millis: 0 }
+const NO_CALLER: Caller = { instance: new Uint8Array(INSTANCE_BYTES), id: 0, millis: 0 }
 
 /** What a handler sees of a caller: calls have one, and nothing else has. */
-const fromOf = (
+const makeFrom = (
   server: string,
   tuid: Tuple.Tuple,
   { kind, tag }: Message,
   { id, instance, millis: sentAtMillis }: Caller,
-  keyed: Pick<From, "idempotencyKey" | "messageId"> | undefined
-): From | undefined => kind === "call" ? { server, tag, tuid, process: instance, id, sentAtMillis, ...keyed } : undefined
+  idempotency: Pick<From, "idempotencyKey" | "messageId"> | undefined
+): From | undefined => kind === "call" ? { server, tag, tuid, process: instance, id, sentAtMillis, ...idempotency } : undefined
 
 /** What a handler gets besides payload and state. */
-export const contextOf = (server: Server, input: Incoming): HandlerContext => ({
-  from: fromOf(
+export const makeHandlerContext = (server: ServerInstance, input: IncomingMessage): HandlerContext => ({
+  from: makeFrom(
     server.definition.name,
     server.tuid,
     input.message,
-    input.caller ?? NOBODY,
+    input.caller ?? NO_CALLER,
     input.key === undefined ? undefined : { idempotencyKey: input.key, messageId: input.id }
   ),
   attempt: input.attempt,
@@ -140,27 +140,27 @@ export const contextOf = (server: Server, input: Incoming): HandlerContext => ({
 })
 
 /** Why a message cannot be handled. */
-export interface Unread {
+export interface DecodeFailure {
   /** `undefined` where not even its name can be read. */
   readonly tag: string | undefined
   readonly problem: string
   /** Whether another version may be able to. */
-  readonly isForeign: boolean
+  readonly mayBeOtherVersion: boolean
   /** Whether an operator cast it for this version, whose own code rejects its payload: no retry can succeed. */
   readonly isInvalid?: boolean
 }
 
 /** The message of an envelope, or why there is none. */
-export const incoming = (
-  server: Server,
+export const decodeIncoming = (
+  server: ServerInstance,
   envelope: Envelope,
   attempt: number,
   id: string
-): Result.Result<Incoming, Unread> => {
+): Result.Result<IncomingMessage, DecodeFailure> => {
   const { tag } = envelope
   const message = server.definition.messages.get(envelope.tag)
   if (message === undefined || !server.behaviour.handlers.has(envelope.tag)) {
-    return Result.fail({ tag, problem: `${server.definition.name} has no handler for "${tag}"`, isForeign: true })
+    return Result.fail({ tag, problem: `${server.definition.name} has no handler for "${tag}"`, mayBeOtherVersion: true })
   }
   if (message.payload === undefined) {
     return Result.succeed({
@@ -177,14 +177,14 @@ export const incoming = (
   const decoded = codecOf(message.payload).decode(envelope.payload)
   if (Result.isFailure(decoded)) {
     const { field, problem, threw } = decoded.failure
-    const where = field === "" ? "" : ` at "${field}"`
+    const location = field === "" ? "" : ` at "${field}"`
     // a payload that matched this version's own description was not meant for another version
     const { checkedWith } = envelope
     const isInvalid = checkedWith !== undefined && checkedWith === checksumOf(descriptionOf(message.payload))
     return Result.fail({
       tag,
-      problem: `the payload of "${tag}"${where} does not fit its schema: ${problem}`,
-      isForeign: threw !== true && !isInvalid,
+      problem: `the payload of "${tag}"${location} does not fit its schema: ${problem}`,
+      mayBeOtherVersion: threw !== true && !isInvalid,
       isInvalid
     })
   }
@@ -202,151 +202,151 @@ export const incoming = (
 
 /** Runs the handler of a message on a state, and begins at once. */
 export const handle = (
-  server: Server,
+  server: ServerInstance,
   runner: PureRunner,
-  input: Incoming,
+  input: IncomingMessage,
   state: unknown,
   index: number | undefined
-): Effect.Effect<Handled, Crash> => {
+): Effect.Effect<HandlerResult, HandlerCrash> => {
   const { message } = input
   const handler = server.behaviour.handlers.get(message.tag)!
-  const context = contextOf(server, input)
-  const callback = suspendEager(() => {
+  const context = makeHandlerContext(server, input)
+  const handlerEffect = suspendEager(() => {
     const result = handler(input.payload, state, context)
     return (Effect.isEffect(result) ? result : Effect.succeed(result)) as Effect.Effect<Outcome, unknown, Transaction>
   })
-  return settle(server, runner, input, state, index, callback)
+  return runHandler(server, runner, input, state, index, handlerEffect)
 }
 
 /** Runs a pure effect that ends the handling of a message on a state. */
-export const settle = (
-  server: Server,
+export const runHandler = (
+  server: ServerInstance,
   runner: PureRunner,
-  input: Incoming,
+  input: IncomingMessage,
   state: unknown,
   index: number | undefined,
-  callback: Effect.Effect<Outcome, unknown, Transaction>
-): Effect.Effect<Handled, Crash> => {
+  handlerEffect: Effect.Effect<Outcome, unknown, Transaction>
+): Effect.Effect<HandlerResult, HandlerCrash> => {
   const { message } = input
   const { logs } = runner
-  const pure = runner.isStrict ? guarded(server, `the handler of "${message.tag}"`, state, callback) : callback
-  const takeBack = runner.mark()
-  const cutLogs = logs.mark()
+  const pure = runner.isStrict ? guardState(server, `the handler of "${message.tag}"`, state, handlerEffect) : handlerEffect
+  const rollback = runner.savepoint()
+  const discardLogs = logs.savepoint()
   let span: Tracer.AnySpan | undefined
-  const run = observed(server, runner, input, pure, (own) => {
-    span = own
+  const run = runInstrumented(server, runner, input, pure, (handlerSpan) => {
+    span = handlerSpan
   })
   return Effect.matchCauseEffectEager(run, {
     onFailure: (cause) => {
       const failure = cause.reasons.find((reason) => reason._tag === "Fail")
-      if (failure === undefined || message.kind !== "call" || pauses(message, cause)) {
-        const crash = new Crash([message.tag], cause, logs, runner.hasSpentTime ? index : undefined)
-        if (crash.full !== undefined && index !== undefined && index > 0) {
+      if (failure === undefined || message.kind !== "call" || isBackpressure(message, cause)) {
+        const crash = new HandlerCrash([message.tag], cause, logs, runner.isLastHandlerAtFault ? index : undefined)
+        if (crash.queueFull !== undefined && index !== undefined && index > 0) {
           // the messages before it are committed without it
-          takeBack()
-          cutLogs()
+          rollback()
+          discardLogs()
         }
         return Effect.fail(crash)
       }
-      takeBack()
-      return Effect.succeed({ ...nothing(state), answer: Exit.fail(failure.error) })
+      rollback()
+      return Effect.succeed({ ...unchangedResult(state), answer: Exit.fail(failure.error) })
     },
     onSuccess: (outcome) => {
-      const problem = problemOf(server, message, outcome)
+      const problem = validateOutcome(server, message, outcome)
       // what is returned can be something else each time that it is looked at
-      const handled = problem === undefined ? tryOr(() => handledOf(outcome, state), undefined) : undefined
-      if (handled !== undefined) return Effect.succeed(span === undefined ? handled : { ...handled, span })
+      const result = problem === undefined ? tryOr(() => toHandlerResult(outcome, state), undefined) : undefined
+      if (result !== undefined) return Effect.succeed(span === undefined ? result : { ...result, span })
       const defect = new TypeError(problem ?? `the handler of "${message.tag}" returned what cannot be read`)
-      return Effect.fail(new Crash([message.tag], Cause.die(defect), logs, index))
+      return Effect.fail(new HandlerCrash([message.tag], Cause.die(defect), logs, index))
     }
   })
 }
 
 /** A run of a callback, in a span under the one that the message was sent in, and with the time that it took. */
-const observed = <A, E>(
-  server: Server,
+const runInstrumented = <A, E>(
+  server: ServerInstance,
   runner: PureRunner,
-  input: Incoming,
-  callback: Effect.Effect<A, E, Transaction>,
-  began: (span: Tracer.AnySpan) => void
+  input: IncomingMessage,
+  handlerEffect: Effect.Effect<A, E, Transaction>,
+  onSpan: (span: Tracer.AnySpan) => void
 ): Effect.Effect<A, E> => {
   const timed = (): Effect.Effect<A, E> => {
-    const begun = monotonicMillis(runner.clock)
-    const ended = () => void record(server, server.metrics.callbackMillis, monotonicMillis(runner.clock) - begun)
-    const run = runner.run(input.message.tag, callback)
-    if (!isResolved(run)) return Effect.onExitPrimitive(run, ended)
-    ended()
+    const startMillis = monotonicMillis(runner.clock)
+    const recordDuration = () => void record(server, server.metrics.handlerMillis, monotonicMillis(runner.clock) - startMillis)
+    const run = runner.run(input.message.tag, handlerEffect)
+    if (!isResolved(run)) return Effect.onExitPrimitive(run, recordDuration)
+    recordDuration()
     return run
   }
   if (!runner.isTraced) return timed()
   return traced(Effect.suspend(timed), "DgenServer.callback", () => ({
     ...(input.trace === undefined ? {} : { parent: Tracer.externalSpan(input.trace) }),
     attributes: {
-      ...identityOf(server),
+      ...serverIdentity(server),
       tag: input.message.tag,
       message: input.id,
       attempt: input.attempt
     }
-  }), began)
+  }), onSpan)
 }
 
 /** A message that changes nothing. */
-export const nothing = (state: unknown): Handled => ({
+export const unchangedResult = (state: unknown): HandlerResult => ({
   state,
-  answer: undefined,
+  reply: undefined,
   actions: [],
-  stop: undefined,
+  stopReason: undefined,
   stopped: false,
   locks: false,
   outcome: "error"
 })
 
 /** What an outcome comes to; `state` is the one that the message was handled on. */
-export const handledOf = (outcome: Outcome, state: unknown): Handled => {
-  const handled = settledOf(outcome)
-  return isTerminate(outcome.state) ? { ...handled, state, terminates: true } : handled
+export const toHandlerResult = (outcome: Outcome, state: unknown): HandlerResult => {
+  const result = convertOutcome(outcome)
+  return isTerminate(outcome.state) ? { ...result, state, terminates: true } : result
 }
 
-const settledOf = (outcome: Outcome): Handled => {
+const convertOutcome = (outcome: Outcome): HandlerResult => {
   switch (outcome._tag) {
     case "Reply":
       return {
-        ...nothing(outcome.state),
-        answer: Exit.succeed(outcome.value),
+        ...unchangedResult(outcome.state),
+        reply: Exit.succeed(outcome.value),
         actions: outcome.actions,
         outcome: "reply"
       }
     case "NoReply":
-      return { ...nothing(outcome.state), actions: outcome.actions, outcome: "noReply" }
+      return { ...unchangedResult(outcome.state), actions: outcome.actions, outcome: "noReply" }
     case "Stop":
       return {
-        ...nothing(outcome.state),
+        ...unchangedResult(outcome.state),
         actions: outcome.actions,
-        stop: outcome.reason,
+        stopReason: outcome.reason,
         stopped: true,
         outcome: "stop"
       }
     case "Lock":
-      return { ...nothing(outcome.state), locks: true, outcome: "lock" }
+      return { ...unchangedResult(outcome.state), locks: true, outcome: "lock" }
   }
 }
 
 /** What is wrong with what a program without types returned. */
-const problemOf = (server: Server, message: Message, outcome: Outcome): string | undefined => {
+const validateOutcome = (server: ServerInstance, message: Message, outcome: Outcome): string | undefined => {
   const name = `the handler of "${message.tag}" in ${server.definition.name}`
-  return looking(name, () => {
-    if ((outcome as Outcome | undefined)?._tag !== "Lock") return problemOfSettled(server, message, name, outcome)
+  return guardValidation(name, () => {
+    if ((outcome as Outcome | undefined)?._tag !== "Lock") return validateFinalOutcome(server, message, name, outcome)
     if (isTerminate(outcome.state)) return `${name} must lock with a state: a server that is gone has no lock`
     return message.locks ? undefined : `${name} must not lock: "${message.tag}" has no locks: true`
   })
 }
 
 /** What is wrong with what a locked handler returned. */
-export const problemOfLocked = (server: Server, message: Message, outcome: LockedOutcome): string | undefined => {
+export const validateLockedOutcome = (server: ServerInstance, message: Message, outcome: LockedOutcome): string | undefined => {
   const name = `the locked handler of "${message.tag}" in ${server.definition.name}`
-  return looking(name, () => {
+  return guardValidation(name, () => {
     if ((outcome as LockedOutcome | undefined)?._tag !== "Update") {
-      return problemOfSettled(server, message, name, outcome)
+      return validateFinalOutcome(server, message, name, outcome)
     }
     return Predicate.isFunction((outcome as { readonly apply: unknown }).apply)
       ? undefined
@@ -355,16 +355,16 @@ export const problemOfLocked = (server: Server, message: Message, outcome: Locke
 }
 
 /** What is returned can throw when it is looked at. */
-const looking = (name: string, problem: () => string | undefined): string | undefined => {
+const guardValidation = (name: string, validate: () => string | undefined): string | undefined => {
   try {
-    return problem()
+    return validate()
   } catch (cause) {
     return `${name} returned what cannot be read: ${formatThrownMessage(cause)}`
   }
 }
 
-const problemOfSettled = (
-  server: Server,
+const validateFinalOutcome = (
+  server: ServerInstance,
   message: Message,
   name: string,
   outcome: Outcome | LockedOutcome
@@ -378,29 +378,29 @@ const problemOfSettled = (
   const actions: unknown = (outcome as FinalOutcome).actions
   if (!Array.isArray(actions)) return `${name} must return its actions as an array, not ${formatValue(actions)}`
   for (const action of actions) {
-    const problem = problemOfAction(server, action)
+    const problem = validateAction(server, action)
     if (problem !== undefined) return `${name} asks for ${problem}`
   }
   return undefined
 }
 
-const problemOfAction = ({ definition }: Server, action: Partial<ActionRequest> | null | undefined) => {
-  const known = action?.server === definition.name ? definition.actions.get(action.tag!) : undefined
-  if (known === undefined) {
+const validateAction = ({ definition }: ServerInstance, action: Partial<ActionRequest> | null | undefined) => {
+  const declared = action?.server === definition.name ? definition.actions.get(action.tag!) : undefined
+  if (declared === undefined) {
     return `the action "${formatValue(action?.tag)}" of ${formatValue(action?.server)}, which is not its own`
   }
-  if (known.payload === undefined) {
-    return action!.payload === undefined ? undefined : `the action "${known.tag}" with a payload, and it takes none`
+  if (declared.payload === undefined) {
+    return action!.payload === undefined ? undefined : `the action "${declared.tag}" with a payload, and it takes none`
   }
-  const checked = checkerOf(known.payload)(action!.payload)
+  const checked = checkerOf(declared.payload)(action!.payload)
   if (Result.isSuccess(checked)) return undefined
   const { field, problem } = checked.failure
-  return `the action "${known.tag}" with a payload that does not fit${field === "" ? "" : ` at "${field}"`}: ${problem}`
+  return `the action "${declared.tag}" with a payload that does not fit${field === "" ? "" : ` at "${field}"`}: ${problem}`
 }
 
 /** The bytes that answer a call for what its handler came to; `undefined` when the answer comes later. */
-export const answerOf = (message: Message, handled: Handled): Uint8Array | undefined => {
+export const encodeResultReply = (message: Message, result: HandlerResult): Uint8Array | undefined => {
   if (message.kind !== "call") return undefined
-  if (handled.stopped) return Answers.stopped(formatValue(handled.stop))
-  return handled.answer === undefined ? undefined : Answers.encode(message, handled.answer)
+  if (result.stopped) return Replies.stopped(formatValue(result.stopReason))
+  return result.reply === undefined ? undefined : Replies.encode(message, result.reply)
 }

@@ -4,36 +4,36 @@
 import type * as Context from "effect/Context"
 import * as Metric from "effect/Metric"
 import type { BackendError } from "../../../BackendError.ts"
-import * as measuring from "../../telemetry/metrics.ts"
+import * as Metrics from "../../telemetry/metrics.ts"
 
 /** What is measured: a server, with the context that it was started in. */
-interface Measured {
+interface MetricSource {
   readonly context: Context.Context<never>
   readonly metrics: ServerMetrics
 }
 
 /** Adds a measurement of a server. */
-export const record = (server: Measured, metric: Metric.Metric<number, unknown>, value: number): void =>
-  measuring.recordMetricSync(metric, value, server.context)
+export const record = (server: MetricSource, metric: Metric.Metric<number, unknown>, value: number): void =>
+  Metrics.recordMetricSync(metric, value, server.context)
 
 /** Counts a transaction that runs again. */
-export const retried = (server: Measured, error: BackendError): void => {
+export const recordRetry = (server: MetricSource, error: BackendError): void => {
   record(server, server.metrics.retries, 1)
   if (error.reason._tag === "Conflict") record(server, server.metrics.conflicts, 1)
 }
 
-const messages = measuring.counter(
+const messages = Metrics.counter(
   "effect_dgen_messages",
   "Messages that were handled, by outcome: reply, noReply, error, stop, lock, crash; void and repeated: dropped for their timer or key"
 )
 
-const retries = measuring.counter("effect_dgen_retries", "Transactions that ran again, for any reason")
+const retries = Metrics.counter("effect_dgen_retries", "Transactions that ran again, for any reason")
 
-const conflicts = measuring.counter("effect_dgen_conflicts", "Transactions that ran again because of a conflict")
+const conflicts = Metrics.counter("effect_dgen_conflicts", "Transactions that ran again because of a conflict")
 
-const deadLetters = measuring.counter("effect_dgen_dead_letters", "Messages that became dead letters")
+const deadLetters = Metrics.counter("effect_dgen_dead_letters", "Messages that became dead letters")
 
-const ended = measuring.counter("effect_dgen_consumers_ended", "Consumers whose restart schedule ended")
+const consumersEnded = Metrics.counter("effect_dgen_consumers_ended", "Consumers whose restart schedule ended")
 
 const batchSize = () =>
   Metric.histogram("effect_dgen_batch_size", {
@@ -41,7 +41,7 @@ const batchSize = () =>
     boundaries: Metric.boundariesFromIterable([1, 2, 5, 10, 20, 50, 100, 200, 500, 1000])
   })
 
-const callbackMillis = () =>
+const handlerMillis = () =>
   Metric.histogram("effect_dgen_callback_millis", {
     description: "Milliseconds that one run of a handler took",
     boundaries: Metric.boundariesFromIterable([0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 1000])
@@ -53,16 +53,16 @@ export interface ServerMetrics {
   readonly retries: Metric.Counter<number>
   readonly conflicts: Metric.Counter<number>
   readonly deadLetters: Metric.Counter<number>
-  readonly ended: Metric.Counter<number>
+  readonly consumersEnded: Metric.Counter<number>
   readonly batchSize: Metric.Histogram<number>
-  readonly callbackMillis: Metric.Histogram<number>
+  readonly handlerMillis: Metric.Histogram<number>
 }
 
-const known = new Map<string, ServerMetrics>()
+const metricsByName = new Map<string, ServerMetrics>()
 
 /** The metrics of a server's name: made once, since names are few and servers many. */
-export const metricsOf = (server: string): ServerMetrics => {
-  let metrics = known.get(server)
+export const getServerMetrics = (server: string): ServerMetrics => {
+  let metrics = metricsByName.get(server)
   if (metrics === undefined) {
     const attributes = { server }
     const outcomes = new Map<string, Metric.Counter<number>>()
@@ -70,19 +70,19 @@ export const metricsOf = (server: string): ServerMetrics => {
       outcome: (outcome) => {
         let counter = outcomes.get(outcome)
         if (counter === undefined) {
-          counter = measuring.series(messages, { server, outcome })
+          counter = Metrics.series(messages, { server, outcome })
           outcomes.set(outcome, counter)
         }
         return counter
       },
-      retries: measuring.series(retries, attributes),
-      conflicts: measuring.series(conflicts, attributes),
-      deadLetters: measuring.series(deadLetters, attributes),
-      ended: measuring.series(ended, attributes),
-      batchSize: measuring.series(batchSize, attributes),
-      callbackMillis: measuring.series(callbackMillis, attributes)
+      retries: Metrics.series(retries, attributes),
+      conflicts: Metrics.series(conflicts, attributes),
+      deadLetters: Metrics.series(deadLetters, attributes),
+      consumersEnded: Metrics.series(consumersEnded, attributes),
+      batchSize: Metrics.series(batchSize, attributes),
+      handlerMillis: Metrics.series(handlerMillis, attributes)
     }
-    known.set(server, metrics)
+    metricsByName.set(server, metrics)
   }
   return metrics
 }

@@ -33,15 +33,15 @@ import { HandlerGuard } from "../../transaction/handlerGuard.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { StrictMode } from "../../transaction/strictMode.ts"
 import { HandlerTimeout, ImpureHandler } from "../definition/errors.ts"
-import { type Addressed, identityOf } from "../storage/layout.ts"
+import { type AddressedServer, serverIdentity } from "../storage/layout.ts"
 
 /** Log lines of callbacks, kept until their fate is known (3). */
-export class HeldLogs {
+export class LogBuffer {
   readonly #lines: Array<Logger.Options<unknown>> = []
   /** Whose loggers write them. */
   readonly #context: Context.Context<never>
 
-  static readonly none = new HeldLogs(Context.empty())
+  static readonly none = new LogBuffer(Context.empty())
 
   constructor(context: Context.Context<never>) {
     this.#context = context
@@ -53,7 +53,7 @@ export class HeldLogs {
   }
 
   /** Remembers this moment: the function that it returns forgets the lines since then. */
-  mark(): () => void {
+  savepoint(): () => void {
     const { length } = this.#lines
     return () => {
       this.#lines.length = length
@@ -61,7 +61,7 @@ export class HeldLogs {
   }
 
   /** Writes the lines, once. */
-  release(): void {
+  flush(): void {
     if (this.#lines.length === 0) return
     for (const line of this.#lines.splice(0)) {
       for (const logger of Context.get(this.#context, Logger.CurrentLoggers)) logSafely(logger, line)
@@ -70,18 +70,18 @@ export class HeldLogs {
 }
 
 /** The lines of the try that runs, for whoever hears of its failure from the store. */
-export interface Held {
-  logs: HeldLogs
+export interface AttemptLogs {
+  logs: LogBuffer
 }
 
 /** A clock that stands; who sleeps by it is impure. */
 class FrozenClock implements Clock.Clock {
   readonly #millis: number
-  readonly #impure: () => ImpureHandler
+  readonly #impureError: () => ImpureHandler
 
-  constructor(millis: number, impure: () => ImpureHandler) {
+  constructor(millis: number, impureError: () => ImpureHandler) {
     this.#millis = millis
-    this.#impure = impure
+    this.#impureError = impureError
   }
 
   currentTimeMillisUnsafe(): number {
@@ -110,7 +110,7 @@ class FrozenClock implements Clock.Clock {
 
   /** Schedules without a pause sleep for no time: that is a yield. */
   sleep(duration: Duration.Duration): Effect.Effect<void> {
-    return Duration.toMillis(duration) === 0 ? Effect.yieldNow : Effect.suspend(() => Effect.die(this.#impure()))
+    return Duration.toMillis(duration) === 0 ? Effect.yieldNow : Effect.suspend(() => Effect.die(this.#impureError()))
   }
 }
 
@@ -125,7 +125,7 @@ class SeededRandom {
   }
 
   nextDoubleUnsafe(): number {
-    const state = ((this.#state ?? this.#start()) + 0x6d2b79f5) | 0
+    const state = ((this.#state ?? this.#initialState()) + 0x6d2b79f5) | 0
     this.#state = state
     let t = Math.imul(state ^ (state >>> 15), 1 | state)
     t = (t + Math.imul(t ^ (t >>> 7), 61 | t)) ^ t
@@ -133,28 +133,28 @@ class SeededRandom {
   }
 
   nextIntUnsafe(): number {
-    return Math.floor(this.nextDoubleUnsafe() * INTEGERS) + Number.MIN_SAFE_INTEGER
+    return Math.floor(this.nextDoubleUnsafe() * SAFE_INTEGER_COUNT) + Number.MIN_SAFE_INTEGER
   }
 
-  #start(): number {
+  #initialState(): number {
     let state = 0x9e3779b9
     for (const byte of this.#seed) state = Math.imul(state ^ byte, 0x01000193)
     return state
   }
 }
 
-const INTEGERS = Number.MAX_SAFE_INTEGER - Number.MIN_SAFE_INTEGER + 1
+const SAFE_INTEGER_COUNT = Number.MAX_SAFE_INTEGER - Number.MIN_SAFE_INTEGER + 1
 
 /** A callback's time ends before its transaction's, so that the end of the one is told before that of the other. */
-const CALLBACK_LIMIT_MILLIS = TRANSACTION_LIMIT_MILLIS - 500
+const HANDLER_TIMEOUT_MILLIS = TRANSACTION_LIMIT_MILLIS - 500
 
 /** Enough steps for the finalizers of a pure callback; one that takes more can only be stopped by force (4). */
-const LAST_STEPS = 1_000
+const MAX_FINALIZER_TASKS = 1_000
 
 /** A scheduler that knows whether it holds tasks (1), and whose tasks can be numbered (4). */
 class CountingScheduler implements Scheduler.Scheduler {
   pending = 0
-  left = Infinity
+  taskBudget = Infinity
   onTask: (() => void) | undefined
   readonly #inner: Scheduler.Scheduler
   readonly executionMode = "async"
@@ -175,7 +175,7 @@ class CountingScheduler implements Scheduler.Scheduler {
         this.pending++
         inner.scheduleTask(() => {
           this.pending--
-          if (this.left-- <= 0) return
+          if (this.taskBudget-- <= 0) return
           task()
           this.onTask?.()
         }, priority)
@@ -186,53 +186,53 @@ class CountingScheduler implements Scheduler.Scheduler {
 
 /** Runs the callbacks of one try. */
 export class PureRunner {
-  readonly #state: Attempt
-  #counting: CountingScheduler | undefined
-  readonly #server: Addressed
-  readonly logs: HeldLogs
+  readonly #tx: Attempt
+  #countingScheduler: CountingScheduler | undefined
+  readonly #server: AddressedServer
+  readonly logs: LogBuffer
   readonly #outer: Context.Context<never>
   readonly #seed: Uint8Array | undefined
   readonly clock: Clock.Clock
   readonly isStrict: boolean
   readonly isTraced: boolean
   /** When the first callback that waits began to, and when the one that runs did: before that, no step was taken. */
-  #begunMillis: number | undefined
-  #callbackMillis = 0
+  #firstWaitMillis: number | undefined
+  #handlerStartMillis = 0
   /** What ended the last callback, if its time was over. */
-  #ended: HandlerTimeout | undefined
+  #timeoutError: HandlerTimeout | undefined
   #context: Context.Context<Transaction> | undefined
   #tag = ""
 
   /** A runner for a try, in the context of its fiber; where a try has several, each needs a seed of its own. */
-  constructor(server: Addressed, tx: Attempt, outer: Context.Context<never>, seed?: Uint8Array) {
+  constructor(server: AddressedServer, tx: Attempt, outer: Context.Context<never>, seed?: Uint8Array) {
     this.#server = server
-    this.#state = tx
+    this.#tx = tx
     this.#outer = outer
     this.#seed = seed
-    this.logs = new HeldLogs(outer)
+    this.logs = new LogBuffer(outer)
     this.clock = Context.get(outer, Clock.Clock)
     this.isStrict = Context.get(outer, StrictMode)
     this.isTraced = isTraced(outer)
   }
 
   get #scheduler(): CountingScheduler {
-    return this.#counting ??= new CountingScheduler(Context.get(this.#outer, Scheduler.Scheduler))
+    return this.#countingScheduler ??= new CountingScheduler(Context.get(this.#outer, Scheduler.Scheduler))
   }
 
   /** Remembers this moment of the transaction: the function that it returns takes back what was written since. */
-  mark(): () => void {
-    return this.#state.savepoint()
+  savepoint(): () => void {
+    return this.#tx.savepoint()
   }
 
   /** Runs one callback to its end, and begins at once: most return their outcome as it is, and need no fiber. */
-  run<A, E>(tag: string, callback: Effect.Effect<A, E, Transaction>): Effect.Effect<A, E> {
-    let rest: typeof callback
+  run<A, E>(tag: string, handler: Effect.Effect<A, E, Transaction>): Effect.Effect<A, E> {
+    let remaining: typeof handler
     try {
-      rest = evaluateEager(callback)
+      remaining = evaluateEager(handler)
     } catch (defect) {
       return Exit.die(defect)
     }
-    if (Exit.isExit(rest)) return rest as Exit.Exit<A, E>
+    if (Exit.isExit(remaining)) return remaining as Exit.Exit<A, E>
     return Effect.withFiber((outer) => {
       this.#tag = tag
       this.#context ??= this.#makeContext()
@@ -240,7 +240,7 @@ export class PureRunner {
       const context = span._tag === "Some"
         ? Context.add(this.#context, Tracer.ParentSpan, span.value) as Context.Context<Transaction>
         : this.#context
-      const fiber = Effect.runForkWith(context)(rest)
+      const fiber = Effect.runForkWith(context)(remaining)
       const exit = fiber.pollUnsafe()
       return exit === undefined ? this.#await(fiber) : exit
     })
@@ -250,11 +250,11 @@ export class PureRunner {
   #makeContext(): Context.Context<Transaction> {
     const outer = this.#outer
     const services = new Map<string, unknown>([
-      [CurrentAttempt.key, this.#state],
+      [CurrentAttempt.key, this.#tx],
       [StrictMode.key, this.isStrict],
-      [HandlerGuard.key, (operation: string) => this.#impure(operation)],
-      [Clock.Clock.key, new FrozenClock(this.#state.timeMillis, () => this.#impure())],
-      [Random.Random.key, new SeededRandom(this.#seed ?? this.#state.attemptId.slice(0, TRANSACTION_ID_BYTES))],
+      [HandlerGuard.key, (operation: string) => this.#impureError(operation)],
+      [Clock.Clock.key, new FrozenClock(this.#tx.timeMillis, () => this.#impureError())],
+      [Random.Random.key, new SeededRandom(this.#seed ?? this.#tx.attemptId.slice(0, TRANSACTION_ID_BYTES))],
       [Scheduler.Scheduler.key, this.#scheduler],
       [Logger.CurrentLoggers.key, new Set([this.logs.logger])],
       [References.MinimumLogLevel.key, Context.get(outer, References.MinimumLogLevel)],
@@ -269,51 +269,51 @@ export class PureRunner {
   }
 
   /** Whether the callback that ran last spent the time that it ended with: else others of its batch had (4). */
-  get hasSpentTime(): boolean {
-    return this.#ended === undefined || this.#ended.elapsedMillis >= this.#ended.limitMillis / 2
+  get isLastHandlerAtFault(): boolean {
+    return this.#timeoutError === undefined || this.#timeoutError.elapsedMillis >= this.#timeoutError.limitMillis / 2
   }
 
   /** Why the callback must end, if its transaction's time is over (4). */
-  #tooLong(): HandlerTimeout | undefined {
+  #checkTimeout(): HandlerTimeout | undefined {
     const now = this.#nowMillis()
-    return now - (this.#begunMillis ??= now) < CALLBACK_LIMIT_MILLIS ? undefined : new HandlerTimeout({
-      ...identityOf(this.#server),
+    return now - (this.#firstWaitMillis ??= now) < HANDLER_TIMEOUT_MILLIS ? undefined : new HandlerTimeout({
+      ...serverIdentity(this.#server),
       tag: this.#tag,
-      elapsedMillis: now - this.#callbackMillis,
+      elapsedMillis: now - this.#handlerStartMillis,
       limitMillis: TRANSACTION_LIMIT_MILLIS
     })
   }
 
-  #impure(operation?: string): ImpureHandler {
+  #impureError(operation?: string): ImpureHandler {
     return new ImpureHandler({
-      ...identityOf(this.#server),
+      ...serverIdentity(this.#server),
       tag: this.#tag,
       ...(operation === undefined ? {} : { operation })
     })
   }
 
   #await<A, E>(fiber: Fiber.Fiber<A, E>): Effect.Effect<A, E> {
-    this.#callbackMillis = this.#nowMillis()
+    this.#handlerStartMillis = this.#nowMillis()
     return Effect.callback<A, E>((resume) => {
-      const look = () => {
-        if (fiber.pollUnsafe() !== undefined || this.#state.pendingReads > 0) return
-        const tooLong = this.#tooLong()
-        if (tooLong === undefined && this.#scheduler.pending > 0) return
-        this.#scheduler.left = LAST_STEPS
-        this.#ended = tooLong
-        end(Exit.die(tooLong ?? this.#impure()))
+      const check = () => {
+        if (fiber.pollUnsafe() !== undefined || this.#tx.pendingReads > 0) return
+        const timeoutError = this.#checkTimeout()
+        if (timeoutError === undefined && this.#scheduler.pending > 0) return
+        this.#scheduler.taskBudget = MAX_FINALIZER_TASKS
+        this.#timeoutError = timeoutError
+        finish(Exit.die(timeoutError ?? this.#impureError()))
         fiber.interruptUnsafe()
       }
-      const end = (exit: Exit.Exit<A, E>) => {
-        this.#state.onReadSettled = undefined
+      const finish = (exit: Exit.Exit<A, E>) => {
+        this.#tx.onReadSettled = undefined
         this.#scheduler.onTask = undefined
         resume(exit)
       }
       // a read that has answered goes on first
-      this.#state.onReadSettled = () => queueMicrotask(look)
-      this.#scheduler.onTask = look
-      fiber.addObserver(end)
-      look()
+      this.#tx.onReadSettled = () => queueMicrotask(check)
+      this.#scheduler.onTask = check
+      fiber.addObserver(finish)
+      check()
       return Effect.sync(() => fiber.interruptUnsafe())
     })
   }

@@ -16,71 +16,71 @@ import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
 import * as Fiber from "effect/Fiber"
-import { runningIn, RunsIn, type Within } from "../client/reentrancy.ts"
-import type { Server } from "./instance.ts"
+import { withExecution, CurrentExecution, type ServerExecution } from "../client/reentrancy.ts"
+import type { ServerInstance } from "./instance.ts"
 
 /** An interrupted run has so long for its finalizers before it is left behind. */
-export const INTERRUPT_LIMIT_MILLIS = 1_000
+export const INTERRUPT_TIMEOUT_MILLIS = 1_000
 
-const live = Context.get(Context.empty(), Clock.Clock)
+const liveClock = Context.get(Context.empty(), Clock.Clock)
 
 /**
  * Whether an effect ends within a time, by the clock or by the process's own: an end must come although a test's clock
  * stands still.
  */
-export const endsWithin = (effect: Effect.Effect<unknown>, millis: number): Effect.Effect<boolean> =>
+export const completesWithin = (effect: Effect.Effect<unknown>, millis: number): Effect.Effect<boolean> =>
   Effect.clockWith((clock) => {
     const duration = Duration.millis(millis)
-    const clocks = clock === live ? [clock] : [clock, live]
-    return Effect.raceAllFirst([Effect.as(effect, true), ...clocks.map((one) => Effect.as(one.sleep(duration), false))])
+    const clocks = clock === liveClock ? [clock] : [clock, liveClock]
+    return Effect.raceAllFirst([Effect.as(effect, true), ...clocks.map((candidate) => Effect.as(candidate.sleep(duration), false))])
   })
 
 /** Why a run had to end. */
-export type Cut = "expired" | "limit" | "unneeded"
+export type CancelReason = "graceExpired" | "timeout" | "abandoned"
 
 /** What became of a run. */
-export interface Ran<A, E> {
+export interface SideEffectResult<A, E> {
   /** Absent when it was left behind. */
   readonly exit: Exit.Exit<A, E> | undefined
-  readonly cut: Cut | undefined
+  readonly cancelReason: CancelReason | undefined
 }
 
-export interface Bounds {
+export interface SideEffectOptions {
   /** Whether the queue waits for the run, besides where the consumer itself runs it. */
-  readonly holdsQueue?: boolean
-  readonly limitMillis?: number
+  readonly blocksQueue?: boolean
+  readonly timeoutMillis?: number
   /** Ends when nobody needs the run any more. */
-  readonly until?: Effect.Effect<void>
+  readonly abandonWhen?: Effect.Effect<void>
   /** Goes on beside the run, for as long as it takes. */
-  readonly beside?: Effect.Effect<never>
+  readonly monitor?: Effect.Effect<never>
 }
 
 /** Runs an effect of a user's (1, 2). */
-export const runOutside = Effect.fnUntraced(function*<A, E>(
-  server: Server,
+export const runSideEffect = Effect.fnUntraced(function*<A, E>(
+  server: ServerInstance,
   run: Effect.Effect<A, E>,
-  { beside, holdsQueue = false, limitMillis = Infinity, until }: Bounds
-): Effect.fn.Return<Ran<A, E>> {
-  const around = yield* RunsIn
-  const within: Within = { place: server, holdsQueue: holdsQueue || around?.holdsQueue === true, isOver: false }
-  const fiber = yield* Effect.forkDetach(runningIn(within, run), { startImmediately: true })
+  { monitor, blocksQueue = false, timeoutMillis = Infinity, abandonWhen }: SideEffectOptions
+): Effect.fn.Return<SideEffectResult<A, E>> {
+  const parent = yield* CurrentExecution
+  const execution: ServerExecution = { server, blocksQueue: blocksQueue || parent?.blocksQueue === true, isFinished: false }
+  const fiber = yield* Effect.forkDetach(withExecution(execution, run), { startImmediately: true })
   const exit = fiber.pollUnsafe()
   if (exit !== undefined) {
-    within.isOver = true
-    return { exit, cut: undefined }
+    execution.isFinished = true
+    return { exit, cancelReason: undefined }
   }
-  const ends: Array<Effect.Effect<Cut | undefined>> = [
+  const contenders: Array<Effect.Effect<CancelReason | undefined>> = [
     Effect.as(Fiber.await(fiber), undefined),
-    Effect.as(Deferred.await(server.expired), "expired")
+    Effect.as(Deferred.await(server.graceExpired), "graceExpired")
   ]
-  if (limitMillis < Infinity) ends.push(Effect.as(Effect.sleep(limitMillis), "limit"))
-  if (until !== undefined) ends.push(Effect.as(until, "unneeded"))
-  if (beside !== undefined) ends.push(beside)
-  const cut = yield* Effect.raceAllFirst(ends)
-  if (cut !== undefined) {
+  if (timeoutMillis < Infinity) contenders.push(Effect.as(Effect.sleep(timeoutMillis), "timeout"))
+  if (abandonWhen !== undefined) contenders.push(Effect.as(abandonWhen, "abandoned"))
+  if (monitor !== undefined) contenders.push(monitor)
+  const cancelReason = yield* Effect.raceAllFirst(contenders)
+  if (cancelReason !== undefined) {
     fiber.interruptUnsafe()
-    if (cut !== "unneeded") yield* endsWithin(Fiber.await(fiber), INTERRUPT_LIMIT_MILLIS)
+    if (cancelReason !== "abandoned") yield* completesWithin(Fiber.await(fiber), INTERRUPT_TIMEOUT_MILLIS)
   }
-  within.isOver = true
-  return { exit: fiber.pollUnsafe(), cut }
+  execution.isFinished = true
+  return { exit: fiber.pollUnsafe(), cancelReason }
 })

@@ -5,7 +5,7 @@
 import type * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import type { ConsumerState } from "../consumer/batch.ts"
-import type { Server } from "../dispatch/instance.ts"
+import type { ServerInstance } from "../dispatch/instance.ts"
 
 type ActivationStatus = "queued" | "running" | "suspended" | "idle"
 
@@ -29,7 +29,7 @@ export interface Activation {
 
 /** What is kept of a server between its turns. */
 export interface ResidentServer {
-  readonly server: Server
+  readonly server: ServerInstance
   readonly consumer: ConsumerState
   restartStep: ((input: unknown) => Effect.Effect<unknown, unknown>) | undefined
   /** The same after locked handlers that died; it starts over after one that lived. */

@@ -10,7 +10,7 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import type { Behaviour } from "../definition/model.ts"
 import * as Header from "../storage/header.ts"
 import { ServerKeys } from "../storage/layout.ts"
-import { type IndexKeys, tuidOfKey, wakeUp } from "../storage/readyIndex.ts"
+import { type IndexKeys, decodeIndexTuid, fireAlarm } from "../storage/readyIndex.ts"
 import { fire } from "../timers/fire.ts"
 
 /** Bytes of timers' messages that the transaction which finds them due sends itself. */
@@ -32,19 +32,19 @@ export const fireDueAlarms = Effect.fnUntraced(function*(
   const remainingKeys = new Set(rows.map(({ key }) => Bytes.toText(key)))
   const alarms = alarmKeys.filter((alarmKey) => remainingKeys.has(Bytes.toText(alarmKey))).map((alarmKey) => {
     tx.addReadConflict(Bytes.single(alarmKey))
-    const tuid = tuidOfKey(alarmKey, indexes.wakes, 1)
+    const tuid = decodeIndexTuid(alarmKey, indexes.alarms, 1)
     return { alarmKey, keys: tuid && new ServerKeys(tx.prefix, tuid, definition) }
   })
-  yield* tx.prefetch(() => alarms.flatMap(({ keys }) => keys ? [keys.head, keys.wake] : []))
+  yield* tx.prefetch(() => alarms.flatMap(({ keys }) => keys ? [keys.header, keys.alarm] : []))
   let bytes = 0
   for (const { keys, alarmKey } of alarms) {
     if (keys === undefined) {
       tx.clear(alarmKey)
       continue
     }
-    const headerBytes = yield* tx.get(keys.head)
+    const headerBytes = yield* tx.get(keys.header)
     const isReadable = headerBytes === undefined || Result.isSuccess(Header.decode(headerBytes))
-    if (!isReadable || bytes > MAX_FIRED_BYTES) wakeUp(tx, keys, alarmKey)
+    if (!isReadable || bytes > MAX_FIRED_BYTES) fireAlarm(tx, keys, alarmKey)
     else {
       tx.clear(alarmKey)
       const fired = yield* fire({ definition, keys, name: definition.name }, tx, false)
@@ -52,7 +52,7 @@ export const fireDueAlarms = Effect.fnUntraced(function*(
       // the rest of very many, or a clock that was set back: overdue, so that whoever runs it writes the next wake-up
       const dueMillis = Math.min(fired.dueMillis, fired.keysDueMillis)
       if (dueMillis <= tx.timeMillis || fired.done === 0 && dueMillis < Infinity) {
-        wakeUp(tx, keys, indexes.wake(dueMillis, keys.tuid))
+        fireAlarm(tx, keys, indexes.alarmKey(dueMillis, keys.tuid))
       }
     }
   }

@@ -39,28 +39,28 @@ import { logError, logWarning } from "../../telemetry/logging.ts"
 import { guardContext } from "../../telemetry/userContext.ts"
 import type { LocalHost, ShardNotification } from "../../tenant/localHosts.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
-import { RunsIn, runsWithin, type Within } from "../client/reentrancy.ts"
+import { CurrentExecution, isInsideServer, type ServerExecution } from "../client/reentrancy.ts"
 import type { BatchResult } from "../consumer/batch.ts"
 import { cancelWatches, defaultRestartSchedule, handleTurnFailure, makeConsumerState, runTurn } from "../consumer/consumer.ts"
 import * as ServerHandle from "../consumer/handle.ts"
 import { type AcquiredLock, runLocked } from "../consumer/lockedHandler.ts"
 import { shutDown } from "../consumer/shutdown.ts"
 import type { Behaviour, SideEffectHandlers, HostOptions } from "../definition/model.ts"
-import { atRest } from "../dispatch/gauges.ts"
+import { resetGauges } from "../dispatch/gauges.ts"
 import {
   isEnded,
-  type Lent,
+  type HostServices,
   type LockPermit,
   make,
-  type Server,
+  type ServerInstance,
   stop,
-  tellEnd,
-  Unreadable
+  signalShutdown,
+  UnreadableState
 } from "../dispatch/instance.ts"
-import type { Crash } from "../dispatch/invoke.ts"
-import { endsWithin } from "../dispatch/sideEffectRunner.ts"
-import { ServerKeys, textOfTuid } from "../storage/layout.ts"
-import { indexesOf, type IndexKeys } from "../storage/readyIndex.ts"
+import type { HandlerCrash } from "../dispatch/invoke.ts"
+import { completesWithin } from "../dispatch/sideEffectRunner.ts"
+import { ServerKeys, formatTuid } from "../storage/layout.ts"
+import { getIndexKeys, type IndexKeys } from "../storage/readyIndex.ts"
 import { isInUse, type Activation, makeActivation, type ResidentServer } from "./activation.ts"
 import { fireDueAlarms } from "./dueTimers.ts"
 import { IdleCache } from "./idleCache.ts"
@@ -87,12 +87,12 @@ const RESTART_COOLDOWN_MILLIS = 60_000
 const CLOSED_REASON = "the host's scope closed"
 
 /** What a host runs of a server: its end waits for it, and the queue waits meanwhile. */
-const trackInFlight = <A, E>(server: Server, run: Effect.Effect<A, E>): Effect.Effect<A, E> =>
+const trackInFlight = <A, E>(server: ServerInstance, run: Effect.Effect<A, E>): Effect.Effect<A, E> =>
   Effect.suspend(() => {
     server.inFlight.enter()
-    const reentrancy: Within = { place: server, holdsQueue: true, isOver: false }
+    const reentrancy: ServerExecution = { server, blocksQueue: true, isFinished: false }
     return Effect.ensuring(
-      Effect.provideService(run, RunsIn, reentrancy),
+      Effect.provideService(run, CurrentExecution, reentrancy),
       Effect.sync(() => server.inFlight.leave())
     )
   })
@@ -116,7 +116,7 @@ export class Host implements LocalHost {
   readonly #idleCache: IdleCache
   readonly #runQueue = new RunQueue<Activation>()
   readonly #lockPermits: LockPermits<Activation>
-  readonly #hostServices: Lent = { ended: Deferred.makeUnsafe(), sparePlace: () => this.#lockPermits.tryAcquireSpare() }
+  readonly #hostServices: HostServices = { ended: Deferred.makeUnsafe(), tryAcquireLockPermit: () => this.#lockPermits.tryAcquireSpare() }
   readonly #noTasks = Latch.makeUnsafe(true)
   readonly #closing = Latch.makeUnsafe(false)
   #taskCount = 0
@@ -130,7 +130,7 @@ export class Host implements LocalHost {
     this.#idleCache = new IdleCache(config.options, (activation) => this.#passivate(activation))
     this.#lockPermits = new LockPermits(config.options.maxLocked, (activation) => this.#enqueue(activation, activation.readyMarker))
     this.#membership = Membership.of(tenant)
-    this.#indexes = indexesOf(tenant.prefix, this.#name)
+    this.#indexes = getIndexKeys(tenant.prefix, this.#name)
     this.#watcher = new ReadyWatcher({
       tenant,
       indexes: this.#indexes,
@@ -220,7 +220,7 @@ export class Host implements LocalHost {
           Effect.catchCause(this.#runTurn(activation), (cause) =>
             Effect.andThen(
               Effect.sync(() => this.#suspend(activation, INTERNAL_ERROR_PAUSE_MILLIS)),
-              reportInternalError("hosts", `${this.#name} ${textOfTuid(activation.tuid)}: its turn ended unexpectedly`, cause)
+              reportInternalError("hosts", `${this.#name} ${formatTuid(activation.tuid)}: its turn ended unexpectedly`, cause)
             )),
           Effect.sync(() => {
             this.#runningTurns--
@@ -312,10 +312,10 @@ export class Host implements LocalHost {
   #onTurnFailure(
     activation: Activation,
     resident: ResidentServer,
-    exit: Exit.Failure<unknown, Crash | Unreadable | BackendError>
+    exit: Exit.Failure<unknown, HandlerCrash | UnreadableState | BackendError>
   ): Effect.Effect<void> {
     const error = exit.cause.reasons.find((reason) => reason._tag === "Fail")?.error
-    if (error instanceof Unreadable) {
+    if (error instanceof UnreadableState) {
       const pause = resident.unreadablePauseMillis
       resident.unreadablePauseMillis = Math.min(MAX_SLEEP_MILLIS, pause * 2)
       return Effect.andThen(
@@ -405,7 +405,7 @@ export class Host implements LocalHost {
   #markIdle(activation: Activation): void {
     activation.status = "idle"
     if (activation.resident === undefined) return this.#passivate(activation)
-    atRest(activation.resident.server)
+    resetGauges(activation.resident.server)
     this.#idleCache.add(activation, Context.get(this.#config.context, Clock.Clock))
   }
 
@@ -417,7 +417,7 @@ export class Host implements LocalHost {
   }
 
   /** A server for what goes past its queue, held until `release`; `undefined` where another host works on it first. */
-  pin(tuid: Tuple.Tuple): { readonly server: Server; readonly release: () => void } {
+  pin(tuid: Tuple.Tuple): { readonly server: ServerInstance; readonly release: () => void } {
     const packed = Tuple.pack(tuid)
     const id = Bytes.toText(packed)
     let activation = this.#activations.get(id)
@@ -465,20 +465,20 @@ export class Host implements LocalHost {
     return Effect.suspend(() => {
       this.#isClosed = true
       this.#closing.openUnsafe()
-      tellEnd(this.#hostServices, { reason: CLOSED_REASON, killed: false })
-      const busy: Array<Server> = []
+      signalShutdown(this.#hostServices, { reason: CLOSED_REASON, killed: false })
+      const busy: Array<ServerInstance> = []
       for (const { resident } of this.#activations.values()) {
         if (resident === undefined) continue
         if (resident.server.inFlight.isIdle) stop(resident.server, CLOSED_REASON)
         else busy.push(resident.server)
       }
       // what a server of the host runs does not wait for its own end
-      const isReentrant = Effect.map(Effect.forEach(busy, runsWithin), (reentrant) => reentrant.includes(true))
+      const isReentrant = Effect.map(Effect.forEach(busy, isInsideServer), (reentrant) => reentrant.includes(true))
       const ended = Effect.flatMap(isReentrant, (reentrant) =>
         Effect.all([
           // each of them in bounded time; what else runs waits for nothing but a transaction
           Effect.forEach(busy, (server) => shutDown(server, CLOSED_REASON), { concurrency: "unbounded", discard: true }),
-          reentrant ? Effect.void : endsWithin(this.#noTasks.await, TRANSACTION_LIMIT_MILLIS)
+          reentrant ? Effect.void : completesWithin(this.#noTasks.await, TRANSACTION_LIMIT_MILLIS)
         ], { discard: true }))
       // the others take its share meanwhile: it must not stand still for the grace period
       return Effect.all([ended, this.#membership.leave(this.#name)], { concurrency: "unbounded", discard: true })

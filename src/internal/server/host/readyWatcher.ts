@@ -30,7 +30,7 @@ import type { TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { type KeyWatch, watchKey } from "../../transaction/watch.ts"
-import { BELLS, type IndexKeys, tuidOfKey } from "../storage/readyIndex.ts"
+import { SHARD_COUNT, type IndexKeys, decodeIndexTuid } from "../storage/readyIndex.ts"
 
 /** Entries that one transaction reads. */
 const PAGE_ROWS = 256
@@ -95,7 +95,7 @@ interface CounterSnapshot {
 export class ReadyWatcher {
   readonly #host: ReadyWatcherHost
   readonly #counts: Array<ShardCounts> = Array.from(
-    { length: BELLS },
+    { length: SHARD_COUNT },
     () => ({ local: 0, inFlight: 0, external: undefined, ambiguousSinceMillis: undefined })
   )
   /** The bells with entries that nobody has looked at, the one whose turn it is first. */
@@ -142,7 +142,7 @@ export class ReadyWatcher {
 
   /** Looks at all entries again: the host's share is another. */
   rescanAll(): void {
-    for (let shard = 0; shard < BELLS; shard++) this.#pendingScans.set(shard, FULL_SCAN)
+    for (let shard = 0; shard < SHARD_COUNT; shard++) this.#pendingScans.set(shard, FULL_SCAN)
     this.wake()
   }
 
@@ -198,7 +198,7 @@ export class ReadyWatcher {
 
   /** One page of entries. Succeeds with where the next one begins, if there may be one. */
   #scanPage(shard: number, cursor: Uint8Array | undefined) {
-    const prefix = this.#host.indexes.entries(shard)
+    const prefix = this.#host.indexes.shardPrefix(shard)
     const { begin, end } = Tuple.range([], prefix)
     const read = Effect.flatMap(
       CurrentAttempt,
@@ -206,7 +206,7 @@ export class ReadyWatcher {
     )
     return Effect.map(transact(this.#host.tenant, read), (rows) => {
       for (const { key, value } of rows) {
-        const tuid = tuidOfKey(key, prefix, 0)
+        const tuid = decodeIndexTuid(key, prefix, 0)
         if (tuid !== undefined && !this.#host.offer(tuid, value)) return { from: key, isFull: true }
       }
       return rows.length < PAGE_ROWS ? undefined : { from: Bytes.next(rows.at(-1)!.key), isFull: false }
@@ -271,9 +271,9 @@ export class ReadyWatcher {
     const { indexes, tenant } = this.#host
     return Effect.callback<void>((resume) => {
       const unsubscribers = Array.from(
-        { length: BELLS },
+        { length: SHARD_COUNT },
         (_, shard) =>
-          tenant.backend.notifier.listen(Bytes.toText(indexes.bell(shard)), () => {
+          tenant.backend.notifier.listen(Bytes.toText(indexes.watchKey(shard)), () => {
             for (const unsubscribe of unsubscribers) unsubscribe()
             resume(Effect.void)
           })
@@ -289,15 +289,15 @@ export class ReadyWatcher {
     const { indexes } = this.#host
     return Effect.gen({ self: this }, function*() {
       const tx = yield* CurrentAttempt
-      const counterRange = Tuple.range([], indexes.bells)
-      const alarmRange = Tuple.range([], indexes.wakes)
+      const counterRange = Tuple.range([], indexes.watchKeys)
+      const alarmRange = Tuple.range([], indexes.alarms)
       const local = this.#counts.map((counts) => counts.local)
       const [rows, firstAlarm] = yield* allReads([
-        tx.getRange(counterRange.begin, counterRange.end, { limit: BELLS, snapshot: true }),
+        tx.getRange(counterRange.begin, counterRange.end, { limit: SHARD_COUNT, snapshot: true }),
         tx.getRange(alarmRange.begin, alarmRange.end, { limit: 1, snapshot: true })
       ])
       const counters = new Map(rows.map((row) => [Bytes.toText(row.key), Counters.readBigint(row.value)]))
-      const keys = Array.from({ length: BELLS }, (_, shard) => indexes.bell(shard))
+      const keys = Array.from({ length: SHARD_COUNT }, (_, shard) => indexes.watchKey(shard))
       const values = keys.map((key) => counters.get(Bytes.toText(key)) ?? 0n)
       const watches = this.#watches = keys.map((key) => watchKey(tx, key))
       const due = firstAlarm.length === 0 ? Infinity : decodeAlarmMillis(firstAlarm[0]!.key, indexes)
@@ -309,9 +309,9 @@ export class ReadyWatcher {
   #fireDueAlarms(firstAlarm: Uint8Array): Effect.Effect<void, BackendError> {
     const { fireAlarms, indexes, tenant } = this.#host
     const readDueAlarms = Effect.flatMap(CurrentAttempt, (tx) => {
-      const dueEnd = Tuple.pack([Math.floor(tx.timeMillis) + 1], indexes.wakes)
+      const dueEnd = Tuple.pack([Math.floor(tx.timeMillis) + 1], indexes.alarms)
       // one whose key says no time may lie anywhere
-      const end = Tuple.compareBytes(firstAlarm, dueEnd) < 0 ? dueEnd : Ranges.endOf(indexes.wakes)
+      const end = Tuple.compareBytes(firstAlarm, dueEnd) < 0 ? dueEnd : Ranges.endOf(indexes.alarms)
       return Effect.map(
         tx.getRange(firstAlarm, end, { limit: MAX_ALARMS_PER_SCAN, snapshot: true }),
         (rows) => rows.map((row) => row.key).filter((key) => decodeAlarmMillis(key, indexes) <= tx.timeMillis)
@@ -337,7 +337,7 @@ const toAlarmBatches = (keys: ReadonlyArray<Uint8Array>): ReadonlyArray<Readonly
 /** When a wake-up is due: at once, where its key says nothing, so that it goes. */
 const decodeAlarmMillis = (key: Uint8Array, indexes: IndexKeys): number => {
   try {
-    const [millis] = Tuple.unpack(key, indexes.wakes.length)
+    const [millis] = Tuple.unpack(key, indexes.alarms.length)
     return typeof millis === "number" ? millis : 0
   } catch {
     return 0

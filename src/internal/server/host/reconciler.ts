@@ -30,7 +30,7 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import * as Header from "../storage/header.ts"
 import { type Address, firstServer, ServerKeys, serversPrefix } from "../storage/layout.ts"
-import { giveWork, indexesOf, readWake, tuidOfKey, wakeUp } from "../storage/readyIndex.ts"
+import { markReady, getIndexKeys, decodeAlarm, decodeIndexTuid, fireAlarm } from "../storage/readyIndex.ts"
 import { beyondReach, firstTimer } from "../timers/fire.ts"
 
 /** A wrong clock costs about a minute (rule T2). Every process of a tenant looks so often, and up to half as long again. */
@@ -104,24 +104,24 @@ const reconcileServers = Effect.fnUntraced(
 const reconcileServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }: Address) {
   const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: true })
   const [readyMarker, header, [item], timer] = yield* Effect.all([
-    tx.get(keys.ref.entry, true),
-    tx.get(keys.head, true),
+    tx.get(keys.ref.readyKey, true),
+    tx.get(keys.header, true),
     Queue.peek(tx, keys, 1),
     firstTimer(tx, keys)
   ], { concurrency: "unbounded" })
   if (readyMarker !== undefined) return
-  if (item !== undefined || hasLockedMessage(header)) return giveWork(tx, keys.ref)
+  if (item !== undefined || hasLockedMessage(header)) return markReady(tx, keys.ref)
   if (timer === undefined) return
-  const alarmMillis = readWake(yield* tx.get(keys.wake, true))
-  const alarmKey = keys.ref.indexes.wake(alarmMillis ?? 0, tuid)
+  const alarmMillis = decodeAlarm(yield* tx.get(keys.alarm, true))
+  const alarmKey = keys.ref.indexes.alarmKey(alarmMillis ?? 0, tuid)
   const hasAlarm = alarmMillis !== undefined && alarmMillis <= timer.due && (yield* tx.get(alarmKey, true)) !== undefined
-  if (!hasAlarm) wakeUp(tx, keys, alarmKey)
+  if (!hasAlarm) fireAlarm(tx, keys, alarmKey)
 })
 
 /** Whether a server is locked, or has messages that are kept beside its queue. */
 const hasLockedMessage = (bytes: Uint8Array | undefined): boolean => {
   const header = bytes === undefined ? undefined : Result.getOrUndefined(Header.decode(bytes))
-  return header !== undefined && Header.kept(header) > 0
+  return header !== undefined && Header.countLockedMessages(header) > 0
 }
 
 /** Wakes servers whose first timer lies further ahead than it can reach: at the far end first, and further on each time. */
@@ -145,18 +145,18 @@ const reconcileAlarms = Effect.fnUntraced(
 /** Does so for the wake-ups before one, or at the far end. Succeeds with where to go on, and whether it found some. */
 const reconcileAlarmPage = Effect.fnUntraced(function*(name: string, until: Uint8Array | undefined) {
   const tx = yield* CurrentAttempt
-  const indexes = indexesOf(tx.prefix, name)
-  const { begin, end } = Tuple.range([], indexes.wakes)
+  const indexes = getIndexKeys(tx.prefix, name)
+  const { begin, end } = Tuple.range([], indexes.alarms)
   const rows = yield* tx.getRange(begin, until ?? end, { limit: ALARMS_PER_PAGE, reverse: true, snapshot: true })
   let foundSkewed = false
   for (const { key } of rows) {
-    const tuid = tuidOfKey(key, indexes.wakes, 1)
+    const tuid = decodeIndexTuid(key, indexes.alarms, 1)
     if (tuid === undefined) continue
     const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: true })
     if ((yield* beyondReach(tx, keys)).length === 0) continue
     foundSkewed = true
     // as one that is due: it is gone if the server is, or was woken by another process
-    if ((yield* tx.get(key)) !== undefined) wakeUp(tx, keys, key)
+    if ((yield* tx.get(key)) !== undefined) fireAlarm(tx, keys, key)
   }
   return { foundSkewed, next: rows.length < ALARMS_PER_PAGE ? undefined : rows.at(-1)!.key }
 })

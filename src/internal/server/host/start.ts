@@ -24,8 +24,8 @@ import { InvalidOption, ServerStopped } from "../definition/errors.ts"
 import type { Behaviour, Client, SideEffectHandlers, HostOptions, Handle } from "../definition/model.ts"
 import { remove } from "../lifecycle/kill.ts"
 import { share } from "../outbox/worker.ts"
-import { identityOf } from "../storage/layout.ts"
-import { keepRecord } from "../storage/manifest.ts"
+import { serverIdentity } from "../storage/layout.ts"
+import { writeManifest } from "../storage/manifest.ts"
 import { timersOf } from "../timers/client.ts"
 import { Host } from "./host.ts"
 import { startReconciler } from "./reconciler.ts"
@@ -49,7 +49,7 @@ export const startHost = Effect.fnUntraced(function*(behaviour: Behaviour, effec
   const tenant = yield* CurrentTenant
   const hosts = Context.get(tenant.services, CurrentLocalHosts)!
   yield* registerDefinition(behaviour, tenant)
-  yield* transact(tenant, Effect.flatMap(CurrentAttempt, (tx) => keepRecord(tx, definition)))
+  yield* transact(tenant, Effect.flatMap(CurrentAttempt, (tx) => writeManifest(tx, definition)))
   const context = yield* Effect.context<never>()
   const parent = yield* forkTenantScope(tenant)
   if (hosts.has(name)) {
@@ -82,9 +82,9 @@ type HostedClient = Client & Pick<Handle, "tuid" | "priorityCall" | "priorityCas
 /** A client that goes past the queue, for as long as the host is there (2). */
 export const makeHostedClient = Effect.fnUntraced(function*(host: Host, tuid: Tuple.Tuple) {
   const { definition, tenant } = host
-  const keys = yield* Clients.keysOf(definition, tenant, tuid)
-  const client = Clients.client({ definition, tenant, keys })
-  const stopped = () => new ServerStopped({ ...identityOf({ definition, keys }), reason: "the host's scope closed" })
+  const keys = yield* Clients.makeServerKeys(definition, tenant, tuid)
+  const client = Clients.makeQueuedClient({ definition, tenant, keys })
+  const stopped = () => new ServerStopped({ ...serverIdentity({ definition, keys }), reason: "the host's scope closed" })
   const withPinnedServer = <A extends ReadonlyArray<any>, B>(
     use: (handle: Handle) => (...args: A) => Effect.Effect<B, any>
   ) =>

@@ -15,106 +15,106 @@ import type { Envelope } from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import * as Answers from "../client/replyCodec.ts"
-import type { Server } from "../dispatch/instance.ts"
-import type { Handled, Incoming } from "../dispatch/invoke.ts"
+import * as Replies from "../client/replyCodec.ts"
+import type { ServerInstance } from "../dispatch/instance.ts"
+import type { HandlerResult, IncomingMessage } from "../dispatch/invoke.ts"
 import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
-import { digestOf } from "./fingerprint.ts"
+import { computeFingerprint } from "./fingerprint.ts"
 
 /** A message with its key. */
-export type WithKey = Omit<Incoming, "id"> & { readonly key: string }
+export type IdempotentMessage = Omit<IncomingMessage, "id"> & { readonly key: string }
 
 /** What the key of a message says of it (1). */
-export type Met =
+export type DeduplicationResult =
   /** It is to be handled; its row is open now. */
   | { readonly _tag: "Fresh" }
   /** It is not handled; a call has this answer. */
-  | { readonly _tag: "Known"; readonly answer: Uint8Array }
+  | { readonly _tag: "Duplicate"; readonly reply: Uint8Array }
   /** There is no place for another key. */
-  | { readonly _tag: "TooMany" }
+  | { readonly _tag: "TooManyKeys" }
 
-const FRESH: Met = { _tag: "Fresh" }
+const FRESH: DeduplicationResult = { _tag: "Fresh" }
 
 /** Looks at the key of a message that is about to be handled, and opens it if it is to be (1, 2). */
-export const meet = Effect.fnUntraced(function*(
-  server: Server,
+export const deduplicate = Effect.fnUntraced(function*(
+  server: ServerInstance,
   tx: Attempt,
-  input: WithKey,
+  input: IdempotentMessage,
   id: string,
-  sent: unknown
-): Effect.fn.Return<Met> {
+  encodedPayload: unknown
+): Effect.fn.Return<DeduplicationResult> {
   const { definition, keys } = server
   const { key, message } = input
-  const row = yield* IdempotencyRecords.read(tx, keys, key)
-  const digest = digestOf(message, input.payload, sent)
+  const record = yield* IdempotencyRecords.read(tx, keys, key)
+  const fingerprint = computeFingerprint(message, input.payload, encodedPayload)
   // under a lock that was broken, also where it was answered before: its handling has not ended
-  if (row !== undefined && row._tag !== "Free" && row.message === id) return FRESH
-  const counts = row?._tag === "Open" || row?._tag === "Done" && row.endMillis > tx.timeMillis
-  if (counts) {
-    if (!Tuple.equalsBytes(row.digest, digest)) {
+  if (record !== undefined && record._tag !== "Free" && record.messageId === id) return FRESH
+  const isLive = record?._tag === "Open" || record?._tag === "Done" && record.expiryMillis > tx.timeMillis
+  if (isLive) {
+    if (!Tuple.equalsBytes(record.fingerprint, fingerprint)) {
       if (message.kind !== "call") {
         yield* logWarning(
           `${server.name}: "${message.tag}" is dropped: its key ${JSON.stringify(key)} belongs to another`
         )
       }
-      return { _tag: "Known", answer: Answers.keyReused(key) }
+      return { _tag: "Duplicate", reply: Replies.keyReused(key) }
     }
-    if (row._tag === "Open") return { _tag: "Known", answer: Answers.waits }
-    const answer = yield* IdempotencyRecords.answerOf(tx, keys, key, row)
-    return { _tag: "Known", answer: answer ?? Answers.keyReused(key) }
+    if (record._tag === "Open") return { _tag: "Duplicate", reply: Replies.inProgress }
+    const reply = yield* IdempotencyRecords.readReply(tx, keys, key, record)
+    return { _tag: "Duplicate", reply: reply ?? Replies.keyReused(key) }
   }
-  const isAnother = row?._tag !== "Done"
-  if (isAnother && (yield* Queue.count(tx, keys.keyed.count)) >= definition.maxIdempotencyKeys) return { _tag: "TooMany" }
-  IdempotencyRecords.open(tx, keys, key, id, digest, row)
+  const addsRecord = record?._tag !== "Done"
+  if (addsRecord && (yield* Queue.count(tx, keys.idempotency.count)) >= definition.maxIdempotencyKeys) return { _tag: "TooManyKeys" }
+  IdempotencyRecords.open(tx, keys, key, id, fingerprint, record)
   return FRESH
 })
 
 /** Says what the handling of a message came to: its row is settled, or left open (2). */
-export const conclude = (
-  server: Server,
+export const updateIdempotencyRecord = (
+  server: ServerInstance,
   tx: Attempt,
-  input: Incoming,
-  handled: Handled,
-  answer: Uint8Array | undefined
+  input: IncomingMessage,
+  result: HandlerResult,
+  reply: Uint8Array | undefined
 ): Effect.Effect<void> => {
   const { id, key, message } = input
   if (key === undefined) return Effect.void
-  if (handled.crashed !== undefined) {
-    const error = Answers.crashed(handled.crashed)
-    return IdempotencyRecords.free(tx, server.keys, { key, message: id, tag: message.tag, answer: error })
+  if (result.crashCause !== undefined) {
+    const error = Replies.crashed(result.crashCause)
+    return IdempotencyRecords.free(tx, server.keys, { key, messageId: id, tag: message.tag, reply: error })
   }
-  if (handled.locks || message.kind === "call" && answer === undefined) {
+  if (result.locks || message.kind === "call" && reply === undefined) {
     return IdempotencyRecords.leaveOpen(tx, server.keys, key, id)
   }
   return Effect.map(
-    IdempotencyRecords.settle(tx, server.definition, server.keys, { key, message: id, tag: message.tag, answer }),
-    (endMillis) => endMillis === undefined ? undefined : tellConsumer(server, tx, endMillis)
+    IdempotencyRecords.complete(tx, server.definition, server.keys, { key, messageId: id, tag: message.tag, reply }),
+    (expiryMillis) => expiryMillis === undefined ? undefined : notifyConsumer(server, tx, expiryMillis)
   )
 }
 
 /** A consumer that waits hears of the first key that will end. */
-const tellConsumer = (server: Server, tx: Attempt, endMillis: number): void => {
+const notifyConsumer = (server: ServerInstance, tx: Attempt, expiryMillis: number): void => {
   if (server.definition.hosted) return
   tx.onCommit.push(() => {
-    if (endMillis >= server.keysDueMillis) return
-    server.keysDueMillis = endMillis
+    if (expiryMillis >= server.nextExpiryMillis) return
+    server.nextExpiryMillis = expiryMillis
     server.wakeIdle?.()
   })
 }
 
 /** What the first key of a server changes of its head (3). */
-export const keyedChange = (
-  { definition }: Server,
-  head: { readonly isKeyed: boolean },
+export const idempotencyHeaderChange = (
+  { definition }: ServerInstance,
+  header: { readonly hasIdempotencyRecords: boolean },
   hasKeys: boolean
-): { readonly isKeyed: true } | undefined =>
-  hasKeys && !definition.hosted && !head.isKeyed ? { isKeyed: true } : undefined
+): { readonly hasIdempotencyRecords: true } | undefined =>
+  hasKeys && !definition.hosted && !header.hasIdempotencyRecords ? { hasIdempotencyRecords: true } : undefined
 
 /** The rows that a batch will read of keys. */
-export const rowsOf = (
-  { keys }: Server,
+export const idempotencyPrefetchKeys = (
+  { keys }: ServerInstance,
   envelopes: ReadonlyArray<Pick<Envelope, "key">>
 ): ReadonlyArray<Uint8Array> => {
-  const named = envelopes.flatMap(({ key }) => key === undefined ? [] : [IdempotencyRecords.rowKey(keys, key)])
-  return named.length === 0 ? named : [...named, keys.keyed.count, ...(keys.isHosted ? [keys.wake] : [])]
+  const recordKeys = envelopes.flatMap(({ key }) => key === undefined ? [] : [IdempotencyRecords.recordKey(keys, key)])
+  return recordKeys.length === 0 ? recordKeys : [...recordKeys, keys.idempotency.count, ...(keys.isHosted ? [keys.alarm] : [])]
 }

@@ -12,10 +12,10 @@ import type { Message } from "../definition/model.ts"
  * Stands in for a payload without a canonical text. Equal data decodes to equal values, so different payloads still never
  * share a fingerprint. Data that cannot be compared either (a priority call may carry any object) matches nothing.
  */
-const undecodedText = (sent: unknown): string => `undecoded ${decodedText(Schema.Never, sent) ?? randomUUID()}`
+const undecodedText = (encodedPayload: unknown): string => `undecoded ${decodedText(Schema.Never, encodedPayload) ?? randomUUID()}`
 
 /** The fingerprint of a message; `sent` is its payload before decoding. */
-export const digestOf = (message: Message, payload: unknown, sent: unknown): Uint8Array => {
-  const text = message.payload === undefined ? "" : decodedText(message.payload, payload) ?? undecodedText(sent)
+export const computeFingerprint = (message: Message, payload: unknown, encodedPayload: unknown): Uint8Array => {
+  const text = message.payload === undefined ? "" : decodedText(message.payload, payload) ?? undecodedText(encodedPayload)
   return new Uint8Array(hash("sha256", `${canonicalText(message.tag)} ${text}`, "buffer"))
 }

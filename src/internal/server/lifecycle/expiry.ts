@@ -20,14 +20,14 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { sweep } from "../storage/idempotencyRecords.ts"
 import { ServerKeys } from "../storage/layout.ts"
-import * as Records from "../storage/manifest.ts"
-import { indexesOf, moveWake, readWake, tuidOfKey } from "../storage/readyIndex.ts"
+import * as Manifest from "../storage/manifest.ts"
+import { getIndexKeys, moveAlarm, decodeAlarm, decodeIndexTuid } from "../storage/readyIndex.ts"
 
 /** How often the index is read for servers that terminated in other processes. */
-const POLL_MILLIS = 60_000
+const POLL_INTERVAL_MILLIS = 60_000
 
 /** Servers per transaction. Each deletes up to 100 records. */
-const BATCH_SERVERS = 20
+const MAX_SERVERS_PER_BATCH = 20
 
 /** The latch that wakes each fiber, by tenant layer and definition name. */
 const latches = new WeakMap<object, Map<string, Latch.Latch>>()
@@ -35,11 +35,11 @@ const latches = new WeakMap<object, Map<string, Latch.Latch>>()
 /** Starts the fiber of a definition, unless the tenant layer has it. */
 export const startExpiry = (tenant: TenantRuntime, name: string): Effect.Effect<void> =>
   Effect.suspend(() => {
-    let ofTenant = latches.get(tenant)
-    if (ofTenant === undefined) latches.set(tenant, ofTenant = new Map())
-    if (ofTenant.has(name)) return Effect.void
+    let byName = latches.get(tenant)
+    if (byName === undefined) latches.set(tenant, byName = new Map())
+    if (byName.has(name)) return Effect.void
     const latch = Latch.makeUnsafe(false)
-    ofTenant.set(name, latch)
+    byName.set(name, latch)
     const run = keepRunning("expiry", `${name}: the expiry of idempotency records`, loop(tenant, name, latch))
     return Effect.asVoid(Effect.forkIn(Effect.interruptible(run), tenant.scope))
   })
@@ -56,23 +56,23 @@ const loop = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string, la
       (error) =>
         Effect.as(logWarning(`${name}: deleting expired idempotency records failed, and is retried`, error), Infinity)
     )
-    if (waitMillis > 0) yield* Effect.timeoutOption(latch.await, Math.min(waitMillis, POLL_MILLIS))
+    if (waitMillis > 0) yield* Effect.timeoutOption(latch.await, Math.min(waitMillis, POLL_INTERVAL_MILLIS))
   }
 })
 
 /** Handles the first wake-ups that are due. Succeeds with the time until there is more to do. */
 const expireBatch = Effect.fnUntraced(function*(name: string): Effect.fn.Return<number, never, Transaction> {
   const tx = yield* CurrentAttempt
-  const { wakes } = indexesOf(tx.prefix, name)
-  const { begin, end } = Tuple.range([], wakes)
-  const rows = yield* tx.getRange(begin, end, { limit: BATCH_SERVERS, snapshot: true })
+  const { alarms } = getIndexKeys(tx.prefix, name)
+  const { begin, end } = Tuple.range([], alarms)
+  const rows = yield* tx.getRange(begin, end, { limit: MAX_SERVERS_PER_BATCH, snapshot: true })
   if (rows.length === 0) return Infinity
-  if (Records.decode(yield* tx.get(Records.recordKey(tx.prefix, name), true))?.hosted === true) return Infinity
+  if (Manifest.decode(yield* tx.get(Manifest.manifestKey(tx.prefix, name), true))?.hosted === true) return Infinity
   for (const [index, { key }] of rows.entries()) {
-    const millis = Result.getOrUndefined(Tuple.unpackResult(key, wakes.length))?.[0]
+    const millis = Result.getOrUndefined(Tuple.unpackResult(key, alarms.length))?.[0]
     if (typeof millis === "number" && millis > tx.timeMillis) return index === 0 ? millis - tx.timeMillis : 0
     tx.clear(key)
-    const tuid = tuidOfKey(key, wakes, 1)
+    const tuid = decodeIndexTuid(key, alarms, 1)
     if (tuid !== undefined) yield* expire(tx, new ServerKeys(tx.prefix, tuid, { name, hosted: false }))
   }
   return 0
@@ -80,10 +80,10 @@ const expireBatch = Effect.fnUntraced(function*(name: string): Effect.fn.Return<
 
 /** Deletes expired records of one server, and moves its wake-up to the next expiry (1). */
 const expire = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys) {
-  const known = readWake(yield* tx.get(keys.wake))
-  if (known === undefined) return
-  const { done, dueMillis } = yield* sweep(tx, keys)
+  const alarmMillis = decodeAlarm(yield* tx.get(keys.alarm))
+  if (alarmMillis === undefined) return
+  const { sweptCount, dueMillis } = yield* sweep(tx, keys)
   // A damaged row can be overdue and never be swept: it must not keep the loop busy.
-  const earliest = tx.timeMillis + (done === 0 ? POLL_MILLIS : 0)
-  moveWake(tx, keys, known, dueMillis === Infinity ? undefined : Math.max(dueMillis, earliest))
+  const earliest = tx.timeMillis + (sweptCount === 0 ? POLL_INTERVAL_MILLIS : 0)
+  moveAlarm(tx, keys, alarmMillis, dueMillis === Infinity ? undefined : Math.max(dueMillis, earliest))
 })

@@ -22,36 +22,36 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { signalKey } from "../../transaction/watch.ts"
-import * as Answers from "../client/replyCodec.ts"
-import { Callers } from "../client/replyDelivery.ts"
-import { gone, type Server } from "../dispatch/instance.ts"
+import * as Replies from "../client/replyCodec.ts"
+import { CallerSet } from "../client/replyDelivery.ts"
+import { stopKilled, type ServerInstance } from "../dispatch/instance.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 
 /** A server by where it lies. */
-interface Located {
+interface KillTarget {
   readonly definition: { readonly name: string; readonly hosted: boolean }
   readonly tenant: TenantRuntime
   readonly keys: ServerKeys
 }
 
 /** Waiting calls that are read at once. */
-const PAGE_LIMIT = 1_000
+const PAGE_SIZE = 1_000
 
 /** More often than calls of a few fibers win by chance, and milliseconds on every store. */
-const TRIES_LIMIT = 16
+const MAX_ATTEMPTS = 16
 
 /** Deletes a server that runs here, and ends its handle. */
-export const kill = (server: Server): Effect.Effect<void, BackendError> =>
-  Effect.andThen(remove(server), Effect.sync(() => gone(server)))
+export const kill = (server: ServerInstance): Effect.Effect<void, BackendError> =>
+  Effect.andThen(remove(server), Effect.sync(() => stopKilled(server)))
 
 /** Deletes a server. */
-export const remove = (server: Located): Effect.Effect<void, BackendError> =>
+export const remove = (server: KillTarget): Effect.Effect<void, BackendError> =>
   Effect.catchTag(
-    transact(server.tenant, removal(server), { maxAttempts: TRIES_LIMIT }),
+    transact(server.tenant, deleteServer(server), { maxAttempts: MAX_ATTEMPTS }),
     "BackendError",
     (error) =>
       error.isRetryable
-        ? Effect.andThen(transact(server.tenant, takeAway(server)), transact(server.tenant, removal(server)))
+        ? Effect.andThen(transact(server.tenant, blindDelete(server)), transact(server.tenant, deleteServer(server)))
         : Effect.fail(error)
   )
 
@@ -59,54 +59,54 @@ export const remove = (server: Located): Effect.Effect<void, BackendError> =>
  * The transaction that leaves of the server nothing but the calls that wait and its wake-up, which `removal` has to read;
  * it reads nothing itself (invariant 4).
  */
-const takeAway = (server: Located): Effect.Effect<void, never, Transaction> =>
+const blindDelete = (server: KillTarget): Effect.Effect<void, never, Transaction> =>
   Effect.map(CurrentAttempt, (tx) => {
     const { keys } = server
     tx.clearRange(keys.prefix, keys.waiting)
-    tx.clearRange(Ranges.endOf(keys.waiting), keys.wake)
-    tx.clearRange(Bytes.next(keys.wake), Ranges.endOf(keys.prefix))
-    signalEnd(server, tx)
+    tx.clearRange(Ranges.endOf(keys.waiting), keys.alarm)
+    tx.clearRange(Bytes.next(keys.alarm), Ranges.endOf(keys.prefix))
+    notifyDeleted(server, tx)
   })
 
 /** Wakes all who run the server, and all who send to it: it is gone. */
-export const signalEnd = ({ keys, tenant }: Located, tx: Attempt): void => {
-  for (const key of [keys.head, keys.push]) signalKey(tenant, tx, key)
+export const notifyDeleted = ({ keys, tenant }: KillTarget, tx: Attempt): void => {
+  for (const key of [keys.header, keys.push]) signalKey(tenant, tx, key)
 }
 
 /** The transaction that removes the server. */
-const removal = Effect.fnUntraced(function*(server: Located): Effect.fn.Return<void, never, Transaction> {
+const deleteServer = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.Return<void, never, Transaction> {
   const { definition, keys } = server
   const tx = yield* CurrentAttempt
-  yield* keys.forgetWake(tx)
-  const callers = yield* waitingCallers(tx, keys.waiting)
+  yield* keys.clearAlarm(tx)
+  const callers = yield* readWaitingCallers(tx, keys.waiting)
   tx.clearRange(keys.prefix, Ranges.endOf(keys.prefix))
-  callers.send(tx, Answers.killed)
-  tx.clear(keys.ref.listed)
-  if (definition.hosted) tx.clear(keys.ref.entry)
-  signalEnd(server, tx)
+  callers.send(tx, Replies.killed)
+  tx.clear(keys.ref.listKey)
+  if (definition.hosted) tx.clear(keys.ref.readyKey)
+  notifyDeleted(server, tx)
 })
 
 /** All calls that wait, page by page. */
-const waitingCallers = Effect.fnUntraced(function*(
+const readWaitingCallers = Effect.fnUntraced(function*(
   tx: Attempt,
   prefix: Uint8Array
-): Effect.fn.Return<Callers> {
-  const callers = new Callers()
+): Effect.fn.Return<CallerSet> {
+  const callers = new CallerSet()
   const { begin, end } = Tuple.range([], prefix)
-  for (let at = begin;;) {
-    const rows = yield* tx.getRange(at, end, { limit: PAGE_LIMIT })
+  for (let cursor = begin;;) {
+    const rows = yield* tx.getRange(cursor, end, { limit: PAGE_SIZE })
     for (const { key } of rows) {
-      const caller = callerOf(key, prefix.length)
+      const caller = decodeWaitingKey(key, prefix.length)
       if (caller !== undefined) callers.add(caller)
     }
-    if (rows.length < PAGE_LIMIT) return callers
-    at = Bytes.next(rows.at(-1)!.key)
+    if (rows.length < PAGE_SIZE) return callers
+    cursor = Bytes.next(rows.at(-1)!.key)
     yield* yieldIfTimeSliceOver
   }
 })
 
 /** The caller that the key of a waiting call names. */
-export const callerOf = (key: Uint8Array, offset: number) => {
+export const decodeWaitingKey = (key: Uint8Array, offset: number) => {
   try {
     const [, instance, id] = Tuple.unpack(key, offset)
     return instance instanceof Uint8Array && typeof id === "number" ? { instance, id } : undefined

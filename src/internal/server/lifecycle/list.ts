@@ -9,7 +9,7 @@ import type { Page } from "../../encoding/page.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { Definition } from "../definition/model.ts"
-import { indexesOf, tuidOfKey } from "../storage/readyIndex.ts"
+import { getIndexKeys, decodeIndexTuid } from "../storage/readyIndex.ts"
 
 /** The validated options of `list`. */
 export interface ListQuery {
@@ -25,7 +25,7 @@ export const list = (
 ): Effect.Effect<Page<Tuple.Tuple, Tuple.Tuple>, never, Transaction> =>
   Effect.gen(function*() {
     const tx = yield* CurrentAttempt
-    const indexes = indexesOf(tx.prefix, definition.name)
+    const indexes = getIndexKeys(tx.prefix, definition.name)
     const range = Ranges.nestedSubtree(prefix ?? [], indexes.list)
     const afterCursor = cursor === undefined ? undefined : Bytes.next(Tuple.pack([cursor], indexes.list))
     let begin = afterCursor !== undefined && Buffer.compare(afterCursor, range.begin) > 0 ? afterCursor : range.begin
@@ -35,7 +35,7 @@ export const list = (
       const rowLimit = limit + 1 - tuids.length
       const rows = yield* tx.getRange(begin, range.end, { limit: rowLimit, snapshot: true })
       for (const { key } of rows) {
-        const tuid = tuidOfKey(key, indexes.list, 0)
+        const tuid = decodeIndexTuid(key, indexes.list, 0)
         if (tuid !== undefined) tuids.push(tuid)
       }
       if (rows.length < rowLimit) return { items: tuids, cursor: undefined }

@@ -10,40 +10,40 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { clearCountersIfEmpty } from "../../queue/queue.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import * as Answers from "../client/replyCodec.ts"
-import { Callers, openCalls } from "../client/replyDelivery.ts"
-import type { Saved, Server } from "../dispatch/instance.ts"
-import { freeOpen, wakeAtFirstEnd } from "../storage/idempotencyRecords.ts"
+import * as Replies from "../client/replyCodec.ts"
+import { CallerSet, readDeferredCalls } from "../client/replyDelivery.ts"
+import type { SavedState, ServerInstance } from "../dispatch/instance.ts"
+import { freeOpen, setAlarmToNextExpiry } from "../storage/idempotencyRecords.ts"
 import { notifyExpiry } from "./expiry.ts"
-import { callerOf, signalEnd } from "./kill.ts"
+import { decodeWaitingKey, notifyDeleted } from "./kill.ts"
 
 /** Ends the life of a server with this commit. `state` is what its actions get: the last one before the end. */
-export const end = Effect.fnUntraced(function*(
-  server: Server,
-  transaction: Attempt,
+export const terminate = Effect.fnUntraced(function*(
+  server: ServerInstance,
+  tx: Attempt,
   state: unknown
-): Effect.fn.Return<Saved, never, Transaction> {
+): Effect.fn.Return<SavedState, never, Transaction> {
   const { keys } = server
-  const callers = new Callers()
-  for (const row of yield* openCalls(transaction, keys)) {
-    transaction.clear(row.key)
-    const caller = callerOf(row.key, keys.waiting.length)
+  const callers = new CallerSet()
+  for (const row of yield* readDeferredCalls(tx, keys)) {
+    tx.clear(row.key)
+    const caller = decodeWaitingKey(row.key, keys.waiting.length)
     if (caller !== undefined) callers.add(caller)
   }
-  callers.send(transaction, Answers.killed)
-  yield* freeOpen(transaction, keys, Answers.killed)
-  transaction.clear(keys.head)
-  for (const prefix of [keys.state, keys.timers, keys.timerIds]) transaction.clearRange(prefix, Ranges.endOf(prefix))
-  transaction.clear(keys.timerCount)
-  transaction.clear(keys.ref.listed)
-  const hasRecords = yield* wakeAtFirstEnd(transaction, keys)
+  callers.send(tx, Replies.killed)
+  yield* freeOpen(tx, keys, Replies.killed)
+  tx.clear(keys.header)
+  for (const prefix of [keys.state, keys.timers, keys.timerIds]) tx.clearRange(prefix, Ranges.endOf(prefix))
+  tx.clear(keys.timerCount)
+  tx.clear(keys.ref.listKey)
+  const hasRecords = yield* setAlarmToNextExpiry(tx, keys)
   // A host does both for its own servers.
   if (!keys.isHosted) {
-    yield* clearCountersIfEmpty(transaction, keys)
-    if (hasRecords) transaction.onCommit.push(() => notifyExpiry(server.tenant, server.definition.name))
+    yield* clearCountersIfEmpty(tx, keys)
+    if (hasRecords) tx.onCommit.push(() => notifyExpiry(server.tenant, server.definition.name))
   }
-  signalEnd(server, transaction)
-  transaction.onPreCommitted.push(() => {
+  notifyDeleted(server, tx)
+  tx.onPreCommitted.push(() => {
     server.cache = undefined
   })
   return { version: "", state, stored: undefined }

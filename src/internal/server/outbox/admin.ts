@@ -29,7 +29,7 @@ import type {
 } from "../definition/durable.ts"
 import { InvalidOption, InvalidPayload } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
-import { textOfTuid } from "../storage/layout.ts"
+import { formatTuid } from "../storage/layout.ts"
 import { type Data, modelOfTag, modelsOf } from "./jobs.ts"
 import { append, ChainKeys, rowsIn, tuidOf } from "./storage.ts"
 
@@ -153,7 +153,7 @@ const toPayloadResult = (
   Result.mapBoth(data, {
     onSuccess: ({ payload }) => payload,
     onFailure: ({ field, problem }) =>
-      new InvalidPayload({ server: definition.name, tuid: textOfTuid(tuid), tag, field, problem })
+      new InvalidPayload({ server: definition.name, tuid: formatTuid(tuid), tag, field, problem })
   })
 
 /** Whose action a job is, also where its payload cannot be read. */

@@ -13,10 +13,10 @@ import { spanTraceContext } from "../../telemetry/traceContext.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { InvalidPayload, PayloadTooLarge } from "../definition/errors.ts"
 import type { ActionRequest } from "../definition/model.ts"
-import type { Server } from "../dispatch/instance.ts"
-import { Crash, type Handled } from "../dispatch/invoke.ts"
-import type { HeldLogs } from "../dispatch/purity.ts"
-import { identityOf } from "../storage/layout.ts"
+import type { ServerInstance } from "../dispatch/instance.ts"
+import { HandlerCrash, type HandlerResult } from "../dispatch/invoke.ts"
+import type { LogBuffer } from "../dispatch/purity.ts"
+import { serverIdentity } from "../storage/layout.ts"
 import { type Data, modelsOf } from "./jobs.ts"
 import { append, type Entry } from "./storage.ts"
 
@@ -31,10 +31,10 @@ export interface Actions {
 
 const NONE: Effect.Effect<Actions> = Effect.succeed({ durable: [], ordinary: [] })
 
-const invalid = (server: Server, tag: string) => ({ field, problem }: Problem) =>
-  new InvalidPayload({ ...identityOf(server), tag, field, problem })
+const invalid = (server: ServerInstance, tag: string) => ({ field, problem }: Problem) =>
+  new InvalidPayload({ ...serverIdentity(server), tag, field, problem })
 
-const encodeDurable = (server: Server, { payload, tag }: ActionRequest): Result.Result<Uint8Array, unknown> =>
+const encodeDurable = (server: ServerInstance, { payload, tag }: ActionRequest): Result.Result<Uint8Array, unknown> =>
   Result.flatMap(
     Result.mapError(
       roundTrip(modelsOf(server.definition).get(tag)!.codec, { tuid: server.tuid, payload } satisfies Data),
@@ -42,11 +42,11 @@ const encodeDurable = (server: Server, { payload, tag }: ActionRequest): Result.
     ),
     ({ bytes }) =>
       bytes.length <= DATA_LIMIT_BYTES ? Result.succeed(bytes) : Result.fail(
-        new PayloadTooLarge({ ...identityOf(server), tag, bytes: bytes.length, limitBytes: DATA_LIMIT_BYTES })
+        new PayloadTooLarge({ ...serverIdentity(server), tag, bytes: bytes.length, limitBytes: DATA_LIMIT_BYTES })
       )
   )
 
-const decodeOrdinary = (server: Server, request: ActionRequest): Result.Result<ActionRequest, unknown> => {
+const decodeOrdinary = (server: ServerInstance, request: ActionRequest): Result.Result<ActionRequest, unknown> => {
   const schema = server.definition.actions.get(request.tag)!.payload
   return schema === undefined ? Result.succeed(request) : Result.mapBoth(roundTrip(codecOf(schema), request.payload), {
     onSuccess: ({ value }) => ({ ...request, payload: value }),
@@ -56,10 +56,10 @@ const decodeOrdinary = (server: Server, request: ActionRequest): Result.Result<A
 
 /** Encodes the actions that a message requests. A payload that cannot be stored or read back crashes the message. */
 export const prepare = (
-  server: Server,
-  { actions, span }: Handled,
-  message: { readonly tag: string; readonly logs: HeldLogs; readonly index: number | undefined }
-): Effect.Effect<Actions, Crash> => {
+  server: ServerInstance,
+  { actions, span }: HandlerResult,
+  message: { readonly tag: string; readonly logs: LogBuffer; readonly index: number | undefined }
+): Effect.Effect<Actions, HandlerCrash> => {
   if (actions.length === 0) return NONE
   const trace = span && spanTraceContext(span)
   const isDurable = ({ tag }: ActionRequest) => server.definition.actions.get(tag)!.durable !== undefined
@@ -72,13 +72,13 @@ export const prepare = (
     ordinary: Result.all(actions.filter((request) => !isDurable(request)).map((one) => decodeOrdinary(server, one)))
   })
   return Effect.fromResult(
-    Result.mapError(prepared, (error) => new Crash([message.tag], Cause.die(error), message.logs, message.index))
+    Result.mapError(prepared, (error) => new HandlerCrash([message.tag], Cause.die(error), message.logs, message.index))
   )
 }
 
 /** Writes them, with this commit: their ids are its own, and their number in it. */
 export const keep = (
-  server: Server,
+  server: ServerInstance,
   tx: Attempt,
   prepared: ReadonlyArray<Prepared>
 ): Effect.Effect<void> => {

@@ -30,7 +30,7 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { Definition } from "../definition/model.ts"
-import { textOfTuid } from "../storage/layout.ts"
+import { formatTuid } from "../storage/layout.ts"
 import { readStoredTags } from "./admin.ts"
 import { modelOfTag, modelsOf } from "./jobs.ts"
 import { ChainKeys, DAMAGED, readFront, step, typeOf } from "./storage.ts"
@@ -187,7 +187,7 @@ const repair = Effect.fnUntraced(
       const { lost, next } = yield* transact(tenant, lookAtFronts(definition, from))
       for (const tuid of lost) {
         yield* logWarning(
-          `${definition.name} ${textOfTuid(tuid)}: its durable action was removed or damaged, and the next one goes on`
+          `${definition.name} ${formatTuid(tuid)}: its durable action was removed or damaged, and the next one goes on`
         )
       }
       from = next

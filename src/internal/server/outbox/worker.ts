@@ -20,7 +20,7 @@ import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { forkTenantScope } from "../../tenant/lifetime.ts"
 import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import type { Definition, DurableHandler, SideEffectHandlers } from "../definition/model.ts"
-import { identityOf } from "../storage/layout.ts"
+import { serverIdentity } from "../storage/layout.ts"
 import { keeper } from "./janitor.ts"
 import { type Data, modelsOf } from "./jobs.ts"
 
@@ -40,7 +40,7 @@ const runOf = (definition: Definition, tag: string, handlers: Handlers) => {
           ? run as Effect.Effect<unknown, unknown>
           : Effect.die(new TypeError(`the durable action "${tag}" must return an Effect, not ${formatValue(run)}`))
       }),
-      identityOf({ definition, keys: { tuid } })
+      serverIdentity({ definition, keys: { tuid } })
     ).pipe(Effect.asVoid)
 }
 

@@ -21,14 +21,14 @@ import { traced, parentOption } from "../../telemetry/tracing.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { runAfterCommit } from "../dispatch/actions.ts"
-import type { Server } from "../dispatch/instance.ts"
-import { contextOf, incoming } from "../dispatch/invoke.ts"
+import type { ServerInstance } from "../dispatch/instance.ts"
+import { makeHandlerContext, decodeIncoming } from "../dispatch/invoke.ts"
 import { record } from "../dispatch/metrics.ts"
-import { identityOf, shownPayload } from "../storage/layout.ts"
-import { bury, type Died } from "./requeue.ts"
+import { serverIdentity, redactPayload } from "../storage/layout.ts"
+import { writeDeadLetter, type NewDeadLetter } from "./requeue.ts"
 
 /** What the store refuses because of what one message did. */
-const REASONS_OF_MESSAGE: ReadonlySet<BackendError["reason"]["_tag"]> = new Set([
+const MESSAGE_FAULT_REASONS: ReadonlySet<BackendError["reason"]["_tag"]> = new Set([
   "KeyTooLarge",
   "ValueTooLarge",
   "TransactionTooLarge",
@@ -37,68 +37,68 @@ const REASONS_OF_MESSAGE: ReadonlySet<BackendError["reason"]["_tag"]> = new Set(
 ])
 
 /** Whether a transaction that handled one message failed because of the message: that is its crash (rule R3). */
-export const isOfMessage = (error: BackendError): boolean => REASONS_OF_MESSAGE.has(error.reason._tag)
+export const isCausedByMessage = (error: BackendError): boolean => MESSAGE_FAULT_REASONS.has(error.reason._tag)
 
 /** Counts a failed attempt of an item; at the threshold the item dies. */
-export const charge = (server: Server, item: Queue.Item, cause: string): Effect.Effect<void, BackendError> => {
-  const run = Effect.flatMap(CurrentAttempt, (tx): Effect.Effect<Died | undefined> => {
+export const recordDeliveryFailure = (server: ServerInstance, item: Queue.Item, cause: string): Effect.Effect<void, BackendError> => {
+  const run = Effect.flatMap(CurrentAttempt, (tx): Effect.Effect<NewDeadLetter | undefined> => {
     return Effect.flatMap(Queue.recordFailedAttempt(tx, item), (counted) => {
       if (!counted) return Effect.undefined
       const attempts = item.attempts + 1
       if (attempts < server.options.deadLetterThreshold) return Effect.undefined
       const id = Result.getOrUndefined(Envelopes.decode(item.message))?.id ?? formatStamp(item.stamp)
-      const died = {
+      const deadLetter = {
         id,
         message: Envelopes.withId(item.message, id),
         attempts,
         cause: sanitizeText(cause)
       }
       Queue.take(tx, server.keys, [item])
-      return Effect.as(bury(tx, server.keys, died), died)
+      return Effect.as(writeDeadLetter(tx, server.keys, deadLetter), deadLetter)
     })
   })
   return Effect.flatMap(
     transact(server.tenant, run),
-    (died) => died === undefined ? Effect.void : afterDeath(server, died)
+    (deadLetter) => deadLetter === undefined ? Effect.void : reportDeadLetter(server, deadLetter)
   )
 }
 
 /** Makes a dead letter of a message that was never queued. */
-export const buryDirect = (
-  server: Server,
-  letter: Pick<Died, "message" | "attempts" | "cause">
-): Effect.Effect<Died, BackendError> =>
+export const deadLetterUnqueued = (
+  server: ServerInstance,
+  letter: Pick<NewDeadLetter, "message" | "attempts" | "cause">
+): Effect.Effect<NewDeadLetter, BackendError> =>
   transact(
     server.tenant,
     Effect.flatMap(CurrentAttempt, (tx) => {
       const id = tx.transactionId
-      const died = { ...letter, id, cause: sanitizeText(letter.cause) }
-      return Effect.as(bury(tx, server.keys, died), died)
+      const deadLetter = { ...letter, id, cause: sanitizeText(letter.cause) }
+      return Effect.as(writeDeadLetter(tx, server.keys, deadLetter), deadLetter)
     })
   )
 
 /** Logs and counts a dead letter, and runs the server's dead-letter handler, if it has one. */
-export const afterDeath = (server: Server, died: Died): Effect.Effect<void> => {
-  const envelope = Result.getOrUndefined(Envelopes.decode(died.message))
+export const reportDeadLetter = (server: ServerInstance, deadLetter: NewDeadLetter): Effect.Effect<void> => {
+  const envelope = Result.getOrUndefined(Envelopes.decode(deadLetter.message))
   const tag = envelope?.tag ?? "a message that cannot be read"
   record(server, server.metrics.deadLetters, 1)
-  const told = logWarning(
-    died.attempts === 0
+  const logged = logWarning(
+    deadLetter.attempts === 0
       ? `${server.name}: "${tag}" is a dead letter`
-      : `${server.name}: "${tag}" failed ${died.attempts} times and is now a dead letter`,
-    died.cause
+      : `${server.name}: "${tag}" failed ${deadLetter.attempts} times and is now a dead letter`,
+    deadLetter.cause
   )
   const handler = server.effects.deadLetter
-  if (handler === undefined) return told
-  const { attempts, cause } = died
-  const payload = shownPayload(server.definition, envelope?.tag, envelope?.payload)
-  const letter = { tag, payload, attempts, cause, ...contextOfDead(server, died, envelope) }
+  if (handler === undefined) return logged
+  const { attempts, cause } = deadLetter
+  const payload = redactPayload(server.definition, envelope?.tag, envelope?.payload)
+  const letter = { tag, payload, attempts, cause, ...makeDeadLetterContext(server, deadLetter, envelope) }
   const run = traced(Effect.suspend(() => handler(letter)), "DgenServer.deadLetter", () => ({
     ...parentOption(envelope?.trace && Tracer.externalSpan(envelope.trace)),
-    attributes: { ...identityOf(server), tag, message: died.id, attempts: died.attempts }
+    attributes: { ...serverIdentity(server), tag, message: deadLetter.id, attempts: deadLetter.attempts }
   }))
   return Effect.andThen(
-    told,
+    logged,
     Effect.flatMap(
       runAfterCommit(server, `the dead-letter handler, on "${tag}",`, run),
       (exit) =>
@@ -110,23 +110,23 @@ export const afterDeath = (server: Server, died: Died): Effect.Effect<void> => {
 }
 
 /** What the handler sees of the message: its payload as its schema decodes it, where it does. */
-const contextOfDead = (server: Server, died: Died, envelope: Envelopes.Envelope | undefined) => {
+const makeDeadLetterContext = (server: ServerInstance, deadLetter: NewDeadLetter, envelope: Envelopes.Envelope | undefined) => {
   const input = envelope === undefined
     ? undefined
-    : Result.getOrUndefined(incoming(server, envelope, died.attempts, died.id))
+    : Result.getOrUndefined(decodeIncoming(server, envelope, deadLetter.attempts, deadLetter.id))
   if (input === undefined) {
     const message = server.definition.messages.get(envelope?.tag ?? "")
     return {
       from: undefined,
-      attempt: died.attempts,
-      id: died.id,
+      attempt: deadLetter.attempts,
+      id: deadLetter.id,
       tuid: server.tuid,
       timer: undefined,
       kind: message?.kind ?? "cast"
     } as const
   }
   return {
-    ...contextOf(server, input),
+    ...makeHandlerContext(server, input),
     kind: input.message.kind,
     payload: input.message.payload === undefined
       ? undefined

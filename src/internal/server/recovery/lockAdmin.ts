@@ -12,44 +12,44 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import * as Header from "../storage/header.ts"
 import { ServerKeys } from "../storage/layout.ts"
-import { writeHead } from "../storage/state.ts"
-import { BROKEN, requeue } from "./requeue.ts"
+import { writeHeader } from "../storage/state.ts"
+import { LOCK_BROKEN_CAUSE, requeue } from "./requeue.ts"
 
 /** What waking a server needs to know of its definition. */
-interface Owner {
+interface DefinitionInfo {
   readonly name: string
   readonly hosted: boolean
 }
 
-const readHead = (tx: Attempt, keys: ServerKeys): Effect.Effect<Header.Head | undefined> =>
+const readHeader = (tx: Attempt, keys: ServerKeys): Effect.Effect<Header.ServerHeader | undefined> =>
   Effect.map(
-    tx.get(keys.head),
+    tx.get(keys.header),
     (bytes) => bytes === undefined ? undefined : Result.getOrUndefined(Header.decode(bytes))
   )
 
 /** The lock of a server, if it is held. */
 export const lock = (
-  definition: Owner,
+  definition: DefinitionInfo,
   tuid: Tuple.Tuple
-): Effect.Effect<Option.Option<Header.Lock>, never, Transaction> =>
+): Effect.Effect<Option.Option<Header.ServerLock>, never, Transaction> =>
   Effect.flatMap(CurrentAttempt, (tx) =>
     Effect.map(
-      readHead(tx, new ServerKeys(tx.prefix, tuid, definition)),
-      (head) => Option.fromUndefinedOr(head?.lock)
+      readHeader(tx, new ServerKeys(tx.prefix, tuid, definition)),
+      (header) => Option.fromUndefinedOr(header?.lock)
     ))
 
 /** Breaks the lock of a server. Succeeds with whether it was held. */
-export const unlock = (definition: Owner, tuid: Tuple.Tuple): Effect.Effect<boolean, never, Transaction> =>
+export const unlock = (definition: DefinitionInfo, tuid: Tuple.Tuple): Effect.Effect<boolean, never, Transaction> =>
   Effect.flatMap(CurrentAttempt, (tx) => {
     const keys = new ServerKeys(tx.prefix, tuid, definition)
-    return Effect.flatMap(readHead(tx, keys), (head) => {
-      if (head?.lock === undefined) return Effect.succeed(false)
-      const { attempts, token } = head.lock
-      writeHead(tx, keys, { ...head, lock: undefined })
-      signalKey(tx.keyspace, tx, keys.head)
+    return Effect.flatMap(readHeader(tx, keys), (header) => {
+      if (header?.lock === undefined) return Effect.succeed(false)
+      const { attempts, token } = header.lock
+      writeHeader(tx, keys, { ...header, lock: undefined })
+      signalKey(tx.keyspace, tx, keys.header)
       keys.notify(tx)
       return attempts === undefined
         ? Effect.succeed(true)
-        : Effect.as(requeue(tx, keys, token, { attempts: attempts + 1, threshold: Infinity, cause: BROKEN }), true)
+        : Effect.as(requeue(tx, keys, token, { attempts: attempts + 1, threshold: Infinity, cause: LOCK_BROKEN_CAUSE }), true)
     })
   })

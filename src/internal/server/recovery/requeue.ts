@@ -15,13 +15,13 @@ import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { CHUNK_BYTES } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import * as Answers from "../client/replyCodec.ts"
-import { answerCaller } from "../client/replyDelivery.ts"
+import * as Replies from "../client/replyCodec.ts"
+import { replyIfWaiting } from "../client/replyDelivery.ts"
 import { free } from "../storage/idempotencyRecords.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 
 /** A message that became a dead letter. */
-export interface Died {
+export interface NewDeadLetter {
   /** Tells it from every other message of its server. */
   readonly id: string
   readonly message: Uint8Array
@@ -30,7 +30,7 @@ export interface Died {
 }
 
 /** Keeps the message of a lock that is being acquired. */
-export const keep = (tx: Attempt, keys: ServerKeys, token: Uint8Array, message: Uint8Array): void => {
+export const storeLockedMessage = (tx: Attempt, keys: ServerKeys, token: Uint8Array, message: Uint8Array): void => {
   const prefix = keys.lockMessage(token)
   for (let i = 0; i * CHUNK_BYTES < message.length; i++) {
     tx.set(Tuple.pack([i], prefix), message.subarray(i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES))
@@ -38,13 +38,13 @@ export const keep = (tx: Attempt, keys: ServerKeys, token: Uint8Array, message: 
 }
 
 /** Forgets the message of a lock that has been handled. */
-export const forget = (tx: Attempt, keys: ServerKeys, token: Uint8Array): void => {
+export const clearLockedMessage = (tx: Attempt, keys: ServerKeys, token: Uint8Array): void => {
   const { begin, end } = Tuple.range([], keys.lockMessage(token))
   tx.clearRange(begin, end)
 }
 
 /** How the message of a lock is put back. */
-export interface PutBack {
+export interface RequeueOptions {
   /** The attempts that it has behind it then. */
   readonly attempts: number
   /** At so many it becomes a dead letter; `Infinity` where it is put back in any case. */
@@ -54,15 +54,15 @@ export interface PutBack {
 }
 
 /** Why a message is put back whose lock was broken. */
-export const BROKEN = "its lock was broken before its handler ended"
+export const LOCK_BROKEN_CAUSE = "its lock was broken before its handler ended"
 
 /** Puts the message of a lock back at the end of the queue, or among the dead letters when its attempts reach the threshold. */
 export const requeue = (
   tx: Attempt,
   keys: ServerKeys,
   token: Uint8Array,
-  { attempts, cause, threshold }: PutBack
-): Effect.Effect<Died | undefined> => {
+  { attempts, cause, threshold }: RequeueOptions
+): Effect.Effect<NewDeadLetter | undefined> => {
   const { begin, end } = Tuple.range([], keys.lockMessage(token))
   return Effect.flatMap(tx.getRange(begin, end), (rows) => {
     if (rows.length === 0) return Effect.undefined
@@ -75,25 +75,25 @@ export const requeue = (
       return Effect.undefined
     }
     const id = Result.getOrUndefined(Envelopes.decode(message))?.id ?? Buffer.from(token).toString("hex")
-    const died = { id, message, attempts, cause: sanitizeText(cause) }
-    return Effect.as(bury(tx, keys, died), died)
+    const deadLetter = { id, message, attempts, cause: sanitizeText(cause) }
+    return Effect.as(writeDeadLetter(tx, keys, deadLetter), deadLetter)
   })
 }
 
 /** Writes a dead letter, answers the call that waits for the message, and leaves its key free. */
-export const bury = (
+export const writeDeadLetter = (
   tx: Attempt,
   keys: ServerKeys,
-  died: Died,
-  answer = Answers.deadLettered(died.attempts, died.cause)
+  deadLetter: NewDeadLetter,
+  reply = Replies.deadLettered(deadLetter.attempts, deadLetter.cause)
 ): Effect.Effect<void> => {
-  DeadLetters.write(tx, keys, died)
+  DeadLetters.write(tx, keys, deadLetter)
   const { caller, key, tag = "" } = Result.getOrElse(
-    Envelopes.decode(died.message),
+    Envelopes.decode(deadLetter.message),
     (): Partial<Envelopes.Envelope> => ({})
   )
-  const answered = caller === undefined ? Effect.void : answerCaller(keys, tx, caller, answer)
+  const delivered = caller === undefined ? Effect.void : replyIfWaiting(keys, tx, caller, reply)
   return key === undefined
-    ? answered
-    : Effect.andThen(answered, free(tx, keys, { key, message: died.id, tag, answer }))
+    ? delivered
+    : Effect.andThen(delivered, free(tx, keys, { key, messageId: deadLetter.id, tag, reply }))
 }

@@ -7,22 +7,22 @@ import * as Tuple from "../../../Tuple.ts"
 import { MAX_CALL_TIMEOUT_MILLIS } from "../../tenant/limits.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import type { Server } from "../dispatch/instance.ts"
+import type { ServerInstance } from "../dispatch/instance.ts"
 
 /** The clocks of the machines of one tenant differ by less. */
-const CLOCK_SKEW_MILLIS = 60 * 60_000
+const MAX_CLOCK_SKEW_MILLIS = 60 * 60_000
 
-const PASS_LIMIT = 500
+const MAX_MARKERS_PER_SWEEP = 500
 
 /** One pass over the calls that wait. A pass that fails is not worth a word: there will be another. */
-export const sweepWaiting = (server: Server): Effect.Effect<void> =>
+export const sweepStaleCalls = (server: ServerInstance): Effect.Effect<void> =>
   Effect.ignore(transact(
     server.tenant,
     Effect.flatMap(CurrentAttempt, (tx) => {
-      const oldest = tx.timeMillis - MAX_CALL_TIMEOUT_MILLIS - CLOCK_SKEW_MILLIS
+      const cutoffMillis = tx.timeMillis - MAX_CALL_TIMEOUT_MILLIS - MAX_CLOCK_SKEW_MILLIS
       const { begin } = Tuple.range([], server.keys.waiting)
-      const end = Tuple.pack([Math.max(0, oldest)], server.keys.waiting)
-      return Effect.map(tx.getRange(begin, end, { limit: PASS_LIMIT, snapshot: true }), (rows) => {
+      const end = Tuple.pack([Math.max(0, cutoffMillis)], server.keys.waiting)
+      return Effect.map(tx.getRange(begin, end, { limit: MAX_MARKERS_PER_SWEEP, snapshot: true }), (rows) => {
         for (const row of rows) tx.clear(row.key)
       })
     })

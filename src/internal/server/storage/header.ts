@@ -19,7 +19,7 @@ const VERSION_BYTES = 22
 const TOKEN_BYTES = 20
 
 /** A lock that is held. */
-export interface Lock {
+export interface ServerLock {
   /** Unique to the acquisition: the operation that wrote it. */
   readonly token: Uint8Array
   /** When it was acquired, or last renewed. */
@@ -31,62 +31,62 @@ export interface Lock {
 }
 
 /** A server's head. */
-export interface Head {
+export interface ServerHeader {
   /** Unique to the try that wrote the state, as text. */
   readonly version: string
-  readonly lock: Lock | undefined
+  readonly lock: ServerLock | undefined
   /** Whether it has met messages with keys: of a server that is started, it says that there is something to sweep. */
-  readonly isKeyed: boolean
+  readonly hasIdempotencyRecords: boolean
   /** Which version of its schema the state has. */
   readonly stateVersion: number
 }
 
 /** What a definition says of heads. */
-interface Owner {
+interface VersionedDefinition {
   readonly previousVersions: ReadonlyArray<unknown>
 }
 
 /** The number of the newest version that a definition knows. */
-export const newest = ({ previousVersions }: Owner): number => previousVersions.length + 1
+export const latestStateVersion = ({ previousVersions }: VersionedDefinition): number => previousVersions.length + 1
 
 /** How many messages are stored outside the queue: that of the lock, unless it bypassed the queue. */
-export const kept = ({ lock }: Head): number => lock?.attempts === undefined ? 0 : 1
+export const countLockedMessages = ({ lock }: ServerHeader): number => lock?.attempts === undefined ? 0 : 1
 
 /** The head of a server that nobody has written yet. */
-export const first = (definition: Owner): Head => ({
+export const initialHeader = (definition: VersionedDefinition): ServerHeader => ({
   version: "",
   lock: undefined,
-  stateVersion: newest(definition),
-  isKeyed: false
+  stateVersion: latestStateVersion(definition),
+  hasIdempotencyRecords: false
 })
 
 /** The bytes of a head. */
-export const encode = ({ isKeyed, lock, stateVersion, version }: Head): Uint8Array =>
+export const encode = ({ hasIdempotencyRecords, lock, stateVersion, version }: ServerHeader): Uint8Array =>
   Bytes.concat(
     Bytes.fromText(version),
     packValue([
       stateVersion,
-      isKeyed,
+      hasIdempotencyRecords,
       lock === undefined ? null : [lock.token, lock.millis, lock.tag, lock.kind, lock.attempts ?? null]
     ])
   )
 
 /** The head of bytes, or what is wrong with them. */
-export const decode = (bytes: Uint8Array): Result.Result<Head, string> => {
+export const decode = (bytes: Uint8Array): Result.Result<ServerHeader, string> => {
   if (bytes.length <= VERSION_BYTES) return Result.fail("the server's head is cut off")
-  return Result.flatMap(unpackValue(Bytes.part(bytes, VERSION_BYTES)), (data): Result.Result<Head, string> => {
+  return Result.flatMap(unpackValue(Bytes.part(bytes, VERSION_BYTES)), (data): Result.Result<ServerHeader, string> => {
     if (!Array.isArray(data) || typeof data[1] !== "boolean") return Result.fail("the server's head cannot be read")
-    const [stateVersion, isKeyed, storedLock] = data as [unknown, boolean, unknown]
+    const [stateVersion, hasIdempotencyRecords, storedLock] = data as [unknown, boolean, unknown]
     if (!isCount(stateVersion) || stateVersion < 1) return Result.fail("the version of the state cannot be read")
-    const lock = lockOf(storedLock)
+    const lock = decodeLock(storedLock)
     if (lock === undefined && storedLock !== null) return Result.fail("the lock in the server's head cannot be read")
-    return Result.succeed({ version: Bytes.textUpTo(bytes, VERSION_BYTES), lock, stateVersion, isKeyed })
+    return Result.succeed({ version: Bytes.textUpTo(bytes, VERSION_BYTES), lock, stateVersion, hasIdempotencyRecords })
   })
 }
 
 const isToken = (value: unknown): value is Uint8Array => value instanceof Uint8Array && value.length === TOKEN_BYTES
 
-const lockOf = (data: unknown): Lock | undefined => {
+const decodeLock = (data: unknown): ServerLock | undefined => {
   if (!Array.isArray(data)) return undefined
   const [token, millis, tag, kind, attempts] = data as Array<unknown>
   if (!isToken(token) || !isTime(millis) || typeof tag !== "string") return undefined

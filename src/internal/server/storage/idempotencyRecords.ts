@@ -28,7 +28,7 @@ import { isCount, isTime, CHUNK_BYTES } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import type { ServerKeys } from "./layout.ts"
-import { moveWake, readWake } from "./readyIndex.ts"
+import { moveAlarm, decodeAlarm } from "./readyIndex.ts"
 
 const FORMAT = 1
 const OPEN = 0
@@ -36,90 +36,90 @@ const DONE = 1
 const FREE = 2
 
 /** For so long whoever waited finds the error of a message that was not handled: longer than a process stands still. */
-const FREE_MILLIS = 10 * 60_000
+const FREE_RETENTION_MILLIS = 10 * 60_000
 
 /** Rows that one pass takes away: few enough that timers and sockets get their turn. */
-const PASS_ROWS = 100
+const MAX_RECORDS_PER_SWEEP = 100
 
 /** Open keys of one server that ends: as many as calls that are left open. */
-const OPEN_LIMIT = 20_000
+const MAX_OPEN_RECORDS = 20_000
 
 /** What the store has of a key (1). */
-export type Row =
+export type IdempotencyRecord =
   | {
     readonly _tag: "Open"
-    readonly digest: Uint8Array
-    readonly message: string
+    readonly fingerprint: Uint8Array
+    readonly messageId: string
     /** Whether it was left open by a commit: then it stands among the open ones. */
-    readonly isLeft: boolean
+    readonly isIndexed: boolean
   }
   | {
     readonly _tag: "Done" | "Free"
-    readonly digest: Uint8Array
+    readonly fingerprint: Uint8Array
     readonly tag: string
-    readonly endMillis: number
+    readonly expiryMillis: number
     /** The bytes of the answer, without its rest; `undefined` of a cast. */
-    readonly answer: Uint8Array | undefined
+    readonly reply: Uint8Array | undefined
     /** How many more pieces it has. */
-    readonly rest: number
+    readonly extraChunks: number
     /** The message that it was opened for. */
-    readonly message: string
+    readonly messageId: string
   }
 
-export const rowKey = (keys: ServerKeys, key: string): Uint8Array => Tuple.pack([key], keys.keyed.rows)
+export const recordKey = (keys: ServerKeys, key: string): Uint8Array => Tuple.pack([key], keys.idempotency.records)
 
-const restKey = (keys: ServerKeys, key: string, index: number): Uint8Array => Tuple.pack([key, index], keys.keyed.rests)
+const chunkKey = (keys: ServerKeys, key: string, index: number): Uint8Array => Tuple.pack([key, index], keys.idempotency.chunks)
 
-const endKey = (keys: ServerKeys, endMillis: number, key: string): Uint8Array =>
-  Tuple.pack([endMillis, key], keys.keyed.ends)
+const expiryKey = (keys: ServerKeys, expiryMillis: number, key: string): Uint8Array =>
+  Tuple.pack([expiryMillis, key], keys.idempotency.expiries)
 
-const openKey = (keys: ServerKeys, key: string): Uint8Array => Tuple.pack([key], keys.keyed.open)
+const openIndexKey = (keys: ServerKeys, key: string): Uint8Array => Tuple.pack([key], keys.idempotency.open)
 
 /** What the bytes of a row say; what cannot be read says that there is none. */
-export const decode = (bytes: Uint8Array | undefined): Row | undefined => {
+export const decode = (bytes: Uint8Array | undefined): IdempotencyRecord | undefined => {
   const data = bytes === undefined ? undefined : Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data) || data[0] !== FORMAT || !(data[2] instanceof Uint8Array)) return undefined
-  const [, kind, digest, ...of] = data as [unknown, unknown, Uint8Array, ...Array<unknown>]
+  const [, kind, fingerprint, ...fields] = data as [unknown, unknown, Uint8Array, ...Array<unknown>]
   if (kind === OPEN) {
-    return typeof of[0] === "string" ? { _tag: "Open", digest, message: of[0], isLeft: of[1] === true } : undefined
+    return typeof fields[0] === "string" ? { _tag: "Open", fingerprint, messageId: fields[0], isIndexed: fields[1] === true } : undefined
   }
   if (kind !== DONE && kind !== FREE) return undefined
-  const [endMillis, tag, answer, rest, message] = of
-  if (!isTime(endMillis) || typeof tag !== "string" || !isCount(rest) || typeof message !== "string") return undefined
+  const [expiryMillis, tag, reply, extraChunks, messageId] = fields
+  if (!isTime(expiryMillis) || typeof tag !== "string" || !isCount(extraChunks) || typeof messageId !== "string") return undefined
   return {
     _tag: kind === DONE ? "Done" : "Free",
-    digest,
-    endMillis,
+    fingerprint,
+    expiryMillis,
     tag,
-    answer: answer instanceof Uint8Array ? answer : undefined,
-    rest,
-    message
+    reply: reply instanceof Uint8Array ? reply : undefined,
+    extraChunks,
+    messageId
   }
 }
 
 /** The row of a key, read for conflict (2). */
-export const read = (tx: Attempt, keys: ServerKeys, key: string): Effect.Effect<Row | undefined> =>
-  Effect.map(tx.get(rowKey(keys, key)), decode)
+export const read = (tx: Attempt, keys: ServerKeys, key: string): Effect.Effect<IdempotencyRecord | undefined> =>
+  Effect.map(tx.get(recordKey(keys, key)), decode)
 
 /** The whole answer of a row. */
-export const answerOf = (
+export const readReply = (
   tx: Attempt,
   keys: ServerKeys,
   key: string,
-  row: Extract<Row, { readonly _tag: "Done" | "Free" }>
+  record: Extract<IdempotencyRecord, { readonly _tag: "Done" | "Free" }>
 ): Effect.Effect<Uint8Array | undefined> => {
-  if (row.answer === undefined || row.rest === 0) return Effect.succeed(row.answer)
-  const { begin, end } = Tuple.range([key], keys.keyed.rests)
+  if (record.reply === undefined || record.extraChunks === 0) return Effect.succeed(record.reply)
+  const { begin, end } = Tuple.range([key], keys.idempotency.chunks)
   return Effect.map(
     tx.getRange(begin, end),
-    (rows) => Bytes.concatAll([row.answer!, ...rows.map(({ value }) => value)])
+    (rows) => Bytes.concatAll([record.reply!, ...rows.map(({ value }) => value)])
   )
 }
 
 const write = (tx: Attempt, keys: ServerKeys, key: string, data: ReadonlyArray<unknown>): void => {
-  const place = rowKey(keys, key)
-  tx.set(place, packValue([FORMAT, ...data]))
-  signalKey(tx.keyspace, tx, place)
+  const storeKey = recordKey(keys, key)
+  tx.set(storeKey, packValue([FORMAT, ...data]))
+  signalKey(tx.keyspace, tx, storeKey)
 }
 
 /** Opens a key for a message; `before` is the row that it had, whose time was over, or that was free. */
@@ -127,24 +127,24 @@ export const open = (
   tx: Attempt,
   keys: ServerKeys,
   key: string,
-  message: string,
-  digest: Uint8Array,
-  before: Row | undefined
+  messageId: string,
+  fingerprint: Uint8Array,
+  previous: IdempotencyRecord | undefined
 ): void => {
-  if (before !== undefined && before._tag !== "Open") forget(tx, keys, key, before)
-  if (before?._tag !== "Done") tx.add(keys.keyed.count, Counters.PLUS_ONE)
-  tx.set(rowKey(keys, key), packValue([FORMAT, OPEN, digest, message]))
+  if (previous !== undefined && previous._tag !== "Open") clearExpiryAndChunks(tx, keys, key, previous)
+  if (previous?._tag !== "Done") tx.add(keys.idempotency.count, Counters.PLUS_ONE)
+  tx.set(recordKey(keys, key), packValue([FORMAT, OPEN, fingerprint, messageId]))
 }
 
 /** Takes away what belongs to a row that had an end. */
-const forget = (
+const clearExpiryAndChunks = (
   tx: Attempt,
   keys: ServerKeys,
   key: string,
-  { endMillis, rest }: Extract<Row, { readonly _tag: "Done" | "Free" }>
+  { expiryMillis, extraChunks }: Extract<IdempotencyRecord, { readonly _tag: "Done" | "Free" }>
 ): void => {
-  tx.clear(endKey(keys, endMillis, key))
-  for (let index = 0; index < rest; index++) tx.clear(restKey(keys, key, index))
+  tx.clear(expiryKey(keys, expiryMillis, key))
+  for (let index = 0; index < extraChunks; index++) tx.clear(chunkKey(keys, key, index))
 }
 
 /** Leaves a key open at the end of its message's handling: somebody settles it later, or frees it. */
@@ -152,113 +152,113 @@ export const leaveOpen = (
   tx: Attempt,
   keys: ServerKeys,
   key: string,
-  message: string
+  messageId: string
 ): Effect.Effect<void> =>
-  Effect.map(read(tx, keys, key), (row) => {
-    if (row?._tag !== "Open" || row.message !== message || row.isLeft) return
-    tx.set(rowKey(keys, key), packValue([FORMAT, OPEN, row.digest, message, true]))
-    tx.set(openKey(keys, key), new Uint8Array(0))
+  Effect.map(read(tx, keys, key), (record) => {
+    if (record?._tag !== "Open" || record.messageId !== messageId || record.isIndexed) return
+    tx.set(recordKey(keys, key), packValue([FORMAT, OPEN, record.fingerprint, messageId, true]))
+    tx.set(openIndexKey(keys, key), new Uint8Array(0))
   })
 
 /** What a key's message came to. */
-export interface End {
+export interface MessageResult {
   readonly key: string
   /** The message's id. */
-  readonly message: string
+  readonly messageId: string
   readonly tag: string
   /** `undefined` of a cast. */
-  readonly answer: Uint8Array | undefined
+  readonly reply: Uint8Array | undefined
 }
 
 /** Settles the key of a message that was handled (3). Succeeds with when its row ends, if it was this message's to settle. */
-export const settle = (
+export const complete = (
   tx: Attempt,
   { idempotencyRetentionMillis }: { readonly idempotencyRetentionMillis: number },
   keys: ServerKeys,
-  end: End
-): Effect.Effect<number | undefined> => finish(tx, keys, end, DONE, idempotencyRetentionMillis)
+  result: MessageResult
+): Effect.Effect<number | undefined> => finish(tx, keys, result, DONE, idempotencyRetentionMillis)
 
 /** Frees the key of a message that ended without being handled; `end.answer` is the error for those who wait. */
-export const free = (tx: Attempt, keys: ServerKeys, end: End): Effect.Effect<void> =>
-  Effect.asVoid(finish(tx, keys, end, FREE, FREE_MILLIS))
+export const free = (tx: Attempt, keys: ServerKeys, result: MessageResult): Effect.Effect<void> =>
+  Effect.asVoid(finish(tx, keys, result, FREE, FREE_RETENTION_MILLIS))
 
 const finish = Effect.fnUntraced(function*(
   tx: Attempt,
   keys: ServerKeys,
-  { answer, key, message, tag }: End,
+  { reply, key, messageId, tag }: MessageResult,
   kind: number,
-  keptMillis: number
+  retentionMillis: number
 ): Effect.fn.Return<number | undefined> {
-  const row = yield* read(tx, keys, key)
-  if (row?._tag !== "Open" || row.message !== message) return undefined
-  const endMillis = Math.ceil(tx.timeMillis + keptMillis)
-  const bytes = answer ?? new Uint8Array(0)
-  const rest = Math.max(0, Math.ceil(bytes.length / CHUNK_BYTES) - 1)
-  const first = answer === undefined ? null : Bytes.part(bytes, 0, CHUNK_BYTES)
-  write(tx, keys, key, [kind, row.digest, endMillis, tag, first, rest, message])
-  for (let i = 0; i < rest; i++) {
-    tx.set(restKey(keys, key, i), Bytes.part(bytes, (i + 1) * CHUNK_BYTES, (i + 2) * CHUNK_BYTES))
+  const record = yield* read(tx, keys, key)
+  if (record?._tag !== "Open" || record.messageId !== messageId) return undefined
+  const expiryMillis = Math.ceil(tx.timeMillis + retentionMillis)
+  const bytes = reply ?? new Uint8Array(0)
+  const extraChunks = Math.max(0, Math.ceil(bytes.length / CHUNK_BYTES) - 1)
+  const firstChunk = reply === undefined ? null : Bytes.part(bytes, 0, CHUNK_BYTES)
+  write(tx, keys, key, [kind, record.fingerprint, expiryMillis, tag, firstChunk, extraChunks, messageId])
+  for (let i = 0; i < extraChunks; i++) {
+    tx.set(chunkKey(keys, key, i), Bytes.part(bytes, (i + 1) * CHUNK_BYTES, (i + 2) * CHUNK_BYTES))
   }
-  if (row.isLeft) tx.clear(openKey(keys, key))
-  tx.set(endKey(keys, endMillis, key), new Uint8Array(0))
-  if (kind === FREE) tx.add(keys.keyed.count, Counters.MINUS_ONE)
-  if (keys.isHosted) yield* wakeBy(tx, keys, endMillis)
-  return endMillis
+  if (record.isIndexed) tx.clear(openIndexKey(keys, key))
+  tx.set(expiryKey(keys, expiryMillis, key), new Uint8Array(0))
+  if (kind === FREE) tx.add(keys.idempotency.count, Counters.MINUS_ONE)
+  if (keys.isHosted) yield* advanceAlarm(tx, keys, expiryMillis)
+  return expiryMillis
 })
 
 /** Lets the index wake a hosted server by the end of a row (5). */
-const wakeBy = (tx: Attempt, keys: ServerKeys, endMillis: number): Effect.Effect<void> =>
-  Effect.map(tx.get(keys.wake), (bytes) => {
-    const known = readWake(bytes)
-    if (known === undefined || endMillis < known) moveWake(tx, keys, known, endMillis)
+const advanceAlarm = (tx: Attempt, keys: ServerKeys, expiryMillis: number): Effect.Effect<void> =>
+  Effect.map(tx.get(keys.alarm), (bytes) => {
+    const alarmMillis = decodeAlarm(bytes)
+    if (alarmMillis === undefined || expiryMillis < alarmMillis) moveAlarm(tx, keys, alarmMillis, expiryMillis)
   })
 
 /** Frees all keys that are open: of a server that ends, whose messages nobody will answer. */
 export const freeOpen = Effect.fnUntraced(function*(
   tx: Attempt,
   keys: ServerKeys,
-  answer: Uint8Array
+  reply: Uint8Array
 ) {
-  const { begin, end } = Tuple.range([], keys.keyed.open)
-  for (const row of yield* tx.getRange(begin, end, { limit: OPEN_LIMIT })) {
-    const key = keyOf(row.key, keys.keyed.open, 0)
-    const open = key === undefined ? undefined : yield* read(tx, keys, key)
-    if (key === undefined || open?._tag !== "Open") tx.clear(row.key)
-    else yield* free(tx, keys, { key, message: open.message, tag: "", answer })
+  const { begin, end } = Tuple.range([], keys.idempotency.open)
+  for (const row of yield* tx.getRange(begin, end, { limit: MAX_OPEN_RECORDS })) {
+    const key = decodeIdempotencyKey(row.key, keys.idempotency.open, 0)
+    const record = key === undefined ? undefined : yield* read(tx, keys, key)
+    if (key === undefined || record?._tag !== "Open") tx.clear(row.key)
+    else yield* free(tx, keys, { key, messageId: record.messageId, tag: "", reply })
   }
 })
 
-const keyOf = (bytes: Uint8Array, prefix: Uint8Array, at: number): string | undefined => {
-  const key = Result.getOrUndefined(Tuple.unpackResult(bytes, prefix.length))?.[at]
+const decodeIdempotencyKey = (bytes: Uint8Array, prefix: Uint8Array, position: number): string | undefined => {
+  const key = Result.getOrUndefined(Tuple.unpackResult(bytes, prefix.length))?.[position]
   return typeof key === "string" ? key : undefined
 }
 
-const endOf = (bytes: Uint8Array, prefix: Uint8Array): number | undefined => {
-  const end = Result.getOrUndefined(Tuple.unpackResult(bytes, prefix.length))?.[0]
-  return isTime(end) ? end : undefined
+const decodeExpiry = (bytes: Uint8Array, prefix: Uint8Array): number | undefined => {
+  const expiry = Result.getOrUndefined(Tuple.unpackResult(bytes, prefix.length))?.[0]
+  return isTime(expiry) ? expiry : undefined
 }
 
 /** When the first row ends; `Infinity` where there is none. */
-export const firstEnd = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> => {
-  const { begin, end } = Tuple.range([], keys.keyed.ends)
+export const nextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> => {
+  const { begin, end } = Tuple.range([], keys.idempotency.expiries)
   return Effect.map(
     tx.getRange(begin, end, { limit: 1 }),
-    ([row]) => row === undefined ? Infinity : endOf(row.key, keys.keyed.ends) ?? -Infinity
+    ([row]) => row === undefined ? Infinity : decodeExpiry(row.key, keys.idempotency.expiries) ?? -Infinity
   )
 }
 
 /** Sets the wake-up of a server without timers to the expiry of its first record. Succeeds with whether it has one. */
-export const wakeAtFirstEnd = (tx: Attempt, keys: ServerKeys): Effect.Effect<boolean> =>
-  Effect.map(allReads([tx.get(keys.wake), firstEnd(tx, keys)]), ([bytes, end]) => {
-    const known = readWake(bytes)
-    const next = end === Infinity ? undefined : Math.max(0, end)
-    if (known !== next) moveWake(tx, keys, known, next)
+export const setAlarmToNextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<boolean> =>
+  Effect.map(allReads([tx.get(keys.alarm), nextExpiry(tx, keys)]), ([bytes, expiry]) => {
+    const alarmMillis = decodeAlarm(bytes)
+    const next = expiry === Infinity ? undefined : Math.max(0, expiry)
+    if (alarmMillis !== next) moveAlarm(tx, keys, alarmMillis, next)
     return next !== undefined
   })
 
 /** What a look at the ends of rows came to. */
-export interface Swept {
-  readonly done: number
+export interface SweepResult {
+  readonly sweptCount: number
   /** When there will be something to take away. */
   readonly dueMillis: number
 }
@@ -267,28 +267,28 @@ export interface Swept {
 export const sweep = Effect.fnUntraced(function*(
   tx: Attempt,
   keys: ServerKeys
-): Effect.fn.Return<Swept> {
-  const first = yield* firstEnd(tx, keys)
-  if (first > tx.timeMillis) return { done: 0, dueMillis: first }
-  const { begin } = Tuple.range([], keys.keyed.ends)
-  const until = Tuple.pack([Math.floor(tx.timeMillis) + 1], keys.keyed.ends)
-  const due = yield* tx.getRange(begin, until, { limit: PASS_ROWS })
-  const named = due.map(({ key }) => keyOf(key, keys.keyed.ends, 1))
-  yield* tx.prefetch(() => named.flatMap((key) => key === undefined ? [] : [rowKey(keys, key)]))
-  let counted = 0
-  for (const [index, { key: place }] of due.entries()) {
-    tx.clear(place)
-    const key = named[index]
-    const row = key === undefined ? undefined : yield* read(tx, keys, key)
-    if (key === undefined || row === undefined || row._tag === "Open") continue
-    if (row.endMillis !== endOf(place, keys.keyed.ends)) continue
-    forget(tx, keys, key, row)
-    tx.clear(rowKey(keys, key))
-    if (row._tag === "Done") counted++
+): Effect.fn.Return<SweepResult> {
+  const firstExpiry = yield* nextExpiry(tx, keys)
+  if (firstExpiry > tx.timeMillis) return { sweptCount: 0, dueMillis: firstExpiry }
+  const { begin } = Tuple.range([], keys.idempotency.expiries)
+  const scanEnd = Tuple.pack([Math.floor(tx.timeMillis) + 1], keys.idempotency.expiries)
+  const due = yield* tx.getRange(begin, scanEnd, { limit: MAX_RECORDS_PER_SWEEP })
+  const idempotencyKeys = due.map(({ key }) => decodeIdempotencyKey(key, keys.idempotency.expiries, 1))
+  yield* tx.prefetch(() => idempotencyKeys.flatMap((key) => key === undefined ? [] : [recordKey(keys, key)]))
+  let deletedCount = 0
+  for (const [index, { key: indexKey }] of due.entries()) {
+    tx.clear(indexKey)
+    const key = idempotencyKeys[index]
+    const record = key === undefined ? undefined : yield* read(tx, keys, key)
+    if (key === undefined || record === undefined || record._tag === "Open") continue
+    if (record.expiryMillis !== decodeExpiry(indexKey, keys.idempotency.expiries)) continue
+    clearExpiryAndChunks(tx, keys, key, record)
+    tx.clear(recordKey(keys, key))
+    if (record._tag === "Done") deletedCount++
   }
-  if (counted > 0) tx.add(keys.keyed.count, Counters.amountBytes(-counted))
-  const dueMillis = yield* firstEnd(tx, keys)
+  if (deletedCount > 0) tx.add(keys.idempotency.count, Counters.amountBytes(-deletedCount))
+  const dueMillis = yield* nextExpiry(tx, keys)
   // the last one leaves nothing; read for conflict, so that nobody's key is forgotten
-  if (dueMillis === Infinity && Counters.read(yield* tx.get(keys.keyed.count)) === 0) tx.clear(keys.keyed.count)
-  return { done: due.length, dueMillis }
+  if (dueMillis === Infinity && Counters.read(yield* tx.get(keys.idempotency.count)) === 0) tx.clear(keys.idempotency.count)
+  return { sweptCount: due.length, dueMillis }
 })

@@ -31,10 +31,10 @@ import { libraryPrefix } from "../../tenant/layout.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import * as Header from "./header.ts"
-import { giveWork, indexesOf, moveWake, readWake, ServerRef } from "./readyIndex.ts"
+import { markReady, getIndexKeys, moveAlarm, decodeAlarm, ServerRef } from "./readyIndex.ts"
 
 /** What the keys of a server say of its definition. */
-interface Owner {
+interface DefinitionInfo {
   readonly name: string
   readonly hosted: boolean
 }
@@ -50,7 +50,7 @@ export interface Address {
 export const serversPrefix = (tenantPrefix: Uint8Array): Uint8Array => Tuple.pack(["s"], libraryPrefix(tenantPrefix))
 
 /** One step of a scan over servers. */
-export interface ScanStep {
+export interface ServerScanStep {
   readonly key: Uint8Array
   /** `undefined` if the key belongs to no server. */
   readonly address: Address | undefined
@@ -62,7 +62,7 @@ export interface ScanStep {
 export const firstServer = (
   tx: Attempt,
   { begin, end }: Tuple.KeyRange
-): Effect.Effect<ScanStep | undefined> =>
+): Effect.Effect<ServerScanStep | undefined> =>
   Effect.map(tx.getRange(begin, end, { limit: 1, snapshot: true }), ([row]) => {
     if (row === undefined) return undefined
     const { key } = row
@@ -74,40 +74,40 @@ export const firstServer = (
   })
 
 /** A tuid for people to read; long ones are cut. */
-export const textOfTuid = (tuid: Tuple.Tuple): string => sanitizeText(elementText(tuid), TUID_SHOWN_CHARS)
+export const formatTuid = (tuid: Tuple.Tuple): string => sanitizeText(formatElement(tuid), MAX_FORMATTED_TUID_CHARS)
 
-const TUID_SHOWN_CHARS = 500
+const MAX_FORMATTED_TUID_CHARS = 500
 
-const elementText = (element: Tuple.Element): string => {
+const formatElement = (element: Tuple.Element): string => {
   if (typeof element === "string") return JSON.stringify(element)
-  if (Array.isArray(element)) return `[${element.map(elementText).join(",")}]`
+  if (Array.isArray(element)) return `[${element.map(formatElement).join(",")}]`
   // one key with the number
   if (typeof element === "bigint") return `${element}`
   return element instanceof Uint8Array ? `0x${Buffer.from(element).toString("hex")}` : formatValue(element)
 }
 
 /** A server by its definition and where it lies. */
-export interface Addressed {
+export interface AddressedServer {
   readonly definition: { readonly name: string }
   readonly keys: { readonly tuid: Tuple.Tuple; readonly tuidText?: string }
 }
 
 /** How errors name a server. */
-export const identityOf = ({ definition, keys }: Addressed) => ({
+export const serverIdentity = ({ definition, keys }: AddressedServer) => ({
   server: definition.name,
-  tuid: keys.tuidText ?? textOfTuid(keys.tuid)
+  tuid: keys.tuidText ?? formatTuid(keys.tuid)
 })
 
 /** Where the keys of a server's messages lie. */
-interface KeyedKeys {
-  readonly rows: Uint8Array
-  readonly rests: Uint8Array
-  readonly ends: Uint8Array
+interface IdempotencyKeyspace {
+  readonly records: Uint8Array
+  readonly chunks: Uint8Array
+  readonly expiries: Uint8Array
   readonly open: Uint8Array
   readonly count: Uint8Array
 }
 
-const lastingRange = (prefix: Uint8Array): Tuple.KeyRange => {
+const internedRange = (prefix: Uint8Array): Tuple.KeyRange => {
   const { begin, end } = Tuple.range([], prefix)
   return { begin: Bytes.lasting(begin), end: Bytes.lasting(end) }
 }
@@ -116,7 +116,7 @@ const lastingRange = (prefix: Uint8Array): Tuple.KeyRange => {
 export class ServerKeys implements QueueKeys {
   readonly tuid: Tuple.Tuple
   readonly prefix: Uint8Array
-  #head: Uint8Array | undefined
+  #header: Uint8Array | undefined
   #state: Uint8Array | undefined
   #items: Uint8Array | undefined
   #allItems: Tuple.KeyRange | undefined
@@ -129,16 +129,16 @@ export class ServerKeys implements QueueKeys {
   #timers: Uint8Array | undefined
   #timerIds: Uint8Array | undefined
   #timerCount: Uint8Array | undefined
-  #wake: Uint8Array | undefined
-  #keyed: KeyedKeys | undefined
+  #alarm: Uint8Array | undefined
+  #idempotency: IdempotencyKeyspace | undefined
   readonly #tenantPrefix: Uint8Array
-  readonly #definition: Owner
-  #place: ServerRef | undefined
-  #text: string | undefined
+  readonly #definition: DefinitionInfo
+  #ref: ServerRef | undefined
+  #prefixString: string | undefined
   #tuidText: string | undefined
 
   /** Throws a `TupleError` when the tuid has an element that a key cannot hold. */
-  constructor(tenantPrefix: Uint8Array, tuid: Tuple.Tuple, definition: Owner) {
+  constructor(tenantPrefix: Uint8Array, tuid: Tuple.Tuple, definition: DefinitionInfo) {
     this.#tenantPrefix = tenantPrefix
     this.tuid = tuid
     this.#definition = definition
@@ -150,110 +150,110 @@ export class ServerKeys implements QueueKeys {
     return this.#definition.hosted
   }
 
-  get head(): Uint8Array {
-    return this.#head ??= Bytes.lasting(this.#at("head"))
+  get header(): Uint8Array {
+    return this.#header ??= Bytes.lasting(this.#subkey("head"))
   }
 
   get state(): Uint8Array {
-    return this.#state ??= this.#at("state")
+    return this.#state ??= this.#subkey("state")
   }
 
   get items(): Uint8Array {
-    return this.#items ??= this.#at("item")
+    return this.#items ??= this.#subkey("item")
   }
 
   get allItems(): Tuple.KeyRange {
-    return this.#allItems ??= lastingRange(this.items)
+    return this.#allItems ??= internedRange(this.items)
   }
 
   get push(): Uint8Array {
-    return this.#push ??= Bytes.lasting(this.#at("push"))
+    return this.#push ??= Bytes.lasting(this.#subkey("push"))
   }
 
   get pop(): Uint8Array {
-    return this.#pop ??= Bytes.lasting(this.#at("pop"))
+    return this.#pop ??= Bytes.lasting(this.#subkey("pop"))
   }
 
   get waiting(): Uint8Array {
-    return this.#waiting ??= this.#at("wait")
+    return this.#waiting ??= this.#subkey("wait")
   }
 
   get lock(): Uint8Array {
-    return this.#lock ??= this.#at("lock")
+    return this.#lock ??= this.#subkey("lock")
   }
 
   get dead(): Uint8Array {
-    return this.#dead ??= this.#at("dead")
+    return this.#dead ??= this.#subkey("dead")
   }
 
   get deadCount(): Uint8Array {
-    return this.#deadCount ??= this.#at("deads")
+    return this.#deadCount ??= this.#subkey("deads")
   }
 
   get timers(): Uint8Array {
-    return this.#timers ??= this.#at("timer")
+    return this.#timers ??= this.#subkey("timer")
   }
 
   get timerIds(): Uint8Array {
-    return this.#timerIds ??= this.#at("timerId")
+    return this.#timerIds ??= this.#subkey("timerId")
   }
 
   get timerCount(): Uint8Array {
-    return this.#timerCount ??= this.#at("timers")
+    return this.#timerCount ??= this.#subkey("timers")
   }
 
-  get wake(): Uint8Array {
-    return this.#wake ??= this.#at("wake")
+  get alarm(): Uint8Array {
+    return this.#alarm ??= this.#subkey("wake")
   }
 
   /** Where the keys of messages lie; few servers have any. */
-  get keyed(): KeyedKeys {
-    return this.#keyed ??= {
-      rows: this.#at("key"),
-      rests: this.#at("keyRest"),
-      ends: this.#at("keyEnd"),
-      open: this.#at("keyOpen"),
-      count: this.#at("keys")
+  get idempotency(): IdempotencyKeyspace {
+    return this.#idempotency ??= {
+      records: this.#subkey("key"),
+      chunks: this.#subkey("keyRest"),
+      expiries: this.#subkey("keyEnd"),
+      open: this.#subkey("keyOpen"),
+      count: this.#subkey("keys")
     }
   }
 
-  #at(name: string): Uint8Array {
+  #subkey(name: string): Uint8Array {
     return Tuple.pack([name], this.prefix)
   }
 
   /** Where the server stands in the indexes of its definition. */
   get ref(): ServerRef {
     const { name } = this.#definition
-    return this.#place ??= new ServerRef(indexesOf(this.#tenantPrefix, name), name, this.tuid)
+    return this.#ref ??= new ServerRef(getIndexKeys(this.#tenantPrefix, name), name, this.tuid)
   }
 
   /** Wakes who runs the server: it has something to do. */
   notify(tx: Attempt): void {
     signalKey(tx.keyspace, tx, this.push)
-    if (this.#definition.hosted) giveWork(tx, this.ref)
+    if (this.#definition.hosted) markReady(tx, this.ref)
   }
 
   /** A server without a state has no consumer that would use or delete the counters of its queue. */
   afterConsume(tx: Attempt): Effect.Effect<void> {
     return Effect.flatMap(
-      tx.get(this.head),
-      (head) => head === undefined ? clearCountersIfEmpty(tx, this) : Effect.void
+      tx.get(this.header),
+      (header) => header === undefined ? clearCountersIfEmpty(tx, this) : Effect.void
     )
   }
 
   /** Where the server lies in its store, as a text. */
-  get text(): string {
-    return this.#text ??= Bytes.toText(this.prefix)
+  get prefixString(): string {
+    return this.#prefixString ??= Bytes.toText(this.prefix)
   }
 
   /** The tuid for people to read. */
   get tuidText(): string {
-    return this.#tuidText ??= textOfTuid(this.tuid)
+    return this.#tuidText ??= formatTuid(this.tuid)
   }
 
   /** Deletes the wake-up of the server, if it has one. */
-  forgetWake(tx: Attempt): Effect.Effect<void> {
-    return Effect.map(tx.get(this.wake), (bytes) => moveWake(tx, this, readWake(bytes), undefined))
+  clearAlarm(tx: Attempt): Effect.Effect<void> {
+    return Effect.map(tx.get(this.alarm), (bytes) => moveAlarm(tx, this, decodeAlarm(bytes), undefined))
   }
 
   waitingKey(millis: number, caller: Uint8Array, id: number): Uint8Array {
@@ -263,9 +263,9 @@ export class ServerKeys implements QueueKeys {
   /** The messages that are under a lock. */
   countDetached(tx: Attempt): Effect.Effect<number> {
     return Effect.map(
-      tx.get(this.head, true),
+      tx.get(this.header, true),
       (bytes) =>
-        bytes === undefined ? 0 : Result.match(Header.decode(bytes), { onFailure: () => 0, onSuccess: Header.kept })
+        bytes === undefined ? 0 : Result.match(Header.decode(bytes), { onFailure: () => 0, onSuccess: Header.countLockedMessages })
     )
   }
 
@@ -276,36 +276,36 @@ export class ServerKeys implements QueueKeys {
 }
 
 /** The longest packed tuid: it leaves room in a key for the names of a state's entries. */
-const TUID_LIMIT_BYTES = 9_000
+const MAX_TUID_BYTES = 9_000
 
 /** The same for a hosted server: it stands in keys of its definition, too. */
-const HOSTED_TUID_LIMIT_BYTES = 2_000
+const MAX_HOSTED_TUID_BYTES = 2_000
 
 /** What is wrong with a tuid, if it is none. */
-export const problemOfTuid = (tuid: unknown, hosted = false): string | undefined => {
+export const validateTuid = (tuid: unknown, hosted = false): string | undefined => {
   if (!Array.isArray(tuid) || tuid.length === 0) {
     return "a tuid is an array of one or more tuple elements, such as [\"cart\", 7]"
   }
   const packed = Tuple.packResult(tuid)
   if (Result.isFailure(packed)) return packed.failure.message
   const bytes = packed.success.length
-  const limit = hosted ? HOSTED_TUID_LIMIT_BYTES : TUID_LIMIT_BYTES
+  const limit = hosted ? MAX_HOSTED_TUID_BYTES : MAX_TUID_BYTES
   return bytes > limit ? `it has ${bytes} bytes, and at most ${limit} fit` : undefined
 }
 
 /** What a definition says of the payloads of its messages. */
-interface Shows {
+interface PayloadSchemas {
   readonly messages: ReadonlyMap<string, { readonly payload: Schema.Codec<any, any, never, never> | undefined }>
 }
 
 /** A stored payload with its secrets, and all that the definition does not describe, wrapped in `Redacted`. */
-export const shownPayload = ({ messages }: Shows, tag: string | undefined, payload: unknown): unknown =>
+export const redactPayload = ({ messages }: PayloadSchemas, tag: string | undefined, payload: unknown): unknown =>
   redact(maskOf(messages.get(tag ?? "")?.payload), payload)
 
 /** The queue of a server, wherever its tenant lies; throws where its tuid is none. */
-export const queueOf = (definition: Owner & Shows, tuid: Tuple.Tuple): QueueRef =>
+export const serverQueueRef = (definition: DefinitionInfo & PayloadSchemas, tuid: Tuple.Tuple): QueueRef =>
   makeQueueRef((tenantPrefix) => {
-    const problem = problemOfTuid(tuid, definition.hosted)
+    const problem = validateTuid(tuid, definition.hosted)
     if (problem !== undefined) throw new TypeError(`the tuid cannot be used: ${problem}`)
     return new ServerKeys(tenantPrefix, tuid, definition)
-  }, (tag, payload) => shownPayload(definition, tag, payload))
+  }, (tag, payload) => redactPayload(definition, tag, payload))

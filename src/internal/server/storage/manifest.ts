@@ -28,7 +28,7 @@ import type { Definition, MessageKind } from "../definition/model.ts"
 const FORMAT = 1
 
 /** What a record says of a message. */
-export interface MessageRecord {
+export interface MessageManifest {
   readonly tag: string
   readonly kind: MessageKind
   readonly locks: boolean
@@ -39,20 +39,20 @@ export interface MessageRecord {
 }
 
 /** What a record says. */
-export interface DefinitionRecord {
+export interface ServerManifest {
   readonly hosted: boolean
-  readonly messages: ReadonlyArray<MessageRecord>
+  readonly messages: ReadonlyArray<MessageManifest>
   /** What is redacted of the state, for each version of its schema, the first one first. */
   readonly states: ReadonlyArray<Mask>
 }
 
 /** Where the record of a definition lies. */
-export const recordKey = (tenantPrefix: Uint8Array, name: string): Uint8Array =>
+export const manifestKey = (tenantPrefix: Uint8Array, name: string): Uint8Array =>
   Tuple.pack(["d", name, "record"], libraryPrefix(tenantPrefix))
 
 const KINDS: ReadonlyArray<unknown> = ["call", "cast", "info"] satisfies ReadonlyArray<MessageKind>
 
-const dataOf = ({ hosted, messages, states }: DefinitionRecord): ReadonlyArray<unknown> => [
+const toStoredForm = ({ hosted, messages, states }: ServerManifest): ReadonlyArray<unknown> => [
   FORMAT,
   hosted,
   messages.map((
@@ -64,44 +64,44 @@ const dataOf = ({ hosted, messages, states }: DefinitionRecord): ReadonlyArray<u
 /** What MessagePack adds to the length of a description. */
 const DESCRIPTION_HEADER_BYTES = 5
 
-const undescribed = (message: MessageRecord): MessageRecord => ({ ...message, description: undefined })
+const withoutDescription = (message: MessageManifest): MessageManifest => ({ ...message, description: undefined })
 
 /** The bytes of a record. If it is too long for a value, it loses descriptions first, and then hides everything. */
-const encode = ({ hosted, messages, states }: DefinitionRecord): Uint8Array => {
-  let free = CHUNK_BYTES - packValue(dataOf({ hosted, messages: messages.map(undescribed), states })).length
-  if (free >= 0) {
-    const fitting = messages.map((message) => {
+const encode = ({ hosted, messages, states }: ServerManifest): Uint8Array => {
+  let freeBytes = CHUNK_BYTES - packValue(toStoredForm({ hosted, messages: messages.map(withoutDescription), states })).length
+  if (freeBytes >= 0) {
+    const trimmed = messages.map((message) => {
       const bytes = message.description === undefined ? 0 : message.description.length + DESCRIPTION_HEADER_BYTES
-      if (bytes > free) return undescribed(message)
-      free -= bytes
+      if (bytes > freeBytes) return withoutDescription(message)
+      freeBytes -= bytes
       return message
     })
-    return packValue(dataOf({ hosted, messages: fitting, states }))
+    return packValue(toStoredForm({ hosted, messages: trimmed, states }))
   }
-  const hidden = packValue(dataOf({
+  const fullyRedacted = packValue(toStoredForm({
     hosted,
-    messages: messages.map((message) => ({ ...undescribed(message), mask: SECRET })),
+    messages: messages.map((message) => ({ ...withoutDescription(message), mask: SECRET })),
     states: states.map(() => SECRET)
   }))
-  return hidden.length <= CHUNK_BYTES ? hidden : packValue(dataOf({ hosted, messages: [], states: [] }))
+  return fullyRedacted.length <= CHUNK_BYTES ? fullyRedacted : packValue(toStoredForm({ hosted, messages: [], states: [] }))
 }
 
 /** The record of bytes; `undefined` for a damaged one: as good as none. */
-export const decode = (bytes: Uint8Array | undefined): DefinitionRecord | undefined => {
+export const decode = (bytes: Uint8Array | undefined): ServerManifest | undefined => {
   const data = bytes === undefined ? undefined : Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data) || data[0] !== FORMAT || typeof data[1] !== "boolean") return undefined
   const [, hosted, messages, states] = data as [unknown, boolean, unknown, unknown]
   if (!Array.isArray(messages) || !Array.isArray(states)) return undefined
-  const read = messages.map(messageOf)
-  if (read.includes(undefined)) return undefined
+  const decoded = messages.map(decodeMessage)
+  if (decoded.includes(undefined)) return undefined
   return {
     hosted,
-    messages: read as Array<MessageRecord>,
+    messages: decoded as Array<MessageManifest>,
     states: states.map(decodeMask)
   }
 }
 
-const messageOf = (data: unknown): MessageRecord | undefined => {
+const decodeMessage = (data: unknown): MessageManifest | undefined => {
   if (!Array.isArray(data)) return undefined
   const [tag, kind, locks, hasPayload, mask, description] = data as Array<unknown>
   if (typeof tag !== "string" || !KINDS.includes(kind)) return undefined
@@ -115,14 +115,14 @@ const messageOf = (data: unknown): MessageRecord | undefined => {
   }
 }
 
-const known = new WeakMap<Definition, DefinitionRecord>()
+const manifests = new WeakMap<Definition, ServerManifest>()
 
 /** What a definition has to say. */
-const recordOf = (definition: Definition): DefinitionRecord => {
-  let record = known.get(definition)
-  if (record === undefined) {
+const buildManifest = (definition: Definition): ServerManifest => {
+  let manifest = manifests.get(definition)
+  if (manifest === undefined) {
     const { previousVersions, hosted, messages, state } = definition
-    record = {
+    manifest = {
       hosted,
       messages: Array.from(messages.values(), ({ kind, locks, payload, tag }) => ({
         tag,
@@ -134,13 +134,13 @@ const recordOf = (definition: Definition): DefinitionRecord => {
       })),
       states: [...previousVersions.map(({ schema }) => schema), state].map(maskOf)
     }
-    known.set(definition, record)
+    manifests.set(definition, manifest)
   }
-  return record
+  return manifest
 }
 
 /** The messages of `current`, which also hide what `other` hides, followed by the secret messages that only `other` has. */
-const withSecretsOf = (current: DefinitionRecord, other: DefinitionRecord): DefinitionRecord["messages"] => {
+const mergeSecrets = (current: ServerManifest, other: ServerManifest): ServerManifest["messages"] => {
   const masks = new Map(other.messages.map((message) => [message.tag, message.mask]))
   const tags = new Set(current.messages.map(({ tag }) => tag))
   return [
@@ -148,59 +148,59 @@ const withSecretsOf = (current: DefinitionRecord, other: DefinitionRecord): Defi
       ...message,
       mask: union(message.mask, masks.get(message.tag) ?? UNKNOWN)
     })),
-    ...other.messages.filter((message) => !tags.has(message.tag) && marksSecret(message.mask)).map(undescribed)
+    ...other.messages.filter((message) => !tags.has(message.tag) && marksSecret(message.mask)).map(withoutDescription)
   ]
 }
 
 /** The record that replaces `before` (2). */
-const after = (before: DefinitionRecord, record: DefinitionRecord): DefinitionRecord => ({
-  ...record,
-  messages: withSecretsOf(record, before),
+const mergeManifests = (stored: ServerManifest, manifest: ServerManifest): ServerManifest => ({
+  ...manifest,
+  messages: mergeSecrets(manifest, stored),
   states: Array.from(
-    { length: Math.max(record.states.length, before.states.length) },
-    (_, at) => union(record.states[at] ?? UNKNOWN, before.states[at] ?? UNKNOWN)
+    { length: Math.max(manifest.states.length, stored.states.length) },
+    (_, index) => union(manifest.states[index] ?? UNKNOWN, stored.states[index] ?? UNKNOWN)
   )
 })
 
-const recorded = new ManifestCache()
+const writtenManifests = new ManifestCache()
 
 /** Keeps the record of a definition, in the transaction that starts or hosts its servers (1). */
-export const keepRecord = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
-  update(tx, definition, recorded, after)
+export const writeManifest = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
+  update(tx, definition, writtenManifests, mergeManifests)
 
-const declared = new ManifestCache()
+const declaredSecrets = new ManifestCache()
 
 const secretPayloads = new WeakMap<Definition, boolean>()
 
 /** Whether any message of a definition may contain a secret. */
-export const sendsSecrets = (definition: Definition): boolean => {
-  let found = secretPayloads.get(definition)
-  if (found === undefined) {
-    found = [...definition.messages.values()].some(({ payload }) => payload !== undefined && hasSecret(payload))
-    secretPayloads.set(definition, found)
+export const hasSecretPayloads = (definition: Definition): boolean => {
+  let hasSecrets = secretPayloads.get(definition)
+  if (hasSecrets === undefined) {
+    hasSecrets = [...definition.messages.values()].some(({ payload }) => payload !== undefined && hasSecret(payload))
+    secretPayloads.set(definition, hasSecrets)
   }
-  return found
+  return hasSecrets
 }
 
 /** Adds a sender's secrets to the record, in the transaction that stores its message (3). */
 export const declareSecrets = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
-  sendsSecrets(definition)
-    ? update(tx, definition, declared, (before, own) => ({ ...before, messages: withSecretsOf(before, own) }))
+  hasSecretPayloads(definition)
+    ? update(tx, definition, declaredSecrets, (stored, local) => ({ ...stored, messages: mergeSecrets(stored, local) }))
     : Effect.void
 
 const update = (
   tx: Attempt,
   definition: Definition,
-  once: ManifestCache,
-  merge: (before: DefinitionRecord, own: DefinitionRecord) => DefinitionRecord
+  cache: ManifestCache,
+  merge: (stored: ServerManifest, local: ServerManifest) => ServerManifest
 ): Effect.Effect<void> => {
-  if (once.isDone(tx, definition)) return Effect.void
-  const key = recordKey(tx.prefix, definition.name)
+  if (cache.isDone(tx, definition)) return Effect.void
+  const key = manifestKey(tx.prefix, definition.name)
   return Effect.map(tx.get(key), (bytes) => {
-    const before = decode(bytes)
-    const own = recordOf(definition)
-    const wanted = encode(before === undefined ? own : merge(before, own))
-    if (bytes === undefined || !Tuple.equalsBytes(bytes, wanted)) tx.set(key, wanted)
-    once.markDone(tx, definition)
+    const stored = decode(bytes)
+    const local = buildManifest(definition)
+    const encoded = encode(stored === undefined ? local : merge(stored, local))
+    if (bytes === undefined || !Tuple.equalsBytes(bytes, encoded)) tx.set(key, encoded)
+    cache.markDone(tx, definition)
   })
 }

@@ -28,52 +28,52 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
 
 /** Bells of a definition: a host reads all of them with one range, and a foreign ring leads it to a part of the entries. */
-export const BELLS = 16
+export const SHARD_COUNT = 16
 
 /** The indexes of one definition. */
 export class IndexKeys {
   readonly list: Uint8Array
-  readonly work: Uint8Array
-  readonly bells: Uint8Array
-  readonly wakes: Uint8Array
-  readonly #bells: Array<Uint8Array> = []
-  readonly #entries: Array<Uint8Array> = []
+  readonly ready: Uint8Array
+  readonly watchKeys: Uint8Array
+  readonly alarms: Uint8Array
+  readonly #watchKeys: Array<Uint8Array> = []
+  readonly #shardPrefixes: Array<Uint8Array> = []
 
   constructor(tenantPrefix: Uint8Array, name: string) {
     const prefix = Tuple.pack(["d", name], libraryPrefix(tenantPrefix))
     this.list = Tuple.pack(["list"], prefix)
-    this.work = Tuple.pack(["work"], prefix)
-    this.bells = Tuple.pack(["bell"], prefix)
-    this.wakes = Tuple.pack(["wake"], prefix)
+    this.ready = Tuple.pack(["work"], prefix)
+    this.watchKeys = Tuple.pack(["bell"], prefix)
+    this.alarms = Tuple.pack(["wake"], prefix)
   }
 
-  bell(bell: number): Uint8Array {
-    return this.#bells[bell] ??= Bytes.lasting(Tuple.pack([bell], this.bells))
+  watchKey(shard: number): Uint8Array {
+    return this.#watchKeys[shard] ??= Bytes.lasting(Tuple.pack([shard], this.watchKeys))
   }
 
   /** The entries that one bell rings for. */
-  entries(bell: number): Uint8Array {
-    return this.#entries[bell] ??= Tuple.pack([bell], this.work)
+  shardPrefix(shard: number): Uint8Array {
+    return this.#shardPrefixes[shard] ??= Tuple.pack([shard], this.ready)
   }
 
-  wake(millis: number, tuid: Tuple.Tuple): Uint8Array {
-    return Tuple.pack([Math.floor(millis), tuid], this.wakes)
+  alarmKey(millis: number, tuid: Tuple.Tuple): Uint8Array {
+    return Tuple.pack([Math.floor(millis), tuid], this.alarms)
   }
 }
 
-const known = new WeakMap<Uint8Array, Map<string, IndexKeys>>()
+const indexKeysCache = new WeakMap<Uint8Array, Map<string, IndexKeys>>()
 
 /** The indexes of a definition: its servers in a tenant layer, which may be very many, share them. */
-export const indexesOf = (tenantPrefix: Uint8Array, name: string): IndexKeys => {
-  let ofTenant = known.get(tenantPrefix)
-  if (ofTenant === undefined) known.set(tenantPrefix, ofTenant = new Map())
-  let indexes = ofTenant.get(name)
-  if (indexes === undefined) ofTenant.set(name, indexes = new IndexKeys(tenantPrefix, name))
+export const getIndexKeys = (tenantPrefix: Uint8Array, name: string): IndexKeys => {
+  let byName = indexKeysCache.get(tenantPrefix)
+  if (byName === undefined) indexKeysCache.set(tenantPrefix, byName = new Map())
+  let indexes = byName.get(name)
+  if (indexes === undefined) byName.set(name, indexes = new IndexKeys(tenantPrefix, name))
   return indexes
 }
 
 /** The bell of a server: the FNV-1a hash of its packed tuid. */
-export const bellOf = (packed: Uint8Array): number => hash(packed) % BELLS
+export const shardOf = (packed: Uint8Array): number => hash(packed) % SHARD_COUNT
 
 /** The FNV-1a hash of bytes, its bits mixed once more, as an unsigned integer of 32 bits. */
 export const hash = (bytes: Uint8Array, seed = 0x811c9dc5): number => {
@@ -90,7 +90,7 @@ export class ServerRef {
   readonly name: string
   readonly tuid: Tuple.Tuple
   #packed: Uint8Array | undefined
-  #entry: Uint8Array | undefined
+  #readyKey: Uint8Array | undefined
 
   constructor(indexes: IndexKeys, name: string, tuid: Tuple.Tuple) {
     this.indexes = indexes
@@ -102,101 +102,101 @@ export class ServerRef {
     return this.#packed ??= Tuple.pack(this.tuid)
   }
 
-  get bell(): number {
-    return bellOf(this.packed)
+  get shard(): number {
+    return shardOf(this.packed)
   }
 
-  get entry(): Uint8Array {
-    return this.#entry ??= Tuple.pack([this.tuid], this.indexes.entries(this.bell))
+  get readyKey(): Uint8Array {
+    return this.#readyKey ??= Tuple.pack([this.tuid], this.indexes.shardPrefix(this.shard))
   }
 
   /** Used when a server is made and when it ends. */
-  get listed(): Uint8Array {
+  get listKey(): Uint8Array {
     return Tuple.pack([this.tuid], this.indexes.list)
   }
 }
 
-const GIVEN = Symbol("effect-dgen/server/given")
+const MARKED_READY = Symbol("effect-dgen/server/given")
 
 /** The servers that a transaction has given something to do, as the texts of their entries; less those that it takes back. */
-const givenBy = (tx: Attempt): Set<string> => {
-  const known = tx.getLocal<Set<string>>(GIVEN)
-  if (known !== undefined) return known
-  const given = new Set<string>()
-  tx.setLocal(GIVEN, given)
+const getMarkedReady = (tx: Attempt): Set<string> => {
+  const existing = tx.getLocal<Set<string>>(MARKED_READY)
+  if (existing !== undefined) return existing
+  const marked = new Set<string>()
+  tx.setLocal(MARKED_READY, marked)
   tx.addSavepointParticipant(() => {
-    const before = [...given]
+    const saved = [...marked]
     return () => {
-      given.clear()
-      for (const text of before) given.add(text)
+      marked.clear()
+      for (const keyString of saved) marked.add(keyString)
     }
   })
-  return given
+  return marked
 }
 
 /** Says that a hosted server has something to do (1). */
-export const giveWork = (tx: Attempt, ref: ServerRef): void => {
-  const given = givenBy(tx)
-  const text = Bytes.toText(ref.entry)
-  tx.set(ref.entry, tx.attemptId)
-  if (given.has(text)) return
-  given.add(text)
-  const bell = ref.indexes.bell(ref.bell)
-  tx.add(bell, Counters.PLUS_ONE)
+export const markReady = (tx: Attempt, ref: ServerRef): void => {
+  const marked = getMarkedReady(tx)
+  const keyString = Bytes.toText(ref.readyKey)
+  tx.set(ref.readyKey, tx.attemptId)
+  if (marked.has(keyString)) return
+  marked.add(keyString)
+  const watchKey = ref.indexes.watchKey(ref.shard)
+  tx.add(watchKey, Counters.PLUS_ONE)
   const { services } = tx.keyspace
-  const hostOf = () => Context.get(services, CurrentLocalHosts)?.get(ref.name)
-  const ring = hostOf()?.beginNotification(ref.bell)
-  if (ring !== undefined) {
-    tx.onCommit.push(ring.onCommit)
-    tx.onEnd.push(ring.onEnd)
+  const localHost = () => Context.get(services, CurrentLocalHosts)?.get(ref.name)
+  const notification = localHost()?.beginNotification(ref.shard)
+  if (notification !== undefined) {
+    tx.onCommit.push(notification.onCommit)
+    tx.onEnd.push(notification.onEnd)
   }
   tx.onPreCommitted.push(() => {
-    ring?.onPreCommitted()
-    if (hostOf()?.wake(ref.packed, tx.attemptId, ref.bell) !== true) {
-      tx.keyspace.backend.notifier.notify(Bytes.toText(bell))
+    notification?.onPreCommitted()
+    if (localHost()?.wake(ref.packed, tx.attemptId, ref.shard) !== true) {
+      tx.keyspace.backend.notifier.notify(Bytes.toText(watchKey))
     }
   })
 }
 
 /** Takes the entry of a server away whose queue's end this transaction has seen (2). Succeeds with whether it did. */
-export const takeWork = (tx: Attempt, ref: ServerRef): Effect.Effect<boolean> => {
-  if (givenBy(tx).has(Bytes.toText(ref.entry))) return Effect.succeed(false)
-  return Effect.map(tx.get(ref.entry), (value) => {
-    if (value !== undefined) tx.clear(ref.entry)
+export const clearReady = (tx: Attempt, ref: ServerRef): Effect.Effect<boolean> => {
+  if (getMarkedReady(tx).has(Bytes.toText(ref.readyKey))) return Effect.succeed(false)
+  return Effect.map(tx.get(ref.readyKey), (value) => {
+    if (value !== undefined) tx.clear(ref.readyKey)
     return true
   })
 }
 
 /** Notifies the hosts of a server that its wake-up has moved: they may be waiting for a later time. */
 const notifyHosts = (tx: Attempt, ref: ServerRef): void => {
-  const bell = ref.indexes.bell(ref.bell)
-  tx.add(bell, Counters.PLUS_ONE)
-  signalKey(tx.keyspace, tx, bell)
+  const watchKey = ref.indexes.watchKey(ref.shard)
+  tx.add(watchKey, Counters.PLUS_ONE)
+  signalKey(tx.keyspace, tx, watchKey)
 }
 
 /** When the index wakes the server, as the server knows it. */
-export const readWake = (bytes: Uint8Array | undefined): number | undefined => {
+export const decodeAlarm = (bytes: Uint8Array | undefined): number | undefined => {
   if (bytes?.length !== 8) return undefined
   const millis = Bytes.viewAt(bytes, 0).getFloat64(0)
   return isTime(millis) ? millis : undefined
 }
 
 /** Moves the wake-up of a server from one time to another, or takes it away. */
-export const moveWake = (
+export const moveAlarm = (
   tx: Attempt,
-  keys: { readonly ref: ServerRef; readonly wake: Uint8Array; readonly isHosted: boolean },
+  keys: { readonly ref: ServerRef; readonly alarm: Uint8Array; readonly isHosted: boolean },
   from: number | undefined,
   to: number | undefined
 ): void => {
   const { ref } = keys
-  if (from !== undefined) tx.clear(ref.indexes.wake(from, ref.tuid))
-  if (to === undefined) return tx.clear(keys.wake)
-  tx.set(ref.indexes.wake(to, ref.tuid), tx.attemptId)
+  if (from !== undefined) tx.clear(ref.indexes.alarmKey(from, ref.tuid))
+  if (to === undefined) return tx.clear(keys.alarm)
+  tx.set(ref.indexes.alarmKey(to, ref.tuid), tx.attemptId)
   if (keys.isHosted) notifyHosts(tx, ref)
-  tx.set(keys.wake, wakeBytes(to))
+  tx.set(keys.alarm, encodeAlarm(to))
 }
 
-const wakeBytes = (millis: number): Uint8Array => {
+const encodeAlarm = (millis: number): Uint8Array => {
   const bytes = new Uint8Array(8)
   new DataView(bytes.buffer).setFloat64(0, millis)
   return bytes
@@ -206,19 +206,19 @@ const wakeBytes = (millis: number): Uint8Array => {
  * Turns the wake-up of a hosted server into an entry. The server knows of it as one that is overdue: who runs it next, by
  * whatever clock, looks at its timers and writes the next one down.
  */
-export const wakeUp = (
+export const fireAlarm = (
   tx: Attempt,
-  keys: { readonly ref: ServerRef; readonly wake: Uint8Array },
-  row: Uint8Array
+  keys: { readonly ref: ServerRef; readonly alarm: Uint8Array },
+  indexKey: Uint8Array
 ): void => {
-  tx.clear(row)
-  tx.set(keys.wake, wakeBytes(0))
-  giveWork(tx, keys.ref)
+  tx.clear(indexKey)
+  tx.set(keys.alarm, encodeAlarm(0))
+  markReady(tx, keys.ref)
 }
 
 /** The tuid that a key of an index ends with, behind what stands before it. */
-export const tuidOfKey = (key: Uint8Array, prefix: Uint8Array, at: number): Tuple.Tuple | undefined => {
+export const decodeIndexTuid = (key: Uint8Array, prefix: Uint8Array, position: number): Tuple.Tuple | undefined => {
   const elements = Result.getOrUndefined(Tuple.unpackResult(key, prefix.length))
-  const tuid = elements?.[at]
+  const tuid = elements?.[position]
   return Array.isArray(tuid) && tuid.length > 0 ? tuid as Tuple.Tuple : undefined
 }

@@ -12,10 +12,10 @@ import { codecOf } from "../../encoding/codec.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { Definition } from "../definition/model.ts"
 import * as Header from "./header.ts"
-import { type Addressed, identityOf, type ServerKeys } from "./layout.ts"
+import { type AddressedServer, serverIdentity, type ServerKeys } from "./layout.ts"
 
 /** Says whose state it is that does not fit. */
-export const named = <A, E, R>(who: Addressed, effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
+export const withServerIdentity = <A, E, R>(server: AddressedServer, effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
   Effect.mapError(
     effect,
     (error) =>
@@ -24,13 +24,13 @@ export const named = <A, E, R>(who: Addressed, effect: Effect.Effect<A, E, R>): 
           operation: error.operation,
           field: error.field,
           problem: error.problem,
-          ...identityOf(who)
+          ...serverIdentity(server)
         }) as E & StateCodec.StateError
         : error
   )
 
 /** The head of its bytes. */
-export const headOf = (bytes: Uint8Array): Effect.Effect<Header.Head, StateCodec.StateError> =>
+export const decodeHeader = (bytes: Uint8Array): Effect.Effect<Header.ServerHeader, StateCodec.StateError> =>
   Effect.fromResult(
     Result.mapError(
       Header.decode(bytes),
@@ -39,7 +39,7 @@ export const headOf = (bytes: Uint8Array): Effect.Effect<Header.Head, StateCodec
   )
 
 /** A state that an earlier version of its schema wrote, and nobody has written since. */
-export class Outdated {
+export class OutdatedState {
   readonly version: number
   constructor(version: number) {
     this.version = version
@@ -47,12 +47,12 @@ export class Outdated {
 }
 
 /** A state as it was read, and what a write has to know of it. */
-export interface Read {
+export interface StateReadResult {
   readonly state: unknown
-  readonly stored: StateCodec.Stored<unknown> | Outdated
+  readonly stored: StateCodec.Stored<unknown> | OutdatedState
 }
 
-const unreadable = (problem: string) => new StateCodec.StateError({ operation: "decode", field: "", problem })
+const decodeError = (problem: string) => new StateCodec.StateError({ operation: "decode", field: "", problem })
 
 /**
  * The state of a server that has a head: one of an earlier version is taken through the steps to the newest one. One of a
@@ -61,12 +61,12 @@ const unreadable = (problem: string) => new StateCodec.StateError({ operation: "
 export const readState = (
   definition: Pick<Definition, "state" | "previousVersions">,
   keys: ServerKeys,
-  { stateVersion }: Header.Head
-): Effect.Effect<Read, StateCodec.StateError, Transaction> => {
+  { stateVersion }: Header.ServerHeader
+): Effect.Effect<StateReadResult, StateCodec.StateError, Transaction> => {
   const { previousVersions, state } = definition
   if (stateVersion > previousVersions.length + 1) {
     return Effect.fail(
-      unreadable(
+      decodeError(
         `it has version ${stateVersion}, and this program knows versions up to ${
           previousVersions.length + 1
         }: deploy the newer ` +
@@ -76,19 +76,19 @@ export const readState = (
   }
   const schema = previousVersions[stateVersion - 1]?.schema ?? state
   return Effect.flatMap(StateCodec.make(schema).read(keys.state), (stored) => {
-    if (stored === undefined) return Effect.fail(unreadable("it is missing"))
+    if (stored === undefined) return Effect.fail(decodeError("it is missing"))
     if (stateVersion > previousVersions.length) return Effect.succeed({ state: stored.value, stored })
     return Effect.fromResult(
-      Result.map(upgraded(definition, stored.value, stateVersion), (value): Read => ({
+      Result.map(migrateState(definition, stored.value, stateVersion), (value): StateReadResult => ({
         state: value,
-        stored: new Outdated(stateVersion)
+        stored: new OutdatedState(stateVersion)
       }))
     )
   })
 }
 
 /** A state of a version after all steps: each result has the fields of its schema, and fits it. */
-export const upgraded = (
+export const migrateState = (
   { previousVersions, state }: Pick<Definition, "state" | "previousVersions">,
   value: unknown,
   version: number
@@ -96,28 +96,28 @@ export const upgraded = (
   let current = value
   for (let from = version; from <= previousVersions.length; from++) {
     const codec = codecOf(previousVersions[from]?.schema ?? state)
-    const named = (problem: string) => unreadable(`the step from ${from} to ${from + 1} failed: ${problem}`)
-    const stepped = Result.try({
+    const migrationError = (problem: string) => decodeError(`the step from ${from} to ${from + 1} failed: ${problem}`)
+    const migrated = Result.try({
       try: () => previousVersions[from - 1]!.step(current),
-      catch: (thrown) => named(formatThrownMessage(thrown))
+      catch: (thrown) => migrationError(formatThrownMessage(thrown))
     })
-    const fitted = Result.flatMap(stepped, (made) =>
+    const validated = Result.flatMap(migrated, (next) =>
       Result.mapError(
-        Result.flatMap(codec.encode(made), (data) => codec.decode(data)),
-        ({ field, problem }) => named(`its result does not fit${field === "" ? "" : ` at "${field}"`}: ${problem}`)
+        Result.flatMap(codec.encode(next), (data) => codec.decode(data)),
+        ({ field, problem }) => migrationError(`its result does not fit${field === "" ? "" : ` at "${field}"`}: ${problem}`)
       ))
-    if (Result.isFailure(fitted)) return fitted
-    current = fitted.success
+    if (Result.isFailure(validated)) return validated
+    current = validated.success
   }
   return Result.succeed(current)
 }
 
 /** Writes a head. */
-export const writeHead = (transaction: Attempt, keys: ServerKeys, head: Header.Head): void => {
-  transaction.set(keys.head, Header.encode(head))
+export const writeHeader = (tx: Attempt, keys: ServerKeys, header: Header.ServerHeader): void => {
+  tx.set(keys.header, Header.encode(header))
 }
 
 /** Adds a server to the list of its definition, in the commit that writes its first state. */
-export const addToList = (transaction: Attempt, keys: ServerKeys): void => {
-  transaction.set(keys.ref.listed, new Uint8Array(0))
+export const addToList = (tx: Attempt, keys: ServerKeys): void => {
+  tx.set(keys.ref.listKey, new Uint8Array(0))
 }

@@ -13,7 +13,7 @@ import * as Envelopes from "../../queue/envelope.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import { check, checkKey, sentNow, toBytes } from "../client/enqueue.ts"
+import { checkMessage, checkIdempotencyKey, currentSendMetadata, encodeMessage } from "../client/enqueue.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
 import type { ServerKeys } from "../storage/layout.ts"
@@ -41,10 +41,10 @@ export const castLaterTx = (
     const tx = yield* CurrentAttempt
     const who = { definition, keys: keysOf(tx.prefix) }
     const [payload, options] = argumentsOf(definition, tag, args)
-    const checked = yield* Effect.fromResult(check(who, ["cast"], operation, tag, payload))
+    const checked = yield* Effect.fromResult(checkMessage(who, ["cast"], operation, tag, payload))
     const timing = yield* Effect.fromResult(timingOf(definition.name, options))
-    const key = yield* Effect.fromResult(checkKey(definition.name, options))
-    const message = yield* Effect.fromResult(toBytes(who, { ...checked, key }, undefined, yield* sentNow))
+    const key = yield* Effect.fromResult(checkIdempotencyKey(definition.name, options))
+    const message = yield* Effect.fromResult(encodeMessage(who, { ...checked, key }, undefined, yield* currentSendMetadata))
     yield* declareSecrets(tx, definition)
     return yield* set(definition, who.keys, message, timing)
   })

@@ -17,10 +17,10 @@ import * as Queue from "../../queue/queue.ts"
 import { isBeyondReach, latestTick, type Ticks } from "../../recurrence/occurrences.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import type { Server } from "../dispatch/instance.ts"
+import type { ServerInstance } from "../dispatch/instance.ts"
 import { sweep } from "../storage/idempotencyRecords.ts"
 import type { ServerKeys } from "../storage/layout.ts"
-import { moveWake, readWake } from "../storage/readyIndex.ts"
+import { moveAlarm, decodeAlarm } from "../storage/readyIndex.ts"
 import { ticksOf } from "./options.ts"
 import * as Rows from "./storage.ts"
 
@@ -92,7 +92,7 @@ const firstTimers = (tx: Attempt, keys: ServerKeys): Effect.Effect<First> => {
  * its timers.
  */
 export const fire = Effect.fnUntraced(function*(
-  server: Pick<Server, "definition" | "keys" | "name">,
+  server: Pick<ServerInstance, "definition" | "keys" | "name">,
   tx: Attempt,
   isKeyed: boolean,
   memory: Memory = { anewMillis: -Infinity }
@@ -108,16 +108,16 @@ export const fire = Effect.fnUntraced(function*(
   const dueMillis = isOther || left === undefined ? yield* firstDue(tx, keys) : left
   if (done > 0 && dueMillis === Infinity) tx.clear(keys.timerCount)
   const { hosted } = server.definition
-  const known = hosted ? readWake(yield* tx.get(keys.wake)) : undefined
+  const known = hosted ? decodeAlarm(yield* tx.get(keys.alarm)) : undefined
   const looks = hosted ? known !== undefined && (known !== dueMillis || done > 0) : isKeyed
-  const swept = looks ? yield* sweep(tx, keys) : { done: 0, dueMillis: Infinity }
+  const swept = looks ? yield* sweep(tx, keys) : { sweptCount: 0, dueMillis: Infinity }
   if (hosted) wake(tx, keys, known, Math.min(dueMillis, swept.dueMillis))
   for (const problem of problems) {
     yield* logWarning(`${server.name}: ${problem}`)
   }
   return {
-    bytes: bytes + swept.done * SWEPT_BYTES,
-    done: done + swept.done,
+    bytes: bytes + swept.sweptCount * SWEPT_BYTES,
+    done: done + swept.sweptCount,
     dueMillis,
     keysDueMillis: swept.dueMillis
   }
@@ -251,7 +251,7 @@ export const beyondReach = (
 
 /** Begins timers anew that a wrong clock has put too far ahead (3). Succeeds with whether it did. */
 const farOnes = Effect.fnUntraced(function*(
-  { keys }: Pick<Server, "keys">,
+  { keys }: Pick<ServerInstance, "keys">,
   tx: Attempt,
   memory: Memory,
   problems: Array<string>
@@ -280,7 +280,7 @@ const farOnes = Effect.fnUntraced(function*(
 /** Moves the wake-up of a hosted server to its first timer, or the end of its first key. */
 const wake = (tx: Attempt, keys: ServerKeys, known: number | undefined, dueMillis: number): void => {
   const due = dueMillis === Infinity ? undefined : dueMillis
-  if (known !== due) moveWake(tx, keys, known, due)
+  if (known !== due) moveAlarm(tx, keys, known, due)
 }
 
 /**

@@ -18,9 +18,9 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import { TooManyTimers } from "../definition/errors.ts"
 import type { Definition } from "../definition/model.ts"
-import { wakeAtFirstEnd } from "../storage/idempotencyRecords.ts"
-import { identityOf, type ServerKeys } from "../storage/layout.ts"
-import { moveWake, readWake } from "../storage/readyIndex.ts"
+import { setAlarmToNextExpiry } from "../storage/idempotencyRecords.ts"
+import { serverIdentity, type ServerKeys } from "../storage/layout.ts"
+import { moveAlarm, decodeAlarm } from "../storage/readyIndex.ts"
 import { firstTimer } from "./fire.ts"
 import type { Timing } from "./options.ts"
 import * as Rows from "./storage.ts"
@@ -50,7 +50,7 @@ export const set = Effect.fnUntraced(function*(
   if (held?.place !== undefined) Rows.clear(tx, keys, held.place, held.mark)
   else {
     if ((yield* Queue.count(tx, keys.timerCount)) >= definition.maxTimers) {
-      return yield* new TooManyTimers({ ...identityOf({ definition, keys }), limit: definition.maxTimers })
+      return yield* new TooManyTimers({ ...serverIdentity({ definition, keys }), limit: definition.maxTimers })
     }
     tx.add(keys.timerCount, Counters.PLUS_ONE)
   }
@@ -76,9 +76,9 @@ export const announce = (
     signalKey(tx.keyspace, tx, keys.push)
     return Effect.void
   }
-  return Effect.map(tx.get(keys.wake), (bytes) => {
-    const known = readWake(bytes)
-    if (known === undefined || due < known) moveWake(tx, keys, known, due)
+  return Effect.map(tx.get(keys.alarm), (bytes) => {
+    const known = decodeAlarm(bytes)
+    if (known === undefined || due < known) moveAlarm(tx, keys, known, due)
   })
 }
 
@@ -90,7 +90,7 @@ export const cancel = Effect.fnUntraced(function*(
   const tx = yield* CurrentAttempt
   const idKey = Rows.idKey(keys, id)
   // The head is read by snapshot: a concurrent termination conflicts on the timer's id.
-  const [bytes, head] = yield* allReads([tx.get(idKey), tx.get(keys.head, true)])
+  const [bytes, head] = yield* allReads([tx.get(idKey), tx.get(keys.header, true)])
   const held = Rows.decodeHeld(bytes)
   if (held === undefined) return false
   tx.clear(idKey)
@@ -101,7 +101,7 @@ export const cancel = Effect.fnUntraced(function*(
   if (head === undefined && (yield* firstTimer(tx, keys)) === undefined) {
     tx.clear(keys.timerCount)
     yield* Queue.clearCountersIfEmpty(tx, keys)
-    yield* wakeAtFirstEnd(tx, keys)
+    yield* setAlarmToNextExpiry(tx, keys)
   }
   return true
 })

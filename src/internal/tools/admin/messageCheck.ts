@@ -4,7 +4,7 @@ import { formatValue } from "../../diagnostics/formatValue.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { child, type Mask } from "../../encoding/redactionMask.ts"
 import { type Mismatch, mismatchesOf } from "../../encoding/schemaDescription.ts"
-import type { DefinitionRecord, MessageRecord } from "../../server/storage/manifest.ts"
+import type { ServerManifest, MessageManifest } from "../../server/storage/manifest.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
 /** Maximum number of mismatches that an error lists, and the maximum length of each part of one. */
@@ -15,7 +15,7 @@ const NO_DESCRIPTION = "the tenant has no usable description of its payload, so 
   "a program that declares the message and try again, or send the message from the application"
 
 /** Why the record has no cast of this tag. */
-export const explainInvalidTag = ({ messages }: DefinitionRecord, tag: string): string => {
+export const explainInvalidTag = ({ messages }: ServerManifest, tag: string): string => {
   const casts = messages.filter(({ kind }) => kind === "cast").map((message) => message.tag)
   const kind = messages.find((message) => message.tag === tag)?.kind
   const closest = kind === undefined ? formatSuggestion(closestNames(formatValue(tag), casts.map(formatElement))) : ""
@@ -40,7 +40,7 @@ export const formatMismatch = (root: Mask, { path, problem }: Mismatch): string 
 
 /** Why a payload cannot be sent with a message; `undefined` if it can. The text has no value from the payload. */
 export const validatePayload = (
-  { description, hasPayload, mask }: MessageRecord,
+  { description, hasPayload, mask }: MessageManifest,
   payload: unknown
 ): string | undefined => {
   if (!hasPayload) return payload === undefined ? undefined : "it takes no payload"

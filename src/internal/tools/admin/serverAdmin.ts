@@ -16,11 +16,11 @@ import { checksumOf } from "../../encoding/schemaDescription.ts"
 import * as DeadLetters from "../../queue/deadLetters.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
-import { MESSAGE_LIMIT_BYTES, push, sentNow } from "../../server/client/enqueue.ts"
+import { MAX_MESSAGE_BYTES, push, currentSendMetadata } from "../../server/client/enqueue.ts"
 import { remove } from "../../server/lifecycle/kill.ts"
 import * as LockAdmin from "../../server/recovery/lockAdmin.ts"
 import { type Address, ServerKeys } from "../../server/storage/layout.ts"
-import type { DefinitionRecord } from "../../server/storage/manifest.ts"
+import type { ServerManifest } from "../../server/storage/manifest.ts"
 import { isId as isTimerId } from "../../server/timers/options.ts"
 import { cancel } from "../../server/timers/set.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
@@ -41,7 +41,7 @@ const DEAD_LETTER_BATCH_SIZE = 100
 interface ResolvedServer {
   readonly tx: Attempt
   readonly keys: ServerKeys
-  readonly manifest: DefinitionRecord
+  readonly manifest: ServerManifest
 }
 
 const resolveServer = Effect.fnUntraced(function*(
@@ -190,14 +190,14 @@ export const cast = Effect.fnUntraced(function*(
   const message = manifest.messages.find((candidate) => candidate.tag === tag)
   if (message?.kind !== "cast") return yield* invalidMessage(explainInvalidTag(manifest, tag))
   const checkedWith = checksumOf(message.description)
-  const bytes = Envelopes.tryEncode({ tag, payload, caller: undefined, key, checkedWith, ...(yield* sentNow) })
+  const bytes = Envelopes.tryEncode({ tag, payload, caller: undefined, key, checkedWith, ...(yield* currentSendMetadata) })
   if (Result.isFailure(bytes)) {
     const { field, problem } = bytes.failure
     const path = field === "" ? [] : field.split(".")
     return yield* invalidMessage(`its payload cannot be kept: ${formatMismatch(message.mask, { path, problem })}`)
   }
-  if (bytes.success.length > MESSAGE_LIMIT_BYTES) {
-    return yield* invalidMessage(`it has ${bytes.success.length} bytes, and at most ${MESSAGE_LIMIT_BYTES} fit`)
+  if (bytes.success.length > MAX_MESSAGE_BYTES) {
+    return yield* invalidMessage(`it has ${bytes.success.length} bytes, and at most ${MAX_MESSAGE_BYTES} fit`)
   }
   const invalid = validatePayload(message, payload)
   if (invalid !== undefined) return yield* invalidMessage(invalid)

@@ -19,8 +19,8 @@ import * as Queue from "../../queue/queue.ts"
 import * as Header from "../../server/storage/header.ts"
 import * as IdempotencyRecords from "../../server/storage/idempotencyRecords.ts"
 import type { Address, ServerKeys } from "../../server/storage/layout.ts"
-import type { DefinitionRecord } from "../../server/storage/manifest.ts"
-import { readWake } from "../../server/storage/readyIndex.ts"
+import type { ServerManifest } from "../../server/storage/manifest.ts"
+import { decodeAlarm } from "../../server/storage/readyIndex.ts"
 import type { Recurrence } from "../../server/timers/storage.ts"
 import * as TimerRows from "../../server/timers/storage.ts"
 import { parseRows, plainOf } from "../../state/read.ts"
@@ -170,7 +170,7 @@ export interface DefinitionInfo {
 
 const MAX_COUNTED_CALLS = 1_000
 
-export const toDefinitionInfo = (name: string, { hosted, messages }: DefinitionRecord): DefinitionInfo => ({
+export const toDefinitionInfo = (name: string, { hosted, messages }: ServerManifest): DefinitionInfo => ({
   name,
   hosted,
   messages: messages.map(({ hasPayload, kind, locks, tag }) => ({ tag: sanitizeText(tag), kind, locks, hasPayload }))
@@ -180,7 +180,7 @@ export const toDefinitionInfo = (name: string, { hosted, messages }: DefinitionR
 interface ReadContext {
   readonly tx: Attempt
   readonly keys: ServerKeys
-  readonly manifest: DefinitionRecord | undefined
+  readonly manifest: ServerManifest | undefined
   readonly address: Address
   readonly values: boolean
 }
@@ -196,7 +196,7 @@ const makeReadContext = Effect.fnUntraced(function*(
   return { tx, keys: serverKeysFor(tx, address), address, manifest, values: options.values === true }
 })
 
-const payloadMask = (manifest: DefinitionRecord | undefined, tag: string) =>
+const payloadMask = (manifest: ServerManifest | undefined, tag: string) =>
   manifest && (manifest.messages.find((message) => message.tag === tag)?.mask ?? UNKNOWN)
 
 const decodeMessage = ({ manifest, values }: Pick<ReadContext, "manifest" | "values">, bytes: Uint8Array) =>
@@ -335,19 +335,19 @@ export const listTimers = Effect.fnUntraced(function*(
 })
 
 const toIdempotencyKeyRow = (keys: ServerKeys, { key: storeKey, value }: KeyValue): IdempotencyKeyRow => {
-  const idempotencyKey = Result.getOrUndefined(Tuple.unpackResult(storeKey, keys.keyed.rows.length))?.[0]
+  const idempotencyKey = Result.getOrUndefined(Tuple.unpackResult(storeKey, keys.idempotency.records.length))?.[0]
   const row = IdempotencyRecords.decode(value)
   if (row === undefined || typeof idempotencyKey !== "string") {
-    const text = typeof idempotencyKey === "string" ? idempotencyKey : formatElement(new Uint8Array(storeKey.subarray(keys.keyed.rows.length)))
+    const text = typeof idempotencyKey === "string" ? idempotencyKey : formatElement(new Uint8Array(storeKey.subarray(keys.idempotency.records.length)))
     return { idempotencyKey: text, state: "damaged", tag: undefined, messageId: undefined, expiresAt: undefined }
   }
-  if (row._tag === "Open") return { idempotencyKey, state: "pending", tag: undefined, messageId: row.message, expiresAt: undefined }
+  if (row._tag === "Open") return { idempotencyKey, state: "pending", tag: undefined, messageId: row.messageId, expiresAt: undefined }
   return {
     idempotencyKey,
     state: row._tag === "Done" ? "completed" : "released",
     tag: sanitizeText(row.tag),
-    messageId: row.message,
-    expiresAt: row.endMillis
+    messageId: row.messageId,
+    expiresAt: row.expiryMillis
   }
 }
 
@@ -360,7 +360,7 @@ export const listIdempotencyKeys = Effect.fnUntraced(function*(
   const { cursor, limit } = yield* validatePageOptions(input)
   const tx = yield* CurrentAttempt
   const keys = serverKeysFor(tx, yield* findServer(tx, name, tuid))
-  const prefix = keys.keyed.rows
+  const prefix = keys.idempotency.records
   const range = Tuple.range([], prefix)
   const begin = yield* Pagination.decodeCursor(range, prefix, cursor)
   const rows = yield* tx.getRange(begin, range.end, { limit: limit + 1, snapshot: true })
@@ -374,7 +374,7 @@ export const listIdempotencyKeys = Effect.fnUntraced(function*(
 /** The state of a server, as far as anybody reads it to look. */
 const readState = Effect.fnUntraced(function*(
   { keys, manifest, tx, values }: ReadContext,
-  header: Header.Head
+  header: Header.ServerHeader
 ): Effect.fn.Return<Value> {
   const { begin } = Tuple.range([], keys.state)
   const end = Ranges.endOf(keys.state)
@@ -404,7 +404,7 @@ const readState = Effect.fnUntraced(function*(
 })
 
 /** The message under a lock. */
-const readLockedMessage = (context: ReadContext, { attempts = 0, token }: Header.Lock): Effect.Effect<MessageRow | undefined> => {
+const readLockedMessage = (context: ReadContext, { attempts = 0, token }: Header.ServerLock): Effect.Effect<MessageRow | undefined> => {
   const { begin, end } = Tuple.range([], context.keys.lockMessage(token))
   return Effect.map(context.tx.getRange(begin, end, { snapshot: true }), (rows) =>
     rows.length === 0 ? undefined : {
@@ -424,7 +424,7 @@ export const getServer = Effect.fnUntraced(function*(
   const context = yield* makeReadContext(name, tuid, yield* Pagination.validateOptions(input))
   const { address, keys, manifest, tx } = context
   const summary = yield* readServerSummary(tx, address)
-  const bytes = yield* tx.get(keys.head, true)
+  const bytes = yield* tx.get(keys.header, true)
   const header = bytes && Result.getOrUndefined(Header.decode(bytes))
   const waiting = Tuple.range([], keys.waiting)
   const calls = yield* tx.getRange(waiting.begin, waiting.end, { limit: MAX_COUNTED_CALLS, snapshot: true })
@@ -434,7 +434,7 @@ export const getServer = Effect.fnUntraced(function*(
     stateVersion: header?.stateVersion,
     lockedMessage: header?.lock && (yield* readLockedMessage(context, header.lock)),
     waitingCalls: calls.length,
-    alarmAt: readWake(yield* tx.get(keys.wake, true)),
+    alarmAt: decodeAlarm(yield* tx.get(keys.alarm, true)),
     definition: manifest && toDefinitionInfo(name, manifest)
   }
 })

@@ -16,8 +16,8 @@ import * as Queue from "../../queue/queue.ts"
 import { validateDefinitionName } from "../../server/definition/compile.ts"
 import type { MessageKind } from "../../server/definition/model.ts"
 import * as Header from "../../server/storage/header.ts"
-import { type Address, firstServer, problemOfTuid, ServerKeys, serversPrefix } from "../../server/storage/layout.ts"
-import { decode, type DefinitionRecord, recordKey } from "../../server/storage/manifest.ts"
+import { type Address, firstServer, validateTuid, ServerKeys, serversPrefix } from "../../server/storage/layout.ts"
+import { decode, type ServerManifest, manifestKey } from "../../server/storage/manifest.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { InvalidOption, NameNotFound, ServerLookupError } from "./errors.ts"
@@ -138,10 +138,10 @@ const MANIFEST_CACHE = Symbol("effect-dgen/admin/manifests")
 export const readManifest = (
   tx: Attempt,
   name: string
-): Effect.Effect<DefinitionRecord | undefined> => {
-  const cache = tx.getLocal<Map<string, DefinitionRecord | undefined>>(MANIFEST_CACHE) ?? new Map()
+): Effect.Effect<ServerManifest | undefined> => {
+  const cache = tx.getLocal<Map<string, ServerManifest | undefined>>(MANIFEST_CACHE) ?? new Map()
   if (cache.has(name)) return Effect.succeed(cache.get(name))
-  return Effect.map(tx.get(recordKey(tx.prefix, name), true), (bytes) => {
+  return Effect.map(tx.get(manifestKey(tx.prefix, name), true), (bytes) => {
     const manifest = decode(bytes)
     cache.set(name, manifest)
     tx.setLocal(MANIFEST_CACHE, cache)
@@ -157,7 +157,7 @@ export const serverKeysFor = (tx: Attempt, { name, tuid }: Address): ServerKeys 
 export const validateAddress = (name: string, tuid: Tuple.Tuple): Effect.Effect<Address, InvalidOption> => {
   const nameProblem = validateDefinitionName(name)
   if (nameProblem !== undefined) return Pagination.invalidOption("definition", nameProblem)
-  const problem = problemOfTuid(tuid)
+  const problem = validateTuid(tuid)
   return problem === undefined ? Effect.succeed({ name, tuid }) : Pagination.invalidOption("tuid", `cannot be used: ${problem}`)
 }
 
@@ -184,13 +184,13 @@ export const readServerSummary = Effect.fnUntraced(function*(
   const keys = serverKeysFor(tx, address)
   const counter = (key: Uint8Array) => Effect.map(tx.get(key, true), Counters.read)
   const [header, [firstMessage], enqueued, dequeued, deadLetters, timers, idempotencyKeys] = yield* Effect.all([
-    tx.get(keys.head, true),
+    tx.get(keys.header, true),
     Queue.peek(tx, keys, 1),
     counter(keys.push),
     counter(keys.pop),
     counter(keys.deadCount),
     counter(keys.timerCount),
-    counter(keys.keyed.count)
+    counter(keys.idempotency.count)
   ], { concurrency: "unbounded" })
   const manifest = yield* readManifest(tx, address.name)
   const row = toServerRow(
@@ -227,7 +227,7 @@ const toServerRow = (base: BaseFields, bytes: Uint8Array | undefined, firstMessa
   const lock = header?.lock
   return {
     ...base,
-    queueLength: base.enqueued - base.dequeued + (header === undefined ? 0 : Header.kept(header)),
+    queueLength: base.enqueued - base.dequeued + (header === undefined ? 0 : Header.countLockedMessages(header)),
     oldestAt: sentMillis === 0 ? undefined : sentMillis,
     attempts: firstMessage?.attempts ?? 0,
     undecodableSince: firstMessage?.firstSeenMillis,

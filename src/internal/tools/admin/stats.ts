@@ -10,7 +10,7 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { unpackValue } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
-import { BELLS, indexesOf } from "../../server/storage/readyIndex.ts"
+import { SHARD_COUNT, getIndexKeys } from "../../server/storage/readyIndex.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
@@ -139,18 +139,18 @@ const readDefinitionRow = Effect.fnUntraced(function*(
   name: string,
   hosts: ReadonlyArray<HostRow>
 ): Effect.fn.Return<DefinitionRow> {
-  const indexes = indexesOf(tx.prefix, name)
-  const watchKeyRange = Tuple.range([], indexes.bells)
-  const alarmRange = Tuple.range([], indexes.wakes)
+  const indexes = getIndexKeys(tx.prefix, name)
+  const watchKeyRange = Tuple.range([], indexes.watchKeys)
+  const alarmRange = Tuple.range([], indexes.alarms)
   const [manifest, servers, ready, alarms, watchKeys, [firstAlarm]] = yield* Effect.all([
     readManifest(tx, name),
     countKeys(tx, indexes.list),
-    countKeys(tx, indexes.work),
-    countKeys(tx, indexes.wakes),
-    tx.getRange(watchKeyRange.begin, watchKeyRange.end, { limit: BELLS, snapshot: true }),
+    countKeys(tx, indexes.ready),
+    countKeys(tx, indexes.alarms),
+    tx.getRange(watchKeyRange.begin, watchKeyRange.end, { limit: SHARD_COUNT, snapshot: true }),
     tx.getRange(alarmRange.begin, alarmRange.end, { limit: 1, snapshot: true })
   ], { concurrency: "unbounded" })
-  const nextAlarmMillis = firstAlarm && Result.getOrUndefined(Tuple.unpackResult(firstAlarm.key, indexes.wakes.length))?.[0]
+  const nextAlarmMillis = firstAlarm && Result.getOrUndefined(Tuple.unpackResult(firstAlarm.key, indexes.alarms.length))?.[0]
   return {
     name,
     definition: manifest && toDefinitionInfo(name, manifest),

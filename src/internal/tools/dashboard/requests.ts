@@ -8,7 +8,7 @@ import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
 import { STATES } from "../../jobs/definition/layout.ts"
-import { problemOfTuid } from "../../server/storage/layout.ts"
+import { validateTuid } from "../../server/storage/layout.ts"
 import { parseElement } from "../admin/tupleSyntax.ts"
 import type { Look, ServerList } from "./apiTypes.ts"
 import { Refused, type Subject } from "./authorization.ts"
@@ -64,7 +64,7 @@ const bad = (message: string) => new Refused({ status: 400, message })
 
 const tuidOf = (text: string): Effect.Effect<Tuple.Tuple, Refused> =>
   Effect.flatMap(elementOf("tuid", text), (tuid) => {
-    const problem = problemOfTuid(tuid)
+    const problem = validateTuid(tuid)
     return problem === undefined ? Effect.succeed(tuid as Tuple.Tuple) : Effect.fail(bad(`"tuid" is none: ${problem}`))
   })
 

@@ -7,8 +7,8 @@ import * as Result from "effect/Result"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../encoding/bytes.ts"
 import { ServerKeys } from "../../../server/storage/layout.ts"
-import { decode, recordKey } from "../../../server/storage/manifest.ts"
-import { indexesOf, readWake, tuidOfKey } from "../../../server/storage/readyIndex.ts"
+import { decode, manifestKey } from "../../../server/storage/manifest.ts"
+import { getIndexKeys, decodeAlarm, decodeIndexTuid } from "../../../server/storage/readyIndex.ts"
 import { libraryPrefix } from "../../../tenant/layout.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { formatElement } from "../tupleSyntax.ts"
@@ -51,10 +51,10 @@ const checkEntry = Effect.fnUntraced(function*(
     findings.add("unknown", "a key that no index has")
     return findings.all
   }
-  const indexes = indexesOf(tx.prefix, name)
+  const indexes = getIndexKeys(tx.prefix, name)
   if (kind === "list") {
-    const tuid = tuidOfKey(key, indexes.list, 0)
-    const head = tuid && (yield* tx.get(new ServerKeys(tx.prefix, tuid, { name, hosted: true }).head, true))
+    const tuid = decodeIndexTuid(key, indexes.list, 0)
+    const head = tuid && (yield* tx.get(new ServerKeys(tx.prefix, tuid, { name, hosted: true }).header, true))
     if (head === undefined) {
       findings.add(
         "orphan",
@@ -63,11 +63,11 @@ const checkEntry = Effect.fnUntraced(function*(
     }
   } else if (kind === "wake") {
     const [millis, tuid] = [
-      Result.getOrUndefined(Tuple.unpackResult(key, indexes.wakes.length))?.[0],
-      tuidOfKey(key, indexes.wakes, 1)
+      Result.getOrUndefined(Tuple.unpackResult(key, indexes.alarms.length))?.[0],
+      decodeIndexTuid(key, indexes.alarms, 1)
     ]
-    const wake = tuid && (yield* tx.get(new ServerKeys(tx.prefix, tuid, { name, hosted: true }).wake, true))
-    const known = readWake(wake)
+    const wake = tuid && (yield* tx.get(new ServerKeys(tx.prefix, tuid, { name, hosted: true }).alarm, true))
+    const known = decodeAlarm(wake)
     if (known === undefined || Math.floor(known) !== millis) {
       findings.add(
         "orphan",
@@ -75,7 +75,7 @@ const checkEntry = Effect.fnUntraced(function*(
       )
     }
   } else if (kind === "record") {
-    const bytes = yield* tx.get(recordKey(tx.prefix, name), true)
+    const bytes = yield* tx.get(manifestKey(tx.prefix, name), true)
     if (decode(bytes) === undefined) findings.add("unreadable", "its record: tools hide values of its servers")
   }
   return findings.all

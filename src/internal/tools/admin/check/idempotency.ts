@@ -47,22 +47,22 @@ export const checkKeyed = (checked: Checked): void => {
   if (said !== counted) findings.add("counter", `its counter says ${said} keys of messages, and there are ${counted}`)
 }
 
-const checkRow = ({ findings }: Checked, key: string, row: IdempotencyRecords.Row, beside: Beside): void => {
+const checkRow = ({ findings }: Checked, key: string, row: IdempotencyRecords.IdempotencyRecord, beside: Beside): void => {
   const text = JSON.stringify(key)
   if (row._tag === "Open") {
-    if (row.isLeft !== beside.open.has(key)) {
+    if (row.isIndexed !== beside.open.has(key)) {
       findings.add("missing", `the key ${text} is open, and does not stand among the open ones`)
     }
-    if (!row.isLeft && !beside.messages.has(key)) {
+    if (!row.isIndexed && !beside.messages.has(key)) {
       findings.add("orphan", `the key ${text} is open, and its message is not there`)
     }
     return
   }
-  if (!beside.ends.has(endText(row.endMillis, key))) {
+  if (!beside.ends.has(endText(row.expiryMillis, key))) {
     findings.add("missing", `the key ${text} has no end: it is kept for ever`)
   }
   const rest = beside.rests.get(key) ?? []
-  if (rest.length !== row.rest || !rest.every((index, at) => index === at)) {
+  if (rest.length !== row.extraChunks || !rest.every((index, at) => index === at)) {
     findings.add("chunks", `the answer of the key ${text}: not all of its pieces are there, or too many`)
   }
 }
@@ -70,11 +70,11 @@ const checkRow = ({ findings }: Checked, key: string, row: IdempotencyRecords.Ro
 /** What belongs to rows that are not there. */
 const checkOwners = (
   { findings, of }: Checked,
-  rows: ReadonlyMap<string, IdempotencyRecords.Row | undefined>
+  rows: ReadonlyMap<string, IdempotencyRecords.IdempotencyRecord | undefined>
 ): void => {
   for (const one of of("keyEnd")) {
     const row = rows.get(keyAt(one, 2))
-    const isOf = row !== undefined && row._tag !== "Open" && row.endMillis === one.elements?.[1]
+    const isOf = row !== undefined && row._tag !== "Open" && row.expiryMillis === one.elements?.[1]
     if (!isOf) {
       findings.add("orphan", `an end of the key ${JSON.stringify(keyAt(one, 2))}, which has another one, or none`)
     }

@@ -13,7 +13,7 @@ import * as Envelopes from "../../../queue/envelope.ts"
 import * as Queue from "../../../queue/queue.ts"
 import * as Header from "../../../server/storage/header.ts"
 import type { Address } from "../../../server/storage/layout.ts"
-import { readWake } from "../../../server/storage/readyIndex.ts"
+import { decodeAlarm } from "../../../server/storage/readyIndex.ts"
 import { parseRows, plainOf } from "../../../state/read.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { serverKeysFor, readManifest } from "../serverList.ts"
@@ -79,7 +79,7 @@ export const checkServer = Effect.fnUntraced(function*(
   return findings.all
 })
 
-const headOf = (row: Row | undefined, findings: Findings): Header.Head | undefined => {
+const headOf = (row: Row | undefined, findings: Findings): Header.ServerHeader | undefined => {
   if (row === undefined) return undefined
   const head = Header.decode(row.value)
   if (Result.isFailure(head)) findings.add("unreadable", head.failure)
@@ -111,7 +111,7 @@ const checkPieces = (
 /** The message of a lock is stored under the token that the head names, and nothing else is. */
 const checkLock = (
   rows: ReadonlyArray<Row>,
-  head: Header.Head | undefined,
+  head: Header.ServerHeader | undefined,
   findings: Findings
 ): ReadonlyArray<Message> => {
   const byToken = new Map<string, Array<Row>>()
@@ -184,21 +184,21 @@ const checkPlaces = Effect.fnUntraced(function*(
 ): Effect.fn.Return<void> {
   const { indexes, name, tuid } = keys.ref
   const has = (key: Uint8Array) => Effect.map(tx.get(key, true), (value) => value !== undefined)
-  if (of("head").length > 0 && !(yield* has(keys.ref.listed))) {
+  if (of("head").length > 0 && !(yield* has(keys.ref.listKey))) {
     findings.add("missing", "it does not stand in the list of its definition")
   }
   if ((yield* readManifest(tx, name))?.hosted !== true) return
-  const hasEntry = yield* has(keys.ref.entry)
-  const isWaiting = of("item").length > 0 || (head !== undefined && Header.kept(head) > 0)
+  const hasEntry = yield* has(keys.ref.readyKey)
+  const isWaiting = of("item").length > 0 || (head !== undefined && Header.countLockedMessages(head) > 0)
   if (isWaiting && !hasEntry) findings.add("missing", "it has messages, and no entry that leads a host to it")
   const [wake] = of("wake")
-  const millis = readWake(wake?.value)
+  const millis = decodeAlarm(wake?.value)
   if (wake !== undefined && millis === undefined) findings.add("unreadable", "the time of its wake-up")
   if (hasEntry) return
   const due = of("timer")[0]?.elements?.[1]
   if (typeof due === "number" && (millis === undefined || millis > due)) {
     findings.add("missing", "it has timers, and nothing that wakes it for the first one")
-  } else if (millis !== undefined && !(yield* has(indexes.wake(millis, tuid)))) {
+  } else if (millis !== undefined && !(yield* has(indexes.alarmKey(millis, tuid)))) {
     findings.add("missing", "its wake-up does not stand in the index of its definition")
   }
 })

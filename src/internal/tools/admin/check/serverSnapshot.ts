@@ -10,7 +10,7 @@ export interface Checked {
   readonly keys: ServerKeys
   readonly of: (kind: string) => ReadonlyArray<Row>
   readonly findings: Findings
-  readonly head: Header.Head | undefined
+  readonly head: Header.ServerHeader | undefined
   /** The messages that it has anywhere: in the queue, under locks, among the dead letters. */
   readonly messages: ReadonlyArray<Message>
 }
