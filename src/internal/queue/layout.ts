@@ -28,8 +28,12 @@ export interface QueueKeys {
 const TypeId = "~effect-dgen/DgenQueue"
 const RedactId = "~effect-dgen/DgenQueue/redact"
 
-/** A reference to a queue, which resolves to its keys in any tenant. */
+/** An opaque reference to a queue, which resolves to its keys in any tenant. */
 export interface QueueRef {
+  readonly [TypeId]: unknown
+}
+
+interface QueueRefImpl extends QueueRef {
   readonly [TypeId]: (tenantPrefix: Uint8Array) => QueueKeys
   readonly [RedactId]: RedactPayload
 }
@@ -37,13 +41,14 @@ export interface QueueRef {
 /** Returns a payload with its `Redacted` parts hidden, for display. */
 export type RedactPayload = (tag: string | undefined, payload: unknown) => unknown
 
-export const makeQueueRef = (keys: (tenantPrefix: Uint8Array) => QueueKeys, redact: RedactPayload): QueueRef => ({
+export const makeQueueRef = (keys: (tenantPrefix: Uint8Array) => QueueKeys, redact: RedactPayload): QueueRefImpl => ({
   [TypeId]: keys,
   [RedactId]: redact
 })
 
 export const isQueueRef = (value: unknown): value is QueueRef => Predicate.hasProperty(value, TypeId)
 
-export const queueKeys = (queue: QueueRef, tenantPrefix: Uint8Array): QueueKeys => queue[TypeId](tenantPrefix)
+export const queueKeys = (queue: QueueRef, tenantPrefix: Uint8Array): QueueKeys =>
+  (queue as QueueRefImpl)[TypeId](tenantPrefix)
 
-export const payloadRedactor = (queue: QueueRef): RedactPayload => queue[RedactId]
+export const payloadRedactor = (queue: QueueRef): RedactPayload => (queue as QueueRefImpl)[RedactId]

@@ -33,7 +33,7 @@ interface Inside {
  * @category models
  */
 export interface Subscription<out A> {
-  readonly [TypeId]: Inside
+  readonly [TypeId]: unknown
   readonly type: Tuple.Element
   readonly id: Tuple.Element
   /** The job's state when the subscription began. */
@@ -45,7 +45,7 @@ export interface Subscription<out A> {
 /** `undefined` for a value that is no subscription. */
 const insideOf = (value: unknown): Inside | undefined => {
   const inside = typeof value === "object" && value !== null
-    ? (value as Partial<Subscription<unknown>>)[TypeId]
+    ? (value as Partial<Subscription<unknown>>)[TypeId] as Inside | undefined
     : undefined
   return inside?.watcher instanceof Notifier.Watcher ? inside : undefined
 }
@@ -92,7 +92,7 @@ export const changes = (
       Stream.unfold(false, (isOver) =>
         isOver
           ? Effect.undefined
-          : Effect.map(Waiting.wait([subscription[TypeId].watcher], undefined, Infinity), (change) =>
+          : Effect.map(Waiting.wait([(subscription[TypeId] as Inside).watcher], undefined, Infinity), (change) =>
             Option.isNone(change) ? undefined : [change.value, change.value.state === "removed"] as const))
     )
   }))
