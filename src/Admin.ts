@@ -55,7 +55,7 @@ import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
 
 export type { Page } from "./internal/encoding/page.ts"
-export type { CheckProgress, Finding, FindingKind } from "./internal/tools/admin/check/finding.ts"
+export type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
 export {
   DefinitionUnknown,
   InvalidMessage,
@@ -63,7 +63,6 @@ export {
   NameNotFound,
   ServerNotFound
 } from "./internal/tools/admin/errors.ts"
-export type { JobTypeLookupError, ServerLookupError } from "./internal/tools/admin/errors.ts"
 export type {
   BulkJobOptions,
   ElementRow,
@@ -84,7 +83,7 @@ export type {
   ServerDetail,
   TimerRow
 } from "./internal/tools/admin/serverDetail.ts"
-export type { LockInfo, ServerListOptions, ServerRow, StuckReason } from "./internal/tools/admin/serverList.ts"
+export type { LockInfo, ServerListOptions, ServerRow } from "./internal/tools/admin/serverList.ts"
 export type { Count, DefinitionRow, HostRow, Stats } from "./internal/tools/admin/stats.ts"
 export type { Tuid } from "./internal/tools/admin/tupleSyntax.ts"
 export type { Value } from "./internal/tools/admin/values.ts"

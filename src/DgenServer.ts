@@ -284,26 +284,6 @@ export const fromOf = <C extends ProtocolTypes.Call<any, any, any, boolean>>(
  */
 export interface DeadLetter extends Model.DeadLetterMessage {}
 
-export {
-  /**
-   * Maximum `timeout` of a call, in milliseconds (24 hours).
-   *
-   * @since 0.1.0
-   * @category limits
-   */
-  MAX_CALL_TIMEOUT_MILLIS as CALL_TIMEOUT_LIMIT_MILLIS
-} from "./internal/tenant/limits.ts"
-
-export {
-  /**
-   * Maximum value of `consumeK`, the number of messages that one transaction handles.
-   *
-   * @since 0.1.0
-   * @category limits
-   */
-  CONSUME_K_LIMIT
-} from "./internal/server/validation.ts"
-
 /**
  * Defines a durable action. The handler's transaction writes the action to an outbox, where it stays until it succeeds
  * or is dead. It runs at least once, even if processes crash, in any process that runs servers of the definition.

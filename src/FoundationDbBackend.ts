@@ -31,28 +31,17 @@ import { mayContainCredentials } from "./internal/diagnostics/credentials.ts"
 /**
  * Default time to wait for the cluster's first response, in milliseconds. It exceeds the recovery time of a healthy
  * cluster.
- *
- * @since 0.1.0
- * @category limits
  */
-export const DEFAULT_CONNECT_TIMEOUT_MILLIS = 10_000
+const DEFAULT_CONNECT_TIMEOUT_MILLIS = 10_000
 
 /**
  * Default client-side timeout of a transaction, in milliseconds. It exceeds the cluster's 5-second transaction limit,
  * so it expires only if the cluster is not responding.
- *
- * @since 0.1.0
- * @category limits
  */
-export const DEFAULT_TRANSACTION_TIMEOUT_MILLIS = 10_000
+const DEFAULT_TRANSACTION_TIMEOUT_MILLIS = 10_000
 
-/**
- * Default maximum number of watches per connection. The client's own default is 10,000.
- *
- * @since 0.1.0
- * @category limits
- */
-export const DEFAULT_MAX_WATCHES = 100_000
+/** Default maximum number of watches per connection. The client's own default is 10,000. */
+const DEFAULT_MAX_WATCHES = 100_000
 
 const MAX_CLIENT_WATCHES = 1_000_000
 

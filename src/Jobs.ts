@@ -73,8 +73,8 @@ export {
   UndecodableData
 } from "./internal/jobs/definition/errors.ts"
 export type { BulkOptions } from "./internal/jobs/operations/bulk.ts"
-export type { DependencyOptions, Parent, ParentInput, ParentResult } from "./internal/jobs/operations/dependencies.ts"
-export { type Counts, type ListedJob, type ListOptions, PAGE_LIMIT } from "./internal/jobs/operations/list.ts"
+export type { Parent, ParentInput, ParentResult } from "./internal/jobs/operations/dependencies.ts"
+export type { Counts, ListedJob, ListOptions } from "./internal/jobs/operations/list.ts"
 export type { AddResult, AddOptions } from "./internal/jobs/operations/operations.ts"
 export type { Scheduled } from "./internal/jobs/schedules/admin.ts"
 export type { CronOptions } from "./internal/jobs/schedules/options.ts"
@@ -85,22 +85,6 @@ export type { Change } from "./internal/jobs/subscriptions/wait.ts"
 export type { BatchResult } from "./internal/jobs/worker/batchWorker.ts"
 export type { HandlerContext } from "./internal/jobs/worker/context.ts"
 export type { BatchContext, BatchWorkerOptions, WorkerOptions } from "./internal/jobs/worker/layer.ts"
-
-/**
- * Maximum size of a job's encoded data, in bytes.
- *
- * @since 0.1.0
- * @category limits
- */
-export const DATA_LIMIT_BYTES = Model.DATA_LIMIT_BYTES
-
-/**
- * Maximum size of a packed job id or concurrency key, in bytes.
- *
- * @since 0.1.0
- * @category limits
- */
-export const ID_LIMIT_BYTES = Model.ID_LIMIT_BYTES
 
 /**
  * The state of a job. A `dead` job is not retried, usually because it has used all its attempts. It stays dead until it

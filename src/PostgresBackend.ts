@@ -33,29 +33,14 @@ import { forbidInHandler } from "./internal/transaction/handlerGuard.ts"
 import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
 
-/**
- * Default name of the schema that contains the store.
- *
- * @since 0.1.0
- * @category limits
- */
-export const DEFAULT_SCHEMA = "effect_dgen"
+/** Default name of the schema that contains the store. */
+const DEFAULT_SCHEMA = "effect_dgen"
 
-/**
- * Default maximum number of connections of a layer.
- *
- * @since 0.1.0
- * @category limits
- */
-export const DEFAULT_MAX_CONNECTIONS = 10
+/** Default maximum number of connections of a layer. */
+const DEFAULT_MAX_CONNECTIONS = 10
 
-/**
- * Default time to wait for a server that is not responding, in milliseconds.
- *
- * @since 0.1.0
- * @category limits
- */
-export const DEFAULT_CONNECT_TIMEOUT_MILLIS = 10_000
+/** Default time to wait for a server that is not responding, in milliseconds. */
+const DEFAULT_CONNECT_TIMEOUT_MILLIS = 10_000
 
 const MIN_POOL_SIZE = 3
 const MAX_POOL_SIZE = 1_000

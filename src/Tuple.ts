@@ -31,7 +31,6 @@ export {
   type Element,
   Float,
   TupleError,
-  type TupleErrorReason,
   Uuid,
   Versionstamp
 } from "./internal/encoding/tuple/element.ts"

@@ -1,9 +1,10 @@
 /** What servers do when time passes, under a clock that the tests set: in memory alone, because files need real time. */
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Layer, Logger, type Scope } from "effect"
-import { type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
+import { type Backend, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import * as Header from "../../src/internal/server/storage/header.ts"
+import { MAX_CALL_TIMEOUT_MILLIS } from "../../src/internal/tenant/limits.ts"
 import { grains, Mill, mill, type Run, startMill } from "../suites/server/failureServer.ts"
 import { Desk, done, held, type Locked, startDesk } from "../suites/server/lockServer.ts"
 import {
@@ -149,7 +150,7 @@ describe("time and calls", () => {
       yield* TestClock.adjust("1000 hours")
       const server = yield* startMill()
       const now = 1_000 * hour
-      const limit = DgenServer.CALL_TIMEOUT_LIMIT_MILLIS
+      const limit = MAX_CALL_TIMEOUT_MILLIS
       for (let i = 0; i < 600; i++) yield* leave(now - limit - 2 * hour - i, i)
       yield* leave(now - limit, 1_000)
       yield* leave(now - 1, 1_001)

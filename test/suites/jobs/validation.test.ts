@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Cause, Effect, Exit, Layer, Option, Result, Schema } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
+import { DATA_LIMIT_BYTES, ID_LIMIT_BYTES } from "../../../src/internal/jobs/definition/model.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, removeOldestDead, untyped } from "./support.ts"
 
@@ -19,7 +20,7 @@ const badCalls: ReadonlyArray<readonly [string, () => Effect.Effect<any, any, an
   ["no id", () => raw.add!(undefined, data(1)), "InvalidId"],
   ["an id that is a plain object", () => raw.add!({}, data(1)), "InvalidId"],
   ["an id with a lone surrogate", () => raw.add!("\ud800", data(1)), "InvalidId"],
-  ["an id that is too long", () => raw.add!("a".repeat(Jobs.ID_LIMIT_BYTES), data(1)), "InvalidId"],
+  ["an id that is too long", () => raw.add!("a".repeat(ID_LIMIT_BYTES), data(1)), "InvalidId"],
   ["a time that is none", () => raw.add!("a", data(1), { scheduledAt: "soon" }), "InvalidOption", "scheduledAt"],
   ["a time that is not a number", () => raw.add!("a", data(1), { scheduledAt: NaN }), "InvalidOption", "scheduledAt"],
   ["a time beyond all dates", () => raw.add!("a", data(1), { scheduledAt: 1e300 }), "InvalidOption", "scheduledAt"],
@@ -209,7 +210,7 @@ jobsSuite("refusals", ({ live, timed }) => {
       assert.strictEqual(yield* transact(Texts.getData("one")), "short again")
       // nothing of the long data is left
       assert.isBelow((yield* allKeys).reduce((sum, { key, value }) => sum + key.length + value.length, 0), 1_000)
-      const error = yield* Effect.flip(transact(Texts.add("two", long("c", Jobs.DATA_LIMIT_BYTES))))
+      const error = yield* Effect.flip(transact(Texts.add("two", long("c", DATA_LIMIT_BYTES))))
       assert.deepStrictEqual([error._tag, (error as Jobs.JobTooLarge).id], ["JobTooLarge", "two"])
       assert.strictEqual((yield* Effect.flip(transact(Texts.getState("two"))))._tag, "JobNotFound")
     })

@@ -10,6 +10,7 @@ import { hubOf } from "../../../src/internal/jobs/maintenance/typeRuntime.ts"
 import { claiming, take } from "../../../src/internal/jobs/worker/claim.ts"
 import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
+import { ID_LIMIT_BYTES } from "../../../src/internal/jobs/definition/model.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, Data, data, elsewhere, opened, SHORT } from "./support.ts"
 
@@ -231,8 +232,8 @@ jobsSuite("workers", ({ live, timed }) => {
       const COUNT = 250
       const TIMEOUT = 30_000
       const Long = Jobs.make("long", { data: Data, leaseTimeout: TIMEOUT })
-      const idOf = (n: number) => `${"x".repeat(Jobs.ID_LIMIT_BYTES - 20)}${n}`
-      const concurrencyKey = "k".repeat(Jobs.ID_LIMIT_BYTES - 20)
+      const idOf = (n: number) => `${"x".repeat(ID_LIMIT_BYTES - 20)}${n}`
+      const concurrencyKey = "k".repeat(ID_LIMIT_BYTES - 20)
       for (let first = 0; first < COUNT; first += 50) {
         yield* transact(
           Effect.forEach(Array.from({ length: 50 }, (_, i) => first + i), (n) => Long.add(idOf(n), data(n), { concurrencyKey }))

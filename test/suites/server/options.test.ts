@@ -1,6 +1,8 @@
 /** Every option of a server: its default, what it does, and what a value that is none gets. */
 import { assert, describe } from "@effect/vitest"
 import { Duration, Effect, Exit, Layer, Schedule, Schema } from "effect"
+import { CONSUME_K_LIMIT } from "../../../src/internal/server/validation.ts"
+import { MAX_CALL_TIMEOUT_MILLIS } from "../../../src/internal/tenant/limits.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { inside, keptLogs, keysOf, scan, tapped, testsOf, touches, until } from "./support.ts"
@@ -32,7 +34,7 @@ const wrong: { readonly [option: string]: ReadonlyArray<unknown> } = {
   consume: ["yes", 1, {}],
   reset: ["yes", 0, {}],
   deadLetterThreshold: [0, -1, 1.5, NaN, -Infinity, "3", {}],
-  consumeK: [0, -1, 1.5, NaN, Infinity, DgenServer.CONSUME_K_LIMIT + 1, "5", {}],
+  consumeK: [0, -1, 1.5, NaN, Infinity, CONSUME_K_LIMIT + 1, "5", {}],
   lockTimeout: [0, -1, NaN, "soon", "-1 seconds", "0 millis", {}, true],
   shutdownGrace: [-1, NaN, "soon", "-1 seconds", {}, true],
   actionTimeout: [0, -1, NaN, "soon", "-1 seconds", "0 millis", {}, true],
@@ -81,7 +83,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const server = yield* start({ consume: false })
         const client = yield* Plain.client()
-        const over = DgenServer.CALL_TIMEOUT_LIMIT_MILLIS + 1
+        const over = MAX_CALL_TIMEOUT_MILLIS + 1
         for (const timeout of [0, -1, NaN, "soon", over, Infinity, {}] as Array<any>) {
           for (const call of [server.call, server.priorityCall, client.call]) {
             const error: any = yield* Effect.flip(call("Add", { item: "a" }, { timeout }))

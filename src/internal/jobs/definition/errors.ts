@@ -115,7 +115,7 @@ export class UndecodableData
 }
 
 /**
- * The encoded data exceeds `DATA_LIMIT_BYTES`. Nothing was written.
+ * The encoded data exceeds 4,000,000 bytes. Nothing was written.
  *
  * @since 0.1.0
  * @category errors
@@ -132,7 +132,7 @@ export class JobTooLarge extends Schema.TaggedError<JobTooLarge>("effect-dgen/Jo
 }
 
 /**
- * The id is not a tuple element, or it exceeds `ID_LIMIT_BYTES`. Nothing was written.
+ * The id is not a tuple element, or its packed form exceeds 4,000 bytes. Nothing was written.
  *
  * @since 0.1.0
  * @category errors

@@ -11,6 +11,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
 import { collectPages, AdaptivePageSize, type ScanPage, type PageReader } from "../admin/scan.ts"
 import { serverPageReader } from "../admin/serverList.ts"
+import type { ServerLookupError } from "../admin/errors.ts"
 import * as Arguments from "./arguments.ts"
 import { confirmed } from "./confirmation.ts"
 import { usage, UsageError } from "./errors.ts"
@@ -227,7 +228,7 @@ const ofServer = <const Name extends string, Row>(
     ...args: Parameters<typeof Admin.servers.queue>
   ) => Effect.Effect<
     Admin.Page<Row>,
-    Admin.ServerLookupError,
+    ServerLookupError,
     Transaction
   >
 ) =>

@@ -22,6 +22,7 @@ import type {
   ServerRow,
   ServersPage
 } from "./apiTypes.ts"
+import type { StuckReason } from "../admin/serverList.ts"
 import type { Failure } from "./errors.ts"
 import type { JobsQuery, ServerQuery, ServersQuery } from "./requests.ts"
 
@@ -37,7 +38,7 @@ export interface Showing {
   readonly values: boolean
 }
 
-const WORDS: { readonly [reason in Admin.StuckReason]: string } = {
+const WORDS: { readonly [reason in StuckReason]: string } = {
   oldMessage: "old messages",
   longLock: "locked for long",
   crashing: "crashing",
