@@ -110,7 +110,7 @@ const openCalls = (count: number, way: "queue" | "handle") => {
     assert.deepStrictEqual(yield* inside(here)(answersHere), [])
     assert.sameMembers(
       [...new Set((yield* scan(["Gate"])).map(([what]) => what))],
-      way === "queue" ? ["head", "state", "push", "pop"] : ["head", "state", "push"]
+      way === "queue" ? ["header", "state", "push", "pop"] : ["header", "state", "push"]
     )
     // a consumer more than before, at the most
     assert.isBelow(open.fibers - before.fibers, 10)

@@ -206,7 +206,7 @@ describe("timers of hosted servers", () => {
     return Effect.gen(function*() {
       yield* Effect.andThen(set(500, 1_000_000), set(1, 100))
       yield* (yield* hostFor(1)).allRung
-      assert.isBelow([...read].filter((key) => key.includes("wake")).length, 50)
+      assert.isBelow([...read].filter((key) => key.includes("alarm")).length, 50)
     }).pipe(Effect.scoped, Effect.provide(tenantOn(MemoryBackend.layer, (key) => read.add(key))))
   })
 

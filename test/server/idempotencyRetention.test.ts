@@ -124,7 +124,7 @@ describe("keys", () => {
             })
         })
         const server = yield* Effect.provideContext(Plain.start(plain, { tuid: ["Plain"], consumeK }), tenant)
-        const keyed = (names: ReadonlyArray<string>) => names.filter((name) => name.includes("\u0002key"))
+        const keyed = (names: ReadonlyArray<string>) => names.filter((name) => name.includes("\u0002idem"))
         yield* server.call("Add")
         yield* server.cast("Count")
         yield* until(server.queueLength, (length) => length === 0)
@@ -133,7 +133,7 @@ describe("keys", () => {
         seen.read.length = seen.written.length = 0
         yield* server.call("Add", { idempotencyKey: "a" })
         const written = keyed(seen.written).map((name) => name.slice(0, name.indexOf("\u0000")))
-        assert.deepStrictEqual(written.sort(), ["\u0002key", "\u0002keyEnd", "\u0002keys"])
+        assert.deepStrictEqual(written.sort(), ["\u0002idem", "\u0002idemCount", "\u0002idemExpiry"])
         seen.written.length = 0
         assert.strictEqual(yield* server.call("Add", { idempotencyKey: "a" }), 3)
         assert.deepStrictEqual(keyed(seen.written), [])

@@ -24,7 +24,7 @@ for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
       Effect.gen(function*() {
         const { open } = accounts("Account", hosted, { idempotencyRetention })
         for (let n = 0; n < 200; n++) yield* (yield* open([n])).call("Close", { idempotencyKey: "close" })
-        const records = (yield* serverRows).filter(([area, , , part]) => area === "s" && part === "key")
+        const records = (yield* serverRows).filter(([area, , , part]) => area === "s" && part === "idem")
         assert.lengthOf(records, 200)
         yield* leavesNoRow
       })

@@ -245,12 +245,12 @@ const look = Effect.gen(function*() {
     const seen = servers.get(keys.prefixString) ?? { tuid, hasWork: false, firstTimer: undefined, wake: undefined }
     servers.set(keys.prefixString, seen)
     if (part === "item") seen.hasWork = true
-    if (part === "head") {
+    if (part === "header") {
       const head = Result.getOrThrow(Header.decode(value))
       seen.hasWork ||= head.lock !== undefined
     }
     if (part === "timer") seen.firstTimer ??= due
-    if (part === "wake") seen.wake = decodeAlarm(value)
+    if (part === "alarm") seen.wake = decodeAlarm(value)
   }
   const entries = new Set(work.map(({ key }) => Buffer.from(key).toString("hex")))
   const due = new Set(wakes.map(({ key }) => Buffer.from(key).toString("hex")))

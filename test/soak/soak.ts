@@ -269,7 +269,7 @@ const scan = Effect.gen(function*() {
 })
 
 /** What a server that lives and has nothing to do has in the store. */
-const BELONGS = new Set(["head", "state", "push", "pop", "deads"])
+const BELONGS = new Set(["header", "state", "push", "pop", "deadCount"])
 
 /** Rows without an owner: all but the user's own key and the server at rest. */
 const leftOver = Effect.map(
@@ -279,7 +279,7 @@ const leftOver = Effect.map(
       // servers stand in the list of their definition, too
       area !== 0 &&
       !(area === 1 &&
-        (kind === "s" && BELONGS.has(String(part)) || kind === "d" && (index === "list" || index === "record")))
+        (kind === "s" && BELONGS.has(String(part)) || kind === "d" && (index === "list" || index === "manifest")))
     )
 )
 

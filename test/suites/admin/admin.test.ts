@@ -409,11 +409,11 @@ storeSuite((store, backend) => {
         const junk = Uint8Array.from({ length: 40 }, (_, i) => (i * 37) % 256)
         const rows = yield* rowsUnder(at("item"))
         yield* overwrite([
-          { op: "set", key: at("head"), value: junk },
+          { op: "set", key: at("header"), value: junk },
           { op: "set", key: rows[0]!.key, value: junk },
           { op: "set", key: at("dead", 7), value: junk },
           { op: "set", key: at("timer", 7), value: junk },
-          { op: "set", key: at("key", 7), value: junk }
+          { op: "set", key: at("idem", 7), value: junk }
         ])
         const found = yield* row()
         assert.include(found!.stuck, "damaged")

@@ -166,8 +166,8 @@ storeSuite((store, backend) => {
           const added = (...elements: Tuple.Tuple) => Effect.succeed(set(Tuple.pack(elements, server), junk))
           const cases: ReadonlyArray<readonly [string, Effect.Effect<Backend.Mutation, unknown, any>]> = [
             ["server unknown: 1 rows with keys that no server has", added("other")],
-            ["server unreadable: the lock in the server's head cannot be read", spoiltHead(first("head"))],
-            ["rows of a state without a head", cleared(first("head"))],
+            ["server unreadable: the lock in the server's head cannot be read", spoiltHead(first("header"))],
+            ["rows of a state without a head", cleared(first("header"))],
             ["its state: ", spoilt(last("state"))],
             ["its state: ", cleared(first("state"))],
             ["chunks: message ", cleared(first("item"))],
@@ -178,27 +178,27 @@ storeSuite((store, backend) => {
             ["2 dead letters, and there are 1", cleared(last("dead"))],
             ["chunks: dead letter ", cleared(first("dead"))],
             ["unreadable: dead letter ", spoilt(last("dead"))],
-            ["dead letters, and there are 2", cleared(first("deads"))],
+            ["dead letters, and there are 2", cleared(first("deadCount"))],
             ["the message of a lock: not all of its pieces", cleared(first("lock"))],
             ["a message of a lock that nobody holds", added("lock", new Uint8Array(20), 0)],
             ["rows among the calls that wait that are none", added("wait", "none")],
-            ["the row of the key \"asked\"", spoilt(first("key", "asked"))],
-            ["an end of the key \"asked\", which has another one, or none", cleared(first("key", "asked"))],
+            ["the row of the key \"asked\"", spoilt(first("idem", "asked"))],
+            ["an end of the key \"asked\", which has another one, or none", cleared(first("idem", "asked"))],
             ["the key \"asked\" has no end", cleared(endOf(server, "asked"))],
-            ["the answer of the key \"asked\": not all", cleared(first("keyRest"))],
-            ["a piece of an answer of the key \"none\"", added("keyRest", "none", 0)],
-            ["the key \"later\" is open, and does not stand", cleared(first("keyOpen", "later"))],
-            ["an open one of the key \"none\"", added("keyOpen", "none")],
-            ["keys of messages, and there are 4", cleared(first("keys"))],
+            ["the answer of the key \"asked\": not all", cleared(first("idemChunk"))],
+            ["a piece of an answer of the key \"none\"", added("idemChunk", "none", 0)],
+            ["the key \"later\" is open, and does not stand", cleared(first("idemOpen", "later"))],
+            ["an open one of the key \"none\"", added("idemOpen", "none")],
+            ["keys of messages, and there are 4", cleared(first("idemCount"))],
             ["the row of its id names another one, or none", cleared(first("timerId"))],
             ["the timer \"timer\" is not where", cleared(first("timer"))],
             ["a timer that cannot be read", spoilt(first("timer"))],
-            ["timers, and there are 1", cleared(first("timers"))],
+            ["timers, and there are 1", cleared(first("timerCount"))],
             ["does not stand in the list", Effect.succeed(clear(listKey(under, kind)))],
             ["which has no state", Effect.succeed(set(listKey(under, kind, ["gone"]), new Uint8Array(0)))],
             [
               "its record: tools hide values",
-              Effect.succeed(set(Tuple.pack(["d", nameOf(kind), "record"], under), junk))
+              Effect.succeed(set(Tuple.pack(["d", nameOf(kind), "manifest"], under), junk))
             ],
             ["a key that no index has", Effect.succeed(set(Tuple.pack(["d", nameOf(kind), "other"], under), junk))],
             ["a key that the library does not write", Effect.succeed(set(Tuple.pack(["other"], under), junk))],
@@ -216,14 +216,14 @@ storeSuite((store, backend) => {
           )
           yield* one(
             "the key \"lone\" is open, and its message is not there",
-            Effect.succeed(set(Tuple.pack(["key", "lone"], server), packValue([1, 0, new Uint8Array(32), "none"])))
+            Effect.succeed(set(Tuple.pack(["idem", "lone"], server), packValue([1, 0, new Uint8Array(32), "none"])))
           )
           if (kind === "hosted") {
-            const work = yield* rowAt(under, "d", "HostedClerk", "work")
+            const work = yield* rowAt(under, "d", "HostedClerk", "ready")
             yield* one("no entry that leads a host to it", Effect.succeed(clear(work[0]!.key)))
             yield* one(
               "a wake-up of [\"gone\"], which waits for another time",
-              Effect.succeed(set(Tuple.pack(["d", "HostedClerk", "wake", 7, ["gone"]], under), new Uint8Array(0)))
+              Effect.succeed(set(Tuple.pack(["d", "HostedClerk", "alarm", 7, ["gone"]], under), new Uint8Array(0)))
             )
           }
         })
@@ -391,7 +391,7 @@ const listKey = (under: Uint8Array, kind: string, of: Tuple.Tuple = tuid) =>
   Tuple.pack(["d", nameOf(kind), "list", of], under)
 
 const endOf = (server: Uint8Array, key: string) => {
-  const prefix = Tuple.pack(["keyEnd"], server)
+  const prefix = Tuple.pack(["idemExpiry"], server)
   return Effect.map(
     rowsUnder(prefix),
     (rows) => rows.find((row) => Tuple.unpack(row.key, prefix.length)[1] === key)!

@@ -92,7 +92,7 @@ export type Accounts = ReturnType<typeof accounts>
 
 /** Whether a row exists once per process, definition or job type, however many servers there are. */
 const isShared = ([area, , kind]: Tuple.Tuple): boolean => {
-  if (area === "d") return kind === "record" || kind === "bell"
+  if (area === "d") return kind === "manifest" || kind === "watch"
   if (area === "a") return kind === "rows" || kind === "tag"
   if (area === "j") return kind === "record" || kind === "bell" || kind === "moves"
   return area === "h" || area === "repair"

@@ -129,7 +129,7 @@ storeSuite((name, backend) => {
           Effect.flatMap(Cart.client(seven), (other) => other.call("Put", { sku: "ink" }))
         )
         yield* atRest
-        assert.deepStrictEqual(names(yield* scan(seven.tuid)), ["head", "state"])
+        assert.deepStrictEqual(names(yield* scan(seven.tuid)), ["header", "state"])
         assert.strictEqual(yield* cart.queueLength, 0)
         assert.deepStrictEqual((yield* Tenant.transact(Cart.list())).items, [seven.tuid])
       })

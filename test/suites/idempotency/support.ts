@@ -162,7 +162,7 @@ export const waitsWith = (key: string) =>
 /** The rows that the store has of keys. */
 export const keyRows = Effect.map(
   scan(tuid),
-  (rows) => ["key", "keyRest", "keyEnd", "keyOpen", "keys"].map((part) => rows.filter(([of]) => of === part).length)
+  (rows) => ["idem", "idemChunk", "idemExpiry", "idemOpen", "idemCount"].map((part) => rows.filter(([of]) => of === part).length)
 )
 
 /** Another handle of the started server, that does not consume. */

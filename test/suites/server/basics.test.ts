@@ -368,7 +368,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const outer = yield* start({ tuid: ["cart"] } as any)
         const inner = yield* start({ tuid: ["cart", 1] } as any)
-        yield* Tenant.transact(Transaction.set(["s", ["cart"], "head"], new Uint8Array(3)))
+        yield* Tenant.transact(Transaction.set(["s", ["cart"], "header"], new Uint8Array(3)))
         yield* outer.call("Append", { item: "outer" })
         yield* inner.call("Append", { item: "inner" })
         assert.deepStrictEqual(yield* outer.call("Items"), ["outer"])

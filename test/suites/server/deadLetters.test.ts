@@ -285,7 +285,7 @@ storeSuite((name, backend) => {
           assert.strictEqual(yield* Tenant.transact(DgenQueue.removeAll(queue)), 2)
           assert.deepStrictEqual(yield* peek(), [])
           assert.strictEqual(yield* count, 0)
-          assert.isFalse((yield* scan(["Mill"])).some(([kind]) => kind === "dead" || kind === "deads"))
+          assert.isFalse((yield* scan(["Mill"])).some(([kind]) => kind === "dead" || kind === "deadCount"))
           yield* kill(["d"])
           assert.strictEqual(yield* count, 1)
         })

@@ -62,9 +62,9 @@ export const remove = (server: KillTarget): Effect.Effect<void, BackendError> =>
 const blindDelete = (server: KillTarget): Effect.Effect<void, never, Transaction> =>
   Effect.map(CurrentAttempt, (tx) => {
     const { keys } = server
-    tx.clearRange(keys.prefix, keys.waiting)
-    tx.clearRange(Ranges.endOf(keys.waiting), keys.alarm)
-    tx.clearRange(Bytes.next(keys.alarm), Ranges.endOf(keys.prefix))
+    tx.clearRange(keys.prefix, keys.alarm)
+    tx.clearRange(Bytes.next(keys.alarm), keys.waiting)
+    tx.clearRange(Ranges.endOf(keys.waiting), Ranges.endOf(keys.prefix))
     notifyDeleted(server, tx)
   })
 

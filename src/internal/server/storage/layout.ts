@@ -151,7 +151,7 @@ export class ServerKeys implements QueueKeys {
   }
 
   get header(): Uint8Array {
-    return this.#header ??= Bytes.lasting(this.#subkey("head"))
+    return this.#header ??= Bytes.lasting(this.#subkey("header"))
   }
 
   get state(): Uint8Array {
@@ -187,7 +187,7 @@ export class ServerKeys implements QueueKeys {
   }
 
   get deadCount(): Uint8Array {
-    return this.#deadCount ??= this.#subkey("deads")
+    return this.#deadCount ??= this.#subkey("deadCount")
   }
 
   get timers(): Uint8Array {
@@ -199,21 +199,21 @@ export class ServerKeys implements QueueKeys {
   }
 
   get timerCount(): Uint8Array {
-    return this.#timerCount ??= this.#subkey("timers")
+    return this.#timerCount ??= this.#subkey("timerCount")
   }
 
   get alarm(): Uint8Array {
-    return this.#alarm ??= this.#subkey("wake")
+    return this.#alarm ??= this.#subkey("alarm")
   }
 
   /** Where the keys of messages lie; few servers have any. */
   get idempotency(): IdempotencyKeyspace {
     return this.#idempotency ??= {
-      records: this.#subkey("key"),
-      chunks: this.#subkey("keyRest"),
-      expiries: this.#subkey("keyEnd"),
-      open: this.#subkey("keyOpen"),
-      count: this.#subkey("keys")
+      records: this.#subkey("idem"),
+      chunks: this.#subkey("idemChunk"),
+      expiries: this.#subkey("idemExpiry"),
+      open: this.#subkey("idemOpen"),
+      count: this.#subkey("idemCount")
     }
   }
 

@@ -48,7 +48,7 @@ export interface ServerManifest {
 
 /** Where the record of a definition lies. */
 export const manifestKey = (tenantPrefix: Uint8Array, name: string): Uint8Array =>
-  Tuple.pack(["d", name, "record"], libraryPrefix(tenantPrefix))
+  Tuple.pack(["d", name, "manifest"], libraryPrefix(tenantPrefix))
 
 const KINDS: ReadonlyArray<unknown> = ["call", "cast", "info"] satisfies ReadonlyArray<MessageKind>
 

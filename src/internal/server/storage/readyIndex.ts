@@ -42,9 +42,9 @@ export class IndexKeys {
   constructor(tenantPrefix: Uint8Array, name: string) {
     const prefix = Tuple.pack(["d", name], libraryPrefix(tenantPrefix))
     this.list = Tuple.pack(["list"], prefix)
-    this.ready = Tuple.pack(["work"], prefix)
-    this.watchKeys = Tuple.pack(["bell"], prefix)
-    this.alarms = Tuple.pack(["wake"], prefix)
+    this.ready = Tuple.pack(["ready"], prefix)
+    this.watchKeys = Tuple.pack(["watch"], prefix)
+    this.alarms = Tuple.pack(["alarm"], prefix)
   }
 
   watchKey(shard: number): Uint8Array {

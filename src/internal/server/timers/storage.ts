@@ -4,8 +4,8 @@
  * ```
  * <server> "timer" <due> <version> <index> <mark> <piece>   a timer in the order of its time, in pieces where it is long
  *          "timerId" <id>                             where the timer of an id lies, or that its message is on its way
- *          "timers"                                   how many there are
- *          "wake"                                     of a hosted server: when its definition's index wakes it
+ *          "timerCount"                               how many there are
+ *          "alarm"                                    of a hosted server: when its definition's index wakes it
  * ```
  *
  * 1. `version` is the read version of the transaction that set the timer, `index` its number there: of two timers with one

@@ -14,7 +14,7 @@ import type { Attempt } from "../../../transaction/attempt.ts"
 import { formatElement } from "../tupleSyntax.ts"
 import { type Finding, Findings } from "./finding.ts"
 
-const KINDS: ReadonlySet<unknown> = new Set(["list", "work", "bell", "wake", "record"])
+const KINDS: ReadonlySet<unknown> = new Set(["list", "ready", "watch", "alarm", "manifest"])
 
 /** What a page of entries came to, and where the next one begins. */
 export interface Paged {
@@ -61,7 +61,7 @@ const checkEntry = Effect.fnUntraced(function*(
         `its list has ${tuid === undefined ? "what is no server" : formatElement(tuid)}, which has no state`
       )
     }
-  } else if (kind === "wake") {
+  } else if (kind === "alarm") {
     const [millis, tuid] = [
       Result.getOrUndefined(Tuple.unpackResult(key, indexes.alarms.length))?.[0],
       decodeIndexTuid(key, indexes.alarms, 1)
@@ -74,7 +74,7 @@ const checkEntry = Effect.fnUntraced(function*(
         `a wake-up of ${tuid === undefined ? "no server" : formatElement(tuid)}, which waits for another time`
       )
     }
-  } else if (kind === "record") {
+  } else if (kind === "manifest") {
     const bytes = yield* tx.get(manifestKey(tx.prefix, name), true)
     if (decode(bytes) === undefined) findings.add("unreadable", "its record: tools hide values of its servers")
   }

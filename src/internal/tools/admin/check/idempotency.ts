@@ -24,16 +24,16 @@ const endText = (millis: unknown, key: string): string => `${String(millis)} ${k
 /** See `server/storage/idempotencyRecords.ts`. */
 export const checkKeyed = (checked: Checked): void => {
   const { findings, messages, of } = checked
-  const rows = new Map(of("key").map((row) => [keyAt(row, 1), IdempotencyRecords.decode(row.value)]))
+  const rows = new Map(of("idem").map((row) => [keyAt(row, 1), IdempotencyRecords.decode(row.value)]))
   const rests = new Map<string, Array<unknown>>()
-  for (const rest of of("keyRest")) {
+  for (const rest of of("idemChunk")) {
     const known = rests.get(keyAt(rest, 1))
     if (known === undefined) rests.set(keyAt(rest, 1), [rest.elements?.[2]])
     else known.push(rest.elements?.[2])
   }
   const beside: Beside = {
-    ends: new Set(of("keyEnd").map((end) => endText(end.elements?.[1], keyAt(end, 2)))),
-    open: new Set(of("keyOpen").map((one) => keyAt(one, 1))),
+    ends: new Set(of("idemExpiry").map((end) => endText(end.elements?.[1], keyAt(end, 2)))),
+    open: new Set(of("idemOpen").map((one) => keyAt(one, 1))),
     rests,
     messages: new Set(messages.map(({ envelope }) => envelope.key))
   }
@@ -43,7 +43,7 @@ export const checkKeyed = (checked: Checked): void => {
   }
   checkOwners(checked, rows)
   const counted = Array.from(rows.values()).filter((row) => row?._tag === "Open" || row?._tag === "Done").length
-  const said = Counters.read(of("keys")[0]?.value)
+  const said = Counters.read(of("idemCount")[0]?.value)
   if (said !== counted) findings.add("counter", `its counter says ${said} keys of messages, and there are ${counted}`)
 }
 
@@ -72,17 +72,17 @@ const checkOwners = (
   { findings, of }: Checked,
   rows: ReadonlyMap<string, IdempotencyRecords.IdempotencyRecord | undefined>
 ): void => {
-  for (const one of of("keyEnd")) {
+  for (const one of of("idemExpiry")) {
     const row = rows.get(keyAt(one, 2))
     const isOf = row !== undefined && row._tag !== "Open" && row.expiryMillis === one.elements?.[1]
     if (!isOf) {
       findings.add("orphan", `an end of the key ${JSON.stringify(keyAt(one, 2))}, which has another one, or none`)
     }
   }
-  for (const [kind, what] of [["keyRest", "a piece of an answer"], ["keyOpen", "an open one"]] as const) {
+  for (const [kind, what] of [["idemChunk", "a piece of an answer"], ["idemOpen", "an open one"]] as const) {
     for (const one of of(kind)) {
       const row = rows.get(keyAt(one, 1))
-      const isOf = row !== undefined && (row._tag === "Open") === (kind === "keyOpen")
+      const isOf = row !== undefined && (row._tag === "Open") === (kind === "idemOpen")
       if (!isOf) findings.add("orphan", `${what} of the key ${JSON.stringify(keyAt(one, 1))}, which has none`)
     }
   }

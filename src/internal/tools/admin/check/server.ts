@@ -26,7 +26,7 @@ import { checkTimers } from "./timers.ts"
 
 /** What a server's keys begin with. */
 const KINDS: ReadonlySet<unknown> = new Set([
-  "head",
+  "header",
   "state",
   "item",
   "push",
@@ -34,16 +34,16 @@ const KINDS: ReadonlySet<unknown> = new Set([
   "wait",
   "lock",
   "dead",
-  "deads",
-  "key",
-  "keyRest",
-  "keyEnd",
-  "keyOpen",
-  "keys",
+  "deadCount",
+  "idem",
+  "idemChunk",
+  "idemExpiry",
+  "idemOpen",
+  "idemCount",
   "timer",
   "timerId",
-  "timers",
-  "wake"
+  "timerCount",
+  "alarm"
 ])
 
 /** Checks a server in the transaction at hand. */
@@ -63,7 +63,7 @@ export const checkServer = Effect.fnUntraced(function*(
   for (const [kind, some] of kinds) {
     if (!KINDS.has(kind)) findings.add("unknown", `${some.length} rows with keys that no server has`)
   }
-  const head = headOf(of("head")[0], findings)
+  const head = headOf(of("header")[0], findings)
   const messages = [
     ...checkPieces(of("item"), keys.items, "message", findings, (whole) => Queue.stripHeader(whole.bytes)),
     ...checkPieces(of("dead"), keys.dead, "dead letter", findings, (whole) => DeadLetters.decode(whole.bytes)?.message),
@@ -152,12 +152,12 @@ const checkCounters = ({ findings, keys, of }: Checked): void => {
   }
   const wholes = (rows: ReadonlyArray<Row>, prefix: Uint8Array) => Chunks.assemble(prefix, rows, Infinity, true).length
   is("messages", counter("push") - counter("pop"), wholes(of("item"), keys.items))
-  is("dead letters", counter("deads"), wholes(of("dead"), keys.dead))
+  is("dead letters", counter("deadCount"), wholes(of("dead"), keys.dead))
 }
 
 const checkState = ({ findings, head, keys, of }: Checked): void => {
   const rows = of("state")
-  const hasHead = of("head").length > 0
+  const hasHead = of("header").length > 0
   if (!hasHead && rows.length > 0) findings.add("orphan", "rows of a state without a head")
   if (head === undefined) return
   if (rows.length === 0) return findings.add("missing", "its state is not there")
@@ -184,14 +184,14 @@ const checkPlaces = Effect.fnUntraced(function*(
 ): Effect.fn.Return<void> {
   const { indexes, name, tuid } = keys.ref
   const has = (key: Uint8Array) => Effect.map(tx.get(key, true), (value) => value !== undefined)
-  if (of("head").length > 0 && !(yield* has(keys.ref.listKey))) {
+  if (of("header").length > 0 && !(yield* has(keys.ref.listKey))) {
     findings.add("missing", "it does not stand in the list of its definition")
   }
   if ((yield* readManifest(tx, name))?.hosted !== true) return
   const hasEntry = yield* has(keys.ref.readyKey)
   const isWaiting = of("item").length > 0 || (head !== undefined && Header.countLockedMessages(head) > 0)
   if (isWaiting && !hasEntry) findings.add("missing", "it has messages, and no entry that leads a host to it")
-  const [wake] = of("wake")
+  const [wake] = of("alarm")
   const millis = decodeAlarm(wake?.value)
   if (wake !== undefined && millis === undefined) findings.add("unreadable", "the time of its wake-up")
   if (hasEntry) return
