@@ -141,7 +141,7 @@ describe("spans", () => {
             assert.strictEqual(parentOf(call), named("program")?.spanId)
             assert.strictEqual(call?.attributes.get("tag"), "Add")
             const callback = spans.find((span) =>
-              span.name === "DgenServer.callback" && span.attributes.get("tag") === "Add"
+              span.name === "DgenServer.handler" && span.attributes.get("tag") === "Add"
             )
             assert.strictEqual(parentOf(callback), call?.spanId)
             assert.strictEqual(callback?.traceId, call?.traceId)
@@ -210,7 +210,7 @@ describe("spans of what follows a message", () => {
               ) names.push(span.name)
               return names
             }
-            const above = ["DgenServer.callback", "DgenServer.call"]
+            const above = ["DgenServer.handler", "DgenServer.call"]
             assert.deepStrictEqual(line("inside action"), ["inside action", "DgenServer.actions", ...above, "adding"])
             assert.deepStrictEqual(line("inside locked"), ["inside locked", "DgenServer.locked", ...above, "locking"])
             assert.deepStrictEqual(line("inside dead letter").at(-1), "poisoning")
@@ -365,7 +365,7 @@ describe("metrics", () => {
       assert.deepStrictEqual(Object.fromEntries(added), { reply: 2, error: 1, lock: 1, noReply: 1, crash: 2 })
       assert.strictEqual((yield* metric("effect_dgen_dead_letters", {})).count, 1)
       assert.isAbove((yield* metric("effect_dgen_batch_size", {})).count, 3)
-      assert.isAbove((yield* metric("effect_dgen_callback_millis", {})).count, 3)
+      assert.isAbove((yield* metric("effect_dgen_handler_millis", {})).count, 3)
       assert.isDefined(yield* metric("effect_dgen_queue_length", {}))
       assert.isDefined(yield* metric("effect_dgen_oldest_message_age_millis", {}))
     }).pipe(Effect.scoped, inMemory, Effect.provide(Logger.layer([]))))

@@ -14,7 +14,7 @@ const counter = Metric.counter("effect_dgen_internal_errors", {
   incremental: true
 })
 
-/** The component in which an internal error occurred. It is the metric's `where` label, so keep the set small. */
+/** The component in which an internal error occurred. It is the metric's `component` label, so keep the set small. */
 export type InternalErrorSource =
   | "commit_hook"
   | "consumer"

@@ -169,7 +169,7 @@ storeSuite((name, backend) => {
         const log = curious()
         const ends = Effect.map(Metric.snapshot, (metrics): number => {
           const found = metrics.find(({ attributes, id }) =>
-            id === "effect_dgen_internal_errors" && (attributes as any)?.where === "consumer"
+            id === "effect_dgen_internal_errors" && (attributes as any)?.component === "consumer"
           )
           return (found?.state as any)?.count ?? 0
         })

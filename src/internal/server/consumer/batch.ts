@@ -275,7 +275,7 @@ const processItems = Effect.fnUntracedEager(function*(
   yield* tx.prefetch(() => keysToPrefetch(server, items.length, envelopeAt))
   const actions: Array<MessageActions> = []
   const durable: Array<Prepared> = []
-  const outcomes: Array<HandlerResult["outcome"] | "void" | "repeated"> = []
+  const outcomes: Array<HandlerResult["outcome"] | "staleTimer" | "duplicate"> = []
   const toStoredState = makeStateNormalizer(server, loaded)
   let state = loaded.state
   let takenCount = 0
@@ -305,7 +305,7 @@ const processItems = Effect.fnUntracedEager(function*(
     const rollback = timer === undefined && idempotencyKey === undefined ? undefined : runner.savepoint()
     if (timer !== undefined && !(yield* counts(tx, server.keys, timer))) {
       takenCount++
-      outcomes.push("void")
+      outcomes.push("staleTimer")
       continue
     }
     if (idempotencyKey !== undefined && Result.isSuccess(message)) {
@@ -317,7 +317,7 @@ const processItems = Effect.fnUntracedEager(function*(
       if (lookup === "deadLetter") return yield* deadLetterItem(server, tx, item, envelope, formatTooManyKeys(server))
       if (lookup === "skip") {
         takenCount++
-        outcomes.push("repeated")
+        outcomes.push("duplicate")
         continue
       }
       hasIdempotencyKeys = true

@@ -70,7 +70,7 @@ export const acquireLock = (
 export const runLocked = (server: ServerInstance, acquired: AcquiredLock): Effect.Effect<LockedSectionResult, BackendError | UnreadableState> =>
   traced(runSection(server, acquired), "DgenServer.locked", () => ({
     ...parentOption(acquired.span),
-    attributes: { ...serverIdentity(server), tag: acquired.input.message.tag, message: acquired.input.id }
+    attributes: { ...serverIdentity(server), tag: acquired.input.message.tag, messageId: acquired.input.id }
   }))
 
 const runSection = Effect.fnUntraced(function*(server: ServerInstance, acquired: AcquiredLock) {

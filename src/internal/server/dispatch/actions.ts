@@ -76,7 +76,7 @@ export const runActions = (server: ServerInstance, messages: ReadonlyArray<Messa
     : Effect.forEach(withActions, (message) =>
       traced(runMessageActions(server, message, state), "DgenServer.actions", () => ({
         ...parentOption(message.span),
-        attributes: { ...serverIdentity(server), message: message.id }
+        attributes: { ...serverIdentity(server), messageId: message.id }
       })), { discard: true })
 }
 

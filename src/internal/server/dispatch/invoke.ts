@@ -279,12 +279,12 @@ const runInstrumented = <A, E>(
     return run
   }
   if (!runner.isTraced) return timed()
-  return traced(Effect.suspend(timed), "DgenServer.callback", () => ({
+  return traced(Effect.suspend(timed), "DgenServer.handler", () => ({
     ...(input.trace === undefined ? {} : { parent: Tracer.externalSpan(input.trace) }),
     attributes: {
       ...serverIdentity(server),
       tag: input.message.tag,
-      message: input.id,
+      messageId: input.id,
       attempt: input.attempt
     }
   }), onSpan)

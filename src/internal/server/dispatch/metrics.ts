@@ -42,7 +42,7 @@ const batchSize = () =>
   })
 
 const handlerMillis = () =>
-  Metric.histogram("effect_dgen_callback_millis", {
+  Metric.histogram("effect_dgen_handler_millis", {
     description: "Milliseconds that one run of a handler took",
     boundaries: Metric.boundariesFromIterable([0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 1000])
   })

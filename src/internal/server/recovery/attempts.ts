@@ -95,7 +95,7 @@ export const reportDeadLetter = (server: ServerInstance, deadLetter: NewDeadLett
   const letter = { tag, payload, attempts, cause, ...makeDeadLetterContext(server, deadLetter, envelope) }
   const run = traced(Effect.suspend(() => handler(letter)), "DgenServer.deadLetter", () => ({
     ...parentOption(envelope?.trace && Tracer.externalSpan(envelope.trace)),
-    attributes: { ...serverIdentity(server), tag, message: deadLetter.id, attempts: deadLetter.attempts }
+    attributes: { ...serverIdentity(server), tag, messageId: deadLetter.id, attempts: deadLetter.attempts }
   }))
   return Effect.andThen(
     logged,
