@@ -10,7 +10,8 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import type { Behaviour } from "../definition/model.ts"
 import * as Header from "../storage/header.ts"
 import { ServerKeys } from "../storage/layout.ts"
-import { type IndexKeys, decodeIndexTuid, fireAlarm } from "../storage/readyIndex.ts"
+import { fireAlarm } from "../storage/alarmIndex.ts"
+import { type IndexKeys, decodeIndexTuid } from "../storage/readyIndex.ts"
 import { fire } from "../timers/fire.ts"
 
 /** Bytes of timers' messages that the transaction which finds them due sends itself. */

@@ -30,7 +30,8 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import * as Header from "../storage/header.ts"
 import { type Address, firstServer, ServerKeys, serversPrefix } from "../storage/layout.ts"
-import { markReady, getIndexKeys, decodeAlarm, decodeIndexTuid, fireAlarm } from "../storage/readyIndex.ts"
+import { decodeAlarm, fireAlarm } from "../storage/alarmIndex.ts"
+import { markReady, getIndexKeys, decodeIndexTuid } from "../storage/readyIndex.ts"
 import { beyondReach, firstTimer } from "../timers/fire.ts"
 
 /** A wrong clock costs about a minute (rule T2). Every process of a tenant looks so often, and up to half as long again. */

@@ -21,7 +21,8 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import { sweep } from "../storage/idempotencyRecords.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import * as Manifest from "../storage/manifest.ts"
-import { getIndexKeys, moveAlarm, decodeAlarm, decodeIndexTuid } from "../storage/readyIndex.ts"
+import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
+import { getIndexKeys, decodeIndexTuid } from "../storage/readyIndex.ts"
 
 /** How often the index is read for servers that terminated in other processes. */
 const POLL_INTERVAL_MILLIS = 60_000

@@ -28,7 +28,7 @@ import { isCount, isTime, CHUNK_BYTES } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import type { ServerKeys } from "./layout.ts"
-import { moveAlarm, decodeAlarm } from "./readyIndex.ts"
+import { decodeAlarm, moveAlarm } from "./alarmIndex.ts"
 
 const FORMAT = 1
 const OPEN = 0

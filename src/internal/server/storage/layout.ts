@@ -31,7 +31,8 @@ import { libraryPrefix } from "../../tenant/layout.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import * as Header from "./header.ts"
-import { markReady, getIndexKeys, moveAlarm, decodeAlarm, ServerRef } from "./readyIndex.ts"
+import { decodeAlarm, moveAlarm } from "./alarmIndex.ts"
+import { markReady, getIndexKeys, ServerRef } from "./readyIndex.ts"
 
 /** What the keys of a server say of its definition. */
 interface DefinitionInfo {

@@ -22,10 +22,8 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
-import { isTime } from "../../tenant/limits.ts"
 import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
-import { signalKey } from "../../transaction/watch.ts"
 
 /** Bells of a definition: a host reads all of them with one range, and a foreign ring leads it to a part of the entries. */
 export const SHARD_COUNT = 16
@@ -165,55 +163,6 @@ export const clearReady = (tx: Attempt, ref: ServerRef): Effect.Effect<boolean> 
     if (value !== undefined) tx.clear(ref.readyKey)
     return true
   })
-}
-
-/** Notifies the hosts of a server that its wake-up has moved: they may be waiting for a later time. */
-const notifyHosts = (tx: Attempt, ref: ServerRef): void => {
-  const watchKey = ref.indexes.watchKey(ref.shard)
-  tx.add(watchKey, Counters.PLUS_ONE)
-  signalKey(tx.keyspace, tx, watchKey)
-}
-
-/** When the index wakes the server, as the server knows it. */
-export const decodeAlarm = (bytes: Uint8Array | undefined): number | undefined => {
-  if (bytes?.length !== 8) return undefined
-  const millis = Bytes.viewAt(bytes, 0).getFloat64(0)
-  return isTime(millis) ? millis : undefined
-}
-
-/** Moves the wake-up of a server from one time to another, or takes it away. */
-export const moveAlarm = (
-  tx: Attempt,
-  keys: { readonly ref: ServerRef; readonly alarm: Uint8Array; readonly isHosted: boolean },
-  from: number | undefined,
-  to: number | undefined
-): void => {
-  const { ref } = keys
-  if (from !== undefined) tx.clear(ref.indexes.alarmKey(from, ref.tuid))
-  if (to === undefined) return tx.clear(keys.alarm)
-  tx.set(ref.indexes.alarmKey(to, ref.tuid), tx.attemptId)
-  if (keys.isHosted) notifyHosts(tx, ref)
-  tx.set(keys.alarm, encodeAlarm(to))
-}
-
-const encodeAlarm = (millis: number): Uint8Array => {
-  const bytes = new Uint8Array(8)
-  new DataView(bytes.buffer).setFloat64(0, millis)
-  return bytes
-}
-
-/**
- * Turns the wake-up of a hosted server into an entry. The server knows of it as one that is overdue: who runs it next, by
- * whatever clock, looks at its timers and writes the next one down.
- */
-export const fireAlarm = (
-  tx: Attempt,
-  keys: { readonly ref: ServerRef; readonly alarm: Uint8Array },
-  indexKey: Uint8Array
-): void => {
-  tx.clear(indexKey)
-  tx.set(keys.alarm, encodeAlarm(0))
-  markReady(tx, keys.ref)
 }
 
 /** The tuid that a key of an index ends with, behind what stands before it. */

@@ -20,7 +20,7 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import { sweep } from "../storage/idempotencyRecords.ts"
 import type { ServerKeys } from "../storage/layout.ts"
-import { moveAlarm, decodeAlarm } from "../storage/readyIndex.ts"
+import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
 import { ticksOf } from "./options.ts"
 import * as Rows from "./storage.ts"
 

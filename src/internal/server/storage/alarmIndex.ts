@@ -1,0 +1,66 @@
+/**
+ * The alarm index of a definition: its servers, ordered by the time at which each next needs attention.
+ *
+ * ```
+ * <library> "d" <name> "alarm" <millis> (<tuid>)  index entry
+ * <server> "alarm"                                the same time, so that the server can find its index entry
+ * ```
+ *
+ * A hosted server's alarm is due when its next timer fires or its next idempotency record expires. A started server has
+ * an alarm only after it has terminated, for the expiry of its idempotency records (see lifecycle/expiry.ts).
+ */
+import * as Bytes from "../../encoding/bytes.ts"
+import * as Counters from "../../encoding/counters.ts"
+import { isTime } from "../../tenant/limits.ts"
+import type { Attempt } from "../../transaction/attempt.ts"
+import { signalKey } from "../../transaction/watch.ts"
+import { markReady, type ServerRef } from "./readyIndex.ts"
+
+/** Notifies the hosts of a server that its wake-up has moved: they may be waiting for a later time. */
+const notifyHosts = (tx: Attempt, ref: ServerRef): void => {
+  const watchKey = ref.indexes.watchKey(ref.shard)
+  tx.add(watchKey, Counters.PLUS_ONE)
+  signalKey(tx.keyspace, tx, watchKey)
+}
+
+/** When the index wakes the server, as the server knows it. */
+export const decodeAlarm = (bytes: Uint8Array | undefined): number | undefined => {
+  if (bytes?.length !== 8) return undefined
+  const millis = Bytes.viewAt(bytes, 0).getFloat64(0)
+  return isTime(millis) ? millis : undefined
+}
+
+/** Moves the wake-up of a server from one time to another, or takes it away. */
+export const moveAlarm = (
+  tx: Attempt,
+  keys: { readonly ref: ServerRef; readonly alarm: Uint8Array; readonly isHosted: boolean },
+  from: number | undefined,
+  to: number | undefined
+): void => {
+  const { ref } = keys
+  if (from !== undefined) tx.clear(ref.indexes.alarmKey(from, ref.tuid))
+  if (to === undefined) return tx.clear(keys.alarm)
+  tx.set(ref.indexes.alarmKey(to, ref.tuid), tx.attemptId)
+  if (keys.isHosted) notifyHosts(tx, ref)
+  tx.set(keys.alarm, encodeAlarm(to))
+}
+
+const encodeAlarm = (millis: number): Uint8Array => {
+  const bytes = new Uint8Array(8)
+  new DataView(bytes.buffer).setFloat64(0, millis)
+  return bytes
+}
+
+/**
+ * Turns the wake-up of a hosted server into an entry. The server knows of it as one that is overdue: who runs it next, by
+ * whatever clock, looks at its timers and writes the next one down.
+ */
+export const fireAlarm = (
+  tx: Attempt,
+  keys: { readonly ref: ServerRef; readonly alarm: Uint8Array },
+  indexKey: Uint8Array
+): void => {
+  tx.clear(indexKey)
+  tx.set(keys.alarm, encodeAlarm(0))
+  markReady(tx, keys.ref)
+}
