@@ -94,7 +94,7 @@ export type Accounts = ReturnType<typeof accounts>
 const isShared = ([area, , kind]: Tuple.Tuple): boolean => {
   if (area === "d") return kind === "manifest" || kind === "watch"
   if (area === "a") return kind === "rows" || kind === "tag"
-  if (area === "j") return kind === "record" || kind === "bell" || kind === "moves"
+  if (area === "j") return kind === "manifest" || kind === "watch" || kind === "count"
   return area === "h" || area === "repair"
 }
 
