@@ -2,7 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Scheduler } from "effect"
 import type { Job } from "../../src/internal/jobs/storage/job.ts"
-import { Batches } from "../../src/internal/jobs/worker/batchWorker.ts"
+import { JobBatcher } from "../../src/internal/jobs/worker/batchWorker.ts"
 import { idle } from "../support/idle.ts"
 import { interruptedEverywhere } from "../support/interrupting.ts"
 
@@ -15,7 +15,7 @@ describe("a run that is interrupted anywhere", () => {
       Effect.gen(function*() {
         let last: ReadonlyArray<Job<void>> = []
         const handler = (jobs: typeof last) => Effect.sync(() => void (last = jobs))
-        const batches = new Batches(handler, { maxJobs, maxWaitMillis: 1_000, batches: 1 }, Effect.void)
+        const batches = new JobBatcher(handler, { maxJobs, maxWaitMillis: 1_000, maxBatches: 1 }, Effect.void)
         yield* interruptedEverywhere(
           batches.run(job("gone")),
           Effect.fnUntraced(function*(operations) {
@@ -31,7 +31,7 @@ describe("a run that is interrupted anywhere", () => {
 
   it.effect("does not keep who has joined it waiting", () =>
     Effect.gen(function*() {
-      const batches = new Batches(() => Effect.void, { maxJobs: 2, maxWaitMillis: 1_000, batches: 1 }, Effect.void)
+      const batches = new JobBatcher(() => Effect.void, { maxJobs: 2, maxWaitMillis: 1_000, maxBatches: 1 }, Effect.void)
       for (let operations = 1; operations < 20; operations++) {
         let left = operations
         const scheduler = Object.assign(new Scheduler.MixedScheduler(), { shouldYield: () => --left === 0 })

@@ -4,8 +4,8 @@ import { Deferred, Effect, Layer, Logger, Option, Schema } from "effect"
 import { BackendError, Jobs, Tenant } from "effect-dgen"
 import { describe } from "vitest"
 import * as Model from "../../src/internal/jobs/definition/model.ts"
-import { hubOf } from "../../src/internal/jobs/maintenance/typeRuntime.ts"
-import { claiming, take } from "../../src/internal/jobs/worker/claim.ts"
+import { getTypeRuntime } from "../../src/internal/jobs/maintenance/typeRuntime.ts"
+import { transactClaim, claimJobs } from "../../src/internal/jobs/worker/claim.ts"
 import { committing } from "../support/driver.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { byTier } from "../support/tier.ts"
@@ -95,10 +95,10 @@ describe("a store that fails", () => {
           yield* transact(Effect.forEach(Array.from({ length: 500 }, (_, i) => first + i), (n) => Hasty.add(n, { n })))
         }
         const model = Model.make("hasty", options)
-        const hub = yield* hubOf(model)
+        const hub = yield* getTypeRuntime(model)
         const wanted = { limit: 500, maxScheduledTime: undefined }
         const taken = yield* Effect.replicateEffect(
-          claiming(hub, (tx, claimed) => take(hub, model, tx, wanted, claimed), () => {}),
+          transactClaim(hub, (tx, claimed) => claimJobs(hub, model, tx, wanted, claimed), () => {}),
           COUNT / 500
         )
         const last = taken.at(-1)!.jobs.at(-1)!.id

@@ -2,7 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Deferred, Effect, Logger, Metric, Option, Schedule, Schema } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
-import { metricsOf } from "../../../src/internal/jobs/storage/metrics.ts"
+import { getJobMetrics } from "../../../src/internal/jobs/storage/metrics.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, Data, data, elsewhere, opened, SHORT } from "./support.ts"
@@ -204,7 +204,7 @@ jobsSuite("reports", ({ live }) => {
 
   // only the first hundred types of a process have metrics of their own: this one is named before any test runs
   const name = `measured ${++suites}`
-  metricsOf(name)
+  getJobMetrics(name)
 
   live(
     "metrics count what a type's jobs do, how long they waited and ran, and what waits",
@@ -218,7 +218,7 @@ jobsSuite("reports", ({ live }) => {
       yield* until(transact(Known.counts), ({ dead, finished }) => dead === 1 && finished === 3)
       const seen = yield* until(measured(name), (seen) => seen.dead?.count === 1 && seen.pending?.value === 1)
       assert.deepStrictEqual(
-        [seen.taken.count, seen.finished.count, seen.failed.count, seen.dead.count],
+        [seen.claimed.count, seen.finished.count, seen.failed.count, seen.dead.count],
         [5, 3, 2, 1]
       )
       assert.deepStrictEqual([seen.run_millis.count, seen.waiting_millis.count, seen.oldest_age_millis.value], [
@@ -229,7 +229,7 @@ jobsSuite("reports", ({ live }) => {
     })
   )
 
-  metricsOf(`${name} by hand`)
+  getJobMetrics(`${name} by hand`)
 
   live(
     "metrics count a job that is taken and finished by hand",

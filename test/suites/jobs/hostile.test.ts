@@ -47,9 +47,9 @@ const rows: { readonly [name: string]: Uint8Array } = {
   "a key that no key of the store holds": row({ 8: Tuple.pack(["x".repeat(20_000)]) }),
   "an error that is none": row({ 12: 5 }),
   "data shorter than it says": row({ 13: 100 }),
-  "silent ends that are none": extended(["silentEnds", "x"]),
+  "silent ends that are none": extended(["expiredLeases", "x"]),
   "an unknown extra": extended(["unknown", 1]),
-  "an extra without a value": extended(["silentEnds"])
+  "an extra without a value": extended(["expiredLeases"])
 }
 
 const pendingEntries: ReadonlyArray<(keys: JobKeys) => Uint8Array> = [

@@ -6,8 +6,8 @@ import { TestClock } from "effect/testing"
 import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
 import { JobKeys } from "../../../src/internal/jobs/definition/layout.ts"
 import * as Model from "../../../src/internal/jobs/definition/model.ts"
-import { hubOf } from "../../../src/internal/jobs/maintenance/typeRuntime.ts"
-import { claiming, take } from "../../../src/internal/jobs/worker/claim.ts"
+import { getTypeRuntime } from "../../../src/internal/jobs/maintenance/typeRuntime.ts"
+import { transactClaim, claimJobs } from "../../../src/internal/jobs/worker/claim.ts"
 import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { ID_LIMIT_BYTES } from "../../../src/internal/jobs/definition/model.ts"
@@ -385,10 +385,10 @@ jobsSuite("workers", ({ live, timed }) => {
       // the dead: taken, and then nobody shows a sign of life
       yield* add(1_000, 20_000)
       const model = Model.make("mass", options)
-      const hub = yield* hubOf(model)
+      const hub = yield* getTypeRuntime(model)
       const wanted = { limit: 500, maxScheduledTime: undefined }
       const dead = yield* Effect.replicateEffect(
-        claiming(hub, (tx, claimed) => take(hub, model, tx, wanted, claimed), () => {}),
+        transactClaim(hub, (tx, claimed) => claimJobs(hub, model, tx, wanted, claimed), () => {}),
         40
       )
       assert.strictEqual(dead.flatMap(({ jobs }) => jobs).length, 20_000)

@@ -36,285 +36,285 @@ import type { ObservedValue } from "../../transaction/sharedWatch.ts"
 import { render } from "../definition/errors.ts"
 import { type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
 import { type JobScope, type JobTypeModel, retryDelay } from "../definition/model.ts"
-import { PartLimit, Share } from "../storage/batchLimits.ts"
-import { touchedOf } from "../storage/deferredWrites.ts"
-import { hasUntold, startTelling } from "../storage/dependents.ts"
-import { prefetch, tryLoad } from "../storage/indexes.ts"
+import { AdaptiveBatchSize, BatchBudget } from "../storage/batchLimits.ts"
+import { deferredWrites } from "../storage/deferredWrites.ts"
+import { hasUnresolvedOutcomes, startResolver } from "../storage/dependents.ts"
+import { prefetchRows, tryLoad } from "../storage/indexes.ts"
 import { removeEnded } from "../storage/removal.ts"
-import type { Row } from "../storage/row.ts"
+import type { StoredJobRow } from "../storage/row.ts"
 import * as Settings from "../storage/settings.ts"
 import { expire } from "../storage/stateMachine.ts"
-import type { Hub } from "./typeRuntime.ts"
+import type { JobTypeRuntime } from "./typeRuntime.ts"
 
 /** After a failed pass the next one waits for so long. */
-const PAUSE_MILLIS = 250
+const RETRY_DELAY_MILLIS = 250
 
-const NOTES_PER_TIMEOUT = 4
+const CHECKPOINTS_PER_TIMEOUT = 4
 
 /** Within so long every living process hears of a change of the timeout: by a bell, so this is for busy ones. */
-const HEAR_MILLIS = 3_000
+const TIMEOUT_PROPAGATION_MILLIS = 3_000
 
 /** While nobody uses the type but the jobs that run, it looks after a change, but not more often than this. */
-const ALONE_MILLIS = 50
+const UNUSED_DEBOUNCE_MILLIS = 50
 
 /** Notes of a type whose timeout was made longer pile up to here. */
-const NOTES_LIMIT = 1_000
+const MAX_CHECKPOINTS = 1_000
 
-interface Note {
+interface Checkpoint {
   readonly stamp: Uint8Array
   /** When it was seen, by the time that passes. */
-  readonly atMillis: number
+  readonly seenAtMillis: number
 }
 
 /** What a monitor remembers. */
-interface Memory {
-  readonly notes: Array<Note>
+interface RescuerState {
+  readonly checkpoints: Array<Checkpoint>
   /** The last change of the timeout, and when it was seen, by the time that passes. */
-  changed: { readonly stamp: Uint8Array; readonly atMillis: number } | undefined
+  timeoutChange: { readonly stamp: Uint8Array; readonly seenAtMillis: number } | undefined
 }
 
-interface Look {
+interface MaintenanceStatus {
   /** Whose options the whole turn goes by, whoever is followed by its end. */
   readonly model: JobTypeModel
-  readonly timeoutMillis: number
+  readonly leaseTimeoutMillis: number
   /** The newest activity entry; `undefined` when nothing runs. */
-  readonly stamp: Uint8Array | undefined
+  readonly newestStamp: Uint8Array | undefined
   /** The last change of the timeout, if somebody holds a job that he showed no sign of life of since. */
-  readonly changedStamp: Uint8Array | undefined
+  readonly timeoutChangeStamp: Uint8Array | undefined
   /** When the next job that ended has stayed long enough; `Infinity` when there is none. */
-  readonly removalAt: number
+  readonly nextRemovalAt: number
   /** Some who wait for jobs that ended have not been told. */
-  readonly areUntold: boolean
-  readonly seen: ObservedValue
+  readonly hasUnresolved: boolean
+  readonly observedChanged: ObservedValue
   /** The same of the bell that rings when the timeout is changed. */
-  readonly revoked: ObservedValue
+  readonly observedRevoked: ObservedValue
 }
 
-const look = (hub: Hub): Effect.Effect<Look, BackendError> =>
+const fetchStatus = (runtime: JobTypeRuntime): Effect.Effect<MaintenanceStatus, BackendError> =>
   Effect.suspend(() => {
-    const sees = [hub.changed.beginRead(), hub.revoked.beginRead()] as const
-    return transact(hub.tenant, Effect.flatMap(CurrentAttempt, (tx) => lookIn(tx, hub, sees)))
+    const observers = [runtime.changedWatch.beginRead(), runtime.revokedWatch.beginRead()] as const
+    return transact(runtime.tenant, Effect.flatMap(CurrentAttempt, (tx) => readStatus(tx, runtime, observers)))
   })
 
 /** Whether the longest silent holder was heard of last before the timeout was changed. */
-const isBefore = ({ keys, tx }: Omit<JobScope, "model">, changed: Uint8Array): Effect.Effect<boolean> =>
+const hasHeartbeatBefore = ({ keys, tx }: Omit<JobScope, "model">, timeoutChangeStamp: Uint8Array): Effect.Effect<boolean> =>
   Effect.map(
     tx.getRange(keys.heartbeats, Ranges.endOf(keys.heartbeats), { limit: 1, snapshot: true }),
-    ([oldest]) => oldest !== undefined && Tuple.compareBytes(oldest.key.subarray(keys.heartbeats.length), changed) < 0
+    ([oldest]) => oldest !== undefined && Tuple.compareBytes(oldest.key.subarray(keys.heartbeats.length), timeoutChangeStamp) < 0
   )
 
-const ENDS = ["finished", "dead"] as const
-type End = (typeof ENDS)[number]
+const ENDED_STATES = ["finished", "dead"] as const
+type EndedState = (typeof ENDED_STATES)[number]
 
-const retentionOf = (model: JobTypeModel, end: End): number =>
-  end === "dead" ? model.deadRetentionMillis : model.retentionMillis
+const getRetentionMillis = (model: JobTypeModel, state: EndedState): number =>
+  state === "dead" ? model.deadRetentionMillis : model.retentionMillis
 
 /** When the first job that ended so has stayed long enough; `Infinity` when there is none. */
-const firstRemoval = (tx: Attempt, keys: JobKeys, model: JobTypeModel, end: End): Effect.Effect<number> => {
-  const retentionMillis = retentionOf(model, end)
+const nextRemovalTime = (tx: Attempt, keys: JobKeys, model: JobTypeModel, state: EndedState): Effect.Effect<number> => {
+  const retentionMillis = getRetentionMillis(model, state)
   if (retentionMillis === Infinity) return Effect.succeed(Infinity)
-  const range = keys.endedRange(end)
+  const range = keys.endedRange(state)
   return Effect.map(
     tx.getRange(range.begin, range.end, { limit: 1, snapshot: true }),
     ([oldest]) => oldest === undefined ? Infinity : keys.endedAt(oldest.key) + retentionMillis
   )
 }
 
-const lookIn = Effect.fnUntraced(function*(
+const readStatus = Effect.fnUntraced(function*(
   tx: Attempt,
-  { followed: model, keys }: Hub,
-  [see, seeRevoked]: readonly [(bell: Uint8Array | undefined) => ObservedValue, (bell: Uint8Array | undefined) => ObservedValue]
-): Effect.fn.Return<Look> {
-  const bell = yield* tx.get(keys.changedWatchKey, true)
-  const revoked = yield* tx.get(keys.revokedWatchKey, true)
-  const { timeoutMillis } = yield* Settings.read({ model, tx, keys })
-  const changed = yield* tx.get(keys.timeoutChanged, true)
+  { activeModel: model, keys }: JobTypeRuntime,
+  [observeChanged, observeRevoked]: readonly [(watchValue: Uint8Array | undefined) => ObservedValue, (watchValue: Uint8Array | undefined) => ObservedValue]
+): Effect.fn.Return<MaintenanceStatus> {
+  const watchValue = yield* tx.get(keys.changedWatchKey, true)
+  const revokedValue = yield* tx.get(keys.revokedWatchKey, true)
+  const { leaseTimeoutMillis } = yield* Settings.read({ model, tx, keys })
+  const timeoutChangeStamp = yield* tx.get(keys.timeoutChanged, true)
   const end = Ranges.endOf(keys.heartbeats)
   const [newest] = yield* tx.getRange(keys.heartbeats, end, { limit: 1, reverse: true, snapshot: true })
-  const removals = yield* Effect.forEach(ENDS, (end) => firstRemoval(tx, keys, model, end), { concurrency: 2 })
+  const removals = yield* Effect.forEach(ENDED_STATES, (end) => nextRemovalTime(tx, keys, model, end), { concurrency: 2 })
   return {
     model,
-    timeoutMillis,
-    stamp: newest?.key.slice(keys.heartbeats.length),
-    changedStamp: changed !== undefined && (yield* isBefore({ tx, keys }, changed)) ? changed : undefined,
-    removalAt: Math.min(...removals),
-    areUntold: yield* hasUntold({ tx, keys }),
-    seen: see(bell),
-    revoked: seeRevoked(revoked)
+    leaseTimeoutMillis,
+    newestStamp: newest?.key.slice(keys.heartbeats.length),
+    timeoutChangeStamp: timeoutChangeStamp !== undefined && (yield* hasHeartbeatBefore({ tx, keys }, timeoutChangeStamp)) ? timeoutChangeStamp : undefined,
+    nextRemovalAt: Math.min(...removals),
+    hasUnresolved: yield* hasUnresolvedOutcomes({ tx, keys }),
+    observedChanged: observeChanged(watchValue),
+    observedRevoked: observeRevoked(revokedValue)
   }
 })
 
-interface Passed {
+interface SweepProgress {
   /** Rows that are gone from the range. */
-  readonly done: number
+  readonly processed: number
   /** Rows that cannot be read, and stay. */
-  readonly left: number
+  readonly unreadable: number
 }
 
-const NOTHING: Passed = { done: 0, left: 0 }
+const NO_PROGRESS: SweepProgress = { processed: 0, unreadable: 0 }
 
 /** A step of a sweep: does its work for at most so many rows of a range, behind `skip` others. */
-type Pass = (jobScope: JobScope, limit: number, skip: number) => Effect.Effect<Passed>
+type SweepBatch = (jobScope: JobScope, limit: number, skip: number) => Effect.Effect<SweepProgress>
 
 /** A row of a range, and the id that it names: `undefined` when it names none. */
-interface Entry {
+interface IndexEntry {
   readonly key: Uint8Array
   readonly id: Tuple.Element | undefined
 }
 
 /** Runs `use` on the job of each entry, until the transaction has done its share. */
-const passOver = Effect.fnUntraced(function*(
-  hub: Hub,
+const processEntries = Effect.fnUntraced(function*(
+  runtime: JobTypeRuntime,
   jobScope: JobScope,
-  entries: ReadonlyArray<Entry>,
+  entries: ReadonlyArray<IndexEntry>,
   areRunning: boolean,
-  use: (id: Tuple.Element, row: Row | undefined, entry: Uint8Array) => Effect.Effect<unknown>
-): Effect.fn.Return<Passed> {
-  yield* prefetch(jobScope, () => entries.flatMap(({ id }) => id === undefined ? [] : [id]), areRunning)
-  let done = 0
-  let left = 0
-  const share = new Share(jobScope.tx)
+  use: (id: Tuple.Element, row: StoredJobRow | undefined, entry: Uint8Array) => Effect.Effect<unknown>
+): Effect.fn.Return<SweepProgress> {
+  yield* prefetchRows(jobScope, () => entries.flatMap(({ id }) => id === undefined ? [] : [id]), areRunning)
+  let processed = 0
+  let unreadable = 0
+  const budget = new BatchBudget(jobScope.tx)
   for (const { id, key } of entries) {
     const row = id === undefined ? "unreadable" : yield* tryLoad(jobScope, id)
     if (id === undefined || row === "unreadable") {
-      if (id !== undefined) yield* hub.tellUnreadable(id)
-      left++
+      if (id !== undefined) yield* runtime.warnUnreadable(id)
+      unreadable++
       continue
     }
     yield* use(id, row, key)
-    done++
-    share.did(row?.parents?.count ?? 0)
-    if (share.isDone) break
+    processed++
+    budget.recordJob(row?.parents?.count ?? 0)
+    if (budget.isExhausted) break
   }
-  return { done, left }
+  return { processed, unreadable }
 })
 
-const expirePass = (hub: Hub, upTo: Uint8Array): Pass => (jobScope, limit, skip) => {
+const rescueBatch = (runtime: JobTypeRuntime, upTo: Uint8Array): SweepBatch => (jobScope, limit, skip) => {
   const { keys, model, tx } = jobScope
   const end = Bytes.next(keys.heartbeat(upTo))
-  const expireOne = (id: Tuple.Element, row: Row | undefined, entry: Uint8Array) => {
-    const stored = touchedOf(tx).storedEntry(keys, id)
-    const isOwn = stored !== undefined && Tuple.equalsBytes(stored, entry.subarray(entry.length - STAMP_BYTES))
-    if (row?.state !== "running" || !isOwn) return Effect.sync(() => tx.clear(entry))
-    const silent = new Error(`job ${render(id)}: its holder gave no sign of life`)
+  const expireOne = (id: Tuple.Element, row: StoredJobRow | undefined, entry: Uint8Array) => {
+    const stored = deferredWrites(tx).storedStamp(keys, id)
+    const isCurrent = stored !== undefined && Tuple.equalsBytes(stored, entry.subarray(entry.length - STAMP_BYTES))
+    if (row?.state !== "running" || !isCurrent) return Effect.sync(() => tx.clear(entry))
+    const error = new Error(`job ${render(id)}: its holder gave no sign of life`)
     return Effect.flatMap(
-      retryDelay(model, row.attempts, tx.timeMillis, silent),
+      retryDelay(model, row.attempts, tx.timeMillis, error),
       (delay) => expire(jobScope, id, row, delay !== undefined)
     )
   }
   return Effect.flatMap(tx.getRange(keys.heartbeats, end, { limit: skip + limit, snapshot: true }), (rows) => {
     const entries = rows.slice(skip).map(({ key, value }) => ({ key, id: keys.unpackId(value) }))
-    return passOver(hub, jobScope, entries, true, expireOne)
+    return processEntries(runtime, jobScope, entries, true, expireOne)
   })
 }
 
-const retentionPass = (hub: Hub, ended: End): Pass => (jobScope, limit, skip) => {
+const cleanBatch = (runtime: JobTypeRuntime, state: EndedState): SweepBatch => (jobScope, limit, skip) => {
   const { keys, model, tx } = jobScope
-  const upTo = Math.floor(tx.timeMillis - retentionOf(model, ended))
-  if (!Number.isSafeInteger(upTo)) return Effect.succeed(NOTHING)
-  const { begin } = keys.endedRange(ended)
-  const end = keys.endedBefore(ended, upTo)
+  const upTo = Math.floor(tx.timeMillis - getRetentionMillis(model, state))
+  if (!Number.isSafeInteger(upTo)) return Effect.succeed(NO_PROGRESS)
+  const { begin } = keys.endedRange(state)
+  const end = keys.endedBefore(state, upTo)
   return Effect.flatMap(tx.getRange(begin, end, { limit: skip + limit, snapshot: true }), (rows) => {
     const entries = rows.slice(skip).map(({ key }) => ({ key, id: keys.lastElement(key, keys.ended) }))
-    return passOver(hub, jobScope, entries, false, (id, row, entry) => removeEnded(jobScope, id, row, entry, ended))
+    return processEntries(runtime, jobScope, entries, false, (id, row, entry) => removeEnded(jobScope, id, row, entry, state))
   })
 }
 
 /** Repeats a pass until it finds nothing (3). A row that always fails is passed over, so that others are not held up. */
-const sweep = Effect.fnUntraced(function*(hub: Hub, model: JobTypeModel, pass: Pass) {
-  const limit = new PartLimit()
+const sweep = Effect.fnUntraced(function*(runtime: JobTypeRuntime, model: JobTypeModel, runBatch: SweepBatch) {
+  const batchSize = new AdaptiveBatchSize()
   let skip = 0
   for (;;) {
     const body = Effect.flatMap(
       CurrentAttempt,
-      (tx) => pass({ model, tx, keys: hub.keys }, limit.jobs, skip)
+      (tx) => runBatch({ model, tx, keys: runtime.keys }, batchSize.jobs, skip)
     )
-    const exit = yield* Effect.exit(transact(hub.tenant, body))
+    const exit = yield* Effect.exit(transact(runtime.tenant, body))
     if (Exit.isSuccess(exit)) {
-      const { done, left } = exit.value
-      skip += left
-      if (done + left === 0) return
-      limit.succeeded()
+      const { processed, unreadable } = exit.value
+      skip += unreadable
+      if (processed + unreadable === 0) return
+      batchSize.recordSuccess()
       continue
     }
     const error = exit.cause.reasons.find((reason) => reason._tag === "Fail")?.error
-    if (limit.jobs === 1 && error?.isRetryable !== true) skip++
-    limit.failed(limit.jobs)
+    if (batchSize.jobs === 1 && error?.isRetryable !== true) skip++
+    batchSize.recordFailure(batchSize.jobs)
     yield* logWarning(
-      `jobs of type ${render(hub.type)}: a pass of the monitor failed, repeating it with ${limit.jobs} jobs`,
+      `jobs of type ${render(runtime.type)}: a pass of the monitor failed, repeating it with ${batchSize.jobs} jobs`,
       exit.cause
     )
-    yield* Effect.sleep(PAUSE_MILLIS)
+    yield* Effect.sleep(RETRY_DELAY_MILLIS)
   }
 })
 
 /** One turn, and the rest after it; it is over when nobody and nothing needs the monitor. */
-const turn = Effect.fnUntraced(function*(
-  hub: Hub,
-  memory: Memory
-): Effect.fn.Return<"again" | "over", BackendError> {
-  const isUnused = hub.watchUses()
-  const { areUntold, changedStamp, model, removalAt, revoked, seen, stamp, timeoutMillis } = yield* look(hub)
-  if (areUntold) startTelling(hub.tenant, hub.type, yield* Effect.context<never>())
-  const { notes } = memory
-  const passed = yield* monotonicTimeMillis
+const runIteration = Effect.fnUntraced(function*(
+  runtime: JobTypeRuntime,
+  state: RescuerState
+): Effect.fn.Return<"continue" | "stop", BackendError> {
+  const stayedUnused = runtime.trackUsage()
+  const { hasUnresolved, timeoutChangeStamp, model, nextRemovalAt, observedRevoked, observedChanged, newestStamp, leaseTimeoutMillis } = yield* fetchStatus(runtime)
+  if (hasUnresolved) startResolver(runtime.tenant, runtime.type, yield* Effect.context<never>())
+  const { checkpoints } = state
+  const monotonicNow = yield* monotonicTimeMillis
   const now = yield* Clock.currentTimeMillis
-  const latest = notes.at(-1)
-  if (stamp !== undefined && (latest === undefined || Tuple.compareBytes(stamp, latest.stamp) > 0)) {
-    if (notes.length < NOTES_LIMIT) notes.push({ stamp, atMillis: passed })
+  const latest = checkpoints.at(-1)
+  if (newestStamp !== undefined && (latest === undefined || Tuple.compareBytes(newestStamp, latest.stamp) > 0)) {
+    if (checkpoints.length < MAX_CHECKPOINTS) checkpoints.push({ stamp: newestStamp, seenAtMillis: monotonicNow })
   }
-  const heardMillis = hearingEnds(memory, changedStamp, passed)
-  const ripeAt = ({ atMillis }: Note) => Math.max(atMillis, heardMillis) + timeoutMillis
-  let ripe = 0
-  while (ripe < notes.length && ripeAt(notes[ripe]!) <= passed) ripe++
-  if (ripe > 0) {
-    yield* sweep(hub, model, expirePass(hub, notes[ripe - 1]!.stamp))
-    notes.splice(0, ripe)
+  const propagatedAtMillis = propagationDeadline(state, timeoutChangeStamp, monotonicNow)
+  const expiresAt = ({ seenAtMillis }: Checkpoint) => Math.max(seenAtMillis, propagatedAtMillis) + leaseTimeoutMillis
+  let expiredCount = 0
+  while (expiredCount < checkpoints.length && expiresAt(checkpoints[expiredCount]!) <= monotonicNow) expiredCount++
+  if (expiredCount > 0) {
+    yield* sweep(runtime, model, rescueBatch(runtime, checkpoints[expiredCount - 1]!.stamp))
+    checkpoints.splice(0, expiredCount)
   }
-  if (removalAt <= now) yield* Effect.forEach(ENDS, (end) => sweep(hub, model, retentionPass(hub, end)))
+  if (nextRemovalAt <= now) yield* Effect.forEach(ENDED_STATES, (endedState) => sweep(runtime, model, cleanBatch(runtime, endedState)))
   // nothing runs: nothing can become stale before something changes
-  if (stamp === undefined && removalAt > now) {
-    notes.length = 0
-    if (!hub.isUsed && (removalAt === Infinity || !model.hasExplicitRetention)) return isUnused() ? "over" : "again"
-    const change = Effect.raceAllFirst([hub.changed.awaitChange(seen), hub.otherFollowed(model), leftAlone(hub)])
-    yield* removalAt === Infinity ? change : Effect.raceFirst(change, sleepUntil(removalAt))
+  if (newestStamp === undefined && nextRemovalAt > now) {
+    checkpoints.length = 0
+    if (!runtime.isUsed && (nextRemovalAt === Infinity || !model.hasExplicitRetention)) return stayedUnused() ? "stop" : "continue"
+    const change = Effect.raceAllFirst([runtime.changedWatch.awaitChange(observedChanged), runtime.awaitModelChange(model), awaitLastUserGone(runtime)])
+    yield* nextRemovalAt === Infinity ? change : Effect.raceFirst(change, sleepUntil(nextRemovalAt))
   }
-  const rest = (yield* Random.nextBetween(0.8, 1)) * timeoutMillis / NOTES_PER_TIMEOUT
-  const oldest = notes[0]
-  const due = oldest === undefined ? rest : Math.min(rest, Math.max(0, ripeAt(oldest) - passed))
+  const interval = (yield* Random.nextBetween(0.8, 1)) * leaseTimeoutMillis / CHECKPOINTS_PER_TIMEOUT
+  const oldest = checkpoints[0]
+  const delay = oldest === undefined ? interval : Math.min(interval, Math.max(0, expiresAt(oldest) - monotonicNow))
   // both bells tell of another timeout
-  const bell = hub.isUsed
-    ? hub.revoked.awaitChange(revoked)
-    : Effect.delay(hub.changed.awaitChange(seen), ALONE_MILLIS)
-  yield* Effect.raceAllFirst([Effect.sleep(due), hub.otherFollowed(model), bell])
-  return "again"
+  const notification = runtime.isUsed
+    ? runtime.revokedWatch.awaitChange(observedRevoked)
+    : Effect.delay(runtime.changedWatch.awaitChange(observedChanged), UNUSED_DEBOUNCE_MILLIS)
+  yield* Effect.raceAllFirst([Effect.sleep(delay), runtime.awaitModelChange(model), notification])
+  return "continue"
 })
 
 /** When all living holders have heard of the last change of the timeout (1); `-Infinity` if none has still to. */
-const hearingEnds = (memory: Memory, stamp: Uint8Array | undefined, passed: number): number => {
+const propagationDeadline = (state: RescuerState, stamp: Uint8Array | undefined, monotonicNow: number): number => {
   if (stamp === undefined) return -Infinity
-  if (memory.changed === undefined || !Tuple.equalsBytes(memory.changed.stamp, stamp)) {
-    memory.changed = { stamp, atMillis: passed }
+  if (state.timeoutChange === undefined || !Tuple.equalsBytes(state.timeoutChange.stamp, stamp)) {
+    state.timeoutChange = { stamp, seenAtMillis: monotonicNow }
   }
-  return memory.changed.atMillis + HEAR_MILLIS
+  return state.timeoutChange.seenAtMillis + TIMEOUT_PROPAGATION_MILLIS
 }
 
 /** Ends when nobody uses the hub any more besides its monitor; never when nobody does already. */
-const leftAlone = (hub: Hub): Effect.Effect<void> => Effect.suspend(() => hub.isUsed ? hub.leftAlone : Effect.never)
+const awaitLastUserGone = (runtime: JobTypeRuntime): Effect.Effect<void> => Effect.suspend(() => runtime.isUsed ? runtime.awaitUnused : Effect.never)
 
 /** Starts the monitor of a type, unless it runs. */
-export const startMonitor = (hub: Hub): Effect.Effect<void> =>
-  hub.monitored(Effect.suspend(() => {
-    const memory: Memory = { notes: [], changed: undefined }
-    const step = Effect.catchCause(turn(hub, memory), (cause) =>
+export const startMaintenance = (runtime: JobTypeRuntime): Effect.Effect<void> =>
+  runtime.forkMaintenance(Effect.suspend(() => {
+    const state: RescuerState = { checkpoints: [], timeoutChange: undefined }
+    const step = Effect.catchCause(runIteration(runtime, state), (cause) =>
       Effect.as(
         Effect.andThen(
-          logWarning(`jobs of type ${render(hub.type)}: the monitor failed, trying again`, cause),
-          Effect.sleep(PAUSE_MILLIS)
+          logWarning(`jobs of type ${render(runtime.type)}: the monitor failed, trying again`, cause),
+          Effect.sleep(RETRY_DELAY_MILLIS)
         ),
-        "again" as const
+        "continue" as const
       ))
     return Effect.forever(
-      Effect.flatMap(step, (found) => found === "over" ? Effect.andThen(hub.unneeded, Effect.yieldNow) : Effect.void)
+      Effect.flatMap(step, (result) => result === "stop" ? Effect.andThen(runtime.disposeIfUnused, Effect.yieldNow) : Effect.void)
     )
   }))

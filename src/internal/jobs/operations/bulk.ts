@@ -15,11 +15,11 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import { type State, STATES } from "../definition/layout.ts"
 import { type JobScope, type JobTypeModel, withJobScope } from "../definition/model.ts"
-import { Share } from "../storage/batchLimits.ts"
+import { BatchBudget } from "../storage/batchLimits.ts"
 import { tryLoad } from "../storage/indexes.ts"
 import { removeJob } from "../storage/removal.ts"
-import type { Row } from "../storage/row.ts"
-import { askAgain } from "../storage/stateMachine.ts"
+import type { StoredJobRow } from "../storage/row.ts"
+import { resubmit } from "../storage/stateMachine.ts"
 import { encodeCursor, lastCursor, type ListedJob, toListedJob, readPage } from "./list.ts"
 
 /** Maximum number of jobs that one pass scans. */
@@ -56,17 +56,17 @@ const runPass = (
   model: JobTypeModel,
   { state, where }: { readonly state: State | undefined; readonly where: BulkOptions<any>["where"] },
   bounds: { readonly cursor: string | undefined; readonly upTo: string },
-  apply: (jobScope: JobScope, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
+  apply: (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow) => Effect.Effect<unknown>
 ) =>
   Effect.flatMap(
     readPage(model, { state, limit: MAX_JOBS_PER_PASS, ...bounds }),
     ({ cursor, rows }) =>
       withJobScope(model, (jobScope) =>
         Effect.gen(function*() {
-          const budget = new Share(jobScope.tx)
+          const budget = new BatchBudget(jobScope.tx)
           let count = 0
           for (const [index, job] of rows.entries()) {
-            if (budget.isDone) return { count, next: encodeCursor(jobScope, rows[index - 1]!.key) }
+            if (budget.isExhausted) return { count, next: encodeCursor(jobScope, rows[index - 1]!.key) }
             const matches: unknown = where === undefined || where(toListedJob(model, job))
             if (!matches) continue
             if (matches !== true) {
@@ -80,7 +80,7 @@ const runPass = (
               row === undefined || row === "unreadable" || (state !== undefined && row.state !== job.row.state)
             ) continue
             yield* apply(jobScope, job.id, row)
-            budget.did(row.parents?.count ?? 0)
+            budget.recordJob(row.parents?.count ?? 0)
             count++
           }
           return { count, next: cursor }
@@ -92,7 +92,7 @@ const applyToAll = Effect.fnUntraced(function*(
   input: BulkOptions<any> & ProgressOptions,
   defaultState: State | undefined,
   allowedStates: ReadonlyArray<State>,
-  apply: (jobScope: JobScope, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
+  apply: (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow) => Effect.Effect<unknown>
 ): Effect.fn.Return<number, BulkError, Tenant> {
   const tenant = yield* CurrentTenant
   const invalid = problemOfOptions(input, OPTION_NAMES)
@@ -129,9 +129,9 @@ export const removeAll = (
 ): Effect.Effect<number, BulkError, Tenant> => applyToAll(model, options, undefined, STATES, removeJob)
 
 /** Returns a finished or dead job to pending. */
-export type RequeueJob = (jobScope: JobScope, id: Tuple.Element, row: Row) => Effect.Effect<unknown>
+export type RequeueJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow) => Effect.Effect<unknown>
 
-const requeueNow: RequeueJob = (jobScope, id, row) => askAgain(jobScope, id, row, { scheduledAt: undefined, data: undefined })
+const requeueNow: RequeueJob = (jobScope, id, row) => resubmit(jobScope, id, row, { scheduledAt: undefined, data: undefined })
 
 /** Requeues all matching jobs and returns their number. The default `state` is `"dead"`. */
 export const requeueAll = (

@@ -13,7 +13,7 @@ import {
   getModel,
   withJobScope
 } from "../definition/model.ts"
-import type { Parent as ParentRef } from "../storage/dependents.ts"
+import type { ParentRef } from "../storage/dependents.ts"
 import { load } from "../storage/indexes.ts"
 import { type ParentRow, readParents, readResult, sameElement } from "../storage/parents.ts"
 
@@ -91,7 +91,7 @@ const invalid = (model: JobTypeModel, option: string, problem: string) =>
 export const checkDependencies = (
   model: JobTypeModel,
   { dependsOn, ifExists, onParentFailure = "fail" }: DependencyOptions & { readonly ifExists?: unknown }
-): Effect.Effect<{ readonly parents: ReadonlyArray<ParentRef>; readonly dies: boolean }, InvalidOption> => {
+): Effect.Effect<{ readonly parents: ReadonlyArray<ParentRef>; readonly failsWithParent: boolean }, InvalidOption> => {
   if (onParentFailure !== "fail" && onParentFailure !== "run") {
     return invalid(model, "onParentFailure", "must be \"fail\" or \"run\"")
   }
@@ -121,7 +121,7 @@ export const checkDependencies = (
     if (problem !== undefined) return invalid(model, "dependsOn", `contains an invalid id: ${problem}`)
     parents.set(JSON.stringify([elementToMapKey(parent.type), elementToMapKey(id!)]), { type: parent.type, id: id! })
   }
-  return Effect.succeed({ parents: [...parents.values()], dies: onParentFailure === "fail" })
+  return Effect.succeed({ parents: [...parents.values()], failsWithParent: onParentFailure === "fail" })
 }
 
 const NO_PARENTS: ReadonlyArray<unknown> = []

@@ -14,10 +14,10 @@ import type { Page } from "../../encoding/page.ts"
 import { InvalidOption, type UndecodableData } from "../definition/errors.ts"
 import { isState, type State, STATES } from "../definition/layout.ts"
 import { decodeData, type JobScope, type JobTypeModel, requireOptions, toDateTime, withJobScope } from "../definition/model.ts"
-import { Share } from "../storage/batchLimits.ts"
-import { isEntryOf, isWaiting, tryLoad } from "../storage/indexes.ts"
+import { BatchBudget } from "../storage/batchLimits.ts"
+import { isCurrentIndexKey, isWaiting, tryLoad } from "../storage/indexes.ts"
 import { removeEnded } from "../storage/removal.ts"
-import { decode, readData, type Row } from "../storage/row.ts"
+import { decodeRow, readData, type StoredJobRow } from "../storage/row.ts"
 
 /**
  * Maximum number of jobs in one page.
@@ -187,9 +187,9 @@ const isCurrentEntry = (
   { keys }: JobScope,
   state: State | undefined,
   id: Tuple.Element,
-  row: Row,
+  row: StoredJobRow,
   key: Uint8Array
-): boolean => state === undefined || (state === "running" ? row.state === state : isEntryOf(keys, id, row, key))
+): boolean => state === undefined || (state === "running" ? row.state === state : isCurrentIndexKey(keys, id, row, key))
 
 export const list = (
   model: JobTypeModel,
@@ -214,14 +214,14 @@ export const toListedJob = (model: JobTypeModel, { data, id, row }: StoredJob): 
   endedAt: row.state === "finished" || row.state === "dead" ? toDateTime(row.endedAt) : undefined,
   error: row.error,
   isResubmitted: row.resubmit !== undefined,
-  waitsFor: isWaiting(row) ? row.parents!.waits : 0
+  waitsFor: isWaiting(row) ? row.parents!.remaining : 0
 })
 
 /** An undecoded job and the index key under which it was found. */
 export interface StoredJob {
   readonly key: Uint8Array
   readonly id: Tuple.Element
-  readonly row: Row
+  readonly row: StoredJobRow
   readonly data: Uint8Array
 }
 
@@ -252,7 +252,7 @@ const readPageInScope = Effect.fnUntraced(
     for (; index < Math.min(limit, entries.length) && bytes < MAX_PAGE_BYTES; index++) {
       const { id, key } = entries[index]!
       const stored = id === undefined ? undefined : yield* tx.get(keys.job(id), true)
-      const row = stored === undefined ? undefined : decode(stored)
+      const row = stored === undefined ? undefined : decodeRow(stored)
       if (id === undefined || row === undefined || !isCurrentEntry(jobScope, options.state, id, row, key)) continue
       const { data } = yield* readData(tx, keys, id, row)
       bytes += data.length
@@ -285,15 +285,15 @@ const removeOldestDeadInScope = Effect.fnUntraced(
     const { begin, end } = keys.endedRange("dead")
     const rows = yield* tx.getRange(begin, end, { limit: options.limit ?? PAGE_LIMIT })
     let count = 0
-    const budget = new Share(tx)
+    const budget = new BatchBudget(tx)
     for (const entry of rows) {
       const id = keys.lastElement(entry.key, keys.ended)
       const row = id === undefined ? "unreadable" : yield* tryLoad(jobScope, id)
       if (id === undefined || row === "unreadable") continue
       yield* removeEnded(jobScope, id, row, entry.key, "dead")
       count++
-      budget.did(row?.parents?.count ?? 0)
-      if (budget.isDone) break
+      budget.recordJob(row?.parents?.count ?? 0)
+      if (budget.isExhausted) break
     }
     return count
   }

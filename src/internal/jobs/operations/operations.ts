@@ -39,14 +39,14 @@ import {
   MAX_TIME_MILLIS,
   withJobScope
 } from "../definition/model.ts"
-import { addChild, findParents } from "../storage/dependents.ts"
+import { addDependentJob, loadParentRows } from "../storage/dependents.ts"
 import * as Indexes from "../storage/indexes.ts"
-import { type Job, lockOf, makeJob, settles } from "../storage/job.ts"
+import { type Job, getFencingToken, makeJob, trackLocalCompletion } from "../storage/job.ts"
 import { declareSecrets } from "../storage/manifest.ts"
 import { countOnCommit } from "../storage/metrics.ts"
-import { sameElement, sameKey } from "../storage/parents.ts"
+import { sameElement, sameConcurrencyKey } from "../storage/parents.ts"
 import * as Removal from "../storage/removal.ts"
-import { readData, type Row } from "../storage/row.ts"
+import { readData, type StoredJobRow } from "../storage/row.ts"
 import * as StateMachine from "../storage/stateMachine.ts"
 import { checkDependencies, type DependencyOptions } from "./dependencies.ts"
 
@@ -124,7 +124,7 @@ const checkBasicOptions = Effect.fnUntraced(function*(model: JobTypeModel, optio
   }
   const problem = concurrencyKey === undefined ? undefined : validateElement(concurrencyKey)
   if (problem !== undefined) return yield* invalid(model, "concurrencyKey", `is invalid: ${problem}`)
-  return { ifExists, priority: priority + 0, key: concurrencyKey }
+  return { ifExists, priority: priority + 0, concurrencyKey }
 })
 
 /** Validates the id and all options of `add`, and applies the defaults. */
@@ -142,8 +142,8 @@ const checkAddOptions = Effect.fnUntraced(
 const DEFAULT_ADD_OPTIONS: Effect.Success<ReturnType<typeof checkAddOptions>> = {
   ifExists: "error",
   priority: 0,
-  key: undefined,
-  dies: true,
+  concurrencyKey: undefined,
+  failsWithParent: true,
   parents: [],
   scheduledAt: undefined
 }
@@ -181,32 +181,32 @@ export const addInScope = Effect.fnUntracedEager(function*(
 ): Effect.fn.Return<AddResult, AddError> {
   const { model } = jobScope
   const now = jobScope.tx.timeMillis
-  const { dies, ifExists, key, parents, priority, scheduledAt } =
+  const { failsWithParent, ifExists, concurrencyKey, parents, priority, scheduledAt } =
     input === undefined && validateElement(id) === undefined
       ? DEFAULT_ADD_OPTIONS
       : yield* checkAddOptions(model, id, input, now)
   const bytes = yield* encodeToStore(jobScope, id, data)
   const row = yield* Indexes.load(jobScope, id)
   if (row === undefined) {
-    const rows = parents.length === 0 ? [] : yield* findParents(jobScope, id, parents)
+    const rows = parents.length === 0 ? [] : yield* loadParentRows(jobScope, id, parents)
     const trace = currentTraceContext(context)
-    const order = scheduledAt === undefined ? yield* Indexes.orderNow(jobScope) : undefined
+    const order = scheduledAt === undefined ? yield* Indexes.currentOrder(jobScope) : undefined
     const newRow = StateMachine.newRow({
       data: bytes,
       priority,
-      key,
+      concurrencyKey,
       trace,
       scheduledAt: scheduledAt ?? now,
       addedAt: now,
       order
     })
-    if (parents.length === 0) Indexes.change(jobScope, id, undefined, newRow)
-    else yield* addChild(jobScope, id, newRow, { parents, rows, dies })
+    if (parents.length === 0) Indexes.writeJob(jobScope, id, undefined, newRow)
+    else yield* addDependentJob(jobScope, id, newRow, { parents, rows, failsWithParent })
     return "added"
   }
   if (ifExists === "ignore") return "ignored"
   if (ifExists === "error") return yield* new JobExists({ type: model.type, id })
-  yield* StateMachine.askAgain(jobScope, id, row, { scheduledAt, data: bytes })
+  yield* StateMachine.resubmit(jobScope, id, row, { scheduledAt, data: bytes })
   return "resubmitted"
 })
 
@@ -220,13 +220,13 @@ export const addEncoded = (
   data: Uint8Array,
   trace: TraceContext | undefined
 ): Effect.Effect<void> =>
-  Effect.map(Indexes.orderNow(jobScope), (order) => {
+  Effect.map(Indexes.currentOrder(jobScope), (order) => {
     const now = jobScope.tx.timeMillis
-    const row = { data, priority: 0, key: undefined, trace, scheduledAt: now, addedAt: now, order }
-    Indexes.change(jobScope, id, undefined, StateMachine.newRow(row))
+    const row = { data, priority: 0, concurrencyKey: undefined, trace, scheduledAt: now, addedAt: now, order }
+    Indexes.writeJob(jobScope, id, undefined, StateMachine.newRow(row))
   })
 
-const requireRow = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<Row, InvalidId | JobNotFound> =>
+const requireRow = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<StoredJobRow, InvalidId | JobNotFound> =>
   Effect.flatMap(
     Effect.andThen(checkId(jobScope.model, id), Indexes.load(jobScope, id)),
     (row) => row === undefined ? Effect.fail(new JobNotFound({ type: jobScope.model.type, id })) : Effect.succeed(row)
@@ -274,7 +274,7 @@ const resubmitInScope = Effect.fnUntraced(function*(
   const scheduledAt = yield* parseTimeOption(model, "scheduledAt", options.scheduledAt)
   const data = yield* encodeOptional(jobScope, id, options.data)
   const row = yield* requireRow(jobScope, id)
-  return (yield* StateMachine.askAgain(jobScope, id, row, { scheduledAt, data })).state
+  return (yield* StateMachine.resubmit(jobScope, id, row, { scheduledAt, data })).state
 })
 
 /** Changes the priority or concurrency key of a pending job. Returns whether the job was pending. */
@@ -287,13 +287,13 @@ export const move = (
     Effect.gen(function*() {
       const options = yield* requireOptions(model, input)
       const row = yield* requireRow(jobScope, id)
-      const { key, priority } = yield* checkBasicOptions(model, {
+      const { concurrencyKey, priority } = yield* checkBasicOptions(model, {
         priority: options.priority ?? row.priority,
-        concurrencyKey: "concurrencyKey" in options ? options.concurrencyKey : row.key
+        concurrencyKey: "concurrencyKey" in options ? options.concurrencyKey : row.concurrencyKey
       })
       if (row.state !== "pending") return false
-      const isSame = priority === row.priority && sameKey(key, row.key)
-      if (!isSame) yield* StateMachine.moveTo(jobScope, id, row, { priority, key })
+      const isSame = priority === row.priority && sameConcurrencyKey(concurrencyKey, row.concurrencyKey)
+      if (!isSame) yield* StateMachine.reposition(jobScope, id, row, { priority, concurrencyKey })
       return true
     }))
 
@@ -305,7 +305,7 @@ export const requeue = (
   withJobScope(model, (jobScope) =>
     Effect.flatMap(requireRow(jobScope, id), (row) =>
       row.state === "dead"
-        ? Effect.as(StateMachine.askAgain(jobScope, id, row, { scheduledAt: undefined, data: undefined }), true)
+        ? Effect.as(StateMachine.resubmit(jobScope, id, row, { scheduledAt: undefined, data: undefined }), true)
         : Effect.succeed(false)))
 
 export const getState = (
@@ -314,7 +314,7 @@ export const getState = (
 ): Effect.Effect<State, InvalidId | JobNotFound, Transaction> =>
   withJobScope(model, (jobScope) => Effect.map(requireRow(jobScope, id), (row) => row.state))
 
-const readDecoded = (jobScope: JobScope, id: Tuple.Element, row: Row): Effect.Effect<any, UndecodableData> =>
+const readDecoded = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): Effect.Effect<any, UndecodableData> =>
   Effect.flatMap(
     readData(jobScope.tx, jobScope.keys, id, row),
     ({ data }) => Effect.fromResult(decodeData(jobScope.model, id, data))
@@ -330,7 +330,7 @@ export const getData = (
 interface LeasedJob {
   readonly jobScope: JobScope
   readonly job: Job<unknown>
-  readonly row: Row
+  readonly row: StoredJobRow
   readonly token: Uint8Array
 }
 
@@ -344,12 +344,12 @@ const withLease = <A, E>(
   use: (leased: LeasedJob) => Effect.Effect<A, E>
 ): Effect.Effect<A, E | Halt | InvalidOption, Transaction> =>
   withJobScope(model, (jobScope): Effect.Effect<A, E | Halt | InvalidOption> => {
-    const token = lockOf(job)
+    const token = getFencingToken(job)
     // A type can be an array, so compare the packed values.
     if (token === undefined || !sameElement(job.type, model.type)) {
       return invalid(model, "job", "must be a job of this type that was returned by accept or passed to a handler")
     }
-    return Effect.flatMap(Indexes.loadHeld(jobScope, job.id, token), (row) => use({ jobScope, job, row, token }))
+    return Effect.flatMap(Indexes.loadLeased(jobScope, job.id, token), (row) => use({ jobScope, job, row, token }))
   })
 
 /** Like `withLease`, for an operation that ends the attempt. Records that this process ended the lease itself. */
@@ -360,7 +360,7 @@ const withEndingLease = <A, E>(
 ): Effect.Effect<A, E | Halt | InvalidOption, Transaction> =>
   withLease(model, job, (leased) =>
     Effect.tap(use(leased), () => {
-      settles(leased.jobScope.tx, leased.token)
+      trackLocalCompletion(leased.jobScope.tx, leased.token)
       return Effect.void
     }))
 
@@ -420,7 +420,7 @@ export const finish = (
       encodeOptional(jobScope, job.id, data),
       (bytes) =>
         Effect.andThen(
-          StateMachine.complete(jobScope, job.id, row, bytes),
+          StateMachine.finish(jobScope, job.id, row, bytes),
           countOnCommit(jobScope.tx, model.type, "finished", 1)
         )
     ))
@@ -440,7 +440,7 @@ const resubmitLeased = Effect.fnUntraced(function*(
   const options = yield* requireOptions(model, input)
   const scheduledAt = yield* parseTimeOption(model, "scheduledAt", options.scheduledAt)
   const renewed = yield* StateMachine.renew(jobScope, job.id, row, undefined)
-  const updated = yield* StateMachine.askAgain(jobScope, job.id, renewed, { scheduledAt, data: undefined })
+  const updated = yield* StateMachine.resubmit(jobScope, job.id, renewed, { scheduledAt, data: undefined })
   return makeJob(model.type, job.id, token, updated, job.data)
 })
 
@@ -463,9 +463,9 @@ export const fail = (
     Effect.flatMap(
       retryDelay(model, row.attempts, jobScope.tx.timeMillis, error),
       (delay) =>
-        StateMachine.failRun(jobScope, job.id, row, {
+        StateMachine.failAttempt(jobScope, job.id, row, {
           error: formatThrown(error),
-          nextAt: delay === undefined ? undefined : jobScope.tx.timeMillis + delay
+          retryAt: delay === undefined ? undefined : jobScope.tx.timeMillis + delay
         })
     ))
 
@@ -473,4 +473,4 @@ export const release = (
   model: JobTypeModel,
   job: Job<unknown>
 ): Effect.Effect<void, Halt | InvalidOption, Transaction> =>
-  withEndingLease(model, job, ({ jobScope, row }) => StateMachine.handBack(jobScope, job.id, row))
+  withEndingLease(model, job, ({ jobScope, row }) => StateMachine.release(jobScope, job.id, row))

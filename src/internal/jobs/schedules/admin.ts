@@ -7,7 +7,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { InvalidOption, ScheduleNotFound } from "../definition/errors.ts"
 import { validateElement, type JobScope, type JobTypeModel, withJobScope } from "../definition/model.ts"
-import { touchedOf } from "../storage/deferredWrites.ts"
+import { deferredWrites } from "../storage/deferredWrites.ts"
 import { tryLoad } from "../storage/indexes.ts"
 import * as Row from "./row.ts"
 
@@ -75,7 +75,7 @@ const withSchedule = <A>(
     return Effect.flatMap(Row.read(jobScope, name), (row): Effect.Effect<A, ScheduleError> => {
       if (typeof row !== "object") return notFound
       return Effect.tap(use(jobScope, row), () =>
-        Effect.sync(() => touchedOf(jobScope.tx).ring(jobScope.keys.schedulesWatchKey)))
+        Effect.sync(() => deferredWrites(jobScope.tx).notify(jobScope.keys.schedulesWatchKey)))
     })
   })
 

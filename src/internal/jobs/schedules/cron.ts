@@ -42,7 +42,7 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import { SharedWatch, type ObservedValue } from "../../transaction/sharedWatch.ts"
 import { type InvalidOption, render } from "../definition/errors.ts"
 import { type JobScope, type JobTypeModel, requireOptions } from "../definition/model.ts"
-import { type Hub, usedHub } from "../maintenance/typeRuntime.ts"
+import { type JobTypeRuntime, acquireTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { addInScope } from "../operations/operations.ts"
 import { type CronOptions, type CronSchedule, parseCronOptions } from "./options.ts"
 import * as Row from "./row.ts"
@@ -231,21 +231,21 @@ const needsWrite = (schedule: CronSchedule, row: Row.Row, isFirst: boolean, due:
   return !row.isPaused && (due.watermarkMillis !== row.watermarkMillis || row.nextMillis === undefined)
 }
 
-const scheduleWatches = new WeakMap<Hub, SharedWatch>()
+const scheduleWatches = new WeakMap<JobTypeRuntime, SharedWatch>()
 
 /** Returns the shared watch on a type's schedules, creating it on first use. */
-const getScheduleWatch = (runtime: Hub): SharedWatch => {
+const getScheduleWatch = (runtime: JobTypeRuntime): SharedWatch => {
   let watch = scheduleWatches.get(runtime)
   if (watch === undefined) {
     watch = new SharedWatch(runtime.tenant, runtime.tenant.scope, runtime.keys.schedulesWatchKey)
     scheduleWatches.set(runtime, watch)
-    runtime.bells.push(watch)
+    runtime.watches.push(watch)
   }
   return watch
 }
 
 /** Runs a schedule until it is interrupted. */
-const runCron = (runtime: Hub, model: JobTypeModel, schedule: CronSchedule): Effect.Effect<never> => {
+const runCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronSchedule): Effect.Effect<never> => {
   const watch = getScheduleWatch(runtime)
   const label = `jobs of type ${render(model.type)}: the schedule ${render(schedule.name)}`
   let state: SchedulerState = { watermarkMillis: undefined, isCatchingUp: false }
@@ -279,7 +279,7 @@ export const layerCron = (
   input: CronOptions<any>
 ): Layer.Layer<never, InvalidOption, Tenant> =>
   Layer.effectDiscard(Effect.gen(function*() {
-    const runtime = yield* usedHub(model)
+    const runtime = yield* acquireTypeRuntime(model)
     const options = yield* requireOptions(model, input)
     const schedule = yield* Effect.fromResult(parseCronOptions(model, name, options))
     const label = `jobs of type ${render(model.type)}: the schedule ${render(name)}`

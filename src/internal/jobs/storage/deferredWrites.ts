@@ -16,97 +16,97 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import { type JobKeys, STAMP_BYTES } from "../definition/layout.ts"
 
-interface Seq {
+interface LeaseUpdate {
   readonly keys: JobKeys
   readonly id: Tuple.Element
   readonly key: Uint8Array
-  readonly stored: Uint8Array | undefined
+  readonly storedStamp: Uint8Array | undefined
   isRunning: boolean
-  isMarked: boolean
+  isDirty: boolean
 }
 
 /** Versionstamps have ten bytes; the last two of an entry are the place within the commit. */
 const USER_VERSION_POSITION = 10
 
-export class Touched {
-  readonly #state: Attempt
-  #seqs = new Map<string, Seq>()
-  #bells = new Set<Uint8Array>()
+export class DeferredWrites {
+  readonly #tx: Attempt
+  #leases = new Map<string, LeaseUpdate>()
+  #watchKeys = new Set<Uint8Array>()
 
   constructor(tx: Attempt) {
-    this.#state = tx
-    tx.beforeCommit.push(() => this.#write())
+    this.#tx = tx
+    tx.beforeCommit.push(() => this.#flush())
     tx.addSavepointParticipant(() => {
       // most try no more than once, and touch nothing before
-      const seqs = this.#seqs.size === 0 ? undefined : new Map(this.#seqs)
-      const bells = this.#bells.size === 0 ? undefined : new Set(this.#bells)
+      const leases = this.#leases.size === 0 ? undefined : new Map(this.#leases)
+      const watchKeys = this.#watchKeys.size === 0 ? undefined : new Set(this.#watchKeys)
       return () => {
-        this.#seqs = new Map(seqs)
-        this.#bells = new Set(bells)
+        this.#leases = new Map(leases)
+        this.#watchKeys = new Set(watchKeys)
       }
     })
   }
 
   /** Reads which activity entry a running job has, before anything is done to the job. */
-  prepare(keys: JobKeys, id: Tuple.Element): Effect.Effect<void> {
+  loadLease(keys: JobKeys, id: Tuple.Element): Effect.Effect<void> {
     const key = keys.lease(id)
-    const text = Bytes.toText(key)
-    if (this.#seqs.has(text)) return Effect.void
-    return Effect.mapEager(this.#state.get(key), (stored) => {
+    const mapKey = Bytes.toText(key)
+    if (this.#leases.has(mapKey)) return Effect.void
+    return Effect.mapEager(this.#tx.get(key), (storedStamp) => {
       // another fiber may have read and marked it meanwhile
-      if (!this.#seqs.has(text)) this.#seqs.set(text, { keys, id, key, stored, isRunning: true, isMarked: false })
+      if (!this.#leases.has(mapKey)) this.#leases.set(mapKey, { keys, id, key, storedStamp, isRunning: true, isDirty: false })
     })
   }
 
   /** The activity entry that a prepared job had before this transaction. */
-  storedEntry(keys: JobKeys, id: Tuple.Element): Uint8Array | undefined {
-    return this.#seqs.get(Bytes.toText(keys.lease(id)))?.stored
+  storedStamp(keys: JobKeys, id: Tuple.Element): Uint8Array | undefined {
+    return this.#leases.get(Bytes.toText(keys.lease(id)))?.storedStamp
   }
 
   /** A job begins to run, shows a sign of life, or ends to run. One that runs already was prepared. */
-  mark(keys: JobKeys, id: Tuple.Element, isRunning: boolean): void {
+  updateLease(keys: JobKeys, id: Tuple.Element, isRunning: boolean): void {
     const key = keys.lease(id)
-    const text = Bytes.toText(key)
-    const seq = this.#seqs.get(text)
-    this.#seqs.set(text, { keys, id, key, stored: seq?.stored, isRunning, isMarked: true })
+    const mapKey = Bytes.toText(key)
+    const lease = this.#leases.get(mapKey)
+    this.#leases.set(mapKey, { keys, id, key, storedStamp: lease?.storedStamp, isRunning, isDirty: true })
   }
 
-  ring(bell: Uint8Array): void {
-    this.#bells.add(bell)
+  notify(watchKey: Uint8Array): void {
+    this.#watchKeys.add(watchKey)
   }
 
-  #write(): void {
-    const tx = this.#state
+  #flush(): void {
+    const tx = this.#tx
     // in an order of their own: a transaction that reads many jobs at once meets them in another one each time
-    for (const text of this.#seqs.size === 0 ? [] : [...this.#seqs.keys()].sort()) {
-      const seq = this.#seqs.get(text)!
-      if (!seq.isMarked) continue
-      if (seq.stored !== undefined) tx.clear(seq.keys.heartbeat(seq.stored))
-      if (!seq.isRunning) {
-        if (seq.stored !== undefined) tx.clear(seq.key)
+    for (const mapKey of this.#leases.size === 0 ? [] : [...this.#leases.keys()].sort()) {
+      const lease = this.#leases.get(mapKey)!
+      if (!lease.isDirty) continue
+      if (lease.storedStamp !== undefined) tx.clear(lease.keys.heartbeat(lease.storedStamp))
+      if (!lease.isRunning) {
+        if (lease.storedStamp !== undefined) tx.clear(lease.key)
         continue
       }
       const stamp = new Uint8Array(STAMP_BYTES).fill(0xff, 0, USER_VERSION_POSITION)
       Bytes.writeUint16(stamp, USER_VERSION_POSITION, tx.nextUserVersion())
-      const entry = seq.keys.heartbeat(stamp)
-      tx.setVersionstampedKey(entry, seq.keys.heartbeats.length, seq.keys.packId(seq.id))
-      tx.setVersionstampedValue(seq.key, stamp, 0)
+      const heartbeatKey = lease.keys.heartbeat(stamp)
+      tx.setVersionstampedKey(heartbeatKey, lease.keys.heartbeats.length, lease.keys.packId(lease.id))
+      tx.setVersionstampedValue(lease.key, stamp, 0)
     }
-    for (const bell of this.#bells) {
-      tx.add(bell, Counters.PLUS_ONE)
-      signalKey(tx.keyspace, tx, bell)
+    for (const watchKey of this.#watchKeys) {
+      tx.add(watchKey, Counters.PLUS_ONE)
+      signalKey(tx.keyspace, tx, watchKey)
     }
   }
 }
 
-const TOUCHED = Symbol("effect-dgen/jobs/touched")
+const DEFERRED_WRITES = Symbol("effect-dgen/jobs/touched")
 
 /** The one of a transaction. */
-export const touchedOf = (tx: Attempt): Touched => {
-  let touched = tx.getLocal<Touched>(TOUCHED)
-  if (touched === undefined) {
-    touched = new Touched(tx)
-    tx.setLocal(TOUCHED, touched)
+export const deferredWrites = (tx: Attempt): DeferredWrites => {
+  let writes = tx.getLocal<DeferredWrites>(DEFERRED_WRITES)
+  if (writes === undefined) {
+    writes = new DeferredWrites(tx)
+    tx.setLocal(DEFERRED_WRITES, writes)
   }
-  return touched
+  return writes
 }

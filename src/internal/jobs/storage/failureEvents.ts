@@ -14,8 +14,8 @@ import { logError, logWarning } from "../../telemetry/logging.ts"
 import { recordMetricSync } from "../../telemetry/metrics.ts"
 import { render } from "../definition/errors.ts"
 import { elementToMapKey, type JobScope, toDateTime } from "../definition/model.ts"
-import { metricsOf } from "./metrics.ts"
-import { readData, type Row } from "./row.ts"
+import { getJobMetrics } from "./metrics.ts"
+import { readData, type StoredJobRow } from "./row.ts"
 
 /**
  * A job that has died: what `layerDeadJob` is told.
@@ -37,70 +37,70 @@ export interface DeadJob<out A> {
 }
 
 /** A job that has died, as it is stored. */
-export type Died = Omit<DeadJob<unknown>, "data"> & { readonly packed: Uint8Array }
+export type DeadJobEvent = Omit<DeadJob<unknown>, "data"> & { readonly encodedData: Uint8Array }
 
 interface Listener {
-  readonly tell: (died: Died) => void
+  readonly onDead: (event: DeadJobEvent) => void
 }
 
 /** By tenant layer and type. */
 const listeners = new WeakMap<object, Map<string, Set<Listener>>>()
 
-const listenersOf = (target: object, type: Tuple.Element): Set<Listener> | undefined =>
-  listeners.get(target)?.get(elementToMapKey(type))
+const getListeners = (tenant: object, type: Tuple.Element): Set<Listener> | undefined =>
+  listeners.get(tenant)?.get(elementToMapKey(type))
 
 /** Tells of the jobs of a type that die from here to the end of the scope. */
-export const listen = (
-  target: object,
+export const listenForDeadJobs = (
+  tenant: object,
   type: Tuple.Element,
-  tell: Listener["tell"]
+  onDead: Listener["onDead"]
 ): Effect.Effect<void, never, Scope.Scope> => {
-  const listener: Listener = { tell }
-  const text = elementToMapKey(type)
+  const listener: Listener = { onDead }
+  const mapKey = elementToMapKey(type)
   return Effect.acquireRelease(
     Effect.sync(() => {
-      const byType = listeners.get(target) ?? new Map<string, Set<Listener>>()
-      listeners.set(target, byType)
-      byType.set(text, (byType.get(text) ?? new Set()).add(listener))
+      const byType = listeners.get(tenant) ?? new Map<string, Set<Listener>>()
+      listeners.set(tenant, byType)
+      byType.set(mapKey, (byType.get(mapKey) ?? new Set()).add(listener))
     }),
     () =>
       Effect.sync(() => {
-        const byType = listeners.get(target)
-        const all = byType?.get(text)
-        all?.delete(listener)
-        if (all?.size === 0) byType!.delete(text)
+        const byType = listeners.get(tenant)
+        const typeListeners = byType?.get(mapKey)
+        typeListeners?.delete(listener)
+        if (typeListeners?.size === 0) byType!.delete(mapKey)
       })
   )
 }
 
 /** What is said of a run that failed. */
-const sentence = ({ model, tx }: JobScope, id: Tuple.Element, row: Row, after: Row): string => {
-  const which = `jobs of type ${render(model.type)}: job ${render(id)}`
+const formatFailure = ({ model, tx }: JobScope, id: Tuple.Element, row: StoredJobRow, after: StoredJobRow): string => {
+  const prefix = `jobs of type ${render(model.type)}: job ${render(id)}`
   if (after.state === "dead") {
     // one that never began is dead for what it is
-    return row.state === "running" ? `${which} is dead, attempt ${row.attempts} was its last` : `${which} is dead`
+    return row.state === "running" ? `${prefix} is dead, attempt ${row.attempts} was its last` : `${prefix} is dead`
   }
   const millis = Math.max(0, after.scheduledAt - tx.timeMillis)
-  return `${which} failed in attempt ${row.attempts}, and runs again ${millis === 0 ? "at once" : `in ${millis} ms`}`
+  return `${prefix} failed in attempt ${row.attempts}, and runs again ${millis === 0 ? "at once" : `in ${millis} ms`}`
 }
 
 /** A run has failed, and the job is what `after` says: told when that is durable (1). */
 export const reportFailure = (
   jobScope: JobScope,
   id: Tuple.Element,
-  row: Row,
-  after: Row,
+  row: StoredJobRow,
+  after: StoredJobRow,
   error: string
 ): Effect.Effect<void> => {
   const { keys, model, tx } = jobScope
   const isDead = after.state === "dead"
-  const told = isDead ? listenersOf(tx.keyspace, model.type) : undefined
-  const data = told === undefined ? Effect.undefined : readData(tx, keys, id, after)
+  const typeListeners = isDead ? getListeners(tx.keyspace, model.type) : undefined
+  const data = typeListeners === undefined ? Effect.undefined : readData(tx, keys, id, after)
   return Effect.flatMap(data, (stored) =>
     Effect.withFiber(({ context }) => {
-      const metrics = metricsOf(model.type)
-      const line = (isDead ? logError : logWarning)(sentence(jobScope, id, row, after), error)
-      const annotated = Effect.annotateLogs(line, {
+      const metrics = getJobMetrics(model.type)
+      const log = (isDead ? logError : logWarning)(formatFailure(jobScope, id, row, after), error)
+      const annotated = Effect.annotateLogs(log, {
         job: render(id),
         jobType: render(model.type),
         attempt: row.attempts
@@ -113,9 +113,9 @@ export const reportFailure = (
       tx.onCommit.push(() => {
         if (stored === undefined) return
         // a copy: what was read can be a part of something longer
-        const packed = stored.data.slice()
-        const died = { type: model.type, id, attempts: row.attempts, error, endedAt: toDateTime(after.endedAt), packed }
-        for (const { tell } of told!) tell(died)
+        const encodedData = stored.data.slice()
+        const event = { type: model.type, id, attempts: row.attempts, error, endedAt: toDateTime(after.endedAt), encodedData }
+        for (const { onDead } of typeListeners!) onDead(event)
       })
       return Effect.void
     }))

@@ -23,25 +23,25 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { Halt, damagedRowError } from "../definition/errors.ts"
 import type { JobKeys, State } from "../definition/layout.ts"
 import { compareClaimOrder, type JobScope } from "../definition/model.ts"
-import { touchedOf } from "./deferredWrites.ts"
-import { decode, type Row, writeRow } from "./row.ts"
+import { deferredWrites } from "./deferredWrites.ts"
+import { decodeRow, type StoredJobRow, writeRow } from "./row.ts"
 
 /**
  * The row of a job, for those who look at many: one that cannot be read is `"unreadable"`, and not theirs to touch. One
  * that runs is prepared for whatever happens to it.
  */
-export const tryLoad = ({ keys, tx }: JobScope, id: Tuple.Element): Effect.Effect<Row | undefined | "unreadable"> =>
-  Effect.flatMapEager(tx.get(keys.job(id)), (bytes): Effect.Effect<Row | undefined | "unreadable"> => {
+export const tryLoad = ({ keys, tx }: JobScope, id: Tuple.Element): Effect.Effect<StoredJobRow | undefined | "unreadable"> =>
+  Effect.flatMapEager(tx.get(keys.job(id)), (bytes): Effect.Effect<StoredJobRow | undefined | "unreadable"> => {
     if (bytes === undefined) return Effect.undefined
-    const row = decode(bytes)
+    const row = decodeRow(bytes)
     if (row === undefined) return Effect.succeed("unreadable" as const)
     return row.state === "running"
-      ? Effect.mapEager(touchedOf(tx).prepare(keys, id), () => row)
+      ? Effect.mapEager(deferredWrites(tx).loadLease(keys, id), () => row)
       : Effect.succeed(row)
   })
 
 /** Asks a far store at once of jobs that are loaded one after another, and of what the running ones of them need. */
-export const prefetch = (
+export const prefetchRows = (
   { keys, tx }: JobScope,
   ids: () => ReadonlyArray<Tuple.Element>,
   areRunning: boolean
@@ -49,64 +49,64 @@ export const prefetch = (
   tx.prefetch(() => ids().flatMap((id) => areRunning ? [keys.job(id), keys.lease(id)] : [keys.job(id)]))
 
 /** The row of a job that the caller names. One that cannot be read is a defect. */
-export const load = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<Row | undefined> =>
+export const load = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<StoredJobRow | undefined> =>
   Effect.flatMapEager(
     tryLoad(jobScope, id),
     (row) => row === "unreadable" ? Effect.die(damagedRowError(jobScope.model.type, id)) : Effect.succeed(row)
   )
 
 /** Whether a row is that of a job which runs under a lock (2). */
-export const isHeld = (row: Row | undefined | "unreadable", lock: Uint8Array): row is Row =>
-  typeof row === "object" && row.state === "running" && row.lock !== undefined && Tuple.equalsBytes(row.lock, lock)
+export const isLeasedWith = (row: StoredJobRow | undefined | "unreadable", token: Uint8Array): row is StoredJobRow =>
+  typeof row === "object" && row.state === "running" && row.token !== undefined && Tuple.equalsBytes(row.token, token)
 
 /** The row of a job that its caller holds, or the refusal. */
-export const loadHeld = (jobScope: JobScope, id: Tuple.Element, lock: Uint8Array): Effect.Effect<Row, Halt> =>
+export const loadLeased = (jobScope: JobScope, id: Tuple.Element, token: Uint8Array): Effect.Effect<StoredJobRow, Halt> =>
   Effect.flatMapEager(
     tryLoad(jobScope, id),
-    (row) => isHeld(row, lock) ? Effect.succeed(row) : Effect.fail(new Halt({ type: jobScope.model.type, id }))
+    (row) => isLeasedWith(row, token) ? Effect.succeed(row) : Effect.fail(new Halt({ type: jobScope.model.type, id }))
   )
 
-const leave = (tx: Attempt, keys: JobKeys, id: Tuple.Element, row: Row): void => {
-  const entry = entryOf(keys, id, row)
+const removeFromIndex = (tx: Attempt, keys: JobKeys, id: Tuple.Element, row: StoredJobRow): void => {
+  const entry = indexKey(keys, id, row)
   if (entry !== undefined) return tx.clear(entry)
-  touchedOf(tx).mark(keys, id, false)
-  if (row.key !== undefined) tx.add(keys.runningCount(row.key), Counters.MINUS_ONE)
+  deferredWrites(tx).updateLease(keys, id, false)
+  if (row.concurrencyKey !== undefined) tx.add(keys.runningCount(row.concurrencyKey), Counters.MINUS_ONE)
 }
 
-const enter = (tx: Attempt, keys: JobKeys, id: Tuple.Element, row: Row): void => {
-  const entry = entryOf(keys, id, row)
+const addToIndex = (tx: Attempt, keys: JobKeys, id: Tuple.Element, row: StoredJobRow): void => {
+  const entry = indexKey(keys, id, row)
   if (entry !== undefined) {
-    if (row.state === "pending" && !row.isParked && !isWaiting(row)) touchedOf(tx).ring(keys.pendingWatchKey)
+    if (row.state === "pending" && !row.isParked && !isWaiting(row)) deferredWrites(tx).notify(keys.pendingWatchKey)
     return tx.set(entry, EMPTY)
   }
-  touchedOf(tx).mark(keys, id, true)
-  if (row.key !== undefined) tx.add(keys.runningCount(row.key), Counters.PLUS_ONE)
+  deferredWrites(tx).updateLease(keys, id, true)
+  if (row.concurrencyKey !== undefined) tx.add(keys.runningCount(row.concurrencyKey), Counters.PLUS_ONE)
 }
 
 const EMPTY = new Uint8Array(0)
 
-const samePlace = (a: Row, b: Row): boolean =>
+const sameIndexEntry = (a: StoredJobRow, b: StoredJobRow): boolean =>
   a.state === b.state && (a.state === "running" ||
     (a.state === "pending" && a.priority === b.priority && a.scheduledAt === b.scheduledAt &&
       a.order === b.order && a.isParked === b.isParked && isWaiting(a) === isWaiting(b)))
 
 /** Whether a job waits for the end of others. */
-export const isWaiting = ({ parents, state }: Row): boolean =>
-  state === "pending" && parents !== undefined && parents.waits > 0
+export const isWaiting = ({ parents, state }: StoredJobRow): boolean =>
+  state === "pending" && parents !== undefined && parents.remaining > 0
 
 /** Where the entry of a job that does not run lies; `undefined` for one that runs. */
-export const entryOf = (keys: JobKeys, id: Tuple.Element, row: Row): Uint8Array | undefined => {
+export const indexKey = (keys: JobKeys, id: Tuple.Element, row: StoredJobRow): Uint8Array | undefined => {
   const { order, priority, scheduledAt } = row
   switch (row.state) {
     case "pending":
       if (isWaiting(row)) return keys.waitingJob(id)
       if (order === undefined) {
         return row.isParked
-          ? keys.parkedJob(row.key!, { id, priority, scheduledAt })
+          ? keys.parkedJob(row.concurrencyKey!, { id, priority, scheduledAt })
           : keys.pendingJob({ id, priority, scheduledAt })
       }
       return row.isParked
-        ? keys.parkedImmediateJob(row.key!, { id, priority, scheduledAt, order })
+        ? keys.parkedImmediateJob(row.concurrencyKey!, { id, priority, scheduledAt, order })
         : keys.immediateJob({ id, priority, scheduledAt, order })
     case "running":
       return undefined
@@ -116,9 +116,9 @@ export const entryOf = (keys: JobKeys, id: Tuple.Element, row: Row): Uint8Array 
 }
 
 /** Whether an entry is that of its job, whose row was read. */
-export const isEntryOf = (keys: JobKeys, id: Tuple.Element, row: Row | undefined, entry: Uint8Array): boolean => {
-  const own = row === undefined ? undefined : entryOf(keys, id, row)
-  return own !== undefined && Tuple.equalsBytes(own, entry)
+export const isCurrentIndexKey = (keys: JobKeys, id: Tuple.Element, row: StoredJobRow | undefined, entry: Uint8Array): boolean => {
+  const expected = row === undefined ? undefined : indexKey(keys, id, row)
+  return expected !== undefined && Tuple.equalsBytes(expected, entry)
 }
 
 /** Clears an entry that is not its job's (4). Who reads the row and the entry does so once, whoever else meets it. */
@@ -130,54 +130,54 @@ export const clearOrphan = ({ keys, tx }: JobScope, entry: Uint8Array, from: Sta
   })
 
 /** Brings a job from one row to another, with all that follows from it (1, 5). */
-export const change = (
+export const writeJob = (
   { keys, model, tx }: JobScope,
   id: Tuple.Element,
-  before: Row | undefined,
-  after: Row | undefined
+  before: StoredJobRow | undefined,
+  after: StoredJobRow | undefined
 ): void => {
-  const stays = before !== undefined && after !== undefined && samePlace(before, after)
-  if (!stays) {
-    if (before !== undefined) leave(tx, keys, id, before)
-    if (after !== undefined) enter(tx, keys, id, after)
+  const isSameEntry = before !== undefined && after !== undefined && sameIndexEntry(before, after)
+  if (!isSameEntry) {
+    if (before !== undefined) removeFromIndex(tx, keys, id, before)
+    if (after !== undefined) addToIndex(tx, keys, id, after)
   }
   const from = before?.state ?? "none"
   const to = after?.state ?? "none"
   if (from !== to) tx.add(keys.transition(from, to), Counters.PLUS_ONE)
   writeRow(tx, keys, id, before, after)
   // nobody can wait for changes of a job that was not there
-  if (before !== undefined && before.revision !== after?.revision) touchedOf(tx).ring(keys.changedWatchKey)
-  if (from === "running" && to !== "running" && model.maxRunning !== Infinity) touchedOf(tx).ring(keys.pendingWatchKey)
+  if (before !== undefined && before.revision !== after?.revision) deferredWrites(tx).notify(keys.changedWatchKey)
+  if (from === "running" && to !== "running" && model.maxRunning !== Infinity) deferredWrites(tx).notify(keys.pendingWatchKey)
 }
 
 /** The same, and a parked job of the key gets its chance (3). */
-export const changeAndUnpark = (
+export const writeJobAndUnpark = (
   jobScope: JobScope,
   id: Tuple.Element,
-  before: Row,
-  after: Row | undefined
+  before: StoredJobRow,
+  after: StoredJobRow | undefined
 ): Effect.Effect<void> => {
-  change(jobScope, id, before, after)
-  const { key } = before
-  if (key === undefined) return Effect.void
+  writeJob(jobScope, id, before, after)
+  const { concurrencyKey } = before
+  if (concurrencyKey === undefined) return Effect.void
   return before.state === "running"
-    ? Effect.andThen(clearHeld(jobScope, key), unpark(jobScope, key))
-    : unpark(jobScope, key)
+    ? Effect.andThen(clearZeroRunningCount(jobScope, concurrencyKey), unpark(jobScope, concurrencyKey))
+    : unpark(jobScope, concurrencyKey)
 }
 
 /**
  * The counter of a key of which nothing runs any more is cleared: keys may be as many as jobs. The read conflicts: of two
  * who end the last two runs at the same time, neither would clear it.
  */
-export const clearHeld = ({ keys, tx }: JobScope, key: Tuple.Element): Effect.Effect<void> => {
-  const at = keys.runningCount(key)
-  return Effect.map(tx.get(at), (bytes) => Counters.read(bytes) <= 0 ? tx.clear(at) : undefined)
+export const clearZeroRunningCount = ({ keys, tx }: JobScope, concurrencyKey: Tuple.Element): Effect.Effect<void> => {
+  const counterKey = keys.runningCount(concurrencyKey)
+  return Effect.map(tx.get(counterKey), (bytes) => Counters.read(bytes) <= 0 ? tx.clear(counterKey) : undefined)
 }
 
 /** What is parked of a key, by kind: each is in its order. */
-const parkedRanges = (keys: JobKeys, key: Tuple.Element): ReadonlyArray<Tuple.KeyRange> => [
-  keys.parkedImmediateRange(key),
-  keys.parkedRange(key)
+const parkedRanges = (keys: JobKeys, concurrencyKey: Tuple.Element): ReadonlyArray<Tuple.KeyRange> => [
+  keys.parkedImmediateRange(concurrencyKey),
+  keys.parkedRange(concurrencyKey)
 ]
 
 /**
@@ -185,25 +185,25 @@ const parkedRanges = (keys: JobKeys, key: Tuple.Element): ReadonlyArray<Tuple.Ke
  * once stand in the order of their commits, those that were due at a time in that of their times; clocks decide only
  * between the two.
  */
-export const unpark = Effect.fnUntraced(function*(jobScope: JobScope, key: Tuple.Element) {
+export const unpark = Effect.fnUntraced(function*(jobScope: JobScope, concurrencyKey: Tuple.Element) {
   const { keys, model, tx } = jobScope
   const compare = compareClaimOrder(model)
-  const ranges = parkedRanges(keys, key).map(({ begin, end }) => ({ begin, end }))
+  const ranges = parkedRanges(keys, concurrencyKey).map(({ begin, end }) => ({ begin, end }))
   for (;;) {
-    const firsts = yield* Effect.forEach(
+    const heads = yield* Effect.forEach(
       ranges,
       (range) => Effect.map(tx.getRange(range.begin, range.end, { limit: 1 }), ([first]) => ({ range, first })),
       { concurrency: "unbounded" }
     )
-    const [next] = firsts.flatMap(({ first, range }) => {
+    const [next] = heads.flatMap(({ first, range }) => {
       if (first === undefined) return []
-      return [{ range, entry: first.key, at: keys.decodeParkedKey(first.key) }]
-    }).sort((a, b) => a.at === undefined || b.at === undefined ? 0 : compare(a.at, b.at))
+      return [{ range, entry: first.key, position: keys.decodeParkedKey(first.key) }]
+    }).sort((a, b) => a.position === undefined || b.position === undefined ? 0 : compare(a.position, b.position))
     if (next === undefined) return
-    const { at, entry, range } = next
-    const row = at === undefined ? "unreadable" : yield* tryLoad(jobScope, at.id)
+    const { position, entry, range } = next
+    const row = position === undefined ? "unreadable" : yield* tryLoad(jobScope, position.id)
     if (row !== "unreadable") {
-      if (isEntryOf(keys, at!.id, row, entry)) return change(jobScope, at!.id, row, { ...row!, isParked: false })
+      if (isCurrentIndexKey(keys, position!.id, row, entry)) return writeJob(jobScope, position!.id, row, { ...row!, isParked: false })
       yield* clearOrphan(jobScope, entry, "pending")
     }
     range.begin = Bytes.next(entry)
@@ -214,4 +214,4 @@ export const unpark = Effect.fnUntraced(function*(jobScope: JobScope, key: Tuple
  * What a job that is due at once is ordered by: what was committed before this transaction began has a lower number, what
  * begins after its commit a higher one, whatever the clocks of their processes show.
  */
-export const orderNow = ({ tx }: JobScope): Effect.Effect<number> => Effect.mapEager(tx.readVersion, Number)
+export const currentOrder = ({ tx }: JobScope): Effect.Effect<number> => Effect.mapEager(tx.readVersion, Number)

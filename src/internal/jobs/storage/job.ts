@@ -6,7 +6,7 @@ import type * as DateTime from "effect/DateTime"
 import type * as Tuple from "../../../Tuple.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { toDateTime } from "../definition/model.ts"
-import type { Row } from "./row.ts"
+import type { StoredJobRow } from "./row.ts"
 
 const TypeId = "~effect-dgen/Jobs/Job"
 
@@ -31,7 +31,7 @@ export interface Job<out A> {
   readonly isResubmitted: boolean
 }
 
-export const makeJob = <A>(type: Tuple.Element, id: Tuple.Element, lock: Uint8Array, row: Row, data: A): Job<A> => ({
+export const makeJob = <A>(type: Tuple.Element, id: Tuple.Element, token: Uint8Array, row: StoredJobRow, data: A): Job<A> => ({
   type,
   id,
   data,
@@ -40,36 +40,36 @@ export const makeJob = <A>(type: Tuple.Element, id: Tuple.Element, lock: Uint8Ar
   scheduledAt: toDateTime(row.scheduledAt),
   isResubmitted: row.resubmit !== undefined,
   // last: what stands behind a computed key is defined one by one
-  [TypeId]: lock
+  [TypeId]: token
 })
 
 /** Tokens of runs that a holder of this process has settled itself: their jobs are gone from it, but not lost. */
-const settledHere = new WeakSet<Uint8Array>()
+const locallyCompleted = new WeakSet<Uint8Array>()
 
 /**
  * Notes that a try settles the run of its holder: from when that can be seen, and no longer if its commit is dropped after
  * that.
  */
-export const settles = (tx: Attempt, lock: Uint8Array): void => {
+export const trackLocalCompletion = (tx: Attempt, token: Uint8Array): void => {
   let isInDoubt = false
   tx.onPreCommitted.push(() => {
     isInDoubt = true
-    settledHere.add(lock)
+    locallyCompleted.add(token)
   })
   tx.onCommit.push(() => {
     isInDoubt = false
-    settledHere.add(lock)
+    locallyCompleted.add(token)
   })
   tx.onEnd.push(() => {
-    if (isInDoubt) settledHere.delete(lock)
+    if (isInDoubt) locallyCompleted.delete(token)
   })
 }
 
 /** Whether the holder has settled the run of this token, which must be the object that the job carries. */
-export const wasSettledHere = (lock: Uint8Array): boolean => settledHere.has(lock)
+export const wasCompletedLocally = (token: Uint8Array): boolean => locallyCompleted.has(token)
 
 /** The fencing token of a job, `undefined` for a value that is no job. */
-export const lockOf = (job: unknown): Uint8Array | undefined => {
-  const lock = typeof job === "object" && job !== null ? (job as Partial<Job<unknown>>)[TypeId] : undefined
-  return lock instanceof Uint8Array ? lock : undefined
+export const getFencingToken = (job: unknown): Uint8Array | undefined => {
+  const token = typeof job === "object" && job !== null ? (job as Partial<Job<unknown>>)[TypeId] : undefined
+  return token instanceof Uint8Array ? token : undefined
 }

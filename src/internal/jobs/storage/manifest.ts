@@ -18,12 +18,12 @@ import { type JobTypeModel, getJobKeys } from "../definition/model.ts"
 
 const FORMAT = 1
 
-const recordKey = (tenantPrefix: Uint8Array, type: Tuple.Element): Uint8Array =>
+const manifestKey = (tenantPrefix: Uint8Array, type: Tuple.Element): Uint8Array =>
   Tuple.pack(["manifest"], getJobKeys(tenantPrefix, type).prefix)
 
 /** What is redacted of the data of a type; `undefined` where no record says it. */
-export const readRecord = (tx: Attempt, type: Tuple.Element): Effect.Effect<Mask | undefined> =>
-  Effect.map(tx.get(recordKey(tx.prefix, type), true), decode)
+export const readJobManifest = (tx: Attempt, type: Tuple.Element): Effect.Effect<Mask | undefined> =>
+  Effect.map(tx.get(manifestKey(tx.prefix, type), true), decode)
 
 const decode = (bytes: Uint8Array | undefined): Mask | undefined => {
   const data = bytes === undefined ? undefined : Result.getOrUndefined(unpackValue(bytes))
@@ -35,31 +35,31 @@ const encode = (mask: Mask): Uint8Array => {
   return bytes.length <= CHUNK_BYTES ? bytes : packValue([FORMAT, encodeMask(SECRET)])
 }
 
-const recorded = new ManifestCache()
+const manifestCache = new ManifestCache()
 
 /** Keeps the record of a type. */
-export const keepRecord = (model: JobTypeModel): Effect.Effect<void, never, Transaction> =>
-  Effect.flatMap(CurrentAttempt, (tx) => update(tx, model))
+export const writeJobManifest = (model: JobTypeModel): Effect.Effect<void, never, Transaction> =>
+  Effect.flatMap(CurrentAttempt, (tx) => mergeMask(tx, model))
 
-const secrecy = new WeakMap<JobTypeModel["mask"], boolean>()
+const hasSecretsCache = new WeakMap<JobTypeModel["mask"], boolean>()
 
 const hasSecrets = ({ mask }: JobTypeModel): boolean => {
-  let found = secrecy.get(mask)
-  if (found === undefined) secrecy.set(mask, found = marksSecret(mask()))
-  return found
+  let result = hasSecretsCache.get(mask)
+  if (result === undefined) hasSecretsCache.set(mask, result = marksSecret(mask()))
+  return result
 }
 
 /** Adds a producer's secrets to the record, since the producer may be newer than every worker, or run before any. */
 export const declareSecrets = (tx: Attempt, model: JobTypeModel): Effect.Effect<void> =>
-  hasSecrets(model) ? update(tx, model) : Effect.void
+  hasSecrets(model) ? mergeMask(tx, model) : Effect.void
 
 /** Merges the mask of a model into the record. */
-const update = (tx: Attempt, model: JobTypeModel): Effect.Effect<void> => {
-  if (recorded.isDone(tx, model.mask)) return Effect.void
-  const key = recordKey(tx.prefix, model.type)
+const mergeMask = (tx: Attempt, model: JobTypeModel): Effect.Effect<void> => {
+  if (manifestCache.isDone(tx, model.mask)) return Effect.void
+  const key = manifestKey(tx.prefix, model.type)
   return Effect.map(tx.get(key), (bytes) => {
-    const wanted = encode(union(decode(bytes) ?? UNKNOWN, model.mask()))
-    if (bytes === undefined || !Tuple.equalsBytes(bytes, wanted)) tx.set(key, wanted)
-    recorded.markDone(tx, model.mask)
+    const merged = encode(union(decode(bytes) ?? UNKNOWN, model.mask()))
+    if (bytes === undefined || !Tuple.equalsBytes(bytes, merged)) tx.set(key, merged)
+    manifestCache.markDone(tx, model.mask)
   })
 }

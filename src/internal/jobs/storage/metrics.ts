@@ -10,85 +10,85 @@ import { render } from "../definition/errors.ts"
 import { elementToMapKey } from "../definition/model.ts"
 
 /** So many types have metrics of their own in a process; the others share one, since who collects them pays for each. */
-const TYPES_LIMIT = 100
+const MAX_TYPE_LABELS = 100
 
 /** Enough of a type to know it by. */
-const TYPE_CHARACTERS = 100
+const MAX_TYPE_LABEL_LENGTH = 100
 
-const MILLIS = Metric.boundariesFromIterable([1, 5, 10, 50, 100, 500, 1_000, 5_000, 10_000, 60_000, 600_000])
+const DURATION_BUCKETS = Metric.boundariesFromIterable([1, 5, 10, 50, 100, 500, 1_000, 5_000, 10_000, 60_000, 600_000])
 
-const taken = counter("effect_dgen_jobs_taken", "Runs of jobs that began")
+const claimed = counter("effect_dgen_jobs_claimed", "Runs of jobs that began")
 const finished = counter("effect_dgen_jobs_finished", "Runs that ended well")
 const failed = counter("effect_dgen_jobs_failed", "Runs that failed, or whose holder went silent")
 const dead = counter("effect_dgen_jobs_dead", "Jobs that died")
 const waitingMillis = () =>
   Metric.histogram("effect_dgen_jobs_waiting_millis", {
     description: "Milliseconds from when a job was due until its handler began",
-    boundaries: MILLIS
+    boundaries: DURATION_BUCKETS
   })
 const runMillis = () =>
   Metric.histogram("effect_dgen_jobs_run_millis", {
     description: "Milliseconds that one run of a handler took",
-    boundaries: MILLIS
+    boundaries: DURATION_BUCKETS
   })
 const pending = () =>
   Metric.gauge("effect_dgen_jobs_pending", {
     description: "Jobs that are pending, those of later included, as a worker saw it last"
   })
-const oldestMillis = () =>
+const oldestAgeMillis = () =>
   Metric.gauge("effect_dgen_jobs_oldest_age_millis", {
     description: "Milliseconds that the job which is due the longest has been due, as a worker saw it last"
   })
 
 /** The metrics of one type. */
 export interface JobMetrics {
-  readonly taken: Metric.Counter<number>
+  readonly claimed: Metric.Counter<number>
   readonly finished: Metric.Counter<number>
   readonly failed: Metric.Counter<number>
   readonly dead: Metric.Counter<number>
   readonly waitingMillis: Metric.Histogram<number>
   readonly runMillis: Metric.Histogram<number>
   readonly pending: Metric.Gauge<number>
-  readonly oldestMillis: Metric.Gauge<number>
+  readonly oldestAgeMillis: Metric.Gauge<number>
 }
 
 const make = (type: string): JobMetrics => {
-  const of = <Input, State>(metric: () => Metric.Metric<Input, State>) => series(metric, { type })
+  const forType = <Input, State>(metric: () => Metric.Metric<Input, State>) => series(metric, { type })
   return {
-    taken: of(taken),
-    finished: of(finished),
-    failed: of(failed),
-    dead: of(dead),
-    waitingMillis: of(waitingMillis),
-    runMillis: of(runMillis),
-    pending: of(pending),
-    oldestMillis: of(oldestMillis)
+    claimed: forType(claimed),
+    finished: forType(finished),
+    failed: forType(failed),
+    dead: forType(dead),
+    waitingMillis: forType(waitingMillis),
+    runMillis: forType(runMillis),
+    pending: forType(pending),
+    oldestAgeMillis: forType(oldestAgeMillis)
   }
 }
 
-const known = new Map<string, JobMetrics>()
-const others = make("other types")
+const metricsByType = new Map<string, JobMetrics>()
+const overflowMetrics = make("other types")
 
-export const metricsOf = (type: Tuple.Element): JobMetrics => {
-  const text = elementToMapKey(type)
-  const metrics = known.get(text)
+export const getJobMetrics = (type: Tuple.Element): JobMetrics => {
+  const mapKey = elementToMapKey(type)
+  const metrics = metricsByType.get(mapKey)
   if (metrics !== undefined) return metrics
-  if (known.size >= TYPES_LIMIT) return others
-  const made = make(render(type).slice(0, TYPE_CHARACTERS).toWellFormed())
-  known.set(text, made)
-  return made
+  if (metricsByType.size >= MAX_TYPE_LABELS) return overflowMetrics
+  const created = make(render(type).slice(0, MAX_TYPE_LABEL_LENGTH).toWellFormed())
+  metricsByType.set(mapKey, created)
+  return created
 }
 
 /** Counts runs when the transaction is known to be durable. */
 export const countOnCommit = (
   tx: Attempt,
   type: Tuple.Element,
-  metric: "taken" | "finished",
-  runs: number
+  metric: "claimed" | "finished",
+  count: number
 ): Effect.Effect<void> =>
-  runs === 0 ?
+  count === 0 ?
     Effect.void :
     Effect.withFiber(({ context }) => {
-      tx.onCommit.push(() => recordMetricSync(metricsOf(type)[metric], runs, context))
+      tx.onCommit.push(() => recordMetricSync(getJobMetrics(type)[metric], count, context))
       return Effect.void
     })

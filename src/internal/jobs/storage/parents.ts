@@ -9,13 +9,13 @@ import { packValue, unpackOwn } from "../../encoding/codec.ts"
 import type { DependentsId, State } from "../definition/layout.ts"
 import { genericModel, elementToMapKey, type JobScope, getJobKeys } from "../definition/model.ts"
 import { tryLoad } from "./indexes.ts"
-import { type Body, isFamily, isWhole, readData, type Row } from "./row.ts"
+import { type JobBody, isDependentsId, isIntegerAtLeast, readData, type StoredJobRow } from "./row.ts"
 
 /** What a parent left is kept for its children up to here: a child can have 1,000 parents, and a parent 10,000 children. */
-const RESULT_LIMIT_BYTES = 60_000
+const MAX_COPIED_RESULT_BYTES = 60_000
 
 /** How a job ended: one that was removed before it did ended so. */
-export interface End {
+export interface JobOutcome {
   readonly state: "finished" | "dead" | "removed"
   readonly error: string
   /** What it left; `undefined` when that is too long to be kept here, or when it left nothing. */
@@ -27,13 +27,13 @@ export interface ParentRow {
   readonly type: Tuple.Element
   readonly id: Tuple.Element
   /** Which life of it. */
-  readonly family: DependentsId | undefined
-  readonly state: "waiting" | End["state"]
+  readonly dependentsId: DependentsId | undefined
+  readonly state: "waiting" | JobOutcome["state"]
   readonly error: string
 }
 
 /** The place of a job of any type, to whoever has no definition of it. */
-export const placeOf = (tx: JobScope["tx"], type: Tuple.Element): JobScope => ({
+export const genericJobScope = (tx: JobScope["tx"], type: Tuple.Element): JobScope => ({
   tx,
   model: genericModel(type),
   keys: getJobKeys(tx.prefix, type)
@@ -42,50 +42,50 @@ export const placeOf = (tx: JobScope["tx"], type: Tuple.Element): JobScope => ({
 export const sameElement = (a: Tuple.Element, b: Tuple.Element): boolean => a === b || elementToMapKey(a) === elementToMapKey(b)
 
 /** Whether two concurrency keys are the same, or both are absent. */
-export const sameKey = (a: Tuple.Element | undefined, b: Tuple.Element | undefined): boolean =>
+export const sameConcurrencyKey = (a: Tuple.Element | undefined, b: Tuple.Element | undefined): boolean =>
   a === undefined || b === undefined ? a === b : sameElement(a, b)
 
 /** How a job ended that has a body. */
-export const endOf = (
+export const loadOutcome = (
   { keys, tx }: JobScope,
   id: Tuple.Element,
-  row: Row,
-  end: { readonly state: End["state"]; readonly error: string; readonly body: Body }
-): Effect.Effect<End> => {
-  const isKept = end.state === "finished" && end.body.dataBytes <= RESULT_LIMIT_BYTES
+  row: StoredJobRow,
+  outcome: { readonly state: JobOutcome["state"]; readonly error: string; readonly body: JobBody }
+): Effect.Effect<JobOutcome> => {
+  const shouldCopy = outcome.state === "finished" && outcome.body.dataBytes <= MAX_COPIED_RESULT_BYTES
   return Effect.map(
-    isKept ? readData(tx, keys, id, { ...row, body: end.body }) : Effect.undefined,
-    (read) => ({ state: end.state, error: end.error, data: read?.data })
+    shouldCopy ? readData(tx, keys, id, { ...row, body: outcome.body }) : Effect.undefined,
+    (stored) => ({ state: outcome.state, error: outcome.error, data: stored?.data })
   )
 }
 
 export const writeParent = ({ keys, tx }: JobScope, id: Tuple.Element, index: number, row: ParentRow): void =>
   tx.set(
     keys.parent(id, index),
-    packValue([Tuple.pack([row.type, row.id]), row.family ?? null, row.state, row.error])
+    packValue([Tuple.pack([row.type, row.id]), row.dependentsId ?? null, row.state, row.error])
   )
 
 /** The end of what a job waited for. */
-export const writeEnd = (jobScope: JobScope, id: Tuple.Element, index: number, row: ParentRow, end: End): void => {
-  writeParent(jobScope, id, index, { ...row, family: undefined, state: end.state, error: end.error })
-  if (end.data !== undefined) jobScope.tx.set(jobScope.keys.parentData(id, index), end.data)
+export const writeParentOutcome = (jobScope: JobScope, id: Tuple.Element, index: number, row: ParentRow, outcome: JobOutcome): void => {
+  writeParent(jobScope, id, index, { ...row, dependentsId: undefined, state: outcome.state, error: outcome.error })
+  if (outcome.data !== undefined) jobScope.tx.set(jobScope.keys.parentData(id, index), outcome.data)
 }
 
-const ENDS: ReadonlySet<unknown> = new Set(["finished", "dead", "removed"])
+const OUTCOME_STATES: ReadonlySet<unknown> = new Set(["finished", "dead", "removed"])
 
 /** Whether bytes that may come from anywhere hold how a job ended. */
-export const isEnd = (state: unknown, error: unknown): state is End["state"] =>
-  ENDS.has(state) && typeof error === "string"
+export const isValidOutcome = (state: unknown, error: unknown): state is JobOutcome["state"] =>
+  OUTCOME_STATES.has(state) && typeof error === "string"
 
 /** `undefined` for bytes that are no such row. */
 const decodeParent = (bytes: Uint8Array): ParentRow | undefined => {
   const unpacked = Result.getOrUndefined(unpackOwn(bytes))
   if (!Array.isArray(unpacked) || !(unpacked[0] instanceof Uint8Array)) return undefined
-  const named = Result.getOrUndefined(Tuple.unpackResult(unpacked[0]))
-  const [, family, state, error] = unpacked
-  if (named?.length !== 2 || (family !== null && !isFamily(family))) return undefined
-  if (state === "waiting" ? family === null : !isEnd(state, error)) return undefined
-  return { type: named[0]!, id: named[1]!, family: family ?? undefined, state, error }
+  const typeAndId = Result.getOrUndefined(Tuple.unpackResult(unpacked[0]))
+  const [, dependentsId, state, error] = unpacked
+  if (typeAndId?.length !== 2 || (dependentsId !== null && !isDependentsId(dependentsId))) return undefined
+  if (state === "waiting" ? dependentsId === null : !isValidOutcome(state, error)) return undefined
+  return { type: typeAndId[0]!, id: typeAndId[1]!, dependentsId: dependentsId ?? undefined, state, error }
 }
 
 /** `undefined` when there is none. */
@@ -109,7 +109,7 @@ export const readParents = (
     rows.flatMap(({ key, value }) => {
       const row = decodeParent(value)
       const index = keys.lastElement(key, keys.prefix)
-      return row === undefined || !isWhole(index, 0) ? [] : [{ ...row, index }]
+      return row === undefined || !isIntegerAtLeast(index, 0) ? [] : [{ ...row, index }]
     }))
 }
 
@@ -122,9 +122,9 @@ export const readResult = (
   id: Tuple.Element,
   parent: ParentRow & { readonly index: number }
 ): Effect.Effect<Uint8Array | undefined> =>
-  Effect.flatMap(tx.get(keys.parentData(id, parent.index)), (kept) => {
-    if (kept !== undefined) return Effect.succeed(kept)
-    const jobScope = placeOf(tx, parent.type)
+  Effect.flatMap(tx.get(keys.parentData(id, parent.index)), (copy) => {
+    if (copy !== undefined) return Effect.succeed(copy)
+    const jobScope = genericJobScope(tx, parent.type)
     return Effect.flatMap(tryLoad(jobScope, parent.id), (row) =>
       row === undefined || row === "unreadable"
         ? Effect.undefined

@@ -9,39 +9,39 @@ import { packValue, unpackValue } from "../../encoding/codec.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import { STAMP_BYTES } from "../definition/layout.ts"
 import { type JobScope, type JobTypeModel, parseDurationMillis, validateLeaseTimeout, withJobScope } from "../definition/model.ts"
-import { touchedOf } from "./deferredWrites.ts"
+import { deferredWrites } from "./deferredWrites.ts"
 
-export interface Settings {
-  readonly timeoutMillis: number
+export interface JobTypeSettings {
+  readonly leaseTimeoutMillis: number
   readonly isPaused: boolean
 }
 
-interface Stored {
-  readonly timeoutMillis: number | null
+interface StoredSettings {
+  readonly leaseTimeoutMillis: number | null
   readonly isPaused: boolean
 }
 
-const readStored = ({ keys, tx }: JobScope): Effect.Effect<Stored> =>
+const readStored = ({ keys, tx }: JobScope): Effect.Effect<StoredSettings> =>
   Effect.mapEager(tx.get(keys.settings), (bytes) => {
     const unpacked = bytes === undefined ? undefined : unpackValue(bytes)
     const fields = unpacked !== undefined && Result.isSuccess(unpacked) ? unpacked.success : undefined
-    if (!Array.isArray(fields)) return { timeoutMillis: null, isPaused: false }
-    const [timeoutMillis, isPaused] = fields
-    const isTimeout = typeof timeoutMillis === "number" && validateLeaseTimeout(timeoutMillis) === undefined
-    return { timeoutMillis: isTimeout ? timeoutMillis : null, isPaused: isPaused === true }
+    if (!Array.isArray(fields)) return { leaseTimeoutMillis: null, isPaused: false }
+    const [leaseTimeoutMillis, isPaused] = fields
+    const isValidTimeout = typeof leaseTimeoutMillis === "number" && validateLeaseTimeout(leaseTimeoutMillis) === undefined
+    return { leaseTimeoutMillis: isValidTimeout ? leaseTimeoutMillis : null, isPaused: isPaused === true }
   })
 
 /** The settings that hold now. */
-export const read = (jobScope: JobScope): Effect.Effect<Settings> =>
-  Effect.mapEager(readStored(jobScope), ({ isPaused, timeoutMillis }) => ({
-    timeoutMillis: timeoutMillis ?? jobScope.model.leaseTimeoutMillis,
+export const read = (jobScope: JobScope): Effect.Effect<JobTypeSettings> =>
+  Effect.mapEager(readStored(jobScope), ({ isPaused, leaseTimeoutMillis }) => ({
+    leaseTimeoutMillis: leaseTimeoutMillis ?? jobScope.model.leaseTimeoutMillis,
     isPaused
   }))
 
-const write = (jobScope: JobScope, update: (stored: Stored) => Stored): Effect.Effect<void> =>
+const write = (jobScope: JobScope, update: (stored: StoredSettings) => StoredSettings): Effect.Effect<void> =>
   Effect.map(readStored(jobScope), (stored) => {
-    const { isPaused, timeoutMillis } = update(stored)
-    jobScope.tx.set(jobScope.keys.settings, packValue([timeoutMillis, isPaused]))
+    const { isPaused, leaseTimeoutMillis } = update(stored)
+    jobScope.tx.set(jobScope.keys.settings, packValue([leaseTimeoutMillis, isPaused]))
   })
 
 export const setLeaseTimeout = (
@@ -55,29 +55,29 @@ export const setLeaseTimeout = (
       return Effect.fail(new InvalidOption({ type: model.type, option: "leaseTimeout", problem }))
     }
     return Effect.andThen(
-      Effect.sync(() => tellOfTimeout(jobScope)),
-      write(jobScope, (stored) => ({ ...stored, timeoutMillis: millis! }))
+      Effect.sync(() => notifyTimeoutChange(jobScope)),
+      write(jobScope, (stored) => ({ ...stored, leaseTimeoutMillis: millis! }))
     )
   })
 
-const NO_STAMP = new Uint8Array(STAMP_BYTES)
+const STAMP_PLACEHOLDER = new Uint8Array(STAMP_BYTES)
 
 /** Holders hear of another timeout, and the monitor can tell who has shown a sign of life since, and so has heard of it. */
-const tellOfTimeout = ({ keys, tx }: JobScope): void => {
-  tx.setVersionstampedValue(keys.timeoutChanged, NO_STAMP, 0)
-  touchedOf(tx).ring(keys.revokedWatchKey)
-  touchedOf(tx).ring(keys.changedWatchKey)
+const notifyTimeoutChange = ({ keys, tx }: JobScope): void => {
+  tx.setVersionstampedValue(keys.timeoutChanged, STAMP_PLACEHOLDER, 0)
+  deferredWrites(tx).notify(keys.revokedWatchKey)
+  deferredWrites(tx).notify(keys.changedWatchKey)
 }
 
 export const getLeaseTimeout = (model: JobTypeModel): Effect.Effect<Duration.Duration, never, Transaction> =>
-  withJobScope(model, (jobScope) => Effect.map(read(jobScope), ({ timeoutMillis }) => Duration.millis(timeoutMillis)))
+  withJobScope(model, (jobScope) => Effect.map(read(jobScope), ({ leaseTimeoutMillis }) => Duration.millis(leaseTimeoutMillis)))
 
 export const pause = (model: JobTypeModel): Effect.Effect<void, never, Transaction> =>
   withJobScope(model, (jobScope) => write(jobScope, (stored) => ({ ...stored, isPaused: true })))
 
 export const resume = (model: JobTypeModel): Effect.Effect<void, never, Transaction> =>
   withJobScope(model, (jobScope) => {
-    touchedOf(jobScope.tx).ring(jobScope.keys.pendingWatchKey)
+    deferredWrites(jobScope.tx).notify(jobScope.keys.pendingWatchKey)
     return write(jobScope, (stored) => ({ ...stored, isPaused: false }))
   })
 

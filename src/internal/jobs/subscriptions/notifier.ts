@@ -25,39 +25,39 @@ import type { ObservedValue } from "../../transaction/sharedWatch.ts"
 import { type InvalidId, JobNotFound, render, damagedRowError } from "../definition/errors.ts"
 import type { State } from "../definition/layout.ts"
 import { checkId, elementToMapKey, type JobTypeModel } from "../definition/model.ts"
-import type { Hub } from "../maintenance/typeRuntime.ts"
-import { decode, readData } from "../storage/row.ts"
+import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
+import { decodeRow, readData } from "../storage/row.ts"
 
 /** Rows that one transaction reads for subscribers at the most. */
-const PASS_JOBS_LIMIT = 500
+const MAX_JOBS_PER_TRANSACTION = 500
 
-const PAUSE_MILLIS = 250
+const RETRY_DELAY_MILLIS = 250
 
 /** A job as a subscriber sees it. */
-export interface Snapshot {
+export interface JobSnapshot {
   readonly state: State | "removed"
   /** Packed; `undefined` when the job is gone. */
   readonly data: Uint8Array | undefined
   readonly version: string
 }
 
-const GONE: Snapshot = { state: "removed", data: undefined, version: "removed" }
+const REMOVED: JobSnapshot = { state: "removed", data: undefined, version: "removed" }
 
 /** One subscription to one job. */
-export class Watcher {
+export class JobSubscriber {
   readonly model: JobTypeModel
   readonly id: Tuple.Element
-  latest: Snapshot = GONE
+  latest: JobSnapshot = REMOVED
   /** Passes up to this one began before the first look ended. */
-  readyPass = Infinity
+  initialPass = Infinity
   /** What the last wait gave, or the subscription itself. */
-  told = ""
+  deliveredVersion = ""
   /** What the last wait for a state gave. */
-  waited = ""
+  stateWaitVersion = ""
   isOpen = true
   failure: BackendError | undefined
   /** Looks at the job now. */
-  look: Effect.Effect<void, BackendError> = Effect.void
+  refresh: Effect.Effect<void, BackendError> = Effect.void
   readonly #listeners = new Set<() => void>()
 
   constructor(model: JobTypeModel, id: Tuple.Element) {
@@ -66,22 +66,22 @@ export class Watcher {
   }
 
   /** Takes a newer look in; nothing follows a removal (3). */
-  learn(pass: number, snapshot: Snapshot): void {
-    if (pass <= this.readyPass || this.latest.version === snapshot.version || this.latest === GONE) return
+  update(pass: number, snapshot: JobSnapshot): void {
+    if (pass <= this.initialPass || this.latest.version === snapshot.version || this.latest === REMOVED) return
     this.latest = snapshot
     this.#wakeAll()
   }
 
   /** Takes a look in that began when this version was the latest one, unless a pass has told of another since. */
-  learnSince(version: string, snapshot: Snapshot): void {
-    if (this.latest.version === version) this.learn(Infinity, snapshot)
+  updateIfUnchanged(version: string, snapshot: JobSnapshot): void {
+    if (this.latest.version === version) this.update(Infinity, snapshot)
   }
 
   /** Begins with the first look. */
-  begin(pass: number, snapshot: Snapshot): void {
-    this.readyPass = pass
+  initialize(pass: number, snapshot: JobSnapshot): void {
+    this.initialPass = pass
     this.latest = snapshot
-    this.told = snapshot.version
+    this.deliveredVersion = snapshot.version
   }
 
   /** Ends the subscription: open waits end. */
@@ -92,7 +92,7 @@ export class Watcher {
   }
 
   /** Ends when there is something else to look at than this version. */
-  newsAfter(version: string): Effect.Effect<void> {
+  awaitChange(version: string): Effect.Effect<void> {
     return Effect.callback<void>((resume) => {
       if (this.latest.version !== version || !this.isOpen) return resume(Effect.void)
       const listener = () => resume(Effect.void)
@@ -112,179 +112,179 @@ export class Watcher {
  * A look at one row, or what is known of it where it has not changed: then its data is not read. `undefined` when the
  * row cannot be read.
  */
-const snapshotOf = (
-  hub: Hub,
+const readSnapshot = (
+  runtime: JobTypeRuntime,
   tx: Attempt,
   id: Tuple.Element,
-  known?: Snapshot | undefined
-): Effect.Effect<Snapshot | undefined> =>
-  Effect.flatMap(tx.get(hub.keys.job(id), true), (bytes) => {
-    if (bytes === undefined) return Effect.succeed(GONE)
-    const row = decode(bytes)
+  cached?: JobSnapshot | undefined
+): Effect.Effect<JobSnapshot | undefined> =>
+  Effect.flatMap(tx.get(runtime.keys.job(id), true), (bytes) => {
+    if (bytes === undefined) return Effect.succeed(REMOVED)
+    const row = decodeRow(bytes)
     if (row === undefined) return Effect.undefined
     const version = `${row.addedAt}/${row.revision}`
-    if (known?.version === version) return Effect.succeed(known)
-    return Effect.map(readData(tx, hub.keys, id, row), ({ data }) => ({ state: row.state, data, version }))
+    if (cached?.version === version) return Effect.succeed(cached)
+    return Effect.map(readData(tx, runtime.keys, id, row), ({ data }) => ({ state: row.state, data, version }))
   })
 
 /** The subscriptions of a hub, by job. */
 class Notifier {
-  readonly #hub: Hub
-  readonly #watchers = new Map<string, Set<Watcher>>()
-  readonly #needed = Latch.makeUnsafe(false)
+  readonly #runtime: JobTypeRuntime
+  readonly #subscribers = new Map<string, Set<JobSubscriber>>()
+  readonly #hasSubscribers = Latch.makeUnsafe(false)
   /** Passes that have begun. */
-  passes = 0
-  isPassing = false
+  passCount = 0
+  isPassRunning = false
 
-  constructor(hub: Hub) {
-    this.#hub = hub
+  constructor(runtime: JobTypeRuntime) {
+    this.#runtime = runtime
   }
 
   /** Another pass follows, whatever the bell says. */
-  again(): void {
-    this.#hub.changed.wakeAll()
+  requestPass(): void {
+    this.#runtime.changedWatch.wakeAll()
   }
 
-  add(watcher: Watcher): void {
-    const text = elementToMapKey(watcher.id)
-    const watchers = this.#watchers.get(text) ?? new Set()
-    this.#watchers.set(text, watchers.add(watcher))
-    this.#needed.openUnsafe()
+  add(subscriber: JobSubscriber): void {
+    const mapKey = elementToMapKey(subscriber.id)
+    const subscribers = this.#subscribers.get(mapKey) ?? new Set()
+    this.#subscribers.set(mapKey, subscribers.add(subscriber))
+    this.#hasSubscribers.openUnsafe()
   }
 
-  remove(watcher: Watcher): void {
-    const text = elementToMapKey(watcher.id)
-    const watchers = this.#watchers.get(text)
-    watchers?.delete(watcher)
-    if (watchers?.size === 0) this.#watchers.delete(text)
-    if (this.#watchers.size === 0) this.#needed.closeUnsafe()
+  remove(subscriber: JobSubscriber): void {
+    const mapKey = elementToMapKey(subscriber.id)
+    const subscribers = this.#subscribers.get(mapKey)
+    subscribers?.delete(subscriber)
+    if (subscribers?.size === 0) this.#subscribers.delete(mapKey)
+    if (this.#subscribers.size === 0) this.#hasSubscribers.closeUnsafe()
   }
 
   get run(): Effect.Effect<never> {
-    const turn = Effect.andThen(
-      this.#needed.await,
-      Effect.flatMap(this.#look, (seen) => this.#hub.changed.awaitChange(seen))
+    const step = Effect.andThen(
+      this.#hasSubscribers.await,
+      Effect.flatMap(this.#runPass, (observed) => this.#runtime.changedWatch.awaitChange(observed))
     )
-    const safe = Effect.catchCause(turn, (cause) =>
+    const stepWithRetry = Effect.catchCause(step, (cause) =>
       Effect.andThen(
         logWarning(
-          `jobs of type ${render(this.#hub.type)}: looking for changes failed, trying again`,
+          `jobs of type ${render(this.#runtime.type)}: looking for changes failed, trying again`,
           cause
         ),
-        Effect.sleep(PAUSE_MILLIS)
+        Effect.sleep(RETRY_DELAY_MILLIS)
       ))
-    return Effect.forever(safe)
+    return Effect.forever(stepWithRetry)
   }
 
   /** One pass (1, 2). */
-  get #look(): Effect.Effect<ObservedValue, BackendError> {
+  get #runPass(): Effect.Effect<ObservedValue, BackendError> {
     return Effect.ensuring(
       Effect.gen(() => this.#pass()),
       Effect.sync(() => {
-        this.isPassing = false
+        this.isPassRunning = false
       })
     )
   }
 
   *#pass(): Effect.fn.Return<ObservedValue, BackendError> {
-    this.isPassing = true
-    this.passes++
+    this.isPassRunning = true
+    this.passCount++
     let ids: Array<Tuple.Element> = []
-    let at = 0
-    const see = this.#hub.changed.beginRead()
-    let seen = see(undefined)
+    let offset = 0
+    const observe = this.#runtime.changedWatch.beginRead()
+    let observed = observe(undefined)
     do {
-      const part = (tx: Attempt) =>
+      const readBatch = (tx: Attempt) =>
         Effect.forEach(
-          ids.slice(at, at + PASS_JOBS_LIMIT),
-          (id) => Effect.map(snapshotOf(this.#hub, tx, id, this.#known(id)), (snapshot) => ({ id, snapshot })),
+          ids.slice(offset, offset + MAX_JOBS_PER_TRANSACTION),
+          (id) => Effect.map(readSnapshot(this.#runtime, tx, id, this.#sharedSnapshot(id)), (snapshot) => ({ id, snapshot })),
           { concurrency: "unbounded" }
         )
-      const first = (tx: Attempt) =>
-        Effect.flatMap(tx.get(this.#hub.keys.changedWatchKey, true), (bell) => {
-          seen = see(bell)
-          ids = Array.from(this.#watchers.values(), ([watcher]) => watcher!.id)
-          return part(tx)
+      const readFirstBatch = (tx: Attempt) =>
+        Effect.flatMap(tx.get(this.#runtime.keys.changedWatchKey, true), (watchValue) => {
+          observed = observe(watchValue)
+          ids = Array.from(this.#subscribers.values(), ([subscriber]) => subscriber!.id)
+          return readBatch(tx)
         })
-      const body = Effect.flatMap(CurrentAttempt, at === 0 ? first : part)
-      for (const { id, snapshot } of yield* transact(this.#hub.tenant, body)) {
+      const body = Effect.flatMap(CurrentAttempt, offset === 0 ? readFirstBatch : readBatch)
+      for (const { id, snapshot } of yield* transact(this.#runtime.tenant, body)) {
         // of what cannot be read there is no news
-        if (snapshot !== undefined) this.#tell(id, snapshot)
+        if (snapshot !== undefined) this.#publish(id, snapshot)
       }
-      at += PASS_JOBS_LIMIT
-    } while (at < ids.length)
-    return seen
+      offset += MAX_JOBS_PER_TRANSACTION
+    } while (offset < ids.length)
+    return observed
   }
 
   /** What all subscribers of a job know of it already. */
-  #known(id: Tuple.Element): Snapshot | undefined {
-    const [first, ...others] = this.#watchers.get(elementToMapKey(id)) ?? []
+  #sharedSnapshot(id: Tuple.Element): JobSnapshot | undefined {
+    const [first, ...others] = this.#subscribers.get(elementToMapKey(id)) ?? []
     return others.every(({ latest }) => latest.version === first?.latest.version) ? first?.latest : undefined
   }
 
-  #tell(id: Tuple.Element, snapshot: Snapshot): void {
-    for (const watcher of Array.from(this.#watchers.get(elementToMapKey(id)) ?? [])) watcher.learn(this.passes, snapshot)
+  #publish(id: Tuple.Element, snapshot: JobSnapshot): void {
+    for (const subscriber of Array.from(this.#subscribers.get(elementToMapKey(id)) ?? [])) subscriber.update(this.passCount, snapshot)
   }
 
   /** Nobody will look any more: open waits fail (4). */
-  endAll(): void {
+  failAll(): void {
     const failure = new BackendError({
       reason: new Closed({ message: "the tenant's layer has ended, and with it its subscriptions" })
     })
-    for (const watchers of Array.from(this.#watchers.values())) {
-      for (const watcher of Array.from(watchers)) watcher.end(failure)
+    for (const subscribers of Array.from(this.#subscribers.values())) {
+      for (const subscriber of Array.from(subscribers)) subscriber.end(failure)
     }
   }
 }
 
-const notifiers = new WeakMap<Hub, Notifier>()
+const notifiers = new WeakMap<JobTypeRuntime, Notifier>()
 
-const notifierOf = (hub: Hub): Effect.Effect<Notifier> =>
+const getNotifier = (runtime: JobTypeRuntime): Effect.Effect<Notifier> =>
   Effect.suspend(() => {
-    let notifier = notifiers.get(hub)
+    let notifier = notifiers.get(runtime)
     if (notifier === undefined) {
-      notifier = new Notifier(hub)
-      notifiers.set(hub, notifier)
+      notifier = new Notifier(runtime)
+      notifiers.set(runtime, notifier)
     }
     const current = notifier
-    return Effect.as(hub.background("notifier", current.run, () => current.endAll()), current)
+    return Effect.as(runtime.forkOnce("notifier", current.run, () => current.failAll()), current)
   })
 
 /** Ends a subscription; again is no harm. */
-export const unsubscribe = (hub: Hub, watcher: Watcher): Effect.Effect<void> =>
+export const unsubscribe = (runtime: JobTypeRuntime, subscriber: JobSubscriber): Effect.Effect<void> =>
   Effect.sync(() => {
-    notifiers.get(hub)?.remove(watcher)
-    if (watcher.isOpen) watcher.end()
+    notifiers.get(runtime)?.remove(subscriber)
+    if (subscriber.isOpen) subscriber.end()
   })
 
 /** Subscribes to a job that exists, for as long as the scope is open. */
 export const subscribe = Effect.fnUntraced(function*(
-  hub: Hub,
+  runtime: JobTypeRuntime,
   model: JobTypeModel,
   id: Tuple.Element
-): Effect.fn.Return<Watcher, InvalidId | JobNotFound | BackendError, Scope.Scope> {
+): Effect.fn.Return<JobSubscriber, InvalidId | JobNotFound | BackendError, Scope.Scope> {
   yield* checkId(model, id)
-  const notifier = yield* notifierOf(hub)
-  const watcher = new Watcher(model, id)
+  const notifier = yield* getNotifier(runtime)
+  const subscriber = new JobSubscriber(model, id)
   yield* Effect.acquireRelease(
-    Effect.sync(() => notifier.add(watcher)),
-    () => unsubscribe(hub, watcher)
+    Effect.sync(() => notifier.add(subscriber)),
+    () => unsubscribe(runtime, subscriber)
   )
-  const passesBefore = notifier.isPassing ? -1 : notifier.passes
-  const body = Effect.flatMap(CurrentAttempt, (tx) => snapshotOf(hub, tx, id))
-  const snapshot = yield* transact(hub.tenant, body)
+  const passesBefore = notifier.isPassRunning ? -1 : notifier.passCount
+  const body = Effect.flatMap(CurrentAttempt, (tx) => readSnapshot(runtime, tx, id))
+  const snapshot = yield* transact(runtime.tenant, body)
   if (snapshot === undefined) return yield* Effect.die(damagedRowError(model.type, id))
-  if (snapshot === GONE) {
-    yield* unsubscribe(hub, watcher)
+  if (snapshot === REMOVED) {
+    yield* unsubscribe(runtime, subscriber)
     return yield* new JobNotFound({ type: model.type, id })
   }
-  watcher.begin(notifier.passes, snapshot)
-  watcher.look = Effect.suspend(() => {
-    const { version } = watcher.latest
-    return Effect.map(transact(hub.tenant, body), (now) => {
-      if (now !== undefined) watcher.learnSince(version, now)
+  subscriber.initialize(notifier.passCount, snapshot)
+  subscriber.refresh = Effect.suspend(() => {
+    const { version } = subscriber.latest
+    return Effect.map(transact(runtime.tenant, body), (current) => {
+      if (current !== undefined) subscriber.updateIfUnchanged(version, current)
     })
   })
-  if (notifier.passes !== passesBefore) notifier.again()
-  return watcher
+  if (notifier.passCount !== passesBefore) notifier.requestPass()
+  return subscriber
 })

@@ -14,15 +14,15 @@ import type * as Tuple from "../../../Tuple.ts"
 import { type InvalidId, InvalidOption, type JobNotFound, type UndecodableData } from "../definition/errors.ts"
 import { isState, type State, STATES } from "../definition/layout.ts"
 import { type JobTypeModel, requireOptions, parseWaitTimeout } from "../definition/model.ts"
-import { startMonitor } from "../maintenance/rescuer.ts"
-import { usedHub } from "../maintenance/typeRuntime.ts"
+import { startMaintenance } from "../maintenance/rescuer.ts"
+import { acquireTypeRuntime } from "../maintenance/typeRuntime.ts"
 import * as Notifier from "./notifier.ts"
-import * as Waiting from "./wait.ts"
+import * as Wait from "./wait.ts"
 
 const TypeId = "~effect-dgen/Jobs/Subscription"
 
-interface Inside {
-  readonly watcher: Notifier.Watcher
+interface SubscriptionInternals {
+  readonly subscriber: Notifier.JobSubscriber
   readonly end: Effect.Effect<void>
 }
 
@@ -43,15 +43,15 @@ export interface Subscription<out A> {
 }
 
 /** `undefined` for a value that is no subscription. */
-const insideOf = (value: unknown): Inside | undefined => {
-  const inside = typeof value === "object" && value !== null
-    ? (value as Partial<Subscription<unknown>>)[TypeId] as Inside | undefined
+const getInternals = (value: unknown): SubscriptionInternals | undefined => {
+  const internals = typeof value === "object" && value !== null
+    ? (value as Partial<Subscription<unknown>>)[TypeId] as SubscriptionInternals | undefined
     : undefined
-  return inside?.watcher instanceof Notifier.Watcher ? inside : undefined
+  return internals?.subscriber instanceof Notifier.JobSubscriber ? internals : undefined
 }
 
 /** Nothing tells which type it should have been. */
-const noSubscription = (option: string): InvalidOption =>
+const invalidSubscription = (option: string): InvalidOption =>
   new InvalidOption({ type: undefined, option, problem: "must be what `subscribe` gave" })
 
 type SubscribeError = JobNotFound | UndecodableData | InvalidId | BackendError
@@ -63,36 +63,36 @@ export const subscribe = (
 ): Effect.Effect<Subscription<any>, SubscribeError, Tenant | Scope.Scope> =>
   Effect.flatMap(
     Effect.flatMap(Effect.scope, Scope.fork),
-    (own) =>
-      Effect.onError(Scope.provide(subscribing(model, id, Scope.close(own, Exit.void)), own), () =>
-        Scope.close(own, Exit.void))
+    (scope) =>
+      Effect.onError(Scope.provide(openSubscription(model, id, Scope.close(scope, Exit.void)), scope), () =>
+        Scope.close(scope, Exit.void))
   )
 
-const subscribing = Effect.fnUntraced(function*(
+const openSubscription = Effect.fnUntraced(function*(
   model: JobTypeModel,
   id: Tuple.Element,
   end: Effect.Effect<void>
 ): Effect.fn.Return<Subscription<any>, SubscribeError, Tenant | Scope.Scope> {
-  const hub = yield* usedHub(model)
-  yield* startMonitor(hub)
-  const watcher = yield* Notifier.subscribe(hub, model, id)
-  const { data, state } = yield* Effect.fromResult(Waiting.changeOf(watcher, watcher.latest))
-  return { [TypeId]: { watcher, end }, type: model.type, id, state: state as State, data }
+  const runtime = yield* acquireTypeRuntime(model)
+  yield* startMaintenance(runtime)
+  const subscriber = yield* Notifier.subscribe(runtime, model, id)
+  const { data, state } = yield* Effect.fromResult(Wait.toChange(subscriber, subscriber.latest))
+  return { [TypeId]: { subscriber, end }, type: model.type, id, state: state as State, data }
 })
 
 export const changes = (
   model: JobTypeModel,
   id: Tuple.Element
-): Stream.Stream<Waiting.Change<any>, SubscribeError, Tenant> =>
+): Stream.Stream<Wait.Change<any>, SubscribeError, Tenant> =>
   Stream.unwrap(Effect.map(subscribe(model, id), (subscription) => {
     const { data, id, state, type } = subscription
-    const first: Waiting.Change<any> = { type, id, state, data }
+    const first: Wait.Change<any> = { type, id, state, data }
     return Stream.concat(
       Stream.succeed(first),
-      Stream.unfold(false, (isOver) =>
-        isOver
+      Stream.unfold(false, (isDone) =>
+        isDone
           ? Effect.undefined
-          : Effect.map(Waiting.wait([(subscription[TypeId] as Inside).watcher], undefined, Infinity), (change) =>
+          : Effect.map(Wait.wait([(subscription[TypeId] as SubscriptionInternals).subscriber], undefined, Infinity), (change) =>
             Option.isNone(change) ? undefined : [change.value, change.value.state === "removed"] as const))
     )
   }))
@@ -107,31 +107,31 @@ type WaitError = UndecodableData | InvalidOption | BackendError
 export const wait = (
   subscriptions: Subscription<any> | ReadonlyArray<Subscription<any>>,
   options: WaitOptions
-): Effect.Effect<Option.Option<Waiting.Change<any>>, WaitError> =>
+): Effect.Effect<Option.Option<Wait.Change<any>>, WaitError> =>
   Effect.suspend(() => {
-    const all: ReadonlyArray<unknown> = Array.isArray(subscriptions) ? subscriptions : [subscriptions]
-    const watchers: Array<Notifier.Watcher> = []
-    for (const one of all) {
-      const inside = insideOf(one)
-      if (inside === undefined) return Effect.fail(noSubscription("subscriptions"))
-      watchers.push(inside.watcher)
+    const values: ReadonlyArray<unknown> = Array.isArray(subscriptions) ? subscriptions : [subscriptions]
+    const subscribers: Array<Notifier.JobSubscriber> = []
+    for (const value of values) {
+      const internals = getInternals(value)
+      if (internals === undefined) return Effect.fail(invalidSubscription("subscriptions"))
+      subscribers.push(internals.subscriber)
     }
-    const [first] = watchers
-    return first === undefined ? Effect.succeedNone : waitFor(first.model, watchers, options)
+    const [first] = subscribers
+    return first === undefined ? Effect.succeedNone : waitFor(first.model, subscribers, options)
   })
 
 const waitFor = Effect.fnUntraced(function*(
   model: JobTypeModel,
-  watchers: ReadonlyArray<Notifier.Watcher>,
+  subscribers: ReadonlyArray<Notifier.JobSubscriber>,
   input: WaitOptions
-): Effect.fn.Return<Option.Option<Waiting.Change<any>>, WaitError> {
+): Effect.fn.Return<Option.Option<Wait.Change<any>>, WaitError> {
   const { state, timeout } = yield* requireOptions(model, input)
   if (state !== undefined && state !== "removed" && !isState(state)) {
     const problem = `must be one of ${STATES.join(", ")}, removed`
     return yield* new InvalidOption({ type: model.type, option: "state", problem })
   }
-  return yield* Waiting.wait(watchers, state, yield* parseWaitTimeout(model, timeout))
+  return yield* Wait.wait(subscribers, state, yield* parseWaitTimeout(model, timeout))
 })
 
 export const end = (subscription: Subscription<any>): Effect.Effect<void> =>
-  Effect.suspend(() => insideOf(subscription)?.end ?? Effect.die(noSubscription("subscription")))
+  Effect.suspend(() => getInternals(subscription)?.end ?? Effect.die(invalidSubscription("subscription")))

@@ -38,14 +38,14 @@ export type RunBatch<A, E> = (
   jobs: ReadonlyArray<Job<A>>
 ) => Effect.Effect<ReadonlyArray<BatchResult<A>> | void, E>
 
-interface Member<A, E> {
+interface BatchMember<A, E> {
   readonly job: Job<A>
-  readonly end: Deferred.Deferred<A | void, E>
+  readonly result: Deferred.Deferred<A | void, E>
   hasLeft: boolean
 }
 
 interface Batch<A, E> {
-  readonly members: Array<Member<A, E>>
+  readonly members: Array<BatchMember<A, E>>
   readonly full: Latch.Latch
   isRunning: boolean
   fiber: Fiber.Fiber<unknown> | undefined
@@ -54,15 +54,15 @@ interface Batch<A, E> {
 export interface BatchLimits {
   readonly maxJobs: number
   readonly maxWaitMillis: number
-  readonly batches: number
+  readonly maxBatches: number
 }
 
-export class Batches<A, E> {
+export class JobBatcher<A, E> {
   readonly #run: RunBatch<A, E>
   readonly #limits: BatchLimits
   readonly #stopping: Effect.Effect<void>
-  #open: Batch<A, E> | undefined
-  #running = 0
+  #openBatch: Batch<A, E> | undefined
+  #runningBatches = 0
   #runningJobs = 0
 
   constructor(run: RunBatch<A, E>, limits: BatchLimits, stopping: Effect.Effect<void>) {
@@ -73,72 +73,72 @@ export class Batches<A, E> {
 
   /** So many jobs can run now, those included that do (1). */
   get capacity(): number {
-    return this.#runningJobs + (this.#limits.batches - this.#running) * this.#limits.maxJobs
+    return this.#runningJobs + (this.#limits.maxBatches - this.#runningBatches) * this.#limits.maxJobs
   }
 
   /** The run of one job: ends when its batch does, with its own result. */
   run(job: Job<A>): Effect.Effect<A | void, E> {
-    return withFinalizer((atEnd, { context }) => {
-      const member: Member<A, E> = { job, end: Deferred.makeUnsafe(), hasLeft: false }
-      const batch = this.#open ?? { members: [], full: Latch.makeUnsafe(false), isRunning: false, fiber: undefined }
+    return withFinalizer((addFinalizer, { context }) => {
+      const member: BatchMember<A, E> = { job, result: Deferred.makeUnsafe(), hasLeft: false }
+      const batch = this.#openBatch ?? { members: [], full: Latch.makeUnsafe(false), isRunning: false, fiber: undefined }
       batch.members.push(member)
-      this.#open = batch
+      this.#openBatch = batch
       if (batch.members.length >= this.#limits.maxJobs) {
-        this.#open = undefined
+        this.#openBatch = undefined
         batch.full.openUnsafe()
       }
-      batch.fiber ??= this.#begin(batch, context)
-      atEnd((exit) => Exit.hasInterrupts(exit) ? this.#leave(batch, member) : undefined)
-      return Deferred.await(member.end)
+      batch.fiber ??= this.#forkBatch(batch, context)
+      addFinalizer((exit) => Exit.hasInterrupts(exit) ? this.#leave(batch, member) : undefined)
+      return Deferred.await(member.result)
     })
   }
 
   /** In the step in which its first job comes: that may be interrupted before its next, when others have joined. */
-  #begin(batch: Batch<A, E>, context: Context.Context<never>): Fiber.Fiber<unknown> {
+  #forkBatch(batch: Batch<A, E>, context: Context.Context<never>): Fiber.Fiber<unknown> {
     const isReady = Effect.raceAllFirst([batch.full.await, this.#stopping, Effect.sleep(this.#limits.maxWaitMillis)])
     // jobs that were taken together join first
-    return Effect.runForkWith(context)(Effect.yieldNow.pipe(Effect.andThen(isReady), Effect.andThen(this.#work(batch))))
+    return Effect.runForkWith(context)(Effect.yieldNow.pipe(Effect.andThen(isReady), Effect.andThen(this.#runBatch(batch))))
   }
 
-  #work(batch: Batch<A, E>): Effect.Effect<unknown> {
-    return Effect.exit(withFinalizer((atEnd) => {
-      if (this.#open === batch) this.#open = undefined
+  #runBatch(batch: Batch<A, E>): Effect.Effect<unknown> {
+    return Effect.exit(withFinalizer((addFinalizer) => {
+      if (this.#openBatch === batch) this.#openBatch = undefined
       const members = batch.members.filter(({ hasLeft }) => !hasLeft)
       if (members.length === 0) return Effect.void
       batch.isRunning = true
-      this.#running++
+      this.#runningBatches++
       this.#runningJobs += members.length
-      atEnd((exit) => void this.#end(batch, members, exit as Exit.Exit<unknown, E>))
+      addFinalizer((exit) => void this.#finishBatch(batch, members, exit as Exit.Exit<unknown, E>))
       return runInChildFiber(Effect.suspend(() => this.#run(members.map(({ job }) => job))))
     }))
   }
 
-  #end(batch: Batch<A, E>, members: ReadonlyArray<Member<A, E>>, exit: Exit.Exit<unknown, E>): void {
+  #finishBatch(batch: Batch<A, E>, members: ReadonlyArray<BatchMember<A, E>>, exit: Exit.Exit<unknown, E>): void {
     batch.isRunning = false
-    this.#running--
+    this.#runningBatches--
     this.#runningJobs -= members.filter(({ hasLeft }) => !hasLeft).length
-    for (const [index, { end }] of members.entries()) {
-      Deferred.doneUnsafe(end, tryOr(() => resultOf<A, E>(exit, index, members.length), UNREADABLE))
+    for (const [index, { result }] of members.entries()) {
+      Deferred.doneUnsafe(result, tryOr(() => toJobExit<A, E>(exit, index, members.length), UNREADABLE_RESULTS))
     }
   }
 
   /** (2) */
-  #leave(batch: Batch<A, E>, member: Member<A, E>): Effect.Effect<void> {
+  #leave(batch: Batch<A, E>, member: BatchMember<A, E>): Effect.Effect<void> {
     return Effect.suspend(() => {
       member.hasLeft = true
       if (batch.isRunning) this.#runningJobs--
-      if (this.#open === batch) batch.members.splice(batch.members.indexOf(member), 1)
+      if (this.#openBatch === batch) batch.members.splice(batch.members.indexOf(member), 1)
       if (batch.members.some(({ hasLeft }) => !hasLeft)) return Effect.void
-      if (this.#open === batch) this.#open = undefined
+      if (this.#openBatch === batch) this.#openBatch = undefined
       return batch.fiber === undefined ? Effect.void : Fiber.interrupt(batch.fiber)
     })
   }
 }
 
-const UNREADABLE = Exit.die(new Error("a batch handler gave results that throw when they are read"))
+const UNREADABLE_RESULTS = Exit.die(new Error("a batch handler gave results that throw when they are read"))
 
 /** The end of one job's run. */
-const resultOf = <A, E>(
+const toJobExit = <A, E>(
   exit: Exit.Exit<unknown, E>,
   index: number,
   count: number

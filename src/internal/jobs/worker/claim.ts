@@ -34,122 +34,122 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ObservedValue } from "../../transaction/sharedWatch.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import { decodeData, type JobScope, type JobTypeModel, requireOptions, parseWaitTimeout } from "../definition/model.ts"
-import { startMonitor } from "../maintenance/rescuer.ts"
-import { type Hub, usedHub } from "../maintenance/typeRuntime.ts"
+import { startMaintenance } from "../maintenance/rescuer.ts"
+import { type JobTypeRuntime, acquireTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { release, parseTimeOption } from "../operations/operations.ts"
-import { change, clearOrphan, isEntryOf, prefetch, tryLoad } from "../storage/indexes.ts"
+import { writeJob, clearOrphan, isCurrentIndexKey, prefetchRows, tryLoad } from "../storage/indexes.ts"
 import { type Job, makeJob } from "../storage/job.ts"
 import { countOnCommit } from "../storage/metrics.ts"
 import * as Rates from "../storage/rateLimits.ts"
-import { readData, type Row } from "../storage/row.ts"
+import { readData, type StoredJobRow } from "../storage/row.ts"
 import * as Settings from "../storage/settings.ts"
-import { putOff, start } from "../storage/stateMachine.ts"
-import { type Entry, Queue } from "./pendingCursor.ts"
-import { isSuspect, type Suspect } from "./poisonIsolation.ts"
+import { postponeUndecodable, start } from "../storage/stateMachine.ts"
+import { type PendingEntry, PendingCursor } from "./pendingCursor.ts"
+import { isSuspect, type PoisonSuspect } from "./poisonIsolation.ts"
 
 /** The fewest rows of the queue that a look reads. */
-const PAGE_ROWS_LIMIT = 16
+const MIN_PAGE_ROWS = 16
 
 /** So many entries one transaction parks or clears at the most; the next look goes on. */
-const SET_ASIDE_LIMIT = 200
+const MAX_DEQUEUED_UNCLAIMED = 200
 
 /** So many suspects one look passes: who met one waits until it can run alone. */
-const LEAVE_LIMIT = 200
+const MAX_SKIPPED = 200
 
 /** Data that one transaction takes: many long jobs would not be read within its five seconds. */
-const TAKE_BYTES_LIMIT = 8_000_000
+const MAX_CLAIM_DATA_BYTES = 8_000_000
 
 /** What a transaction writes when it takes no more: far from its limit, however long ids and keys are. */
-const WRITE_BYTES_LIMIT = 4_000_000
+const MAX_CLAIM_WRITE_BYTES = 4_000_000
 
 /** Far beyond any time that a job can have. */
 const NEVER = Infinity
 
-export interface Wanted {
+export interface ClaimRequest {
   readonly limit: number
   /** Jobs due up to here, in milliseconds since 1970; those due now if absent. */
   readonly maxScheduledTime: number | undefined
   /** Something runs beside them: a suspect is left (6). */
   readonly isBusy?: boolean
   /** This one alone is taken, if it is still there. */
-  readonly suspect?: Suspect | undefined
+  readonly suspect?: PoisonSuspect | undefined
 }
 
-export interface Taken {
+export interface ClaimResult {
   readonly jobs: ReadonlyArray<Job<any>>
   /** What was stored of each of them. */
-  readonly rows: ReadonlyArray<Row>
+  readonly rows: ReadonlyArray<StoredJobRow>
   /** What the bell showed when there was nothing (more) to take. */
-  readonly seen: ObservedValue
+  readonly observed: ObservedValue
   /** When the next job will be due, `Infinity` if none is known. */
-  readonly nextAt: number
+  readonly nextDueAt: number
   /** There may be more to take at once. */
-  readonly isCut: boolean
+  readonly hasMore: boolean
   /** How long a holder may be silent. */
-  readonly timeoutMillis: number
+  readonly leaseTimeoutMillis: number
   readonly isPaused: boolean
   /** A job that was left because it should run alone (6). */
-  readonly suspect: Suspect | undefined
+  readonly suspect: PoisonSuspect | undefined
   /** The job that was taken should run alone. */
-  readonly isAlone: boolean
+  readonly isIsolated: boolean
 }
 
-const UNLIMITED: Rates.Allowed = { jobs: Infinity, nextAt: NEVER }
+const UNLIMITED: Rates.RateAllowance = { jobs: Infinity, nextAt: NEVER }
 
 /** The candidates of one look, and where it stopped. */
-class Search {
+class ClaimScan {
   readonly jobs: Array<Job<any>> = []
-  readonly rows: Array<Row> = []
-  suspect: Suspect | undefined
+  readonly rows: Array<StoredJobRow> = []
+  suspect: PoisonSuspect | undefined
   /** Suspects that were left. */
-  left = 0
+  skipped = 0
   /** Nothing more may be taken beside what was. */
-  isAlone = false
+  isIsolated = false
   /** Entries that were parked, or cleared. */
-  setAside = 0
+  dequeuedUnclaimed = 0
   /** How often something was written of the rate of a key. */
-  rated = 0
-  bytes = 0
+  rateLogWrites = 0
+  dataBytes = 0
   readonly jobScope: JobScope
-  readonly hub: Hub
+  readonly runtime: JobTypeRuntime
   readonly isBusy: boolean
   /** What this transaction has claimed so far. */
-  readonly claimed: Array<string>
+  readonly reserved: Array<string>
   /** So many candidates are passed over at first. */
-  skip: number
+  startOffset: number
 
-  constructor(jobScope: JobScope, hub: Hub, isBusy: boolean, claimed: Array<string>, skip: number) {
+  constructor(jobScope: JobScope, runtime: JobTypeRuntime, isBusy: boolean, reserved: Array<string>, startOffset: number) {
     this.jobScope = jobScope
-    this.hub = hub
+    this.runtime = runtime
     this.isBusy = isBusy
-    this.claimed = claimed
-    this.skip = skip
+    this.reserved = reserved
+    this.startOffset = startOffset
   }
 
   /** Whether this transaction has done its share. */
   isFull(limit: number): boolean {
-    return this.isAlone || this.jobs.length >= limit || this.setAside >= SET_ASIDE_LIMIT ||
-      this.left >= LEAVE_LIMIT || this.bytes >= TAKE_BYTES_LIMIT ||
-      this.jobScope.tx.size >= WRITE_BYTES_LIMIT
+    return this.isIsolated || this.jobs.length >= limit || this.dequeuedUnclaimed >= MAX_DEQUEUED_UNCLAIMED ||
+      this.skipped >= MAX_SKIPPED || this.dataBytes >= MAX_CLAIM_DATA_BYTES ||
+      this.jobScope.tx.size >= MAX_CLAIM_WRITE_BYTES
   }
 
   /** Whether a key has a free place, counting what this transaction took. */
-  hasPlace(key: Tuple.Element): Effect.Effect<boolean> {
+  hasCapacity(concurrencyKey: Tuple.Element): Effect.Effect<boolean> {
     const limit = this.jobScope.model.maxRunningPerConcurrencyKey
     if (limit === Infinity) return Effect.succeed(true)
-    return Effect.map(this.jobScope.tx.get(this.jobScope.keys.runningCount(key)), (bytes) => Counters.read(bytes) < limit)
+    return Effect.map(this.jobScope.tx.get(this.jobScope.keys.runningCount(concurrencyKey)), (bytes) => Counters.read(bytes) < limit)
   }
 }
 
 /** The fencing token of a run: the transaction's own number, and the run's place in it. */
-const makeLock = (tx: Attempt, index: number): Uint8Array => {
-  const lock = new Uint8Array(tx.attemptId.length + 2)
-  lock.set(tx.attemptId)
-  Bytes.writeUint16(lock, tx.attemptId.length, index)
-  return lock
+const makeFencingToken = (tx: Attempt, index: number): Uint8Array => {
+  const token = new Uint8Array(tx.attemptId.length + 2)
+  token.set(tx.attemptId)
+  Bytes.writeUint16(token, tx.attemptId.length, index)
+  return token
 }
 
-const running = ({ keys, tx }: JobScope): Effect.Effect<number> => {
+const countRunning = ({ keys, tx }: JobScope): Effect.Effect<number> => {
   const { begin, end } = Tuple.range([], keys.runTransitions)
   return Effect.map(tx.getRange(begin, end), (rows) => {
     let count = 0
@@ -163,242 +163,242 @@ const running = ({ keys, tx }: JobScope): Effect.Effect<number> => {
 }
 
 /** Takes one candidate, parks it, or leaves it, and begins at once. */
-const takeOne = Effect.fnUntracedEager(function*(search: Search, pendingKey: Uint8Array, id: Tuple.Element) {
-  const { jobScope } = search
+const tryClaim = Effect.fnUntracedEager(function*(scan: ClaimScan, pendingKey: Uint8Array, id: Tuple.Element) {
+  const { jobScope } = scan
   const row = yield* tryLoad(jobScope, id)
-  if (row === "unreadable") return yield* search.hub.tellUnreadable(id)
-  if (row === undefined || !isEntryOf(jobScope.keys, id, row, pendingKey)) {
-    search.setAside++
+  if (row === "unreadable") return yield* scan.runtime.warnUnreadable(id)
+  if (row === undefined || !isCurrentIndexKey(jobScope.keys, id, row, pendingKey)) {
+    scan.dequeuedUnclaimed++
     return yield* clearOrphan(jobScope, pendingKey, "pending")
   }
   // whoever takes jobs before their time must not take this one up without a pause
-  if (row.unreadableSince !== undefined && row.scheduledAt > jobScope.tx.timeMillis) return
-  if (row.key !== undefined && !(yield* search.hasPlace(row.key))) {
-    change(jobScope, id, row, { ...row, isParked: true })
-    search.setAside++
+  if (row.undecodableSince !== undefined && row.scheduledAt > jobScope.tx.timeMillis) return
+  if (row.concurrencyKey !== undefined && !(yield* scan.hasCapacity(row.concurrencyKey))) {
+    writeJob(jobScope, id, row, { ...row, isParked: true })
+    scan.dequeuedUnclaimed++
     return
   }
   if (yield* isSuspect(jobScope.model, row, jobScope.tx.timeMillis)) {
-    if (search.isBusy || search.jobs.length > 0) {
-      search.suspect ??= { pendingKey, id }
-      search.left++
+    if (scan.isBusy || scan.jobs.length > 0) {
+      scan.suspect ??= { pendingKey, id }
+      scan.skipped++
       return
     }
-    search.isAlone = true
+    scan.isIsolated = true
   }
   const rate = jobScope.model.rateLimitPerConcurrencyKey
-  if (rate !== undefined && row.key !== undefined) {
-    const slot = yield* Rates.beginOfKey(jobScope, rate, row.key, row)
-    search.rated++
+  if (rate !== undefined && row.concurrencyKey !== undefined) {
+    const slot = yield* Rates.startOrReserveSlot(jobScope, rate, row.concurrencyKey, row)
+    scan.rateLogWrites++
     if (slot !== undefined) {
-      search.isAlone = false
+      scan.isIsolated = false
       // whoever takes jobs before their time gives none another slot for it
       if (row.hasSlot && row.scheduledAt > jobScope.tx.timeMillis) {
-        search.left++
+        scan.skipped++
         return
       }
-      search.setAside++
-      return change(jobScope, id, row, { ...row, scheduledAt: slot, order: undefined, hasSlot: true })
+      scan.dequeuedUnclaimed++
+      return writeJob(jobScope, id, row, { ...row, scheduledAt: slot, order: undefined, hasSlot: true })
     }
   }
   const { data } = yield* readData(jobScope.tx, jobScope.keys, id, row)
-  search.bytes += data.length
+  scan.dataBytes += data.length
   const decoded = decodeData(jobScope.model, id, data)
   if (Result.isFailure(decoded)) {
-    search.isAlone = false
-    search.setAside++
+    scan.isIsolated = false
+    scan.dequeuedUnclaimed++
     const { message } = decoded.failure
-    yield* search.hub.tellUnreadable(id, `${message}. It waits for a version of the program that can read it`)
-    yield* putOff(jobScope, id, row, message)
+    yield* scan.runtime.warnUnreadable(id, `${message}. It waits for a version of the program that can read it`)
+    yield* postponeUndecodable(jobScope, id, row, message)
     return
   }
-  const lock = makeLock(jobScope.tx, search.jobs.length)
-  const started: Row = start(jobScope, id, row, lock)
-  search.jobs.push(makeJob(jobScope.model.type, id, lock, started, decoded.success))
-  search.rows.push(started)
+  const token = makeFencingToken(jobScope.tx, scan.jobs.length)
+  const started: StoredJobRow = start(jobScope, id, row, token)
+  scan.jobs.push(makeJob(jobScope.model.type, id, token, started, decoded.success))
+  scan.rows.push(started)
 })
 
 /** Walks the queue, one priority after the other, until enough is taken. */
-const walk = Effect.fnUntraced(function*(search: Search, limit: number, queue: Queue) {
-  const { hub } = search
-  const passed: Array<Entry> = []
+const scanQueue = Effect.fnUntraced(function*(scan: ClaimScan, limit: number, cursor: PendingCursor) {
+  const { runtime } = scan
+  const bypassed: Array<PendingEntry> = []
   for (;;) {
-    if (queue.isShort) {
-      const left = limit - search.jobs.length
-      yield* queue.fill(Math.max(PAGE_ROWS_LIMIT, left + hub.spread + hub.claims.size) + 1)
+    if (cursor.needsFill) {
+      const remaining = limit - scan.jobs.length
+      yield* cursor.fill(Math.max(MIN_PAGE_ROWS, remaining + runtime.claimSpread + runtime.reservations.size) + 1)
       // the jobs that will be tried, as far as one can know
-      const isFree = ({ key }: Entry) => !hub.claims.has(Bytes.toText(key))
+      const isUnreserved = ({ key }: PendingEntry) => !runtime.reservations.has(Bytes.toText(key))
       const candidates = () =>
-        queue.upcoming(search.skip + left, isFree).slice(search.skip).map(({ place: position }) => position.id)
-      yield* prefetch(search.jobScope, candidates, false)
+        cursor.upcoming(scan.startOffset + remaining, isUnreserved).slice(scan.startOffset).map(({ position }) => position.id)
+      yield* prefetchRows(scan.jobScope, candidates, false)
     }
-    const entry = queue.shift()
+    const entry = cursor.shift()
     if (entry === undefined) break
-    if (hub.claims.has(Bytes.toText(entry.key))) continue
-    if (search.skip > 0) {
-      search.skip--
-      passed.push(entry)
+    if (runtime.reservations.has(Bytes.toText(entry.key))) continue
+    if (scan.startOffset > 0) {
+      scan.startOffset--
+      bypassed.push(entry)
       continue
     }
-    yield* claim(search, entry.key, entry.place.id)
-    if (search.isFull(limit)) return true
+    yield* reserveAndClaim(scan, entry.key, entry.position.id)
+    if (scan.isFull(limit)) return true
   }
   // fewer were there than the choice allowed for
-  for (const { key, place: position } of passed) {
-    if (search.isFull(limit)) return true
-    if (!hub.claims.has(Bytes.toText(key))) yield* claim(search, key, position.id)
+  for (const { key, position } of bypassed) {
+    if (scan.isFull(limit)) return true
+    if (!runtime.reservations.has(Bytes.toText(key))) yield* reserveAndClaim(scan, key, position.id)
   }
-  return search.isFull(limit)
+  return scan.isFull(limit)
 })
 
-const claim = (search: Search, key: Uint8Array, id: Tuple.Element): Effect.Effect<void> => {
-  const text = Bytes.toText(key)
-  search.hub.claims.add(text)
-  search.claimed.push(text)
-  return takeOne(search, key, id)
+const reserveAndClaim = (scan: ClaimScan, key: Uint8Array, id: Tuple.Element): Effect.Effect<void> => {
+  const mapKey = Bytes.toText(key)
+  scan.runtime.reservations.add(mapKey)
+  scan.reserved.push(mapKey)
+  return tryClaim(scan, key, id)
 }
 
 /** The step of a transaction that takes jobs. `claimed` is given back by whoever runs the transaction. */
-export const take = Effect.fnUntraced(function*(
-  hub: Hub,
+export const claimJobs = Effect.fnUntraced(function*(
+  runtime: JobTypeRuntime,
   model: JobTypeModel,
   tx: Attempt,
-  wanted: Wanted,
-  claimed: Array<string>
-): Effect.fn.Return<Taken> {
-  const jobScope: JobScope = { model, tx, keys: hub.keys }
-  const see = hub.pending.beginRead()
-  const [settings, bell] = yield* allReads([
+  request: ClaimRequest,
+  reserved: Array<string>
+): Effect.fn.Return<ClaimResult> {
+  const jobScope: JobScope = { model, tx, keys: runtime.keys }
+  const observe = runtime.pendingWatch.beginRead()
+  const [settings, watchValue] = yield* allReads([
     Settings.read(jobScope),
-    tx.get(hub.keys.pendingWatchKey, true)
+    tx.get(runtime.keys.pendingWatchKey, true)
   ])
-  const { timeoutMillis } = settings
+  const { leaseTimeoutMillis } = settings
   const { isPaused } = settings
-  const none: Taken = {
+  const empty: ClaimResult = {
     jobs: [],
     rows: [],
-    seen: see(bell),
-    nextAt: NEVER,
-    isCut: false,
-    timeoutMillis,
+    observed: observe(watchValue),
+    nextDueAt: NEVER,
+    hasMore: false,
+    leaseTimeoutMillis,
     isPaused,
     suspect: undefined,
-    isAlone: false
+    isIsolated: false
   }
-  if (isPaused) return none
+  if (isPaused) return empty
   const { maxRunning } = model
-  const free = maxRunning === Infinity ? wanted.limit : Math.min(wanted.limit, maxRunning - (yield* running(jobScope)))
-  if (free <= 0) return none
+  const capacity = maxRunning === Infinity ? request.limit : Math.min(request.limit, maxRunning - (yield* countRunning(jobScope)))
+  if (capacity <= 0) return empty
   const { rateLimit } = model
-  const rate = rateLimit === undefined ? UNLIMITED : yield* Rates.allowed(jobScope, rateLimit)
-  if (rate.jobs === 0) return { ...none, nextAt: rate.nextAt }
-  const skip = hub.spread === 0 ? 0 : yield* Random.nextIntBetween(0, hub.spread)
-  const search = new Search(jobScope, hub, wanted.isBusy === true, claimed, skip)
-  if (wanted.suspect !== undefined) {
-    const { id, pendingKey } = wanted.suspect
-    if (!hub.claims.has(Bytes.toText(pendingKey))) yield* claim(search, pendingKey, id)
-    yield* countStarts(search)
-    return { ...none, jobs: search.jobs, rows: search.rows, isCut: true, isAlone: search.isAlone }
+  const rate = rateLimit === undefined ? UNLIMITED : yield* Rates.readAllowance(jobScope, rateLimit)
+  if (rate.jobs === 0) return { ...empty, nextDueAt: rate.nextAt }
+  const startOffset = runtime.claimSpread === 0 ? 0 : yield* Random.nextIntBetween(0, runtime.claimSpread)
+  const scan = new ClaimScan(jobScope, runtime, request.isBusy === true, reserved, startOffset)
+  if (request.suspect !== undefined) {
+    const { id, pendingKey } = request.suspect
+    if (!runtime.reservations.has(Bytes.toText(pendingKey))) yield* reserveAndClaim(scan, pendingKey, id)
+    yield* recordClaims(scan)
+    return { ...empty, jobs: scan.jobs, rows: scan.rows, hasMore: true, isIsolated: scan.isIsolated }
   }
-  const isFixed = wanted.maxScheduledTime !== undefined
-  const queue = new Queue(jobScope, wanted.maxScheduledTime ?? tx.timeMillis, isFixed)
-  const isFull = yield* walk(search, Math.min(free, rate.jobs), queue)
-  const isCut = isFull && search.left < LEAVE_LIMIT
+  const isFixed = request.maxScheduledTime !== undefined
+  const cursor = new PendingCursor(jobScope, request.maxScheduledTime ?? tx.timeMillis, isFixed)
+  const isFull = yield* scanQueue(scan, Math.min(capacity, rate.jobs), cursor)
+  const hasMore = isFull && scan.skipped < MAX_SKIPPED
   // a fixed limit does not move with the clock: what lies beyond it never becomes due
-  const nextAt = isFixed ? NEVER : queue.nextAt
-  const { isAlone, jobs, rows, suspect } = search
-  yield* countStarts(search)
-  return { ...none, jobs, rows, nextAt, isCut, suspect, isAlone }
+  const nextDueAt = isFixed ? NEVER : cursor.nextDueAt
+  const { isIsolated, jobs, rows, suspect } = scan
+  yield* recordClaims(scan)
+  return { ...empty, jobs, rows, nextDueAt, hasMore, suspect, isIsolated }
 })
 
 /** Counts the runs that begin, also for the rates, and clears what those count no more. */
-const countStarts = Effect.fnUntraced(function*({ jobs, jobScope, rated }: Search) {
+const recordClaims = Effect.fnUntraced(function*({ jobs, jobScope, rateLogWrites }: ClaimScan) {
   const { rateLimit, rateLimitPerConcurrencyKey } = jobScope.model
-  yield* countOnCommit(jobScope.tx, jobScope.model.type, "taken", jobs.length)
-  if (rateLimit !== undefined && jobs.length > 0) yield* Rates.began(jobScope, rateLimit, jobs.length)
-  if (rateLimitPerConcurrencyKey !== undefined) yield* Rates.clearEnded(jobScope, rateLimitPerConcurrencyKey, rated)
+  yield* countOnCommit(jobScope.tx, jobScope.model.type, "claimed", jobs.length)
+  if (rateLimit !== undefined && jobs.length > 0) yield* Rates.recordStarts(jobScope, rateLimit, jobs.length)
+  if (rateLimitPerConcurrencyKey !== undefined) yield* Rates.clearExpiredLogs(jobScope, rateLimitPerConcurrencyKey, rateLogWrites)
 })
 
 /** Gives claims back. Who left one alone that was not taken is told to look again. */
-export const unclaim = (hub: Hub, claimed: Array<string>, wereTaken: boolean): void => {
-  if (claimed.length === 0) return
-  for (const text of claimed) hub.claims.delete(text)
-  claimed.length = 0
-  if (!wereTaken) hub.pending.wakeAll()
+export const clearReservations = (runtime: JobTypeRuntime, reserved: Array<string>, wereClaimed: boolean): void => {
+  if (reserved.length === 0) return
+  for (const mapKey of reserved) runtime.reservations.delete(mapKey)
+  reserved.length = 0
+  if (!wereClaimed) runtime.pendingWatch.wakeAll()
 }
 
 /** Runs a transaction that takes jobs, besides what else `body` does in it. */
-export const claiming = <A>(
-  hub: Hub,
-  body: (tx: Attempt, claimed: Array<string>) => Effect.Effect<A>,
+export const transactClaim = <A>(
+  runtime: JobTypeRuntime,
+  body: (tx: Attempt, reserved: Array<string>) => Effect.Effect<A>,
   onPreCommitted: (value: A) => void
 ): Effect.Effect<A, BackendError> =>
   Effect.suspend(() => {
-    const claimed: Array<string> = []
+    const reserved: Array<string> = []
     let wasRetried = false
     const run = Effect.flatMap(CurrentAttempt, (tx) => {
-      unclaim(hub, claimed, true)
-      return body(tx, claimed)
+      clearReservations(runtime, reserved, true)
+      return body(tx, reserved)
     })
     return Effect.onExit(
-      transact(hub.tenant, run, {
+      transact(runtime.tenant, run, {
         onPreCommitted,
         onRetry: (error) => {
           if (error.reason._tag !== "Conflict") return
           wasRetried = true
-          hub.conflicted()
+          runtime.recordConflict()
         }
       }),
       (exit) =>
         Effect.sync(() => {
-          unclaim(hub, claimed, exit._tag === "Success")
-          if (exit._tag === "Success" && !wasRetried) hub.succeeded()
+          clearReservations(runtime, reserved, exit._tag === "Success")
+          if (exit._tag === "Success" && !wasRetried) runtime.recordUncontendedClaim()
         })
     )
   })
 
 /** Waits until a look can find what the last one did not (5). */
-export const waitForMore = (hub: Hub, { nextAt, seen }: Taken): Effect.Effect<void> =>
-  nextAt === NEVER
-    ? hub.pending.awaitChange(seen)
-    : Effect.raceFirst(hub.pending.awaitChange(seen), sleepUntil(nextAt))
+export const awaitClaimable = (runtime: JobTypeRuntime, { nextDueAt, observed }: ClaimResult): Effect.Effect<void> =>
+  nextDueAt === NEVER
+    ? runtime.pendingWatch.awaitChange(observed)
+    : Effect.raceFirst(runtime.pendingWatch.awaitChange(observed), sleepUntil(nextDueAt))
 
 /** One look for one job. A job that was taken for a caller who is gone meanwhile is handed back. */
-const lookForOne = (
-  hub: Hub,
+const claimOne = (
+  runtime: JobTypeRuntime,
   model: JobTypeModel,
   maxScheduledTime: number | undefined
-): Effect.Effect<Taken, BackendError> =>
+): Effect.Effect<ClaimResult, BackendError> =>
   Effect.suspend(() => {
-    let taken: ReadonlyArray<Job<any>> = []
+    let jobs: ReadonlyArray<Job<any>> = []
     return Effect.onInterrupt(
-      claiming(
-        hub,
-        (tx, claimed) => take(hub, model, tx, { limit: 1, maxScheduledTime }, claimed),
+      transactClaim(
+        runtime,
+        (tx, reserved) => claimJobs(runtime, model, tx, { limit: 1, maxScheduledTime }, reserved),
         (value) => {
-          taken = value.jobs
+          jobs = value.jobs
         }
       ),
-      () => Effect.forEach(taken, (job) => Effect.ignore(transact(hub.tenant, release(model, job))))
+      () => Effect.forEach(jobs, (job) => Effect.ignore(transact(runtime.tenant, release(model, job))))
     )
   })
 
 /** Takes one job, waiting for one until the time limit is over; a look that began is not cut short by it. */
 const acceptOne = Effect.fnUntraced(function*(
-  hub: Hub,
+  runtime: JobTypeRuntime,
   model: JobTypeModel,
   maxScheduledTime: number | undefined,
   timeoutMillis: number
 ): Effect.fn.Return<Option.Option<Job<any>>, BackendError> {
   const deadline = (yield* monotonicTimeMillis) + timeoutMillis
   for (;;) {
-    const taken = yield* lookForOne(hub, model, maxScheduledTime)
-    if (taken.jobs.length > 0) return Option.some(taken.jobs[0]!)
-    const left = deadline - (yield* monotonicTimeMillis)
-    if (left <= 0) return Option.none()
-    if (taken.isCut) continue
-    const more = waitForMore(hub, taken)
-    yield* left === Infinity ? more : Effect.timeoutOption(more, left)
+    const result = yield* claimOne(runtime, model, maxScheduledTime)
+    if (result.jobs.length > 0) return Option.some(result.jobs[0]!)
+    const remaining = deadline - (yield* monotonicTimeMillis)
+    if (remaining <= 0) return Option.none()
+    if (result.hasMore) continue
+    const claimable = awaitClaimable(runtime, result)
+    yield* remaining === Infinity ? claimable : Effect.timeoutOption(claimable, remaining)
   }
 })
 
@@ -411,17 +411,17 @@ export const accept = (
   model: JobTypeModel,
   input: AcceptOptions | undefined
 ): Effect.Effect<Option.Option<Job<any>>, InvalidOption | BackendError, Tenant> =>
-  Effect.scoped(accepting(model, input))
+  Effect.scoped(acceptScoped(model, input))
 
-const accepting = Effect.fnUntraced(function*(
+const acceptScoped = Effect.fnUntraced(function*(
   model: JobTypeModel,
   input: AcceptOptions | undefined
 ): Effect.fn.Return<Option.Option<Job<any>>, InvalidOption | BackendError, Tenant | Scope.Scope> {
-  const hub = yield* usedHub(model)
+  const runtime = yield* acquireTypeRuntime(model)
   const options = yield* requireOptions(model, input)
   const maxScheduledTime = yield* parseTimeOption(model, "maxScheduledTime", options.maxScheduledTime)
   const timeoutMillis = yield* parseWaitTimeout(model, options.timeout)
-  hub.follow(model)
-  yield* startMonitor(hub)
-  return yield* acceptOne(hub, model, maxScheduledTime, timeoutMillis)
+  runtime.setDefaultModel(model)
+  yield* startMaintenance(runtime)
+  return yield* acceptOne(runtime, model, maxScheduledTime, timeoutMillis)
 })

@@ -14,11 +14,11 @@ import type {
   UndecodableData
 } from "../definition/errors.ts"
 import type { JobTypeModel } from "../definition/model.ts"
-import type { Hub } from "../maintenance/typeRuntime.ts"
+import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import * as Dependencies from "../operations/dependencies.ts"
 import { update, updateProgress } from "../operations/operations.ts"
 import type { Job } from "../storage/job.ts"
-import type { Signals } from "./worker.ts"
+import type { HandlerSignals } from "./worker.ts"
 
 /**
  * What a handler gets besides its job.
@@ -49,43 +49,43 @@ export interface HandlerContext<in out A> {
   >
   /** Those of a definition, with what they left when they finished. */
   readonly results: <B>(
-    of: Dependencies.TypedDefinition<B>
+    definition: Dependencies.TypedDefinition<B>
   ) => Effect.Effect<
     ReadonlyArray<Dependencies.ParentResult<B>>,
     JobNotFound | UndecodableData | InvalidId | InvalidOption | BackendError
   >
 }
 
-const Inside = Symbol("effect-dgen/jobs/signals")
+const SignalsKey = Symbol("effect-dgen/jobs/signals")
 
 interface HasSignals {
-  readonly [Inside]: Signals
+  readonly [SignalsKey]: HandlerSignals
 }
 
 /** One for all runs: a getter in an object's literal would cost each a hidden class of its own, collected late. */
-const SIGNALS: PropertyDescriptorMap & ThisType<HasSignals> = {
+const SIGNAL_GETTERS: PropertyDescriptorMap & ThisType<HasSignals> = {
   signal: {
     configurable: true,
     enumerable: true,
     get() {
-      return this[Inside].interrupted()
+      return this[SignalsKey].interrupted()
     }
   },
   stopSignal: {
     configurable: true,
     enumerable: true,
     get() {
-      return this[Inside].stopping()
+      return this[SignalsKey].stopping()
     }
   }
 }
 
 /** What a handler gets; most of it is made when it asks for it. */
-export const makeContext = <A>(
-  { tenant }: Hub,
+export const makeHandlerContext = <A>(
+  { tenant }: JobTypeRuntime,
   model: JobTypeModel,
   job: Job<A>,
-  signals: Signals,
+  signals: HandlerSignals,
   stopping: Effect.Effect<void>
 ): HandlerContext<A> => {
   const context: Omit<HandlerContext<A>, "signal" | "stopSignal"> & HasSignals = {
@@ -93,8 +93,8 @@ export const makeContext = <A>(
     update: (data) => Effect.asVoid(transact(tenant, update(model, job, data))),
     updateProgress: (change) => Effect.asVoid(transact(tenant, updateProgress(model, job, change))),
     parents: Effect.suspend(() => transact(tenant, Dependencies.parents(model, job.id))),
-    results: (of) => transact(tenant, Dependencies.results(model, job.id, of)),
-    [Inside]: signals
+    results: (definition) => transact(tenant, Dependencies.results(model, job.id, definition)),
+    [SignalsKey]: signals
   }
-  return Object.defineProperties(context, SIGNALS) as unknown as HandlerContext<A>
+  return Object.defineProperties(context, SIGNAL_GETTERS) as unknown as HandlerContext<A>
 }

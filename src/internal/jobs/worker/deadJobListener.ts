@@ -22,26 +22,26 @@ import { withGuardedContext } from "../../telemetry/userContext.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
 import { InvalidOption, render } from "../definition/errors.ts"
 import { decodeData, type JobTypeModel } from "../definition/model.ts"
-import { type DeadJob, type Died, listen } from "../storage/failureEvents.ts"
-import { INTERRUPT_LIMIT_MILLIS } from "./worker.ts"
+import { type DeadJob, type DeadJobEvent, listenForDeadJobs } from "../storage/failureEvents.ts"
+import { INTERRUPT_TIMEOUT_MILLIS } from "./worker.ts"
 
 /** What is known at the end of the scope is told for so long: as long as workers let handlers end. */
-const GRACE_MILLIS = 10_000
+const SHUTDOWN_GRACE_MILLIS = 10_000
 
 /** So much waits to be told: tens of thousands of small jobs, or a few of the longest (3). */
-const KNOWN_LIMIT_BYTES = 32_000_000
+const MAX_BUFFER_BYTES = 32_000_000
 
 /** What a job takes besides its data and its error. */
 const OVERHEAD_BYTES = 500
 
-const bytesOf = ({ error, packed }: Died): number => packed.length + 2 * error.length + OVERHEAD_BYTES
+const estimateBytes = ({ error, encodedData }: DeadJobEvent): number => encodedData.length + 2 * error.length + OVERHEAD_BYTES
 
 /** Runs an effect of a user's in a fiber that is nobody's: who is interrupted waits for it for a while, and leaves it (2). */
-const leaving = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
+const runDetached = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
   Effect.flatMap(Effect.forkDetach(effect), (fiber) =>
     Effect.flatten(Effect.onInterrupt(Fiber.await(fiber), () => {
       fiber.interruptUnsafe()
-      return Effect.timeoutOption(Effect.interruptible(Fiber.await(fiber)), INTERRUPT_LIMIT_MILLIS)
+      return Effect.timeoutOption(Effect.interruptible(Fiber.await(fiber)), INTERRUPT_TIMEOUT_MILLIS)
     })))
 
 export const layerDeadJob = <A, R>(
@@ -53,45 +53,45 @@ export const layerDeadJob = <A, R>(
       return yield* new InvalidOption({ type: model.type, option: "handler", problem: "must be a function" })
     }
     const tenant = yield* CurrentTenant
-    const known: Array<Died> = []
-    let bytes = 0
-    let untold = 0
-    const named = `jobs of type ${render(model.type)}: the handler of dead jobs`
-    const some = Latch.makeUnsafe(false)
-    const none = Latch.makeUnsafe(true)
-    const tell = ({ packed, ...dead }: Died) =>
+    const buffer: Array<DeadJobEvent> = []
+    let bufferedBytes = 0
+    let dropped = 0
+    const logPrefix = `jobs of type ${render(model.type)}: the handler of dead jobs`
+    const nonEmpty = Latch.makeUnsafe(false)
+    const empty = Latch.makeUnsafe(true)
+    const deliver = ({ encodedData, ...dead }: DeadJobEvent) =>
       Effect.catchCause(
-        leaving(
+        runDetached(
           Effect.scoped(
-            suspendUserEffect(() => handler({ ...dead, data: Result.getOrUndefined(decodeData(model, dead.id, packed)) }))
+            suspendUserEffect(() => handler({ ...dead, data: Result.getOrUndefined(decodeData(model, dead.id, encodedData)) }))
           )
         ),
-        (cause) => logError(`${named} failed on job ${render(dead.id)}`, cause)
+        (cause) => logError(`${logPrefix} failed on job ${render(dead.id)}`, cause)
       )
     const step = Effect.gen(function*() {
-      yield* some.await
-      yield* tell(known[0]!)
-      bytes -= bytesOf(known.shift()!)
-      if (known.length > 0) return
-      some.closeUnsafe()
-      none.openUnsafe()
-      if (untold === 0) return
-      const text = `${named} is slower than jobs die, and was not told of ${untold}: list them by state "dead"`
-      untold = 0
-      yield* logError(text)
+      yield* nonEmpty.await
+      yield* deliver(buffer[0]!)
+      bufferedBytes -= estimateBytes(buffer.shift()!)
+      if (buffer.length > 0) return
+      nonEmpty.closeUnsafe()
+      empty.openUnsafe()
+      if (dropped === 0) return
+      const message = `${logPrefix} is slower than jobs die, and was not told of ${dropped}: list them by state "dead"`
+      dropped = 0
+      yield* logError(message)
     })
-    const what = `jobs of type ${render(model.type)}: telling of dead jobs`
+    const loopName = `jobs of type ${render(model.type)}: telling of dead jobs`
     const loop = withGuardedContext(Effect.forever(step))
-    yield* Effect.forkScoped(Effect.interruptible(keepRunning("jobs", what, loop)))
-    yield* Effect.addFinalizer(() => Effect.timeoutOption(none.await, GRACE_MILLIS))
-    yield* listen(tenant, model.type, (died) => {
-      if (known.length > 0 && bytes + bytesOf(died) > KNOWN_LIMIT_BYTES) {
-        untold++
+    yield* Effect.forkScoped(Effect.interruptible(keepRunning("jobs", loopName, loop)))
+    yield* Effect.addFinalizer(() => Effect.timeoutOption(empty.await, SHUTDOWN_GRACE_MILLIS))
+    yield* listenForDeadJobs(tenant, model.type, (event) => {
+      if (buffer.length > 0 && bufferedBytes + estimateBytes(event) > MAX_BUFFER_BYTES) {
+        dropped++
         return
       }
-      known.push(died)
-      bytes += bytesOf(died)
-      none.closeUnsafe()
-      some.openUnsafe()
+      buffer.push(event)
+      bufferedBytes += estimateBytes(event)
+      empty.closeUnsafe()
+      nonEmpty.openUnsafe()
     })
   }))

@@ -18,24 +18,24 @@ import { withTenantScope } from "../../tenant/lifetime.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { InvalidOption, render } from "../definition/errors.ts"
 import { isCount, type JobTypeModel, parseDurationMillis, requireOptions } from "../definition/model.ts"
-import { startMonitor } from "../maintenance/rescuer.ts"
-import { type Hub, usedHub } from "../maintenance/typeRuntime.ts"
+import { startMaintenance } from "../maintenance/rescuer.ts"
+import { type JobTypeRuntime, acquireTypeRuntime } from "../maintenance/typeRuntime.ts"
 import type { Job } from "../storage/job.ts"
-import { keepRecord } from "../storage/manifest.ts"
-import { Batches, type BatchLimits, type BatchResult } from "./batchWorker.ts"
-import { type HandlerContext, makeContext } from "./context.ts"
-import { type Capacity, type Run, type Signals, Worker } from "./worker.ts"
+import { writeJobManifest } from "../storage/manifest.ts"
+import { JobBatcher, type BatchLimits, type BatchResult } from "./batchWorker.ts"
+import { type HandlerContext, makeHandlerContext } from "./context.ts"
+import { type WorkerCapacity, type RunHandler, type HandlerSignals, Worker } from "./worker.ts"
 
 /** More handlers than this in one worker are a mistake: each holds a lease that has to be renewed. */
-const CONCURRENCY_LIMIT = 10_000
+const MAX_CONCURRENCY = 10_000
 
 /** Handlers have so long to end when their worker's scope closes: less than supervisors wait before they kill. */
-const GRACE_DEFAULT = Duration.seconds(10)
+const DEFAULT_SHUTDOWN_GRACE = Duration.seconds(10)
 
-const BATCH_JOBS_DEFAULT = 100
+const DEFAULT_MAX_JOBS = 100
 
 /** Long enough for jobs that come one after another, short enough for who waits for one. */
-const BATCH_WAIT_DEFAULT = Duration.millis(100)
+const DEFAULT_MAX_WAIT = Duration.millis(100)
 
 /**
  * How a worker runs.
@@ -81,25 +81,25 @@ export interface BatchContext {
   readonly stopping: Effect.Effect<void>
 }
 
-interface Checked {
+interface WorkerConfig {
   readonly model: JobTypeModel
   readonly concurrency: number
   readonly graceMillis: number
 }
 
-const check = (model: JobTypeModel, options: WorkerOptions): Effect.Effect<Checked, InvalidOption> => {
+const parseWorkerOptions = (model: JobTypeModel, options: WorkerOptions): Effect.Effect<WorkerConfig, InvalidOption> => {
   const invalid = (option: string, problem: string) =>
     Effect.fail(new InvalidOption({ type: model.type, option, problem }))
-  const { concurrency = 1, shutdownGrace = GRACE_DEFAULT, maxAttempts = model.maxAttempts, retry = model.retry } = options
-  if (!isCount(concurrency) || concurrency > CONCURRENCY_LIMIT) {
-    return invalid("concurrency", `must be a whole number from 1 to ${CONCURRENCY_LIMIT}`)
+  const { concurrency = 1, shutdownGrace = DEFAULT_SHUTDOWN_GRACE, maxAttempts = model.maxAttempts, retry = model.retry } = options
+  if (!isCount(concurrency) || concurrency > MAX_CONCURRENCY) {
+    return invalid("concurrency", `must be a whole number from 1 to ${MAX_CONCURRENCY}`)
   }
   const graceMillis = parseDurationMillis(shutdownGrace)
   if (graceMillis === undefined) return invalid("shutdownGrace", "must be a duration")
   if (!isCount(maxAttempts)) return invalid("maxAttempts", "must be a whole number of at least 1, or Infinity")
-  const own = options.retry === undefined && options.maxAttempts === undefined
+  const hasNoOverrides = options.retry === undefined && options.maxAttempts === undefined
   if (!Schedule.isSchedule(retry)) return invalid("retry", "must be a Schedule")
-  return Effect.succeed({ model: own ? model : { ...model, maxAttempts, retry }, concurrency, graceMillis })
+  return Effect.succeed({ model: hasNoOverrides ? model : { ...model, maxAttempts, retry }, concurrency, graceMillis })
 }
 
 const requireFunction = (model: JobTypeModel, handler: unknown): Effect.Effect<void, InvalidOption> =>
@@ -107,8 +107,8 @@ const requireFunction = (model: JobTypeModel, handler: unknown): Effect.Effect<v
     ? Effect.void
     : Effect.fail(new InvalidOption({ type: model.type, option: "handler", problem: "must be a function" }))
 
-const keptRecord = (hub: Hub, model: JobTypeModel): Effect.Effect<void> =>
-  Effect.catchCause(transact(hub.tenant, keepRecord(model)), (cause) =>
+const tryWriteManifest = (runtime: JobTypeRuntime, model: JobTypeModel): Effect.Effect<void> =>
+  Effect.catchCause(transact(runtime.tenant, writeJobManifest(model)), (cause) =>
     Cause.hasInterruptsOnly(cause)
       ? Effect.void
       : logWarning(
@@ -117,18 +117,18 @@ const keptRecord = (hub: Hub, model: JobTypeModel): Effect.Effect<void> =>
       ))
 
 /** A worker from here to the end of the scope; `makeRun` gets what ends when a stop is coming. Runs have the present services. */
-const open = Effect.fnUntraced(function*<E, R>(
-  hub: Hub,
+const startWorker = Effect.fnUntraced(function*<E, R>(
+  runtime: JobTypeRuntime,
   model: JobTypeModel,
-  checked: Checked,
-  capacity: Capacity,
-  makeRun: (stopping: Effect.Effect<void>) => (job: Job<any>, signals: Signals) => Effect.Effect<unknown, E, R>
+  config: WorkerConfig,
+  capacity: WorkerCapacity,
+  makeRun: (stopping: Effect.Effect<void>) => (job: Job<any>, signals: HandlerSignals) => Effect.Effect<unknown, E, R>
 ) {
-  const own = checked.model
-  const jobType = render(own.type)
+  const workerModel = config.model
+  const jobType = render(workerModel.type)
   // a store that does not answer must not hold up the worker
-  yield* Effect.forkScoped(Effect.interruptible(keptRecord(hub, own)))
-  const run: Run<E> = (job, trace, signals) => {
+  yield* Effect.forkScoped(Effect.interruptible(tryWriteManifest(runtime, workerModel)))
+  const run: RunHandler<E> = (job, trace, signals) => {
     const id = render(job.id)
     const logged = Effect.annotateLogs(runOne(job, signals) as Effect.Effect<unknown, E>, { job: id, jobType })
     return traced(logged, "Jobs/run", () => ({
@@ -137,18 +137,18 @@ const open = Effect.fnUntraced(function*<E, R>(
       links: trace === undefined ? [] : [{ span: Tracer.externalSpan(trace), attributes: {} }]
     }))
   }
-  const worker = new Worker(hub, own, run, capacity, guardContext(captureContext(yield* Effect.context<R>())))
+  const worker = new Worker(runtime, workerModel, run, capacity, guardContext(captureContext(yield* Effect.context<R>())))
   const runOne = makeRun(worker.stopping)
-  hub.follow(model)
-  yield* hub.followWorker(own)
-  yield* startMonitor(hub)
-  yield* worker.present
+  runtime.setDefaultModel(model)
+  yield* runtime.registerWorker(workerModel)
+  yield* startMaintenance(runtime)
+  yield* worker.register
   for (const loop of worker.loops) {
     yield* Effect.forkScoped(Effect.interruptible(keepRunning("jobs", `the worker of ${jobType}`, loop)))
   }
   // finalizers run last to first: the loops go on until the end has been prepared
-  yield* Effect.addFinalizer(() => worker.drain(checked.graceMillis))
-}, (effect, hub) => withTenantScope(hub.tenant, effect))
+  yield* Effect.addFinalizer(() => worker.drain(config.graceMillis))
+}, (effect, runtime) => withTenantScope(runtime.tenant, effect))
 
 /** The layer of a worker: it runs from when it is built until its scope closes. */
 export const layerWorker = <A, E, R>(
@@ -158,11 +158,11 @@ export const layerWorker = <A, E, R>(
 ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>> =>
   Layer.effectDiscard(Effect.gen(function*() {
     yield* requireFunction(model, handler)
-    const checked = yield* check(model, yield* requireOptions(model, input))
-    const hub = yield* usedHub(checked.model)
-    const capacity: Capacity = { jobs: () => checked.concurrency, isBatched: false }
-    yield* open(hub, model, checked, capacity, (stopping) => (job: Job<A>, signals) => {
-      const context = makeContext(hub, checked.model, job, signals, stopping)
+    const config = yield* parseWorkerOptions(model, yield* requireOptions(model, input))
+    const runtime = yield* acquireTypeRuntime(config.model)
+    const capacity: WorkerCapacity = { jobs: () => config.concurrency, isBatched: false }
+    yield* startWorker(runtime, model, config, capacity, (stopping) => (job: Job<A>, signals) => {
+      const context = makeHandlerContext(runtime, config.model, job, signals, stopping)
       // a handler may use a scope: it is the run's own
       return Effect.scoped(suspendUserEffect(() => handler(job, context)))
     })
@@ -180,9 +180,9 @@ export const layerBatchWorker = <A, E, R>(
   Layer.effectDiscard(Effect.gen(function*() {
     yield* requireFunction(model, handler)
     const options = yield* requireOptions(model, input)
-    const checked = yield* check(model, options)
-    const limits = yield* batchLimits(model, options, checked.concurrency)
-    const hub = yield* usedHub(checked.model)
+    const config = yield* parseWorkerOptions(model, options)
+    const limits = yield* parseBatchLimits(model, options, config.concurrency)
+    const runtime = yield* acquireTypeRuntime(config.model)
     let stopping: Effect.Effect<void> = Effect.never
     const run = (jobs: ReadonlyArray<Job<A>>) =>
       Effect.annotateLogs(
@@ -190,28 +190,28 @@ export const layerBatchWorker = <A, E, R>(
         // it runs with the context of the first job's run
         { job: jobs.length === 1 ? render(jobs[0]!.id) : `${render(jobs[0]!.id)} and ${jobs.length - 1} more` }
       ) as Effect.Effect<ReadonlyArray<BatchResult<A>> | void, E>
-    const batches = new Batches(run, limits, Effect.suspend(() => stopping))
-    yield* open(hub, model, checked, { jobs: () => batches.capacity, isBatched: true }, (stops) => {
-      stopping = stops
-      return (job: Job<A>) => batches.run(job)
+    const batcher = new JobBatcher(run, limits, Effect.suspend(() => stopping))
+    yield* startWorker(runtime, model, config, { jobs: () => batcher.capacity, isBatched: true }, (workerStopping) => {
+      stopping = workerStopping
+      return (job: Job<A>) => batcher.run(job)
     })
   }))
 
-const batchLimits = (
+const parseBatchLimits = (
   model: JobTypeModel,
-  { maxJobs = BATCH_JOBS_DEFAULT, maxWait = BATCH_WAIT_DEFAULT }: BatchWorkerOptions,
-  batches: number
+  { maxJobs = DEFAULT_MAX_JOBS, maxWait = DEFAULT_MAX_WAIT }: BatchWorkerOptions,
+  maxBatches: number
 ): Effect.Effect<BatchLimits, InvalidOption> => {
   const invalid = (option: string, problem: string) =>
     Effect.fail(new InvalidOption({ type: model.type, option, problem }))
-  if (!isCount(maxJobs) || maxJobs * batches > CONCURRENCY_LIMIT) {
+  if (!isCount(maxJobs) || maxJobs * maxBatches > MAX_CONCURRENCY) {
     return invalid(
       "maxJobs",
-      `must be a whole number from 1; together with concurrency up to ${CONCURRENCY_LIMIT} jobs`
+      `must be a whole number from 1; together with concurrency up to ${MAX_CONCURRENCY} jobs`
     )
   }
   const maxWaitMillis = parseDurationMillis(maxWait)
   return maxWaitMillis === undefined || maxWaitMillis === Infinity
     ? invalid("maxWait", "must be a finite duration")
-    : Effect.succeed({ maxJobs, maxWaitMillis, batches })
+    : Effect.succeed({ maxJobs, maxWaitMillis, maxBatches })
 }

@@ -28,139 +28,139 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { render } from "../definition/errors.ts"
 import type { JobScope, JobTypeModel } from "../definition/model.ts"
-import type { Hub } from "../maintenance/typeRuntime.ts"
-import { PART_BYTES_LIMIT, PART_JOBS_LIMIT } from "../storage/batchLimits.ts"
-import { loadHeld, prefetch } from "../storage/indexes.ts"
-import { type Job, wasSettledHere } from "../storage/job.ts"
-import type { Row } from "../storage/row.ts"
+import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
+import { MAX_BATCH_BYTES, MAX_BATCH_JOBS } from "../storage/batchLimits.ts"
+import { loadLeased, prefetchRows } from "../storage/indexes.ts"
+import { type Job, wasCompletedLocally } from "../storage/job.ts"
+import type { StoredJobRow } from "../storage/row.ts"
 import * as Settings from "../storage/settings.ts"
 import { renew } from "../storage/stateMachine.ts"
 
 /** Two beats can be lost, or one be late by twice this, before a lease is. */
-const BEATS_PER_TIMEOUT = 3
+const HEARTBEATS_PER_TIMEOUT = 3
 
 /** After a failed turn or beat the next one waits for so long, at the most. */
-const PAUSE_MILLIS = 250
+const MAX_RETRY_DELAY_MILLIS = 250
 
 /** So many times a transaction that renews or settles a job writes its id, in keys and in conflict ranges. */
-const ID_WRITES = 16
+const ID_WRITES_PER_JOB = 16
 
 /** A job of a worker. */
-export interface Held {
+export interface LeasedJob {
   readonly job: Job<any>
-  readonly lock: Uint8Array
+  readonly token: Uint8Array
   /** The span that the job was added in. */
   readonly trace: TraceContext | undefined
   /** When it came here, by the time that passes. */
-  readonly takenMillis: number
+  readonly claimedAtMillis: number
   /** When its handler began, by the same time; 0 before that. */
-  begunMillis: number
+  startedAtMillis: number
   /** When its last sign of life began, by the time that passes (1). */
-  signMillis: number
+  heartbeatAtMillis: number
   /** What settling it writes of its stored data, as far as it is known: whoever resubmits it can give it more. */
-  storedBytes: number
+  rewriteBytes: number
   /** Made when the handler asks for its signal, or is interrupted: most never do. */
-  controller: AbortController | undefined
+  interruptController: AbortController | undefined
   /** Made when the handler asks for the signal of a stop. */
-  stop: AbortController | undefined
+  stopController: AbortController | undefined
   /** Missing while the job waits for a free handler, and when that has ended. */
   fiber: Fiber.Fiber<unknown, unknown> | undefined
   /** Why the worker interrupted the handler, if it did. */
-  interrupted: "lost" | "drained" | undefined
+  interruptReason: "lost" | "shutdown" | undefined
   /** The handler has ended, or is given up on. */
-  isOver: boolean
+  isDone: boolean
 }
 
 /** Whose leases they are. */
-export interface Owner {
+export interface LeaseCallbacks {
   /** Interrupts the handler of a job; one that has ended is never lost. */
-  readonly lost: (held: Held) => void
+  readonly onLost: (leased: LeasedJob) => void
   /** The leases are about to be renewed. */
-  readonly beaten: () => void
+  readonly onHeartbeat: () => void
 }
 
 /** What is done to a job that is still held. */
-type Renewal = (jobScope: JobScope, held: Held, row: Row) => Effect.Effect<unknown>
+type Renewal = (jobScope: JobScope, leased: LeasedJob, row: StoredJobRow) => Effect.Effect<unknown>
 
 /** What a loop waits for: its time, or a lease that is older than those it knew of (3). */
-interface Alarm {
+interface LeaseTimer {
   readonly latch: Latch.Latch
   oldestMillis: number
 }
 
 /** Short data lies in the row, which is written again; of long data only that of the next run is. */
-export const storedBytesOf = ({ body }: Row): number => body.bytes?.length ?? Math.max(0, body.nextBytes)
+export const estimateRewriteBytes = ({ body }: StoredJobRow): number => body.bytes?.length ?? Math.max(0, body.nextBytes)
 
-export const idBytes = ({ job }: Held): number => ID_WRITES * Tuple.pack([job.id]).length
+export const estimateIdBytes = ({ job }: LeasedJob): number => ID_WRITES_PER_JOB * Tuple.pack([job.id]).length
 
 /** What one transaction renews or checks. */
-const partsOf = (all: ReadonlyArray<Held>): ReadonlyArray<ReadonlyArray<Held>> => {
-  const parts: Array<Array<Held>> = []
+const splitIntoBatches = (jobs: ReadonlyArray<LeasedJob>): ReadonlyArray<ReadonlyArray<LeasedJob>> => {
+  const batches: Array<Array<LeasedJob>> = []
   let bytes = 0
-  for (const held of all) {
-    const part = parts.at(-1)
-    bytes += idBytes(held)
-    if (part !== undefined && part.length < PART_JOBS_LIMIT && bytes <= PART_BYTES_LIMIT) part.push(held)
+  for (const leased of jobs) {
+    const batch = batches.at(-1)
+    bytes += estimateIdBytes(leased)
+    if (batch !== undefined && batch.length < MAX_BATCH_JOBS && bytes <= MAX_BATCH_BYTES) batch.push(leased)
     else {
-      parts.push([held])
-      bytes = idBytes(held)
+      batches.push([leased])
+      bytes = estimateIdBytes(leased)
     }
   }
-  return parts
+  return batches
 }
 
 /** A handler that has settled its job itself has no lease to lose. */
-const canBeLost = ({ isOver, lock }: Held): boolean => !isOver && !wasSettledHere(lock)
+const canBeLost = ({ isDone, token }: LeasedJob): boolean => !isDone && !wasCompletedLocally(token)
 
-export class Leases {
-  readonly #hub: Hub
+export class LeaseManager {
+  readonly #runtime: JobTypeRuntime
   readonly #model: JobTypeModel
-  readonly #owner: Owner
-  #held = new Set<Held>()
+  readonly #callbacks: LeaseCallbacks
+  #jobs = new Set<LeasedJob>()
   #timeoutMillis: number
   /** When a shorter timeout was heard of, and how long it was before. */
-  #heardMillis = -Infinity
-  #beforeMillis = 0
-  readonly #nextBeat: Alarm = { latch: Latch.makeUnsafe(false), oldestMillis: Infinity }
-  readonly #nextLoss: Alarm = { latch: Latch.makeUnsafe(false), oldestMillis: Infinity }
+  #shortenedAtMillis = -Infinity
+  #previousTimeoutMillis = 0
+  readonly #heartbeatTimer: LeaseTimer = { latch: Latch.makeUnsafe(false), oldestMillis: Infinity }
+  readonly #expiryTimer: LeaseTimer = { latch: Latch.makeUnsafe(false), oldestMillis: Infinity }
   /** Open while jobs are held. */
   readonly #busy = Latch.makeUnsafe(false)
   /** Open while none is. */
   readonly #idle = Latch.makeUnsafe(true)
 
-  constructor(hub: Hub, model: JobTypeModel, owner: Owner) {
-    this.#hub = hub
+  constructor(runtime: JobTypeRuntime, model: JobTypeModel, callbacks: LeaseCallbacks) {
+    this.#runtime = runtime
     this.#model = model
-    this.#owner = owner
+    this.#callbacks = callbacks
     this.#timeoutMillis = model.leaseTimeoutMillis
   }
 
   get size(): number {
-    return this.#held.size
+    return this.#jobs.size
   }
 
   /** All jobs that are held now, those that have ended too: the list stays as it is. */
-  get all(): ReadonlyArray<Held> {
-    return Array.from(this.#held)
+  get jobs(): ReadonlyArray<LeasedJob> {
+    return Array.from(this.#jobs)
   }
 
   /** Ends when no job is held. */
-  get idle(): Effect.Effect<void> {
+  get awaitIdle(): Effect.Effect<void> {
     return this.#idle.await
   }
 
-  add(held: Held): void {
-    this.#held.add(held)
-    this.#wake(held.signMillis)
+  add(leased: LeasedJob): void {
+    this.#jobs.add(leased)
+    this.#wakeTimers(leased.heartbeatAtMillis)
     this.#busy.openUnsafe()
     this.#idle.closeUnsafe()
   }
 
-  delete(held: Held): void {
-    this.#held.delete(held)
-    if (this.#held.size > 0) return
+  delete(leased: LeasedJob): void {
+    this.#jobs.delete(leased)
+    if (this.#jobs.size > 0) return
     // the earlier tables of a set that lasts keep their jobs from the quick collections
-    this.#held = new Set()
+    this.#jobs = new Set()
     this.#busy.closeUnsafe()
     this.#idle.openUnsafe()
   }
@@ -168,136 +168,136 @@ export class Leases {
   /** How long a holder may be silent, as the store says. */
   setTimeout(millis: number, nowMillis: number): void {
     const isShorter = millis < this.#timeoutMillis
-    if (isShorter && this.#held.size > 0) {
-      this.#heardMillis = nowMillis
-      this.#beforeMillis = this.#timeoutMillis
+    if (isShorter && this.#jobs.size > 0) {
+      this.#shortenedAtMillis = nowMillis
+      this.#previousTimeoutMillis = this.#timeoutMillis
     }
     this.#timeoutMillis = millis
-    if (isShorter) this.#wake(-Infinity)
+    if (isShorter) this.#wakeTimers(-Infinity)
   }
 
-  pause(what: string, cause: Cause.Cause<unknown>): Effect.Effect<void> {
+  logAndBackOff(operation: string, cause: Cause.Cause<unknown>): Effect.Effect<void> {
     return Effect.andThen(
-      logWarning(`jobs of type ${render(this.#model.type)}: ${what} failed, trying again`, cause),
-      Effect.suspend(() => Effect.sleep(Math.min(PAUSE_MILLIS, this.#timeoutMillis / 6)))
+      logWarning(`jobs of type ${render(this.#model.type)}: ${operation} failed, trying again`, cause),
+      Effect.suspend(() => Effect.sleep(Math.min(MAX_RETRY_DELAY_MILLIS, this.#timeoutMillis / 6)))
     )
   }
 
   /** Renews the leases, for ever (2). */
-  get beats(): Effect.Effect<never> {
+  get heartbeatLoop(): Effect.Effect<never> {
     const step = Effect.flatMap(monotonicTimeMillis, (now) => {
-      const oldest = this.#oldest(this.#nextBeat, () => true)
-      const left = oldest + this.#timeoutMillis / BEATS_PER_TIMEOUT - now
-      return left > 0 ? this.#wait(this.#nextBeat, left) : this.#beat
+      const oldest = this.#armTimer(this.#heartbeatTimer, () => true)
+      const remaining = oldest + this.#timeoutMillis / HEARTBEATS_PER_TIMEOUT - now
+      return remaining > 0 ? this.#wait(this.#heartbeatTimer, remaining) : this.#heartbeat
     })
     return Effect.forever(Effect.andThen(this.#busy.await, step))
   }
 
   /** Tells of leases that are too old, for ever (1), whatever becomes of a beat meanwhile. */
-  get losses(): Effect.Effect<never> {
+  get expiryLoop(): Effect.Effect<never> {
     const step = Effect.flatMap(monotonicTimeMillis, (now) => {
-      for (const held of this.all) {
-        if (canBeLost(held) && this.#lostAt(held.signMillis) <= now) this.#owner.lost(held)
+      for (const leased of this.jobs) {
+        if (canBeLost(leased) && this.#expiresAt(leased.heartbeatAtMillis) <= now) this.#callbacks.onLost(leased)
       }
-      const oldest = this.#oldest(this.#nextLoss, canBeLost)
+      const oldest = this.#armTimer(this.#expiryTimer, canBeLost)
       // one that counts as settled has a lease again when that commit is dropped
-      return this.#wait(this.#nextLoss, Math.min(this.#lostAt(oldest) - now, this.#timeoutMillis / BEATS_PER_TIMEOUT))
+      return this.#wait(this.#expiryTimer, Math.min(this.#expiresAt(oldest) - now, this.#timeoutMillis / HEARTBEATS_PER_TIMEOUT))
     })
     return Effect.forever(Effect.andThen(this.#busy.await, step))
   }
 
   /** Looks for jobs that are taken away, for ever. */
-  get revocations(): Effect.Effect<never> {
-    const look = Effect.suspend(() => {
-      const see = this.#hub.revoked.beginRead()
-      const bell = transact(
-        this.#hub.tenant,
-        Effect.flatMap(CurrentAttempt, (tx) => Effect.map(tx.get(this.#hub.keys.revokedWatchKey, true), see))
+  get revocationLoop(): Effect.Effect<never> {
+    const check = Effect.suspend(() => {
+      const observe = this.#runtime.revokedWatch.beginRead()
+      const readWatchKey = transact(
+        this.#runtime.tenant,
+        Effect.flatMap(CurrentAttempt, (tx) => Effect.map(tx.get(this.#runtime.keys.revokedWatchKey, true), observe))
       )
-      return Effect.tap(bell, () => this.#check(this.all.filter(({ isOver }) => !isOver)))
+      return Effect.tap(readWatchKey, () => this.#verifyLeases(this.jobs.filter(({ isDone }) => !isDone)))
     })
-    const turn = Effect.andThen(this.#busy.await, Effect.flatMap(look, (seen) => this.#hub.revoked.awaitChange(seen)))
-    return Effect.forever(Effect.catchCause(turn, (cause) => this.pause("looking for revoked jobs", cause)))
+    const step = Effect.andThen(this.#busy.await, Effect.flatMap(check, (observed) => this.#runtime.revokedWatch.awaitChange(observed)))
+    return Effect.forever(Effect.catchCause(step, (cause) => this.logAndBackOff("looking for revoked jobs", cause)))
   }
 
   // --- internal ---
 
   /** When a lease is lost whose last sign of life was at this time (1). */
-  #lostAt(signMillis: number): number {
-    return signMillis >= this.#heardMillis
-      ? signMillis + this.#timeoutMillis
-      : Math.min(signMillis + this.#beforeMillis, this.#heardMillis + this.#timeoutMillis)
+  #expiresAt(heartbeatAtMillis: number): number {
+    return heartbeatAtMillis >= this.#shortenedAtMillis
+      ? heartbeatAtMillis + this.#timeoutMillis
+      : Math.min(heartbeatAtMillis + this.#previousTimeoutMillis, this.#shortenedAtMillis + this.#timeoutMillis)
   }
 
   /** Wakes the loops that know of no sign of life as old as this (3). */
-  #wake(signMillis: number): void {
-    for (const alarm of [this.#nextBeat, this.#nextLoss]) {
-      if (signMillis < alarm.oldestMillis) alarm.latch.openUnsafe()
+  #wakeTimers(heartbeatAtMillis: number): void {
+    for (const timer of [this.#heartbeatTimer, this.#expiryTimer]) {
+      if (heartbeatAtMillis < timer.oldestMillis) timer.latch.openUnsafe()
     }
   }
 
   /** The oldest sign of life of some, for a loop that will wait for what follows from it. */
-  #oldest(alarm: Alarm, counts: (held: Held) => boolean): number {
-    alarm.latch.closeUnsafe()
-    alarm.oldestMillis = Infinity
-    for (const held of this.#held) {
-      if (counts(held)) alarm.oldestMillis = Math.min(alarm.oldestMillis, held.signMillis)
+  #armTimer(timer: LeaseTimer, predicate: (leased: LeasedJob) => boolean): number {
+    timer.latch.closeUnsafe()
+    timer.oldestMillis = Infinity
+    for (const leased of this.#jobs) {
+      if (predicate(leased)) timer.oldestMillis = Math.min(timer.oldestMillis, leased.heartbeatAtMillis)
     }
-    return alarm.oldestMillis
+    return timer.oldestMillis
   }
 
-  #wait(alarm: Alarm, millis: number): Effect.Effect<void> {
-    return millis === Infinity ? alarm.latch.await : Effect.raceFirst(Effect.sleep(millis), alarm.latch.await)
+  #wait(timer: LeaseTimer, millis: number): Effect.Effect<void> {
+    return millis === Infinity ? timer.latch.await : Effect.raceFirst(Effect.sleep(millis), timer.latch.await)
   }
 
   /** Reads jobs, and runs `renewal` on each, some in a transaction; tells of those that are somebody else's. */
-  #check(all: ReadonlyArray<Held>, renewal?: Renewal): Effect.Effect<void, BackendError> {
-    return Effect.gen(() => this.#checking(all, renewal))
+  #verifyLeases(jobs: ReadonlyArray<LeasedJob>, renewal?: Renewal): Effect.Effect<void, BackendError> {
+    return Effect.gen(() => this.#verifyBatches(jobs, renewal))
   }
 
-  *#checking(
-    all: ReadonlyArray<Held>,
+  *#verifyBatches(
+    jobs: ReadonlyArray<LeasedJob>,
     renewal: Renewal | undefined
   ): Effect.fn.Return<void, BackendError> {
-    for (const part of partsOf(all)) {
-      let begunMillis = 0
+    for (const batch of splitIntoBatches(jobs)) {
+      let txStartMillis = 0
       const body = Effect.flatMap(Effect.zip(CurrentAttempt, monotonicTimeMillis), ([tx, now]) => {
-        begunMillis = now
-        const jobScope: JobScope = { model: this.#model, tx, keys: this.#hub.keys }
-        const looks = Effect.forEach(part, (held) =>
-          Effect.matchEffect(loadHeld(jobScope, held.job.id, held.lock), {
+        txStartMillis = now
+        const jobScope: JobScope = { model: this.#model, tx, keys: this.#runtime.keys }
+        const verifyJobs = Effect.forEach(batch, (leased) =>
+          Effect.matchEffect(loadLeased(jobScope, leased.job.id, leased.token), {
             onFailure: () => Effect.undefined,
             onSuccess: (row) =>
-              renewal === undefined ? Effect.succeed(row) : Effect.as(renewal(jobScope, held, row), row)
+              renewal === undefined ? Effect.succeed(row) : Effect.as(renewal(jobScope, leased, row), row)
           }))
-        const rows = prefetch(jobScope, () => part.map((held) => held.job.id), true)
-        return Effect.zip(Effect.andThen(rows, looks), Settings.read(jobScope), { concurrent: true })
+        const rows = prefetchRows(jobScope, () => batch.map((leased) => leased.job.id), true)
+        return Effect.zip(Effect.andThen(rows, verifyJobs), Settings.read(jobScope), { concurrent: true })
       })
-      const [rows, settings] = yield* transact(this.#hub.tenant, body)
-      this.setTimeout(settings.timeoutMillis, yield* monotonicTimeMillis)
-      for (const [index, held] of part.entries()) {
+      const [rows, settings] = yield* transact(this.#runtime.tenant, body)
+      this.setTimeout(settings.leaseTimeoutMillis, yield* monotonicTimeMillis)
+      for (const [index, leased] of batch.entries()) {
         const row = rows[index]
-        if (row !== undefined) held.storedBytes = storedBytesOf(row)
-        else if (canBeLost(held)) this.#owner.lost(held)
+        if (row !== undefined) leased.rewriteBytes = estimateRewriteBytes(row)
+        else if (canBeLost(leased)) this.#callbacks.onLost(leased)
         // one that is not ours any more has no lease, and is looked at again with the others
-        if (renewal !== undefined) held.signMillis = begunMillis
+        if (renewal !== undefined) leased.heartbeatAtMillis = txStartMillis
       }
     }
   }
 
   /** Renews all leases (2). */
-  get #beat(): Effect.Effect<void> {
-    const renewed = Effect.suspend(() =>
-      this.#check(this.all, (jobScope, held, row) => renew(jobScope, held.job.id, row, undefined))
+  get #heartbeat(): Effect.Effect<void> {
+    const renewAll = Effect.suspend(() =>
+      this.#verifyLeases(this.jobs, (jobScope, leased, row) => renew(jobScope, leased.job.id, row, undefined))
     )
-    this.#owner.beaten()
-    const again = Effect.forever(
-      Effect.flatMap(Effect.exit(renewed), (exit) =>
+    this.#callbacks.onHeartbeat()
+    const retryUntilRenewed = Effect.forever(
+      Effect.flatMap(Effect.exit(renewAll), (exit) =>
         Exit.isSuccess(exit)
           ? Effect.fail("renewed" as const)
-          : this.pause("renewing leases", exit.cause))
+          : this.logAndBackOff("renewing leases", exit.cause))
     )
     // one that never ends must not keep the next one from jobs that were taken since
-    return Effect.ignore(Effect.raceFirst(again, Effect.sleep(this.#timeoutMillis)))
+    return Effect.ignore(Effect.raceFirst(retryUntilRenewed, Effect.sleep(this.#timeoutMillis)))
   }
 }

@@ -17,149 +17,149 @@ import type { Position } from "../definition/layout.ts"
 import { compareClaimOrder, type JobScope } from "../definition/model.ts"
 
 /** A job of the queue. */
-export interface Entry {
+export interface PendingEntry {
   readonly key: Uint8Array
-  readonly place: Position
+  readonly position: Position
 }
 
 /** A part of the queue that is in its order. */
-interface Source {
+interface SortedRange {
   begin: Uint8Array
   readonly end: Uint8Array
   /** Whether its jobs are due at a time. */
-  readonly isTimed: boolean
+  readonly isScheduled: boolean
   /** Entries that were read and not looked at. */
-  entries: Array<Entry>
-  at: number
+  entries: Array<PendingEntry>
+  offset: number
   isDone: boolean
 }
 
-const makeSource = (begin: Uint8Array, end: Uint8Array, isTimed: boolean): Source => ({
+const makeRange = (begin: Uint8Array, end: Uint8Array, isScheduled: boolean): SortedRange => ({
   begin,
   end,
-  isTimed,
+  isScheduled,
   entries: [],
-  at: 0,
+  offset: 0,
   isDone: false
 })
 
 /** Jobs that were due at once, each due no later than those behind it of its priority. */
-const inTime = (entries: ReadonlyArray<Entry>): Array<Entry> => {
+const clampDueTimes = (entries: ReadonlyArray<PendingEntry>): Array<PendingEntry> => {
   const corrected = [...entries]
   for (let i = corrected.length - 2; i >= 0; i--) {
-    const { key, place: position } = corrected[i]!
-    const { priority, scheduledAt } = corrected[i + 1]!.place
+    const { key, position } = corrected[i]!
+    const { priority, scheduledAt } = corrected[i + 1]!.position
     if (priority === position.priority && scheduledAt < position.scheduledAt) {
-      corrected[i] = { key, place: { ...position, scheduledAt } }
+      corrected[i] = { key, position: { ...position, scheduledAt } }
     }
   }
   return corrected
 }
 
-export class Queue {
+export class PendingCursor {
   /** When the next job will be due, `Infinity` if none is known. */
-  nextAt = Infinity
-  readonly #place: JobScope
+  nextDueAt = Infinity
+  readonly #jobScope: JobScope
   readonly #dueAt: number
   readonly #isFixed: boolean
   readonly #compare: (a: Position, b: Position) => number
   /** Missing until it is known which priorities there are. */
-  #sources: ReadonlyArray<Source> | undefined
+  #ranges: ReadonlyArray<SortedRange> | undefined
 
   /** Jobs due up to `dueAt`: by the clock, or, if it is fixed, by what the jobs say. */
   constructor(jobScope: JobScope, dueAt: number, isFixed: boolean) {
     const { keys, model } = jobScope
-    this.#place = jobScope
+    this.#jobScope = jobScope
     this.#dueAt = dueAt
     this.#isFixed = isFixed
     this.#compare = compareClaimOrder(model)
     if (model.agingMillis !== Infinity) return
-    this.#sources = [[keys.immediate, false], [keys.pending, true]].map(([prefix, isTimed]) => {
+    this.#ranges = [[keys.immediate, false], [keys.pending, true]].map(([prefix, isScheduled]) => {
       const { begin, end } = Tuple.range([], prefix as Uint8Array)
-      return makeSource(begin, end, isTimed as boolean)
+      return makeRange(begin, end, isScheduled as boolean)
     })
   }
 
   /** Whether more has to be read before the next entry is known. */
-  get isShort(): boolean {
-    return this.#sources === undefined ||
-      this.#sources.some(({ at, entries, isDone }) => !isDone && at === entries.length)
+  get needsFill(): boolean {
+    return this.#ranges === undefined ||
+      this.#ranges.some(({ offset, entries, isDone }) => !isDone && offset === entries.length)
   }
 
   /** Reads on, so many entries of a source at a time. */
   fill(limit: number): Effect.Effect<void> {
     return Effect.flatMap(
-      this.#sources === undefined ? Effect.gen(() => this.#byPriority()) : Effect.succeed(this.#sources),
-      (sources) => Effect.asVoid(allReads((this.#sources = sources).map((source) => this.#read(source, limit))))
+      this.#ranges === undefined ? Effect.gen(() => this.#rangesByPriority()) : Effect.succeed(this.#ranges),
+      (ranges) => Effect.asVoid(allReads((this.#ranges = ranges).map((range) => this.#read(range, limit))))
     )
   }
 
   /** The next entry, and the queue goes on behind it; `undefined` when there is none. */
-  shift(): Entry | undefined {
-    let first: Source | undefined
-    for (const source of this.#sources ?? []) {
-      const entry = source.entries[source.at]
+  shift(): PendingEntry | undefined {
+    let first: SortedRange | undefined
+    for (const range of this.#ranges ?? []) {
+      const entry = range.entries[range.offset]
       if (entry === undefined) continue
-      if (first === undefined || this.#compare(entry.place, first.entries[first.at]!.place) < 0) first = source
+      if (first === undefined || this.#compare(entry.position, first.entries[first.offset]!.position) < 0) first = range
     }
-    return first?.entries[first.at++]
+    return first?.entries[first.offset++]
   }
 
   /** The entries that were read and not looked at, at most so many that `counts` accepts. */
-  upcoming(limit: number, counts: (entry: Entry) => boolean): ReadonlyArray<Entry> {
-    const rests = (this.#sources ?? []).map(({ at, entries }) => entries.slice(at).filter(counts).slice(0, limit))
-    return rests.flat().sort((a, b) => this.#compare(a.place, b.place)).slice(0, limit)
+  upcoming(limit: number, predicate: (entry: PendingEntry) => boolean): ReadonlyArray<PendingEntry> {
+    const remaining = (this.#ranges ?? []).map(({ offset, entries }) => entries.slice(offset).filter(predicate).slice(0, limit))
+    return remaining.flat().sort((a, b) => this.#compare(a.position, b.position)).slice(0, limit)
   }
 
   // --- internal ---
 
   /** A source for each priority that is in use: a read for each. */
-  *#byPriority(): Effect.fn.Return<ReadonlyArray<Source>> {
-    const { keys, tx } = this.#place
-    const sources: Array<Source> = []
+  *#rangesByPriority(): Effect.fn.Return<ReadonlyArray<SortedRange>> {
+    const { keys, tx } = this.#jobScope
+    const ranges: Array<SortedRange> = []
     for (const prefix of [keys.immediate, keys.pending]) {
-      const isTimed = prefix === keys.pending
+      const isScheduled = prefix === keys.pending
       const { begin, end } = Tuple.range([], prefix)
       let from = begin
       for (;;) {
         const [first] = yield* tx.getRange(from, end, { limit: 1, snapshot: true })
         if (first === undefined) break
-        const position = isTimed ? keys.decodePendingKey(first.key) : keys.decodeImmediateKey(first.key)
+        const position = isScheduled ? keys.decodePendingKey(first.key) : keys.decodeImmediateKey(first.key)
         from = position === undefined ? Bytes.next(first.key) : keys.nextPriorityStart(prefix, position.priority)
-        if (position !== undefined) sources.push(makeSource(first.key, from, isTimed))
+        if (position !== undefined) ranges.push(makeRange(first.key, from, isScheduled))
       }
     }
-    return sources
+    return ranges
   }
 
   /** Reads pages of a source until it has an entry, or is at its end. */
-  #read(source: Source, limit: number): Effect.Effect<void> {
-    const isRead = () => source.isDone || source.at < source.entries.length
-    if (isRead()) return Effect.void
+  #read(range: SortedRange, limit: number): Effect.Effect<void> {
+    const isReady = () => range.isDone || range.offset < range.entries.length
+    if (isReady()) return Effect.void
     return Effect.flatMapEager(
-      this.#place.tx.getRange(source.begin, source.end, { limit, snapshot: true }),
+      this.#jobScope.tx.getRange(range.begin, range.end, { limit, snapshot: true }),
       (page) => {
-        source.entries = []
-        source.at = 0
-        source.begin = this.#passed(source, page) ?? (page.length < limit ? source.end : Bytes.next(page.at(-1)!.key))
-        source.isDone = Tuple.compareBytes(source.begin, source.end) >= 0
-        if (!source.isTimed) source.entries = inTime(source.entries)
-        return isRead() ? Effect.void : Effect.suspend(() => this.#read(source, limit))
+        range.entries = []
+        range.offset = 0
+        range.begin = this.#bufferDueEntries(range, page) ?? (page.length < limit ? range.end : Bytes.next(page.at(-1)!.key))
+        range.isDone = Tuple.compareBytes(range.begin, range.end) >= 0
+        if (!range.isScheduled) range.entries = clampDueTimes(range.entries)
+        return isReady() ? Effect.void : Effect.suspend(() => this.#read(range, limit))
       }
     )
   }
 
   /** Takes in what is due of a page, and succeeds with where the next priority begins if the rest of this one is not. */
-  #passed(source: Source, page: ReadonlyArray<{ readonly key: Uint8Array }>): Uint8Array | undefined {
-    const { keys } = this.#place
-    const { isTimed } = source
+  #bufferDueEntries(range: SortedRange, page: ReadonlyArray<{ readonly key: Uint8Array }>): Uint8Array | undefined {
+    const { keys } = this.#jobScope
+    const { isScheduled } = range
     for (const { key } of page) {
-      const position = isTimed ? keys.decodePendingKey(key) : keys.decodeImmediateKey(key)
+      const position = isScheduled ? keys.decodePendingKey(key) : keys.decodeImmediateKey(key)
       if (position === undefined) continue
-      if (position.scheduledAt <= this.#dueAt || (!isTimed && !this.#isFixed)) {
-        source.entries.push({ key, place: position })
-      } else if (isTimed) {
-        this.nextAt = Math.min(this.nextAt, position.scheduledAt)
+      if (position.scheduledAt <= this.#dueAt || (!isScheduled && !this.#isFixed)) {
+        range.entries.push({ key, position })
+      } else if (isScheduled) {
+        this.nextDueAt = Math.min(this.nextDueAt, position.scheduledAt)
         return keys.nextPriorityStart(keys.pending, position.priority)
       }
     }

@@ -15,137 +15,137 @@
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import { type JobTypeModel, retryDelay } from "../definition/model.ts"
-import type { Hub } from "../maintenance/typeRuntime.ts"
-import type { Row } from "../storage/row.ts"
+import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
+import type { StoredJobRow } from "../storage/row.ts"
 
 /** After so many silent ends in a row a job is a suspect, whatever attempts it has left. */
-const SUSPICIOUS_ENDS = 2
+const SUSPECT_EXPIRED_LEASES = 2
 
 /** After a wait in vain workers go on for so many times as long. */
-const REST_FACTOR = 4
+const COOLDOWN_FACTOR = 4
 
 /** For so many timeouts of its type a suspect has the process to itself (3). */
-const ALONE_TIMEOUTS = 4
+const ISOLATION_LEASE_TIMEOUTS = 4
 
 /** A pending job that should run alone. */
-export interface Suspect {
+export interface PoisonSuspect {
   readonly pendingKey: Uint8Array
   readonly id: Tuple.Element
 }
 
 /** Whether a pending job should run alone (1). */
-export const isSuspect = (model: JobTypeModel, row: Row, nowMillis: number): Effect.Effect<boolean> =>
-  row.silentEnds === 0 || row.silentEnds >= SUSPICIOUS_ENDS
-    ? Effect.succeed(row.silentEnds > 0)
+export const isSuspect = (model: JobTypeModel, row: StoredJobRow, nowMillis: number): Effect.Effect<boolean> =>
+  row.expiredLeases === 0 || row.expiredLeases >= SUSPECT_EXPIRED_LEASES
+    ? Effect.succeed(row.expiredLeases > 0)
     : Effect.map(
       retryDelay(model, row.attempts + 1, nowMillis, new Error("the holder gave no sign of life")),
       (delay) => delay === undefined
     )
 
 /** A worker, as others of its process see it. */
-export interface Taker {
+export interface IsolationMember {
   /** So many jobs it holds. */
-  readonly held: number
+  readonly leaseCount: number
   /** It looks again whether it may take something. */
-  readonly stir: () => void
+  readonly wake: () => void
 }
 
 /** What a worker may take now. */
-export type Permit =
-  | { readonly _tag: "All" }
-  | { readonly _tag: "Alone"; readonly suspect: Suspect }
-  | { readonly _tag: "Nothing"; readonly untilMillis: number }
+export type ClaimPermit =
+  | { readonly _tag: "Any" }
+  | { readonly _tag: "SuspectOnly"; readonly suspect: PoisonSuspect }
+  | { readonly _tag: "Blocked"; readonly untilMillis: number }
 
-const ALL: Permit = { _tag: "All" }
+const ANY: ClaimPermit = { _tag: "Any" }
 
-interface Waiting {
-  readonly taker: Taker
+interface Isolation {
+  readonly worker: IsolationMember
   /** What is waited for; once it runs there is nothing, until its taker holds no job any more. */
-  readonly suspect?: Suspect
+  readonly suspect?: PoisonSuspect
   readonly untilMillis: number
 }
 
-export class Solitude {
-  readonly #takers = new Set<Taker>()
-  #waiting: Waiting | undefined
-  #patienceMillis = 0
-  #restUntilMillis = -Infinity
+export class PoisonIsolator {
+  readonly #workers = new Set<IsolationMember>()
+  #isolation: Isolation | undefined
+  #drainTimeoutMillis = 0
+  #cooldownUntilMillis = -Infinity
 
-  add(taker: Taker): void {
-    this.#takers.add(taker)
+  add(worker: IsolationMember): void {
+    this.#workers.add(worker)
   }
 
-  delete(taker: Taker): void {
-    this.#takers.delete(taker)
-    if (this.#waiting?.taker === taker) this.#release()
-    else this.#waiting?.taker.stir()
+  delete(worker: IsolationMember): void {
+    this.#workers.delete(worker)
+    if (this.#isolation?.worker === worker) this.#endIsolation()
+    else this.#isolation?.worker.wake()
   }
 
   /** A worker has met a suspect beside other jobs. */
-  met(taker: Taker, suspect: Suspect, nowMillis: number, timeoutMillis: number): void {
-    if (this.#waiting !== undefined || nowMillis < this.#restUntilMillis) return
-    this.#patienceMillis = Math.max(timeoutMillis, this.#patienceMillis)
-    this.#waiting = { taker, suspect, untilMillis: nowMillis + this.#patienceMillis }
+  requestIsolation(worker: IsolationMember, suspect: PoisonSuspect, nowMillis: number, leaseTimeoutMillis: number): void {
+    if (this.#isolation !== undefined || nowMillis < this.#cooldownUntilMillis) return
+    this.#drainTimeoutMillis = Math.max(leaseTimeoutMillis, this.#drainTimeoutMillis)
+    this.#isolation = { worker, suspect, untilMillis: nowMillis + this.#drainTimeoutMillis }
   }
 
   /** What a worker may take; `ending` of its jobs end with what it is about to do. */
-  permit(taker: Taker, ending: number, nowMillis: number): Permit {
-    const waiting = this.#waiting
-    if (waiting === undefined) return ALL
-    if (waiting.suspect === undefined) {
-      const runs = waiting.taker.held > (waiting.taker === taker ? ending : 0)
-      if (runs && nowMillis < waiting.untilMillis) return { _tag: "Nothing", untilMillis: waiting.untilMillis }
-      this.#release()
-      return ALL
+  permit(worker: IsolationMember, completing: number, nowMillis: number): ClaimPermit {
+    const isolation = this.#isolation
+    if (isolation === undefined) return ANY
+    if (isolation.suspect === undefined) {
+      const isRunning = isolation.worker.leaseCount > (isolation.worker === worker ? completing : 0)
+      if (isRunning && nowMillis < isolation.untilMillis) return { _tag: "Blocked", untilMillis: isolation.untilMillis }
+      this.#endIsolation()
+      return ANY
     }
-    if (nowMillis >= waiting.untilMillis) {
-      this.#restUntilMillis = nowMillis + REST_FACTOR * this.#patienceMillis
-      this.#patienceMillis *= 2
-      this.#release()
-      return ALL
+    if (nowMillis >= isolation.untilMillis) {
+      this.#cooldownUntilMillis = nowMillis + COOLDOWN_FACTOR * this.#drainTimeoutMillis
+      this.#drainTimeoutMillis *= 2
+      this.#endIsolation()
+      return ANY
     }
-    return waiting.taker === taker && !this.isBusy(ending)
-      ? { _tag: "Alone", suspect: waiting.suspect }
-      : { _tag: "Nothing", untilMillis: waiting.untilMillis }
+    return isolation.worker === worker && !this.isBusy(completing)
+      ? { _tag: "SuspectOnly", suspect: isolation.suspect }
+      : { _tag: "Blocked", untilMillis: isolation.untilMillis }
   }
 
   /** Whether any worker here holds a job, but for so many that are about to end. */
-  isBusy(ending: number): boolean {
-    let held = -ending
-    for (const each of this.#takers) held += each.held
-    return held > 0
+  isBusy(completing: number): boolean {
+    let leaseCount = -completing
+    for (const worker of this.#workers) leaseCount += worker.leaseCount
+    return leaseCount > 0
   }
 
   /** A worker has taken a suspect. */
-  began(taker: Taker, nowMillis: number, timeoutMillis: number): void {
-    this.#patienceMillis = 0
-    this.#waiting = { taker, untilMillis: nowMillis + ALONE_TIMEOUTS * timeoutMillis }
+  onSuspectClaimed(worker: IsolationMember, nowMillis: number, leaseTimeoutMillis: number): void {
+    this.#drainTimeoutMillis = 0
+    this.#isolation = { worker, untilMillis: nowMillis + ISOLATION_LEASE_TIMEOUTS * leaseTimeoutMillis }
   }
 
   /** The suspect that was waited for is not there any more. */
-  missed(): void {
-    this.#release()
+  onSuspectGone(): void {
+    this.#endIsolation()
   }
 
   /** A worker holds less than before. */
-  ended(taker: Taker): void {
-    const waiting = this.#waiting
-    if (waiting === undefined) return
-    if (waiting.suspect !== undefined) waiting.taker.stir()
-    else if (waiting.taker === taker && taker.held === 0) this.#release()
+  onJobRemoved(worker: IsolationMember): void {
+    const isolation = this.#isolation
+    if (isolation === undefined) return
+    if (isolation.suspect !== undefined) isolation.worker.wake()
+    else if (isolation.worker === worker && worker.leaseCount === 0) this.#endIsolation()
   }
 
-  #release(): void {
-    this.#waiting = undefined
-    for (const taker of this.#takers) taker.stir()
+  #endIsolation(): void {
+    this.#isolation = undefined
+    for (const worker of this.#workers) worker.wake()
   }
 }
 
-const solitudes = new WeakMap<Hub["tenant"], Solitude>()
+const isolators = new WeakMap<JobTypeRuntime["tenant"], PoisonIsolator>()
 
 /** The one of a tenant's layer. */
-export const solitudeOf = ({ tenant }: Hub): Solitude => {
-  let solitude = solitudes.get(tenant)
-  if (solitude === undefined) solitudes.set(tenant, solitude = new Solitude())
-  return solitude
+export const getPoisonIsolator = ({ tenant }: JobTypeRuntime): PoisonIsolator => {
+  let isolator = isolators.get(tenant)
+  if (isolator === undefined) isolators.set(tenant, isolator = new PoisonIsolator())
+  return isolator
 }

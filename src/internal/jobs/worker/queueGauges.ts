@@ -12,15 +12,15 @@ import { recordMetricSync } from "../../telemetry/metrics.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { JobScope, JobTypeModel } from "../definition/model.ts"
-import type { Hub } from "../maintenance/typeRuntime.ts"
+import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { counts } from "../operations/list.ts"
-import { metricsOf } from "../storage/metrics.ts"
+import { getJobMetrics } from "../storage/metrics.ts"
 
 /** Looks are apart by so much at the least. */
-const REST_MILLIS = 1_000
+const MIN_SAMPLE_INTERVAL_MILLIS = 1_000
 
 /** When the job that is due the longest was due: one read a priority in use. */
-const oldestOf = Effect.fnUntraced(function*({ keys, tx }: JobScope, prefix: Uint8Array) {
+const earliestDueTimeIn = Effect.fnUntraced(function*({ keys, tx }: JobScope, prefix: Uint8Array) {
   const { begin, end } = Tuple.range([], prefix)
   let oldest = Infinity
   let from = begin
@@ -37,42 +37,42 @@ const oldestOf = Effect.fnUntraced(function*({ keys, tx }: JobScope, prefix: Uin
   }
 })
 
-const oldestDue = (jobScope: JobScope) =>
-  Effect.zipWith(oldestOf(jobScope, jobScope.keys.immediate), oldestOf(jobScope, jobScope.keys.pending), Math.min)
+const earliestDueTime = (jobScope: JobScope) =>
+  Effect.zipWith(earliestDueTimeIn(jobScope, jobScope.keys.immediate), earliestDueTimeIn(jobScope, jobScope.keys.pending), Math.min)
 
-export class Depth {
-  readonly #stirred = Latch.makeUnsafe(false)
-  readonly #look: Effect.Effect<void>
+export class QueueGauges {
+  readonly #sampleRequested = Latch.makeUnsafe(false)
+  readonly #sample: Effect.Effect<void>
 
-  constructor(hub: Hub, model: JobTypeModel) {
-    const metrics = metricsOf(model.type)
+  constructor(runtime: JobTypeRuntime, model: JobTypeModel) {
+    const metrics = getJobMetrics(model.type)
     const read = Effect.flatMap(
       CurrentAttempt,
-      (tx) => Effect.zip(counts(model), oldestDue({ model, tx, keys: hub.keys }))
+      (tx) => Effect.zip(counts(model), earliestDueTime({ model, tx, keys: runtime.keys }))
     )
-    const look = Effect.flatMap(
-      Effect.zip(transact(hub.tenant, read), Clock.currentTimeMillis),
+    const sample = Effect.flatMap(
+      Effect.zip(transact(runtime.tenant, read), Clock.currentTimeMillis),
       ([[{ pending }, oldest], now]) =>
         Effect.withFiber(({ context }) => {
           recordMetricSync(metrics.pending, pending, context)
-          recordMetricSync(metrics.oldestMillis, Math.max(0, oldest === Infinity ? 0 : now - oldest), context)
+          recordMetricSync(metrics.oldestAgeMillis, Math.max(0, oldest === Infinity ? 0 : now - oldest), context)
           return Effect.void
         })
     )
     // what the store fails with, the worker tells itself
-    this.#look = Effect.ignore(look)
+    this.#sample = Effect.ignore(sample)
   }
 
   /** There may be something else to see. */
-  stir(): void {
-    this.#stirred.openUnsafe()
+  requestSample(): void {
+    this.#sampleRequested.openUnsafe()
   }
 
   /** Looks, for ever. */
-  get looks(): Effect.Effect<never> {
+  get sampleLoop(): Effect.Effect<never> {
     const step = Effect.andThen(
-      Effect.andThen(this.#stirred.await, Effect.sync(() => this.#stirred.closeUnsafe())),
-      Effect.andThen(this.#look, Effect.sleep(REST_MILLIS))
+      Effect.andThen(this.#sampleRequested.await, Effect.sync(() => this.#sampleRequested.closeUnsafe())),
+      Effect.andThen(this.#sample, Effect.sleep(MIN_SAMPLE_INTERVAL_MILLIS))
     )
     return Effect.forever(step)
   }

@@ -31,29 +31,29 @@ import { recordMetricSync } from "../../telemetry/metrics.ts"
 import type { TraceContext } from "../../telemetry/traceContext.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { compareClaimOrder, elementToMapKey, type JobTypeModel } from "../definition/model.ts"
-import type { Hub } from "../maintenance/typeRuntime.ts"
-import { PART_BYTES_LIMIT, PartLimit } from "../storage/batchLimits.ts"
-import { type Job, lockOf, wasSettledHere } from "../storage/job.ts"
-import { type JobMetrics, metricsOf } from "../storage/metrics.ts"
-import type { Row } from "../storage/row.ts"
-import { claiming, take, type Taken, waitForMore, type Wanted } from "./claim.ts"
-import { type Ended, type Outcome, outcomeOf, settleAll, sizeOf } from "./completer.ts"
-import { type Held, Leases, storedBytesOf } from "./leases.ts"
-import { type Solitude, solitudeOf, type Taker } from "./poisonIsolation.ts"
-import { Ahead } from "./prefetch.ts"
-import { Depth } from "./queueGauges.ts"
+import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
+import { MAX_BATCH_BYTES, AdaptiveBatchSize } from "../storage/batchLimits.ts"
+import { type Job, getFencingToken, wasCompletedLocally } from "../storage/job.ts"
+import { type JobMetrics, getJobMetrics } from "../storage/metrics.ts"
+import type { StoredJobRow } from "../storage/row.ts"
+import { transactClaim, claimJobs, type ClaimResult, awaitClaimable, type ClaimRequest } from "./claim.ts"
+import { type Completion, type HandlerOutcome, toHandlerOutcome, completeJobs, estimateCompletionBytes } from "./completer.ts"
+import { type LeasedJob, LeaseManager, estimateRewriteBytes } from "./leases.ts"
+import { type PoisonIsolator, getPoisonIsolator, type IsolationMember } from "./poisonIsolation.ts"
+import { PrefetchController } from "./prefetch.ts"
+import { QueueGauges } from "./queueGauges.ts"
 
 /** Jobs that one turn takes. */
-const TAKE_LIMIT = 200
+const MAX_CLAIMS_PER_ITERATION = 200
 
 /** An interrupted handler has so long for its finalizers before its job is handed back without it. */
-export const INTERRUPT_LIMIT_MILLIS = 1_000
+export const INTERRUPT_TIMEOUT_MILLIS = 1_000
 
 /** So long the end of the scope waits for the store to take the jobs back. */
-const HAND_BACK_LIMIT_MILLIS = 5_000
+const RELEASE_TIMEOUT_MILLIS = 5_000
 
 /** What tells a handler to end. */
-export interface Signals {
+export interface HandlerSignals {
   /** Aborted when the handler is interrupted. */
   readonly interrupted: () => AbortSignal
   /** Aborted when a stop is coming. */
@@ -61,74 +61,74 @@ export interface Signals {
 }
 
 /** A handler with all that it needs. */
-export type Run<E> = (job: Job<any>, trace: TraceContext | undefined, signals: Signals) => Effect.Effect<unknown, E>
+export type RunHandler<E> = (job: Job<any>, trace: TraceContext | undefined, signals: HandlerSignals) => Effect.Effect<unknown, E>
 
 /** How many jobs a worker runs together, and takes before one of them has ended. */
-export interface Capacity {
+export interface WorkerCapacity {
   readonly jobs: () => number
   readonly isBatched: boolean
 }
 
-const STOPS = new Error("the worker stops")
+const SHUTDOWN_REASON = new Error("the worker stops")
 
-const controllerOf = (held: Held): AbortController => {
-  held.controller ??= new AbortController()
-  return held.controller
+const getInterruptController = (leased: LeasedJob): AbortController => {
+  leased.interruptController ??= new AbortController()
+  return leased.interruptController
 }
 
-export class Worker<E> implements Taker {
-  readonly #hub: Hub
+export class Worker<E> implements IsolationMember {
+  readonly #runtime: JobTypeRuntime
   readonly #model: JobTypeModel
-  readonly #run: Run<E>
-  readonly #capacity: Capacity
+  readonly #run: RunHandler<E>
+  readonly #capacity: WorkerCapacity
   readonly #services: Context.Context<never>
   readonly #metrics: JobMetrics
-  readonly #leases: Leases
-  readonly #solitude: Solitude
+  readonly #leases: LeaseManager
+  readonly #isolator: PoisonIsolator
   readonly #clock: Clock.Clock
   /** The last run of each job that is held: a handler that has settled its job itself may go on beside the next run. */
-  #latest = new Map<string, Held>()
+  #latestById = new Map<string, LeasedJob>()
   /** Taken jobs that wait for a free handler. */
-  #waiting: Array<Held> = []
-  #ended: Array<Ended> = []
-  #active = 0
+  #prefetched: Array<LeasedJob> = []
+  #completions: Array<Completion> = []
+  #activeHandlers = 0
   #isStarting = false
-  readonly #ahead: Ahead
-  readonly #depth: Depth
+  readonly #prefetch: PrefetchController
+  readonly #gauges: QueueGauges
   #isDraining = false
   readonly #stopping = Latch.makeUnsafe(false)
   /** So many jobs one turn settles at the most (3). */
-  readonly #settleLimit = new PartLimit()
+  readonly #completionBatchSize = new AdaptiveBatchSize()
   /** Whether the last turn failed: then the next one only settles. */
-  #hasFailed = false
+  #lastIterationFailed = false
   /** Open while there is something for the loop to do besides new jobs. */
-  readonly #work = Latch.makeUnsafe(false)
+  readonly #wakeup = Latch.makeUnsafe(false)
 
   /** Handlers run with the loggers, the tracer and the clock of `services`. */
-  constructor(hub: Hub, model: JobTypeModel, run: Run<E>, capacity: Capacity, services: Context.Context<never>) {
+  constructor(runtime: JobTypeRuntime, model: JobTypeModel, run: RunHandler<E>, capacity: WorkerCapacity, services: Context.Context<never>) {
     const { maxAttempts, maxRunning, maxRunningPerConcurrencyKey, rateLimit, rateLimitPerConcurrencyKey } = model
-    this.#hub = hub
+    this.#runtime = runtime
     this.#model = model
     this.#run = run
     this.#capacity = capacity
     this.#services = services
-    this.#metrics = metricsOf(model.type)
+    this.#metrics = getJobMetrics(model.type)
     this.#clock = Context.get(services, Clock.Clock)
-    this.#solitude = solitudeOf(hub)
+    this.#isolator = getPoisonIsolator(runtime)
     // a job that waits here takes a place from another process, and an attempt from itself should this process die
     const isLimited = maxRunning !== Infinity || maxRunningPerConcurrencyKey !== Infinity || rateLimit !== undefined ||
       rateLimitPerConcurrencyKey !== undefined || capacity.isBatched
-    this.#ahead = new Ahead(isLimited ? 0 : maxAttempts === Infinity ? Infinity : capacity.jobs())
-    this.#depth = new Depth(hub, model)
-    this.#leases = new Leases(hub, model, {
-      lost: (held) => this.#interrupt(held, "lost"),
-      beaten: () => this.#depth.stir()
+    this.#prefetch = new PrefetchController(isLimited ? 0 : maxAttempts === Infinity ? Infinity : capacity.jobs())
+    this.#gauges = new QueueGauges(runtime, model)
+    this.#leases = new LeaseManager(runtime, model, {
+      onLost: (leased) => this.#interrupt(leased, "lost"),
+      onHeartbeat: () => this.#gauges.requestSample()
     })
   }
 
   /** What runs until the scope closes: settles and takes (2), keeps the leases, interrupts handlers that lost theirs (4). */
   get loops(): ReadonlyArray<Effect.Effect<never>> {
-    return [this.#loop, this.#leases.beats, this.#leases.losses, this.#leases.revocations, this.#depth.looks]
+    return [this.#loop, this.#leases.heartbeatLoop, this.#leases.expiryLoop, this.#leases.revocationLoop, this.#gauges.sampleLoop]
   }
 
   /** Ends when a stop is coming: the grace period begins. */
@@ -136,19 +136,19 @@ export class Worker<E> implements Taker {
     return this.#stopping.await
   }
 
-  get held(): number {
+  get leaseCount(): number {
     return this.#leases.size
   }
 
-  stir(): void {
-    this.#work.openUnsafe()
+  wake(): void {
+    this.#wakeup.openUnsafe()
   }
 
   /** From here to the end of the scope others know of this worker (6). */
-  get present(): Effect.Effect<void, never, Scope.Scope> {
+  get register(): Effect.Effect<void, never, Scope.Scope> {
     return Effect.acquireRelease(
-      Effect.sync(() => this.#solitude.add(this)),
-      () => Effect.sync(() => this.#solitude.delete(this))
+      Effect.sync(() => this.#isolator.add(this)),
+      () => Effect.sync(() => this.#isolator.delete(this))
     )
   }
 
@@ -157,14 +157,14 @@ export class Worker<E> implements Taker {
     return Effect.gen({ self: this }, function*() {
       this.#isDraining = true
       this.#stopping.openUnsafe()
-      for (const { stop } of this.#leases.all) stop?.abort(STOPS)
-      this.#giveUpWaiting()
-      this.#work.openUnsafe()
-      yield* Effect.timeoutOption(this.#leases.idle, graceMillis)
-      for (const held of this.#leases.all) this.#interrupt(held, "drained")
-      yield* Effect.timeoutOption(this.#leases.idle, INTERRUPT_LIMIT_MILLIS)
-      for (const held of this.#leases.all) this.#giveUp(held)
-      yield* Effect.timeoutOption(this.#leases.idle, HAND_BACK_LIMIT_MILLIS)
+      for (const { stopController } of this.#leases.jobs) stopController?.abort(SHUTDOWN_REASON)
+      this.#releasePrefetched()
+      this.#wakeup.openUnsafe()
+      yield* Effect.timeoutOption(this.#leases.awaitIdle, graceMillis)
+      for (const leased of this.#leases.jobs) this.#interrupt(leased, "shutdown")
+      yield* Effect.timeoutOption(this.#leases.awaitIdle, INTERRUPT_TIMEOUT_MILLIS)
+      for (const leased of this.#leases.jobs) this.#abandon(leased)
+      yield* Effect.timeoutOption(this.#leases.awaitIdle, RELEASE_TIMEOUT_MILLIS)
     })
   }
 
@@ -172,127 +172,127 @@ export class Worker<E> implements Taker {
 
   /** Settles and takes, for ever (2). */
   get #loop(): Effect.Effect<never> {
-    const step = Effect.uninterruptible(Effect.exit(this.#turn))
+    const step = Effect.uninterruptible(Effect.exit(this.#iteration))
     return Effect.forever(
-      Effect.flatMap(step, (exit) => Exit.isSuccess(exit) ? exit.value : this.#leases.pause("taking jobs", exit.cause))
+      Effect.flatMap(step, (exit) => Exit.isSuccess(exit) ? exit.value : this.#leases.logAndBackOff("taking jobs", exit.cause))
     )
   }
 
   /** One turn; succeeds with what to wait for before the next one. */
-  get #turn(): Effect.Effect<Effect.Effect<void>, BackendError> {
+  get #iteration(): Effect.Effect<Effect.Effect<void>, BackendError> {
     return Effect.suspend(() => {
-      this.#work.closeUnsafe()
-      for (const held of this.#ahead.late(this.#waiting, this.#now)) this.#giveUp(held)
+      this.#wakeup.closeUnsafe()
+      for (const leased of this.#prefetch.removeOverdue(this.#prefetched, this.#now)) this.#abandon(leased)
       const batch = this.#nextBatch()
-      if (batch.length === 0) this.#settleLimit.reset()
-      const { untilMillis, wanted } = this.#wanted(batch.length)
-      if (batch.length === 0 && wanted === undefined) return Effect.succeed(this.#pause(Effect.never, untilMillis))
-      let begunMillis = 0
-      const body = (tx: Attempt, claimed: Array<string>) =>
+      if (batch.length === 0) this.#completionBatchSize.reset()
+      const { untilMillis, request } = this.#nextClaimRequest(batch.length)
+      if (batch.length === 0 && request === undefined) return Effect.succeed(this.#awaitWork(Effect.never, untilMillis))
+      let txStartMillis = 0
+      const body = (tx: Attempt, reserved: Array<string>) =>
         Effect.flatMap(monotonicTimeMillis, (now) => {
-          begunMillis = now
+          txStartMillis = now
           return Effect.andThen(
-            settleAll({ model: this.#model, tx, keys: this.#hub.keys }, batch),
-            wanted === undefined ? Effect.undefined : take(this.#hub, this.#model, tx, wanted, claimed)
+            completeJobs({ model: this.#model, tx, keys: this.#runtime.keys }, batch),
+            request === undefined ? Effect.undefined : claimJobs(this.#runtime, this.#model, tx, request, reserved)
           )
         })
-      return Effect.matchCauseEffect(claiming(this.#hub, body, () => {}), {
+      return Effect.matchCauseEffect(transactClaim(this.#runtime, body, () => {}), {
         onFailure: (cause) => {
-          this.#ended.unshift(...batch)
-          return this.#failedTurn(batch, cause)
+          this.#completions.unshift(...batch)
+          return this.#onIterationFailed(batch, cause)
         },
-        onSuccess: (taken) => {
-          const isShort = taken !== undefined && batch.length > 0 && this.#active === 0 &&
-            wanted!.limit > 0 && taken.jobs.length === wanted!.limit
-          this.#ahead.committed(this.#now - begunMillis, { isShort, areWaiting: this.#waiting.length > 0 })
-          if (wanted?.suspect !== undefined && !taken!.isAlone) this.#solitude.missed()
-          return this.#committed(batch, taken, begunMillis)
+        onSuccess: (result) => {
+          const wasStarved = result !== undefined && batch.length > 0 && this.#activeHandlers === 0 &&
+            request!.limit > 0 && result.jobs.length === request!.limit
+          this.#prefetch.recordCommit(this.#now - txStartMillis, { wasStarved, hasBacklog: this.#prefetched.length > 0 })
+          if (request?.suspect !== undefined && !result!.isIsolated) this.#isolator.onSuspectGone()
+          return this.#onIterationCommitted(batch, result, txStartMillis)
         }
       })
     })
   }
 
   /** What a turn takes that settles so many jobs, or until when it takes nothing. */
-  #wanted(ending: number): { readonly wanted: Wanted | undefined; readonly untilMillis: number } {
-    const none = { wanted: undefined, untilMillis: Infinity }
+  #nextClaimRequest(completing: number): { readonly request: ClaimRequest | undefined; readonly untilMillis: number } {
+    const none = { request: undefined, untilMillis: Infinity }
     // after a failure the settling is alone, so that what fails is known
-    if (this.#isDraining || (this.#hasFailed && ending > 0)) return none
-    const permit = this.#solitude.permit(this, ending, this.#now)
-    if (permit._tag === "Nothing") return { wanted: undefined, untilMillis: permit.untilMillis }
-    const held = this.#leases.size - ending
-    const free = Math.max(0, Math.min(TAKE_LIMIT, this.#capacity.jobs() + this.#ahead.jobs - held))
+    if (this.#isDraining || (this.#lastIterationFailed && completing > 0)) return none
+    const permit = this.#isolator.permit(this, completing, this.#now)
+    if (permit._tag === "Blocked") return { request: undefined, untilMillis: permit.untilMillis }
+    const leaseCount = this.#leases.size - completing
+    const free = Math.max(0, Math.min(MAX_CLAIMS_PER_ITERATION, this.#capacity.jobs() + this.#prefetch.count - leaseCount))
     // who has jobs in hand looks whether the type was paused, also when it takes no more
-    if (free === 0 && (ending === 0 || this.#waiting.length === 0)) return none
-    const suspect = permit._tag === "Alone" ? permit.suspect : undefined
+    if (free === 0 && (completing === 0 || this.#prefetched.length === 0)) return none
+    const suspect = permit._tag === "SuspectOnly" ? permit.suspect : undefined
     return {
-      wanted: { limit: free, maxScheduledTime: undefined, isBusy: this.#solitude.isBusy(ending), suspect },
+      request: { limit: free, maxScheduledTime: undefined, isBusy: this.#isolator.isBusy(completing), suspect },
       untilMillis: Infinity
     }
   }
 
   /** Waits for work, or for what else there is, or until the first in hand has waited for too long (1). */
-  #pause(other: Effect.Effect<void>, untilMillis = Infinity): Effect.Effect<void> {
+  #awaitWork(event: Effect.Effect<void>, untilMillis = Infinity): Effect.Effect<void> {
     const now = this.#now
-    const left = Math.min(this.#ahead.patienceLeft(this.#waiting, now), Math.max(0, untilMillis - now))
-    const work = Effect.raceFirst(this.#work.await, other)
-    return left === Infinity ? work : Effect.raceFirst(work, Effect.sleep(left))
+    const remaining = Math.min(this.#prefetch.millisUntilOverdue(this.#prefetched, now), Math.max(0, untilMillis - now))
+    const wakeup = Effect.raceFirst(this.#wakeup.await, event)
+    return remaining === Infinity ? wakeup : Effect.raceFirst(wakeup, Effect.sleep(remaining))
   }
 
   /** What one transaction settles. */
-  #nextBatch(): Array<Ended> {
+  #nextBatch(): Array<Completion> {
     let bytes = 0
     let count = 0
-    for (const ended of this.#ended) {
-      bytes += sizeOf(ended)
-      if (count > 0 && (bytes > PART_BYTES_LIMIT || count >= this.#settleLimit.jobs)) break
+    for (const completion of this.#completions) {
+      bytes += estimateCompletionBytes(completion)
+      if (count > 0 && (bytes > MAX_BATCH_BYTES || count >= this.#completionBatchSize.jobs)) break
       count++
     }
-    return this.#ended.splice(0, count)
+    return this.#completions.splice(0, count)
   }
 
   /** One that always fails must not hold up the others: turns get smaller until it is alone (3). */
-  #failedTurn(
-    batch: ReadonlyArray<Ended>,
+  #onIterationFailed(
+    batch: ReadonlyArray<Completion>,
     cause: Cause.Cause<BackendError>
   ): Effect.Effect<never, BackendError> {
     const error = cause.reasons.find((reason) => reason._tag === "Fail")?.error
     const isTransient = error !== undefined && error.isRetryable
-    if (!isTransient && batch.length === 1 && this.#hasFailed) {
-      this.#ended.shift()
-      this.#forget(batch[0]!.held)
+    if (!isTransient && batch.length === 1 && this.#lastIterationFailed) {
+      this.#completions.shift()
+      this.#removeJob(batch[0]!.leased)
     }
-    this.#hasFailed = true
-    if (batch.length > 0) this.#settleLimit.failed(batch.length)
+    this.#lastIterationFailed = true
+    if (batch.length > 0) this.#completionBatchSize.recordFailure(batch.length)
     return Effect.failCause(cause)
   }
 
   /** Starts what was taken; succeeds with what to wait for. */
-  #committed(
-    batch: ReadonlyArray<Ended>,
-    taken: Taken | undefined,
-    begunMillis: number
+  #onIterationCommitted(
+    batch: ReadonlyArray<Completion>,
+    result: ClaimResult | undefined,
+    txStartMillis: number
   ): Effect.Effect<Effect.Effect<void>> {
-    this.#hasFailed = false
-    this.#settleLimit.succeeded()
-    for (const { held } of batch) this.#forget(held)
-    this.#depth.stir()
-    if (taken === undefined) return Effect.succeed(Effect.void)
-    this.#leases.setTimeout(taken.timeoutMillis, this.#now)
+    this.#lastIterationFailed = false
+    this.#completionBatchSize.recordSuccess()
+    for (const { leased } of batch) this.#removeJob(leased)
+    this.#gauges.requestSample()
+    if (result === undefined) return Effect.succeed(Effect.void)
+    this.#leases.setTimeout(result.leaseTimeoutMillis, this.#now)
     return Effect.sync(() => {
-      for (const [index, job] of taken.jobs.entries()) this.#hold(job, taken.rows[index]!, begunMillis)
-      if (taken.isAlone) this.#solitude.began(this, this.#now, taken.timeoutMillis)
-      if (this.#isDraining || taken.isPaused) this.#giveUpWaiting()
+      for (const [index, job] of result.jobs.entries()) this.#addJob(job, result.rows[index]!, txStartMillis)
+      if (result.isIsolated) this.#isolator.onSuspectClaimed(this, this.#now, result.leaseTimeoutMillis)
+      if (this.#isDraining || result.isPaused) this.#releasePrefetched()
       const compare = compareClaimOrder(this.#model)
-      const urgency = ({ priority, scheduledAt }: Job<any>) => ({ priority, scheduledAt: scheduledAt.epochMilliseconds })
-      this.#waiting.sort((a, b) => compare(urgency(a.job), urgency(b.job)))
-      this.#startNext()
-      if (taken.jobs.length > 0 || taken.isCut) return Effect.void
-      if (taken.suspect !== undefined) {
-        this.#solitude.met(this, taken.suspect, this.#now, taken.timeoutMillis)
-        this.#hub.pending.wakeAll()
+      const sortKey = ({ priority, scheduledAt }: Job<any>) => ({ priority, scheduledAt: scheduledAt.epochMilliseconds })
+      this.#prefetched.sort((a, b) => compare(sortKey(a.job), sortKey(b.job)))
+      this.#startHandlers()
+      if (result.jobs.length > 0 || result.hasMore) return Effect.void
+      if (result.suspect !== undefined) {
+        this.#isolator.requestIsolation(this, result.suspect, this.#now, result.leaseTimeoutMillis)
+        this.#runtime.pendingWatch.wakeAll()
         return Effect.void
       }
-      return this.#pause(waitForMore(this.#hub, taken))
+      return this.#awaitWork(awaitClaimable(this.#runtime, result))
     })
   }
 
@@ -301,107 +301,107 @@ export class Worker<E> implements Taker {
     return Number(this.#clock.monotonicTimeNanosUnsafe()) / 1e6
   }
 
-  #hold(job: Job<any>, row: Row, begunMillis: number): void {
-    const held: Held = {
+  #addJob(job: Job<any>, row: StoredJobRow, txStartMillis: number): void {
+    const leased: LeasedJob = {
       job,
-      lock: lockOf(job)!,
+      token: getFencingToken(job)!,
       trace: row.trace,
-      takenMillis: this.#now,
-      begunMillis: 0,
-      signMillis: begunMillis,
-      storedBytes: storedBytesOf(row),
-      controller: undefined,
-      stop: undefined,
+      claimedAtMillis: this.#now,
+      startedAtMillis: 0,
+      heartbeatAtMillis: txStartMillis,
+      rewriteBytes: estimateRewriteBytes(row),
+      interruptController: undefined,
+      stopController: undefined,
       fiber: undefined,
-      interrupted: undefined,
-      isOver: false
+      interruptReason: undefined,
+      isDone: false
     }
-    const text = elementToMapKey(job.id)
-    const before = this.#latest.get(text)
+    const mapKey = elementToMapKey(job.id)
+    const previous = this.#latestById.get(mapKey)
     // taken again before the news of its loss came here: the new run must not go beside the old one
-    if (before !== undefined && !wasSettledHere(before.lock)) this.#interrupt(before, "lost")
-    this.#latest.set(text, held)
-    this.#leases.add(held)
-    this.#waiting.push(held)
+    if (previous !== undefined && !wasCompletedLocally(previous.token)) this.#interrupt(previous, "lost")
+    this.#latestById.set(mapKey, leased)
+    this.#leases.add(leased)
+    this.#prefetched.push(leased)
   }
 
   /** Starts handlers while some are free. One can end at once: then the next one starts in the same turn. */
-  #startNext(): void {
+  #startHandlers(): void {
     if (this.#isStarting) return
     this.#isStarting = true
-    while (this.#active < this.#capacity.jobs() && this.#waiting.length > 0) {
-      const held = this.#waiting.shift()!
-      if (held.isOver) continue
-      this.#active++
-      held.begunMillis = this.#now
-      const waited = Math.max(0, this.#clock.currentTimeMillisUnsafe() - held.job.scheduledAt.epochMilliseconds)
+    while (this.#activeHandlers < this.#capacity.jobs() && this.#prefetched.length > 0) {
+      const leased = this.#prefetched.shift()!
+      if (leased.isDone) continue
+      this.#activeHandlers++
+      leased.startedAtMillis = this.#now
+      const waited = Math.max(0, this.#clock.currentTimeMillisUnsafe() - leased.job.scheduledAt.epochMilliseconds)
       recordMetricSync(this.#metrics.waitingMillis, waited, this.#services)
-      held.fiber = Effect.runForkWith(this.#services)(
-        Effect.suspend(() => this.#run(held.job, held.trace, this.#signalsOf(held)))
+      leased.fiber = Effect.runForkWith(this.#services)(
+        Effect.suspend(() => this.#run(leased.job, leased.trace, this.#makeSignals(leased)))
       )
-      held.fiber.addObserver((exit) => {
+      leased.fiber.addObserver((exit) => {
         // the place of one that was lost, or given up on, was free before
-        if (!held.isOver) this.#active--
-        const ran = this.#now - held.begunMillis
-        this.#ahead.ran(ran)
-        recordMetricSync(this.#metrics.runMillis, ran, this.#services)
-        this.#end(held, outcomeOf(this.#model, held, exit))
-        held.fiber = undefined
+        if (!leased.isDone) this.#activeHandlers--
+        const runMillis = this.#now - leased.startedAtMillis
+        this.#prefetch.recordRun(runMillis)
+        recordMetricSync(this.#metrics.runMillis, runMillis, this.#services)
+        this.#queueCompletion(leased, toHandlerOutcome(this.#model, leased, exit))
+        leased.fiber = undefined
         // the place of a batch that lost its jobs is free only now
-        this.#work.openUnsafe()
-        this.#startNext()
+        this.#wakeup.openUnsafe()
+        this.#startHandlers()
       })
     }
     this.#isStarting = false
   }
 
-  #signalsOf(held: Held): Signals {
+  #makeSignals(leased: LeasedJob): HandlerSignals {
     return {
-      interrupted: () => controllerOf(held).signal,
+      interrupted: () => getInterruptController(leased).signal,
       stopping: () => {
-        held.stop ??= new AbortController()
-        if (this.#isDraining) held.stop.abort(STOPS)
-        return held.stop.signal
+        leased.stopController ??= new AbortController()
+        if (this.#isDraining) leased.stopController.abort(SHUTDOWN_REASON)
+        return leased.stopController.signal
       }
     }
   }
 
   /** The handler has ended, or is given up on. */
-  #end(held: Held, outcome: Outcome): void {
-    if (held.isOver) return
-    held.isOver = true
-    if (held.interrupted === "lost") return this.#forget(held)
-    this.#ended.push({ held, outcome })
-    this.#work.openUnsafe()
+  #queueCompletion(leased: LeasedJob, outcome: HandlerOutcome): void {
+    if (leased.isDone) return
+    leased.isDone = true
+    if (leased.interruptReason === "lost") return this.#removeJob(leased)
+    this.#completions.push({ leased, outcome })
+    this.#wakeup.openUnsafe()
   }
 
-  #forget(held: Held): void {
-    const text = elementToMapKey(held.job.id)
-    if (this.#latest.get(text) === held) this.#latest.delete(text)
-    if (this.#latest.size === 0) this.#latest = new Map()
-    this.#leases.delete(held)
-    this.#solitude.ended(this)
-    this.#work.openUnsafe()
+  #removeJob(leased: LeasedJob): void {
+    const mapKey = elementToMapKey(leased.job.id)
+    if (this.#latestById.get(mapKey) === leased) this.#latestById.delete(mapKey)
+    if (this.#latestById.size === 0) this.#latestById = new Map()
+    this.#leases.delete(leased)
+    this.#isolator.onJobRemoved(this)
+    this.#wakeup.openUnsafe()
   }
 
   /** The worker is done with a job whose handler may go on for a while. */
-  #giveUp(held: Held): void {
-    if (held.isOver) return
-    if (held.fiber !== undefined) this.#active--
-    this.#end(held, { _tag: "HandBack" })
-    this.#startNext()
+  #abandon(leased: LeasedJob): void {
+    if (leased.isDone) return
+    if (leased.fiber !== undefined) this.#activeHandlers--
+    this.#queueCompletion(leased, { _tag: "Release" })
+    this.#startHandlers()
   }
 
-  #giveUpWaiting(): void {
-    for (const held of this.#waiting.splice(0)) this.#giveUp(held)
+  #releasePrefetched(): void {
+    for (const leased of this.#prefetched.splice(0)) this.#abandon(leased)
   }
 
-  #interrupt(held: Held, reason: "lost" | "drained"): void {
-    if (held.isOver || held.interrupted === "lost") return
-    held.interrupted = reason
-    controllerOf(held).abort(reason === "lost" ? new Error("the lease of the job is lost") : STOPS)
-    held.fiber?.interruptUnsafe()
+  #interrupt(leased: LeasedJob, reason: "lost" | "shutdown"): void {
+    if (leased.isDone || leased.interruptReason === "lost") return
+    leased.interruptReason = reason
+    getInterruptController(leased).abort(reason === "lost" ? new Error("the lease of the job is lost") : SHUTDOWN_REASON)
+    leased.fiber?.interruptUnsafe()
     // its place is free at once, however long the handler takes to end
-    if (reason === "lost" || held.fiber === undefined) this.#giveUp(held)
+    if (reason === "lost" || leased.fiber === undefined) this.#abandon(leased)
   }
 }

@@ -17,7 +17,7 @@ import { type JobScope, getJobKeys } from "../../jobs/definition/model.ts"
 import * as Listing from "../../jobs/operations/list.ts"
 import { tryLoad } from "../../jobs/storage/indexes.ts"
 import { removeJob } from "../../jobs/storage/removal.ts"
-import { decode, readData, type Row } from "../../jobs/storage/row.ts"
+import { decodeRow, readData, type StoredJobRow } from "../../jobs/storage/row.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type {
@@ -159,7 +159,7 @@ const toPayloadResult = (
 /** Whose action a job is, also where its payload cannot be read. */
 const readJobTuid = ({ keys, tx }: JobScope, id: Tuple.Element): Effect.Effect<Tuple.Tuple> =>
   Effect.flatMap(tx.get(keys.job(id), true), (bytes) => {
-    const row = bytes && decode(bytes)
+    const row = bytes && decodeRow(bytes)
     if (row === undefined) return Effect.succeed([])
     return Effect.map(
       readData(tx, keys, id, row),
@@ -281,7 +281,7 @@ const requeueDead = Effect.fnUntraced(function*(
  * whose it is cannot be put anywhere.
  */
 export const requeueAction = Effect.fnUntraced(
-  function*(jobScope: JobScope, name: string, tag: string, id: string, row: Row) {
+  function*(jobScope: JobScope, name: string, tag: string, id: string, row: StoredJobRow) {
     const { keys, tx } = jobScope
     const { data } = yield* readData(tx, keys, id, row)
     const tuid = tuidOf(Result.getOrUndefined(unpackValue(data)))

@@ -21,8 +21,8 @@ import { type JobScope, getJobKeys } from "../../jobs/definition/model.ts"
 import { list } from "../../jobs/operations/list.ts"
 import { tryLoad } from "../../jobs/storage/indexes.ts"
 import { hasEnded } from "../../jobs/storage/parents.ts"
-import { decode } from "../../jobs/storage/row.ts"
-import { failRun } from "../../jobs/storage/stateMachine.ts"
+import { decodeRow } from "../../jobs/storage/row.ts"
+import { failAttempt } from "../../jobs/storage/stateMachine.ts"
 import { monotonicTimeMillis } from "../../runtime/clock.ts"
 import { logError, logWarning } from "../../telemetry/logging.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
@@ -96,7 +96,7 @@ const bury = Effect.fnUntraced(
     for (const id of ids) {
       const row = yield* tryLoad(jobScope, id)
       if (row === undefined || row === "unreadable" || row.state !== "pending") continue
-      yield* failRun(jobScope, id, row, { error, nextAt: undefined })
+      yield* failAttempt(jobScope, id, row, { error, retryAt: undefined })
     }
     return ids.length
   }
@@ -172,7 +172,7 @@ const isLost = Effect.fnUntraced(function*(
     if (front === undefined) return true
     const jobScope = placeOf(tx, definition, front.tag)
     const stored = yield* tx.get(jobScope.keys.job(front.id), isSnapshot)
-    const row = stored && decode(stored)
+    const row = stored && decodeRow(stored)
     return stored === undefined || row !== undefined && hasEnded(row.state)
   })
   if (!(yield* look(true)) || !(yield* look(false))) return false

@@ -32,9 +32,9 @@ import * as Listing from "../../jobs/operations/list.ts"
 import * as Operations from "../../jobs/operations/operations.ts"
 import * as ScheduleAdmin from "../../jobs/schedules/admin.ts"
 import { isWaiting, tryLoad } from "../../jobs/storage/indexes.ts"
-import { readRecord } from "../../jobs/storage/manifest.ts"
+import { readJobManifest } from "../../jobs/storage/manifest.ts"
 import { hasEnded } from "../../jobs/storage/parents.ts"
-import { decode, readData, type Row } from "../../jobs/storage/row.ts"
+import { decodeRow, readData, type StoredJobRow } from "../../jobs/storage/row.ts"
 import * as Settings from "../../jobs/storage/settings.ts"
 import { requeueAction } from "../../server/outbox/admin.ts"
 import { advance, ownerOf } from "../../server/outbox/storage.ts"
@@ -248,7 +248,7 @@ export const readJobTypeRow = Effect.fnUntraced(function*(
       Listing.runs(model),
       Settings.isPaused(model),
       ScheduleAdmin.list(model),
-      readRecord(tx, type),
+      readJobManifest(tx, type),
       readOldestDueAt(model)
     ], { concurrency: "unbounded" }))
   return {
@@ -295,7 +295,7 @@ export const listJobTypes = Effect.fnUntraced(function*(
 
 // --- jobs ---
 
-const toJobRow = (type: Tuple.Element, id: Tuple.Element, row: Row, data: Value): JobRow => ({
+const toJobRow = (type: Tuple.Element, id: Tuple.Element, row: StoredJobRow, data: Value): JobRow => ({
   type: toElementRow(type),
   id: toElementRow(id),
   state: row.state,
@@ -307,8 +307,8 @@ const toJobRow = (type: Tuple.Element, id: Tuple.Element, row: Row, data: Value)
   endedAt: row.state === "finished" || row.state === "dead" ? row.endedAt : undefined,
   error: sanitizeText(row.error),
   isResubmitted: row.resubmit !== undefined,
-  waitsFor: isWaiting(row) ? row.parents!.waits : 0,
-  concurrencyKey: row.key === undefined ? undefined : toElementRow(row.key)
+  waitsFor: isWaiting(row) ? row.parents!.remaining : 0,
+  concurrencyKey: row.concurrencyKey === undefined ? undefined : toElementRow(row.concurrencyKey)
 })
 
 const toDisplayOptions = (mask: Mask | undefined, { values }: ReadOptions) => ({ mask, values: values === true })
@@ -326,7 +326,7 @@ export const listJobs = Effect.fnUntraced(function*(
   const { cursor, limit } = options
   return yield* withExistingType(type, (model) =>
     Effect.gen(function*() {
-      const mask = yield* readRecord(tx, type)
+      const mask = yield* readJobManifest(tx, type)
       const { scanned, cursor: next, rows } = yield* Listing.readPage(model, { state: options.state, limit, cursor })
       return {
         scanned,
@@ -358,10 +358,10 @@ export const getJob = Effect.fnUntraced(function*(
       const keys = getJobKeys(tx.prefix, type)
       const bytes = yield* tx.get(keys.job(id), true)
       if (bytes === undefined) return yield* new JobNotFound({ type, id })
-      const row = decode(bytes)
+      const row = decodeRow(bytes)
       if (row === undefined) return yield* new InvalidOption({ option: "id", problem: DAMAGED_JOB_PROBLEM })
       const { data } = yield* readData(tx, keys, id, row)
-      return toJobRow(type, id, row, decodeDisplayValue(data, toDisplayOptions(yield* readRecord(tx, type), options)))
+      return toJobRow(type, id, row, decodeDisplayValue(data, toDisplayOptions(yield* readJobManifest(tx, type), options)))
     }))
 })
 

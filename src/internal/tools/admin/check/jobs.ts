@@ -13,8 +13,8 @@ import { STAMP_BYTES } from "../../../jobs/definition/layout.ts"
 import { genericModel, elementToMapKey, getJobKeys } from "../../../jobs/definition/model.ts"
 import { counts } from "../../../jobs/operations/list.ts"
 import { decode as decodeSchedule } from "../../../jobs/schedules/row.ts"
-import { entryOf, isEntryOf } from "../../../jobs/storage/indexes.ts"
-import { decode, readData, type Row } from "../../../jobs/storage/row.ts"
+import { indexKey, isCurrentIndexKey } from "../../../jobs/storage/indexes.ts"
+import { decodeRow, readData, type StoredJobRow } from "../../../jobs/storage/row.ts"
 import { libraryPrefix } from "../../../tenant/layout.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../../transaction/service.ts"
@@ -118,15 +118,15 @@ const checkKind = (look: Look, row: KeyValue, [kind, ...rest]: Tuple.Tuple): Eff
   })
 }
 
-const load = ({ keys, tx }: Look, id: Tuple.Element): Effect.Effect<Row | undefined | "unreadable"> =>
+const load = ({ keys, tx }: Look, id: Tuple.Element): Effect.Effect<StoredJobRow | undefined | "unreadable"> =>
   Effect.map(
     tx.get(keys.job(id), true),
-    (bytes) => bytes === undefined ? undefined : decode(bytes) ?? "unreadable"
+    (bytes) => bytes === undefined ? undefined : decodeRow(bytes) ?? "unreadable"
   )
 
 const checkJob = Effect.fnUntraced(function*(look: Look, id: Tuple.Element, bytes: Uint8Array): Effect.fn.Return<void> {
   const { findings, keys, tx } = look
-  const row = decode(bytes)
+  const row = decodeRow(bytes)
   const name = `the job ${formatElement(id)}`
   if (row === undefined) return findings.add("unreadable", name)
   const { dataBytes, nextBytes } = row.body
@@ -136,7 +136,7 @@ const checkJob = Effect.fnUntraced(function*(look: Look, id: Tuple.Element, byte
     if (!isWhole) findings.add("chunks", `${name}: pieces of its data are missing`)
   }
   yield* checkFirst(tx, look.type, id, row, findings)
-  const entry = entryOf(keys, id, row)
+  const entry = indexKey(keys, id, row)
   if (entry !== undefined) {
     if ((yield* tx.get(entry, true)) === undefined) {
       findings.add("missing", `${name} is ${row.state}, and does not stand among those`)
@@ -180,7 +180,7 @@ const checkActivity = (look: Look, { key, value }: KeyValue) => {
 
 const checkEntry = (look: Look, id: Tuple.Element, entry: Uint8Array) =>
   Effect.map(load(look, id), (row) => {
-    if (row !== "unreadable" && !isEntryOf(look.keys, id, row, entry)) {
+    if (row !== "unreadable" && !isCurrentIndexKey(look.keys, id, row, entry)) {
       look.findings.add("orphan", `an entry of the job ${formatElement(id)}, which is elsewhere, or gone`)
     }
   })
@@ -239,8 +239,8 @@ const checkHeld = Effect.fnUntraced(function*(look: Look): Effect.fn.Return<void
   })
   const byKey = new Map<string, number>()
   for (const row of rows) {
-    if (row === undefined || row === "unreadable" || row.key === undefined) continue
-    byKey.set(elementToMapKey(row.key), (byKey.get(elementToMapKey(row.key)) ?? 0) + 1)
+    if (row === undefined || row === "unreadable" || row.concurrencyKey === undefined) continue
+    byKey.set(elementToMapKey(row.concurrencyKey), (byKey.get(elementToMapKey(row.concurrencyKey)) ?? 0) + 1)
   }
   const prefix = Tuple.pack(["concurrency"], keys.prefix)
   const { begin, end } = Tuple.range([], prefix)

@@ -12,7 +12,7 @@ import * as Counters from "../../../encoding/counters.ts"
 import * as Ranges from "../../../encoding/tuple/ranges.ts"
 import { getJobKeys } from "../../../jobs/definition/model.ts"
 import { hasEnded } from "../../../jobs/storage/parents.ts"
-import { decode, readData, type Row } from "../../../jobs/storage/row.ts"
+import { decodeRow, readData, type StoredJobRow } from "../../../jobs/storage/row.ts"
 import { ChainKeys, ownerOf, readFront, rowsIn, tuidOf, typeOf } from "../../../server/outbox/storage.ts"
 import { libraryPrefix } from "../../../tenant/layout.ts"
 import { isCount } from "../../../tenant/limits.ts"
@@ -88,10 +88,10 @@ const checkRow = (
   return Effect.as(check, findings.all)
 }
 
-const jobOf = ({ tx }: Look, name: string, tag: string, id: string): Effect.Effect<Row | "unreadable" | undefined> =>
+const jobOf = ({ tx }: Look, name: string, tag: string, id: string): Effect.Effect<StoredJobRow | "unreadable" | undefined> =>
   Effect.map(
     tx.get(getJobKeys(tx.prefix, typeOf(name, tag)).job(id), true),
-    (bytes) => bytes === undefined ? undefined : decode(bytes) ?? "unreadable"
+    (bytes) => bytes === undefined ? undefined : decodeRow(bytes) ?? "unreadable"
   )
 
 const checkFront = Effect.fnUntraced(function*(
@@ -181,7 +181,7 @@ export const checkFirst = Effect.fnUntraced(function*(
   tx: Attempt,
   type: Tuple.Element,
   id: Tuple.Element,
-  row: Row,
+  row: StoredJobRow,
   findings: Findings
 ): Effect.fn.Return<void> {
   const owner = ownerOf(type)
