@@ -54,12 +54,12 @@ import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
 
+export { InvalidOption } from "./internal/diagnostics/invalidOption.ts"
 export type { Page } from "./internal/encoding/page.ts"
 export type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
 export {
   DefinitionUnknown,
   InvalidMessage,
-  InvalidOption,
   NameNotFound,
   ServerNotFound
 } from "./internal/tools/admin/errors.ts"

@@ -32,7 +32,7 @@ import { toPublicWatch, watchKey } from "./internal/transaction/watch.ts"
 import { type Tenant, transact } from "./Tenant.ts"
 import type { Transaction, Watch } from "./Transaction.ts"
 
-export type { Page }
+export type { Page } from "./internal/encoding/page.ts"
 
 /** Default and maximum number of items that one operation consumes or lists. */
 const DEFAULT_LIMIT = 100

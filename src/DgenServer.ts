@@ -34,6 +34,7 @@ import * as Services from "./internal/server/service.ts"
 import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
 
+export { InvalidOption } from "./internal/diagnostics/invalidOption.ts"
 export type { Page } from "./internal/encoding/page.ts"
 export type {
   Behaviour,
@@ -72,7 +73,6 @@ export {
   DeadLettered,
   HandlerCrashed,
   ImpureHandler,
-  InvalidOption,
   InvalidPayload,
   InvalidTuid,
   IdempotencyKeyReused,

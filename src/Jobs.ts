@@ -59,12 +59,12 @@ import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
 
+export { InvalidOption } from "./internal/diagnostics/invalidOption.ts"
 export type { Page } from "./internal/encoding/page.ts"
 export {
   Halt,
   InvalidData,
   InvalidId,
-  InvalidOption,
   JobExists,
   JobNotFound,
   JobTooLarge,

@@ -23,14 +23,14 @@ import { CurrentLocalHosts } from "./internal/tenant/localHosts.ts"
 import { checkPath } from "./internal/tenant/path.ts"
 import { PendingReplies, CurrentPendingReplies } from "./internal/tenant/pendingReplies.ts"
 import { ProcessHeartbeat, CurrentProcessHeartbeat } from "./internal/tenant/processHeartbeat.ts"
-import { CurrentTenant, Tenant } from "./internal/tenant/service.ts"
+import { CurrentTenant, type Tenant } from "./internal/tenant/service.ts"
 import { CommitMarkerPool } from "./internal/transaction/commitMarkers.ts"
 import { dieIfInHandler } from "./internal/transaction/handlerGuard.ts"
 import { transactIn } from "./internal/transaction/retryLoop.ts"
 import type { Transaction } from "./Transaction.ts"
 import * as Tuple from "./Tuple.ts"
 
-export { Tenant }
+export { Tenant } from "./internal/tenant/service.ts"
 
 /** The next layer number for each backend's `processId`. */
 const instanceCounters = new WeakMap<object, { next: number }>()

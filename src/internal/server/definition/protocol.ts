@@ -175,10 +175,12 @@ export interface IdempotencyOptions {
 }
 
 export interface PriorityCallOptions {
+  /** How long to wait for the reply. The maximum is 24 hours. */
   readonly timeout?: Duration.Input | undefined
 }
 
 export interface CallOptions extends IdempotencyOptions {
+  /** How long to wait for the reply. The maximum is 24 hours. */
   readonly timeout?: Duration.Input | undefined
 }
 
