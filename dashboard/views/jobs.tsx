@@ -188,7 +188,7 @@ const Details = ({ job }: { readonly job: JobRow }) => (
     </summary>
     <Stored label={`Data of ${job.id}`} text={job.data} />
     {job.error === "" ? null : <Stored label={`Error of ${job.id}`} text={job.error} />}
-    {job.waitsFor === 0 ? null : <p class="muted">It waits for {exact(job.waitsFor)} other jobs.</p>}
+    {job.remainingParents === 0 ? null : <p class="muted">It waits for {exact(job.remainingParents)} other jobs.</p>}
   </details>
 )
 

@@ -82,7 +82,7 @@ const results = ({ live, timed }: Harness) => {
       }))
       assert.strictEqual(yield* transact(Sums.getState("s")), "pending")
       const [waiting] = (yield* transact(Sums.list({ state: "pending" }))).items
-      assert.strictEqual(waiting!.waitsFor, 2)
+      assert.strictEqual(waiting!.remainingParents, 2)
       assert.deepStrictEqual(
         (yield* transact(Sums.parents("s"))).map(({ id, state }) => [id, state]),
         [[0, "waiting"], [1, "waiting"], [2, "finished"]]

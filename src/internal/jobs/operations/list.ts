@@ -92,7 +92,7 @@ export interface ListedJob<out A> {
   /** Whether another run has been requested for after the current attempt. */
   readonly isResubmitted: boolean
   /** Number of parents that have not ended yet. */
-  readonly waitsFor: number
+  readonly remainingParents: number
 }
 
 /**
@@ -214,7 +214,7 @@ export const toListedJob = (model: JobTypeModel, { data, id, row }: StoredJob): 
   endedAt: row.state === "finished" || row.state === "dead" ? toDateTime(row.endedAt) : undefined,
   error: row.error,
   isResubmitted: row.resubmit !== undefined,
-  waitsFor: isWaiting(row) ? row.parents!.remaining : 0
+  remainingParents: isWaiting(row) ? row.parents!.remaining : 0
 })
 
 /** An undecoded job and the index key under which it was found. */

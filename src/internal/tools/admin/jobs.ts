@@ -108,7 +108,7 @@ export interface JobRow {
   readonly error: string
   readonly isResubmitted: boolean
   /** How many jobs it waits for that have not ended. */
-  readonly waitsFor: number
+  readonly remainingParents: number
   /** What limits of jobs that run together count by. */
   readonly concurrencyKey: ElementRow | undefined
 }
@@ -307,7 +307,7 @@ const toJobRow = (type: Tuple.Element, id: Tuple.Element, row: StoredJobRow, dat
   endedAt: row.state === "finished" || row.state === "dead" ? row.endedAt : undefined,
   error: sanitizeText(row.error),
   isResubmitted: row.resubmit !== undefined,
-  waitsFor: isWaiting(row) ? row.parents!.remaining : 0,
+  remainingParents: isWaiting(row) ? row.parents!.remaining : 0,
   concurrencyKey: row.concurrencyKey === undefined ? undefined : toElementRow(row.concurrencyKey)
 })
 

@@ -115,7 +115,7 @@ const job = Command.make(
       ["added", timeText(found.addedAt)],
       ["due", timeText(found.scheduledAt)],
       ["ended", timeText(found.endedAt)],
-      ["waits for", String(found.waitsFor)],
+      ["waits for", String(found.remainingParents)],
       ["error", found.error]
     ]
     for (const [title, text] of lines) yield* say(`${title.padEnd(10)} ${text}`)

@@ -131,7 +131,7 @@ export interface JobRow {
   readonly addedAt: number
   readonly endedAt: number | undefined
   readonly error: string
-  readonly waitsFor: number
+  readonly remainingParents: number
 }
 
 export interface JobsPage {

@@ -189,7 +189,7 @@ const jobOf = (row: Admin.JobRow): JobRow => ({
   addedAt: row.addedAt,
   endedAt: row.endedAt,
   error: row.error,
-  waitsFor: row.waitsFor
+  remainingParents: row.remainingParents
 })
 
 /** All job types, or one type with a page of its jobs. A requester may be authorized for that type only. */
