@@ -121,7 +121,7 @@ const parseRate = (input: RateInput | undefined): Rate | undefined => {
 const DEFAULT_LEASE_TIMEOUT = "30 seconds"
 
 /** Longer than a deploy takes to reach every process. Undecodable server messages have the same default. */
-const UNDECODABLE_GRACE_DEFAULT = "10 minutes"
+const DEFAULT_UNDECODABLE_GRACE = "10 minutes"
 
 /** The retention of finished jobs, or separate retentions for finished and dead jobs. */
 export type Retention = Duration.Input | {
@@ -274,7 +274,7 @@ export const make = (type: Tuple.Element, input: JobTypeOptions): JobTypeModel =
     retentionMillis: parseDurationMillis(resolveRetention(options.retention).finished) ?? Infinity,
     deadRetentionMillis: parseDurationMillis(resolveRetention(options.retention).dead) ?? Infinity,
     hasExplicitRetention: options.retention !== undefined,
-    undecodableGraceMillis: parseDurationMillis(options.undecodableGrace ?? UNDECODABLE_GRACE_DEFAULT) ?? 0,
+    undecodableGraceMillis: parseDurationMillis(options.undecodableGrace ?? DEFAULT_UNDECODABLE_GRACE) ?? 0,
     maxRunning: options.maxRunning ?? Infinity,
     maxRunningPerConcurrencyKey: options.maxRunningPerConcurrencyKey ?? Infinity,
     agingMillis: options.aging === undefined ? Infinity : parseDurationMillis(options.aging) ?? Infinity,
