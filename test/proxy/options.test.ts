@@ -97,7 +97,7 @@ describe("a protocol", () => {
     const make = Protocol.make as (name: unknown, options?: unknown) => unknown
     assert.throws(() => make("", { messages }), /Protocol.make: the name must be a non-empty string/)
     assert.throws(() => make("Cart"), /Cart: the definition must be an object/)
-    assert.throws(() => make("Cart", { messages: { Add: {} } }), /"Add" must be made with/)
+    assert.throws(() => make("Cart", { messages: { Add: {} } }), /"Add" must be defined with/)
   })
   it("has the messages alone: a server that is made of it has no others", () => {
     const CartProtocol = Protocol.make("Cart", { messages })
