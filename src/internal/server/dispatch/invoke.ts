@@ -249,7 +249,7 @@ export const runHandler = (
         return Effect.fail(crash)
       }
       rollback()
-      return Effect.succeed({ ...unchangedResult(state), answer: Exit.fail(failure.error) })
+      return Effect.succeed({ ...unchangedResult(state), reply: Exit.fail(failure.error) })
     },
     onSuccess: (outcome) => {
       const problem = validateOutcome(server, message, outcome)
