@@ -95,7 +95,7 @@ const isShared = ([area, , kind]: Tuple.Tuple): boolean => {
   if (area === "d") return kind === "manifest" || kind === "watch"
   if (area === "a") return kind === "rows" || kind === "tag"
   if (area === "j") return kind === "manifest" || kind === "watch" || kind === "count"
-  return area === "h" || area === "repair"
+  return area === "h" || area === "reconciler"
 }
 
 /** The keys of all other rows of the tenant. */

@@ -132,7 +132,7 @@ const runCalls = Effect.fnUntraced(function*(
       yield* yieldIfTimeSliceOver
     }
     const { logs, prepared, result } = yield* Effect.updateContext<BatchedCall, Unbatchable, never, never>(
-      one(server, tx, call, index, toStoredState(state)),
+      runCall(server, tx, call, index, toStoredState(state)),
       () => call.context
     )
     state = result.handled.state
@@ -150,7 +150,7 @@ const runCalls = Effect.fnUntraced(function*(
 })
 
 /** One of the calls, on the state that the one before left. */
-const one = Effect.fnUntraced(function*(
+const runCall = Effect.fnUntraced(function*(
   server: ServerInstance,
   tx: Attempt,
   { context, input }: InlineWaiter,

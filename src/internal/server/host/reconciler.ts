@@ -83,7 +83,7 @@ const clockOffset = Effect.map(
   (clock) => clock.currentTimeMillisUnsafe() - Number(clock.monotonicTimeNanosUnsafe() / 1_000_000n)
 )
 
-const cursorKey = (tenant: Uint8Array): Uint8Array => Tuple.pack(["repair"], libraryPrefix(tenant))
+const cursorKey = (tenant: Uint8Array): Uint8Array => Tuple.pack(["reconciler"], libraryPrefix(tenant))
 
 /** Goes through some servers (2). */
 const reconcileServers = Effect.fnUntraced(

@@ -32,7 +32,7 @@ import { atNextDurable, checkDurable, checkDurableCount } from "./outbox.ts"
 import { checkServer } from "./server.ts"
 
 /** What the library's keys begin with. */
-const HEADS: ReadonlySet<unknown> = new Set(["p", "copy", "h", "d", "repair", "s", "j", "a"])
+const HEADS: ReadonlySet<unknown> = new Set(["p", "copy", "h", "d", "reconciler", "s", "j", "a"])
 
 /** Layers that one transaction looks at. */
 const LAYERS = 100
