@@ -1,15 +1,17 @@
 /**
- * One batch: the transaction in which a consumer takes messages and runs their handlers.
+ * The batch transaction, in which a consumer or host takes messages from a server's queue and runs their handlers.
  *
- * 1. A batch takes the first messages in order; state, answers and taken messages commit together (rule R2).
- * 2. While the lock is held no message is taken. A lock that is over its time is broken, and its message put back in the
- *    same commit (rules R18, R19).
- * 3. A message that has failed before runs alone, and a batch ends before it, so that those in front of it are not held
- *    up (rule R12).
- * 4. A message that asks for the lock ends its batch.
- * 5. A message that this version cannot read comes alone too (`undecodable.ts`). While it is left alone,
- *    nothing behind it is handled.
- * 6. A batch ends before a message whose handler met a full queue: that one alone waits for room.
+ * 1. A batch takes messages in order from the head of the queue. The new state, the replies and the removal of the
+ *    messages commit together (rule R2).
+ * 2. No message is taken while the server is locked. An expired lock is broken, and its message is requeued in the same
+ *    commit (rules R18, R19).
+ * 3. A message with a failed delivery attempt runs in its own batch. The preceding batch ends before it, so that it
+ *    cannot delay earlier messages (rule R12).
+ * 4. A message that acquires the lock is the last of its batch.
+ * 5. A batch also ends before an undecodable message (`undecodable.ts`). While that message waits for a compatible
+ *    version of the application, it blocks the queue.
+ * 6. A batch ends before a message whose handler casts to a full queue, so that earlier messages do not wait for
+ *    capacity.
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -60,35 +62,44 @@ import { counts, fire } from "../timers/fire.ts"
 import { acquireLock, type AcquiredLock } from "./lockedHandler.ts"
 import { remainingGraceMillis, type UndecodableWait, nextPauseMillis, decodeItem } from "./undecodable.ts"
 
-/** The queue's length costs two reads: a measurement once a second is enough for any dashboard. */
+/**
+ * Interval between measurements of the queue length. Each costs two reads, and once per second is enough for
+ * dashboards.
+ */
 const QUEUE_LENGTH_INTERVAL_MILLIS = 1_000
 
-/** A busy consumer looks for timers that others have set so often. */
+/** Interval at which a busy consumer checks for timers that other transactions have set. */
 const TIMER_CHECK_INTERVAL_MILLIS = 1_000
 
-/** An idle consumer looks so often for keys that others have settled. */
+/** Interval at which an idle consumer checks for idempotency records that other transactions have completed. */
 const EXPIRY_CHECK_INTERVAL_MILLIS = 60 * 60_000
 
-/** Who waits for a time looks at the clock at least so often: it can be set, and machines sleep. */
+/**
+ * Maximum time to sleep before reading the wall clock again. The clock can be adjusted, and the machine can be
+ * suspended.
+ */
 export const MAX_SLEEP_MILLIS = 60_000
 
-/** What a batch came to. */
+/** The result of a batch transaction. */
 export type BatchResult =
-  /** There is nothing to do until the key changes, or `dueMillis` have passed. */
+  /** There is no work until a watch fires or `dueMillis` have elapsed. */
   | {
     readonly _tag: "Idle"
     readonly watch: KeyWatch
-    /** Another key whose change matters. */
+    /** A second watch that also ends the wait. */
     readonly extraWatch?: KeyWatch
     readonly dueMillis: number
-    /** Why the first message is left alone, if that is why (5). */
+    /** The decode failure, if an undecodable message blocks the queue (invariant 5). */
     readonly undecodable?: DecodeFailure
   }
-  /** A hosted server's queue is empty; `rests` says that its entry is gone. */
+  /** The queue of a hosted server is empty. `isMarkerCleared` is true if the server no longer has a ready marker. */
   | { readonly _tag: "Empty"; readonly isMarkerCleared: boolean }
-  /** The first message may lock, and there is no place for another lock. */
+  /** The message at the head of the queue may acquire the lock, and the host has no free lock permit. */
   | { readonly _tag: "NoLockPermit" }
-  /** Something was put in order: look again. */
+  /**
+   * No handler ran, for example because the transaction fired timers or broke a lock. The next batch can start
+   * immediately.
+   */
   | { readonly _tag: "Continue"; readonly deadLetter: NewDeadLetter | undefined }
   | { readonly _tag: "Killed" }
   | {
@@ -97,37 +108,40 @@ export type BatchResult =
     readonly actions: ReadonlyArray<MessageActions>
     readonly acquired: AcquiredLock | undefined
     readonly count: number
-    /** Whether it had room for more messages than it found. */
+    /** True if the batch took every queued message and stayed below its limit. */
     readonly isDrained: boolean
-    /** Whether the server has nothing else to do, and its entry is gone. */
+    /** True if the server has no more work and no longer has a ready marker. */
     readonly isMarkerCleared: boolean
   }
 
-/** How much the next batches take, and what this consumer has seen of locks; kept from batch to batch. */
+/** The mutable state that a consumer or host carries from one batch of a server to the next. */
 export interface ConsumerState extends AttemptLogs {
-  /** The most messages that the next batch takes. */
+  /** Maximum number of messages in the next batch. */
   batchLimit: number
-  /** Whether a batch that sees the end of a hosted server's queue takes its entry away. */
+  /** Whether a batch that reaches the end of a hosted server's queue may clear the ready marker. */
   mayClearMarker: boolean
-  /** What a message that may lock needs first, where places are limited. */
+  /** The permit to acquire before handling a message that may lock. Only hosts limit the number of locks. */
   lockPermit: LockPermit | undefined
-  /** When it last began timers anew that a wrong clock had set. */
+  /** Time at which this consumer last rescheduled timers that were set under a skewed clock. */
   anewMillis: number
-  /** When the server's timers have to be looked at, and when they were. */
+  /** The time at which the next timer is due, and the time of the last timer check. */
   timers: { readonly dueMillis: number; readonly checkedMillis: number }
-  /** The messages of the try that runs, once it has come to them: one that fails before is the fault of none. */
+  /**
+   * The messages of the current transaction attempt. Empty until handling starts, so that an earlier failure is not
+   * attributed to a message.
+   */
   items: ReadonlyArray<Queue.Item>
-  /** Which of them is being handled. */
+  /** Index in `items` of the message that is being handled. */
   currentIndex: number
-  /** When the queue was last measured. */
+  /** Time of the last measurement of the queue length. */
   queueMeasuredMillis: number
-  /** The message that this consumer steps back from (5). */
+  /** The wait for the undecodable message at the head of the queue (invariant 5). */
   undecodableWait: UndecodableWait | undefined
-  /** When this consumer first saw the lock that is held, on its own clock (2). */
+  /** The current lock, and the monotonic time at which this consumer first saw it (invariant 2). */
   observedLock: { readonly lock: string; readonly millis: number } | undefined
 }
 
-/** The body of a batch. */
+/** Returns the transaction body of one batch. */
 export const batchBody = (server: ServerInstance, consumer: ConsumerState): Effect.Effect<BatchResult, HandlerCrash | UnreadableState, Transaction> =>
   withAttempt((tx, context) => runBatch(server, tx, context, consumer))
 
@@ -139,7 +153,7 @@ const runBatch = Effect.fnUntracedEager(function*(
 ): Effect.fn.Return<BatchResult, HandlerCrash | UnreadableState, Transaction> {
   const [headerBytes, peeked] = yield* allReads([
     tx.get(server.keys.header),
-    // one more than it takes shows whether these are the last ones
+    // Read one extra message to detect whether the batch reaches the end of the queue.
     Queue.peek(tx, server.keys, server.isHosted ? consumer.batchLimit + 1 : consumer.batchLimit),
     tx.prefetch(() =>
       server.inFlightEnqueues?.takeCompleted().slice(0, consumer.batchLimit).map(({ id, instance, millis }) =>
@@ -148,7 +162,7 @@ const runBatch = Effect.fnUntracedEager(function*(
     )
   ])
   if (headerBytes === undefined && !server.isHosted) return { _tag: "Killed" }
-  // it was told to end while this was read: what waits is for the next one who runs it
+  // The server stopped during the reads. Leave the messages for the next consumer.
   if (isEnded(server)) return { _tag: "Continue", deadLetter: undefined }
   if (tx.timeMillis - consumer.queueMeasuredMillis >= QUEUE_LENGTH_INTERVAL_MILLIS) yield* measureQueueLength(server, tx, consumer)
   const header = headerBytes && (yield* decodeHeaderOrUnreadable(headerBytes))
@@ -171,7 +185,8 @@ const runBatch = Effect.fnUntracedEager(function*(
   const items = isolateFailedItem(peeked.slice(0, consumer.batchLimit))
   return yield* Effect.catchDefect(
     processItems(server, tx, new PureRunner(server, tx, context), consumer, header, items, peeked.length),
-    // whatever it was of: one message alone is charged, and a batch comes down to that
+    // Treat any other defect as a crash of the whole batch. The batch is then halved until the failure can be
+    // attributed to one message.
     (defect) => {
       const tags = items.flatMap((item) => envelopeTags(Envelopes.decode(item.message)))
       return Effect.fail(new HandlerCrash(tags, Cause.die(defect), consumer.logs, undefined))
@@ -179,33 +194,38 @@ const runBatch = Effect.fnUntracedEager(function*(
   )
 })
 
-/** Whether timers are due as far as is known, or an earlier one may have been set. */
+/** Returns whether a known timer is due, or enough time has passed that an earlier timer may have been set. */
 const shouldCheckTimers = ({ timers }: ConsumerState, nowMillis: number): boolean =>
   nowMillis >= timers.dueMillis || Math.abs(nowMillis - timers.checkedMillis) >= TIMER_CHECK_INTERVAL_MILLIS
 
-/** How long to wait for the next timer: not longer than a clock can be trusted. */
+/** Returns the time until the next timer, capped at `MAX_SLEEP_MILLIS`, or `Infinity` if there is no timer. */
 const millisUntilNextTimer = ({ timers }: ConsumerState, nowMillis: number): number =>
   timers.dueMillis === Infinity ? Infinity : Math.min(MAX_SLEEP_MILLIS, Math.max(1, timers.dueMillis - nowMillis))
 
-/** How long to wait for the end of the next key: nothing depends on its minute, and others settle keys too. */
+/**
+ * Returns the time until the next check for expired idempotency records. Expiry need not be punctual. The wait is
+ * capped because other transactions also complete records.
+ */
 const millisUntilNextExpiry = ({ nextExpiryMillis }: ServerInstance, header: ServerHeader | undefined, nowMillis: number): number => {
   if (nextExpiryMillis === Infinity) return header?.hasIdempotencyRecords === true ? EXPIRY_CHECK_INTERVAL_MILLIS : Infinity
   return Math.min(EXPIRY_CHECK_INTERVAL_MILLIS, Math.max(1, nextExpiryMillis - nowMillis))
 }
 
-/** Notes what is seen of a server that this process still runs. */
+/** Updates the server's gauges, unless the server has stopped in this process. */
 const updateGauges = (server: ServerInstance, values: Partial<QueueSample>): void => {
   if (!isEnded(server)) recordGauges(server, values)
 }
 
-/** Measures the queue's length. */
 const measureQueueLength = (server: ServerInstance, tx: Attempt, consumer: ConsumerState): Effect.Effect<void> =>
   Effect.map(Queue.length(tx, server.keys), (length) => {
     consumer.queueMeasuredMillis = tx.timeMillis
     updateGauges(server, { queueLength: length })
   })
 
-/** Breaks the lock if it is over its time (2); else there is nothing to do until it ends, or until then. */
+/**
+ * Breaks the lock if it has expired (invariant 2). Otherwise returns an `Idle` result that waits for its release or
+ * expiry.
+ */
 const awaitOrBreakLock = (
   server: ServerInstance,
   tx: Attempt,
@@ -216,7 +236,7 @@ const awaitOrBreakLock = (
   Effect.flatMap(Clock.monotonicTimeNanos, (nanos): Effect.Effect<BatchResult> => {
     const remainingMillis = remainingLockMillis(server, consumer, lock, Number(nanos / 1_000_000n), tx.timeMillis)
     if (remainingMillis > 0) {
-      // an earlier timer is told of by the bell of pushes: it is sent although the server is locked
+      // Timers fire even while the server is locked. Setting an earlier timer changes the queue's watch key.
       const extraWatch = watchKey(tx, server.keys.push)
       const dueMillis = Math.min(remainingMillis, millisUntilNextTimer(consumer, tx.timeMillis))
       return Effect.succeed({ _tag: "Idle", watch: watchKey(tx, server.keys.header), extraWatch, dueMillis })
@@ -225,7 +245,7 @@ const awaitOrBreakLock = (
     return Effect.map(breakLock(server, tx, { ...header, lock: undefined }, lock), (deadLetter) => ({ _tag: "Continue", deadLetter }))
   })
 
-/** Writes the head without a lock that is broken, and puts its message back, if it has one. */
+/** Writes the header, from which the lock has been removed, and requeues the locked message if one is stored. */
 const breakLock = (
   server: ServerInstance,
   tx: Attempt,
@@ -238,7 +258,10 @@ const breakLock = (
   return requeue(tx, server.keys, token, { attempts: attempts + 1, threshold, cause: LOCK_BROKEN_CAUSE })
 }
 
-/** How long a lock may still be left alone: by its own time, or by our own clock. */
+/**
+ * Returns the time until the lock expires. It expires `lockTimeout` after its stored timestamp or after this consumer
+ * first saw it, whichever is earlier.
+ */
 const remainingLockMillis = (server: ServerInstance, consumer: ConsumerState, lock: ServerLock, monotonicMillis: number, nowMillis: number): number => {
   const lockId = `${Buffer.from(lock.token).toString("hex")} ${lock.millis}`
   if (consumer.observedLock?.lock !== lockId) consumer.observedLock = { lock: lockId, millis: monotonicMillis }
@@ -249,7 +272,10 @@ const remainingLockMillis = (server: ServerInstance, consumer: ConsumerState, lo
   )
 }
 
-/** The first items up to one that has failed, or that one alone (3). */
+/**
+ * Returns the items before the first one with a failed delivery attempt, or only that item if it comes first (invariant
+ * 3).
+ */
 const isolateFailedItem = (items: ReadonlyArray<Queue.Item>): ReadonlyArray<Queue.Item> => {
   const failedIndex = items.findIndex((item) => item.attempts > 0)
   return failedIndex === -1 ? items : items.slice(0, Math.max(1, failedIndex))
@@ -262,7 +288,7 @@ const processItems = Effect.fnUntracedEager(function*(
   consumer: ConsumerState,
   header: ServerHeader | undefined,
   items: ReadonlyArray<Queue.Item>,
-  /** How many messages it saw: the items are all that there are when it took as many. */
+  /** Number of messages read from the queue. If the batch takes this many, it has reached the end of the queue. */
   peekedCount: number
 ): Effect.fn.Return<BatchResult, HandlerCrash | UnreadableState, Transaction> {
   const { logs } = runner
@@ -271,7 +297,7 @@ const processItems = Effect.fnUntracedEager(function*(
   consumer.logs = logs
   const loaded = yield* loadOrInit(server, runner, header)
   const decoded: Array<Result.Result<Envelopes.Envelope, string>> = []
-  // once each, and only those that the batch comes to: it may end at its first message
+  // Decode lazily and cache the result, because the batch may end at its first message.
   const envelopeAt = (index: number) => decoded[index] ??= Envelopes.decode(items[index]!.message)
   yield* tx.prefetch(() => keysToPrefetch(server, items.length, envelopeAt))
   const actions: Array<MessageActions> = []
@@ -281,7 +307,7 @@ const processItems = Effect.fnUntracedEager(function*(
   let state = loaded.state
   let takenCount = 0
   let hasIdempotencyKeys = false
-  // a call that will be answered later: its server must be there then
+  // A deferred reply requires the server to be stored, even if its state is unchanged.
   let hasDeferredReply = false
   let last: { readonly handled: HandlerResult; readonly item: Queue.Item; readonly input: AcquiredLock["input"] } | undefined
   for (const [index, item] of items.entries()) {
@@ -334,7 +360,7 @@ const processItems = Effect.fnUntracedEager(function*(
       (error) => error.queueFull !== undefined && index > 0 ? Effect.undefined : Effect.fail(error)
     )
     if (result === undefined) {
-      // the mark of its timer too, and its key
+      // Also roll back the writes to the message's timer generation and idempotency record.
       rollback?.()
       break
     }
@@ -375,7 +401,8 @@ const processItems = Effect.fnUntracedEager(function*(
   tx.onCommit.push(() => {
     for (const outcome of outcomes) record(server, server.metrics.outcome(outcome), 1)
   })
-  // before the answers: who has one finds the lines written, and the handle stopped
+  // These hooks run before replies are delivered, so that a caller with a reply finds the logs written and the handle
+  // stopped.
   tx.onCommit.unshift(() => logs.flush())
   if (last?.handled.terminates === true && !server.isHosted) tx.onCommit.unshift(() => stopKilled(server))
   if (last?.handled.stopped) tx.onCommit.unshift(() => stop(server, formatValue(last.handled.stopReason)))
@@ -390,11 +417,14 @@ const processItems = Effect.fnUntracedEager(function*(
   }
 })
 
-/** What a batch changes of the head beside the state's version. */
+/** Combines a new lock and an idempotency change into one header change. */
 const toHeaderChange = (lock: ServerLock | undefined, idempotencyChange: HeaderChange | undefined): HeaderChange | undefined =>
   lock === undefined ? idempotencyChange : { lock, ...idempotencyChange }
 
-/** Looks at the key of a message. A call that is not handled is answered, a cast there is no place for is to be buried. */
+/**
+ * Looks up a message's idempotency key and returns what to do with the message. A skipped call receives its reply here.
+ * A cast that would exceed `maxIdempotencyKeys` must be dead-lettered.
+ */
 const deduplicateItem = Effect.fnUntraced(function*(
   server: ServerInstance,
   tx: Attempt,
@@ -411,9 +441,11 @@ const deduplicateItem = Effect.fnUntraced(function*(
 })
 
 const formatTooManyKeys = ({ definition: { maxIdempotencyKeys } }: ServerInstance): string =>
-  `its key is new, and the server has ${maxIdempotencyKeys} keys already: send it again later, or shorten idempotencyRetention`
+  `the server already has ${maxIdempotencyKeys} idempotency keys. Send the message again later, or shorten idempotencyRetention`
 
-/** Dead-letters the first message without an attempt, whatever the threshold. */
+/**
+ * Dead-letters the message at the head of the queue without a delivery attempt, regardless of `deadLetterThreshold`.
+ */
 const deadLetterItem = (
   server: ServerInstance,
   tx: Attempt,
@@ -427,7 +459,10 @@ const deadLetterItem = (
   return Effect.as(writeDeadLetter(tx, server.keys, deadLetter), { _tag: "Continue", deadLetter })
 }
 
-/** What becomes of a first message that is none of this version's (5); `undefined` when it fails like any other. */
+/**
+ * Returns an `Idle` result while an undecodable message is within its grace period (invariant 5). Afterwards returns
+ * `undefined`, and the message fails as if its handler had crashed.
+ */
 const waitForCompatibleVersion = (
   server: ServerInstance,
   tx: Attempt,
@@ -440,13 +475,13 @@ const waitForCompatibleVersion = (
       ? { _tag: "Idle", watch: watchKey(tx, item.keys[0]!), dueMillis: Math.min(remainingMillis, nextPauseMillis(consumer)), undecodable }
       : undefined)
 
-/** Whether the handler of a message may ask for the lock. */
+/** Returns whether the message's handler may acquire the lock. */
 const mayLock = (server: ServerInstance, envelope: Result.Result<Envelopes.Envelope, string>): boolean =>
   Result.isSuccess(envelope) && server.definition.messages.get(envelope.success.tag)?.locks === true
 
 /**
- * Takes the entry of a hosted server away, whose queue has nothing behind `last`: a push that this transaction does not
- * see makes it conflict. The counters of an empty queue go with the entry. Succeeds with whether the entry is gone.
+ * Clears the ready marker and the queue counters of a hosted server that has no messages after `last`. A concurrent
+ * enqueue makes the transaction conflict. Returns whether the server is left without a marker.
  */
 const tryClearReadyMarker = (
   server: ServerInstance,
@@ -458,7 +493,8 @@ const tryClearReadyMarker = (
   const { keys } = server
   const queueRange = keys.allItems
   tx.addReadConflict({ begin: last === undefined ? queueRange.begin : Bytes.next(last.keys.at(-1)!), end: queueRange.end })
-  // a timer whose wake-up has come has to be sent first; one that is set meanwhile makes this transaction conflict
+  // A due alarm keeps the marker until its timers have fired. A concurrent change of the alarm conflicts with this
+  // read.
   const readIsAlarmDue = Effect.map(tx.get(keys.alarm), (bytes) => (decodeAlarm(bytes) ?? Infinity) <= tx.timeMillis)
   return Effect.flatMap(
     readIsAlarmDue,
@@ -473,7 +509,7 @@ const tryClearReadyMarker = (
   )
 }
 
-/** What says of the calls of a batch that they wait, and their keys, up to the message that must be its last. */
+/** Returns the keys of the batch's waiting markers and idempotency records, up to the first message that may lock. */
 const keysToPrefetch = (
   server: ServerInstance,
   count: number,

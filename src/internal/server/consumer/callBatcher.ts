@@ -1,19 +1,22 @@
 /**
- * Inline calls that share a transaction. On a store across a network every commit is a way there and back, and calls to one
- * server go one after another: those that wait while one commits are handled together, each on the state that the one
- * before left, and committed once.
+ * Batches concurrent inline calls to one server into one transaction.
  *
- * Owner: a server's inline calls. They stand in line in the order of their coming; who has the permit, the first, handles the calls behind
- * it too, and those find what they came to when it is their turn.
+ * Inline calls to a server run one at a time, and on a networked store each commit costs a round trip. Calls that
+ * arrive during a commit are therefore handled together: each handler receives the state from the previous one, and the
+ * batch commits once.
  *
- * 1. Calls go together only where nothing sets one apart: each is answered by its handler, without key, lock or end of the
- *    server. Else the transaction writes nothing, and each of them runs by itself, as if they had never met.
- * 2. A call is handled once: what comes to those of a commit is written down before the permit is given on, and so is that
- *    their commit is unknown. One that runs by itself is set apart before it begins, and leaves the line with its permit.
- * 3. What is found before a handler runs, a queue with messages or a lock, is found for all of them.
- * 4. A handler that takes its time is the last of its transaction: those behind it go with the next.
- * 5. A handler runs in the context of its own call, below that one's span, and has random numbers of its own.
- * 6. A store that lets later transactions read a commit before it is durable gathers commits itself: calls go one by one.
+ * Owner: the server's inline calls. They wait in a FIFO wait queue. The first call holds the permit and also handles
+ * the calls behind it. Each of those finds its result when it receives the permit.
+ *
+ * 1. A batch commits only if no call has an idempotency key and every handler replies immediately, without locking,
+ *    stopping or terminating the server. Otherwise the transaction writes nothing, and each call runs unbatched.
+ * 2. A call is handled once. The results of a batch, or the error of an unknown commit, are recorded before the permit
+ *    is passed on. A call that runs unbatched is marked before it starts, and leaves the wait queue when it releases
+ *    the permit.
+ * 3. If the precheck finds queued messages or a lock, every call of the batch is enqueued.
+ * 4. A slow handler is the last of its batch. The remaining calls go into the next one.
+ * 5. Each handler runs in its own call's context and span, with its own random number generator.
+ * 6. Calls are not batched on a store that exposes pre-committed writes, because its group commit has the same effect.
  */
 import * as Clock from "effect/Clock"
 import type * as Context from "effect/Context"
@@ -36,40 +39,46 @@ import { decodeHeader } from "../storage/state.ts"
 import { readHeaderAndQueueHead } from "./inlinePrecheck.ts"
 import { type DirectMessage, type MessageProgress, type DirectResult, ENQUEUE } from "./outOfBand.ts"
 
-/** So many calls at the most: what one of them breaks is done again for all. */
+/** Maximum number of calls in a batch. One unbatchable call makes all of them run again. */
 const MAX_BATCH_CALLS = 100
 
-/** After so long, 20 ms, no further handler begins (4): nobody waits for long for the first one's answer. */
+/** Time after which a batch starts no further handler (invariant 4). It bounds the delay of the first call's reply. */
 const MAX_BATCH_NANOS = 20_000_000n
 
-/** A call in line, and what it came to. */
+/** An inline call in the wait queue, and its result. */
 export interface InlineWaiter {
   readonly input: DirectMessage
-  /** What its handler runs in (5). */
+  /** The context in which the call's handler runs (invariant 5). */
   readonly context: Context.Context<never>
-  /** It was set apart (1). */
+  /** True if the call must run in its own transaction (invariant 1). */
   isUnbatched: boolean
   result: DirectResult | MessageProgress | undefined
-  /** Its commit is unknown (2). */
+  /** Set if the commit result of the call's batch is unknown (invariant 2). */
   failure: BackendError | undefined
   next: InlineWaiter | undefined
-  /** Done when it has the permit; absent where it had it at once. */
+  /** Completed when the call receives the permit. `undefined` if the call did not have to wait. */
   readonly permit: Deferred.Deferred<void> | undefined
 }
 
-/** The calls in line of a server. */
+/** The inline calls of one server, as a singly linked list. */
 interface WaitQueue {
   last: InlineWaiter | undefined
-  /** Who is given the permit at this moment. One that is done at once has its next one stand here: no stack grows. */
+  /**
+   * The waiters that are being handed the permit. A waiter that finishes synchronously appends its successor here,
+   * which avoids recursion.
+   */
   readonly handoffs: Array<InlineWaiter>
 }
 
-/** So often the permit is given on in one go: who gave it first is answered after that, and callers may come again for ever. */
+/**
+ * Maximum number of synchronous permit handoffs before yielding. The call that started the handoffs gets its reply only
+ * after they end, and callers that call again immediately could extend them forever.
+ */
 const MAX_SYNC_HANDOFFS = 256
 
 const waitQueues = new WeakMap<ServerInstance, WaitQueue>()
 
-/** Puts a call in line. */
+/** Appends a call to the server's wait queue. */
 export const joinWaitQueue = (server: ServerInstance, input: DirectMessage, context: Context.Context<never>): InlineWaiter => {
   const { key, message } = input
   const isBatchable = key === undefined && !message.locks && server.tenant.backend.commitCanBeUnknown
@@ -81,7 +90,7 @@ export const joinWaitQueue = (server: ServerInstance, input: DirectMessage, cont
   return queue.last = waiter
 }
 
-/** The call that has the permit leaves the line, and gives it on. */
+/** Removes the permit holder from the wait queue and passes the permit to the next call. */
 export const leaveWaitQueue = (server: ServerInstance, waiter: InlineWaiter): void => {
   const queue = waitQueues.get(server)!
   const { next } = waiter
@@ -95,7 +104,7 @@ export const leaveWaitQueue = (server: ServerInstance, waiter: InlineWaiter): vo
   }
 }
 
-/** Something sets a call apart (1). */
+/** Aborts a batch whose calls must run in separate transactions (invariant 1). */
 class Unbatchable {
   readonly _tag = "Unbatchable"
 }
@@ -105,7 +114,10 @@ const UNBATCHABLE = new Unbatchable()
 const orUnbatchable = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, Unbatchable, R> =>
   Effect.mapErrorEager(effect, () => UNBATCHABLE)
 
-/** What the calls of a transaction came to: the first ones, as many as there was time for. */
+/**
+ * The results of the calls that ran within the time limit, in order. `undefined` if all calls must be enqueued
+ * (invariant 3).
+ */
 type CallResults = ReadonlyArray<DirectResult> | undefined
 
 const runCalls = Effect.fnUntraced(function*(
@@ -149,7 +161,7 @@ const runCalls = Effect.fnUntraced(function*(
   return results.map((result): DirectResult => ({ ...result, handled: { ...result.handled, state: saved.state } }))
 })
 
-/** One of the calls, on the state that the one before left. */
+/** Handles one call of a batch, on the state that the previous call produced. */
 const runCall = Effect.fnUntraced(function*(
   server: ServerInstance,
   tx: Attempt,
@@ -180,7 +192,10 @@ interface BatchedCall {
   readonly result: DirectResult
 }
 
-/** No other message has it: one that runs alone has the id of its transaction, which is shorter. */
+/**
+ * Returns the message id of a batched call: the transaction id followed by the call's index. It cannot collide with the
+ * id of an unbatched message, which is the transaction id alone.
+ */
 const makeMessageId = (attemptId: Uint8Array, index: number): Buffer => {
   const id = Buffer.alloc(TRANSACTION_ID_BYTES + 2)
   id.set(attemptId.subarray(0, TRANSACTION_ID_BYTES))
@@ -188,7 +203,10 @@ const makeMessageId = (attemptId: Uint8Array, index: number): Buffer => {
   return id
 }
 
-/** Handles those behind a call with it, if there are some; else, or where one of them is set apart, nothing has happened. */
+/**
+ * Handles `first` and the calls behind it in one transaction and records their results. Records no results if there is
+ * only one call or if a call is unbatchable.
+ */
 export const runCallBatch = (server: ServerInstance, first: InlineWaiter): Effect.Effect<void> =>
   Effect.suspend(() => {
     const calls = isEnded(server) ? [] : collectBatch(first)
@@ -205,7 +223,7 @@ export const runCallBatch = (server: ServerInstance, first: InlineWaiter): Effec
           if (error.isMaybeCommitted) return Effect.sync(() => calls.forEach((call) => call.failure = error))
           recordRetry(server, error)
           if (error.reason._tag !== "Conflict") return markUnbatched
-          // others wrote meanwhile: the next one tries with those behind it
+          // After a conflict, only the first call runs unbatched. The next call starts a new batch with the rest.
           first.isUnbatched = true
           return Effect.void
         }
@@ -214,7 +232,7 @@ export const runCallBatch = (server: ServerInstance, first: InlineWaiter): Effec
     )
   })
 
-/** A call and those that stand behind it, up to one that is set apart. */
+/** Returns `first` and the calls behind it, up to the first call that is unbatched or already has a result. */
 const collectBatch = (first: InlineWaiter): ReadonlyArray<InlineWaiter> => {
   const calls: Array<InlineWaiter> = []
   for (let call: InlineWaiter | undefined = first; call !== undefined && calls.length < MAX_BATCH_CALLS; call = call.next) {

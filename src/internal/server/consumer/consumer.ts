@@ -1,20 +1,22 @@
 /**
- * The consumer: takes batches off the queue, commits, runs their actions and locked handlers, and waits for more.
+ * The consumer loop. It commits a batch, runs the batch's actions and locked handler, and waits when the queue is
+ * empty.
  *
- * Owner: one fiber a running server. It ends with the handle, which waits for it (`shutdown.ts`): a batch that began is
- * committed and its actions run before the scope closes (rule R25).
+ * Owner: one fiber per running server. The fiber ends when the handle stops, and shutdown waits for it (`shutdown.ts`).
+ * A batch that has started therefore commits and runs its actions before the scope closes (rule R25).
  *
- * 1. A crash writes nothing of its batch. The attempt of the message that crashed is counted before the next batch, which
- *    finds it so (`mending/failures.ts`, `batch.ts`).
- * 2. A batch that is too large or too slow to commit is halved, down to one message, which is then charged. So is one
- *    that conflicts again and again with what comes past the queue, and nobody is charged: shorter ones get through.
- * 3. A crash restarts the consumer under its schedule, which starts over after each commit; when the schedule ends,
- *    the handle stops and says so (rule R13).
- *    A locked handler that dies counts as one, and its message has been put back by then (`lockedHandler.ts`).
- *    So does one that meets a full queue, and nobody is charged for that.
- * 4. A state that cannot be read stops the handle (rule R16), and so does a state that is gone (rule R26), and a
- *    store that is closed.
- * 5. Nothing ends in silence: whatever else ends the consumer is logged and counted, and ends the handle.
+ * 1. A batch that crashes writes nothing. The failed delivery attempt is recorded before the next batch reads the
+ *    message (`recovery/attempts.ts`, `batch.ts`).
+ * 2. A batch that is too large or too slow to commit is halved. If a single message still fails, it gets a failed
+ *    delivery attempt. A batch that repeatedly conflicts with out-of-band messages is also halved, because shorter
+ *    batches conflict less, but no attempt is recorded.
+ * 3. After a crash, the consumer restarts according to its restart schedule, which is reset by each commit. When the
+ *    schedule is exhausted, the handle stops and an error is logged (rule R13). A crash of a locked handler also causes
+ *    a restart, after its message has been requeued (`lockedHandler.ts`). So does a handler that casts to a full queue,
+ *    but no attempt is recorded for it.
+ * 4. The handle stops if the state is unreadable (rule R16), the state was deleted (rule R26), or the store is closed.
+ * 5. The consumer never ends silently. Any other failure is logged, is counted as an internal error, and stops the
+ *    handle.
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -43,24 +45,24 @@ import { serverIdentity } from "../storage/layout.ts"
 import { type BatchResult, batchBody, type ConsumerState } from "./batch.ts"
 import { type AcquiredLock, runLocked } from "./lockedHandler.ts"
 
-/** How the consumer comes back after a crash: quickly at first, never more often than every 30 seconds in the end. */
+/** The default restart schedule: exponential backoff from 50 ms, capped at 30 seconds. */
 export const defaultRestartSchedule: Schedule.Schedule<unknown, unknown> = Schedule.min([
   Schedule.exponential("50 millis"),
   Schedule.spaced("30 seconds")
 ])
 
-/** How long a consumer waits before it looks again, when the store cannot tell it of changes. */
+/** Delay before the consumer reads the queue again after a watch has failed. */
 const WATCH_RETRY_MILLIS = 500
 
-/** A batch that lost to others so often in a row is too long for the times between them. */
+/** Number of transaction attempts after which each further conflict halves the batch. */
 const MAX_CONFLICTS = 2
 
-/** Between two sweeps of one consumer; each is a small transaction, and nothing depends on its hour. */
+/** Interval between a consumer's sweeps for stale calls. A sweep is one small transaction and need not be punctual. */
 const STALE_CALL_SWEEP_MILLIS = 10 * 60_000
 
 type IdleResult = Extract<BatchResult, { _tag: "Idle" }>
 
-/** A locked handler died, and its message has been put back: the consumer goes on after a pause (3). */
+/** A locked handler crashed and its message was requeued. The consumer restarts after a pause (invariant 3). */
 class LockedHandlerCrash {
   readonly _tag = "LockedHandlerCrash"
   readonly cause: Cause.Cause<unknown>
@@ -69,12 +71,12 @@ class LockedHandlerCrash {
   }
 }
 
-/** Runs the locked section of a lock that a batch acquired, or lets somebody run it. */
+/** Runs or forks the locked section for a lock that a batch acquired. */
 type RunLockedSection<E> = (acquired: AcquiredLock) => Effect.Effect<void, BackendError | UnreadableState | E>
 
 /**
- * How a consumer, or a host, begins with a server. A host is woken for timers, and measures a queue that keeps it busy: a
- * server that wakes for one message reads nothing for either.
+ * Returns the initial consumer state for a server. A host relies on alarms for timers and measures only queues that
+ * stay busy, so a hosted server that is activated for one message needs no reads for either.
  */
 export const makeConsumerState = (server: ServerInstance, nowMillis = 0): ConsumerState => ({
   batchLimit: server.options.consumeK,
@@ -90,7 +92,7 @@ export const makeConsumerState = (server: ServerInstance, nowMillis = 0): Consum
   observedLock: undefined
 })
 
-/** One turn: a batch, its actions, its lock. Succeeds with what the batch came to. */
+/** Runs one turn: a batch, then its actions, then its locked section. Returns the result of the batch. */
 export const runTurn = <E = never>(
   server: ServerInstance,
   consumer: ConsumerState,
@@ -100,7 +102,8 @@ export const runTurn = <E = never>(
   const run = transact(server.tenant, batchBody(server, consumer), {
     onRetry: (error, attempts) => {
       const { _tag } = error.reason
-      // whoever pushes again and again must not be met again and again
+      // Clearing the ready marker conflicts with concurrent enqueues. Skip it on the retry, so that a busy producer
+      // cannot starve the batch.
       if (_tag === "Conflict") consumer.mayClearMarker = false
       if (_tag === "TransactionTooOld" || _tag === "Conflict" && attempts > MAX_CONFLICTS) consumer.batchLimit = halveBatchLimit(consumer)
       consumer.items = []
@@ -125,13 +128,13 @@ export const runTurn = <E = never>(
   )
 }
 
-/** Says once why the consumer leaves its first message alone. */
+/** Logs a warning, once per message, when an undecodable message blocks the queue. */
 const logUndecodableOnce = (server: ServerInstance, consumer: ConsumerState, { undecodable }: IdleResult): Effect.Effect<void> => {
   const { undecodableWait } = consumer
   if (undecodable === undefined || undecodableWait === undefined || undecodableWait.isLogged) return Effect.void
   undecodableWait.isLogged = true
   const subject = undecodable.tag === undefined ? "a message" : `"${undecodable.tag}"`
-  return logWarning(`${server.name}: this version cannot read ${subject}, and waits for one that can: ${undecodable.problem}`)
+  return logWarning(`${server.name}: cannot decode ${subject}. The queue waits for a compatible version of the application: ${undecodable.problem}`)
 }
 
 const afterBatch = <E>(
@@ -148,7 +151,10 @@ const afterBatch = <E>(
 
 const halveBatchLimit = (consumer: ConsumerState): number => Math.max(1, Math.floor(consumer.items.length / 2))
 
-/** What a failed batch says about its messages and the next batch (1, 2). */
+/**
+ * Records a failed delivery attempt if one message caused the batch to fail, and halves the batch limit if the batch
+ * was too large or the message is unknown (invariants 1, 2).
+ */
 const recordFailure = (server: ServerInstance, consumer: ConsumerState, error: HandlerCrash | BackendError): Effect.Effect<void, BackendError> => {
   const [first] = consumer.items
   const onlyItem = consumer.items.length === 1 ? first : undefined
@@ -172,20 +178,22 @@ const recordFailure = (server: ServerInstance, consumer: ConsumerState, error: H
   return Effect.void
 }
 
-/** Runs a locked section; one whose handler died is a crash of the consumer (3). */
+/** Runs a locked section and turns a crash of its handler into a crash of the consumer (invariant 3). */
 const runLockedSection = (server: ServerInstance, acquired: AcquiredLock): Effect.Effect<void, BackendError | LockedHandlerCrash | UnreadableState> =>
   Effect.flatMap(
     runLocked(server, acquired),
     (result) => result._tag === "Crashed" ? Effect.fail(new LockedHandlerCrash(result.cause)) : Effect.void
   )
 
-/** Ends the watches of a batch that had nothing to do. */
 export const cancelWatches = ({ extraWatch, watch }: IdleResult): void => {
   watch.cancel()
   extraWatch?.cancel()
 }
 
-/** A turn, and the wait after it if there was nothing to do; the watch ends with it, also where an interruption came before the wait. */
+/**
+ * Runs a turn, and waits if there was no work. The turn's watches are always cancelled, even if the fiber is
+ * interrupted before the wait starts.
+ */
 const turnAndWait = (server: ServerInstance, consumer: ConsumerState, wait: (batch: IdleResult) => Effect.Effect<void>) =>
   Effect.uninterruptibleMask((restore) =>
     Effect.tap(Effect.exit(runTurn(server, consumer, (acquired) => runLockedSection(server, acquired))), (exit) => {
@@ -196,15 +204,15 @@ const turnAndWait = (server: ServerInstance, consumer: ConsumerState, wait: (bat
     })
   )
 
-/** The consumer of a server: an end of it that nobody foresaw ends the handle, which says so (5). */
+/** Runs a server's consumer. An internal error is reported and stops the handle (invariant 5). */
 export const consume = (server: ServerInstance): Effect.Effect<void> =>
   Effect.catchCause(consumerLoop(server), (cause) =>
     Effect.andThen(
-      Effect.sync(() => stop(server, `its consumer ended unexpectedly: ${formatCause(cause)}`)),
-      reportInternalError("consumer", `${server.name}: the consumer ended unexpectedly, and the handle with it`, cause)
+      Effect.sync(() => stop(server, `the consumer failed with an internal error: ${formatCause(cause)}`)),
+      reportInternalError("consumer", `${server.name}: the consumer failed with an internal error, and the handle has stopped`, cause)
     ))
 
-/** The consumer's life: turns, and its restarts (3). Ends when the handle ends. */
+/** Runs turns until the handle stops, and restarts after crashes (invariant 3). */
 const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance) {
   const consumer = makeConsumerState(server)
   const restart = server.options.restart ?? defaultRestartSchedule
@@ -222,7 +230,7 @@ const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance) {
     const exit = yield* turnAndWait(server, consumer, onIdle)
     if (Exit.isSuccess(exit)) {
       if (server.inFlightEnqueues !== undefined && exit.value._tag === "Processed" && exit.value.isDrained) yield* server.inFlightEnqueues.awaitNext
-      // most turns follow a success, and a schedule that has not begun starts nowhere else
+      // Reset the schedule only if it has advanced, which avoids an allocation in most turns.
       if (hasRestarted) step = yield* Schedule.toStepWithSleep(restart)
       hasRestarted = false
       continue
@@ -233,10 +241,10 @@ const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance) {
       return
     }
     if (error?._tag === "BackendError" && error.reason._tag === "Closed" && (yield* isClosed(server.tenant.backend))) {
-      stop(server, "its store was closed")
-      return yield* logWarning(`${server.name}: stops, because its store was closed`)
+      stop(server, "the store was closed")
+      return yield* logWarning(`${server.name}: stopping because the store was closed`)
     }
-    // what a locked handler died of has been logged and counted
+    // The crash of a locked handler has already been logged and counted.
     if (!(error instanceof LockedHandlerCrash)) yield* handleTurnFailure(server, consumer, exit.cause)
     hasRestarted = true
     const pause = Effect.raceFirst(step(Cause.squash(exit.cause)), Deferred.await(server.ended))
@@ -245,7 +253,7 @@ const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance) {
   }
 })
 
-/** Tells of a turn that failed, and learns from it (1, 2). */
+/** Logs a failed turn and records the failure (invariants 1, 2). */
 export const handleTurnFailure = (
   server: ServerInstance,
   consumer: ConsumerState,
@@ -257,21 +265,24 @@ export const handleTurnFailure = (
   const subject = error === undefined ? "consuming" : describeFailedOperation(consumer, error)
   const log = queueFull === undefined
     ? logError(
-      `${server.name}: ${subject} crashed, the consumer restarts`,
+      `${server.name}: ${subject} crashed; restarting the consumer`,
       error instanceof HandlerCrash ? error.cause : cause
     )
-    : logWarning(`${server.name}: ${subject} waits for room: ${queueFull.message}`)
+    : logWarning(`${server.name}: ${subject} is blocked by a full queue and will be retried: ${queueFull.message}`)
   if (error === undefined) return log
   return Effect.andThen(
     log,
     Effect.catch(
       Effect.uninterruptible(recordFailure(server, consumer, error)),
-      (failure) => logWarning(`${server.name}: a failed attempt could not be counted`, failure)
+      (failure) => logWarning(`${server.name}: could not record a failed delivery attempt`, failure)
     )
   )
 }
 
-/** What was under way: the message that the store refused is named like one whose handler died. */
+/**
+ * Describes the failed operation for a log line. Names the message if its handler crashed or the store rejected its
+ * writes.
+ */
 const describeFailedOperation = (consumer: ConsumerState, error: HandlerCrash | BackendError): string => {
   if (error instanceof HandlerCrash) return error.description
   const failedItem = isCausedByMessage(error) ? consumer.items[consumer.currentIndex] : undefined
@@ -280,14 +291,14 @@ const describeFailedOperation = (consumer: ConsumerState, error: HandlerCrash | 
 }
 
 const stopAfterLastRestart = (server: ServerInstance): Effect.Effect<void> =>
-  logError(`${server.name}: the restart schedule has ended, the consumer stops`).pipe(
+  logError(`${server.name}: the restart schedule is exhausted; stopping the consumer. Fix the cause of the crashes and start the server again`).pipe(
     Effect.andThen(Effect.sync(() => {
       record(server, server.metrics.consumersEnded, 1)
-      stop(server, "the consumer crashed and its restart schedule has ended")
+      stop(server, "the consumer crashed and its restart schedule is exhausted")
     }))
   )
 
-/** Waits for the key to change, for the time that is due, or for the handle's end. */
+/** Waits until a watch fires, `dueMillis` have elapsed, or the handle stops. */
 const waitForWork = (server: ServerInstance, { extraWatch, dueMillis, watch }: IdleResult): Effect.Effect<void> => {
   if (isEnded(server)) return Effect.void
   server.wakeIdle = watch.wake
@@ -297,7 +308,7 @@ const waitForWork = (server: ServerInstance, { extraWatch, dueMillis, watch }: I
       : Effect.raceFirst(awaitWatch(server.tenant, watch, dueMillis), awaitWatch(server.tenant, extraWatch)),
     (error) =>
       Effect.andThen(
-        logWarning(`${server.name}: watching the store failed, looking again`, error),
+        logWarning(`${server.name}: a watch on the store failed; polling the queue again`, error),
         Effect.raceFirst(Effect.sleep(WATCH_RETRY_MILLIS), Deferred.await(server.ended))
       )
   )

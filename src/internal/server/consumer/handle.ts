@@ -1,9 +1,9 @@
 /**
- * The handle of a server that runs in this process: what a program calls it with.
+ * The handle through which the application sends messages to a server that runs in this process.
  *
- * 1. What does not go through the queue runs in the server's scope; the caller only awaits, and hears of each message's
- *    end once.
- * 2. When the handle ends, every call that waits on it ends with an error; an answer that came with the end wins.
+ * 1. Inline calls and out-of-band messages run in fibers that the server's scope waits for. The caller only awaits the
+ *    result, which is reported once per message.
+ * 2. When the handle stops, every waiting call fails. A reply that commits together with the stop takes precedence.
  */
 import type * as Cause from "effect/Cause"
 import * as Deferred from "effect/Deferred"
@@ -43,7 +43,10 @@ import { shutDown } from "./shutdown.ts"
 
 const NO_SEND_METADATA: SendMetadata = { trace: undefined, millis: 0 }
 
-/** The handler's input for a message that bypasses the queue. It has the limits and the round trip of a queued one. */
+/**
+ * Builds the handler's input for a message that bypasses the queue. The message is encoded and decoded like a queued
+ * one, so the same size limits and schema conversions apply.
+ */
 const toDirectMessage = (
   server: ServerInstance,
   checked: CheckedMessage,
@@ -60,7 +63,10 @@ const toDirectMessage = (
     })
   }))
 
-/** Runs within the server's scope, which waits for it, and tells the caller how far the message got, as soon as that is known (1). */
+/**
+ * Forks `run` as in-flight work of the server, and returns the message's progress as soon as `run` reports it
+ * (invariant 1).
+ */
 const forkInServer = <E>(
   server: ServerInstance,
   run: (progress: (progress: MessageProgress) => void) => Effect.Effect<void, E>
@@ -81,13 +87,16 @@ const forkInServer = <E>(
     return firstProgress.effect ?? Deferred.await(firstProgress)
   })
 
-/** What failed after its caller was answered: the end of a lock has been logged, everything else has not. */
+/**
+ * Reports a failure that occurred after the caller received its result. Typed errors other than `BackendError` come
+ * from the locked section, which has already logged them.
+ */
 const logLateFailure = (server: ServerInstance, cause: Cause.Cause<unknown>): Effect.Effect<void> =>
   cause.reasons.every((reason) => reason._tag === "Fail" && !(reason.error instanceof BackendError))
     ? Effect.void
-    : reportInternalError("message", `${server.name}: what followed an answered message failed`, cause)
+    : reportInternalError("message", `${server.name}: a message was handled, but the work after its commit failed`, cause)
 
-/** What is asked of an ended handle fails at once. */
+/** Runs `effect`, or fails immediately if the handle has stopped. */
 const failIfEnded = <A, E>(
   server: ServerInstance,
   effect: Effect.Effect<A, E>
@@ -98,7 +107,10 @@ const failIfEnded = <A, E>(
       : effect
   )
 
-/** What waits ends when the handle ends (2), or the host of a hosted server. */
+/**
+ * Returns a cancel signal that fires when the handle stops (invariant 2). For a hosted server it fires when the host
+ * stops.
+ */
 const onServerEnd = (server: ServerInstance): CancelSignal<ServerStopped | ServerKilled> => (cancel) => {
   const owner = server.host ?? server
   const listener = () =>
@@ -111,7 +123,10 @@ const onServerEnd = (server: ServerInstance): CancelSignal<ServerStopped | Serve
 
 const cancelOnEnd = <A, E>(server: ServerInstance, effect: Effect.Effect<A, E>) => withCancellation(effect, onServerEnd(server))
 
-/** A call that locks may be answered before its lock ends. That it waits with its key is told to who has queued it alone. */
+/**
+ * Races a call that may lock against its reply, which can arrive before the lock is released. An "in progress" reply
+ * for an idempotency key is ignored here, because only the queued route handles it.
+ */
 const raceWithEarlyReply = <E>(
   server: ServerInstance,
   { message }: CheckedMessage,
@@ -126,10 +141,10 @@ const raceWithEarlyReply = <E>(
   return Effect.raceFirst(earlyReply, effect)
 }
 
-/** A call's way from the handle to its answer. */
+/** A way to deliver a call and obtain its encoded reply: inline, queued or out of band. */
 type CallRoute = (server: ServerInstance, checked: CheckedMessage, call: Clients.RegisteredCall) => Effect.Effect<Uint8Array, unknown>
 
-/** An inline call that may lock needs a place of its host; it waits for one in the queue. */
+/** Runs an inline call. On a host, a call that may lock needs a lock permit, and is enqueued if none is free. */
 const runInlineWithPermit: typeof runInline = (server, input, progress) => {
   if (server.host === undefined || !input.message.locks) return runInline(server, input, progress)
   const permit = server.host.tryAcquireLockPermit()
@@ -158,7 +173,10 @@ const inlineRoute: CallRoute = (server, checked, call) =>
       })
     ))
 
-/** A call without an answer of a handle that does not consume: the server may be gone, and nobody has told the handle. */
+/**
+ * Checks whether the server still exists when a call times out. A handle without a consumer has no other way to notice
+ * that the server was killed.
+ */
 const detectKillOnTimeout = <A, E>(server: ServerInstance, effect: Effect.Effect<A, E>): Effect.Effect<A, E | ServerKilled> =>
   server.options.consume ? effect : Effect.catchIf(
     effect,
@@ -191,13 +209,13 @@ const priorityRoute: CallRoute = (server, checked, call) =>
 const makeCallMethod = (server: ServerInstance, operation: string, route: CallRoute): Client["call"] => (tag, payload, timeoutMillis, idempotencyKey) => {
   const run = Clients.runCall(server, route, checkMessage(server, ["call"], operation, tag, payload, idempotencyKey))
   const timeout = Clients.timeoutSignal(server, tag, timeoutMillis)
-  // the other ways are waited for while their handlers run, and listen for the end only afterwards
+  // The inline and priority routes let a running handler finish, and subscribe to the handle's stop only afterwards.
   const cancellable = withCancellation<unknown, unknown, unknown>(run, route === Clients.queuedCall ? eitherSignal(timeout, onServerEnd(server)) : timeout)
   const call = traced(cancellable, "DgenServer.call", () => ({ attributes: { ...serverIdentity(server), tag } }))
   return failIfEnded(server, detectKillOnTimeout(server, call))
 }
 
-/** Handles a message that is no call at once. */
+/** Builds `priorityCast` or `info`, which handle a message out of band and return no reply. */
 const makeOneWayMethod = (server: ServerInstance, kinds: ReadonlyArray<MessageKind>, operation: string) => (tag: string, payload: unknown) =>
   forbidInHandler(
     operation,
@@ -214,11 +232,14 @@ const makeOneWayMethod = (server: ServerInstance, kinds: ReadonlyArray<MessageKi
     )
   )
 
-/** How a server is called: inline where it may be. */
+/**
+ * Builds the `call` method. Calls run inline if the handle has a consumer and `consumeK` is 1, and are queued
+ * otherwise.
+ */
 export const makeCall = (server: ServerInstance): Client["call"] =>
   makeCallMethod(server, "call", server.options.consume && server.options.consumeK === 1 ? inlineRoute : Clients.queuedCall)
 
-/** The handle of a server. */
+/** Creates the handle of a server. */
 export const make = (server: ServerInstance): Handle & ReturnType<typeof timersOf> => ({
   ...Clients.make(server, makeCall(server)),
   ...timersOf(server),

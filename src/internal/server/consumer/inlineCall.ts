@@ -1,19 +1,22 @@
 /**
- * Messages that run at once, in a transaction of their own: inline calls (rule R11), and priority and info messages.
+ * Handles direct messages, which bypass the queue and run immediately in their own transaction: inline calls (rule
+ * R11), priority messages and info messages.
  *
- * Owner: a fiber each, which the server's scope waits for; the caller only awaits, so that its timeout or interruption loses no
- * action and leaves no lock behind. Inline calls hold the server's permit from their reads until later transactions read
- * their writes.
+ * Owner: one fiber per message, which the server's scope waits for. The caller only awaits the result, so its timeout
+ * or interruption cannot lose an action or leak a lock. An inline call holds the server's permit from its first read
+ * until its writes are visible to later transactions.
  *
- * 1. An inline call runs only while the queue is empty and the lock is free. Its look at the queue is by snapshot: a
- *    message that is pushed meanwhile is ordered after it.
- * 2. An inline call that conflicts, or crashes, is queued: it is never answered and queued. A crash is its first attempt;
- *    one whose handler met a full queue has none behind it.
- * 3. A priority message that crashes is lost, and its sender is told so. One that asks for the lock while it is held
- *    writes nothing (rule R21).
- * 4. A call whose handler answers later, or asks for the lock, waits as if it had been queued: anybody may answer it. The
- *    lock keeps the message of an inline call, and whoever finds it put back handles it anew (`lockedHandler.ts`).
- * 5. Inline calls that wait for one another may share a transaction (`callBatcher.ts`); what follows is each one's own.
+ * 1. An inline call runs only if the queue is empty and the server is not locked. It checks the queue with a snapshot
+ *    read, so a concurrently enqueued message is ordered after it.
+ * 2. An inline call that conflicts or crashes is enqueued. A call never both receives a reply and is enqueued. A crash
+ *    counts as the first delivery attempt, unless the handler failed on a full queue.
+ * 3. A priority message that crashes is lost, and its sender receives an error. A priority message that requests the
+ *    lock while the server is locked writes nothing (rule R21).
+ * 4. A call whose handler defers its reply or acquires the lock waits like a queued call, and any process can reply to
+ *    it. The message of an inline call is stored with the lock. If it is requeued, any consumer can handle it again
+ *    (`lockedHandler.ts`).
+ * 5. Waiting inline calls may share a transaction (`callBatcher.ts`). The work after the commit remains separate for
+ *    each call.
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -113,7 +116,7 @@ const handleDirect = Effect.fnUntracedEager(function*(
   const lock = handled.locks ? acquireLock(server, tx, input, lockedMessage) : undefined
   const handlerReply = encodeResultReply(input.message, handled) ?? getInlineReply(tx)
   if (key !== undefined) yield* updateIdempotencyRecord(server, tx, input, handled, handlerReply)
-  // a server that terminates cannot answer later
+  // A server that terminates cannot send a deferred reply.
   const reply = handlerReply ?? (handled.terminates === true ? Replies.killed : undefined)
   const isReplyPending = reply === undefined && input.caller !== undefined
   const mustPersist = lock !== undefined || isReplyPending
@@ -127,7 +130,7 @@ const handleDirect = Effect.fnUntracedEager(function*(
     logs.flush()
     record(server, server.metrics.outcome(handled.outcome), 1)
   })
-  // before the answer: who has it finds the handle stopped
+  // Stop before the reply is delivered, so that a caller with a reply finds the handle stopped.
   if (handled.stopped) tx.onCommit.push(() => stop(server, formatValue(handled.stopReason)))
   if (handled.terminates === true && !server.isHosted) tx.onCommit.push(() => stopKilled(server))
   if (isReplyPending) markWaiting(tx, server.keys, input.caller, lock === undefined)
@@ -140,13 +143,15 @@ const handleDirect = Effect.fnUntracedEager(function*(
   }
 })
 
-/** What becomes of a call that is not handled, for its key. */
+/**
+ * Returns the progress of a call that is not handled because its idempotency key is a duplicate or exceeds the limit.
+ */
 const lookupToProgress = ({ definition }: ServerInstance, lookup: Exclude<DeduplicationResult, { readonly _tag: "Fresh" }>): MessageProgress => {
   if (lookup._tag === "TooManyKeys") return { _tag: "Handled", reply: Replies.tooManyKeys(definition.maxIdempotencyKeys) }
   return Replies.isInProgress(lookup.reply) ? { _tag: "Duplicate" } : { _tag: "Handled", reply: lookup.reply }
 }
 
-/** The message of an inline call, as if it had been queued. */
+/** Encodes an inline call as a queued message. */
 const encodeAsQueued = ({ caller, data, key, message }: DirectMessage, tx: Attempt): Effect.Effect<Uint8Array> =>
   Effect.map(
     currentSendMetadata,
@@ -154,7 +159,7 @@ const encodeAsQueued = ({ caller, data, key, message }: DirectMessage, tx: Attem
       Envelopes.encode({ tag: message.tag, payload: data, caller, trace, millis: Math.floor(tx.timeMillis), key })
   )
 
-/** What comes after the commit: the answer, the actions, the lock. */
+/** Reports the message's progress to the caller, and runs its actions or its locked section. */
 const afterCommit = (
   server: ServerInstance,
   result: DirectResult,
@@ -168,24 +173,25 @@ const afterCommit = (
     ? Effect.void
     : runActions(server, [{ id: result.id, span: handled.span, requests }], handled.state)
   if (requests.length > 0 && result.progress._tag === "Handled") {
-    // who is answered runs at once: the actions of his next call must not begin before these
+    // The caller resumes synchronously. Start the actions first, so that the actions of its next call cannot overtake
+    // them.
     return Effect.flatMap(Effect.forkChild(followUp, { startImmediately: true, uninterruptible: true }), (actions) => {
       progress(result.progress)
       return Fiber.join(actions)
     })
   }
-  // a call that locks hears how its lock ends, if it was not answered before
+  // If the message acquired the lock and has no reply yet, the locked section reports its progress.
   if (acquired === undefined || result.progress._tag === "Handled" && result.caller !== undefined) progress(result.progress)
   return result.progress._tag === "ReplyPending" ? Effect.andThen(clearMarkerIfCallerLeft(server, result.caller), followUp) : followUp
 }
 
-/** Takes away the key of a call that ended before the commit that says that it waits. */
+/** Clears the waiting marker if the caller stopped waiting before the marker was committed. */
 const clearMarkerIfCallerLeft = (server: ServerInstance, caller: Envelopes.Caller | undefined): Effect.Effect<void> =>
   caller === undefined || server.tenant.pendingReplies.has(caller.instance, caller.id)
     ? Effect.void
     : Effect.ignore(clearWaitingMarker(server.tenant, server.keys, caller))
 
-/** Runs the locked handler; its end is the message's. */
+/** Runs the locked section and reports its result as the result of the message. */
 const runLockedSection = (
   server: ServerInstance,
   acquired: AcquiredLock,
@@ -222,7 +228,10 @@ const runLockedSection = (
     }
   )
 
-/** A failure that is not the message's own; one of the server ends the handle. */
+/**
+ * Fails with an error that the message did not cause. Stops the handle if the server was killed or its state is
+ * unreadable.
+ */
 const failServerError = (
   server: ServerInstance,
   error: BackendError | UnreadableState | ServerKilled | Locked
@@ -235,19 +244,25 @@ const failServerError = (
   )
 }
 
-/** What came too late fails, unless a host loads the server again. */
+/**
+ * Fails a call that got the permit after the handle stopped. If the server's host is still running, the call is
+ * enqueued instead, and the host activates the server again.
+ */
 const ended = (server: ServerInstance): Effect.Effect<MessageProgress, DirectFailure> =>
   server.host !== undefined && !Deferred.isDoneUnsafe(server.host.ended)
     ? Effect.succeed(ENQUEUE)
     : Effect.flatMap(Deferred.await(server.ended), (end) => Effect.fail(toStopError(server, end)))
 
-/** What the store refuses of a message is its crash. */
+/** Converts a backend error that the message caused into a crash of that message. */
 const toCrashIfMessageError = (direct: DirectMessage, logHolder: AttemptLogs) => (error: BackendError | HandlerCrash | UnreadableState | ServerKilled | Locked) =>
   error._tag === "BackendError" && isCausedByMessage(error)
     ? new HandlerCrash([direct.message.tag], Cause.die(error), logHolder.logs, undefined)
     : error
 
-/** A transaction whose failure, or death, is its message's crash where the message did that; strict mode tells its caller. */
+/**
+ * Converts defects, and backend errors that the message caused, into a crash of the message. A strict mode violation
+ * remains a defect, so that it reaches the caller.
+ */
 const catchAsCrash = <A>(
   run: Effect.Effect<A, BackendError | HandlerCrash | UnreadableState | ServerKilled | Locked>,
   direct: DirectMessage,
@@ -261,16 +276,19 @@ const catchAsCrash = <A>(
         : Effect.fail(new HandlerCrash([direct.message.tag], Cause.die(defect), logHolder.logs, undefined))
   )
 
-/** What a call conflicted with may have been the end of the server: then there is no queue to go to. */
+/**
+ * Requests that a call be enqueued after a retryable error. Fails instead if the server no longer exists, because the
+ * conflict may have been with a kill.
+ */
 const enqueueUnlessKilled = (server: ServerInstance): Effect.Effect<MessageProgress, DirectFailure> =>
   Effect.flatMap(
-    // the next message of a hosted server begins its life
+    // A hosted server is created again by its next message.
     server.isHosted ? Effect.succeed(true) : Effect.orElseSucceed(exists(server), () => true),
     (doesExist): Effect.Effect<MessageProgress, DirectFailure> =>
       doesExist ? Effect.succeed(ENQUEUE_AFTER_ATTEMPT) : failServerError(server, new ServerKilled(serverIdentity(server)))
   )
 
-/** Runs a call inline, or says that it has to be queued (2). */
+/** Runs a call inline, or reports that it must be enqueued (invariant 2). */
 export const runInline = (
   server: ServerInstance,
   direct: DirectMessage,
@@ -287,7 +305,7 @@ export const runInline = (
     const logHolder: AttemptLogs = { logs: LogBuffer.none }
     const run = transact(server.tenant, transactionBody(server, direct, true, logHolder), {
       maxAttempts: 1,
-      // the end of the handle comes with the commit: who waits behind it must not overtake it
+      // A stop takes effect only when the commit is durable. Keep the permit until then, so that the next call sees it.
       onPreCommitted: (result) => result !== undefined && "handled" in result && result.handled.stopped ? undefined : release()
     })
     const attempt = Effect.catchCause(run, (cause) =>
@@ -306,7 +324,7 @@ export const runInline = (
       if (waiter.failure !== undefined) return failServerError(server, waiter.failure)
       if (waiter.result !== undefined) return Effect.succeed(waiter.result)
       waiter.isUnbatched = true
-      // the call before it may have ended the handle: nothing is handled after that
+      // The previous call may have stopped the handle.
       return isEnded(server) ? ended(server) : attempt
     })
     const withPermit = waiter.permit === undefined
@@ -321,7 +339,10 @@ export const runInline = (
     )
   })
 
-/** The crash was the first attempt (2): the message is queued, or dies at a threshold of one. */
+/**
+ * Handles the crash of an inline call as its first delivery attempt (invariant 2). The message is enqueued, or
+ * dead-lettered if `deadLetterThreshold` is 1.
+ */
 const handleInlineCrash = (
   server: ServerInstance,
   direct: DirectMessage,
@@ -329,13 +350,13 @@ const handleInlineCrash = (
   progress: (progress: MessageProgress) => void
 ): Effect.Effect<void, BackendError> => {
   error.logs.flush()
-  // it waits in its place of the queue until there is room where its handler sends to
+  // The handler cast to a full queue. The call waits in its own server's queue until the target has capacity.
   if (error.queueFull !== undefined) return Effect.sync(() => progress(ENQUEUE_AFTER_ATTEMPT))
   record(server, server.metrics.outcome("crash"), 1)
-  const logCrash = (consequence: string) => logError(`${server.name}: ${error.description} inline crashed, ${consequence}`, error.cause)
+  const logCrash = (consequence: string) => logError(`${server.name}: ${error.description} inline crashed; ${consequence}`, error.cause)
   if (server.options.deadLetterThreshold > 1) {
     return Effect.andThen(
-      logCrash("it is queued"),
+      logCrash("enqueuing the message for another attempt"),
       Effect.sync(() => progress({ _tag: "Enqueue", attempts: 1, wasAttempted: true }))
     )
   }
@@ -346,7 +367,7 @@ const handleInlineCrash = (
       attempts: 1,
       cause: formatCause(error.cause)
     }))
-  return Effect.flatMap(Effect.andThen(logCrash("it dies"), writeDeadLetter), (deadLetter) => {
+  return Effect.flatMap(Effect.andThen(logCrash("dead-lettering the message"), writeDeadLetter), (deadLetter) => {
     progress({ _tag: "Handled", reply: Replies.deadLettered(deadLetter.attempts, deadLetter.cause) })
     return reportDeadLetter(server, deadLetter)
   })
@@ -377,7 +398,7 @@ const handlePriorityCrash = (server: ServerInstance, direct: DirectMessage, cras
   crash.logs.flush()
   record(server, server.metrics.outcome("crash"), 1)
   return Effect.andThen(
-    logError(`${server.name}: ${crash.description} crashed, it is lost`, crash.cause),
+    logError(`${server.name}: ${crash.description} crashed; the out-of-band message is lost`, crash.cause),
     new HandlerCrashed({ ...serverIdentity(server), tag: direct.message.tag, cause: formatCause(crash.cause) })
   )
 }

@@ -1,9 +1,11 @@
 /**
- * What an inline call looks at before its handler runs: the server's head, and the front of its queue.
+ * The reads that precede an inline call's handler: the server's header and the head of its queue.
  *
- * 1. Where call after call has found the state that this process left, no lock and nothing in the queue, the next one guesses
- *    so, if the store takes guesses (`transaction/speculation.ts`): it is spared a way there and back.
- * 2. Whatever else a call finds ends that. So a wrong guess, which costs a run of the handler, is one of many right ones.
+ * 1. A hit is a call that finds the cached state version, no lock and an empty queue. After a streak of hits, the next
+ *    call assumes the same result with a speculative read, if the backend supports it (`transaction/speculation.ts`).
+ *    This saves a round trip.
+ * 2. Any other result resets the streak. A failed speculation costs an extra run of the handler, so it can only follow
+ *    many hits.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -17,10 +19,10 @@ import * as Header from "../storage/header.ts"
 
 type PrecheckResult = readonly [head: Uint8Array | undefined, queued: ReadonlyArray<Queue.Item>]
 
-/** Of servers whose last calls found what they would have guessed: how many did, and the last one's head. */
+/** The number of consecutive hits per server, and the header that the last hit read. */
 const hitStreaks = new WeakMap<ServerInstance, { readonly hits: number; readonly header: Header.ServerHeader }>()
 
-/** Reads a server's head and first message, or guesses them (1). */
+/** Reads a server's header and first queued message, speculatively if possible (invariant 1). */
 export const readHeaderAndQueueHead = (server: ServerInstance, tx: Attempt): Effect.Effect<PrecheckResult> => {
   const { cache, keys } = server
   const read = () => allReads([tx.get(keys.header), Queue.peek(tx, keys, 1)])

@@ -1,6 +1,6 @@
 /**
- * The transaction after a run of a locked handler: it ends the lock, or gives it more time for another run. The numbers
- * are those of lockedHandler.ts.
+ * The transaction that follows a run of a locked handler. It releases the lock, or renews it for a rerun. Invariant
+ * numbers refer to `lockedHandler.ts`.
  */
 import * as Cause from "effect/Cause"
 import * as Deferred from "effect/Deferred"
@@ -55,33 +55,35 @@ import { type NewDeadLetter, clearLockedMessage, requeue } from "../recovery/req
 import type { ServerHeader, ServerLock } from "../storage/header.ts"
 import { decodeHeader, writeHeader } from "../storage/state.ts"
 
-/** How often a handler runs again for one lock, when others keep changing what it changes. */
+/** Maximum number of reruns of a locked handler whose changes overlap with concurrent changes to the state. */
 export const MAX_RERUNS = 5
 
 /** A lock that this process has just acquired. */
 export interface AcquiredLock {
   readonly lock: ServerLock
   readonly input: IncomingMessage
-  /** The span that its handler ran in. */
+  /** The span of the message handler that acquired the lock. */
   readonly span: Tracer.AnySpan | undefined
-  /** The state that the commit left, and its version. */
+  /** The state as of the commit that acquired the lock. */
   readonly state: unknown
   readonly version: string
 }
 
-/** How a locked section ended. */
+/** The result of a locked section. */
 export type LockedSectionResult =
-  /** The message was handled; `crashed` says how its locked handler died, if it did. */
+  /** The message is finished. `crashCause` is set if the locked handler crashed and is not retried. */
   | { readonly _tag: "Completed"; readonly reply: Uint8Array | undefined; readonly crashCause: string | undefined }
-  /** Its message is put back, or a dead letter; `requeued` is false where it came past the queue. */
+  /**
+   * The lock was lost, and the message was requeued or dead-lettered. `requeued` is false for an out-of-band message.
+   */
   | { readonly _tag: "Fenced"; readonly requeued: boolean }
-  /** The locked handler died, and its message is put back, or a dead letter (4). */
+  /** The locked handler crashed, and the message was requeued or dead-lettered (invariant 4). */
   | { readonly _tag: "Crashed"; readonly cause: Cause.Cause<unknown> }
-  /** The handle ended; a message that is kept is put back. */
+  /** The handle stopped. The message was requeued if it was stored with the lock. */
   | { readonly _tag: "Interrupted" }
   | { readonly _tag: "Killed" }
 
-/** What the transaction after a run of the handler came to. */
+/** The result of the release transaction. */
 export type ReleaseResult =
   | { readonly _tag: "Rerun"; readonly state: unknown; readonly version: string }
   | {
@@ -89,27 +91,30 @@ export type ReleaseResult =
     readonly result: LockedSectionResult
     readonly handled?: HandlerResult
     readonly deadLetter?: NewDeadLetter | undefined
-    /** Why the state could not be read. */
+    /** Set if the state could not be read. */
     readonly unreadable?: UnreadableState
   }
 
-/** A run of a locked handler. */
+/** One run of a locked handler. */
 export interface LockedRun {
   readonly exit: Exit.Exit<LockedOutcome, unknown>
-  /** What the handler was given. */
+  /** The state that was passed to the handler. */
   readonly state: unknown
   readonly version: string
   readonly isLast: boolean
   readonly logHolder: AttemptLogs
 }
 
-/** The transaction after a run; one that cannot be written ends the lock as a crash (4). */
+/**
+ * Commits the outcome of a run. If the outcome cannot be written, releases the lock as if the handler had crashed
+ * (invariant 4).
+ */
 export const finishLockedRun = (
   server: ServerInstance,
   acquired: AcquiredLock,
   run: LockedRun
 ): Effect.Effect<ReleaseResult, BackendError | UnreadableState> => {
-  // a store that is away holds up the end, and does not take it away: nobody else can end a lock without a time limit
+  // Retry while the store is unavailable, because no other process breaks a lock that has no timeout.
   const attempt = (exit: LockedRun["exit"]) =>
     Effect.retry(transact(server.tenant, releaseBody(server, acquired, { ...run, exit })), {
       while: (error) => error._tag === "BackendError" && isTransientFailure(error) && !Deferred.isDoneUnsafe(server.graceExpired),
@@ -147,36 +152,42 @@ const logCrash = (server: ServerInstance, { input, lock }: AcquiredLock, cause: 
   const subject = `${server.name}: the locked handler of "${input.message.tag}"`
   const queueFull = lock.attempts === undefined ? undefined : findQueueFull(cause)
   return queueFull === undefined
-    ? logError(`${subject} crashed, ${describeCrashConsequence(server, lock)}`, cause)
-    : logWarning(`${subject} waits for room, and its message is queued again: ${queueFull.message}`)
+    ? logError(`${subject} crashed; ${describeCrashConsequence(server, lock)}`, cause)
+    : logWarning(`${subject} is blocked by a full queue; requeuing the message: ${queueFull.message}`)
 }
 
-/** Between two tries on a store that does not answer, or has no room. */
+/** Delay between retries while the store is unavailable or full. */
 export const STORE_RETRY_MILLIS = 500
 
-/** Whether what the handler came to is more than the store takes. */
+/** Returns whether the handler's outcome exceeds a size or time limit of the store. */
 const exceedsStoreLimits = (error: BackendError): boolean => isCausedByMessage(error) || error.reason._tag === "TransactionTooOld"
 
-/** Whether a transaction surely wrote nothing, and the store may take it later: when it answers, or has room again. */
+/**
+ * Returns whether the transaction certainly wrote nothing and may succeed once the store is available or has free
+ * space.
+ */
 const isTransientFailure = (error: BackendError): boolean =>
   !error.isMaybeCommitted && !exceedsStoreLimits(error) && error.reason._tag !== "Closed"
 
-/** What a handler died of; it died of nothing when it failed with its call's error, or had to end. */
+/**
+ * Returns the cause of a handler's crash, or `undefined` if the handler failed with its call's declared error or was
+ * interrupted.
+ */
 const toCrashCause = (message: Message, cause: Cause.Cause<unknown>): Cause.Cause<unknown> | undefined => {
   if (isBackpressure(message, cause)) return Cause.die(Cause.squash(cause))
   if (Cause.hasFails(cause)) return message.kind === "call" ? undefined : Cause.die(Cause.squash(cause))
   return Cause.hasInterruptsOnly(cause) ? undefined : cause
 }
 
-/** Whether the message of a handler that died is tried again, at least as far as its threshold (4). */
+/** Returns whether the message of a crashed handler is retried until it reaches `deadLetterThreshold` (invariant 4). */
 const isRetriedAfterCrash = ({ options }: ServerInstance, { attempts }: ServerLock): boolean =>
   attempts !== undefined && options.deadLetterThreshold < Infinity
 
-/** What becomes of the message of a handler that died, in words. */
+/** Describes, for a log line, what happens to the message of a crashed handler. */
 const describeCrashConsequence = (server: ServerInstance, lock: ServerLock): string => {
-  if (lock.attempts === undefined) return "its message came past the queue and is lost"
-  if (!isRetriedAfterCrash(server, lock)) return "its message is lost: without a deadLetterThreshold it is not tried again"
-  return lock.attempts + 1 < server.options.deadLetterThreshold ? "its message is queued again" : "its message dies"
+  if (lock.attempts === undefined) return "the out-of-band message is lost"
+  if (!isRetriedAfterCrash(server, lock)) return "the message is lost. Set deadLetterThreshold to retry such messages"
+  return lock.attempts + 1 < server.options.deadLetterThreshold ? "requeuing the message" : "dead-lettering the message"
 }
 
 const releaseBody = Effect.fnUntraced(function*(
@@ -220,7 +231,7 @@ const releaseBody = Effect.fnUntraced(function*(
   let result: LockedSectionResult
   if (handled.terminates === true) {
     keys.notify(tx)
-    // before the end, which fails the keys and calls that are still open
+    // Record the result and reply first, because termination fails all pending idempotency records and calls.
     yield* recordResult
     result = yield* sendReply(server, tx, acquired, handled)
     yield* terminate(server, tx, handled.state)
@@ -240,14 +251,18 @@ const releaseBody = Effect.fnUntraced(function*(
   return { _tag: "Finished", result, handled: { ...handled, state: committedState, actions: ordinary } }
 })
 
-/** Ends a lock whose message has to be handled anew, and not by its own fault: no attempt is counted. */
+/**
+ * Releases the lock and requeues the message without recording a delivery attempt, because the message is not at fault.
+ */
 const releaseInterrupted = (server: ServerInstance, tx: Attempt, { lock }: AcquiredLock, header: ServerHeader) =>
   Effect.map(
     releaseAndRequeue(server, tx, header, lock, lock.attempts, ""),
     (deadLetter) => ({ _tag: "Finished", result: { _tag: "Interrupted" }, deadLetter } as const)
   )
 
-/** Ends the lock of a handler that died: the state stays what it is, the message has one attempt more (4). */
+/**
+ * Releases the lock of a crashed handler and records a failed delivery attempt. The state is unchanged (invariant 4).
+ */
 const releaseCrashed = (
   server: ServerInstance,
   tx: Attempt,
@@ -260,7 +275,7 @@ const releaseCrashed = (
     (deadLetter) => ({ _tag: "Finished", result: { _tag: "Crashed", cause }, deadLetter } as const)
   )
 
-/** Ends the lock of a handler that met a full queue: no attempt is counted. */
+/** Releases the lock of a handler that cast to a full queue, without recording a delivery attempt. */
 const releaseOnQueueFull = (
   server: ServerInstance,
   tx: Attempt,
@@ -273,7 +288,7 @@ const releaseOnQueueFull = (
     (deadLetter) => ({ _tag: "Finished", result: { _tag: "Crashed", cause }, deadLetter } as const)
   )
 
-/** Writes the head without the lock, and puts its message back. */
+/** Writes the header without the lock, and requeues the locked message if one is stored. */
 const releaseAndRequeue = (
   server: ServerInstance,
   tx: Attempt,
@@ -291,14 +306,17 @@ const releaseAndRequeue = (
     : requeue(tx, server.keys, token, { attempts, threshold, cause })
 }
 
-/** Writes the state, and the head without the lock; wakes those of this process who wait. */
+/** Writes the state and the header without the lock, and notifies waiting consumers. */
 const saveAndUnlock = (server: ServerInstance, tx: Attempt, loaded: LoadedState, state: unknown, change: HeaderChange = {}) => {
   signalKey(server.tenant, tx, server.keys.header)
   server.keys.notify(tx)
   return save(server, tx, loaded, state, { lock: undefined, ...change })
 }
 
-/** What the handling of the message comes to on the fresh state; `undefined` when the handler must run again (3). */
+/**
+ * Applies the locked handler's outcome to the current state. Returns `undefined` if the handler must run again
+ * (invariant 3).
+ */
 const applyOutcome = Effect.fnUntraced(function*(
   server: ServerInstance,
   tx: Attempt,
@@ -339,7 +357,7 @@ const applyOutcome = Effect.fnUntraced(function*(
   return Option.isNone(merged) ? undefined : { ...handled, state: merged.value }
 })
 
-/** Answers the call behind the lock, if there is one. */
+/** Replies to the call that acquired the lock, if any, and returns the result of the locked section. */
 const sendReply = Effect.fnUntraced(
   function*(server: ServerInstance, tx: Attempt, acquired: AcquiredLock, handled: HandlerResult): Effect.fn.Return<LockedSectionResult> {
     const { input } = acquired
@@ -354,7 +372,7 @@ const sendReply = Effect.fnUntraced(
   }
 )
 
-/** The handler ran as often as it may: it counts as fenced (3). */
+/** Releases the lock when no reruns are left. The result is `Fenced` (invariant 3). */
 const releaseAfterLastRerun = Effect.fnUntraced(function*(
   server: ServerInstance,
   tx: Attempt,
@@ -371,7 +389,7 @@ const releaseAfterLastRerun = Effect.fnUntraced(function*(
     deadLetter: yield* requeue(tx, server.keys, lock.token, {
       attempts: lock.attempts + 1,
       threshold: deadLetterThreshold,
-      cause: `others changed what its locked handler changes, ${MAX_RERUNS + 1} times in a row`
+      cause: `the locked handler's changes conflicted with concurrent changes to the state ${MAX_RERUNS + 1} times in a row`
     })
   }
 })

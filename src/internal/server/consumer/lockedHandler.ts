@@ -1,23 +1,23 @@
 /**
- * The locked section: what runs between the commit that took the lock and the one that gives it back, outside of any
- * transaction.
+ * The locked section: the code that runs outside any transaction, between the commit that acquires a server's lock and
+ * the commit that releases it.
  *
- * Owner: the fiber that committed the lock. The handler runs in a fiber of its own (`handling/outside.ts`).
+ * Owner: the fiber that committed the lock. The handler runs in its own fiber (`dispatch/sideEffectRunner.ts`).
  *
- * 1. State, answer, and the end of the lock commit together, and only while the head still has the lock's token: a lock
- *    that was broken meanwhile fences off its holder (rule R18). Who broke it has put the message back (rule R19); the
- *    holder's handler is interrupted, and nobody waits for it.
- * 2. The message is kept under the token until it is done, whether it came through the queue or is a call that ran inline.
- *    A scope that closes puts it back with no attempt counted. A message that came past the queue is not kept: its sender
- *    is told.
- * 3. What others changed while the lock was held is not lost: the handler's changes are laid over it entry by entry, and
- *    where both changed one entry the handler runs again on the fresh state, the lock renewed, at most
- *    `RERUNS_LIMIT` times; then it counts as fenced (rule R20).
- * 4. A handler that dies ends the lock. With a `deadLetterThreshold` its message is put back in the same commit, with one
- *    attempt more, or becomes a dead letter; without one it is not run again, and its caller is told. One that met a full
- *    queue is put back with no attempt counted.
- * 5. A state that cannot be read is the fault of no message: the lock ends as if the scope had closed, and the handle
- *    stops (rule R16).
+ * 1. The new state, the reply and the release commit together, and only if the header still contains the lock token.
+ *    Breaking a lock therefore fences its owner (rule R18). The transaction that breaks the lock requeues the message
+ *    (rule R19). The owner's handler is then interrupted and is not awaited.
+ * 2. A queued message or an inline call is stored under the lock token until it is finished. If the scope closes, the
+ *    message is requeued without a delivery attempt. An out-of-band message is not stored, and its sender receives an
+ *    error instead.
+ * 3. Changes that other transactions make while the lock is held are preserved. The handler's changes are merged with
+ *    them entry by entry. If both changed the same entry, the lock is renewed and the handler runs again on the current
+ *    state. After `MAX_RERUNS` reruns, the section ends as fenced (rule R20).
+ * 4. A crash of the handler releases the lock. With a `deadLetterThreshold`, the same commit records a failed delivery
+ *    attempt and requeues or dead-letters the message. Without one, the message is not retried, and its caller receives
+ *    an error. If the handler cast to a full queue, the message is requeued without a delivery attempt.
+ * 5. An unreadable state is not attributed to a message. The lock is released as if the scope had closed, and the
+ *    handle stops (rule R16).
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -51,7 +51,10 @@ import { type AcquiredLock, type LockedSectionResult, finishLockedRun, STORE_RET
 
 export type { AcquiredLock } from "./lockRelease.ts"
 
-/** Makes a lock in the transaction that runs; `queued` is the message to keep, with its failed attempts (2). */
+/**
+ * Creates a lock in the current transaction. `queued` is the message to store with it, and its number of failed
+ * delivery attempts (invariant 2).
+ */
 export const acquireLock = (
   server: ServerInstance,
   tx: Attempt,
@@ -61,12 +64,12 @@ export const acquireLock = (
   const token = tx.attemptId.slice(0, TRANSACTION_ID_BYTES)
   if (queued !== undefined) storeLockedMessage(tx, server.keys, token, detachFromTimer(withId(queued.message, input.id)))
   const { kind, tag } = input.message
-  // its entry stays while it is locked: whoever takes the server over sees the lock, and breaks it in time
+  // A locked server keeps its ready marker, so that a host that takes it over finds the lock and breaks it on expiry.
   if (server.definition.hosted) markReady(tx, server.keys.ref)
   return { token, millis: tx.timeMillis, tag, kind, attempts: queued?.attempts }
 }
 
-/** Runs the locked handler of a lock, and gives the lock back. */
+/** Runs the locked handler and releases the lock. */
 export const runLocked = (server: ServerInstance, acquired: AcquiredLock): Effect.Effect<LockedSectionResult, BackendError | UnreadableState> =>
   traced(runSection(server, acquired), "DgenServer.locked", () => ({
     ...parentOption(acquired.span),
@@ -109,13 +112,13 @@ const runSection = Effect.fnUntraced(function*(server: ServerInstance, acquired:
 
 const logFenced = (server: ServerInstance, acquired: AcquiredLock, requeued: boolean) =>
   logWarning(
-    `${server.name}: the lock of "${acquired.input.message.tag}" was broken, the handler's outcome is not written ` +
-      (requeued ? "and its message has been put back" : "and its caller is told")
+    `${server.name}: the lock of "${acquired.input.message.tag}" was broken. The locked handler's outcome was discarded, ` +
+      (requeued ? "and the message was requeued" : "and the sender receives an error")
   )
 
 /**
- * Runs the handler: to its end, to the end of the grace period, or until its lock is broken. What had to end has been
- * interrupted, as far as anybody will know.
+ * Runs the handler until it completes, the shutdown grace period ends, or the lock is broken. A handler that is
+ * cancelled without producing a result is reported as interrupted, even if its fiber is still running.
  */
 const runHandler = (
   server: ServerInstance,
@@ -137,7 +140,7 @@ const runHandler = (
   })
 }
 
-/** Ends when a lock is held no more. */
+/** Completes when the header no longer contains the lock's token. */
 const awaitLockLoss = (server: ServerInstance, { token }: ServerLock): Effect.Effect<void> => {
   const checkLock = transact(
     server.tenant,

@@ -1,25 +1,26 @@
-/**
- * Messages that run at once, past the queue: what they are, and how far they get.
- */
+/** Types shared by direct messages, which bypass the queue: inline calls and out-of-band messages. */
 import type * as Envelopes from "../../queue/envelope.ts"
 import type { HandlerResult, IncomingMessage } from "../dispatch/invoke.ts"
 import type { AcquiredLock } from "./lockedHandler.ts"
 
-/** A message without the id that its transaction gives it; `data` is its payload as plain data. */
+/** A message before its transaction has assigned it an id. `data` is the encoded payload. */
 export type DirectMessage = Omit<IncomingMessage, "id"> & { readonly data: unknown }
 
-/** How far a message got. */
+/** The status of a direct message, as reported to its sender. */
 export type MessageProgress =
-  /** It was handled; a call that is answered has the bytes of its answer. */
+  /** The message was handled. For a call, `reply` is the encoded reply. */
   | { readonly _tag: "Handled"; readonly reply: Uint8Array | undefined }
-  /** It was handled, and its answer comes later. */
+  /** The call was accepted, and its reply arrives later. */
   | { readonly _tag: "ReplyPending" }
-  /** An earlier message with its key is under way: it has that one's answer. */
+  /** An earlier message with the same idempotency key is in progress. This call receives that message's reply. */
   | { readonly _tag: "Duplicate" }
-  /** It has to go through the queue, with so many attempts behind it; one whose handler ran is not refused there. */
+  /**
+   * The call must be enqueued with `attempts` failed delivery attempts. If `wasAttempted` is true, its handler may have
+   * run, and the queue accepts it even when full.
+   */
   | { readonly _tag: "Enqueue"; readonly attempts: number; readonly wasAttempted: boolean }
 
-/** What the transaction of a message that was handled came to. */
+/** The result of a transaction that handled a direct message. */
 export interface DirectResult {
   readonly handled: HandlerResult
   readonly id: string
@@ -28,5 +29,5 @@ export interface DirectResult {
   readonly caller: Envelopes.Caller | undefined
 }
 
-/** It found messages in the queue, or a lock, before its handler ran. */
+/** The progress of a call that is enqueued before its handler ran, for example because of queued messages or a lock. */
 export const ENQUEUE: MessageProgress = { _tag: "Enqueue", attempts: 0, wasAttempted: false }

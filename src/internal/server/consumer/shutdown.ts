@@ -1,15 +1,16 @@
 /**
- * The end of a handle, in bounded time whatever its handlers do.
+ * Shuts down a handle in bounded time, regardless of what its handlers do.
  *
- * Owner: who asks for the end waits for it. The fiber of the grace period ends with it, or when nothing runs any more.
+ * Owner: the fiber that requests the shutdown waits for it. A detached fiber times the grace period and ends early if
+ * no work is in flight.
  *
- * 1. From the beginning of the end no message is taken, and no call of the handle waits. A transaction in flight is
- *    finished, with its actions (rule R25).
- * 2. Actions, locked handlers and the handler of dead letters that run have `shutdownGrace` to end, counted once, for all of them
- *    and all who ask. Then `expired` is done: they are interrupted, and what was locked is put back.
- * 3. What has not come to an end `LEAVE_LIMIT_MILLIS` after that is left behind. It is more than an interruption takes and
- *    more than the time limit of a transaction, so only a store that does not answer comes to that.
- * 4. What the server itself runs does not wait for its end.
+ * 1. Once shutdown starts, no message is taken and no call on the handle keeps waiting. A transaction in flight
+ *    completes and runs its actions (rule R25).
+ * 2. Running actions, locked handlers and dead-letter handlers share one grace period of `shutdownGrace`, however often
+ *    shutdown is requested. Then `graceExpired` completes, they are interrupted, and a locked message is requeued.
+ * 3. Work that is still running `ABANDON_AFTER_MILLIS` later is abandoned. That limit covers an interruption and a
+ *    transaction, so only an unresponsive store exceeds it.
+ * 4. Code that the server itself runs does not wait for the shutdown, which would deadlock.
  */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
@@ -19,10 +20,10 @@ import { isInsideServer } from "../client/reentrancy.ts"
 import { type ServerInstance, stop } from "../dispatch/instance.ts"
 import { completesWithin, INTERRUPT_TIMEOUT_MILLIS } from "../dispatch/sideEffectRunner.ts"
 
-/** An interruption, and a transaction after it. */
+/** Time allowed after the grace period for an interruption and one transaction. */
 const ABANDON_AFTER_MILLIS = INTERRUPT_TIMEOUT_MILLIS + TRANSACTION_LIMIT_MILLIS
 
-/** Ends a handle, and waits until nothing of it runs any more (3, 4). */
+/** Stops a handle and waits for its in-flight work (invariants 3, 4). */
 export const shutDown = (server: ServerInstance, reason: string): Effect.Effect<void> =>
   Effect.suspend(() => {
     stop(server, reason)
@@ -51,6 +52,6 @@ const awaitInFlight = (server: ServerInstance): Effect.Effect<void> =>
       (isIdle) =>
         isIdle
           ? Effect.void
-          : logWarning(`${server.name}: a transaction had not ended when the server stopped, and goes on`)
+          : logWarning(`${server.name}: a transaction was still running when the server stopped, and continues in the background`)
     )
   )

@@ -1,9 +1,11 @@
 /**
- * Starts a server in this process: initialises its durable state, runs its consumer, and gives the handle.
+ * Starts a server in this process: initialises its stored state, forks its consumer and returns its handle.
  *
- * 1. `init` runs at every start; its state is used only where none exists, or with `reset` (rule R24). When it fails,
- *    nothing was written. A state that exists is read, so that one that cannot be read fails the start (rule R16).
- * 2. The handle ends with its scope: no message is taken after that, and calls of the handle settle (rules R9, R25).
+ * 1. `init` runs at every start, but its state is used only if no state is stored or `reset` is set (rule R24). If
+ *    `init` fails, nothing is written. An existing state is read, so that an unreadable state fails the start (rule
+ *    R16).
+ * 2. The handle stops when its scope closes. After that no message is taken, and all calls on the handle complete or
+ *    fail (rules R9, R25).
  */
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
@@ -34,7 +36,10 @@ import { shutDown } from "./shutdown.ts"
 
 export { castAllTx, castSelfTx } from "../client/enqueue.ts"
 
-/** Writes the first state, or finds that there is one. Succeeds with the keys of the tuid that counts. */
+/**
+ * Runs `init` and writes the initial state if needed. Returns the server's keys, using the tuid from `init` if it
+ * provides one.
+ */
 const initialise = Effect.fnUntraced(function*(
   behaviour: Behaviour,
   options: Options,
@@ -57,7 +62,7 @@ const initialise = Effect.fnUntraced(function*(
   return keys
 })
 
-/** Writes the first state; a lock stays as it is. */
+/** Writes the initial state. An existing lock is preserved. */
 const writeInitialState = (
   behaviour: Behaviour,
   tx: Attempt,
@@ -70,21 +75,27 @@ const writeInitialState = (
     addToList(tx, keys)
     yield* StateCodec.make(definition.state).write(keys.state, undefined, initial)
     const version = Bytes.toText(tx.attemptId)
-    // one that is reset has the newest version, too
+    // A reset also moves the server to the latest state version.
     const baseHeader = header ?? { ...initialHeader(definition), hasIdempotencyRecords: yield* adoptIdempotencyRecords(tx, keys) }
     writeHeader(tx, keys, { ...baseHeader, version, stateVersion: latestStateVersion(definition) })
-    // whoever watches for pushes sees when the key goes, and with it the server
+    // Create the queue's watch key, so that deleting it on a kill fires the consumers' watches.
     tx.add(keys.push, Counters.amountBytes(0))
   })
 
-/** Takes the expiry of an earlier incarnation's idempotency records back from `expiry.ts`. Succeeds with whether it has any. */
+/**
+ * Takes over the expiry of a previous incarnation's idempotency records from `lifecycle/expiry.ts`. Returns whether
+ * such records exist.
+ */
 const adoptIdempotencyRecords = (tx: Attempt, keys: ServerKeys): Effect.Effect<boolean> =>
   keys.isHosted ? Effect.succeed(false) : Effect.map(tx.get(keys.alarm), (bytes) => {
     if (bytes !== undefined) moveAlarm(tx, keys, decodeAlarm(bytes), undefined)
     return bytes !== undefined
   })
 
-/** Two definitions with one name in one tenant layer would read each other's messages. */
+/**
+ * Registers a definition's name in the tenant layer. Fails if another definition has that name, because the two would
+ * read each other's messages.
+ */
 export const registerDefinition = ({ definition }: Behaviour, tenant: TenantRuntime): Effect.Effect<void, InvalidOption> => {
   const registered = tenant.definitions.get(definition.name)
   if (registered !== undefined && registered !== definition) {
@@ -100,11 +111,11 @@ export const registerDefinition = ({ definition }: Behaviour, tenant: TenantRunt
   return Effect.void
 }
 
-/** Whether a lock of a holder that died would be held for ever. */
+/** Returns whether a lock would be held forever if its owner's process crashed. */
 const hasUnboundedLocks = ({ definition, options }: ServerInstance): boolean =>
   options.lockTimeoutMillis === Infinity && [...definition.messages.values()].some((message) => message.locks)
 
-/** Runs the consumer until the handle ends, which waits for it. */
+/** Forks the consumer as in-flight work, so that shutdown waits for it. */
 const runConsumer = (server: ServerInstance): Effect.Effect<unknown> =>
   Effect.suspend(() => {
     server.inFlight.enter()
@@ -117,7 +128,7 @@ const runConsumer = (server: ServerInstance): Effect.Effect<unknown> =>
     )
   })
 
-/** Starts a server. */
+/** Starts a server in the current scope and returns its handle. */
 export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: SideEffectHandlers, options: Options) {
   const tenant = yield* CurrentTenant
   const { definition } = behaviour
@@ -142,7 +153,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
   })
   const shutdown = shutDown(server, "the server's scope closed")
   const worker = options.consume ? share(definition, effects.actions, options.shutdownGraceMillis) : Effect.succeed(Effect.void)
-  // both together: there is one grace period for the whole end
+  // Stop the server and the outbox worker concurrently, so that they share one grace period.
   yield* Effect.uninterruptible(
     Effect.flatMap(
       worker,
@@ -151,8 +162,8 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
   )
   if (hasUnboundedLocks(server)) {
     yield* logWarning(
-      `${server.name}: has messages that lock, and no lockTimeout: if a process dies under the lock, the queue stands ` +
-        "still until an operator breaks it. Set lockTimeout"
+      `${server.name}: some messages lock, but lockTimeout is not set. If a process crashes while it holds the lock, ` +
+        "the queue is blocked until an operator unlocks the server. Set lockTimeout"
     )
   }
   if (!definition.hosted) yield* startExpiry(tenant, definition.name)

@@ -1,8 +1,9 @@
 /**
- * Messages that this version of a program cannot handle: those that another version sent.
+ * Handling of messages that this version of the application cannot decode, typically because another version sent them.
  *
- * 1. A message that another version may be able to read stays first in the queue, uncharged, until its grace is over. It
- *    counts from the first meeting, which is written into the item; by a consumer's own clock it does not last longer.
+ * 1. A message that another version may be able to decode stays at the head of the queue for `undecodableGrace`,
+ *    without a failed delivery attempt. The grace period starts when a consumer first sees the message, and that time
+ *    is stored in the queue item. Each consumer also limits the period by its own monotonic clock.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -14,20 +15,19 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import { type IncomingMessage, decodeIncoming, type DecodeFailure } from "../dispatch/invoke.ts"
 
-/** What a consumer has seen of the message that it steps back from, on its own clock (1). */
+/** A consumer's wait for an undecodable message. Times are monotonic (invariant 1). */
 export interface UndecodableWait {
   readonly itemId: string
   readonly firstSeenMillis: number
-  /** Whether the log has it. */
   isLogged: boolean
   pauseMillis: number
 }
 
-/** Between two looks at a message that is left alone; its change is seen at once, where the store can tell of it. */
+/** Initial delay before an undecodable message is read again. A watch detects changes to the message sooner. */
 const INITIAL_PAUSE_MILLIS = 1_000
 const MAX_PAUSE_MILLIS = 30_000
 
-/** The message of an item, or why there is none. */
+/** Decodes a queue item into a handler's input. */
 export const decodeItem = (
   server: ServerInstance,
   item: Queue.Item,
@@ -37,7 +37,7 @@ export const decodeItem = (
     ? decodeIncoming(server, envelope.success, item.attempts + 1, envelope.success.id ?? formatStamp(item.stamp))
     : Result.fail({ tag: undefined, problem: envelope.failure, mayBeOtherVersion: false })
 
-/** For how long a message is still left alone (1). */
+/** Returns the remaining grace period of an undecodable message, and stores its start if necessary (invariant 1). */
 export const remainingGraceMillis = (
   server: ServerInstance,
   tx: Attempt,
@@ -54,7 +54,7 @@ export const remainingGraceMillis = (
     return remainingMillis <= 0 || item.firstSeenMillis !== undefined ? Effect.succeed(remainingMillis) : Effect.as(Queue.recordFirstSeen(tx, item), remainingMillis)
   })
 
-/** How long to wait before the next look: longer each time. */
+/** Returns the delay before the next read of the message, and doubles the delay up to `MAX_PAUSE_MILLIS`. */
 export const nextPauseMillis = ({ undecodableWait }: { readonly undecodableWait: UndecodableWait | undefined }): number => {
   const { pauseMillis } = undecodableWait!
   undecodableWait!.pauseMillis = Math.min(MAX_PAUSE_MILLIS, 2 * pauseMillis)

@@ -1,6 +1,6 @@
 /**
- * What a host knows of a server: where it stands, what was heard of it, and what is kept of it between its turns. The numbers
- * are those of the host's invariants (`host.ts`).
+ * An activation is a host's in-memory record of one server: its scheduling status, its last ready marker and its cached
+ * state. Invariant numbers refer to `host.ts`.
  */
 import type * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
@@ -9,36 +9,35 @@ import type { ServerInstance } from "../dispatch/instance.ts"
 
 type ActivationStatus = "queued" | "running" | "suspended" | "idle"
 
-/** A server that has something to do here, or whose state is kept. */
+/** A server that has work on this host or whose state is cached here. */
 export interface Activation {
   readonly id: string
   readonly tuid: Tuple.Tuple
   status: ActivationStatus
-  /** The entry that was heard of last. */
+  /** The most recently seen value of the server's ready marker. */
   readyMarker: string
-  /** Whether something was heard while it was at work (3). */
+  /** True if a new ready marker arrived during the current turn (invariant 3). */
   wasNotified: boolean
-  /** Locked sections and calls past the queue that are under way (6). */
+  /** Number of locked sections and direct messages in progress. They prevent passivation (invariant 6). */
   pinCount: number
-  /** Whether its locked section runs, or the pause after a crash: nothing else can be done here (7). */
+  /** True during a locked section or the backoff after a crash. A blocked activation is not scheduled (invariant 7). */
   isBlocked: boolean
-  /** Whether its last turn, or its locked handler, crashed. */
+  /** True if the last turn crashed. */
   hasCrashed: boolean
   resident: ResidentServer | undefined
 }
 
-/** What is kept of a server between its turns. */
+/** The server instance and scheduling state that are cached between turns. */
 export interface ResidentServer {
   readonly server: ServerInstance
   readonly consumer: ConsumerState
   restartStep: ((input: unknown) => Effect.Effect<unknown, unknown>) | undefined
-  /** The same after locked handlers that died; it starts over after one that lived. */
+  /** The restart schedule for crashes of locked handlers. It is reset when a locked section completes. */
   lockRestartStep: ((input: unknown) => Effect.Effect<unknown, unknown>) | undefined
   unreadablePauseMillis: number
   lastUsedMillis: number
 }
 
-/** A server that is heard of for the first time. */
 export const makeActivation = (id: string, tuid: Tuple.Tuple, status: ActivationStatus): Activation => ({
   id,
   tuid,
@@ -51,5 +50,5 @@ export const makeActivation = (id: string, tuid: Tuple.Tuple, status: Activation
   resident: undefined
 })
 
-/** Whether something of it is under way that its state is kept for (6). */
+/** Returns whether the activation has work in progress that prevents its passivation (invariant 6). */
 export const isInUse = ({ pinCount, resident }: Activation): boolean => pinCount > 0 || resident?.server.inFlight.isIdle === false

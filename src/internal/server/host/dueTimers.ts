@@ -1,6 +1,6 @@
 /**
- * What a host does for wake-ups that are due: it sends the messages of the timers that they stand for, and takes away what is
- * over. A wake-up is read for conflict: of two hosts one does it.
+ * Fires due alarms: enqueues the messages of due timers and deletes expired idempotency records. Each alarm is read
+ * with a conflict range, so only one host fires it.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -14,12 +14,12 @@ import { fireAlarm } from "../storage/alarmIndex.ts"
 import { type IndexKeys, decodeIndexTuid } from "../storage/readyIndex.ts"
 import { fire } from "../timers/fire.ts"
 
-/** Bytes of timers' messages that the transaction which finds them due sends itself. */
+/** Number of bytes after which a transaction stops firing timers and only marks the remaining servers ready. */
 const MAX_FIRED_BYTES = 500_000
 
 /**
- * Sends the timers that wake-ups are due for, as many as fit a transaction; the other servers get an entry. The keys are in
- * order, and not none.
+ * Fires the timers of the given alarms, as many as fit in one transaction, and marks the remaining servers ready.
+ * `alarmKeys` must be sorted and non-empty.
  */
 export const fireDueAlarms = Effect.fnUntraced(function*(
   definition: Behaviour["definition"],
@@ -27,7 +27,7 @@ export const fireDueAlarms = Effect.fnUntraced(function*(
   alarmKeys: ReadonlyArray<Uint8Array>
 ): Effect.fn.Return<void, never, Transaction> {
   const tx = yield* CurrentAttempt
-  // one read tells which of them other hosts have left
+  // One range read finds the alarms that no other host has fired yet.
   const readOptions = { limit: 2 * alarmKeys.length, snapshot: true }
   const rows = yield* tx.getRange(alarmKeys[0]!, Bytes.next(alarmKeys.at(-1)!), readOptions)
   const remainingKeys = new Set(rows.map(({ key }) => Bytes.toText(key)))
@@ -50,7 +50,8 @@ export const fireDueAlarms = Effect.fnUntraced(function*(
       tx.clear(alarmKey)
       const fired = yield* fire({ definition, keys, name: definition.name }, tx, false)
       bytes += fired.bytes
-      // the rest of very many, or a clock that was set back: overdue, so that whoever runs it writes the next wake-up
+      // More timers are due than were fired, or the clock was set back. Mark the server ready with an overdue alarm, so
+      // that its next turn writes the next alarm.
       const dueMillis = Math.min(fired.dueMillis, fired.keysDueMillis)
       if (dueMillis <= tx.timeMillis || fired.done === 0 && dueMillis < Infinity) {
         fireAlarm(tx, keys, indexes.alarmKey(dueMillis, keys.tuid))

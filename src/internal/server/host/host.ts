@@ -1,22 +1,24 @@
 /**
- * A host: runs, in this process, the servers of one definition that have something to do.
+ * A host schedules and runs the ready servers of one definition in this process.
  *
- * Owner: the scope of the host's layer. The turns of servers and their locked sections run in fibers of their own, which
- * the end of the scope waits for as long as `shutdownGrace` allows.
+ * Owner: the scope of the host's layer. Turns and locked sections run in their own fibers. Closing the scope waits for
+ * them for up to `shutdownGrace`.
  *
- * 1. A server is known while it has something to do here, or its state is kept. Each is in one place at a time: in the
- *    line, at work, aside (locked, crashed, or without room for its lock), or at rest.
- * 2. At most `concurrency` servers work at a time, a batch each; one that has more to do goes to the end of the line, and
- *    those that come back after a crash stand in a line of their own (rule H5, `runQueue.ts`). One that is aside holds no place.
- * 3. One that is aside remembers its entry, and is taken up again when it hears of another, or when its time has come
- *    (rule H2). What is heard of a server at work is remembered until its batch has ended.
- * 4. The line is bounded: what finds no room stays an entry, and the bells go on with it when there is room.
- * 5. At most `maxLocked` locked sections run at a time; a batch ends before a message that may lock when there is no
- *    place, and its server waits for one (`lockPermits.ts`).
- * 6. At rest a server keeps nothing but its state, for `idleTimeToLive`, and not more than `maxResident` of them; one with
- *    an action, a call or a lock under way is kept (rule H4).
- * 7. While its locked section runs, and in the pause of the restart schedule after a crash, a server is aside whatever is
- *    heard of it. A schedule that has ended begins anew after `GIVEN_UP_MILLIS`.
+ * 1. A server has an activation while it has work on this host or its state is cached. An activation has exactly one
+ *    status: queued, running, suspended (locked, crashed, or waiting for a lock permit) or idle.
+ * 2. At most `concurrency` activations run at a time, for one batch each. An activation with more work goes to the back
+ *    of the run queue. Activations that resume after a crash wait in a separate queue (rule H5, `runQueue.ts`).
+ *    Suspended activations do not count towards `concurrency`.
+ * 3. A suspended activation remembers its ready marker, and resumes when the marker changes or its delay elapses (rule
+ *    H2). A notification for a running activation is remembered until its batch ends.
+ * 4. The run queue is bounded. A server that does not fit keeps its ready marker, and the watcher offers it again when
+ *    there is capacity.
+ * 5. At most `maxLocked` locked sections run at a time. If no lock permit is free, a batch ends before a message that
+ *    may lock, and the server waits for a permit (`lockPermits.ts`).
+ * 6. An idle activation only caches the server's state. It is passivated after `idleTimeToLive`, or when more than
+ *    `maxResident` are idle. An activation with an action, a call or a lock in progress is never passivated (rule H4).
+ * 7. During its locked section, and during the backoff after a crash, an activation stays suspended regardless of
+ *    notifications. An exhausted restart schedule starts again after `RESTART_COOLDOWN_MILLIS`.
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -69,24 +71,33 @@ import { Membership } from "./membership.ts"
 import { ReadyWatcher } from "./readyWatcher.ts"
 import { RunQueue } from "./runQueue.ts"
 
-/** Servers in the line: enough to keep any `concurrency` busy while the next page is read. */
+/**
+ * Maximum size of the run queue. It is large enough to saturate any `concurrency` while the next page of ready markers
+ * is read.
+ */
 const MAX_RUN_QUEUE_SIZE = 4_096
 
-/** Whoever waits for a time looks at the clock at least so often: it can be set, and machines sleep. */
+/**
+ * Maximum time to sleep before reading the wall clock again. The clock can be adjusted, and the machine can be
+ * suspended.
+ */
 const MAX_SLEEP_MILLIS = 60_000
 
-/** A server whose state cannot be read is looked at again after so long, and twice as long each time. */
+/** Initial delay before a server with an unreadable state is retried. The delay doubles after each failure. */
 const INITIAL_UNREADABLE_PAUSE_MILLIS = 1_000
 
-/** A server whose turn ended as nobody foresaw is taken up again after so long. */
+/** Delay before a server is retried after an internal error in its turn. */
 const INTERNAL_ERROR_PAUSE_MILLIS = 1_000
 
-/** A server whose restart schedule has ended is left alone for so long. */
+/** Time for which a server stays suspended after its restart schedule is exhausted. */
 const RESTART_COOLDOWN_MILLIS = 60_000
 
 const CLOSED_REASON = "the host's scope closed"
 
-/** What a host runs of a server: its end waits for it, and the queue waits meanwhile. */
+/**
+ * Runs `run` as in-flight work of the server, so that shutdown waits for it. For re-entrancy detection, the work is
+ * marked as blocking the server's queue.
+ */
 const trackInFlight = <A, E>(server: ServerInstance, run: Effect.Effect<A, E>): Effect.Effect<A, E> =>
   Effect.suspend(() => {
     server.inFlight.enter()
@@ -112,7 +123,7 @@ export class Host implements LocalHost {
   readonly #indexes: IndexKeys
   readonly #watcher: ReadyWatcher
   readonly #activations = new Map<string, Activation>()
-  /** The known servers at rest whose state is kept (6). */
+  /** Idle activations with a cached state (invariant 6). */
   readonly #idleCache: IdleCache
   readonly #runQueue = new RunQueue<Activation>()
   readonly #lockPermits: LockPermits<Activation>
@@ -139,7 +150,7 @@ export class Host implements LocalHost {
     })
   }
 
-  // --- what it hears ---
+  // --- Notifications ---
 
   call(
     tuid: Tuple.Tuple,
@@ -166,7 +177,7 @@ export class Host implements LocalHost {
     return true
   }
 
-  /** A server has something to do. Whether there was room for it, or it is not this host's. */
+  /** Schedules a ready server, unless it is placed on another host. Returns false only if the run queue is full. */
   #offer(tuid: Tuple.Tuple, readyMarker: string, packed = Tuple.pack(tuid)): boolean {
     const id = Bytes.toText(packed)
     const activation = this.#activations.get(id)
@@ -185,7 +196,7 @@ export class Host implements LocalHost {
     return true
   }
 
-  /** Puts a server at the end of the line. */
+  /** Appends an activation to the run queue. */
   #enqueue(activation: Activation, readyMarker: string): void {
     if (this.#isClosed) return
     activation.readyMarker = readyMarker
@@ -197,7 +208,10 @@ export class Host implements LocalHost {
     this.#startTurns()
   }
 
-  /** The hosts of the definition are others: so is the share of this one. */
+  /**
+   * Passivates idle activations that are now placed on another host, and rescans the ready index for newly placed
+   * servers.
+   */
   #onMembershipChange(): void {
     for (const activation of this.#idleCache.activations) {
       if (!isInUse(activation) && !this.#membership.isPreferredHost(this.#name, Tuple.pack(activation.tuid))) this.#passivate(activation)
@@ -205,9 +219,9 @@ export class Host implements LocalHost {
     this.#watcher.rescanAll()
   }
 
-  // --- what it does ---
+  // --- Scheduling ---
 
-  /** Lets servers of the line work while there are places (2). */
+  /** Starts turns from the run queue, up to the concurrency limit (invariant 2). */
   #startTurns(): void {
     while (!this.#isClosed && this.#runningTurns < this.#config.options.concurrency) {
       const activation = this.#runQueue.dequeue()
@@ -220,7 +234,7 @@ export class Host implements LocalHost {
           Effect.catchCause(this.#runTurn(activation), (cause) =>
             Effect.andThen(
               Effect.sync(() => this.#suspend(activation, INTERNAL_ERROR_PAUSE_MILLIS)),
-              reportInternalError("hosts", `${this.#name} ${formatTuid(activation.tuid)}: its turn ended unexpectedly`, cause)
+              reportInternalError("hosts", `${this.#name} ${formatTuid(activation.tuid)}: a turn failed with an internal error and will be retried`, cause)
             )),
           Effect.sync(() => {
             this.#runningTurns--
@@ -232,12 +246,12 @@ export class Host implements LocalHost {
     }
   }
 
-  /** Runs in the background; the end of the host waits for it. */
+  /** Forks a background task. Closing the host waits for it. */
   #fork(effect: Effect.Effect<void>): void {
     this.#taskCount++
     this.#noTasks.closeUnsafe()
     const run = Effect.ensuring(
-      Effect.catchCause(effect, (cause) => reportInternalError("hosts", `${this.#name}: a host met what nobody foresaw`, cause)),
+      Effect.catchCause(effect, (cause) => reportInternalError("hosts", `${this.#name}: a background task of the host failed with an internal error`, cause)),
       Effect.sync(() => {
         if (--this.#taskCount === 0) this.#noTasks.openUnsafe()
       })
@@ -245,7 +259,7 @@ export class Host implements LocalHost {
     trackStackDepth(() => Effect.runForkWith(this.#config.context)(run))
   }
 
-  /** One batch of a server, and where the server goes after it. */
+  /** Runs one batch of a server, and then requeues, suspends or idles its activation. */
   #runTurn(activation: Activation): Effect.Effect<void> {
     return Effect.suspend(() => {
       const resident = this.#getResident(activation)
@@ -254,7 +268,7 @@ export class Host implements LocalHost {
       const permit = consumer.lockPermit = this.#lockPermits.makePermit()
       let hasAcquiredLock = false
       const run = runTurn(server, consumer, (acquired) => {
-        // the place is the section's from here on
+        // The locked section now owns the permit.
         hasAcquiredLock = true
         return this.#forkLockedSection(activation, resident, acquired, permit)
       })
@@ -289,7 +303,7 @@ export class Host implements LocalHost {
     })
   }
 
-  /** Sets a server aside until its time has come, or it hears of another entry (3). */
+  /** Suspends an activation until `millis` have elapsed or its ready marker changes (invariant 3). */
   #suspend(activation: Activation, millis: number): void {
     if (activation.wasNotified && !activation.isBlocked) return this.#enqueue(activation, activation.readyMarker)
     activation.status = "suspended"
@@ -319,7 +333,7 @@ export class Host implements LocalHost {
       const pause = resident.unreadablePauseMillis
       resident.unreadablePauseMillis = Math.min(MAX_SLEEP_MILLIS, pause * 2)
       return Effect.andThen(
-        logError(`${resident.server.name}: its state cannot be read, it is tried again`, error.error),
+        logError(`${resident.server.name}: cannot read the stored state; retrying with backoff`, error.error),
         Effect.sync(() => this.#suspend(activation, pause))
       )
     }
@@ -328,18 +342,20 @@ export class Host implements LocalHost {
       activation.hasCrashed = true
       activation.status = "suspended"
       yield* trackInFlight(resident.server, handleTurnFailure(resident.server, resident.consumer, exit.cause))
-      // a place is held by who works, and not by who waits
+      // Back off in a separate fiber, so that the wait does not count towards `concurrency`.
       this.#fork(Effect.andThen(this.#backOff(resident, "restartStep", exit.cause), Effect.sync(() => this.#unblock(activation))))
     })
   }
 
-  /** What held a server is over (7). */
+  /** Resumes an activation after its locked section or backoff (invariant 7). */
   #unblock(activation: Activation): void {
     activation.isBlocked = false
     if (activation.status === "suspended") this.#enqueue(activation, activation.readyMarker)
   }
 
-  /** The locked section of a server: it holds a place for locks, and none of those who work (2, 5). */
+  /**
+   * Forks a server's locked section. It holds a lock permit but does not count towards `concurrency` (invariants 2, 5).
+   */
   #forkLockedSection(activation: Activation, resident: ResidentServer, acquired: AcquiredLock, permit: LockPermit): Effect.Effect<void> {
     return Effect.sync(() => {
       const { server } = resident
@@ -347,7 +363,7 @@ export class Host implements LocalHost {
       activation.isBlocked = true
       const section = Effect.catchCause(
         trackInFlight(server, runLocked(server, acquired)),
-        (cause) => Effect.as(logWarning(`${server.name}: the end of a lock could not be written`, cause), undefined)
+        (cause) => Effect.as(logWarning(`${server.name}: could not commit the release of the lock`, cause), undefined)
       )
       this.#fork(Effect.flatMap(section, (ended) => {
         activation.pinCount--
@@ -359,7 +375,7 @@ export class Host implements LocalHost {
     })
   }
 
-  /** The pause after a crash (7). */
+  /** Waits for the next step of the restart schedule after a crash (invariant 7). */
   #backOff(resident: ResidentServer, stepField: "restartStep" | "lockRestartStep", cause: Cause.Cause<unknown>): Effect.Effect<void> {
     return Effect.gen({ self: this }, function*() {
       const step = resident[stepField] ??= yield* Schedule.toStepWithSleep(this.#config.options.restart ?? defaultRestartSchedule)
@@ -368,12 +384,12 @@ export class Host implements LocalHost {
       const hasEnded = Exit.isFailure(exit) || exit.value !== undefined && Exit.isFailure(exit.value)
       if (!hasEnded || this.#isClosed) return
       resident[stepField] = undefined
-      yield* logError(`${resident.server.name}: the restart schedule has ended, it begins anew in a minute`)
+      yield* logError(`${resident.server.name}: the restart schedule is exhausted; it starts again in one minute`)
       yield* Effect.raceFirst(Effect.sleep(RESTART_COOLDOWN_MILLIS), closing)
     })
   }
 
-  // --- what it keeps ---
+  // --- Activations ---
 
   #getResident(activation: Activation): ResidentServer {
     const { behaviour, context, effects, options, tenant } = this.#config
@@ -401,7 +417,7 @@ export class Host implements LocalHost {
     }
   }
 
-  /** A server has nothing to do: its state stays for a while (6). */
+  /** Marks an activation idle and keeps its state cached (invariant 6). */
   #markIdle(activation: Activation): void {
     activation.status = "idle"
     if (activation.resident === undefined) return this.#passivate(activation)
@@ -409,14 +425,17 @@ export class Host implements LocalHost {
     this.#idleCache.add(activation, Context.get(this.#config.context, Clock.Clock))
   }
 
-  /** Keeps nothing of a server at rest. */
+  /** Drops an idle activation from memory. */
   #passivate(activation: Activation): void {
     this.#idleCache.delete(activation)
     this.#activations.delete(activation.id)
-    if (activation.resident !== undefined) stop(activation.resident.server, "its state is kept no longer")
+    if (activation.resident !== undefined) stop(activation.resident.server, "the idle server was passivated")
   }
 
-  /** A server for what goes past its queue, held until `release`; `undefined` where another host works on it first. */
+  /**
+   * Returns the server's instance for a direct message, activating it if necessary. The activation is not passivated
+   * until `release` is called.
+   */
   pin(tuid: Tuple.Tuple): { readonly server: ServerInstance; readonly release: () => void } {
     const packed = Tuple.pack(tuid)
     const id = Bytes.toText(packed)
@@ -448,19 +467,19 @@ export class Host implements LocalHost {
     return this.#isClosed
   }
 
-  // --- its life ---
+  // --- Lifecycle ---
 
-  /** Hosts from now on, until it is closed; what listens ends with the scope. */
+  /** Joins the membership and starts the ready watcher and the idle cache eviction. Both end with the scope. */
   get open(): Effect.Effect<void, never, Scope.Scope> {
     return Effect.gen({ self: this }, function*() {
       yield* this.#membership.join(this.#name, () => this.#onMembershipChange())
-      const listen = keepRunning("hosts", `${this.#name}: the host's bells`, this.#watcher.listen)
+      const listen = keepRunning("hosts", `${this.#name}: the host's ready watcher`, this.#watcher.listen)
       yield* Effect.forkScoped(Effect.raceFirst(listen, this.#closing.await))
-      yield* Effect.forkScoped(keepRunning("hosts", `${this.#name}: the host's sweep`, this.#idleCache.evictionLoop))
+      yield* Effect.forkScoped(keepRunning("hosts", `${this.#name}: the host's idle cache eviction`, this.#idleCache.evictionLoop))
     })
   }
 
-  /** Takes nothing more, and waits for what runs: the end of the host. */
+  /** Stops scheduling turns and waits for running work. */
   get close(): Effect.Effect<void> {
     return Effect.suspend(() => {
       this.#isClosed = true
@@ -472,15 +491,15 @@ export class Host implements LocalHost {
         if (resident.server.inFlight.isIdle) stop(resident.server, CLOSED_REASON)
         else busy.push(resident.server)
       }
-      // what a server of the host runs does not wait for its own end
+      // If one of this host's servers closes the host, waiting for all tasks would deadlock.
       const isReentrant = Effect.map(Effect.forEach(busy, isInsideServer), (reentrant) => reentrant.includes(true))
       const ended = Effect.flatMap(isReentrant, (reentrant) =>
         Effect.all([
-          // each of them in bounded time; what else runs waits for nothing but a transaction
+          // Each shutdown is bounded. Any remaining task waits for at most one transaction.
           Effect.forEach(busy, (server) => shutDown(server, CLOSED_REASON), { concurrency: "unbounded", discard: true }),
           reentrant ? Effect.void : completesWithin(this.#noTasks.await, TRANSACTION_LIMIT_MILLIS)
         ], { discard: true }))
-      // the others take its share meanwhile: it must not stand still for the grace period
+      // Leave the membership concurrently, so that other hosts take over this host's servers during the grace period.
       return Effect.all([ended, this.#membership.leave(this.#name)], { concurrency: "unbounded", discard: true })
     })
   }

@@ -1,7 +1,7 @@
 /**
- * The servers of a host that have nothing to do and whose state is kept: for a while, and not more than so many.
+ * An LRU cache of a host's idle activations, limited by `idleTimeToLive` and `maxResident`.
  *
- * Owner: the host. One of which something is under way is never let go (rule H4).
+ * Owner: the host. An activation with work in progress is never passivated (rule H4).
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -12,13 +12,13 @@ import { isInUse, type Activation } from "./activation.ts"
 const monotonicMillis = (clock: Clock.Clock): number => Number(clock.monotonicTimeNanosUnsafe() / 1_000_000n)
 
 export class IdleCache {
-  /** The one that rests longest comes first. */
+  /** Ordered from least to most recently used. */
   readonly #activations = new Map<string, Activation>()
   readonly #options: Pick<HostOptions, "idleTimeToLiveMillis" | "maxResident">
   readonly #passivate: (activation: Activation) => void
   readonly #nonEmpty = Latch.makeUnsafe(false)
 
-  /** `letGo` deletes a server. */
+  /** `passivate` must remove the activation from this cache. */
   constructor(options: Pick<HostOptions, "idleTimeToLiveMillis" | "maxResident">, passivate: (activation: Activation) => void) {
     this.#options = options
     this.#passivate = passivate
@@ -28,7 +28,7 @@ export class IdleCache {
     return this.#activations.values()
   }
 
-  /** A server comes to rest; those that have rested longest make room for it. */
+  /** Adds an idle activation, and passivates the least recently used ones if the cache exceeds `maxResident`. */
   add(activation: Activation, clock: Clock.Clock): void {
     activation.resident!.lastUsedMillis = monotonicMillis(clock)
     this.#activations.delete(activation.id)
@@ -44,7 +44,7 @@ export class IdleCache {
     this.#activations.delete(activation.id)
   }
 
-  /** Lets go of those who have rested for too long, for ever. */
+  /** Passivates activations that have been idle for `idleTimeToLive`. Runs until interrupted. */
   get evictionLoop(): Effect.Effect<never> {
     const { idleTimeToLiveMillis } = this.#options
     return Effect.forever(Effect.gen({ self: this }, function*() {

@@ -1,27 +1,28 @@
 /**
- * A host's places for locked handlers, and the servers that wait for one.
+ * Limits the number of concurrent locked handlers on a host, and tracks the servers that wait for a permit.
  *
  * Owner: the host.
  *
- * 1. A place is taken before a message that may lock is handled: many transactions are under way at once, and each may come
- *    back with a lock. It is left when the message did not lock, or when its locked handler has ended.
- * 2. Whoever leaves lets the next one try, also one that took no place: it may have been let in for a message that is gone.
+ * 1. A permit is acquired before a message that may lock is handled, because many transactions run concurrently and
+ *    each could acquire a lock. The permit is released if the message did not lock, or when its locked handler ends.
+ * 2. Every `release` admits the next waiter if a permit is free, even if the caller never acquired one. The caller may
+ *    have been admitted for a message that no longer exists.
  */
 import type { LockPermit } from "../dispatch/instance.ts"
 
 export class LockPermits<A> {
-  /** Those who found no place, in their order. */
+  /** The servers that wait for a permit, in FIFO order. */
   readonly waiters = new Set<A>()
   readonly #admit: (waiter: A) => void
   #available: number
 
-  /** `admit` lets one try again, and takes it out of `waiting`. */
+  /** `admit` must reschedule the waiter and remove it from `waiters`. */
   constructor(permits: number, admit: (waiter: A) => void) {
     this.#available = permits
     this.#admit = admit
   }
 
-  /** The claim of one turn, or of one inline call (1). */
+  /** Creates a permit, not yet acquired, for one turn or one inline call (invariant 1). */
   makePermit(): LockPermit {
     let isAcquired = false
     return {
@@ -38,7 +39,7 @@ export class LockPermits<A> {
     }
   }
 
-  /** A place for who has not waited: none while others do. */
+  /** Acquires a permit for an inline call. Returns `undefined` if none is free or other servers are waiting. */
   tryAcquireSpare(): LockPermit | undefined {
     const permit = this.makePermit()
     return this.waiters.size === 0 && permit.tryAcquire() ? permit : undefined

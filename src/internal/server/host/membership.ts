@@ -1,15 +1,17 @@
 /**
- * Which hosts there are, and which of them works on a server first.
+ * Tracks the live hosts of a tenant and chooses the preferred host for each server.
  *
- * Owner: one a tenant layer, made with its first host; its fiber lives in the layer's scope while there are hosts.
+ * Owner: one instance per tenant layer, created with the layer's first host. Its fiber runs in the layer's scope while
+ * the layer has hosts.
  *
- * 1. A layer with hosts has one row, `<library> "h" <layer>`, with a number that it counts up every `BEAT_MILLIS` and the
- *    names of the definitions that it hosts. It takes the row away when its last host ends.
- * 2. Another layer is there while this one has seen its number change within `LEASE_MILLIS` on its own monotonic clock.
- *    No two clocks are compared, and a row that nobody renews says nothing, whatever is in it.
- * 3. Rendezvous hashing over those who are there says who works on a server first, and nothing else: hosts that disagree
- *    meet in their transactions, which keep every promise (rules R2, H4).
- * 4. A row that nobody has renewed for `FORGOTTEN_MILLIS` is cleared by whoever has watched it so long.
+ * 1. A layer with hosts has one heartbeat row, `<library> "h" <layer>`. The row contains the names of the hosted
+ *    definitions and a sequence number that is incremented every `HEARTBEAT_MILLIS`. The layer deletes the row when its
+ *    last host stops.
+ * 2. A peer is live if this layer has seen its sequence number change within `LEASE_MILLIS`, measured on the local
+ *    monotonic clock. Clocks are never compared across processes, and a row that is not renewed has no effect.
+ * 3. Rendezvous hashing over the live hosts chooses a server's preferred host. Correctness does not depend on it: if
+ *    hosts disagree, their transactions conflict, and all guarantees still hold (rules R2, H4).
+ * 4. Any layer that has seen a row unchanged for `STALE_ROW_MILLIS` deletes it.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -28,25 +30,25 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { hash } from "../storage/readyIndex.ts"
 
-/** Three signs fit a lease. */
+/** Interval between heartbeats. Three heartbeats fit in one lease. */
 export const HEARTBEAT_MILLIS = 3_000
 
-/** A host that has not renewed its row for so long is not there. */
+/** Time without a heartbeat after which a host is no longer live. */
 export const LEASE_MILLIS = 10_000
 
 const STALE_ROW_MILLIS = 10 * LEASE_MILLIS
 
-/** Rows of one look: more processes do not host one tenant. */
+/** Maximum number of heartbeat rows to read, and therefore of processes that host one tenant. */
 const MAX_ROWS = 10_000
 
-/** A store that does not answer must not hold up the end of a program. */
+/** Timeout for deleting the heartbeat row, so that an unresponsive store cannot block shutdown. */
 const DEREGISTER_TIMEOUT_MILLIS = 2_000
 
 interface Peer {
   readonly sequence: number
-  /** When its number was first seen. */
+  /** Monotonic time at which the current sequence number was first seen. */
   readonly changedMillis: number
-  /** Whether it was seen to renew its row (2). */
+  /** True if the sequence number was seen to change within the lease (invariant 2). */
   readonly isLive: boolean
   readonly names: ReadonlySet<string>
 }
@@ -59,17 +61,19 @@ const decodeHeartbeat = (bytes: Uint8Array): { readonly sequence: number; readon
   return { sequence: data[0], names: new Set(data[1].filter((name) => typeof name === "string")) }
 }
 
-/** The hosts of a tenant, as one of its layers sees them. */
+/** One tenant layer's view of the tenant's live hosts. */
 export class Membership {
   readonly #tenant: TenantRuntime
   readonly #key: Uint8Array
   readonly #peers = new Map<string, Peer>()
-  /** What is told when the hosts of a definition change. */
+  /** Callbacks for membership changes, keyed by the names of the definitions that this layer hosts. */
   readonly #listeners = new Map<string, () => void>()
-  /** The seeds of the hosts of a definition that are there, this one included. */
+  /** Cached hash seeds of each definition's live hosts, including this one. */
   readonly #seeds = new Map<string, ReadonlyArray<readonly [layer: string, seed: number]>>()
   readonly #selfId: string
-  /** One sign at a time: the row is away for good when the last host has ended (1). */
+  /**
+   * Serializes writes to the heartbeat row, so that a late heartbeat cannot recreate it after deletion (invariant 1).
+   */
   readonly #writeLock = Semaphore.makeUnsafe(1)
   #sequence = 0
   #isRunning = false
@@ -83,26 +87,26 @@ export class Membership {
 
   static #byTenant = new WeakMap<object, Membership>()
 
-  /** The one of a tenant layer. */
+  /** Returns the tenant layer's membership, creating it on first use. */
   static of(tenant: TenantRuntime): Membership {
     let membership = Membership.#byTenant.get(tenant)
     if (membership === undefined) Membership.#byTenant.set(tenant, membership = new Membership(tenant))
     return membership
   }
 
-  /** Hosts a definition from now on; `changed` is called when its hosts change. */
+  /** Registers this layer as a host of a definition. `onChange` is called when the definition's live hosts change. */
   join(name: string, onChange: () => void): Effect.Effect<void> {
     return Effect.suspend(() => {
       this.#listeners.set(name, onChange)
       this.#seeds.delete(name)
-      // a first sign that fails is followed by others
+      // If the first heartbeat fails, the loop retries it.
       const firstHeartbeat = Effect.ignore(this.#heartbeat)
       if (this.#isRunning) return firstHeartbeat
       this.#isRunning = true
       return Effect.flatMap(
         Effect.andThen(
           firstHeartbeat,
-          Effect.forkIn(keepRunning("hosts", "the signs of life of hosts", this.#heartbeatLoop), this.#tenant.scope)
+          Effect.forkIn(keepRunning("hosts", "the host heartbeat loop", this.#heartbeatLoop), this.#tenant.scope)
         ),
         (fiber) =>
           Effect.sync(() => {
@@ -112,7 +116,9 @@ export class Membership {
     })
   }
 
-  /** Hosts a definition no more; the last one takes the row away (1). */
+  /**
+   * Deregisters this layer as a host of a definition. Deletes the heartbeat row if no definitions remain (invariant 1).
+   */
   leave(name: string): Effect.Effect<void> {
     return Effect.suspend(() => {
       this.#listeners.delete(name)
@@ -129,7 +135,7 @@ export class Membership {
     })
   }
 
-  /** Whether this layer works first on a server of a definition that it hosts (3). */
+  /** Returns whether this layer is the preferred host of a server. The layer must host the definition (invariant 3). */
   isPreferredHost(name: string, packedTuid: Uint8Array): boolean {
     let seeds = this.#seeds.get(name)
     if (seeds === undefined) this.#seeds.set(name, seeds = this.#computeSeeds(name))
@@ -152,11 +158,14 @@ export class Membership {
     return instanceIds.map((instanceId) => [instanceId, hash(Bytes.fromText(instanceId))] as const)
   }
 
-  /** A sign of life, and a look at the others', again and again; a store that is away is asked again at the next beat. */
+  /**
+   * Writes this layer's heartbeat and reads its peers' heartbeats periodically. A failure is retried at the next
+   * interval.
+   */
   get #heartbeatLoop(): Effect.Effect<never> {
     const heartbeat = Effect.catchCause(
       this.#heartbeat,
-      (cause) => logDebug("a host's sign of life could not be written, it is tried again", cause)
+      (cause) => logDebug("could not write the host heartbeat; retrying at the next interval", cause)
     )
     return Effect.interruptible(Effect.forever(Effect.andThen(Effect.sleep(HEARTBEAT_MILLIS), heartbeat)))
   }
@@ -205,7 +214,7 @@ export class Membership {
     }
   }
 
-  /** Who is there, definition by definition, as text. */
+  /** Returns the live hosts of each hosted definition, as a string that can be compared. */
   #snapshot(): Map<string, string> {
     const members = new Map<string, string>()
     for (const name of this.#listeners.keys()) {
@@ -222,7 +231,7 @@ export class Membership {
     }
   }
 
-  /** Clears rows that nobody renews (4), if they are still as they were. */
+  /** Deletes stale heartbeat rows, unless they have changed since they were last read (invariant 4). */
   #clearStaleRows(instanceIds: ReadonlyArray<Uint8Array>) {
     if (instanceIds.length === 0) return Effect.void
     const body = Effect.flatMap(CurrentAttempt, (tx) =>

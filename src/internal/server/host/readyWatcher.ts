@@ -1,16 +1,21 @@
 /**
- * What a host hears from other processes: the bells of its definition, and the entries that they ring for.
+ * Watches a definition's ready index, and tells the host about servers that other processes marked ready. Also fires
+ * due alarms.
  *
- * Owner: one a host; its fiber lives in the host's scope and ends with it. It survives failures of the store: it tries again
- * after a pause.
+ * Each notification shard has a watch key, a counter that is incremented whenever a server in the shard is marked
+ * ready.
  *
- * 1. All bells are read, and watched, in one transaction that writes nothing (rule R8). One that shows more than this
- *    process's own rings explain leads to a look at its entries, a page at a time. Own rings that may or may not be among
- *    what a bell shows explain it for `UNSURE_MILLIS` at the most. One that was seen and is dropped explains nothing.
- * 2. A look goes on where the last one stopped when the host had no room, and goes round: no entry stands before others
- *    for ever (rule H5). What is missed while a look is on its way may lie before the place where it is: the look begins
- *    again after its end.
- * 3. Nothing polls: the timer behind the watches is for one that was lost, and differs from host to host.
+ * Owner: one watcher per host. Its fiber runs in the host's scope, and retries after a pause when the store fails.
+ *
+ * 1. All counters are read and watched in one read-only transaction (rule R8). If a counter grew by more than this
+ *    process incremented it, the shard is scanned page by page. If this process's in-flight commits could account for
+ *    the difference, the scan is delayed by up to `MAX_AMBIGUOUS_MILLIS`. A local increment that was pre-committed and
+ *    then dropped no longer counts as local.
+ * 2. A scan that stopped because the run queue was full resumes at its cursor, and shards take turns, so no ready
+ *    server starves (rule H5). A scan that is requested during another scan of the same shard may concern a marker
+ *    before the cursor, so the shard is scanned again from the start afterwards.
+ * 3. The watcher does not poll. The timeout on the watches only recovers from a lost watch, and is randomized so that
+ *    hosts do not wake together.
  */
 import * as Clock from "effect/Clock"
 import * as Deferred from "effect/Deferred"
@@ -32,63 +37,69 @@ import { CurrentAttempt } from "../../transaction/service.ts"
 import { type KeyWatch, watchKey } from "../../transaction/watch.ts"
 import { SHARD_COUNT, type IndexKeys, decodeIndexTuid } from "../storage/readyIndex.ts"
 
-/** Entries that one transaction reads. */
+/** Maximum number of ready markers that one transaction reads. */
 const PAGE_ROWS = 256
 
-/** A lost watch costs this much waiting, and up to half as much again. */
+/** Time after which the counters are read again in case a watch was lost. Up to 50% jitter is added. */
 const WATCH_TIMEOUT_MILLIS = 30_000
 
-/** Between two looks at the bells: those who ring meanwhile share one. */
+/** Pause after a notification, so that one read of the counters covers a burst of notifications. */
 const DEBOUNCE_MILLIS = 5
 
-/** So long a bell that rings by commits of this process, which have not all ended, is taken to ring by them alone. */
+/** Maximum delay of a scan while this process's in-flight commits could account for a counter's growth. */
 const MAX_AMBIGUOUS_MILLIS = 50
 
-/** After a failure of the store. */
+/** Delay before a retry after a store failure. */
 const STORE_RETRY_MILLIS = 500
 
-/** Due wake-ups that one look reads. */
+/** Maximum number of due alarms that one scan reads. */
 const MAX_ALARMS_PER_SCAN = 1_000
 
-/** So many of them one transaction is for, and so many transactions are under way: one waits for the disk, others read. */
+/**
+ * Number of alarms fired per transaction. Several transactions run concurrently, so that some can read while others
+ * wait for the disk.
+ */
 const ALARMS_PER_TRANSACTION = 25
 const ALARM_CONCURRENCY = 16
 
-/** What bells lead to. */
+/** The parts of a host that the watcher uses. */
 export interface ReadyWatcherHost {
   readonly tenant: TenantRuntime
   readonly indexes: IndexKeys
-  /** A server has something to do. Whether there was room for it. */
+  /** Offers a ready server to the host. Returns false if the run queue is full. */
   readonly offer: (tuid: Tuple.Tuple, readyMarker: Uint8Array) => boolean
-  /** Does what wake-ups are due for. */
+  /** Fires the due alarms with the given keys. */
   readonly fireAlarms: (keys: ReadonlyArray<Uint8Array>) => Effect.Effect<void, never, Transaction>
 }
 
-/** What is known of the rings of one bell. */
+/** The counts that separate local from external increments of one shard's counter. */
 interface ShardCounts {
-  /** This process's own that were accepted, and those of tries that have not ended. */
+  /**
+   * Number of increments that this process has pre-committed. `inFlight` counts those of its unfinished transaction
+   * attempts.
+   */
   local: number
   inFlight: number
-  /** Not more than there were of others at the last look; `undefined` before it. */
+  /** A lower bound on the number of external increments as of the last scan. `undefined` before the first scan. */
   external: bigint | undefined
-  /** Since when the bell has shown what may be an own ring or not. */
+  /** Monotonic time since which the counter has included an increment that could be local or external. */
   ambiguousSinceMillis: number | undefined
 }
 
-/** A look at the entries of one bell that has not ended. */
+/** An unfinished scan of one shard's ready markers. */
 interface ShardScan {
-  /** Where its next page begins; `undefined` at its begin. */
+  /** The first key of the next page, or `undefined` for the start of the shard. */
   readonly cursor: Uint8Array | undefined
-  /** Whether it begins again after its end (2). */
+  /** Whether the shard is scanned again from the start after this scan (invariant 2). */
   readonly needsRescan: boolean
 }
 
 const FULL_SCAN: ShardScan = { cursor: undefined, needsRescan: false }
 
-/** What a transaction saw of the bells. */
+/** The shard counters as one transaction read them. */
 interface CounterSnapshot {
   readonly values: ReadonlyArray<bigint>
-  /** How many own rings were accepted before it began to read. */
+  /** Number of local increments per shard that were pre-committed before the read began. */
   readonly local: ReadonlyArray<number>
 }
 
@@ -98,17 +109,20 @@ export class ReadyWatcher {
     { length: SHARD_COUNT },
     () => ({ local: 0, inFlight: 0, external: undefined, ambiguousSinceMillis: undefined })
   )
-  /** The bells with entries that nobody has looked at, the one whose turn it is first. */
+  /** The shards that need a scan, in round-robin order. */
   readonly #pendingScans = new Map<number, ShardScan>()
   #wakeSignal: Deferred.Deferred<void> = Deferred.makeUnsafe()
-  /** The watches of the last look: they end with it, also where an interruption comes before its wait. */
+  /**
+   * The current watches. They are stored here so that they are cancelled even if the fiber is interrupted before it
+   * waits.
+   */
   #watches: ReadonlyArray<KeyWatch> = []
 
   constructor(host: ReadyWatcherHost) {
     this.#host = host
   }
 
-  /** A try of this process is about to ring. */
+  /** Records that a local transaction attempt is about to increment a shard's counter. */
   beginNotification(shard: number): ShardNotification {
     const counts = this.#counts[shard]!
     counts.inFlight++
@@ -119,7 +133,7 @@ export class ReadyWatcher {
       if (isCounted) return
       isCounted = true
       counts.local++
-      // its commit was unknown, and it has been taken for another's
+      // The commit result was unknown when the attempt ended, so the increment was counted as external.
       if (hasEnded && counts.external !== undefined) counts.external--
     }
     return {
@@ -132,7 +146,8 @@ export class ReadyWatcher {
         hasEnded = true
         counts.inFlight--
         if (!isCounted || isDurable) return
-        // it was dropped: a look that took it for an own ring may have missed one of others
+        // The pre-committed increment was dropped. Counting it as local may have hidden an external increment, so read
+        // the counters again.
         isCounted = false
         counts.local--
         this.wake()
@@ -140,24 +155,24 @@ export class ReadyWatcher {
     }
   }
 
-  /** Looks at all entries again: the host's share is another. */
+  /** Scans all shards from the start. Called when placement changes. */
   rescanAll(): void {
     for (let shard = 0; shard < SHARD_COUNT; shard++) this.#pendingScans.set(shard, FULL_SCAN)
     this.wake()
   }
 
-  /** Looks again at the entries of one bell. */
+  /** Requests a complete scan of one shard. */
   requestScan(shard: number): void {
     const cursor = this.#pendingScans.get(shard)?.cursor
     this.#pendingScans.set(shard, { cursor, needsRescan: cursor !== undefined })
   }
 
-  /** The host has room again. */
+  /** Ends the watcher's current wait, for example because the run queue has capacity again. */
   wake(): void {
     Deferred.doneUnsafe(this.#wakeSignal, Exit.void)
   }
 
-  /** Listens for ever. */
+  /** Alternates between scanning shards and waiting for notifications. Runs until interrupted. */
   get listen(): Effect.Effect<never> {
     return Effect.forever(
       Effect.catchCause(
@@ -167,22 +182,22 @@ export class ReadyWatcher {
         }),
         (cause) =>
           Effect.andThen(
-            logWarning("a host could not look for servers that have something to do, it tries again", cause),
+            logWarning("a host could not scan for ready servers; retrying", cause),
             Effect.sleep(STORE_RETRY_MILLIS)
           )
       )
     ).pipe(Effect.ensuring(Effect.sync(() => this.#watches.forEach((watch) => watch.cancel()))))
   }
 
-  /** Looks at the entries of the bells that rang, as long as there is room (2). */
+  /** Runs pending scans until none remain or the run queue is full (invariant 2). */
   #runScans(): Effect.Effect<void, BackendError> {
     return Effect.suspend(() => {
       const next = this.#pendingScans.entries().next()
       if (next.done === true) return Effect.void
       const [shard, look] = next.value
-      // to the end of the line: the others' turn comes before its next page
+      // Remove the shard and append it again later, so that other shards are scanned before its next page.
       this.#pendingScans.delete(shard)
-      /** What the look comes to; what was missed during the page has begun another (2). */
+      /** Requeues the scan at `cursor`. A scan that was requested during this page becomes a rescan (invariant 2). */
       const continueAt = (cursor: Uint8Array | undefined) =>
         this.#pendingScans.set(shard, { cursor, needsRescan: cursor !== undefined && (look.needsRescan || this.#pendingScans.has(shard)) })
       return Effect.flatMap(
@@ -196,7 +211,10 @@ export class ReadyWatcher {
     })
   }
 
-  /** One page of entries. Succeeds with where the next one begins, if there may be one. */
+  /**
+   * Offers one page of ready markers to the host. Returns the cursor of the next page, or `undefined` at the end of the
+   * shard.
+   */
   #scanPage(shard: number, cursor: Uint8Array | undefined) {
     const prefix = this.#host.indexes.shardPrefix(shard)
     const { begin, end } = Tuple.range([], prefix)
@@ -213,7 +231,9 @@ export class ReadyWatcher {
     })
   }
 
-  /** Reads and watches all bells, and waits for one to ring, for a wake-up, or for the host (1, 3). */
+  /**
+   * Reads and watches all counters, then waits for a notification, a due alarm or a call to `wake` (invariants 1, 3).
+   */
   get #wait(): Effect.Effect<void, BackendError> {
     return Effect.flatMap(
       transact(this.#host.tenant, this.#readAndWatch),
@@ -238,7 +258,10 @@ export class ReadyWatcher {
     )
   }
 
-  /** Whether others rang, and when a bell that may have been rung by others has to be looked at. */
+  /**
+   * Requests a scan of each shard that has external increments. Returns whether any scan was requested, and the delay
+   * until an ambiguous counter must be checked again.
+   */
   #compareCounters(snapshot: CounterSnapshot, nowMillis: number): { readonly needsScan: boolean; readonly recheckMillis: number } {
     let needsScan = false
     let recheckMillis = Infinity
@@ -266,7 +289,7 @@ export class ReadyWatcher {
     return { needsScan, recheckMillis }
   }
 
-  /** Ends when a commit of this process rings a bell. */
+  /** Completes when a commit of this process signals one of the watch keys. */
   get #localNotification(): Effect.Effect<void> {
     const { indexes, tenant } = this.#host
     return Effect.callback<void>((resume) => {
@@ -284,7 +307,7 @@ export class ReadyWatcher {
     })
   }
 
-  /** The transaction that reads and watches. */
+  /** The transaction body that reads and watches all counters and reads the earliest alarm. */
   get #readAndWatch() {
     const { indexes } = this.#host
     return Effect.gen({ self: this }, function*() {
@@ -305,12 +328,12 @@ export class ReadyWatcher {
     })
   }
 
-  /** Does what wake-ups are due for: whoever works on their servers hears of it like of any other message. */
+  /** Fires due alarms. The preferred hosts of their servers are notified in the same way as for any other message. */
   #fireDueAlarms(firstAlarm: Uint8Array): Effect.Effect<void, BackendError> {
     const { fireAlarms, indexes, tenant } = this.#host
     const readDueAlarms = Effect.flatMap(CurrentAttempt, (tx) => {
       const dueEnd = Tuple.pack([Math.floor(tx.timeMillis) + 1], indexes.alarms)
-      // one whose key says no time may lie anywhere
+      // A malformed alarm key counts as due but can sort anywhere in the index.
       const end = Tuple.compareBytes(firstAlarm, dueEnd) < 0 ? dueEnd : Ranges.endOf(indexes.alarms)
       return Effect.map(
         tx.getRange(firstAlarm, end, { limit: MAX_ALARMS_PER_SCAN, snapshot: true }),
@@ -334,7 +357,10 @@ const toAlarmBatches = (keys: ReadonlyArray<Uint8Array>): ReadonlyArray<Readonly
     (_, batch) => keys.slice(batch * ALARMS_PER_TRANSACTION, (batch + 1) * ALARMS_PER_TRANSACTION)
   )
 
-/** When a wake-up is due: at once, where its key says nothing, so that it goes. */
+/**
+ * Returns the due time in an alarm key. Returns 0 for a malformed key, so that the alarm fires immediately and is
+ * deleted.
+ */
 const decodeAlarmMillis = (key: Uint8Array, indexes: IndexKeys): number => {
   try {
     const [millis] = Tuple.unpack(key, indexes.alarms.length)

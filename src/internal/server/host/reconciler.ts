@@ -1,15 +1,16 @@
 /**
- * A slow look for what no bell leads to: servers that have something to do and no entry, those with a timer and no wake-up,
- * and wake-ups that a wrong clock has put further ahead than their timers can reach.
+ * A slow background scan for work that no notification would reveal: servers with pending work but no ready marker,
+ * servers with a timer but no alarm, and alarms that a skewed clock set later than their timer's recurrence allows.
  *
- * Owner: one fiber a tenant layer, in its scope, from its first host on. It goes on after failures of the store.
+ * Owner: one fiber per tenant layer. It starts with the layer's first host, runs in the layer's scope and survives
+ * store failures.
  *
- * 1. A look costs a few reads, however many servers there are. Nothing depends on its hour. It goes on through the wake-ups
- *    as long as it finds wrong ones, and through all of them when the clock of this process was set back.
- * 2. How far the servers have been looked through is in the store and is read for conflict: of several processes one gets on
- *    at a time, and each server's turn comes (rule H10).
- * 3. It gives servers an entry, and changes nothing else: whoever runs them finds what there is to do. One that has nothing
- *    to do costs its host an empty batch.
+ * 1. A pass costs a few reads regardless of the number of servers, and need not be punctual. It keeps scanning alarms
+ *    while it finds skewed ones, and scans all alarms if this process's clock was set back.
+ * 2. The cursor of the server scan is stored and is read with a conflict range. Only one process advances it at a time,
+ *    and every server is eventually checked (rule H10).
+ * 3. The reconciler only marks servers ready. The host then finds the actual work. Marking a server that has no work
+ *    costs one empty batch.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -34,27 +35,32 @@ import { decodeAlarm, fireAlarm } from "../storage/alarmIndex.ts"
 import { markReady, getIndexKeys, decodeIndexTuid } from "../storage/readyIndex.ts"
 import { beyondReach, firstTimer } from "../timers/fire.ts"
 
-/** A wrong clock costs about a minute (rule T2). Every process of a tenant looks so often, and up to half as long again. */
+/**
+ * Interval between a process's passes. Up to 50% jitter is added, so a skewed clock delays a timer by about a minute
+ * (rule T2).
+ */
 const PASS_INTERVAL_MILLIS = 50_000
 
-/** Servers that one look goes through. */
+/** Number of servers checked in one pass. */
 const SERVERS_PER_PASS = 10
 
-/** Wake-ups of a definition that one look reads: at the far end, and further on. */
+/** Number of alarms read in one transaction. */
 const ALARMS_PER_PAGE = 10
 
 const startedTenants = new WeakSet<object>()
 
-/** Looks again and again, as long as the tenant's layer has hosts. */
+/**
+ * Starts the tenant layer's reconciler unless it is already running. Passes are skipped while the layer has no hosts.
+ */
 export const startReconciler = (tenant: TenantRuntime): Effect.Effect<void> =>
   Effect.suspend(() => {
     if (startedTenants.has(tenant)) return Effect.void
     startedTenants.add(tenant)
-    const run = keepRunning("hosts", "the look for servers without an entry", reconcileLoop(tenant))
+    const run = keepRunning("hosts", "the reconciler", reconcileLoop(tenant))
     return Effect.asVoid(Effect.forkIn(Effect.interruptible(run), tenant.scope))
   })
 
-/** Where the look at the wake-ups of each definition goes on. */
+/** The position of the alarm scan, by definition name. */
 type AlarmCursors = Map<string, Uint8Array>
 
 const reconcileLoop = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect.fn.Return<never> {
@@ -71,13 +77,13 @@ const reconcileLoop = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect
   })
   const loggedPass = Effect.catchCause(
     pass,
-    (cause) => logWarning("the look for servers without an entry failed, it is tried again", cause)
+    (cause) => logWarning("the reconciler could not check for missing ready markers and alarms; retrying in the next pass", cause)
   )
   const pause = Effect.flatMap(Random.nextBetween(PASS_INTERVAL_MILLIS, 1.5 * PASS_INTERVAL_MILLIS), (millis) => Effect.sleep(millis))
   return yield* Effect.forever(Effect.andThen(pause, loggedPass))
 })
 
-/** What the clock shows, less the time that has passed: it changes when the clock is set. */
+/** Wall-clock time minus monotonic time. The value changes when the wall clock is adjusted. */
 const clockOffset = Effect.map(
   Clock.Clock,
   (clock) => clock.currentTimeMillisUnsafe() - Number(clock.monotonicTimeNanosUnsafe() / 1_000_000n)
@@ -85,7 +91,7 @@ const clockOffset = Effect.map(
 
 const cursorKey = (tenant: Uint8Array): Uint8Array => Tuple.pack(["reconciler"], libraryPrefix(tenant))
 
-/** Goes through some servers (2). */
+/** Checks the next `SERVERS_PER_PASS` servers and advances the stored cursor (invariant 2). */
 const reconcileServers = Effect.fnUntraced(
   function*(hosted: ReadonlySet<string>): Effect.fn.Return<void, never, Transaction> {
     const tx = yield* CurrentAttempt
@@ -101,7 +107,7 @@ const reconcileServers = Effect.fnUntraced(
   }
 )
 
-/** Gives a server an entry that it should have and has not. */
+/** Marks a server ready if it has pending work but no ready marker, or a timer but no alarm. */
 const reconcileServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }: Address) {
   const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: true })
   const [readyMarker, header, [item], timer] = yield* Effect.all([
@@ -119,13 +125,16 @@ const reconcileServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }:
   if (!hasAlarm) fireAlarm(tx, keys, alarmKey)
 })
 
-/** Whether a server is locked, or has messages that are kept beside its queue. */
+/** Returns whether the header has a lock with a stored message. */
 const hasLockedMessage = (bytes: Uint8Array | undefined): boolean => {
   const header = bytes === undefined ? undefined : Result.getOrUndefined(Header.decode(bytes))
   return header !== undefined && Header.countLockedMessages(header) > 0
 }
 
-/** Wakes servers whose first timer lies further ahead than it can reach: at the far end first, and further on each time. */
+/**
+ * Marks servers ready whose timers were set too far ahead by a skewed clock. Scans backwards from the latest alarm, and
+ * then from the cursor of the previous pass.
+ */
 const reconcileAlarms = Effect.fnUntraced(
   function*(tenant: TenantRuntime, name: string, cursors: AlarmCursors, isFullScan: boolean) {
     const scan = Effect.fnUntraced(function*(start: Uint8Array | undefined) {
@@ -143,7 +152,10 @@ const reconcileAlarms = Effect.fnUntraced(
   }
 )
 
-/** Does so for the wake-ups before one, or at the far end. Succeeds with where to go on, and whether it found some. */
+/**
+ * Checks one page of alarms, backwards from `until` or from the latest alarm. Returns the next cursor and whether a
+ * skewed alarm was found.
+ */
 const reconcileAlarmPage = Effect.fnUntraced(function*(name: string, until: Uint8Array | undefined) {
   const tx = yield* CurrentAttempt
   const indexes = getIndexKeys(tx.prefix, name)
@@ -156,7 +168,7 @@ const reconcileAlarmPage = Effect.fnUntraced(function*(name: string, until: Uint
     const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: true })
     if ((yield* beyondReach(tx, keys)).length === 0) continue
     foundSkewed = true
-    // as one that is due: it is gone if the server is, or was woken by another process
+    // Read the alarm with a conflict range. It no longer exists if the server was killed or another process fired it.
     if ((yield* tx.get(key)) !== undefined) fireAlarm(tx, keys, key)
   }
   return { foundSkewed, next: rows.length < ALARMS_PER_PAGE ? undefined : rows.at(-1)!.key }

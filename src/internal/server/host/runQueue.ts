@@ -1,13 +1,13 @@
 /**
- * The line of what has something to do: first come, first served, but for those that come back after a crash. They have a
- * line of their own, and one turn in `CRASHED_TURNS` while others wait: however many there are, they do not stand before
- * the others.
+ * A host's FIFO run queue. Servers that resume after a crash wait in a second queue, which gets one in every
+ * `CRASHED_TURN_INTERVAL` turns while healthy servers are waiting. Crashing servers therefore cannot starve healthy
+ * ones.
  */
 
-/** With four, crashing servers take a quarter of the turns at the most while others wait. */
+/** Crashed servers get at most one in this many turns while healthy servers are waiting. */
 const CRASHED_TURN_INTERVAL = 4
 
-/** So many that left are kept before the line is moved together. */
+/** Minimum number of dequeued slots before the array is compacted. */
 const COMPACT_THRESHOLD = 4_096
 
 class Fifo<A> {
@@ -38,7 +38,7 @@ export class RunQueue<A> {
   readonly #crashed = new Fifo<A>()
   #turn = 0
 
-  /** How many wait that have not crashed. */
+  /** Number of waiting servers, excluding crashed ones. */
   get size(): number {
     return this.#healthy.size
   }
@@ -48,7 +48,6 @@ export class RunQueue<A> {
     queue.push(item)
   }
 
-  /** The one whose turn it is, if there is one. */
   dequeue(): A | undefined {
     const [first, second] = ++this.#turn % CRASHED_TURN_INTERVAL === 0
       ? [this.#crashed, this.#healthy]

@@ -1,10 +1,10 @@
 /**
- * Hosts a definition in this process, and gives the clients that go past the queues of its servers.
+ * Starts the host of a definition in this process, and creates clients that can bypass the queues of its servers.
  *
- * 1. There is one host a definition and tenant layer. It is known to those who give servers something to do from its
- *    beginning to its end.
- * 2. Such a client holds its server for each message, so that nothing of it is let go meanwhile. After the host's scope
- *    its messages fail with `ServerStopped`.
+ * 1. There is one host per definition and tenant layer. Senders in this process can find it in `LocalHosts` for its
+ *    whole lifetime.
+ * 2. A hosted client pins its server for the duration of each direct message, which prevents passivation. After the
+ *    host's scope closes, such messages fail with `ServerStopped`.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -37,13 +37,13 @@ const invalidOption = (server: string, option: string, problem: string): Effect.
 export const startHost = Effect.fnUntraced(function*(behaviour: Behaviour, effects: SideEffectHandlers, options: HostOptions) {
   const { definition } = behaviour
   const { name } = definition
-  if (!definition.hosted) return yield* invalidOption(name, "hosted", "must be true in the definition of servers with a host")
+  if (!definition.hosted) return yield* invalidOption(name, "hosted", "must be true in the definition to use layerHost")
   const hasLockingMessages = [...definition.messages.values()].some((message) => message.locks)
   if (hasLockingMessages && options.lockTimeoutMillis === Infinity) {
     return yield* invalidOption(
       name,
       "lockTimeout",
-      "must be set: some messages lock, and a host that dies must lose its locks"
+      "must be set because some messages lock, and the locks of a crashed host must expire"
     )
   }
   const tenant = yield* CurrentTenant
@@ -56,30 +56,30 @@ export const startHost = Effect.fnUntraced(function*(behaviour: Behaviour, effec
     return yield* invalidOption(
       name,
       "layerHost",
-      "has been built for this tenant's layer already: one host a process is enough"
+      "was already built for this tenant layer. Build only one host per definition and process"
     )
   }
   const host = new Host({ tenant, behaviour, effects, options, context })
   hosts.set(name, host)
   yield* Scope.addFinalizer(parent, Effect.sync(() => hosts.delete(name)))
   yield* startReconciler(tenant)
-  // both end together: there is one grace period for the whole end
+  // Stop the host and the outbox worker concurrently, so that they share one grace period.
   yield* Effect.uninterruptibleMask((restore) =>
     Effect.flatMap(share(definition, effects.actions, options.shutdownGraceMillis), (releaseWorker) => {
       const shutdown = Effect.all([host.close, releaseWorker], { concurrency: "unbounded", discard: true })
-      // added last, it comes first: nothing is taken from the moment when the scope closes
+      // Finalizers run in reverse order. Adding this one last stops new turns as soon as the scope closes.
       return Effect.ensuring(restore(Scope.provide(host.open, parent)), Scope.addFinalizer(parent, shutdown))
     })
   )
   return host
 })
 
-/** What a client of a hosted server can do in the process that hosts it. */
+/** The client of a hosted server in a process that runs its host. */
 type HostedClient = Client & Pick<Handle, "tuid" | "priorityCall" | "priorityCast" | "info"> & {
   readonly kill: Effect.Effect<void, BackendError>
 }
 
-/** A client that goes past the queue, for as long as the host is there (2). */
+/** Creates a client that can send inline calls and out-of-band messages while the host is running (invariant 2). */
 export const makeHostedClient = Effect.fnUntraced(function*(host: Host, tuid: Tuple.Tuple) {
   const { definition, tenant } = host
   const keys = yield* Clients.makeServerKeys(definition, tenant, tuid)
