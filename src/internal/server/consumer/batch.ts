@@ -123,7 +123,7 @@ export interface ConsumerState extends AttemptLogs {
   /** The permit to acquire before handling a message that may lock. Only hosts limit the number of locks. */
   lockPermit: LockPermit | undefined
   /** Time at which this consumer last rescheduled timers that were set under a skewed clock. */
-  anewMillis: number
+  rescheduledMillis: number
   /** The time at which the next timer is due, and the time of the last timer check. */
   timers: { readonly dueMillis: number; readonly checkedMillis: number }
   /**

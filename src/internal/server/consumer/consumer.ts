@@ -82,7 +82,7 @@ export const makeConsumerState = (server: ServerInstance, nowMillis = 0): Consum
   batchLimit: server.options.consumeK,
   mayClearMarker: true,
   lockPermit: undefined,
-  anewMillis: -Infinity,
+  rescheduledMillis: -Infinity,
   timers: { dueMillis: server.isHosted ? Infinity : 0, checkedMillis: nowMillis },
   items: [],
   currentIndex: 0,

@@ -248,7 +248,7 @@ const failServerError = (
  * Fails a call that got the permit after the handle stopped. If the server's host is still running, the call is
  * enqueued instead, and the host activates the server again.
  */
-const ended = (server: ServerInstance): Effect.Effect<MessageProgress, DirectFailure> =>
+const rejectAfterStop = (server: ServerInstance): Effect.Effect<MessageProgress, DirectFailure> =>
   server.host !== undefined && !Deferred.isDoneUnsafe(server.host.ended)
     ? Effect.succeed(ENQUEUE)
     : Effect.flatMap(Deferred.await(server.ended), (end) => Effect.fail(toStopError(server, end)))
@@ -325,7 +325,7 @@ export const runInline = (
       if (waiter.result !== undefined) return Effect.succeed(waiter.result)
       waiter.isUnbatched = true
       // The previous call may have stopped the handle.
-      return isEnded(server) ? ended(server) : attempt
+      return isEnded(server) ? rejectAfterStop(server) : attempt
     })
     const withPermit = waiter.permit === undefined
       ? resolveCall

@@ -194,17 +194,17 @@ export class ReadyWatcher {
     return Effect.suspend(() => {
       const next = this.#pendingScans.entries().next()
       if (next.done === true) return Effect.void
-      const [shard, look] = next.value
+      const [shard, scan] = next.value
       // Remove the shard and append it again later, so that other shards are scanned before its next page.
       this.#pendingScans.delete(shard)
       /** Requeues the scan at `cursor`. A scan that was requested during this page becomes a rescan (invariant 2). */
       const continueAt = (cursor: Uint8Array | undefined) =>
-        this.#pendingScans.set(shard, { cursor, needsRescan: cursor !== undefined && (look.needsRescan || this.#pendingScans.has(shard)) })
+        this.#pendingScans.set(shard, { cursor, needsRescan: cursor !== undefined && (scan.needsRescan || this.#pendingScans.has(shard)) })
       return Effect.flatMap(
-        Effect.onError(this.#scanPage(shard, look.cursor), () => Effect.sync(() => continueAt(look.cursor))),
+        Effect.onError(this.#scanPage(shard, scan.cursor), () => Effect.sync(() => continueAt(scan.cursor))),
         (nextPage) => {
           if (nextPage !== undefined) continueAt(nextPage.from)
-          else if (look.needsRescan) continueAt(undefined)
+          else if (scan.needsRescan) continueAt(undefined)
           return nextPage?.isFull === true ? Effect.void : this.#runScans()
         }
       )

@@ -48,7 +48,7 @@ const ANEW_MILLIS = 60_000
 
 /** What one who runs a server keeps from look to look. */
 interface Memory {
-  anewMillis: number
+  rescheduledMillis: number
 }
 
 /** What a look at the timers came to. */
@@ -95,7 +95,7 @@ export const fire = Effect.fnUntraced(function*(
   server: Pick<ServerInstance, "definition" | "keys" | "name">,
   tx: Attempt,
   isKeyed: boolean,
-  memory: Memory = { anewMillis: -Infinity }
+  memory: Memory = { rescheduledMillis: -Infinity }
 ): Effect.fn.Return<Looked> {
   const { keys } = server
   const problems: Array<string> = []
@@ -257,7 +257,7 @@ const farOnes = Effect.fnUntraced(function*(
   problems: Array<string>
 ): Effect.fn.Return<boolean> {
   const now = tx.timeMillis
-  if (Math.abs(now - memory.anewMillis) < ANEW_MILLIS) return false
+  if (Math.abs(now - memory.rescheduledMillis) < ANEW_MILLIS) return false
   let count = 0
   let bytes = 0
   // those that begin anew leave the far end to others
@@ -273,7 +273,7 @@ const farOnes = Effect.fnUntraced(function*(
       problems.push(`the timer "${timer.id}" was set by a clock that was wrong, it begins anew`)
     }
   }
-  if (count > 0) tx.onCommit.push(() => void (memory.anewMillis = now))
+  if (count > 0) tx.onCommit.push(() => void (memory.rescheduledMillis = now))
   return count > 0
 })
 
