@@ -114,10 +114,10 @@ const inMemory = (run: Effect.Effect<void, unknown, Tenant.Tenant | Backend.Back
 const words = (text: string) => text.split(", ")
 
 /** What a cast costs in its two commits, wherever its server runs. */
-const CAST = words("add push, clear item, get head, range item, set head, set state, versionstampedKey item")
+const CAST = words("add push, clear item, get header, range item, set header, set state, versionstampedKey item")
 
 /** What it costs beside that where its server is hosted: an entry, and its end with the end of the queue. */
-const HOSTED = words("add bell, clear entry, clear pop, clear push, get entry, get wake, set entry")
+const HOSTED = words("add bell, clear entry, clear pop, clear push, get entry, get alarm, set entry")
 
 describe("a definition without keys, limits, versions and durable actions", () => {
   itVirtual(
@@ -132,10 +132,10 @@ describe("a definition without keys, limits, versions and durable actions", () =
         const plain = yield* start
         yield* first
         yield* plain.call("Count")
-        assert.deepStrictEqual(yield* costs(plain.call("Look")), ["get head", "range item"])
-        assert.deepStrictEqual(yield* costs(plain.call("Count")), ["get head", "range item", "set head", "set state"])
+        assert.deepStrictEqual(yield* costs(plain.call("Look")), ["get header", "range item"])
+        assert.deepStrictEqual(yield* costs(plain.call("Count")), ["get header", "range item", "set header", "set state"])
         // the consumer takes it, and looks again before it waits
-        const waiting = words("get head, range item, range timer")
+        const waiting = words("get header, range item, range timer")
         assert.deepStrictEqual(yield* costsUntilRest(plain.cast("Add")), [...CAST, "add pop", ...waiting].sort())
         yield* plain.stop()
         const opened = Effect.flatMap(start, (again) => Effect.andThen(first, again.call("Look")))
@@ -143,7 +143,7 @@ describe("a definition without keys, limits, versions and durable actions", () =
         assert.deepStrictEqual(
           yield* costsUntilRest(Effect.scoped(opened)),
           words(
-            "get head, get head, get head, get head, get pop, get push, range item, range item, " +
+            "get header, get header, get header, get header, get pop, get push, range item, range item, " +
               "range state, range state, range timer"
           )
         )
@@ -163,8 +163,8 @@ describe("a definition without keys, limits, versions and durable actions", () =
         const made = words("clearRange state, set listed")
         assert.deepStrictEqual(yield* costsUntilRest(client.cast("Add")), [...CAST, ...HOSTED, ...made].sort())
         assert.deepStrictEqual(yield* costsUntilRest(client.cast("Add")), [...CAST, ...HOSTED].sort())
-        assert.deepStrictEqual(yield* costs(client.call("Look")), ["get head", "range item"])
-        assert.deepStrictEqual(yield* costs(client.call("Count")), ["get head", "range item", "set head", "set state"])
+        assert.deepStrictEqual(yield* costs(client.call("Look")), ["get header", "range item"])
+        assert.deepStrictEqual(yield* costs(client.call("Count")), ["get header", "range item", "set header", "set state"])
       }))
       // one that sleeps is loaded
       const loaded = words("range state")
