@@ -1,9 +1,9 @@
 /**
- * Waiting with a key, and looking at one: from any process.
+ * Reads or awaits the result of a message by its idempotency key, from any process.
  *
- * 1. Who waits with a key waits for its row to change, and finds the answer there. Looking and arming the watch are one
- *    transaction, so no answer is missed.
- * 2. A row that is gone while somebody waits with it went with its server.
+ * 1. A waiting caller watches the idempotency record and reads the reply from it. The record is read and the watch is
+ *    registered in one transaction, so no reply is missed.
+ * 2. If the record disappears while a caller waits, the server was killed.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -23,7 +23,7 @@ interface ResultSource {
   readonly keys: ServerKeys
 }
 
-/** Waits with a key until its message has ended. Succeeds with the bytes of its answer (1). */
+/** Waits until the record of an idempotency key is no longer open, and returns the encoded reply (invariant 1). */
 export const awaitResult = ({ keys, tenant }: ResultSource, key: string): Effect.Effect<Uint8Array, BackendError> => {
   const readOrWatch = transact(
     tenant,
@@ -47,7 +47,7 @@ export const awaitResult = ({ keys, tenant }: ResultSource, key: string): Effect
   return Effect.map(Effect.repeat(step, { until: (reply) => reply !== undefined }), (reply) => reply!)
 }
 
-/** What is known of a key. */
+/** Reads the current result of an idempotency key without waiting. */
 export const readResult = (server: ResultSource, key: string): Effect.Effect<IdempotencyResult, BackendError> =>
   transact(
     server.tenant,

@@ -1,15 +1,18 @@
 /**
- * Calls that something may cut short: a time limit, the end of a handle. Like a race, with one fiber and not two; and nobody
- * listens for a call that is answered before it has waited.
+ * Cancellation of calls, for example on a timeout or when a handle stops. It works like a race but uses one fiber
+ * instead of two, and a call that completes synchronously never subscribes to the signal.
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 
-/** Calls `cut` with what makes the error when its time has come; what it returns ends the listening. */
+/**
+ * Subscribes to a cancellation event and returns a function that unsubscribes. When the event occurs, the signal calls
+ * `cancel` with an effect that builds the error.
+ */
 export type CancelSignal<E> = (cancel: (error: Effect.Effect<E>) => void, context: Context.Context<never>) => () => void
 
-/** Whichever of two comes first. */
+/** Combines two signals into a signal that fires when either does. */
 export const eitherSignal = <A, B>(first: CancelSignal<A>, second: CancelSignal<B>): CancelSignal<A | B> => (cancel, context) => {
   const unsubscribeFirst = first(cancel, context)
   const unsubscribeSecond = second(cancel, context)
@@ -19,7 +22,10 @@ export const eitherSignal = <A, B>(first: CancelSignal<A>, second: CancelSignal<
   }
 }
 
-/** Runs an effect, which is interrupted when it is cut; an end that it comes to while the error is made wins. */
+/**
+ * Runs an effect and interrupts it when `signal` fires. If the effect completes while the cancellation error is being
+ * built, its result is used.
+ */
 export const withCancellation = <A, E, CancelError>(effect: Effect.Effect<A, E>, signal: CancelSignal<CancelError>): Effect.Effect<A, E | CancelError> =>
   Effect.withFiber(({ context }) => {
     let pendingFiber: Fiber.Fiber<A, E> | undefined

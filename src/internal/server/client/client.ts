@@ -1,8 +1,10 @@
 /**
- * What any process can do with a server: call, cast and look, with no behaviour at hand.
+ * The server client: calls, casts and reads that work from any process, without the server's behaviour.
  *
- * 1. A call is registered before it is pushed, and its keys are cleared when it ends without an answer (rule R9).
- * 2. A call ends with its answer, at its time limit, when its layer's scope closes, or when its handle ends.
+ * 1. A call is registered with the tenant layer before it is enqueued. If it ends without a reply, its waiting marker
+ *    is cleared (rule R9).
+ * 2. A call ends when it gets its reply, when it times out, when the tenant layer's scope closes, or when its handle
+ *    stops.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -43,7 +45,7 @@ import { detectDeadlock } from "./reentrancy.ts"
 import * as Replies from "./replyCodec.ts"
 import { markWaiting } from "./replyDelivery.ts"
 
-/** The keys of a server, or what is wrong with its tuid. */
+/** Validates a tuid and returns the server's keys. */
 export const makeServerKeys = (
   definition: Definition,
   tenant: TenantRuntime,
@@ -55,7 +57,7 @@ export const makeServerKeys = (
     : Effect.fail(new InvalidTuid({ server: definition.name, problem }))
 }
 
-/** Cuts a call at its time limit, whatever it waits for. */
+/** Returns a signal that cancels a call with `CallTimeout` after `timeoutMillis`. */
 export const timeoutSignal = (server: AddressedServer, tag: string, timeoutMillis: number): CancelSignal<CallTimeout> => (cancel, context) =>
   setSharedTimeout(
     Context.get(context, Clock.Clock),
@@ -65,22 +67,22 @@ export const timeoutSignal = (server: AddressedServer, tag: string, timeoutMilli
     () => cancel(Effect.succeed(new CallTimeout({ ...serverIdentity(server), tag, timeoutMillis })))
   )
 
-/** A server as its clients know it. */
+/** The server that a client sends to. */
 export interface ClientTarget {
   readonly definition: Definition
   readonly tenant: TenantRuntime
   readonly keys: ServerKeys
-  /** Of a handle whose consumer waits for its calls. */
+  /** Set for a handle whose consumer waits for the handle's in-flight enqueues. */
   readonly inFlightEnqueues?: InFlightEnqueues | undefined
 }
 
-/** A call that is registered with its tenant's layer (1). */
+/** A call that is registered with its tenant layer (invariant 1). */
 export interface RegisteredCall {
   readonly caller: Caller
   readonly reply: Effect.Effect<Uint8Array, "stopped">
 }
 
-/** Runs `use` with a registered call. */
+/** Registers a call for the duration of `use`. */
 const withCall = <A, E>(
   { keys, tenant }: ClientTarget,
   use: (call: RegisteredCall) => Effect.Effect<A, E>
@@ -88,7 +90,7 @@ const withCall = <A, E>(
   withFinalizer((addFinalizer, fiber) => {
     const clock = fiber.getRef(Clock.Clock)
     const { reply, unregister, id } = tenant.pendingReplies.register()
-    // a test's clock may show fractions, and an envelope holds whole milliseconds
+    // A test clock can return fractions, but envelopes store whole milliseconds.
     const caller = { instance: tenant.instance, id, millis: Math.floor(clock.currentTimeMillisUnsafe()) }
     addFinalizer((exit) => {
       unregister()
@@ -97,7 +99,7 @@ const withCall = <A, E>(
     return use({ caller, reply })
   })
 
-/** A call that was checked, from there to what its caller gets. */
+/** Registers a validated call, sends it with `send` and decodes the reply. */
 export const runCall = <Target extends ClientTarget>(
   target: Target,
   send: (target: Target, checked: CheckedMessage, call: RegisteredCall) => Effect.Effect<Uint8Array, unknown>,
@@ -108,11 +110,11 @@ export const runCall = <Target extends ClientTarget>(
     (bytes) => Replies.decode(target, checked.success.message, bytes)
   )
 
-/** Whether a call was refused before anything of it was written: there is nothing to take away. */
+/** Returns whether a call was rejected before anything was written, so that it has no waiting marker to clear. */
 const wasNeverEnqueued = ({ cause }: Exit.Failure<unknown, unknown>): boolean =>
   cause.reasons.every((reason) => reason._tag === "Fail" && isInstanceOf(reason.error, QueueFull))
 
-/** Takes away the key that says that a call waits, where there may be one. */
+/** Clears the waiting marker of a call, if there is one. */
 export const clearWaitingMarker = (
   tenant: TenantRuntime,
   keys: ServerKeys,
@@ -123,7 +125,7 @@ export const clearWaitingMarker = (
     Effect.map(CurrentAttempt, (tx) => tx.clear(keys.waitingKey(caller.millis, caller.instance, caller.id)))
   )
 
-/** Waits for the bytes of an answer. */
+/** Waits for the encoded reply to a registered call. */
 export const awaitReply = (
   target: ClientTarget,
   call: Pick<RegisteredCall, "reply">
@@ -133,7 +135,10 @@ export const awaitReply = (
     () => new ServerStopped({ ...serverIdentity(target), reason: "the scope of this process's tenant layer closed" })
   )
 
-/** Pushes a call and waits for the bytes of its answer; one that was tried already has its place whatever waits. */
+/**
+ * Enqueues a call and waits for its encoded reply. A call that was already attempted inline is exempt from the queue
+ * length limit.
+ */
 export const queuedCall = (target: ClientTarget, checked: CheckedMessage, call: RegisteredCall, attempts = 0, wasAttempted = false) =>
   Effect.withFiber((fiber): Effect.Effect<Uint8Array, QueuedCallError> => {
     const { keys, tenant } = target
@@ -158,7 +163,7 @@ export const queuedCall = (target: ClientTarget, checked: CheckedMessage, call: 
 
 type QueuedCallError = BackendError | InvalidPayload | PayloadTooLarge | QueueFull | ServerStopped | WouldDeadlock
 
-/** Waits with the key of another call: for its answer, or for the end of the tenant's layer. */
+/** Waits for the reply to an earlier message with the same idempotency key. Fails if the tenant layer closes first. */
 export const awaitOriginalReply = (target: ClientTarget, key: string): Effect.Effect<Uint8Array, BackendError | ServerStopped> =>
   withFinalizer((addFinalizer) => {
     const { reply, unregister } = target.tenant.pendingReplies.register()
@@ -166,7 +171,7 @@ export const awaitOriginalReply = (target: ClientTarget, key: string): Effect.Ef
     return Effect.raceFirst(awaitResult(target, key), awaitReply(target, { reply }))
   })
 
-/** Whether there is a server. */
+/** Returns whether the server exists. */
 export const exists = ({ keys, tenant }: ClientTarget): Effect.Effect<boolean, BackendError> =>
   transact(
     tenant,
@@ -188,7 +193,7 @@ const readCurrentState = (definition: Definition, keys: ServerKeys) =>
         ? Effect.undefined
         : Effect.flatMap(decodeHeader(bytes), (header) => Effect.map(readState(definition, keys, header), (read) => read.state))))
 
-/** A client of a server whose keys are known. */
+/** Creates a client that sends its calls with `call`. */
 export const make = (target: ClientTarget, call: Client["call"]): Client => {
   const { definition, keys, tenant } = target
   const run = <A, E>(body: Effect.Effect<A, E, Transaction>): Effect.Effect<A, E | BackendError> =>
@@ -216,14 +221,16 @@ export const make = (target: ClientTarget, call: Client["call"]): Client => {
         Effect.fromResult(checkIdempotencyKey(definition.name, { idempotencyKey: key ?? null })),
         (checked) => readResult(target, checked!)
       ),
-    // made when they are run: very many handles never look
+    // These effects are built lazily, because most handles never use them.
     queueLength: Effect.suspend(() => run(Effect.flatMap(CurrentAttempt, (tx) => Queue.length(tx, keys)))),
     locked: Effect.suspend(() => withServerIdentity(target, run(isLocked(keys)))),
     state: Effect.suspend(() => withServerIdentity(target, run(readCurrentState(definition, keys))))
   }
 }
 
-/** A client that only publishes and looks: every call goes through the queue. */
+/**
+ * Creates a client that does not run the server. Calls go through the queue, unless a host in this process takes them.
+ */
 export const makeQueuedClient = (target: ClientTarget): Client => {
   const { definition, keys: { tuid }, tenant } = target
   const hosts = definition.hosted ? Context.get(tenant.services, CurrentLocalHosts) : undefined

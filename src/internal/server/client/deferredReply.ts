@@ -1,5 +1,5 @@
 /**
- * Answers that come later: a handler returned `noReply` and kept its caller, and some later transaction answers it.
+ * Deferred replies. A call handler returns `noReply` and stores its `from`, and a later transaction sends the reply.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -19,7 +19,10 @@ const checkFrom = checkerOf(FromSchema)
 
 const isFrom = (value: From): boolean => Result.isSuccess(checkFrom(value)) && validateTuid(value.tuid) === undefined
 
-/** Answers a call, if it still waits. A caller of another server, or an answer of another type, is a defect. */
+/**
+ * Replies to a call if its caller is still waiting. Dies if `from` belongs to another definition or the reply does not
+ * match its schema.
+ */
 export const replyTo = (
   definition: Definition,
   from: From,
@@ -27,11 +30,11 @@ export const replyTo = (
 ): Effect.Effect<void, never, Transaction> =>
   Effect.flatMap(CurrentAttempt, (tx): Effect.Effect<unknown> => {
     const invalid = (problem: string) => Effect.die(new TypeError(`${definition.name}.replyTo: ${problem}`))
-    if (!isFrom(from)) return invalid(`a caller is what a handler of a call gets as its from, not ${formatValue(from)}`)
-    if (!Exit.isExit(exit)) return invalid(`an answer is an Exit, not ${formatValue(exit)}`)
+    if (!isFrom(from)) return invalid(`from must be the value that a call handler receives as context.from, not ${formatValue(from)}`)
+    if (!Exit.isExit(exit)) return invalid(`the reply must be an Exit, not ${formatValue(exit)}`)
     const message = from.server === definition.name ? definition.messages.get(from.tag) : undefined
     if (message === undefined || message.kind !== "call") {
-      return invalid(`the caller waits for "${from.tag}" of ${from.server}, not of this server`)
+      return invalid(`from belongs to "${from.tag}" of ${from.server}, which is not a call of this definition`)
     }
     const { bytes, problem } = Replies.encodeChecked(message, exit)
     if (problem !== undefined) return invalid(problem)

@@ -1,6 +1,6 @@
 /**
- * Messages on their way to a server: checked against its protocol, encoded, and pushed. What does not fit is refused
- * before anything is written, with the field and what to do.
+ * Validates, encodes and enqueues outgoing messages. An invalid message is rejected before anything is written, with an
+ * error that names the field and the problem.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -23,22 +23,28 @@ import type { CastInput, Definition, MessageKind, Message } from "../definition/
 import { serverIdentity, ServerKeys } from "../storage/layout.ts"
 import { declareSecrets, hasSecretPayloads } from "../storage/manifest.ts"
 
-/** The longest message: it leaves room in a transaction for the state it changes. */
+/** Maximum size of an encoded message, in bytes. The rest of a transaction is reserved for state changes. */
 export const MAX_MESSAGE_BYTES = 50 * VALUE_LIMIT_BYTES
 
-/** Messages that are sent together share a transaction, with room for what else it writes. */
+/**
+ * Maximum total size of the casts that are sent together, in bytes. They share a transaction, which also contains other
+ * writes.
+ */
 const MAX_CAST_BATCH_BYTES = 9_000_000
 
-/** What a piece of a queued message is charged beside its bytes: its key three times, and its share of a counter. */
+/**
+ * Estimated transaction overhead per chunk of a queued message, in bytes: three copies of its key, and part of a
+ * counter update.
+ */
 const CHUNK_OVERHEAD_BYTES = 512
 
-/** Whom a message is sent to. */
+/** The server that a message is sent to. */
 export interface Recipient {
   readonly definition: Definition
   readonly keys: ServerKeys
 }
 
-/** A checked message; `data` is its payload as plain data. */
+/** A validated message. `data` is its schema-encoded payload, and `key` is its idempotency key. */
 export interface CheckedMessage {
   readonly message: Message
   readonly data: unknown
@@ -47,7 +53,7 @@ export interface CheckedMessage {
 
 type MessageValidationError = InvalidPayload | UnknownMessage | InvalidOption
 
-/** The key that the options of a message say, if they do. */
+/** Validates the options of a message and returns their idempotency key, if any. */
 export const checkIdempotencyKey = (server: string, options: unknown): Result.Result<string | undefined, InvalidOption> => {
   const invalid = (option: string, problem: string) => Result.fail(new InvalidOption({ server, option, problem }))
   if (options === undefined) return Result.succeed(undefined)
@@ -55,10 +61,10 @@ export const checkIdempotencyKey = (server: string, options: unknown): Result.Re
   const { idempotencyKey: key } = options as { readonly idempotencyKey?: unknown }
   return key === undefined || Envelopes.isIdempotencyKey(key)
     ? Result.succeed(key)
-    : invalid("idempotencyKey", `must be a text of 1 to ${Envelopes.MAX_IDEMPOTENCY_KEY_BYTES} bytes, not ${formatValue(key)}`)
+    : invalid("idempotencyKey", `must be a string of 1 to ${Envelopes.MAX_IDEMPOTENCY_KEY_BYTES} bytes, not ${formatValue(key)}`)
 }
 
-/** Checks a message against a protocol. */
+/** Validates a message's tag, kind and payload against the server's definition. */
 export const checkMessage = (
   server: Recipient,
   kinds: ReadonlyArray<MessageKind>,
@@ -71,12 +77,12 @@ export const checkMessage = (
   const message = typeof tag === "string" ? definition.messages.get(tag) : undefined
   if (message === undefined || !kinds.includes(message.kind)) {
     const acceptedTags = [...definition.messages.values()].filter((other) => kinds.includes(other.kind)).map((m) => m.tag)
-    const problem = message === undefined ? `there is no such message` : `it is a ${message.kind}`
+    const problem = message === undefined ? "the definition has no such message" : `it is a ${message.kind}`
     return Result.fail(
       new UnknownMessage({
         ...serverIdentity(server),
         tag: formatValue(tag),
-        problem: `${operation} cannot send it: ${problem}. It takes one of: ${acceptedTags.join(", ")}`
+        problem: `${operation} cannot send this message: ${problem}. Use one of: ${acceptedTags.join(", ")}`
       })
     )
   }
@@ -93,7 +99,7 @@ export const checkMessage = (
   })
 }
 
-/** The bytes of a checked message. */
+/** Encodes a validated message as an envelope and checks its size. */
 export const encodeMessage = (
   server: Recipient,
   checked: CheckedMessage,
@@ -121,7 +127,7 @@ export const encodeMessage = (
   )
 }
 
-/** Pushes encoded messages and wakes this process's consumer. */
+/** Enqueues encoded messages and notifies the server's consumers or hosts. */
 export const push = (
   tx: Attempt,
   keys: ServerKeys,
@@ -133,8 +139,9 @@ export const push = (
 }
 
 /**
- * Refuses messages that a server has no room for. Nothing is read of a server without a limit; the look is by snapshot, so
- * pushes conflict with nobody. A handler is not refused by its own server's queue: it would wait for itself.
+ * Fails with `QueueFull` if `count` more messages would exceed `maxQueueLength`. Reads nothing if the queue is
+ * unlimited, and otherwise uses snapshot reads, so enqueues never conflict. A handler that casts to its own server is
+ * exempt, because it would wait for itself.
  */
 const checkCapacity = (
   tx: Attempt,
@@ -149,29 +156,35 @@ const checkCapacity = (
       : Effect.fail(new QueueFull({ ...serverIdentity(server), length, limit })))
 }
 
-/** Precedes the push of `count` messages. */
+/**
+ * Checks the queue's capacity and records the payload secrets in the manifest. Runs before `count` messages are
+ * enqueued.
+ */
 const beforePush = (tx: Attempt, server: Recipient, count: number): Effect.Effect<void, QueueFull> =>
   Effect.flatMapEager(checkCapacity(tx, server, count), () => declareSecrets(tx, server.definition))
 
-/** The same for the tenant's batcher; `undefined` if the push needs no read. */
+/** Returns `beforePush` as a hook for the tenant's enqueue batcher, or `undefined` if the enqueue needs no reads. */
 export const makeBeforePush = (server: Recipient, count: number) =>
   server.definition.maxQueueLength === Infinity && !hasSecretPayloads(server.definition)
     ? undefined
     : (tx: Attempt) => beforePush(tx, server, count)
 
-/** Where and when a message is sent. */
+/** The trace context and the send time of a message. */
 export type SendMetadata = Pick<Envelopes.Envelope, "trace" | "millis">
 
-/** The span that a fiber is in, and its time. */
+/** Returns the trace context and the current time of `fiber`. */
 export const getSendMetadata = (fiber: Fiber.Fiber<unknown, unknown>): SendMetadata => ({
   trace: currentTraceContext(fiber.context),
   millis: fiber.getRef(Clock.Clock).currentTimeMillisUnsafe()
 })
 
-/** The same of the current one. */
+/** The trace context and the current time of the running fiber. */
 export const currentSendMetadata: Effect.Effect<SendMetadata> = Effect.withFiber((fiber) => Effect.succeed(getSendMetadata(fiber)))
 
-/** A cast's tag, payload and options: one without a payload may have its options in the payload's place. */
+/**
+ * Normalizes a cast to `[tag, payload, options]`. A cast without a payload may pass its options in the payload
+ * position.
+ */
 const normalizeCast = ({ messages }: Definition, message: CastInput): CastInput => {
   const [tag, payload, options] = message
   const hasNoPayload = messages.has(tag) && messages.get(tag)!.payload === undefined
@@ -180,7 +193,7 @@ const normalizeCast = ({ messages }: Definition, message: CastInput): CastInput 
 
 const hasOnlyIdempotencyKey = (value: unknown): boolean => Predicate.isObject(value) && Object.keys(value).join() === "idempotencyKey"
 
-/** Checks and encodes casts, all or none. */
+/** Validates and encodes casts. Fails as a whole if any cast is invalid. */
 export const encodeCasts = (
   server: Recipient,
   operation: string,
@@ -193,7 +206,7 @@ export const encodeCasts = (
       new UnknownMessage({
         ...serverIdentity(server),
         tag: formatValue(value),
-        problem: `${operation} cannot send it: it takes an array of messages, each [tag, payload]`
+        problem: `${operation} expects an array of messages, each of the form [tag, payload]`
       })
     )
   if (!Array.isArray(messages)) return invalidMessage(messages)
@@ -217,7 +230,7 @@ export const encodeCasts = (
   )
 }
 
-/** Casts as part of a transaction. */
+/** Enqueues casts in the current transaction. */
 export const castAllTx = (
   definition: Definition,
   tuid: Tuple.Tuple,
@@ -239,7 +252,7 @@ export const castAllTx = (
 
 const CURRENT_SERVER = Symbol("effect-dgen/server/self")
 
-/** Says whose handlers a transaction runs. */
+/** Records which server's handlers run in this transaction. */
 export const setCurrentServer = (tx: Attempt, definition: Definition, tuid: Tuple.Tuple): void =>
   tx.setLocal(CURRENT_SERVER, { definition, tuid } satisfies CurrentServer)
 
@@ -248,13 +261,13 @@ interface CurrentServer {
   readonly tuid: Tuple.Tuple
 }
 
-/** Whether a transaction runs the handlers of this very server. */
+/** Returns whether this transaction runs the handlers of the recipient. */
 const isCurrentServer = (tx: Attempt, { definition, keys }: Recipient): boolean => {
   const current = tx.getLocal<CurrentServer>(CURRENT_SERVER)
   return current?.definition === definition && Tuple.equalsBytes(Tuple.pack(current.tuid), Tuple.pack(keys.tuid))
 }
 
-/** The tuid of the server whose handler runs; a defect outside of one. */
+/** Returns the tuid of the server whose handler is running. Dies outside a handler of `definition`. */
 export const self = (
   definition: Definition,
   operation: string
@@ -263,10 +276,10 @@ export const self = (
     const current = tx.getLocal<CurrentServer>(CURRENT_SERVER)
     return current?.definition === definition
       ? Effect.succeed(current.tuid)
-      : Effect.die(new TypeError(`${definition.name}.${operation}: only a handler of ${definition.name} has a self`))
+      : Effect.die(new TypeError(`${definition.name}.${operation} can only be used inside a handler of ${definition.name}`))
   })
 
-/** Casts to the server whose handler runs. */
+/** Enqueues casts to the server whose handler is running. */
 export const castSelfTx = (
   definition: Definition,
   operation: string,

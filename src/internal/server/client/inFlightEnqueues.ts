@@ -1,9 +1,12 @@
 /**
- * Calls on their way from a handle into its own queue. Who is answered often calls again at once. On a store across a network a look
- * of the consumer would overtake that push, find nothing, and arm a watch, which all takes longer than the push: so it waits for it.
- * And it reads what says that these calls wait together with the queue, and not after it.
+ * Tracks the calls that a handle is enqueueing to its own server.
  *
- * Owner: a server. Nothing but time depends on it.
+ * A caller often sends its next call as soon as it gets a reply. On a network store, the consumer's next poll would
+ * overtake that enqueue, find the queue empty and register a watch, which takes longer than the enqueue itself. The
+ * consumer therefore waits for in-flight enqueues before it polls. It also reads the waiting markers of these calls
+ * together with the queue, which saves a round trip.
+ *
+ * Owner: a server instance. This is an optimization; correctness does not depend on it.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -12,19 +15,22 @@ import { EXACT, setSharedTimeout } from "../../runtime/sharedTimers.ts"
 import { systemClock } from "../../runtime/timeSlice.ts"
 import { withFinalizer } from "../../runtime/withFinalizer.ts"
 
-/** So long what others have sent meanwhile waits for it at the most: a commit of a cluster that is well. */
+/**
+ * Maximum time that the consumer waits for an in-flight enqueue, in milliseconds: about one commit on a healthy
+ * cluster. It bounds the delay for messages from other senders.
+ */
 const MAX_WAIT_MILLIS = 10
 
-/** So many are remembered: the consumer may stand still, or there is none. */
+/** Maximum number of completed enqueues to remember. The consumer may be stalled or disabled. */
 const MAX_TRACKED_CALLS = 100
 
 export class InFlightEnqueues {
   #inFlightCount = 0
-  /** The calls that have arrived since the consumer's last look began. */
+  /** The calls whose enqueue has ended since the consumer's last poll began. */
   readonly #completed: Array<Caller> = []
   #onCompleted: (() => void) | undefined
 
-  /** Runs the push of a call. */
+  /** Runs the enqueue of a call and tracks it until it ends. */
   track<E>(caller: Caller, push: Effect.Effect<void, E>): Effect.Effect<void, E> {
     return withFinalizer((addFinalizer) => {
       this.#inFlightCount++
@@ -37,12 +43,15 @@ export class InFlightEnqueues {
     })
   }
 
-  /** A look begins: the calls that have arrived since the last one. */
+  /** Returns and clears the calls enqueued since the previous poll. The consumer calls this at the start of a poll. */
   takeCompleted(): ReadonlyArray<Caller> {
     return this.#completed.splice(0)
   }
 
-  /** Ends when a call has arrived, if one is under way. Nobody waits under a test's clock. */
+  /**
+   * Waits up to `MAX_WAIT_MILLIS` for an in-flight enqueue to end. Returns immediately if none is in flight, if one has
+   * already ended, or under a test clock.
+   */
   get awaitNext(): Effect.Effect<void> {
     if (this.#inFlightCount === 0 || this.#completed.length > 0) return Effect.void
     return Effect.withFiber((fiber) =>

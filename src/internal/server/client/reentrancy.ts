@@ -1,7 +1,7 @@
 /**
- * Within what a fiber runs: a running server's own actions, locked handlers and transactions know whose they are. Who asks
- * for the server's end there does not wait for it, and who would wait for its queue there, while the queue waits for him,
- * is refused.
+ * Detects re-entrancy. A server's actions, locked handlers and transactions run with a context that identifies the
+ * server. Inside them, stopping the server returns without waiting, and a queued call to the server fails with
+ * `WouldDeadlock` if its queue is blocked on the calling code.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -13,23 +13,22 @@ import type { TenantRuntime } from "../../tenant/service.ts"
 import { WouldDeadlock } from "../definition/errors.ts"
 import { serverIdentity, type ServerKeys } from "../storage/layout.ts"
 
-/** Which server. */
 interface ServerLocation {
   readonly definition: { readonly name: string }
   readonly tenant: TenantRuntime
   readonly keys: ServerKeys
 }
 
-/** What a server runs. */
+/** One execution of an action, a locked handler or a transaction on behalf of a server. */
 export interface ServerExecution {
   readonly server: ServerLocation
-  /** Whether the server's queue waits for it. */
+  /** Whether the server's queue is blocked until this execution finishes. */
   readonly blocksQueue: boolean
-  /** It has ended: what it left behind is nobody's any more. */
+  /** Set when the execution has finished. Fibers that outlive it no longer count as running inside the server. */
   isFinished: boolean
 }
 
-/** Within what the current fiber runs, if a server runs it. */
+/** The server execution that the current fiber belongs to, if any. */
 export const CurrentExecution = Context.Reference<ServerExecution | undefined>("effect-dgen/server/RunsIn", {
   defaultValue: () => undefined
 })
@@ -38,11 +37,14 @@ const belongsTo = (execution: ServerExecution | undefined, { keys, tenant }: Ser
   execution !== undefined && !execution.isFinished && execution.server.tenant.backend === tenant.backend &&
   equalsBytes(execution.server.keys.prefix, keys.prefix)
 
-/** Whether the current fiber is run by a server. */
+/** Returns whether the current fiber runs on behalf of the given server. */
 export const isInsideServer = (location: ServerLocation): Effect.Effect<boolean> =>
   Effect.withFiber((fiber) => Effect.succeed(belongsTo(fiber.getRef(CurrentExecution), location)))
 
-/** What a fiber is refused with that would wait for a queue which waits for it. */
+/**
+ * Returns a `WouldDeadlock` error if the server's queue is blocked on `fiber`, so that a queued call could never
+ * complete.
+ */
 export const detectDeadlock = (
   fiber: Fiber.Fiber<unknown, unknown>,
   location: ServerLocation,
@@ -53,13 +55,13 @@ export const detectDeadlock = (
 }
 
 /**
- * Runs what belongs to a server within it: its lines say whose they are, and whatever its users' loggers and tracers throw
- * is theirs alone.
+ * Runs an effect as part of a server execution. Its log lines are annotated with the server's name and tuid, and
+ * exceptions from the application's loggers and tracers are contained.
  */
 export const withExecution = <A, E>(execution: ServerExecution, effect: Effect.Effect<A, E>): Effect.Effect<A, E> =>
   Effect.updateContext(effect, (context: Context.Context<never>) => executionContext(execution, context))
 
-/** The context of what runs so. */
+/** Returns the context in which `withExecution` runs its effect. */
 export const executionContext = (execution: ServerExecution, context: Context.Context<never>): Context.Context<never> => {
   const { server, tuid } = serverIdentity(execution.server)
   const annotations = { ...Context.get(context, References.CurrentLogAnnotations), server, tuid }

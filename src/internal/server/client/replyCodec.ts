@@ -1,7 +1,7 @@
 /**
- * Answers to calls: `[kind, ...]` as MessagePack, where the kind says whether a handler succeeded, failed with its
- * message's error, or the library answers instead of it. An answer is encoded where the handler ran and decoded where
- * the call was made, also within one process, so that both see the same whatever lies between them.
+ * Encoding of replies: `[kind, ...]` as MessagePack. The kind distinguishes a handler's success value, its declared
+ * error, and the replies that the library sends in place of the handler. Replies are encoded and decoded even within
+ * one process, so local and remote callers get the same result.
  */
 import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
@@ -29,50 +29,52 @@ const KEY_REUSED = 6
 const TOO_MANY_KEYS = 7
 const IN_PROGRESS = 8
 
-/** The largest answer: below what fits a transaction beside the rest of its batch. */
+/** Maximum size of an encoded reply, in bytes. The reply must fit in one transaction with the rest of its batch. */
 const MAX_REPLY_BYTES = 5_000_000
 
-/** The bytes of an answer that says a handler crashed. */
+/** Encodes a reply that fails the call with `HandlerCrashed`. */
 export const crashed = (cause: string): Uint8Array => packValue([CRASHED, sanitizeText(cause)])
 
-/** The bytes of an answer that says the server stopped. */
+/** Encodes a reply that fails the call with `ServerStopped`. */
 export const stopped = (reason: string): Uint8Array => packValue([STOPPED, sanitizeText(reason)])
 
-/** The bytes of an answer that says the message is a dead letter now. */
+/** Encodes a reply that fails the call with `DeadLettered`. */
 export const deadLettered = (attempts: number, cause: string): Uint8Array =>
   packValue([DEAD_LETTERED, sanitizeText(cause), attempts])
 
-/** The bytes of an answer that says the server was killed. */
+/** The reply that fails a call with `ServerKilled`. */
 export const killed: Uint8Array = packValue([KILLED])
 
-/** The bytes of an answer that says the key belongs to another message. */
+/** Encodes a reply that fails the call with `IdempotencyKeyReused`. */
 export const keyReused = (key: string): Uint8Array => packValue([KEY_REUSED, key])
 
-/** The bytes of an answer that says there is no place for another key. */
+/** Encodes a reply that fails the call with `TooManyIdempotencyKeys`. */
 export const tooManyKeys = (limit: number): Uint8Array => packValue([TOO_MANY_KEYS, limit])
 
-/** The bytes that say to wait with the key: an earlier message with it is under way. */
+/**
+ * The interim reply to a duplicate whose original message is still in progress. The caller then waits on the
+ * idempotency record.
+ */
 export const inProgress: Uint8Array = packValue([IN_PROGRESS])
 
-/** Whether bytes say to wait with the key. */
 export const isInProgress = (bytes: Uint8Array): boolean => equalsBytes(bytes, inProgress)
 
-/** The bytes of an answer, and what is wrong when they only say that the handler crashed. */
+/** An encoded reply. If encoding failed, `problem` is the reason and `bytes` is a `HandlerCrashed` reply. */
 export interface EncodedReply {
   readonly bytes: Uint8Array
   readonly problem: string | undefined
 }
 
-/** The bytes of what a handler answered; one that does not fit its schema becomes an answer that says so (rule R9). */
+/** Encodes a handler's reply. A reply that does not match its schema becomes a `HandlerCrashed` reply (rule R9). */
 export const encode = (message: Message, reply: ReplyExit): Uint8Array => encodeChecked(message, reply).bytes
 
-/** Like `encode`, with what is wrong. */
+/** Encodes a reply like `encode`, and also returns the reason if encoding failed. */
 export const encodeChecked = (message: Message, reply: ReplyExit): EncodedReply => {
   if (Exit.isSuccess(reply)) return encodeWith(SUCCESS, "reply", message, reply.value)
   for (const reason of reply.cause.reasons) {
     if (reason._tag === "Fail") return encodeWith(FAILURE, "error", message, reason.error)
   }
-  return encodingFailure("the answer holds neither a value nor an error")
+  return encodingFailure("the reply contains neither a value nor an error")
 }
 
 const encodingFailure = (problem: string): EncodedReply => ({ bytes: crashed(problem), problem })
@@ -82,32 +84,32 @@ const encodeWith = (kind: number, label: string, message: Message, value: unknow
   if (Result.isFailure(encoded)) {
     const { field, problem } = encoded.failure
     return encodingFailure(
-      `the ${label} of "${message.tag}" does not fit its schema${field === "" ? "" : ` at "${field}"`}: ${problem}`
+      `the ${label} of "${message.tag}" does not match its schema${field === "" ? "" : ` at "${field}"`}: ${problem}`
     )
   }
   const packed = packData([kind, encoded.success ?? null])
   if (Result.isFailure(packed)) {
-    return encodingFailure(`the ${label} of "${message.tag}" cannot be kept: ${packed.failure.problem}`)
+    return encodingFailure(`the ${label} of "${message.tag}" cannot be serialized: ${packed.failure.problem}`)
   }
   const bytes = packed.success
   return bytes.length <= MAX_REPLY_BYTES
     ? { bytes, problem: undefined }
-    : encodingFailure(`the ${label} of "${message.tag}" has ${bytes.length} bytes, and at most ${MAX_REPLY_BYTES} fit`)
+    : encodingFailure(`the ${label} of "${message.tag}" has ${bytes.length} bytes, and the limit is ${MAX_REPLY_BYTES}`)
 }
 
-/** What a call ends with. */
+/** Decodes a reply into the result of the call. An undecodable reply becomes `HandlerCrashed`. */
 export const decode = (server: AddressedServer, message: Message, bytes: Uint8Array): ReplyExit => {
   const tag = message.tag
   const handlerCrashed = (problem: string) => Exit.fail(new HandlerCrashed({ ...serverIdentity(server), tag, cause: problem }))
   const data = unpackValue(bytes)
-  if (Result.isFailure(data)) return handlerCrashed(`the answer cannot be read: ${data.failure}`)
-  if (!Array.isArray(data.success)) return handlerCrashed("the answer cannot be read")
+  if (Result.isFailure(data)) return handlerCrashed(`the reply cannot be decoded: ${data.failure}`)
+  if (!Array.isArray(data.success)) return handlerCrashed("the reply cannot be decoded")
   const [kind, value, attempts] = data.success as Array<unknown>
   switch (kind) {
     case SUCCESS:
     case FAILURE: {
       const decoded = codecOf(kind === SUCCESS ? message.success : message.error).decode(value)
-      if (Result.isFailure(decoded)) return handlerCrashed(`the answer does not fit its schema: ${decoded.failure.problem}`)
+      if (Result.isFailure(decoded)) return handlerCrashed(`the reply does not match its schema: ${decoded.failure.problem}`)
       return kind === SUCCESS ? Exit.succeed(decoded.success) : Exit.fail(decoded.success)
     }
     case STOPPED:
@@ -129,5 +131,5 @@ export const decode = (server: AddressedServer, message: Message, bytes: Uint8Ar
     case CRASHED:
       if (typeof value === "string") return handlerCrashed(value)
   }
-  return handlerCrashed("the answer cannot be read: it is damaged")
+  return handlerCrashed("the reply cannot be decoded: it is damaged")
 }

@@ -1,10 +1,10 @@
 /**
- * Answers on their way to callers: written with the commit of the transaction that made them, handed over in memory
- * where the caller is in this process, and written under the caller's process with its bell rung where it is not.
+ * Delivers replies to callers when the replying transaction commits. A caller in this process gets the reply in memory.
+ * For any other caller, the reply is stored under the prefix of its process, and that process is notified.
  *
- * 1. A call is answered once: whoever answers it takes away the key that says it waits (rule R9).
- * 2. An inline call has no such key yet while its handler runs. What answers it in its own transaction is kept beside the
- *    transaction.
+ * 1. A call gets at most one reply, because the transaction that replies clears the call's waiting marker (rule R9).
+ * 2. An inline call has no waiting marker while its handler runs. A reply to it from its own transaction is held in
+ *    transaction-local state.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -20,11 +20,16 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 
-/** What says that a call waits: for its turn, or, handled and left open, for somebody who answers it. */
+/**
+ * Values of a waiting marker: the call has not been handled yet, or it has been handled and awaits a deferred reply.
+ */
 const WAITING = Uint8Array.of(1)
 const DEFERRED = Uint8Array.of(2)
 
-/** Calls that were left open, of one server that ends: more do not fit the transaction that ends it. */
+/**
+ * Maximum number of waiting markers that are read when a server terminates. More would not fit in the terminating
+ * transaction.
+ */
 const MAX_WAITING_MARKERS = 20_000
 
 interface InlineCallReply {
@@ -38,19 +43,19 @@ const getInlineCall = (tx: Attempt): InlineCallReply | undefined => tx.getLocal<
 
 const isSameCaller = (a: Caller, b: Caller): boolean => a.id === b.id && Tuple.equalsBytes(a.instance, b.instance)
 
-/** Says that a call waits for its answer. */
+/** Writes the waiting marker of a call. */
 export const markWaiting = (tx: Attempt, keys: ServerKeys, caller: Caller, isDeferred = false): void => {
   Context.get(tx.keyspace.services, CurrentProcessHeartbeat)?.renewIfDue(tx)
   tx.set(keys.waitingKey(caller.millis, caller.instance, caller.id), isDeferred ? DEFERRED : WAITING)
 }
 
-/** Says that a call was handled and left open, if it still waits. */
+/** Marks a handled call as awaiting a deferred reply, if its caller is still waiting. */
 export const markDeferred = (tx: Attempt, keys: ServerKeys, caller: Caller): Effect.Effect<void> => {
   const key = keys.waitingKey(caller.millis, caller.instance, caller.id)
   return Effect.map(tx.get(key), (waiting) => waiting === undefined ? undefined : tx.set(key, DEFERRED))
 }
 
-/** The rows of the calls that were left open. */
+/** Reads the waiting markers of the calls that await a deferred reply. */
 export const readDeferredCalls = (tx: Attempt, keys: ServerKeys): Effect.Effect<ReadonlyArray<KeyValue>> => {
   const { begin, end } = Tuple.range([], keys.waiting)
   return Effect.map(
@@ -59,15 +64,15 @@ export const readDeferredCalls = (tx: Attempt, keys: ServerKeys): Effect.Effect<
   )
 }
 
-/** Says that a call is handled in this very transaction (2). */
+/** Registers the inline call that this transaction handles (invariant 2). */
 export const registerInlineCall = (tx: Attempt, caller: Caller | undefined): void => {
   if (caller !== undefined) tx.setLocal(INLINE_CALL, { caller, reply: undefined } satisfies InlineCallReply)
 }
 
-/** The answer that this transaction gave to the call that it handles, if it did. */
+/** Returns the reply that this transaction sent to its own inline call, if any. */
 export const getInlineReply = (tx: Attempt): Uint8Array | undefined => getInlineCall(tx)?.reply
 
-/** Answers a call with the commit of a transaction, if it still waits. */
+/** Replies to a call when the transaction commits, if the caller is still waiting. */
 export const replyIfWaiting = (
   keys: ServerKeys,
   tx: Attempt,
@@ -87,7 +92,7 @@ export const replyIfWaiting = (
   })
 }
 
-/** Sends an answer to a call whose waiting key is taken care of. */
+/** Sends a reply when the transaction commits. The transaction must also clear the call's waiting marker. */
 export const sendReply = (
   tx: Attempt,
   caller: Pick<Caller, "instance" | "id">,
@@ -105,13 +110,13 @@ export const sendReply = (
 const notifyProcess = (tx: Attempt, instance: Uint8Array): void =>
   signalKey(tx.keyspace, tx, Tuple.pack(["watch"], processPrefix(tx.prefix, instance)))
 
-/** The calls of one layer. */
+/** The ids of the calls from one tenant layer. */
 interface ProcessCalls {
   readonly instance: Uint8Array
   readonly ids: Array<number>
 }
 
-/** Calls by their layers: many calls take little memory so. */
+/** A set of callers, grouped by tenant layer to save memory. */
 export class CallerSet {
   readonly #byProcess = new Map<string, ProcessCalls>()
 
@@ -122,7 +127,7 @@ export class CallerSet {
     else existing.ids.push(id)
   }
 
-  /** Sends all of them the same short answer, as `sendAnswer` does; any number fits a transaction. */
+  /** Sends the same short reply to every caller, like `sendReply`. Any number of callers fits in one transaction. */
   send(tx: Attempt, reply: Uint8Array): void {
     const pendingReplies = Context.get(tx.keyspace.services, CurrentPendingReplies)
     for (const { ids, instance } of this.#byProcess.values()) {

@@ -1,7 +1,7 @@
 /**
- * Actions: what a server does to the world, after the commit that asked for it (rule R22). They run in order, each with
- * the state as of the end of its batch. One that crashes, takes longer than `actionTimeout`, or answers `halt`, ends the
- * other actions of its message and of no other; the crash is logged, nothing is retried.
+ * Runs actions: the side effects that handlers request, after their commit (rule R22). Actions run in order, and each
+ * receives the state at the end of its batch. If an action crashes, exceeds `actionTimeout` or returns `halt`, the
+ * remaining actions of its message are skipped. Other messages are not affected. A crash is logged and not retried.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -17,18 +17,18 @@ import { guardState } from "./freezeState.ts"
 import type { ServerInstance } from "./instance.ts"
 import { type SideEffectResult, runSideEffect } from "./sideEffectRunner.ts"
 
-/** The first warning of what holds up its server; each one after it comes twice as long after the one before. */
+/** Delay before the first warning about a slow action, in milliseconds. The interval doubles after each warning. */
 const SLOW_WARNING_MILLIS = 30_000
 
 const MAX_WARNING_INTERVAL_MILLIS = 60 * 60_000
 
-/** Warns of what runs for long, again and again. */
+/** Logs warnings at increasing intervals until interrupted. */
 const warnWhileRunning = (server: ServerInstance, description: string): Effect.Effect<never> => {
   const warnAfter = (delayMillis: number, elapsedMillis: number): Effect.Effect<never> =>
     Effect.flatMap(Effect.sleep(delayMillis), () =>
       Effect.andThen(
         logWarning(
-          `${server.name}: ${description} has run for ${Math.round(elapsedMillis / 1_000)} s, and what comes after it waits`
+          `${server.name}: ${description} has been running for ${Math.round(elapsedMillis / 1_000)} s and is blocking subsequent work`
         ),
         Effect.suspend(() => {
           const next = Math.min(MAX_WARNING_INTERVAL_MILLIS, delayMillis * 2)
@@ -38,7 +38,7 @@ const warnWhileRunning = (server: ServerInstance, description: string): Effect.E
   return warnAfter(SLOW_WARNING_MILLIS, SLOW_WARNING_MILLIS)
 }
 
-/** Runs what a server does after a commit: for as long as it may, and with warnings. Succeeds with how it ended. */
+/** Runs application code after a commit, with `actionTimeout` and slowness warnings. Returns its exit. */
 export const runAfterCommit = <A>(
   server: ServerInstance,
   description: string,
@@ -57,18 +57,18 @@ const toExit = <A>(server: ServerInstance, description: string, { cancelReason, 
   if (exit !== undefined && !(cancelReason !== undefined && Exit.isFailure(exit) && Cause.hasInterruptsOnly(exit.cause))) {
     return exit
   }
-  const outcome = exit === undefined ? "could not be interrupted and was left behind" : "was interrupted"
-  return Exit.die(new Error(`${description} ${outcome}: the server has stopped in this process, and the grace period is over`))
+  const outcome = exit === undefined ? "could not be interrupted and was abandoned" : "was interrupted"
+  return Exit.die(new Error(`${description} ${outcome}: the server has stopped in this process, and shutdownGrace has elapsed`))
 }
 
-/** What a message asks for, with its id, and the span that its handler ran in. */
+/** The actions that one message requested, with the message's id and the span of its handler. */
 export interface MessageActions {
   readonly id: string
   readonly span: Tracer.AnySpan | undefined
   readonly requests: ReadonlyArray<ActionRequest>
 }
 
-/** Runs the actions of a batch, message after message. */
+/** Runs the actions of a batch in message order. */
 export const runActions = (server: ServerInstance, messages: ReadonlyArray<MessageActions>, state: unknown): Effect.Effect<void> => {
   const withActions = messages.filter(({ requests }) => requests.length > 0)
   return withActions.length === 0

@@ -1,5 +1,6 @@
 /**
- * What a handler ended with that met a full queue and did not catch it: the `QueueFull`, wherever it lies in the cause.
+ * Detects backpressure: a handler that failed because it did not catch a `QueueFull`. The error can be nested anywhere
+ * in the cause.
  */
 import * as Cause from "effect/Cause"
 import * as Predicate from "effect/Predicate"
@@ -9,10 +10,10 @@ import { checkerOf } from "../../encoding/codec.ts"
 import { QueueFull } from "../definition/errors.ts"
 import type { Message } from "../definition/model.ts"
 
-/** So deep lies an error in the causes of others; what goes in a circle ends there. */
+/** Maximum nesting depth to search. It also ends the search in cyclic causes. */
 const MAX_CAUSE_DEPTH = 10
 
-/** Of the errors that one error holds, so many are looked at. */
+/** Maximum number of entries to search in the `errors` array of an aggregate error. */
 const MAX_NESTED_ERRORS = 10
 
 const findInError = (value: unknown, depth: number): QueueFull | undefined => {
@@ -37,10 +38,13 @@ const findInCause = (cause: Cause.Cause<unknown>, depth: number): QueueFull | un
   return undefined
 }
 
-/** The full queue in a cause. What is thrown can throw when it is looked at. */
+/** Finds a `QueueFull` in a cause. Returns `undefined` if inspecting a thrown value itself throws. */
 export const findQueueFull = (cause: Cause.Cause<unknown>): QueueFull | undefined => tryOr(() => findInCause(cause, 0), undefined)
 
-/** Whether a call's handler waits for room: one that declares what it failed with answers with it. */
+/**
+ * Returns whether a failed handler should be retried once the full queue has capacity. A call whose failure matches its
+ * declared error replies with that error instead.
+ */
 export const isBackpressure = (message: Message, cause: Cause.Cause<unknown>): boolean => {
   if (findQueueFull(cause) === undefined) return false
   const failure = cause.reasons.find((reason) => reason._tag === "Fail")

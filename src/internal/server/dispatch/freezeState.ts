@@ -1,10 +1,10 @@
 /**
- * States in strict mode: what is handed to handlers, actions and locked handlers is frozen, so that one that is changed in
- * place is found. The cache takes the same object to be unchanged, so such a change would be lost without a word.
+ * Detects in-place mutation of the state in strict mode. The state cache treats an identical object as unchanged, so
+ * such a mutation would be lost silently. The check applies to message handlers, actions and locked handlers.
  *
- * 1. Plain objects and arrays are frozen, as deep as they go: the line that changes one throws.
- * 2. What cannot be frozen (a map, bytes, an instance of a class) is compared with what it said when it was handed over
- *    first.
+ * 1. Plain objects and arrays are deeply frozen, so the mutating statement throws.
+ * 2. A state with parts that cannot be frozen (maps, byte arrays, class instances) is compared with a snapshot taken
+ *    when it was first passed to a handler.
  */
 import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -14,7 +14,10 @@ import { StateChanged, StrictMode } from "../../transaction/strictMode.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import type { ServerInstance } from "./instance.ts"
 
-/** Runs what gets a state, and dies with `StateChanged` where it, or somebody before it, changed the state in place. */
+/**
+ * Runs a handler that receives `state`. In strict mode, dies with `StateChanged` if this handler or an earlier one
+ * mutated the state in place.
+ */
 export const guardState = <A, E, R>(
   server: ServerInstance,
   handler: string,
@@ -44,7 +47,7 @@ const detectMutation = <A, E, R>(
   })
 }
 
-/** What the engine says of a change of what is frozen (1). */
+/** Matches the JavaScript engine's errors for writes to a frozen object (invariant 1). */
 const FROZEN_ERROR_PATTERN = /read only property|not extensible|Cannot (delete|redefine|define|add) property/
 
 const findFrozenError = (cause: Cause.Cause<unknown>): string | undefined => {
@@ -54,27 +57,27 @@ const findFrozenError = (cause: Cause.Cause<unknown>): string | undefined => {
       if (defect instanceof TypeError && FROZEN_ERROR_PATTERN.test(defect.message)) return defect.message
     }
   } catch {
-    // what was thrown cannot be looked at: it is none of ours
+    // The defect throws when inspected, so it is not an engine error.
   }
   return undefined
 }
 
-/** What states said when they were handed over first (2). */
+/** The encoded form of each state when it was first passed to a handler (invariant 2). */
 const snapshots = new WeakMap<object, string>()
 
-/** What is wrong with a state that is, or was, handed over. */
+/** Freezes a state and compares it with its snapshot. Returns a description if it was mutated. */
 const findMutation = (server: ServerInstance, state: unknown): string | undefined => {
   if (typeof state !== "object" || state === null || deepFreeze(state)) return undefined
   const encoded = Result.flatMap(strictCodecOf(server.definition.state).encode(state), packData)
   const snapshot = Result.isSuccess(encoded) ? Buffer.from(encoded.success).toString("latin1") : encoded.failure.problem
   const previous = snapshots.get(state)
   if (previous === undefined) snapshots.set(state, snapshot)
-  return previous === undefined || previous === snapshot ? undefined : "it does not say what it said when it was handed over"
+  return previous === undefined || previous === snapshot ? undefined : "its contents changed after it was first passed to a handler"
 }
 
 const frozen = new WeakMap<object, boolean>()
 
-/** Freezes plain objects and arrays (1). Gives whether that was all there is. */
+/** Deeply freezes plain objects and arrays (invariant 1). Returns whether the whole value could be frozen. */
 const deepFreeze = (value: unknown): boolean => {
   if (typeof value !== "object" || value === null) return true
   const cached = frozen.get(value)

@@ -1,20 +1,24 @@
 /**
- * Gauges of all servers of a name that this process runs, taken together: a gauge of one server would be overwritten by
- * the next. They are computed when somebody collects metrics, so that a measurement costs a map's entry.
+ * Queue gauges, aggregated over all servers of a definition that this process runs. Without aggregation, each server
+ * would overwrite the previous server's value. Aggregates are computed when metrics are collected, so recording a
+ * sample only updates a map entry.
  *
- * Owner: one a registry and name, as long as the registry. A handle's measurements go when it ends.
+ * Owner: one aggregate per metric registry and definition name, for the lifetime of the registry. A handle's sample is
+ * removed when the handle stops.
  */
 import * as Context from "effect/Context"
 import * as Metric from "effect/Metric"
 import { tryOr } from "../../diagnostics/formatValue.ts"
 
-/** What is measured of a server. */
 export interface QueueSample {
   readonly queueLength: number
   readonly oldestMillis: number
 }
 
-/** Whose measurements: handles of one server in one store show the same queue. */
+/**
+ * The server that a sample belongs to. Handles of the same server in the same store share a queue, which is counted
+ * once.
+ */
 interface GaugeSource {
   readonly context: Context.Context<never>
   readonly definition: { readonly name: string }
@@ -23,11 +27,11 @@ interface GaugeSource {
 }
 
 const queueLength = Metric.gauge("effect_dgen_queue_length", {
-  description: "Messages that wait for the servers of a name that this process runs, in sum, as of their last looks"
+  description: "Total number of queued messages of this definition's servers in this process, as of each server's last poll"
 })
 
 const oldestMillis = Metric.gauge("effect_dgen_oldest_message_age_millis", {
-  description: "Milliseconds that the oldest of the messages had waited which servers of a name last took; 0 when idle"
+  description: "Longest queue wait, in milliseconds, of the messages most recently dequeued by this definition's servers; 0 when idle"
 })
 
 class GaugeAggregate {
@@ -39,7 +43,7 @@ class GaugeAggregate {
       queueLength: sample.queueLength ?? previous?.queueLength ?? 0,
       oldestMillis: sample.oldestMillis ?? previous?.oldestMillis ?? 0
     }
-    // idle servers are many, and add nothing
+    // Idle servers are numerous and contribute nothing, so they are not stored.
     if (next.queueLength === 0 && next.oldestMillis === 0) this.#samples.delete(server)
     else this.#samples.set(server, next)
   }
@@ -64,7 +68,7 @@ class GaugeAggregate {
 
 const registries = new WeakMap<object, Map<string, GaugeAggregate>>()
 
-/** The gauges that a server belongs to, registered at their first use. */
+/** Returns the aggregate that a server contributes to, and registers its gauges on first use. */
 const getAggregate = ({ context, definition: { name } }: GaugeSource): GaugeAggregate => {
   const registry = Context.get(context, Metric.MetricRegistry)
   let byName = registries.get(registry)
@@ -92,9 +96,9 @@ const register = (
   })
 }
 
-/** Notes what was seen of a server; whatever a registry throws is its own. */
+/** Records a server's queue sample. Exceptions from the metric registry are ignored. */
 export const recordGauges = (server: GaugeSource, sample: Partial<QueueSample>): void =>
   tryOr(() => getAggregate(server).set(server, sample), undefined)
 
-/** A server has nothing to do, or its handle has ended. */
+/** Removes a server's sample when the server becomes idle or its handle stops. */
 export const resetGauges = (server: GaugeSource): void => recordGauges(server, { queueLength: 0, oldestMillis: 0 })

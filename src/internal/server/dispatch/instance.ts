@@ -1,16 +1,18 @@
 /**
- * One server as this process runs it: what its parts share.
+ * A server instance: the in-memory state of one server that runs in this process, and the functions that load and save
+ * its stored state.
  *
- * Owner: a start (`running/start.ts`) or a host makes it, and its scope ends it. The consumer fiber, inline calls and
- * priority messages use it.
+ * Owner: `consumer/start.ts` or a host creates the instance, and it stops when their scope closes. The consumer fiber,
+ * inline calls and out-of-band messages share it.
  *
- * 1. `cache` is the state as a read of the store would give it, under the version that the store had with it. It is
- *    used only where the store still has that version. Versions are unique to the try that wrote them, so an entry
- *    whose commit failed is never met again (rule R17).
- * 2. Inline calls of this process go one after another, each from the moment it reads until
- *    later ones read what it wrote (`running/together.ts`).
- * 3. `ended` is done once; from then on no message is taken and no call of this handle waits. `expired` is done when the
- *    grace period after that is over: then nothing of a user's goes on (`running/closing.ts`).
+ * 1. `cache` holds the state as it would be decoded from the store, with its version. It is used only if the stored
+ *    header still has that version. A version is unique to the transaction attempt that wrote it, so a cache entry
+ *    whose commit failed never matches (rule R17).
+ * 2. The inline calls of this process are serialized. Each excludes the others from its first read until its writes are
+ *    visible to later reads (`consumer/callBatcher.ts`).
+ * 3. `ended` completes once. After that, no message is dequeued and no call of this handle keeps waiting.
+ *    `graceExpired` completes when the shutdown grace period is over, and application code that is still running is
+ *    then interrupted (`consumer/shutdown.ts`).
  */
 import type * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
@@ -40,10 +42,10 @@ import type { PureRunner } from "./purity.ts"
 
 type Stored = StateCodec.Stored<unknown>
 
-/** What the parts of a running server share. */
+/** The state shared by the parts of a running server. */
 export interface ServerInstance extends ShutdownSignal {
   readonly definition: Definition
-  /** Its definition's name and its tuid, for people to read. */
+  /** The definition name and the tuid, formatted for logs. */
   readonly name: string
   readonly behaviour: Behaviour
   readonly effects: SideEffectHandlers
@@ -53,61 +55,65 @@ export interface ServerInstance extends ShutdownSignal {
   readonly keys: ServerKeys
   readonly codec: StateCodec.StateCodec<unknown>
   readonly inFlight: InFlightWork
-  /** Where it has a consumer of its own, on a store across a network. */
+  /** Set only for a started server on a network store. */
   readonly inFlightEnqueues: InFlightEnqueues | undefined
-  /** What the server was started in: for its metrics. */
+  /** The context in which the server was started, used for metrics. */
   readonly context: Context.Context<never>
-  /** Whether a host runs it: any message makes it, and its entry says that it has something to do. */
+  /** Whether a host runs this instance. */
   readonly isHosted: boolean
-  /** What that host lends it. */
+  /** The services of that host. */
   readonly host?: HostServices | undefined
   readonly metrics: ServerMetrics
   readonly graceExpired: Deferred.Deferred<void>
-  /** Whether the grace period has begun. */
+  /** Whether the shutdown grace period has begun. */
   isClosing: boolean
   cache: SavedState | undefined
-  /** When the first key of a started server ends, as far as its consumer knows. */
+  /** The earliest expiry of a started server's idempotency records, as far as its consumer knows. */
   nextExpiryMillis: number
-  /** Ends the wait of a consumer that has nothing to do. */
+  /** Wakes the consumer while it is idle. */
   wakeIdle: (() => void) | undefined
 }
 
-/** A claim to one of a host's places for locked handlers. */
+/** A claim on one of a host's permits for locked handlers. */
 export interface LockPermit {
-  /** Whether it has a place: one that it had, or one that was free. */
+  /** Returns whether the claim holds a permit, and takes a free permit if it holds none yet. */
   readonly tryAcquire: () => boolean
   readonly release: () => void
 }
 
-/** What calls wait until: the end of a handle, or of a host. */
+/** Signals that a handle or a host has stopped, which ends the calls that wait on it. */
 interface ShutdownSignal {
   readonly ended: Deferred.Deferred<StopInfo>
-  /** The calls that wait (3); made for the first one. */
+  /** The listeners of waiting calls (invariant 3). The list is created for the first call. */
   onEnd?: LinkedList<() => void> | undefined
 }
 
-/** Says that the end has come; whether that is news. */
+/** Completes the signal and runs its listeners. Returns `false` if it was already completed. */
 export const signalShutdown = (signal: ShutdownSignal, info: StopInfo): boolean => {
   if (!Deferred.doneUnsafe(signal.ended, Exit.succeed(info))) return false
   signal.onEnd?.values.forEach((listener) => listener())
   return true
 }
 
-/** What a server has of its host. Calls wait until the host's end: a server that stops is loaded again for them. */
+/**
+ * The services that a host provides to its servers. Calls wait on the host's shutdown signal instead of the server's,
+ * because the host reloads a server that stops.
+ */
 export interface HostServices extends ShutdownSignal {
-  /** A place for the lock of an inline call, if one is free. */
+  /** Returns a lock permit for an inline call, if one is free. */
   readonly tryAcquireLockPermit: () => LockPermit | undefined
 }
 
-/** Why a handle takes no messages any more. */
+/** The reason why a handle has stopped. */
 export interface StopInfo {
   readonly reason: string
   readonly killed: boolean
 }
 
 /**
- * What runs of a handle: its consumer, and messages past the queue. The scope waits for them itself, because it waits for
- * a bounded time, and a fiber belongs to a scope only when its first step has returned, which can be what closes it.
+ * Counts a handle's running work: its consumer and its out-of-band messages. Shutdown waits on this counter instead of
+ * on scoped fibers for two reasons. The wait must be bounded. Also, a fiber is attached to its scope only after its
+ * first step returns, and that step may be the one that closes the scope.
  */
 class InFlightWork {
   #count = 0
@@ -125,13 +131,13 @@ class InFlightWork {
     return this.#count === 0
   }
 
-  /** Ends when none runs. */
+  /** Completes when no work is running. */
   get idle(): Effect.Effect<void> {
     return this.#idle.await
   }
 }
 
-/** A server from its parts. */
+/** Creates a server instance. */
 export const make = (
   parts: Omit<
     ServerInstance,
@@ -180,29 +186,32 @@ const end = (server: ServerInstance, info: StopInfo): void => {
   server.wakeIdle?.()
 }
 
-/** Stops a server's handle, once (3). */
+/** Stops a server's handle. Later calls have no effect (invariant 3). */
 export const stop = (server: ServerInstance, reason: string): void => end(server, { reason, killed: false })
 
-/** Ends a server's handle whose state is gone, once (3). */
+/** Stops the handle of a server that was killed. Later calls have no effect (invariant 3). */
 export const stopKilled = (server: ServerInstance): void => end(server, { reason: "the server was killed", killed: true })
 
-/** Stops a server's handle whose state cannot be read: no message is to blame (rule R16). */
+/**
+ * Stops the handle of a server whose state cannot be read. No message is charged with a failed delivery attempt (rule
+ * R16).
+ */
 export const stopUnreadable = (server: ServerInstance, { error }: UnreadableState): Effect.Effect<void> =>
   Effect.andThen(
-    logError(`${server.name}: stops, because its state cannot be read`, error),
+    logError(`${server.name}: stopping, because the state cannot be read`, error),
     Effect.sync(() => stop(server, formatThrownMessage(error)))
   )
 
-/** Whether a server's handle has ended. */
+/** Returns whether a server's handle has stopped. */
 export const isEnded = (server: ServerInstance): boolean => Deferred.isDoneUnsafe(server.ended)
 
-/** The error of whoever meets the end of a handle. */
+/** Returns the error for operations on a stopped handle. */
 export const toStopError = (server: ServerInstance, info: StopInfo): ServerStopped | ServerKilled =>
   info.killed
     ? new ServerKilled(serverIdentity(server))
     : new ServerStopped({ ...serverIdentity(server), reason: info.reason })
 
-/** The state of a server, which stops it when it cannot be read. */
+/** The failure for a stored state that cannot be read or migrated. It stops the server. */
 export class UnreadableState {
   readonly _tag = "Unreadable"
   readonly error: StateCodec.StateError
@@ -211,23 +220,22 @@ export class UnreadableState {
   }
 }
 
-/** The state of a server within a transaction, and its head. */
+/** A server's header and state, as loaded in a transaction. */
 export interface LoadedState {
   readonly header: Header.ServerHeader
   readonly state: unknown
-  /** Absent of a server that `init` has just made. */
+  /** `undefined` if the state comes from `init` and has not been stored yet. */
   readonly stored: Stored | OutdatedState | undefined
 }
 
-/** The head of its bytes, for who runs the server. */
 export const decodeHeaderOrUnreadable = (bytes: Uint8Array): Effect.Effect<Header.ServerHeader, UnreadableState> =>
   Effect.mapErrorEager(decodeHeader(bytes), (error) => new UnreadableState(error))
 
-/** The state that belongs to a head, if the cache has that version (1). */
+/** Returns the cached state if its version matches the header (invariant 1). */
 export const cachedState = ({ cache, options }: ServerInstance, header: Header.ServerHeader): LoadedState | undefined =>
   options.cache && cache?.version === header.version ? { header, state: cache.state, stored: cache.stored } : undefined
 
-/** The state that belongs to a head, from the cache or the store. */
+/** Loads the state for a header from the cache, or else from the store. */
 export const loadState = (
   server: ServerInstance,
   header: Header.ServerHeader
@@ -238,7 +246,7 @@ export const loadState = (
     : Effect.succeed(cached)
 }
 
-/** The state that a message is handled on: that of `init` where there is no head. */
+/** Loads the state, or runs `init` if the server has no header. */
 export const loadOrInit = (
   server: ServerInstance,
   runner: PureRunner,
@@ -248,10 +256,10 @@ export const loadOrInit = (
     ? runInit(server, runner)
     : Effect.mapErrorEager(loadState(server, header), (error) => new UnreadableState(error))
 
-/** What a transaction changes of the head besides the version. */
+/** The header fields, other than the versions, that a transaction can change. */
 export type HeaderChange = Partial<Pick<Header.ServerHeader, "lock" | "hasIdempotencyRecords">>
 
-/** A state as the store has it after a commit, and its version. */
+/** A state and its version, as stored after a commit. */
 export interface SavedState {
   readonly version: string
   readonly state: unknown
@@ -259,8 +267,9 @@ export interface SavedState {
 }
 
 /**
- * Writes a changed state with a new version, and caches it when others of this process can read it (1). A server that
- * `init` has just made is written when it is another than that, or when something of it is left (`isNeeded`).
+ * Writes a changed state under a new version. The state is cached at pre-commit, when it becomes visible to other
+ * transactions of this process (invariant 1). A new server is stored only if its state differs from the result of
+ * `init`, or if `mustCreate` is set because the transaction stores other data for it.
  */
 export const save = (
   server: ServerInstance,
@@ -293,8 +302,9 @@ export const save = (
 }
 
 /**
- * Returns a function that turns each state of a batch into what the next handler would read had it been committed, so
- * that batching does not change what handlers see. A state that does not fit is passed on, and `save` rejects it.
+ * Returns a function that converts each intermediate state of a batch to the value that would be read back after a
+ * commit, so that batching does not change what handlers see. A state that does not match the schema is returned
+ * unchanged, and `save` rejects it.
  */
 export const makeStateNormalizer = ({ codec, keys }: ServerInstance, loaded: LoadedState): (state: unknown) => unknown => {
   let stored = loaded.stored instanceof OutdatedState ? undefined : loaded.stored
@@ -307,26 +317,31 @@ export const makeStateNormalizer = ({ codec, keys }: ServerInstance, loaded: Loa
   }
 }
 
-/** A cached state that is found changed in place is forgotten: no later message could be written over it (1). */
+/**
+ * Writes the difference between `stored` and `state`. If the cached state was mutated in place, the cache is dropped,
+ * because every later write against it would fail too (invariant 1).
+ */
 const writeState = (server: ServerInstance, tx: Attempt, stored: Stored | undefined, state: unknown) => {
   const written = server.codec.writeIn(tx, server.keys.state, stored, state)
   if (written._tag === "Failure" && written.failure.problem === CHANGED_IN_PLACE) server.cache = undefined
   return Effect.fromResult(written)
 }
 
-/** The first write of a state in its newest shape is more than a transaction takes: that is the fault of no message. */
+/**
+ * Returns the error for a migration whose writes exceed one transaction. No message is at fault, so the server stops.
+ */
 const migrationTooLarge = ({ stateVersion }: Header.ServerHeader, definition: Definition): UnreadableState =>
   new UnreadableState(
     new StateCodec.StateError({
       operation: "encode",
       field: "",
       problem:
-        `it has version ${stateVersion}, and what changes with version ${Header.latestStateVersion(definition)} does not fit one ` +
-        "transaction: make a version between them that changes less"
+        `the migration from version ${stateVersion} to ${Header.latestStateVersion(definition)} changes more data than fits in one ` +
+        "transaction. Add an intermediate version that changes less"
     })
   )
 
-/** The state that `init` gives a server that has none: of a hosted one, whose first message makes it. */
+/** Runs `init` for a server that has no state, such as a hosted server on its first message. */
 const runInit = (
   server: ServerInstance,
   runner: PureRunner

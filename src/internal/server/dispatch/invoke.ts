@@ -1,12 +1,14 @@
 /**
- * Runs handlers within a transaction: one message after another, each on the state that the one before left.
+ * Invokes message handlers inside a transaction. Messages run sequentially, and each receives the state that the
+ * previous message returned.
  *
- * 1. A call that fails with its declared error is answered with it, and leaves the state as it was and nothing that its
- *    handler wrote or sent.
- * 2. A defect, a failure that nobody declared, and whatever cannot be run at all, is a crash of that message: the
- *    transaction writes nothing.
- * 3. Answers and actions leave only with the commit.
- * 4. A handler that does not catch the `QueueFull` of a cast waits for room: that is a crash which nobody is charged for.
+ * 1. If a call's handler fails with its declared error, that error is the reply. The state is unchanged, and everything
+ *    that the handler wrote or sent is rolled back.
+ * 2. A defect, an undeclared failure, or a message that cannot be run at all is a crash of that message. The
+ *    transaction then writes nothing.
+ * 3. Replies are sent and actions are run only after the commit.
+ * 4. A handler that does not catch the `QueueFull` of a cast is retried when that queue has capacity. This is a crash,
+ *    but it does not count as a failed delivery attempt.
  */
 import * as Cause from "effect/Cause"
 import * as DateTime from "effect/DateTime"
@@ -47,16 +49,19 @@ import type { ServerInstance } from "./instance.ts"
 import { record } from "./metrics.ts"
 import type { LogBuffer, PureRunner } from "./purity.ts"
 
-/** A message whose handling must not commit (2). */
+/** A handler failure that must abort the transaction (invariant 2). */
 export class HandlerCrash {
   readonly _tag = "Crash"
-  /** The names of the messages that it was about: several, when only the state that they came to cannot be kept. */
+  /**
+   * The tags of the messages involved. There are several if the handlers succeeded but their final state cannot be
+   * stored.
+   */
   readonly tags: ReadonlyArray<string>
   readonly cause: Cause.Cause<unknown>
   readonly logs: LogBuffer
-  /** The message's place in its batch, when it is known which one it was. */
+  /** The index of the crashed message in its batch, if known. */
   readonly index: number | undefined
-  /** The full queue that its handler waits for (4). */
+  /** The `QueueFull` that caused the crash, if any (invariant 4). */
   readonly queueFull: QueueFull | undefined
   constructor(tags: ReadonlyArray<string>, cause: Cause.Cause<unknown>, logs: LogBuffer, index: number | undefined) {
     this.tags = tags
@@ -66,41 +71,41 @@ export class HandlerCrash {
     this.queueFull = findQueueFull(cause)
   }
 
-  /** What crashed, for people to read. */
+  /** A description of the crashed operation, for logs. */
   get description(): string {
     return `handling ${formatTags(this.tags)}`
   }
 }
 
-/** A line of the log names so many messages. */
+/** Maximum number of message tags in one log line. */
 const MAX_LOGGED_TAGS = 5
 
 const formatTags = (tags: ReadonlyArray<string>): string => {
-  if (tags.length === 0) return "a message that cannot be read"
+  if (tags.length === 0) return "an undecodable message"
   const listed = tags.slice(0, MAX_LOGGED_TAGS).map((tag) => `"${tag}"`).join(", ")
   return tags.length > MAX_LOGGED_TAGS ? `${listed} and ${tags.length - MAX_LOGGED_TAGS} more` : listed
 }
 
-/** What handling a message came to. */
+/** The result of handling one message. */
 export interface HandlerResult {
   readonly state: unknown
   readonly reply: ReplyExit | undefined
   readonly actions: ReadonlyArray<ActionRequest>
   readonly stopReason: unknown
   readonly stopped: boolean
-  /** Whether the message asks for the lock. */
+  /** Whether the handler requested the lock. */
   readonly locks: boolean
-  /** Whether the server ends with it; then `state` is the last one before. */
+  /** Whether the handler terminated the server. If so, `state` is the state before this message. */
   readonly terminates?: boolean
-  /** What the outcome is called in metrics. */
+  /** The value of the `outcome` metric label. */
   readonly outcome: "reply" | "noReply" | "error" | "stop" | "lock"
-  /** The span of its handler's run, where there is a tracer: what it asks for belongs under it. */
+  /** The handler's span, if tracing is enabled. It is the parent span of the requested actions and locked handler. */
   readonly span?: Tracer.AnySpan | undefined
-  /** What the caller of a locked handler that died is told. */
+  /** The formatted cause of a crashed locked handler, which is reported to the caller. */
   readonly crashCause?: string
 }
 
-/** A message ready to be handled. */
+/** A decoded message, ready for its handler. */
 export interface IncomingMessage {
   readonly message: Message
   readonly payload: unknown
@@ -112,10 +117,10 @@ export interface IncomingMessage {
   readonly key: string | undefined
 }
 
-/** The caller of a call whose message names none. */
+/** The placeholder caller of a call whose envelope has none. */
 const NO_CALLER: Caller = { instance: new Uint8Array(INSTANCE_BYTES), id: 0, millis: 0 }
 
-/** What a handler sees of a caller: calls have one, and nothing else has. */
+/** Builds the `from` that a handler receives. Only calls have one. */
 const makeFrom = (
   server: string,
   tuid: Tuple.Tuple,
@@ -124,7 +129,7 @@ const makeFrom = (
   idempotency: Pick<From, "idempotencyKey" | "messageId"> | undefined
 ): From | undefined => kind === "call" ? { server, tag, tuid, process: instance, id, sentAtMillis, ...idempotency } : undefined
 
-/** What a handler gets besides payload and state. */
+/** Builds the context argument of a handler. */
 export const makeHandlerContext = (server: ServerInstance, input: IncomingMessage): HandlerContext => ({
   from: makeFrom(
     server.definition.name,
@@ -139,18 +144,21 @@ export const makeHandlerContext = (server: ServerInstance, input: IncomingMessag
   timer: input.timer && { id: input.timer.id, due: DateTime.makeUnsafe(input.timer.due) }
 })
 
-/** Why a message cannot be handled. */
+/** The reason why a message cannot be decoded. */
 export interface DecodeFailure {
-  /** `undefined` where not even its name can be read. */
+  /** `undefined` if the tag cannot be decoded either. */
   readonly tag: string | undefined
   readonly problem: string
-  /** Whether another version may be able to. */
+  /** Whether another application version might be able to decode the message. */
   readonly mayBeOtherVersion: boolean
-  /** Whether an operator cast it for this version, whose own code rejects its payload: no retry can succeed. */
+  /**
+   * Whether an operator's cast was validated against this version's schema description and still fails to decode. No
+   * retry can succeed.
+   */
   readonly isInvalid?: boolean
 }
 
-/** The message of an envelope, or why there is none. */
+/** Finds the message of an envelope in the definition and decodes its payload. */
 export const decodeIncoming = (
   server: ServerInstance,
   envelope: Envelope,
@@ -178,12 +186,12 @@ export const decodeIncoming = (
   if (Result.isFailure(decoded)) {
     const { field, problem, threw } = decoded.failure
     const location = field === "" ? "" : ` at "${field}"`
-    // a payload that matched this version's own description was not meant for another version
+    // A payload that was validated against this version's schema description was not meant for another version.
     const { checkedWith } = envelope
     const isInvalid = checkedWith !== undefined && checkedWith === checksumOf(descriptionOf(message.payload))
     return Result.fail({
       tag,
-      problem: `the payload of "${tag}"${location} does not fit its schema: ${problem}`,
+      problem: `the payload of "${tag}" does not match its schema${location}: ${problem}`,
       mayBeOtherVersion: threw !== true && !isInvalid,
       isInvalid
     })
@@ -200,7 +208,7 @@ export const decodeIncoming = (
   })
 }
 
-/** Runs the handler of a message on a state, and begins at once. */
+/** Runs the handler of a message. The handler starts synchronously, before the returned effect is run. */
 export const handle = (
   server: ServerInstance,
   runner: PureRunner,
@@ -218,7 +226,7 @@ export const handle = (
   return runHandler(server, runner, input, state, index, handlerEffect)
 }
 
-/** Runs a pure effect that ends the handling of a message on a state. */
+/** Runs `handlerEffect` under the purity rules and converts its outcome into a result or a crash. */
 export const runHandler = (
   server: ServerInstance,
   runner: PureRunner,
@@ -242,7 +250,7 @@ export const runHandler = (
       if (failure === undefined || message.kind !== "call" || isBackpressure(message, cause)) {
         const crash = new HandlerCrash([message.tag], cause, logs, runner.isLastHandlerAtFault ? index : undefined)
         if (crash.queueFull !== undefined && index !== undefined && index > 0) {
-          // the messages before it are committed without it
+          // The earlier messages of the batch are committed without this message.
           rollback()
           discardLogs()
         }
@@ -253,16 +261,18 @@ export const runHandler = (
     },
     onSuccess: (outcome) => {
       const problem = validateOutcome(server, message, outcome)
-      // what is returned can be something else each time that it is looked at
+      // The outcome can have getters that throw or return a different value on each access.
       const result = problem === undefined ? tryOr(() => toHandlerResult(outcome, state), undefined) : undefined
       if (result !== undefined) return Effect.succeed(span === undefined ? result : { ...result, span })
-      const defect = new TypeError(problem ?? `the handler of "${message.tag}" returned what cannot be read`)
+      const defect = new TypeError(problem ?? `the handler of "${message.tag}" returned a value that throws when it is read`)
       return Effect.fail(new HandlerCrash([message.tag], Cause.die(defect), logs, index))
     }
   })
 }
 
-/** A run of a callback, in a span under the one that the message was sent in, and with the time that it took. */
+/**
+ * Runs a handler and records its duration. If tracing is enabled, the handler's span is a child of the sender's span.
+ */
 const runInstrumented = <A, E>(
   server: ServerInstance,
   runner: PureRunner,
@@ -290,7 +300,7 @@ const runInstrumented = <A, E>(
   }), onSpan)
 }
 
-/** A message that changes nothing. */
+/** Returns a result that leaves the state unchanged and has no reply or actions. */
 export const unchangedResult = (state: unknown): HandlerResult => ({
   state,
   reply: undefined,
@@ -301,7 +311,7 @@ export const unchangedResult = (state: unknown): HandlerResult => ({
   outcome: "error"
 })
 
-/** What an outcome comes to; `state` is the one that the message was handled on. */
+/** Converts an outcome into a result. `state` is the state that the handler received. */
 export const toHandlerResult = (outcome: Outcome, state: unknown): HandlerResult => {
   const result = convertOutcome(outcome)
   return isTerminate(outcome.state) ? { ...result, state, terminates: true } : result
@@ -331,17 +341,17 @@ const convertOutcome = (outcome: Outcome): HandlerResult => {
   }
 }
 
-/** What is wrong with what a program without types returned. */
+/** Validates a handler's outcome, which untyped code can get wrong. Returns a description of the problem, if any. */
 const validateOutcome = (server: ServerInstance, message: Message, outcome: Outcome): string | undefined => {
   const name = `the handler of "${message.tag}" in ${server.definition.name}`
   return guardValidation(name, () => {
     if ((outcome as Outcome | undefined)?._tag !== "Lock") return validateFinalOutcome(server, message, name, outcome)
-    if (isTerminate(outcome.state)) return `${name} must lock with a state: a server that is gone has no lock`
-    return message.locks ? undefined : `${name} must not lock: "${message.tag}" has no locks: true`
+    if (isTerminate(outcome.state)) return `${name} must pass a state to lock, not DgenServer.terminate`
+    return message.locks ? undefined : `${name} must not lock: "${message.tag}" is not declared with locks: true`
   })
 }
 
-/** What is wrong with what a locked handler returned. */
+/** Validates a locked handler's outcome. Returns a description of the problem, if any. */
 export const validateLockedOutcome = (server: ServerInstance, message: Message, outcome: LockedOutcome): string | undefined => {
   const name = `the locked handler of "${message.tag}" in ${server.definition.name}`
   return guardValidation(name, () => {
@@ -350,16 +360,16 @@ export const validateLockedOutcome = (server: ServerInstance, message: Message, 
     }
     return Predicate.isFunction((outcome as { readonly apply: unknown }).apply)
       ? undefined
-      : `${name} must return an update with a function`
+      : `${name} must pass a function to DgenServer.update`
   })
 }
 
-/** What is returned can throw when it is looked at. */
+/** Runs a validation and reports an exception as a problem. An outcome can have getters that throw. */
 const guardValidation = (name: string, validate: () => string | undefined): string | undefined => {
   try {
     return validate()
   } catch (cause) {
-    return `${name} returned what cannot be read: ${formatThrownMessage(cause)}`
+    return `${name} returned a value that throws when it is read: ${formatThrownMessage(cause)}`
   }
 }
 
@@ -370,16 +380,16 @@ const validateFinalOutcome = (
   outcome: Outcome | LockedOutcome
 ): string | undefined => {
   const tag = (outcome as FinalOutcome | undefined)?._tag
-  if (tag !== "Reply" && tag !== "NoReply" && tag !== "Stop") return `${name} must return an outcome of DgenServer`
-  if (tag === "Reply" && message.kind !== "call") return `${name} must not reply: "${message.tag}" is no call`
+  if (tag !== "Reply" && tag !== "NoReply" && tag !== "Stop") return `${name} must return an outcome, such as DgenServer.reply or DgenServer.noReply`
+  if (tag === "Reply" && message.kind !== "call") return `${name} must not reply: "${message.tag}" is not a call`
   if (tag === "Stop" && isTerminate((outcome as FinalOutcome).state)) {
-    return `${name} must stop with a state: a server that is gone has nothing to stop`
+    return `${name} must pass a state to stop, not DgenServer.terminate`
   }
   const actions: unknown = (outcome as FinalOutcome).actions
   if (!Array.isArray(actions)) return `${name} must return its actions as an array, not ${formatValue(actions)}`
   for (const action of actions) {
     const problem = validateAction(server, action)
-    if (problem !== undefined) return `${name} asks for ${problem}`
+    if (problem !== undefined) return `${name} requested ${problem}`
   }
   return undefined
 }
@@ -387,18 +397,20 @@ const validateFinalOutcome = (
 const validateAction = ({ definition }: ServerInstance, action: Partial<ActionRequest> | null | undefined) => {
   const declared = action?.server === definition.name ? definition.actions.get(action.tag!) : undefined
   if (declared === undefined) {
-    return `the action "${formatValue(action?.tag)}" of ${formatValue(action?.server)}, which is not its own`
+    return `the action "${formatValue(action?.tag)}" of ${formatValue(action?.server)}, which this definition does not declare`
   }
   if (declared.payload === undefined) {
-    return action!.payload === undefined ? undefined : `the action "${declared.tag}" with a payload, and it takes none`
+    return action!.payload === undefined ? undefined : `the action "${declared.tag}" with a payload, but that action takes none`
   }
   const checked = checkerOf(declared.payload)(action!.payload)
   if (Result.isSuccess(checked)) return undefined
   const { field, problem } = checked.failure
-  return `the action "${declared.tag}" with a payload that does not fit${field === "" ? "" : ` at "${field}"`}: ${problem}`
+  return `the action "${declared.tag}" with a payload that does not match its schema${field === "" ? "" : ` at "${field}"`}: ${problem}`
 }
 
-/** The bytes that answer a call for what its handler came to; `undefined` when the answer comes later. */
+/**
+ * Encodes the reply for a handler result. Returns `undefined` if the message is not a call or its reply is deferred.
+ */
 export const encodeResultReply = (message: Message, result: HandlerResult): Uint8Array | undefined => {
   if (message.kind !== "call") return undefined
   if (result.stopped) return Replies.stopped(formatValue(result.stopReason))

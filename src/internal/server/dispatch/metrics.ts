@@ -1,22 +1,20 @@
-/**
- * The metrics of servers, by server name; docs/GUIDE.md lists them with their units.
- */
+/** Server metrics, labelled by definition name. docs/GUIDE.md lists them with their units. */
 import type * as Context from "effect/Context"
 import * as Metric from "effect/Metric"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Metrics from "../../telemetry/metrics.ts"
 
-/** What is measured: a server, with the context that it was started in. */
+/** A server's metrics, and the context whose registry receives them. */
 interface MetricSource {
   readonly context: Context.Context<never>
   readonly metrics: ServerMetrics
 }
 
-/** Adds a measurement of a server. */
+/** Records a value in one of a server's metrics. */
 export const record = (server: MetricSource, metric: Metric.Metric<number, unknown>, value: number): void =>
   Metrics.recordMetricSync(metric, value, server.context)
 
-/** Counts a transaction that runs again. */
+/** Counts a transaction retry, and also a conflict if that was the reason. */
 export const recordRetry = (server: MetricSource, error: BackendError): void => {
   record(server, server.metrics.retries, 1)
   if (error.reason._tag === "Conflict") record(server, server.metrics.conflicts, 1)
@@ -24,30 +22,30 @@ export const recordRetry = (server: MetricSource, error: BackendError): void => 
 
 const messages = Metrics.counter(
   "effect_dgen_messages",
-  "Messages that were handled, by outcome: reply, noReply, error, stop, lock, crash; void and repeated: dropped for their timer or key"
+  "Messages processed, by outcome: reply, noReply, error, stop, lock, crash, or dropped as staleTimer or duplicate"
 )
 
-const retries = Metrics.counter("effect_dgen_retries", "Transactions that ran again, for any reason")
+const retries = Metrics.counter("effect_dgen_retries", "Transaction retries, for any reason")
 
-const conflicts = Metrics.counter("effect_dgen_conflicts", "Transactions that ran again because of a conflict")
+const conflicts = Metrics.counter("effect_dgen_conflicts", "Transaction retries caused by a conflict")
 
-const deadLetters = Metrics.counter("effect_dgen_dead_letters", "Messages that became dead letters")
+const deadLetters = Metrics.counter("effect_dgen_dead_letters", "Messages that were dead-lettered")
 
-const consumersEnded = Metrics.counter("effect_dgen_consumers_ended", "Consumers whose restart schedule ended")
+const consumersEnded = Metrics.counter("effect_dgen_consumers_ended", "Consumers that stopped because their restart schedule was exhausted")
 
 const batchSize = () =>
   Metric.histogram("effect_dgen_batch_size", {
-    description: "Messages a committed batch",
+    description: "Messages per committed batch",
     boundaries: Metric.boundariesFromIterable([1, 2, 5, 10, 20, 50, 100, 200, 500, 1000])
   })
 
 const handlerMillis = () =>
   Metric.histogram("effect_dgen_handler_millis", {
-    description: "Milliseconds that one run of a handler took",
+    description: "Duration of one handler run, in milliseconds",
     boundaries: Metric.boundariesFromIterable([0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 1000])
   })
 
-/** The metrics of one server. */
+/** The metric series of one definition. */
 export interface ServerMetrics {
   readonly outcome: (outcome: string) => Metric.Counter<number>
   readonly retries: Metric.Counter<number>
@@ -60,7 +58,7 @@ export interface ServerMetrics {
 
 const metricsByName = new Map<string, ServerMetrics>()
 
-/** The metrics of a server's name: made once, since names are few and servers many. */
+/** Returns the metric series for a definition name. They are cached, because many servers share few names. */
 export const getServerMetrics = (server: string): ServerMetrics => {
   let metrics = metricsByName.get(server)
   if (metrics === undefined) {

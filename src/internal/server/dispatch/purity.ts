@@ -1,16 +1,17 @@
 /**
- * Where a pure callback runs (rule R23): it sees the transaction, a clock that stands at the transaction's start, a
- * random generator that gives every try the same numbers, and loggers whose lines are held back until the transaction
- * has ended. A callback that waits for anything but a read of its transaction is ended with `ImpureHandler`.
+ * The sandbox for pure handlers (rule R23). A handler gets the transaction, a clock frozen at the transaction's start,
+ * a random generator that yields the same numbers in every attempt, and a logger that buffers lines until the
+ * transaction ends. A handler that waits for anything other than a read of its transaction dies with `ImpureHandler`.
  *
- * Owner: the transaction's try; the callback's fiber and its children end before the try goes on.
+ * Owner: the transaction attempt. The handler's fiber and its children end before the attempt continues.
  *
- * 1. A callback waits for a reason if a read has not answered or the scheduler holds a task of it; else it is impure.
- * 2. That is looked at after the start, after each read and after each task, so nothing polls. It is looked at before
- *    a promise that is already there could answer.
- * 3. Lines are written once: those of a try that did not count vanish with it.
- * 4. A callback that goes on in steps when its transaction's time is nearly over is ended with `HandlerTimeout`: it could never
- *    commit. It is interrupted, has `LAST_STEPS` for its finalizers, and is never resumed after that.
+ * 1. A suspended handler is pure if it has a pending read or a pending scheduler task. Otherwise it is impure.
+ * 2. This is checked after the handler starts, after each read and after each task, so no polling is needed. The check
+ *    runs before an already resolved promise could resume the handler.
+ * 3. Log lines are written once. The lines of a discarded attempt are dropped.
+ * 4. A handler that is still running when its transaction's time limit is nearly reached dies with `HandlerTimeout`,
+ *    because it could never commit. It is interrupted, may run `MAX_FINALIZER_TASKS` more tasks for its finalizers, and
+ *    is never resumed after that.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -35,10 +36,10 @@ import { StrictMode } from "../../transaction/strictMode.ts"
 import { HandlerTimeout, ImpureHandler } from "../definition/errors.ts"
 import { type AddressedServer, serverIdentity } from "../storage/layout.ts"
 
-/** Log lines of callbacks, kept until their fate is known (3). */
+/** Buffers the log lines of handlers until the attempt's result is known (invariant 3). */
 export class LogBuffer {
   readonly #lines: Array<Logger.Options<unknown>> = []
-  /** Whose loggers write them. */
+  /** The context whose loggers receive the lines. */
   readonly #context: Context.Context<never>
 
   static readonly none = new LogBuffer(Context.empty())
@@ -47,12 +48,12 @@ export class LogBuffer {
     this.#context = context
   }
 
-  /** A logger whose lines are held. */
+  /** A logger that appends to this buffer. */
   get logger(): Logger.Logger<unknown, void> {
     return Logger.make((line) => void this.#lines.push(line))
   }
 
-  /** Remembers this moment: the function that it returns forgets the lines since then. */
+  /** Returns a function that discards all lines logged after this call. */
   savepoint(): () => void {
     const { length } = this.#lines
     return () => {
@@ -60,7 +61,7 @@ export class LogBuffer {
     }
   }
 
-  /** Writes the lines, once. */
+  /** Writes the buffered lines and empties the buffer. */
   flush(): void {
     if (this.#lines.length === 0) return
     for (const line of this.#lines.splice(0)) {
@@ -69,12 +70,12 @@ export class LogBuffer {
   }
 }
 
-/** The lines of the try that runs, for whoever hears of its failure from the store. */
+/** Holds the log buffer of the current attempt, so that the code that handles a backend error can still flush it. */
 export interface AttemptLogs {
   logs: LogBuffer
 }
 
-/** A clock that stands; who sleeps by it is impure. */
+/** A clock fixed at one instant. Sleeping on it is impure. */
 class FrozenClock implements Clock.Clock {
   readonly #millis: number
   readonly #impureError: () => ImpureHandler
@@ -108,16 +109,16 @@ class FrozenClock implements Clock.Clock {
     return this.currentTimeNanos
   }
 
-  /** Schedules without a pause sleep for no time: that is a yield. */
+  /** A sleep of zero duration is allowed and yields, because a `Schedule` without delays sleeps that way. */
   sleep(duration: Duration.Duration): Effect.Effect<void> {
     return Duration.toMillis(duration) === 0 ? Effect.yieldNow : Effect.suspend(() => Effect.die(this.#impureError()))
   }
 }
 
-/** The mulberry32 generator: small, and good enough for what is not secret. */
+/** The mulberry32 generator. It is small and not cryptographically secure. */
 class SeededRandom {
   readonly #seed: Uint8Array
-  /** `undefined` until the first number is asked for. */
+  /** `undefined` until the first number is requested. */
   #state: number | undefined
 
   constructor(seed: Uint8Array) {
@@ -145,13 +146,19 @@ class SeededRandom {
 
 const SAFE_INTEGER_COUNT = Number.MAX_SAFE_INTEGER - Number.MIN_SAFE_INTEGER + 1
 
-/** A callback's time ends before its transaction's, so that the end of the one is told before that of the other. */
+/**
+ * Time limit for the handlers of one attempt, in milliseconds. It is below the transaction limit, so that
+ * `HandlerTimeout` is reported before the transaction expires.
+ */
 const HANDLER_TIMEOUT_MILLIS = TRANSACTION_LIMIT_MILLIS - 500
 
-/** Enough steps for the finalizers of a pure callback; one that takes more can only be stopped by force (4). */
+/**
+ * Maximum number of scheduler tasks that an interrupted handler may run for its finalizers. Further tasks are dropped
+ * (invariant 4).
+ */
 const MAX_FINALIZER_TASKS = 1_000
 
-/** A scheduler that knows whether it holds tasks (1), and whose tasks can be numbered (4). */
+/** A scheduler that counts its pending tasks (invariant 1) and can limit how many more tasks run (invariant 4). */
 class CountingScheduler implements Scheduler.Scheduler {
   pending = 0
   taskBudget = Infinity
@@ -184,7 +191,7 @@ class CountingScheduler implements Scheduler.Scheduler {
   }
 }
 
-/** Runs the callbacks of one try. */
+/** Runs the handlers of one transaction attempt. */
 export class PureRunner {
   readonly #tx: Attempt
   #countingScheduler: CountingScheduler | undefined
@@ -195,15 +202,18 @@ export class PureRunner {
   readonly clock: Clock.Clock
   readonly isStrict: boolean
   readonly isTraced: boolean
-  /** When the first callback that waits began to, and when the one that runs did: before that, no step was taken. */
+  /**
+   * The times at which the attempt's first handler and the current handler first suspended. Time limits are measured
+   * from there.
+   */
   #firstWaitMillis: number | undefined
   #handlerStartMillis = 0
-  /** What ended the last callback, if its time was over. */
+  /** The error that ended the last handler, if it timed out. */
   #timeoutError: HandlerTimeout | undefined
   #context: Context.Context<Transaction> | undefined
   #tag = ""
 
-  /** A runner for a try, in the context of its fiber; where a try has several, each needs a seed of its own. */
+  /** `outer` is the context of the attempt's fiber. If an attempt has several runners, each needs its own `seed`. */
   constructor(server: AddressedServer, tx: Attempt, outer: Context.Context<never>, seed?: Uint8Array) {
     this.#server = server
     this.#tx = tx
@@ -219,12 +229,15 @@ export class PureRunner {
     return this.#countingScheduler ??= new CountingScheduler(Context.get(this.#outer, Scheduler.Scheduler))
   }
 
-  /** Remembers this moment of the transaction: the function that it returns takes back what was written since. */
+  /** Returns a function that rolls back all writes made after this call. */
   savepoint(): () => void {
     return this.#tx.savepoint()
   }
 
-  /** Runs one callback to its end, and begins at once: most return their outcome as it is, and need no fiber. */
+  /**
+   * Runs one handler to completion. Evaluation starts synchronously, because most handlers return their outcome
+   * directly and need no fiber.
+   */
   run<A, E>(tag: string, handler: Effect.Effect<A, E, Transaction>): Effect.Effect<A, E> {
     let remaining: typeof handler
     try {
@@ -246,7 +259,7 @@ export class PureRunner {
     })
   }
 
-  /** All that a callback sees, in one map: additions one by one would copy it. */
+  /** Builds the handler's context from a single map. Adding services one at a time would copy the map each time. */
   #makeContext(): Context.Context<Transaction> {
     const outer = this.#outer
     const services = new Map<string, unknown>([
@@ -268,12 +281,15 @@ export class PureRunner {
     return Number(this.clock.monotonicTimeNanosUnsafe() / 1_000_000n)
   }
 
-  /** Whether the callback that ran last spent the time that it ended with: else others of its batch had (4). */
+  /**
+   * Whether the last handler is responsible for its failure. It is `false` after a timeout for which earlier handlers
+   * of the batch used most of the time (invariant 4).
+   */
   get isLastHandlerAtFault(): boolean {
     return this.#timeoutError === undefined || this.#timeoutError.elapsedMillis >= this.#timeoutError.limitMillis / 2
   }
 
-  /** Why the callback must end, if its transaction's time is over (4). */
+  /** Returns a `HandlerTimeout` if the attempt's handlers have exceeded their time limit (invariant 4). */
   #checkTimeout(): HandlerTimeout | undefined {
     const now = this.#nowMillis()
     return now - (this.#firstWaitMillis ??= now) < HANDLER_TIMEOUT_MILLIS ? undefined : new HandlerTimeout({
@@ -309,7 +325,7 @@ export class PureRunner {
         this.#scheduler.onTask = undefined
         resume(exit)
       }
-      // a read that has answered goes on first
+      // Defer the check, so that the settled read resumes the handler first.
       this.#tx.onReadSettled = () => queueMicrotask(check)
       this.#scheduler.onTask = check
       fiber.addObserver(finish)

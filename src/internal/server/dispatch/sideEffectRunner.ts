@@ -1,13 +1,13 @@
 /**
- * What a server runs outside of transactions: actions, locked handlers, the handler of dead letters. Each runs in a fiber
- * of its own, so that whatever a program does there, its server goes on, and its handle ends in bounded time.
+ * Runs application code outside transactions: actions, locked handlers and the dead-letter handler. Each side effect
+ * runs in its own fiber, so the server survives any behaviour of that code, and its handle can stop in bounded time.
  *
- * Owner: who asks for a run waits for it. A run that was left behind is nobody's.
+ * Owner: the caller of `runSideEffect`, which waits for the fiber. An abandoned fiber has no owner.
  *
- * 1. A run goes on until it ends, until the handle has ended and its grace is over, until its time limit, or until
- *    `until` says that nobody needs it any more.
- * 2. Then it is interrupted, and has `INTERRUPT_LIMIT_MILLIS` for its finalizers; one that nobody needs is not waited for
- *    at all. After that it is left behind, and nothing that it comes to counts.
+ * 1. A side effect runs until it completes, the handle's shutdown grace period expires, its timeout elapses, or
+ *    `abandonWhen` completes.
+ * 2. In the last three cases it is interrupted. Its finalizers get `INTERRUPT_TIMEOUT_MILLIS`, except after
+ *    `abandonWhen`, when the caller does not wait at all. The fiber is then abandoned, and its result is ignored.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -19,14 +19,14 @@ import * as Fiber from "effect/Fiber"
 import { withExecution, CurrentExecution, type ServerExecution } from "../client/reentrancy.ts"
 import type { ServerInstance } from "./instance.ts"
 
-/** An interrupted run has so long for its finalizers before it is left behind. */
+/** Maximum time to wait for the finalizers of an interrupted side effect, in milliseconds. */
 export const INTERRUPT_TIMEOUT_MILLIS = 1_000
 
 const liveClock = Context.get(Context.empty(), Clock.Clock)
 
 /**
- * Whether an effect ends within a time, by the clock or by the process's own: an end must come although a test's clock
- * stands still.
+ * Returns whether an effect completes within `millis`. The timeout uses both the current clock and the live clock, so
+ * it also elapses under a test clock that does not advance.
  */
 export const completesWithin = (effect: Effect.Effect<unknown>, millis: number): Effect.Effect<boolean> =>
   Effect.clockWith((clock) => {
@@ -35,27 +35,29 @@ export const completesWithin = (effect: Effect.Effect<unknown>, millis: number):
     return Effect.raceAllFirst([Effect.as(effect, true), ...clocks.map((candidate) => Effect.as(candidate.sleep(duration), false))])
   })
 
-/** Why a run had to end. */
+/** The reason why a side effect was interrupted. */
 export type CancelReason = "graceExpired" | "timeout" | "abandoned"
 
-/** What became of a run. */
 export interface SideEffectResult<A, E> {
-  /** Absent when it was left behind. */
+  /** `undefined` if the fiber was abandoned before it ended. */
   readonly exit: Exit.Exit<A, E> | undefined
   readonly cancelReason: CancelReason | undefined
 }
 
 export interface SideEffectOptions {
-  /** Whether the queue waits for the run, besides where the consumer itself runs it. */
+  /**
+   * Whether the server's queue is blocked until the side effect ends. It is also inherited from the calling execution,
+   * such as the consumer.
+   */
   readonly blocksQueue?: boolean
   readonly timeoutMillis?: number
-  /** Ends when nobody needs the run any more. */
+  /** Completes when the result is no longer needed. */
   readonly abandonWhen?: Effect.Effect<void>
-  /** Goes on beside the run, for as long as it takes. */
+  /** Runs concurrently with the side effect, and is interrupted when the side effect ends. */
   readonly monitor?: Effect.Effect<never>
 }
 
-/** Runs an effect of a user's (1, 2). */
+/** Runs an application effect in its own fiber (invariants 1 and 2). */
 export const runSideEffect = Effect.fnUntraced(function*<A, E>(
   server: ServerInstance,
   run: Effect.Effect<A, E>,

@@ -1,13 +1,14 @@
 /**
- * Messages with a key, where they are handled: each takes effect once (rules K1 to K5; what the rows say is in
- * `kept/keyed.ts`).
+ * Deduplicates messages by idempotency key at the time they are handled, so that each takes effect once (rules K1 to
+ * K5). `storage/idempotencyRecords.ts` describes the records.
  *
- * 1. Who handles a message reads the row of its key first. One that has been handled is answered with what was kept; one
- *    whose first message is under way is told to wait with it; one that means something else is refused. None of these is
- *    handled.
- * 2. What is handled opens the row, and settles it with the answer: in the same transaction, or, where the answer comes
- *    later, by `replyTo` or the commit that ends the lock.
- * 3. A server that is started remembers in its head that it has met keys. One that is hosted is woken by the ends of rows.
+ * 1. The idempotency record is read before the handler runs. A duplicate of a completed message gets the stored reply.
+ *    The caller of a duplicate whose original is in progress waits on the record. A different message with the same key
+ *    is rejected. The handler does not run in any of these cases.
+ * 2. A new message opens the record, and its reply completes the record. This happens in the same transaction or, for a
+ *    later reply, in `replyTo` or in the commit that releases the lock.
+ * 3. A started server notes in its header that it has idempotency records. A hosted server sets its alarm for their
+ *    expiry instead.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
@@ -21,21 +22,24 @@ import type { HandlerResult, IncomingMessage } from "../dispatch/invoke.ts"
 import * as IdempotencyRecords from "../storage/idempotencyRecords.ts"
 import { computeFingerprint } from "./fingerprint.ts"
 
-/** A message with its key. */
+/** A message that has an idempotency key. */
 export type IdempotentMessage = Omit<IncomingMessage, "id"> & { readonly key: string }
 
-/** What the key of a message says of it (1). */
+/** The result of looking up a message's idempotency key (invariant 1). */
 export type DeduplicationResult =
-  /** It is to be handled; its row is open now. */
+  /** The message must be handled. Its record is now open. */
   | { readonly _tag: "Fresh" }
-  /** It is not handled; a call has this answer. */
+  /** The message must not be handled. A call gets `reply`. */
   | { readonly _tag: "Duplicate"; readonly reply: Uint8Array }
-  /** There is no place for another key. */
+  /** The server has reached `maxIdempotencyKeys`. */
   | { readonly _tag: "TooManyKeys" }
 
 const FRESH: DeduplicationResult = { _tag: "Fresh" }
 
-/** Looks at the key of a message that is about to be handled, and opens it if it is to be (1, 2). */
+/**
+ * Looks up the idempotency key of a message before its handler runs, and opens the record if the message is new
+ * (invariants 1 and 2).
+ */
 export const deduplicate = Effect.fnUntraced(function*(
   server: ServerInstance,
   tx: Attempt,
@@ -47,14 +51,15 @@ export const deduplicate = Effect.fnUntraced(function*(
   const { key, message } = input
   const record = yield* IdempotencyRecords.read(tx, keys, key)
   const fingerprint = computeFingerprint(message, input.payload, encodedPayload)
-  // under a lock that was broken, also where it was answered before: its handling has not ended
+  // This is the same message, redelivered after its lock was broken. Its handling never finished, even if it already
+  // got a reply.
   if (record !== undefined && record._tag !== "Free" && record.messageId === id) return FRESH
   const isLive = record?._tag === "Open" || record?._tag === "Done" && record.expiryMillis > tx.timeMillis
   if (isLive) {
     if (!Tuple.equalsBytes(record.fingerprint, fingerprint)) {
       if (message.kind !== "call") {
         yield* logWarning(
-          `${server.name}: "${message.tag}" is dropped: its key ${JSON.stringify(key)} belongs to another`
+          `${server.name}: dropped "${message.tag}", because its idempotency key ${JSON.stringify(key)} was already used for a different message`
         )
       }
       return { _tag: "Duplicate", reply: Replies.keyReused(key) }
@@ -69,7 +74,10 @@ export const deduplicate = Effect.fnUntraced(function*(
   return FRESH
 })
 
-/** Says what the handling of a message came to: its row is settled, or left open (2). */
+/**
+ * Updates a message's idempotency record after its handler has run: completes it, leaves it open, or frees it after a
+ * crash (invariant 2).
+ */
 export const updateIdempotencyRecord = (
   server: ServerInstance,
   tx: Attempt,
@@ -92,7 +100,7 @@ export const updateIdempotencyRecord = (
   )
 }
 
-/** A consumer that waits hears of the first key that will end. */
+/** Wakes a started server's idle consumer after the commit if this record is now the first to expire. */
 const notifyConsumer = (server: ServerInstance, tx: Attempt, expiryMillis: number): void => {
   if (server.definition.hosted) return
   tx.onCommit.push(() => {
@@ -102,7 +110,7 @@ const notifyConsumer = (server: ServerInstance, tx: Attempt, expiryMillis: numbe
   })
 }
 
-/** What the first key of a server changes of its head (3). */
+/** Returns the header change for a started server's first idempotency record (invariant 3). */
 export const idempotencyHeaderChange = (
   { definition }: ServerInstance,
   header: { readonly hasIdempotencyRecords: boolean },
@@ -110,7 +118,7 @@ export const idempotencyHeaderChange = (
 ): { readonly hasIdempotencyRecords: true } | undefined =>
   hasKeys && !definition.hosted && !header.hasIdempotencyRecords ? { hasIdempotencyRecords: true } : undefined
 
-/** The rows that a batch will read of keys. */
+/** Returns the store keys that deduplicating a batch will read, for prefetching. */
 export const idempotencyPrefetchKeys = (
   { keys }: ServerInstance,
   envelopes: ReadonlyArray<Pick<Envelope, "key">>

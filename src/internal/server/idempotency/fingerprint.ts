@@ -1,7 +1,8 @@
 /**
- * The fingerprint that tells a retry from another message with the same idempotency key: a hash of the message's tag and of
- * its decoded payload. It is made from what the handler would receive, so defaults are filled in, unknown properties are
- * left out, and two encodings of one value agree.
+ * Message fingerprints, which distinguish a retry from a different message with the same idempotency key. A fingerprint
+ * is a hash of the message's tag and its decoded payload. Because it uses the value that the handler would receive,
+ * defaults are filled in, unknown properties are dropped, and different encodings of one value have the same
+ * fingerprint.
  */
 import * as Schema from "effect/Schema"
 import { hash, randomUUID } from "node:crypto"
@@ -9,12 +10,13 @@ import { canonicalText, decodedText } from "../../encoding/canonical.ts"
 import type { Message } from "../definition/model.ts"
 
 /**
- * Stands in for a payload without a canonical text. Equal data decodes to equal values, so different payloads still never
- * share a fingerprint. Data that cannot be compared either (a priority call may carry any object) matches nothing.
+ * Returns the fallback input for a decoded payload that has no canonical text. Equal encoded data decodes to equal
+ * values, so different payloads still never share a fingerprint. If the encoded data has no canonical text either (a
+ * priority call can carry any object), the result is random and matches nothing.
  */
 const undecodedText = (encodedPayload: unknown): string => `undecoded ${decodedText(Schema.Never, encodedPayload) ?? randomUUID()}`
 
-/** The fingerprint of a message; `sent` is its payload before decoding. */
+/** Computes the fingerprint of a message. `encodedPayload` is its payload before decoding. */
 export const computeFingerprint = (message: Message, payload: unknown, encodedPayload: unknown): Uint8Array => {
   const text = message.payload === undefined ? "" : decodedText(message.payload, payload) ?? undecodedText(encodedPayload)
   return new Uint8Array(hash("sha256", `${canonicalText(message.tag)} ${text}`, "buffer"))

@@ -1,11 +1,14 @@
 /**
- * Deletes the expired idempotency records of terminated started servers, which have no consumer and no host to do it.
- * Termination leaves a wake-up in the index of the definition, and the next start of the server takes it back.
+ * Deletes the expired idempotency records of started servers that have terminated, and so have no consumer or host to
+ * do it. Termination writes an alarm to the definition's alarm index, and the next start of the server deletes that
+ * alarm.
  *
- * Owner: one fiber per started definition and tenant layer, in the layer's scope, from the definition's first start on.
+ * Owner: one fiber per definition and tenant layer. It runs in the layer's scope, from the first start of one of the
+ * definition's servers.
  *
- * 1. A server's wake-up is read for conflict, so one of several processes handles it.
- * 2. The wake-ups of a definition that is recorded as hosted belong to its hosts: they also stand for timers.
+ * 1. A server's alarm is read with a read conflict, so only one of several processes handles it.
+ * 2. If the manifest says that the definition is hosted, its alarms are left to its hosts, because they also represent
+ *    timers.
  */
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
@@ -24,16 +27,16 @@ import * as Manifest from "../storage/manifest.ts"
 import { decodeAlarm, moveAlarm } from "../storage/alarmIndex.ts"
 import { getIndexKeys, decodeIndexTuid } from "../storage/readyIndex.ts"
 
-/** How often the index is read for servers that terminated in other processes. */
+/** Interval at which the alarm index is polled for servers that terminated in other processes, in milliseconds. */
 const POLL_INTERVAL_MILLIS = 60_000
 
-/** Servers per transaction. Each deletes up to 100 records. */
+/** Maximum number of servers per transaction. Up to 100 records are deleted for each server. */
 const MAX_SERVERS_PER_BATCH = 20
 
-/** The latch that wakes each fiber, by tenant layer and definition name. */
+/** The latch that wakes each expiry fiber, by tenant layer and definition name. */
 const latches = new WeakMap<object, Map<string, Latch.Latch>>()
 
-/** Starts the fiber of a definition, unless the tenant layer has it. */
+/** Starts the expiry fiber of a definition, unless it is already running in this tenant layer. */
 export const startExpiry = (tenant: TenantRuntime, name: string): Effect.Effect<void> =>
   Effect.suspend(() => {
     let byName = latches.get(tenant)
@@ -45,7 +48,7 @@ export const startExpiry = (tenant: TenantRuntime, name: string): Effect.Effect<
     return Effect.asVoid(Effect.forkIn(Effect.interruptible(run), tenant.scope))
   })
 
-/** Tells the fiber of a definition that this process has written a wake-up. */
+/** Wakes the expiry fiber of a definition after this process has written an alarm. */
 export const notifyExpiry = (tenant: TenantRuntime, name: string): void =>
   void latches.get(tenant)?.get(name)?.openUnsafe()
 
@@ -55,13 +58,13 @@ const loop = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string, la
     const waitMillis = yield* Effect.catch(
       transact(tenant, expireBatch(name)),
       (error) =>
-        Effect.as(logWarning(`${name}: deleting expired idempotency records failed, and is retried`, error), Infinity)
+        Effect.as(logWarning(`${name}: failed to delete expired idempotency records; will retry`, error), Infinity)
     )
     if (waitMillis > 0) yield* Effect.timeoutOption(latch.await, Math.min(waitMillis, POLL_INTERVAL_MILLIS))
   }
 })
 
-/** Handles the first wake-ups that are due. Succeeds with the time until there is more to do. */
+/** Processes one batch of due alarms. Returns the delay until the next alarm is due, in milliseconds. */
 const expireBatch = Effect.fnUntraced(function*(name: string): Effect.fn.Return<number, never, Transaction> {
   const tx = yield* CurrentAttempt
   const { alarms } = getIndexKeys(tx.prefix, name)
@@ -79,12 +82,12 @@ const expireBatch = Effect.fnUntraced(function*(name: string): Effect.fn.Return<
   return 0
 })
 
-/** Deletes expired records of one server, and moves its wake-up to the next expiry (1). */
+/** Deletes expired records of one server, and moves its alarm to the next expiry (invariant 1). */
 const expire = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys) {
   const alarmMillis = decodeAlarm(yield* tx.get(keys.alarm))
   if (alarmMillis === undefined) return
   const { sweptCount, dueMillis } = yield* sweep(tx, keys)
-  // A damaged row can be overdue and never be swept: it must not keep the loop busy.
+  // A damaged index entry can stay overdue forever. The delay keeps it from causing a busy loop.
   const earliest = tx.timeMillis + (sweptCount === 0 ? POLL_INTERVAL_MILLIS : 0)
   moveAlarm(tx, keys, alarmMillis, dueMillis === Infinity ? undefined : Math.max(dueMillis, earliest))
 })

@@ -1,14 +1,16 @@
 /**
- * The end of a durable server (rule R26): state, queue, dead letters, lock and waiting calls go in one commit, which costs
- * the same however many messages there are.
+ * Kills a server (rule R26). One commit deletes its state, queue, dead letters, lock and waiting markers. The cost does
+ * not depend on the number of messages.
  *
- * 1. That commit clears all of the server's prefix, so it is gone for everybody at once, and tells all calls that wait:
- *    there is nothing left to do for which a process could die too early.
- * 2. A batch, an inline call or a locked handler that is under way has read the head: its commit conflicts, or finds no
- *    head, and writes nothing.
- * 3. The calls are read for conflict: one that begins to wait meanwhile is told too, or waits for the next server.
- * 4. So calls without end could hold that commit off. When it has lost often enough, a commit that reads nothing, and
- *    so cannot lose, takes the server away first: who calls finds it gone, and the commit of 1 ends the rest.
+ * 1. That commit clears the server's whole prefix and replies to all waiting calls. The kill is therefore atomic, and a
+ *    process crash cannot leave it half done.
+ * 2. A concurrent batch, inline call or locked handler has read the header. Its commit either conflicts or finds no
+ *    header, and writes nothing.
+ * 3. The waiting markers are read with a read conflict. A concurrent call either gets `ServerKilled` too, or waits for
+ *    the next incarnation.
+ * 4. A steady stream of calls could therefore starve that commit. After `MAX_ATTEMPTS` failures, a transaction without
+ *    reads, which cannot conflict, deletes the server first. New callers then find no server, and the commit of
+ *    invariant 1 deletes the rest.
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
@@ -27,24 +29,26 @@ import { CallerSet } from "../client/replyDelivery.ts"
 import { stopKilled, type ServerInstance } from "../dispatch/instance.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 
-/** A server by where it lies. */
 interface KillTarget {
   readonly definition: { readonly name: string; readonly hosted: boolean }
   readonly tenant: TenantRuntime
   readonly keys: ServerKeys
 }
 
-/** Waiting calls that are read at once. */
+/** Number of waiting markers per range read. */
 const PAGE_SIZE = 1_000
 
-/** More often than calls of a few fibers win by chance, and milliseconds on every store. */
+/**
+ * Maximum number of attempts before the blind delete (invariant 4). A few concurrent callers are unlikely to cause this
+ * many conflicts in a row, and the attempts take only milliseconds on every store.
+ */
 const MAX_ATTEMPTS = 16
 
-/** Deletes a server that runs here, and ends its handle. */
+/** Deletes a server that runs in this process, and stops its handle. */
 export const kill = (server: ServerInstance): Effect.Effect<void, BackendError> =>
   Effect.andThen(remove(server), Effect.sync(() => stopKilled(server)))
 
-/** Deletes a server. */
+/** Deletes a server from the store. */
 export const remove = (server: KillTarget): Effect.Effect<void, BackendError> =>
   Effect.catchTag(
     transact(server.tenant, deleteServer(server), { maxAttempts: MAX_ATTEMPTS }),
@@ -56,8 +60,8 @@ export const remove = (server: KillTarget): Effect.Effect<void, BackendError> =>
   )
 
 /**
- * The transaction that leaves of the server nothing but the calls that wait and its wake-up, which `removal` has to read;
- * it reads nothing itself (invariant 4).
+ * Deletes all keys of a server except its alarm and its waiting markers, which `deleteServer` must read. Performs no
+ * reads (invariant 4). The ranges rely on the alarm key sorting before the waiting markers.
  */
 const blindDelete = (server: KillTarget): Effect.Effect<void, never, Transaction> =>
   Effect.map(CurrentAttempt, (tx) => {
@@ -68,12 +72,12 @@ const blindDelete = (server: KillTarget): Effect.Effect<void, never, Transaction
     notifyDeleted(server, tx)
   })
 
-/** Wakes all who run the server, and all who send to it: it is gone. */
+/** Notifies the server's consumers and callers that it was deleted. */
 export const notifyDeleted = ({ keys, tenant }: KillTarget, tx: Attempt): void => {
   for (const key of [keys.header, keys.push]) signalKey(tenant, tx, key)
 }
 
-/** The transaction that removes the server. */
+/** Deletes a server and replies `ServerKilled` to its waiting calls (invariant 1). */
 const deleteServer = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.Return<void, never, Transaction> {
   const { definition, keys } = server
   const tx = yield* CurrentAttempt
@@ -86,7 +90,7 @@ const deleteServer = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.
   notifyDeleted(server, tx)
 })
 
-/** All calls that wait, page by page. */
+/** Reads the callers of all waiting markers, in pages. */
 const readWaitingCallers = Effect.fnUntraced(function*(
   tx: Attempt,
   prefix: Uint8Array
@@ -105,7 +109,7 @@ const readWaitingCallers = Effect.fnUntraced(function*(
   }
 })
 
-/** The caller that the key of a waiting call names. */
+/** Decodes the caller from the key of a waiting marker. Returns `undefined` if the key is damaged. */
 export const decodeWaitingKey = (key: Uint8Array, offset: number) => {
   try {
     const [, instance, id] = Tuple.unpack(key, offset)

@@ -1,6 +1,4 @@
-/**
- * The list of a definition's servers: those that have a state, by tuid.
- */
+/** Lists the servers of a definition that have a state, in tuid order. */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"

@@ -1,9 +1,10 @@
 /**
- * Termination (`DgenServer.terminate`): the commit deletes the server's head, state, timers and place in the list.
+ * Termination (`DgenServer.terminate`). The commit deletes the server's header, state, timers and list entry.
  *
- * 1. A call that was handled and left open can no longer be answered: it fails with `ServerKilled`, and its key is free.
- * 2. Queued messages, dead letters, durable actions and idempotency records stay, for the next incarnation. Each takes its
- *    counters and index entries with it when it goes, so that no row is left after the last of them (rule H8).
+ * 1. A call that awaits a deferred reply can no longer get one. It fails with `ServerKilled`, and its idempotency
+ *    record is freed.
+ * 2. Queued messages, dead letters, durable actions and idempotency records remain for the next incarnation. Their
+ *    counters and index entries are deleted along with them, so no key outlives the last of them (rule H8).
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
@@ -17,7 +18,10 @@ import { freeOpen, setAlarmToNextExpiry } from "../storage/idempotencyRecords.ts
 import { notifyExpiry } from "./expiry.ts"
 import { decodeWaitingKey, notifyDeleted } from "./kill.ts"
 
-/** Ends the life of a server with this commit. `state` is what its actions get: the last one before the end. */
+/**
+ * Terminates a server in this transaction. `state` is the last state before termination, which the batch's actions
+ * receive.
+ */
 export const terminate = Effect.fnUntraced(function*(
   server: ServerInstance,
   tx: Attempt,
@@ -37,7 +41,7 @@ export const terminate = Effect.fnUntraced(function*(
   tx.clear(keys.timerCount)
   tx.clear(keys.ref.listKey)
   const hasRecords = yield* setAlarmToNextExpiry(tx, keys)
-  // A host does both for its own servers.
+  // For a hosted server, the host clears the counters and expires the records.
   if (!keys.isHosted) {
     yield* clearCountersIfEmpty(tx, keys)
     if (hasRecords) tx.onCommit.push(() => notifyExpiry(server.tenant, server.definition.name))

@@ -1,10 +1,10 @@
 /**
- * What follows when handling a queued message failed: its attempt is counted in a transaction of its own, and at the
- * threshold the message moves to the dead letters (rule R12).
+ * Records failed delivery attempts of queued messages. Each failure is counted in its own transaction. At
+ * `deadLetterThreshold`, the message is dead-lettered (rule R12).
  *
- * 1. An attempt is counted only if the store has the message and its count as the failed run saw them, so that two
- *    consumers that fail on one message count one attempt.
- * 2. The message, its counters, its caller's answer and the dead letter change in one commit.
+ * 1. An attempt is counted only if the stored message and its attempt count are unchanged since the failed run read
+ *    them. Two consumers that fail on the same message therefore count one attempt.
+ * 2. One commit dequeues the message, updates the counters, replies to the caller and writes the dead letter.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -27,7 +27,7 @@ import { record } from "../dispatch/metrics.ts"
 import { serverIdentity, redactPayload } from "../storage/layout.ts"
 import { writeDeadLetter, type NewDeadLetter } from "./requeue.ts"
 
-/** What the store refuses because of what one message did. */
+/** The backend errors that a single message can cause. */
 const MESSAGE_FAULT_REASONS: ReadonlySet<BackendError["reason"]["_tag"]> = new Set([
   "KeyTooLarge",
   "ValueTooLarge",
@@ -36,10 +36,13 @@ const MESSAGE_FAULT_REASONS: ReadonlySet<BackendError["reason"]["_tag"]> = new S
   "InvalidArgument"
 ])
 
-/** Whether a transaction that handled one message failed because of the message: that is its crash (rule R3). */
+/**
+ * Returns whether a backend error was caused by the message that the transaction handled. Such an error counts as a
+ * crash of that message (rule R3).
+ */
 export const isCausedByMessage = (error: BackendError): boolean => MESSAGE_FAULT_REASONS.has(error.reason._tag)
 
-/** Counts a failed attempt of an item; at the threshold the item dies. */
+/** Counts a failed delivery attempt of a queued message, and dead-letters the message at the threshold. */
 export const recordDeliveryFailure = (server: ServerInstance, item: Queue.Item, cause: string): Effect.Effect<void, BackendError> => {
   const run = Effect.flatMap(CurrentAttempt, (tx): Effect.Effect<NewDeadLetter | undefined> => {
     return Effect.flatMap(Queue.recordFailedAttempt(tx, item), (counted) => {
@@ -63,7 +66,7 @@ export const recordDeliveryFailure = (server: ServerInstance, item: Queue.Item, 
   )
 }
 
-/** Makes a dead letter of a message that was never queued. */
+/** Writes a dead letter for a message that was never enqueued. */
 export const deadLetterUnqueued = (
   server: ServerInstance,
   letter: Pick<NewDeadLetter, "message" | "attempts" | "cause">
@@ -80,12 +83,12 @@ export const deadLetterUnqueued = (
 /** Logs and counts a dead letter, and runs the server's dead-letter handler, if it has one. */
 export const reportDeadLetter = (server: ServerInstance, deadLetter: NewDeadLetter): Effect.Effect<void> => {
   const envelope = Result.getOrUndefined(Envelopes.decode(deadLetter.message))
-  const tag = envelope?.tag ?? "a message that cannot be read"
+  const tag = envelope?.tag ?? "an undecodable message"
   record(server, server.metrics.deadLetters, 1)
   const logged = logWarning(
     deadLetter.attempts === 0
-      ? `${server.name}: "${tag}" is a dead letter`
-      : `${server.name}: "${tag}" failed ${deadLetter.attempts} times and is now a dead letter`,
+      ? `${server.name}: "${tag}" was dead-lettered`
+      : `${server.name}: "${tag}" failed ${deadLetter.attempts} times and was dead-lettered`,
     deadLetter.cause
   )
   const handler = server.effects.deadLetter
@@ -100,7 +103,7 @@ export const reportDeadLetter = (server: ServerInstance, deadLetter: NewDeadLett
   return Effect.andThen(
     logged,
     Effect.flatMap(
-      runAfterCommit(server, `the dead-letter handler, on "${tag}",`, run),
+      runAfterCommit(server, `the dead-letter handler for "${tag}"`, run),
       (exit) =>
         Exit.isSuccess(exit)
           ? Effect.void
@@ -109,7 +112,10 @@ export const reportDeadLetter = (server: ServerInstance, deadLetter: NewDeadLett
   )
 }
 
-/** What the handler sees of the message: its payload as its schema decodes it, where it does. */
+/**
+ * Builds the message context for the dead-letter handler. It includes the decoded payload if the message can be
+ * decoded.
+ */
 const makeDeadLetterContext = (server: ServerInstance, deadLetter: NewDeadLetter, envelope: Envelopes.Envelope | undefined) => {
   const input = envelope === undefined
     ? undefined

@@ -1,6 +1,6 @@
 /**
- * What operators do with a server's lock: see who holds it, and break it. A lock that an operator breaks puts its
- * message back at once, with one more attempt (rule R19); its holder finds itself fenced.
+ * Admin operations that inspect or break a server's lock. Breaking a lock requeues its message immediately and counts
+ * one failed delivery attempt (rule R19). The lock owner is fenced and can no longer commit.
  */
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
@@ -15,7 +15,7 @@ import { ServerKeys } from "../storage/layout.ts"
 import { writeHeader } from "../storage/state.ts"
 import { LOCK_BROKEN_CAUSE, requeue } from "./requeue.ts"
 
-/** What waking a server needs to know of its definition. */
+/** The parts of a definition that are needed to locate and notify a server. */
 interface DefinitionInfo {
   readonly name: string
   readonly hosted: boolean
@@ -27,7 +27,7 @@ const readHeader = (tx: Attempt, keys: ServerKeys): Effect.Effect<Header.ServerH
     (bytes) => bytes === undefined ? undefined : Result.getOrUndefined(Header.decode(bytes))
   )
 
-/** The lock of a server, if it is held. */
+/** Returns the lock of a server, if it is held. */
 export const lock = (
   definition: DefinitionInfo,
   tuid: Tuple.Tuple
@@ -38,7 +38,7 @@ export const lock = (
       (header) => Option.fromUndefinedOr(header?.lock)
     ))
 
-/** Breaks the lock of a server. Succeeds with whether it was held. */
+/** Breaks the lock of a server. Returns whether the lock was held. */
 export const unlock = (definition: DefinitionInfo, tuid: Tuple.Tuple): Effect.Effect<boolean, never, Transaction> =>
   Effect.flatMap(CurrentAttempt, (tx) => {
     const keys = new ServerKeys(tx.prefix, tuid, definition)

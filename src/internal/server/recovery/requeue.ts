@@ -1,9 +1,9 @@
 /**
- * The messages of locks: kept beside the queue while their locked handlers run, and put back when those cannot end
- * (rule R19), or among the dead letters when that happened too often (rule R12).
+ * Stores a message outside the queue while its locked handler runs. If the handler cannot finish, the message is
+ * requeued (rule R19), or dead-lettered after too many attempts (rule R12).
  *
- * A message lies under the token of its lock from the commit that took it off the queue to the one that ends its
- * handling: in the queue, under a lock, or among the dead letters, and never in two of these places.
+ * The message is stored under its lock token from the commit that dequeues it until the commit that finishes handling
+ * it. A message is always in exactly one place: the queue, a lock, or the dead letters.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -20,16 +20,16 @@ import { replyIfWaiting } from "../client/replyDelivery.ts"
 import { free } from "../storage/idempotencyRecords.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 
-/** A message that became a dead letter. */
+/** A message that is being dead-lettered. */
 export interface NewDeadLetter {
-  /** Tells it from every other message of its server. */
+  /** The message id, unique within its server. */
   readonly id: string
   readonly message: Uint8Array
   readonly attempts: number
   readonly cause: string
 }
 
-/** Keeps the message of a lock that is being acquired. */
+/** Stores a message under the lock that it is acquiring. */
 export const storeLockedMessage = (tx: Attempt, keys: ServerKeys, token: Uint8Array, message: Uint8Array): void => {
   const prefix = keys.lockMessage(token)
   for (let i = 0; i * CHUNK_BYTES < message.length; i++) {
@@ -37,26 +37,28 @@ export const storeLockedMessage = (tx: Attempt, keys: ServerKeys, token: Uint8Ar
   }
 }
 
-/** Forgets the message of a lock that has been handled. */
+/** Deletes the message stored under a lock, after it has been handled. */
 export const clearLockedMessage = (tx: Attempt, keys: ServerKeys, token: Uint8Array): void => {
   const { begin, end } = Tuple.range([], keys.lockMessage(token))
   tx.clearRange(begin, end)
 }
 
-/** How the message of a lock is put back. */
 export interface RequeueOptions {
-  /** The attempts that it has behind it then. */
+  /** The message's new count of failed delivery attempts. */
   readonly attempts: number
-  /** At so many it becomes a dead letter; `Infinity` where it is put back in any case. */
+  /** The count at which the message is dead-lettered instead. `Infinity` always requeues it. */
   readonly threshold: number
-  /** What a dead letter says. */
+  /** The cause to record if the message is dead-lettered. */
   readonly cause: string
 }
 
-/** Why a message is put back whose lock was broken. */
-export const LOCK_BROKEN_CAUSE = "its lock was broken before its handler ended"
+/** The cause recorded for a message whose lock was broken. */
+export const LOCK_BROKEN_CAUSE = "the lock was broken before the locked handler finished"
 
-/** Puts the message of a lock back at the end of the queue, or among the dead letters when its attempts reach the threshold. */
+/**
+ * Moves the message stored under a lock to the tail of the queue. If its attempts have reached the threshold,
+ * dead-letters it instead and returns the dead letter.
+ */
 export const requeue = (
   tx: Attempt,
   keys: ServerKeys,
@@ -70,7 +72,7 @@ export const requeue = (
     const message = Bytes.concatAll(rows.map((row) => row.value))
     if (attempts < threshold) {
       Queue.push(tx, keys, message, attempts)
-      // it was counted as taken when it was locked
+      // The message was counted as dequeued when it acquired the lock, so it is counted as enqueued again.
       keys.notify(tx)
       return Effect.undefined
     }
@@ -80,7 +82,7 @@ export const requeue = (
   })
 }
 
-/** Writes a dead letter, answers the call that waits for the message, and leaves its key free. */
+/** Writes a dead letter, replies to the message's waiting caller, and frees its idempotency record. */
 export const writeDeadLetter = (
   tx: Attempt,
   keys: ServerKeys,

@@ -1,6 +1,6 @@
 /**
- * Takes away what callers that died have left under a server: keys of calls that nobody can wait for any more. A pass is
- * one small transaction; what it leaves, the next one takes (rule R9).
+ * Deletes the waiting markers left by crashed callers. A marker is stale when it is older than the maximum call timeout
+ * plus the clock skew. Each sweep is one small transaction, and the next sweep deletes any remaining markers (rule R9).
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
@@ -9,12 +9,12 @@ import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 
-/** The clocks of the machines of one tenant differ by less. */
+/** Maximum assumed clock skew between the machines of one tenant, in milliseconds. */
 const MAX_CLOCK_SKEW_MILLIS = 60 * 60_000
 
 const MAX_MARKERS_PER_SWEEP = 500
 
-/** One pass over the calls that wait. A pass that fails is not worth a word: there will be another. */
+/** Runs one sweep. Failures are ignored, because a later sweep does the same work. */
 export const sweepStaleCalls = (server: ServerInstance): Effect.Effect<void> =>
   Effect.ignore(transact(
     server.tenant,

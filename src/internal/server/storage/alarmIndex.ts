@@ -16,21 +16,21 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { signalKey } from "../../transaction/watch.ts"
 import { markReady, type ServerRef } from "./readyIndex.ts"
 
-/** Notifies the hosts of a server that its wake-up has moved: they may be waiting for a later time. */
+/** Notifies the hosts that a server's alarm has moved, because they may be sleeping until a later time. */
 const notifyHosts = (tx: Attempt, ref: ServerRef): void => {
   const watchKey = ref.indexes.watchKey(ref.shard)
   tx.add(watchKey, Counters.PLUS_ONE)
   signalKey(tx.keyspace, tx, watchKey)
 }
 
-/** When the index wakes the server, as the server knows it. */
+/** Decodes the due time stored in a server's alarm key. Returns `undefined` if it is missing or damaged. */
 export const decodeAlarm = (bytes: Uint8Array | undefined): number | undefined => {
   if (bytes?.length !== 8) return undefined
   const millis = Bytes.viewAt(bytes, 0).getFloat64(0)
   return isTime(millis) ? millis : undefined
 }
 
-/** Moves the wake-up of a server from one time to another, or takes it away. */
+/** Moves a server's alarm from `from` to `to`, or deletes the alarm if `to` is `undefined`. */
 export const moveAlarm = (
   tx: Attempt,
   keys: { readonly ref: ServerRef; readonly alarm: Uint8Array; readonly isHosted: boolean },
@@ -52,8 +52,8 @@ const encodeAlarm = (millis: number): Uint8Array => {
 }
 
 /**
- * Turns the wake-up of a hosted server into an entry. The server knows of it as one that is overdue: who runs it next, by
- * whatever clock, looks at its timers and writes the next one down.
+ * Replaces the alarm index entry of a hosted server with a ready marker. The server's alarm key is set to time 0, which
+ * is overdue on any clock, so its next turn checks its timers and schedules the next alarm.
  */
 export const fireAlarm = (
   tx: Attempt,

@@ -1,11 +1,12 @@
 /**
- * The head of a server: the version of its state, and its lock. One small key, so that a batch learns all of it with one
- * read (rule R17).
+ * The header of a server: the version of its state and its lock. Both are in one small key, so a batch needs only one
+ * read for them (rule R17).
  *
- * `<version: 22 bytes>`, followed by `[stateVersion, isKeyed, lock]` as MessagePack.
+ * Format: `<version: 22 bytes>`, followed by `[stateVersion, hasIdempotencyRecords, lock]` as MessagePack.
  *
- * Versions and lock tokens are transaction attempt ids, not counters. A server that is deleted and created again therefore
- * never repeats one, and no cached state or lock holder of an earlier incarnation is taken for current.
+ * Versions and lock tokens are derived from transaction ids, not from counters. A server that is deleted and created
+ * again therefore never repeats one, so a cached state or a lock owner from an earlier incarnation cannot be mistaken
+ * for current.
  */
 import * as Result from "effect/Result"
 import * as Bytes from "../../encoding/bytes.ts"
@@ -15,44 +16,48 @@ import type { MessageKind } from "../definition/model.ts"
 
 const VERSION_BYTES = 22
 
-/** The operation that acquired a lock. What a token names must fit a key. */
+/**
+ * Length of a lock token, which is the id of the transaction that acquired the lock. Tokens are used in keys, so
+ * decoding checks the length.
+ */
 const TOKEN_BYTES = 20
 
-/** A lock that is held. */
+/** The lock of a server, as stored in its header. */
 export interface ServerLock {
-  /** Unique to the acquisition: the operation that wrote it. */
+  /** The id of the transaction that acquired the lock. It is unique to this acquisition. */
   readonly token: Uint8Array
-  /** When it was acquired, or last renewed. */
+  /** The time at which the lock was acquired or last renewed, in epoch milliseconds. */
   readonly millis: number
   readonly tag: string
   readonly kind: MessageKind
-  /** How often handling its message failed before; `undefined` for one that came past the queue. */
+  /** Number of earlier failed delivery attempts of the lock's message, or `undefined` for an out-of-band message. */
   readonly attempts: number | undefined
 }
 
-/** A server's head. */
 export interface ServerHeader {
-  /** Unique to the try that wrote the state, as text. */
+  /** The id of the transaction attempt that wrote the state, as a latin1 string. */
   readonly version: string
   readonly lock: ServerLock | undefined
-  /** Whether it has met messages with keys: of a server that is started, it says that there is something to sweep. */
+  /**
+   * Whether the server has handled a message with an idempotency key. The consumer of a started server sweeps expired
+   * records only if this is set.
+   */
   readonly hasIdempotencyRecords: boolean
-  /** Which version of its schema the state has. */
+  /** The schema version of the stored state. */
   readonly stateVersion: number
 }
 
-/** What a definition says of heads. */
 interface VersionedDefinition {
   readonly previousVersions: ReadonlyArray<unknown>
 }
 
-/** The number of the newest version that a definition knows. */
+/** Returns the number of the definition's latest state schema version. */
 export const latestStateVersion = ({ previousVersions }: VersionedDefinition): number => previousVersions.length + 1
 
-/** How many messages are stored outside the queue: that of the lock, unless it bypassed the queue. */
+/** Returns the number of messages stored under the lock: 1 if a queued message holds the lock, otherwise 0. */
 export const countLockedMessages = ({ lock }: ServerHeader): number => lock?.attempts === undefined ? 0 : 1
 
-/** The head of a server that nobody has written yet. */
+/** Returns the header of a server that has not been stored yet. */
 export const initialHeader = (definition: VersionedDefinition): ServerHeader => ({
   version: "",
   lock: undefined,
@@ -60,7 +65,6 @@ export const initialHeader = (definition: VersionedDefinition): ServerHeader => 
   hasIdempotencyRecords: false
 })
 
-/** The bytes of a head. */
 export const encode = ({ hasIdempotencyRecords, lock, stateVersion, version }: ServerHeader): Uint8Array =>
   Bytes.concat(
     Bytes.fromText(version),
@@ -71,15 +75,15 @@ export const encode = ({ hasIdempotencyRecords, lock, stateVersion, version }: S
     ])
   )
 
-/** The head of bytes, or what is wrong with them. */
+/** Decodes a header, or fails with a description of the problem. */
 export const decode = (bytes: Uint8Array): Result.Result<ServerHeader, string> => {
-  if (bytes.length <= VERSION_BYTES) return Result.fail("the server's head is cut off")
+  if (bytes.length <= VERSION_BYTES) return Result.fail("the server's header is truncated")
   return Result.flatMap(unpackValue(Bytes.part(bytes, VERSION_BYTES)), (data): Result.Result<ServerHeader, string> => {
-    if (!Array.isArray(data) || typeof data[1] !== "boolean") return Result.fail("the server's head cannot be read")
+    if (!Array.isArray(data) || typeof data[1] !== "boolean") return Result.fail("the server's header cannot be decoded")
     const [stateVersion, hasIdempotencyRecords, storedLock] = data as [unknown, boolean, unknown]
-    if (!isCount(stateVersion) || stateVersion < 1) return Result.fail("the version of the state cannot be read")
+    if (!isCount(stateVersion) || stateVersion < 1) return Result.fail("the state version in the server's header is invalid")
     const lock = decodeLock(storedLock)
-    if (lock === undefined && storedLock !== null) return Result.fail("the lock in the server's head cannot be read")
+    if (lock === undefined && storedLock !== null) return Result.fail("the lock in the server's header cannot be decoded")
     return Result.succeed({ version: Bytes.textUpTo(bytes, VERSION_BYTES), lock, stateVersion, hasIdempotencyRecords })
   })
 }

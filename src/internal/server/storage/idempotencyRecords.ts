@@ -1,21 +1,24 @@
 /**
- * The keys of a server's messages: what makes a message that is sent again take effect once.
+ * Storage of a server's idempotency records, which make a repeated message take effect only once.
  *
  * ```
- * <server> "key" <key>             what became of the message with this key
- *          "keyRest" <key> <i>     the rest of an answer that is longer than a piece
- *          "keyEnd" <millis> <key> when a row is kept no longer
- *          "keyOpen" <key>         messages that were handled and are not answered yet, or are under the lock
- *          "keys"                  how many rows count
+ * <server> "idem" <key>                 the record
+ *          "idemChunk" <key> <i>        further chunks of a long reply
+ *          "idemExpiry" <millis> <key>  index of done and free records by expiry time
+ *          "idemOpen" <key>             index of records whose message awaits a deferred reply or holds the lock
+ *          "idemCount"                  number of open and done records
  * ```
  *
- * 1. A row is *open* while its message is being handled: it names the message. It is *done* from the commit that settles it
- *    on, with the answer, until its time. It is *free* when its message ended without being handled: as good as none, but
- *    those who waited find the error there.
- * 2. Whoever handles a message with a key reads its row for conflict, so of two one is handled. A row holds no versionstamp.
- * 3. Only the message that opened a row settles it, once: a late answer to an earlier message with the key changes nothing.
- * 4. A change of a row is the bell of those who wait with it; nobody counts them.
- * 5. Rows go in bounded passes, in the order of their ends. Of a hosted server the index wakes it for that.
+ * 1. A record is *open* while its message is being handled, and holds that message's id. It is *done* from the commit
+ *    that completes the message until it expires, and holds the reply. It is *free* if the message ended without being
+ *    handled. A free record counts as absent, but waiting callers read the error from it.
+ * 2. A transaction that handles a message with an idempotency key reads the record with a read conflict, so only one of
+ *    two concurrent duplicates is handled. Records contain no versionstamps.
+ * 3. Only the message that opened a record can complete it, and only once. A late reply to an earlier message with the
+ *    same key changes nothing.
+ * 4. Callers that wait for a result watch the record's key. They are not registered or counted.
+ * 5. Expired records are deleted in bounded sweeps, in order of expiry. For a hosted server, its alarm triggers the
+ *    sweep.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -35,22 +38,25 @@ const OPEN = 0
 const DONE = 1
 const FREE = 2
 
-/** For so long whoever waited finds the error of a message that was not handled: longer than a process stands still. */
+/**
+ * Retention of a free record, in milliseconds. It must exceed any process pause, so that waiting callers can still read
+ * the error.
+ */
 const FREE_RETENTION_MILLIS = 10 * 60_000
 
-/** Rows that one pass takes away: few enough that timers and sockets get their turn. */
+/** Maximum number of records that one sweep deletes. It is small so that a sweep does not delay timers and I/O. */
 const MAX_RECORDS_PER_SWEEP = 100
 
-/** Open keys of one server that ends: as many as calls that are left open. */
+/** Maximum number of open records that are freed when a server terminates. It matches the limit for deferred calls. */
 const MAX_OPEN_RECORDS = 20_000
 
-/** What the store has of a key (1). */
+/** The stored record of an idempotency key (invariant 1). */
 export type IdempotencyRecord =
   | {
     readonly _tag: "Open"
     readonly fingerprint: Uint8Array
     readonly messageId: string
-    /** Whether it was left open by a commit: then it stands among the open ones. */
+    /** Whether the record was committed in the open state, and is therefore listed under "idemOpen". */
     readonly isIndexed: boolean
   }
   | {
@@ -58,11 +64,11 @@ export type IdempotencyRecord =
     readonly fingerprint: Uint8Array
     readonly tag: string
     readonly expiryMillis: number
-    /** The bytes of the answer, without its rest; `undefined` of a cast. */
+    /** The first chunk of the encoded reply, or `undefined` for a cast. */
     readonly reply: Uint8Array | undefined
-    /** How many more pieces it has. */
+    /** Number of reply chunks after the first. */
     readonly extraChunks: number
-    /** The message that it was opened for. */
+    /** The id of the message that opened the record. */
     readonly messageId: string
   }
 
@@ -75,7 +81,7 @@ const expiryKey = (keys: ServerKeys, expiryMillis: number, key: string): Uint8Ar
 
 const openIndexKey = (keys: ServerKeys, key: string): Uint8Array => Tuple.pack([key], keys.idempotency.open)
 
-/** What the bytes of a row say; what cannot be read says that there is none. */
+/** Decodes a record. A damaged record is treated as absent. */
 export const decode = (bytes: Uint8Array | undefined): IdempotencyRecord | undefined => {
   const data = bytes === undefined ? undefined : Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data) || data[0] !== FORMAT || !(data[2] instanceof Uint8Array)) return undefined
@@ -97,11 +103,11 @@ export const decode = (bytes: Uint8Array | undefined): IdempotencyRecord | undef
   }
 }
 
-/** The row of a key, read for conflict (2). */
+/** Reads the record of an idempotency key, with a read conflict (invariant 2). */
 export const read = (tx: Attempt, keys: ServerKeys, key: string): Effect.Effect<IdempotencyRecord | undefined> =>
   Effect.map(tx.get(recordKey(keys, key)), decode)
 
-/** The whole answer of a row. */
+/** Reads the complete reply of a record, including its extra chunks. */
 export const readReply = (
   tx: Attempt,
   keys: ServerKeys,
@@ -122,7 +128,7 @@ const write = (tx: Attempt, keys: ServerKeys, key: string, data: ReadonlyArray<u
   signalKey(tx.keyspace, tx, storeKey)
 }
 
-/** Opens a key for a message; `before` is the row that it had, whose time was over, or that was free. */
+/** Opens a record for a message. `previous` is the expired or free record that it replaces, if any. */
 export const open = (
   tx: Attempt,
   keys: ServerKeys,
@@ -136,7 +142,7 @@ export const open = (
   tx.set(recordKey(keys, key), packValue([FORMAT, OPEN, fingerprint, messageId]))
 }
 
-/** Takes away what belongs to a row that had an end. */
+/** Deletes the expiry index entry and the extra reply chunks of a done or free record. */
 const clearExpiryAndChunks = (
   tx: Attempt,
   keys: ServerKeys,
@@ -147,7 +153,7 @@ const clearExpiryAndChunks = (
   for (let index = 0; index < extraChunks; index++) tx.clear(chunkKey(keys, key, index))
 }
 
-/** Leaves a key open at the end of its message's handling: somebody settles it later, or frees it. */
+/** Keeps a record open after its message's handler has returned. A later transaction completes or frees it. */
 export const leaveOpen = (
   tx: Attempt,
   keys: ServerKeys,
@@ -160,17 +166,19 @@ export const leaveOpen = (
     tx.set(openIndexKey(keys, key), new Uint8Array(0))
   })
 
-/** What a key's message came to. */
+/** The result of a message with an idempotency key. */
 export interface MessageResult {
   readonly key: string
-  /** The message's id. */
   readonly messageId: string
   readonly tag: string
-  /** `undefined` of a cast. */
+  /** The encoded reply, or `undefined` for a cast. */
   readonly reply: Uint8Array | undefined
 }
 
-/** Settles the key of a message that was handled (3). Succeeds with when its row ends, if it was this message's to settle. */
+/**
+ * Marks the record of a handled message as done. Returns its expiry time, or `undefined` if the record is not open for
+ * this message (invariant 3).
+ */
 export const complete = (
   tx: Attempt,
   { idempotencyRetentionMillis }: { readonly idempotencyRetentionMillis: number },
@@ -178,7 +186,7 @@ export const complete = (
   result: MessageResult
 ): Effect.Effect<number | undefined> => finish(tx, keys, result, DONE, idempotencyRetentionMillis)
 
-/** Frees the key of a message that ended without being handled; `end.answer` is the error for those who wait. */
+/** Frees the record of a message that ended without being handled. `result.reply` is the error for waiting callers. */
 export const free = (tx: Attempt, keys: ServerKeys, result: MessageResult): Effect.Effect<void> =>
   Effect.asVoid(finish(tx, keys, result, FREE, FREE_RETENTION_MILLIS))
 
@@ -206,14 +214,14 @@ const finish = Effect.fnUntraced(function*(
   return expiryMillis
 })
 
-/** Lets the index wake a hosted server by the end of a row (5). */
+/** Ensures that a hosted server's alarm is due no later than `expiryMillis` (invariant 5). */
 const advanceAlarm = (tx: Attempt, keys: ServerKeys, expiryMillis: number): Effect.Effect<void> =>
   Effect.map(tx.get(keys.alarm), (bytes) => {
     const alarmMillis = decodeAlarm(bytes)
     if (alarmMillis === undefined || expiryMillis < alarmMillis) moveAlarm(tx, keys, alarmMillis, expiryMillis)
   })
 
-/** Frees all keys that are open: of a server that ends, whose messages nobody will answer. */
+/** Frees all open records of a terminating server, whose pending messages will never get a reply. */
 export const freeOpen = Effect.fnUntraced(function*(
   tx: Attempt,
   keys: ServerKeys,
@@ -238,7 +246,10 @@ const decodeExpiry = (bytes: Uint8Array, prefix: Uint8Array): number | undefined
   return isTime(expiry) ? expiry : undefined
 }
 
-/** When the first row ends; `Infinity` where there is none. */
+/**
+ * Returns the earliest expiry time of the server's records: `Infinity` if there are none, and `-Infinity` if the first
+ * index entry is damaged.
+ */
 export const nextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> => {
   const { begin, end } = Tuple.range([], keys.idempotency.expiries)
   return Effect.map(
@@ -247,7 +258,10 @@ export const nextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<number>
   )
 }
 
-/** Sets the wake-up of a server without timers to the expiry of its first record. Succeeds with whether it has one. */
+/**
+ * Sets the alarm of a server without timers to the earliest expiry of its records. Returns whether any record has an
+ * expiry.
+ */
 export const setAlarmToNextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<boolean> =>
   Effect.map(allReads([tx.get(keys.alarm), nextExpiry(tx, keys)]), ([bytes, expiry]) => {
     const alarmMillis = decodeAlarm(bytes)
@@ -256,14 +270,13 @@ export const setAlarmToNextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effe
     return next !== undefined
   })
 
-/** What a look at the ends of rows came to. */
 export interface SweepResult {
   readonly sweptCount: number
-  /** When there will be something to take away. */
+  /** The expiry time of the next record, or `Infinity`. */
   readonly dueMillis: number
 }
 
-/** Takes rows away whose time is over, as many as one pass may (5). */
+/** Deletes up to `MAX_RECORDS_PER_SWEEP` expired records (invariant 5). */
 export const sweep = Effect.fnUntraced(function*(
   tx: Attempt,
   keys: ServerKeys
@@ -288,7 +301,7 @@ export const sweep = Effect.fnUntraced(function*(
   }
   if (deletedCount > 0) tx.add(keys.idempotency.count, Counters.amountBytes(-deletedCount))
   const dueMillis = yield* nextExpiry(tx, keys)
-  // the last one leaves nothing; read for conflict, so that nobody's key is forgotten
+  // Delete the counter with the last record. The read conflict protects a concurrent increment from being lost.
   if (dueMillis === Infinity && Counters.read(yield* tx.get(keys.idempotency.count)) === 0) tx.clear(keys.idempotency.count)
   return { sweptCount: due.length, dueMillis }
 })

@@ -1,18 +1,19 @@
 /**
- * Where a server is stored in its tenant. Its address is the name of its definition and its tuid. The tuid is packed as one
- * nested tuple, so that no server's key range contains another's (rule R6).
+ * The key layout of a server within its tenant. A server's address is the name of its definition and its tuid. The tuid
+ * is packed as one nested tuple, so that no server's key range contains another's (rule R6).
  *
  * ```
- * <library> "s" <name> (<tuid>) "head"                         version of the state, and the lock, see kept/head.ts
+ * <library> "s" <name> (<tuid>) "header"                       state version and lock, see header.ts
  *                               "state" ...                    the state, see StateCodec
  *                               "item" <versionstamp> <i> <n>  queued messages
- *                               "push" / "pop"                 counters of messages pushed and taken
- *                               "wait" <millis> <caller> <id>  calls that wait for an answer
- *                               "lock" <token> <i>             the message of a lock, until it is handled or requeued
+ *                               "push" / "pop"                 counters of enqueued and dequeued messages
+ *                               "wait" <millis> <caller> <id>  waiting markers of calls
+ *                               "lock" <token> <i>             the message that holds the lock, until handled or requeued
  *                               "dead" <versionstamp> <i> <n>  dead letters
- *                               "deads"                        the counter of them
- *                               "key" / "keyRest" / "keyEnd" / "keyOpen" / "keys"   keys of messages, see kept/keyed.ts
- *                               "timer" / "timerId" / "timers" / "wake"             timers, see timers/rows.ts
+ *                               "deadCount"                    number of dead letters
+ *                               "idem" / "idemChunk" / ...     idempotency records, see idempotencyRecords.ts
+ *                               "timer" / "timerId" / ...      timers, see timers/storage.ts
+ *                               "alarm"                        due time of the server's alarm, see alarmIndex.ts
  * ```
  */
 import * as Effect from "effect/Effect"
@@ -34,32 +35,32 @@ import * as Header from "./header.ts"
 import { decodeAlarm, moveAlarm } from "./alarmIndex.ts"
 import { markReady, getIndexKeys, ServerRef } from "./readyIndex.ts"
 
-/** What the keys of a server say of its definition. */
+/** The parts of a definition that determine a server's keys. */
 interface DefinitionInfo {
   readonly name: string
   readonly hosted: boolean
 }
 
-/** What identifies a server in its tenant. */
+/** Identifies a server within its tenant. */
 export interface Address {
-  /** The name of its definition. */
+  /** The name of the server's definition. */
   readonly name: string
   readonly tuid: Tuple.Tuple
 }
 
-/** The prefix of all servers of a tenant. */
+/** Returns the key prefix of all servers in a tenant. */
 export const serversPrefix = (tenantPrefix: Uint8Array): Uint8Array => Tuple.pack(["s"], libraryPrefix(tenantPrefix))
 
 /** One step of a scan over servers. */
 export interface ServerScanStep {
   readonly key: Uint8Array
-  /** `undefined` if the key belongs to no server. */
+  /** `undefined` if `key` does not belong to a server. */
   readonly address: Address | undefined
-  /** Where the scan continues: after all rows of that server. */
+  /** The key at which the scan continues, after all keys of this server. */
   readonly next: Uint8Array
 }
 
-/** The first server in a range under `serversPrefix`, by snapshot. */
+/** Finds the first server in a range under `serversPrefix`, with a snapshot read. */
 export const firstServer = (
   tx: Attempt,
   { begin, end }: Tuple.KeyRange
@@ -74,7 +75,7 @@ export const firstServer = (
       : { key, address: undefined, next: Bytes.next(key) }
   })
 
-/** A tuid for people to read; long ones are cut. */
+/** Formats a tuid for display. Long tuids are truncated. */
 export const formatTuid = (tuid: Tuple.Tuple): string => sanitizeText(formatElement(tuid), MAX_FORMATTED_TUID_CHARS)
 
 const MAX_FORMATTED_TUID_CHARS = 500
@@ -82,24 +83,24 @@ const MAX_FORMATTED_TUID_CHARS = 500
 const formatElement = (element: Tuple.Element): string => {
   if (typeof element === "string") return JSON.stringify(element)
   if (Array.isArray(element)) return `[${element.map(formatElement).join(",")}]`
-  // one key with the number
+  // A bigint packs to the same key as the equal number, so both are formatted alike.
   if (typeof element === "bigint") return `${element}`
   return element instanceof Uint8Array ? `0x${Buffer.from(element).toString("hex")}` : formatValue(element)
 }
 
-/** A server by its definition and where it lies. */
+/** The parts of a server that make up its address. */
 export interface AddressedServer {
   readonly definition: { readonly name: string }
   readonly keys: { readonly tuid: Tuple.Tuple; readonly tuidText?: string }
 }
 
-/** How errors name a server. */
+/** Returns the `server` and `tuid` fields that identify a server in errors, logs and spans. */
 export const serverIdentity = ({ definition, keys }: AddressedServer) => ({
   server: definition.name,
   tuid: keys.tuidText ?? formatTuid(keys.tuid)
 })
 
-/** Where the keys of a server's messages lie. */
+/** The key prefixes and the counter key of a server's idempotency records. */
 interface IdempotencyKeyspace {
   readonly records: Uint8Array
   readonly chunks: Uint8Array
@@ -113,7 +114,7 @@ const internedRange = (prefix: Uint8Array): Tuple.KeyRange => {
   return { begin: Bytes.lasting(begin), end: Bytes.lasting(end) }
 }
 
-/** The keys of one server, each made when it is first asked for: very many servers use few of them. */
+/** The keys of one server. They are computed lazily, because a process can hold many servers that each use few keys. */
 export class ServerKeys implements QueueKeys {
   readonly tuid: Tuple.Tuple
   readonly prefix: Uint8Array
@@ -138,7 +139,7 @@ export class ServerKeys implements QueueKeys {
   #prefixString: string | undefined
   #tuidText: string | undefined
 
-  /** Throws a `TupleError` when the tuid has an element that a key cannot hold. */
+  /** Throws a `TupleError` if an element of the tuid cannot be packed into a key. */
   constructor(tenantPrefix: Uint8Array, tuid: Tuple.Tuple, definition: DefinitionInfo) {
     this.#tenantPrefix = tenantPrefix
     this.tuid = tuid
@@ -146,7 +147,6 @@ export class ServerKeys implements QueueKeys {
     this.prefix = Tuple.pack(["s", definition.name, tuid], libraryPrefix(tenantPrefix))
   }
 
-  /** Whether any message makes and wakes the server. */
   get isHosted(): boolean {
     return this.#definition.hosted
   }
@@ -207,7 +207,6 @@ export class ServerKeys implements QueueKeys {
     return this.#alarm ??= this.#subkey("alarm")
   }
 
-  /** Where the keys of messages lie; few servers have any. */
   get idempotency(): IdempotencyKeyspace {
     return this.#idempotency ??= {
       records: this.#subkey("idem"),
@@ -222,19 +221,19 @@ export class ServerKeys implements QueueKeys {
     return Tuple.pack([name], this.prefix)
   }
 
-  /** Where the server stands in the indexes of its definition. */
+  /** The server's keys in the indexes of its definition. */
   get ref(): ServerRef {
     const { name } = this.#definition
     return this.#ref ??= new ServerRef(getIndexKeys(this.#tenantPrefix, name), name, this.tuid)
   }
 
-  /** Wakes who runs the server: it has something to do. */
+  /** Notifies the server's consumers or hosts that it has pending work. */
   notify(tx: Attempt): void {
     signalKey(tx.keyspace, tx, this.push)
     if (this.#definition.hosted) markReady(tx, this.ref)
   }
 
-  /** A server without a state has no consumer that would use or delete the counters of its queue. */
+  /** Deletes the counters of an empty queue if the server has no state, because no consumer exists to delete them. */
   afterConsume(tx: Attempt): Effect.Effect<void> {
     return Effect.flatMap(
       tx.get(this.header),
@@ -242,17 +241,17 @@ export class ServerKeys implements QueueKeys {
     )
   }
 
-  /** Where the server lies in its store, as a text. */
+  /** The key prefix as a latin1 string, for use as a map key. */
   get prefixString(): string {
     return this.#prefixString ??= Bytes.toText(this.prefix)
   }
 
-  /** The tuid for people to read. */
+  /** The tuid, formatted for display. */
   get tuidText(): string {
     return this.#tuidText ??= formatTuid(this.tuid)
   }
 
-  /** Deletes the wake-up of the server, if it has one. */
+  /** Deletes the server's alarm, if it has one. */
   clearAlarm(tx: Attempt): Effect.Effect<void> {
     return Effect.map(tx.get(this.alarm), (bytes) => moveAlarm(tx, this, decodeAlarm(bytes), undefined))
   }
@@ -261,7 +260,7 @@ export class ServerKeys implements QueueKeys {
     return Bytes.lasting(Tuple.pack([millis, caller, id], this.waiting))
   }
 
-  /** The messages that are under a lock. */
+  /** Counts the messages that are stored under the lock instead of in the queue. */
   countDetached(tx: Attempt): Effect.Effect<number> {
     return Effect.map(
       tx.get(this.header, true),
@@ -270,43 +269,42 @@ export class ServerKeys implements QueueKeys {
     )
   }
 
-  /** Where the message of a lock lies. */
+  /** Returns the key prefix of the message stored under a lock. */
   lockMessage(token: Uint8Array): Uint8Array {
     return Tuple.pack([token], this.lock)
   }
 }
 
-/** The longest packed tuid: it leaves room in a key for the names of a state's entries. */
+/** Maximum size of a packed tuid, in bytes. The rest of a key is reserved for the names of state entries. */
 const MAX_TUID_BYTES = 9_000
 
-/** The same for a hosted server: it stands in keys of its definition, too. */
+/** Maximum size of a hosted server's packed tuid, in bytes. It is lower because the tuid is also part of index keys. */
 const MAX_HOSTED_TUID_BYTES = 2_000
 
-/** What is wrong with a tuid, if it is none. */
+/** Returns a description of the problem if `tuid` is invalid, otherwise `undefined`. */
 export const validateTuid = (tuid: unknown, hosted = false): string | undefined => {
   if (!Array.isArray(tuid) || tuid.length === 0) {
-    return "a tuid is an array of one or more tuple elements, such as [\"cart\", 7]"
+    return "a tuid must be an array of one or more tuple elements, such as [\"cart\", 7]"
   }
   const packed = Tuple.packResult(tuid)
   if (Result.isFailure(packed)) return packed.failure.message
   const bytes = packed.success.length
   const limit = hosted ? MAX_HOSTED_TUID_BYTES : MAX_TUID_BYTES
-  return bytes > limit ? `it has ${bytes} bytes, and at most ${limit} fit` : undefined
+  return bytes > limit ? `the packed tuid has ${bytes} bytes, and the limit is ${limit}` : undefined
 }
 
-/** What a definition says of the payloads of its messages. */
 interface PayloadSchemas {
   readonly messages: ReadonlyMap<string, { readonly payload: Schema.Codec<any, any, never, never> | undefined }>
 }
 
-/** A stored payload with its secrets, and all that the definition does not describe, wrapped in `Redacted`. */
+/** Wraps the secrets of a stored payload in `Redacted`, along with any part that the definition does not describe. */
 export const redactPayload = ({ messages }: PayloadSchemas, tag: string | undefined, payload: unknown): unknown =>
   redact(maskOf(messages.get(tag ?? "")?.payload), payload)
 
-/** The queue of a server, wherever its tenant lies; throws where its tuid is none. */
+/** Returns a reference to a server's queue that works in any tenant. Resolving it throws if the tuid is invalid. */
 export const serverQueueRef = (definition: DefinitionInfo & PayloadSchemas, tuid: Tuple.Tuple): QueueRef =>
   makeQueueRef((tenantPrefix) => {
     const problem = validateTuid(tuid, definition.hosted)
-    if (problem !== undefined) throw new TypeError(`the tuid cannot be used: ${problem}`)
+    if (problem !== undefined) throw new TypeError(`invalid tuid: ${problem}`)
     return new ServerKeys(tenantPrefix, tuid, definition)
   }, (tag, payload) => redactPayload(definition, tag, payload))

@@ -1,15 +1,17 @@
 /**
- * The record of a definition: what tools that do not have it must know of it, to show what is stored and to wake a server.
+ * The manifest of a server definition. It lets tools display stored data and notify a server without the application's
+ * code.
  *
  * ```
- * <library> "d" <name> "record"   [format, hosted, messages, states] as MessagePack
+ * <library> "d" <name> "manifest"   [format, hosted, messages, states] as MessagePack
  * ```
  *
- * 1. Who starts or hosts servers of a definition first in a tenant layer reads the record, and writes it where it differs.
- * 2. What one version of the application has redacted stays so for the tools, also beside one that does not: a record keeps what the
- *    one before it hid.
- * 3. A sender may be newer than every host, or run before any. If its payloads have secrets, it adds them to the record, or
- *    writes the first record.
+ * 1. The first time a tenant layer starts or hosts servers of a definition, it reads the manifest and rewrites it if it
+ *    differs.
+ * 2. A manifest keeps the redactions of the manifest that it replaces. A value that one application version marks as
+ *    secret therefore stays redacted in tools, even if another version does not mark it.
+ * 3. A sender can be newer than every host, or run before any host. If its payloads contain secrets, the sender adds
+ *    them to the manifest, or writes the first manifest.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -27,26 +29,27 @@ import type { Definition, MessageKind } from "../definition/model.ts"
 
 const FORMAT = 1
 
-/** What a record says of a message. */
+/** The manifest entry of one message. */
 export interface MessageManifest {
   readonly tag: string
   readonly kind: MessageKind
   readonly locks: boolean
   readonly hasPayload: boolean
   readonly mask: Mask
-  /** The payload's schema, for a cast that the application version that wrote the record declares. */
+  /**
+   * A description of the payload schema. It is present only for casts declared by the application version that wrote
+   * the manifest.
+   */
   readonly description: Uint8Array | undefined
 }
 
-/** What a record says. */
 export interface ServerManifest {
   readonly hosted: boolean
   readonly messages: ReadonlyArray<MessageManifest>
-  /** What is redacted of the state, for each version of its schema, the first one first. */
+  /** The redaction mask of the state for each schema version, oldest first. */
   readonly states: ReadonlyArray<Mask>
 }
 
-/** Where the record of a definition lies. */
 export const manifestKey = (tenantPrefix: Uint8Array, name: string): Uint8Array =>
   Tuple.pack(["d", name, "manifest"], libraryPrefix(tenantPrefix))
 
@@ -61,12 +64,15 @@ const toStoredForm = ({ hosted, messages, states }: ServerManifest): ReadonlyArr
   states.map(encodeMask)
 ]
 
-/** What MessagePack adds to the length of a description. */
+/** Maximum MessagePack overhead of a description, in bytes. */
 const DESCRIPTION_HEADER_BYTES = 5
 
 const withoutDescription = (message: MessageManifest): MessageManifest => ({ ...message, description: undefined })
 
-/** The bytes of a record. If it is too long for a value, it loses descriptions first, and then hides everything. */
+/**
+ * Encodes a manifest. If it exceeds the chunk size, descriptions are dropped first. If it is still too large, all
+ * values are redacted.
+ */
 const encode = ({ hosted, messages, states }: ServerManifest): Uint8Array => {
   let freeBytes = CHUNK_BYTES - packValue(toStoredForm({ hosted, messages: messages.map(withoutDescription), states })).length
   if (freeBytes >= 0) {
@@ -86,7 +92,7 @@ const encode = ({ hosted, messages, states }: ServerManifest): Uint8Array => {
   return fullyRedacted.length <= CHUNK_BYTES ? fullyRedacted : packValue(toStoredForm({ hosted, messages: [], states: [] }))
 }
 
-/** The record of bytes; `undefined` for a damaged one: as good as none. */
+/** Decodes a manifest. A damaged manifest is treated as absent. */
 export const decode = (bytes: Uint8Array | undefined): ServerManifest | undefined => {
   const data = bytes === undefined ? undefined : Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data) || data[0] !== FORMAT || typeof data[1] !== "boolean") return undefined
@@ -117,7 +123,7 @@ const decodeMessage = (data: unknown): MessageManifest | undefined => {
 
 const manifests = new WeakMap<Definition, ServerManifest>()
 
-/** What a definition has to say. */
+/** Builds the manifest of a definition. The result is cached. */
 const buildManifest = (definition: Definition): ServerManifest => {
   let manifest = manifests.get(definition)
   if (manifest === undefined) {
@@ -139,7 +145,10 @@ const buildManifest = (definition: Definition): ServerManifest => {
   return manifest
 }
 
-/** The messages of `current`, which also hide what `other` hides, followed by the secret messages that only `other` has. */
+/**
+ * Returns the messages of `current` with the redactions of `other` added, followed by the messages with secrets that
+ * only `other` has.
+ */
 const mergeSecrets = (current: ServerManifest, other: ServerManifest): ServerManifest["messages"] => {
   const masks = new Map(other.messages.map((message) => [message.tag, message.mask]))
   const tags = new Set(current.messages.map(({ tag }) => tag))
@@ -152,7 +161,7 @@ const mergeSecrets = (current: ServerManifest, other: ServerManifest): ServerMan
   ]
 }
 
-/** The record that replaces `before` (2). */
+/** Returns the manifest that replaces `stored` (invariant 2). */
 const mergeManifests = (stored: ServerManifest, manifest: ServerManifest): ServerManifest => ({
   ...manifest,
   messages: mergeSecrets(manifest, stored),
@@ -164,7 +173,10 @@ const mergeManifests = (stored: ServerManifest, manifest: ServerManifest): Serve
 
 const writtenManifests = new ManifestCache()
 
-/** Keeps the record of a definition, in the transaction that starts or hosts its servers (1). */
+/**
+ * Writes a definition's manifest if it has changed. Runs in the transaction that starts or hosts its servers (invariant
+ * 1).
+ */
 export const writeManifest = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
   update(tx, definition, writtenManifests, mergeManifests)
 
@@ -172,7 +184,7 @@ const declaredSecrets = new ManifestCache()
 
 const secretPayloads = new WeakMap<Definition, boolean>()
 
-/** Whether any message of a definition may contain a secret. */
+/** Returns whether any message payload of a definition can contain a secret. */
 export const hasSecretPayloads = (definition: Definition): boolean => {
   let hasSecrets = secretPayloads.get(definition)
   if (hasSecrets === undefined) {
@@ -182,7 +194,7 @@ export const hasSecretPayloads = (definition: Definition): boolean => {
   return hasSecrets
 }
 
-/** Adds a sender's secrets to the record, in the transaction that stores its message (3). */
+/** Adds a sender's secrets to the manifest. Runs in the transaction that stores its message (invariant 3). */
 export const declareSecrets = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
   hasSecretPayloads(definition)
     ? update(tx, definition, declaredSecrets, (stored, local) => ({ ...stored, messages: mergeSecrets(stored, local) }))

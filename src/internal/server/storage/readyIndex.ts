@@ -1,19 +1,18 @@
 /**
- * The indexes of a definition: which of its servers there are, which have something to do, and when to look at one again.
+ * The ready index of a definition, and the keys of its other indexes.
  *
  * ```
- * <library> "d" <name> "list" (<tuid>)           servers that have a state
- *                      "work" <bell> (<tuid>)    hosted servers that have something to do; the value is its writer's
- *                      "bell" <bell>             counters, rung with each entry: few, so that hosts can watch them all
- *                      "wake" <millis> (<tuid>)  when a hosted server has to be looked at, or the next idempotency
- *                                                record of a terminated started server expires
- *                      "record"                  what tools know of the definition, see manifest.ts
+ * <library> "d" <name> "list" (<tuid>)            servers that have a state
+ *                      "ready" <shard> (<tuid>)   ready markers; the value is the id of the writing transaction attempt
+ *                      "watch" <shard>            watch key of a shard: a counter, incremented with each ready marker
+ *                      "alarm" <millis> (<tuid>)  the alarm index, see alarmIndex.ts
+ *                      "manifest"                 the manifest, see manifest.ts
  * ```
  *
- * 1. Who gives a hosted server something to do writes its entry in the same transaction, blindly, with a value that
- *    nobody else writes, and rings (rule H2). Nobody reads anything for that, so pushes conflict with nobody.
- * 2. An entry is cleared only by a transaction that saw the end of the server's queue, with a read conflict up to it, that
- *    read the entry for conflict, and that has not itself given the server something to do.
+ * 1. A transaction that gives a hosted server work also writes its ready marker, with a unique value, and increments
+ *    the shard's watch key (rule H2). Both are blind writes, so enqueues never conflict.
+ * 2. A transaction may clear a ready marker only if it has read to the end of the server's queue with a read conflict,
+ *    has read the marker with a read conflict, and has not itself marked the server ready.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -25,10 +24,13 @@ import { libraryPrefix } from "../../tenant/layout.ts"
 import { CurrentLocalHosts } from "../../tenant/localHosts.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 
-/** Bells of a definition: a host reads all of them with one range, and a foreign ring leads it to a part of the entries. */
+/**
+ * Number of notification shards per definition. It is small, so a host can watch all shards and read their watch keys
+ * in one range read. A notification from another process makes the host scan only one shard.
+ */
 export const SHARD_COUNT = 16
 
-/** The indexes of one definition. */
+/** The index keys of one definition. */
 export class IndexKeys {
   readonly list: Uint8Array
   readonly ready: Uint8Array
@@ -49,7 +51,7 @@ export class IndexKeys {
     return this.#watchKeys[shard] ??= Bytes.lasting(Tuple.pack([shard], this.watchKeys))
   }
 
-  /** The entries that one bell rings for. */
+  /** Returns the key prefix of the ready markers in a shard. */
   shardPrefix(shard: number): Uint8Array {
     return this.#shardPrefixes[shard] ??= Tuple.pack([shard], this.ready)
   }
@@ -61,7 +63,7 @@ export class IndexKeys {
 
 const indexKeysCache = new WeakMap<Uint8Array, Map<string, IndexKeys>>()
 
-/** The indexes of a definition: its servers in a tenant layer, which may be very many, share them. */
+/** Returns the index keys of a definition. They are cached, so that all its servers in a tenant layer share them. */
 export const getIndexKeys = (tenantPrefix: Uint8Array, name: string): IndexKeys => {
   let byName = indexKeysCache.get(tenantPrefix)
   if (byName === undefined) indexKeysCache.set(tenantPrefix, byName = new Map())
@@ -70,10 +72,10 @@ export const getIndexKeys = (tenantPrefix: Uint8Array, name: string): IndexKeys 
   return indexes
 }
 
-/** The bell of a server: the FNV-1a hash of its packed tuid. */
+/** Returns the notification shard of a packed tuid. */
 export const shardOf = (packed: Uint8Array): number => hash(packed) % SHARD_COUNT
 
-/** The FNV-1a hash of bytes, its bits mixed once more, as an unsigned integer of 32 bits. */
+/** Returns the FNV-1a hash of `bytes`, passed through a final bit mixer, as an unsigned 32-bit integer. */
 export const hash = (bytes: Uint8Array, seed = 0x811c9dc5): number => {
   let value = seed
   for (const byte of bytes) value = Math.imul(value ^ byte, 0x01000193)
@@ -82,7 +84,7 @@ export const hash = (bytes: Uint8Array, seed = 0x811c9dc5): number => {
   return (value ^ (value >>> 16)) >>> 0
 }
 
-/** A server in the indexes of its definition; a hosted one uses more than its place in the list. */
+/** The keys of one server in the indexes of its definition. Only hosted servers have a ready marker. */
 export class ServerRef {
   readonly indexes: IndexKeys
   readonly name: string
@@ -108,7 +110,7 @@ export class ServerRef {
     return this.#readyKey ??= Tuple.pack([this.tuid], this.indexes.shardPrefix(this.shard))
   }
 
-  /** Used when a server is made and when it ends. */
+  /** Not cached, because it is used only when the server is created or deleted. */
   get listKey(): Uint8Array {
     return Tuple.pack([this.tuid], this.indexes.list)
   }
@@ -116,7 +118,10 @@ export class ServerRef {
 
 const MARKED_READY = Symbol("effect-dgen/server/given")
 
-/** The servers that a transaction has given something to do, as the texts of their entries; less those that it takes back. */
+/**
+ * Returns the ready marker keys that this transaction has written, as strings. A rollback to a savepoint restores the
+ * set.
+ */
 const getMarkedReady = (tx: Attempt): Set<string> => {
   const existing = tx.getLocal<Set<string>>(MARKED_READY)
   if (existing !== undefined) return existing
@@ -132,7 +137,7 @@ const getMarkedReady = (tx: Attempt): Set<string> => {
   return marked
 }
 
-/** Says that a hosted server has something to do (1). */
+/** Marks a hosted server as ready and notifies its hosts (invariant 1). */
 export const markReady = (tx: Attempt, ref: ServerRef): void => {
   const marked = getMarkedReady(tx)
   const keyString = Bytes.toText(ref.readyKey)
@@ -156,7 +161,10 @@ export const markReady = (tx: Attempt, ref: ServerRef): void => {
   })
 }
 
-/** Takes the entry of a server away whose queue's end this transaction has seen (2). Succeeds with whether it did. */
+/**
+ * Clears a server's ready marker. The transaction must have read to the end of the queue (invariant 2). Returns
+ * `false`, and leaves the marker, if this transaction marked the server ready.
+ */
 export const clearReady = (tx: Attempt, ref: ServerRef): Effect.Effect<boolean> => {
   if (getMarkedReady(tx).has(Bytes.toText(ref.readyKey))) return Effect.succeed(false)
   return Effect.map(tx.get(ref.readyKey), (value) => {
@@ -165,7 +173,7 @@ export const clearReady = (tx: Attempt, ref: ServerRef): Effect.Effect<boolean> 
   })
 }
 
-/** The tuid that a key of an index ends with, behind what stands before it. */
+/** Decodes the tuid of an index key. `position` is the tuid's position among the tuple elements after `prefix`. */
 export const decodeIndexTuid = (key: Uint8Array, prefix: Uint8Array, position: number): Tuple.Tuple | undefined => {
   const elements = Result.getOrUndefined(Tuple.unpackResult(key, prefix.length))
   const tuid = elements?.[position]

@@ -1,7 +1,4 @@
-/**
- * The state of a server in the store, and the head that stands before it: read and written within a transaction,
- * without anything of a server that runs.
- */
+/** Transactional access to a server's stored state and header. These functions do not need a running server. */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as StateCodec from "../../../StateCodec.ts"
@@ -14,7 +11,7 @@ import type { Definition } from "../definition/model.ts"
 import * as Header from "./header.ts"
 import { type AddressedServer, serverIdentity, type ServerKeys } from "./layout.ts"
 
-/** Says whose state it is that does not fit. */
+/** Adds the server's name and tuid to any `StateError` that `effect` fails with. */
 export const withServerIdentity = <A, E, R>(server: AddressedServer, effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
   Effect.mapError(
     effect,
@@ -29,7 +26,7 @@ export const withServerIdentity = <A, E, R>(server: AddressedServer, effect: Eff
         : error
   )
 
-/** The head of its bytes. */
+/** Decodes a header, or fails with a `StateError`. */
 export const decodeHeader = (bytes: Uint8Array): Effect.Effect<Header.ServerHeader, StateCodec.StateError> =>
   Effect.fromResult(
     Result.mapError(
@@ -38,7 +35,7 @@ export const decodeHeader = (bytes: Uint8Array): Effect.Effect<Header.ServerHead
     )
   )
 
-/** A state that an earlier version of its schema wrote, and nobody has written since. */
+/** Marks a state that is still stored in an earlier schema version. */
 export class OutdatedState {
   readonly version: number
   constructor(version: number) {
@@ -46,7 +43,7 @@ export class OutdatedState {
   }
 }
 
-/** A state as it was read, and what a write has to know of it. */
+/** A decoded state, with the stored form that the next write is compared with. */
 export interface StateReadResult {
   readonly state: unknown
   readonly stored: StateCodec.Stored<unknown> | OutdatedState
@@ -55,8 +52,8 @@ export interface StateReadResult {
 const decodeError = (problem: string) => new StateCodec.StateError({ operation: "decode", field: "", problem })
 
 /**
- * The state of a server that has a head: one of an earlier version is taken through the steps to the newest one. One of a
- * version that this program does not know is refused before any of it is read.
+ * Reads the state of an existing server, and migrates it in memory if it has an earlier schema version. Fails without
+ * reading the state if its version is newer than the definition's latest.
  */
 export const readState = (
   definition: Pick<Definition, "state" | "previousVersions">,
@@ -67,16 +64,14 @@ export const readState = (
   if (stateVersion > previousVersions.length + 1) {
     return Effect.fail(
       decodeError(
-        `it has version ${stateVersion}, and this program knows versions up to ${
-          previousVersions.length + 1
-        }: deploy the newer ` +
-          "program here too"
+        `the stored state has version ${stateVersion}, but this application only supports versions up to ${previousVersions.length + 1}. Deploy the newer ` +
+          "application version to this process"
       )
     )
   }
   const schema = previousVersions[stateVersion - 1]?.schema ?? state
   return Effect.flatMap(StateCodec.make(schema).read(keys.state), (stored) => {
-    if (stored === undefined) return Effect.fail(decodeError("it is missing"))
+    if (stored === undefined) return Effect.fail(decodeError("the state is missing"))
     if (stateVersion > previousVersions.length) return Effect.succeed({ state: stored.value, stored })
     return Effect.fromResult(
       Result.map(migrateState(definition, stored.value, stateVersion), (value): StateReadResult => ({
@@ -87,7 +82,10 @@ export const readState = (
   })
 }
 
-/** A state of a version after all steps: each result has the fields of its schema, and fits it. */
+/**
+ * Migrates a state from `version` to the latest version. Each step's result is encoded and decoded with its schema,
+ * which validates it and drops extra fields.
+ */
 export const migrateState = (
   { previousVersions, state }: Pick<Definition, "state" | "previousVersions">,
   value: unknown,
@@ -96,7 +94,7 @@ export const migrateState = (
   let current = value
   for (let from = version; from <= previousVersions.length; from++) {
     const codec = codecOf(previousVersions[from]?.schema ?? state)
-    const migrationError = (problem: string) => decodeError(`the step from ${from} to ${from + 1} failed: ${problem}`)
+    const migrationError = (problem: string) => decodeError(`the migration from version ${from} to ${from + 1} failed: ${problem}`)
     const migrated = Result.try({
       try: () => previousVersions[from - 1]!.step(current),
       catch: (thrown) => migrationError(formatThrownMessage(thrown))
@@ -104,7 +102,7 @@ export const migrateState = (
     const validated = Result.flatMap(migrated, (next) =>
       Result.mapError(
         Result.flatMap(codec.encode(next), (data) => codec.decode(data)),
-        ({ field, problem }) => migrationError(`its result does not fit${field === "" ? "" : ` at "${field}"`}: ${problem}`)
+        ({ field, problem }) => migrationError(`its result does not match the schema${field === "" ? "" : ` at "${field}"`}: ${problem}`)
       ))
     if (Result.isFailure(validated)) return validated
     current = validated.success
@@ -112,12 +110,11 @@ export const migrateState = (
   return Result.succeed(current)
 }
 
-/** Writes a head. */
 export const writeHeader = (tx: Attempt, keys: ServerKeys, header: Header.ServerHeader): void => {
   tx.set(keys.header, Header.encode(header))
 }
 
-/** Adds a server to the list of its definition, in the commit that writes its first state. */
+/** Adds a server to its definition's list. Runs in the transaction that writes the server's first state. */
 export const addToList = (tx: Attempt, keys: ServerKeys): void => {
   tx.set(keys.ref.listKey, new Uint8Array(0))
 }
