@@ -44,7 +44,7 @@ describe("what outlives its store", () => {
       const store = Layer.provide(tenant, MemoryBackend.layer)
       const lone = yield* Effect.provide(Lone.start(behaviour, { tuid: ["Lone"] }), store)
       yield* minutes
-      assert.include((yield* Effect.flip(lone.call("Ping"))).message, "its store was closed")
+      assert.include((yield* Effect.flip(lone.call("Ping"))).message, "the store was closed")
     }).pipe(Effect.provide(keptLogs().layer)))
 
   it.effect("a server whose store is closed under its tenant's layer stops, and says why", () =>
@@ -56,6 +56,6 @@ describe("what outlives its store", () => {
       yield* Scope.close(scope, Exit.void)
       yield* minutes
       const error = yield* Effect.flip(lone.call("Ping"))
-      assert.deepInclude({ ...error }, { _tag: "ServerStopped", reason: "its store was closed" })
+      assert.deepInclude({ ...error }, { _tag: "ServerStopped", reason: "the store was closed" })
     }).pipe(Effect.provide(keptLogs().layer)))
 })

@@ -254,7 +254,7 @@ storeSuite((name, backend) => {
             yield* until(done, (items) => items.length === 4)
             const letters = (yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items
             assert.deepStrictEqual(letters.map(({ attempts }) => attempts), [0])
-            assert.include(letters[0]!.cause, "3 keys already")
+            assert.include(letters[0]!.cause, "already has 3 idempotency keys")
             assert.strictEqual(yield* till.call("Pay", pay, { idempotencyKey: "1" }), "pay 1")
           })
         )

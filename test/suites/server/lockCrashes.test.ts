@@ -149,7 +149,7 @@ storeSuite((name, backend) => {
         yield* until(server.queueLength, (length) => length === 0)
         assert.strictEqual(yield* server.call("Work", { item: "b" }), "b 1")
         assert.deepStrictEqual(attempts, [1, 1])
-        assert.strictEqual(logs.count("its message is lost"), 1)
+        assert.strictEqual(logs.count("the message is lost"), 1)
       })
     )
     for (const operation of ["priorityCall", "priorityCast", "info"] as const) {
