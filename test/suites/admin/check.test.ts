@@ -166,7 +166,7 @@ storeSuite((store, backend) => {
           const added = (...elements: Tuple.Tuple) => Effect.succeed(set(Tuple.pack(elements, server), junk))
           const cases: ReadonlyArray<readonly [string, Effect.Effect<Backend.Mutation, unknown, any>]> = [
             ["server unknown: 1 rows with keys that no server has", added("other")],
-            ["server unreadable: the lock in the server's head cannot be read", spoiltHead(first("header"))],
+            ["server unreadable: the lock in the server's header cannot be decoded", spoiltHead(first("header"))],
             ["rows of a state without a head", cleared(first("header"))],
             ["its state: ", spoilt(last("state"))],
             ["its state: ", cleared(first("state"))],

@@ -323,7 +323,7 @@ storeSuite((name, backend) => {
             garbage.map((bytes) => [undefined, 2, [...bytes]])
           )
           assert.strictEqual(yield* server.queueLength, 0)
-          assert.strictEqual(logs.count("now a dead letter"), 4)
+          assert.strictEqual(logs.count("times and was dead-lettered"), 4)
         })
       )
       live(

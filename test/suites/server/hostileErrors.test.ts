@@ -71,7 +71,7 @@ storeSuite((name, backend) => {
         `is counted, buried and told to its caller (consumeK ${consumeK})`,
         { consumeK, deadLetterThreshold: 2 },
         Effect.fnUntraced(function*(kind, server, count) {
-          const before = { crash: count("handling \\\"Boom\\\""), dead: count("now a dead letter") }
+          const before = { crash: count("handling \\\"Boom\\\""), dead: count("times and was dead-lettered") }
           const error: any = yield* Effect.flip(server.call("Boom", kind))
           assert.deepStrictEqual([error._tag, error.attempts], ["DeadLettered", 2], kind)
           assert.isTrue(isPresentable(error.cause), kind)
@@ -79,7 +79,7 @@ storeSuite((name, backend) => {
           assert.strictEqual(letter.payload, kind)
           assert.isTrue(isPresentable(letter.cause), kind)
           assert.strictEqual(count("handling \\\"Boom\\\"") - before.crash, 2, kind)
-          yield* until(Effect.sync(() => count("now a dead letter")), (told) => told === before.dead + 1)
+          yield* until(Effect.sync(() => count("times and was dead-lettered")), (told) => told === before.dead + 1)
         })
       )
     }

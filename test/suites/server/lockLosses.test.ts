@@ -181,7 +181,7 @@ storeSuite((name, backend) => {
           ["Work", { item: "a" }, 2]
         ])
         assert.deepStrictEqual(yield* one.call("Log"), ["lock a", "lock a"])
-        yield* until(Effect.sync(() => logs.count("now a dead letter")), (count) => count === 1)
+        yield* until(Effect.sync(() => logs.count("times and was dead-lettered")), (count) => count === 1)
         yield* nothingKept
       })
     )
