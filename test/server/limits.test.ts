@@ -132,7 +132,7 @@ describe("an action that takes long", () => {
   it.effect("is warned about by name, again and again, with growing pauses", () =>
     inMemory(Effect.gen(function*() {
       const logs = keptLogs()
-      const warned = () => logs.count("has run for")
+      const warned = () => logs.count("has been running for")
       const server = yield* start(Effect.never, { shutdownGrace: 0 }, Effect.never).pipe(Effect.provide(logs.layer))
       yield* server.cast("DoCast", "act")
       yield* until(server.queueLength, (length) => length === 0)
