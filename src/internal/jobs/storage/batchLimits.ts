@@ -1,19 +1,17 @@
-/**
- * How much of a long piece of work one transaction does: so many jobs, and so many bytes.
- */
+/** Size limits for bulk work on jobs, which is split into one transaction per batch. */
 
 import type { Attempt } from "../../transaction/attempt.ts"
 
-/** Jobs that one transaction renews, checks, settles, gives back or removes. */
+/** Maximum number of jobs that one transaction renews, checks, completes, releases or removes. */
 export const MAX_BATCH_JOBS = 500
 
-/** What it writes, in bytes: far from the limit of a transaction. */
+/** Maximum number of bytes that one batch writes. It is well below the transaction size limit. */
 export const MAX_BATCH_BYTES = 2_000_000
 
-/** Jobs that it reads, those included that others of them wait for: it has five seconds. */
+/** Maximum number of jobs that one batch reads, including their parents. A transaction may last only five seconds. */
 export const MAX_BATCH_READS = 2_000
 
-/** Whether a transaction that does something to jobs one after another has done its share. */
+/** Tracks the reads and writes of a transaction that processes jobs one by one, and reports when it should stop. */
 export class BatchBudget {
   #reads = 0
   readonly #tx: Attempt
@@ -22,7 +20,7 @@ export class BatchBudget {
     this.#tx = tx
   }
 
-  /** Something was done to a job that waits, or waited, for so many. */
+  /** Counts one processed job and its parents. */
   recordJob(parentCount: number): void {
     this.#reads += 1 + parentCount
   }
@@ -32,13 +30,13 @@ export class BatchBudget {
   }
 }
 
-/** What was made smaller is doubled after so many good parts: of those that are too large most are not tried. */
+/** Number of successful batches after which a reduced batch size doubles. Slow growth keeps oversized batches rare. */
 const SUCCESSES_PER_DOUBLING = 4
 
-/** So many jobs the next part has: fewer after one that failed, more again while they succeed. */
+/** A batch size that halves after a failure and grows again while batches succeed. */
 export class AdaptiveBatchSize {
   jobs = MAX_BATCH_JOBS
-  /** Parts that succeeded since one failed. */
+  /** Number of successful batches since the last failure. */
   #successes = 0
 
   recordSuccess(): void {
@@ -46,13 +44,13 @@ export class AdaptiveBatchSize {
     if (this.#successes % SUCCESSES_PER_DOUBLING === 0) this.jobs = Math.min(MAX_BATCH_JOBS, this.jobs * 2)
   }
 
-  /** One with so many jobs failed. */
+  /** Sets the size to half of `jobs`, the size of the batch that failed. */
   recordFailure(jobs: number): void {
     this.#successes = 0
     this.jobs = Math.max(1, Math.floor(jobs / 2))
   }
 
-  /** Nothing is left of what failed. */
+  /** Restores the maximum size. Call it when no work from a failed batch remains. */
   reset(): void {
     this.jobs = MAX_BATCH_JOBS
   }

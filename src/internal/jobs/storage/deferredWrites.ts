@@ -1,12 +1,14 @@
 /**
- * What a transaction does to running jobs and to those who wait, kept until the transaction's end: what carries a
- * versionstamp cannot be read again in the same transaction (rule R4), and a bell is rung once however much happened.
+ * Buffers heartbeat writes and watch key notifications until the transaction commits. Heartbeats are deferred because a
+ * versionstamped key or value cannot be read back in the same transaction (rule R4). Notifications are deferred so that
+ * each watch key is incremented once, however many jobs changed.
  *
- * Owner: one a try of a transaction, dropped with it.
+ * Owner: one transaction attempt, which discards the buffer when it ends.
  *
- * 1. A running job has exactly one activity entry, and `seq` names it; nobody else has one.
- * 2. A job that was only read is left as it is: looking at it is no sign of life of its holder.
- * 3. `stored` is what the store held before this transaction, whatever the transaction does.
+ * 1. A running job has exactly one heartbeat key, and its lease key holds that key's versionstamp. Other jobs have
+ *    neither.
+ * 2. Reading a job does not count as a heartbeat: its keys are rewritten only after `updateLease`.
+ * 3. `storedStamp` is always the value that the lease key had before this transaction.
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
@@ -25,7 +27,7 @@ interface LeaseUpdate {
   isDirty: boolean
 }
 
-/** Versionstamps have ten bytes; the last two of an entry are the place within the commit. */
+/** Offset of the user version in a versionstamp. Its two bytes order the heartbeats within one commit. */
 const USER_VERSION_POSITION = 10
 
 export class DeferredWrites {
@@ -37,7 +39,7 @@ export class DeferredWrites {
     this.#tx = tx
     tx.beforeCommit.push(() => this.#flush())
     tx.addSavepointParticipant(() => {
-      // most try no more than once, and touch nothing before
+      // Both collections are usually empty at a savepoint, so avoid copying them.
       const leases = this.#leases.size === 0 ? undefined : new Map(this.#leases)
       const watchKeys = this.#watchKeys.size === 0 ? undefined : new Set(this.#watchKeys)
       return () => {
@@ -47,23 +49,26 @@ export class DeferredWrites {
     })
   }
 
-  /** Reads which activity entry a running job has, before anything is done to the job. */
+  /** Reads a job's lease key. It must be called before a running job is modified. */
   loadLease(keys: JobKeys, id: Tuple.Element): Effect.Effect<void> {
     const key = keys.lease(id)
     const mapKey = Bytes.toText(key)
     if (this.#leases.has(mapKey)) return Effect.void
     return Effect.mapEager(this.#tx.get(key), (storedStamp) => {
-      // another fiber may have read and marked it meanwhile
+      // Another fiber may have loaded and updated the lease during the read.
       if (!this.#leases.has(mapKey)) this.#leases.set(mapKey, { keys, id, key, storedStamp, isRunning: true, isDirty: false })
     })
   }
 
-  /** The activity entry that a prepared job had before this transaction. */
+  /** Returns the versionstamp of the job's last heartbeat before this transaction. Requires a prior `loadLease`. */
   storedStamp(keys: JobKeys, id: Tuple.Element): Uint8Array | undefined {
     return this.#leases.get(Bytes.toText(keys.lease(id)))?.storedStamp
   }
 
-  /** A job begins to run, shows a sign of life, or ends to run. One that runs already was prepared. */
+  /**
+   * Buffers a new heartbeat if `isRunning`, and otherwise the removal of the lease. A job that was already running
+   * requires a prior `loadLease`.
+   */
   updateLease(keys: JobKeys, id: Tuple.Element, isRunning: boolean): void {
     const key = keys.lease(id)
     const mapKey = Bytes.toText(key)
@@ -77,7 +82,7 @@ export class DeferredWrites {
 
   #flush(): void {
     const tx = this.#tx
-    // in an order of their own: a transaction that reads many jobs at once meets them in another one each time
+    // Sort for a deterministic write order, because concurrent reads can fill the map in any order.
     for (const mapKey of this.#leases.size === 0 ? [] : [...this.#leases.keys()].sort()) {
       const lease = this.#leases.get(mapKey)!
       if (!lease.isDirty) continue
@@ -101,7 +106,7 @@ export class DeferredWrites {
 
 const DEFERRED_WRITES = Symbol("effect-dgen/jobs/touched")
 
-/** The one of a transaction. */
+/** Returns the attempt's buffer, creating it on first use. */
 export const deferredWrites = (tx: Attempt): DeferredWrites => {
   let writes = tx.getLocal<DeferredWrites>(DEFERRED_WRITES)
   if (writes === undefined) {

@@ -1,17 +1,21 @@
 /**
- * Jobs that wait for the end of others: their parents, which can be of another type. A job becomes a child when it is added,
- * or when a dead one is asked for again; whoever ends a parent tells its children.
+ * Job dependencies. A dependent, or child, waits until its parents have ended. The parents can be of other job types. A
+ * job becomes a dependent when it is added, or when it is requeued after it was dead. The transaction that ends a
+ * parent resolves its dependents: it records the outcome in each one, and makes due those that have no other parent to
+ * wait for.
  *
- * 1. A job begins to wait only at a moment at which nobody waits for it: when it is new, or has ended. So there are no
- *    cycles. It waits only for jobs that are there.
- * 2. Who becomes a child reads the parent's row for conflict; who ends the parent writes it. So a child is in the family
- *    that is told, or finds the end itself.
- * 3. An end is told in its own transaction as far as that has room; of what is left there is a row, by which the rest is
- *    told in bounded transactions: by the process that committed the end, or by any that uses the parent's type.
- * 4. A child is told once of each parent: its row of the parent names the family that it waits in.
- * 5. The family is written in the parent's row, which versions that know nothing of it leave alone.
- * 6. What is damaged of a family holds nobody up: an entry that names no job is cleared, and one that names a job is enough
- *    to tell it.
+ * 1. A job starts waiting only when it is new or has ended, and at those moments no other job waits for it. Cycles are
+ *    therefore impossible. A job can wait only for jobs that exist.
+ * 2. Adding a dependent reads the parent's row with a read conflict, and ending the parent writes that row. A dependent
+ *    is therefore either registered before the parent ends or sees the outcome itself.
+ * 3. The transaction that ends a parent resolves as many dependents as fit. If some remain, it stores an outcome
+ *    record, and a background resolver handles the rest in bounded transactions. The resolver runs in the committing
+ *    process, or in any process that uses the parent's type.
+ * 4. A dependent is resolved once per parent. Its parent row holds the `DependentsId` under which it is registered.
+ * 5. The `DependentsId` is stored in the parent's job row. A library version that does not know the field treats the
+ *    row as damaged and does not modify it.
+ * 6. A damaged dependent entry blocks nothing. If its key identifies no job, the entry is cleared. If its key
+ *    identifies a job, that job is resolved even when the value is unreadable.
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -36,21 +40,24 @@ import { writeJob, load, currentOrder, tryLoad } from "./indexes.ts"
 import { type JobOutcome, loadOutcome, hasEnded, isValidOutcome, genericJobScope, readParent, readParents, writeParentOutcome, writeParent } from "./parents.ts"
 import { type JobBody, isDependentsId, isIntegerAtLeast, truncateError, type ParentSummary, readData, type StoredJobRow } from "./row.ts"
 
-/** Children that one transaction tells besides what else it does; the rest is told by others (3). */
+/** Maximum number of dependents per parent that the transaction ending the parent resolves (invariant 3). */
 const MAX_INLINE_DEPENDENTS = 100
 
-/** Nobody is told any more by a transaction that has written so much. */
+/** Transaction size, in bytes, above which all remaining dependents are left to the background resolver. */
 const MAX_INLINE_BYTES = 1_000_000
 
-/** After a failure the next try waits for so long. */
+/** Delay before the resolver retries a failed transaction, in milliseconds. */
 const RETRY_DELAY_MILLIS = 250
 
 const EMPTY = new Uint8Array(0)
 
-/** What the key of a family's entry holds behind the type's prefix: its own name, the family, and whom it names. */
+/**
+ * Number of tuple elements in a dependent key after the type's prefix: the tag, the two parts of the `DependentsId`,
+ * and the dependent's type and id.
+ */
 const DEPENDENT_KEY_ELEMENTS = 5
 
-/** A job that has ended, and those who wait for it. */
+/** A job that has ended and has dependents to resolve. */
 interface EndedParent {
   readonly type: Tuple.Element
   readonly id: Tuple.Element
@@ -58,16 +65,16 @@ interface EndedParent {
   readonly outcome: JobOutcome
 }
 
-/** A job that another one is to wait for. */
+/** Identifies a parent job. */
 export interface ParentRef {
   readonly type: Tuple.Element
   readonly id: Tuple.Element
 }
 
-/** As many as a number holds whole. */
+/** Nonce size in bytes. Six bytes always fit in a safe integer. */
 const NONCE_BYTES = 6
 
-/** Transactions that run at one time begin with one version: the mark tells their families apart. */
+/** Creates a `DependentsId`. Concurrent transactions can share a read version, so a nonce makes the id unique. */
 const newDependentsId = (jobScope: JobScope): Effect.Effect<DependentsId> =>
   Effect.map(currentOrder(jobScope), (version) => {
     const digest = hash("sha256", `${jobScope.tx.transactionId} ${jobScope.tx.nextUserVersion()}`, "buffer")
@@ -76,7 +83,7 @@ const newDependentsId = (jobScope: JobScope): Effect.Effect<DependentsId> =>
 
 const sameDependentsId = (a: DependentsId | undefined, b: DependentsId): boolean => a !== undefined && a[0] === b[0] && a[1] === b[1]
 
-/** A job waits for another one, which has not ended. */
+/** Registers a job as a dependent of a parent that has not ended. */
 const registerDependent = Effect.fnUntraced(
   function*(child: JobScope, id: Tuple.Element, index: number, parent: ParentRef, row: StoredJobRow) {
     const jobScope = genericJobScope(child.tx, parent.type)
@@ -90,7 +97,10 @@ const registerDependent = Effect.fnUntraced(
   }
 )
 
-/** A job waits for another one, or knows how it ended; succeeds with how, if it has. */
+/**
+ * Links a job to a parent. If the parent has ended, copies its outcome to the job and returns it. Otherwise registers
+ * the job as a dependent and returns `undefined`.
+ */
 const linkToParent = Effect.fnUntraced(function*(child: JobScope, id: Tuple.Element, index: number, parent: ParentRef, row: StoredJobRow) {
   if (!hasEnded(row.state)) {
     yield* registerDependent(child, id, index, parent, row)
@@ -102,7 +112,7 @@ const linkToParent = Effect.fnUntraced(function*(child: JobScope, id: Tuple.Elem
   return outcome
 })
 
-/** The rows of jobs that a new one is to wait for; nothing is written. */
+/** Loads the rows of a new job's parents, or fails with `ParentNotFound`. Writes nothing. */
 export const loadParentRows = (
   child: JobScope,
   id: Tuple.Element,
@@ -118,7 +128,10 @@ export const loadParentRows = (
     { concurrency: "unbounded" }
   )
 
-/** A new job is added that waits for others, which were found: pending, or dead if it dies with one of them. */
+/**
+ * Adds a job with the parents that `loadParentRows` loaded. The job is pending, unless `failsWithParent` is set and a
+ * parent is already dead. In that case the job is dead too.
+ */
 export const addDependentJob = Effect.fnUntraced(function*(
   child: JobScope,
   id: Tuple.Element,
@@ -139,8 +152,8 @@ export const addDependentJob = Effect.fnUntraced(function*(
 })
 
 /**
- * A job that has ended is asked for again: it waits for those of its parents that had not finished and have a run before
- * them now. Others stay what they were to it.
+ * Relinks an ended job to its parents when it is resubmitted or requeued. The job waits again for each parent that had
+ * not finished and is now pending or running. Parents that had finished or no longer exist keep their recorded outcome.
  */
 export const relinkParents = Effect.fnUntraced(function*(
   child: JobScope,
@@ -159,7 +172,9 @@ export const relinkParents = Effect.fnUntraced(function*(
   return { ...parents, remaining }
 })
 
-/** A job is gone: so is what it knew of its parents, and its place among their children. */
+/**
+ * Clears a removed job's parent rows and copied results, and unregisters it from the parents that it still waits for.
+ */
 export const clearParentLinks = Effect.fnUntraced(function*(child: JobScope, id: Tuple.Element) {
   const { keys, model, tx } = child
   for (const { dependentsId, state: parentState, type } of yield* readParents(child, id)) {
@@ -173,7 +188,10 @@ export const clearParentLinks = Effect.fnUntraced(function*(child: JobScope, id:
   tx.clearRange(data.begin, data.end)
 })
 
-/** A job has ended: `row` is that of its last run, or of its removal. What its type has follow comes first. */
+/**
+ * Runs the type's `onEnded` hook for a job that has ended, and then resolves its dependents. `row` is the job's row
+ * before it ended or was removed.
+ */
 export const propagateOutcome = (
   jobScope: JobScope,
   id: Tuple.Element,
@@ -190,7 +208,7 @@ export const propagateOutcome = (
   return Effect.andThen(runHook, resolve)
 }
 
-/** Tells those who wait for a job of its end. */
+/** Resolves the dependents of an ended job, if it has any. */
 const resolveDependents = (
   jobScope: JobScope,
   id: Tuple.Element,
@@ -205,7 +223,7 @@ const resolveDependents = (
   )
 }
 
-/** A job whose row cannot be read is gone: who waits for it is found by its id. */
+/** Resolves the dependents of a removed job whose row is damaged. The `DependentsId` is read from its separate key. */
 export const resolveDependentsOfDamaged = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<void> => {
   const { keys, model: { type }, tx } = jobScope
   return Effect.flatMap(tx.get(keys.dependentsId(id)), (bytes) => {
@@ -215,10 +233,13 @@ export const resolveDependentsOfDamaged = (jobScope: JobScope, id: Tuple.Element
   })
 }
 
-/** Tells of an end, and of those that follow from it, as far as there is room (3). */
+/**
+ * Resolves the dependents of a job and, transitively, of the dependents that become dead as a result. Work that does
+ * not fit in this transaction is deferred (invariant 3).
+ */
 const resolveCascade = Effect.fnUntraced(function*(tx: Attempt, first: EndedParent) {
   const worklist = [first]
-  // grows: children that die have ended, too
+  // The list grows during the loop, because a dependent that becomes dead can have dependents of its own.
   for (const ended of worklist) {
     tx.clear(genericJobScope(tx, ended.type).keys.dependentsId(ended.id))
     const batch = tx.size > MAX_INLINE_BYTES ? undefined : yield* resolveBatch(tx, ended, MAX_INLINE_DEPENDENTS, 0)
@@ -229,15 +250,15 @@ const resolveCascade = Effect.fnUntraced(function*(tx: Attempt, first: EndedPare
 
 interface ResolvedBatch {
   readonly newlyDead: ReadonlyArray<EndedParent>
-  /** Children that were told. */
+  /** Number of dependents that were resolved. */
   readonly resolved: number
-  /** Children whose rows cannot be read: they stay. */
+  /** Number of dependents whose rows cannot be decoded. They remain registered. */
   readonly unreadable: number
-  /** There are no others. */
+  /** Whether no dependents remain. */
   readonly isDone: boolean
 }
 
-/** Tells so many children, behind `skip` others. */
+/** Resolves up to `limit` dependents, after skipping the first `skip`. */
 const resolveBatch = Effect.fnUntraced(function*(
   tx: Attempt,
   ended: EndedParent,
@@ -267,7 +288,10 @@ const resolveBatch = Effect.fnUntraced(function*(
   return { newlyDead, resolved, unreadable, isDone: skip + unreadable === 0 && resolved === rows.length }
 })
 
-/** Whom an entry of a family names, and what number its job has among what the child waits for, as far as it tells (6). */
+/**
+ * Decodes a dependent entry into the child job and the parent's index among that child's parents. Either is `undefined`
+ * if it is damaged (invariant 6).
+ */
 const decodeDependentEntry = (tx: Attempt, keys: JobKeys, { key, value }: KeyValue) => {
   const elements = Result.getOrElse(Tuple.unpackResult(key, keys.prefix.length), () => [])
   const [type, id] = elements.slice(-2)
@@ -279,7 +303,10 @@ const decodeDependentEntry = (tx: Attempt, keys: JobKeys, { key, value }: KeyVal
   }
 }
 
-/** Tells a child; succeeds with its own end if it dies of it, and somebody waits for it. */
+/**
+ * Records a parent's outcome in one dependent. Returns an `EndedParent` if the dependent becomes dead as a result and
+ * has dependents of its own.
+ */
 const resolveDependent = Effect.fnUntraced(function*(
   jobScope: JobScope,
   id: Tuple.Element,
@@ -295,7 +322,7 @@ const resolveDependent = Effect.fnUntraced(function*(
   const index = storedIndex ?? (yield* readParents(jobScope, id)).find((parent) => sameDependentsId(parent.dependentsId, dependentsId))?.index
   if (index === undefined) return undefined
   const stored = yield* readParent(jobScope, id, index)
-  // the child was removed, and added anew, or told before (4)
+  // Skip a child that was already resolved, or was removed and added again (invariant 4).
   const isWaiting = stored === "damaged" || (stored?.state === "waiting" && sameDependentsId(stored.dependentsId, dependentsId))
   if (!isWaiting) return undefined
   writeParentOutcome(jobScope, id, index, { type, id: parentId, dependentsId, state: "waiting", error: "" }, outcome)
@@ -308,7 +335,9 @@ const resolveDependent = Effect.fnUntraced(function*(
   return undefined
 })
 
-/** A job that waits for none any more: due now, unless its time is still to come. */
+/**
+ * Returns the row of a job whose last parent has ended. The job is due immediately unless it is scheduled for later.
+ */
 const makeDue = (jobScope: JobScope, row: StoredJobRow): Effect.Effect<StoredJobRow> => {
   const now = jobScope.tx.timeMillis
   return row.order === undefined && row.scheduledAt > now
@@ -317,12 +346,12 @@ const makeDue = (jobScope: JobScope, row: StoredJobRow): Effect.Effect<StoredJob
 }
 
 const formatParentFailure = ({ id, type }: ParentRef, { error, state }: JobOutcome): string => {
-  const prefix = `it waited for job ${render(id)} of type ${render(type)}`
-  // what waits for what waits: one reason holds the others, and must not grow with their number
-  return state === "removed" ? `${prefix}, which was removed` : truncateError(`${prefix}, which died: ${error}`)
+  const prefix = `parent job ${render(id)} of type ${render(type)}`
+  // In a chain of dependents each error includes the previous one, so truncate it to bound its length.
+  return state === "removed" ? `${prefix} was removed` : truncateError(`${prefix} is dead: ${error}`)
 }
 
-/** A waiting job dies of what it waited for; succeeds with its end, if somebody waits for it. */
+/** Marks a waiting job dead because a parent did not finish. Returns an `EndedParent` if the job has dependents. */
 const markDead = Effect.fnUntraced(function*(
   jobScope: JobScope,
   id: Tuple.Element,
@@ -345,7 +374,7 @@ const markDead = Effect.fnUntraced(function*(
   return dependentsId === undefined ? undefined : { type: jobScope.model.type, id, dependentsId, outcome }
 })
 
-/** Writes down that an end has still to be told, and tells of it after the commit (3). */
+/** Stores an outcome record for the remaining dependents, and starts the resolver after the commit (invariant 3). */
 const deferResolution = (tx: Attempt, { outcome, dependentsId, id, type }: EndedParent): Effect.Effect<void> =>
   Effect.withFiber(({ context }) => {
     const { keys } = genericJobScope(tx, type)
@@ -355,22 +384,22 @@ const deferResolution = (tx: Attempt, { outcome, dependentsId, id, type }: Ended
     return Effect.void
   })
 
-/** Ends that nobody has told yet of a type. */
+/** Returns whether the type has outcome records that the resolver must still process. */
 export const hasUnresolvedOutcomes = ({ keys, tx }: Pick<JobScope, "keys" | "tx">): Effect.Effect<boolean> => {
   const { begin, end } = Tuple.range([], keys.outcomes)
   return Effect.map(tx.getRange(begin, end, { limit: 1, snapshot: true }), (rows) => rows.length > 0)
 }
 
-/** By tenant layer, the types of which this process tells, and whether there is more since. */
+/** The resolvers running in this process, by tenant layer and job type. `needsRerun` requests one more pass. */
 const activeResolvers = new WeakMap<object, Map<string, { needsRerun: boolean }>>()
 
-/** Tells in the background of all ends of a type that are still to be told; a second start is no harm. */
+/** Starts the background resolver for a type's outcome records. If it is already running, it makes one more pass. */
 export const startResolver = (
   tenant: TenantRuntime,
   type: Tuple.Element,
   context: Context.Context<never>
 ): void => {
-  // who commits by other means than a tenant's layer leaves it to the monitors
+  // A commit made without a tenant layer has no scope for the resolver, so a maintenance loop starts it later.
   if (tenant.scope === undefined) return
   const byType = activeResolvers.get(tenant) ?? new Map<string, { needsRerun: boolean }>()
   activeResolvers.set(tenant, byType)
@@ -393,13 +422,16 @@ export const startResolver = (
   Effect.runForkWith(context)(Effect.forkIn(Effect.interruptible(loop), tenant.scope))
 }
 
-/** Where telling of the rest stands: behind this end, or behind so many children of the next one. */
+/** The resolver's position: the first outcome record after the key `after`, without its first `skip` dependents. */
 interface ResolverCursor {
   readonly after: Uint8Array
   readonly skip: number
 }
 
-/** Tells of each end what is left of it. What always fails is passed over, so that others are not held up. */
+/**
+ * Processes all outcome records of a type. A dependent that fails permanently is skipped, so that it does not block the
+ * others.
+ */
 const resolveStoredOutcomes = Effect.fnUntraced(function*(tenant: TenantRuntime, type: Tuple.Element) {
   const batchSize = new AdaptiveBatchSize()
   let cursor: ResolverCursor | undefined = { after: EMPTY, skip: 0 }
@@ -419,7 +451,7 @@ const resolveStoredOutcomes = Effect.fnUntraced(function*(tenant: TenantRuntime,
           return Effect.as(
             Effect.andThen(
               logWarning(
-                `jobs of type ${render(type)}: telling those who wait for their end failed, trying again`,
+                `jobs of type ${render(type)}: resolving dependents failed, retrying`,
                 cause
               ),
               Effect.sleep(RETRY_DELAY_MILLIS)
@@ -432,7 +464,7 @@ const resolveStoredOutcomes = Effect.fnUntraced(function*(tenant: TenantRuntime,
   }
 })
 
-/** One transaction of it; succeeds with where to go on. */
+/** Resolves one batch of dependents in the current transaction. Returns the next cursor, or `undefined` at the end. */
 const resolveNextBatch = (type: Tuple.Element, { after, skip }: ResolverCursor, limit: number) =>
   Effect.flatMap(CurrentAttempt, (tx) =>
     Effect.gen(function*() {
@@ -449,7 +481,7 @@ const resolveNextBatch = (type: Tuple.Element, { after, skip }: ResolverCursor, 
       return isDone || resolved + unreadable === 0 ? { after: item.key, skip: 0 } : { after, skip: skip + unreadable }
     }))
 
-/** `undefined` for bytes that are no such row. */
+/** Decodes an outcome record. Returns `undefined` if it is malformed. */
 const decodeOutcomeRecord = (type: Tuple.Element, packedFamily: Uint8Array, value: Uint8Array): EndedParent | undefined => {
   const dependentsId = Result.getOrUndefined(Tuple.unpackResult(packedFamily))
   const fields = Result.getOrUndefined(unpackOwn(value))

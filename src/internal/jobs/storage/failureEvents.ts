@@ -1,10 +1,11 @@
 /**
- * Telling of runs that failed: log lines, counters, and who asked to be told of dead jobs, once the commit is durable.
+ * Reports failed attempts to the log, the metrics and the dead job listeners, once the commit is durable.
  *
- * Owner: the layer that listens owns its listener; a transaction carries only what its commit will tell.
+ * Owner: each `layerDeadJob` layer owns its listener. A transaction holds only the events that its commit will emit.
  *
- * 1. Nothing is told of a try that did not commit, and nothing twice of one that did.
- * 2. Listeners are told in the process whose transaction ended the job, if they listen when the transaction runs.
+ * 1. A transaction attempt that does not commit emits no events. An attempt that commits emits each event once.
+ * 2. An event reaches only the listeners in the process that marked the job dead, and only if they were listening when
+ *    the transaction ran.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
@@ -18,7 +19,7 @@ import { getJobMetrics } from "./metrics.ts"
 import { readData, type StoredJobRow } from "./row.ts"
 
 /**
- * A job that has died: what `layerDeadJob` is told.
+ * A dead job, as passed to the handler of `layerDeadJob`.
  *
  * @since 0.1.0
  * @category models
@@ -26,30 +27,30 @@ import { readData, type StoredJobRow } from "./row.ts"
 export interface DeadJob<out A> {
   readonly type: Tuple.Element
   readonly id: Tuple.Element
-  /** `undefined` when the stored data cannot be read with the schema. */
+  /** The job's data, or `undefined` if the stored data cannot be decoded with the schema. */
   readonly data: A | undefined
-  /** Runs that began since the job was added, resubmitted or requeued. */
+  /** Number of attempts since the job was added, resubmitted or requeued. */
   readonly attempts: number
-  /** What the last run failed with. */
+  /** The error of the last attempt. */
   readonly error: string
-  /** When the job died. */
+  /** The time at which the job was marked dead. */
   readonly endedAt: DateTime.Utc
 }
 
-/** A job that has died, as it is stored. */
+/** A `DeadJob` whose data is still encoded. */
 export type DeadJobEvent = Omit<DeadJob<unknown>, "data"> & { readonly encodedData: Uint8Array }
 
 interface Listener {
   readonly onDead: (event: DeadJobEvent) => void
 }
 
-/** By tenant layer and type. */
+/** The registered listeners, by tenant layer and job type. */
 const listeners = new WeakMap<object, Map<string, Set<Listener>>>()
 
 const getListeners = (tenant: object, type: Tuple.Element): Set<Listener> | undefined =>
   listeners.get(tenant)?.get(elementToMapKey(type))
 
-/** Tells of the jobs of a type that die from here to the end of the scope. */
+/** Calls `onDead` for each job of the type that this tenant layer marks dead, until the scope closes. */
 export const listenForDeadJobs = (
   tenant: object,
   type: Tuple.Element,
@@ -73,18 +74,18 @@ export const listenForDeadJobs = (
   )
 }
 
-/** What is said of a run that failed. */
+/** Formats the log message for a failed attempt. */
 const formatFailure = ({ model, tx }: JobScope, id: Tuple.Element, row: StoredJobRow, after: StoredJobRow): string => {
   const prefix = `jobs of type ${render(model.type)}: job ${render(id)}`
   if (after.state === "dead") {
-    // one that never began is dead for what it is
-    return row.state === "running" ? `${prefix} is dead, attempt ${row.attempts} was its last` : `${prefix} is dead`
+    // A pending job can become dead without an attempt, because of a failed parent or undecodable data.
+    return row.state === "running" ? `${prefix} is dead after attempt ${row.attempts}` : `${prefix} is dead`
   }
   const millis = Math.max(0, after.scheduledAt - tx.timeMillis)
-  return `${prefix} failed in attempt ${row.attempts}, and runs again ${millis === 0 ? "at once" : `in ${millis} ms`}`
+  return `${prefix} failed on attempt ${row.attempts} and will be retried ${millis === 0 ? "immediately" : `in ${millis} ms`}`
 }
 
-/** A run has failed, and the job is what `after` says: told when that is durable (1). */
+/** Reports a failed attempt once the transaction is durable (invariant 1). `after` is the job's new row. */
 export const reportFailure = (
   jobScope: JobScope,
   id: Tuple.Element,
@@ -112,7 +113,7 @@ export const reportFailure = (
       })
       tx.onCommit.push(() => {
         if (stored === undefined) return
-        // a copy: what was read can be a part of something longer
+        // Copy the data, because it may be a view into a much larger buffer.
         const encodedData = stored.data.slice()
         const event = { type: model.type, id, attempts: row.attempts, error, endedAt: toDateTime(after.endedAt), encodedData }
         for (const { onDead } of typeListeners!) onDead(event)

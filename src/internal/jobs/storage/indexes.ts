@@ -1,19 +1,20 @@
 /**
- * Where a job lies: its row read, and the store's indexes brought from one row to another. They follow from the row alone:
- * `change` writes them, and nothing else does.
+ * Loads job rows and keeps the indexes consistent with them. Index entries are derived from the row alone, and only
+ * `writeJob` creates them.
  *
- * 1. A pending job lies in the pending queue or, while its key has no place, among the parked ones of the key, or, while
- *    it waits for other jobs, among those that wait (dependents.ts). A running job has a lock and an activity entry, and
- *    holds a place of its key. A finished or dead job lies in `ended`.
- * 2. Every write of a holder reads the row and compares the lock first (rule J2): what a holder that lost its job tries
- *    to write is not there.
- * 3. Whatever takes a job of a key out of the pending queue or out of running, but for `accept` itself, brings one
- *    parked job of the key back into the queue; `accept` parks it again if there is no place. Whoever ends the last
- *    run of a key clears the key's counter.
- * 4. An entry of an index whose row is gone, or says that the job lies elsewhere, is cleared by who meets it, and the
- *    job that it stood for leaves its state. Only damage leaves such entries behind: that of a row, and its removal.
- * 5. The bell "pending" rings when a job enters the queue or a place becomes free, "changed" when a subscriber could see
- *    a difference, "revoked" when a running job is taken from its holder.
+ * 1. A pending job is in exactly one index: the pending queue, the parked jobs of its concurrency key, or the jobs that
+ *    wait for parents (`dependents.ts`). A running job has a fencing token and a heartbeat key, and is counted in the
+ *    running count of its concurrency key. A finished or dead job is in the `ended` index.
+ * 2. Every write by a lease owner first reads the row and compares the fencing token (rule J2). An owner that has lost
+ *    the lease writes nothing.
+ * 3. When a job with a concurrency key stops running, or leaves the pending queue other than by a claim, one parked job
+ *    of that key returns to the queue. A claim parks it again if the key is still at its limit. The transaction that
+ *    ends a key's last running job clears the key's running count.
+ * 4. An index entry is an orphan if its job row is missing or implies a different entry. The transaction that finds an
+ *    orphan clears it and counts a transition out of the entry's state. Orphans result only from damaged rows and their
+ *    removal.
+ * 5. The "pending" watch key is notified when a job enters the queue or capacity becomes free. "changed" is notified
+ *    when a subscriber could see a difference. "revoked" is notified when a lease is revoked.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
@@ -27,8 +28,8 @@ import { deferredWrites } from "./deferredWrites.ts"
 import { decodeRow, type StoredJobRow, writeRow } from "./row.ts"
 
 /**
- * The row of a job, for those who look at many: one that cannot be read is `"unreadable"`, and not theirs to touch. One
- * that runs is prepared for whatever happens to it.
+ * Loads a job's row, and its lease key if it is running. Returns `"unreadable"` for a damaged row, so that bulk
+ * operations can skip the job without modifying it.
  */
 export const tryLoad = ({ keys, tx }: JobScope, id: Tuple.Element): Effect.Effect<StoredJobRow | undefined | "unreadable"> =>
   Effect.flatMapEager(tx.get(keys.job(id)), (bytes): Effect.Effect<StoredJobRow | undefined | "unreadable"> => {
@@ -40,7 +41,10 @@ export const tryLoad = ({ keys, tx }: JobScope, id: Tuple.Element): Effect.Effec
       : Effect.succeed(row)
   })
 
-/** Asks a far store at once of jobs that are loaded one after another, and of what the running ones of them need. */
+/**
+ * Prefetches the rows of jobs that will be loaded one by one, and their lease keys if `areRunning`. This saves round
+ * trips to a remote store.
+ */
 export const prefetchRows = (
   { keys, tx }: JobScope,
   ids: () => ReadonlyArray<Tuple.Element>,
@@ -48,18 +52,18 @@ export const prefetchRows = (
 ): Effect.Effect<void> =>
   tx.prefetch(() => ids().flatMap((id) => areRunning ? [keys.job(id), keys.lease(id)] : [keys.job(id)]))
 
-/** The row of a job that the caller names. One that cannot be read is a defect. */
+/** Loads the row of a job that the caller asked for by id. A damaged row is a defect. */
 export const load = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<StoredJobRow | undefined> =>
   Effect.flatMapEager(
     tryLoad(jobScope, id),
     (row) => row === "unreadable" ? Effect.die(damagedRowError(jobScope.model.type, id)) : Effect.succeed(row)
   )
 
-/** Whether a row is that of a job which runs under a lock (2). */
+/** Returns whether the job is running under the given fencing token (invariant 2). */
 export const isLeasedWith = (row: StoredJobRow | undefined | "unreadable", token: Uint8Array): row is StoredJobRow =>
   typeof row === "object" && row.state === "running" && row.token !== undefined && Tuple.equalsBytes(row.token, token)
 
-/** The row of a job that its caller holds, or the refusal. */
+/** Loads a job's row, or fails with `Halt` if the job is not running under the given fencing token. */
 export const loadLeased = (jobScope: JobScope, id: Tuple.Element, token: Uint8Array): Effect.Effect<StoredJobRow, Halt> =>
   Effect.flatMapEager(
     tryLoad(jobScope, id),
@@ -90,11 +94,11 @@ const sameIndexEntry = (a: StoredJobRow, b: StoredJobRow): boolean =>
     (a.state === "pending" && a.priority === b.priority && a.scheduledAt === b.scheduledAt &&
       a.order === b.order && a.isParked === b.isParked && isWaiting(a) === isWaiting(b)))
 
-/** Whether a job waits for the end of others. */
+/** Returns whether a job is waiting for parents. */
 export const isWaiting = ({ parents, state }: StoredJobRow): boolean =>
   state === "pending" && parents !== undefined && parents.remaining > 0
 
-/** Where the entry of a job that does not run lies; `undefined` for one that runs. */
+/** Returns the key of a job's index entry, or `undefined` if the job is running. */
 export const indexKey = (keys: JobKeys, id: Tuple.Element, row: StoredJobRow): Uint8Array | undefined => {
   const { order, priority, scheduledAt } = row
   switch (row.state) {
@@ -115,13 +119,16 @@ export const indexKey = (keys: JobKeys, id: Tuple.Element, row: StoredJobRow): U
   }
 }
 
-/** Whether an entry is that of its job, whose row was read. */
+/** Returns whether `entry` is the index key that the job's row implies. */
 export const isCurrentIndexKey = (keys: JobKeys, id: Tuple.Element, row: StoredJobRow | undefined, entry: Uint8Array): boolean => {
   const expected = row === undefined ? undefined : indexKey(keys, id, row)
   return expected !== undefined && Tuple.equalsBytes(expected, entry)
 }
 
-/** Clears an entry that is not its job's (4). Who reads the row and the entry does so once, whoever else meets it. */
+/**
+ * Clears an orphaned index entry (invariant 4). The entry is read first, so that concurrent transactions count the
+ * transition only once.
+ */
 export const clearOrphan = ({ keys, tx }: JobScope, entry: Uint8Array, from: State): Effect.Effect<void> =>
   Effect.map(tx.get(entry), (found) => {
     if (found === undefined) return
@@ -129,7 +136,7 @@ export const clearOrphan = ({ keys, tx }: JobScope, entry: Uint8Array, from: Sta
     tx.add(keys.transition(from, "none"), Counters.PLUS_ONE)
   })
 
-/** Brings a job from one row to another, with all that follows from it (1, 5). */
+/** Replaces a job's row and updates the indexes, counters and watch keys (invariants 1 and 5). */
 export const writeJob = (
   { keys, model, tx }: JobScope,
   id: Tuple.Element,
@@ -145,12 +152,12 @@ export const writeJob = (
   const to = after?.state ?? "none"
   if (from !== to) tx.add(keys.transition(from, to), Counters.PLUS_ONE)
   writeRow(tx, keys, id, before, after)
-  // nobody can wait for changes of a job that was not there
+  // A new job cannot have subscribers yet.
   if (before !== undefined && before.revision !== after?.revision) deferredWrites(tx).notify(keys.changedWatchKey)
   if (from === "running" && to !== "running" && model.maxRunning !== Infinity) deferredWrites(tx).notify(keys.pendingWatchKey)
 }
 
-/** The same, and a parked job of the key gets its chance (3). */
+/** Calls `writeJob`, and then unparks one job of the previous row's concurrency key (invariant 3). */
 export const writeJobAndUnpark = (
   jobScope: JobScope,
   id: Tuple.Element,
@@ -166,24 +173,23 @@ export const writeJobAndUnpark = (
 }
 
 /**
- * The counter of a key of which nothing runs any more is cleared: keys may be as many as jobs. The read conflicts: of two
- * who end the last two runs at the same time, neither would clear it.
+ * Clears the running count of a concurrency key if it is zero, because there can be as many keys as jobs. The read must
+ * cause conflicts. Otherwise, if two transactions ended the last two jobs concurrently, neither would clear the count.
  */
 export const clearZeroRunningCount = ({ keys, tx }: JobScope, concurrencyKey: Tuple.Element): Effect.Effect<void> => {
   const counterKey = keys.runningCount(concurrencyKey)
   return Effect.map(tx.get(counterKey), (bytes) => Counters.read(bytes) <= 0 ? tx.clear(counterKey) : undefined)
 }
 
-/** What is parked of a key, by kind: each is in its order. */
+/** Returns the two sorted ranges that hold a concurrency key's parked jobs. */
 const parkedRanges = (keys: JobKeys, concurrencyKey: Tuple.Element): ReadonlyArray<Tuple.KeyRange> => [
   keys.parkedImmediateRange(concurrencyKey),
   keys.parkedRange(concurrencyKey)
 ]
 
 /**
- * The first parked job of a key goes back into the queue; one that cannot be read stays where it is. Jobs that were due at
- * once stand in the order of their commits, those that were due at a time in that of their times; clocks decide only
- * between the two.
+ * Moves the first parked job of a concurrency key back to the pending queue, skipping unreadable rows. Immediate jobs
+ * are sorted by commit order and scheduled jobs by due time. Clocks decide only between the heads of these two ranges.
  */
 export const unpark = Effect.fnUntraced(function*(jobScope: JobScope, concurrencyKey: Tuple.Element) {
   const { keys, model, tx } = jobScope
@@ -211,7 +217,8 @@ export const unpark = Effect.fnUntraced(function*(jobScope: JobScope, concurrenc
 })
 
 /**
- * What a job that is due at once is ordered by: what was committed before this transaction began has a lower number, what
- * begins after its commit a higher one, whatever the clocks of their processes show.
+ * Returns the sort order for a job that is due immediately, which is the transaction's read version. Jobs committed
+ * before this transaction began have a lower order, and jobs of transactions that begin after its commit have a higher
+ * one, regardless of clocks.
  */
 export const currentOrder = ({ tx }: JobScope): Effect.Effect<number> => Effect.mapEager(tx.readVersion, Number)

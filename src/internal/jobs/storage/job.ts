@@ -1,6 +1,6 @@
 /**
- * A job as its holder has it. The lock inside is the fencing token: it names one run of one job, and no other caller
- * can make it up.
+ * The `Job` value that a lease owner receives. It carries the fencing token, which identifies one attempt of one job
+ * and cannot be forged by another caller.
  */
 import type * as DateTime from "effect/DateTime"
 import type * as Tuple from "../../../Tuple.ts"
@@ -11,8 +11,8 @@ import type { StoredJobRow } from "./row.ts"
 const TypeId = "~effect-dgen/Jobs/Job"
 
 /**
- * A job that its caller holds: what `accept` gives, and a worker's handler gets. It is a value; `update` gives a new
- * one with the new data.
+ * A claimed job, as returned by `accept` or passed to a worker's handler. The value is immutable: `update` returns a
+ * new `Job` with the new data.
  *
  * @since 0.1.0
  * @category models
@@ -22,12 +22,12 @@ export interface Job<out A> {
   readonly type: Tuple.Element
   readonly id: Tuple.Element
   readonly data: A
-  /** Which attempt this is: 1 for the first. */
+  /** The attempt number, starting at 1. */
   readonly attempt: number
   readonly priority: number
-  /** When the job was due. */
+  /** The time at which the job became due. */
   readonly scheduledAt: DateTime.Utc
-  /** Whether another run was asked for when this value was made. */
+  /** Whether the job had been resubmitted during this run when this value was created. */
   readonly isResubmitted: boolean
 }
 
@@ -39,16 +39,19 @@ export const makeJob = <A>(type: Tuple.Element, id: Tuple.Element, token: Uint8A
   priority: row.priority,
   scheduledAt: toDateTime(row.scheduledAt),
   isResubmitted: row.resubmit !== undefined,
-  // last: what stands behind a computed key is defined one by one
+  // Keep this last: V8 defines the properties that follow a computed key one by one, which is slower.
   [TypeId]: token
 })
 
-/** Tokens of runs that a holder of this process has settled itself: their jobs are gone from it, but not lost. */
+/**
+ * Fencing tokens of attempts that their lease owner in this process has completed. These leases have ended, but they
+ * must not be treated as lost.
+ */
 const locallyCompleted = new WeakSet<Uint8Array>()
 
 /**
- * Notes that a try settles the run of its holder: from when that can be seen, and no longer if its commit is dropped after
- * that.
+ * Records that this transaction completes the job attempt identified by `token`. The record is added as soon as the
+ * transaction is pre-committed, and is removed if the commit then fails.
  */
 export const trackLocalCompletion = (tx: Attempt, token: Uint8Array): void => {
   let isInDoubt = false
@@ -65,10 +68,13 @@ export const trackLocalCompletion = (tx: Attempt, token: Uint8Array): void => {
   })
 }
 
-/** Whether the holder has settled the run of this token, which must be the object that the job carries. */
+/**
+ * Returns whether the lease owner has completed the attempt. `token` is compared by identity, so it must be the object
+ * that the `Job` carries.
+ */
 export const wasCompletedLocally = (token: Uint8Array): boolean => locallyCompleted.has(token)
 
-/** The fencing token of a job, `undefined` for a value that is no job. */
+/** Returns a job's fencing token, or `undefined` if the value is not a `Job`. */
 export const getFencingToken = (job: unknown): Uint8Array | undefined => {
   const token = typeof job === "object" && job !== null ? (job as Partial<Job<unknown>>)[TypeId] : undefined
   return token instanceof Uint8Array ? token : undefined

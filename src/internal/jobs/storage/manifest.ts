@@ -1,7 +1,10 @@
 /**
- * The record of a type of jobs: what of its data is redacted, for tools that do not have its definition. It lies at
- * `<library> "j" <type> "manifest"`. A tenant layer's first worker, or its first producer of redacted data, writes it if
- * it differs. What one version of the application has redacted stays so, also beside one that does not.
+ * The manifest of a job type. It holds the redaction mask of the type's data, for tools that do not have the
+ * definition, and is stored at `<library> "j" <type> "manifest"`.
+ *
+ * The first worker of a tenant layer updates the manifest, as does the first producer of a type with redacted data.
+ * Masks are merged, so data that one version of the application redacts stays redacted even if another version does not
+ * redact it.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -21,7 +24,7 @@ const FORMAT = 1
 const manifestKey = (tenantPrefix: Uint8Array, type: Tuple.Element): Uint8Array =>
   Tuple.pack(["manifest"], getJobKeys(tenantPrefix, type).prefix)
 
-/** What is redacted of the data of a type; `undefined` where no record says it. */
+/** Reads a type's redaction mask. Returns `undefined` if there is no valid manifest. */
 export const readJobManifest = (tx: Attempt, type: Tuple.Element): Effect.Effect<Mask | undefined> =>
   Effect.map(tx.get(manifestKey(tx.prefix, type), true), decode)
 
@@ -37,7 +40,7 @@ const encode = (mask: Mask): Uint8Array => {
 
 const manifestCache = new ManifestCache()
 
-/** Keeps the record of a type. */
+/** Creates or updates a type's manifest. */
 export const writeJobManifest = (model: JobTypeModel): Effect.Effect<void, never, Transaction> =>
   Effect.flatMap(CurrentAttempt, (tx) => mergeMask(tx, model))
 
@@ -49,11 +52,14 @@ const hasSecrets = ({ mask }: JobTypeModel): boolean => {
   return result
 }
 
-/** Adds a producer's secrets to the record, since the producer may be newer than every worker, or run before any. */
+/**
+ * Updates the manifest if the type has redacted data. Producers call this because they may be newer than every worker,
+ * or run before any worker does.
+ */
 export const declareSecrets = (tx: Attempt, model: JobTypeModel): Effect.Effect<void> =>
   hasSecrets(model) ? mergeMask(tx, model) : Effect.void
 
-/** Merges the mask of a model into the record. */
+/** Merges the model's redaction mask into the manifest. */
 const mergeMask = (tx: Attempt, model: JobTypeModel): Effect.Effect<void> => {
   if (manifestCache.isDone(tx, model.mask)) return Effect.void
   const key = manifestKey(tx.prefix, model.type)

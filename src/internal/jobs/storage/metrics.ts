@@ -1,6 +1,4 @@
-/**
- * The metrics of jobs, by type; docs/JOBS.md lists them with their units.
- */
+/** Job metrics, labelled by job type. docs/JOBS.md lists them with their units. */
 import * as Effect from "effect/Effect"
 import * as Metric from "effect/Metric"
 import type * as Tuple from "../../../Tuple.ts"
@@ -9,38 +7,38 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { render } from "../definition/errors.ts"
 import { elementToMapKey } from "../definition/model.ts"
 
-/** So many types have metrics of their own in a process; the others share one, since who collects them pays for each. */
+/** Maximum number of distinct `type` labels per process. Further types share one label, to limit cardinality. */
 const MAX_TYPE_LABELS = 100
 
-/** Enough of a type to know it by. */
+/** Maximum length of a `type` label, in characters. */
 const MAX_TYPE_LABEL_LENGTH = 100
 
 const DURATION_BUCKETS = Metric.boundariesFromIterable([1, 5, 10, 50, 100, 500, 1_000, 5_000, 10_000, 60_000, 600_000])
 
-const claimed = counter("effect_dgen_jobs_claimed", "Runs of jobs that began")
-const finished = counter("effect_dgen_jobs_finished", "Runs that ended well")
-const failed = counter("effect_dgen_jobs_failed", "Runs that failed, or whose holder went silent")
-const dead = counter("effect_dgen_jobs_dead", "Jobs that died")
+const claimed = counter("effect_dgen_jobs_claimed", "Job attempts that were claimed")
+const finished = counter("effect_dgen_jobs_finished", "Job attempts that succeeded")
+const failed = counter("effect_dgen_jobs_failed", "Job attempts that failed or whose lease expired")
+const dead = counter("effect_dgen_jobs_dead", "Jobs that were marked dead")
 const waitingMillis = () =>
   Metric.histogram("effect_dgen_jobs_waiting_millis", {
-    description: "Milliseconds from when a job was due until its handler began",
+    description: "Time from when a job became due until its handler started, in milliseconds",
     boundaries: DURATION_BUCKETS
   })
 const runMillis = () =>
   Metric.histogram("effect_dgen_jobs_run_millis", {
-    description: "Milliseconds that one run of a handler took",
+    description: "Duration of one run of a job handler, in milliseconds",
     boundaries: DURATION_BUCKETS
   })
 const pending = () =>
   Metric.gauge("effect_dgen_jobs_pending", {
-    description: "Jobs that are pending, those of later included, as a worker saw it last"
+    description: "Pending jobs, including those scheduled for later, as last sampled by a worker"
   })
 const oldestAgeMillis = () =>
   Metric.gauge("effect_dgen_jobs_oldest_age_millis", {
-    description: "Milliseconds that the job which is due the longest has been due, as a worker saw it last"
+    description: "Time since the oldest pending job became due, in milliseconds, as last sampled by a worker"
   })
 
-/** The metrics of one type. */
+/** The metrics of one job type. */
 export interface JobMetrics {
   readonly claimed: Metric.Counter<number>
   readonly finished: Metric.Counter<number>
@@ -79,7 +77,7 @@ export const getJobMetrics = (type: Tuple.Element): JobMetrics => {
   return created
 }
 
-/** Counts runs when the transaction is known to be durable. */
+/** Adds `count` to a counter once the transaction is durable. */
 export const countOnCommit = (
   tx: Attempt,
   type: Tuple.Element,

@@ -1,6 +1,7 @@
 /**
- * What a job knows of the jobs that it waits for: a row for each, which says how it ended, and what it left if that is
- * short. So results are there when the job runs, whatever became of the others since.
+ * A dependent's records of its parents. Each parent row holds the parent's outcome, and small results are copied next
+ * to it. The results are therefore available when the dependent runs, even if the parents have since changed or been
+ * removed.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -11,28 +12,31 @@ import { genericModel, elementToMapKey, type JobScope, getJobKeys } from "../def
 import { tryLoad } from "./indexes.ts"
 import { type JobBody, isDependentsId, isIntegerAtLeast, readData, type StoredJobRow } from "./row.ts"
 
-/** What a parent left is kept for its children up to here: a child can have 1,000 parents, and a parent 10,000 children. */
+/**
+ * Maximum size, in bytes, of a result that is copied to each dependent. A job can have 1,000 parents or 10,000
+ * dependents.
+ */
 const MAX_COPIED_RESULT_BYTES = 60_000
 
-/** How a job ended: one that was removed before it did ended so. */
+/** The outcome of a job. `"removed"` means that the job was removed before it ended. */
 export interface JobOutcome {
   readonly state: "finished" | "dead" | "removed"
   readonly error: string
-  /** What it left; `undefined` when that is too long to be kept here, or when it left nothing. */
+  /** The job's final data, or `undefined` if the job did not finish or the data is too large to copy. */
   readonly data: Uint8Array | undefined
 }
 
-/** A job that another one waits for, or waited for. */
+/** A dependent's record of one parent. */
 export interface ParentRow {
   readonly type: Tuple.Element
   readonly id: Tuple.Element
-  /** Which life of it. */
+  /** Identifies the incarnation of the parent that the dependent is waiting for. */
   readonly dependentsId: DependentsId | undefined
   readonly state: "waiting" | JobOutcome["state"]
   readonly error: string
 }
 
-/** The place of a job of any type, to whoever has no definition of it. */
+/** Returns a `JobScope` for a job type whose definition is not available. */
 export const genericJobScope = (tx: JobScope["tx"], type: Tuple.Element): JobScope => ({
   tx,
   model: genericModel(type),
@@ -41,11 +45,11 @@ export const genericJobScope = (tx: JobScope["tx"], type: Tuple.Element): JobSco
 
 export const sameElement = (a: Tuple.Element, b: Tuple.Element): boolean => a === b || elementToMapKey(a) === elementToMapKey(b)
 
-/** Whether two concurrency keys are the same, or both are absent. */
+/** Returns whether two concurrency keys are equal or both absent. */
 export const sameConcurrencyKey = (a: Tuple.Element | undefined, b: Tuple.Element | undefined): boolean =>
   a === undefined || b === undefined ? a === b : sameElement(a, b)
 
-/** How a job ended that has a body. */
+/** Builds the outcome of an ended job, including its final data if that is small enough to copy. */
 export const loadOutcome = (
   { keys, tx }: JobScope,
   id: Tuple.Element,
@@ -65,7 +69,7 @@ export const writeParent = ({ keys, tx }: JobScope, id: Tuple.Element, index: nu
     packValue([Tuple.pack([row.type, row.id]), row.dependentsId ?? null, row.state, row.error])
   )
 
-/** The end of what a job waited for. */
+/** Records a parent's outcome, and its result if there is one, in a dependent. */
 export const writeParentOutcome = (jobScope: JobScope, id: Tuple.Element, index: number, row: ParentRow, outcome: JobOutcome): void => {
   writeParent(jobScope, id, index, { ...row, dependentsId: undefined, state: outcome.state, error: outcome.error })
   if (outcome.data !== undefined) jobScope.tx.set(jobScope.keys.parentData(id, index), outcome.data)
@@ -73,11 +77,11 @@ export const writeParentOutcome = (jobScope: JobScope, id: Tuple.Element, index:
 
 const OUTCOME_STATES: ReadonlySet<unknown> = new Set(["finished", "dead", "removed"])
 
-/** Whether bytes that may come from anywhere hold how a job ended. */
+/** Returns whether untrusted decoded values are a valid outcome state and error. */
 export const isValidOutcome = (state: unknown, error: unknown): state is JobOutcome["state"] =>
   OUTCOME_STATES.has(state) && typeof error === "string"
 
-/** `undefined` for bytes that are no such row. */
+/** Decodes a parent row. Returns `undefined` if it is malformed. */
 const decodeParent = (bytes: Uint8Array): ParentRow | undefined => {
   const unpacked = Result.getOrUndefined(unpackOwn(bytes))
   if (!Array.isArray(unpacked) || !(unpacked[0] instanceof Uint8Array)) return undefined
@@ -88,7 +92,7 @@ const decodeParent = (bytes: Uint8Array): ParentRow | undefined => {
   return { type: typeAndId[0]!, id: typeAndId[1]!, dependentsId: dependentsId ?? undefined, state, error }
 }
 
-/** `undefined` when there is none. */
+/** Reads one parent row of a job. Returns `undefined` if it does not exist. */
 export const readParent = (
   { keys, tx }: JobScope,
   id: Tuple.Element,
@@ -99,7 +103,7 @@ export const readParent = (
     (bytes) => bytes === undefined ? undefined : decodeParent(bytes) ?? "damaged"
   )
 
-/** All of a job, in the order in which they were named. */
+/** Reads all parent rows of a job, in `dependsOn` order. Damaged rows are omitted. */
 export const readParents = (
   { keys, tx }: JobScope,
   id: Tuple.Element
@@ -114,8 +118,8 @@ export const readParents = (
 }
 
 /**
- * What a parent left: as it was at its end, or, if that is too long to be kept here, as the parent has it now.
- * `undefined` when it is gone.
+ * Reads a parent's result. Returns the copy made when the parent finished or, if the result was too large to copy, the
+ * parent's current data. Returns `undefined` if neither is available.
  */
 export const readResult = (
   { keys, tx }: JobScope,
@@ -131,5 +135,4 @@ export const readResult = (
         : Effect.map(readData(tx, jobScope.keys, parent.id, row), ({ data }) => data))
   })
 
-/** Whether a job in a state has ended. */
 export const hasEnded = (state: State): state is "finished" | "dead" => state === "finished" || state === "dead"

@@ -1,13 +1,13 @@
 /**
- * How many runs began lately, of a type or of a key: for limits over a window of time that hold over all processes.
+ * Sliding-window rate limits for a job type or a concurrency key, enforced across all processes.
  *
- * 1. The runs that began within the window are written down with their times, and are read for conflict by who begins
- *    one: no window of that length ever has more than the limit, by the clocks of those who take jobs.
- * 2. A job of a full key gets the next slot: it is due again at that time, so that no look meets it before. Jobs of the
- *    key that come later get later slots: none overtakes another one.
- * 3. What is written of a key is cleared by who takes jobs when its window is over: keys may be as many as jobs, so as much
- *    is cleared as is written, and more.
- * 4. What was written by a clock that is further ahead than a window says nothing: that clock was wrong, or this one is.
+ * 1. A rate log stores the start time of every attempt in the window, and a claim reads it with a read conflict. No
+ *    window therefore contains more starts than the limit, as measured by the clocks of the claiming processes.
+ * 2. When a key is at its limit, its job reserves the next free slot and is rescheduled for that time, so claims do not
+ *    scan it before then. Later jobs of the key get later slots, which preserves their order.
+ * 3. Claims clear the logs of keys whose window has passed. There can be as many keys as jobs, so each claim may clear
+ *    more logs than it writes.
+ * 4. Entries written by a clock that is more than one window ahead are ignored, because one of the two clocks is wrong.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -16,15 +16,15 @@ import { packValue, unpackValue } from "../../encoding/codec.ts"
 import type { JobScope, Rate } from "../definition/model.ts"
 import type { StoredJobRow } from "./row.ts"
 
-/** So many keys whose window is over one transaction clears besides as many as it has written of. */
+/** Number of expired logs that a transaction may clear in addition to one for each log that it writes. */
 const EXTRA_CLEARS_PER_TRANSACTION = 16
 
 const EMPTY = new Uint8Array(0)
 
 interface RateLog {
-  /** When runs began, within the window, the oldest first. */
+  /** Start times within the window, oldest first. */
   readonly starts: ReadonlyArray<number>
-  /** The latest slots that were given, all to come. */
+  /** The most recently reserved slots, all in the future. */
   readonly slots: ReadonlyArray<number>
 }
 
@@ -42,11 +42,11 @@ const readLog = ({ tx }: JobScope, logKey: Uint8Array, { windowMillis }: Rate): 
     }
   })
 
-/** When the first of so many starts leaves the window, of which one more would be too many. */
+/** Returns the earliest time at which another start is allowed. `times` is sorted and has at least `limit` entries. */
 const nextFreeTime = (times: ReadonlyArray<number>, { limit, windowMillis }: Rate): number =>
   times[times.length - limit]! + windowMillis
 
-/** How many runs of the type may begin now, and when the next one may if that is none. */
+/** The number of jobs of a type that may start now and, if that is zero, the time at which the next job may start. */
 export interface RateAllowance {
   readonly jobs: number
   readonly nextAt: number
@@ -58,14 +58,17 @@ export const readAllowance = (jobScope: JobScope, rate: Rate): Effect.Effect<Rat
     return { jobs, nextAt: jobs > 0 ? Infinity : nextFreeTime(starts, rate) }
   })
 
-/** So many runs of the type begin in this transaction, for which `allowed` had room. */
+/** Records `jobs` starts in the type's log. The caller must have checked `readAllowance`. */
 export const recordStarts = (jobScope: JobScope, rate: Rate, jobs: number): Effect.Effect<void> =>
   Effect.map(readLog(jobScope, jobScope.keys.rate, rate), ({ starts }) => {
     const now = jobScope.tx.timeMillis
     jobScope.tx.set(jobScope.keys.rate, packValue([[...starts, ...Array.from({ length: jobs }, () => now)], [], now]))
   })
 
-/** A run of a key begins now, or its job gets the slot that is given (2). */
+/**
+ * Records a start for a concurrency key and returns `undefined`. If the job may not start yet, returns the time of its
+ * slot instead (invariant 2).
+ */
 export const startOrReserveSlot = (
   jobScope: JobScope,
   rate: Rate,
@@ -80,7 +83,7 @@ export const startOrReserveSlot = (
       writeLog(jobScope, rate, concurrencyKey, logKey, { starts: [...starts, now], slots })
       return undefined
     }
-    // who had a slot and came late to it, or whose run was handed back, is first of those who wait
+    // A job that missed its slot or was released goes ahead of the jobs with reserved slots.
     const occupied = hasSlot ? starts : [...starts, ...slots].sort((a, b) => a - b)
     const slot = Math.max(now + 1, occupied.length < rate.limit ? slots.at(-1) ?? 0 : nextFreeTime(occupied, rate))
     if (!hasSlot) writeLog(jobScope, rate, concurrencyKey, logKey, { starts, slots: [...slots, slot].slice(-rate.limit) })
@@ -94,7 +97,10 @@ const writeLog = ({ keys, tx }: JobScope, rate: Rate, concurrencyKey: Tuple.Elem
   tx.set(keys.rateExpiry(last + rate.windowMillis, concurrencyKey), EMPTY)
 }
 
-/** Clears what is written of keys whose window is over, by who has written of so many (3). */
+/**
+ * Clears the logs of concurrency keys whose window has passed (invariant 3). `writeCount` is the number of logs that
+ * this transaction wrote.
+ */
 export const clearExpiredLogs = Effect.fnUntraced(function*(jobScope: JobScope, rate: Rate, writeCount: number) {
   const { keys, tx } = jobScope
   const { begin } = Tuple.range([], keys.rateExpiries)

@@ -1,6 +1,6 @@
 /**
- * Jobs that go, as steps of a transaction: what the indexes hold of them follows from their rows, as in indexes.ts. Of a
- * job whose row is damaged only what its id leads to can be found.
+ * Removes jobs within a transaction. A job's index entries are derived from its row, as in `indexes.ts`. If the row is
+ * damaged, only the keys that can be derived from the id are removed.
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
@@ -13,17 +13,20 @@ import { writeJobAndUnpark, clearZeroRunningCount, clearOrphan, isCurrentIndexKe
 import { hasEnded } from "./parents.ts"
 import { salvageConcurrencyKey, type StoredJobRow } from "./row.ts"
 
-/** A job is gone, whoever holds it. */
+/** Removes a job in any state. If the job is running, its lease is revoked. */
 export const removeJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): Effect.Effect<void> => {
   if (row.state === "running") deferredWrites(jobScope.tx).notify(jobScope.keys.revokedWatchKey)
   const { body, parents, state } = row
-  // one that had ended has told of that
+  // An ended job has already propagated its outcome.
   const propagate = hasEnded(state) ? Effect.void : propagateOutcome(jobScope, id, row, { state: "removed", error: "", body })
   const clearLinks = parents === undefined ? Effect.void : clearParentLinks(jobScope, id)
   return Effect.andThen(Effect.andThen(propagate, clearLinks), writeJobAndUnpark(jobScope, id, row, undefined))
 }
 
-/** The job of an entry of `ended` is gone, or the entry, if it is no job's (indexes.ts, 4). */
+/**
+ * Removes the job of an entry in the `ended` index. If the entry is an orphan, clears only the entry (`indexes.ts`,
+ * invariant 4).
+ */
 export const removeEnded = (
   jobScope: JobScope,
   id: Tuple.Element,
@@ -34,8 +37,8 @@ export const removeEnded = (
   isCurrentIndexKey(jobScope.keys, id, row, entry) ? removeJob(jobScope, id, row!) : clearOrphan(jobScope, entry, state)
 
 /**
- * A job whose row is damaged is gone, and what of it can be found without its row: its data, its activity entry, and the
- * place of its key if the row still tells the key. Other entries are left to who meets them (indexes.ts, 4).
+ * Removes a job whose row is damaged, with its data and its heartbeat key. If the concurrency key can still be read,
+ * its running count is corrected. Other index entries become orphans and are cleared later (`indexes.ts`, invariant 4).
  */
 export const removeDamaged = Effect.fnUntraced(function*(jobScope: JobScope, id: Tuple.Element, bytes: Uint8Array) {
   const { keys, model, tx } = jobScope
@@ -59,6 +62,6 @@ export const removeDamaged = Effect.fnUntraced(function*(jobScope: JobScope, id:
       yield* clearZeroRunningCount(jobScope, concurrencyKey)
     }
   }
-  // parked ones of the key waited for it, wherever it was
+  // Parked jobs of the key may be waiting behind this job, whatever its state was.
   if (concurrencyKey !== undefined) yield* unpark(jobScope, concurrencyKey)
 })

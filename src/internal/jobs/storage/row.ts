@@ -1,7 +1,7 @@
 /**
- * The row of a job: everything about it that a later operation of the same transaction must read, so it holds no
- * versionstamp (rule R4). Data lies in the row where it is short, in pieces beside it where it is long; then a change
- * that leaves the data alone does not write it again.
+ * The stored row of a job, and its codec. The row holds everything that a later operation in the same transaction must
+ * read, so it contains no versionstamp (rule R4). Small data is stored inline. Large data is stored in separate chunks,
+ * which are rewritten only when the data changes.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -14,77 +14,84 @@ import type { Attempt } from "../../transaction/attempt.ts"
 import { type DependentsId, type JobKeys, type State, STATES } from "../definition/layout.ts"
 import { ID_LIMIT_BYTES } from "../definition/model.ts"
 
-/** The first field of every row. */
+/** The row format version, stored as the first field. */
 const FORMAT = 1
 
-/** Data up to here lies in the row: the rest of the row needs room below a value's limit, its last error above all. */
+/**
+ * Maximum size of inline data, in bytes. It leaves space below the value size limit for the other fields, mainly the
+ * last error.
+ */
 const MAX_INLINE_BYTES = 60_000
 
-/** The last error of a job is kept so far: enough for a stack. */
+/** Maximum length of a stored error, in characters. It is enough for a stack trace. */
 const MAX_ERROR_LENGTH = 4_000
 
-/** An error as it is kept: half a character, by the error itself or by the cut, has no stored form. */
+/**
+ * Truncates an error for storage. Lone surrogates, which truncation can also create, are replaced because they cannot
+ * be encoded.
+ */
 export const truncateError = (error: string): string => error.slice(0, MAX_ERROR_LENGTH).toWellFormed()
 
-/** Data of this run, and of the next one if a running job was resubmitted with other data; both packed. */
+/** The encoded data of the current run and, if the running job was resubmitted with new data, of the next run. */
 export interface JobBody {
   readonly dataBytes: number
-  /** -1 when there is no data for the next run. */
+  /** Size of the next run's data, or -1 if there is none. */
   readonly nextBytes: number
-  /** The one behind the other; `undefined` when they lie in pieces and were not read. */
+  /**
+   * The current data followed by the next run's data. It is `undefined` if the data is in chunks that were not read.
+   */
   readonly bytes: Uint8Array | undefined
 }
 
-/** What a running job's creator asked for: another run after this one. */
+/** A request to run a job again after its current run. */
 export interface ResubmitRequest {
   readonly scheduledAt: number | undefined
 }
 
-/** The jobs that a job waits for. */
+/** A summary of a job's parents. */
 export interface ParentSummary {
-  /** How many were named. */
+  /** Total number of parents. */
   readonly count: number
-  /** How many of them have not ended; 0 for a job that waits for none any more. */
+  /** Number of parents that the job is still waiting for. */
   readonly remaining: number
-  /** Whether the job dies when one of them does. */
+  /** Whether the job becomes dead when a parent is dead or removed. */
   readonly failsWithParent: boolean
 }
 
 export interface StoredJobRow {
   readonly state: State
-  /** Who holds the job: the fencing token. */
+  /** The fencing token of the current lease. Only a running job has one. */
   readonly token: Uint8Array | undefined
   readonly priority: number
   readonly scheduledAt: number
-  /** The job waits for a place of its key, outside the pending queue. */
+  /** Whether the job is outside the pending queue because its concurrency key is at its limit. */
   readonly isParked: boolean
   readonly resubmit: ResubmitRequest | undefined
-  /** Runs that began since the job was added, resubmitted or requeued, but for those handed back. */
+  /** Number of attempts since the job was added, resubmitted or requeued. Released attempts are not counted. */
   readonly attempts: number
-  /** What the limit of jobs that run together counts by. */
   readonly concurrencyKey: Tuple.Element | undefined
   readonly addedAt: number
   readonly endedAt: number
-  /** Grows with each change of state or data. */
+  /** Incremented on every change of state or data. */
   readonly revision: number
   readonly error: string
-  /** Where a job that was due at once stands among the others; `undefined` for one that is due at a time. */
+  /** The sort order of a job that was due immediately, or `undefined` for a scheduled job. */
   readonly order: number | undefined
-  /** The span that the job was added in. */
+  /** The span in which the job was added. */
   readonly trace: TraceContext | undefined
-  /** When somebody first met data that he could not read; `undefined` once it was read, or is other data. */
+  /** The time at which a claim first failed to decode the data. It is cleared when the data is decoded or replaced. */
   readonly undecodableSince: number | undefined
-  /** How many runs in a row, up to the last one, ended by the silence of their holder. */
+  /** Number of consecutive attempts, ending with the latest, whose lease expired. */
   readonly expiredLeases: number
-  /** The job waits for a slot of its key, which is its time: it was due before. */
+  /** Whether the job has a reserved rate limit slot, in which case it was already due before `scheduledAt`. */
   readonly hasSlot: boolean
   readonly parents: ParentSummary | undefined
-  /** Those who wait for this job; `undefined` when nobody does. */
+  /** Identifies the job's dependents. It is `undefined` if the job has none. */
   readonly dependentsId: DependentsId | undefined
   readonly body: JobBody
 }
 
-/** The body of new data. */
+/** Builds a body from encoded data. */
 export const makeBody = (data: Uint8Array, next?: Uint8Array): JobBody => ({
   dataBytes: data.length,
   nextBytes: next === undefined ? -1 : next.length,
@@ -95,7 +102,7 @@ const isInline = (body: JobBody): boolean => body.dataBytes + Math.max(0, body.n
 
 const isNumber = (value: unknown): value is number => typeof value === "number" && !Number.isNaN(value)
 
-/** What few rows have, by name: how it is written where a row has it, and read. */
+/** The fields that few rows have, by stored name. `encode` returns `undefined` to omit the field. */
 const OPTIONAL_FIELDS: {
   readonly [name: string]: {
     readonly encode: (row: StoredJobRow) => unknown
@@ -134,7 +141,7 @@ const OPTIONAL_FIELDS: {
   }
 }
 
-/** Whether bytes that may come from anywhere name those who wait for a job. */
+/** Returns whether an untrusted decoded value is a `DependentsId`. */
 export const isDependentsId = (value: unknown): value is DependentsId =>
   Array.isArray(value) && value.length === 2 && value.every((part) => isIntegerAtLeast(part, 0))
 
@@ -143,7 +150,7 @@ const decodeParentSummary = (value: readonly [number, number, boolean] | undefin
 
 const OPTIONAL_FIELD_ENCODERS = Object.entries(OPTIONAL_FIELDS).map(([name, { encode }]) => ({ name, encode }))
 
-/** Names and values, one after the other. */
+/** Returns the optional fields as a flat list of alternating names and values. */
 const encodeOptionalFields = (row: StoredJobRow): ReadonlyArray<unknown> => {
   const optional: Array<unknown> = []
   for (const { name, encode } of OPTIONAL_FIELD_ENCODERS) {
@@ -179,7 +186,7 @@ export const isIntegerAtLeast = (value: unknown, min: number): value is number =
   Number.isSafeInteger(value) && (value as number) >= min
 const isTime = (value: unknown): boolean => value === null || isNumber(value)
 
-/** What the fields of a row are, in their order. */
+/** Validators for the fixed fields of a row, in stored order. */
 const FIELD_VALIDATORS: ReadonlyArray<(value: any) => boolean> = [
   (format) => format === FORMAT,
   (state) => isIntegerAtLeast(state, 0) && state < STATES.length,
@@ -202,7 +209,7 @@ const FIELD_VALIDATORS: ReadonlyArray<(value: any) => boolean> = [
 const CONCURRENCY_KEY_INDEX = 8
 const RUNNING = STATES.indexOf("running")
 
-/** What a row has besides: `undefined` where that is damaged. */
+/** Decodes the optional fields. Returns `undefined` if they are malformed or contain an unknown name. */
 const decodeOptionalFields = (fields: ReadonlyArray<unknown>): Record<string, any> | undefined => {
   const optional: Record<string, any> = {}
   const pairs = fields[FIELD_VALIDATORS.length]
@@ -220,14 +227,14 @@ const isRow = (fields: unknown): fields is ReadonlyArray<any> =>
   (fields[1] === RUNNING) === (fields[2] !== null) && (!fields[5] || fields[8] !== null) &&
   (fields[15] === null || fields[15].length === fields[13] + Math.max(0, fields[14]))
 
-/** The key that `maxRunningPerConcurrencyKey` counts by; `undefined` for bytes that are none, or that no key of the store could hold. */
+/** Decodes a concurrency key. Returns `undefined` if it is malformed or too long to be part of a store key. */
 const decodeConcurrencyKey = (packed: Uint8Array): Tuple.Element | undefined => {
   if (packed.length > ID_LIMIT_BYTES) return undefined
   const key = Tuple.unpackResult(packed)
   return Result.isSuccess(key) && key.success.length === 1 ? key.success[0] : undefined
 }
 
-/** A row, or `undefined` for damaged bytes. */
+/** Decodes a row. Returns `undefined` if it is damaged. */
 export const decodeRow = (bytes: Uint8Array): StoredJobRow | undefined => {
   const unpacked = unpackOwn(bytes)
   const fields = Result.isSuccess(unpacked) ? unpacked.success : undefined
@@ -258,7 +265,7 @@ export const decodeRow = (bytes: Uint8Array): StoredJobRow | undefined => {
   }
 }
 
-/** The concurrency key of a damaged row, if that much can still be read. */
+/** Returns the concurrency key of a damaged row, if that field can still be decoded. */
 export const salvageConcurrencyKey = (bytes: Uint8Array): Tuple.Element | undefined => {
   const fields = Result.getOrUndefined(unpackOwn(bytes))
   return Array.isArray(fields) && fields[0] === FORMAT && isBytes(fields[CONCURRENCY_KEY_INDEX])
@@ -266,7 +273,7 @@ export const salvageConcurrencyKey = (bytes: Uint8Array): Tuple.Element | undefi
     : undefined
 }
 
-/** Writes a row, and its data where that changed; clears both without a row. */
+/** Writes a row, and its chunks if the data changed. If `after` is `undefined`, clears the row and its chunks. */
 export const writeRow = (
   tx: Attempt,
   keys: JobKeys,
@@ -287,13 +294,13 @@ export const writeRow = (
   }
 }
 
-/** The packed data of a job, and that of its next run if there is some. */
+/** The encoded data of a job and, if present, of its next run. */
 export interface JobData {
   readonly data: Uint8Array
   readonly next: Uint8Array | undefined
 }
 
-/** Reads the data of a row that this transaction has read. */
+/** Returns a job's data, reading its chunks if necessary. `row` must have been read in the same transaction. */
 export const readData = (
   tx: Attempt,
   keys: JobKeys,

@@ -1,6 +1,4 @@
-/**
- * What is stored for a type as a whole: its timeout where it differs from the definition's, and whether it is paused.
- */
+/** The stored settings of a job type: a lease timeout that overrides the definition's, and the paused flag. */
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -31,7 +29,7 @@ const readStored = ({ keys, tx }: JobScope): Effect.Effect<StoredSettings> =>
     return { leaseTimeoutMillis: isValidTimeout ? leaseTimeoutMillis : null, isPaused: isPaused === true }
   })
 
-/** The settings that hold now. */
+/** Reads the effective settings. The lease timeout defaults to the definition's. */
 export const read = (jobScope: JobScope): Effect.Effect<JobTypeSettings> =>
   Effect.mapEager(readStored(jobScope), ({ isPaused, leaseTimeoutMillis }) => ({
     leaseTimeoutMillis: leaseTimeoutMillis ?? jobScope.model.leaseTimeoutMillis,
@@ -62,7 +60,10 @@ export const setLeaseTimeout = (
 
 const STAMP_PLACEHOLDER = new Uint8Array(STAMP_BYTES)
 
-/** Holders hear of another timeout, and the monitor can tell who has shown a sign of life since, and so has heard of it. */
+/**
+ * Notifies lease owners that the timeout changed. It also stores the versionstamp of the change, from which the rescuer
+ * can tell which owners have sent a heartbeat since and therefore know the new timeout.
+ */
 const notifyTimeoutChange = ({ keys, tx }: JobScope): void => {
   tx.setVersionstampedValue(keys.timeoutChanged, STAMP_PLACEHOLDER, 0)
   deferredWrites(tx).notify(keys.revokedWatchKey)

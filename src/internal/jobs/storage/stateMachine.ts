@@ -1,6 +1,6 @@
 /**
- * The states of a job and the changes between them, as steps of a transaction. An operation that fails has written nothing,
- * so that a transaction may go on after it.
+ * The state transitions of a job. Each runs within a transaction. An operation that fails has written nothing, so the
+ * transaction can continue.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -16,7 +16,7 @@ import { writeJob, writeJobAndUnpark, currentOrder } from "./indexes.ts"
 import { sameConcurrencyKey } from "./parents.ts"
 import { makeBody, type ParentSummary, readData, type StoredJobRow } from "./row.ts"
 
-/** A row in which nobody holds the job. */
+/** Returns the row in a new state, with no lease and not parked. */
 const withoutLease = (row: StoredJobRow, state: State): StoredJobRow => ({
   ...row,
   revision: row.revision + 1,
@@ -25,7 +25,7 @@ const withoutLease = (row: StoredJobRow, state: State): StoredJobRow => ({
   isParked: false
 })
 
-/** What a new job's row says. */
+/** Returns the row of a new pending job. */
 export const newRow = (options: {
   readonly data: Uint8Array
   readonly priority: number
@@ -57,7 +57,7 @@ export const newRow = (options: {
   body: makeBody(options.data)
 })
 
-/** A job begins to run. */
+/** Moves a pending job to running and counts the attempt. */
 export const start = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, token: Uint8Array): StoredJobRow => {
   const attempts = row.attempts + 1
   const running: StoredJobRow = {
@@ -73,7 +73,7 @@ export const start = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, 
   return running
 }
 
-/** A sign of life, with or without new data for this run. */
+/** Writes a heartbeat and, if `data` is given, replaces the data of the current run. */
 export const renew = (
   jobScope: JobScope,
   id: Tuple.Element,
@@ -91,7 +91,7 @@ export const renew = (
 
 const NO_NEXT_DATA = Effect.succeed({ next: undefined as Uint8Array | undefined })
 
-/** The run that a resubmission asked for while the job ran, with its data and its time. */
+/** Returns the pending row for the next run of a job that was resubmitted while it was running. */
 const resubmittedRow = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, data: Uint8Array | undefined): Effect.Effect<StoredJobRow> =>
   Effect.zipWith(
     data !== undefined && row.body.nextBytes === -1 ? NO_NEXT_DATA : readData(jobScope.tx, jobScope.keys, id, row),
@@ -108,7 +108,7 @@ const resubmittedRow = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow
     })
   )
 
-/** A run has ended well. Whoever says so counts it as finished. */
+/** Completes a successful attempt. The caller is responsible for updating the `finished` metric. */
 export const finish = (
   jobScope: JobScope,
   id: Tuple.Element,
@@ -138,26 +138,26 @@ export const finish = (
   return Effect.flatMapEager(propagate, () => Effect.flatMapEager(clearLinks, () => write))
 }
 
-/** How a run ended that did not end well. */
+/** Describes a failed attempt. */
 export interface AttemptFailure {
   readonly error: string
-  /** When the next attempt is; there is none without it. */
+  /** The time of the next attempt, or `undefined` if the job is not retried. */
   readonly retryAt: number | undefined
-  /** Nobody ended the run: its holder went silent. */
+  /** Whether the attempt failed because its lease expired. */
   readonly isLeaseExpired?: boolean
 }
 
-/** A run has failed: the job waits for its next attempt, or is dead when there is none. */
+/** Completes a failed attempt and returns the new state: pending if the job will run again, and otherwise dead. */
 export const failAttempt = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, failure: AttemptFailure): Effect.Effect<State> => {
   const { error, isLeaseExpired = false, retryAt } = failure
   const expiredLeases = isLeaseExpired ? row.expiredLeases + 1 : 0
   const nextRow: Effect.Effect<StoredJobRow> = retryAt !== undefined
     ? Effect.map(
-      // a silent end leaves the job where it stood
+      // After a lease expiry the job keeps its position in the queue.
       isLeaseExpired ? Effect.succeed(row.order) : retryAt <= jobScope.tx.timeMillis ? currentOrder(jobScope) : Effect.undefined,
       (order) => ({ ...withoutLease(row, "pending"), scheduledAt: retryAt, order, error, expiredLeases })
     )
-    // whoever resubmitted it asked for another run, however this one ended
+    // A resubmitted job runs again even if its last attempt failed.
     : row.resubmit !== undefined
     ? resubmittedRow(jobScope, id, row, undefined)
     : Effect.succeed({
@@ -178,13 +178,13 @@ export const failAttempt = (jobScope: JobScope, id: Tuple.Element, row: StoredJo
     ))
 }
 
-/** The first and the longest pause before a job with data that could not be read is looked at again. */
+/** Minimum and maximum delay before a job with undecodable data is tried again, in milliseconds. */
 const MIN_UNDECODABLE_DELAY_MILLIS = 1_000
 const MAX_UNDECODABLE_DELAY_MILLIS = 30_000
 
 /**
- * The data of a pending job cannot be read by the version at hand. Another one may be able to: the job waits for it, with
- * growing pauses, until the grace of its type is over since the first meeting, and is dead then.
+ * Postpones a pending job whose data this version of the application cannot decode, because another version may be able
+ * to. The delay grows each time. The job becomes dead once `undecodableGrace` has passed since the first failure.
  */
 export const postponeUndecodable = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, error: string): Effect.Effect<unknown> => {
   const { model, tx: { timeMillis } } = jobScope
@@ -199,7 +199,7 @@ export const postponeUndecodable = (jobScope: JobScope, id: Tuple.Element, row: 
   return Effect.void
 }
 
-/** A holder gives its job back: it is pending at once, where it stood, and the attempt does not count. */
+/** Returns a running job to its previous position in the queue, without counting the attempt. */
 export const release = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): Effect.Effect<void> =>
   writeJobAndUnpark(jobScope, id, row, {
     ...withoutLease(row, "pending"),
@@ -207,14 +207,14 @@ export const release = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow
     hasSlot: row.concurrencyKey !== undefined && jobScope.model.rateLimitPerConcurrencyKey !== undefined
   })
 
-/** A holder was silent for too long: the attempt counts, the job is pending at once if it has another one. */
+/** Revokes an expired lease. The attempt counts. If `canRetry`, the job is pending again with no retry delay. */
 export const expire = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, canRetry: boolean): Effect.Effect<State> => {
   deferredWrites(jobScope.tx).notify(jobScope.keys.revokedWatchKey)
-  const error = `its holder gave no sign of life for the type's timeout (attempt ${row.attempts})`
+  const error = `the lease expired: no heartbeat within the lease timeout (attempt ${row.attempts})`
   return failAttempt(jobScope, id, row, { error, retryAt: canRetry ? row.scheduledAt : undefined, isLeaseExpired: true })
 }
 
-/** A pending job has another priority or key, and its place in the queue follows. */
+/** Changes a pending job's priority or concurrency key, and moves its index entry accordingly. */
 export const reposition = (
   jobScope: JobScope,
   id: Tuple.Element,
@@ -229,7 +229,7 @@ export const reposition = (
     isParked: row.isParked && isSameKey,
     hasSlot: row.hasSlot && isSameKey
   }
-  // it may have been the one of its old key whose turn had come
+  // The job may have been the one that was unparked for its old key, so unpark another.
   return writeJobAndUnpark(jobScope, id, row, after)
 }
 
@@ -238,7 +238,7 @@ interface ResubmitOptions {
   readonly data: Uint8Array | undefined
 }
 
-/** Whether all that is asked for has been asked for before. */
+/** Returns whether the job already has an upcoming run with the requested time and data. */
 const isAlreadyRequested = (
   jobScope: JobScope,
   id: Tuple.Element,
@@ -258,14 +258,17 @@ const isAlreadyRequested = (
   })
 }
 
-/** Whether two encodings of a job's data decode to equal values. */
+/** Returns whether two encodings of a job's data decode to equal values. */
 const isSameData = ({ model }: JobScope, id: Tuple.Element, a: Uint8Array, b: Uint8Array): boolean => {
   const [first, second] = [decodeData(model, id, a), decodeData(model, id, b)]
   return Result.isSuccess(first) && Result.isSuccess(second) &&
     isSameDecoded(model.schema, first.success, second.success)
 }
 
-/** Another run is asked for: at once or at its time if the job does not run, after this run if it does (rule J5). */
+/**
+ * Requests another run (rule J5). A running job runs again after its current run. Any other job runs immediately or at
+ * its scheduled time.
+ */
 export const resubmit = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, options: ResubmitOptions): Effect.Effect<StoredJobRow> =>
   Effect.flatMap(
     isAlreadyRequested(jobScope, id, row, options),
@@ -289,7 +292,7 @@ const applyResubmit = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow,
     )
   }
   const isPending = row.state === "pending"
-  // with other data there is no reason any more to wait for who can read it
+  // New data ends the wait for a version that can decode the old data.
   const replacesUndecodable = data !== undefined && row.undecodableSince !== undefined
   const keepsTime = isPending && !replacesUndecodable && (scheduledAt ?? row.scheduledAt) === row.scheduledAt
   const order = keepsTime
