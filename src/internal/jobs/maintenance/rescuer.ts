@@ -1,23 +1,27 @@
 /**
- * The activity monitor: jobs whose holder went silent for the type's timeout are pending again (rule J3); jobs that ended
- * and have stayed for their retention are removed.
+ * The maintenance loop of a job type. As the rescuer, it returns jobs with expired leases to pending or marks them dead
+ * (rule J3). As the cleaner, it removes finished and dead jobs after their retention.
  *
- * Owner: one fiber a type and tenant layer, started by whoever processes or watches the type, in the tenant's scope.
+ * Owner: one fiber per job type and tenant layer, in the tenant's scope. Workers, `accept` and subscriptions start it.
  *
- * 1. No two clocks are compared. The monitor notes the newest activity entry and when it has seen it. When the timeout
- *    has passed since, every entry up to the noted one belongs to a holder that was silent for that long: a sign of life
- *    would have moved it. What passes is measured in the time of its own process that nobody can set.
- *    A holder that has shown no sign of life since the stored timeout was changed may not have heard of the change: it has
- *    the new timeout from when the monitor has seen the change, and `HEAR_MILLIS` to hear of it.
- * 2. Notes are made every quarter of the timeout, so that a dead holder is found within about one and a half. While
- *    nothing runs the monitor waits for a change.
- * 3. A pass is bounded in jobs and in bytes; one that fails is repeated, smaller, and later ones grow again while they
- *    succeed. A note is dropped only when a pass finds nothing left of it.
- *    A row that cannot be read is passed over.
- * 4. A pass reads row and `seq` of each job, so that a sign of life that commits meanwhile wins.
- * 5. It ends when nobody uses the type in this process, nothing of it runs, and nothing waits for its removal.
- * 6. What is left to tell of ends is told (kept/telling.ts, 3): a look beside the others, and fibers of its own.
- * 7. Several monitors do the same work in turn: their rhythm has a jitter, and who comes second finds nothing.
+ * 1. Clocks of different processes are never compared. The rescuer records a checkpoint: the newest heartbeat key and
+ *    the local monotonic time at which it was seen. One lease timeout later, every heartbeat key up to the checkpoint
+ *    belongs to an expired lease, because a heartbeat would have replaced the key. A lease owner that has sent no
+ *    heartbeat since the stored timeout changed may not know the new timeout. For that owner the new timeout starts
+ *    `TIMEOUT_PROPAGATION_MILLIS` after the rescuer saw the change.
+ * 2. A checkpoint is recorded every quarter of the timeout, so a crashed owner is detected within about 1.5 timeouts.
+ *    While no job is running, the loop waits for a change.
+ * 3. Each batch is bounded in jobs and bytes. A failed batch is retried with a smaller size, and batches grow again
+ *    while they succeed. A checkpoint is dropped only after a batch finds no more heartbeat keys up to it. Unreadable
+ *    rows are skipped.
+ * 4. A batch reads each job's row and lease key, so a heartbeat that commits first causes a conflict and keeps its
+ *    lease.
+ * 5. The loop ends when this process no longer uses the type, no job is running, and no job awaits removal under an
+ *    explicitly configured retention.
+ * 6. Each iteration also checks for unresolved outcome records, and starts the background resolver if it finds any
+ *    (`storage/dependents.ts`, invariant 3).
+ * 7. The loops of several processes do the same work. Their intervals are jittered, so the later loop usually finds
+ *    nothing to do.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -46,47 +50,50 @@ import * as Settings from "../storage/settings.ts"
 import { expire } from "../storage/stateMachine.ts"
 import type { JobTypeRuntime } from "./typeRuntime.ts"
 
-/** After a failed pass the next one waits for so long. */
+/** Delay after a failed batch or iteration, in milliseconds. */
 const RETRY_DELAY_MILLIS = 250
 
 const CHECKPOINTS_PER_TIMEOUT = 4
 
-/** Within so long every living process hears of a change of the timeout: by a bell, so this is for busy ones. */
+/**
+ * Time within which every live process learns of a timeout change, in milliseconds. A watch notifies them, so this only
+ * has to cover busy processes.
+ */
 const TIMEOUT_PROPAGATION_MILLIS = 3_000
 
-/** While nobody uses the type but the jobs that run, it looks after a change, but not more often than this. */
+/** Minimum delay before a change triggers an iteration while this process does not use the type, in milliseconds. */
 const UNUSED_DEBOUNCE_MILLIS = 50
 
-/** Notes of a type whose timeout was made longer pile up to here. */
+/** Maximum number of checkpoints. They accumulate when the lease timeout is increased. */
 const MAX_CHECKPOINTS = 1_000
 
 interface Checkpoint {
   readonly stamp: Uint8Array
-  /** When it was seen, by the time that passes. */
+  /** The monotonic time at which the heartbeat key was seen. */
   readonly seenAtMillis: number
 }
 
-/** What a monitor remembers. */
+/** The state that is carried between iterations. */
 interface RescuerState {
   readonly checkpoints: Array<Checkpoint>
-  /** The last change of the timeout, and when it was seen, by the time that passes. */
+  /** The versionstamp of the last timeout change, and the monotonic time at which it was seen. */
   timeoutChange: { readonly stamp: Uint8Array; readonly seenAtMillis: number } | undefined
 }
 
 interface MaintenanceStatus {
-  /** Whose options the whole turn goes by, whoever is followed by its end. */
+  /** The model whose options the whole iteration uses, even if the active model changes meanwhile. */
   readonly model: JobTypeModel
   readonly leaseTimeoutMillis: number
-  /** The newest activity entry; `undefined` when nothing runs. */
+  /** The versionstamp of the newest heartbeat key, or `undefined` if no job is running. */
   readonly newestStamp: Uint8Array | undefined
-  /** The last change of the timeout, if somebody holds a job that he showed no sign of life of since. */
+  /** The versionstamp of the last timeout change, if some running job has had no heartbeat since. */
   readonly timeoutChangeStamp: Uint8Array | undefined
-  /** When the next job that ended has stayed long enough; `Infinity` when there is none. */
+  /** The time at which the next ended job's retention expires, or `Infinity` if there is none. */
   readonly nextRemovalAt: number
-  /** Some who wait for jobs that ended have not been told. */
+  /** Whether some ended jobs still have unresolved dependents. */
   readonly hasUnresolved: boolean
   readonly observedChanged: ObservedValue
-  /** The same of the bell that rings when the timeout is changed. */
+  /** The value of the "revoked" watch key, which also changes when the lease timeout does. */
   readonly observedRevoked: ObservedValue
 }
 
@@ -96,7 +103,7 @@ const fetchStatus = (runtime: JobTypeRuntime): Effect.Effect<MaintenanceStatus, 
     return transact(runtime.tenant, Effect.flatMap(CurrentAttempt, (tx) => readStatus(tx, runtime, observers)))
   })
 
-/** Whether the longest silent holder was heard of last before the timeout was changed. */
+/** Returns whether the oldest heartbeat precedes the timeout change. */
 const hasHeartbeatBefore = ({ keys, tx }: Omit<JobScope, "model">, timeoutChangeStamp: Uint8Array): Effect.Effect<boolean> =>
   Effect.map(
     tx.getRange(keys.heartbeats, Ranges.endOf(keys.heartbeats), { limit: 1, snapshot: true }),
@@ -109,7 +116,7 @@ type EndedState = (typeof ENDED_STATES)[number]
 const getRetentionMillis = (model: JobTypeModel, state: EndedState): number =>
   state === "dead" ? model.deadRetentionMillis : model.retentionMillis
 
-/** When the first job that ended so has stayed long enough; `Infinity` when there is none. */
+/** Returns the time at which the retention of the oldest job in `state` expires, or `Infinity` if there is none. */
 const nextRemovalTime = (tx: Attempt, keys: JobKeys, model: JobTypeModel, state: EndedState): Effect.Effect<number> => {
   const retentionMillis = getRetentionMillis(model, state)
   if (retentionMillis === Infinity) return Effect.succeed(Infinity)
@@ -145,24 +152,24 @@ const readStatus = Effect.fnUntraced(function*(
 })
 
 interface SweepProgress {
-  /** Rows that are gone from the range. */
+  /** Number of entries that were processed and have left the range. */
   readonly processed: number
-  /** Rows that cannot be read, and stay. */
+  /** Number of entries that are unreadable and remain in the range. */
   readonly unreadable: number
 }
 
 const NO_PROGRESS: SweepProgress = { processed: 0, unreadable: 0 }
 
-/** A step of a sweep: does its work for at most so many rows of a range, behind `skip` others. */
+/** One batch of a sweep. It processes up to `limit` entries of a range, after skipping the first `skip`. */
 type SweepBatch = (jobScope: JobScope, limit: number, skip: number) => Effect.Effect<SweepProgress>
 
-/** A row of a range, and the id that it names: `undefined` when it names none. */
+/** An index entry and its job id. The id is `undefined` if the entry is malformed. */
 interface IndexEntry {
   readonly key: Uint8Array
   readonly id: Tuple.Element | undefined
 }
 
-/** Runs `use` on the job of each entry, until the transaction has done its share. */
+/** Runs `use` for the job of each entry, until the transaction's budget is exhausted. */
 const processEntries = Effect.fnUntraced(function*(
   runtime: JobTypeRuntime,
   jobScope: JobScope,
@@ -196,7 +203,7 @@ const rescueBatch = (runtime: JobTypeRuntime, upTo: Uint8Array): SweepBatch => (
     const stored = deferredWrites(tx).storedStamp(keys, id)
     const isCurrent = stored !== undefined && Tuple.equalsBytes(stored, entry.subarray(entry.length - STAMP_BYTES))
     if (row?.state !== "running" || !isCurrent) return Effect.sync(() => tx.clear(entry))
-    const error = new Error(`job ${render(id)}: its holder gave no sign of life`)
+    const error = new Error(`job ${render(id)}: the lease expired`)
     return Effect.flatMap(
       retryDelay(model, row.attempts, tx.timeMillis, error),
       (delay) => expire(jobScope, id, row, delay !== undefined)
@@ -220,7 +227,10 @@ const cleanBatch = (runtime: JobTypeRuntime, state: EndedState): SweepBatch => (
   })
 }
 
-/** Repeats a pass until it finds nothing (3). A row that always fails is passed over, so that others are not held up. */
+/**
+ * Runs batches until one finds no entries (invariant 3). An entry that fails permanently is skipped, so that it does
+ * not block the others.
+ */
 const sweep = Effect.fnUntraced(function*(runtime: JobTypeRuntime, model: JobTypeModel, runBatch: SweepBatch) {
   const batchSize = new AdaptiveBatchSize()
   let skip = 0
@@ -241,14 +251,14 @@ const sweep = Effect.fnUntraced(function*(runtime: JobTypeRuntime, model: JobTyp
     if (batchSize.jobs === 1 && error?.isRetryable !== true) skip++
     batchSize.recordFailure(batchSize.jobs)
     yield* logWarning(
-      `jobs of type ${render(runtime.type)}: a pass of the monitor failed, repeating it with ${batchSize.jobs} jobs`,
+      `jobs of type ${render(runtime.type)}: a maintenance batch failed, retrying with ${batchSize.jobs} jobs`,
       exit.cause
     )
     yield* Effect.sleep(RETRY_DELAY_MILLIS)
   }
 })
 
-/** One turn, and the rest after it; it is over when nobody and nothing needs the monitor. */
+/** Runs one iteration and then waits until the next is due. Returns `"stop"` if the loop is no longer needed. */
 const runIteration = Effect.fnUntraced(function*(
   runtime: JobTypeRuntime,
   state: RescuerState
@@ -272,7 +282,7 @@ const runIteration = Effect.fnUntraced(function*(
     checkpoints.splice(0, expiredCount)
   }
   if (nextRemovalAt <= now) yield* Effect.forEach(ENDED_STATES, (endedState) => sweep(runtime, model, cleanBatch(runtime, endedState)))
-  // nothing runs: nothing can become stale before something changes
+  // No job is running, so no lease can expire until a job changes.
   if (newestStamp === undefined && nextRemovalAt > now) {
     checkpoints.length = 0
     if (!runtime.isUsed && (nextRemovalAt === Infinity || !model.hasExplicitRetention)) return stayedUnused() ? "stop" : "continue"
@@ -282,7 +292,7 @@ const runIteration = Effect.fnUntraced(function*(
   const interval = (yield* Random.nextBetween(0.8, 1)) * leaseTimeoutMillis / CHECKPOINTS_PER_TIMEOUT
   const oldest = checkpoints[0]
   const delay = oldest === undefined ? interval : Math.min(interval, Math.max(0, expiresAt(oldest) - monotonicNow))
-  // both bells tell of another timeout
+  // A timeout change notifies both watch keys.
   const notification = runtime.isUsed
     ? runtime.revokedWatch.awaitChange(observedRevoked)
     : Effect.delay(runtime.changedWatch.awaitChange(observedChanged), UNUSED_DEBOUNCE_MILLIS)
@@ -290,7 +300,10 @@ const runIteration = Effect.fnUntraced(function*(
   return "continue"
 })
 
-/** When all living holders have heard of the last change of the timeout (1); `-Infinity` if none has still to. */
+/**
+ * Returns the time by which all live lease owners know of the last timeout change (invariant 1), or `-Infinity` if they
+ * already do.
+ */
 const propagationDeadline = (state: RescuerState, stamp: Uint8Array | undefined, monotonicNow: number): number => {
   if (stamp === undefined) return -Infinity
   if (state.timeoutChange === undefined || !Tuple.equalsBytes(state.timeoutChange.stamp, stamp)) {
@@ -299,17 +312,17 @@ const propagationDeadline = (state: RescuerState, stamp: Uint8Array | undefined,
   return state.timeoutChange.seenAtMillis + TIMEOUT_PROPAGATION_MILLIS
 }
 
-/** Ends when nobody uses the hub any more besides its monitor; never when nobody does already. */
+/** Completes when the runtime's last user releases it. Never completes if the runtime is already unused. */
 const awaitLastUserGone = (runtime: JobTypeRuntime): Effect.Effect<void> => Effect.suspend(() => runtime.isUsed ? runtime.awaitUnused : Effect.never)
 
-/** Starts the monitor of a type, unless it runs. */
+/** Starts a type's maintenance loop unless it is already running. */
 export const startMaintenance = (runtime: JobTypeRuntime): Effect.Effect<void> =>
   runtime.forkMaintenance(Effect.suspend(() => {
     const state: RescuerState = { checkpoints: [], timeoutChange: undefined }
     const step = Effect.catchCause(runIteration(runtime, state), (cause) =>
       Effect.as(
         Effect.andThen(
-          logWarning(`jobs of type ${render(runtime.type)}: the monitor failed, trying again`, cause),
+          logWarning(`jobs of type ${render(runtime.type)}: the maintenance loop failed, retrying`, cause),
           Effect.sleep(RETRY_DELAY_MILLIS)
         ),
         "continue" as const

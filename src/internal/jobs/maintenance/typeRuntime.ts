@@ -1,13 +1,15 @@
 /**
- * What the fibers of one process share about the jobs of one type in one tenant layer: the bells, which candidates
- * somebody here is about to take, how far apart to look for them, and the background fibers.
+ * The in-process state of one job type in one tenant layer: the shared watches, the claim reservations, the claim
+ * spread and the background fibers.
  *
- * Owner: the tenant layer, whose scope its fibers live in; made at the first use, and released when nobody uses it.
+ * Owner: the tenant layer, in whose scope the fibers run. The runtime is created on first use.
  *
- * 1. There is one hub a type, whatever number of definitions, of workers with options of their own, and of their builds
- *    there are: what these leave behind does not grow with their number.
- * 2. The monitor can follow the options of one definition: those of the worker that was opened last of those that are
- *    open; without one, those of the definition that took jobs last; without one, those of the first that was used.
+ * 1. Each job type has one runtime, however many definitions and workers exist and however often their layers are
+ *    built. Retained resources therefore do not grow with those numbers.
+ * 2. The maintenance loop uses the options of one model, the active model. It is the model of the running worker that
+ *    started last. Without a worker, it is the definition that last claimed jobs, or else the first definition that was
+ *    used.
+ * 3. The runtime is reference-counted. It is disposed when it has no users and its maintenance loop is not needed.
  */
 import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
@@ -23,10 +25,12 @@ import { render, damagedRowError } from "../definition/errors.ts"
 import type { JobKeys } from "../definition/layout.ts"
 import { elementToMapKey, type JobTypeModel, getJobKeys } from "../definition/model.ts"
 
-/** Processes that meet at the head of the queue spread over so many due jobs at the most. */
+/** Maximum number of due jobs over which conflicting processes spread their claims. */
 const MAX_CLAIM_SPREAD = 64
 
-/** So many unreadable jobs are told of: more are one fault, and need no line each. */
+/**
+ * Maximum number of unreadable jobs to log. More than this indicates a single fault, which needs no further log lines.
+ */
 const MAX_UNREADABLE_WARNINGS = 1_000
 
 const MAINTENANCE_FIBER = "maintenance loop"
@@ -38,24 +42,27 @@ export class JobTypeRuntime {
   readonly pendingWatch: SharedWatch
   readonly changedWatch: SharedWatch
   readonly revokedWatch: SharedWatch
-  /** All bells of the type: they rest when nobody uses the hub. */
+  /** All shared watches of the type. They are stopped when the runtime is disposed. */
   readonly watches: Array<SharedWatch>
-  /** Pending keys that a transaction of this process is about to take: others here leave them alone. */
+  /** The pending keys that transactions in this process are about to claim. Other fibers skip them. */
   readonly reservations = new Set<string>()
-  /** Among so many jobs beyond the first a candidate is chosen: grows with conflicts, shrinks without them. */
+  /**
+   * Upper bound of the random offset at which a claim starts. It doubles after a conflict and halves after a claim
+   * without one.
+   */
   claimSpread = 0
   readonly #warnedIds = new Set<string>()
   readonly #fibers = new Map<string, Fiber.Fiber<unknown, unknown>>()
-  /** The open workers, as they were opened: several can have one model. */
+  /** The running workers, in start order. Several can share a model. */
   readonly #workers: Array<{ readonly model: JobTypeModel }> = []
-  /** So many use it, besides its monitor (3). */
+  /** Number of users, not counting the maintenance loop (invariant 3). */
   #refCount = 0
   #totalAcquires = 0
-  /** Opened, and made anew, when nobody uses it any more. */
+  /** Opened and replaced when the last user releases the runtime. */
   #unusedLatch = Latch.makeUnsafe(false)
-  /** Opened, and made anew, when another definition is followed. */
+  /** Opened and replaced when the active model changes. */
   #modelChangedLatch = Latch.makeUnsafe(false)
-  /** What the monitor follows while no worker is open. */
+  /** The active model while no worker is running. */
   #defaultModel: JobTypeModel
 
   constructor(tenant: TenantRuntime, model: JobTypeModel) {
@@ -69,26 +76,26 @@ export class JobTypeRuntime {
     this.watches = [this.pendingWatch, this.changedWatch, this.revokedWatch]
   }
 
-  /** Whether somebody uses it besides its monitor (3). */
+  /** Whether the runtime has a user other than the maintenance loop (invariant 3). */
   get isUsed(): boolean {
     return this.#refCount > 0
   }
 
   /**
-   * What a look from now on must not miss: the function that it returns tells whether nobody used it since. Who did may
-   * have taken a job that the look did not see.
+   * Returns a function that reports whether the runtime has been unused ever since this call. A user in that period may
+   * have claimed a job that a concurrent read did not see.
    */
   trackUsage(): () => boolean {
     const acquires = this.isUsed ? -1 : this.#totalAcquires
     return () => this.#totalAcquires === acquires
   }
 
-  /** Ends when nobody uses it. */
+  /** Completes when the runtime has no users. */
   get awaitUnused(): Effect.Effect<void> {
     return Effect.suspend(() => this.isUsed ? this.#unusedLatch.await : Effect.void)
   }
 
-  /** Somebody uses it, until `left`. */
+  /** Adds a user. Each call must be paired with `release`. */
   acquire(): void {
     this.#refCount++
     this.#totalAcquires++
@@ -102,19 +109,19 @@ export class JobTypeRuntime {
     if (!this.#fibers.has(MAINTENANCE_FIBER)) this.#dispose()
   }
 
-  /** Whose options the monitor follows (2). */
+  /** The model whose options the maintenance loop uses (invariant 2). */
   get activeModel(): JobTypeModel {
     return this.#workers.at(-1)?.model ?? this.#defaultModel
   }
 
-  /** Somebody takes jobs by this definition (2). */
+  /** Records the definition that last claimed jobs (invariant 2). */
   setDefaultModel(model: JobTypeModel): void {
     this.#updateActiveModel(() => {
       this.#defaultModel = model
     })
   }
 
-  /** A worker is open from here to the end of the scope (2). */
+  /** Registers a running worker until the scope closes (invariant 2). */
   registerWorker(model: JobTypeModel): Effect.Effect<void, never, Scope.Scope> {
     const worker = { model }
     return Effect.acquireRelease(
@@ -123,7 +130,7 @@ export class JobTypeRuntime {
     )
   }
 
-  /** Ends when another definition is followed: it may not wait for what this one waits for. */
+  /** Completes when `model` is no longer the active model. The new model may have different deadlines. */
   awaitModelChange(model: JobTypeModel): Effect.Effect<void> {
     return Effect.suspend(() => this.activeModel === model ? this.#modelChangedLatch.await : Effect.void)
   }
@@ -136,17 +143,17 @@ export class JobTypeRuntime {
     this.#modelChangedLatch = Latch.makeUnsafe(false)
   }
 
-  /** Somebody else took a job that this process wanted. */
+  /** Widens the claim spread after a claim conflicted. */
   recordConflict(): void {
     this.claimSpread = Math.min(MAX_CLAIM_SPREAD, Math.max(2, this.claimSpread * 2))
   }
 
-  /** Jobs were taken at the first try. */
+  /** Narrows the claim spread after a claim committed without a conflict. */
   recordUncontendedClaim(): void {
     this.claimSpread = Math.floor(this.claimSpread / 2)
   }
 
-  /** Says once of a job that its row cannot be read and is passed over, or what else cannot be read of it. */
+  /** Logs a warning, once per job, that its row or data cannot be decoded. */
   warnUnreadable(id: Tuple.Element, message = damagedRowError(this.type, id).message): Effect.Effect<void> {
     return Effect.suspend(() => {
       const mapKey = elementToMapKey(id)
@@ -156,19 +163,19 @@ export class JobTypeRuntime {
     })
   }
 
-  /** Starts the monitor, unless it runs. */
+  /** Forks the maintenance loop unless it is already running. */
   forkMaintenance(loop: Effect.Effect<void>): Effect.Effect<void> {
     return this.forkOnce(MAINTENANCE_FIBER, loop)
   }
 
-  /** The monitor is not needed any more: with it all of the hub ends, unless somebody has come to use it. */
+  /** Disposes of the runtime unless it has gained a user. The maintenance loop runs this when it has no work left. */
   get disposeIfUnused(): Effect.Effect<void> {
     return Effect.sync(() => {
       if (!this.isUsed) this.#dispose()
     })
   }
 
-  /** Nothing of it goes on (3). */
+  /** Unregisters the runtime and stops its fibers and watches (invariant 3). */
   #dispose(): void {
     const byType = runtimes.get(this.tenant)
     const mapKey = elementToMapKey(this.type)
@@ -177,7 +184,7 @@ export class JobTypeRuntime {
     for (const watch of this.watches) watch.stop()
   }
 
-  /** Starts a fiber of this name in the tenant's scope, unless it runs already; `ended` is told of its end. */
+  /** Forks a named fiber in the tenant's scope unless it is already running. Calls `onExit` when the fiber ends. */
   forkOnce(name: string, effect: Effect.Effect<unknown>, onExit?: () => void): Effect.Effect<void> {
     return Effect.suspend(() => {
       if (this.#fibers.has(name)) return Effect.void
@@ -185,7 +192,7 @@ export class JobTypeRuntime {
       const forked = Effect.forkIn(Effect.interruptible(keepRunning("jobs", loopName, effect)), this.tenant.scope)
       return Effect.map(forked, (fiber) => {
         this.#fibers.set(name, fiber)
-        // also when the scope ends before the fiber has taken its first step
+        // An observer also fires if the scope closes before the fiber has started.
         fiber.addObserver(() => {
           this.#fibers.delete(name)
           onExit?.()
@@ -197,7 +204,7 @@ export class JobTypeRuntime {
 
 const runtimes = new WeakMap<TenantRuntime, Map<string, JobTypeRuntime>>()
 
-/** The hub of a type in the tenant at hand. */
+/** Returns a type's runtime in the current tenant, creating it on first use. */
 export const getTypeRuntime = (model: JobTypeModel): Effect.Effect<JobTypeRuntime, never, Tenant> =>
   Effect.flatMap(CurrentTenant, (tenant) => {
     let byType = runtimes.get(tenant)
@@ -214,7 +221,7 @@ export const getTypeRuntime = (model: JobTypeModel): Effect.Effect<JobTypeRuntim
     return Effect.succeed(runtime)
   })
 
-/** The hub of a type in the tenant at hand, which is used from here to the end of the scope (3). */
+/** Returns a type's runtime in the current tenant, and counts as its user until the scope closes (invariant 3). */
 export const acquireTypeRuntime = (model: JobTypeModel): Effect.Effect<JobTypeRuntime, never, Tenant | Scope.Scope> =>
   Effect.acquireRelease(
     Effect.tap(getTypeRuntime(model), (runtime) => Effect.sync(() => runtime.acquire())),

@@ -1,16 +1,18 @@
 /**
- * Subscriptions: who waits for a job's changes is told the latest one (rule J4).
+ * Delivers the latest state of a job to its subscribers (rule J4).
  *
- * Owner: one notifier a hub, whose fiber lives in the tenant's scope and looks only while there are subscriptions. A
- * subscription belongs to the scope that it was made in.
+ * Owner: one notifier per `JobTypeRuntime`. Its fiber lives in the tenant's scope and reads only while there are
+ * subscribers. A subscription belongs to the scope in which it was created.
  *
- * 1. One watch a type: when the bell "changed" rings, one pass reads the rows of all jobs that somebody subscribed to.
- * 2. A subscription is registered before its first look at the job, and takes in only what passes say that began after
- *    that look; if a pass began in between, another one follows. So it never goes back in time, and no change falls
- *    between the look and the passes: a pass reads the bell, which fixes what it sees, before it collects the jobs.
- * 3. A row is told from another one by its revision and by when its job was added. States in between can be missed, the
- *    latest one and the removal cannot. After the removal nothing follows.
- * 4. When the tenant's layer ends, open waits fail: nobody would wake them.
+ * 1. There is one watch per job type. When the "changed" watch key changes, one pass reads the rows of all subscribed
+ *    jobs.
+ * 2. A subscriber is registered before its initial read, and accepts updates only from passes that began after that
+ *    read. It therefore never goes back in time. If a pass began in between, another pass is requested. A pass reads
+ *    the watch key, which fixes its read version, before it collects the subscribed ids, so no change is lost between
+ *    the initial read and the passes.
+ * 3. A row's version consists of its revision and the time at which the job was added. Intermediate states can be
+ *    missed, but the latest state and the removal cannot. No update follows a removal.
+ * 4. When the tenant layer closes, pending waits fail, because nothing would wake them.
  */
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
@@ -28,15 +30,15 @@ import { checkId, elementToMapKey, type JobTypeModel } from "../definition/model
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { decodeRow, readData } from "../storage/row.ts"
 
-/** Rows that one transaction reads for subscribers at the most. */
+/** Maximum number of rows that one transaction of a pass reads. */
 const MAX_JOBS_PER_TRANSACTION = 500
 
 const RETRY_DELAY_MILLIS = 250
 
-/** A job as a subscriber sees it. */
+/** The state of a job as a subscriber sees it. */
 export interface JobSnapshot {
   readonly state: State | "removed"
-  /** Packed; `undefined` when the job is gone. */
+  /** The encoded data, or `undefined` if the job was removed. */
   readonly data: Uint8Array | undefined
   readonly version: string
 }
@@ -48,15 +50,15 @@ export class JobSubscriber {
   readonly model: JobTypeModel
   readonly id: Tuple.Element
   latest: JobSnapshot = REMOVED
-  /** Passes up to this one began before the first look ended. */
+  /** The number of the last pass that began before the initial read ended. Passes up to this number are ignored. */
   initialPass = Infinity
-  /** What the last wait gave, or the subscription itself. */
+  /** The version that the last wait returned, or initially the version at subscription time. */
   deliveredVersion = ""
-  /** What the last wait for a state gave. */
+  /** The version that the last wait for a specific state returned. */
   stateWaitVersion = ""
   isOpen = true
   failure: BackendError | undefined
-  /** Looks at the job now. */
+  /** Reads the job immediately and updates `latest`. */
   refresh: Effect.Effect<void, BackendError> = Effect.void
   readonly #listeners = new Set<() => void>()
 
@@ -65,33 +67,33 @@ export class JobSubscriber {
     this.id = id
   }
 
-  /** Takes a newer look in; nothing follows a removal (3). */
+  /** Applies a snapshot from a pass. No update follows a removal (invariant 3). */
   update(pass: number, snapshot: JobSnapshot): void {
     if (pass <= this.initialPass || this.latest.version === snapshot.version || this.latest === REMOVED) return
     this.latest = snapshot
     this.#wakeAll()
   }
 
-  /** Takes a look in that began when this version was the latest one, unless a pass has told of another since. */
+  /** Applies a snapshot whose read began while `version` was the latest, unless a pass has delivered another since. */
   updateIfUnchanged(version: string, snapshot: JobSnapshot): void {
     if (this.latest.version === version) this.update(Infinity, snapshot)
   }
 
-  /** Begins with the first look. */
+  /** Applies the snapshot of the initial read. */
   initialize(pass: number, snapshot: JobSnapshot): void {
     this.initialPass = pass
     this.latest = snapshot
     this.deliveredVersion = snapshot.version
   }
 
-  /** Ends the subscription: open waits end. */
+  /** Ends the subscription and wakes its pending waits. */
   end(failure?: BackendError): void {
     this.isOpen = false
     this.failure = failure
     this.#wakeAll()
   }
 
-  /** Ends when there is something else to look at than this version. */
+  /** Completes when the latest version differs from `version` or the subscription ends. */
   awaitChange(version: string): Effect.Effect<void> {
     return Effect.callback<void>((resume) => {
       if (this.latest.version !== version || !this.isOpen) return resume(Effect.void)
@@ -109,8 +111,8 @@ export class JobSubscriber {
 }
 
 /**
- * A look at one row, or what is known of it where it has not changed: then its data is not read. `undefined` when the
- * row cannot be read.
+ * Reads a snapshot of a job. If the version matches `cached`, returns `cached` without reading the data. Returns
+ * `undefined` if the row is damaged.
  */
 const readSnapshot = (
   runtime: JobTypeRuntime,
@@ -127,12 +129,12 @@ const readSnapshot = (
     return Effect.map(readData(tx, runtime.keys, id, row), ({ data }) => ({ state: row.state, data, version }))
   })
 
-/** The subscriptions of a hub, by job. */
+/** The subscribers of one job type, by job id. */
 class Notifier {
   readonly #runtime: JobTypeRuntime
   readonly #subscribers = new Map<string, Set<JobSubscriber>>()
   readonly #hasSubscribers = Latch.makeUnsafe(false)
-  /** Passes that have begun. */
+  /** Number of passes that have begun. */
   passCount = 0
   isPassRunning = false
 
@@ -140,7 +142,7 @@ class Notifier {
     this.#runtime = runtime
   }
 
-  /** Another pass follows, whatever the bell says. */
+  /** Requests another pass even if the watch key has not changed. */
   requestPass(): void {
     this.#runtime.changedWatch.wakeAll()
   }
@@ -168,7 +170,7 @@ class Notifier {
     const stepWithRetry = Effect.catchCause(step, (cause) =>
       Effect.andThen(
         logWarning(
-          `jobs of type ${render(this.#runtime.type)}: looking for changes failed, trying again`,
+          `jobs of type ${render(this.#runtime.type)}: reading changes for subscribers failed, retrying`,
           cause
         ),
         Effect.sleep(RETRY_DELAY_MILLIS)
@@ -176,7 +178,7 @@ class Notifier {
     return Effect.forever(stepWithRetry)
   }
 
-  /** One pass (1, 2). */
+  /** Runs one pass (invariants 1 and 2). */
   get #runPass(): Effect.Effect<ObservedValue, BackendError> {
     return Effect.ensuring(
       Effect.gen(() => this.#pass()),
@@ -208,7 +210,7 @@ class Notifier {
         })
       const body = Effect.flatMap(CurrentAttempt, offset === 0 ? readFirstBatch : readBatch)
       for (const { id, snapshot } of yield* transact(this.#runtime.tenant, body)) {
-        // of what cannot be read there is no news
+        // A damaged row produces no update.
         if (snapshot !== undefined) this.#publish(id, snapshot)
       }
       offset += MAX_JOBS_PER_TRANSACTION
@@ -216,7 +218,7 @@ class Notifier {
     return observed
   }
 
-  /** What all subscribers of a job know of it already. */
+  /** Returns the latest snapshot of a job if all its subscribers have the same version. */
   #sharedSnapshot(id: Tuple.Element): JobSnapshot | undefined {
     const [first, ...others] = this.#subscribers.get(elementToMapKey(id)) ?? []
     return others.every(({ latest }) => latest.version === first?.latest.version) ? first?.latest : undefined
@@ -226,10 +228,10 @@ class Notifier {
     for (const subscriber of Array.from(this.#subscribers.get(elementToMapKey(id)) ?? [])) subscriber.update(this.passCount, snapshot)
   }
 
-  /** Nobody will look any more: open waits fail (4). */
+  /** Ends all subscriptions and fails their pending waits (invariant 4). */
   failAll(): void {
     const failure = new BackendError({
-      reason: new Closed({ message: "the tenant's layer has ended, and with it its subscriptions" })
+      reason: new Closed({ message: "the job subscription ended because the tenant layer was closed" })
     })
     for (const subscribers of Array.from(this.#subscribers.values())) {
       for (const subscriber of Array.from(subscribers)) subscriber.end(failure)
@@ -250,14 +252,14 @@ const getNotifier = (runtime: JobTypeRuntime): Effect.Effect<Notifier> =>
     return Effect.as(runtime.forkOnce("notifier", current.run, () => current.failAll()), current)
   })
 
-/** Ends a subscription; again is no harm. */
+/** Ends a subscription. It is idempotent. */
 export const unsubscribe = (runtime: JobTypeRuntime, subscriber: JobSubscriber): Effect.Effect<void> =>
   Effect.sync(() => {
     notifiers.get(runtime)?.remove(subscriber)
     if (subscriber.isOpen) subscriber.end()
   })
 
-/** Subscribes to a job that exists, for as long as the scope is open. */
+/** Subscribes to an existing job until the scope closes. */
 export const subscribe = Effect.fnUntraced(function*(
   runtime: JobTypeRuntime,
   model: JobTypeModel,

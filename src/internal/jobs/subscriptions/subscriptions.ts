@@ -1,6 +1,6 @@
 /**
- * Subscriptions as their users have them: made for a scope, waited for, read as a stream. What they learn comes from
- * notifier.ts.
+ * The public subscription operations: subscribing within a scope, waiting for a change and streaming changes. The
+ * updates come from `notifier.ts`.
  */
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
@@ -27,7 +27,7 @@ interface SubscriptionInternals {
 }
 
 /**
- * A subscription to a job's changes, made by `subscribe`. It ends with its scope, or by `unsubscribe`.
+ * A subscription to a job's changes, created by `subscribe`. It ends when its scope closes or `unsubscribe` is called.
  *
  * @since 0.1.0
  * @category models
@@ -42,7 +42,7 @@ export interface Subscription<out A> {
   readonly data: A
 }
 
-/** `undefined` for a value that is no subscription. */
+/** Returns the internals of a subscription, or `undefined` if the value is not a `Subscription`. */
 const getInternals = (value: unknown): SubscriptionInternals | undefined => {
   const internals = typeof value === "object" && value !== null
     ? (value as Partial<Subscription<unknown>>)[TypeId] as SubscriptionInternals | undefined
@@ -50,13 +50,15 @@ const getInternals = (value: unknown): SubscriptionInternals | undefined => {
   return internals?.subscriber instanceof Notifier.JobSubscriber ? internals : undefined
 }
 
-/** Nothing tells which type it should have been. */
+/** Returns the error for a value that is not a `Subscription`. The job type is unknown in that case. */
 const invalidSubscription = (option: string): InvalidOption =>
-  new InvalidOption({ type: undefined, option, problem: "must be what `subscribe` gave" })
+  new InvalidOption({ type: undefined, option, problem: "must be a Subscription returned by `subscribe`" })
 
 type SubscribeError = JobNotFound | UndecodableData | InvalidId | BackendError
 
-/** A subscription has a scope of its own: with it ends the use of the hub, whether it is ended by hand or by its owner. */
+/**
+ * Subscribes in a child scope, so that either `unsubscribe` or closing the caller's scope releases the type's runtime.
+ */
 export const subscribe = (
   model: JobTypeModel,
   id: Tuple.Element

@@ -1,6 +1,4 @@
-/**
- * Waiting for a subscribed job, or the first of several.
- */
+/** Waits for a change to one of several subscribed jobs. */
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Result from "effect/Result"
@@ -13,7 +11,7 @@ import { decodeData } from "../definition/model.ts"
 import type { JobSnapshot, JobSubscriber } from "./notifier.ts"
 
 /**
- * What a subscriber is told: the job's state with its data, or that it was removed.
+ * A change that a subscriber receives: the job's state and data, or its removal.
  *
  * @since 0.1.0
  * @category models
@@ -23,7 +21,7 @@ export type Change<A> = {
   readonly id: Tuple.Element
 } & ({ readonly state: State; readonly data: A } | { readonly state: "removed"; readonly data: undefined })
 
-/** What a snapshot says in the terms of its type. */
+/** Decodes a snapshot into a `Change`. */
 export const toChange = (subscriber: JobSubscriber, snapshot: JobSnapshot): Result.Result<Change<any>, UndecodableData> => {
   const { id, model } = subscriber
   const identity = { type: model.type, id }
@@ -32,34 +30,36 @@ export const toChange = (subscriber: JobSubscriber, snapshot: JobSnapshot): Resu
     : Result.map(decodeData(model, id, snapshot.data), (data) => ({ ...identity, state: snapshot.state as State, data }))
 }
 
-/** Whether a job in a state comes to another one only by somebody's asking for a run: all but its removal. */
+/** Returns whether a job stays in this state until it is resubmitted, requeued or removed. */
 const isTerminal = (state: State | "removed"): boolean => state === "finished" || state === "dead"
 
 /**
- * Whether a subscription has news that the caller waits for: any change, or the state that is asked for by name, which may
- * have been there from the start, or an end at which that state cannot be reached any more.
+ * Returns whether a subscriber has a change to deliver. Without `state`, any new version counts. With `state`, the job
+ * must be in that state, possibly since the subscription began, or have ended or been removed so that it cannot reach
+ * that state.
  */
 const hasUndeliveredChange = ({ latest, deliveredVersion, stateWaitVersion }: JobSubscriber, state: State | "removed" | undefined): boolean =>
   state === undefined || latest.state === "removed"
     ? latest.version !== deliveredVersion
     : (latest.state === state || (isTerminal(latest.state) && state !== "removed")) && latest.version !== stateWaitVersion
 
-/** Takes the news of a subscription, if there are some. */
+/** Returns the subscriber's undelivered change, if there is one, and marks it as delivered. */
 const takeChange = Effect.fnUntraced(function*(
   subscriber: JobSubscriber,
   state: State | "removed" | undefined
 ): Effect.fn.Return<JobSnapshot | undefined, BackendError> {
-  // an end that is not asked for may be over: somebody may have asked for another run, and this process not have seen it
+  // Before reporting an unrequested terminal state, read the job again. It may have been resubmitted since the last
+  // pass.
   if (hasUndeliveredChange(subscriber, state) && state !== undefined && subscriber.latest.state !== state) yield* subscriber.refresh
   if (!hasUndeliveredChange(subscriber, state)) return undefined
   const { latest } = subscriber
   subscriber.deliveredVersion = latest.version
-  // who has followed all changes may still ask for the end
+  // Track state waits separately, so that a caller that has seen every change can still wait for the final state.
   if (state !== undefined) subscriber.stateWaitVersion = latest.version
   return latest
 })
 
-/** Whether nothing will follow. */
+/** Returns whether a subscriber can receive no more changes. */
 const isExhausted = (subscriber: JobSubscriber): boolean => !subscriber.isOpen || subscriber.deliveredVersion === "removed"
 
 export const wait = Effect.fnUntraced(function*(

@@ -1,16 +1,18 @@
 /**
- * Handlers of several jobs at once, on top of a worker that runs one at a time: each job's run waits for the batch that it
- * is in, and ends with its own result. So leases, attempts, retries, deaths and stops are those of each job.
+ * Batch handlers, built on the single-job worker. The run of each job joins a batch, waits for it and ends with that
+ * job's result. Leases, attempts, retries, dead jobs and shutdown therefore still work per job.
  *
- * Owner: one a layer. A batch runs in a fiber of its own until it ends, or all have left it; so it does when the layer's scope
- * closes, and its worker does not wait for ever for a handler that goes on all the same.
+ * Owner: one batcher per layer. A batch runs in its own fiber until it ends or all its jobs have left it. The same
+ * holds when the layer's scope closes, but the worker does not wait indefinitely for a handler that ignores
+ * interruption.
  *
- * 1. A batch begins when it has `maxJobs`, `maxWait` after its first job came, or when the worker stops. No more than
- *    `batches` run together: the worker takes jobs for batches that can begin, and none that would have to wait for the end
- *    of another one.
- * 2. A job whose run is interrupted leaves its batch: its result is not looked at. A batch that all have left is
+ * 1. A batch starts when it has `maxJobs` jobs, when `maxWait` has passed since its first job joined, or when the
+ *    worker shuts down. At most `maxBatches` batches run concurrently. The worker claims jobs only for batches that can
+ *    start without waiting for another batch to end.
+ * 2. A job whose run is interrupted leaves its batch, and its result is ignored. A batch with no jobs left is
  *    interrupted.
- * 3. A job that should run alone (poisonIsolation.ts) is a batch of its own: its worker takes nothing beside it.
+ * 3. A job that must run in isolation (`poisonIsolation.ts`) forms its own batch, because the worker claims no other
+ *    job meanwhile.
  */
 import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
@@ -26,14 +28,14 @@ import { runInChildFiber } from "../../telemetry/defects.ts"
 import type { Job } from "../storage/job.ts"
 
 /**
- * What the handler of a batch says of one job: success with final data or nothing, or the error of a failed attempt.
+ * The result of one job in a batch. A success can carry the job's final data. A failure fails that job's attempt.
  *
  * @since 0.1.0
  * @category models
  */
 export type BatchResult<A> = Result.Result<A | void, unknown>
 
-/** Runs the handler of a batch; nothing instead of results means that all of them ended well. */
+/** Runs a batch handler. A `void` result means that every job succeeded. */
 export type RunBatch<A, E> = (
   jobs: ReadonlyArray<Job<A>>
 ) => Effect.Effect<ReadonlyArray<BatchResult<A>> | void, E>
@@ -71,12 +73,12 @@ export class JobBatcher<A, E> {
     this.#limits = limits
   }
 
-  /** So many jobs can run now, those included that do (1). */
+  /** The number of jobs that can run now, including those already running (invariant 1). */
   get capacity(): number {
     return this.#runningJobs + (this.#limits.maxBatches - this.#runningBatches) * this.#limits.maxJobs
   }
 
-  /** The run of one job: ends when its batch does, with its own result. */
+  /** Adds a job to the open batch, waits for the batch to end and returns the job's result. */
   run(job: Job<A>): Effect.Effect<A | void, E> {
     return withFinalizer((addFinalizer, { context }) => {
       const member: BatchMember<A, E> = { job, result: Deferred.makeUnsafe(), hasLeft: false }
@@ -93,10 +95,13 @@ export class JobBatcher<A, E> {
     })
   }
 
-  /** In the step in which its first job comes: that may be interrupted before its next, when others have joined. */
+  /**
+   * Forks the batch's fiber. This happens synchronously when the first job joins, because that job could be interrupted
+   * before its next step, after other jobs have joined.
+   */
   #forkBatch(batch: Batch<A, E>, context: Context.Context<never>): Fiber.Fiber<unknown> {
     const isReady = Effect.raceAllFirst([batch.full.await, this.#stopping, Effect.sleep(this.#limits.maxWaitMillis)])
-    // jobs that were taken together join first
+    // Yield first, so that jobs that were claimed together join the same batch.
     return Effect.runForkWith(context)(Effect.yieldNow.pipe(Effect.andThen(isReady), Effect.andThen(this.#runBatch(batch))))
   }
 
@@ -122,7 +127,7 @@ export class JobBatcher<A, E> {
     }
   }
 
-  /** (2) */
+  /** Removes an interrupted job from its batch (invariant 2). */
   #leave(batch: Batch<A, E>, member: BatchMember<A, E>): Effect.Effect<void> {
     return Effect.suspend(() => {
       member.hasLeft = true
@@ -135,16 +140,16 @@ export class JobBatcher<A, E> {
   }
 }
 
-const UNREADABLE_RESULTS = Exit.die(new Error("a batch handler gave results that throw when they are read"))
+const UNREADABLE_RESULTS = Exit.die(new Error("reading the results of the batch handler threw an exception"))
 
-/** The end of one job's run. */
+/** Extracts one job's exit from the exit of its batch. */
 const toJobExit = <A, E>(
   exit: Exit.Exit<unknown, E>,
   index: number,
   count: number
 ): Exit.Exit<A | void, E> => {
   if (Exit.isFailure(exit)) {
-    // an interruption that came from within is a failure like any other
+    // A handler that interrupts itself has failed.
     return Exit.failCause(
       Cause.hasInterruptsOnly(exit.cause) ? Cause.die(new Error("the batch was interrupted")) : exit.cause
     )
@@ -154,7 +159,7 @@ const toJobExit = <A, E>(
   const result: unknown = Array.isArray(results) && results.length === count ? results[index] : undefined
   if (!Result.isResult(result)) {
     return Exit.die(
-      new Error(`a batch handler must return nothing, or a Result for each of its ${count} jobs, in their order`)
+      new Error(`a batch handler must return void, or one Result for each of its ${count} jobs, in the same order`)
     )
   }
   return Result.isSuccess(result) ? Exit.succeed(result.success as A | void) : Exit.fail(result.failure as E)

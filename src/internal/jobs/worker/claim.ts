@@ -1,18 +1,21 @@
 /**
- * Taking jobs from the pending queue.
+ * Claims jobs from the pending queue.
  *
- * Owner: the caller's fiber owns its transaction and its claims; claims are given back on every way out.
+ * Owner: the calling fiber owns its transaction and its reservations, and clears the reservations on every exit path.
  *
- * 1. Candidates are looked for by snapshot; each that is taken has its row read, so two that take one job conflict, and
- *    one of them runs again: never do two hold a job.
- * 2. Of the due jobs the highest priority is taken first, and of these the one that was due first. Fibers of one
- *    process leave each other's candidates alone. Where processes meet, they choose among the next `spread` ones.
- * 3. A job whose key has no free place is parked, so that no later look meets it again (see kept/places.ts, 3).
- * 4. A job whose data cannot be read is put off, and dead in the end, and nobody waits for it. One whose row cannot be read is
- *    passed over. An entry of the queue that is no job's is cleared (kept/places.ts, 4).
- * 5. Who finds nothing waits for the bell, seen in the same transaction as the queue, or for the earliest time at which
- *    a job will be due by the clock, however that is set meanwhile: not for a poll.
- * 6. A job that is suspected of killing its process is taken alone (poisonIsolation.ts), or left and told of.
+ * 1. Candidates are found with snapshot reads, but the row of each claimed job is read with a read conflict. Two
+ *    transactions that claim the same job conflict and one of them retries, so a job never has two lease owners.
+ * 2. Due jobs are claimed by priority, highest first, and then by due time. Fibers of one process skip the candidates
+ *    that other fibers have reserved. When processes conflict, each starts at a random offset of up to `claimSpread`.
+ * 3. A job whose concurrency key is at its limit is parked, so that later scans do not see it again
+ *    (`storage/indexes.ts`, invariant 3).
+ * 4. A job with undecodable data is postponed and eventually becomes dead, so it does not block the queue. A job with a
+ *    damaged row is skipped. An orphaned queue entry is cleared (`storage/indexes.ts`, invariant 4).
+ * 5. A caller that finds no job does not poll. It waits until the "pending" watch key differs from the value read in
+ *    the same transaction as the queue, or until the wall clock reaches the next due time, even if the clock is
+ *    adjusted.
+ * 6. A job that is suspected of crashing its process is either claimed alone, or skipped and reported to the caller
+ *    (`poisonIsolation.ts`).
  */
 import type * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
@@ -47,75 +50,75 @@ import { postponeUndecodable, start } from "../storage/stateMachine.ts"
 import { type PendingEntry, PendingCursor } from "./pendingCursor.ts"
 import { isSuspect, type PoisonSuspect } from "./poisonIsolation.ts"
 
-/** The fewest rows of the queue that a look reads. */
+/** Minimum number of queue entries that a scan reads at a time. */
 const MIN_PAGE_ROWS = 16
 
-/** So many entries one transaction parks or clears at the most; the next look goes on. */
+/** Maximum number of entries that one transaction parks, postpones or clears. The next scan continues the work. */
 const MAX_DEQUEUED_UNCLAIMED = 200
 
-/** So many suspects one look passes: who met one waits until it can run alone. */
+/** Maximum number of jobs that one scan skips. After skipping a suspect, the worker waits until it can run it alone. */
 const MAX_SKIPPED = 200
 
-/** Data that one transaction takes: many long jobs would not be read within its five seconds. */
+/** Maximum job data that one transaction claims, in bytes, so that the reads fit in its five-second limit. */
 const MAX_CLAIM_DATA_BYTES = 8_000_000
 
-/** What a transaction writes when it takes no more: far from its limit, however long ids and keys are. */
+/** Transaction size, in bytes, at which claiming stops. It is well below the size limit even with long ids and keys. */
 const MAX_CLAIM_WRITE_BYTES = 4_000_000
 
-/** Far beyond any time that a job can have. */
+/** A due time that is never reached. */
 const NEVER = Infinity
 
 export interface ClaimRequest {
   readonly limit: number
-  /** Jobs due up to here, in milliseconds since 1970; those due now if absent. */
+  /** The latest due time to claim, in milliseconds since the epoch. It defaults to the current time. */
   readonly maxScheduledTime: number | undefined
-  /** Something runs beside them: a suspect is left (6). */
+  /** Whether other jobs are running in this process. If so, suspects are skipped (invariant 6). */
   readonly isBusy?: boolean
-  /** This one alone is taken, if it is still there. */
+  /** If set, only this suspect is claimed, provided that it is still pending. */
   readonly suspect?: PoisonSuspect | undefined
 }
 
 export interface ClaimResult {
   readonly jobs: ReadonlyArray<Job<any>>
-  /** What was stored of each of them. */
+  /** The row of each claimed job. */
   readonly rows: ReadonlyArray<StoredJobRow>
-  /** What the bell showed when there was nothing (more) to take. */
+  /** The value of the "pending" watch key at the time of the scan. */
   readonly observed: ObservedValue
-  /** When the next job will be due, `Infinity` if none is known. */
+  /** The time at which the next job becomes due, or `Infinity` if none is known. */
   readonly nextDueAt: number
-  /** There may be more to take at once. */
+  /** Whether the scan stopped at a limit, so that more jobs may be claimable immediately. */
   readonly hasMore: boolean
-  /** How long a holder may be silent. */
+  /** The type's current lease timeout. */
   readonly leaseTimeoutMillis: number
   readonly isPaused: boolean
-  /** A job that was left because it should run alone (6). */
+  /** A job that was skipped because it must run in isolation (invariant 6). */
   readonly suspect: PoisonSuspect | undefined
-  /** The job that was taken should run alone. */
+  /** Whether the claimed job must run in isolation. */
   readonly isIsolated: boolean
 }
 
 const UNLIMITED: Rates.RateAllowance = { jobs: Infinity, nextAt: NEVER }
 
-/** The candidates of one look, and where it stopped. */
+/** The state of one scan of the pending queue. */
 class ClaimScan {
   readonly jobs: Array<Job<any>> = []
   readonly rows: Array<StoredJobRow> = []
   suspect: PoisonSuspect | undefined
-  /** Suspects that were left. */
+  /** Number of jobs that were left in the queue: suspects, and jobs whose rate limit slot is in the future. */
   skipped = 0
-  /** Nothing more may be taken beside what was. */
+  /** Whether a suspect was claimed, in which case no other job may be claimed. */
   isIsolated = false
-  /** Entries that were parked, or cleared. */
+  /** Number of entries that were parked, postponed or cleared. */
   dequeuedUnclaimed = 0
-  /** How often something was written of the rate of a key. */
+  /** Number of updates to the rate logs of concurrency keys. */
   rateLogWrites = 0
   dataBytes = 0
   readonly jobScope: JobScope
   readonly runtime: JobTypeRuntime
   readonly isBusy: boolean
-  /** What this transaction has claimed so far. */
+  /** The pending keys that this transaction has reserved. */
   readonly reserved: Array<string>
-  /** So many candidates are passed over at first. */
+  /** Number of candidates still to bypass at the start of the scan. */
   startOffset: number
 
   constructor(jobScope: JobScope, runtime: JobTypeRuntime, isBusy: boolean, reserved: Array<string>, startOffset: number) {
@@ -126,14 +129,14 @@ class ClaimScan {
     this.startOffset = startOffset
   }
 
-  /** Whether this transaction has done its share. */
+  /** Returns whether the scan has reached one of its limits. */
   isFull(limit: number): boolean {
     return this.isIsolated || this.jobs.length >= limit || this.dequeuedUnclaimed >= MAX_DEQUEUED_UNCLAIMED ||
       this.skipped >= MAX_SKIPPED || this.dataBytes >= MAX_CLAIM_DATA_BYTES ||
       this.jobScope.tx.size >= MAX_CLAIM_WRITE_BYTES
   }
 
-  /** Whether a key has a free place, counting what this transaction took. */
+  /** Returns whether a concurrency key is below its limit, counting the jobs that this transaction has claimed. */
   hasCapacity(concurrencyKey: Tuple.Element): Effect.Effect<boolean> {
     const limit = this.jobScope.model.maxRunningPerConcurrencyKey
     if (limit === Infinity) return Effect.succeed(true)
@@ -141,7 +144,7 @@ class ClaimScan {
   }
 }
 
-/** The fencing token of a run: the transaction's own number, and the run's place in it. */
+/** Builds a fencing token from the id of the transaction attempt and the job's index among the claimed jobs. */
 const makeFencingToken = (tx: Attempt, index: number): Uint8Array => {
   const token = new Uint8Array(tx.attemptId.length + 2)
   token.set(tx.attemptId)
@@ -162,7 +165,7 @@ const countRunning = ({ keys, tx }: JobScope): Effect.Effect<number> => {
   })
 }
 
-/** Takes one candidate, parks it, or leaves it, and begins at once. */
+/** Claims, parks, postpones or skips one candidate. The effect starts eagerly. */
 const tryClaim = Effect.fnUntracedEager(function*(scan: ClaimScan, pendingKey: Uint8Array, id: Tuple.Element) {
   const { jobScope } = scan
   const row = yield* tryLoad(jobScope, id)
@@ -171,7 +174,7 @@ const tryClaim = Effect.fnUntracedEager(function*(scan: ClaimScan, pendingKey: U
     scan.dequeuedUnclaimed++
     return yield* clearOrphan(jobScope, pendingKey, "pending")
   }
-  // whoever takes jobs before their time must not take this one up without a pause
+  // A caller with a future `maxScheduledTime` must still respect the delay of an undecodable job.
   if (row.undecodableSince !== undefined && row.scheduledAt > jobScope.tx.timeMillis) return
   if (row.concurrencyKey !== undefined && !(yield* scan.hasCapacity(row.concurrencyKey))) {
     writeJob(jobScope, id, row, { ...row, isParked: true })
@@ -192,7 +195,7 @@ const tryClaim = Effect.fnUntracedEager(function*(scan: ClaimScan, pendingKey: U
     scan.rateLogWrites++
     if (slot !== undefined) {
       scan.isIsolated = false
-      // whoever takes jobs before their time gives none another slot for it
+      // A claim with a future `maxScheduledTime` must not move the job's existing slot.
       if (row.hasSlot && row.scheduledAt > jobScope.tx.timeMillis) {
         scan.skipped++
         return
@@ -208,7 +211,7 @@ const tryClaim = Effect.fnUntracedEager(function*(scan: ClaimScan, pendingKey: U
     scan.isIsolated = false
     scan.dequeuedUnclaimed++
     const { message } = decoded.failure
-    yield* scan.runtime.warnUnreadable(id, `${message}. It waits for a version of the program that can read it`)
+    yield* scan.runtime.warnUnreadable(id, `${message}. The job is postponed in case another version of the application can decode it`)
     yield* postponeUndecodable(jobScope, id, row, message)
     return
   }
@@ -218,7 +221,7 @@ const tryClaim = Effect.fnUntracedEager(function*(scan: ClaimScan, pendingKey: U
   scan.rows.push(started)
 })
 
-/** Walks the queue, one priority after the other, until enough is taken. */
+/** Scans the queue in claim order. Returns `true` if the scan stopped at a limit. */
 const scanQueue = Effect.fnUntraced(function*(scan: ClaimScan, limit: number, cursor: PendingCursor) {
   const { runtime } = scan
   const bypassed: Array<PendingEntry> = []
@@ -226,7 +229,7 @@ const scanQueue = Effect.fnUntraced(function*(scan: ClaimScan, limit: number, cu
     if (cursor.needsFill) {
       const remaining = limit - scan.jobs.length
       yield* cursor.fill(Math.max(MIN_PAGE_ROWS, remaining + runtime.claimSpread + runtime.reservations.size) + 1)
-      // the jobs that will be tried, as far as one can know
+      // Prefetch the rows of the likely candidates.
       const isUnreserved = ({ key }: PendingEntry) => !runtime.reservations.has(Bytes.toText(key))
       const candidates = () =>
         cursor.upcoming(scan.startOffset + remaining, isUnreserved).slice(scan.startOffset).map(({ position }) => position.id)
@@ -243,7 +246,7 @@ const scanQueue = Effect.fnUntraced(function*(scan: ClaimScan, limit: number, cu
     yield* reserveAndClaim(scan, entry.key, entry.position.id)
     if (scan.isFull(limit)) return true
   }
-  // fewer were there than the choice allowed for
+  // The queue is exhausted, so go back to the candidates that the start offset bypassed.
   for (const { key, position } of bypassed) {
     if (scan.isFull(limit)) return true
     if (!runtime.reservations.has(Bytes.toText(key))) yield* reserveAndClaim(scan, key, position.id)
@@ -258,7 +261,7 @@ const reserveAndClaim = (scan: ClaimScan, key: Uint8Array, id: Tuple.Element): E
   return tryClaim(scan, key, id)
 }
 
-/** The step of a transaction that takes jobs. `claimed` is given back by whoever runs the transaction. */
+/** Claims jobs within a transaction. The caller that runs the transaction must clear the keys added to `reserved`. */
 export const claimJobs = Effect.fnUntraced(function*(
   runtime: JobTypeRuntime,
   model: JobTypeModel,
@@ -304,14 +307,14 @@ export const claimJobs = Effect.fnUntraced(function*(
   const cursor = new PendingCursor(jobScope, request.maxScheduledTime ?? tx.timeMillis, isFixed)
   const isFull = yield* scanQueue(scan, Math.min(capacity, rate.jobs), cursor)
   const hasMore = isFull && scan.skipped < MAX_SKIPPED
-  // a fixed limit does not move with the clock: what lies beyond it never becomes due
+  // A fixed `maxScheduledTime` does not advance with the clock, so later jobs never become due.
   const nextDueAt = isFixed ? NEVER : cursor.nextDueAt
   const { isIsolated, jobs, rows, suspect } = scan
   yield* recordClaims(scan)
   return { ...empty, jobs, rows, nextDueAt, hasMore, suspect, isIsolated }
 })
 
-/** Counts the runs that begin, also for the rates, and clears what those count no more. */
+/** Records the claimed jobs in the metrics and the type's rate log, and clears expired rate logs. */
 const recordClaims = Effect.fnUntraced(function*({ jobs, jobScope, rateLogWrites }: ClaimScan) {
   const { rateLimit, rateLimitPerConcurrencyKey } = jobScope.model
   yield* countOnCommit(jobScope.tx, jobScope.model.type, "claimed", jobs.length)
@@ -319,7 +322,7 @@ const recordClaims = Effect.fnUntraced(function*({ jobs, jobScope, rateLogWrites
   if (rateLimitPerConcurrencyKey !== undefined) yield* Rates.clearExpiredLogs(jobScope, rateLimitPerConcurrencyKey, rateLogWrites)
 })
 
-/** Gives claims back. Who left one alone that was not taken is told to look again. */
+/** Clears reservations. If the jobs were not claimed, wakes the waiting fibers, which may have skipped them. */
 export const clearReservations = (runtime: JobTypeRuntime, reserved: Array<string>, wereClaimed: boolean): void => {
   if (reserved.length === 0) return
   for (const mapKey of reserved) runtime.reservations.delete(mapKey)
@@ -327,7 +330,7 @@ export const clearReservations = (runtime: JobTypeRuntime, reserved: Array<strin
   if (!wereClaimed) runtime.pendingWatch.wakeAll()
 }
 
-/** Runs a transaction that takes jobs, besides what else `body` does in it. */
+/** Runs a transaction whose `body` claims jobs. Clears its reservations and adjusts the claim spread. */
 export const transactClaim = <A>(
   runtime: JobTypeRuntime,
   body: (tx: Attempt, reserved: Array<string>) => Effect.Effect<A>,
@@ -357,13 +360,13 @@ export const transactClaim = <A>(
     )
   })
 
-/** Waits until a look can find what the last one did not (5). */
+/** Waits until another scan could find a job that the last scan did not (invariant 5). */
 export const awaitClaimable = (runtime: JobTypeRuntime, { nextDueAt, observed }: ClaimResult): Effect.Effect<void> =>
   nextDueAt === NEVER
     ? runtime.pendingWatch.awaitChange(observed)
     : Effect.raceFirst(runtime.pendingWatch.awaitChange(observed), sleepUntil(nextDueAt))
 
-/** One look for one job. A job that was taken for a caller who is gone meanwhile is handed back. */
+/** Tries once to claim one job. If the caller is interrupted after the claim commits, the job is released. */
 const claimOne = (
   runtime: JobTypeRuntime,
   model: JobTypeModel,
@@ -383,7 +386,7 @@ const claimOne = (
     )
   })
 
-/** Takes one job, waiting for one until the time limit is over; a look that began is not cut short by it. */
+/** Claims one job, waiting up to `timeoutMillis` for it. The timeout does not interrupt a transaction in progress. */
 const acceptOne = Effect.fnUntraced(function*(
   runtime: JobTypeRuntime,
   model: JobTypeModel,

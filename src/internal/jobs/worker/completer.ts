@@ -1,6 +1,4 @@
-/**
- * What a worker owes a job whose handler has ended, as a step of a transaction.
- */
+/** Writes the results of ended handlers, within a worker's transaction. */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -22,14 +20,14 @@ export interface Completion {
   readonly outcome: HandlerOutcome
 }
 
-/** What settling a job writes, beyond a few short values: the data of its next run, or of the one that ended. */
+/** Estimates the number of bytes that completing a job writes: its id, its error, and its final or rewritten data. */
 export const estimateCompletionBytes = ({ leased, outcome }: Completion): number => {
   const dataBytes = outcome._tag === "Finish" ? outcome.data?.length ?? 0 : 0
   const messageLength = outcome._tag === "Fail" ? outcome.message.length : 0
   return estimateIdBytes(leased) + Math.max(leased.rewriteBytes, dataBytes) + messageLength
 }
 
-/** What follows from the end of a handler. */
+/** Converts a handler's exit to an outcome. If the worker interrupted the handler, a failure releases the job. */
 export const toHandlerOutcome = (model: JobTypeModel, leased: LeasedJob, exit: Exit.Exit<unknown, unknown>): HandlerOutcome => {
   if (Exit.isFailure(exit)) {
     if (leased.interruptReason !== undefined) return { _tag: "Release" }
@@ -61,7 +59,7 @@ const completeJob = (jobScope: JobScope, { leased: { job }, outcome }: Completio
   }
 }
 
-/** Settles what handlers have ended with; a job that somebody else has meanwhile is left alone. */
+/** Completes a batch of jobs. Jobs whose lease was lost are skipped. */
 export const completeJobs = Effect.fnUntraced(function*(jobScope: JobScope, batch: ReadonlyArray<Completion>) {
   yield* prefetchRows(jobScope, () => batch.map(({ leased }) => leased.job.id), true)
   let finished = 0

@@ -1,6 +1,4 @@
-/**
- * What a handler gets besides its job.
- */
+/** Builds the `HandlerContext` that a job handler receives. */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import { transact } from "../../transaction/retryLoop.ts"
@@ -21,33 +19,36 @@ import type { Job } from "../storage/job.ts"
 import type { HandlerSignals } from "./worker.ts"
 
 /**
- * What a handler gets besides its job.
+ * The second argument of a job handler.
  *
  * @since 0.1.0
  * @category models
  */
 export interface HandlerContext<in out A> {
-  /** Aborted when the handler is interrupted, because the lease is lost or the worker stops: for foreign code. */
+  /**
+   * Aborted when the handler is interrupted because the lease was lost or the worker is shutting down. Pass it to
+   * non-Effect code such as `fetch`.
+   */
   readonly signal: AbortSignal
   /**
-   * Aborted when the worker is told to stop: the handler has `grace` left before it is interrupted. For foreign code, as
-   * a place to save progress or to end early; `stopping` says the same.
+   * Aborted when the worker starts to shut down. The handler then has `shutdownGrace` to save its progress or end early
+   * before it is interrupted. This is the equivalent of `stopping` for non-Effect code.
    */
   readonly stopSignal: AbortSignal
-  /** Ends when the worker is told to stop. */
+  /** Completes when the worker starts to shut down. */
   readonly stopping: Effect.Effect<void>
-  /** Writes new data in a transaction of its own; subscribers see it. */
+  /** Replaces the job's data in a separate transaction. Subscribers see the change. */
   readonly update: (data: A) => Effect.Effect<void, Halt | InvalidOption | InvalidData | JobTooLarge | BackendError>
-  /** The same with data that is computed from the stored data. */
+  /** Like `update`, but computes the new data from the stored data. */
   readonly updateProgress: (
     change: (data: A) => A
   ) => Effect.Effect<void, Halt | InvalidOption | InvalidData | JobTooLarge | UndecodableData | BackendError>
-  /** The jobs that this one waited for, and how they ended. */
+  /** Reads the job's parents and their outcomes. */
   readonly parents: Effect.Effect<
     ReadonlyArray<Dependencies.Parent>,
     JobNotFound | InvalidId | BackendError
   >
-  /** Those of a definition, with what they left when they finished. */
+  /** Reads the job's parents of one job type, with the final data of those that finished. */
   readonly results: <B>(
     definition: Dependencies.TypedDefinition<B>
   ) => Effect.Effect<
@@ -62,7 +63,10 @@ interface HasSignals {
   readonly [SignalsKey]: HandlerSignals
 }
 
-/** One for all runs: a getter in an object's literal would cost each a hidden class of its own, collected late. */
+/**
+ * Getters shared by all contexts. Getters in an object literal would give each context its own V8 hidden class, which
+ * is garbage-collected late.
+ */
 const SIGNAL_GETTERS: PropertyDescriptorMap & ThisType<HasSignals> = {
   signal: {
     configurable: true,
@@ -80,7 +84,7 @@ const SIGNAL_GETTERS: PropertyDescriptorMap & ThisType<HasSignals> = {
   }
 }
 
-/** What a handler gets; most of it is made when it asks for it. */
+/** Creates a handler's context. The signals and the reads are lazy. */
 export const makeHandlerContext = <A>(
   { tenant }: JobTypeRuntime,
   model: JobTypeModel,

@@ -1,12 +1,12 @@
 /**
- * Somebody who is told of dead jobs, as a layer: for what an application wants to do about them.
+ * Implements `layerDeadJob`, which runs an application's handler for each job that this process marks dead.
  *
- * Owner: the layer; its queue and its fiber live in the layer's scope.
+ * Owner: the layer. The buffer and the delivery fiber live in the layer's scope.
  *
- * 1. One is told after the other. A handler that fails is logged, and the next one is told all the same.
- * 2. At the end of the scope those that are known are still told, within the grace period. A handler that cannot be
- *    interrupted then is left behind.
- * 3. What waits to be told is bounded in bytes: jobs that die while there is no room are not told, and the log says so.
+ * 1. Events are delivered one at a time. A handler failure is logged, and delivery continues with the next event.
+ * 2. When the scope closes, buffered events are still delivered during a grace period. A handler that cannot be
+ *    interrupted after that is abandoned.
+ * 3. The buffer is bounded in bytes. Events that do not fit are dropped, and their number is logged.
  */
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
@@ -25,18 +25,24 @@ import { decodeData, type JobTypeModel } from "../definition/model.ts"
 import { type DeadJob, type DeadJobEvent, listenForDeadJobs } from "../storage/failureEvents.ts"
 import { INTERRUPT_TIMEOUT_MILLIS } from "./worker.ts"
 
-/** What is known at the end of the scope is told for so long: as long as workers let handlers end. */
+/**
+ * Time allowed for delivering buffered events at shutdown, in milliseconds. It equals a worker's default
+ * `shutdownGrace`.
+ */
 const SHUTDOWN_GRACE_MILLIS = 10_000
 
-/** So much waits to be told: tens of thousands of small jobs, or a few of the longest (3). */
+/** Maximum buffer size in bytes: tens of thousands of small jobs, or a few of the largest (invariant 3). */
 const MAX_BUFFER_BYTES = 32_000_000
 
-/** What a job takes besides its data and its error. */
+/** Estimated size of an event without its data and error, in bytes. */
 const OVERHEAD_BYTES = 500
 
 const estimateBytes = ({ error, encodedData }: DeadJobEvent): number => encodedData.length + 2 * error.length + OVERHEAD_BYTES
 
-/** Runs an effect of a user's in a fiber that is nobody's: who is interrupted waits for it for a while, and leaves it (2). */
+/**
+ * Runs a user effect in a detached fiber. On interruption, waits a limited time for that fiber and then abandons it
+ * (invariant 2).
+ */
 const runDetached = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
   Effect.flatMap(Effect.forkDetach(effect), (fiber) =>
     Effect.flatten(Effect.onInterrupt(Fiber.await(fiber), () => {
@@ -56,7 +62,7 @@ export const layerDeadJob = <A, R>(
     const buffer: Array<DeadJobEvent> = []
     let bufferedBytes = 0
     let dropped = 0
-    const logPrefix = `jobs of type ${render(model.type)}: the handler of dead jobs`
+    const logPrefix = `jobs of type ${render(model.type)}: the dead job handler`
     const nonEmpty = Latch.makeUnsafe(false)
     const empty = Latch.makeUnsafe(true)
     const deliver = ({ encodedData, ...dead }: DeadJobEvent) =>
@@ -76,11 +82,11 @@ export const layerDeadJob = <A, R>(
       nonEmpty.closeUnsafe()
       empty.openUnsafe()
       if (dropped === 0) return
-      const message = `${logPrefix} is slower than jobs die, and was not told of ${dropped}: list them by state "dead"`
+      const message = `${logPrefix} fell behind; notifications dropped: ${dropped}. List the jobs in state "dead" to find them`
       dropped = 0
       yield* logError(message)
     })
-    const loopName = `jobs of type ${render(model.type)}: telling of dead jobs`
+    const loopName = `jobs of type ${render(model.type)}: the dead job listener`
     const loop = withGuardedContext(Effect.forever(step))
     yield* Effect.forkScoped(Effect.interruptible(keepRunning("jobs", loopName, loop)))
     yield* Effect.addFinalizer(() => Effect.timeoutOption(empty.await, SHUTDOWN_GRACE_MILLIS))

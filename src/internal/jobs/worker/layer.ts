@@ -1,6 +1,4 @@
-/**
- * A worker as a layer: its options checked, its loops started, its end prepared.
- */
+/** The worker layers. They validate the options, start the worker's loops and register its shutdown. */
 import * as Cause from "effect/Cause"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
@@ -26,58 +24,64 @@ import { JobBatcher, type BatchLimits, type BatchResult } from "./batchWorker.ts
 import { type HandlerContext, makeHandlerContext } from "./context.ts"
 import { type WorkerCapacity, type RunHandler, type HandlerSignals, Worker } from "./worker.ts"
 
-/** More handlers than this in one worker are a mistake: each holds a lease that has to be renewed. */
+/** Maximum number of concurrent jobs per worker. Each job has a lease that must be renewed. */
 const MAX_CONCURRENCY = 10_000
 
-/** Handlers have so long to end when their worker's scope closes: less than supervisors wait before they kill. */
+/**
+ * Default time that handlers have to end at shutdown. It is shorter than the usual kill timeout of process supervisors.
+ */
 const DEFAULT_SHUTDOWN_GRACE = Duration.seconds(10)
 
 const DEFAULT_MAX_JOBS = 100
 
-/** Long enough for jobs that come one after another, short enough for who waits for one. */
+/** Long enough to collect jobs that arrive in quick succession, and short enough to keep the latency of one job low. */
 const DEFAULT_MAX_WAIT = Duration.millis(100)
 
 /**
- * How a worker runs.
+ * Options of `layerWorker`.
  *
  * @since 0.1.0
  * @category models
  */
 export interface WorkerOptions {
-  /** So many jobs this worker runs together: 1 if absent. */
+  /** Maximum number of jobs that this worker runs concurrently. Defaults to 1. */
   readonly concurrency?: number | undefined
-  /** How long handlers may go on when the layer's scope closes: 10 seconds if absent. */
+  /** Time that running handlers have to end after the layer's scope closes. Defaults to 10 seconds. */
   readonly shutdownGrace?: Duration.Input | undefined
-  /** Instead of the definition's `retry`, for the jobs of this worker. */
+  /** Overrides the definition's `retry` for the jobs that this worker runs. */
   readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
   /**
-   * Instead of the definition's `maxAttempts`, for the jobs of this worker, and for those whose silent holders this
-   * process notices while the worker is open (the one opened last, if several are).
+   * Overrides the definition's `maxAttempts` for the jobs that this worker runs. It also applies to expired leases that
+   * this process detects while the worker is running. If several workers are running, the one that started last
+   * decides.
    */
   readonly maxAttempts?: number | undefined
 }
 
 /**
- * How a worker runs that gets several jobs at once. `concurrency` says how many batches run together.
+ * Options of `layerBatchWorker`. Here `concurrency` is the number of batches that run concurrently.
  *
  * @since 0.1.0
  * @category models
  */
 export interface BatchWorkerOptions extends WorkerOptions {
-  /** So many jobs are one batch at the most: 100 if absent. */
+  /** Maximum number of jobs per batch. Defaults to 100. */
   readonly maxJobs?: number | undefined
-  /** A batch that is not full begins so long after its first job came: 100 ms if absent, 0 for at once. */
+  /**
+   * Maximum time that a batch waits for more jobs after its first job. Defaults to 100 ms. With 0, it starts
+   * immediately.
+   */
   readonly maxWait?: Duration.Input | undefined
 }
 
 /**
- * What the handler of a batch gets besides its jobs.
+ * The second argument of a batch handler.
  *
  * @since 0.1.0
  * @category models
  */
 export interface BatchContext {
-  /** Ends when the worker is told to stop: the handler has `grace` left before it is interrupted. */
+  /** Completes when the worker starts to shut down. The handler then has `shutdownGrace` before it is interrupted. */
   readonly stopping: Effect.Effect<void>
 }
 
@@ -92,11 +96,11 @@ const parseWorkerOptions = (model: JobTypeModel, options: WorkerOptions): Effect
     Effect.fail(new InvalidOption({ type: model.type, option, problem }))
   const { concurrency = 1, shutdownGrace = DEFAULT_SHUTDOWN_GRACE, maxAttempts = model.maxAttempts, retry = model.retry } = options
   if (!isCount(concurrency) || concurrency > MAX_CONCURRENCY) {
-    return invalid("concurrency", `must be a whole number from 1 to ${MAX_CONCURRENCY}`)
+    return invalid("concurrency", `must be an integer from 1 to ${MAX_CONCURRENCY}`)
   }
   const graceMillis = parseDurationMillis(shutdownGrace)
   if (graceMillis === undefined) return invalid("shutdownGrace", "must be a duration")
-  if (!isCount(maxAttempts)) return invalid("maxAttempts", "must be a whole number of at least 1, or Infinity")
+  if (!isCount(maxAttempts)) return invalid("maxAttempts", "must be an integer of at least 1, or Infinity")
   const hasNoOverrides = options.retry === undefined && options.maxAttempts === undefined
   if (!Schedule.isSchedule(retry)) return invalid("retry", "must be a Schedule")
   return Effect.succeed({ model: hasNoOverrides ? model : { ...model, maxAttempts, retry }, concurrency, graceMillis })
@@ -112,11 +116,14 @@ const tryWriteManifest = (runtime: JobTypeRuntime, model: JobTypeModel): Effect.
     Cause.hasInterruptsOnly(cause)
       ? Effect.void
       : logWarning(
-        `the record of jobs of type ${render(model.type)} was not written: tools do not show their data`,
+        `jobs of type ${render(model.type)}: writing the manifest failed, so admin tools may hide the job data`,
         cause
       ))
 
-/** A worker from here to the end of the scope; `makeRun` gets what ends when a stop is coming. Runs have the present services. */
+/**
+ * Runs a worker until the scope closes. `makeRun` receives an effect that completes when shutdown starts. Handlers run
+ * with the services of the current context.
+ */
 const startWorker = Effect.fnUntraced(function*<E, R>(
   runtime: JobTypeRuntime,
   model: JobTypeModel,
@@ -126,7 +133,7 @@ const startWorker = Effect.fnUntraced(function*<E, R>(
 ) {
   const workerModel = config.model
   const jobType = render(workerModel.type)
-  // a store that does not answer must not hold up the worker
+  // Fork the write, so that an unresponsive store does not delay the worker's start.
   yield* Effect.forkScoped(Effect.interruptible(tryWriteManifest(runtime, workerModel)))
   const run: RunHandler<E> = (job, trace, signals) => {
     const id = render(job.id)
@@ -144,13 +151,13 @@ const startWorker = Effect.fnUntraced(function*<E, R>(
   yield* startMaintenance(runtime)
   yield* worker.register
   for (const loop of worker.loops) {
-    yield* Effect.forkScoped(Effect.interruptible(keepRunning("jobs", `the worker of ${jobType}`, loop)))
+    yield* Effect.forkScoped(Effect.interruptible(keepRunning("jobs", `jobs of type ${jobType}: the worker`, loop)))
   }
-  // finalizers run last to first: the loops go on until the end has been prepared
+  // Finalizers run in reverse order, so the loops keep running until the drain has finished.
   yield* Effect.addFinalizer(() => worker.drain(config.graceMillis))
 }, (effect, runtime) => withTenantScope(runtime.tenant, effect))
 
-/** The layer of a worker: it runs from when it is built until its scope closes. */
+/** Returns a layer that runs a worker until the layer's scope closes. */
 export const layerWorker = <A, E, R>(
   model: JobTypeModel,
   handler: (job: Job<A>, context: HandlerContext<A>) => Effect.Effect<A | void, E, R>,
@@ -163,12 +170,12 @@ export const layerWorker = <A, E, R>(
     const capacity: WorkerCapacity = { jobs: () => config.concurrency, isBatched: false }
     yield* startWorker(runtime, model, config, capacity, (stopping) => (job: Job<A>, signals) => {
       const context = makeHandlerContext(runtime, config.model, job, signals, stopping)
-      // a handler may use a scope: it is the run's own
+      // Each run gets its own scope.
       return Effect.scoped(suspendUserEffect(() => handler(job, context)))
     })
   }))
 
-/** The layer of a worker whose handler gets several jobs at once. */
+/** Returns a layer that runs a worker whose handler receives batches of jobs. */
 export const layerBatchWorker = <A, E, R>(
   model: JobTypeModel,
   handler: (
@@ -187,7 +194,7 @@ export const layerBatchWorker = <A, E, R>(
     const run = (jobs: ReadonlyArray<Job<A>>) =>
       Effect.annotateLogs(
         Effect.scoped(suspendUserEffect(() => handler(jobs, { stopping }))),
-        // it runs with the context of the first job's run
+        // The batch inherits the log annotations of its first job, so override `job`.
         { job: jobs.length === 1 ? render(jobs[0]!.id) : `${render(jobs[0]!.id)} and ${jobs.length - 1} more` }
       ) as Effect.Effect<ReadonlyArray<BatchResult<A>> | void, E>
     const batcher = new JobBatcher(run, limits, Effect.suspend(() => stopping))
@@ -207,7 +214,7 @@ const parseBatchLimits = (
   if (!isCount(maxJobs) || maxJobs * maxBatches > MAX_CONCURRENCY) {
     return invalid(
       "maxJobs",
-      `must be a whole number from 1; together with concurrency up to ${MAX_CONCURRENCY} jobs`
+      `must be an integer of at least 1, and maxJobs * concurrency must not exceed ${MAX_CONCURRENCY}`
     )
   }
   const maxWaitMillis = parseDurationMillis(maxWait)

@@ -1,18 +1,19 @@
 /**
- * The leases of the jobs that a worker holds: renewed while the store answers, lost once they are too old.
+ * Renews the leases of a worker's jobs, and detects leases that have expired or been revoked.
  *
- * Owner: one a worker. Its loops live in the layer's scope; the worker adds and removes jobs, and is told which are lost.
+ * Owner: one manager per worker. Its loops live in the layer's scope. The worker adds and removes jobs, and is called
+ * back when a lease is lost.
  *
- * 1. A lease is as old as the job's last sign of life: the beginning of the transaction that took it, or of the beat's
- *    transaction that renewed it, by the time that passes. Once that is older than the timeout the lease is lost,
- *    whatever the store would say; leases of other jobs are not.
- * 2. One beat renews all leases, a third of the timeout after the oldest sign of life, so that a slow store does not
- *    spread them. Jobs that have ended are renewed too until their settling is committed: their run was not in vain
- *    because the store is slow. Nothing else happens to them here: there is no handler that could be interrupted.
- *    One that was renewed under a longer timeout than this worker hears of is renewed at once, and has the shorter one
- *    from then on.
- * 3. What waits for a lease to grow old is woken when a job comes that is older than all others, as one is that was
- *    taken by a slow commit, and when the timeout gets shorter.
+ * 1. A lease's age is measured in monotonic time from the start of the transaction that claimed the job or last renewed
+ *    it. Once the age exceeds the timeout, the lease is lost regardless of the stored state. Other jobs' leases are not
+ *    affected.
+ * 2. One heartbeat renews all leases when the oldest is a third of the timeout old, so a slow store does not make their
+ *    renewal times drift apart. A job whose handler has ended is renewed until its completion commits, so a slow store
+ *    does not waste the run. Such a job is never reported as lost, because it has no handler to interrupt. When the
+ *    timeout is shortened, leases renewed under the longer timeout are renewed immediately and then use the shorter
+ *    one.
+ * 3. The heartbeat and expiry timers are woken when the timeout is shortened, and when a job is added whose lease is
+ *    older than all others, as happens after a slow claim.
  */
 import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -36,64 +37,68 @@ import type { StoredJobRow } from "../storage/row.ts"
 import * as Settings from "../storage/settings.ts"
 import { renew } from "../storage/stateMachine.ts"
 
-/** Two beats can be lost, or one be late by twice this, before a lease is. */
+/** Number of heartbeats per lease timeout. A lease expires only if its heartbeat is two intervals late. */
 const HEARTBEATS_PER_TIMEOUT = 3
 
-/** After a failed turn or beat the next one waits for so long, at the most. */
+/** Maximum delay after a failed worker iteration or heartbeat, in milliseconds. */
 const MAX_RETRY_DELAY_MILLIS = 250
 
-/** So many times a transaction that renews or settles a job writes its id, in keys and in conflict ranges. */
+/** Estimated number of times that renewing or completing a job writes its id, in keys and conflict ranges. */
 const ID_WRITES_PER_JOB = 16
 
-/** A job of a worker. */
+/** A job that a worker has claimed. */
 export interface LeasedJob {
   readonly job: Job<any>
   readonly token: Uint8Array
-  /** The span that the job was added in. */
+  /** The span in which the job was added. */
   readonly trace: TraceContext | undefined
-  /** When it came here, by the time that passes. */
+  /** The monotonic time at which the worker received the job. */
   readonly claimedAtMillis: number
-  /** When its handler began, by the same time; 0 before that. */
+  /** The monotonic time at which the handler started, or 0 if it has not started. */
   startedAtMillis: number
-  /** When its last sign of life began, by the time that passes (1). */
+  /** The monotonic time at which the transaction of the last claim or renewal started (invariant 1). */
   heartbeatAtMillis: number
-  /** What settling it writes of its stored data, as far as it is known: whoever resubmits it can give it more. */
+  /**
+   * Estimated number of stored data bytes that completing the job rewrites. A resubmit can increase the real number.
+   */
   rewriteBytes: number
-  /** Made when the handler asks for its signal, or is interrupted: most never do. */
+  /** Created lazily, when the handler reads `signal` or is interrupted. Most handlers never need it. */
   interruptController: AbortController | undefined
-  /** Made when the handler asks for the signal of a stop. */
+  /** Created lazily, when the handler reads `stopSignal`. */
   stopController: AbortController | undefined
-  /** Missing while the job waits for a free handler, and when that has ended. */
+  /** The handler's fiber. It is `undefined` before the handler starts and after it ends. */
   fiber: Fiber.Fiber<unknown, unknown> | undefined
-  /** Why the worker interrupted the handler, if it did. */
+  /** The reason why the worker interrupted the handler, if it did. */
   interruptReason: "lost" | "shutdown" | undefined
-  /** The handler has ended, or is given up on. */
+  /** Whether the handler has ended or the worker has abandoned it. */
   isDone: boolean
 }
 
-/** Whose leases they are. */
+/** The worker's callbacks. */
 export interface LeaseCallbacks {
-  /** Interrupts the handler of a job; one that has ended is never lost. */
+  /** Interrupts the handler of a job whose lease is lost. It is never called after the handler has ended. */
   readonly onLost: (leased: LeasedJob) => void
-  /** The leases are about to be renewed. */
+  /** Called before each heartbeat. */
   readonly onHeartbeat: () => void
 }
 
-/** What is done to a job that is still held. */
+/** A write to apply to each job whose lease is still valid. */
 type Renewal = (jobScope: JobScope, leased: LeasedJob, row: StoredJobRow) => Effect.Effect<unknown>
 
-/** What a loop waits for: its time, or a lease that is older than those it knew of (3). */
+/** The wake-up state of a loop. The latch opens when a lease older than `oldestMillis` is added (invariant 3). */
 interface LeaseTimer {
   readonly latch: Latch.Latch
   oldestMillis: number
 }
 
-/** Short data lies in the row, which is written again; of long data only that of the next run is. */
+/**
+ * Estimates the data bytes that a completion rewrites: all inline data, or only the next run's data if it is chunked.
+ */
 export const estimateRewriteBytes = ({ body }: StoredJobRow): number => body.bytes?.length ?? Math.max(0, body.nextBytes)
 
 export const estimateIdBytes = ({ job }: LeasedJob): number => ID_WRITES_PER_JOB * Tuple.pack([job.id]).length
 
-/** What one transaction renews or checks. */
+/** Splits jobs into batches that each fit in one transaction. */
 const splitIntoBatches = (jobs: ReadonlyArray<LeasedJob>): ReadonlyArray<ReadonlyArray<LeasedJob>> => {
   const batches: Array<Array<LeasedJob>> = []
   let bytes = 0
@@ -109,7 +114,7 @@ const splitIntoBatches = (jobs: ReadonlyArray<LeasedJob>): ReadonlyArray<Readonl
   return batches
 }
 
-/** A handler that has settled its job itself has no lease to lose. */
+/** Returns whether a job's lease can still be lost. A handler that completed its own job no longer has a lease. */
 const canBeLost = ({ isDone, token }: LeasedJob): boolean => !isDone && !wasCompletedLocally(token)
 
 export class LeaseManager {
@@ -118,14 +123,14 @@ export class LeaseManager {
   readonly #callbacks: LeaseCallbacks
   #jobs = new Set<LeasedJob>()
   #timeoutMillis: number
-  /** When a shorter timeout was heard of, and how long it was before. */
+  /** The time at which this worker learned that the timeout was shortened, and the timeout before that. */
   #shortenedAtMillis = -Infinity
   #previousTimeoutMillis = 0
   readonly #heartbeatTimer: LeaseTimer = { latch: Latch.makeUnsafe(false), oldestMillis: Infinity }
   readonly #expiryTimer: LeaseTimer = { latch: Latch.makeUnsafe(false), oldestMillis: Infinity }
-  /** Open while jobs are held. */
+  /** Open while the worker has jobs. */
   readonly #busy = Latch.makeUnsafe(false)
-  /** Open while none is. */
+  /** Open while the worker has no jobs. */
   readonly #idle = Latch.makeUnsafe(true)
 
   constructor(runtime: JobTypeRuntime, model: JobTypeModel, callbacks: LeaseCallbacks) {
@@ -139,12 +144,12 @@ export class LeaseManager {
     return this.#jobs.size
   }
 
-  /** All jobs that are held now, those that have ended too: the list stays as it is. */
+  /** A copy of the list of leased jobs, including those whose handler has ended. */
   get jobs(): ReadonlyArray<LeasedJob> {
     return Array.from(this.#jobs)
   }
 
-  /** Ends when no job is held. */
+  /** Completes when the worker has no jobs. */
   get awaitIdle(): Effect.Effect<void> {
     return this.#idle.await
   }
@@ -159,13 +164,13 @@ export class LeaseManager {
   delete(leased: LeasedJob): void {
     this.#jobs.delete(leased)
     if (this.#jobs.size > 0) return
-    // the earlier tables of a set that lasts keep their jobs from the quick collections
+    // Replace the set. The old tables of a long-lived `Set` keep removed jobs alive through V8's minor collections.
     this.#jobs = new Set()
     this.#busy.closeUnsafe()
     this.#idle.openUnsafe()
   }
 
-  /** How long a holder may be silent, as the store says. */
+  /** Applies the lease timeout that was read from the store. */
   setTimeout(millis: number, nowMillis: number): void {
     const isShorter = millis < this.#timeoutMillis
     if (isShorter && this.#jobs.size > 0) {
@@ -178,12 +183,12 @@ export class LeaseManager {
 
   logAndBackOff(operation: string, cause: Cause.Cause<unknown>): Effect.Effect<void> {
     return Effect.andThen(
-      logWarning(`jobs of type ${render(this.#model.type)}: ${operation} failed, trying again`, cause),
+      logWarning(`jobs of type ${render(this.#model.type)}: ${operation} failed, retrying`, cause),
       Effect.suspend(() => Effect.sleep(Math.min(MAX_RETRY_DELAY_MILLIS, this.#timeoutMillis / 6)))
     )
   }
 
-  /** Renews the leases, for ever (2). */
+  /** The loop that renews the leases (invariant 2). */
   get heartbeatLoop(): Effect.Effect<never> {
     const step = Effect.flatMap(monotonicTimeMillis, (now) => {
       const oldest = this.#armTimer(this.#heartbeatTimer, () => true)
@@ -193,20 +198,20 @@ export class LeaseManager {
     return Effect.forever(Effect.andThen(this.#busy.await, step))
   }
 
-  /** Tells of leases that are too old, for ever (1), whatever becomes of a beat meanwhile. */
+  /** The loop that reports expired leases (invariant 1). It runs independently of any heartbeat in progress. */
   get expiryLoop(): Effect.Effect<never> {
     const step = Effect.flatMap(monotonicTimeMillis, (now) => {
       for (const leased of this.jobs) {
         if (canBeLost(leased) && this.#expiresAt(leased.heartbeatAtMillis) <= now) this.#callbacks.onLost(leased)
       }
       const oldest = this.#armTimer(this.#expiryTimer, canBeLost)
-      // one that counts as settled has a lease again when that commit is dropped
+      // Cap the wait, because a locally completed job has a lease again if its commit fails.
       return this.#wait(this.#expiryTimer, Math.min(this.#expiresAt(oldest) - now, this.#timeoutMillis / HEARTBEATS_PER_TIMEOUT))
     })
     return Effect.forever(Effect.andThen(this.#busy.await, step))
   }
 
-  /** Looks for jobs that are taken away, for ever. */
+  /** The loop that checks all leases whenever the "revoked" watch key changes. */
   get revocationLoop(): Effect.Effect<never> {
     const check = Effect.suspend(() => {
       const observe = this.#runtime.revokedWatch.beginRead()
@@ -217,26 +222,26 @@ export class LeaseManager {
       return Effect.tap(readWatchKey, () => this.#verifyLeases(this.jobs.filter(({ isDone }) => !isDone)))
     })
     const step = Effect.andThen(this.#busy.await, Effect.flatMap(check, (observed) => this.#runtime.revokedWatch.awaitChange(observed)))
-    return Effect.forever(Effect.catchCause(step, (cause) => this.logAndBackOff("looking for revoked jobs", cause)))
+    return Effect.forever(Effect.catchCause(step, (cause) => this.logAndBackOff("checking for revoked leases", cause)))
   }
 
   // --- internal ---
 
-  /** When a lease is lost whose last sign of life was at this time (1). */
+  /** Returns the expiry time of a lease that was last renewed at the given time (invariant 1). */
   #expiresAt(heartbeatAtMillis: number): number {
     return heartbeatAtMillis >= this.#shortenedAtMillis
       ? heartbeatAtMillis + this.#timeoutMillis
       : Math.min(heartbeatAtMillis + this.#previousTimeoutMillis, this.#shortenedAtMillis + this.#timeoutMillis)
   }
 
-  /** Wakes the loops that know of no sign of life as old as this (3). */
+  /** Wakes each timer whose oldest known heartbeat is newer than the given one (invariant 3). */
   #wakeTimers(heartbeatAtMillis: number): void {
     for (const timer of [this.#heartbeatTimer, this.#expiryTimer]) {
       if (heartbeatAtMillis < timer.oldestMillis) timer.latch.openUnsafe()
     }
   }
 
-  /** The oldest sign of life of some, for a loop that will wait for what follows from it. */
+  /** Resets a timer and returns the oldest heartbeat time among the jobs that match `predicate`. */
   #armTimer(timer: LeaseTimer, predicate: (leased: LeasedJob) => boolean): number {
     timer.latch.closeUnsafe()
     timer.oldestMillis = Infinity
@@ -250,7 +255,7 @@ export class LeaseManager {
     return millis === Infinity ? timer.latch.await : Effect.raceFirst(Effect.sleep(millis), timer.latch.await)
   }
 
-  /** Reads jobs, and runs `renewal` on each, some in a transaction; tells of those that are somebody else's. */
+  /** Checks the jobs' fencing tokens in batches, runs `renewal` for each valid lease and reports the lost leases. */
   #verifyLeases(jobs: ReadonlyArray<LeasedJob>, renewal?: Renewal): Effect.Effect<void, BackendError> {
     return Effect.gen(() => this.#verifyBatches(jobs, renewal))
   }
@@ -279,13 +284,13 @@ export class LeaseManager {
         const row = rows[index]
         if (row !== undefined) leased.rewriteBytes = estimateRewriteBytes(row)
         else if (canBeLost(leased)) this.#callbacks.onLost(leased)
-        // one that is not ours any more has no lease, and is looked at again with the others
+        // Advance the time of a lost lease too, so that it is checked with the next regular heartbeat.
         if (renewal !== undefined) leased.heartbeatAtMillis = txStartMillis
       }
     }
   }
 
-  /** Renews all leases (2). */
+  /** Renews all leases, retrying after failures (invariant 2). */
   get #heartbeat(): Effect.Effect<void> {
     const renewAll = Effect.suspend(() =>
       this.#verifyLeases(this.jobs, (jobScope, leased, row) => renew(jobScope, leased.job.id, row, undefined))
@@ -297,7 +302,7 @@ export class LeaseManager {
           ? Effect.fail("renewed" as const)
           : this.logAndBackOff("renewing leases", exit.cause))
     )
-    // one that never ends must not keep the next one from jobs that were taken since
+    // Time out, so that a stuck heartbeat does not prevent the renewal of jobs that were claimed since.
     return Effect.ignore(Effect.raceFirst(retryUntilRenewed, Effect.sleep(this.#timeoutMillis)))
   }
 }

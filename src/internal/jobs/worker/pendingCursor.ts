@@ -1,13 +1,14 @@
 /**
- * The pending queue as those who take jobs see it: jobs that were due at once when they came, in the order of their
- * commits, and jobs that are due at a time, by that time; the two are merged by priority and by when they were due. Which
- * jobs of the first kind are due needs no clock; the order of the two kinds among each other is as good as the clocks. A
- * job of the first kind was due no later than those that came after it: one creator whose clock is ahead holds up neither
- * his own job nor those behind it.
+ * A cursor over the due jobs of the pending queue, in claim order. It merges two indexes by priority and due time:
+ * immediate jobs, which are stored in commit order, and scheduled jobs, which are stored by due time.
  *
- * Where priorities age, each of them is a sequence of its own, and they are merged by how urgent their jobs have become.
+ * Immediate jobs are always due, so clocks affect only how the two indexes interleave. An immediate job counts as due
+ * no later than the jobs committed after it. A producer whose clock is ahead therefore delays neither its own job nor
+ * the jobs behind it.
  *
- * Owner: one look, dropped with its transaction.
+ * With aging, each priority is read as a separate range, and the ranges are merged by aged priority.
+ *
+ * Owner: one scan, which discards the cursor when its transaction ends.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
@@ -16,19 +17,19 @@ import { allReads } from "../../runtime/eager.ts"
 import type { Position } from "../definition/layout.ts"
 import { compareClaimOrder, type JobScope } from "../definition/model.ts"
 
-/** A job of the queue. */
+/** An entry of the pending queue. */
 export interface PendingEntry {
   readonly key: Uint8Array
   readonly position: Position
 }
 
-/** A part of the queue that is in its order. */
+/** A key range of the queue whose entries are already in claim order. */
 interface SortedRange {
   begin: Uint8Array
   readonly end: Uint8Array
-  /** Whether its jobs are due at a time. */
+  /** Whether the range holds scheduled jobs rather than immediate jobs. */
   readonly isScheduled: boolean
-  /** Entries that were read and not looked at. */
+  /** The buffered entries. Those before `offset` have been consumed. */
   entries: Array<PendingEntry>
   offset: number
   isDone: boolean
@@ -43,7 +44,7 @@ const makeRange = (begin: Uint8Array, end: Uint8Array, isScheduled: boolean): So
   isDone: false
 })
 
-/** Jobs that were due at once, each due no later than those behind it of its priority. */
+/** Lowers the due times of immediate jobs so that none is later than that of a following job with the same priority. */
 const clampDueTimes = (entries: ReadonlyArray<PendingEntry>): Array<PendingEntry> => {
   const corrected = [...entries]
   for (let i = corrected.length - 2; i >= 0; i--) {
@@ -57,16 +58,19 @@ const clampDueTimes = (entries: ReadonlyArray<PendingEntry>): Array<PendingEntry
 }
 
 export class PendingCursor {
-  /** When the next job will be due, `Infinity` if none is known. */
+  /** The time at which the next job becomes due, or `Infinity` if none is known. */
   nextDueAt = Infinity
   readonly #jobScope: JobScope
   readonly #dueAt: number
   readonly #isFixed: boolean
   readonly #compare: (a: Position, b: Position) => number
-  /** Missing until it is known which priorities there are. */
+  /** With aging, this is `undefined` until the first `fill` has found the priorities in use. */
   #ranges: ReadonlyArray<SortedRange> | undefined
 
-  /** Jobs due up to `dueAt`: by the clock, or, if it is fixed, by what the jobs say. */
+  /**
+   * Creates a cursor over the jobs due by `dueAt`. If `isFixed`, the caller chose `dueAt` and it also applies to
+   * immediate jobs. Otherwise it is the current time.
+   */
   constructor(jobScope: JobScope, dueAt: number, isFixed: boolean) {
     const { keys, model } = jobScope
     this.#jobScope = jobScope
@@ -80,13 +84,13 @@ export class PendingCursor {
     })
   }
 
-  /** Whether more has to be read before the next entry is known. */
+  /** Whether `fill` must be called before the next `shift`. */
   get needsFill(): boolean {
     return this.#ranges === undefined ||
       this.#ranges.some(({ offset, entries, isDone }) => !isDone && offset === entries.length)
   }
 
-  /** Reads on, so many entries of a source at a time. */
+  /** Refills each empty buffer, reading `limit` entries at a time. */
   fill(limit: number): Effect.Effect<void> {
     return Effect.flatMap(
       this.#ranges === undefined ? Effect.gen(() => this.#rangesByPriority()) : Effect.succeed(this.#ranges),
@@ -94,7 +98,7 @@ export class PendingCursor {
     )
   }
 
-  /** The next entry, and the queue goes on behind it; `undefined` when there is none. */
+  /** Returns the next entry and advances the cursor. Returns `undefined` at the end. */
   shift(): PendingEntry | undefined {
     let first: SortedRange | undefined
     for (const range of this.#ranges ?? []) {
@@ -105,7 +109,7 @@ export class PendingCursor {
     return first?.entries[first.offset++]
   }
 
-  /** The entries that were read and not looked at, at most so many that `counts` accepts. */
+  /** Returns the next `limit` buffered entries that match `predicate`, without advancing the cursor. */
   upcoming(limit: number, predicate: (entry: PendingEntry) => boolean): ReadonlyArray<PendingEntry> {
     const remaining = (this.#ranges ?? []).map(({ offset, entries }) => entries.slice(offset).filter(predicate).slice(0, limit))
     return remaining.flat().sort((a, b) => this.#compare(a.position, b.position)).slice(0, limit)
@@ -113,7 +117,7 @@ export class PendingCursor {
 
   // --- internal ---
 
-  /** A source for each priority that is in use: a read for each. */
+  /** Returns one range for each priority in use, at the cost of one read each. */
   *#rangesByPriority(): Effect.fn.Return<ReadonlyArray<SortedRange>> {
     const { keys, tx } = this.#jobScope
     const ranges: Array<SortedRange> = []
@@ -132,7 +136,7 @@ export class PendingCursor {
     return ranges
   }
 
-  /** Reads pages of a source until it has an entry, or is at its end. */
+  /** Reads pages of a range until it has a buffered entry or is exhausted. */
   #read(range: SortedRange, limit: number): Effect.Effect<void> {
     const isReady = () => range.isDone || range.offset < range.entries.length
     if (isReady()) return Effect.void
@@ -149,7 +153,10 @@ export class PendingCursor {
     )
   }
 
-  /** Takes in what is due of a page, and succeeds with where the next priority begins if the rest of this one is not. */
+  /**
+   * Buffers the due entries of a page. At the first scheduled job that is not due, stops and returns the start key of
+   * the next priority.
+   */
   #bufferDueEntries(range: SortedRange, page: ReadonlyArray<{ readonly key: Uint8Array }>): Uint8Array | undefined {
     const { keys } = this.#jobScope
     const { isScheduled } = range

@@ -1,16 +1,20 @@
 /**
- * Jobs that run alone. A job that kills its process takes along what runs beside it there, and all of them look alike:
- * their holder went silent. So a job that is suspected of that runs alone in its process, and shows what it is.
+ * Poison-job isolation. When a job crashes its process, the leases of all jobs in that process expire, so the culprit
+ * cannot be identified. A suspected job therefore runs alone in its process, where another crash can be attributed to
+ * it.
  *
- * Owner: one a tenant's layer, for the workers of all its types.
+ * Owner: one isolator per tenant layer, shared by the workers of all job types.
  *
- * 1. A job is a suspect when the runs before ended in silence, and either that happened twice in a row, or the next run
- *    is its last one: one silence is more often a deployment than a poison, and need not make jobs wait for each other.
- * 2. One worker at a time waits for its suspect. Meanwhile no worker here takes anything; when all have ended what they
- *    hold, the suspect is taken, and others when it has ended.
- * 3. Nobody waits for ever: handlers can take long, or wait for a job that is not taken because of that. The wait ends
- *    after a timeout of the type, workers go on for some of these, and the next wait is twice as long. A suspect is
- *    alone for some timeouts; after that other jobs run beside it, and no suspects: none dies of it that has a second attempt.
+ * 1. A job is a suspect if its last two leases expired, or if its last lease expired and its next attempt is the final
+ *    one. A single expiry is more often caused by a deployment than by a poison job, so it does not justify serializing
+ *    jobs.
+ * 2. One worker at a time requests isolation for a suspect. No worker of the tenant layer claims jobs until all have
+ *    completed their current jobs. The suspect is then claimed, and normal claiming resumes when it ends.
+ * 3. Every wait is bounded, because handlers can be slow or can wait for a job that the isolation blocks. The drain
+ *    times out after one lease timeout. Workers then run normally for a cooldown, and the next drain may take twice as
+ *    long. A suspect runs alone for at most `ISOLATION_LEASE_TIMEOUTS` lease timeouts. After that other jobs may run
+ *    beside it, but other suspects may not, so it cannot use up the last attempt of a job that is allowed more than
+ *    one.
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
@@ -18,39 +22,39 @@ import { type JobTypeModel, retryDelay } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import type { StoredJobRow } from "../storage/row.ts"
 
-/** After so many silent ends in a row a job is a suspect, whatever attempts it has left. */
+/** Number of consecutive lease expiries that make a job a suspect, regardless of its remaining attempts. */
 const SUSPECT_EXPIRED_LEASES = 2
 
-/** After a wait in vain workers go on for so many times as long. */
+/** Length of the cooldown after a drain times out, as a multiple of the drain timeout. */
 const COOLDOWN_FACTOR = 4
 
-/** For so many timeouts of its type a suspect has the process to itself (3). */
+/** Maximum time for which a suspect runs alone, as a multiple of its type's lease timeout (invariant 3). */
 const ISOLATION_LEASE_TIMEOUTS = 4
 
-/** A pending job that should run alone. */
+/** A pending job that must run in isolation. */
 export interface PoisonSuspect {
   readonly pendingKey: Uint8Array
   readonly id: Tuple.Element
 }
 
-/** Whether a pending job should run alone (1). */
+/** Returns whether a pending job must run in isolation (invariant 1). */
 export const isSuspect = (model: JobTypeModel, row: StoredJobRow, nowMillis: number): Effect.Effect<boolean> =>
   row.expiredLeases === 0 || row.expiredLeases >= SUSPECT_EXPIRED_LEASES
     ? Effect.succeed(row.expiredLeases > 0)
     : Effect.map(
-      retryDelay(model, row.attempts + 1, nowMillis, new Error("the holder gave no sign of life")),
+      retryDelay(model, row.attempts + 1, nowMillis, new Error("the lease expired")),
       (delay) => delay === undefined
     )
 
-/** A worker, as others of its process see it. */
+/** The interface through which the isolator coordinates a worker. */
 export interface IsolationMember {
-  /** So many jobs it holds. */
+  /** Number of jobs that the worker has leased. */
   readonly leaseCount: number
-  /** It looks again whether it may take something. */
+  /** Makes the worker check again whether it may claim jobs. */
   readonly wake: () => void
 }
 
-/** What a worker may take now. */
+/** The jobs that a worker may claim now. */
 export type ClaimPermit =
   | { readonly _tag: "Any" }
   | { readonly _tag: "SuspectOnly"; readonly suspect: PoisonSuspect }
@@ -60,7 +64,7 @@ const ANY: ClaimPermit = { _tag: "Any" }
 
 interface Isolation {
   readonly worker: IsolationMember
-  /** What is waited for; once it runs there is nothing, until its taker holds no job any more. */
+  /** The suspect to claim once the workers have drained. It is absent while the suspect runs. */
   readonly suspect?: PoisonSuspect
   readonly untilMillis: number
 }
@@ -81,14 +85,14 @@ export class PoisonIsolator {
     else this.#isolation?.worker.wake()
   }
 
-  /** A worker has met a suspect beside other jobs. */
+  /** Starts draining the workers for a suspect, unless an isolation or a cooldown is in progress. */
   requestIsolation(worker: IsolationMember, suspect: PoisonSuspect, nowMillis: number, leaseTimeoutMillis: number): void {
     if (this.#isolation !== undefined || nowMillis < this.#cooldownUntilMillis) return
     this.#drainTimeoutMillis = Math.max(leaseTimeoutMillis, this.#drainTimeoutMillis)
     this.#isolation = { worker, suspect, untilMillis: nowMillis + this.#drainTimeoutMillis }
   }
 
-  /** What a worker may take; `ending` of its jobs end with what it is about to do. */
+  /** Returns the permit for a worker whose next transaction completes `completing` of its jobs. */
   permit(worker: IsolationMember, completing: number, nowMillis: number): ClaimPermit {
     const isolation = this.#isolation
     if (isolation === undefined) return ANY
@@ -109,25 +113,25 @@ export class PoisonIsolator {
       : { _tag: "Blocked", untilMillis: isolation.untilMillis }
   }
 
-  /** Whether any worker here holds a job, but for so many that are about to end. */
+  /** Returns whether any worker has a leased job, apart from `completing` jobs that are about to be completed. */
   isBusy(completing: number): boolean {
     let leaseCount = -completing
     for (const worker of this.#workers) leaseCount += worker.leaseCount
     return leaseCount > 0
   }
 
-  /** A worker has taken a suspect. */
+  /** Starts the period in which the claimed suspect runs alone. */
   onSuspectClaimed(worker: IsolationMember, nowMillis: number, leaseTimeoutMillis: number): void {
     this.#drainTimeoutMillis = 0
     this.#isolation = { worker, untilMillis: nowMillis + ISOLATION_LEASE_TIMEOUTS * leaseTimeoutMillis }
   }
 
-  /** The suspect that was waited for is not there any more. */
+  /** Ends the isolation because the suspect can no longer be claimed. */
   onSuspectGone(): void {
     this.#endIsolation()
   }
 
-  /** A worker holds less than before. */
+  /** Advances the isolation after a worker has removed one of its jobs. */
   onJobRemoved(worker: IsolationMember): void {
     const isolation = this.#isolation
     if (isolation === undefined) return
@@ -143,7 +147,7 @@ export class PoisonIsolator {
 
 const isolators = new WeakMap<JobTypeRuntime["tenant"], PoisonIsolator>()
 
-/** The one of a tenant's layer. */
+/** Returns the tenant layer's isolator, creating it on first use. */
 export const getPoisonIsolator = ({ tenant }: JobTypeRuntime): PoisonIsolator => {
   let isolator = isolators.get(tenant)
   if (isolator === undefined) isolators.set(tenant, isolator = new PoisonIsolator())

@@ -1,39 +1,44 @@
 /**
- * How many jobs a worker takes before it has a free handler for them, and how long they may wait in its hand: where
- * handlers end faster than a transaction commits, nobody should wait for the next commit; everywhere else a job in hand
- * is one that no other process can have.
+ * Decides how many jobs a worker prefetches and how long they may wait for a handler. When handlers are faster than a
+ * commit, prefetching keeps them from idling until the next commit. Otherwise it only withholds jobs from other
+ * processes.
  *
- * Owner: one a worker.
+ * Owner: one controller per worker.
  *
- * 1. Nothing is taken ahead before handlers were seen to end faster than a commit, and nothing more once one did not.
- * 2. What waits in hand longer than a commit takes goes back: a long handler before it was not foreseen.
+ * 1. Prefetching starts only after handlers have been measured to be faster than a commit, and stops as soon as one is
+ *    slower.
+ * 2. A prefetched job that waits longer than a commit takes is released, because a handler ahead of it is unexpectedly
+ *    slow.
  */
 import type { LeasedJob } from "./leases.ts"
 
-/** Jobs that are taken ahead of a free handler at the most. */
+/** Maximum number of prefetched jobs. */
 const MAX_PREFETCH = 64
 
-/** What waits in hand is not handed back before so long, however fast commits are: timers are no more exact. */
+/** Minimum wait before a prefetched job is released, in milliseconds. Timers are not more precise than this. */
 const MIN_PREFETCH_TIMEOUT_MILLIS = 5
 
 export class PrefetchController {
-  /** So many jobs may be taken beyond the free handlers. */
+  /** Number of jobs that may be claimed in addition to one per free handler. */
   count = 0
   readonly #limit: number
   #commitMillis = 0
-  /** The longest run that ended since the last turn. */
+  /** The duration of the longest run that ended since the last iteration. */
   #longestRunMillis = 0
 
   constructor(limit: number) {
     this.#limit = Math.min(limit, MAX_PREFETCH)
   }
 
-  /** A handler has ended. */
+  /** Records the duration of a handler's run. */
   recordRun(millis: number): void {
     this.#longestRunMillis = Math.max(this.#longestRunMillis, millis)
   }
 
-  /** A turn has committed. `isShort`: handlers had to wait for it, though there was enough to take. */
+  /**
+   * Adjusts `count` after an iteration has committed. `wasStarved` means that handlers were idle although enough jobs
+   * were due. `hasBacklog` means that prefetched jobs are still waiting.
+   */
   recordCommit(millis: number, iteration: { readonly wasStarved: boolean; readonly hasBacklog: boolean }): void {
     this.#commitMillis = millis
     if (this.#longestRunMillis > millis) this.count = 0
@@ -42,7 +47,7 @@ export class PrefetchController {
     this.#longestRunMillis = 0
   }
 
-  /** Takes those out of the waiting ones that have waited for too long (2). */
+  /** Removes the jobs that have waited too long from `prefetched`, and returns them (invariant 2). */
   removeOverdue(prefetched: Array<LeasedJob>, nowMillis: number): ReadonlyArray<LeasedJob> {
     const overdue = prefetched.filter(({ claimedAtMillis }) => claimedAtMillis + this.#timeoutMillis <= nowMillis)
     if (overdue.length === 0) return overdue
@@ -52,7 +57,7 @@ export class PrefetchController {
     return overdue
   }
 
-  /** How long the first of the waiting ones may still wait; `Infinity` when none waits. */
+  /** Returns the time until the first prefetched job is overdue, or `Infinity` if there is none. */
   millisUntilOverdue(prefetched: ReadonlyArray<LeasedJob>, nowMillis: number): number {
     let earliest = Infinity
     for (const { claimedAtMillis } of prefetched) earliest = Math.min(earliest, claimedAtMillis + this.#timeoutMillis)

@@ -1,8 +1,9 @@
 /**
- * How long the queue is and how old, as a worker sees it: for the gauges of its type. It looks after turns and beats, so
- * a worker that rests costs nothing, and one whose handlers all take long still shows what piles up.
+ * Samples the length and the age of the pending queue for the type's gauges. Worker iterations and heartbeats trigger
+ * the samples. An idle worker therefore reads nothing, and a worker whose handlers are all slow still reports a growing
+ * backlog.
  *
- * Owner: one a worker.
+ * Owner: one sampler per worker.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -16,10 +17,10 @@ import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { counts } from "../operations/list.ts"
 import { getJobMetrics } from "../storage/metrics.ts"
 
-/** Looks are apart by so much at the least. */
+/** Minimum interval between samples, in milliseconds. */
 const MIN_SAMPLE_INTERVAL_MILLIS = 1_000
 
-/** When the job that is due the longest was due: one read a priority in use. */
+/** Returns the earliest due time in one index, at the cost of one read per priority in use. */
 const earliestDueTimeIn = Effect.fnUntraced(function*({ keys, tx }: JobScope, prefix: Uint8Array) {
   const { begin, end } = Tuple.range([], prefix)
   let oldest = Infinity
@@ -59,16 +60,16 @@ export class QueueGauges {
           return Effect.void
         })
     )
-    // what the store fails with, the worker tells itself
+    // The worker's own loops already log store failures.
     this.#sample = Effect.ignore(sample)
   }
 
-  /** There may be something else to see. */
+  /** Requests a sample because the queue may have changed. */
   requestSample(): void {
     this.#sampleRequested.openUnsafe()
   }
 
-  /** Looks, for ever. */
+  /** The loop that takes the requested samples. */
   get sampleLoop(): Effect.Effect<never> {
     const step = Effect.andThen(
       Effect.andThen(this.#sampleRequested.await, Effect.sync(() => this.#sampleRequested.closeUnsafe())),

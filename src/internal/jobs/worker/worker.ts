@@ -1,22 +1,26 @@
 /**
- * A worker: takes jobs, runs their handlers, settles them. Their leases are kept by leases.ts.
+ * The worker, which claims jobs, runs their handlers and completes them. `leases.ts` renews their leases.
  *
- * Owner: one a layer. Its loops live in the layer's scope; handlers run in fibers of their own, which nobody has to
- * await: one that cannot be interrupted does not hold up the layer's end.
+ * Owner: one worker per layer. Its loops live in the layer's scope. Handlers run in detached fibers, so an
+ * uninterruptible handler cannot block the layer's shutdown.
  *
- * 1. A job is held, and its lease renewed, from its taking until its settling is committed. `concurrency` handlers run
- *    at the most; taken jobs beyond that wait here, the most urgent first. There are none of these unless handlers end
- *    faster than a transaction commits (prefetch.ts); those that wait for too long, or when the type is paused, go back.
- * 2. One loop settles and takes: what handlers ended with since the last turn, and new jobs for the free places, are
- *    one transaction. A turn is not interrupted, so nothing that was taken is forgotten.
- * 3. A turn settles no more than fits well into a transaction, counting the data that is written again with a row. One
- *    that fails is repeated smaller and takes nothing; later ones grow again while they succeed. A job whose settling
- *    fails alone, in a way that again does not help, is left to its timeout.
- * 4. A handler whose lease is lost is interrupted at once: the bell "revoked" tells of removal and expiry, a beat or a
- *    settling that meets another lock of the rest. Nothing is written for it.
- * 5. The end of the scope: nothing is taken any more; handlers have the grace period, their leases renewed; then they
- *    are interrupted; whatever is not settled then is handed back, its attempt not counted (rule J6).
- * 6. While a worker of the tenant's layer waits for a suspect, or runs one, nothing else is taken (poisonIsolation.ts).
+ * 1. A job's lease is renewed from its claim until its completion commits. At most `concurrency` handlers run.
+ *    Additional claimed jobs wait in claim order, and exist only if handlers are faster than a commit (`prefetch.ts`).
+ *    They are released if they wait too long or the type is paused.
+ * 2. A single loop completes and claims jobs. Each iteration is one transaction that writes the results since the
+ *    previous iteration and claims jobs for the free capacity. Iterations are uninterruptible, so the worker never
+ *    loses track of a claimed job.
+ * 3. An iteration completes only as many jobs as fit well within a transaction, counting the data that is rewritten
+ *    with each row. After a failure it is retried with a smaller batch and without claiming, and batches grow again
+ *    while they succeed. If completing a single job fails with a non-retryable error, the job is dropped and its lease
+ *    expires.
+ * 4. A handler whose lease is lost is interrupted immediately, and nothing is written for its job. The "revoked" watch
+ *    key signals removal and expiry. Any other loss is detected when a heartbeat or a completion finds a different
+ *    fencing token.
+ * 5. When the scope closes, the worker stops claiming. Handlers get the grace period, with their leases still renewed,
+ *    and are then interrupted. Jobs that are not completed by then are released without counting the attempt (rule J6).
+ * 6. While any worker of the tenant layer waits to run a suspect, or runs one, no other job is claimed
+ *    (`poisonIsolation.ts`).
  */
 import type * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -43,33 +47,33 @@ import { type PoisonIsolator, getPoisonIsolator, type IsolationMember } from "./
 import { PrefetchController } from "./prefetch.ts"
 import { QueueGauges } from "./queueGauges.ts"
 
-/** Jobs that one turn takes. */
+/** Maximum number of jobs that one iteration claims. */
 const MAX_CLAIMS_PER_ITERATION = 200
 
-/** An interrupted handler has so long for its finalizers before its job is handed back without it. */
+/** Time that an interrupted handler has to run its finalizers before its job is released anyway, in milliseconds. */
 export const INTERRUPT_TIMEOUT_MILLIS = 1_000
 
-/** So long the end of the scope waits for the store to take the jobs back. */
+/** Maximum time that shutdown waits for the release of the remaining jobs to commit, in milliseconds. */
 const RELEASE_TIMEOUT_MILLIS = 5_000
 
-/** What tells a handler to end. */
+/** Lazily created abort signals for a handler. */
 export interface HandlerSignals {
-  /** Aborted when the handler is interrupted. */
+  /** Returns a signal that is aborted when the handler is interrupted. */
   readonly interrupted: () => AbortSignal
-  /** Aborted when a stop is coming. */
+  /** Returns a signal that is aborted when shutdown starts. */
   readonly stopping: () => AbortSignal
 }
 
-/** A handler with all that it needs. */
+/** Runs the handler for one job. The effect requires no services. */
 export type RunHandler<E> = (job: Job<any>, trace: TraceContext | undefined, signals: HandlerSignals) => Effect.Effect<unknown, E>
 
-/** How many jobs a worker runs together, and takes before one of them has ended. */
+/** The number of jobs that a worker can currently run, and whether it runs them in batches. */
 export interface WorkerCapacity {
   readonly jobs: () => number
   readonly isBatched: boolean
 }
 
-const SHUTDOWN_REASON = new Error("the worker stops")
+const SHUTDOWN_REASON = new Error("the worker is shutting down")
 
 const getInterruptController = (leased: LeasedJob): AbortController => {
   leased.interruptController ??= new AbortController()
@@ -86,9 +90,11 @@ export class Worker<E> implements IsolationMember {
   readonly #leases: LeaseManager
   readonly #isolator: PoisonIsolator
   readonly #clock: Clock.Clock
-  /** The last run of each job that is held: a handler that has settled its job itself may go on beside the next run. */
+  /**
+   * The latest run of each leased job. A handler that completed its own job may still be running beside the next run.
+   */
   #latestById = new Map<string, LeasedJob>()
-  /** Taken jobs that wait for a free handler. */
+  /** Claimed jobs that are waiting for a free handler. */
   #prefetched: Array<LeasedJob> = []
   #completions: Array<Completion> = []
   #activeHandlers = 0
@@ -97,14 +103,14 @@ export class Worker<E> implements IsolationMember {
   readonly #gauges: QueueGauges
   #isDraining = false
   readonly #stopping = Latch.makeUnsafe(false)
-  /** So many jobs one turn settles at the most (3). */
+  /** Limits the number of jobs that one iteration completes (invariant 3). */
   readonly #completionBatchSize = new AdaptiveBatchSize()
-  /** Whether the last turn failed: then the next one only settles. */
+  /** Whether the last iteration failed. If so, the next iteration that completes jobs does not claim any. */
   #lastIterationFailed = false
-  /** Open while there is something for the loop to do besides new jobs. */
+  /** Opened when the loop has local work, such as a result to write or newly freed capacity. */
   readonly #wakeup = Latch.makeUnsafe(false)
 
-  /** Handlers run with the loggers, the tracer and the clock of `services`. */
+  /** Creates a worker whose handlers use the loggers, the tracer and the clock of `services`. */
   constructor(runtime: JobTypeRuntime, model: JobTypeModel, run: RunHandler<E>, capacity: WorkerCapacity, services: Context.Context<never>) {
     const { maxAttempts, maxRunning, maxRunningPerConcurrencyKey, rateLimit, rateLimitPerConcurrencyKey } = model
     this.#runtime = runtime
@@ -115,7 +121,7 @@ export class Worker<E> implements IsolationMember {
     this.#metrics = getJobMetrics(model.type)
     this.#clock = Context.get(services, Clock.Clock)
     this.#isolator = getPoisonIsolator(runtime)
-    // a job that waits here takes a place from another process, and an attempt from itself should this process die
+    // A prefetched job uses capacity that another process could use, and loses an attempt if this process crashes.
     const isLimited = maxRunning !== Infinity || maxRunningPerConcurrencyKey !== Infinity || rateLimit !== undefined ||
       rateLimitPerConcurrencyKey !== undefined || capacity.isBatched
     this.#prefetch = new PrefetchController(isLimited ? 0 : maxAttempts === Infinity ? Infinity : capacity.jobs())
@@ -126,12 +132,15 @@ export class Worker<E> implements IsolationMember {
     })
   }
 
-  /** What runs until the scope closes: settles and takes (2), keeps the leases, interrupts handlers that lost theirs (4). */
+  /**
+   * The loops that run until the scope closes: the main loop (invariant 2), the lease loops (invariant 4) and the gauge
+   * sampler.
+   */
   get loops(): ReadonlyArray<Effect.Effect<never>> {
     return [this.#loop, this.#leases.heartbeatLoop, this.#leases.expiryLoop, this.#leases.revocationLoop, this.#gauges.sampleLoop]
   }
 
-  /** Ends when a stop is coming: the grace period begins. */
+  /** Completes when shutdown starts, which is the beginning of the grace period. */
   get stopping(): Effect.Effect<void> {
     return this.#stopping.await
   }
@@ -144,7 +153,7 @@ export class Worker<E> implements IsolationMember {
     this.#wakeup.openUnsafe()
   }
 
-  /** From here to the end of the scope others know of this worker (6). */
+  /** Registers the worker with the poison isolator until the scope closes (invariant 6). */
   get register(): Effect.Effect<void, never, Scope.Scope> {
     return Effect.acquireRelease(
       Effect.sync(() => this.#isolator.add(this)),
@@ -152,7 +161,7 @@ export class Worker<E> implements IsolationMember {
     )
   }
 
-  /** The end (5). */
+  /** Shuts the worker down gracefully (invariant 5). */
   drain(graceMillis: number): Effect.Effect<void> {
     return Effect.gen({ self: this }, function*() {
       this.#isDraining = true
@@ -170,15 +179,15 @@ export class Worker<E> implements IsolationMember {
 
   // --- internal ---
 
-  /** Settles and takes, for ever (2). */
+  /** The main loop, which completes and claims jobs (invariant 2). */
   get #loop(): Effect.Effect<never> {
     const step = Effect.uninterruptible(Effect.exit(this.#iteration))
     return Effect.forever(
-      Effect.flatMap(step, (exit) => Exit.isSuccess(exit) ? exit.value : this.#leases.logAndBackOff("taking jobs", exit.cause))
+      Effect.flatMap(step, (exit) => Exit.isSuccess(exit) ? exit.value : this.#leases.logAndBackOff("completing or claiming jobs", exit.cause))
     )
   }
 
-  /** One turn; succeeds with what to wait for before the next one. */
+  /** Runs one iteration and returns the effect to wait for before the next one. */
   get #iteration(): Effect.Effect<Effect.Effect<void>, BackendError> {
     return Effect.suspend(() => {
       this.#wakeup.closeUnsafe()
@@ -212,16 +221,19 @@ export class Worker<E> implements IsolationMember {
     })
   }
 
-  /** What a turn takes that settles so many jobs, or until when it takes nothing. */
+  /**
+   * Returns the claim request for an iteration that completes `completing` jobs. If an isolation blocks claiming,
+   * `untilMillis` is the time at which to check again.
+   */
   #nextClaimRequest(completing: number): { readonly request: ClaimRequest | undefined; readonly untilMillis: number } {
     const none = { request: undefined, untilMillis: Infinity }
-    // after a failure the settling is alone, so that what fails is known
+    // After a failure, complete without claiming, to find out which part fails.
     if (this.#isDraining || (this.#lastIterationFailed && completing > 0)) return none
     const permit = this.#isolator.permit(this, completing, this.#now)
     if (permit._tag === "Blocked") return { request: undefined, untilMillis: permit.untilMillis }
     const leaseCount = this.#leases.size - completing
     const free = Math.max(0, Math.min(MAX_CLAIMS_PER_ITERATION, this.#capacity.jobs() + this.#prefetch.count - leaseCount))
-    // who has jobs in hand looks whether the type was paused, also when it takes no more
+    // A worker with prefetched jobs sends a request even without free capacity, to learn whether the type was paused.
     if (free === 0 && (completing === 0 || this.#prefetched.length === 0)) return none
     const suspect = permit._tag === "SuspectOnly" ? permit.suspect : undefined
     return {
@@ -230,7 +242,7 @@ export class Worker<E> implements IsolationMember {
     }
   }
 
-  /** Waits for work, or for what else there is, or until the first in hand has waited for too long (1). */
+  /** Waits for local work, for `event`, for `untilMillis`, or until a prefetched job is overdue (invariant 1). */
   #awaitWork(event: Effect.Effect<void>, untilMillis = Infinity): Effect.Effect<void> {
     const now = this.#now
     const remaining = Math.min(this.#prefetch.millisUntilOverdue(this.#prefetched, now), Math.max(0, untilMillis - now))
@@ -238,7 +250,7 @@ export class Worker<E> implements IsolationMember {
     return remaining === Infinity ? wakeup : Effect.raceFirst(wakeup, Effect.sleep(remaining))
   }
 
-  /** What one transaction settles. */
+  /** Dequeues the completions for one transaction. */
   #nextBatch(): Array<Completion> {
     let bytes = 0
     let count = 0
@@ -250,7 +262,7 @@ export class Worker<E> implements IsolationMember {
     return this.#completions.splice(0, count)
   }
 
-  /** One that always fails must not hold up the others: turns get smaller until it is alone (3). */
+  /** Halves the batch size, so that a completion that always fails ends up alone and can be dropped (invariant 3). */
   #onIterationFailed(
     batch: ReadonlyArray<Completion>,
     cause: Cause.Cause<BackendError>
@@ -266,7 +278,7 @@ export class Worker<E> implements IsolationMember {
     return Effect.failCause(cause)
   }
 
-  /** Starts what was taken; succeeds with what to wait for. */
+  /** Starts the claimed jobs and returns the effect to wait for before the next iteration. */
   #onIterationCommitted(
     batch: ReadonlyArray<Completion>,
     result: ClaimResult | undefined,
@@ -296,7 +308,7 @@ export class Worker<E> implements IsolationMember {
     })
   }
 
-  /** The time that passes, in milliseconds and parts of them. */
+  /** The monotonic time in fractional milliseconds. */
   get #now(): number {
     return Number(this.#clock.monotonicTimeNanosUnsafe()) / 1e6
   }
@@ -318,14 +330,16 @@ export class Worker<E> implements IsolationMember {
     }
     const mapKey = elementToMapKey(job.id)
     const previous = this.#latestById.get(mapKey)
-    // taken again before the news of its loss came here: the new run must not go beside the old one
+    // The job was claimed again before this worker noticed the lost lease. The old run must not overlap the new one.
     if (previous !== undefined && !wasCompletedLocally(previous.token)) this.#interrupt(previous, "lost")
     this.#latestById.set(mapKey, leased)
     this.#leases.add(leased)
     this.#prefetched.push(leased)
   }
 
-  /** Starts handlers while some are free. One can end at once: then the next one starts in the same turn. */
+  /**
+   * Starts handlers while there is free capacity. If a handler ends synchronously, the same loop starts the next one.
+   */
   #startHandlers(): void {
     if (this.#isStarting) return
     this.#isStarting = true
@@ -340,14 +354,14 @@ export class Worker<E> implements IsolationMember {
         Effect.suspend(() => this.#run(leased.job, leased.trace, this.#makeSignals(leased)))
       )
       leased.fiber.addObserver((exit) => {
-        // the place of one that was lost, or given up on, was free before
+        // The capacity of a lost or abandoned job was already freed.
         if (!leased.isDone) this.#activeHandlers--
         const runMillis = this.#now - leased.startedAtMillis
         this.#prefetch.recordRun(runMillis)
         recordMetricSync(this.#metrics.runMillis, runMillis, this.#services)
         this.#queueCompletion(leased, toHandlerOutcome(this.#model, leased, exit))
         leased.fiber = undefined
-        // the place of a batch that lost its jobs is free only now
+        // A batch whose leases were lost frees its capacity only now, so wake the loop.
         this.#wakeup.openUnsafe()
         this.#startHandlers()
       })
@@ -366,7 +380,7 @@ export class Worker<E> implements IsolationMember {
     }
   }
 
-  /** The handler has ended, or is given up on. */
+  /** Queues the outcome of a handler that has ended or was abandoned. If the lease was lost, drops the job instead. */
   #queueCompletion(leased: LeasedJob, outcome: HandlerOutcome): void {
     if (leased.isDone) return
     leased.isDone = true
@@ -384,7 +398,7 @@ export class Worker<E> implements IsolationMember {
     this.#wakeup.openUnsafe()
   }
 
-  /** The worker is done with a job whose handler may go on for a while. */
+  /** Frees a job's capacity and releases the job without waiting for its handler, which may still be running. */
   #abandon(leased: LeasedJob): void {
     if (leased.isDone) return
     if (leased.fiber !== undefined) this.#activeHandlers--
@@ -399,9 +413,9 @@ export class Worker<E> implements IsolationMember {
   #interrupt(leased: LeasedJob, reason: "lost" | "shutdown"): void {
     if (leased.isDone || leased.interruptReason === "lost") return
     leased.interruptReason = reason
-    getInterruptController(leased).abort(reason === "lost" ? new Error("the lease of the job is lost") : SHUTDOWN_REASON)
+    getInterruptController(leased).abort(reason === "lost" ? new Error("the job's lease was lost") : SHUTDOWN_REASON)
     leased.fiber?.interruptUnsafe()
-    // its place is free at once, however long the handler takes to end
+    // Free the capacity immediately, however long the handler takes to end.
     if (reason === "lost" || leased.fiber === undefined) this.#abandon(leased)
   }
 }
