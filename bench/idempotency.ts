@@ -1,6 +1,6 @@
 /** What a key costs a call, what a durable action costs it, and how a process bears that very many keys end at one moment. */
 import { Effect, Schema } from "effect"
-import { DgenServer, Tenant } from "effect-dgen"
+import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { pauses, watched } from "./idle.ts"
 import { bareCommit, behaviour, Counter, countOf, head, measure, row, times, timesAsLong } from "./support.ts"
 
@@ -69,7 +69,7 @@ export const keys = Effect.gen(function*() {
     yield* times(100, asking.call("Add"))
     const asked = yield* measure(count, times(count, asking.call("Add")))
     row("call that asks for a durable action", asked, `${(asked.millis / without.millis).toFixed(2)} x one`)
-    const left = Effect.map(Tenant.transact(Acting.durable.counts), ({ pending, running }) => pending + running)
+    const left = Effect.map(Tenant.transact(Admin.durableActions.counts(Acting)), ({ pending, running }) => pending + running)
     const before = done.count
     const drained = yield* measure(1, Effect.repeat(Effect.delay(left, 50), { until: (count) => count === 0 }))
     const each = drained.millis / Math.max(1, done.count - before)

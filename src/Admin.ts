@@ -24,6 +24,7 @@
  * @since 0.1.0
  */
 import type * as Effect from "effect/Effect"
+import type * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import type * as Stream from "effect/Stream"
 import type { Backend } from "./Backend.ts"
@@ -32,6 +33,9 @@ import type { DeadLetterNotFound } from "./DgenQueue.ts"
 import type { Page } from "./internal/encoding/page.ts"
 import type { InvalidId, JobNotFound, ScheduleNotFound } from "./internal/jobs/definition/errors.ts"
 import type { State } from "./internal/jobs/definition/layout.ts"
+import type { DurableTag } from "./internal/server/definition/durable.ts"
+import type { ActionPayload, HasServerTypes } from "./internal/server/definition/protocol.ts"
+import * as OutboxAdmin from "./internal/server/outbox/admin.ts"
 import type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
 import * as TenantCheck from "./internal/tools/admin/check/tenant.ts"
 import type {
@@ -43,6 +47,7 @@ import type {
 } from "./internal/tools/admin/errors.ts"
 import { InvalidOption } from "./internal/tools/admin/errors.ts"
 import * as JobAdmin from "./internal/tools/admin/jobs.ts"
+import type { ListOptions } from "./internal/tools/admin/pagination.ts"
 import type { ScanPage } from "./internal/tools/admin/scan.ts"
 import * as ServerAdmin from "./internal/tools/admin/serverAdmin.ts"
 import * as ServerDetail from "./internal/tools/admin/serverDetail.ts"
@@ -56,6 +61,8 @@ import type * as Tuple from "./Tuple.ts"
 
 export { InvalidOption } from "./internal/diagnostics/invalidOption.ts"
 export type { Page } from "./internal/encoding/page.ts"
+export { ScheduleNotFound } from "./internal/jobs/definition/errors.ts"
+export type { DurableAction, DurableCounts, DurableListOptions, DurableState } from "./internal/server/outbox/admin.ts"
 export type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
 export {
   DefinitionUnknown,
@@ -71,6 +78,7 @@ export type {
   JobTypeRow,
   ScheduleRow
 } from "./internal/tools/admin/jobs.ts"
+export type { ListOptions } from "./internal/tools/admin/pagination.ts"
 export type { ScanPage } from "./internal/tools/admin/scan.ts"
 export type { CastOptions } from "./internal/tools/admin/serverAdmin.ts"
 export type {
@@ -85,6 +93,7 @@ export type {
 } from "./internal/tools/admin/serverDetail.ts"
 export type { LockInfo, ServerListOptions, ServerRow } from "./internal/tools/admin/serverList.ts"
 export type { Count, DefinitionRow, HostRow, Stats } from "./internal/tools/admin/stats.ts"
+export type { TenantListOptions } from "./internal/tools/admin/tenants.ts"
 export type { Tuid } from "./internal/tools/admin/tupleSyntax.ts"
 export type { Value } from "./internal/tools/admin/values.ts"
 
@@ -196,6 +205,12 @@ export const servers: {
     options?: ServerDetail.PageOptions
   ) => Effect.Effect<Page<ServerDetail.IdempotencyKeyRow>, ServerLookupError, Transaction>
 
+  /** Returns the lock of a server, or `None` if it is not locked. */
+  readonly lock: (
+    definition: string,
+    tuid: Tuple.Tuple
+  ) => Effect.Effect<Option.Option<ServerList.LockInfo>, ServerLookupError, Transaction>
+
   /**
    * Breaks the lock of a server: the message under it is queued again, with one more attempt, and who held it writes nothing
    * any more. Succeeds with whether it was held.
@@ -244,6 +259,7 @@ export const servers: {
   queue: ServerDetail.listQueue,
   timers: ServerDetail.listTimers,
   idempotencyKeys: ServerDetail.listIdempotencyKeys,
+  lock: ServerAdmin.lock,
   unlock: ServerAdmin.unlock,
   kill: ServerAdmin.kill,
   cast: ServerAdmin.cast,
@@ -318,7 +334,7 @@ export const jobs: {
    * A page of the types of jobs, with how many jobs they have in each state.
    */
   readonly types: (
-    options?: { readonly limit?: number | undefined; readonly cursor?: string | undefined }
+    options?: ListOptions
   ) => Effect.Effect<Page<JobAdmin.JobTypeRow>, InvalidOption, Transaction>
 
   /**
@@ -412,8 +428,9 @@ export const schedules: {
    * The schedules of a type: at most 1,000.
    */
   readonly list: (
-    type: Tuple.Element
-  ) => Effect.Effect<ReadonlyArray<JobAdmin.ScheduleRow>, JobTypeLookupError, Transaction>
+    type: Tuple.Element,
+    options?: ListOptions
+  ) => Effect.Effect<Page<JobAdmin.ScheduleRow>, JobTypeLookupError, Transaction>
 
   /**
    * Lets a schedule add no jobs.
@@ -440,12 +457,83 @@ export const schedules: {
    */
   readonly run: ScheduleOperation<readonly [name: string, millis: number]>
 } = {
-  list: JobAdmin.schedules,
+  list: JobAdmin.listSchedules,
   pause: JobAdmin.pauseSchedule,
   resume: JobAdmin.resumeSchedule,
   reset: JobAdmin.resetSchedule,
   remove: JobAdmin.removeSchedule,
   run: JobAdmin.runSchedule
+}
+
+/** A server definition that declares at least one durable action. */
+type DefinitionWithDurableActions<Actions> =
+  & HasServerTypes<any, any, Actions>
+  & ([DurableTag<Actions>] extends [never] ? "declare an action with DgenServer.durable" : unknown)
+
+/** The union of a definition's durable actions, discriminated by `tag`. */
+type DeclaredDurableAction<Actions> = {
+  [Tag in DurableTag<Actions>]: OutboxAdmin.DurableAction<Tag, ActionPayload<Actions[Tag]>>
+}[DurableTag<Actions>]
+
+/**
+ * Operations on the durable actions of all servers of a definition.
+ *
+ * Unlike the other groups, these operations take the definition's class instead of its name, because they decode
+ * payloads with its schemas. They also cover stored actions whose tag the class does not declare. Without the class,
+ * use `Admin.jobs` with the job type `["effect-dgen/durable", name, tag]`.
+ *
+ * @since 0.1.0
+ * @category operations
+ */
+export const durableActions: {
+  /** Returns the number of durable actions in each state. Finished actions are retained for one hour. */
+  readonly counts: <Actions>(
+    definition: DefinitionWithDurableActions<Actions>
+  ) => Effect.Effect<OutboxAdmin.DurableCounts, InvalidOption, Transaction>
+
+  /**
+   * Returns a page of durable actions.
+   *
+   * Actions that have ended or are at the head of an outbox come first, grouped by tag. The actions that wait behind a
+   * head follow, grouped by server, in the order in which they will run.
+   */
+  readonly list: <Actions>(
+    definition: DefinitionWithDurableActions<Actions>,
+    options?: OutboxAdmin.DurableListOptions
+  ) => Effect.Effect<Page<DeclaredDurableAction<Actions>>, InvalidOption, Transaction>
+
+  /**
+   * Moves a dead action to the end of its server's outbox and resets its attempts.
+   *
+   * Returns `false` if no dead action has this id, or if the stored action is too damaged to identify its server.
+   */
+  readonly requeue: <Actions>(
+    definition: DefinitionWithDurableActions<Actions>,
+    id: string
+  ) => Effect.Effect<boolean, InvalidOption, Transaction>
+
+  /** Deletes a dead action. Returns `false` if no dead action has this id. */
+  readonly remove: <Actions>(
+    definition: DefinitionWithDurableActions<Actions>,
+    id: string
+  ) => Effect.Effect<boolean, InvalidOption, Transaction>
+
+  /**
+   * Deletes all dead actions, or at most `limit` of them, and returns their number. Actions in other states are not
+   * affected.
+   *
+   * Runs its own transactions, each of which deletes up to 1,000 actions. An unknown option fails with `InvalidOption`.
+   */
+  readonly removeAll: <Actions>(
+    definition: DefinitionWithDurableActions<Actions>,
+    options?: { readonly limit?: number | undefined }
+  ) => Effect.Effect<number, InvalidOption | BackendError, Tenant>
+} = {
+  counts: OutboxAdmin.counts,
+  list: OutboxAdmin.list as never,
+  requeue: OutboxAdmin.requeue,
+  remove: OutboxAdmin.remove,
+  removeAll: OutboxAdmin.removeAll
 }
 
 /**
@@ -462,12 +550,12 @@ export const tenants: {
    * **Example** (What a store has)
    *
    * ```ts import.meta.vitest
-   * import { Effect, Layer, Stream } from "effect"
+   * import { Effect, Layer } from "effect"
    * import { Admin, MemoryBackend, Tenant } from "effect-dgen"
    *
    * const program = Effect.gen(function*() {
    *   yield* Layer.build(Layer.merge(Tenant.layer(["docs", "a"]), Tenant.layer(["docs", "b"])))
-   *   return Array.from(yield* Stream.runCollect(Admin.tenants.list()))
+   *   return (yield* Admin.tenants.list()).items
    * })
    *
    * await Effect.runPromise(program.pipe(Effect.scoped, Effect.provide(MemoryBackend.layer)))
@@ -475,8 +563,13 @@ export const tenants: {
    * ```
    */
   readonly list: (
-    under?: ReadonlyArray<string>
-  ) => Stream.Stream<ReadonlyArray<string>, NameNotFound | BackendError, Backend>
+    options?: Tenants.TenantListOptions
+  ) => Effect.Effect<Page<ReadonlyArray<string>>, InvalidOption | NameNotFound | BackendError, Backend>
+
+  /** Streams all tenant paths that `list` would return. */
+  readonly listAll: (
+    options?: Omit<Tenants.TenantListOptions, "limit">
+  ) => Stream.Stream<ReadonlyArray<string>, InvalidOption | NameNotFound | BackendError, Backend>
 
   /**
    * Whether there is a tenant of a path: nothing is made, as `Tenant.layer` would. `undefined` where the store does not say.
@@ -502,7 +595,8 @@ export const tenants: {
     options?: { readonly onProgress?: ((progress: CheckProgress) => void) | undefined }
   ) => Stream.Stream<Finding, BackendError, Tenant>
 } = {
-  list: Tenants.listAllTenants,
+  list: Tenants.listTenants,
+  listAll: Tenants.listAllTenants,
   exists: Tenants.exists,
   stats: Statistics.stats,
   check: TenantCheck.check

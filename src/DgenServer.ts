@@ -47,7 +47,6 @@ export type {
   HostedClient,
   IdempotencyResult,
   KillableClient,
-  LockInfo,
   PriorityError,
   Handle,
   ServiceClass,
@@ -56,14 +55,8 @@ export type {
 } from "./internal/server/definition/api.ts"
 export type {
   Durable,
-  DurableAction,
-  DurableActions,
   DurableContext,
-  DurableCounts,
-  DurableListOptions,
   DurableOptions,
-  DurablePage,
-  DurableState,
   DurableWorkerOptions
 } from "./internal/server/definition/durable.ts"
 export {
@@ -301,7 +294,7 @@ export interface DeadLetter extends Model.DeadLetterMessage {}
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer, Schema } from "effect"
- * import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+ * import { Admin, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
  *
  * class Orders extends DgenServer.Service<Orders>()("Orders", {
  *   state: Schema.Int,
@@ -332,7 +325,7 @@ export interface DeadLetter extends Model.DeadLetterMessage {}
  * const program = Effect.gen(function*() {
  *   const orders = yield* Orders
  *   yield* orders.call("Place", { to: "ada" })
- *   const { finished } = yield* Effect.repeat(Tenant.transact(Orders.durable.counts), {
+ *   const { finished } = yield* Effect.repeat(Tenant.transact(Admin.durableActions.counts(Orders)), {
  *     until: ({ pending, running }) => pending + running === 0
  *   })
  *   return finished

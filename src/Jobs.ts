@@ -33,7 +33,6 @@ import type {
   JobNotFound,
   JobTooLarge,
   ParentNotFound,
-  ScheduleNotFound,
   UndecodableData
 } from "./internal/jobs/definition/errors.ts"
 import type { State } from "./internal/jobs/definition/layout.ts"
@@ -42,7 +41,6 @@ import * as Bulk from "./internal/jobs/operations/bulk.ts"
 import * as Dependencies from "./internal/jobs/operations/dependencies.ts"
 import * as Listing from "./internal/jobs/operations/list.ts"
 import * as Operations from "./internal/jobs/operations/operations.ts"
-import * as ScheduleAdmin from "./internal/jobs/schedules/admin.ts"
 import * as Cron from "./internal/jobs/schedules/cron.ts"
 import type { CronOptions } from "./internal/jobs/schedules/options.ts"
 import type * as FailureEvents from "./internal/jobs/storage/failureEvents.ts"
@@ -69,14 +67,12 @@ export {
   JobNotFound,
   JobTooLarge,
   ParentNotFound,
-  ScheduleNotFound,
   UndecodableData
 } from "./internal/jobs/definition/errors.ts"
 export type { BulkOptions } from "./internal/jobs/operations/bulk.ts"
 export type { Parent, ParentInput, ParentResult } from "./internal/jobs/operations/dependencies.ts"
 export type { Counts, ListedJob, ListOptions } from "./internal/jobs/operations/list.ts"
 export type { AddResult, AddOptions } from "./internal/jobs/operations/operations.ts"
-export type { Scheduled } from "./internal/jobs/schedules/admin.ts"
 export type { CronOptions } from "./internal/jobs/schedules/options.ts"
 export type { DeadJob } from "./internal/jobs/storage/failureEvents.ts"
 export type { Job } from "./internal/jobs/storage/job.ts"
@@ -352,34 +348,6 @@ export interface JobType<in out A> {
    */
   requeue(id: Tuple.Element): Effect.Effect<boolean, JobNotFound | InvalidId, Transaction>
 
-  // --- schedules (transaction effects) ---
-
-  /** The schedules that `layerCron` has begun, by name, with their last and their next tick. */
-  readonly schedules: Effect.Effect<ReadonlyArray<ScheduleAdmin.Scheduled>, InvalidOption, Transaction>
-
-  /** Ticks of the schedule pass without a job until it is resumed, in all processes and over restarts. */
-  pauseSchedule(name: string): Effect.Effect<void, ScheduleNotFound | InvalidOption, Transaction>
-
-  /** Ends a pause: the schedule begins now, ticks of the pause are not missed. */
-  resumeSchedule(name: string): Effect.Effect<void, ScheduleNotFound | InvalidOption, Transaction>
-
-  /** The schedule begins now: nothing before is made up for, and runs that were asked for are forgotten. */
-  resetSchedule(name: string): Effect.Effect<void, ScheduleNotFound | InvalidOption, Transaction>
-
-  /**
-   * Asks for a job of the schedule now, paused or not. A process that runs the schedule adds it, at once or when there is
-   * one. Succeeds with the id that the job will have: the name, and the time of asking in place of a tick.
-   */
-  runSchedule(
-    name: string
-  ): Effect.Effect<readonly [name: string, millis: number], ScheduleNotFound | InvalidOption, Transaction>
-
-  /**
-   * Removes the schedule; its jobs stay. Processes that run it add nothing any more, until a layer of its name is
-   * started, in any process: then it begins anew.
-   */
-  removeSchedule(name: string): Effect.Effect<void, ScheduleNotFound | InvalidOption, Transaction>
-
   // --- operations that run their own transactions ---
 
   /**
@@ -581,12 +549,6 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
     layerBatchWorker: (handler, options) => WorkerLayer.layerBatchWorker(model, handler, options),
     layerDeadJob: (handler) => DeadJobListener.layerDeadJob(model, handler),
     layerCron: (name, options) => Cron.layerCron(model, name, options),
-    schedules: ScheduleAdmin.list(model),
-    pauseSchedule: (name) => ScheduleAdmin.pause(model, name),
-    resumeSchedule: (name) => ScheduleAdmin.resume(model, name),
-    resetSchedule: (name) => ScheduleAdmin.reset(model, name),
-    runSchedule: (name) => ScheduleAdmin.run(model, name),
-    removeSchedule: (name) => ScheduleAdmin.remove(model, name)
   }, model)
 }
 

@@ -1,6 +1,6 @@
 /** Durable actions: what a definition declares, what its handlers get, and what a program can ask of them. */
 import { Effect, type Layer, type Result, Schedule, Schema } from "effect"
-import { DgenServer, type Tenant, type Transaction } from "effect-dgen"
+import { Admin, type BackendError, DgenServer, type Tenant, type Transaction } from "effect-dgen"
 import { describe, expect, it } from "tstyche"
 import { mail, Other } from "./counter.ts"
 
@@ -82,28 +82,29 @@ describe("what runs them, and what is asked of them", () => {
     expect(Shop.layerDurable()).type.toBe<
       Layer.Layer<never, DgenServer.InvalidOption, Tenant.Tenant | DgenServer.ActionsOf<"Shop">>
     >()
-    expect(Shop.durable.counts).type.toBe<
-      Effect.Effect<DgenServer.DurableCounts, never, Transaction.Transaction>
+    expect(Admin.durableActions.counts(Shop)).type.toBe<
+      Effect.Effect<Admin.DurableCounts, DgenServer.InvalidOption, Transaction.Transaction>
     >()
-    expect(Shop.durable.requeueDead("id")).type.toBe<
+    expect(Admin.durableActions.requeue(Shop, "id")).type.toBe<
       Effect.Effect<boolean, DgenServer.InvalidOption, Transaction.Transaction>
     >()
-    expect(Shop.durable.purgeDead({ limit: 7 })).type.toBe<
-      Effect.Effect<number, DgenServer.InvalidOption, Transaction.Transaction>
+    expect(Admin.durableActions.removeAll(Shop, { limit: 7 })).type.toBe<
+      Effect.Effect<number, DgenServer.InvalidOption | BackendError.BackendError, Tenant.Tenant>
     >()
-    expect(Other.durable).type.toBe<"declare an action of Other with DgenServer.durable">()
+    // @ts-expect-error declare an action with DgenServer.durable
+    Admin.durableActions.counts(Other)
     expect(Other.layerDurable).type.toBe<"declare an action of Other with DgenServer.durable">()
   })
 
   it("lists actions with the payload of their tag", () => {
-    Effect.map(Shop.durable.list({ state: "dead", limit: 10 }), ({ actions: [action], next }) => {
-      expect(next).type.toBe<string | undefined>()
+    Effect.map(Admin.durableActions.list(Shop, { state: "dead", limit: 10 }), ({ cursor, items: [action] }) => {
+      expect(cursor).type.toBe<string | undefined>()
       if (action?.tag === "Charge") {
         expect(action.payload).type.toBe<Result.Result<{ readonly cents: number }, DgenServer.InvalidPayload>>()
       }
       expect(action!.tag).type.toBe<"Charge" | "Wake" | "Note">()
     })
     // @ts-expect-error Type '"lost"' is not assignable to type
-    Shop.durable.list({ state: "lost" })
+    Admin.durableActions.list(Shop, { state: "lost" })
   })
 })

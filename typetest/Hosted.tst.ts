@@ -1,6 +1,6 @@
 /** What a hosted definition asks for, and what it refuses. */
 import { Effect, type Layer, Schema } from "effect"
-import { DgenServer, type Tenant, type Transaction } from "effect-dgen"
+import { Admin, DgenServer, type Tenant, type Transaction } from "effect-dgen"
 import { describe, expect, test } from "tstyche"
 
 class Cart extends DgenServer.Service<Cart>()("Cart", {
@@ -53,7 +53,7 @@ describe("a hosted definition", () => {
     expect(Cart.castLaterTx).type.not.toBeCallableWith("Expire", { delay: "1 hour" })
     expect(Cart.castLaterTx).type.toBeCallableWith("Expire", { delay: "1 hour", tuid: ["cart", 7] })
     expect(Cart.castLaterSelfTx).type.toBeCallableWith("Expire", { delay: "1 hour" })
-    expect(Cart.unlock).type.not.toBeCallableWith()
+    expect(Admin.servers.unlock).type.not.toBeCallableWith("Cart")
   })
 
   test("has clients past the queue where it is hosted, and lists its servers", () => {

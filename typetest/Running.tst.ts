@@ -1,6 +1,6 @@
 /** What running a server requires, its options, its clients, and its operations within transactions. */
 import { Effect, Exit, Layer, type Option, Schedule, Schema, type Scope } from "effect"
-import { type BackendError, DgenServer, DgenQueue, Tenant, type Transaction } from "effect-dgen"
+import { Admin, type BackendError, DgenServer, DgenQueue, Tenant, type Transaction } from "effect-dgen"
 import { describe, expect, it } from "tstyche"
 import { behaviour, Counter, handlers, init, Other, Overflow, type State } from "./counter.ts"
 
@@ -305,15 +305,15 @@ describe("for operators", () => {
   })
 
   it("lock and unlock are transaction effects", () => {
-    expect(Counter.lock()).type.toBe<
-      Effect.Effect<Option.Option<DgenServer.LockInfo>, DgenServer.InvalidTuid, Transaction.Transaction>
+    expect(Admin.servers.lock("Counter", ["Counter"])).type.toBe<
+      Effect.Effect<Option.Option<Admin.LockInfo>, Admin.InvalidOption | Admin.NameNotFound | Admin.ServerNotFound, Transaction.Transaction>
     >()
-    expect(Counter.unlock({ tuid: ["counter", 1] })).type.toBe<
-      Effect.Effect<boolean, DgenServer.InvalidTuid, Transaction.Transaction>
+    expect(Admin.servers.unlock("Counter", ["counter", 1])).type.toBe<
+      Effect.Effect<boolean, Admin.InvalidOption | Admin.NameNotFound | Admin.ServerNotFound | Admin.DefinitionUnknown, Transaction.Transaction>
     >()
-    const run = Tenant.transact(Counter.unlock())
+    const run = Tenant.transact(Admin.servers.unlock("Counter", ["Counter"]))
     expect<typeof run>().type.toBe<
-      Effect.Effect<boolean, DgenServer.InvalidTuid | BackendError.BackendError, Tenant.Tenant>
+      Effect.Effect<boolean, Admin.InvalidOption | Admin.NameNotFound | Admin.ServerNotFound | Admin.DefinitionUnknown | BackendError.BackendError, Tenant.Tenant>
     >()
   })
 })

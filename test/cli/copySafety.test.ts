@@ -23,7 +23,7 @@ const storeWith = Effect.fnUntraced(function*(...tenants: ReadonlyArray<string>)
   /** The keys of every tenant. */
   const contents = Effect.gen(function*() {
     const found: Record<string, unknown> = {}
-    for (const names of yield* provided(Stream.runCollect(Admin.tenants.list()))) {
+    for (const names of yield* provided(Stream.runCollect(Admin.tenants.listAll()))) {
       const tenant = names.join("/")
       found[tenant] = (yield* transact(tenant, Transaction.getRange([]))).map(({ key }) => key[0])
     }

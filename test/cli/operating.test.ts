@@ -238,7 +238,7 @@ describe("the program on a store in use", () => {
       })
       const begun = Effect.andThen(
         Layer.build(cron),
-        until(Tenant.transact(Admin.schedules.list("mail")), (found) => found.length === 1)
+        until(Tenant.transact(Admin.schedules.list("mail")), ({ items }) => items.length === 1)
       )
       yield* Effect.scoped(inside(begun as any))
       assert.match((yield* on("schedules")).out, /"mail" +nightly +0 3 \* \* \*/)

@@ -1,7 +1,7 @@
 /** Durable actions that the program at hand does not know, or cannot read: in memory, under a clock that the tests hold. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Schema, type Scope } from "effect"
-import { type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
+import { Admin, type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../src/internal/encoding/codec.ts"
 import * as Ranges from "../../src/internal/encoding/tuple/ranges.ts"
 import { getJobKeys } from "../../src/internal/jobs/definition/model.ts"
@@ -63,7 +63,7 @@ const deploy = (own: any, done: Array<string>, options: DgenServer.Options = {})
     >
   })
 
-const counts = Tenant.transact(New.durable.counts)
+const counts = Tenant.transact(Admin.durableActions.counts(New))
 
 const timed = (title: string, test: Effect.Effect<void, unknown, Services>) =>
   it.effect(title, () =>
@@ -96,7 +96,7 @@ describe("durable actions of another version of the program", () => {
         yield* pass("5 minutes")
         assert.deepStrictEqual(old, ["Send 0"])
         assert.strictEqual((yield* counts).pending, 2)
-        const { actions } = yield* Tenant.transact(Old.durable.list())
+        const { items: actions } = yield* Tenant.transact(Admin.durableActions.list(Old))
         assert.deepStrictEqual(actions.map(({ state, tag }) => [tag, state] as any), [
           ["Send", "finished"],
           ["Ship", "pending"],
@@ -123,11 +123,11 @@ describe("durable actions of another version of the program", () => {
         assert.deepStrictEqual(old, ["Send 1"])
         assert.strictEqual((yield* counts).dead, 1)
       }))
-      const [dead] = (yield* Tenant.transact(Old.durable.list({ state: "dead" }))).actions
+      const [dead] = (yield* Tenant.transact(Admin.durableActions.list(Old, { state: "dead" }))).items
       assert.include(dead!.error, "Ship")
       assert.deepStrictEqual(dead!.tuid, ["post"])
       // the version that knows it puts it back
-      assert.isTrue(yield* Tenant.transact(Old.durable.requeueDead(dead!.id)))
+      assert.isTrue(yield* Tenant.transact(Admin.durableActions.requeue(Old, dead!.id)))
       const done: Array<string> = []
       yield* deploy(New, done)
       yield* idle
@@ -195,13 +195,13 @@ describe("bytes of durable actions that nobody here wrote", () => {
         yield* deploy(Old, done)
         yield* idle
         assert.deepStrictEqual(done, ["Send 0"])
-        const { actions } = yield* Tenant.transact(Old.durable.list({ state: "pending" }))
+        const { items: actions } = yield* Tenant.transact(Admin.durableActions.list(Old, { state: "pending" }))
         assert.strictEqual(actions.length, 2)
         yield* pass("15 minutes")
         assert.deepStrictEqual(done, ["Send 0", "Send 2"])
         assert.strictEqual((yield* counts).dead, 1)
-        assert.strictEqual((yield* Tenant.transact(Old.durable.list({ state: "dead" }))).actions[0]!.tag as string, "")
-        assert.strictEqual(yield* Tenant.transact(Old.durable.purgeDead()), 1)
+        assert.strictEqual((yield* Tenant.transact(Admin.durableActions.list(Old, { state: "dead" }))).items[0]!.tag as string, "")
+        assert.strictEqual(yield* Admin.durableActions.removeAll(Old), 1)
       })
     )
   }
@@ -217,7 +217,7 @@ describe("bytes of durable actions that nobody here wrote", () => {
       assert.deepStrictEqual(done, ["Send 0", "Send 2"])
       assert.strictEqual((yield* counts).dead, 1)
       // it does not say whose it is: there is no place to put it back to
-      assert.isFalse(yield* Tenant.transact(Old.durable.requeueDead("spoilt")))
+      assert.isFalse(yield* Tenant.transact(Admin.durableActions.requeue(Old, "spoilt")))
     })
   )
   timed(

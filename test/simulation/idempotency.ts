@@ -6,7 +6,7 @@
  * What took effect is counted in the store, in the commit of the effect; a receipt names the message that took it.
  */
 import { Effect, Exit, Fiber, Layer, Option, Random, Schedule, Schema } from "effect"
-import { DgenServer, Tenant, Transaction } from "effect-dgen"
+import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { ChainKeys } from "../../src/internal/server/outbox/storage.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
@@ -226,7 +226,7 @@ export const settle = (world: World, told: Told, isHosted: boolean) =>
       const own = isHosted ? HostedTill as unknown as typeof Till : Till
       // what waits for an answer gets one
       for (let till = 0; till < TILLS; till++) yield* (yield* clientOf(isHosted, till)).cast("Answer")
-      const counts = Tenant.transact(own.durable.counts)
+      const counts = Tenant.transact(Admin.durableActions.counts(own))
       for (let waited = 0; waited < SETTLING_MILLIS; waited += 5_000) {
         yield* Effect.sleep("5 seconds")
         const { pending, running } = yield* counts

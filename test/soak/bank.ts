@@ -4,7 +4,7 @@
  * letters and are put back, and a server is killed again and again.
  */
 import { Cause, Effect, Exit, Schema } from "effect"
-import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
+import { Admin, DgenServer, DgenQueue, Tenant } from "effect-dgen"
 
 export const ACCOUNTS = [0, 1, 2]
 
@@ -149,7 +149,12 @@ export const operate = (options: DgenServer.Options) =>
       yield* Effect.sleep("30 millis")
       yield* account.cast("Mend")
       yield* redrive
-      if (round % 5 === 0) yield* Tenant.transact(Account.unlock({ tuid: tuidOf(round % ACCOUNTS.length) }))
+      if (round % 5 === 0) {
+        // The manifest is missing until some process has started an account.
+        yield* Tenant.transact(Admin.servers.unlock("Account", tuidOf(round % ACCOUNTS.length))).pipe(
+          Effect.catchTag("DefinitionUnknown", () => Effect.void)
+        )
+      }
       yield* Effect.scoped(Effect.gen(function*() {
         const victim = yield* Account.start(behaviour, { ...options, tuid: VICTIM, shutdownGrace: 0 })
         yield* victim.castAll([["Receive", { amount: 1 }], ["Fragile", "of a victim"]])

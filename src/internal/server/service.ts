@@ -3,7 +3,6 @@
  * anything, and then delegate to the runtime.
  */
 import * as Context from "effect/Context"
-import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
 import * as Option from "effect/Option"
@@ -22,17 +21,14 @@ import * as Runtime from "./consumer/start.ts"
 import { isProtocol, compileDefinition, resolveNameAndOptions, compileProtocol } from "./definition/compile.ts"
 import type { DurableWorkerOptions } from "./definition/durable.ts"
 import { InvalidOption, type InvalidTuid } from "./definition/errors.ts"
-import type * as Model from "./definition/model.ts"
+import * as Model from "./definition/model.ts"
 import type { HostOptions, Options, Address } from "./definition/options.ts"
 import type { CallOptions, IdempotencyOptions, Messages, Protocol } from "./definition/protocol.ts"
 import type { Host } from "./host/host.ts"
 import { startHost, makeHostedClient } from "./host/start.ts"
 import { remove } from "./lifecycle/kill.ts"
 import { list } from "./lifecycle/list.ts"
-import { operationsOf } from "./outbox/admin.ts"
 import { open } from "./outbox/worker.ts"
-import * as LockAdmin from "./recovery/lockAdmin.ts"
-import type { ServerLock } from "./storage/header.ts"
 import { serverQueueRef, ServerKeys } from "./storage/layout.ts"
 import { argumentsOf, cancelTimerTx, castLaterTx, timersOf } from "./timers/client.ts"
 import {
@@ -46,9 +42,6 @@ import {
   resolveTuidUnchecked,
   resolveTuid
 } from "./validation.ts"
-
-/** The property under which a service class stores its compiled definition. `effect-dgen/testing` reads it. */
-export const DefinitionKey = Symbol.for("effect-dgen/DgenServer/definition")
 
 type StartOptions = Options & { readonly tuid: Tuple.Tuple }
 
@@ -112,14 +105,6 @@ const withTuid = <A, E>(
 const addressFromTimerOptions = (options: unknown): Address | undefined =>
   Predicate.hasProperty(options, "tuid") ? { tuid: (options as Address).tuid } : undefined
 
-const lockInfo = ({ attempts, kind, millis, tag, token }: ServerLock) => ({
-  token: Buffer.from(token).toString("hex"),
-  since: DateTime.makeUnsafe(millis),
-  tag,
-  kind,
-  attempts
-})
-
 /** Creates a client, including its timer methods. The client of a hosted server also has `kill`. */
 const makeClient = (definition: Model.Definition, tuid: Tuple.Tuple) =>
   Effect.flatMap(CurrentTenant, (tenant) =>
@@ -156,7 +141,7 @@ const make = (definition: Model.Definition): object => {
             toPublicHandle(definition, handle)))
     )
   return Object.assign(Base, {
-    [DefinitionKey]: definition,
+    [Model.DefinitionKey]: definition,
     behaviour: (input: any) => makeBehaviour(definition, input),
     action: (tag: string, payload?: unknown): Model.ActionRequest => ({ server: name, tag, payload }),
     layerActions: (handlers: any) =>
@@ -180,7 +165,6 @@ const make = (definition: Model.Definition): object => {
     start,
     ...(definition.hasDurableActions
       ? {
-        durable: operationsOf(definition),
         layerDurable: (options?: DurableWorkerOptions) =>
           Layer.effectDiscard(
             Effect.flatMap(checkDurableWorkerOptions(name, options), (validated) =>
@@ -238,10 +222,7 @@ const make = (definition: Model.Definition): object => {
     castAllTx: (messages: any, address?: Address) =>
       withTuid(definition, address, (tuid) => Runtime.castAllTx(definition, tuid, "castAllTx", messages)),
     replyTo: (from: Model.From, exit: any) => replyTo(definition, from, exit),
-    queue: (address?: Address) => serverQueueRef(definition, resolveTuidUnchecked(definition, address)),
-    lock: (address?: Address) =>
-      withTuid(definition, address, (tuid) => Effect.map(LockAdmin.lock(definition, tuid), Option.map(lockInfo))),
-    unlock: (address?: Address) => withTuid(definition, address, (tuid) => LockAdmin.unlock(definition, tuid))
+    queue: (address?: Address) => serverQueueRef(definition, resolveTuidUnchecked(definition, address))
   })
 }
 

@@ -189,7 +189,7 @@ storeSuite((store, backend) => {
           assert.isBelow(JSON.stringify(long).length, 25_000)
           const listed = yield* row({ olderThan: 0 })
           assert.deepInclude(listed, { queueLength: 25, stuck: ["oldMessage"] })
-          assert.isAbove(listed!.oldestAt!, 0)
+          assert.isAbove(listed!.oldestAt!.epochMilliseconds, 0)
         })
       )
       test(
@@ -273,8 +273,8 @@ storeSuite((store, backend) => {
           if (kind === "started") yield* until(row(), (found) => found !== undefined)
           yield* inside(other)(look(Admin.servers.cast(name, tuid, "Write", { text: "by hand" }, { create: true })))
           yield* until(clerk.call("Read"), (lines) => lines.includes("by hand"))
-          yield* inside(other)(look(Admin.servers.cast(name, tuid, "Bare", undefined, { key: "once" })))
-          yield* inside(other)(look(Admin.servers.cast(name, tuid, "Bare", undefined, { key: "once" })))
+          yield* inside(other)(look(Admin.servers.cast(name, tuid, "Bare", undefined, { idempotencyKey: "once" })))
+          yield* inside(other)(look(Admin.servers.cast(name, tuid, "Bare", undefined, { idempotencyKey: "once" })))
           yield* until(row(), (found) => found?.queueLength === 0)
           assert.deepStrictEqual(yield* clerk.call("Read"), ["by hand", "bare"])
           const [key] = (yield* look(Admin.servers.idempotencyKeys(name, tuid))).items
@@ -383,7 +383,7 @@ storeSuite((store, backend) => {
           [Admin.servers.queue("Clerk", tuid, { limit: 201 }), "limit"],
           [Admin.servers.queue("Clerk", tuid, { cursor: "'; DROP TABLE servers; --" }), "cursor"],
           [Admin.deadLetters.list("Clerk", tuid, { cursor: "$(reboot)" }), "cursor"],
-          [Admin.servers.cast("Clerk", tuid, "Bare", undefined, { key: "" }), "key"],
+          [Admin.servers.cast("Clerk", tuid, "Bare", undefined, { idempotencyKey: "" }), "idempotencyKey"],
           [Admin.servers.cancelTimer("Clerk", tuid, ""), "id"],
           [Admin.jobs.list(undefined as any), "type"],
           [Admin.jobs.list("letters", { state: "lost" as any }), "state"],
@@ -525,10 +525,10 @@ storeSuite((store, backend) => {
           data: () => ({ to: "all", code: Redacted.make("top") })
         }))
         yield* until(look(Admin.jobs.types()), ({ items }) => items[0]?.schedules === 1)
-        const [schedule] = yield* look(Admin.schedules.list("letters"))
+        const [schedule] = (yield* look(Admin.schedules.list("letters"))).items
         assert.deepInclude(json(schedule), { name: "nightly", cron: "0 3 * * *", timeZone: "Europe/Berlin" })
         yield* look(Admin.schedules.pause("letters", "nightly"))
-        assert.isTrue((yield* look(Admin.schedules.list("letters")))[0]?.isPaused)
+        assert.isTrue((yield* look(Admin.schedules.list("letters"))).items[0]?.isPaused)
         yield* look(Admin.schedules.resume("letters", "nightly"))
         yield* look(Admin.schedules.reset("letters", "nightly"))
         const error = yield* Effect.flip(look(Admin.schedules.reset("letters", "none")))

@@ -266,7 +266,7 @@ storeSuite((store, backend) => {
           yield* add("child", "", { dependsOn: { job: Letters, id: "later" } })
           yield* until(counted, ({ running }) => running === 1)
           yield* Layer.build(Letters.layerCron("yearly", { cron: "0 0 1 1 *", data: () => "" }))
-          yield* until(Tenant.transact(Admin.schedules.list("letters")), (found) => found.length === 1)
+          yield* until(Tenant.transact(Admin.schedules.list("letters")), ({ items }) => items.length === 1)
           // a worker looks at it once before it waits for a place of its key
           yield* until(parkedOf(type), (row) => row !== undefined)
         }))

@@ -33,7 +33,7 @@ export const populate = (path: ReadonlyArray<string>) =>
     yield* ada.cast("Crash")
     for (const name of ["emails", "llm", "reports"]) yield* Tenant.transact(jobType(name).add("prompt-1", null))
     yield* Layer.build(jobType("llm").layerCron("nightly", { cron: "0 3 29 2 *", data: () => null }))
-    yield* until(Tenant.transact(Admin.schedules.list("llm")), (found) => found.length === 1)
+    yield* until(Tenant.transact(Admin.schedules.list("llm")), ({ items }) => items.length === 1)
     const page = yield* until(
       Tenant.transact(Admin.deadLetters.list("Cart", ["ada"])),
       ({ items }) => items.length > 0

@@ -21,6 +21,7 @@ const serverOperations = (name: string, tuid: ReadonlyArray<string>): ReadonlyAr
   Admin.deadLetters.requeueAll(name, tuid),
   transact(Admin.deadLetters.remove(name, tuid, "0")),
   transact(Admin.deadLetters.removeAll(name, tuid)),
+  transact(Admin.servers.lock(name, tuid)),
   transact(Admin.servers.unlock(name, tuid)),
   Admin.servers.kill(name, tuid),
   transact(Admin.servers.cancelTimer(name, tuid, "reminder"))
@@ -118,17 +119,35 @@ storeSuite((store, backend) => {
         assert.deepStrictEqual(yield* tenantRows, before)
         // FoundationDB creates parent directories, but its fake does not
         yield* Layer.build(Tenant.layer(["names"]))
-        const below = yield* Effect.flip(Stream.runDrain(Admin.tenants.list(["names", "shpo 1"])))
+        const below = yield* Effect.flip(Stream.runDrain(Admin.tenants.listAll({ under: ["names", "shpo 1"] })))
         assert.include(below.message, `The closest existing name is ["names","shop 1"]`)
       }))
 
     test("tenantExists and tenants reject a path that Tenant.layer rejects", () =>
       Effect.gen(function*() {
         for (const path of [["\ud800"], ["names", ""], [1], "names", ["x".repeat(100_000)]] as Array<Array<string>>) {
-          for (const read of [Effect.asVoid(Admin.tenants.exists(path)), Stream.runDrain(Admin.tenants.list(path))]) {
-            assert.match((yield* Effect.flip(read)).message, /the path (must be|has \d+ bytes)/)
+          for (const read of [Effect.asVoid(Admin.tenants.exists(path)), Stream.runDrain(Admin.tenants.listAll({ under: path }))]) {
+            assert.match((yield* Effect.flip(read)).message, /the path must be|a path of \d+ bytes exceeds/)
           }
         }
+      }))
+
+    test("Admin.tenants.list pages through nested tenants and returns each path once", () =>
+      Effect.gen(function*() {
+        const paths = [["a"], ["a", "x"], ["a", "y"], ["b"], ["c"]].map((path) => ["paged", ...path])
+        for (const path of paths) yield* Layer.build(Tenant.layer(path))
+        for (const limit of [1, 2, 5]) {
+          const listed: Array<ReadonlyArray<string>> = []
+          let cursor: string | undefined
+          do {
+            const page: Admin.Page<ReadonlyArray<string>> = yield* Admin.tenants.list({ under: ["paged"], limit, cursor })
+            assert.isAtMost(page.items.length, limit)
+            listed.push(...page.items)
+            cursor = page.cursor
+          } while (cursor !== undefined)
+          assert.deepStrictEqual(listed, paths)
+        }
+        assert.deepInclude(yield* Effect.flip(Admin.tenants.list({ cursor: "15" })), { option: "cursor" })
       }))
 
     test("a suggestion is found among thousands of names", () =>

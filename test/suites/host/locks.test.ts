@@ -1,7 +1,7 @@
 /** Hosted servers under their locks, and the end of a host whose handlers run: as for servers that are started. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Option, Schedule, Schema, Scope } from "effect"
-import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
+import { Admin, DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { idle } from "../../support/idle.ts"
 import { elsewhere, inside, testsOf, until } from "../server/support.ts"
@@ -182,8 +182,8 @@ storeSuite((name, backend) => {
         const stall = yield* Stall.client(seven)
         yield* stall.cast("WorkCast")
         yield* Deferred.await(begun)
-        assert.isTrue(Option.isSome(yield* Tenant.transact(Stall.lock(seven))))
-        yield* Tenant.transact(Stall.unlock(seven))
+        assert.isTrue(Option.isSome(yield* Tenant.transact(Admin.servers.lock("Stall", seven.tuid))))
+        yield* Tenant.transact(Admin.servers.unlock("Stall", seven.tuid))
         assert.deepStrictEqual(yield* until(stall.state, (state) => state?.length === 1), ["worked 2"])
       })
     )

@@ -1,7 +1,7 @@
 /** Hosted servers: what wakes them, what is left of them at rest, and how hosts share them. Run on every backend. */
 import { assert, describe } from "@effect/vitest"
 import { Context, Deferred, Duration, Effect, Exit, Fiber, Layer, Schema, Scope } from "effect"
-import { DgenServer, Tenant, type Tuple } from "effect-dgen"
+import { Admin, DgenServer, Tenant, type Tuple } from "effect-dgen"
 import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
 import { IndexKeys } from "../../../src/internal/server/storage/readyIndex.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
@@ -332,7 +332,7 @@ storeSuite((name, backend) => {
         const pays = yield* Effect.forkChild(cart.priorityCall("Pay"))
         yield* until(cart.locked, (isLocked) => isLocked)
         yield* cart.cast("Add", { sku: "ink" })
-        assert.isTrue(yield* inside(yield* elsewhere)(Tenant.transact(Cart.unlock(seven))))
+        assert.isTrue(yield* inside(yield* elsewhere)(Tenant.transact(Admin.servers.unlock("Cart", seven.tuid))))
         yield* until(cart.state, (state) => state?.items.includes("ink") === true)
         assert.strictEqual((yield* failureOf(pays))._tag, "LockFenced")
         yield* atRest

@@ -1,6 +1,6 @@
 /** The server that the suites of keys run, started and hosted: it counts what took effect. */
 import { Deferred, Effect, Exit, Layer, Schema } from "effect"
-import { DgenServer, Tenant } from "effect-dgen"
+import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { recordKey } from "../../../src/internal/server/storage/idempotencyRecords.ts"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
@@ -120,7 +120,7 @@ export const kinds = {
       ),
     client: Till.client({ tuid }),
     kill: Effect.scoped(Effect.flatMap(Effect.suspend(() => startTill), (running) => running.kill)),
-    unlock: Till.unlock({ tuid }),
+    unlock: Admin.servers.unlock("Till", tuid),
     castTx: (item: string, key?: string) =>
       Tenant.transact(Till.castTx("Note", { item, times: 1 }, { tuid, ...(key === undefined ? {} : { idempotencyKey: key }) })),
     queue: Till.queue({ tuid })
@@ -134,7 +134,7 @@ export const kinds = {
       )))
     },
     kill: Effect.flatMap(HostedTill.client({ tuid }), (till) => till.kill),
-    unlock: HostedTill.unlock({ tuid }),
+    unlock: Admin.servers.unlock("HostedTill", tuid),
     client: HostedTill.client({ tuid }) as unknown as typeof Till.client extends (...args: any) => infer R ? R : never,
     castTx: (item: string, key?: string) =>
       Tenant.transact(HostedTill.castTx("Note", { item, times: 1 }, { tuid, ...(key === undefined ? {} : { idempotencyKey: key }) })),

@@ -1,10 +1,11 @@
 /** Jobs that are added by the clock. */
 import { assert } from "@effect/vitest"
 import { Cause, Cron, Effect, Logger, Option } from "effect"
-import { Jobs, Tenant } from "effect-dgen"
+import { Admin, Jobs, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { hostileValues } from "../../support/hostileValues.ts"
 import { until, untilTrue } from "../../support/until.ts"
+import { type ListedSchedule, schedulesOf } from "./schedules.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, elsewhere, opened, pass } from "./support.ts"
 
@@ -32,13 +33,13 @@ const ticksNow = Effect.map(
 )
 
 /** The schedule as it is listed. */
-const listed = Effect.map(transact(Work.schedules), (all) => {
+const listed = Effect.map(schedulesOf("work"), (all) => {
   assert.isAtMost(all.length, 1)
   return all[0]
 })
 
 /** Waits until the schedule is listed so. */
-const untilSchedule = (holds: (schedule: Jobs.Scheduled | undefined) => boolean) =>
+const untilSchedule = (holds: (schedule: ListedSchedule | undefined) => boolean) =>
   until(listed, (schedule) => holds(schedule))
 
 /** Runs with a logger whose lines, causes included, can be looked at. */
@@ -261,7 +262,7 @@ jobsSuite("schedules", ({ timed }) => {
       yield* untilSchedule((schedule) => schedule?.nextTick === Date.UTC(2030, 0, 16, 13))
       yield* TestClock.setTime(START)
       // sleeps of this clock are for a time of day, those of a machine pass
-      yield* transact(Work.runSchedule("c"))
+      yield* transact(Admin.schedules.run("work", "c"))
       yield* untilSchedule((schedule) => schedule?.nextTick === hour(13))
       yield* TestClock.setTime(hour(13))
       yield* untilSchedule((schedule) => schedule?.lastTick === hour(13))
@@ -362,7 +363,7 @@ jobsSuite("schedules", ({ timed }) => {
     "schedules are listed with their last and their next tick",
     START,
     Effect.gen(function*() {
-      assert.deepStrictEqual(yield* transact(Work.schedules), [])
+      assert.deepStrictEqual(yield* schedulesOf("work"), [])
       yield* started({ ...everyHour, cron: "@hourly", timeZone: "Europe/Rome" })
       const schedule = { name: "c", cron: "@hourly", timeZone: "Europe/Rome", isPaused: false }
       assert.deepStrictEqual(yield* listed, { ...schedule, lastTick: undefined, nextTick: hour(13) })
@@ -377,7 +378,7 @@ jobsSuite("schedules", ({ timed }) => {
     START,
     Effect.gen(function*() {
       const close = yield* started({ ...everyHour, missed: "all" })
-      yield* transact(Work.pauseSchedule("c"))
+      yield* transact(Admin.schedules.pause("work", "c"))
       yield* TestClock.setTime(hour(14))
       yield* close
       yield* started({ ...everyHour, missed: "all" })
@@ -385,7 +386,7 @@ jobsSuite("schedules", ({ timed }) => {
       const paused = yield* listed
       assert.deepStrictEqual([paused?.isPaused, paused?.nextTick], [true, undefined])
       yield* TestClock.setTime(hour(15) + MINUTE)
-      yield* transact(Work.resumeSchedule("c"))
+      yield* transact(Admin.schedules.resume("work", "c"))
       yield* untilSchedule((schedule) => schedule?.nextTick === hour(16))
       assert.deepStrictEqual(yield* ticksNow, [])
       yield* TestClock.setTime(hour(16))
@@ -399,14 +400,14 @@ jobsSuite("schedules", ({ timed }) => {
     Effect.gen(function*() {
       yield* started(everyHour)
       for (const isPaused of [false, true]) {
-        if (isPaused) yield* transact(Work.pauseSchedule("c"))
-        const [first, second] = yield* transact(Effect.all([Work.runSchedule("c"), Work.runSchedule("c")]))
+        if (isPaused) yield* transact(Admin.schedules.pause("work", "c"))
+        const [first, second] = yield* transact(Effect.all([Admin.schedules.run("work", "c"), Admin.schedules.run("work", "c")]))
         assert.notDeepEqual(first, second)
         assert.strictEqual(yield* nextTick, first[1])
         assert.strictEqual(yield* nextTick, second[1])
         yield* TestClock.setTime(START + MINUTE)
       }
-      yield* transact(Work.resumeSchedule("c"))
+      yield* transact(Admin.schedules.resume("work", "c"))
       yield* untilSchedule((schedule) => schedule?.nextTick === hour(13))
       yield* TestClock.setTime(hour(13))
       assert.strictEqual(yield* nextTick, hour(13))
@@ -418,7 +419,7 @@ jobsSuite("schedules", ({ timed }) => {
     START,
     Effect.gen(function*() {
       yield* yield* started(everyHour)
-      const [, asked] = yield* transact(Work.runSchedule("c"))
+      const [, asked] = yield* transact(Admin.schedules.run("work", "c"))
       yield* TestClock.setTime(START + MINUTE)
       yield* opened(Work.layerCron("c", everyHour))
       assert.strictEqual(yield* nextTick, asked)
@@ -431,7 +432,7 @@ jobsSuite("schedules", ({ timed }) => {
     Effect.gen(function*() {
       yield* yield* started({ ...everyHour, missed: "all" })
       yield* TestClock.setTime(hour(15) + MINUTE)
-      yield* transact(Work.resetSchedule("c"))
+      yield* transact(Admin.schedules.reset("work", "c"))
       yield* opened(Work.layerCron("c", { ...everyHour, missed: "all" }))
       yield* untilSchedule((schedule) => schedule?.nextTick === hour(16))
       assert.deepStrictEqual(yield* ticksNow, [])
@@ -443,7 +444,7 @@ jobsSuite("schedules", ({ timed }) => {
     START,
     Effect.gen(function*() {
       yield* started(everyHour)
-      yield* transact(Work.removeSchedule("c"))
+      yield* transact(Admin.schedules.remove("work", "c"))
       assert.isUndefined(yield* listed)
       yield* TestClock.setTime(hour(14))
       yield* pass("2 minutes")
@@ -459,13 +460,27 @@ jobsSuite("schedules", ({ timed }) => {
   )
 
   timed(
+    "Admin.schedules.list pages through the schedules in name order",
+    START,
+    Effect.gen(function*() {
+      for (const name of ["c", "a", "b"]) yield* opened(Work.layerCron(name, everyHour))
+      yield* until(schedulesOf("work"), (all) => all.length === 3)
+      const first = yield* transact(Admin.schedules.list("work", { limit: 2 }))
+      const second = yield* transact(Admin.schedules.list("work", { limit: 2, cursor: first.cursor }))
+      assert.deepStrictEqual([first, second].map(({ items }) => items.map(({ name }) => name)), [["a", "b"], ["c"]])
+      assert.isUndefined(second.cursor)
+    })
+  )
+
+  timed(
     "a schedule that is not there cannot be changed",
     START,
     Effect.gen(function*() {
-      const { pauseSchedule, removeSchedule, resetSchedule, resumeSchedule, runSchedule } = Work
-      const changes = [pauseSchedule, resumeSchedule, resetSchedule, runSchedule, removeSchedule]
+      yield* started(everyHour)
+      const { pause, remove, reset, resume, run } = Admin.schedules
+      const changes = [pause, resume, reset, run, remove]
       for (const change of changes) {
-        const error = yield* Effect.flip(transact(Effect.asVoid(change("none"))))
+        const error = yield* Effect.flip(transact(Effect.asVoid(change("work", "none"))))
         assert.strictEqual(error._tag, "ScheduleNotFound")
         assert.include(error.message, "\"none\"")
       }

@@ -1,13 +1,14 @@
 /** Schedules whose rows were written by other clocks, by other expressions, from outside, or by nobody. */
 import { assert } from "@effect/vitest"
 import { Effect, Layer, Logger, Scope } from "effect"
-import { Jobs, Tenant } from "effect-dgen"
+import { Admin, Jobs, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { packValue, unpackValue } from "../../../src/internal/encoding/codec.ts"
 import { JobKeys } from "../../../src/internal/jobs/definition/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { until } from "../../support/until.ts"
 import { overwrite } from "../server/support.ts"
+import { schedulesOf } from "./schedules.ts"
 import { jobsSuite } from "./suite.ts"
 import { allKeys, Data, data, elsewhere, opened, pass } from "./support.ts"
 
@@ -37,7 +38,7 @@ const stored = Effect.gen(function*() {
 
 const write = (value: Uint8Array) => Effect.flatMap(rowKey, (key) => overwrite([{ op: "set", key, value }]))
 
-const next = Effect.map(transact(Work.schedules), ([schedule]) => schedule?.nextTick)
+const next = Effect.map(schedulesOf("work"), ([schedule]) => schedule?.nextTick)
 
 const untilNext = (tick: number) => Effect.repeat(Effect.andThen(pass(1), next), { until: (found) => found === tick })
 
@@ -152,7 +153,7 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
           yield* opened(Work.layerCron("c", everyHour()))
           yield* untilNext(hour(13))
           yield* write(value)
-          assert.deepStrictEqual(yield* transact(Work.schedules), [])
+          assert.deepStrictEqual(yield* schedulesOf("work"), [])
           yield* TestClock.setTime(hour(13))
           yield* untilNext(hour(14))
           yield* untilWorked(ticks, 1)
@@ -173,9 +174,9 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
         yield* untilNext(hour(13))
         const identity = ((yield* stored) as Array<unknown>)[1]
         const then = START + daysAhead * DAY
-        // what `resetSchedule` writes there
+        // what `Admin.schedules.reset` writes there
         yield* write(packValue([1, identity, "0 * * * *", "UTC", then, null, null, then, false, []]))
-        yield* elsewhere(transact(Work.runSchedule("c")))
+        yield* elsewhere(transact(Admin.schedules.run("work", "c")))
         yield* untilNext(hour(13))
         yield* untilWorked(ticks, 1)
         yield* TestClock.setTime(hour(13))
@@ -195,7 +196,7 @@ jobsSuite("rows of schedules", ({ dated, timed }) => {
       yield* untilNext(hour(13))
       const asked: Array<number> = []
       for (let i = 0; i < 3; i++) {
-        asked.push((yield* transact(Kept.runSchedule("c")))[1])
+        asked.push((yield* transact(Admin.schedules.run("work", "c")))[1])
         yield* until(transact(Kept.counts), ({ pending }) => pending === i + 1)
       }
       assert.strictEqual(new Set(asked).size, 3)

@@ -6,6 +6,7 @@ import { SeededRandom } from "../../../src/internal/simulation/random.ts"
 import { libraryPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import * as Neighbours from "../../support/similarNames.ts"
+import { schedulesOf } from "../jobs/schedules.ts"
 import { overwrite, testsOf, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
@@ -260,14 +261,14 @@ const dependencies = Effect.gen(function*() {
 
 const scheduleNames = forEachSeed(Effect.fnUntraced(function*(random) {
   const left = Neighbours.strings(random)
-  const listed = transact(Work.schedules)
+  const listed = schedulesOf("work")
   for (const name of left) yield* Layer.build(Work.layerCron(name, { cron: "0 0 29 2 *", data: () => name }))
   yield* until(listed, (all) => all.length === left.length)
   while (left.length > 0) {
     assert.sameDeepMembers((yield* listed).map(({ isPaused, name }) => [name, isPaused]), left.map((n) => [n, false]))
     const name = left.pop()!
-    yield* transact(Work.pauseSchedule(name))
-    yield* transact(Work.removeSchedule(name))
+    yield* transact(Admin.schedules.pause("work", name))
+    yield* transact(Admin.schedules.remove("work", name))
   }
 }))
 
@@ -283,7 +284,7 @@ const tenants = isolated(Neighbours.strings, {
   expected: (label) => [{ key: [label], value: encoded(label) }],
   destroy: (name) => Effect.flatMap(CurrentTenant, ({ path }) => Tenant.remove([...path, name])),
   listings: [
-    Effect.flatMap(CurrentTenant, ({ path }) => Stream.runCollect(Stream.map(Admin.tenants.list(path), (p) => p.at(-1)!)))
+    Effect.flatMap(CurrentTenant, ({ path }) => Stream.runCollect(Stream.map(Admin.tenants.listAll({ under: path }), (p) => p.at(-1)!)))
   ]
 })
 

@@ -72,7 +72,7 @@ storeSuite((name, backend) => {
           assert.deepStrictEqual(itemsOf(desk), ["slow", "slow", "slow", "bad", "bad", "bad", "good"])
           assert.deepStrictEqual(desk.runs.slice(0, 3).map(({ attempt }) => attempt), [1, 2, 3])
           assert.strictEqual(new Set(desk.runs.slice(0, 3).map(({ id }) => id)).size, 1)
-          const { actions } = yield* Tenant.transact(own.durable.list({ state: "dead" }))
+          const { items: actions } = yield* Tenant.transact(Admin.durableActions.list(own, { state: "dead" }))
           assert.strictEqual(actions.length, 1)
           const [dead] = actions
           assert.strictEqual(dead!.id, desk.runs[3]!.id)
@@ -97,15 +97,15 @@ storeSuite((name, backend) => {
           const clerk = yield* run(desk)
           yield* clerk.call("Do", { item: "bad+bad" })
           yield* settled(own)
-          const ids = (yield* Tenant.transact(own.durable.list({ state: "dead" }))).actions.map(({ id }) => id)
+          const ids = (yield* Tenant.transact(Admin.durableActions.list(own, { state: "dead" }))).items.map(({ id }) => id)
           assert.strictEqual(ids.length, 2)
           yield* clerk.call("Do", { item: "wait+last" })
           isMended = true
           desk.runs.length = 0
-          assert.isTrue(yield* Tenant.transact(own.durable.requeueDead(ids[0]!)))
-          assert.isFalse(yield* Tenant.transact(own.durable.requeueDead(ids[0]!)))
-          assert.isFalse(yield* Tenant.transact(own.durable.requeueDead("nobody")))
-          assert.strictEqual(yield* Tenant.transact(own.durable.purgeDead()), 1)
+          assert.isTrue(yield* Tenant.transact(Admin.durableActions.requeue(own, ids[0]!)))
+          assert.isFalse(yield* Tenant.transact(Admin.durableActions.requeue(own, ids[0]!)))
+          assert.isFalse(yield* Tenant.transact(Admin.durableActions.requeue(own, "nobody")))
+          assert.strictEqual(yield* Admin.durableActions.removeAll(own), 1)
           yield* Deferred.succeed(gate, undefined)
           yield* settled(own)
           assert.deepStrictEqual(itemsOf(desk).filter((item) => item !== "wait"), ["last", "bad"])
@@ -117,10 +117,25 @@ storeSuite((name, backend) => {
           yield* clerk.call("Do", { item: "bad" })
           yield* settled(own)
           isMended = true
-          const [dead] = (yield* Tenant.transact(own.durable.list({ state: "dead" }))).actions
-          assert.isTrue(yield* Tenant.transact(own.durable.requeueDead(dead!.id)))
+          const [dead] = (yield* Tenant.transact(Admin.durableActions.list(own, { state: "dead" }))).items
+          assert.isTrue(yield* Tenant.transact(Admin.durableActions.requeue(own, dead!.id)))
           yield* settled(own)
           assert.strictEqual((yield* countsOf(own)).dead, 0)
+        })
+      )
+      live(
+        "remove and removeAll delete dead actions and no others",
+        Effect.gen(function*() {
+          const desk = newDesk(({ item }) => item === "bad" ? Effect.fail("no") : Effect.void)
+          const clerk = yield* run(desk)
+          yield* clerk.call("Do", { item: "good+bad+bad+bad+bad" })
+          yield* settled(own)
+          const remove = (id: string) => Tenant.transact(Admin.durableActions.remove(own, id))
+          const [good, bad] = desk.runs
+          assert.deepStrictEqual([yield* remove(good!.id), yield* remove(bad!.id), yield* remove(bad!.id)], [false, true, false])
+          assert.strictEqual(yield* Admin.durableActions.removeAll(own, { limit: 1 }), 1)
+          assert.strictEqual(yield* Admin.durableActions.removeAll(own), 2)
+          assert.deepStrictEqual(yield* countsOf(own), { pending: 0, running: 0, finished: 1, dead: 0 })
         })
       )
       live(
@@ -260,7 +275,7 @@ storeSuite((name, backend) => {
             yield* clerk.call("Do", { item: "bill fails" })
             yield* until(Effect.sync(() => desk.runs.length), (length) => length > 0)
             assert.strictEqual(desk.runs[0]!.item, "bill fails hush")
-            const { actions } = yield* Tenant.transact(own.durable.list())
+            const { items: actions } = yield* Tenant.transact(Admin.durableActions.list(own))
             assert.strictEqual(actions.length, 1)
             assert.notInclude(JSON.stringify(actions), "hush")
             assert.notInclude(String(actions.map(({ payload }) => payload)), "hush")
@@ -278,15 +293,15 @@ storeSuite((name, backend) => {
           yield* clerk.call("Do", { item: "bare" })
           yield* until(Effect.sync(() => desk.runs.length), (length) => length === 1)
           const items: Array<unknown> = []
-          let after: string | undefined
+          let cursor: string | undefined
           do {
-            const page: DgenServer.DurablePage<any> = yield* Tenant.transact(own.durable.list({ limit: 2, after }))
-            assert.isAtMost(page.actions.length, 2)
+            const page: Admin.Page<any> = yield* Tenant.transact(Admin.durableActions.list(own, { limit: 2, cursor }))
+            assert.isAtMost(page.items.length, 2)
             items.push(
-              ...page.actions.map(({ payload, state, tag, tuid }) => [tag, state, payload.success?.item, tuid])
+              ...page.items.map(({ payload, state, tag, tuid }) => [tag, state, payload.success?.item, tuid])
             )
-            after = page.next
-          } while (after !== undefined)
+            cursor = page.cursor
+          } while (cursor !== undefined)
           assert.deepStrictEqual(items, [
             ["Send", "running", "a", tuid],
             ["Send", "pending", "b", tuid],
@@ -294,7 +309,7 @@ storeSuite((name, backend) => {
             ["Send", "pending", "d", tuid],
             ["Bare", "pending", undefined, tuid]
           ])
-          const { actions } = yield* Tenant.transact(own.durable.list({ state: "pending" }))
+          const { items: actions } = yield* Tenant.transact(Admin.durableActions.list(own, { state: "pending" }))
           assert.strictEqual(actions.length, 4)
           yield* Scope.close(scope, Exit.void)
         })
@@ -318,13 +333,13 @@ storeSuite((name, backend) => {
           assert.notInclude(JSON.stringify(billed), "hush")
           yield* clerk.call("Do", { item: "bad" })
           yield* settled(own)
-          const [dead] = (yield* Tenant.transact(own.durable.list({ state: "dead" }))).actions
+          const [dead] = (yield* Tenant.transact(Admin.durableActions.list(own, { state: "dead" }))).items
           yield* clerk.call("Do", { item: "wait+gone+last" })
           yield* until(Effect.sync(() => itemsOf(desk).includes("wait")), (is) => is)
           isMended = true
           assert.strictEqual(yield* Tenant.transact(Admin.jobs.requeue(typeOf("Send"), dead!.id)), "pending")
           // the one that runs is taken away: the next one goes on
-          const running = (yield* Tenant.transact(own.durable.list({ state: "running" }))).actions
+          const running = (yield* Tenant.transact(Admin.durableActions.list(own, { state: "running" }))).items
           yield* Tenant.transact(Admin.jobs.remove(typeOf("Send"), running[0]!.id))
           yield* settled(own)
           assert.deepStrictEqual(itemsOf(desk).slice(-3), ["gone", "last", "bad"])
@@ -339,16 +354,20 @@ storeSuite((name, backend) => {
               Effect.flip(Tenant.transact(asked) as Effect.Effect<unknown, DgenServer.InvalidOption, Tenant.Tenant>),
               ({ _tag, option }) => [_tag, option]
             )
-          const durable: any = own.durable
-          assert.deepStrictEqual(yield* refused(durable.list({ limit: 0 })), ["InvalidOption", "limit"])
-          assert.deepStrictEqual(yield* refused(durable.list({ state: "lost" })), ["InvalidOption", "state"])
-          assert.deepStrictEqual(yield* refused(durable.list({ after: "\u0000" })), ["InvalidOption", "after"])
-          assert.deepStrictEqual(yield* refused(durable.list(7)), ["InvalidOption", "options"])
-          assert.deepStrictEqual(yield* refused(durable.requeueDead(7)), ["InvalidOption", "id"])
-          assert.deepStrictEqual(yield* refused(durable.requeueDead("\ud800")), ["InvalidOption", "id"])
-          assert.deepStrictEqual(yield* refused(durable.purgeDead({ limit: 1.5 })), ["InvalidOption", "limit"])
-          assert.deepStrictEqual(yield* refused(durable.purgeDead({ tuid: ["one"] })), ["InvalidOption", "tuid"])
-          assert.deepStrictEqual(yield* refused(durable.purgeDead(null)), ["InvalidOption", "options"])
+          const rejectedRemoveAll = (options: any) =>
+            Effect.map(Effect.flip(Admin.durableActions.removeAll(own, options)), (error: any) => [error._tag, error.option])
+          const durable: any = Admin.durableActions
+          assert.deepStrictEqual(yield* refused(durable.list(own, { limit: 0 })), ["InvalidOption", "limit"])
+          assert.deepStrictEqual(yield* refused(durable.list(own, { state: "lost" })), ["InvalidOption", "state"])
+          assert.deepStrictEqual(yield* refused(durable.list(own, { cursor: "\u0000" })), ["InvalidOption", "cursor"])
+          assert.deepStrictEqual(yield* refused(durable.list(own, 7)), ["InvalidOption", "options"])
+          assert.deepStrictEqual(yield* refused(durable.requeue(own, 7)), ["InvalidOption", "id"])
+          assert.deepStrictEqual(yield* refused(durable.requeue(own, "\ud800")), ["InvalidOption", "id"])
+          assert.deepStrictEqual(yield* rejectedRemoveAll({ limit: 1.5 }), ["InvalidOption", "limit"])
+          assert.deepStrictEqual(yield* rejectedRemoveAll({ tuid: ["one"] }), ["InvalidOption", "tuid"])
+          assert.deepStrictEqual(yield* rejectedRemoveAll(null), ["InvalidOption", "options"])
+          assert.deepStrictEqual(yield* refused(durable.remove(own, 7)), ["InvalidOption", "id"])
+          assert.deepStrictEqual(yield* refused(durable.list(nameOf(own))), ["InvalidOption", "definition"])
           const layer = (options: any) => Effect.flip(Effect.scoped(workerOf(own, newDesk(), options)))
           assert.strictEqual((yield* layer({ concurrency: 0 })).option, "concurrency")
           assert.strictEqual((yield* layer({ shutdownGrace: "soon" })).option, "shutdownGrace")

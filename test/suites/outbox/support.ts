@@ -1,6 +1,6 @@
 /** The server that the suites of durable actions run, started and hosted, and what its actions did. */
 import { Effect, Layer, Redacted, Schedule, Schema, type Scope } from "effect"
-import { DgenServer, Tenant } from "effect-dgen"
+import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { getJobKeys } from "../../../src/internal/jobs/definition/model.ts"
 import { typeOf } from "../../../src/internal/server/outbox/storage.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
@@ -173,4 +173,4 @@ export const signOf = (own: typeof Clerk, tag: string) =>
 export const nameOf = (own: typeof Clerk): string => own.key.slice("effect-dgen/server/".length)
 
 /** How many there are in each state. */
-export const countsOf = (own: typeof Clerk) => Tenant.transact(own.durable.counts)
+export const countsOf = (own: typeof Clerk) => Tenant.transact(Admin.durableActions.counts(own))

@@ -1,7 +1,7 @@
 /** What programs without types can pass to servers: typed errors that name the server, and nothing written. */
 import { assert, describe, inject, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Schema, SchemaGetter } from "effect"
-import { DgenQueue, Tenant } from "effect-dgen"
+import { Admin, DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { defectOf, fast, scan, type Tests, testsOf } from "./support.ts"
@@ -175,9 +175,7 @@ storeSuite((name, backend) => {
           for (
             const transaction of [
               loose.castTx("Note", { text: "" }, which),
-              loose.castAllTx([["Note", { text: "" }]], which),
-              loose.lock(which),
-              loose.unlock(which)
+              loose.castAllTx([["Note", { text: "" }]], which)
             ]
           ) assert.deepStrictEqual(told(yield* Effect.flip(Tenant.transact(transaction))), expected)
           const error: any = yield* Effect.flip(Tenant.transact(DgenQueue.length(loose.queue(which))))
@@ -185,6 +183,10 @@ storeSuite((name, backend) => {
         }
         for (const bad of [undefined, null, "Till", [], [{}], long]) {
           assert.deepStrictEqual(told(yield* Effect.flip(start({ tuid: bad }))), ["InvalidTuid", "Till"])
+          for (const operation of [Admin.servers.lock, Admin.servers.unlock]) {
+            const error = yield* Effect.flip(Tenant.transact<unknown, unknown>(operation("Till", bad as never)))
+            assert.deepInclude(error, { _tag: "InvalidOption", option: "tuid" })
+          }
         }
         assert.deepStrictEqual(yield* scan(tuid), [])
       })

@@ -1,7 +1,7 @@
 /** Bytes in the store that nobody here wrote: each costs its own message or its own call, and no other waits for ever. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Schema } from "effect"
-import { DgenQueue, Tenant, Tuple } from "effect-dgen"
+import { Admin, DgenQueue, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../../src/internal/encoding/codec.ts"
 import { processPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
@@ -108,7 +108,7 @@ storeSuite((name, backend) => {
           assert.strictEqual((yield* Effect.flip(server.locked))._tag, "StateError")
           assert.strictEqual((yield* Effect.flip(server.call("Sum")))._tag, "ServerStopped")
           assert.strictEqual((yield* Effect.flip(startLedger()))._tag, "StateError")
-          yield* Tenant.transact(Ledger.lock({ tuid }))
+          yield* Tenant.transact(Admin.servers.lock("Ledger", tuid))
           yield* server.kill
           assert.deepStrictEqual(yield* scan(tuid), [])
         })

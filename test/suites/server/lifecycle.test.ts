@@ -1,7 +1,7 @@
 /** How servers begin and end: init, tuids, reset, scopes, kill (rules R9, R24 to R26). */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Option, Schema, Scope } from "effect"
-import { DgenQueue, Tenant, Transaction, Tuple } from "effect-dgen"
+import { Admin, DgenQueue, Tenant, Transaction, Tuple } from "effect-dgen"
 import { libraryPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
@@ -120,11 +120,11 @@ storeSuite((name, backend) => {
         yield* begun
         yield* holder.priorityCall("Count", { by: 7 })
         yield* client.cast("Note", { item: "queued" })
-        const lock = yield* Tenant.transact(Desk.lock())
+        const lock = yield* Tenant.transact(Admin.servers.lock("Desk", ["Desk"]))
         const reset = yield* Effect.flatMap(elsewhere, (context) => inside(context)(startDesk(locked, { reset: true })))
         assert.deepStrictEqual(yield* reset.state, { log: [], count: 0 })
         assert.isTrue(yield* reset.locked)
-        assert.deepStrictEqual(yield* Tenant.transact(Desk.lock()), lock)
+        assert.deepStrictEqual(yield* Tenant.transact(Admin.servers.lock("Desk", ["Desk"])), lock)
         assert.isTrue(Option.isSome(lock))
         assert.strictEqual(yield* reset.queueLength, 2)
         yield* go

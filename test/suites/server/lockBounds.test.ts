@@ -1,7 +1,7 @@
 /** What a held lock keeps out, and what it does not end for (rules R11, R20, R21). */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Option } from "effect"
-import { DgenServer, Tenant, Transaction } from "effect-dgen"
+import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import { Desk, done, held, type Locked, logged, startDesk } from "./lockServer.ts"
 import { elsewhere, failureOf, inside, testsOf, until, waitingCalls } from "./support.ts"
@@ -31,7 +31,7 @@ storeSuite((name, backend) => {
           }
         }
         assert.isUndefined(yield* Tenant.transact(Transaction.get(["locked by", "b"])))
-        const lock = Option.getOrThrow(yield* Tenant.transact(Desk.lock()))
+        const lock = Option.getOrThrow(yield* Tenant.transact(Admin.servers.lock("Desk", ["Desk"])))
         assert.strictEqual(lock.tag, "Work")
         yield* go
         assert.strictEqual(yield* Fiber.join(call), "a 1")

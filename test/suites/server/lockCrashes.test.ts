@@ -1,7 +1,7 @@
 /** What becomes of a message whose locked handler dies: it is tried again like one whose handler died, or it is lost and the log says so. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Schedule } from "effect"
-import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
+import { Admin, DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import { Desk, done, type Locked, startDesk } from "./lockServer.ts"
 import { keptLogs, scan, testsOf, until } from "./support.ts"
@@ -184,7 +184,7 @@ storeSuite((name, backend) => {
         const server = yield* startDesk(locked, { deadLetterThreshold: 3 })
         yield* server.cast("WorkCast", { item: "a" })
         yield* Deferred.await(begun)
-        yield* Tenant.transact(Desk.unlock())
+        yield* Tenant.transact(Admin.servers.unlock("Desk", ["Desk"]))
         yield* until(server.queueLength, (length) => length === 0)
         assert.deepStrictEqual(attempts, [1, 2])
         assert.deepStrictEqual(yield* server.call("Log"), ["lock a", "lock a", "done a"])

@@ -4,7 +4,7 @@
  */
 import { assert, describe } from "@effect/vitest"
 import { Clock, Deferred, Effect, Exit, Fiber, Option, Scope } from "effect"
-import { type DgenServer, DgenQueue, Tenant } from "effect-dgen"
+import { Admin, type DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
 import { Desk, done, held, type Locked, startDesk } from "./lockServer.ts"
@@ -31,7 +31,7 @@ const quick = () => {
   return { runs, locked }
 }
 
-const lockOf = Tenant.transact(Desk.lock())
+const lockOf = Tenant.transact(Admin.servers.lock("Desk", ["Desk"]))
 
 /** Nothing of a lock, or of its message, is left. */
 const nothingKept = Effect.gen(function*() {
@@ -262,10 +262,10 @@ storeSuite((name, backend) => {
           const client = yield* Desk.client()
           const call = yield* Effect.forkChild((inline ? server : client).call("Work", { item: "a" }))
           yield* Deferred.await(begun)
-          assert.isTrue(yield* Tenant.transact(Desk.unlock()))
+          assert.isTrue(yield* Tenant.transact(Admin.servers.unlock("Desk", ["Desk"])))
           assert.strictEqual(yield* Fiber.join(call), "a 2")
           assert.deepStrictEqual(runs, ["a 1", "a 2"])
-          assert.isFalse(yield* Tenant.transact(Desk.unlock()))
+          assert.isFalse(yield* Tenant.transact(Admin.servers.unlock("Desk", ["Desk"])))
           assert.deepStrictEqual(yield* server.call("Log"), ["lock a", "lock a", "done a"])
           yield* nothingKept
         })
@@ -274,11 +274,14 @@ storeSuite((name, backend) => {
     live(
       "of a server that does not exist: there is nothing to see and nothing to break",
       Effect.gen(function*() {
-        assert.isTrue(Option.isNone(yield* Tenant.transact(Desk.lock({ tuid: ["nobody"] }))))
-        assert.isFalse(yield* Tenant.transact(Desk.unlock({ tuid: ["nobody"] })))
+        yield* startDesk(() => Effect.never)
+        for (const operation of [Admin.servers.lock, Admin.servers.unlock]) {
+          const error = yield* Effect.flip(Tenant.transact<unknown, { readonly _tag: string }>(operation("Desk", ["nobody"])))
+          assert.strictEqual(error._tag, "ServerNotFound")
+        }
         assert.deepStrictEqual(yield* scan(["nobody"]), [])
-        const error = yield* Effect.flip(Tenant.transact(Desk.lock({ tuid: [] })))
-        assert.strictEqual(error._tag, "InvalidTuid")
+        const error = yield* Effect.flip(Tenant.transact(Admin.servers.lock("Desk", [])))
+        assert.deepInclude(error, { _tag: "InvalidOption", option: "tuid" })
       })
     )
     live(
@@ -287,7 +290,7 @@ storeSuite((name, backend) => {
         const { begun, go, locked } = yield* held
         const tenant = yield* CurrentTenant
         const look = Effect.provideService(Effect.map(lockOf, Option.getOrThrow), CurrentTenant, tenant)
-        const seen: Array<DgenServer.LockInfo> = []
+        const seen: Array<Admin.LockInfo> = []
         const server = yield* startDesk((item, state, context) =>
           Effect.andThen(Effect.map(Effect.orDie(look), (lock) => seen.push(lock)), locked(item, state, context))
         )

@@ -1,7 +1,7 @@
 /** What a lock does while it is held, and how it ends when all goes well (rules R18, R20, R21). */
 import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Exit, Fiber, Option } from "effect"
-import { DgenServer, DgenQueue, Tenant, Transaction } from "effect-dgen"
+import { Admin, DgenServer, DgenQueue, Tenant, Transaction } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
 import { Desk, done, held, logged, Refused, startDesk } from "./lockServer.ts"
@@ -52,11 +52,11 @@ storeSuite((name, backend) => {
           Effect.gen(function*() {
             const { begun, go, locked } = yield* held
             const server = yield* startDesk(locked, options)
-            assert.isTrue(Option.isNone(yield* Tenant.transact(Desk.lock())))
+            assert.isTrue(Option.isNone(yield* Tenant.transact(Admin.servers.lock("Desk", ["Desk"]))))
             const before = yield* Clock.currentTimeMillis
             const call = yield* Effect.forkChild(server[operation]("Work", { item: "a" }))
             yield* begun
-            const lock = Option.getOrThrow(yield* Tenant.transact(Desk.lock()))
+            const lock = Option.getOrThrow(yield* Tenant.transact(Admin.servers.lock("Desk", ["Desk"])))
             assert.strictEqual(lock.tag, "Work")
             assert.strictEqual(lock.kind, "call")
             assert.strictEqual(lock.attempts, way === "priority" ? undefined : 0)
@@ -65,7 +65,7 @@ storeSuite((name, backend) => {
             assert.match(lock.token, /^[0-9a-f]+$/)
             yield* go
             yield* Fiber.join(call)
-            assert.isTrue(Option.isNone(yield* Tenant.transact(Desk.lock())))
+            assert.isTrue(Option.isNone(yield* Tenant.transact(Admin.servers.lock("Desk", ["Desk"]))))
           })
         )
         live(
@@ -214,7 +214,7 @@ storeSuite((name, backend) => {
             let runs = 0
             const times: Array<number> = []
             const tenant = yield* CurrentTenant
-            const since = Tenant.transact(Desk.lock()).pipe(
+            const since = Tenant.transact(Admin.servers.lock("Desk", ["Desk"])).pipe(
               Effect.map((lock) => Option.getOrThrow(lock).since.epochMilliseconds),
               Effect.provideService(CurrentTenant, tenant)
             )

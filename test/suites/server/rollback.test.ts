@@ -1,7 +1,7 @@
 /** What a handler that fails takes back, and what a message keeps when it is put back. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Option, Schema } from "effect"
-import { DgenQueue, Tenant, Transaction } from "effect-dgen"
+import { Admin, DgenQueue, Tenant, Transaction } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { testsOf } from "./support.ts"
@@ -92,7 +92,7 @@ storeSuite((name, backend) => {
           }))
         const other = yield* Effect.forkChild(server.call("Hold", undefined, { timeout: "1 minute" }))
         yield* Deferred.await(first)
-        assert.isTrue(yield* Tenant.transact(Till.unlock()))
+        assert.isTrue(yield* Tenant.transact(Admin.servers.unlock("Till", ["Till"])))
         // a second consumer takes the message, since the first still runs its handler
         yield* start({ consumeK: 5 }, (id) =>
           Effect.sync(() => {
@@ -124,7 +124,7 @@ storeSuite((name, backend) => {
         yield* Tenant.transact(DgenQueue.requeue(Till.queue(), letter!.id))
         yield* Deferred.await(died[1])
         assert.isTrue(letters[0] !== "" && letters[0] === letters[1])
-        assert.isTrue(Option.isNone(yield* Tenant.transact(Till.lock())))
+        assert.isTrue(Option.isNone(yield* Tenant.transact(Admin.servers.lock("Till", ["Till"]))))
       })
     )
   })

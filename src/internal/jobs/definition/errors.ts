@@ -153,7 +153,7 @@ export class InvalidId extends Schema.TaggedError<InvalidId>("effect-dgen/Jobs/I
  * @category errors
  */
 export class ScheduleNotFound
-  extends Schema.TaggedError<ScheduleNotFound>("effect-dgen/Jobs/ScheduleNotFound")("ScheduleNotFound", {
+  extends Schema.TaggedError<ScheduleNotFound>("effect-dgen/Admin/ScheduleNotFound")("ScheduleNotFound", {
     type: Schema.Unknown,
     name: Schema.String,
     /** The most similar existing names. Only `Admin` sets this field. */

@@ -11,54 +11,33 @@ import { deferredWrites } from "../storage/deferredWrites.ts"
 import { tryLoad } from "../storage/indexes.ts"
 import * as Row from "./row.ts"
 
-/** Maximum number of schedules listed per type. */
-const MAX_LISTED_SCHEDULES = 1_000
-
 /**
  * Maximum number of requested runs that have not been added yet. Reaching it suggests that no process runs the
  * schedule.
  */
 const MAX_PENDING_RUNS = 100
 
-/**
- * A schedule as a list shows it.
- *
- * @since 0.1.0
- * @category models
- */
-export interface Scheduled {
-  readonly name: string
-  /** The cron expression, as it was written. */
-  readonly cron: string
-  readonly timeZone: string
-  readonly isPaused: boolean
-  /** The last tick that was handled, in milliseconds since 1970; `undefined` before the first. */
-  readonly lastTick: number | undefined
-  /** The tick that comes next, or is overdue because no process runs the schedule; `undefined` while it is paused. */
-  readonly nextTick: number | undefined
+/** A page of stored schedules. `next` is the key at which the next page begins, or `undefined` on the last page. */
+interface SchedulePage {
+  readonly items: ReadonlyArray<{ readonly name: string; readonly row: Row.Row }>
+  readonly next: Uint8Array | undefined
 }
 
-const shown = (name: string, row: Row.Row): Scheduled => ({
-  name,
-  cron: row.expression,
-  timeZone: row.timeZone,
-  isPaused: row.isPaused,
-  lastTick: row.lastMillis,
-  nextTick: row.isPaused ? undefined : row.nextMillis
-})
-
-export const list = (model: JobTypeModel): Effect.Effect<ReadonlyArray<Scheduled>, never, Transaction> =>
+/** Reads up to `limit` schedules in name order, starting at the key `begin`. Skips rows that cannot be decoded. */
+export const list = (
+  model: JobTypeModel,
+  { begin, limit }: { readonly begin?: Uint8Array; readonly limit: number }
+): Effect.Effect<SchedulePage, never, Transaction> =>
   withJobScope(model, ({ keys, tx }) => {
-    const { begin, end } = Tuple.range([], keys.schedules)
-    return Effect.map(
-      tx.getRange(begin, end, { limit: MAX_LISTED_SCHEDULES, snapshot: true }),
-      (rows) =>
-        rows.flatMap(({ key, value }) => {
-          const name = keys.lastElement(key, keys.schedules)
-          const row = Row.decode(value)
-          return typeof name === "string" && typeof row === "object" ? [shown(name, row)] : []
-        })
-    )
+    const range = Tuple.range([], keys.schedules)
+    return Effect.map(tx.getRange(begin ?? range.begin, range.end, { limit: limit + 1, snapshot: true }), (rows) => ({
+      items: rows.slice(0, limit).flatMap(({ key, value }) => {
+        const name = keys.lastElement(key, keys.schedules)
+        const row = Row.decode(value)
+        return typeof name === "string" && typeof row === "object" ? [{ name, row }] : []
+      }),
+      next: rows[limit]?.key
+    }))
   })
 
 type ScheduleError = ScheduleNotFound | InvalidOption

@@ -5,7 +5,6 @@ import type * as Duration from "effect/Duration"
 import type * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
 import type * as Layer from "effect/Layer"
-import type * as Option from "effect/Option"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
 import type { DgenQueue } from "../../../DgenQueue.ts"
@@ -14,7 +13,7 @@ import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import type { Page } from "../../encoding/page.ts"
-import type { DurableAction, DurableActions, DurableTag, DurableWorkerOptions } from "./durable.ts"
+import type { DurableTag, DurableWorkerOptions } from "./durable.ts"
 import type * as Errors from "./errors.ts"
 import type * as Model from "./model.ts"
 import type { HostOptions, Options, TimerOptions, Address, AddressArgs, HostedAddress } from "./options.ts"
@@ -307,21 +306,6 @@ export interface Behaviour<Self, E> {
 }
 
 /**
- * A lock that is held: by which message, since when, and how often handling the message failed before (`undefined` for
- * one that came past the queue).
- *
- * @since 0.1.0
- * @category models
- */
-export interface LockInfo {
-  readonly token: string
-  readonly since: DateTime.Utc
-  readonly tag: string
-  readonly kind: Model.MessageKind
-  readonly attempts: number | undefined
-}
-
-/**
  * The class that `DgenServer.Service` returns. It is the service key of the server's handle, and has the static methods
  * that implement, run and address servers of the definition.
  *
@@ -376,11 +360,6 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
   readonly layerDurable: [DurableTag<A>] extends [never] ? `declare an action of ${Name} with DgenServer.durable` : (
     options?: DurableWorkerOptions
   ) => Layer.Layer<never, Errors.InvalidOption, Tenant | ActionsOf<Name>>
-  /** The durable actions of all servers of this definition, for operators. */
-  readonly durable: [DurableTag<A>] extends [never] ? `declare an action of ${Name} with DgenServer.durable`
-    : DurableActions<
-      { [T in DurableTag<A>]: DurableAction<T, ProtocolTypes.ActionPayload<A[T]>> }[DurableTag<A>]
-    >
   /** Starts the server with the given `tuid` and returns its handle. The handle stops when the scope closes. */
   readonly start: <E>(
     behaviour: Behaviour<Self, E>,
@@ -610,13 +589,4 @@ export interface ServiceClass<Self, Name extends string, State, M, A, IsHosted e
   readonly replyTo: <C = any>(from: ProtocolTypes.From<C>, exit: ProtocolTypes.ReplyExitFor<M, C>) => Effect.Effect<void, never, Transaction>
   /** Returns a server's queue, for use with `DgenQueue`. */
   readonly queue: (...address: AddressArgs<IsHosted>) => DgenQueue
-  /** The lock of a server, if it is held: for operators. */
-  readonly lock: (
-    ...address: AddressArgs<IsHosted>
-  ) => Effect.Effect<Option.Option<LockInfo>, Errors.InvalidTuid, Transaction>
-  /**
-   * Breaks the lock of a server, if it is held: for operators. Its message is queued again, with one more attempt behind
-   * it; its holder writes nothing. Succeeds with whether the lock was held.
-   */
-  readonly unlock: (...address: AddressArgs<IsHosted>) => Effect.Effect<boolean, Errors.InvalidTuid, Transaction>
 }

@@ -242,3 +242,6 @@ export interface Handle extends Client {
 
 /** The decoded reply to a call. */
 export type ReplyExit = Exit.Exit<unknown, unknown>
+
+/** The property of a service class that holds its `Definition`. */
+export const DefinitionKey = Symbol.for("effect-dgen/DgenServer/definition")

@@ -2,9 +2,12 @@
  * What a program asks of the durable actions of a definition's servers: looks, which conflict with nobody, and what becomes of
  * dead ones.
  */
+import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
+import type { BackendError } from "../../../BackendError.ts"
+import type { Tenant } from "../../../Tenant.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
@@ -12,23 +15,19 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { unpackValue } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { problemOfOptions } from "../../encoding/filterOptions.ts"
+import type { Page } from "../../encoding/page.ts"
 import { isState } from "../../jobs/definition/layout.ts"
 import { type JobScope, getJobKeys } from "../../jobs/definition/model.ts"
 import * as Listing from "../../jobs/operations/list.ts"
 import { tryLoad } from "../../jobs/storage/indexes.ts"
 import { removeJob } from "../../jobs/storage/removal.ts"
 import { decodeRow, readData, type StoredJobRow } from "../../jobs/storage/row.ts"
+import { CurrentTenant } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
+import { transact } from "../../transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
-import type {
-  DurableAction,
-  DurableActions,
-  DurableCounts,
-  DurableListOptions,
-  DurablePage
-} from "../definition/durable.ts"
 import { InvalidOption, InvalidPayload } from "../definition/errors.ts"
-import type { Definition } from "../definition/model.ts"
+import { type Definition, DefinitionKey } from "../definition/model.ts"
 import { formatTuid } from "../storage/layout.ts"
 import { type Data, modelOfTag, modelsOf } from "./jobs.ts"
 import { append, ChainKeys, rowsIn, tuidOf } from "./storage.ts"
@@ -41,7 +40,72 @@ const MAX_TAGS = 10_000
 /** Pieces of rows that a page reads at the most: more than one action can have, and not too many for a transaction. */
 const MAX_CHUNKS_PER_PAGE = 100
 
+/**
+ * The state of a durable action:
+ *
+ * - `pending`: it waits for its next attempt, or for earlier actions of its server.
+ * - `running`: its handler is running.
+ * - `finished`: its handler succeeded. Finished actions are retained for one hour.
+ * - `dead`: it will not be retried. Dead actions stay until they are requeued or removed.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export type DurableState = "pending" | "running" | "finished" | "dead"
+
+/**
+ * The number of durable actions in each state, over all servers of a definition.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export type DurableCounts = { readonly [S in DurableState]: number }
+
+/**
+ * A durable action, as returned by `Admin.durableActions.list`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface DurableAction<out Tag extends string, out Payload> {
+  readonly id: string
+  /** The server that requested the action. Empty if the stored action is too damaged to identify it. */
+  readonly tuid: Tuple.Tuple
+  readonly tag: Tag
+  /** The payload decoded with the action's schema, or the decoding error. `Redacted` parts stay wrapped. */
+  readonly payload: Result.Result<Payload, InvalidPayload>
+  readonly state: DurableState
+  readonly attempts: number
+  /** The error of the last attempt, or an empty string if it did not fail. */
+  readonly error: string
+  /** When the action is or was due. `undefined` while it waits for earlier actions of its server. */
+  readonly scheduledAt: DateTime.Utc | undefined
+  /** When the action finished or became dead. */
+  readonly endedAt: DateTime.Utc | undefined
+}
+
+/**
+ * Options of `Admin.durableActions.list`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface DurableListOptions {
+  /** Lists only actions in this state. Default: all states. */
+  readonly state?: DurableState | undefined
+  /** Maximum number of actions in the page, from 1 to 1,000. Default: 100. */
+  readonly limit?: number | undefined
+  /** The `cursor` of the previous page. Omit it for the first page. */
+  readonly cursor?: string | undefined
+}
+
 type Action = DurableAction<string, unknown>
+
+/** Returns the definition of a service class that was created with `DgenServer.Service`. */
+const resolveDefinition = (service: unknown): Effect.Effect<Definition, InvalidOption> =>
+  Predicate.hasProperty(service, DefinitionKey)
+    ? Effect.succeed(service[DefinitionKey] as Definition)
+    : Effect.fail(new InvalidOption({ option: "definition", problem: "must be a class created with DgenServer.Service" }))
 
 /** The tags that there have been jobs of, also those that this version does not declare. */
 export const readStoredTags = (tx: Attempt, name: string): Effect.Effect<ReadonlyArray<string>> => {
@@ -76,8 +140,9 @@ const readJobScopes = (
       ])
   )
 
-const counts = (definition: Definition): Effect.Effect<DurableCounts, never, Transaction> =>
+export const counts = (service: unknown): Effect.Effect<DurableCounts, InvalidOption, Transaction> =>
   Effect.gen(function*() {
+    const definition = yield* resolveDefinition(service)
     const tx = yield* CurrentAttempt
     const jobScopes = yield* readJobScopes(tx, definition)
     const waiting = Counters.read(yield* tx.get(new ChainKeys(tx.prefix, definition.name).count, true))
@@ -131,15 +196,15 @@ const validateListOptions = (server: string, options: unknown): Result.Result<Va
   if (!Predicate.isObject(options)) {
     return Result.fail(invalidOption(server, "options", `must be an object, not ${formatValue(options)}`))
   }
-  const { after, limit = DEFAULT_PAGE_SIZE, state } = options as Record<string, unknown>
+  const { cursor: encodedCursor, limit = DEFAULT_PAGE_SIZE, state } = options as Record<string, unknown>
   const problem = validateLimit(server, limit)
   if (problem !== undefined) return Result.fail(problem)
   if (state !== undefined && !isState(state)) {
     return Result.fail(invalidOption(server, "state", `must be pending, running, finished or dead, not ${formatValue(state)}`))
   }
-  const cursor = after === undefined ? START : decodeCursor(after)
+  const cursor = encodedCursor === undefined ? START : decodeCursor(encodedCursor)
   return cursor === undefined
-    ? Result.fail(invalidOption(server, "after", "must be the `next` of a page"))
+    ? Result.fail(invalidOption(server, "cursor", "must be the cursor of a previous page"))
     : Result.succeed({ state, limit: limit as number, cursor })
 }
 
@@ -188,8 +253,8 @@ const listActionJobs = Effect.fnUntraced(function*(
       state,
       attempts,
       error,
-      dueMillis: scheduledAt.epochMilliseconds,
-      endedMillis: endedAt?.epochMilliseconds
+      scheduledAt,
+      endedAt
     })
   }
   return { actions, next: cursor }
@@ -223,8 +288,8 @@ const listWaitingActions = Effect.fnUntraced(function*(
       state: "pending",
       attempts: 0,
       error: "",
-      dueMillis: undefined,
-      endedMillis: undefined
+      scheduledAt: undefined,
+      endedAt: undefined
     }
   })
   const last = entries.at(-1)?.last
@@ -232,15 +297,16 @@ const listWaitingActions = Effect.fnUntraced(function*(
   return { actions, next: isEnd ? undefined : Buffer.from(last.subarray(keys.rows.length)).toString("hex") }
 })
 
-const list = Effect.fnUntraced(function*(
-  definition: Definition,
-  options: unknown
-): Effect.fn.Return<DurablePage<Action>, InvalidOption, Transaction> {
+export const list = Effect.fnUntraced(function*(
+  service: unknown,
+  options: unknown = {}
+): Effect.fn.Return<Page<Action>, InvalidOption, Transaction> {
+  const definition = yield* resolveDefinition(service)
   const validated = yield* Effect.fromResult(validateListOptions(definition.name, options))
   const tx = yield* CurrentAttempt
   const actions: Array<Action> = []
   const { cursor, limit } = validated
-  const page = (next: Cursor | undefined) => ({ actions, next: next && encodeCursor(next) })
+  const page = (next: Cursor | undefined) => ({ items: actions, cursor: next && encodeCursor(next) })
   if (cursor[0] === "jobs") {
     const [, firstTag, jobCursor] = cursor
     for (const [tag, jobScope] of yield* readJobScopes(tx, definition)) {
@@ -260,10 +326,13 @@ const list = Effect.fnUntraced(function*(
   return page(part.next === undefined ? undefined : ["rows", part.next])
 })
 
-const requeueDead = Effect.fnUntraced(function*(
-  definition: Definition,
-  id: unknown
+/** Runs `use` on the dead action with this id. Returns `false` if there is no such action. */
+const withDeadAction = Effect.fnUntraced(function*(
+  service: unknown,
+  id: string,
+  use: (jobScope: JobScope, name: string, tag: string, id: string, row: StoredJobRow) => Effect.Effect<boolean>
 ): Effect.fn.Return<boolean, InvalidOption, Transaction> {
+  const definition = yield* resolveDefinition(service)
   if (typeof id !== "string" || id === "" || id.length > MAX_ID_CHARS || !id.isWellFormed()) {
     return yield* invalidOption(definition.name, "id", `must be the id of a durable action, not ${formatValue(id)}`)
   }
@@ -271,10 +340,16 @@ const requeueDead = Effect.fnUntraced(function*(
   for (const [tag, jobScope] of yield* readJobScopes(tx, definition)) {
     const row = yield* tryLoad(jobScope, id)
     if (row === undefined || row === "unreadable" || row.state !== "dead") continue
-    return yield* requeueAction(jobScope, definition.name, tag, id, row)
+    return yield* use(jobScope, definition.name, tag, id, row)
   }
   return false
 })
+
+export const requeue = (service: unknown, id: string): Effect.Effect<boolean, InvalidOption, Transaction> =>
+  withDeadAction(service, id, requeueAction)
+
+export const remove = (service: unknown, id: string): Effect.Effect<boolean, InvalidOption, Transaction> =>
+  withDeadAction(service, id, (jobScope, _name, _tag, _id, row) => Effect.as(removeJob(jobScope, id, row), true))
 
 /**
  * Puts an action that has ended behind all that its server has waiting. Succeeds with whether it could: one that does not say
@@ -295,28 +370,33 @@ export const requeueAction = Effect.fnUntraced(
 /** Longer than any id of ours. */
 const MAX_ID_CHARS = 200
 
-const purgeDead = Effect.fnUntraced(function*(
-  definition: Definition,
-  options: unknown
-): Effect.fn.Return<number, InvalidOption, Transaction> {
-  const wrong = problemOfOptions(options, ["limit"])
-  if (wrong !== undefined) return yield* invalidOption(definition.name, wrong.option, wrong.problem)
-  const { limit = Listing.PAGE_LIMIT } = options as { readonly limit?: unknown }
-  const problem = validateLimit(definition.name, limit)
-  if (problem !== undefined) return yield* problem
+/** Removes up to `limit` dead actions in one transaction, the oldest of each tag first, and returns their number. */
+const removeDeadBatch = Effect.fnUntraced(function*(definition: Definition, limit: number) {
   const tx = yield* CurrentAttempt
   let count = 0
   for (const [, { model }] of yield* readJobScopes(tx, definition)) {
-    const left = limit as number - count
-    if (left > 0) count += yield* Effect.orDie(Listing.removeOldestDead(model, { limit: left }))
+    if (count < limit) count += yield* Effect.orDie(Listing.removeOldestDead(model, { limit: limit - count }))
   }
   return count
 })
 
-/** The operations of a definition. */
-export const operationsOf = (definition: Definition): DurableActions<Action> => ({
-  counts: counts(definition),
-  list: (options = {}) => list(definition, options),
-  requeueDead: (id) => requeueDead(definition, id),
-  purgeDead: (options = {}) => purgeDead(definition, options)
+export const removeAll = Effect.fnUntraced(function*(
+  service: unknown,
+  options: unknown = {}
+): Effect.fn.Return<number, InvalidOption | BackendError, Tenant> {
+  const definition = yield* resolveDefinition(service)
+  const invalid = problemOfOptions(options, ["limit"])
+  if (invalid !== undefined) return yield* invalidOption(definition.name, invalid.option, invalid.problem)
+  const { limit = Number.MAX_SAFE_INTEGER } = options as { readonly limit?: number }
+  if (!Number.isInteger(limit) || limit < 1) {
+    return yield* invalidOption(definition.name, "limit", `must be a positive integer, not ${formatValue(limit)}`)
+  }
+  const tenant = yield* CurrentTenant
+  let total = 0
+  while (total < limit) {
+    const count = yield* transact(tenant, removeDeadBatch(definition, Math.min(limit - total, Listing.PAGE_LIMIT)))
+    if (count === 0) break
+    total += count
+  }
+  return total
 })

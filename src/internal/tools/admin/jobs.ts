@@ -1,6 +1,7 @@
 /**
  * The jobs of a tenant, of types that nobody here has a definition of: looked at, and put in order.
  */
+import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
@@ -25,6 +26,7 @@ import {
   type JobTypeModel,
   getJobKeys,
   MAX_TYPE_BYTES,
+  toDateTime,
   withJobScope
 } from "../../jobs/definition/model.ts"
 import * as Bulk from "../../jobs/operations/bulk.ts"
@@ -48,7 +50,7 @@ import * as Pagination from "./pagination.ts"
 import { capLimit, type PageReader, type ScanPage, streamPages } from "./scan.ts"
 import type { ReadOptions } from "./serverDetail.ts"
 import { elementToJson, formatElement } from "./tupleSyntax.ts"
-import { type Value, decodeDisplayValue } from "./values.ts"
+import { type Value, decodeDisplayValue, toOptionalDateTime } from "./values.ts"
 
 /** The most types of one page, and the most jobs. */
 const MAX_TYPES_PER_PAGE = 1_000
@@ -56,6 +58,9 @@ const DEFAULT_TYPES_PER_PAGE = 100
 
 /** Rows of a page of a walk over jobs. */
 const STREAM_PAGE_SIZE = 100
+
+/** Maximum and default number of schedules in one page. */
+const MAX_SCHEDULES_PER_PAGE = 1_000
 
 /**
  * A type or an id: as a text that `Admin.parseElement` takes, and as JSON has it.
@@ -83,7 +88,7 @@ export interface JobTypeRow {
   readonly runs: number
   readonly isPaused: boolean
   /** When the pending job was due that was due first, of those with the highest priority. */
-  readonly oldestDueAt: number | undefined
+  readonly oldestDueAt: DateTime.Utc | undefined
   readonly schedules: number
   /** Whether the tenant says what of its data is redacted. */
   readonly hasManifest: boolean
@@ -102,9 +107,9 @@ export interface JobRow {
   readonly data: Value
   readonly attempts: number
   readonly priority: number
-  readonly scheduledAt: number
-  readonly addedAt: number
-  readonly endedAt: number | undefined
+  readonly scheduledAt: DateTime.Utc
+  readonly addedAt: DateTime.Utc
+  readonly endedAt: DateTime.Utc | undefined
   readonly error: string
   readonly isResubmitted: boolean
   /** How many jobs it waits for that have not ended. */
@@ -131,8 +136,18 @@ export interface JobListOptions extends ReadOptions {
  * @since 0.1.0
  * @category models
  */
-export interface ScheduleRow extends ScheduleAdmin.Scheduled {
+export interface ScheduleRow {
+  /** The job type of the jobs that the schedule adds. */
   readonly type: ElementRow
+  readonly name: string
+  /** The cron expression, as it was written. */
+  readonly cron: string
+  readonly timeZone: string
+  readonly isPaused: boolean
+  /** The last occurrence that was processed, or `undefined` before the first one. */
+  readonly lastOccurrence: DateTime.Utc | undefined
+  /** The next occurrence, or `undefined` while paused. A time in the past means that no process runs the schedule. */
+  readonly nextOccurrence: DateTime.Utc | undefined
 }
 
 /**
@@ -247,7 +262,7 @@ export const readJobTypeRow = Effect.fnUntraced(function*(
       Listing.counts(model),
       Listing.runs(model),
       Settings.isPaused(model),
-      ScheduleAdmin.list(model),
+      ScheduleAdmin.list(model, { limit: MAX_SCHEDULES_PER_PAGE }),
       readJobManifest(tx, type),
       readOldestDueAt(model)
     ], { concurrency: "unbounded" }))
@@ -257,7 +272,7 @@ export const readJobTypeRow = Effect.fnUntraced(function*(
     runs,
     isPaused,
     oldestDueAt,
-    schedules: schedules.length,
+    schedules: schedules.items.length,
     hasManifest: mask !== undefined
   }
 })
@@ -273,13 +288,13 @@ const readOldestDueAt = (model: JobTypeModel) =>
       const times = [now && keys.decodeImmediateKey(now.key), pending && keys.decodePendingKey(pending.key)].flatMap((position) =>
         position === undefined ? [] : [position.scheduledAt]
       )
-      return times.length === 0 ? undefined : Math.min(...times)
+      return times.length === 0 ? undefined : toDateTime(Math.min(...times))
     })
   })
 
 /** A page of types. */
 export const listJobTypes = Effect.fnUntraced(function*(
-  input?: { readonly limit?: number | undefined; readonly cursor?: string | undefined }
+  input?: Pagination.ListOptions
 ): Effect.fn.Return<Page<JobTypeRow>, InvalidOption, Transaction> {
   const options = yield* Pagination.validateOptions(input)
   const limit = yield* Pagination.validateLimit(options.limit, DEFAULT_TYPES_PER_PAGE, MAX_TYPES_PER_PAGE)
@@ -302,9 +317,9 @@ const toJobRow = (type: Tuple.Element, id: Tuple.Element, row: StoredJobRow, dat
   data,
   attempts: row.attempts,
   priority: row.priority,
-  scheduledAt: row.scheduledAt,
-  addedAt: row.addedAt,
-  endedAt: row.state === "finished" || row.state === "dead" ? row.endedAt : undefined,
+  scheduledAt: toDateTime(row.scheduledAt),
+  addedAt: toDateTime(row.addedAt),
+  endedAt: row.state === "finished" || row.state === "dead" ? toDateTime(row.endedAt) : undefined,
   error: sanitizeText(row.error),
   isResubmitted: row.resubmit !== undefined,
   remainingParents: isWaiting(row) ? row.parents!.remaining : 0,
@@ -436,13 +451,32 @@ export const resume = (type: Tuple.Element): Effect.Effect<void, JobTypeLookupEr
 // --- schedules ---
 
 /** The schedules of a type. */
-export const schedules = (
-  type: Tuple.Element
-): Effect.Effect<ReadonlyArray<ScheduleRow>, JobTypeLookupError, Transaction> =>
-  Effect.map(
-    withExistingType(type, ScheduleAdmin.list),
-    (found) => found.map((one): ScheduleRow => ({ ...one, type: toElementRow(type) }))
-  )
+export const listSchedules = Effect.fnUntraced(function*(
+  type: Tuple.Element,
+  input?: Pagination.ListOptions
+): Effect.fn.Return<Page<ScheduleRow>, JobTypeLookupError, Transaction> {
+  const options = yield* Pagination.validateOptions(input)
+  const limit = yield* Pagination.validateLimit(options.limit, MAX_SCHEDULES_PER_PAGE, MAX_SCHEDULES_PER_PAGE)
+  const tx = yield* CurrentAttempt
+  return yield* withExistingType(type, (model) =>
+    Effect.gen(function*() {
+      const prefix = getJobKeys(tx.prefix, type).schedules
+      const begin = yield* Pagination.decodeCursor(Tuple.range([], prefix), prefix, options.cursor)
+      const { items, next } = yield* ScheduleAdmin.list(model, { begin, limit })
+      return {
+        items: items.map(({ name, row }): ScheduleRow => ({
+          type: toElementRow(type),
+          name,
+          cron: row.expression,
+          timeZone: row.timeZone,
+          isPaused: row.isPaused,
+          lastOccurrence: toOptionalDateTime(row.lastMillis),
+          nextOccurrence: row.isPaused ? undefined : toOptionalDateTime(row.nextMillis)
+        })),
+        cursor: next && Pagination.encodeCursor(next, prefix)
+      }
+    }))
+})
 
 const scheduleOperation =
   <A>(use: (model: JobTypeModel, name: string) => Effect.Effect<A, ScheduleNotFound | InvalidOption, Transaction>) =>

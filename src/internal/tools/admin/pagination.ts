@@ -11,6 +11,19 @@ import * as Bytes from "../../encoding/bytes.ts"
 import { millisOfDuration } from "../../encoding/timeInput.ts"
 import { InvalidOption } from "./errors.ts"
 
+/**
+ * Selects one page of a list. Each operation documents its default and maximum `limit`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface ListOptions {
+  /** Maximum number of items in the page. */
+  readonly limit?: number | undefined
+  /** The `cursor` of the previous page. Omit it for the first page. */
+  readonly cursor?: string | undefined
+}
+
 /** The options of an operation: an object, or none. */
 export const validateOptions = <O extends object>(options: O | undefined): Effect.Effect<O, InvalidOption> =>
   options === undefined || Predicate.isObject(options)
@@ -50,15 +63,24 @@ export const decodeCursor = (
   { begin, end }: Tuple.KeyRange,
   prefix: Uint8Array,
   cursor: unknown
-): Effect.Effect<Uint8Array, InvalidOption> => {
-  if (cursor === undefined) return Effect.succeed(begin)
-  if (typeof cursor !== "string" || !/^([0-9a-f]{2})*$/.test(cursor) || cursor.length > 2 * MAX_CURSOR_BYTES) {
-    return invalidOption("cursor", `must be the cursor of a previous page, not ${formatValue(cursor)}`)
-  }
-  const from = Bytes.concat(prefix, new Uint8Array(Buffer.from(cursor, "hex")))
-  if (Tuple.compareBytes(from, begin) < 0) return Effect.succeed(begin)
-  return Effect.succeed(Tuple.compareBytes(from, end) < 0 ? from : end)
+): Effect.Effect<Uint8Array, InvalidOption> =>
+  Effect.map(decodeCursorBytes(cursor), (suffix) => {
+    if (suffix === undefined) return begin
+    const key = Bytes.concat(prefix, suffix)
+    if (Tuple.compareBytes(key, begin) < 0) return begin
+    return Tuple.compareBytes(key, end) < 0 ? key : end
+  })
+
+/** Validates a hexadecimal cursor and returns its bytes, or `undefined` if there is no cursor. */
+export const decodeCursorBytes = (cursor: unknown): Effect.Effect<Uint8Array | undefined, InvalidOption> => {
+  if (cursor === undefined) return Effect.undefined
+  return typeof cursor === "string" && /^([0-9a-f]{2})*$/.test(cursor) && cursor.length <= 2 * MAX_CURSOR_BYTES
+    ? Effect.succeed(new Uint8Array(Buffer.from(cursor, "hex")))
+    : invalidCursor(cursor)
 }
+
+export const invalidCursor = (cursor: unknown): Effect.Effect<never, InvalidOption> =>
+  invalidOption("cursor", `must be the cursor of a previous page, not ${formatValue(cursor)}`)
 
 /** Longer than any key. */
 const MAX_CURSOR_BYTES = 10_001

@@ -3,6 +3,7 @@
  * who is hosted is woken by the index of its definition, others by their own bells.
  */
 import * as Effect from "effect/Effect"
+import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
 import { DeadLetterNotFound } from "../../../DgenQueue.ts"
@@ -31,7 +32,7 @@ import { DefinitionUnknown, InvalidMessage, type NameNotFound, type ServerLookup
 import { requireDefinition, requireName, requireServer } from "./lookup.ts"
 import { formatMismatch, validatePayload, explainInvalidTag } from "./messageCheck.ts"
 import * as Pagination from "./pagination.ts"
-import { serverKeysFor, validateAddress, findServer, readManifest } from "./serverList.ts"
+import { serverKeysFor, validateAddress, findServer, readManifest, type LockInfo, toLockInfo } from "./serverList.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
 /** Dead letters that one pass requeues. */
@@ -140,6 +141,15 @@ export const removeAllDeadLetters = Effect.fnUntraced(function*(
   return count
 })
 
+/** Returns the lock of a server, if it is held. Unlike the other queries, it is not a snapshot read. */
+export const lock = Effect.fnUntraced(function*(
+  name: string,
+  tuid: Tuple.Tuple
+): Effect.fn.Return<Option.Option<LockInfo>, ServerLookupError, Transaction> {
+  yield* findServer(yield* CurrentAttempt, name, tuid)
+  return Option.map(yield* LockAdmin.lock({ name, hosted: false }, tuid), toLockInfo)
+})
+
 /** Breaks the lock of a server: its message is queued again. Succeeds with whether it was held. */
 export const unlock = Effect.fnUntraced(function*(
   name: string,
@@ -164,7 +174,7 @@ export const kill = Effect.fnUntraced(function*(
 /** The options of a cast. */
 export interface CastOptions {
   /** The message's idempotency key. */
-  readonly key?: string | undefined
+  readonly idempotencyKey?: string | undefined
   /** Whether the message may create a server of a hosted definition. Default: `false`. */
   readonly create?: boolean | undefined
 }
@@ -177,9 +187,9 @@ export const cast = Effect.fnUntraced(function*(
   payload?: unknown,
   input?: CastOptions
 ): Effect.fn.Return<void, ServerLookupError | DefinitionUnknown | InvalidMessage, Transaction> {
-  const { create, key } = yield* Pagination.validateOptions(input)
+  const { create, idempotencyKey: key } = yield* Pagination.validateOptions(input)
   if (key !== undefined && !Envelopes.isIdempotencyKey(key)) {
-    return yield* Pagination.invalidOption("key", `must be a text of 1 to ${Envelopes.MAX_IDEMPOTENCY_KEY_BYTES} bytes, not ${formatValue(key)}`)
+    return yield* Pagination.invalidOption("idempotencyKey", `must be a text of 1 to ${Envelopes.MAX_IDEMPOTENCY_KEY_BYTES} bytes, not ${formatValue(key)}`)
   }
   const address = yield* validateAddress(name, tuid)
   const { keys, manifest, tx } = yield* resolveServer(address)

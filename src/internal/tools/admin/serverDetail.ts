@@ -1,6 +1,7 @@
 /**
  * One server, looked at closely: its state, its lock, what waits, its dead letters, timers and keys. By snapshot, in pages.
  */
+import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { KeyValue } from "../../../Backend.ts"
@@ -12,6 +13,7 @@ import * as Bytes from "../../encoding/bytes.ts"
 import type { Page } from "../../encoding/page.ts"
 import { union, UNKNOWN } from "../../encoding/redactionMask.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
+import { toDateTime } from "../../jobs/definition/model.ts"
 import * as Chunks from "../../queue/chunks.ts"
 import * as DeadLetters from "../../queue/deadLetters.ts"
 import * as Envelopes from "../../queue/envelope.ts"
@@ -30,7 +32,7 @@ import type { InvalidOption, ServerLookupError } from "./errors.ts"
 import * as Pagination from "./pagination.ts"
 import { serverKeysFor, findServer, readServerSummary, readManifest, type ServerRow } from "./serverList.ts"
 import { formatElement } from "./tupleSyntax.ts"
-import { NO_MANIFEST, type Value, toDisplayValue } from "./values.ts"
+import { NO_MANIFEST, type Value, toDisplayValue, toOptionalDateTime } from "./values.ts"
 
 /** The most messages, timers or keys of one page: each can be long. */
 export const MAX_PAGE_SIZE = 200
@@ -75,13 +77,13 @@ export interface MessageRow {
   readonly payload: Value
   readonly attempts: number
   /** When it was sent, by its sender's clock. */
-  readonly sentAt: number | undefined
+  readonly sentAt: DateTime.Utc | undefined
   /** Whether somebody waits for its answer. */
   readonly isCall: boolean
   readonly idempotencyKey: string | undefined
   /** The timer that sent it. */
   readonly timer: string | undefined
-  readonly undecodableSince: number | undefined
+  readonly undecodableSince: DateTime.Utc | undefined
   readonly bytes: number
   readonly problem: string | undefined
 }
@@ -93,7 +95,7 @@ export interface MessageRow {
  * @category models
  */
 export interface DeadLetterRow extends MessageRow {
-  readonly deadLetteredAt: number
+  readonly deadLetteredAt: DateTime.Utc | undefined
   readonly cause: string
 }
 
@@ -105,7 +107,7 @@ export interface DeadLetterRow extends MessageRow {
  */
 export interface TimerRow {
   readonly id: string | undefined
-  readonly due: number
+  readonly due: DateTime.Utc
   readonly tag: string | undefined
   readonly payload: Value
   /** How it comes again; `undefined` of one that comes once. */
@@ -129,7 +131,7 @@ export interface IdempotencyKeyRow {
   /** The message that it was opened for. */
   readonly messageId: string | undefined
   /** Until when it is kept. */
-  readonly expiresAt: number | undefined
+  readonly expiresAt: DateTime.Utc | undefined
 }
 
 /**
@@ -147,7 +149,7 @@ export interface ServerDetail extends ServerRow {
   /** Calls that wait for an answer: at most 1,000 are counted. */
   readonly waitingCalls: number
   /** When the index of its definition wakes a hosted server next, or a terminated server's next key expires. */
-  readonly alarmAt: number | undefined
+  readonly alarmAt: DateTime.Utc | undefined
   readonly definition: DefinitionInfo | undefined
 }
 
@@ -210,7 +212,7 @@ const decodeMessage = ({ manifest, values }: Pick<ReadContext, "manifest" | "val
     onSuccess: ({ caller, key, millis, payload, tag, timer }) => ({
       tag: sanitizeText(tag),
       payload: toDisplayValue(payload, bytes.length, { mask: payloadMask(manifest, tag), values }),
-      sentAt: millis === 0 ? undefined : millis,
+      sentAt: millis === 0 ? undefined : toDateTime(millis),
       isCall: caller !== undefined,
       idempotencyKey: key,
       timer: timer?.id,
@@ -225,7 +227,7 @@ const toMessageRow = (context: ReadContext, item: Queue.Item): MessageRow => ({
   id: Chunks.formatId(context.keys.items, item),
   ...decodeMessage(context, item.message),
   attempts: item.attempts,
-  undecodableSince: item.firstSeenMillis
+  undecodableSince: toOptionalDateTime(item.firstSeenMillis)
 })
 
 /** Whether anything lies behind a key of a range. */
@@ -291,7 +293,7 @@ export const listDeadLetters = Effect.fnUntraced(function*(
       ...decodeMessage(context, message),
       attempts,
       undecodableSince: undefined,
-      deadLetteredAt: millis,
+      deadLetteredAt: millis === 0 ? undefined : toDateTime(millis),
       cause: sanitizeText(cause)
     })),
     cursor: hasNextPage ? last.id : undefined
@@ -321,7 +323,8 @@ export const listTimers = Effect.fnUntraced(function*(
   const rows = TimerRows.assemble(keys, isLastPage ? entries : entries.slice(0, limit), isLastPage)
   const last = rows.at(-1)?.keys.at(-1)
   return {
-    items: rows.map(({ due, timer }): TimerRow => {
+    items: rows.map(({ due: dueMillis, timer }): TimerRow => {
+      const due = toDateTime(dueMillis)
       if (timer === undefined) {
         const bytes = 0
         const payload: Value = { _tag: "Unreadable", problem: "the row cannot be read", bytes }
@@ -347,7 +350,7 @@ const toIdempotencyKeyRow = (keys: ServerKeys, { key: storeKey, value }: KeyValu
     state: row._tag === "Done" ? "completed" : "released",
     tag: sanitizeText(row.tag),
     messageId: row.messageId,
-    expiresAt: row.expiryMillis
+    expiresAt: toDateTime(row.expiryMillis)
   }
 }
 
@@ -434,7 +437,7 @@ export const getServer = Effect.fnUntraced(function*(
     stateVersion: header?.stateVersion,
     lockedMessage: header?.lock && (yield* readLockedMessage(context, header.lock)),
     waitingCalls: calls.length,
-    alarmAt: decodeAlarm(yield* tx.get(keys.alarm, true)),
+    alarmAt: toOptionalDateTime(decodeAlarm(yield* tx.get(keys.alarm, true))),
     definition: manifest && toDefinitionInfo(name, manifest)
   }
 })

@@ -3,6 +3,7 @@
  * with nobody. A page is bounded by how many it looks at, whatever it finds, by how many bytes it reads, and by its time.
  */
 import * as Clock from "effect/Clock"
+import type * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -11,6 +12,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Counters from "../../encoding/counters.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
+import { toDateTime } from "../../jobs/definition/model.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { validateDefinitionName } from "../../server/definition/compile.ts"
@@ -25,6 +27,7 @@ import { requireDefinition, requireServer } from "./lookup.ts"
 import * as Pagination from "./pagination.ts"
 import { capLimit, type PageReader, type ScanPage, streamPages } from "./scan.ts"
 import { type Tuid, toTuidRow } from "./tupleSyntax.ts"
+import { toOptionalDateTime } from "./values.ts"
 
 /** The most rows of one page. */
 export const MAX_PAGE_SIZE = 1_000
@@ -78,11 +81,11 @@ export interface ServerRow {
   readonly enqueued: number
   readonly dequeued: number
   /** When the first message that waits was sent, by its sender's clock. */
-  readonly oldestAt: number | undefined
+  readonly oldestAt: DateTime.Utc | undefined
   /** How often handling the first message failed. */
   readonly attempts: number
   /** Since when nobody can read the first message. */
-  readonly undecodableSince: number | undefined
+  readonly undecodableSince: DateTime.Utc | undefined
   readonly lock: LockInfo | undefined
   readonly deadLetters: number
   readonly timers: number
@@ -99,9 +102,11 @@ export interface ServerRow {
  * @category models
  */
 export interface LockInfo {
+  /** Identifies this acquisition of the lock, in hexadecimal. */
+  readonly token: string
   readonly tag: string
   readonly kind: MessageKind
-  readonly since: number
+  readonly since: DateTime.Utc
   /** How often handling its message failed before; `undefined` for one that came past the queue. */
   readonly attempts: number | undefined
 }
@@ -211,6 +216,14 @@ export const readServerSummary = Effect.fnUntraced(function*(
   return { row: { ...row, stuck: findStuckReasons(row, tx.timeMillis - olderThanMillis) }, bytes: firstMessage?.bytes.length ?? 0 }
 })
 
+export const toLockInfo = ({ attempts, kind, millis, tag, token }: Header.ServerLock): LockInfo => ({
+  token: Buffer.from(token).toString("hex"),
+  tag: sanitizeText(tag),
+  kind,
+  since: toDateTime(millis),
+  attempts
+})
+
 type BaseFields = Pick<
   ServerRow,
   "tuid" | "server" | "hosted" | "hasState" | "enqueued" | "dequeued" | "deadLetters" | "timers" | "idempotencyKeys"
@@ -228,10 +241,10 @@ const toServerRow = (base: BaseFields, bytes: Uint8Array | undefined, firstMessa
   return {
     ...base,
     queueLength: base.enqueued - base.dequeued + (header === undefined ? 0 : Header.countLockedMessages(header)),
-    oldestAt: sentMillis === 0 ? undefined : sentMillis,
+    oldestAt: sentMillis === 0 ? undefined : toDateTime(sentMillis),
     attempts: firstMessage?.attempts ?? 0,
-    undecodableSince: firstMessage?.firstSeenMillis,
-    lock: lock && { tag: sanitizeText(lock.tag), kind: lock.kind, since: lock.millis, attempts: lock.attempts },
+    undecodableSince: toOptionalDateTime(firstMessage?.firstSeenMillis),
+    lock: lock && toLockInfo(lock),
     stuck: [],
     problems
   }
@@ -239,8 +252,8 @@ const toServerRow = (base: BaseFields, bytes: Uint8Array | undefined, firstMessa
 
 const findStuckReasons = (row: ServerRow, cutoffMillis: number): ReadonlyArray<StuckReason> => {
   const reasons: ReadonlyArray<readonly [StuckReason, boolean]> = [
-    ["oldMessage", row.oldestAt !== undefined && row.oldestAt <= cutoffMillis],
-    ["longLock", row.lock !== undefined && row.lock.since <= cutoffMillis],
+    ["oldMessage", row.oldestAt !== undefined && row.oldestAt.epochMilliseconds <= cutoffMillis],
+    ["longLock", row.lock !== undefined && row.lock.since.epochMilliseconds <= cutoffMillis],
     ["crashing", row.attempts > 0],
     ["undecodable", row.undecodableSince !== undefined],
     ["deadLetters", row.deadLetters > 0],

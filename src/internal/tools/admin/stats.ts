@@ -2,6 +2,7 @@
  * A tenant at a glance, by bounded reads: its definitions with how many servers they have and how many of these have
  * something to do, and who hosts them. Counts that would need longer reads say that they are at least so much.
  */
+import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
@@ -11,6 +12,7 @@ import { unpackValue } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { SHARD_COUNT, getIndexKeys } from "../../server/storage/readyIndex.ts"
+import { toDateTime } from "../../jobs/definition/model.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
@@ -56,7 +58,7 @@ export interface DefinitionRow {
   readonly notifications: number
   /** Hosted servers that wait for a time, and the first of these times. */
   readonly alarms: Count
-  readonly nextAlarmAt: number | undefined
+  readonly nextAlarmAt: DateTime.Utc | undefined
   /** The processes that host it. */
   readonly hosts: number
 }
@@ -68,7 +70,7 @@ export interface DefinitionRow {
  * @category models
  */
 export interface Stats {
-  readonly at: number
+  readonly at: DateTime.Utc
   readonly definitions: ReadonlyArray<DefinitionRow>
   /** Where the definitions go on, if there are more. */
   readonly cursor: string | undefined
@@ -158,7 +160,7 @@ const readDefinitionRow = Effect.fnUntraced(function*(
     ready,
     alarms,
     notifications: watchKeys.reduce((sum, { value }) => sum + Counters.read(value), 0),
-    nextAlarmAt: typeof nextAlarmMillis === "number" ? nextAlarmMillis : undefined,
+    nextAlarmAt: typeof nextAlarmMillis === "number" ? toDateTime(nextAlarmMillis) : undefined,
     hosts: hosts.filter(({ definitions }) => definitions.includes(name)).length
   }
 })
@@ -176,7 +178,7 @@ export const stats = Effect.fnUntraced(function*(
     scanDefinitionNames(tx, from)
   ], { concurrency: "unbounded" })
   return {
-    at: tx.timeMillis,
+    at: toDateTime(tx.timeMillis),
     definitions: yield* Effect.forEach(names, (name) => readDefinitionRow(tx, name, hosts), { concurrency: 8 }),
     cursor,
     hosts

@@ -3,12 +3,16 @@
  * tells them apart.
  */
 import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
 import * as Stream from "effect/Stream"
 import { Backend } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
+import * as Tuple from "../../../Tuple.ts"
 import { MAX_CANDIDATES, closestNames } from "../../diagnostics/closestNames.ts"
+import type { Page } from "../../encoding/page.ts"
 import { checkPath } from "../../tenant/path.ts"
-import { NameNotFound } from "./errors.ts"
+import { type InvalidOption, NameNotFound } from "./errors.ts"
+import * as Pagination from "./pagination.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
 /** Whether there is a tenant; `undefined` where the store does not say. */
@@ -18,15 +22,26 @@ export const exists = (path: ReadonlyArray<string>): Effect.Effect<boolean | und
     Effect.flatMap(Backend, ({ directory }) => directory.exists?.(path) ?? Effect.undefined)
   )
 
+const compareNames = (a: string, b: string): number => Buffer.compare(Buffer.from(a), Buffer.from(b))
+
+/** Streams the tenants below `path` depth-first, in name order. Starts after the relative path `after`, if given. */
 const descendants = (
   directory: Backend["Service"]["directory"],
-  path: ReadonlyArray<string>
+  path: ReadonlyArray<string>,
+  [after, ...afterRest]: ReadonlyArray<string> = []
 ): Stream.Stream<ReadonlyArray<string>, BackendError> =>
   Stream.flatMap(
-    Stream.fromIterableEffect(directory.list?.(path) ?? Effect.succeed([])),
+    Stream.fromIterableEffect(
+      Effect.map(directory.list?.(path) ?? Effect.succeed([]), (names) => names.toSorted(compareNames))
+    ),
     (name) => {
       const childPath = [...path, name]
-      const child = Effect.map(directory.exists?.(childPath) ?? Effect.succeed(true), (isTenant) => isTenant ? [childPath] : [])
+      const order = after === undefined ? 1 : compareNames(name, after)
+      if (order <= 0) return order < 0 ? Stream.empty : descendants(directory, childPath, afterRest)
+      const child = Effect.map(
+        directory.exists?.(childPath) ?? Effect.succeed(true),
+        (isTenant) => isTenant ? [childPath] : []
+      )
       return Stream.concat(Stream.fromIterableEffect(child), Stream.suspend(() => descendants(directory, childPath)))
     }
   )
@@ -57,12 +72,55 @@ export const requireTenant = (path: ReadonlyArray<string>): Effect.Effect<void, 
   Effect.flatMap(exists(path), (isTenant) => isTenant === false ? tenantNotFound(path) : Effect.void)
 
 /** The paths of all tenants, or of those below a path, in the order of their names. */
-export const listAllTenants = (
-  under: ReadonlyArray<string> = []
+const streamTenants = (
+  under: ReadonlyArray<string> = [],
+  after: ReadonlyArray<string> = []
 ): Stream.Stream<ReadonlyArray<string>, NameNotFound | BackendError, Backend> =>
   Stream.unwrap(Effect.gen(function*() {
     const { directory } = yield* Backend
-    if (Array.isArray(under) && under.length === 0) return descendants(directory, under)
+    if (Array.isArray(under) && under.length === 0) return descendants(directory, under, after)
     yield* checkPath("Admin.tenants.list", under)
+    if (after.length > 0) return descendants(directory, under, after)
     return Stream.orElseIfEmpty(descendants(directory, under), () => Stream.fromEffectDrain(requireTenant(under)))
   }))
+
+/** Maximum and default number of tenants in one page. */
+const MAX_PAGE_SIZE = 1_000
+const DEFAULT_PAGE_SIZE = 100
+
+/**
+ * Options of `Admin.tenants.list`. `limit` is from 1 to 1,000 and defaults to 100.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface TenantListOptions extends Pagination.ListOptions {
+  /** Lists only the tenants below this path. Default: all tenants of the store. */
+  readonly under?: ReadonlyArray<string> | undefined
+}
+
+/** Decodes a cursor, which is the packed path of the last listed tenant, relative to `under`. */
+const decodeCursor = (cursor: unknown): Effect.Effect<ReadonlyArray<string>, InvalidOption> =>
+  Effect.flatMap(Pagination.decodeCursorBytes(cursor), (bytes) => {
+    const path = bytes === undefined ? [] : Result.getOrUndefined(Tuple.unpackResult(bytes))
+    return path?.every((name) => typeof name === "string") ? Effect.succeed(path) : Pagination.invalidCursor(cursor)
+  })
+
+export const listAllTenants = (
+  input?: Omit<TenantListOptions, "limit">
+): Stream.Stream<ReadonlyArray<string>, InvalidOption | NameNotFound | BackendError, Backend> =>
+  Stream.unwrap(Effect.flatMap(
+    Pagination.validateOptions(input),
+    ({ cursor, under }) => Effect.map(decodeCursor(cursor), (after) => streamTenants(under, after))
+  ))
+
+export const listTenants = Effect.fnUntraced(function*(
+  input?: TenantListOptions
+): Effect.fn.Return<Page<ReadonlyArray<string>>, InvalidOption | NameNotFound | BackendError, Backend> {
+  const options = yield* Pagination.validateOptions(input)
+  const limit = yield* Pagination.validateLimit(options.limit, DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE)
+  const paths = yield* Stream.runCollect(Stream.take(listAllTenants(options), limit + 1))
+  const items = paths.slice(0, limit)
+  if (paths.length <= limit) return { items, cursor: undefined }
+  return { items, cursor: Buffer.from(Tuple.pack(items.at(-1)!.slice(options.under?.length))).toString("hex") }
+})

@@ -2,9 +2,11 @@
  * Stored values as they may be shown: plain data of bounded size, with what is redacted left out. Without a record of
  * their definition nobody knows what of them is redacted: then they are hidden, unless whoever looks asks for them.
  */
+import type * as DateTime from "effect/DateTime"
 import * as Result from "effect/Result"
 import { unpackValue } from "../../encoding/codec.ts"
 import { ANY, child, type Mask, match } from "../../encoding/redactionMask.ts"
+import { toDateTime } from "../../jobs/definition/model.ts"
 
 /**
  * A stored value as a tool shows it. `bytes` is how long it is in the store.
@@ -135,3 +137,6 @@ class ValueRenderer {
     return Object.fromEntries(entries)
   }
 }
+
+export const toOptionalDateTime = (millis: number | undefined): DateTime.Utc | undefined =>
+  millis === undefined ? undefined : toDateTime(millis)

@@ -36,7 +36,7 @@ const typeColumns = (now: number): ReadonlyArray<Column<Admin.JobTypeRow>> => [
   ["RUNNING", ({ counts }) => counts.running],
   ["FINISHED", ({ counts }) => counts.finished],
   ["DEAD", ({ counts }) => counts.dead],
-  ["OVERDUE", ({ oldestDueAt }) => oldestDueAt === undefined || oldestDueAt > now ? "" : ageText(oldestDueAt, now)],
+  ["OVERDUE", ({ oldestDueAt }) => oldestDueAt === undefined || oldestDueAt.epochMilliseconds > now ? "" : ageText(oldestDueAt, now)],
   ["SCHEDULES", ({ schedules }) => schedules],
   ["", ({ isPaused }) => isPaused ? "paused" : ""]
 ]
@@ -194,20 +194,32 @@ const scheduleColumns: ReadonlyArray<Column<Admin.ScheduleRow>> = [
   ["NAME", ({ name }) => name],
   ["CRON", ({ cron }) => cron],
   ["ZONE", ({ timeZone }) => timeZone],
-  ["LAST", ({ lastTick }) => timeText(lastTick)],
-  ["NEXT", ({ isPaused, nextTick }) => isPaused ? "paused" : timeText(nextTick)]
+  ["LAST", ({ lastOccurrence }) => timeText(lastOccurrence)],
+  ["NEXT", ({ isPaused, nextOccurrence }) => isPaused ? "paused" : timeText(nextOccurrence)]
 ]
+
+/** Reads all pages of a job type's schedules. */
+const schedulesOfType = Effect.fnUntraced(function*(type: Tuple.Element) {
+  const rows: Array<Admin.ScheduleRow> = []
+  let cursor: string | undefined
+  do {
+    const page: Admin.Page<Admin.ScheduleRow> = yield* Tenant.transact(Admin.schedules.list(type, { cursor }))
+    rows.push(...page.items)
+    cursor = page.cursor
+  } while (cursor !== undefined)
+  return rows
+})
 
 /** The schedules of all types, or of one. */
 const allSchedules = (type: Tuple.Element | undefined) =>
   Effect.gen(function*() {
-    if (type !== undefined) return yield* Tenant.transact(Admin.schedules.list(type))
+    if (type !== undefined) return yield* schedulesOfType(type)
     const rows: Array<Admin.ScheduleRow> = []
     let cursor: string | undefined
     do {
       const page: Admin.Page<Admin.JobTypeRow> = yield* Tenant.transact(Admin.jobs.types({ cursor }))
       for (const { schedules, type } of page.items) {
-        if (schedules > 0) rows.push(...(yield* Tenant.transact(Admin.schedules.list(Arguments.elementOf(type.text)))))
+        if (schedules > 0) rows.push(...(yield* schedulesOfType(Arguments.elementOf(type.text))))
       }
       cursor = page.cursor
     } while (cursor !== undefined)

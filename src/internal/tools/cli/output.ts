@@ -9,7 +9,6 @@ import { displayWidth } from "effect/cli/CliOutput"
 import * as Context from "effect/Context"
 import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
-import * as Option from "effect/Option"
 import * as readline from "node:readline"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { Refused } from "./errors.ts"
@@ -192,18 +191,16 @@ const ask = (input: NodeJS.ReadableStream, err: Stream, question: string): Effec
 // --- values ---
 
 /** A time of the store. */
-export const timeText = (millis: number | undefined): string =>
-  millis === undefined
-    ? ""
-    : Option.match(DateTime.make(millis), {
-      onNone: () => "",
-      onSome: (time) => DateTime.formatIso(time).replace(/\.\d+Z$/, "Z")
-    })
+export const timeText = (time: DateTime.Utc | undefined): string =>
+  time === undefined ? "" : DateTime.formatIso(time).replace(/\.\d+Z$/, "Z")
 
 /** How long ago something was, in the two largest units. */
-export const ageText = (millis: number | undefined, now: number): string => {
-  if (millis === undefined) return ""
-  const seconds = Math.max(0, Math.round((now - millis) / 1_000))
+export const ageText = (time: DateTime.Utc | undefined, now: number): string =>
+  time === undefined ? "" : formatDuration(now - time.epochMilliseconds)
+
+/** Formats a duration in its two largest units. */
+export const formatDuration = (millis: number): string => {
+  const seconds = Math.max(0, Math.round(millis / 1_000))
   const units: ReadonlyArray<readonly [string, number]> = [["d", 86_400], ["h", 3_600], ["m", 60], ["s", 1]]
   const first = units.findIndex(([, size]) => seconds >= size)
   if (first < 0) return "0s"

@@ -19,6 +19,7 @@ import {
   ageText,
   type Column,
   confirm,
+  formatDuration,
   type Output,
   progress,
   remark,
@@ -190,7 +191,7 @@ const messageColumns = (now: number): ReadonlyArray<Column<Admin.MessageRow>> =>
 const deadColumns = (now: number): ReadonlyArray<Column<Admin.DeadLetterRow>> => [
   ["ID", ({ id }) => id],
   ["MESSAGE", ({ tag }) => tag ?? "?"],
-  ["DIED", ({ deadLetteredAt }) => deadLetteredAt === 0 ? "" : `${ageText(deadLetteredAt, now)} ago`],
+  ["DIED", ({ deadLetteredAt }) => deadLetteredAt === undefined ? "" : `${ageText(deadLetteredAt, now)} ago`],
   ["TRIED", ({ attempts }) => attempts],
   ["CAUSE", ({ cause }) => cause.split("\n")[0]],
   ["PAYLOAD", ({ payload }) => shortValue(payload)]
@@ -207,7 +208,7 @@ const timerColumns: ReadonlyArray<Column<Admin.TimerRow>> = [
         ? ""
         : "cron" in recurrence
         ? `${recurrence.cron} ${recurrence.timeZone}`
-        : `every ${ageText(0, recurrence.everyMillis)}`
+        : `every ${formatDuration(recurrence.everyMillis)}`
   ],
   ["PAYLOAD", ({ payload }) => shortValue(payload)]
 ]
@@ -384,14 +385,14 @@ const cast = Command.make(
     ...Arguments.address,
     tag: Argument.String("message").pipe(Argument.withDescription("the name of the message")),
     payload: Argument.String("payload").pipe(Argument.withDescription("its payload, as JSON"), Argument.optional),
-    key: Arguments.text("key", "KEY", "the key of the message"),
+    idempotencyKey: Arguments.text("idempotency-key", "KEY", "the idempotency key of the message"),
     create: Arguments.flag("create", "create the server if it does not exist and its definition is hosted")
   },
   Effect.fnUntraced(function*(options) {
     const tuid = yield* Arguments.tuidOf(options.tuid)
     const payload = yield* payloadOf(Option.getOrUndefined(options.payload))
-    const { create, definition, key, tag } = options
-    yield* inTenant(options, Tenant.transact(Admin.servers.cast(definition, tuid, tag, payload, { create, key })))
+    const { create, definition, idempotencyKey, tag } = options
+    yield* inTenant(options, Tenant.transact(Admin.servers.cast(definition, tuid, tag, payload, { create, idempotencyKey })))
     yield* done(options.json, "sent", { sent: true })
   })
 ).pipe(Command.withDescription("Send a message to a server"))

@@ -23,7 +23,7 @@ const tenants = Command.make(
       const under = options.under === undefined ? [] : yield* pathOf("under", options.under)
       const backend = yield* openStore({ store: options.store, tenant: undefined })
       yield* Stream.runForEach(
-        Admin.tenants.list(under),
+        Admin.tenants.listAll({ under }),
         (path) => options.json ? writeJson({ tenant: path }) : say(pathText(path))
       ).pipe(
         Effect.provideService(Backend, backend),

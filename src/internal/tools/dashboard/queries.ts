@@ -51,9 +51,9 @@ export const rowOf = (row: Admin.ServerRow): ServerRow => ({
   tuid: row.tuid.text,
   definition: row.server,
   waiting: row.queueLength,
-  oldestAt: row.oldestAt,
+  oldestAt: row.oldestAt?.epochMilliseconds,
   attempts: row.attempts,
-  lockedAt: row.lock?.since,
+  lockedAt: row.lock?.since.epochMilliseconds,
   dead: row.deadLetters,
   timers: row.timers,
   problems: row.stuck.map((reason) => WORDS[reason])
@@ -80,11 +80,11 @@ const messageOf = (row: Admin.MessageRow): Message => ({
   id: row.id,
   tag: row.tag,
   attempts: row.attempts,
-  at: row.sentAt,
+  at: row.sentAt?.epochMilliseconds,
   payload: textOf(row.payload)
 })
 
-const letterOf = (row: Admin.DeadLetterRow): DeadLetter => ({ ...messageOf(row), at: row.deadLetteredAt, cause: row.cause })
+const letterOf = (row: Admin.DeadLetterRow): DeadLetter => ({ ...messageOf(row), at: row.deadLetteredAt?.epochMilliseconds, cause: row.cause })
 
 const SECOND_MILLIS = 1000
 
@@ -160,13 +160,13 @@ export const server = (
       hint: definition === undefined ? NO_RECORD : undefined,
       state: state && textOf(state),
       stateVersion: one.stateVersion,
-      lock: lock && { at: lock.since, tag: lock.tag, kind: lock.kind, message: lockedMessage && messageOf(lockedMessage) },
+      lock: lock && { at: lock.since.epochMilliseconds, tag: lock.tag, kind: lock.kind, message: lockedMessage && messageOf(lockedMessage) },
       keys: one.idempotencyKeys,
       waitingCalls: one.waitingCalls,
-      wakeAt: one.alarmAt,
+      wakeAt: one.alarmAt?.epochMilliseconds,
       queue: queue.items.map(messageOf),
       deadLetters: letters.items.map(letterOf),
-      timers: timers.items.map(({ due, id, recurrence, tag }) => ({ id, tag, at: due, again: againOf(recurrence) })),
+      timers: timers.items.map(({ due, id, recurrence, tag }) => ({ id, tag, at: due.epochMilliseconds, again: againOf(recurrence) })),
       cursor: { queue: queue.cursor, dead: letters.cursor, timers: timers.cursor },
       casts: definition?.messages.filter(({ kind }) => kind === "cast").map(({ tag }) => tag) ?? []
     }
@@ -176,7 +176,7 @@ export const typeOf = ({ counts, isPaused, oldestDueAt, type }: Admin.JobTypeRow
   type: type.text,
   counts,
   isPaused,
-  oldestDueAt
+  oldestDueAt: oldestDueAt?.epochMilliseconds
 })
 
 const jobOf = (row: Admin.JobRow): JobRow => ({
@@ -185,9 +185,9 @@ const jobOf = (row: Admin.JobRow): JobRow => ({
   data: textOf(row.data),
   attempts: row.attempts,
   priority: row.priority,
-  scheduledAt: row.scheduledAt,
-  addedAt: row.addedAt,
-  endedAt: row.endedAt,
+  scheduledAt: row.scheduledAt.epochMilliseconds,
+  addedAt: row.addedAt.epochMilliseconds,
+  endedAt: row.endedAt?.epochMilliseconds,
   error: row.error,
   remainingParents: row.remainingParents
 })
@@ -219,14 +219,14 @@ export const schedules: Effect.Effect<SchedulesPage, Failure, Tenant> = Effect.g
     ))
   return {
     now: yield* Clock.currentTimeMillis,
-    schedules: found.flat().map((row) => ({
+    schedules: found.flatMap(({ items }) => items).map((row) => ({
       type: row.type.text,
       name: row.name,
       cron: row.cron,
       timeZone: row.timeZone,
       isPaused: row.isPaused,
-      lastAt: row.lastTick,
-      nextAt: row.nextTick
+      lastAt: row.lastOccurrence?.epochMilliseconds,
+      nextAt: row.nextOccurrence?.epochMilliseconds
     }))
   }
 })

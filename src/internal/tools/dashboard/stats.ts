@@ -50,7 +50,7 @@ export class Pass {
     tally.waiting += row.queueLength
     tally.dead += row.deadLetters
     if (row.lock !== undefined) tally.locked++
-    if (row.oldestAt !== undefined) tally.oldestAt = Math.min(tally.oldestAt ?? Infinity, row.oldestAt)
+    if (row.oldestAt !== undefined) tally.oldestAt = Math.min(tally.oldestAt ?? Infinity, row.oldestAt.epochMilliseconds)
   }
 
   get waiting(): number {

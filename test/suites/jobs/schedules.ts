@@ -1,0 +1,21 @@
+/** Lists schedules with their times in milliseconds, for comparison with the test clock. */
+import { Effect } from "effect"
+import { Admin, Tenant, type Tuple } from "effect-dgen"
+
+const toListedSchedule = ({ cron, isPaused, lastOccurrence, name, nextOccurrence, timeZone }: Admin.ScheduleRow) => ({
+  name,
+  cron,
+  timeZone,
+  isPaused,
+  lastTick: lastOccurrence?.epochMilliseconds,
+  nextTick: nextOccurrence?.epochMilliseconds
+})
+
+export type ListedSchedule = ReturnType<typeof toListedSchedule>
+
+/** Returns the schedules of a job type. A type that is not stored yet has none. */
+export const schedulesOf = (type: Tuple.Element) =>
+  Tenant.transact(Admin.schedules.list(type)).pipe(
+    Effect.map(({ items }) => items.map(toListedSchedule)),
+    Effect.catchTag("NameNotFound", () => Effect.succeed<Array<ListedSchedule>>([]))
+  )
