@@ -149,9 +149,9 @@ describe("the program on a store in use", () => {
 
       const server = yield* on("server", "Cart", "[\"cart\",7]")
       isClean(server)
-      assert.include(server.out, "server     Cart (hosted)")
+      assert.include(server.out, "server      Cart (hosted)")
       assert.include(server.out, "\\u001b]0;pwned\\u0007 'x'; DROP TABLE data; --")
-      assert.include((yield* on("server", "Cart", "[\"cart\",8]")).out, "lock       Work (cast)")
+      assert.include((yield* on("server", "Cart", "[\"cart\",8]")).out, "lock        Work (cast)")
 
       const dead = yield* on("dead", "Cart", "[\"cart\",7]")
       isClean(dead)
@@ -270,7 +270,7 @@ describe("the program on a store in use", () => {
       )
       const found = yield* program(["check", "--store", store, "--tenant", "damaged"])
       assert.strictEqual(found.code, 5)
-      assert.match(found.out, /owner +server +Cart \["lost"\] +rows of a state without a head/)
+      assert.match(found.out, /orphan +server +Cart \["lost"\] +rows of a state without a head/)
       assert.include(found.err, "1 things do not belong")
       const [finding, summary] = (yield* run(["check", "--store", store, "--tenant", "damaged", "--json"])).out
         .trim().split("\n").map((line) => JSON.parse(line))
