@@ -1,25 +1,29 @@
 /**
- * Looking at what a tenant holds, and putting it in order, without the definitions of its servers and jobs: what the
- * command line and the dashboard stand on, and what a program can use that is an operator's.
+ * Operations that inspect and repair a tenant without the application's definitions. The CLI and the dashboard are
+ * built on this module, and operator scripts can use it directly.
  *
- * All looks are transaction effects by snapshot: run them with `Tenant.transact`, beside whatever else runs on the store.
- * They conflict with nobody, read a bounded part, and give plain data that JSON can say. Lists come in pages, whose `next`
- * is the `after` of the following one; `allServers`, `allJobs` and the like are streams over them. Times are milliseconds
- * since 1970. Texts come from the store: whoever shows them escapes them.
+ * The operations are grouped as `servers`, `deadLetters`, `jobs`, `schedules`, `durableActions` and `tenants`. A server
+ * is addressed by the name of its definition and its tuid: `Admin.servers.get("Cart", ["ada"])`.
  *
- * A server is addressed by the name of its definition and its tuid: `Admin.servers.get("Cart", ["ada"])`.
+ * **Transactions.** Run an operation that requires `Transaction` with `Tenant.transact`. Queries use bounded snapshot
+ * reads, so they are safe to run against a live application; only `servers.lock` can conflict. A change commits
+ * atomically with all related writes and takes effect immediately in running processes. Operations that require
+ * `Tenant`, such as `listAll` and `requeueAll`, run their own transactions and are not atomic.
  *
- * Programs that start or host servers, work on jobs or send redacted values store a record of their definition: which messages
- * there are, whether servers are hosted, what of states, payloads and data is redacted (`Schema.Redacted`). With it values
- * are shown without what is redacted, and servers can be woken. Without it values are hidden, unless `values` asks for
- * them, and what must wake a server fails with `DefinitionUnknown`.
+ * **Results.** A list returns a `Page`. Pass its `cursor` to the same operation to read the next page. Times are
+ * `DateTime.Utc`, which `JSON.stringify` writes as ISO 8601 strings. Strings in results come from the store, so escape
+ * them before you display them.
  *
- * What is changed here is changed in one transaction with all that belongs to it, as the server or its host would do it. It
- * counts at once for the processes that run.
+ * **Manifests and redaction.** An application stores a manifest of a definition when it starts or hosts its servers,
+ * runs its workers or sends redacted values. The manifest lists the messages, whether the servers are hosted, and which
+ * parts of states, payloads and job data are `Schema.Redacted`. Results omit the redacted parts. Without a manifest,
+ * values are hidden unless the option `values` is set, and operations that must notify a server fail with
+ * `DefinitionUnknown`.
  *
- * A name that does not exist is an error, for reads and filters too: `NameNotFound` for a definition, a job type, a timer or a
- * tenant, and `ServerNotFound`, `DeadLetterNotFound`, `JobNotFound` or `ScheduleNotFound` for the others. The error's
- * `suggestions` has the closest existing names, and nothing is created or changed.
+ * **Unknown names.** A name that does not exist is an error, in queries and filters too: `NameNotFound` for a
+ * definition, a job type, a timer or a tenant, and otherwise `ServerNotFound`, `DeadLetterNotFound`, `JobNotFound` or
+ * `ScheduleNotFound`. The error's `suggestions` has the closest existing names, and nothing is created or changed. An
+ * invalid argument fails with `InvalidOption`.
  *
  * @since 0.1.0
  */
@@ -97,11 +101,10 @@ export type { TenantListOptions } from "./internal/tools/admin/tenants.ts"
 export type { Tuid } from "./internal/tools/admin/tupleSyntax.ts"
 export type { Value } from "./internal/tools/admin/values.ts"
 
-// --- texts ---
 
 /**
- * The tuid of its text, as rows have it: JSON, with forms for what JSON cannot say (`0x00ff`, `uuid(...)`). Fails with
- * `InvalidOption`.
+ * Parses a tuid in the format of `formatTuid`: a JSON array, with extra literals for elements that JSON cannot
+ * represent, such as `0x00ff` and `uuid(...)`. Fails with `InvalidOption` unless the string is a non-empty array.
  *
  * @since 0.1.0
  * @category texts
@@ -110,18 +113,18 @@ export const parseTuid = (text: string): Result.Result<Tuple.Tuple, InvalidOptio
   Result.flatMap(
     Result.mapError(
       TupleSyntax.parseElement(text),
-      (problem) => new InvalidOption({ option: "tuid", problem: `must be a text such as ["cart",7]: ${problem}` })
+      (problem) => new InvalidOption({ option: "tuid", problem: `must be a string such as ["cart",7]: ${problem}` })
     ),
     (element) =>
       Array.isArray(element) && element.length > 0
         ? Result.succeed(element as Tuple.Tuple)
         : Result.fail(
-          new InvalidOption({ option: "tuid", problem: "must be an array of elements, such as [\"cart\",7]" })
+          new InvalidOption({ option: "tuid", problem: "must be a non-empty array, such as [\"cart\",7]" })
         )
   )
 
 /**
- * The text of a tuid, for `parseTuid`.
+ * Formats a tuid as a string that `parseTuid` accepts, such as `["cart",7]`.
  *
  * @since 0.1.0
  * @category texts
@@ -129,7 +132,8 @@ export const parseTuid = (text: string): Result.Result<Tuple.Tuple, InvalidOptio
 export const formatTuid = (tuid: Tuple.Tuple): string => TupleSyntax.formatElement(tuid)
 
 /**
- * The element of its text, such as the type or the id of a job. Fails with `InvalidOption`.
+ * Parses one tuple element, such as a job type or a job id, in the syntax of `parseTuid`. Strings must be quoted. Fails
+ * with `InvalidOption` on a syntax error.
  *
  * @since 0.1.0
  * @category texts
@@ -137,7 +141,7 @@ export const formatTuid = (tuid: Tuple.Tuple): string => TupleSyntax.formatEleme
 export const parseElement = (text: string): Result.Result<Tuple.Element, InvalidOption> =>
   Result.mapError(
     TupleSyntax.parseElement(text),
-    (problem) => new InvalidOption({ option: "text", problem: `must be a text such as "mail" or 7: ${problem}` })
+    (problem) => new InvalidOption({ option: "text", problem: `must be a tuple element such as "mail" or 7: ${problem}` })
   )
 
 type ScheduleOperation<A> = (
@@ -148,29 +152,32 @@ type ScheduleOperation<A> = (
 /**
  * Operations on servers.
  *
+ * An operation on one server fails with `NameNotFound` if the definition does not exist, and with `ServerNotFound` if
+ * nothing is stored at the address.
+ *
  * @since 0.1.0
  * @category operations
  */
 export const servers: {
   /**
-   * A page of servers, ordered by definition name, then by tuid: of all of the tenant, or of one definition; with `stuck` those that
-   * somebody should look at. One page looks at 1,000 servers at the most, and says at how many it has looked.
+   * Returns a page of servers, ordered by definition name and then by tuid. The options filter by definition, by tuid
+   * prefix, or to stuck servers.
+   *
+   * One page scans at most 1,000 servers. With a filter, a page can therefore be empty and still have a `cursor`.
    */
   readonly list: (
     options?: ServerList.ServerListOptions
   ) => Effect.Effect<ScanPage<ServerList.ServerRow>, InvalidOption | NameNotFound, Transaction>
 
   /**
-   * All servers that are meant, page by page, each a transaction of its own that is short enough for the store at hand.
+   * Streams all servers that `list` would return. Each page is read in its own transaction, so a server that changes
+   * meanwhile can be missed or repeated.
    */
   readonly listAll: (
     options?: ServerList.ServerListOptions
   ) => Stream.Stream<ServerList.ServerRow, InvalidOption | NameNotFound | BackendError, Tenant>
 
-  /**
-   * One server: what a list shows of it, its state, its lock with the message under it, what the record of its definition
-   * says. Fails with `ServerNotFound` where there is nothing.
-   */
+  /** Returns one server with its state, its lock, the message that holds the lock, and a summary of its manifest. */
   readonly get: (
     definition: string,
     tuid: Tuple.Tuple,
@@ -178,8 +185,8 @@ export const servers: {
   ) => Effect.Effect<ServerDetail.ServerDetail, ServerLookupError, Transaction>
 
   /**
-   * A page of the messages that wait in the queue of a server, the first one first. The message under the lock is none of
-   * them: `server` shows it.
+   * Returns a page of the messages in a server's queue, starting at the head. The message that holds the lock is not
+   * included; `get` returns it as `lockedMessage`.
    */
   readonly queue: (
     definition: string,
@@ -187,18 +194,14 @@ export const servers: {
     options?: ServerDetail.PageOptions
   ) => Effect.Effect<Page<ServerDetail.MessageRow>, ServerLookupError, Transaction>
 
-  /**
-   * A page of the timers of a server, in the order of their times.
-   */
+  /** Returns a page of a server's timers, ordered by due time. */
   readonly timers: (
     definition: string,
     tuid: Tuple.Tuple,
     options?: ServerDetail.PageOptions
   ) => Effect.Effect<Page<ServerDetail.TimerRow>, ServerLookupError, Transaction>
 
-  /**
-   * A page of the keys of a server's messages.
-   */
+  /** Returns a page of a server's idempotency records, ordered by key. */
   readonly idempotencyKeys: (
     definition: string,
     tuid: Tuple.Tuple,
@@ -212,8 +215,10 @@ export const servers: {
   ) => Effect.Effect<Option.Option<ServerList.LockInfo>, ServerLookupError, Transaction>
 
   /**
-   * Breaks the lock of a server: the message under it is queued again, with one more attempt, and who held it writes nothing
-   * any more. Succeeds with whether it was held.
+   * Breaks the lock of a server and returns whether it was locked.
+   *
+   * The message that held the lock is requeued with one more failed delivery attempt, unless it was sent out of band.
+   * Its locked handler can no longer commit. Fails with `DefinitionUnknown` if the definition has no manifest.
    */
   readonly unlock: (
     definition: string,
@@ -221,7 +226,8 @@ export const servers: {
   ) => Effect.Effect<boolean, ServerLookupError | DefinitionUnknown, Transaction>
 
   /**
-   * Ends a server for good, with its state, queue, dead letters, timers and keys. Calls that wait fail with `ServerKilled`.
+   * Permanently deletes a server with its state, queue, dead letters, timers and idempotency records. Waiting calls
+   * fail with `ServerKilled`. Runs its own transactions.
    */
   readonly kill: (
     definition: string,
@@ -229,12 +235,14 @@ export const servers: {
   ) => Effect.Effect<void, ServerLookupError | BackendError, Tenant>
 
   /**
-   * Casts a message to a server, its payload in the JSON form of its schema (`undefined` for a message that has none). The
-   * server must exist, so that a misspelt tuid creates nothing. With `create: true`, a server of a hosted definition is created.
+   * Casts a message to a server. `payload` is the JSON encoding of the payload, or `undefined` if the message has none.
    *
-   * The tag and the payload are first checked against the definition's stored description. A mismatch, an excess property or a
-   * missing description fails with `InvalidMessage`, which names the fields and none of their values. Custom filters and
-   * transformations are not stored: a payload that only they reject is sent, and becomes a dead letter at once.
+   * The server must exist, so that a misspelt tuid creates nothing. With `create: true`, a server of a hosted
+   * definition is created if needed. Fails with `DefinitionUnknown` if the definition has no manifest.
+   *
+   * The tag and the payload are validated against the manifest. A mismatch, an excess property or a missing schema
+   * description fails with `InvalidMessage`, which names the fields but not their values. The manifest does not include
+   * custom filters and transformations: a payload that only they reject is sent and is dead-lettered immediately.
    */
   readonly cast: (
     definition: string,
@@ -245,7 +253,8 @@ export const servers: {
   ) => Effect.Effect<void, ServerLookupError | DefinitionUnknown | InvalidMessage, Transaction>
 
   /**
-   * Cancels a timer. Fails with `NameNotFound` if the server has no timer of that id.
+   * Cancels a timer, even if its message is already queued but not yet handled. Fails with `NameNotFound` if the server
+   * has no timer with this id.
    */
   readonly cancelTimer: (
     definition: string,
@@ -269,13 +278,14 @@ export const servers: {
 /**
  * Operations on the dead letters of a server.
  *
+ * They fail with `NameNotFound` if the definition does not exist, and with `ServerNotFound` if nothing is stored at the
+ * address.
+ *
  * @since 0.1.0
  * @category operations
  */
 export const deadLetters: {
-  /**
-   * A page of the dead letters of a server, in the order in which they died.
-   */
+  /** Returns a page of a server's dead letters, oldest first. */
   readonly list: (
     definition: string,
     tuid: Tuple.Tuple,
@@ -283,7 +293,9 @@ export const deadLetters: {
   ) => Effect.Effect<Page<ServerDetail.DeadLetterRow>, ServerLookupError, Transaction>
 
   /**
-   * Puts a dead letter back at the end of its server's queue, with no attempts behind it, and wakes the server.
+   * Moves a dead letter to the end of its server's queue, resets its delivery attempts and notifies the server.
+   *
+   * Fails with `DeadLetterNotFound` for an unknown id, and with `DefinitionUnknown` if the definition has no manifest.
    */
   readonly requeue: (
     definition: string,
@@ -292,25 +304,24 @@ export const deadLetters: {
   ) => Effect.Effect<void, ServerLookupError | DefinitionUnknown | DeadLetterNotFound, Transaction>
 
   /**
-   * Puts all dead letters of a server back that there were when it began, in passes. Succeeds with how many.
+   * Requeues all dead letters that exist when the operation starts, and returns their number.
+   *
+   * Runs its own transactions, each of which requeues up to 100 dead letters. Fails with `DefinitionUnknown` if the
+   * definition has no manifest.
    */
   readonly requeueAll: (
     definition: string,
     tuid: Tuple.Tuple
   ) => Effect.Effect<number, ServerLookupError | DefinitionUnknown | BackendError, Tenant>
 
-  /**
-   * Deletes a dead letter for good.
-   */
+  /** Permanently deletes a dead letter. Fails with `DeadLetterNotFound` for an unknown id. */
   readonly remove: (
     definition: string,
     tuid: Tuple.Tuple,
     id: string
   ) => Effect.Effect<void, ServerLookupError | DeadLetterNotFound, Transaction>
 
-  /**
-   * Deletes all dead letters of a server for good. Succeeds with how many there were.
-   */
+  /** Permanently deletes all dead letters of a server and returns their number. */
   readonly removeAll: (
     definition: string,
     tuid: Tuple.Tuple
@@ -326,36 +337,37 @@ export const deadLetters: {
 /**
  * Operations on job types and jobs.
  *
+ * An operation on one type fails with `NameNotFound` if nothing is stored for that type. An operation on one job also
+ * fails with `InvalidId` or `JobNotFound`.
+ *
  * @since 0.1.0
  * @category operations
  */
 export const jobs: {
   /**
-   * A page of the types of jobs, with how many jobs they have in each state.
+   * Returns a page of job types, each with its number of jobs per state. `limit` is from 1 to 1,000 and defaults to
+   * 100.
    */
   readonly types: (
     options?: ListOptions
   ) => Effect.Effect<Page<JobAdmin.JobTypeRow>, InvalidOption, Transaction>
 
-  /**
-   * A page of the jobs of a type, or of those in one state.
-   */
+  /** Returns a page of the jobs of a type, optionally filtered by state. */
   readonly list: (
     type: Tuple.Element,
     options?: JobAdmin.JobListOptions
   ) => Effect.Effect<ScanPage<JobAdmin.JobRow>, JobTypeLookupError, Transaction>
 
   /**
-   * All jobs of a type, or those of one state, page by page, each a transaction of its own.
+   * Streams all jobs that `list` would return. Each page is read in its own transaction, so a job that changes state
+   * meanwhile can be missed or repeated.
    */
   readonly listAll: (
     type: Tuple.Element,
     options?: JobAdmin.JobListOptions
   ) => Stream.Stream<JobAdmin.JobRow, JobTypeLookupError | BackendError, Tenant>
 
-  /**
-   * One job.
-   */
+  /** Returns one job. Fails with `InvalidOption` if its stored row is damaged. */
   readonly get: (
     type: Tuple.Element,
     id: Tuple.Element,
@@ -363,8 +375,10 @@ export const jobs: {
   ) => Effect.Effect<JobAdmin.JobRow, JobTypeLookupError | InvalidId | JobNotFound, Transaction>
 
   /**
-   * Runs a job again that is dead or finished; one that waits is due at once, one that runs runs once more. Succeeds with
-   * the state that it has then.
+   * Runs a job again and returns its new state.
+   *
+   * A dead or finished job becomes pending, a pending job becomes due immediately, and a running job runs once more
+   * after its current attempt. A dead or finished durable action moves to the end of its server's outbox.
    */
   readonly requeue: (
     type: Tuple.Element,
@@ -372,7 +386,8 @@ export const jobs: {
   ) => Effect.Effect<State, JobTypeLookupError | InvalidId | JobNotFound, Transaction>
 
   /**
-   * Runs all dead jobs of a type again, or all finished ones, in passes. Succeeds with how many.
+   * Requeues all dead jobs of a type, or all finished jobs with `state: "finished"`, and returns their number. Runs its
+   * own transactions.
    */
   readonly requeueAll: (
     type: Tuple.Element,
@@ -380,29 +395,24 @@ export const jobs: {
   ) => Effect.Effect<number, JobTypeLookupError | BackendError, Tenant>
 
   /**
-   * Removes a job, whatever it does, also one that is damaged. Who works on it is stopped.
+   * Deletes a job in any state, even if its stored row is damaged. If a worker is running the job, its handler is
+   * interrupted.
    */
   readonly remove: (
     type: Tuple.Element,
     id: Tuple.Element
   ) => Effect.Effect<void, JobTypeLookupError | InvalidId | JobNotFound, Transaction>
 
-  /**
-   * Removes all jobs of a type, or all of a state, in passes. Succeeds with how many.
-   */
+  /** Deletes all jobs of a type, or all jobs in one state, and returns their number. Runs its own transactions. */
   readonly removeAll: (
     type: Tuple.Element,
     options?: JobAdmin.BulkJobOptions
   ) => Effect.Effect<number, JobTypeLookupError | BackendError, Tenant>
 
-  /**
-   * Lets nobody take jobs of a type any more; those that run go on.
-   */
+  /** Pauses a job type, so that no process claims its jobs. Running jobs continue. */
   readonly pause: (type: Tuple.Element) => Effect.Effect<void, JobTypeLookupError, Transaction>
 
-  /**
-   * Lets jobs of a type be taken again.
-   */
+  /** Resumes a paused job type. */
   readonly resume: (type: Tuple.Element) => Effect.Effect<void, JobTypeLookupError, Transaction>
 } = {
   types: JobAdmin.listJobTypes,
@@ -418,42 +428,45 @@ export const jobs: {
 }
 
 /**
- * Operations on the schedules of a job type.
+ * Operations on the schedules of a job type. A schedule is stored once a process has started its `layerCron`.
+ *
+ * They fail with `NameNotFound` if the job type does not exist, and with `ScheduleNotFound` if it has no schedule of
+ * that name.
  *
  * @since 0.1.0
  * @category operations
  */
 export const schedules: {
-  /**
-   * The schedules of a type: at most 1,000.
-   */
+  /** Returns a page of a job type's schedules, ordered by name. `limit` is from 1 to 1,000 and defaults to 1,000. */
   readonly list: (
     type: Tuple.Element,
     options?: ListOptions
   ) => Effect.Effect<Page<JobAdmin.ScheduleRow>, JobTypeLookupError, Transaction>
 
-  /**
-   * Lets a schedule add no jobs.
-   */
+  /** Pauses a schedule in all processes, also across restarts. Its occurrences add no jobs until it is resumed. */
   readonly pause: ScheduleOperation<void>
 
-  /**
-   * Lets a schedule add jobs again, from its next tick on.
-   */
+  /** Resumes a paused schedule from its next occurrence. Occurrences during the pause are not caught up. */
   readonly resume: ScheduleOperation<void>
 
   /**
-   * Lets a schedule begin anew, from now on: for one that a wrong clock has led far ahead.
+   * Restarts a schedule from the current time, and discards its missed occurrences and requested runs. Use it after a
+   * wrong clock has moved the schedule into the future.
    */
   readonly reset: ScheduleOperation<void>
 
   /**
-   * Forgets a schedule. A process that runs it begins it anew.
+   * Deletes a schedule but not its jobs. Running processes add no more jobs for it. The schedule starts again when any
+   * process starts a `layerCron` with its name.
    */
   readonly remove: ScheduleOperation<void>
 
   /**
-   * Asks for a run of a schedule now. Succeeds with the id that its job will have.
+   * Requests an immediate run of a schedule, even a paused one. Returns the id that the job will have: the schedule's
+   * name and the request time in epoch milliseconds.
+   *
+   * A process that runs the schedule adds the job. If there is no such process, the request waits. Fails with
+   * `InvalidOption` if 100 requests are already waiting.
    */
   readonly run: ScheduleOperation<readonly [name: string, millis: number]>
 } = {
@@ -537,17 +550,17 @@ export const durableActions: {
 }
 
 /**
- * Operations on whole tenants.
+ * Operations on whole tenants. `list`, `listAll` and `exists` need only a backend.
  *
  * @since 0.1.0
  * @category operations
  */
 export const tenants: {
   /**
-   * The paths of all tenants of a store, or of those below a path, in the order of their names. Fails with `NameNotFound` if
-   * no tenant is at or below `under`.
+   * Returns a page of the tenant paths in a store, ordered by name. Fails with `NameNotFound` if no tenant is at or
+   * below `under`.
    *
-   * **Example** (What a store has)
+   * **Example** (Listing tenants)
    *
    * ```ts import.meta.vitest
    * import { Effect, Layer } from "effect"
@@ -572,24 +585,28 @@ export const tenants: {
   ) => Stream.Stream<ReadonlyArray<string>, InvalidOption | NameNotFound | BackendError, Backend>
 
   /**
-   * Whether there is a tenant of a path: nothing is made, as `Tenant.layer` would. `undefined` where the store does not say.
+   * Returns whether a tenant exists, or `undefined` if the backend cannot tell. Unlike `Tenant.layer`, it does not
+   * create the tenant.
    */
   readonly exists: (
     path: ReadonlyArray<string>
   ) => Effect.Effect<boolean | undefined, BackendError, Backend>
 
   /**
-   * A tenant at a glance, by bounded reads: its definitions, how many servers each has, how many of these have something to
-   * do, the processes that host them.
+   * Returns an overview of the tenant: its definitions with their numbers of servers, and the processes that host them.
+   *
+   * One call returns up to 200 definitions. To read more, pass the `cursor` of the result.
    */
   readonly stats: (
     options?: { readonly cursor?: string | undefined }
   ) => Effect.Effect<Statistics.Stats, InvalidOption, Transaction>
 
   /**
-   * Reads a tenant and tells what does not belong: parts without a whole, counters that lie, rows without an owner, missing
-   * entries. Each server is looked at in one transaction, so it can be used while programs run; it changes nothing. `onProgress`
-   * is told after each transaction how far it has come.
+   * Checks the consistency of the tenant and streams the findings, such as missing chunks, wrong counters, orphaned
+   * keys and missing index entries.
+   *
+   * The check changes nothing and reads each server in one transaction, so it can run against a live application.
+   * `onProgress` is called after each transaction.
    */
   readonly check: (
     options?: { readonly onProgress?: ((progress: CheckProgress) => void) | undefined }

@@ -1,27 +1,31 @@
 // @barrel: Auto-generated exports. Do not edit manually.
 
 /**
- * Looking at what a tenant holds, and putting it in order, without the definitions of its servers and jobs: what the
- * command line and the dashboard stand on, and what a program can use that is an operator's.
+ * Operations that inspect and repair a tenant without the application's definitions. The CLI and the dashboard are
+ * built on this module, and operator scripts can use it directly.
  *
- * All looks are transaction effects by snapshot: run them with `Tenant.transact`, beside whatever else runs on the store.
- * They conflict with nobody, read a bounded part, and give plain data that JSON can say. Lists come in pages, whose `next`
- * is the `after` of the following one; `allServers`, `allJobs` and the like are streams over them. Times are milliseconds
- * since 1970. Texts come from the store: whoever shows them escapes them.
+ * The operations are grouped as `servers`, `deadLetters`, `jobs`, `schedules`, `durableActions` and `tenants`. A server
+ * is addressed by the name of its definition and its tuid: `Admin.servers.get("Cart", ["ada"])`.
  *
- * A server is addressed by the name of its definition and its tuid: `Admin.servers.get("Cart", ["ada"])`.
+ * **Transactions.** Run an operation that requires `Transaction` with `Tenant.transact`. Queries use bounded snapshot
+ * reads, so they are safe to run against a live application; only `servers.lock` can conflict. A change commits
+ * atomically with all related writes and takes effect immediately in running processes. Operations that require
+ * `Tenant`, such as `listAll` and `requeueAll`, run their own transactions and are not atomic.
  *
- * Programs that start or host servers, work on jobs or send redacted values store a record of their definition: which messages
- * there are, whether servers are hosted, what of states, payloads and data is redacted (`Schema.Redacted`). With it values
- * are shown without what is redacted, and servers can be woken. Without it values are hidden, unless `values` asks for
- * them, and what must wake a server fails with `DefinitionUnknown`.
+ * **Results.** A list returns a `Page`. Pass its `cursor` to the same operation to read the next page. Times are
+ * `DateTime.Utc`, which `JSON.stringify` writes as ISO 8601 strings. Strings in results come from the store, so escape
+ * them before you display them.
  *
- * What is changed here is changed in one transaction with all that belongs to it, as the server or its host would do it. It
- * counts at once for the processes that run.
+ * **Manifests and redaction.** An application stores a manifest of a definition when it starts or hosts its servers,
+ * runs its workers or sends redacted values. The manifest lists the messages, whether the servers are hosted, and which
+ * parts of states, payloads and job data are `Schema.Redacted`. Results omit the redacted parts. Without a manifest,
+ * values are hidden unless the option `values` is set, and operations that must notify a server fail with
+ * `DefinitionUnknown`.
  *
- * A name that does not exist is an error, for reads and filters too: `NameNotFound` for a definition, a job type, a timer or a
- * tenant, and `ServerNotFound`, `DeadLetterNotFound`, `JobNotFound` or `ScheduleNotFound` for the others. The error's
- * `suggestions` has the closest existing names, and nothing is created or changed.
+ * **Unknown names.** A name that does not exist is an error, in queries and filters too: `NameNotFound` for a
+ * definition, a job type, a timer or a tenant, and otherwise `ServerNotFound`, `DeadLetterNotFound`, `JobNotFound` or
+ * `ScheduleNotFound`. The error's `suggestions` has the closest existing names, and nothing is created or changed. An
+ * invalid argument fails with `InvalidOption`.
  *
  * @since 0.1.0
  */

@@ -284,7 +284,7 @@ storeSuite((store, backend) => {
             ["None", undefined, "there is no such message"],
             ["Bare", 1, "takes no payload"],
             ["Write", undefined, "takes a payload"],
-            ["Write", { text: "\ud800" }, "cannot be kept"],
+            ["Write", { text: "\ud800" }, "cannot be stored"],
             ["Write", "x".repeat(6_000_000), "at most"]
           ]
           for (const [tag, payload, problem] of refusals) {

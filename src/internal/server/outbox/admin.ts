@@ -1,6 +1,6 @@
 /**
- * What a program asks of the durable actions of a definition's servers: looks, which conflict with nobody, and what becomes of
- * dead ones.
+ * Implements `Admin.durableActions`: counting and listing durable actions with snapshot reads, and requeuing or
+ * removing dead ones.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
@@ -34,10 +34,12 @@ import { append, ChainKeys, rowsIn, tuidOf } from "./storage.ts"
 
 const DEFAULT_PAGE_SIZE = 100
 
-/** More tags than any definition has had. */
+/** Maximum number of stored tags that are read per definition. It is far above any realistic number. */
 const MAX_TAGS = 10_000
 
-/** Pieces of rows that a page reads at the most: more than one action can have, and not too many for a transaction. */
+/**
+ * Maximum number of outbox chunks read per page. It is more than the largest action has, and fits in one transaction.
+ */
 const MAX_CHUNKS_PER_PAGE = 100
 
 /**
@@ -107,7 +109,7 @@ const resolveDefinition = (service: unknown): Effect.Effect<Definition, InvalidO
     ? Effect.succeed(service[DefinitionKey] as Definition)
     : Effect.fail(new InvalidOption({ option: "definition", problem: "must be a class created with DgenServer.Service" }))
 
-/** The tags that there have been jobs of, also those that this version does not declare. */
+/** Reads the tags that have ever had a job, including tags that this version of the application does not declare. */
 export const readStoredTags = (tx: Attempt, name: string): Effect.Effect<ReadonlyArray<string>> => {
   const { tags } = new ChainKeys(tx.prefix, name)
   const { begin, end } = Tuple.range([], tags)
@@ -126,7 +128,10 @@ const makeJobScope = (tx: Attempt, definition: Definition, tag: string): JobScop
   return { model, tx, keys: getJobKeys(tx.prefix, model.type) }
 }
 
-/** All tags of a definition, declared or not, in one order for every version that knows the same. */
+/**
+ * Returns the job scope of every stored or declared tag, sorted by tag so that cursors work across application
+ * versions.
+ */
 const readJobScopes = (
   tx: Attempt,
   definition: Definition
@@ -156,7 +161,7 @@ export const counts = (service: unknown): Effect.Effect<DurableCounts, InvalidOp
     return sums
   })
 
-/** Where a page begins: in the jobs of a tag, behind one of them, or in the rows, behind a key. */
+/** The start of a page: after a job of one tag, or after a key among the outbox rows. `null` means the first entry. */
 type Cursor = readonly [part: "jobs", tag: string, after: string | null] | readonly [part: "rows", after: string | null]
 
 const START: Cursor = ["jobs", "", null]
@@ -166,7 +171,7 @@ const encodeCursor = (cursor: Cursor): string => Buffer.from(JSON.stringify(curs
 const isHex = (text: unknown): text is string | null =>
   text === null || typeof text === "string" && /^([0-9a-f]{2})*$/.test(text)
 
-/** `undefined` for what no page gave. */
+/** Returns `undefined` for a malformed cursor. */
 const decodeCursor = (text: unknown): Cursor | undefined => {
   if (typeof text !== "string") return undefined
   const parsed = Result.try((): unknown => JSON.parse(Buffer.from(text, "base64url").toString()))
@@ -190,7 +195,7 @@ const invalidOption = (server: string, option: string, problem: string) => new I
 const validateLimit = (server: string, limit: unknown): InvalidOption | undefined =>
   Number.isInteger(limit) && (limit as number) >= 1 && (limit as number) <= Listing.PAGE_LIMIT
     ? undefined
-    : invalidOption(server, "limit", `must be a whole number from 1 to ${Listing.PAGE_LIMIT}, not ${formatValue(limit)}`)
+    : invalidOption(server, "limit", `must be an integer from 1 to ${Listing.PAGE_LIMIT}, not ${formatValue(limit)}`)
 
 const validateListOptions = (server: string, options: unknown): Result.Result<ValidatedListOptions, InvalidOption> => {
   if (!Predicate.isObject(options)) {
@@ -208,7 +213,7 @@ const validateListOptions = (server: string, options: unknown): Result.Result<Va
     : Result.succeed({ state, limit: limit as number, cursor })
 }
 
-/** The data of an action as a list shows it. */
+/** Extracts the payload from an action's decoded data, and maps a decoding failure to `InvalidPayload`. */
 const toPayloadResult = (
   definition: Definition,
   tag: string,
@@ -221,7 +226,7 @@ const toPayloadResult = (
       new InvalidPayload({ server: definition.name, tuid: formatTuid(tuid), tag, field, problem })
   })
 
-/** Whose action a job is, also where its payload cannot be read. */
+/** Reads the tuid of an action's server without decoding the payload. Returns an empty tuple if the job is damaged. */
 const readJobTuid = ({ keys, tx }: JobScope, id: Tuple.Element): Effect.Effect<Tuple.Tuple> =>
   Effect.flatMap(tx.get(keys.job(id), true), (bytes) => {
     const row = bytes && decodeRow(bytes)
@@ -232,7 +237,7 @@ const readJobTuid = ({ keys, tx }: JobScope, id: Tuple.Element): Effect.Effect<T
     )
   })
 
-/** A page of the jobs of one tag. */
+/** Reads a page of the actions of one tag that are jobs: outbox heads and actions that have ended. */
 const listActionJobs = Effect.fnUntraced(function*(
   definition: Definition,
   tag: string,
@@ -260,7 +265,7 @@ const listActionJobs = Effect.fnUntraced(function*(
   return { actions, next: cursor }
 })
 
-/** A page of what waits behind the fronts. */
+/** Reads a page of the actions that wait behind the heads of their outboxes. */
 const listWaitingActions = Effect.fnUntraced(function*(
   tx: Attempt,
   definition: Definition,
@@ -275,7 +280,7 @@ const listWaitingActions = Effect.fnUntraced(function*(
   const entries = rowsIn(keys, rows, isLast).slice(0, limit)
   const actions = entries.map(({ entry, tuid }): Action => {
     const tag = entry?.tag ?? ""
-    const unreadable = Result.fail({ field: "", problem: "its row cannot be read" })
+    const unreadable = Result.fail({ field: "", problem: "the outbox row cannot be decoded" })
     const data = entry === undefined ? unreadable : Result.flatMap(
       Result.mapError(unpackValue(entry.data), (problem) => ({ field: "", problem })),
       modelOfTag(definition, tag).codec.decode
@@ -352,8 +357,8 @@ export const remove = (service: unknown, id: string): Effect.Effect<boolean, Inv
   withDeadAction(service, id, (jobScope, _name, _tag, _id, row) => Effect.as(removeJob(jobScope, id, row), true))
 
 /**
- * Puts an action that has ended behind all that its server has waiting. Succeeds with whether it could: one that does not say
- * whose it is cannot be put anywhere.
+ * Moves an action that has ended to the end of its server's outbox. Returns `false` if the action's data is too damaged
+ * to identify the server.
  */
 export const requeueAction = Effect.fnUntraced(
   function*(jobScope: JobScope, name: string, tag: string, id: string, row: StoredJobRow) {
@@ -367,7 +372,7 @@ export const requeueAction = Effect.fnUntraced(
   }
 )
 
-/** Longer than any id of ours. */
+/** Maximum accepted length of an action id in characters. Generated ids are shorter. */
 const MAX_ID_CHARS = 200
 
 /** Removes up to `limit` dead actions in one transaction, the oldest of each tag first, and returns their number. */

@@ -1,6 +1,4 @@
-/**
- * What looking and mending can fail with. Nothing was written then.
- */
+/** The errors of admin operations. An operation that fails with one of them has written nothing. */
 import * as Schema from "effect/Schema"
 import { Suggestions, formatSuggestion } from "../../diagnostics/closestNames.ts"
 import { InvalidOption } from "../../diagnostics/invalidOption.ts"
@@ -8,15 +6,15 @@ import { InvalidOption } from "../../diagnostics/invalidOption.ts"
 export { InvalidOption }
 
 const NOT_FOUND_HINTS = {
-  "tenant": "`effect-dgen tenants` lists the tenants of a store",
-  "definition": "no program has started, hosted or sent a message to a server of it in this tenant",
-  "job type": "no program has added a job or started a worker of it in this tenant",
-  "timer": "it has fired or was cancelled, or it is another server's"
+  "tenant": "run `effect-dgen tenants` to list the tenants of the store",
+  "definition": "no server of this definition has been started, hosted or sent a message in this tenant",
+  "job type": "no job of this type has been added and no worker has been started for it in this tenant",
+  "timer": "it has fired, was cancelled, or belongs to another server"
 } as const
 
 /**
- * There is no tenant, definition, job type or timer of the name `missing`. Nothing was created or changed. `suggestions` has
- * up to five existing names, the closest first. Names are texts that `parseElement` accepts.
+ * No tenant, definition, job type or timer has the name `missing`. Nothing was created or changed. `suggestions` has up
+ * to five existing names, closest first. All names are in the syntax of `parseElement`.
  *
  * @since 0.1.0
  * @category errors
@@ -32,8 +30,9 @@ export class NameNotFound extends Schema.TaggedError<NameNotFound>("effect-dgen/
 }
 
 /**
- * Nothing is stored at this address. `server` is the name of the definition, and `suggestions` has the closest tuids of its
- * servers. `canCreate` is true if the operation was a cast that the option `create` would have let create the server.
+ * No server is stored at this address. `server` is the name of the definition, and `suggestions` has the closest tuids
+ * of its servers. `canCreate` is true if the operation was a cast that would have created the server with `create:
+ * true`.
  *
  * @since 0.1.0
  * @category errors
@@ -47,14 +46,14 @@ export class ServerNotFound
   })
 {
   override get message(): string {
-    const advice = this.canCreate === true ? "To create it, cast with --create or { create: true }" : "List them again"
-    return `there is no server ${this.server} ${this.tuid}: it has ended, was killed, or has another address. ${advice}` +
+    const advice = this.canCreate === true ? "To create it, cast with --create or { create: true }" : "List the servers to find its address"
+    return `there is no server ${this.server} ${this.tuid}: it has terminated, was killed, or has another address. ${advice}` +
       formatSuggestion(this.suggestions)
   }
 }
 
 /**
- * What an operation on one existing server fails with when its address is invalid or names nothing.
+ * The errors of an operation on one server whose address is invalid or does not exist.
  *
  * @since 0.1.0
  * @category errors
@@ -62,7 +61,7 @@ export class ServerNotFound
 export type ServerLookupError = InvalidOption | NameNotFound | ServerNotFound
 
 /**
- * What an operation on an existing job type fails with when an argument is invalid or the type does not exist.
+ * The errors of an operation on one job type that does not exist or is given an invalid argument.
  *
  * @since 0.1.0
  * @category errors
@@ -70,7 +69,8 @@ export type ServerLookupError = InvalidOption | NameNotFound | ServerNotFound
 export type JobTypeLookupError = InvalidOption | NameNotFound
 
 /**
- * What was asked would wake a server, and nothing in the tenant says of what kind it is. Nothing was written.
+ * The operation must notify a server, but the server's definition has no manifest, so it is unknown whether the server
+ * is hosted. Nothing was written. Start or host a server of the definition, then retry.
  *
  * @since 0.1.0
  * @category errors
@@ -83,13 +83,13 @@ export class DefinitionUnknown
   })
 {
   override get message(): string {
-    return `the server ${this.server} ${this.tuid} cannot be woken: ${this.problem}`
+    return `${this.server} ${this.tuid}: the server cannot be notified: ${this.problem}`
   }
 }
 
 /**
- * A message cannot be sent to the server: its definition has no cast of that name, or it takes another payload. Nothing
- * was written.
+ * A message cannot be cast, because the definition has no cast with this tag or the payload is invalid. Nothing was
+ * written.
  *
  * @since 0.1.0
  * @category errors

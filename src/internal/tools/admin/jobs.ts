@@ -1,6 +1,4 @@
-/**
- * The jobs of a tenant, of types that nobody here has a definition of: looked at, and put in order.
- */
+/** Admin operations on job types, jobs and schedules. They work without the definition of the job type. */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -52,31 +50,33 @@ import type { ReadOptions } from "./serverDetail.ts"
 import { elementToJson, formatElement } from "./tupleSyntax.ts"
 import { type Value, decodeDisplayValue, toOptionalDateTime } from "./values.ts"
 
-/** The most types of one page, and the most jobs. */
+/** Maximum and default number of job types in one page. */
 const MAX_TYPES_PER_PAGE = 1_000
 const DEFAULT_TYPES_PER_PAGE = 100
 
-/** Rows of a page of a walk over jobs. */
+/** Maximum number of jobs that `listAllJobs` reads per transaction. */
 const STREAM_PAGE_SIZE = 100
 
 /** Maximum and default number of schedules in one page. */
 const MAX_SCHEDULES_PER_PAGE = 1_000
 
 /**
- * A type or an id: as a text that `Admin.parseElement` takes, and as JSON has it.
+ * A tuple element, such as a job type or a job id, in two representations.
  *
  * @since 0.1.0
  * @category models
  */
 export interface ElementRow {
+  /** The element as a string that `Admin.parseElement` accepts. */
   readonly text: string
+  /** The element as a JSON value. An element that JSON cannot represent becomes `{ text }`. */
   readonly json: unknown
 }
 
 const toElementRow = (element: Tuple.Element): ElementRow => ({ text: formatElement(element), json: elementToJson(element) })
 
 /**
- * A type of jobs.
+ * A job type, as returned by `Admin.jobs.types`.
  *
  * @since 0.1.0
  * @category models
@@ -84,18 +84,19 @@ const toElementRow = (element: Tuple.Element): ElementRow => ({ text: formatElem
 export interface JobTypeRow {
   readonly type: ElementRow
   readonly counts: Listing.Counts
-  /** Runs that have begun since the type was used first: of two looks, the difference is how fast. */
+  /** The total number of attempts ever started. Sample it twice to compute a rate. */
   readonly runs: number
   readonly isPaused: boolean
-  /** When the pending job was due that was due first, of those with the highest priority. */
+  /** The earliest due time among the pending jobs with the highest priority. */
   readonly oldestDueAt: DateTime.Utc | undefined
+  /** The number of schedules, counted up to 1,000. */
   readonly schedules: number
-  /** Whether the tenant says what of its data is redacted. */
+  /** Whether the type has a manifest, which records the redacted parts of its data. */
   readonly hasManifest: boolean
 }
 
 /**
- * A job. Times are milliseconds since 1970.
+ * A job, as returned by `Admin.jobs.list` and `Admin.jobs.get`.
  *
  * @since 0.1.0
  * @category models
@@ -105,33 +106,40 @@ export interface JobRow {
   readonly id: ElementRow
   readonly state: State
   readonly data: Value
+  /** The number of attempts started since the job was added, resubmitted or requeued. */
   readonly attempts: number
   readonly priority: number
+  /** When the job is or was due. */
   readonly scheduledAt: DateTime.Utc
   readonly addedAt: DateTime.Utc
+  /** When the job finished or became dead. */
   readonly endedAt: DateTime.Utc | undefined
+  /** The error of the last attempt, or an empty string if it did not fail. */
   readonly error: string
+  /** Whether the job will run again after its current attempt. */
   readonly isResubmitted: boolean
-  /** How many jobs it waits for that have not ended. */
+  /** The number of the job's dependencies that have not ended. */
   readonly remainingParents: number
-  /** What limits of jobs that run together count by. */
   readonly concurrencyKey: ElementRow | undefined
 }
 
 /**
- * Which jobs a page shows: those of one state, or all; 1 to 1,000, 100 if `limit` is absent.
+ * Options of `Admin.jobs.list` and `Admin.jobs.listAll`.
  *
  * @since 0.1.0
  * @category models
  */
 export interface JobListOptions extends ReadOptions {
+  /** Lists only jobs in this state. Default: all states. */
   readonly state?: State | undefined
+  /** Maximum number of jobs in the page, from 1 to 1,000. Default: 100. */
   readonly limit?: number | undefined
+  /** The `cursor` of the previous page. Omit it for the first page. */
   readonly cursor?: string | undefined
 }
 
 /**
- * A schedule.
+ * A schedule, as returned by `Admin.schedules.list`.
  *
  * @since 0.1.0
  * @category models
@@ -151,8 +159,10 @@ export interface ScheduleRow {
 }
 
 /**
- * Runs may be limited: who makes room for one rings, as if they were. From the end of a durable action of a server follows
- * what does where its definition is at hand.
+ * Builds the model of a job type without its definition.
+ *
+ * The type may have a concurrency limit, so the model assumes one: freeing a slot then always notifies the workers.
+ * When the job of a durable action ends, its outbox advances, as it would with the definition.
  */
 const makeAdminModel = (type: Tuple.Element): JobTypeModel => {
   const owner = ownerOf(type)
@@ -160,7 +170,10 @@ const makeAdminModel = (type: Tuple.Element): JobTypeModel => {
   return { ...genericModel(type), maxRunning: Number.MAX_SAFE_INTEGER, onEnded }
 }
 
-/** A durable action goes to the end of those of its server: two of them never run together. */
+/**
+ * Returns the requeue function for the job type of a durable action, or `undefined` for other types. A requeued action
+ * goes to the end of its outbox, so that two actions of one server never run concurrently.
+ */
 const outboxRequeueFor = (type: Tuple.Element): Bulk.RequeueJob | undefined => {
   const owner = ownerOf(type)
   return owner && ((jobScope, id, row) => requeueAction(jobScope, owner.name, owner.tag, String(id), row))
@@ -168,9 +181,9 @@ const outboxRequeueFor = (type: Tuple.Element): Bulk.RequeueJob | undefined => {
 
 const validateJobType = (type: unknown): Effect.Effect<JobTypeModel, InvalidOption> => {
   const packed = type === undefined ? undefined : Tuple.packResult([type as Tuple.Element])
-  if (packed === undefined || Result.isFailure(packed)) return Pagination.invalidOption("type", "must be an element of a tuple")
+  if (packed === undefined || Result.isFailure(packed)) return Pagination.invalidOption("type", "must be a tuple element")
   return packed.success.length > MAX_TYPE_BYTES
-    ? Pagination.invalidOption("type", `has ${packed.success.length} bytes, and at most ${MAX_TYPE_BYTES} fit`)
+    ? Pagination.invalidOption("type", `has ${packed.success.length} bytes, which exceeds the limit of ${MAX_TYPE_BYTES} bytes`)
     : Effect.succeed(makeAdminModel(type as Tuple.Element))
 }
 
@@ -205,7 +218,7 @@ const withSuggestions = Effect.fnUntraced(function*<E>(tx: Attempt, type: Tuple.
   return new ScheduleNotFound({ type, name, suggestions }) as E
 })
 
-/** Runs an operation that makes its own transactions on a type that exists. */
+/** Checks that a job type exists, then runs an operation that makes its own transactions. */
 const runBulkOperation = (
   type: Tuple.Element,
   use: (model: JobTypeModel) => Effect.Effect<number, InvalidOption | BackendError, Tenant>
@@ -217,14 +230,17 @@ const runBulkOperation = (
 
 // --- types ---
 
-/** The type that a key begins with, and the rest of its elements, where it has no more than those. */
+/**
+ * Parses a key into its job type and the remaining elements. `rest` is `undefined` if the key ends with a raw
+ * versionstamp. Returns `undefined` for a damaged key.
+ */
 export const parseJobTypeKey = (
   key: Uint8Array,
   prefix: Uint8Array
 ): { readonly type: Tuple.Element; readonly rest: Tuple.Tuple | undefined } | undefined => {
   const [type, ...rest] = Result.getOrElse(Tuple.unpackResult(key, prefix.length), (): Tuple.Tuple => [])
   if (type !== undefined) return { type, rest }
-  // signs of life end with bytes that are no element
+  // A heartbeat key ends with a raw versionstamp, which is not a tuple element.
   const end = key.length - STAMP_BYTES
   const [typeBeforeStamp] = end > prefix.length
     ? Result.getOrElse(Tuple.unpackResult(key.subarray(0, end), prefix.length), (): Tuple.Tuple => [])
@@ -233,7 +249,7 @@ export const parseJobTypeKey = (
   return isInSubtree ? { type: typeBeforeStamp, rest: undefined } : undefined
 }
 
-/** The types that have anything, from a key on. */
+/** Skip-scans the stored job types from the key `from`, with at most `limit` reads. */
 export const scanJobTypes = Effect.fnUntraced(function*(tx: Attempt, from: Uint8Array, limit: number) {
   const prefix = jobTypesPrefix(tx.prefix)
   const { end } = Tuple.range([], prefix)
@@ -252,7 +268,7 @@ export const scanJobTypes = Effect.fnUntraced(function*(tx: Attempt, from: Uint8
   return { types, next: position }
 })
 
-/** The counts and settings of one type. */
+/** Reads the counts and settings of one job type. */
 export const readJobTypeRow = Effect.fnUntraced(function*(
   tx: Attempt,
   type: Tuple.Element
@@ -277,7 +293,7 @@ export const readJobTypeRow = Effect.fnUntraced(function*(
   }
 })
 
-/** When the first of the jobs that wait was due. */
+/** Reads the due time of the first pending job. */
 const readOldestDueAt = (model: JobTypeModel) =>
   withJobScope(model, ({ keys, tx }) => {
     const readFirst = (prefix: Uint8Array) => {
@@ -292,7 +308,6 @@ const readOldestDueAt = (model: JobTypeModel) =>
     })
   })
 
-/** A page of types. */
 export const listJobTypes = Effect.fnUntraced(function*(
   input?: Pagination.ListOptions
 ): Effect.fn.Return<Page<JobTypeRow>, InvalidOption, Transaction> {
@@ -328,7 +343,6 @@ const toJobRow = (type: Tuple.Element, id: Tuple.Element, row: StoredJobRow, dat
 
 const toDisplayOptions = (mask: Mask | undefined, { values }: ReadOptions) => ({ mask, values: values === true })
 
-/** A page of jobs. */
 export const listJobs = Effect.fnUntraced(function*(
   type: Tuple.Element,
   input?: JobListOptions
@@ -351,15 +365,13 @@ export const listJobs = Effect.fnUntraced(function*(
     }))
 })
 
-/** A page as a walk needs it. */
+/** Adapts `listJobs` for a scan over several transactions. */
 export const jobPageReader =
   (type: Tuple.Element, input?: JobListOptions): PageReader<JobRow, JobTypeLookupError> => (limit, cursor) =>
     listJobs(type, { ...input, limit: capLimit(input?.limit, limit), cursor: cursor ?? input?.cursor })
 
-/** All jobs that are meant, page by page. */
 export const listAllJobs = (type: Tuple.Element, input?: JobListOptions) => streamPages(STREAM_PAGE_SIZE, jobPageReader(type, input))
 
-/** One job. */
 export const getJob = Effect.fnUntraced(function*(
   type: Tuple.Element,
   id: Tuple.Element,
@@ -380,9 +392,9 @@ export const getJob = Effect.fnUntraced(function*(
     }))
 })
 
-const DAMAGED_JOB_PROBLEM = "names a job whose row cannot be read: it is damaged. Removing it takes it away"
+const DAMAGED_JOB_PROBLEM = "refers to a job whose stored row is damaged. Remove the job"
 
-/** Asks for another run. */
+/** Resubmits a job. A durable action that has ended is requeued through its outbox instead. */
 const resubmit = (model: JobTypeModel, id: Tuple.Element) =>
   Effect.gen(function*() {
     const requeueInOutbox = outboxRequeueFor(model.type)
@@ -399,58 +411,59 @@ const resubmit = (model: JobTypeModel, id: Tuple.Element) =>
     return yield* Operations.resubmit(model, id)
   })
 
-/** Runs a dead or finished job again. */
 export const requeueJob = (
   type: Tuple.Element,
   id: Tuple.Element
 ): Effect.Effect<State, JobTypeLookupError | InvalidId | JobNotFound, Transaction> =>
   withExistingType(type, (model) =>
     Effect.catchTags(resubmit(model, id), {
-      // no data is given
+      // These errors cannot occur, because no data is passed.
       InvalidData: Effect.die,
       JobTooLarge: Effect.die
     }))
 
-/** Removes a job, whatever it does, and one that is damaged. */
 export const removeJob = (
   type: Tuple.Element,
   id: Tuple.Element
 ): Effect.Effect<void, JobTypeLookupError | InvalidId | JobNotFound, Transaction> =>
   withExistingType(type, (model) => Operations.remove(model, id))
 
-/** Which jobs are meant, of many. */
+/**
+ * Options of `Admin.jobs.requeueAll` and `Admin.jobs.removeAll`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
 export interface BulkJobOptions {
-  /** Leave it out to select by no state: `undefined` fails with `InvalidOption`. */
+  /**
+   * Selects only jobs in this state. Default: dead jobs for `requeueAll`, all jobs for `removeAll`. An explicit
+   * `undefined` fails with `InvalidOption`.
+   */
   readonly state?: State
-  /** Is told after each pass how many it has been so far. */
+  /** Called after each transaction with the number of jobs changed so far. */
   readonly onProgress?: ((count: number) => void) | undefined
 }
 
-/** Runs all dead or all finished jobs again, in passes. Succeeds with how many. */
 export const requeueJobs = (
   type: Tuple.Element,
   options: BulkJobOptions = {}
 ): Effect.Effect<number, JobTypeLookupError | BackendError, Tenant> =>
   runBulkOperation(type, (model) => Bulk.requeueAll(model, options, outboxRequeueFor(type)))
 
-/** Removes all jobs, or all of a state, in passes. Succeeds with how many. */
 export const removeJobs = (
   type: Tuple.Element,
   options: BulkJobOptions = {}
 ): Effect.Effect<number, JobTypeLookupError | BackendError, Tenant> =>
   runBulkOperation(type, (model) => Bulk.removeAll(model, options))
 
-/** Lets nobody take jobs of a type any more. */
 export const pause = (type: Tuple.Element): Effect.Effect<void, JobTypeLookupError, Transaction> =>
   withExistingType(type, Settings.pause)
 
-/** Lets jobs of a type be taken again. */
 export const resume = (type: Tuple.Element): Effect.Effect<void, JobTypeLookupError, Transaction> =>
   withExistingType(type, Settings.resume)
 
 // --- schedules ---
 
-/** The schedules of a type. */
 export const listSchedules = Effect.fnUntraced(function*(
   type: Tuple.Element,
   input?: Pagination.ListOptions

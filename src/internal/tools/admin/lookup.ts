@@ -1,6 +1,6 @@
 /**
- * Lookup of the names that an operator gives. An operation on a name that does not exist fails before it writes, and its
- * error suggests the closest existing names. All reads are snapshot reads, and those for suggestions are bounded.
+ * Checks that the names passed to an admin operation exist. An operation on an unknown name fails before it writes, and
+ * its error suggests the closest existing names. All reads are snapshot reads, and the scan for suggestions is bounded.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -21,21 +21,23 @@ const MAX_SCAN_READS = 64
 const ROWS_PER_READ = 8
 const MAX_SCAN_BYTES = 4_000_000
 
-/** The prefix of all job types of a tenant. */
+/** Returns the key prefix of all job types in a tenant. */
 export const jobTypesPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["j"], libraryPrefix(tenant))
 
-/** The prefix of the records and indexes of all definitions of a tenant. */
+/** Returns the key prefix of the manifests and indexes of all definitions in a tenant. */
 export const definitionsPrefix = (tenant: Uint8Array): Uint8Array => Tuple.pack(["d"], libraryPrefix(tenant))
 
-/** The elements of a key after a prefix; empty for a damaged key. */
+/** Unpacks the elements of a key after `prefix`. Returns an empty tuple for a damaged key. */
 const unpackElements = (key: Uint8Array, prefix: Uint8Array): Tuple.Tuple =>
   Result.getOrElse(Tuple.unpackResult(key, prefix.length), (): Tuple.Tuple => [])
 
-/** The name that follows a prefix in a key. The key of a running job's heartbeat ends with a raw versionstamp. */
+/**
+ * Returns the first element of a key after `prefix`. It also handles heartbeat keys, which end with a raw versionstamp.
+ */
 const parseName = (key: Uint8Array, prefix: Uint8Array): Tuple.Element | undefined =>
   [...unpackElements(key, prefix), ...unpackElements(key.subarray(0, -STAMP_BYTES), prefix)][0]
 
-/** A skip scan for the names under a prefix, from one end of a range. */
+/** Skip-scans the names under a prefix, from one end of a range. */
 const scanNames = Effect.fnUntraced(function*(
   tx: Attempt,
   prefix: Uint8Array,
@@ -58,7 +60,7 @@ const scanNames = Effect.fnUntraced(function*(
   return [...names]
 })
 
-/** The existing names that are closest to a missing one, among its neighbours in key order under the prefixes. */
+/** Returns the existing names closest to `missing`, chosen from its neighbours in key order under each prefix. */
 export const suggestNames = Effect.fnUntraced(function*(
   tx: Attempt,
   missing: Tuple.Element,
@@ -88,15 +90,15 @@ export const requireName = Effect.fnUntraced(function*(
   return yield* new NameNotFound({ kind, missing: formatElement(name), suggestions: yield* suggestNames(tx, name, ...prefixes) })
 })
 
-/** A job type exists once a job was added, a worker or a schedule was started, or the application changed a setting. */
+/** Fails unless the job type exists: a job was added, a worker or a schedule was started, or a setting was changed. */
 export const requireJobType = (tx: Attempt, type: Tuple.Element): Effect.Effect<void, NameNotFound> =>
   requireName(tx, "job type", type, jobTypesPrefix(tx.prefix))
 
-/** A definition exists once a server of it was started or hosted, or was sent a message. */
+/** Fails unless the definition exists: one of its servers was started, hosted or sent a message. */
 export const requireDefinition = (tx: Attempt, name: string): Effect.Effect<void, NameNotFound> =>
   requireName(tx, "definition", name, definitionsPrefix(tx.prefix), serversPrefix(tx.prefix))
 
-/** A server exists while any of its rows is stored. */
+/** Fails unless at least one row of the server is stored. */
 export const requireServer = Effect.fnUntraced(function*(
   tx: Attempt,
   { name, tuid }: Address,

@@ -1,4 +1,4 @@
-/** Validation of a message that is cast without its definition, against the definition's stored record. */
+/** Validates a message against the manifest of its definition, for casts that are sent without the definition. */
 import { closestNames, formatSuggestion } from "../../diagnostics/closestNames.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
@@ -7,14 +7,14 @@ import { type Mismatch, mismatchesOf } from "../../encoding/schemaDescription.ts
 import type { ServerManifest, MessageManifest } from "../../server/storage/manifest.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
-/** Maximum number of mismatches that an error lists, and the maximum length of each part of one. */
+/** Maximum number of mismatches in one error, and maximum length in characters of each path and problem. */
 const MAX_MISMATCHES = 5
 const MAX_MISMATCH_PART_CHARS = 300
 
-const NO_DESCRIPTION = "the tenant has no usable description of its payload, so the payload cannot be checked. Start " +
-  "a program that declares the message and try again, or send the message from the application"
+const NO_DESCRIPTION = "the manifest has no usable description of the payload schema, so the payload cannot be validated. Start " +
+  "an application that declares the message and retry, or send the message from the application"
 
-/** Why the record has no cast of this tag. */
+/** Explains why `tag` is not a cast of the definition, and lists the tags that are. */
 export const explainInvalidTag = ({ messages }: ServerManifest, tag: string): string => {
   const casts = messages.filter(({ kind }) => kind === "cast").map((message) => message.tag)
   const kind = messages.find((message) => message.tag === tag)?.kind
@@ -22,10 +22,10 @@ export const explainInvalidTag = ({ messages }: ServerManifest, tag: string): st
   const problem = kind === undefined
     ? "there is no such message"
     : `it is ${kind === "info" ? "an info message" : "a call"}`
-  return `${problem}. Its casts are: ${sanitizeText(casts.join(", ")) || "none"}${closest}`
+  return `${problem}. The definition's casts are: ${sanitizeText(casts.join(", ")) || "none"}${closest}`
 }
 
-/** A mismatch as text. Its path stops at a redacted or unknown part, because the keys inside one may be secret too. */
+/** Formats a mismatch. The path stops at a redacted or unknown part, because the keys inside it may also be secret. */
 export const formatMismatch = (root: Mask, { path, problem }: Mismatch): string => {
   const names: Array<string> = []
   let mask = root
@@ -38,7 +38,9 @@ export const formatMismatch = (root: Mask, { path, problem }: Mismatch): string 
   return `${location}${mask.includes("secret") ? " (redacted)" : ""}: ${sanitizeText(problem, MAX_MISMATCH_PART_CHARS)}`
 }
 
-/** Why a payload cannot be sent with a message; `undefined` if it can. The text has no value from the payload. */
+/**
+ * Returns why a payload is invalid for a message, or `undefined` if it is valid. The result contains no payload values.
+ */
 export const validatePayload = (
   { description, hasPayload, mask }: MessageManifest,
   payload: unknown
@@ -50,5 +52,5 @@ export const validatePayload = (
   if (mismatches.length === 0) return undefined
   const listed = new Set(mismatches.slice(0, MAX_MISMATCHES).map((mismatch) => formatMismatch(mask, mismatch)))
   const more = mismatches.length > MAX_MISMATCHES ? `; and ${mismatches.length - MAX_MISMATCHES} more` : ""
-  return `its payload does not match its schema: ${[...listed].join("; ")}${more}`
+  return `the payload does not match its schema: ${[...listed].join("; ")}${more}`
 }

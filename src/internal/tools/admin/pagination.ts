@@ -1,6 +1,6 @@
 /**
- * Pages: how long they may be, and where the next one begins. A cursor is a text that only a page gives; one of another
- * list, or none, is refused.
+ * Option validation and cursors for admin lists. A cursor is the hexadecimal key suffix at which the next page begins.
+ * A malformed cursor is rejected, and one outside the listed range is clamped to it.
  */
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
@@ -24,7 +24,7 @@ export interface ListOptions {
   readonly cursor?: string | undefined
 }
 
-/** The options of an operation: an object, or none. */
+/** Validates that `options` is an object. Returns an empty object for `undefined`. */
 export const validateOptions = <O extends object>(options: O | undefined): Effect.Effect<O, InvalidOption> =>
   options === undefined || Predicate.isObject(options)
     ? Effect.succeed(options ?? {} as O)
@@ -33,7 +33,7 @@ export const validateOptions = <O extends object>(options: O | undefined): Effec
 export const invalidOption = (option: string, problem: string): Effect.Effect<never, InvalidOption> =>
   Effect.fail(new InvalidOption({ option, problem }))
 
-/** A checked limit. */
+/** Validates that `limit` is an integer from 1 to `max`. Returns `fallback` for `undefined`. */
 export const validateLimit = (
   limit: unknown,
   fallback: number,
@@ -44,9 +44,9 @@ export const validateLimit = (
     ? Effect.succeed(fallback)
     : Number.isInteger(limit) && (limit as number) >= 1 && (limit as number) <= max
     ? Effect.succeed(limit as number)
-    : invalidOption(option, `must be a whole number from 1 to ${max}, not ${formatValue(limit)}`)
+    : invalidOption(option, `must be an integer from 1 to ${max}, not ${formatValue(limit)}`)
 
-/** A checked duration in milliseconds. */
+/** Validates a non-negative duration and returns it in milliseconds. Returns `fallback` for `undefined`. */
 export const validateDuration = (
   option: string,
   input: Duration.Input | undefined,
@@ -58,7 +58,7 @@ export const validateDuration = (
     return millis >= 0 ? Effect.succeed(millis) : invalidOption(option, `must be a duration, not ${formatValue(input)}`)
   })
 
-/** Where a page begins: behind the key that a cursor names, within a range. */
+/** Returns the key at which a page begins, clamped to the range. */
 export const decodeCursor = (
   { begin, end }: Tuple.KeyRange,
   prefix: Uint8Array,
@@ -82,9 +82,9 @@ export const decodeCursorBytes = (cursor: unknown): Effect.Effect<Uint8Array | u
 export const invalidCursor = (cursor: unknown): Effect.Effect<never, InvalidOption> =>
   invalidOption("cursor", `must be the cursor of a previous page, not ${formatValue(cursor)}`)
 
-/** Longer than any key. */
+/** Maximum size of a decoded cursor in bytes: the longest key plus one. */
 const MAX_CURSOR_BYTES = 10_001
 
-/** The cursor of a key: what follows begins there. */
+/** Returns the cursor of the page that begins at `key`. */
 export const encodeCursor = (key: Uint8Array, prefix: Uint8Array): string =>
   Buffer.from(key.subarray(prefix.length)).toString("hex")

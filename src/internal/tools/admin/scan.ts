@@ -1,9 +1,12 @@
 /**
- * Walks over what is longer than one transaction: page by page, each a transaction of its own, as long as the store lets one
- * see a single state. Beside a process that writes to the same file of SQLite without a pause that is some milliseconds: a
- * page that met another state is tried again, and becomes shorter; one that came through makes the next one longer.
+ * Scans that span several transactions, one per page.
  *
- * A page holds for its own moment. What moves while a walk goes on can be seen twice or not at all.
+ * A page must be read before its snapshot expires. On SQLite, while another process writes continuously, a snapshot
+ * lasts only milliseconds. The page size therefore adapts: it shrinks after repeated retryable failures and grows after
+ * each success.
+ *
+ * Each page is consistent, but the whole scan is not. An item that moves during the scan can be returned twice or
+ * missed.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -17,10 +20,10 @@ import { CurrentTenant, type TenantRuntime } from "../../tenant/service.ts"
 import type { Page } from "../../encoding/page.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 
-/** So often a page meets another state before a shorter one is tried. */
+/** Number of transaction attempts before the page size is reduced. */
 const ATTEMPTS_PER_PAGE_SIZE = 3
 
-/** The rows of a page, as the walk has learned them. */
+/** A page size that shrinks to a quarter after a failure and grows by a quarter after a success. */
 export class AdaptivePageSize {
   current: number
   readonly #max: number
@@ -41,7 +44,10 @@ export class AdaptivePageSize {
 export const isTooOld = (error: unknown): boolean =>
   isInstanceOf(error, BackendError) && error.reason._tag === "TransactionTooOld"
 
-/** Runs a page with as many rows as come through; one of a single row is tried for as long as any transaction. */
+/**
+ * Reads one page, and retries with a smaller size on retryable errors. A page of size 1 is retried like any other
+ * transaction.
+ */
 export const readAdaptively = <A, E>(
   tenant: TenantRuntime,
   pageSize: AdaptivePageSize,
@@ -57,31 +63,36 @@ export const readAdaptively = <A, E>(
     })
   })
 
-/** The rows of a page where its options name a number, too: what is none is refused as it is. */
+/** Caps a requested limit at `size`. An invalid limit is returned unchanged, so that validation rejects it. */
 export const capLimit = (requested: number | undefined, size: number): number =>
   requested === undefined || Number.isInteger(requested) && requested > size ? size : requested
 
-/** What a page gives: rows, and where the following one begins. */
+/**
+ * A `Page` that also reports how many entries were scanned. It can be empty and still have a `cursor`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
 export interface ScanPage<out Row> extends Page<Row> {
   /** The number of entries that were read for this page, including those that a filter excluded. */
   readonly scanned: number
 }
 
-/** A page of so many rows at the most, behind a cursor, of so many looks where rows are chosen among others. */
+/** Reads one page of at most `limit` items from `cursor`, scanning at most `scanLimit` entries. */
 export type PageReader<Row, E> = (
   limit: number,
   cursor: string | undefined,
   scanLimit: number
 ) => Effect.Effect<ScanPage<Row>, E, Transaction>
 
-/** Until where a walk goes, whatever it has found. */
+/** The limits of a scan. It stops at the first one that it reaches. */
 export interface ScanBounds {
   readonly limit: number
   readonly scanLimit: number
   readonly timeLimitMillis: number
 }
 
-/** Pages as one: so many rows, or what was found until enough was looked at, or enough time has passed. */
+/** Reads pages and merges them into one, until the list ends or one of the bounds is reached. */
 export const collectPages = Effect.fnUntraced(function*<Row, E>(
   tenant: TenantRuntime,
   pageSize: AdaptivePageSize,
@@ -106,7 +117,7 @@ export const collectPages = Effect.fnUntraced(function*<Row, E>(
   return { items, scanned, cursor }
 })
 
-/** All of a list, page by page. */
+/** Streams all items of a list, in pages of at most `max` items. */
 export const streamPages = <Row, E>(
   max: number,
   readPage: PageReader<Row, E>

@@ -1,6 +1,8 @@
 /**
- * What an operator does to a server that he has no definition of. What wakes a server needs the record of its definition:
- * who is hosted is woken by the index of its definition, others by their own bells.
+ * Admin operations that change or delete a server without its definition.
+ *
+ * An operation that notifies the server needs the manifest, because a hosted server is notified through the ready index
+ * and a started server through its own watch key.
  */
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
@@ -35,10 +37,10 @@ import * as Pagination from "./pagination.ts"
 import { serverKeysFor, validateAddress, findServer, readManifest, type LockInfo, toLockInfo } from "./serverList.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
-/** Dead letters that one pass requeues. */
+/** Number of dead letters that are requeued per transaction, or read for suggestions. */
 const DEAD_LETTER_BATCH_SIZE = 100
 
-/** A server, with all that is needed to wake it. */
+/** The manifest of a server's definition, and keys that can notify the server. */
 interface ResolvedServer {
   readonly tx: Attempt
   readonly keys: ServerKeys
@@ -56,14 +58,14 @@ const resolveServer = Effect.fnUntraced(function*(
       server: sanitizeText(name),
       tuid: formatElement(tuid),
       problem:
-        `the tenant has no record of the definition ${formatValue(name)}. A program writes one when it starts or hosts ` +
-        "a server of it: start one, and try again"
+        `the tenant has no manifest for the definition ${formatValue(name)}. Start or host ` +
+        "one of its servers, which writes the manifest, and retry"
     })
   }
   return { tx, manifest, keys: new ServerKeys(tx.prefix, tuid, { name, hosted: manifest.hosted }) }
 })
 
-/** The error for a missing dead letter, with suggestions from the oldest ones. */
+/** Fails with `DeadLetterNotFound`, with suggestions from the oldest dead letters. */
 const deadLetterNotFound = (
   tx: Attempt,
   keys: ServerKeys,
@@ -74,7 +76,6 @@ const deadLetterNotFound = (
     return Effect.fail(new DeadLetterNotFound({ id: formatValue(id), suggestions }))
   })
 
-/** Puts a dead letter back at the end of the queue. */
 export const requeueDeadLetter = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
@@ -84,10 +85,9 @@ export const requeueDeadLetter = Effect.fnUntraced(function*(
   if (!(yield* DeadLetters.requeue(tx, keys, id))) return yield* deadLetterNotFound(tx, keys, id)
 })
 
-/** The version of the commit that a dead letter's name is of; -1 for a row that none wrote. */
+/** Returns the commit version in a dead letter's id, or -1 if the id is not a versionstamp. */
 const commitVersionOf = (id: string): bigint => /^[0-9a-f]{24}$/.test(id) ? BigInt(`0x${id.slice(0, 16)}`) : -1n
 
-/** Puts all dead letters back that there were when it began, in passes. Succeeds with how many. */
 export const requeueAllDeadLetters = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple
@@ -101,7 +101,7 @@ export const requeueAllDeadLetters = Effect.fnUntraced(function*(
     resolveServer(address),
     ({ keys, tx }) =>
       Effect.flatMap(DeadLetters.peek(tx, keys, DEAD_LETTER_BATCH_SIZE, undefined), (rows) => {
-        // one that died again meanwhile stays
+        // Skip messages that were dead-lettered again after the operation started, so that the loop ends.
         const eligible = rows.filter(({ id }) => commitVersionOf(id) <= startVersion)
         return Effect.as(
           Effect.forEach(eligible, ({ id }) => DeadLetters.requeue(tx, keys, id), { discard: true }),
@@ -117,7 +117,6 @@ export const requeueAllDeadLetters = Effect.fnUntraced(function*(
   }
 })
 
-/** Deletes a dead letter for good. */
 export const removeDeadLetter = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
@@ -128,7 +127,6 @@ export const removeDeadLetter = Effect.fnUntraced(function*(
   if ((yield* DeadLetters.remove(tx, keys, id)) === undefined) return yield* deadLetterNotFound(tx, keys, id)
 })
 
-/** Deletes all dead letters for good. Succeeds with how many there were. */
 export const removeAllDeadLetters = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple
@@ -150,7 +148,6 @@ export const lock = Effect.fnUntraced(function*(
   return Option.map(yield* LockAdmin.lock({ name, hosted: false }, tuid), toLockInfo)
 })
 
-/** Breaks the lock of a server: its message is queued again. Succeeds with whether it was held. */
 export const unlock = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple
@@ -159,27 +156,30 @@ export const unlock = Effect.fnUntraced(function*(
   return yield* LockAdmin.unlock({ name, hosted: manifest.hosted }, tuid)
 })
 
-/** Ends a server for good, with all that is kept of it. */
 export const kill = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple
 ): Effect.fn.Return<void, ServerLookupError | BackendError, Tenant> {
   const tenant = yield* CurrentTenant
   yield* transact(tenant, Effect.flatMap(CurrentAttempt, (tx) => findServer(tx, name, tuid)))
-  // what only a hosted server has is taken away of each: nobody has to know of what kind it is
+  // Treating every server as hosted also clears any index entries, so the manifest is not needed.
   const definition = { name, hosted: true }
   yield* remove({ definition, tenant, keys: new ServerKeys(tenant.prefix, tuid, definition) })
 })
 
-/** The options of a cast. */
+/**
+ * Options of `Admin.servers.cast`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
 export interface CastOptions {
-  /** The message's idempotency key. */
+  /** The message's idempotency key, from 1 to 256 bytes. */
   readonly idempotencyKey?: string | undefined
   /** Whether the message may create a server of a hosted definition. Default: `false`. */
   readonly create?: boolean | undefined
 }
 
-/** Casts a message, its payload as its schema encodes it to JSON. */
 export const cast = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
@@ -189,11 +189,11 @@ export const cast = Effect.fnUntraced(function*(
 ): Effect.fn.Return<void, ServerLookupError | DefinitionUnknown | InvalidMessage, Transaction> {
   const { create, idempotencyKey: key } = yield* Pagination.validateOptions(input)
   if (key !== undefined && !Envelopes.isIdempotencyKey(key)) {
-    return yield* Pagination.invalidOption("idempotencyKey", `must be a text of 1 to ${Envelopes.MAX_IDEMPOTENCY_KEY_BYTES} bytes, not ${formatValue(key)}`)
+    return yield* Pagination.invalidOption("idempotencyKey", `must be a string of 1 to ${Envelopes.MAX_IDEMPOTENCY_KEY_BYTES} bytes, not ${formatValue(key)}`)
   }
   const address = yield* validateAddress(name, tuid)
   const { keys, manifest, tx } = yield* resolveServer(address)
-  // nothing would ever consume the message of a server that is not hosted and was never started
+  // Only hosted servers can be created: no consumer would handle the message of a server that was never started.
   if (!manifest.hosted || create !== true) yield* requireServer(tx, address, manifest.hosted)
   const invalidMessage = (problem: string) =>
     new InvalidMessage({ server: name, tag: typeof tag === "string" ? sanitizeText(tag) : formatValue(tag), problem })
@@ -204,10 +204,10 @@ export const cast = Effect.fnUntraced(function*(
   if (Result.isFailure(bytes)) {
     const { field, problem } = bytes.failure
     const path = field === "" ? [] : field.split(".")
-    return yield* invalidMessage(`its payload cannot be kept: ${formatMismatch(message.mask, { path, problem })}`)
+    return yield* invalidMessage(`the payload cannot be stored: ${formatMismatch(message.mask, { path, problem })}`)
   }
   if (bytes.success.length > MAX_MESSAGE_BYTES) {
-    return yield* invalidMessage(`it has ${bytes.success.length} bytes, and at most ${MAX_MESSAGE_BYTES} fit`)
+    return yield* invalidMessage(`the message has ${bytes.success.length} bytes, which exceeds the limit of ${MAX_MESSAGE_BYTES} bytes`)
   }
   const invalid = validatePayload(message, payload)
   if (invalid !== undefined) return yield* invalidMessage(invalid)
@@ -215,14 +215,13 @@ export const cast = Effect.fnUntraced(function*(
   yield* Queue.dieIfAborted(tx)
 })
 
-/** Cancels a timer, also one whose message is queued and has not been handled. */
 export const cancelTimer = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
   id: string
 ): Effect.fn.Return<void, ServerLookupError, Transaction> {
   if (!isTimerId(id)) {
-    return yield* Pagination.invalidOption("id", `must be a timer's id, not ${formatValue(id)}`)
+    return yield* Pagination.invalidOption("id", `must be a timer id, not ${formatValue(id)}`)
   }
   const tx = yield* CurrentAttempt
   const keys = serverKeysFor(tx, yield* findServer(tx, name, tuid))

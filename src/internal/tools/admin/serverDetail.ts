@@ -1,5 +1,6 @@
 /**
- * One server, looked at closely: its state, its lock, what waits, its dead letters, timers and keys. By snapshot, in pages.
+ * Queries on one server: its state, lock, queue, dead letters, timers and idempotency records. All reads are bounded
+ * snapshot reads.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
@@ -34,73 +35,83 @@ import { serverKeysFor, findServer, readServerSummary, readManifest, type Server
 import { formatElement } from "./tupleSyntax.ts"
 import { NO_MANIFEST, type Value, toDisplayValue, toOptionalDateTime } from "./values.ts"
 
-/** The most messages, timers or keys of one page: each can be long. */
+/** Maximum number of messages, timers or idempotency records in one page. It is low because each can be large. */
 export const MAX_PAGE_SIZE = 200
 
 const DEFAULT_PAGE_SIZE = 50
 
-/** A state is read so far to be shown. */
+/** Maximum size in bytes of a state that is read for display. */
 const MAX_STATE_BYTES = 2_000_000
 const STATE_ROWS_PER_READ = 200
 
 /**
- * How values are shown: `values` shows those of which nothing says what of them is redacted.
+ * Options that control how stored values are shown.
  *
  * @since 0.1.0
  * @category models
  */
 export interface ReadOptions {
+  /** Shows values whose definition has no manifest. They may contain secrets. Default: `false`. */
   readonly values?: boolean | undefined
 }
 
 /**
- * Which page of a list: 1 to 200 rows, 50 if `limit` is absent; `after` is the `next` of the page before.
+ * Options for listing a server's queue, dead letters, timers or idempotency records.
  *
  * @since 0.1.0
  * @category models
  */
 export interface PageOptions extends ReadOptions {
+  /** Maximum number of items in the page, from 1 to 200. Default: 50. */
   readonly limit?: number | undefined
+  /** The `cursor` of the previous page. Omit it for the first page. */
   readonly cursor?: string | undefined
 }
 
 /**
- * A message, as it waits. Times are milliseconds since 1970.
+ * A stored message.
  *
  * @since 0.1.0
  * @category models
  */
 export interface MessageRow {
   readonly id: string
-  /** `undefined` where the message cannot be read. */
+  /** `undefined` if the message cannot be decoded. */
   readonly tag: string | undefined
   readonly payload: Value
+  /** The number of failed delivery attempts. */
   readonly attempts: number
-  /** When it was sent, by its sender's clock. */
+  /** When the message was sent, by the sender's clock. */
   readonly sentAt: DateTime.Utc | undefined
-  /** Whether somebody waits for its answer. */
+  /** Whether the message is a call, whose caller expects a reply. */
   readonly isCall: boolean
   readonly idempotencyKey: string | undefined
-  /** The timer that sent it. */
+  /** The id of the timer that sent the message. */
   readonly timer: string | undefined
+  /** When a consumer first failed to decode the message. */
   readonly undecodableSince: DateTime.Utc | undefined
+  /** The stored size of the message. */
   readonly bytes: number
+  /** Why the message cannot be decoded, if it is damaged. */
   readonly problem: string | undefined
 }
 
 /**
- * A dead letter.
+ * A dead letter, as returned by `Admin.deadLetters.list`.
  *
  * @since 0.1.0
  * @category models
  */
 export interface DeadLetterRow extends MessageRow {
+  /** When the message was dead-lettered, or `undefined` if the time is unknown. */
   readonly deadLetteredAt: DateTime.Utc | undefined
+  /** Why the message was dead-lettered. */
   readonly cause: string
 }
 
 /**
- * A timer.
+ * A timer, as returned by `Admin.servers.timers`. If it is damaged, `problem` says why, and `id` and `tag` can be
+ * `undefined`.
  *
  * @since 0.1.0
  * @category models
@@ -110,7 +121,7 @@ export interface TimerRow {
   readonly due: DateTime.Utc
   readonly tag: string | undefined
   readonly payload: Value
-  /** How it comes again; `undefined` of one that comes once. */
+  /** How the timer repeats, or `undefined` if it fires once. */
   readonly recurrence:
     | { readonly everyMillis: number }
     | { readonly cron: string; readonly timeZone: string }
@@ -119,7 +130,12 @@ export interface TimerRow {
 }
 
 /**
- * The key of a message, and what became of that.
+ * An idempotency record, as returned by `Admin.servers.idempotencyKeys`. Its `state` is one of:
+ *
+ * - `pending`: the message is being handled.
+ * - `completed`: the message was handled, and its result is retained until `expiresAt`.
+ * - `released`: the message ended without being handled, so the key can be used again.
+ * - `damaged`: the record cannot be decoded.
  *
  * @since 0.1.0
  * @category models
@@ -128,33 +144,35 @@ export interface IdempotencyKeyRow {
   readonly idempotencyKey: string
   readonly state: "pending" | "completed" | "released" | "damaged"
   readonly tag: string | undefined
-  /** The message that it was opened for. */
+  /** The id of the message that created the record. */
   readonly messageId: string | undefined
-  /** Until when it is kept. */
+  /** When the record expires. `undefined` while it is pending. */
   readonly expiresAt: DateTime.Utc | undefined
 }
 
 /**
- * A server, looked at closely. `definition` is what its definition's record says, and `undefined` without one.
+ * The details of one server, as returned by `Admin.servers.get`.
  *
  * @since 0.1.0
  * @category models
  */
 export interface ServerDetail extends ServerRow {
+  /** `undefined` if the server has no state or its header is damaged. */
   readonly state: Value | undefined
-  /** Which version of its schema the state has. */
+  /** The schema version of the stored state. */
   readonly stateVersion: number | undefined
-  /** The message under the lock. */
+  /** The message that holds the lock. */
   readonly lockedMessage: MessageRow | undefined
-  /** Calls that wait for an answer: at most 1,000 are counted. */
+  /** The number of calls that wait for a reply, counted up to 1,000. */
   readonly waitingCalls: number
-  /** When the index of its definition wakes a hosted server next, or a terminated server's next key expires. */
+  /** When the alarm of a hosted server is due, or when the next idempotency record of a terminated server expires. */
   readonly alarmAt: DateTime.Utc | undefined
+  /** `undefined` if the definition has no manifest. */
   readonly definition: DefinitionInfo | undefined
 }
 
 /**
- * What the record of a definition says.
+ * A summary of a definition's manifest.
  *
  * @since 0.1.0
  * @category models
@@ -178,7 +196,7 @@ export const toDefinitionInfo = (name: string, { hosted, messages }: ServerManif
   messages: messages.map(({ hasPayload, kind, locks, tag }) => ({ tag: sanitizeText(tag), kind, locks, hasPayload }))
 })
 
-/** A server that is looked at. */
+/** The context that all queries on one server share. */
 interface ReadContext {
   readonly tx: Attempt
   readonly keys: ServerKeys
@@ -230,7 +248,7 @@ const toMessageRow = (context: ReadContext, item: Queue.Item): MessageRow => ({
   undecodableSince: toOptionalDateTime(item.firstSeenMillis)
 })
 
-/** Whether anything lies behind a key of a range. */
+/** Returns whether any key lies after `last` and before `end`. */
 const hasMore = (tx: Attempt, last: Uint8Array, end: Uint8Array): Effect.Effect<boolean> =>
   Effect.map(tx.getRange(Bytes.next(last), end, { limit: 1, snapshot: true }), (rows) => rows.length > 0)
 
@@ -239,18 +257,18 @@ const validatePageOptions = Effect.fnUntraced(function*(input: PageOptions | und
   return { ...options, limit: yield* Pagination.validateLimit(options.limit, DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE) }
 })
 
-/** Where a page of byte strings begins: behind the one that a cursor names. */
+/** Returns the key after the message whose id is `cursor`, or `undefined` if there is no cursor. */
 const decodeMessageCursor = (prefix: Uint8Array, cursor: unknown): Effect.Effect<Uint8Array | undefined, InvalidOption> => {
   if (cursor === undefined) return Effect.undefined
   const range = typeof cursor === "string" ? Chunks.rangeForId(prefix, cursor) : undefined
   return range === undefined ? Pagination.invalidOption("cursor", "must be the cursor of a previous page") : Effect.succeed(range.end)
 }
 
-/** Options whose cursor names a byte string. They are validated before the server is looked up. */
+/** Validates page options whose cursor is a message id. It runs before the server is looked up. */
 const validateMessagePageOptions = (input: PageOptions | undefined) =>
   Effect.tap(validatePageOptions(input), ({ cursor }) => decodeMessageCursor(new Uint8Array(), cursor))
 
-/** What a page of byte strings ends with: the name of the last one, if something follows. */
+/** Returns the id of the page's last message if more messages follow, and `undefined` otherwise. */
 const nextMessageCursor = (tx: Attempt, prefix: Uint8Array, last: Chunks.ChunkedValue | undefined) =>
   last === undefined
     ? Effect.undefined
@@ -259,7 +277,6 @@ const nextMessageCursor = (tx: Attempt, prefix: Uint8Array, last: Chunks.Chunked
       (more) => more ? Chunks.formatId(prefix, last) : undefined
     )
 
-/** A page of the messages that wait. */
 export const listQueue = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
@@ -275,7 +292,6 @@ export const listQueue = Effect.fnUntraced(function*(
   }
 })
 
-/** A page of the dead letters. */
 export const listDeadLetters = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
@@ -307,7 +323,6 @@ const toRecurrenceRow = (recurrence: Recurrence | undefined): TimerRow["recurren
     ? { everyMillis: recurrence.every }
     : { cron: sanitizeText(recurrence.cron), timeZone: sanitizeText(recurrence.timeZone) }
 
-/** A page of the timers. */
 export const listTimers = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
@@ -327,8 +342,8 @@ export const listTimers = Effect.fnUntraced(function*(
       const due = toDateTime(dueMillis)
       if (timer === undefined) {
         const bytes = 0
-        const payload: Value = { _tag: "Unreadable", problem: "the row cannot be read", bytes }
-        return { id: undefined, due, tag: undefined, payload, recurrence: undefined, problem: "the row cannot be read" }
+        const payload: Value = { _tag: "Unreadable", problem: "the stored timer cannot be decoded", bytes }
+        return { id: undefined, due, tag: undefined, payload, recurrence: undefined, problem: "the stored timer cannot be decoded" }
       }
       const { payload, problem, tag } = decodeMessage(context, timer.message)
       return { id: timer.id, due, tag, payload, recurrence: toRecurrenceRow(timer.recurrence), problem }
@@ -354,7 +369,6 @@ const toIdempotencyKeyRow = (keys: ServerKeys, { key: storeKey, value }: KeyValu
   }
 }
 
-/** A page of the keys of messages. */
 export const listIdempotencyKeys = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,
@@ -374,7 +388,7 @@ export const listIdempotencyKeys = Effect.fnUntraced(function*(
   }
 })
 
-/** The state of a server, as far as anybody reads it to look. */
+/** Reads a server's state for display. Returns `TooLarge` once it has read more than `MAX_STATE_BYTES`. */
 const readState = Effect.fnUntraced(function*(
   { keys, manifest, tx, values }: ReadContext,
   header: Header.ServerHeader
@@ -391,14 +405,14 @@ const readState = Effect.fnUntraced(function*(
     position = Bytes.next(entries.at(-1)!.key)
   }
   if (bytes > MAX_STATE_BYTES) return { _tag: "TooLarge", bytes }
-  if (rows.length === 0) return { _tag: "Unreadable", problem: "it is missing", bytes }
+  if (rows.length === 0) return { _tag: "Unreadable", problem: "the state is missing", bytes }
   // A field that a later state version redacts is already a secret before the state is migrated.
   const mask = manifest && union(...manifest.states.slice(header.stateVersion - 1))
   if (mask === undefined && !values) return { _tag: "Hidden", reason: NO_MANIFEST, bytes }
   const decoded = Result.try({
     try: () => plainOf(parseRows(rows, keys.state), []),
     catch: (thrown) =>
-      tryOr(() => sanitizeText(String((thrown as { problem?: unknown }).problem ?? thrown)), "it cannot be read")
+      tryOr(() => sanitizeText(String((thrown as { problem?: unknown }).problem ?? thrown)), "the state cannot be decoded")
   })
   return Result.match(decoded, {
     onFailure: (problem): Value => ({ _tag: "Unreadable", problem, bytes }),
@@ -406,7 +420,7 @@ const readState = Effect.fnUntraced(function*(
   })
 })
 
-/** The message under a lock. */
+/** Reads the message that holds the lock. */
 const readLockedMessage = (context: ReadContext, { attempts = 0, token }: Header.ServerLock): Effect.Effect<MessageRow | undefined> => {
   const { begin, end } = Tuple.range([], context.keys.lockMessage(token))
   return Effect.map(context.tx.getRange(begin, end, { snapshot: true }), (rows) =>
@@ -418,7 +432,6 @@ const readLockedMessage = (context: ReadContext, { attempts = 0, token }: Header
     })
 }
 
-/** A server, closely. */
 export const getServer = Effect.fnUntraced(function*(
   name: string,
   tuid: Tuple.Tuple,

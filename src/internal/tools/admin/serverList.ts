@@ -1,6 +1,6 @@
 /**
- * The servers of a tenant, looked at one by one: what each has to do, whether it is stuck. By snapshot: looking conflicts
- * with nobody. A page is bounded by how many it looks at, whatever it finds, by how many bytes it reads, and by its time.
+ * Lists the servers of a tenant with their pending work, and detects stuck servers. All reads are snapshot reads, which
+ * cause no conflicts. A page is bounded by the number of servers scanned, the bytes read and the elapsed time.
  */
 import * as Clock from "effect/Clock"
 import type * as DateTime from "effect/DateTime"
@@ -29,29 +29,37 @@ import { capLimit, type PageReader, type ScanPage, streamPages } from "./scan.ts
 import { type Tuid, toTuidRow } from "./tupleSyntax.ts"
 import { toOptionalDateTime } from "./values.ts"
 
-/** The most rows of one page. */
+/** Maximum number of servers in one page. */
 export const MAX_PAGE_SIZE = 1_000
 
 const DEFAULT_PAGE_SIZE = 100
 
-/** One page looks at so many servers: a transaction ends within its five seconds on a far store, too. */
+/**
+ * Maximum number of servers scanned per page, so that the transaction ends within five seconds even on a remote store.
+ */
 const MAX_SCANNED_SERVERS = 1_000
 
-/** And so long: a transaction that begins anew because it was too slow would be so again. */
+/** Maximum duration of a page's scan. Without it, a transaction that was too slow would be too slow on every retry. */
 const MAX_SCAN_MILLIS = 2_000
 
-/** Looks at servers that are under way at a time. */
+/** Number of servers that are read concurrently. */
 const READ_CONCURRENCY = 16
 
-/** A page ends early when first messages have so many bytes. */
+/** A page ends early once the messages at the heads of its queues total this many bytes. */
 const MAX_PAGE_BYTES = 5_000_000
 
-/** Older than this, a message or a lock is one that somebody should look at. */
+/** Default age after which a message or a lock marks its server as stuck. */
 const DEFAULT_OLDER_THAN_MILLIS = 60_000
 
 /**
- * Why a server is stuck: its oldest message is old, its lock is held for long, its first message has crashed, nobody that
- * runs can read its first message, it has dead letters, what is stored of it cannot be read.
+ * The reason why a server counts as stuck:
+ *
+ * - `oldMessage`: the message at the head of its queue is older than `olderThan`.
+ * - `longLock`: its lock has been held for longer than `olderThan`.
+ * - `crashing`: the message at the head of its queue has failed delivery attempts.
+ * - `undecodable`: no running consumer can decode the message at the head of its queue.
+ * - `deadLetters`: it has dead letters.
+ * - `damaged`: its header or the message at the head of its queue is damaged.
  *
  * @since 0.1.0
  * @category models
@@ -59,44 +67,46 @@ const DEFAULT_OLDER_THAN_MILLIS = 60_000
 export type StuckReason = "oldMessage" | "longLock" | "crashing" | "undecodable" | "deadLetters" | "damaged"
 
 /**
- * A server, as a list shows it. Times are milliseconds since 1970.
+ * The summary of a server, as returned by `Admin.servers.list`.
  *
  * @since 0.1.0
  * @category models
  */
 export interface ServerRow {
-  /** The name of its definition. With `tuid`, it is the server's address. */
+  /** The name of the server's definition. Together with `tuid`, it is the server's address. */
   readonly server: string
   readonly tuid: Tuid
-  /** `undefined` where no record of the definition says so. */
+  /** `undefined` if the definition has no manifest. */
   readonly hosted: boolean | undefined
-  /** Whether it has a state: one whose first message has not been handled has none. */
+  /** Whether the server has a state. A hosted server has none until its first message is handled. */
   readonly hasState: boolean
-  /** Messages that wait or are under the lock. */
+  /** The number of queued messages, including a queued message that holds the lock. */
   readonly queueLength: number
   /**
-   * Messages that were pushed, and those that were taken off the queue: since the server was made, or, of a hosted one, since
-   * it had nothing to do.
+   * The numbers of messages enqueued and dequeued since the server was created. For a hosted server, both restart when
+   * it becomes idle.
    */
   readonly enqueued: number
   readonly dequeued: number
-  /** When the first message that waits was sent, by its sender's clock. */
+  /** When the message at the head of the queue was sent, by the sender's clock. */
   readonly oldestAt: DateTime.Utc | undefined
-  /** How often handling the first message failed. */
+  /** The number of failed delivery attempts of the message at the head of the queue. */
   readonly attempts: number
-  /** Since when nobody can read the first message. */
+  /** When a consumer first failed to decode the message at the head of the queue. */
   readonly undecodableSince: DateTime.Utc | undefined
   readonly lock: LockInfo | undefined
+  /** The numbers of dead letters, timers and idempotency records. */
   readonly deadLetters: number
   readonly timers: number
   readonly idempotencyKeys: number
+  /** Why the server is stuck. Empty for a healthy server. */
   readonly stuck: ReadonlyArray<StuckReason>
-  /** What cannot be read of it. */
+  /** Descriptions of the server's damaged rows. */
   readonly problems: ReadonlyArray<string>
 }
 
 /**
- * A lock that is held.
+ * The lock of a server. `tag` and `kind` describe the message that holds it.
  *
  * @since 0.1.0
  * @category models
@@ -106,40 +116,43 @@ export interface LockInfo {
   readonly token: string
   readonly tag: string
   readonly kind: MessageKind
+  /** When the lock was acquired, or renewed because its handler had to run again. */
   readonly since: DateTime.Utc
-  /** How often handling its message failed before; `undefined` for one that came past the queue. */
+  /** The message's earlier failed delivery attempts, or `undefined` if it was sent out of band. */
   readonly attempts: number | undefined
 }
 
 /**
- * Which servers a page shows.
+ * Options of `Admin.servers.list` and `Admin.servers.listAll`.
  *
  * @since 0.1.0
  * @category models
  */
 export interface ServerListOptions {
-  /** Those of one definition. */
+  /** Lists only servers of the definition with this name. */
   readonly server?: string | undefined
-  /** Those whose tuids begin with these elements. */
+  /** Lists only servers whose tuid starts with these elements. */
   readonly prefix?: Tuple.Tuple | undefined
-  /** Only those that are stuck. */
+  /** Lists only stuck servers. Default: `false`. */
   readonly stuck?: boolean | undefined
-  /** From when on a message or a lock is old: a minute if absent. */
+  /** The age after which a message or a lock marks its server as stuck. Default: 1 minute. */
   readonly olderThan?: Duration.Input | undefined
-  /** 1 to 1,000; 100 if absent. */
+  /** Maximum number of servers in the page, from 1 to 1,000. Default: 100. */
   readonly limit?: number | undefined
   /**
-   * How many servers the page looks at, whatever it finds: 1 to 1,000; 1,000 if absent. On a file that another process
-   * writes to without a pause, only a short transaction sees one state to its end: give few, and go on with `after`.
+   * Maximum number of servers to scan, whether or not they match, from 1 to 1,000. Default: 1,000.
+   *
+   * On SQLite, only short transactions complete while another process writes continuously. In that case, pass a small
+   * number and continue with `cursor`.
    */
   readonly scanLimit?: number | undefined
-  /** The `next` of the page before. */
+  /** The `cursor` of the previous page. Omit it for the first page. */
   readonly cursor?: string | undefined
 }
 
 const MANIFEST_CACHE = Symbol("effect-dgen/admin/manifests")
 
-/** The record of a definition; each is read once in a transaction. */
+/** Reads the manifest of a definition. The result is cached for the transaction attempt. */
 export const readManifest = (
   tx: Attempt,
   name: string
@@ -154,7 +167,7 @@ export const readManifest = (
   })
 }
 
-/** The keys of a server, for operations that do not wake it and so need not know whether it is hosted. */
+/** Returns the keys of a server, for operations that do not notify it and so need not know whether it is hosted. */
 export const serverKeysFor = (tx: Attempt, { name, tuid }: Address): ServerKeys =>
   new ServerKeys(tx.prefix, tuid, { name, hosted: false })
 
@@ -163,10 +176,10 @@ export const validateAddress = (name: string, tuid: Tuple.Tuple): Effect.Effect<
   const nameProblem = validateDefinitionName(name)
   if (nameProblem !== undefined) return Pagination.invalidOption("definition", nameProblem)
   const problem = validateTuid(tuid)
-  return problem === undefined ? Effect.succeed({ name, tuid }) : Pagination.invalidOption("tuid", `cannot be used: ${problem}`)
+  return problem === undefined ? Effect.succeed({ name, tuid }) : Pagination.invalidOption("tuid", `is invalid: ${problem}`)
 }
 
-/** The address of a server that exists. */
+/** Validates an address and fails unless the server exists. */
 export const findServer = (
   tx: Attempt,
   name: string,
@@ -174,7 +187,7 @@ export const findServer = (
 ): Effect.Effect<Address, ServerLookupError> =>
   Effect.tap(validateAddress(name, tuid), (address) => requireServer(tx, address))
 
-/** A server, and how many bytes were read of it. */
+/** A server's row, and the size in bytes of the message that was read for it. */
 interface ServerSummary {
   readonly row: ServerRow
   readonly bytes: number
@@ -235,7 +248,7 @@ const toServerRow = (base: BaseFields, bytes: Uint8Array | undefined, firstMessa
   if (decoded !== undefined && Result.isFailure(decoded)) problems.push(decoded.failure)
   const header = decoded && Result.getOrUndefined(decoded)
   const envelope = firstMessage && Envelopes.decode(firstMessage.message)
-  if (envelope !== undefined && Result.isFailure(envelope)) problems.push(`the first message: ${envelope.failure}`)
+  if (envelope !== undefined && Result.isFailure(envelope)) problems.push(`the message at the head of the queue: ${envelope.failure}`)
   const sentMillis = (envelope && Result.getOrUndefined(envelope)?.millis) ?? 0
   const lock = header?.lock
   return {
@@ -262,14 +275,17 @@ const findStuckReasons = (row: ServerRow, cutoffMillis: number): ReadonlyArray<S
   return reasons.flatMap(([reason, applies]) => applies ? [reason] : [])
 }
 
-/** Some addresses, and where the scan continues. */
+/** A batch of addresses, and the key at which the scan continues. */
 interface AddressBatch {
   readonly addresses: ReadonlyArray<Address>
   readonly scanned: number
   readonly next: Uint8Array | undefined
 }
 
-/** At most `limit` steps of a scan over the servers in a range. It seeks to the tuids with `prefix` in each definition. */
+/**
+ * Scans a range for servers in at most `limit` steps. Within each definition, it seeks to the tuids that start with
+ * `prefix`.
+ */
 const scanAddresses = Effect.fnUntraced(function*(
   tx: Attempt,
   { begin, end }: Tuple.KeyRange,
@@ -293,7 +309,7 @@ const scanAddresses = Effect.fnUntraced(function*(
   return { addresses, scanned, next: position }
 })
 
-/** Where a scan continues after a key of a definition whose tuid lacks `prefix`; `undefined` if the tuid has it. */
+/** Returns the key to seek to if the tuid in `key` does not start with `prefix`, and `undefined` if it does. */
 const seekToPrefix = (key: Uint8Array, definition: Uint8Array, prefix: Tuple.Tuple): Uint8Array | undefined => {
   const { begin, end } = Ranges.nestedSubtree(prefix, definition)
   if (Tuple.compareBytes(key, begin) < 0) return begin
@@ -318,7 +334,7 @@ const validateListOptions = Effect.fnUntraced(function*(input: ServerListOptions
   if (prefix !== undefined) {
     const packed = Array.isArray(prefix) ? Tuple.packResult(prefix) : undefined
     if (packed === undefined || Result.isFailure(packed)) {
-      return yield* Pagination.invalidOption("prefix", "must be the first elements of tuids, such as [\"cart\"]")
+      return yield* Pagination.invalidOption("prefix", "must be an array of leading tuid elements, such as [\"cart\"]")
     }
   }
   return {
@@ -332,7 +348,6 @@ const validateListOptions = Effect.fnUntraced(function*(input: ServerListOptions
   }
 })
 
-/** A page of servers. */
 export const listServers = (
   input?: ServerListOptions
 ): Effect.Effect<ScanPage<ServerRow>, InvalidOption | NameNotFound, Transaction> =>
@@ -370,7 +385,7 @@ const readServerPage = Effect.fnUntraced(function*(
   return { items, scanned, cursor: position === undefined ? undefined : Pagination.encodeCursor(position, keyPrefix) }
 })
 
-/** A page as a walk needs it. */
+/** Adapts `listServers` for a scan over several transactions. */
 export const serverPageReader =
   (input?: ServerListOptions): PageReader<ServerRow, InvalidOption | NameNotFound> => (limit, cursor, scanLimit) =>
     listServers({
@@ -380,5 +395,4 @@ export const serverPageReader =
       cursor: cursor ?? input?.cursor
     })
 
-/** All servers that are meant, page by page. */
 export const listAllServers = (input?: ServerListOptions) => streamPages(DEFAULT_PAGE_SIZE, serverPageReader(input))

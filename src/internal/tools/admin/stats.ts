@@ -1,6 +1,6 @@
 /**
- * A tenant at a glance, by bounded reads: its definitions with how many servers they have and how many of these have
- * something to do, and who hosts them. Counts that would need longer reads say that they are at least so much.
+ * Statistics of a tenant: its definitions, their servers and their hosts. All reads are bounded, so large counts are
+ * reported as lower bounds.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
@@ -22,15 +22,15 @@ import * as Pagination from "./pagination.ts"
 import { type DefinitionInfo, toDefinitionInfo } from "./serverDetail.ts"
 import { readManifest } from "./serverList.ts"
 
-/** So many are counted of each kind. */
+/** Maximum number of keys that are read for one count. */
 const MAX_COUNT = 1_000
 
-/** Definitions and hosts of one look. */
+/** Maximum numbers of definitions and hosts in one result. */
 const MAX_DEFINITIONS = 200
 const MAX_HOSTS = 1_000
 
 /**
- * How many there are; with `isAtLeast` there may be more.
+ * A count that stops at 1,000. If `isAtLeast` is true, the actual number is higher.
  *
  * @since 0.1.0
  * @category models
@@ -41,52 +41,55 @@ export interface Count {
 }
 
 /**
- * A definition of servers.
+ * The statistics of one server definition.
  *
  * @since 0.1.0
  * @category models
  */
 export interface DefinitionRow {
   readonly name: string
-  /** `undefined` without a record. */
+  /** `undefined` if the definition has no manifest. */
   readonly definition: DefinitionInfo | undefined
-  /** Servers that have a state. */
+  /** The number of servers that have a state. */
   readonly servers: Count
-  /** Hosted servers that have something to do. */
+  /** The number of hosted servers that have pending work. */
   readonly ready: Count
-  /** How often hosted servers were given something to do: of two looks, the difference is how fast. */
+  /** The total number of notifications that a hosted server became ready. Sample it twice to compute a rate. */
   readonly notifications: number
-  /** Hosted servers that wait for a time, and the first of these times. */
+  /** The number of hosted servers that have an alarm. */
   readonly alarms: Count
+  /** When the earliest alarm is due. */
   readonly nextAlarmAt: DateTime.Utc | undefined
-  /** The processes that host it. */
+  /** The number of processes that host the definition. */
   readonly hosts: number
 }
 
 /**
- * A tenant at a glance.
+ * The statistics of a tenant, as returned by `Admin.tenants.stats`.
  *
  * @since 0.1.0
  * @category models
  */
 export interface Stats {
+  /** When the statistics were read. */
   readonly at: DateTime.Utc
   readonly definitions: ReadonlyArray<DefinitionRow>
-  /** Where the definitions go on, if there are more. */
+  /** The cursor for the remaining definitions, or `undefined` if there are none. */
   readonly cursor: string | undefined
   readonly hosts: ReadonlyArray<HostRow>
 }
 
 /**
- * A process that hosts servers, by the row that it renews every few seconds.
+ * A process that hosts servers.
  *
  * @since 0.1.0
  * @category models
  */
 export interface HostRow {
   readonly id: string
-  /** Counts up while the process lives: one that does not is dead, or stands still. */
+  /** A counter that the process increments every few seconds. If it stops, the process has died or is stalled. */
   readonly heartbeat: number
+  /** The names of the definitions that the process hosts. */
   readonly definitions: ReadonlyArray<string>
 }
 
@@ -117,7 +120,7 @@ const readHosts = (tx: Attempt): Effect.Effect<ReadonlyArray<HostRow>> => {
   )
 }
 
-/** The names of the definitions that have anything, from a key on. */
+/** Skip-scans the names of the stored definitions from the key `from`. */
 const scanDefinitionNames = Effect.fnUntraced(function*(tx: Attempt, from: Uint8Array) {
   const prefix = definitionsPrefix(tx.prefix)
   const { end } = Tuple.range([], prefix)
@@ -165,7 +168,6 @@ const readDefinitionRow = Effect.fnUntraced(function*(
   }
 })
 
-/** A tenant at a glance. */
 export const stats = Effect.fnUntraced(function*(
   input?: { readonly cursor?: string | undefined }
 ): Effect.fn.Return<Stats, InvalidOption, Transaction> {

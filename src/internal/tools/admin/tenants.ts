@@ -1,6 +1,6 @@
 /**
- * The tenants of a store, by the directories that it has. A path that only stands before others is none, where the store
- * tells them apart.
+ * Lists the tenants of a store from its directory. A path that is only a prefix of other paths is not a tenant, if the
+ * backend can tell the difference.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -15,7 +15,7 @@ import { type InvalidOption, NameNotFound } from "./errors.ts"
 import * as Pagination from "./pagination.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
-/** Whether there is a tenant; `undefined` where the store does not say. */
+/** Returns whether a tenant exists, or `undefined` if the backend cannot tell. */
 export const exists = (path: ReadonlyArray<string>): Effect.Effect<boolean | undefined, BackendError, Backend> =>
   Effect.andThen(
     checkPath("Admin.tenants.exists", path),
@@ -46,7 +46,9 @@ const descendants = (
     }
   )
 
-/** A directory lists all names below a path at once, so the search for suggestions is bounded by time as well. */
+/**
+ * Timeout of the search for suggestions. A count alone cannot bound it, because a directory lists all children at once.
+ */
 const SUGGESTION_TIMEOUT_MILLIS = 2_000
 
 const tenantNotFound = Effect.fnUntraced(function*(
@@ -67,11 +69,11 @@ const tenantNotFound = Effect.fnUntraced(function*(
   })
 })
 
-/** Fails if the store says that there is no such tenant. `Tenant.layer` would create it. */
+/** Fails if the tenant is known not to exist. Call it before `Tenant.layer`, which would create the tenant. */
 export const requireTenant = (path: ReadonlyArray<string>): Effect.Effect<void, NameNotFound | BackendError, Backend> =>
   Effect.flatMap(exists(path), (isTenant) => isTenant === false ? tenantNotFound(path) : Effect.void)
 
-/** The paths of all tenants, or of those below a path, in the order of their names. */
+/** Streams the tenant paths below `under` in name order, starting after the relative path `after`. */
 const streamTenants = (
   under: ReadonlyArray<string> = [],
   after: ReadonlyArray<string> = []

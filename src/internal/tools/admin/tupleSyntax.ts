@@ -1,11 +1,11 @@
 /**
- * Tuids, types and ids as texts and as plain data, there and back: each text stands for one tuple. A text is JSON, with
- * forms of its own for what JSON cannot say, and has no character that only a terminal understands.
+ * Formats and parses tuids, job types and job ids. Each string denotes exactly one tuple element. The syntax is JSON,
+ * with extra literals for values that JSON cannot represent. Formatted strings contain no terminal control characters.
  *
  * ```
- * null true "text" 7 0.5 ["nested", 1]    as JSON; integers beyond a number's are bigints
+ * null true "text" 7 0.5 ["nested", 1]    as in JSON; unsafe integers become bigints
  * 0x00ff                                  bytes
- * double(7) float(0.5)                    numbers that are kept as they are
+ * double(7) float(0.5)                    numbers with an explicit type
  * double(0xfff8000000000001)              a NaN other than the usual one, by its bits
  * uuid(...) versionstamp(...)             as hexadecimal digits
  * ```
@@ -15,21 +15,21 @@ import * as Tuple from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 
 /**
- * A tuid for people, and for programs that do not have this library.
+ * A tuid in two representations, for display and for programs that do not use this library.
  *
  * @since 0.1.0
  * @category models
  */
 export interface Tuid {
-  /** What `Admin.parseTuid` takes. */
+  /** The tuid as a string that `Admin.parseTuid` accepts. */
   readonly text: string
-  /** Its elements; one that JSON cannot say is `{ text }`. */
+  /** The elements as JSON values. An element that JSON cannot represent becomes `{ text }`. */
   readonly elements: ReadonlyArray<unknown>
 }
 
 export const toTuidRow = (tuid: Tuple.Tuple): Tuid => ({ text: formatElement(tuid), elements: tuid.map(elementToJson) })
 
-/** Characters that a terminal obeys, or that reorder and break lines: JSON has them escaped. */
+/** Control, invisible, bidirectional and line-separator characters that `JSON.stringify` does not escape. */
 // oxlint-disable-next-line no-control-regex
 const UNPRINTABLE = /[\u007f-\u009f\u00ad\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb]/g
 
@@ -46,13 +46,13 @@ const formatNumber = (value: number): string => Object.is(value, -0) ? "-0" : St
 const formatFloat = ({ nanBits, value }: Tuple.Double | Tuple.Float): string =>
   nanBits === undefined ? formatNumber(value) : `0x${nanBits.toString(16)}`
 
-/** An element, or a tuple, as a text. */
+/** Formats an element or a tuple as a string that `parseElement` accepts. */
 export const formatElement = (element: Tuple.Element): string => {
   if (element === null || typeof element === "boolean") return String(element)
   if (typeof element === "string") return quote(element)
   if (typeof element === "bigint") return String(element)
   if (typeof element === "number") {
-    // beyond these a number is a double, whose digits would be read as an integer's
+    // A whole number outside the safe range is stored as a double, but its digits would be parsed as an integer.
     return Number.isSafeInteger(element) || (Number.isFinite(element) && !Number.isInteger(element))
       ? formatNumber(element)
       : `double(${formatNumber(element)})`
@@ -67,7 +67,7 @@ export const formatElement = (element: Tuple.Element): string => {
   return `[${element.map(formatElement).join(",")}]`
 }
 
-/** An element as JSON has it, where it can. */
+/** Converts an element to a JSON value. An element that JSON cannot represent becomes `{ text }`. */
 export const elementToJson = (element: Tuple.Element): unknown => {
   if (element === null || typeof element === "boolean" || typeof element === "string") return element
   if (typeof element === "number" && Number.isFinite(element) && !Object.is(element, -0)) return element
@@ -77,15 +77,15 @@ export const elementToJson = (element: Tuple.Element): unknown => {
 const TOKEN =
   /\s*(?:("(?:[^"\\]|\\.)*")|0x((?:[0-9a-f]{2})*)|(double|float|uuid|versionstamp)\(([^()]{0,64})\)|(-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?|true|false|null)|([[\],]))\s*/y
 
-/** Deeper than a tuple can be. */
+/** Maximum nesting depth of the input. No valid tuple is deeper. */
 const MAX_DEPTH = 100
 
-/** More than a key can hold, however it is written. */
+/** Maximum length of the input in characters. It is enough for any element that fits in a key. */
 const MAX_INPUT_CHARS = 100_000
 
 class ParseError extends Error {}
 
-/** Reads one text. */
+/** A recursive-descent parser for one element. */
 class ElementParser {
   #offset = 0
   readonly #text: string
@@ -96,14 +96,14 @@ class ElementParser {
 
   parse(): Tuple.Element {
     const element = this.#element(this.#nextToken(), 0)
-    if (this.#offset < this.#text.length) throw new ParseError(`something follows at character ${this.#offset + 1}`)
+    if (this.#offset < this.#text.length) throw new ParseError(`unexpected input at character ${this.#offset + 1}`)
     return element
   }
 
   #nextToken(): RegExpExecArray {
     TOKEN.lastIndex = this.#offset
     const token = TOKEN.exec(this.#text)
-    if (token === null) throw new ParseError(`it cannot be read from character ${this.#offset + 1} on`)
+    if (token === null) throw new ParseError(`invalid syntax at character ${this.#offset + 1}`)
     this.#offset = TOKEN.lastIndex
     return token
   }
@@ -114,7 +114,7 @@ class ElementParser {
     if (bytes !== undefined) return new Uint8Array(Buffer.from(bytes, "hex"))
     if (kind !== undefined) return parseTypedLiteral(kind, inner!)
     if (literal !== undefined) return parseLiteral(literal)
-    if (punctuation !== "[" || depth >= MAX_DEPTH) throw new ParseError(`it cannot be read at character ${this.#offset}`)
+    if (punctuation !== "[" || depth >= MAX_DEPTH) throw new ParseError(`unexpected token at character ${this.#offset}`)
     return this.#items(depth)
   }
 
@@ -126,7 +126,7 @@ class ElementParser {
       items.push(this.#element(token, depth + 1))
       const [, , , , , , punctuation] = this.#nextToken()
       if (punctuation === "]") return items
-      if (punctuation !== ",") throw new ParseError(`a comma is missing at character ${this.#offset}`)
+      if (punctuation !== ",") throw new ParseError(`expected a comma at character ${this.#offset}`)
       token = this.#nextToken()
     }
   }
@@ -156,24 +156,24 @@ const parseTypedLiteral = (kind: string, inner: string): Tuple.Element => {
   return new Tuple.Versionstamp(bytes.slice(0, 10), new DataView(bytes.buffer).getUint16(10))
 }
 
-/** The element that a text stands for, or what is wrong with it. */
+/** Parses an element. Fails with a description of the syntax error. */
 export const parseElement = (text: string): Result.Result<Tuple.Element, string> =>
   Result.try({
     try: () => {
-      if (typeof text !== "string" || text.length > MAX_INPUT_CHARS) throw new ParseError("it is too long")
+      if (typeof text !== "string" || text.length > MAX_INPUT_CHARS) throw new ParseError("the input is too long")
       return new ElementParser(text).parse()
     },
-    catch: (thrown) => thrown instanceof ParseError ? thrown.message : "it cannot be read"
+    catch: (thrown) => thrown instanceof ParseError ? thrown.message : "invalid syntax"
   })
 
 /**
- * The same of what people type: a text that is none of the forms is a string. So is a number that `textOf` would write
- * differently, or the id `1.0` would name the job `1`.
+ * Parses a command-line argument as an element. Input that does not parse is taken as a string. So is a number that
+ * `formatElement` would write differently, because otherwise the id `1.0` would refer to the job `1`.
  */
 export const parseElementArgument = (text: string): Tuple.Element => {
   const element = Result.getOrElse(parseElement(text), () => text)
   return (typeof element === "number" || typeof element === "bigint") && formatElement(element) !== text ? text : element
 }
 
-/** The text of a server's address: `Cart ["ada"]`. */
+/** Formats the address of a server, such as `Cart ["ada"]`. */
 export const formatAddress = (name: string, tuid: Tuple.Tuple): string => `${sanitizeText(name)} ${formatElement(tuid)}`

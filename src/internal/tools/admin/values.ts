@@ -1,6 +1,6 @@
 /**
- * Stored values as they may be shown: plain data of bounded size, with what is redacted left out. Without a record of
- * their definition nobody knows what of them is redacted: then they are hidden, unless whoever looks asks for them.
+ * Converts stored values to JSON values of bounded size for display, with redacted parts replaced. Without a manifest,
+ * the redacted parts are unknown, so the whole value is hidden unless the caller sets `values`.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Result from "effect/Result"
@@ -9,13 +9,14 @@ import { ANY, child, type Mask, match } from "../../encoding/redactionMask.ts"
 import { toDateTime } from "../../jobs/definition/model.ts"
 
 /**
- * A stored value as a tool shows it. `bytes` is how long it is in the store.
+ * A stored state, payload or job data, prepared for display. `bytes` is its stored size; for `TooLarge` it is a lower
+ * bound.
  *
- * - `Shown`: `value` is what JSON can say, `"<redacted>"` in place of redacted parts and of parts that the
- *   stored description does not know; `isCut` where it was longer.
- * - `Hidden`: nothing in the tenant says what of it is redacted, or all of it is.
- * - `Unreadable`: it is damaged.
- * - `TooLarge`: nobody reads so much to look at it.
+ * - `Shown`: `value` is a JSON value. Redacted parts, and parts that the manifest does not describe, are replaced by
+ *   `"<redacted>"`. `isTruncated` is true if the value was shortened.
+ * - `Hidden`: there is no manifest, or the whole value is redacted or not described. `reason` says which.
+ * - `Unreadable`: the stored value is damaged.
+ * - `TooLarge`: the value is a state of more than 2 MB, which is not read for display.
  *
  * @since 0.1.0
  * @category models
@@ -26,31 +27,30 @@ export type Value =
   | { readonly _tag: "Unreadable"; readonly problem: string; readonly bytes: number }
   | { readonly _tag: "TooLarge"; readonly bytes: number }
 
-/** What stands in place of what is redacted. */
+/** The placeholder for a redacted part. */
 export const REDACTED = "<redacted>"
 
-/** Why a value without a record is hidden. */
-export const NO_MANIFEST = "no record of its definition says what is redacted: ask for values to see it"
+/** The reason given for hiding a value whose definition has no manifest. */
+export const NO_MANIFEST = "its definition has no manifest, so it may contain secrets. Set the values option to show it"
 
-const NOT_DESCRIBED = "the record of its definition does not describe it: run the application version that wrote it"
+const NOT_DESCRIBED = "the manifest of its definition does not describe it. Run the application version that wrote it"
 
-/** So much of a value is shown: enough for whoever looks, and a page of them is no burden. */
+/** Approximate maximum number of characters shown per value. It keeps a page of values small. */
 const MAX_VALUE_CHARS = 20_000
 
-/** One text leaves room for what stands beside it. */
+/** Maximum number of characters shown per string, so that one string does not crowd out other fields. */
 const MAX_STRING_CHARS = 4_000
 
 const MAX_DEPTH = 50
 
-/** How values are shown. */
 export interface DisplayOptions {
-  /** `undefined` if the tenant has no record of the definition. */
+  /** The redaction mask, or `undefined` if the definition has no manifest. */
   readonly mask: Mask | undefined
-  /** Whether whoever looks wants values of which nobody knows that. */
+  /** Whether to show a value that has no redaction mask. */
   readonly values: boolean
 }
 
-/** Plain data as it may be shown. */
+/** Prepares a decoded value for display. `bytes` is its stored size. */
 export const toDisplayValue = (data: unknown, bytes: number, { mask, values }: DisplayOptions): Value => {
   if (mask === undefined && !values) return { _tag: "Hidden", reason: NO_MANIFEST, bytes }
   if (mask !== undefined && match(mask, data) === undefined) {
@@ -61,14 +61,14 @@ export const toDisplayValue = (data: unknown, bytes: number, { mask, values }: D
   return { _tag: "Shown", value, isTruncated: renderer.isTruncated, bytes }
 }
 
-/** The same of MessagePack. */
+/** Decodes a MessagePack value and prepares it for display. */
 export const decodeDisplayValue = (bytes: Uint8Array, options: DisplayOptions): Value =>
   Result.match(unpackValue(bytes), {
     onFailure: (problem): Value => ({ _tag: "Unreadable", problem, bytes: bytes.length }),
     onSuccess: (data) => toDisplayValue(data, bytes.length, options)
   })
 
-/** One look at plain data: it has a bound. */
+/** Redacts and truncates one value, within a budget of `MAX_VALUE_CHARS` characters. */
 class ValueRenderer {
   isTruncated = false
   #remainingChars = MAX_VALUE_CHARS
@@ -80,7 +80,7 @@ class ValueRenderer {
     if (data instanceof Uint8Array) return this.#bytes(data)
     if (typeof data !== "object" || data === null) {
       this.#remainingChars -= 8
-      // what JSON has no form for
+      // JSON cannot represent non-finite numbers or `undefined`.
       return typeof data === "number" && !Number.isFinite(data) ? String(data) : data ?? null
     }
     if (depth >= MAX_DEPTH || this.#remainingChars <= 0) return this.#emitTruncated("…")
