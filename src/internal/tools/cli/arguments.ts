@@ -1,4 +1,4 @@
-/** Arguments and options that several commands have, and what their texts mean. */
+/** Arguments and flags that several commands share, and their parsers. */
 import * as Argument from "effect/cli/Argument"
 import * as Flag from "effect/cli/Flag"
 import * as Effect from "effect/Effect"
@@ -9,7 +9,7 @@ import { parseElementArgument, parseElement } from "../admin/tupleSyntax.ts"
 import { usage, type UsageError } from "./errors.ts"
 import { STORE_VARIABLE, TENANT_VARIABLE } from "./stores.ts"
 
-/** An option that may be left out. */
+/** Declares an optional string flag. */
 export const text = (name: string, metavar: string, description: string) =>
   Flag.String(name).pipe(
     Flag.withMetavar(metavar),
@@ -32,51 +32,51 @@ export const flag = (name: string, description: string) =>
 export const store = text(
   "store",
   "STORE",
-  `sqlite:FILE, foundationdb:CLUSTERFILE or postgres://USER@HOST/DATABASE; ${STORE_VARIABLE} if it is left out`
+  `Store to open: sqlite:FILE, foundationdb:CLUSTERFILE or postgres://USER@HOST/DATABASE (default: ${STORE_VARIABLE})`
 )
 
-export const json = flag("json", "an object a line, for programs")
+export const json = flag("json", "Print one JSON object per line")
 
-export const values = flag("values", "show values of which nothing says what is redacted")
+export const values = flag("values", "Show values that have no redaction mask (they may contain secrets)")
 
-export const yes = flag("yes", "do not ask before something is deleted")
+export const yes = flag("yes", "Delete without asking for confirmation")
 
-/** What commands on a tenant have. */
+/** Flags of every command that operates on a tenant. */
 export const where = {
   store,
-  tenant: text("tenant", "PATH", `my-app/carts, or a JSON array of names; ${TENANT_VARIABLE} if it is left out`),
+  tenant: text("tenant", "PATH", `Tenant path, as my-app/carts or a JSON array of names (default: ${TENANT_VARIABLE})`),
   json
 }
 
-/** What commands that list have. */
+/** Flags of every command that lists pages. */
 export const paging = {
-  limit: whole("limit", "so many at the most"),
-  cursor: text("cursor", "CURSOR", "where to go on, as an earlier page said"),
-  all: flag("all", "all of them, however many")
+  limit: whole("limit", "Maximum number of rows"),
+  cursor: text("cursor", "CURSOR", "Continue from the cursor that a previous page printed"),
+  all: flag("all", "List all rows, without a limit")
 }
 
 /** The address of a server: `DEFINITION TUID`. */
 export const address = {
-  definition: Argument.String("definition").pipe(Argument.withDescription("the name of the server's definition: Cart")),
+  definition: Argument.String("definition").pipe(Argument.withDescription("Name of the server's definition, such as Cart")),
   tuid: Argument.String("tuid").pipe(
-    Argument.withDescription("a server's tuid: [\"cart\",7], or a text for a tuid of one")
+    Argument.withDescription("Server id, such as [\"cart\",7]. A plain string is a tuid with one element")
   )
 }
 
-export const type = Argument.String("type").pipe(Argument.withDescription("a type of jobs: mail, 7, [\"mail\",\"de\"]"))
+export const type = Argument.String("type").pipe(Argument.withDescription("Job type, such as mail, 7 or [\"mail\",\"de\"]"))
 
-export const id = (of: string) => Argument.String("id").pipe(Argument.withDescription(`the id of ${of}`))
+export const id = (of: string) => Argument.String("id").pipe(Argument.withDescription(`Id of ${of}`))
 
-/** The tuid that a text means. */
+/** Parses a tuid argument. */
 export const tuidOf = (text: string): Effect.Effect<Tuple.Tuple, UsageError> => {
   const parsed = parseElement(text)
   if (Result.isFailure(parsed) && /^\s*\[/.test(text)) {
-    return usage(`the tuid ${JSON.stringify(text)}: ${parsed.failure}`)
+    return usage(`invalid tuid ${JSON.stringify(text)}: ${parsed.failure}`)
   }
   const element = parseElementArgument(text)
   if (!Array.isArray(element)) return Effect.succeed([element])
-  return element.length > 0 ? Effect.succeed(element) : usage("a tuid has one or more elements")
+  return element.length > 0 ? Effect.succeed(element) : usage("a tuid must have at least one element")
 }
 
-/** The type or the id that a text means. */
+/** Parses a job type or job id argument. */
 export const elementOf = (text: string): Tuple.Element => parseElementArgument(text)

@@ -1,7 +1,4 @@
-/**
- * The command line `effect-dgen`: its commands, and what becomes of their arguments. Nothing is opened before all of them
- * make sense.
- */
+/** The root command of the `effect-dgen` CLI. All arguments are parsed before a store is opened. */
 import * as CliConfig from "effect/cli/CliConfig"
 import * as CliError from "effect/cli/CliError"
 import * as CliOutput from "effect/cli/CliOutput"
@@ -27,24 +24,23 @@ effect-dgen COMMAND --help
 effect-dgen copy --from STORE --to STORE --tenant PATH [--to-tenant PATH] [--restart [--yes]] [--quiet]
 effect-dgen sql [--schema NAME]
 
-look at       tenants, stats, servers, server, queue, dead, timers, idempotency-keys, jobs, job, schedules, check, dashboard
-mend          requeue, remove, unlock, kill, cast, cancel-timer, requeue-job, remove-job, pause, resume, vacuum
-move          copy, sql
+inspect       tenants, stats, servers, server, queue, dead, timers, idempotency-keys, jobs, job, schedules, check, dashboard
+repair        requeue, remove, unlock, kill, cast, cancel-timer, requeue-job, remove-job, pause, resume, vacuum
+migrate       copy, sql
 
   STORE          sqlite:FILE, foundationdb:CLUSTERFILE, foundationdb: for the default cluster file,
-                 postgres://USER:PASSWORD@HOST:PORT/DATABASE, with ?schema=NAME for a schema of another name than
-                 effect_dgen, or postgres: for the server that PGHOST, PGDATABASE, PGUSER and PGPASSWORD name
-  PATH           the names of the tenant's path with / between them, or a JSON array of them
+                 postgres://USER:PASSWORD@HOST:PORT/DATABASE, with ?schema=NAME for a schema other than
+                 effect_dgen, or postgres: to connect with PGHOST, PGDATABASE, PGUSER and PGPASSWORD
+  PATH           the tenant path: names separated by /, or a JSON array of names
 
-EFFECT_DGEN_STORE and EFFECT_DGEN_TENANT stand for --store and --tenant. effect-dgen --completions SHELL prints what a shell
-needs to complete all this.
+EFFECT_DGEN_STORE and EFFECT_DGEN_TENANT are the defaults for --store and --tenant.
+effect-dgen --completions SHELL prints a shell completion script.
 
-It ends with 0 when all went well, 1 when it failed, 2 when its arguments make no sense, 3 when there is no such thing,
-4 when nobody said yes to a deletion, 5 when a check found something.
+Exit codes: 0 success, 1 failure, 2 invalid arguments, 3 not found, 4 deletion not confirmed, 5 check found problems.
 `
 
 const root = Command.make("effect-dgen").pipe(
-  Command.withDescription("Look at what effect-dgen keeps in a store, and put it in order"),
+  Command.withDescription("Inspect and repair the servers and jobs in an effect-dgen store"),
   Command.withSubcommands([
     ...tenantCommands,
     ...serverCommands,
@@ -54,7 +50,7 @@ const root = Command.make("effect-dgen").pipe(
   ])
 )
 
-/** What was asked for is shown; what is wrong with the arguments says who ends the program. */
+/** Prints help only on request. Argument errors are printed by main.ts. */
 const presenter: CliOutput.Presenter = {
   present: (event) =>
     event._tag === "InvalidInvocation" || (event._tag === "Help" && event.reason === "Implicit")
@@ -62,7 +58,7 @@ const presenter: CliOutput.Presenter = {
       : CliOutput.defaultPresenter.present(event)
 }
 
-/** Effect's own output goes where ours goes. */
+/** Creates a `Console` that sends the output of Effect's CLI module to the given streams. */
 const consoleOf = ({ err, out }: Output): Console.Console => {
   const line = (stream: Output["out"]) => (...texts: ReadonlyArray<unknown>) =>
     void stream.write(`${texts.map(String).join(" ")}\n`)
@@ -79,10 +75,10 @@ const VERSION = "0.1.0"
 
 const parsed = Command.runWith(root, { version: VERSION, renderErrors: false })
 
-/** What a command can fail with. */
+/** The errors of all commands. */
 type Failure = Exclude<Effect.Error<ReturnType<typeof parsed>>, CliError.CliError> | NotFound | UsageError
 
-/** Runs a command, which writes to an output. */
+/** Runs a command and writes to the given output. */
 export const runTo = (args: ReadonlyArray<string>, output: Output): Effect.Effect<void, Failure> =>
   parsed(args).pipe(
     Effect.catch((error): Effect.Effect<never, Failure> =>
@@ -98,7 +94,7 @@ export const runTo = (args: ReadonlyArray<string>, output: Output): Effect.Effec
     ))
   )
 
-/** Runs a command. Succeeds with what it writes; how far it has come it shows to the side. */
+/** Runs a command and returns its standard output. Progress and notes are written to `err`. */
 export const run = (args: ReadonlyArray<string>, err: Output["err"]): Effect.Effect<string, Failure> =>
   Effect.suspend(() => {
     const texts: Array<string> = []

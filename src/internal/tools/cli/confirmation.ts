@@ -1,4 +1,4 @@
-/** Deletions that ask for confirmation. A misspelt name is reported before the question is asked. */
+/** Deletions that require confirmation. A misspelt name is reported before the prompt. */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tenant from "../../../Tenant.ts"
@@ -8,7 +8,7 @@ import { confirm, type Output } from "./output.ts"
 
 const ROLLBACK = Symbol("effect-dgen/cli/rollback")
 
-/** Runs a transaction once without committing it, asks the question, and then runs and commits it. */
+/** Runs the deletion as a dry run that is rolled back, prompts for confirmation, and then runs and commits it. */
 export const confirmed = <A, E>(
   question: string,
   yes: boolean,

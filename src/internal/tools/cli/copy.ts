@@ -1,15 +1,16 @@
 /**
- * Copies a tenant from one store into another, byte for byte under the other's prefix.
+ * Copies a tenant from one store to another. Keys and values are copied byte for byte, under the target's prefix.
  *
- * 1. The source's checksum is taken first. After the copy, both the source and the target must have that checksum, so a
- *    concurrent write on either side makes the copy fail.
- * 2. Each part is committed together with a checkpoint, from which an interrupted copy resumes if neither side has
- *    changed. Verification removes the checkpoint. Every commit has a read conflict on it, so a commit whose reply was
- *    lost, and which arrives after its retry, writes nothing.
- * 3. A target with other contents is cleared only on request, after confirmation and after every check. Only its own
- *    keys are cleared: tenants below its path have other prefixes.
- * 4. Versionstamps are copied as they are. So the target's later commits must have greater ones than the source ever
- *    gave, or new messages would come before old ones: the target is advanced, or the copy refused.
+ * 1. The source's checksum is computed first. After the copy, both the source and the target must have that checksum,
+ *    so a concurrent write on either side makes the copy fail.
+ * 2. Each batch is committed together with a checkpoint, from which an interrupted copy resumes if neither side has
+ *    changed. Verification removes the checkpoint. Every commit has a read conflict on the checkpoint, so a delayed
+ *    commit that arrives after its own retry writes nothing.
+ * 3. A target with other contents is cleared only on request, after confirmation and after every check. Only the
+ *    target's own keys are cleared, because tenants below its path have other prefixes.
+ * 4. Versionstamps are copied unchanged. Later commits in the target must therefore get greater versionstamps than any
+ *    that the source assigned, or new messages would sort before old ones. The target's version is advanced, or the
+ *    copy is rejected.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -24,28 +25,28 @@ import { INSTANCE_BYTES } from "../../tenant/limits.ts"
 import { AttemptCommitRequest } from "../../transaction/commitRequest.ts"
 import { contents, forEachPart, inTransaction, isEmpty, type Sum, sum } from "./tenantScan.ts"
 
-/** A tenant in a store; `name` is what messages call it. */
+/** The source or target of a copy: a tenant in a store. `name` identifies it in messages. */
 export interface Place {
   readonly backend: Backend["Service"]
   readonly path: ReadonlyArray<string>
   readonly name: string
 }
 
-/** What a copy is doing, with how much of it is done. */
+/** The current phase of a copy and its progress. */
 export interface Progress {
   readonly phase: "counting" | "copying" | "reading" | "verifying"
   readonly rows: number
   readonly bytes: number
-  /** Unknown while the source is counted. */
+  /** Undefined during the `counting` phase. */
   readonly totalRows: number | undefined
 }
 
-/** The copy cannot be made, or is not what the source is. `message` says what to do. */
+/** The copy was rejected or failed verification. `message` says what to do. */
 export class CopyFailed extends Schema.TaggedError<CopyFailed>("effect-dgen/CopyFailed")("CopyFailed", {
   message: Schema.String
 }) {}
 
-/** A tenant that exists. */
+/** A source or target tenant that exists, with its key prefix. */
 interface Opened extends Place {
   readonly prefix: Uint8Array
 }
@@ -76,7 +77,7 @@ const find = (place: Place): Effect.Effect<Opened | undefined, BackendError> =>
 
 const get = ({ backend }: Place, key: Uint8Array) => inTransaction(backend, (driver) => driver.get(key))
 
-/** See (2) for the read conflict. */
+/** Commits mutations with a read conflict on one key (invariant 2). */
 const commit = (
   { backend }: Place,
   mutations: ReadonlyArray<Mutation>,
@@ -86,11 +87,11 @@ const commit = (
   return Effect.asVoid(inTransaction(backend, (driver) => driver.commit(request, () => {})))
 }
 
-/** Opens the source, and fails unless it is a complete tenant with contents. Creates nothing. */
+/** Opens the source without creating it. Fails if the tenant is missing, empty or an unfinished copy. */
 export const openSource = Effect.fnUntraced(function*(from: Place): Effect.fn.Return<Opened, Failure> {
   const source = yield* find(from)
   if (source === undefined || (yield* isEmpty(source.backend, source.prefix))) {
-    return yield* failed(`${from.name} holds nothing: check the store and the path with \`effect-dgen tenants\``)
+    return yield* failed(`${from.name} is empty or does not exist: check the store and the path with \`effect-dgen tenants\``)
   }
   if ((yield* get(source, copyKey(source.prefix))) !== undefined) {
     return yield* failed(`${from.name} is an unfinished copy: finish that copy first, or copy its source`)
@@ -99,9 +100,11 @@ export const openSource = Effect.fnUntraced(function*(from: Place): Effect.fn.Re
 })
 
 /**
- * Whether both are in one store and one path starts with the other. A store has many spellings (links, host aliases,
- * poolers), so it is identified by writing a random key through one connection and reading it through the other. The key
- * is a process's, which is not part of a tenant's contents and is cleaned up if this process crashes.
+ * Returns whether the source and target are in the same store and one path starts with the other.
+ *
+ * Many store strings can name the same store (links, host aliases, poolers). The test therefore writes a random key
+ * through one connection and reads it through the other. The key is a process key, which is not part of a tenant's
+ * contents and is cleaned up if this process crashes.
  */
 const overlaps = Effect.fnUntraced(function*(source: Opened, to: Place): Effect.fn.Return<boolean, BackendError> {
   if (source.path.slice(0, to.path.length).some((name, at) => name !== to.path[at])) return false
@@ -117,7 +120,7 @@ const overlaps = Effect.fnUntraced(function*(source: Opened, to: Place): Effect.
   )
 })
 
-/** What the target holds: nothing, an unfinished copy, or other contents. */
+/** Determines whether the target is empty, contains an unfinished copy, or has other contents. */
 const inspectTarget = Effect.fnUntraced(
   function*(to: Place): Effect.fn.Return<"empty" | "occupied" | Checkpoint, BackendError> {
     const target = yield* find(to)
@@ -128,7 +131,7 @@ const inspectTarget = Effect.fnUntraced(
   }
 )
 
-/** How far a copy has come. `lastKey` has no tenant prefix. */
+/** The position of a copy. `lastKey` has no tenant prefix. */
 interface Position {
   readonly rows: number
   readonly bytes: number
@@ -137,7 +140,10 @@ interface Position {
 
 const START: Position = { rows: 0, bytes: 0, lastKey: undefined }
 
-/** Where to resume. Fails unless the target holds exactly the first rows of this same source (2). */
+/**
+ * Returns the position to resume from. Fails unless the target contains exactly the first rows of the same source
+ * (invariant 2).
+ */
 const resume = Effect.fnUntraced(function*(
   source: Opened,
   target: Opened,
@@ -146,7 +152,7 @@ const resume = Effect.fnUntraced(function*(
 ): Effect.fn.Return<Position, Failure> {
   const refuse = (reason: string) =>
     failed(
-      `${target.name} holds an unfinished copy of ${checkpoint.from} that cannot be resumed, ${reason}: ${RESTART}`
+      `${target.name} contains an unfinished copy of ${checkpoint.from} that cannot be resumed, ${reason}: ${RESTART}`
     )
   if (checkpoint.from !== source.name) return yield* refuse(`because the source is now ${source.name}`)
   if (checkpoint.checksum !== expected.checksum) return yield* refuse("because the source's contents have changed")
@@ -157,7 +163,7 @@ const resume = Effect.fnUntraced(function*(
   return { ...copied, lastKey }
 })
 
-/** See (4). */
+/** Advances the target's version past the source's, or fails if the backend cannot do so (invariant 4). */
 const advance = (from: Place, to: Place): Effect.Effect<void, BackendError | CopyFailed> =>
   Effect.gen(function*() {
     const versionOf = (backend: Backend["Service"]) => inTransaction(backend, (driver) => driver.readVersion)
@@ -166,19 +172,19 @@ const advance = (from: Place, to: Place): Effect.Effect<void, BackendError | Cop
     const version = yield* versionOf(to.backend)
     if (version > needed) return
     return yield* failed(
-      `the versions of ${to.name} are at ${version}, behind those of ${from.name}: new messages would come before those ` +
-        `that wait. Advance the cluster first: fdbcli --exec "advanceversion ${needed}"`
+      `${to.name} is at version ${version}, behind ${from.name}, so new messages would sort before ` +
+        `queued ones. Advance the cluster first: fdbcli --exec "advanceversion ${needed}"`
     )
   })
 
-/** See (3). */
+/** Deletes the target's contents and its checkpoint (invariant 3). */
 const clear = (target: Opened): Effect.Effect<void, BackendError> => {
   const key = copyKey(target.prefix)
   const ranges = contents(target.prefix).map((range): Mutation => ({ op: "clearRange", ...range }))
   return commit(target, [...ranges, { op: "clear", key }], key)
 }
 
-/** Writes the parts that are missing, each with the checkpoint (2). */
+/** Writes the remaining batches, each with a checkpoint (invariant 2). */
 const write = (
   source: Opened,
   target: Opened,
@@ -204,7 +210,10 @@ const write = (
     })
   })
 
-/** Copies, verifies, and gives what was copied. With `restart`, `confirm` runs before a target's contents are deleted. */
+/**
+ * Copies and verifies a tenant, and returns its size and checksum. With `restart`, `confirm` runs before the target's
+ * contents are deleted.
+ */
 export const copy = Effect.fnUntraced(function*<E = never>(
   from: Place,
   to: Place,
@@ -229,7 +238,7 @@ export const copy = Effect.fnUntraced(function*<E = never>(
     progress({ phase, rows, bytes, totalRows })
   const expected = yield* sum(source.backend, source.prefix, report("counting", undefined))
   // The source may have been emptied while the confirmation was pending.
-  if (expected.rows === 0) return yield* failed(`${from.name} was emptied during the copy: stop what uses it`)
+  if (expected.rows === 0) return yield* failed(`${from.name} was emptied during the copy: stop all processes that use it`)
   yield* advance(from, to)
   const target = yield* open(to)
   if (mustClear) yield* clear(target)
@@ -241,7 +250,7 @@ export const copy = Effect.fnUntraced(function*<E = never>(
     if (actual.checksum === expected.checksum) continue
     return yield* failed(
       `${side.name} has ${actual.rows} rows with checksum ${actual.checksum}, but the source had ${expected.rows} with ` +
-        `${expected.checksum} before the copy: something wrote to one of them meanwhile. Stop it, and ${RESTART}`
+        `${expected.checksum} before the copy: another process wrote to the source or the target. Stop it, and ${RESTART}`
     )
   }
   const key = copyKey(target.prefix)

@@ -1,4 +1,4 @@
-/** The commands that move a tenant to another store, and see to stores. */
+/** The store maintenance commands: `copy`, `vacuum` and `sql`. */
 import * as Command from "effect/cli/Command"
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
@@ -14,22 +14,22 @@ import { vacuum } from "./vacuum.ts"
 const copyCommand = Command.make(
   "copy",
   {
-    from: Arguments.text("from", "STORE", "where the tenant is"),
-    to: Arguments.text("to", "STORE", "where it is to be"),
-    tenant: Arguments.text("tenant", "PATH", "the tenant"),
-    toTenant: Arguments.text("to-tenant", "PATH", "its path in the target, if it is another one"),
+    from: Arguments.text("from", "STORE", "Source store"),
+    to: Arguments.text("to", "STORE", "Target store"),
+    tenant: Arguments.text("tenant", "PATH", "Path of the tenant to copy"),
+    toTenant: Arguments.text("to-tenant", "PATH", "Tenant path in the target store (default: the same path)"),
     restart: Arguments.flag(
       "restart",
-      "delete the target tenant's contents first; tenants below its path are not changed"
+      "Delete the target tenant's contents first. Tenants below its path are not changed"
     ),
     yes: Arguments.yes,
-    quiet: Arguments.flag("quiet", "shows no progress")
+    quiet: Arguments.flag("quiet", "Do not show progress")
   },
   (options) =>
     Effect.scoped(Effect.gen(function*() {
       const from = yield* storeOf("from", options.from, true)
       const to = yield* storeOf("to", options.to, false)
-      if (options.tenant === undefined) return yield* usage("--tenant must name the tenant's path")
+      if (options.tenant === undefined) return yield* usage("--tenant is required")
       const path = yield* pathOf("tenant", options.tenant)
       const toPath = options.toTenant === undefined ? path : yield* pathOf("to-tenant", options.toTenant)
       const placeOf = (store: Store, names: ReadonlyArray<string>) =>
@@ -37,7 +37,7 @@ const copyCommand = Command.make(
           build(store),
           (backend) => ({ backend, path: names, name: `${store.name} ${JSON.stringify(names)}` })
         )
-      // Checked first, because opening the target store creates it.
+      // The source is checked first, because opening the target store creates it.
       const source = yield* placeOf(from, path).pipe(
         Effect.tap(({ backend }) => findTenant(backend, path)),
         Effect.flatMap(openSource)
@@ -53,35 +53,35 @@ const copyCommand = Command.make(
     }))
 ).pipe(
   Command.withDescription(
-    "Copy a tenant from one store into another, and verify it by count and checksum. Stop what uses the tenant first. " +
-      "A copy that was broken off goes on where it was when the same command is run again"
+    "Copy a tenant to another store, and verify the row count and checksum. Stop all processes that use the tenant first. " +
+      "To resume an interrupted copy, run the same command again"
   ),
-  Command.withShortDescription("Copy a tenant into another store, and verify it")
+  Command.withShortDescription("Copy a tenant to another store and verify it")
 )
 
 const sql = Command.make(
   "sql",
-  { schema: Arguments.text("schema", "NAME", "where the store will lie, effect_dgen if it is left out") },
+  { schema: Arguments.text("schema", "NAME", "PostgreSQL schema of the store (default: effect_dgen)") },
   ({ schema }) =>
     Effect.flatMap(
       Effect.try({ try: () => PostgresBackend.sql(schema), catch: (error) => error as BackendError }),
       (text) => write(text)
     )
-).pipe(Command.withDescription("Print the statements that make a store in PostgreSQL, for a layer with migrate: false"))
+).pipe(Command.withDescription("Print the SQL that creates a PostgreSQL store, for use with migrate: false"))
 
 const vacuumCommand = Command.make(
   "vacuum",
   { store: Arguments.store, json: Arguments.json },
   Effect.fnUntraced(function*(options) {
     const store = yield* chosenStore({ store: options.store, tenant: undefined })
-    // a database that is not a store is rejected before it is changed
+    // Opening the store rejects an unrelated database before anything is changed.
     yield* Effect.scoped(build(store))
     const bar = yield* progress
     const found = yield* Effect.ensuring(vacuum(store, bar.show), bar.end)
     if (options.json) return yield* writeJson(found)
-    const freed = found.freedBytes === undefined ? "" : `${found.freedBytes.toLocaleString("en")} bytes given back; `
+    const freed = found.freedBytes === undefined ? "" : `${found.freedBytes.toLocaleString("en")} bytes freed; `
     yield* say(`${freed}${found.note}`)
   })
-).pipe(Command.withDescription("Give room back to the disk, while programs run"))
+).pipe(Command.withDescription("Reclaim unused disk space while the application keeps running"))
 
 export const copyCommands = [copyCommand, vacuumCommand, sql] as const

@@ -1,4 +1,4 @@
-/** The command that serves the dashboard: on loopback, until somebody ends it. */
+/** The `dashboard` command, which serves the dashboard on the loopback interface until it is interrupted. */
 import * as Command from "effect/cli/Command"
 import * as Effect from "effect/Effect"
 import { serve } from "../dashboard/httpServer.ts"
@@ -14,8 +14,8 @@ const dashboard = Command.make(
   "dashboard",
   {
     ...Arguments.where,
-    port: Arguments.whole("port", "the port to listen on; any that is free if it is left out"),
-    readOnly: Arguments.flag("read-only", "refuse every change"),
+    port: Arguments.whole("port", "Port to listen on (default: any free port)"),
+    readOnly: Arguments.flag("read-only", "Reject all changes"),
     values: Arguments.values
   },
   Effect.fnUntraced(function*(options) {
@@ -30,12 +30,12 @@ const dashboard = Command.make(
       if (json) yield* writeJson({ url, origin })
       else {
         yield* say(url)
-        yield* remark("The address opens the dashboard once, in the browser that is first. Ctrl-C ends it.")
+        yield* remark("This URL signs in one browser and works only once. Press Ctrl-C to stop.")
       }
       return yield* Effect.never
     })
     return yield* inTenant(options, Effect.scoped(serving))
   })
-).pipe(Command.withDescription("Serve a page on this machine that shows a tenant, and mends it"))
+).pipe(Command.withDescription("Serve a local web dashboard to inspect and repair a tenant"))
 
 export const dashboardCommands = [dashboard] as const

@@ -1,6 +1,6 @@
 /**
- * What Effect's command line asks of a platform, as far as this program uses it: a terminal that asks a line. There are no
- * files among its arguments, and it starts no programs.
+ * Stubs for the platform services that Effect's CLI module requires. Only the terminal's columns and rows are real,
+ * because the CLI has no file arguments and spawns no processes.
  */
 import * as Effect from "effect/Effect"
 import * as FileSystem from "effect/FileSystem"
@@ -10,15 +10,15 @@ import { ChildProcessSpawner, make } from "effect/process/ChildProcessSpawner"
 import * as Stdio from "effect/Stdio"
 import * as Terminal from "effect/Terminal"
 
-const none = (what: string) => Effect.die(new Error(`effect-dgen: ${what} is not used`))
+const none = (what: string) => Effect.die(new Error(`effect-dgen: ${what} is not supported`))
 
 const terminal = Terminal.make({
   columns: Effect.sync(() => process.stdout.columns ?? 80),
   rows: Effect.sync(() => process.stdout.rows ?? 24),
-  size: none("the size of the terminal"),
-  readInput: none("the input of keys"),
-  readLine: none("the input of lines"),
-  display: () => none("the terminal")
+  size: none("Terminal.size"),
+  readInput: none("Terminal.readInput"),
+  readLine: none("Terminal.readLine"),
+  display: () => none("Terminal.display")
 })
 
 export const environment: Layer.Layer<
@@ -27,6 +27,6 @@ export const environment: Layer.Layer<
   FileSystem.layerNoop({}),
   Path.layer,
   Layer.succeed(Terminal.Terminal, terminal),
-  Layer.succeed(ChildProcessSpawner, make(() => none("a process"))),
+  Layer.succeed(ChildProcessSpawner, make(() => none("spawning a process"))),
   Stdio.layerTest({})
 )

@@ -1,38 +1,38 @@
 /**
- * How the program ends: 0 when all went well, 1 when it failed, 2 when its arguments make no sense, 3 when there is no such
- * thing, 4 when nobody said yes to a deletion, 5 when a check found something.
+ * The CLI's errors and exit codes: 0 success, 1 failure, 2 invalid arguments, 3 not found, 4 deletion not confirmed, 5
+ * check found problems.
  */
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 
-/** The arguments make no sense. `message` says why. */
+/** The arguments are invalid. */
 export class UsageError extends Schema.TaggedError<UsageError>("effect-dgen/UsageError")("UsageError", {
   message: Schema.String
 }) {}
 
-/** What was asked for is not there. */
+/** The requested object does not exist. */
 export class NotFound extends Schema.TaggedError<NotFound>("effect-dgen/cli/NotFound")("NotFound", {
   message: Schema.String
 }) {}
 
-/** Nobody said yes to a deletion. */
+/** A deletion was not confirmed. */
 export class Refused extends Schema.TaggedError<Refused>("effect-dgen/cli/Refused")("Refused", {
   message: Schema.String
 }) {}
 
-/** A check found something. */
+/** The `check` command found problems. */
 export class Found extends Schema.TaggedError<Found>("effect-dgen/cli/Found")("Found", {
   message: Schema.String
 }) {}
 
-/** Room could not be given back. */
+/** Disk space could not be reclaimed. */
 export class VacuumFailed extends Schema.TaggedError<VacuumFailed>("effect-dgen/cli/VacuumFailed")("VacuumFailed", {
   message: Schema.String
 }) {}
 
 export const usage = (message: string): Effect.Effect<never, UsageError> => Effect.fail(new UsageError({ message }))
 
-/** Errors of the library that say that there is no such thing. */
+/** Tags of the errors that exit with code 3 (not found). */
 const NOT_FOUND: ReadonlySet<unknown> = new Set([
   "NotFound",
   "NameNotFound",
@@ -42,10 +42,10 @@ const NOT_FOUND: ReadonlySet<unknown> = new Set([
   "ScheduleNotFound"
 ])
 
-/** Errors of the library that say that an argument cannot be used. */
+/** Tags of the errors that exit with code 2 (invalid arguments). */
 const USAGE: ReadonlySet<unknown> = new Set(["UsageError", "InvalidOption", "InvalidId", "InvalidMessage"])
 
-/** The exit code of an error. */
+/** Returns the exit code for an error. */
 export const codeOf = (error: unknown): number => {
   const tag = typeof error === "object" && error !== null ? (error as { readonly _tag?: unknown })._tag : undefined
   if (USAGE.has(tag)) return 2

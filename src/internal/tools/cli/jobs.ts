@@ -1,4 +1,4 @@
-/** The commands that look at jobs and schedules, and mend them. */
+/** The commands that inspect and repair jobs and schedules. */
 import * as Argument from "effect/cli/Argument"
 import * as Command from "effect/cli/Command"
 import * as Flag from "effect/cli/Flag"
@@ -25,7 +25,7 @@ const PAGE_DEFAULT = 100
 const JOBS_PAGE = 500
 
 const state = Flag.Literals("state", STATES).pipe(
-  Flag.withDescription("those in one state"),
+  Flag.withDescription("Only jobs in this state"),
   Flag.optional,
   Flag.map(Option.getOrUndefined)
 )
@@ -44,7 +44,7 @@ const typeColumns = (now: number): ReadonlyArray<Column<Admin.JobTypeRow>> => [
 const jobColumns = (now: number): ReadonlyArray<Column<Admin.JobRow>> => [
   ["ID", ({ id }) => id.text],
   ["STATE", ({ state }) => state],
-  ["TRIED", ({ attempts }) => attempts],
+  ["ATTEMPTS", ({ attempts }) => attempts],
   ["DUE", ({ scheduledAt }) => timeText(scheduledAt)],
   ["ENDED", ({ endedAt }) => endedAt === undefined ? "" : `${ageText(endedAt, now)} ago`],
   ["ERROR", ({ error }) => error.split("\n")[0]],
@@ -52,7 +52,7 @@ const jobColumns = (now: number): ReadonlyArray<Column<Admin.JobRow>> => [
 ]
 
 const optionalType = Argument.String("type").pipe(
-  Argument.withDescription("a type of jobs: mail, 7, [\"mail\",\"de\"]"),
+  Argument.withDescription("Job type, such as mail, 7 or [\"mail\",\"de\"]"),
   Argument.optional
 )
 
@@ -93,7 +93,7 @@ const jobs = Command.make(
       })
     )
   })
-).pipe(Command.withDescription("List the types of jobs, or the jobs of a type"))
+).pipe(Command.withDescription("List job types, or the jobs of one type"))
 
 const job = Command.make(
   "job",
@@ -108,14 +108,14 @@ const job = Command.make(
     const lines: ReadonlyArray<readonly [string, string]> = [
       ["type", found.type.text],
       ["id", found.id.text],
-      ["state", `${found.state}${found.isResubmitted ? ", and runs once more" : ""}`],
+      ["state", `${found.state}${found.isResubmitted ? ", resubmitted" : ""}`],
       ["attempts", String(found.attempts)],
       ["priority", String(found.priority)],
       ["key", found.concurrencyKey?.text ?? ""],
       ["added", timeText(found.addedAt)],
       ["due", timeText(found.scheduledAt)],
       ["ended", timeText(found.endedAt)],
-      ["waits for", String(found.remainingParents)],
+      ["parents", String(found.remainingParents)],
       ["error", found.error]
     ]
     for (const [title, text] of lines) yield* say(`${title.padEnd(10)} ${text}`)
@@ -126,12 +126,12 @@ const job = Command.make(
 const many = {
   ...Arguments.where,
   type: Arguments.type,
-  id: Argument.String("id").pipe(Argument.withDescription("the id of a job"), Argument.optional),
-  all: Arguments.flag("all", "all of the type, or of a state"),
+  id: Argument.String("id").pipe(Argument.withDescription("Id of a job"), Argument.optional),
+  all: Arguments.flag("all", "All jobs of the type"),
   state
 }
 
-/** The job that is meant; `undefined` for all. */
+/** Returns the id of the selected job, or `undefined` if `--all` or `--state` selects many jobs. */
 const chosen = (options: {
   readonly id: Option.Option<string>
   readonly all: boolean
@@ -139,7 +139,7 @@ const chosen = (options: {
 }): Effect.Effect<Tuple.Element | undefined, UsageError> => {
   const isMany = options.all || options.state !== undefined
   return Option.isSome(options.id) === isMany
-    ? usage("name the id of one, or say --all or --state, and not both")
+    ? usage("pass either a job id, or --all or --state")
     : Effect.succeed(Option.isSome(options.id) ? Arguments.elementOf(options.id.value) : undefined)
 }
 
@@ -153,7 +153,7 @@ const requeueJob = Command.make(
     const id = yield* chosen(options)
     const type = Arguments.elementOf(options.type)
     const bar = yield* progress
-    const onProgress = (count: number) => bar.show(`${count.toLocaleString("en")} jobs run again`)
+    const onProgress = (count: number) => bar.show(`${count.toLocaleString("en")} jobs requeued`)
     const count = yield* Effect.ensuring(
       inTenant(
         options,
@@ -163,9 +163,9 @@ const requeueJob = Command.make(
       ),
       bar.end
     )
-    yield* done(options.json, `${count} run again`, { requeued: count })
+    yield* done(options.json, `${count} requeued`, { requeued: count })
   })
-).pipe(Command.withDescription("Run dead or finished jobs again"))
+).pipe(Command.withDescription("Requeue dead or finished jobs"))
 
 const removeJob = Command.make(
   "remove-job",
@@ -175,11 +175,11 @@ const removeJob = Command.make(
     const type = Arguments.elementOf(options.type)
     const bar = yield* progress
     const onProgress = (count: number) => bar.show(`${count.toLocaleString("en")} jobs removed`)
-    const what = id === undefined ? `all ${options.state ?? ""} jobs`.replace("  ", " ") : `the job ${formatElement(id)}`
-    const question = `Remove ${what} of the type ${formatElement(type)} for good?`
+    const what = id === undefined ? `all ${options.state ?? ""} jobs`.replace("  ", " ") : `job ${formatElement(id)}`
+    const question = `Permanently remove ${what} of type ${formatElement(type)}?`
     const removal = Effect.gen(function*() {
       if (id !== undefined) return yield* Effect.as(confirmed(question, options.yes, Admin.jobs.remove(type, id)), 1)
-      // fails for a misspelt type before the question is asked
+      // Fails for a misspelt job type before the prompt.
       yield* Tenant.transact(Admin.jobs.list(type, { limit: 1 }))
       yield* confirm(question, options.yes)
       return yield* Admin.jobs.removeAll(type, { ...stateFilter(options), onProgress })
@@ -187,7 +187,7 @@ const removeJob = Command.make(
     const count = yield* Effect.ensuring(inTenant(options, removal), bar.end)
     yield* done(options.json, `${count} removed`, { removed: count })
   })
-).pipe(Command.withDescription("Remove jobs, whatever they do"))
+).pipe(Command.withDescription("Remove jobs in any state, including running jobs"))
 
 const scheduleColumns: ReadonlyArray<Column<Admin.ScheduleRow>> = [
   ["TYPE", ({ type }) => type.text],
@@ -210,7 +210,7 @@ const schedulesOfType = Effect.fnUntraced(function*(type: Tuple.Element) {
   return rows
 })
 
-/** The schedules of all types, or of one. */
+/** Reads the schedules of one job type, or of all types. */
 const allSchedules = (type: Tuple.Element | undefined) =>
   Effect.gen(function*() {
     if (type !== undefined) return yield* schedulesOfType(type)
@@ -241,7 +241,7 @@ const schedules = Command.make(
   {
     ...Arguments.where,
     yes: Arguments.yes,
-    words: Argument.String("what").pipe(
+    words: Argument.String("arguments").pipe(
       Argument.withDescription("[list] [TYPE], or reset, pause, resume, run or remove with TYPE and NAME"),
       Argument.variadic()
     )
@@ -250,25 +250,25 @@ const schedules = Command.make(
     const [word = "list", type, name, ...more] = options.words
     if (isChange(word) && options.words.length > 1) {
       if (type === undefined || name === undefined || more.length > 0) {
-        return yield* usage(`schedules ${word} takes the type and the name of a schedule`)
+        return yield* usage(`schedules ${word} requires a job type and a schedule name`)
       }
       const change = Effect.asVoid<unknown, Effect.Error<ReturnType<typeof Admin.schedules.reset>>, Transaction>(
         CHANGES[word](Arguments.elementOf(type), name)
       )
-      const schedule = `the schedule ${name} of the type ${type}`
+      const schedule = `schedule ${name} of job type ${type}`
       const question = word === "remove"
-        ? `Forget ${schedule}?`
-        : `Reset ${schedule}, and drop its missed ticks and requested runs?`
+        ? `Remove ${schedule}?`
+        : `Reset ${schedule}, and drop its missed occurrences and requested runs?`
       const deletes = word === "remove" || word === "reset"
       yield* inTenant(options, deletes ? confirmed(question, options.yes, change) : Tenant.transact(change))
       return yield* done(options.json, `${word}: ${name}`, { [word]: name })
     }
     const of = word === "list" ? type : word
-    if (options.words.length > (word === "list" ? 2 : 1)) return yield* usage("schedules takes a type, or none")
+    if (options.words.length > (word === "list" ? 2 : 1)) return yield* usage("schedules takes at most one job type")
     const found = yield* inTenant(options, allSchedules(of === undefined ? undefined : Arguments.elementOf(of)))
     yield* writeRows(found, scheduleColumns, options.json)
   })
-).pipe(Command.withDescription("List schedules; reset, pause, resume, run or remove one"))
+).pipe(Command.withDescription("List schedules, or reset, pause, resume, run or remove a schedule"))
 
 const ofType = <const Name extends string>(
   name: Name,
@@ -290,6 +290,6 @@ export const jobCommands = [
   requeueJob,
   removeJob,
   schedules,
-  ofType("pause", "Let nobody take jobs of a type any more", Admin.jobs.pause),
-  ofType("resume", "Let jobs of a type be taken again", Admin.jobs.resume)
+  ofType("pause", "Pause a job type, so that workers claim none of its jobs", Admin.jobs.pause),
+  ofType("resume", "Resume a paused job type", Admin.jobs.resume)
 ] as const

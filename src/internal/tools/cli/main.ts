@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-/** The program `effect-dgen`: how it ends is in errors.ts. */
+/** Entry point of the `effect-dgen` CLI. The exit codes are defined in errors.ts. */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -11,7 +11,7 @@ import { oneLine } from "./output.ts"
 const abort = new AbortController()
 for (const signal of ["SIGINT", "SIGTERM"] as const) process.once(signal, () => abort.abort())
 
-// whoever reads a pipe has seen enough
+// A reader such as `head` may close the pipe early. That is not a failure.
 let isPipeClosed = false
 for (const stream of [process.stdout, process.stderr]) {
   stream.on("error", (error: NodeJS.ErrnoException) => {
@@ -35,7 +35,7 @@ Effect.runPromiseExit(runTo(process.argv.slice(2), output), { signal: abort.sign
   if (interrupted && output.ending.isBySignal) return
   process.stderr.write(
     interrupted
-      ? "\nbroken off: run the same command again to go on\n"
+      ? "\ninterrupted: run the same command again to continue\n"
       : `effect-dgen: ${formatThrownMessage(error).split("\n").map(oneLine).join("\n")}\n`
   )
   if (error instanceof UsageError) process.stderr.write(`\n${USAGE}`)

@@ -1,9 +1,9 @@
 /**
- * What the program writes: tables for people, an object a line for programs. Whatever the store holds is written without
- * characters that a terminal obeys.
+ * CLI output: tables by default, or one JSON object per line. Terminal control characters in stored data are always
+ * escaped.
  *
- * 1. On a terminal a table is as wide as the terminal at the most: the widest columns are cut. In a pipe nothing is cut.
- * 2. Whoever reads a pipe may close it: then the program ends, and that is no failure (main.ts).
+ * 1. On a terminal, the widest columns are truncated until the table fits. In a pipe, nothing is truncated.
+ * 2. If the reader closes the pipe, the CLI exits successfully (main.ts).
  */
 import { displayWidth } from "effect/cli/CliOutput"
 import * as Context from "effect/Context"
@@ -13,30 +13,30 @@ import * as readline from "node:readline"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { Refused } from "./errors.ts"
 
-/** Where a program's output goes. */
+/** An output stream, such as stdout. */
 export interface Stream {
   readonly isTTY?: boolean | undefined
   readonly columns?: number | undefined
   readonly write: (text: string) => unknown
 }
 
-/** What the program writes to, and whom it can ask. */
+/** The CLI's standard streams. */
 export interface Output {
   readonly out: Stream
   readonly err: Stream
-  /** Where an answer to a question comes from; absent where nobody can be asked. */
+  /** The stream from which confirmations are read. Undefined if the CLI is not interactive. */
   readonly input?: NodeJS.ReadableStream | undefined
-  /** Whether a signal is how the command ends well: one that serves says so. */
+  /** A command that runs until it is stopped sets this flag, so that SIGINT and SIGTERM count as success. */
   readonly ending?: { isBySignal: boolean } | undefined
 }
 
 export const OutputOf = Context.Service<Output, Output>("effect-dgen/cli/Output")
 
-/** Writes to the output, as it is. */
+/** Writes to stdout without escaping. */
 export const write = (text: string): Effect.Effect<void, never, Output> =>
   Effect.map(OutputOf, ({ out }) => void out.write(text))
 
-/** A text on one line, as it can be shown. */
+/** Escapes line breaks, control characters and invisible characters, so that a string prints safely on one line. */
 export const oneLine = (text: string): string =>
   sanitizeText(text.replace(/[\r\n\t]/g, (character) => ESCAPES[character]!)).replace(
     INVISIBLE,
@@ -47,13 +47,13 @@ const ESCAPES: Readonly<Record<string, string>> = { "\r": "\\r", "\n": "\\n", "\
 
 const INVISIBLE = /[\u00ad\u200b-\u200f\u2060-\u206f\ufff9-\ufffb]/g
 
-/** A line of text for people. */
+/** Writes one escaped line to stdout. */
 export const say = (text: string): Effect.Effect<void, never, Output> => write(`${oneLine(text)}\n`)
 
 // oxlint-disable-next-line no-control-regex
 const UNPRINTABLE = /[\u007f-\u009f\u00ad\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb]/g
 
-/** JSON without characters that a terminal obeys: it has them escaped. */
+/** Formats JSON with terminal control characters and invisible characters escaped. */
 export const jsonText = (value: unknown, indent?: number): string =>
   (JSON.stringify(value, undefined, indent) ?? "null").replace(
     UNPRINTABLE,
@@ -62,12 +62,12 @@ export const jsonText = (value: unknown, indent?: number): string =>
 
 export const writeJson = (value: unknown): Effect.Effect<void, never, Output> => write(`${jsonText(value)}\n`)
 
-/** A column: its title, and the text of a row. */
+/** A table column: its title and a function that returns a row's cell. */
 export type Column<A> = readonly [title: string, text: (row: A) => string | number | undefined]
 
 const GAP = "  "
 
-/** No column is cut below this. */
+/** Minimum width to which a column is truncated, in terminal cells. */
 const LEAST_WIDTH = 6
 
 const cutTo = (text: string, width: number): string => {
@@ -85,7 +85,7 @@ const cutTo = (text: string, width: number): string => {
 
 const padded = (text: string, width: number): string => text + " ".repeat(Math.max(0, width - displayWidth(text)))
 
-/** Widths that fit: the widest is cut until they do (1). */
+/** Shrinks the widest column until the table fits the terminal (invariant 1). */
 const fitting = (widths: ReadonlyArray<number>, columns: number | undefined): ReadonlyArray<number> => {
   const fit = [...widths]
   if (columns === undefined) return fit
@@ -98,7 +98,7 @@ const fitting = (widths: ReadonlyArray<number>, columns: number | undefined): Re
   return fit
 }
 
-/** The lines of a table. Numbers stand at the right. */
+/** Formats a table as lines. Numeric columns are right-aligned. */
 export const tableOf = <A>(
   rows: ReadonlyArray<A>,
   columns: ReadonlyArray<Column<A>>,
@@ -124,7 +124,7 @@ export const tableOf = <A>(
   return [line(titles), ...cells.map(line)]
 }
 
-/** Writes rows: as a table, or each as an object. */
+/** Writes rows as a table, or as one JSON object per line. */
 export const writeRows = <A>(
   rows: ReadonlyArray<A>,
   columns: ReadonlyArray<Column<A>>,
@@ -136,11 +136,11 @@ export const writeRows = <A>(
     return rows.length === 0 ? Effect.void : write(`${tableOf(rows, columns, width).join("\n")}\n`)
   })
 
-/** A remark for people beside the rows: not in a pipe's output. */
+/** Writes one escaped line to stderr, so that it does not mix with piped rows. */
 export const remark = (text: string): Effect.Effect<void, never, Output> =>
   Effect.map(OutputOf, ({ err }) => void err.write(`${oneLine(text)}\n`))
 
-/** Shows how far something has come, on a terminal, in one line. */
+/** Creates a one-line progress indicator. It is shown only if stderr is a terminal. */
 export const progress: Effect.Effect<
   { readonly show: (text: string) => void; readonly end: Effect.Effect<void> },
   never,
@@ -163,15 +163,15 @@ export const progress: Effect.Effect<
   }
 })
 
-/** A terminal is not drawn on more often than the eye follows. */
+/** Minimum interval between progress redraws, in milliseconds. */
 const DRAW_MILLIS = 100
 
-/** Asks whether to delete, unless the arguments say yes. Where nobody can be asked, it is refused. */
+/** Prompts for confirmation unless `--yes` was passed. Fails if the user declines or the CLI is not interactive. */
 export const confirm = (question: string, yes: boolean): Effect.Effect<void, Refused, Output> => {
   if (yes) return Effect.void
   return Effect.flatMap(OutputOf, ({ err, input }) =>
     input === undefined
-      ? Effect.fail(new Refused({ message: `${oneLine(question)} Nobody can be asked: say --yes` }))
+      ? Effect.fail(new Refused({ message: `${oneLine(question)} Cannot prompt without a terminal: pass --yes to confirm` }))
       : Effect.flatMap(ask(input, err, `${oneLine(question)} [y/N] `), (answer) =>
         /^\s*(y|yes)\s*$/i.test(answer) ? Effect.void : Effect.fail(new Refused({ message: "nothing was changed" }))))
 }
@@ -188,13 +188,13 @@ const ask = (input: NodeJS.ReadableStream, err: Stream, question: string): Effec
     return Effect.sync(() => lines.close())
   })
 
-// --- values ---
+// --- times and durations ---
 
-/** A time of the store. */
+/** Formats a time as ISO 8601, to the second. */
 export const timeText = (time: DateTime.Utc | undefined): string =>
   time === undefined ? "" : DateTime.formatIso(time).replace(/\.\d+Z$/, "Z")
 
-/** How long ago something was, in the two largest units. */
+/** Formats the time elapsed since `time` in its two largest units. */
 export const ageText = (time: DateTime.Utc | undefined, now: number): string =>
   time === undefined ? "" : formatDuration(now - time.epochMilliseconds)
 

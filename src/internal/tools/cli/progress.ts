@@ -1,25 +1,23 @@
-/**
- * How far a copy has come, for people: a bar that is drawn over itself on a terminal, else a line for each tenth.
- */
+/** Progress display for `copy`: a bar that is redrawn in place on a terminal, and otherwise one line per 10%. */
 import * as Effect from "effect/Effect"
 import type { Progress } from "./copy.ts"
 
 const BAR_CELLS = 30
 
-/** A terminal is not drawn on more often than the eye follows. */
+/** Minimum interval between progress redraws, in milliseconds. */
 const DRAW_MILLIS = 100
 
 const titles = {
   counting: "counting",
   copying: "copying",
-  reading: "reading the source again",
-  verifying: "reading the target"
+  reading: "verifying the source",
+  verifying: "verifying the target"
 }
 
 const amount = (bytes: number): string =>
   bytes >= 1e9 ? `${(bytes / 1e9).toFixed(2)} GB` : bytes >= 1e6 ? `${(bytes / 1e6).toFixed(1)} MB` : `${bytes} B`
 
-/** One line of progress. */
+/** Formats one line of progress. */
 export const lineOf = ({ bytes, phase, rows, totalRows }: Progress): string => {
   const title = titles[phase].padEnd(titles.reading.length)
   const counted = `${rows.toLocaleString("en")} rows, ${amount(bytes)}`
@@ -30,7 +28,7 @@ export const lineOf = ({ bytes, phase, rows, totalRows }: Progress): string => {
   return `${title} [${bar}] ${String(Math.floor(part * 100)).padStart(3)} %  ${counted}`
 }
 
-/** What shows progress on a stream. */
+/** Creates a progress display that writes to a stream. */
 export const make = (stream: {
   readonly isTTY?: boolean | undefined
   readonly write: (text: string) => unknown

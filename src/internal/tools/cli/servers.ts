@@ -1,4 +1,4 @@
-/** The commands that look at servers, and mend them. */
+/** The commands that inspect and repair servers. */
 import * as Argument from "effect/cli/Argument"
 import * as Command from "effect/cli/Command"
 import * as Clock from "effect/Clock"
@@ -34,13 +34,13 @@ import { longValue, shortValue } from "./values.ts"
 
 const PAGE_DEFAULT = 100
 
-/** What was found in this time is shown: nobody looks at an empty screen for longer. */
+/** Maximum time to scan before the rows found so far are printed, in milliseconds. */
 const TABLE_MILLIS = 1_000
 
 const MESSAGES_DEFAULT = 50
 const MESSAGES_PAGE = 200
 
-/** A list, page by page: as many rows as are wanted. Says where to go on. */
+/** Prints up to `limit` rows, page by page, followed by the number of rows scanned and the next cursor. */
 export const listed = Effect.fnUntraced(function*<Row, E>(options: {
   readonly limit: number
   readonly cursor: string | undefined
@@ -65,24 +65,24 @@ export const listed = Effect.fnUntraced(function*<Row, E>(options: {
     if (table.items.length > 0) yield* bar.end
     yield* writeRows(table.items, options.columns, options.json)
     shown += table.items.length
-    bar.show(`looked at ${looked.toLocaleString("en")}, found ${shown.toLocaleString("en")}`)
+    bar.show(`scanned ${looked.toLocaleString("en")}, found ${shown.toLocaleString("en")}`)
   } while (cursor !== undefined && left > 0)
   yield* bar.end
   if (options.json) {
     yield* writeJson({ scanned: looked, cursor: cursor ?? null })
   } else {
     const more = cursor === undefined ? "" : ` There may be more: --cursor ${cursor}`
-    yield* remark(`${shown.toLocaleString("en")} shown, ${looked.toLocaleString("en")} looked at.${more}`)
+    yield* remark(`${shown.toLocaleString("en")} shown, ${looked.toLocaleString("en")} scanned.${more}`)
   }
 })
 
-/** How many rows are wanted. */
+/** Returns the maximum number of rows to print, from `--limit` and `--all`. */
 export const wanted = (
   { all, limit }: { readonly all: boolean; readonly limit: number | undefined },
   fallback: number
 ): Effect.Effect<number, UsageError> =>
   limit !== undefined && limit < 1
-    ? usage("--limit must be 1 or more")
+    ? usage("--limit must be at least 1")
     : Effect.succeed(all ? Infinity : limit ?? fallback)
 
 const serverColumns = (now: number): ReadonlyArray<Column<Admin.ServerRow>> => [
@@ -101,10 +101,10 @@ const servers = Command.make(
   {
     ...Arguments.where,
     ...Arguments.paging,
-    name: Arguments.text("name", "NAME", "those of one definition"),
-    prefix: Arguments.text("prefix", "TUID", "those whose tuids begin so: [\"cart\"]"),
-    stuck: Arguments.flag("stuck", "those with old messages, long locks, crashes, dead letters, damage"),
-    olderThan: Arguments.text("older-than", "DURATION", "from when on it is old: \"5 minutes\", a minute if absent")
+    name: Arguments.text("name", "NAME", "Only servers of this definition"),
+    prefix: Arguments.text("prefix", "TUID", "Only servers whose tuid starts with this prefix, such as [\"cart\"]"),
+    stuck: Arguments.flag("stuck", "Only servers with old messages, long-held locks, crashes, dead letters or corrupt data"),
+    olderThan: Arguments.text("older-than", "DURATION", "Age at which a message or lock counts as stuck, such as \"5 minutes\" (default: 1 minute)")
   },
   Effect.fnUntraced(function*(options) {
     const { json, name, olderThan, stuck } = options
@@ -123,39 +123,37 @@ const servers = Command.make(
       })
     )
   })
-).pipe(Command.withDescription("List servers, and what each has to do"))
+).pipe(Command.withDescription("List servers with their queue lengths, locks, dead letters and timers"))
 
 const lines = (found: Admin.ServerDetail, now: number): ReadonlyArray<readonly [string, string]> => [
   ["tuid", found.tuid.text],
   [
     "server",
-    `${found.server}${found.hosted === undefined ? " (no record)" : found.hosted ? " (hosted)" : ""}`
+    `${found.server}${found.hosted === undefined ? " (no manifest)" : found.hosted ? " (hosted)" : ""}`
   ],
   [
     "queue",
     `${found.queueLength}${
-      found.oldestAt === undefined ? "" : `, the first one sent ${ageText(found.oldestAt, now)} ago`
+      found.oldestAt === undefined ? "" : `, oldest sent ${ageText(found.oldestAt, now)} ago`
     }`
   ],
-  ...(found.attempts > 0 ? [["crashed", `the first message failed ${found.attempts} times`] as const] : []),
+  ...(found.attempts > 0 ? [["crashed", `the head of the queue failed ${found.attempts} times`] as const] : []),
   ...(found.undecodableSince === undefined
     ? []
-    : [["undecodable", `the first message, since ${timeText(found.undecodableSince)}`] as const]),
+    : [["undecodable", `the head of the queue, since ${timeText(found.undecodableSince)}`] as const]),
   [
     "lock",
     found.lock === undefined
       ? "free"
-      : `${found.lock.tag} (${found.lock.kind}), for ${ageText(found.lock.since, now)}, failed before: ${
-        found.lock.attempts ?? 0
-      }`
+      : `${found.lock.tag} (${found.lock.kind}), for ${ageText(found.lock.since, now)}, failed attempts: ${found.lock.attempts ?? 0}`
   ],
   ...(found.lockedMessage === undefined
     ? []
     : [["locked", `${found.lockedMessage.tag} ${shortValue(found.lockedMessage.payload)}`] as const]),
   ["dead", String(found.deadLetters)],
-  ["timers", `${found.timers}${found.alarmAt === undefined ? "" : `, woken at ${timeText(found.alarmAt)}`}`],
+  ["timers", `${found.timers}${found.alarmAt === undefined ? "" : `, next alarm at ${timeText(found.alarmAt)}`}`],
   ["keys", String(found.idempotencyKeys)],
-  ["calls", `${found.waitingCalls} wait for an answer`],
+  ["calls", `${found.waitingCalls} waiting for a reply`],
   ["stuck", found.stuck.join(", ") || "no"],
   ...found.problems.map((problem) => ["problem", problem] as const),
   ...(found.stateVersion === undefined
@@ -174,16 +172,16 @@ const server = Command.make(
     )
     if (options.json) return yield* writeJson(found)
     for (const [title, text] of lines(found, yield* Clock.currentTimeMillis)) yield* say(`${title.padEnd(11)} ${text}`)
-    // its own text has no characters that a terminal obeys
+    // The formatted value is already escaped for the terminal.
     if (found.state !== undefined) yield* write(`${longValue(found.state)}\n`)
   })
-).pipe(Command.withDescription("Show one server: its lock, its state, what waits"))
+).pipe(Command.withDescription("Show one server, including its queue length, lock and state"))
 
 const messageColumns = (now: number): ReadonlyArray<Column<Admin.MessageRow>> => [
   ["ID", ({ id }) => id],
   ["MESSAGE", ({ tag }) => tag ?? "?"],
   ["SENT", ({ sentAt }) => sentAt === undefined ? "" : `${ageText(sentAt, now)} ago`],
-  ["TRIED", ({ attempts }) => attempts],
+  ["ATTEMPTS", ({ attempts }) => attempts],
   ["KEY", ({ idempotencyKey }) => idempotencyKey],
   ["PAYLOAD", ({ payload }) => shortValue(payload)]
 ]
@@ -191,8 +189,8 @@ const messageColumns = (now: number): ReadonlyArray<Column<Admin.MessageRow>> =>
 const deadColumns = (now: number): ReadonlyArray<Column<Admin.DeadLetterRow>> => [
   ["ID", ({ id }) => id],
   ["MESSAGE", ({ tag }) => tag ?? "?"],
-  ["DIED", ({ deadLetteredAt }) => deadLetteredAt === undefined ? "" : `${ageText(deadLetteredAt, now)} ago`],
-  ["TRIED", ({ attempts }) => attempts],
+  ["DEAD-LETTERED", ({ deadLetteredAt }) => deadLetteredAt === undefined ? "" : `${ageText(deadLetteredAt, now)} ago`],
+  ["ATTEMPTS", ({ attempts }) => attempts],
   ["CAUSE", ({ cause }) => cause.split("\n")[0]],
   ["PAYLOAD", ({ payload }) => shortValue(payload)]
 ]
@@ -202,7 +200,7 @@ const timerColumns: ReadonlyArray<Column<Admin.TimerRow>> = [
   ["DUE", ({ due }) => timeText(due)],
   ["MESSAGE", ({ tag }) => tag ?? "?"],
   [
-    "AGAIN",
+    "REPEATS",
     ({ recurrence }) =>
       recurrence === undefined
         ? ""
@@ -217,10 +215,10 @@ const keyColumns: ReadonlyArray<Column<Admin.IdempotencyKeyRow>> = [
   ["KEY", ({ idempotencyKey }) => idempotencyKey],
   ["STATE", ({ state }) => state],
   ["MESSAGE", ({ tag }) => tag],
-  ["UNTIL", ({ expiresAt }) => timeText(expiresAt)]
+  ["EXPIRES", ({ expiresAt }) => timeText(expiresAt)]
 ]
 
-/** A command that lists something of one server. */
+/** Creates a command that prints one of a server's lists, such as its queue. */
 const ofServer = <const Name extends string, Row>(
   name: Name,
   description: string,
@@ -260,49 +258,49 @@ const ofServer = <const Name extends string, Row>(
 
 const queue = ofServer(
   "queue",
-  "List the messages that wait in a server's queue",
+  "List the messages in a server's queue",
   messageColumns,
   Admin.servers.queue
 )
 
 const dead = ofServer(
   "dead",
-  "List the dead letters of a server",
+  "List a server's dead letters",
   deadColumns,
   Admin.deadLetters.list
 )
 
 const timers = ofServer(
   "timers",
-  "List the timers of a server",
+  "List a server's timers",
   () => timerColumns,
   Admin.servers.timers
 )
 
 const keys = ofServer(
   "idempotency-keys",
-  "List the keys of a server's messages",
+  "List a server's idempotency keys",
   () => keyColumns,
   Admin.servers.idempotencyKeys
 )
 
-/** Says what was done: to people in words, to programs as an object. */
+/** Prints the result of a change, as text or as JSON. */
 export const done = (json: boolean, text: string, result: object): Effect.Effect<void, never, Output> =>
   json ? writeJson(result) : say(text)
 
 const letterId = Argument.String("id").pipe(
-  Argument.withDescription("the id of a dead letter, as `dead` shows it"),
+  Argument.withDescription("Id of a dead letter, as listed by `dead`"),
   Argument.optional
 )
 
 const one = (id: Option.Option<string>, all: boolean): Effect.Effect<string | undefined, UsageError> =>
   Option.isSome(id) === all
-    ? usage("name the id of one, or say --all, and not both")
+    ? usage("pass either a dead letter id or --all")
     : Effect.succeed(Option.getOrUndefined(id))
 
 const requeue = Command.make(
   "requeue",
-  { ...Arguments.where, ...Arguments.address, id: letterId, all: Arguments.flag("all", "all of the server") },
+  { ...Arguments.where, ...Arguments.address, id: letterId, all: Arguments.flag("all", "All dead letters of the server") },
   Effect.fnUntraced(function*(options) {
     const tuid = yield* Arguments.tuidOf(options.tuid)
     const id = yield* one(options.id, options.all)
@@ -312,9 +310,9 @@ const requeue = Command.make(
         ? Admin.deadLetters.requeueAll(options.definition, tuid)
         : Effect.as(Tenant.transact(Admin.deadLetters.requeue(options.definition, tuid, id)), 1)
     )
-    yield* done(options.json, `${count} put back into the queue`, { requeued: count })
+    yield* done(options.json, `${count} requeued`, { requeued: count })
   })
-).pipe(Command.withDescription("Put dead letters back into the queue of their server"))
+).pipe(Command.withDescription("Move dead letters back to their server's queue"))
 
 const remove = Command.make(
   "remove",
@@ -322,26 +320,26 @@ const remove = Command.make(
     ...Arguments.where,
     ...Arguments.address,
     id: letterId,
-    all: Arguments.flag("all", "all of the server"),
+    all: Arguments.flag("all", "All dead letters of the server"),
     yes: Arguments.yes
   },
   Effect.fnUntraced(function*(options) {
     const tuid = yield* Arguments.tuidOf(options.tuid)
     const id = yield* one(options.id, options.all)
-    const what = id === undefined ? "all dead letters" : `the dead letter ${id}`
+    const what = id === undefined ? "all dead letters" : `dead letter ${id}`
     const count = yield* inTenant(
       options,
       confirmed(
-        `Delete ${what} of ${options.definition} ${options.tuid} for good?`,
+        `Permanently remove ${what} of ${options.definition} ${options.tuid}?`,
         options.yes,
         id === undefined
           ? Admin.deadLetters.removeAll(options.definition, tuid)
           : Effect.as(Admin.deadLetters.remove(options.definition, tuid, id), 1)
       )
     )
-    yield* done(options.json, `${count} deleted`, { removed: count })
+    yield* done(options.json, `${count} removed`, { removed: count })
   })
-).pipe(Command.withDescription("Delete dead letters for good"))
+).pipe(Command.withDescription("Permanently remove dead letters"))
 
 const unlock = Command.make(
   "unlock",
@@ -351,11 +349,11 @@ const unlock = Command.make(
     const wasLocked = yield* inTenant(options, Tenant.transact(Admin.servers.unlock(options.definition, tuid)))
     yield* done(
       options.json,
-      wasLocked ? "unlocked: the message under the lock is queued again" : "it was not locked",
+      wasLocked ? "unlocked: the locked message was requeued" : "the server was not locked",
       { unlocked: wasLocked }
     )
   })
-).pipe(Command.withDescription("Break the lock of a server, and queue its message again"))
+).pipe(Command.withDescription("Break a server's lock and requeue the locked message"))
 
 const kill = Command.make(
   "kill",
@@ -368,7 +366,7 @@ const kill = Command.make(
         const found = yield* Tenant.transact(Admin.servers.get(options.definition, tuid))
         const has = `${found.queueLength} messages, ${found.deadLetters} dead letters, ${found.timers} timers`
         yield* confirm(
-          `End ${found.server} ${found.tuid.text} for good, with its state, ${has}?`,
+          `Permanently delete ${found.server} ${found.tuid.text} with its state, ${has}?`,
           options.yes
         )
         yield* Admin.servers.kill(options.definition, tuid)
@@ -376,17 +374,17 @@ const kill = Command.make(
     )
     yield* done(options.json, "killed", { killed: true })
   })
-).pipe(Command.withDescription("End a server for good, with all that is kept of it"))
+).pipe(Command.withDescription("Permanently delete a server and all its data"))
 
 const cast = Command.make(
   "cast",
   {
     ...Arguments.where,
     ...Arguments.address,
-    tag: Argument.String("message").pipe(Argument.withDescription("the name of the message")),
-    payload: Argument.String("payload").pipe(Argument.withDescription("its payload, as JSON"), Argument.optional),
-    idempotencyKey: Arguments.text("idempotency-key", "KEY", "the idempotency key of the message"),
-    create: Arguments.flag("create", "create the server if it does not exist and its definition is hosted")
+    tag: Argument.String("message").pipe(Argument.withDescription("Message tag")),
+    payload: Argument.String("payload").pipe(Argument.withDescription("Message payload, as JSON"), Argument.optional),
+    idempotencyKey: Arguments.text("idempotency-key", "KEY", "Idempotency key of the message"),
+    create: Arguments.flag("create", "Create the server if it does not exist and its definition is hosted")
   },
   Effect.fnUntraced(function*(options) {
     const tuid = yield* Arguments.tuidOf(options.tuid)
@@ -402,7 +400,7 @@ const payloadOf = (text: string | undefined): Effect.Effect<unknown, UsageError>
     ? Effect.undefined
     : Effect.try({
       try: () => JSON.parse(text) as unknown,
-      // the parser's message quotes the text, which may hold a redacted value
+      // The parser's message is dropped because it quotes the input, which may contain a redacted value.
       catch: () => new UsageError({ message: `the payload must be JSON, such as '{"sku":"ink"}' or '"text"'` })
     })
 
@@ -414,14 +412,14 @@ const cancelTimer = Command.make(
     yield* inTenant(
       options,
       confirmed(
-        `Take the timer ${options.id} of ${options.definition} ${options.tuid} away?`,
+        `Cancel timer ${options.id} of ${options.definition} ${options.tuid}?`,
         options.yes,
         Admin.servers.cancelTimer(options.definition, tuid, options.id)
       )
     )
     yield* done(options.json, "cancelled", { cancelled: true })
   })
-).pipe(Command.withDescription("Take a timer of a server away"))
+).pipe(Command.withDescription("Cancel a server's timer"))
 
 export const serverCommands = [
   servers,

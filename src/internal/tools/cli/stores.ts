@@ -1,6 +1,6 @@
 /**
- * Stores and tenants, as arguments or the environment name them. A store string that was not understood is never echoed,
- * and the name of one that was understood leaves out its password and its query.
+ * Parses and opens the stores and tenants named by flags or environment variables. A store string that cannot be parsed
+ * is never echoed. The display name of a parsed store omits its password and query string.
  */
 import * as Config from "effect/Config"
 import * as Context from "effect/Context"
@@ -23,21 +23,21 @@ import { NameNotFound } from "../admin/errors.ts"
 import { requireTenant } from "../admin/tenants.ts"
 import { usage, type UsageError } from "./errors.ts"
 
-/** Where a store and a tenant can be named instead of in the arguments. */
+/** Environment variables that provide the defaults for `--store` and `--tenant`. */
 export const STORE_VARIABLE = "EFFECT_DGEN_STORE"
 export const TENANT_VARIABLE = "EFFECT_DGEN_TENANT"
 
-/** A store, as an argument names it. */
+/** A parsed store string. */
 export interface Store {
   readonly name: string
   readonly layer: Layer.Layer<Backend, BackendError>
   readonly kind: "sqlite" | "foundationdb" | "postgres"
-  /** The file of SQLite; how to connect to PostgreSQL. */
+  /** The SQLite file name, or the PostgreSQL connection options, depending on `kind`. */
   readonly filename?: string
   readonly postgres?: PostgresBackend.Options
 }
 
-/** A PostgreSQL server, named by a URL or, without one, by the environment. */
+/** Parses a PostgreSQL URL. A bare `postgres:` uses the `PG*` environment variables. */
 const postgresOf = (source: string, text: string, mustExist: boolean): Effect.Effect<Store, UsageError> => {
   const storeWith = (name: string, postgres: PostgresBackend.Options): Effect.Effect<Store> => {
     const layer = PostgresBackend.layer({ ...postgres, migrate: !mustExist })
@@ -45,25 +45,28 @@ const postgresOf = (source: string, text: string, mustExist: boolean): Effect.Ef
   }
   if (/^\w+:$/.test(text)) return storeWith(text, {})
   if (!isConnectionUrl(text)) return usage(`${source}: the URL ${URL_ADVICE}`)
-  // `new URL` would reject the URL of a socket, which has a user and no host
+  // `new URL` would reject a Unix socket URL, which has a user but no host.
   const [address = "", ...query] = text.trimEnd().split("?")
   const schema = new URLSearchParams(query.join("?")).get("schema") ?? undefined
   const name = address.replace(/^(\w+:\/\/[^:/]*):[^/]*@/, "$1@")
   return storeWith(schema === undefined ? name : `${name}, schema ${schema}`, { url: text, schema })
 }
 
-/** A path that no file has is understood only if it has none of the punctuation of a connection string. */
+/**
+ * Returns whether a string is a file path: the file exists, or the string has none of the punctuation of a connection
+ * string.
+ */
 const isPath = (text: string): boolean => fs.existsSync(text) || !/[=?;:]/.test(text.replace(/^[a-z]:[\\/]/i, ""))
 
-/** The endings of the files beside a SQLite store. Opening or closing the store overwrites or deletes them. */
+/** Suffixes of a SQLite store's auxiliary files. Opening or closing the store overwrites or deletes these files. */
 const AUXILIARY = /-(wal|shm|journal|version)$/
 
 const sqliteOf = (source: string, filename: string, mustExist: boolean): Effect.Effect<Store, UsageError> => {
   const owner = filename.replace(AUXILIARY, "")
   if (owner !== filename && tryOr(() => fs.statSync(owner).isFile(), false)) {
-    return usage(`${source}: the file ${filename} belongs to the store ${owner}: name that store, or another file`)
+    return usage(`${source}: the file ${filename} belongs to the store ${owner}: pass that store or another file`)
   }
-  // opening a file that is missing or empty would create a store in it
+  // Opening a missing or empty file would create a store in it.
   const size = tryOr(() => fs.statSync(filename).size, undefined)
   if (mustExist && (size === undefined || size === 0)) {
     const folder = dirname(filename)
@@ -77,7 +80,7 @@ const sqliteOf = (source: string, filename: string, mustExist: boolean): Effect.
   return Effect.succeed({ name: `sqlite:${filename}`, kind: "sqlite", layer, filename })
 }
 
-/** The store that a flag or a variable names. With `mustExist`, opening it creates nothing. */
+/** Parses the store string of a flag or environment variable. With `mustExist`, opening the store creates nothing. */
 export const storeOf = (
   option: string,
   text: string | undefined,
@@ -91,18 +94,18 @@ export const storeOf = (
     return Effect.succeed({ name: text!, kind, layer })
   }
   if (kind === "postgres" || kind === "postgresql") return postgresOf(source, text!, mustExist)
-  const withheld = text === undefined ? "" : ". Its value is not shown, because it may hold a password"
+  const withheld = text === undefined ? "" : ". Its value is not shown, because it may contain a password"
   return usage(`${source} must be sqlite:FILE, foundationdb:CLUSTERFILE or postgres://HOST/DATABASE${withheld}`)
 }
 
-/** The path of a tenant: names with / between them, or a JSON array of them. */
+/** Parses a tenant path: names separated by `/`, or a JSON array of names. */
 export const pathOf = (option: string, text: string): Effect.Effect<ReadonlyArray<string>, UsageError> => {
   let names: unknown = text.split("/")
   if (text.startsWith("[")) {
     try {
       names = JSON.parse(text)
     } catch {
-      return usage(`--${option}: ${text} is no JSON array`)
+      return usage(`--${option}: ${text} is not a JSON array`)
     }
   }
   return Array.isArray(names) && names.length > 0 && names.every(isPathName)
@@ -110,47 +113,47 @@ export const pathOf = (option: string, text: string): Effect.Effect<ReadonlyArra
     : usage(`--${option} must be one or more names, such as my-app/counters`)
 }
 
-/** A path as `pathOf` takes it. */
+/** Formats a tenant path in the syntax of `--tenant`. */
 export const pathText = (path: ReadonlyArray<string>): string =>
   path.some((name) => name.includes("/") || name.startsWith("[") || !/^[\x20-\x7e]*$/.test(name))
     ? JSON.stringify(path)
     : path.join("/")
 
-/** What names a store and a tenant. */
+/** The values of `--store` and `--tenant`. */
 export interface Where {
   readonly store: string | undefined
   readonly tenant: string | undefined
 }
 
-/** The value of an environment variable; empty if it is not set. */
+/** Reads an environment variable. Returns an empty string if it is not set. */
 export const variableOf = (name: string): Effect.Effect<string> =>
   Effect.orDie(Config.String(name).pipe(Config.withDefault("")))
 
-/** What an argument says, or else a variable of the environment. */
+/** Returns the value of a flag, or else of its environment variable. Fails if the value is empty. */
 const said = (argument: string | undefined, option: string, variable: string): Effect.Effect<string, UsageError> =>
   Effect.flatMap(
     argument === undefined ? variableOf(variable) : Effect.succeed(argument),
-    (text) => text === "" ? usage(`--${option}, or the variable ${variable}`) : Effect.succeed(text)
+    (text) => text === "" ? usage(`--${option} is required, unless ${variable} is set`) : Effect.succeed(text)
   )
 
-/** The store that is meant. */
+/** Parses the store named by `--store` or `EFFECT_DGEN_STORE`. */
 export const chosenStore = ({ store }: Where): Effect.Effect<Store, UsageError> =>
   Effect.flatMap(
-    said(store, "store must name the store", STORE_VARIABLE),
+    said(store, "store", STORE_VARIABLE),
     (text) => storeOf(store === undefined ? STORE_VARIABLE : "store", text, true)
   )
 
-/** Builds a store. */
+/** Builds a store's layer and returns its backend. */
 export const build = (store: Store): Effect.Effect<Backend["Service"], BackendError, Scope.Scope> =>
   Effect.map(Layer.build(store.layer), (context) => Context.get(context, Backend))
 
-/** The store that is meant, opened. */
+/** Opens the store named by `--store` or `EFFECT_DGEN_STORE`. */
 export const openStore = (
   where: Where
 ): Effect.Effect<Backend["Service"], BackendError | UsageError, Scope.Scope> =>
   Effect.flatMap(chosenStore(where), build)
 
-/** Fails unless the tenant exists. The error names paths as `--tenant` takes them. */
+/** Fails unless the tenant exists. The error shows paths in the syntax of `--tenant`. */
 export const findTenant = (
   backend: Backend["Service"],
   path: ReadonlyArray<string>
@@ -160,13 +163,13 @@ export const findTenant = (
     Effect.catchTag("NameNotFound", (error) => Effect.fail(withPathTexts(error)))
   )
 
-/** The error for a missing tenant, with its paths written as `pathOf` takes them. */
+/** Rewrites the paths in a missing-tenant error to the syntax of `--tenant`. */
 export const withPathTexts = ({ kind, missing, suggestions = [] }: NameNotFound): NameNotFound => {
   const shown = (json: string) => pathText(JSON.parse(json))
   return new NameNotFound({ kind, missing: shown(missing), suggestions: suggestions.map(shown) })
 }
 
-/** Runs in the tenant that is meant, which is not made. */
+/** Runs an effect in the selected tenant. Fails if the tenant does not exist. */
 export const inTenant = <A, E, R>(
   where: Where,
   use: Effect.Effect<A, E, R>
@@ -174,7 +177,7 @@ export const inTenant = <A, E, R>(
   Effect.scoped(Effect.gen(function*() {
     const path = yield* pathOf(
       "tenant",
-      yield* said(where.tenant, "tenant must name the tenant's path", TENANT_VARIABLE)
+      yield* said(where.tenant, "tenant", TENANT_VARIABLE)
     )
     const backend = yield* openStore(where)
     yield* findTenant(backend, path)

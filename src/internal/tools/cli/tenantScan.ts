@@ -1,9 +1,10 @@
 /**
- * All rows of a tenant in order, in parts that fit a transaction each, and a checksum of them.
+ * Reads all rows of a tenant in key order, in batches that each fit in one transaction, and computes their checksum.
  *
- * 1. What processes keep for themselves (slots, bells, answers under way), the record of a copy and FoundationDB's
- *    format marker are left out: they mean nothing in another store.
- * 2. Each part is read in a transaction of its own: the rows are of one state only while nobody writes.
+ * 1. Per-process keys (commit markers, watch keys, undelivered replies), the copy checkpoint and FoundationDB's format
+ *    marker are excluded, because they have no meaning in another store.
+ * 2. Each batch is read in a separate transaction. The rows form a consistent snapshot only if no process writes to the
+ *    tenant.
  */
 import * as Effect from "effect/Effect"
 import * as Schedule from "effect/Schedule"
@@ -15,18 +16,20 @@ import * as Bytes from "../../encoding/bytes.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { copyKey, processesPrefix } from "../../tenant/layout.ts"
 
-/** What a part should hold: a tenth of a transaction. */
+/** Target size of a batch in bytes: a tenth of the transaction size limit. */
 const PART_BYTES = 1_000_000
 
 const FIRST_PART_ROWS = 100
 const PART_ROWS_LIMIT = 10_000
 
-/** A cluster that fails over is waited for: about two minutes. */
+/** Maximum number of retries. They take about two minutes, which covers a cluster failover. */
 const RETRIES = 250
 
 const BACKOFF = Schedule.min([Schedule.exponential("5 millis"), Schedule.spaced("500 millis")])
 
-/** A transaction of a driver that is run again for as long as that helps. What it does twice must be as good as once. */
+/**
+ * Runs a driver transaction and retries it after retryable errors and unknown commit results. `use` must be idempotent.
+ */
 export const inTransaction = <A>(
   backend: Backend["Service"],
   use: (driver: DriverTransaction) => Effect.Effect<A, BackendError>
@@ -36,7 +39,7 @@ export const inTransaction = <A>(
     { schedule: BACKOFF, times: RETRIES, while: (error) => error.isRetryable || error.isMaybeCommitted }
   )
 
-/** The ranges of a tenant that are its contents, in order (1). */
+/** Returns the key ranges of a tenant's contents, in order (invariant 1). */
 export const contents = (prefix: Uint8Array): ReadonlyArray<KeyRange> => {
   const record = copyKey(prefix)
   const processes = processesPrefix(prefix)
@@ -47,7 +50,7 @@ export const contents = (prefix: Uint8Array): ReadonlyArray<KeyRange> => {
   ]
 }
 
-/** Whether a tenant holds nothing but what (1) leaves out. */
+/** Returns whether a tenant has no keys other than the excluded ones (invariant 1). */
 export const isEmpty = (backend: Backend["Service"], prefix: Uint8Array): Effect.Effect<boolean, BackendError> =>
   inTransaction(backend, (driver) =>
     Effect.map(
@@ -58,14 +61,14 @@ export const isEmpty = (backend: Backend["Service"], prefix: Uint8Array): Effect
 const bytesOf = (rows: ReadonlyArray<KeyValue>): number =>
   rows.reduce((sum, row) => sum + row.key.length + row.value.length, 0)
 
-/** The first rows up to a part's size, at least one. */
+/** Returns the leading rows that fit in one batch, and at least one row. */
 const cut = (rows: ReadonlyArray<KeyValue>): ReadonlyArray<KeyValue> => {
   let bytes = 0
   const at = rows.findIndex((row) => (bytes += row.key.length + row.value.length) > PART_BYTES)
   return at === -1 ? rows : rows.slice(0, Math.max(1, at))
 }
 
-/** Gives the rows behind `after`, up to and including `upTo`, to `use`, part by part. All keys are without the prefix. */
+/** Passes the rows after `after`, up to and including `upTo`, to `use` in batches. All keys omit the tenant prefix. */
 export const forEachPart = <E>(
   backend: Backend["Service"],
   prefix: Uint8Array,
@@ -96,7 +99,7 @@ export const forEachPart = <E>(
     }
   })
 
-/** How many rows and bytes, and the checksum of them in their order. */
+/** The number of rows and bytes in a tenant, and the checksum of the rows in key order. */
 export interface Sum {
   readonly rows: number
   readonly bytes: number
@@ -109,7 +112,7 @@ const length = (value: Uint8Array): Uint8Array => {
   return bytes
 }
 
-/** Reads all rows of a tenant, or those up to a key; `progress` is told after each part. */
+/** Computes the checksum of a tenant's rows, optionally only up to a key. Calls `progress` after each batch. */
 export const sum = (
   backend: Backend["Service"],
   prefix: Uint8Array,
@@ -122,7 +125,7 @@ export const sum = (
     let bytes = 0
     const all = forEachPart(backend, prefix, { upTo }, (part) => {
       for (const row of part) {
-        // lengths, so that no two different sequences of rows look alike
+        // Length prefixes ensure that different sequences of rows never produce the same hash input.
         hash.update(length(row.key)).update(row.key).update(length(row.value)).update(row.value)
       }
       rows += part.length

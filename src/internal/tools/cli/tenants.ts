@@ -1,4 +1,4 @@
-/** The commands that look at a store and at a tenant as a whole. */
+/** The commands that inspect a whole store or tenant: `tenants`, `stats` and `check`. */
 import * as Command from "effect/cli/Command"
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -16,7 +16,7 @@ const tenants = Command.make(
   {
     store: Arguments.store,
     json: Arguments.json,
-    under: Arguments.text("under", "PATH", "those below a path")
+    under: Arguments.text("under", "PATH", "Only tenants below this path")
   },
   (options) =>
     Effect.scoped(Effect.gen(function*() {
@@ -80,12 +80,12 @@ const stats = Command.make(
     if (types.length > 0) yield* write("\n")
     yield* writeRows(types, typeColumns, false)
   })
-).pipe(Command.withDescription("Show a tenant at a glance"))
+).pipe(Command.withDescription("Show summary statistics for a tenant"))
 
 const findingColumns: ReadonlyArray<Column<Admin.Finding>> = [
   ["KIND", ({ kind }) => kind],
   ["SCOPE", ({ scope }) => scope],
-  ["WHICH", ({ subject }) => subject],
+  ["SUBJECT", ({ subject }) => subject],
   ["PROBLEM", ({ problem }) => problem]
 ]
 
@@ -98,8 +98,8 @@ const check = Command.make(
     let looked = ""
     const onProgress = ({ definitions, jobs, servers }: Admin.CheckProgress) => {
       const count = (of: number, what: string) => `${of.toLocaleString("en")} ${what}`
-      looked = `${count(servers, "servers")}, ${count(definitions, "entries")}, ${count(jobs, "rows of jobs")}`
-      bar.show(`looked at ${looked}`)
+      looked = `${count(servers, "servers")}, ${count(definitions, "definitions")}, ${count(jobs, "job rows")}`
+      bar.show(`checked ${looked}`)
     }
     const { out } = yield* OutputOf
     let problems = 0
@@ -109,15 +109,15 @@ const check = Command.make(
     })
     yield* Effect.ensuring(inTenant(options, run), bar.end)
     const seconds = ((yield* Clock.currentTimeMillis) - begun) / 1_000
-    const summary = `looked at ${looked} in ${seconds.toFixed(1)} s`
-    if (options.json) yield* writeJson({ problems, looked })
+    const summary = `checked ${looked} in ${seconds.toFixed(1)} s`
+    if (options.json) yield* writeJson({ problems, checked: looked })
     else if (out.isTTY !== true) yield* remark(summary)
     else yield* say(summary)
     if (problems > 0) {
-      return yield* new Found({ message: `${problems} things do not belong: docs/OPERATING.md says what to do` })
+      return yield* new Found({ message: `problems found: ${problems}. See docs/OPERATING.md for how to repair them` })
     }
-    if (!options.json) yield* say("nothing is wrong")
+    if (!options.json) yield* say("no problems found")
   })
-).pipe(Command.withDescription("Look for what does not belong in a tenant"))
+).pipe(Command.withDescription("Check a tenant for inconsistent or corrupt data"))
 
 export const tenantCommands = [tenants, stats, check] as const

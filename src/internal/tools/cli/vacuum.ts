@@ -1,6 +1,7 @@
 /**
- * Giving room back to the disk, while programs run: SQLite's file some pages at a time, so that its lock is held for
- * milliseconds; PostgreSQL's tables by its own `VACUUM`. FoundationDB does it by itself.
+ * Reclaims disk space while the application keeps running. A SQLite file is vacuumed incrementally, so that its write
+ * lock is held for only milliseconds at a time. PostgreSQL tables are vacuumed with `VACUUM`. FoundationDB reclaims
+ * space automatically.
  */
 import * as Effect from "effect/Effect"
 import { DatabaseSync } from "node:sqlite"
@@ -10,16 +11,16 @@ import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import { VacuumFailed } from "./errors.ts"
 import { build, type Store } from "./stores.ts"
 
-/** Less at a time keeps the lock for less long. */
+/** Number of bytes freed per step. A smaller step holds the write lock for less time. */
 const STEP_BYTES = 4_194_304
 
-/** Between two parts others get the lock. */
+/** Pause between steps, in milliseconds, during which other writers can take the lock. */
 const PAUSE_MILLIS = 10
 
-/** Who writes holds the file's lock for no longer. */
+/** Maximum time to wait for another writer's lock, in milliseconds. */
 const BUSY_MILLIS = 10_000
 
-/** What was given back. */
+/** The result of a vacuum. */
 export interface Vacuumed {
   readonly store: string
   readonly freedBytes: number | undefined
@@ -45,7 +46,7 @@ const sqlite = (store: Store, show: (text: string) => void): Effect.Effect<Vacuu
       try: () => {
         database.exec(`PRAGMA incremental_vacuum(${pages})`)
         const left = number(database, "freelist_count")
-        show(`${whole - left} of ${whole} free pages given back`)
+        show(`${whole - left} of ${whole} free pages reclaimed`)
         return left
       },
       catch: (thrown) => failed(store, thrown)
@@ -66,17 +67,19 @@ const sqlite = (store: Store, show: (text: string) => void): Effect.Effect<Vacuu
           try: () => database.exec("PRAGMA wal_checkpoint(PASSIVE)"),
           catch: (thrown) => failed(store, thrown)
         })
-        const note = "the file becomes shorter with its next checkpoint"
+        const note = "the file shrinks at the next checkpoint"
         return { store: store.name, freedBytes: (whole - left) * page, note }
       }),
     (database) => Effect.sync(() => database.close())
   )
 }
 
-/** Vacuuming bypasses the driver, so the driver first checks that the store is the library's and has its format. */
+/**
+ * Opens the store to check that it is an effect-dgen store in the current format. Vacuuming itself bypasses the driver.
+ */
 const checkStore = (store: Store): Effect.Effect<unknown, BackendError> => Effect.scoped(build(store))
 
-/** Gives room back. */
+/** Reclaims a store's unused disk space. */
 export const vacuum = (
   store: Store,
   show: (text: string) => void
@@ -88,13 +91,13 @@ export const vacuum = (
       return Effect.as(Effect.andThen(checkStore(store), PostgresBackend.vacuum(store.postgres!)), {
         store: store.name,
         freedBytes: undefined,
-        note: "its tables were vacuumed"
+        note: "the store's tables were vacuumed"
       })
     case "foundationdb":
       return Effect.succeed({
         store: store.name,
         freedBytes: undefined,
-        note: "FoundationDB gives room back by itself"
+        note: "FoundationDB reclaims disk space automatically"
       })
   }
 }

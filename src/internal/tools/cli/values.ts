@@ -1,8 +1,8 @@
-/** Stored values in the lines of tables, and at length. */
+/** Formats stored values for table cells and detail views. */
 import type * as Admin from "../../../Admin.ts"
 import { jsonText } from "./output.ts"
 
-/** A value on one line. */
+/** Formats a value on one line. */
 export const shortValue = (value: Admin.Value | undefined): string => {
   if (value === undefined) return ""
   switch (value._tag) {
@@ -17,8 +17,8 @@ export const shortValue = (value: Admin.Value | undefined): string => {
   }
 }
 
-/** A value at length, and what it lacks. */
+/** Formats a value on several lines, and notes if it is truncated or why it is hidden. */
 export const longValue = (value: Admin.Value): string => {
-  if (value._tag === "Shown") return `${jsonText(value.value, 2)}${value.isTruncated ? "\n(it was cut)" : ""}`
+  if (value._tag === "Shown") return `${jsonText(value.value, 2)}${value.isTruncated ? "\n(truncated)" : ""}`
   return value._tag === "Hidden" ? `(hidden: ${value.reason})` : shortValue(value)
 }
