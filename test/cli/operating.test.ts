@@ -159,7 +159,7 @@ describe("the program on a store in use", () => {
       assert.isBelow(dead.out.length, 50_000)
       const [letter] = jsonOf(yield* on("dead", "Cart", "[\"cart\",7]", "--json"))
       assert.deepInclude(letter.payload.value, { pin: "<redacted>" })
-      assert.isTrue(letter.payload.isCut)
+      assert.isTrue(letter.payload.isTruncated)
 
       mended.is = true
       const requeued = yield* on("requeue", "Cart", "[\"cart\",7]", letter.id)

@@ -90,7 +90,7 @@ describe("unknown names on the command line", () => {
       foreign.close()
       const files = () => fs.readdirSync(folder).map((name) => [name, fs.readFileSync(at(name), "hex")])
       const before = files()
-      const messages = { "ohter.db": `is ${at("other.db")}`, "empty.db": "is empty", "other.db": "another program" }
+      const messages = { "ohter.db": `is ${at("other.db")}`, "empty.db": "is empty", "other.db": "another application" }
       for (const [name, message] of Object.entries(messages)) {
         for (const command of ["tenants", "vacuum", "stats --tenant app"]) {
           assert.include((yield* failureOf([...command.split(" "), "--store", `sqlite:${at(name)}`])).message, message)

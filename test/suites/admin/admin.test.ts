@@ -160,7 +160,7 @@ storeSuite((store, backend) => {
           const before = yield* scan(tuid)
           const refused = yield* Effect.flip(look(Admin.servers.cast(name, tuid, "Bare")))
           assert.strictEqual(refused._tag, "DefinitionUnknown")
-          assert.include(String(refused.message), "start one, and try again")
+          assert.include(String(refused.message), "Start or host one of its servers")
           assert.deepStrictEqual(yield* scan(tuid), before)
           // who starts or hosts it writes the record anew
           yield* Effect.scoped(inside(yield* elsewhere)(run()))
@@ -285,7 +285,7 @@ storeSuite((store, backend) => {
             ["Bare", 1, "takes no payload"],
             ["Write", undefined, "takes a payload"],
             ["Write", { text: "\ud800" }, "cannot be stored"],
-            ["Write", "x".repeat(6_000_000), "at most"]
+            ["Write", "x".repeat(6_000_000), "exceeds the limit"]
           ]
           for (const [tag, payload, problem] of refusals) {
             const error = yield* Effect.flip(look(Admin.servers.cast(name, tuid, tag, payload)))

@@ -252,7 +252,7 @@ storeSuite((name, backend) => {
             const clerk = yield* run(desk, { deadLetterThreshold: 1 })
             const wrong = yield* Effect.flip(clerk.call("Wrong", { item: "a" }))
             assert.strictEqual(wrong._tag, "DeadLettered")
-            assert.include(String(wrong.message), "does not fit at \"item\"")
+            assert.include(String(wrong.message), "does not match its schema at \"item\"")
             const long = yield* Effect.flip(clerk.call("Long", { chars: 4_100_000 }))
             assert.strictEqual(long._tag, "DeadLettered")
             assert.include(String(long.message), "PayloadTooLarge")
