@@ -36,14 +36,14 @@ import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import { formatThrownMessage } from "./internal/diagnostics/formatError.ts"
 import { isInstanceOf, tryOr } from "./internal/diagnostics/formatValue.ts"
-import { strictCodecOf } from "./internal/encoding/codec.ts"
-import { Refused } from "./internal/encoding/codecError.ts"
+import { getStrictCodec } from "./internal/encoding/codec.ts"
+import { CodecError } from "./internal/encoding/codecError.ts"
 import { merge } from "./internal/state/merge.ts"
-import { parseRows, plainOf } from "./internal/state/read.ts"
-import { ANNOTATION, decode, type Override, planOf } from "./internal/state/storagePlan.ts"
-import { type Form, formOf } from "./internal/state/storedShape.ts"
+import { parseRows, toJson } from "./internal/state/read.ts"
+import { ANNOTATION, decode, type Override, makeStoragePlan } from "./internal/state/storagePlan.ts"
+import { type StoredShape, toStoredShape } from "./internal/state/storedShape.ts"
 import { writeValue } from "./internal/state/write.ts"
-import { clearBelow, Writes } from "./internal/state/writeSet.ts"
+import { clearSubtree, StateWriteSet } from "./internal/state/writeSet.ts"
 import type { Attempt } from "./internal/transaction/attempt.ts"
 import type { Transaction } from "./Transaction.ts"
 import * as Tuple from "./Tuple.ts"
@@ -165,13 +165,13 @@ export const make = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec
 }
 
 const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> => {
-  const plan = planOf(schema)
-  const schemaCodec = strictCodecOf(schema)
+  const plan = makeStoragePlan(schema)
+  const schemaCodec = getStrictCodec(schema)
   const writeIn: StateCodec<A>["writeIn"] = (tx, prefix, previous, value) => {
     try {
-      const writes = new Writes(tx.prefix)
-      if (previous === undefined) clearBelow(writes, prefix)
-      const previousShape = previous?.[TypeId] as Form | undefined
+      const writes = new StateWriteSet(tx.prefix)
+      if (previous === undefined) clearSubtree(writes, prefix)
+      const previousShape = previous?.[TypeId] as StoredShape | undefined
       const shape = writeValue(writes, plan, prefix, previousShape, value, [])
       writes.apply(tx)
       return Result.succeed(shape === previousShape ? previous! : toStored<A>(shape))
@@ -187,7 +187,7 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
           if (rows.length === 0) return Effect.undefined
           return tryCodec("decode", () => {
             const stored = parseRows(rows, prefix)
-            return toStored<A>(formOf(plan, stored, decode(schemaCodec, plainOf(stored, []), []), []))
+            return toStored<A>(toStoredShape(plan, stored, decode(schemaCodec, toJson(stored, []), []), []))
           })
         })
       }),
@@ -195,15 +195,15 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
       Effect.flatMap(CurrentAttempt, (tx) => Effect.fromResult(writeIn(tx, prefix, previous, value))),
     writeIn,
     preview: (prefix, previous, value) => {
-      const previousShape = previous?.[TypeId] as Form | undefined
-      return tryOr(() => toStored<A>(writeValue(new Writes(prefix), plan, prefix, previousShape, value, [])), undefined)
+      const previousShape = previous?.[TypeId] as StoredShape | undefined
+      return tryOr(() => toStored<A>(writeValue(new StateWriteSet(prefix), plan, prefix, previousShape, value, [])), undefined)
     },
     replace: (prefix, value) =>
       Effect.flatMap(CurrentAttempt, (tx) => {
         const { begin, end } = Tuple.range([], prefix)
         return Effect.flatMap(tx.getRange(begin, end), (rows) =>
           tryCodec("encode", () => {
-            const writes = new Writes(tx.prefix)
+            const writes = new StateWriteSet(tx.prefix)
             const shape = writeValue(writes, plan, prefix, undefined, value, [])
             return writes.replace(tx, rows, MAX_REPLACE_BYTES) ? toStored<A>(shape) : undefined
           }))
@@ -212,13 +212,13 @@ const compile = <A, I>(schema: Schema.Codec<A, I, never, never>): StateCodec<A> 
   }
 }
 
-const toStored = <A>(shape: Form): Stored<A> => ({ value: shape.value as A, [TypeId]: shape })
+const toStored = <A>(shape: StoredShape): Stored<A> => ({ value: shape.value as A, [TypeId]: shape })
 
 const tryCodec = <A>(operation: "encode" | "decode", evaluate: () => A): Effect.Effect<A, StateError> =>
   Effect.fromResult(Result.try({ try: evaluate, catch: (cause) => toStateError(operation, cause) }))
 
 const toStateError = (operation: "encode" | "decode", cause: unknown): StateError => {
-  if (isInstanceOf(cause, Refused)) return new StateError({ operation, field: cause.field, problem: cause.problem })
+  if (isInstanceOf(cause, CodecError)) return new StateError({ operation, field: cause.field, problem: cause.problem })
   // Decoding only touches the library's own data, so any other exception is a bug. Encoding reads the application's
   // objects, whose getters can throw.
   if (operation === "decode") throw cause

@@ -17,7 +17,7 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { Corrupt, InvalidArgument } from "./BackendError.ts"
-import { amountBytes } from "./internal/encoding/counters.ts"
+import { encode } from "./internal/encoding/counters.ts"
 import type { Attempt } from "./internal/transaction/attempt.ts"
 import { CurrentAttempt, Transaction } from "./internal/transaction/service.ts"
 import { checkReadOptions, checkValue, packKey, packRange, packVersionstamped } from "./internal/transaction/validation.ts"
@@ -290,7 +290,7 @@ export const add = (key: Tuple.Tuple, amount: number | bigint): Effect.Effect<vo
       tx.fail(new InvalidArgument({ message: "Transaction.add: the amount must be a safe integer or a bigint" }))
       return abortAttempt(tx)
     }
-    tx.add(packed, amountBytes(amount))
+    tx.add(packed, encode(amount))
     return tx.failure === undefined ? Effect.void : abortAttempt(tx)
   })
 

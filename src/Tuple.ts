@@ -22,7 +22,7 @@
  */
 import * as Result from "effect/Result"
 import { type Element, TupleError } from "./internal/encoding/tuple/element.ts"
-import { orderBytes, orderTuples } from "./internal/encoding/tuple/order.ts"
+import { compareByteArrays, compareTuples } from "./internal/encoding/tuple/order.ts"
 import { unpackTuple } from "./internal/encoding/tuple/reader.ts"
 import { packStampedTuple, packTuple } from "./internal/encoding/tuple/writer.ts"
 
@@ -240,7 +240,7 @@ export const strinc = (prefix: Uint8Array): Uint8Array => Ranges.endOfRawPrefix(
  * @since 0.1.0
  * @category ordering
  */
-export const compare = (a: Tuple, b: Tuple): -1 | 0 | 1 => orderTuples(a, b, 0)
+export const compare = (a: Tuple, b: Tuple): -1 | 0 | 1 => compareTuples(a, b, 0)
 
 /**
  * Compares two keys lexicographically. A key sorts before every longer key that starts with it.
@@ -248,7 +248,7 @@ export const compare = (a: Tuple, b: Tuple): -1 | 0 | 1 => orderTuples(a, b, 0)
  * @since 0.1.0
  * @category ordering
  */
-export const compareBytes = (a: Uint8Array, b: Uint8Array): -1 | 0 | 1 => orderBytes(a, b)
+export const compareBytes = (a: Uint8Array, b: Uint8Array): -1 | 0 | 1 => compareByteArrays(a, b)
 
 /**
  * Returns whether two keys contain the same bytes.
@@ -256,4 +256,4 @@ export const compareBytes = (a: Uint8Array, b: Uint8Array): -1 | 0 | 1 => orderB
  * @since 0.1.0
  * @category ordering
  */
-export const equalsBytes = (a: Uint8Array, b: Uint8Array): boolean => a.length === b.length && orderBytes(a, b) === 0
+export const equalsBytes = (a: Uint8Array, b: Uint8Array): boolean => a.length === b.length && compareByteArrays(a, b) === 0

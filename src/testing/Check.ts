@@ -7,7 +7,7 @@
  *
  * @since 0.1.0
  */
-import { canonicalText } from "../internal/encoding/canonical.ts"
+import { toCanonicalString } from "../internal/encoding/canonical.ts"
 
 /**
  * What senders know of their messages: those that they were told are sent (in each sender's order), and those that they
@@ -248,7 +248,7 @@ export const linearizable = <State, Input, Answer>(
       `Check.linearizable: ${history.length} operations are too many, ${OPERATIONS_LIMIT} are allowed`
     )
   }
-  const key = model.key ?? ((value: unknown) => canonicalText(value, (instance) => [JSON.stringify(instance)]))
+  const key = model.key ?? ((value: unknown) => toCanonicalString(value, (instance) => [JSON.stringify(instance)]))
   const answered = history.reduce((bits, operation, i) => operation.answer === undefined ? bits : bits | (1 << i), 0)
   const failed = new Set<string>()
   const search = (state: State, done: number): boolean => {

@@ -6,7 +6,7 @@ import { DgenServer, Jobs, MemoryBackend, StateCodec, Tenant } from "effect-dgen
 import { Check } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
 import * as Bytes from "../../src/internal/encoding/bytes.ts"
-import { codecOf } from "../../src/internal/encoding/codec.ts"
+import { getCodec } from "../../src/internal/encoding/codec.ts"
 import type { Message } from "../../src/internal/server/definition/model.ts"
 import { computeFingerprint } from "../../src/internal/server/idempotency/fingerprint.ts"
 
@@ -16,11 +16,11 @@ type AnySchema = Schema.Codec<any, any>
 
 /** Decodes data as a consumer does, and fingerprints the result. */
 const receive = (schema: AnySchema, data: unknown, tag = "Pay") => {
-  const value = Result.getOrThrow(codecOf(schema).decode(data))
+  const value = Result.getOrThrow(getCodec(schema).decode(data))
   return { value, fingerprint: Bytes.toHex(computeFingerprint({ tag, payload: schema } as Message, value, data)) }
 }
 
-const send = (schema: AnySchema, value: unknown) => receive(schema, Result.getOrThrow(codecOf(schema).encode(value)))
+const send = (schema: AnySchema, value: unknown) => receive(schema, Result.getOrThrow(getCodec(schema).encode(value)))
 
 class Box extends Schema.Class<Box>("Box")({ tags: Schema.ReadonlySet(Schema.String) }) {}
 
@@ -117,7 +117,7 @@ describe("idempotency fingerprints", () => {
             const isEqual = Equal.equals(a.value, b.value)
             pairs[isEqual ? "equal" : "different"]++
             if (isEqual === (a.fingerprint === b.fingerprint)) continue
-            const shown = [a, b].map((one) => JSON.stringify(codecOf(schema).encode(one.value)))
+            const shown = [a, b].map((one) => JSON.stringify(getCodec(schema).encode(one.value)))
             assert.fail(`${isEqual ? "two fingerprints for equal" : "one fingerprint for different"} values: ${shown}`)
           }
         }

@@ -1,7 +1,7 @@
 /** The codec of what is sent leaves out no property that tells the members of a union apart, wherever the union lies. */
 import { assert, it } from "@effect/vitest"
 import { Result, Schema } from "effect"
-import { codecOf } from "../../src/internal/encoding/codec.ts"
+import { getCodec } from "../../src/internal/encoding/codec.ts"
 
 const Form = Schema.Union([Schema.Struct({ a: Schema.Int }), Schema.Struct({ a: Schema.Int, b: Schema.Int })])
 const form = { a: 1, b: 2 }
@@ -16,5 +16,5 @@ const places = {
 
 for (const [where, [schema, value]] of Object.entries(places)) {
   it(`the wider member of a union is encoded whole ${where}`, () =>
-    assert.deepStrictEqual(Result.getOrThrow(codecOf(schema).encode(value)), value))
+    assert.deepStrictEqual(Result.getOrThrow(getCodec(schema).encode(value)), value))
 }

@@ -28,24 +28,24 @@ const edges = [
 
 describe("counters", () => {
   it.each(edges)("hold %s in eight bytes, signed and little-endian", (value) => {
-    assert.deepStrictEqual(Counters.amountBytes(Number(value)), stored(value))
-    assert.strictEqual(Counters.read(stored(value)), Number(value))
-    assert.strictEqual(Counters.readBigint(stored(value)), value)
+    assert.deepStrictEqual(Counters.encode(Number(value)), stored(value))
+    assert.strictEqual(Counters.decode(stored(value)), Number(value))
+    assert.strictEqual(Counters.decodeBigInt(stored(value)), value)
   })
 
   it.prop("read as the number nearest to what is stored", {
     bytes: Arbitrary.array(byte, { minLength: 8, maxLength: 8 })
   }, ({ bytes }) => {
     const value = Uint8Array.from(bytes)
-    const exact = Counters.readBigint(value)
-    const number = Counters.read(value)
+    const exact = Counters.decodeBigInt(value)
+    const number = Counters.decode(value)
     assert.isAtMost(Math.abs(number - Number(exact)), Math.abs(Number(exact)) * Number.EPSILON)
-    if (Number.isSafeInteger(number)) assert.deepStrictEqual(Counters.amountBytes(number), value)
+    if (Number.isSafeInteger(number)) assert.deepStrictEqual(Counters.encode(number), value)
   })
 
   it("are zero where there is none", () => {
     for (const bytes of [undefined, new Uint8Array(0), new Uint8Array(7).fill(1), new Uint8Array(9).fill(1)]) {
-      assert.strictEqual(Counters.read(bytes), 0)
+      assert.strictEqual(Counters.decode(bytes), 0)
     }
   })
 })

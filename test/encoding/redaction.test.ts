@@ -2,8 +2,8 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Redacted, Result, Schema, SchemaGetter } from "effect"
 import * as util from "node:util"
-import { checkerOf, codecOf } from "../../src/internal/encoding/codec.ts"
-import { maskOf } from "../../src/internal/encoding/redaction.ts"
+import { getValidator, getCodec } from "../../src/internal/encoding/codec.ts"
+import { getMask } from "../../src/internal/encoding/redaction.ts"
 import { redact } from "../../src/internal/encoding/redactionMask.ts"
 
 const SECRET = "4111-1111"
@@ -53,21 +53,21 @@ const printed = (value: unknown) => util.inspect(value, { depth: 20 }) + JSON.st
 describe("what a schema redacts", () => {
   for (const [where, [schema, value, seen]] of Object.entries(schemas)) {
     it(`is hidden in plain data, and everything else is seen: ${where}`, () => {
-      const data = Result.getOrThrow(codecOf(schema).encode(value))
+      const data = Result.getOrThrow(getCodec(schema).encode(value))
       assert.include(printed(data), SECRET)
-      const shown = printed(redact(maskOf(schema), data))
+      const shown = printed(redact(getMask(schema), data))
       assert.notInclude(shown, SECRET)
       assert.include(shown, seen)
     })
     it(`is hidden in data that does not fit: ${where}`, () => {
       for (const data of [SECRET, [SECRET], { card: { deep: SECRET } }, { number: [SECRET] }, { Ada: [SECRET] }]) {
-        assert.notInclude(JSON.stringify(codecOf(schema).decode(data)), SECRET)
+        assert.notInclude(JSON.stringify(getCodec(schema).decode(data)), SECRET)
       }
     })
   }
   it("is nothing where nothing is redacted", () => {
     const data = { a: "a", b: ["2020-01-01T00:00:00.000Z"] }
-    assert.strictEqual(redact(maskOf(Schema.Struct({ a: Schema.String, b: Schema.Array(Schema.Date) })), data), data)
+    assert.strictEqual(redact(getMask(Schema.Struct({ a: Schema.String, b: Schema.Array(Schema.Date) })), data), data)
   })
 
   const telling = Schema.String.check(
@@ -88,14 +88,14 @@ describe("what a schema redacts", () => {
       const schema = Schema.Struct({ card: Schema.Redacted(inner), n: Schema.Int })
       for (
         const result of [
-          codecOf(schema).decode({ card: SECRET, n: 1 }),
-          codecOf(schema).encode({ card: secret, n: 1 }),
-          checkerOf(schema)({ card: secret, n: 1 })
+          getCodec(schema).decode({ card: SECRET, n: 1 }),
+          getCodec(schema).encode({ card: secret, n: 1 }),
+          getValidator(schema)({ card: secret, n: 1 })
         ]
       ) {
         assert.notInclude(JSON.stringify(result), SECRET)
       }
-      const other = codecOf(schema).decode({ card: "x".repeat(200), n: "none" })
+      const other = getCodec(schema).decode({ card: "x".repeat(200), n: "none" })
       if (what.includes("check")) assert.include(JSON.stringify(other), "Expected number")
     })
   }
@@ -104,14 +104,14 @@ describe("what a schema redacts", () => {
 describe("schema errors", () => {
   it("a schema error names no key from inside a secret", () => {
     const schema = Schema.Struct({ pins: Schema.Redacted(Schema.Record(Schema.String, Schema.Int)) })
-    const problem = Result.getOrThrow(Result.flip(codecOf(schema).decode({ pins: { [SECRET]: "none" } })))
+    const problem = Result.getOrThrow(Result.flip(getCodec(schema).decode({ pins: { [SECRET]: "none" } })))
     assert.deepStrictEqual(problem, { field: "pins", problem: "Expected number" })
   })
 
   it("a schema error omits the text of a check on a struct that contains a secret", () => {
     const schema = Schema.Struct({ card: Schema.Redacted(Schema.String) })
       .check(Schema.makeFilter(({ card }) => `rejected ${Redacted.value(card)}`))
-    for (const result of [codecOf(schema).decode({ card: SECRET }), codecOf(schema).encode({ card: secret })]) {
+    for (const result of [getCodec(schema).decode({ card: SECRET }), getCodec(schema).encode({ card: secret })]) {
       assert.isTrue(Result.isFailure(result))
       assert.notInclude(JSON.stringify(result), SECRET)
     }

@@ -1,8 +1,8 @@
 /** Redaction masks, in process and as tools read them from the store. */
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Result, Schema } from "effect"
-import { codecOf } from "../../src/internal/encoding/codec.ts"
-import { maskOf } from "../../src/internal/encoding/redaction.ts"
+import { getCodec } from "../../src/internal/encoding/codec.ts"
+import { getMask } from "../../src/internal/encoding/redaction.ts"
 import { type Mask, redact, union } from "../../src/internal/encoding/redactionMask.ts"
 import { decodeMask, encodeMask } from "../../src/internal/encoding/storedMask.ts"
 import { toDisplayValue } from "../../src/internal/tools/admin/values.ts"
@@ -12,7 +12,7 @@ const seed = Arbitrary.schema(Schema.Int.check(Schema.isBetween({ minimum: 0, ma
 const options = { arbitrary: { runs: 100 } }
 
 const stored = (mask: Mask) => decodeMask(encodeMask(mask))
-const dataOf = ({ schema, value }: Sample) => Result.getOrThrow(codecOf(schema).encode(value))
+const dataOf = ({ schema, value }: Sample) => Result.getOrThrow(getCodec(schema).encode(value))
 const shown = (mask: Mask, data: unknown) => JSON.stringify(toDisplayValue(data, 0, { mask: stored(mask), values: true }))
 
 const Password = Schema.Redacted(Schema.String)
@@ -20,7 +20,7 @@ const Password = Schema.Redacted(Schema.String)
 describe("redaction masks", () => {
   it.prop("a mask hides every secret of a generated schema and shows its other fields", { seed }, ({ seed }) => {
     const sample = sampleOf(seed)
-    const [mask, data] = [maskOf(sample.schema), dataOf(sample)]
+    const [mask, data] = [getMask(sample.schema), dataOf(sample)]
     for (const text of [shown(mask, data), JSON.stringify(redact(mask, data))]) {
       assert.notInclude(text, SECRET)
       for (const visible of sample.visible) assert.include(text, visible)
@@ -29,15 +29,15 @@ describe("redaction masks", () => {
 
   it.prop("merged masks of two application versions hide the secrets of both, and converge", { seed }, ({ seed }) => {
     const samples = [sampleOf(seed, 2), sampleOf(seed + 1, 2)]
-    const merged = samples.reduce((before: Mask, { schema }) => stored(union(before, maskOf(schema))), [])
+    const merged = samples.reduce((before: Mask, { schema }) => stored(union(before, getMask(schema))), [])
     for (const sample of samples) {
       assert.notInclude(shown(merged, dataOf(sample)), SECRET)
-      assert.deepStrictEqual(encodeMask(union(merged, maskOf(sample.schema))), encodeMask(merged))
+      assert.deepStrictEqual(encodeMask(union(merged, getMask(sample.schema))), encodeMask(merged))
     }
   }, options)
 
   it("a mask hides fields, union members and types that its schema does not describe", () => {
-    const mask = maskOf(Schema.Struct({
+    const mask = getMask(Schema.Struct({
       name: Schema.String,
       age: Schema.Number,
       pair: Schema.Tuple([Schema.String]),
@@ -70,7 +70,7 @@ describe("redaction masks", () => {
       })
     let data: object = { name: "leaf", password: SECRET }
     for (let depth = 0; depth < 45; depth++) data = { left: data, name: `level ${44 - depth}.`, password: SECRET }
-    const mask = maskOf(tree())
+    const mask = getMask(tree())
     assert.isBelow(JSON.stringify(encodeMask(mask)).length, 10_000)
     assert.notInclude(shown(mask, data), SECRET)
     assert.include(shown(mask, data), "level 5.")

@@ -1,7 +1,7 @@
 /** A stored description accepts what its schema accepts, and rejects what can be rejected without user code. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Result, Schema, SchemaGetter, SchemaTransformation } from "effect"
-import { descriptionOf, mismatchesOf } from "../../src/internal/encoding/schemaDescription.ts"
+import { describeSchema, findMismatches } from "../../src/internal/encoding/schemaDescription.ts"
 
 type AnySchema = Schema.Codec<any, any>
 
@@ -132,14 +132,14 @@ describe("schema descriptions", () => {
   for (const [name, [schema, accepted, rejected]] of Object.entries(cases)) {
     it(`the description of ${name} accepts and rejects the same values as the schema`, () => {
       const decode = Schema.decodeUnknownResult(Schema.toCodecJson(schema), { onExcessProperty: "error" })
-      const description = descriptionOf(schema)!
+      const description = describeSchema(schema)!
       for (const value of accepted) {
         assert.isTrue(Result.isSuccess(decode(value)), JSON.stringify(value))
-        assert.deepStrictEqual(mismatchesOf(description, value), [], JSON.stringify(value))
+        assert.deepStrictEqual(findMismatches(description, value), [], JSON.stringify(value))
       }
       for (const [value, path] of rejected) {
         assert.isTrue(Result.isFailure(decode(value)), JSON.stringify(value))
-        assert.strictEqual(mismatchesOf(description, value)?.[0]?.path.join("."), path, JSON.stringify(value))
+        assert.strictEqual(findMismatches(description, value)?.[0]?.path.join("."), path, JSON.stringify(value))
       }
     })
   }
@@ -147,12 +147,12 @@ describe("schema descriptions", () => {
   it("a mismatch with a description never repeats the rejected value", () => {
     for (const [schema] of Object.values(cases)) {
       for (const value of ["hunter2!", "{\"a\": hunter2}", ["hunter2!"], { json: ["hunter2!"] }]) {
-        assert.notInclude(JSON.stringify(mismatchesOf(descriptionOf(schema)!, value)), "hunter2")
+        assert.notInclude(JSON.stringify(findMismatches(describeSchema(schema)!, value)), "hunter2")
       }
     }
   })
 
   it("a damaged description validates nothing", () => {
-    assert.isUndefined(mismatchesOf(Uint8Array.of(1, 2, 3), {}))
+    assert.isUndefined(findMismatches(Uint8Array.of(1, 2, 3), {}))
   })
 })

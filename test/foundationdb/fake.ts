@@ -70,7 +70,7 @@ export const makeFake = (): Fake => {
         ? [{ begin: mutation.begin, end: mutation.end }]
         : mutation.op === "versionstampedKey"
         ? []
-        : [Bytes.single(mutation.key)]
+        : [Bytes.singleKeyRange(mutation.key)]
     const commit = () =>
       isPast && reads.length > 0 ? Promise.reject(fdbError(1007)) : ofStore(driver.commit(
         { mutations, readConflicts: reads, writeConflicts: mutations.flatMap(conflictOf), watches },

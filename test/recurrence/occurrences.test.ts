@@ -1,13 +1,13 @@
 /** When things recur. */
 import { assert, describe, it } from "@effect/vitest"
 import { Cron, Result } from "effect"
-import { expressionOf, type Options } from "../../src/internal/recurrence/cronExpression.ts"
+import { parseCronExpression, type CronExpressionOptions } from "../../src/internal/recurrence/cronExpression.ts"
 import {
-  every,
-  isBeyondReach,
-  latestTick,
-  type Ticks,
-  ticksBetween
+  fixedInterval,
+  exceedsClockSkew,
+  latestOccurrence,
+  type RecurrenceRule,
+  occurrencesBetween
 } from "../../src/internal/recurrence/occurrences.ts"
 import { byTier } from "../support/tier.ts"
 
@@ -15,14 +15,14 @@ const MINUTE = 60_000
 const HOUR = 60 * MINUTE
 const DAY = 24 * HOUR
 
-const ticksOf = (cron: string | Cron.Cron, timeZone?: string, options: Partial<Options> = {}): Ticks =>
-  Result.getOrThrow(expressionOf({ cron, timeZone, ...options })).ticks
+const ticksOf = (cron: string | Cron.Cron, timeZone?: string, options: Partial<CronExpressionOptions> = {}): RecurrenceRule =>
+  Result.getOrThrow(parseCronExpression({ cron, timeZone, ...options })).recurrence
 
 const iso = (millis: number) => new Date(millis).toISOString().replace(":00.000Z", "Z")
 
 /** The ticks from a time on, before another. */
-const between = (ticks: Ticks, from: string, to: string) =>
-  ticksBetween(ticks, Date.parse(from) - 1, Date.parse(to) - 1, 10_000).map(iso)
+const between = (ticks: RecurrenceRule, from: string, to: string) =>
+  occurrencesBetween(ticks, Date.parse(from) - 1, Date.parse(to) - 1, 10_000).map(iso)
 
 // --- the reference: every minute is looked at ---
 
@@ -108,7 +108,7 @@ describe("ticks of cron expressions", () => {
   it("of a fixed hour come once in the repeated and in the skipped hour, unless another choice is made", () => {
     const spring = ["2027-03-27T12:00Z", "2027-03-28T12:00Z"] as const
     const autumn = ["2027-10-30T12:00Z", "2027-10-31T12:00Z"] as const
-    const daily = (options: Partial<Options>) => ticksOf("30 2 * * *", "Europe/Rome", options)
+    const daily = (options: Partial<CronExpressionOptions>) => ticksOf("30 2 * * *", "Europe/Rome", options)
     assert.deepStrictEqual(between(daily({}), ...spring), ["2027-03-28T01:00Z"])
     assert.deepStrictEqual(between(daily({ onDstGap: "run" }), ...spring), ["2027-03-28T01:00Z"])
     assert.deepStrictEqual(between(daily({ onDstGap: "skip" }), ...spring), [])
@@ -128,7 +128,7 @@ describe("ticks of cron expressions", () => {
       between(ticks, "2027-03-27T22:00Z", "2027-03-28T22:30Z"),
       expected.map((tick) => `2027-${tick}`)
     )
-    assert.strictEqual(iso(latestTick(ticks, Date.UTC(2027, 2, 28, 2))!), "2027-03-28T01:00Z")
+    assert.strictEqual(iso(latestOccurrence(ticks, Date.UTC(2027, 2, 28, 2))!), "2027-03-28T01:00Z")
   })
 
   it("are those that a look at every minute finds, in all zones whose clocks are changed", () => {
@@ -151,10 +151,10 @@ describe("ticks of cron expressions", () => {
           const ticks = ticksOf(text, zone)
           const slow = slowTicks(text, all).filter((tick) => tick > from)
           const what = `${text} ${zone} ${iso(change)}`
-          assert.deepStrictEqual(ticksBetween(ticks, from, to - 1, 10_000).map(iso), slow.map(iso), what)
+          assert.deepStrictEqual(occurrencesBetween(ticks, from, to - 1, 10_000).map(iso), slow.map(iso), what)
           for (let at = from; at < to; at += 37 * MINUTE) {
             const latest = slow.findLast((tick) => tick <= at)
-            if (latest !== undefined) assert.strictEqual(iso(latestTick(ticks, at)!), iso(latest), `${what} ${iso(at)}`)
+            if (latest !== undefined) assert.strictEqual(iso(latestOccurrence(ticks, at)!), iso(latest), `${what} ${iso(at)}`)
           }
         }
       }
@@ -179,7 +179,7 @@ describe("ticks of cron expressions", () => {
       for (let i = 0; i < 30; i++) {
         const expected = Cron.next(Cron.parseUnsafe(text, "UTC"), at).getTime()
         assert.strictEqual(ticks.next(at), expected, text)
-        assert.strictEqual(latestTick(ticks, expected), expected, text)
+        assert.strictEqual(latestOccurrence(ticks, expected), expected, text)
         at = expected
       }
     }
@@ -212,7 +212,7 @@ describe("ticks of cron expressions", () => {
   })
 
   it("that cannot be are refused with what is wrong", () => {
-    const refused = (options: any) => Result.getOrThrow(Result.flip(expressionOf(options)))
+    const refused = (options: any) => Result.getOrThrow(Result.flip(parseCronExpression(options)))
     for (
       const cron of ["0 0 31 2 *", "0 0 30 2 *", "0 0 31 4,6,9,11 *", "", "* * * *", "61 * * * *", "@reboot", "@", 5]
     ) {
@@ -228,7 +228,7 @@ describe("ticks of cron expressions", () => {
   })
 
   it("are the same when the expression is written in another way, and only then", () => {
-    const identity = (options: Options) => Result.getOrThrow(expressionOf(options)).identity
+    const identity = (options: CronExpressionOptions) => Result.getOrThrow(parseCronExpression(options)).identity
     const nine = identity({ cron: "0 9 * * *", timeZone: "Europe/Rome" })
     assert.strictEqual(identity({ cron: "00 09 * * *", timeZone: "Europe/Rome" }), nine)
     assert.strictEqual(identity({ cron: "@daily" }), identity({ cron: "0 0 * * *", timeZone: "UTC" }))
@@ -245,13 +245,13 @@ describe("ticks of cron expressions", () => {
 
 describe("ticks of a period", () => {
   it("are counted from its first time, and do not drift", () => {
-    const ticks = every(1_000_500, 10_000)
+    const ticks = fixedInterval(1_000_500, 10_000)
     assert.strictEqual(ticks.next(0), 1_000_500)
     assert.strictEqual(ticks.next(1_000_500), 1_010_500)
     assert.strictEqual(ticks.next(1_010_499), 1_010_500)
-    assert.strictEqual(latestTick(ticks, 1_010_499), 1_000_500)
-    assert.strictEqual(latestTick(ticks, 99_999_999), 99_990_500)
-    assert.isUndefined(latestTick(ticks, 1_000_499))
+    assert.strictEqual(latestOccurrence(ticks, 1_010_499), 1_000_500)
+    assert.strictEqual(latestOccurrence(ticks, 99_999_999), 99_990_500)
+    assert.isUndefined(latestOccurrence(ticks, 1_000_499))
   })
 })
 
@@ -259,11 +259,11 @@ describe("the reach of a schedule", () => {
   it("is its next tick, and a clock's usual difference", () => {
     const ticks = ticksOf("0 9 * * *")
     const now = Date.UTC(2027, 0, 1, 8)
-    assert.isFalse(isBeyondReach(ticks, Date.UTC(2027, 0, 1, 9), now))
-    assert.isTrue(isBeyondReach(ticks, Date.UTC(2027, 0, 2, 9), now))
+    assert.isFalse(exceedsClockSkew(ticks, Date.UTC(2027, 0, 1, 9), now))
+    assert.isTrue(exceedsClockSkew(ticks, Date.UTC(2027, 0, 2, 9), now))
     // a clock that is some seconds ahead has seen the tick already
-    assert.isFalse(isBeyondReach(ticks, Date.UTC(2027, 0, 2, 9), Date.UTC(2027, 0, 1, 8, 59, 30)))
-    assert.isFalse(isBeyondReach(every(0, 1_000), now + 60_000, now))
-    assert.isTrue(isBeyondReach(every(0, 1_000), now + 3 * MINUTE, now))
+    assert.isFalse(exceedsClockSkew(ticks, Date.UTC(2027, 0, 2, 9), Date.UTC(2027, 0, 1, 8, 59, 30)))
+    assert.isFalse(exceedsClockSkew(fixedInterval(0, 1_000), now + 60_000, now))
+    assert.isTrue(exceedsClockSkew(fixedInterval(0, 1_000), now + 3 * MINUTE, now))
   })
 })

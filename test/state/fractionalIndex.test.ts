@@ -5,13 +5,13 @@ import { generateKeyBetween } from "fractional-indexing"
 import {
   isOrderKey,
   longestIncreasing,
-  newOrders,
-  ORDER_LIMIT_BYTES
+  assignOrderKeys,
+  MAX_ORDER_KEY_BYTES
 } from "../../src/internal/state/fractionalIndex.ts"
 
 /** Gives keys to the places that have none. */
 const fill = (keys: Array<string | undefined>, open = [...keys.keys()].filter((at) => keys[at] === undefined)): void =>
-  newOrders(keys.length, open, (at) => keys[at]).forEach((key, at) => keys[at] = key)
+  assignOrderKeys(keys.length, open, (at) => keys[at]).forEach((key, at) => keys[at] = key)
 
 const ascends = (keys: ReadonlyArray<string | undefined>): boolean =>
   keys.every((key, i) => key !== undefined && isOrderKey(key) && (i === 0 || keys[i - 1]! < key))
@@ -52,7 +52,7 @@ describe("order keys", () => {
   for (const [title, where] of Object.entries(gaps)) {
     it(`5,000 insertions into one gap leave keys short and write few: ${title}`, () => {
       const { longest, written } = insert(5_000, where)
-      assert.isAtMost(longest, ORDER_LIMIT_BYTES)
+      assert.isAtMost(longest, MAX_ORDER_KEY_BYTES)
       assert.isAtMost(written, 4 * 5_000)
     })
   }

@@ -3,8 +3,8 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Hash, HashMap, Option, Random, Schema } from "effect"
 import { DgenServer, StateCodec, Tuple } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
-import { packPlain } from "../../src/internal/encoding/msgpack.ts"
-import { difference } from "../../src/internal/state/hashMapDiff.ts"
+import { encodeMsgpack } from "../../src/internal/encoding/msgpack.ts"
+import { diffEntries } from "../../src/internal/state/hashMapDiff.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { cell, rows, testLayer, within } from "./support.ts"
 
@@ -90,7 +90,7 @@ describe("a HashMap as components", () => {
     }
     watch(Reflect.get(old, "_root"))
     const next = HashMap.remove(HashMap.set(old, "new", { n: 0 }), "77")
-    assert.deepStrictEqual(difference(old, next), { removed: ["77"], set: [["new", { n: 0 }]] })
+    assert.deepStrictEqual(diffEntries(old, next), { removed: ["77"], set: [["new", { n: 0 }]] })
     assert.isTrue(looks > 0 && looks < 10, `${looks}`)
   })
 
@@ -103,7 +103,7 @@ describe("a HashMap as components", () => {
         _root: root,
         [Symbol.iterator]: () => HashMap.entries(next)
       })
-      assert.deepStrictEqual(difference(old, strange), { removed: ["2"], set: [["1", { n: 0 }]] })
+      assert.deepStrictEqual(diffEntries(old, strange), { removed: ["2"], set: [["1", { n: 0 }]] })
     }
   )
 
@@ -156,7 +156,7 @@ describe("a HashMap as components", () => {
       const state = cell(Apart)
       for (const data of [["c", { n: 1 }], ["b", { n: 1 }], ["a"], { id: "a", n: 1 }, null]) {
         yield* cell(Apart).write(mapOf({ a: 1, b: 2 }))
-        yield* put([2, "a", 0, 0], packPlain(data, []))
+        yield* put([2, "a", 0, 0], encodeMsgpack(data, []))
         assert.instanceOf(yield* Effect.flip(state.read), StateCodec.StateError)
       }
       yield* state.write(mapOf({ a: 1 }))

@@ -3,8 +3,8 @@ import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Schema } from "effect"
 import { StateCodec, Tuple } from "effect-dgen"
 import { Packr } from "msgpackr"
-import { Refused } from "../../src/internal/encoding/codecError.ts"
-import { packPlain, unpackPlain } from "../../src/internal/encoding/msgpack.ts"
+import { CodecError } from "../../src/internal/encoding/codecError.ts"
+import { encodeMsgpack, decodeMsgpack } from "../../src/internal/encoding/msgpack.ts"
 import { CurrentAttempt } from "../../src/internal/transaction/service.ts"
 import { byTier } from "../support/tier.ts"
 import { cell, rows, testLayer, within } from "./support.ts"
@@ -15,7 +15,7 @@ const codec = StateCodec.make(State)
 
 type Row = readonly [Tuple.Tuple | Uint8Array, Uint8Array | string]
 const bytes = (value: Uint8Array | string) => typeof value === "string" ? Buffer.from(value, "latin1") : value
-const pack = (value: unknown) => packPlain(value, [])
+const pack = (value: unknown) => encodeMsgpack(value, [])
 
 /** Reads a state that these rows are. */
 const readRows = (all: ReadonlyArray<Row>) =>
@@ -145,9 +145,9 @@ describe("StateCodec", () => {
 
 const refuses = (data: Uint8Array, problem: string) => {
   try {
-    unpackPlain(data, ["here"])
+    decodeMsgpack(data, ["here"])
   } catch (cause) {
-    assert.instanceOf(cause, Refused)
+    assert.instanceOf(cause, CodecError)
     assert.strictEqual(cause.field, "here")
     assert.include(cause.problem, problem)
     return
@@ -202,14 +202,14 @@ describe("plain data", () => {
   ]
   it("comes back as it was, and another reader of MessagePack agrees", () => {
     for (const value of values) {
-      assert.deepStrictEqual(unpackPlain(pack(value), []), value)
+      assert.deepStrictEqual(decodeMsgpack(pack(value), []), value)
       assert.deepStrictEqual(packr.unpack(Buffer.from(pack(value))), value)
     }
   })
   it("reads what another writer makes of it", () => {
     for (const value of values) {
       if (Object.is(value, -0)) continue
-      assert.deepStrictEqual(unpackPlain(new Uint8Array(packr.pack(value)), []), value)
+      assert.deepStrictEqual(decodeMsgpack(new Uint8Array(packr.pack(value)), []), value)
     }
   })
   it.effect.prop(
@@ -221,24 +221,24 @@ describe("plain data", () => {
         try {
           packed = pack(json)
         } catch (cause) {
-          assert.instanceOf(cause, Refused)
+          assert.instanceOf(cause, CodecError)
           assert.match(JSON.stringify(json), /\\ud[89a-f]/)
           return
         }
-        assert.deepStrictEqual(unpackPlain(packed, []), json)
-        assert.strictEqual(JSON.stringify(unpackPlain(packed, [])), JSON.stringify(json))
+        assert.deepStrictEqual(decodeMsgpack(packed, []), json)
+        assert.strictEqual(JSON.stringify(decodeMsgpack(packed, [])), JSON.stringify(json))
       }),
     { arbitrary: { runs: byTier({ quick: 60, full: 300 }) } }
   )
   it("keeps the order of keys, and __proto__ as one of them", () => {
     const value: unknown = JSON.parse("{\"b\": 1, \"__proto__\": {\"x\": 1}, \"a\": 2}")
-    const back = unpackPlain(pack(value), []) as object
+    const back = decodeMsgpack(pack(value), []) as object
     assert.deepStrictEqual(Object.keys(back), ["b", "__proto__", "a"])
     assert.strictEqual(Object.getPrototypeOf(back), Object.prototype)
   })
   it("keeps bytes, and reads them as a copy", () => {
     const value = [Uint8Array.of(1, 2, 3), new Uint8Array(300), new Uint8Array(70_000)]
-    assert.deepStrictEqual(unpackPlain(pack(value), []), value)
+    assert.deepStrictEqual(decodeMsgpack(pack(value), []), value)
   })
   it("refuses everything else", () => {
     refuses(Uint8Array.of(), "end too early")
@@ -277,10 +277,10 @@ describe("plain data", () => {
       ]
     ) {
       try {
-        packPlain({ a: [value] }, ["top"])
+        encodeMsgpack({ a: [value] }, ["top"])
         assert.fail("it was not refused")
       } catch (cause) {
-        assert.instanceOf(cause, Refused)
+        assert.instanceOf(cause, CodecError)
         assert.strictEqual(cause.field.slice(0, 3), "top")
       }
     }

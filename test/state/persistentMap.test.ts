@@ -5,7 +5,7 @@ import * as ById from "../../src/internal/state/persistentMap.ts"
 it.effect("things by their ids are their model, whatever is made of them later", () =>
   Effect.gen(function*() {
     const ids = Array.from({ length: 3_000 }, (_, n) => `${n}`)
-    const versions: Array<readonly [ById.ById<number>, ReadonlyMap<string, number>]> = [[ById.empty, new Map()]]
+    const versions: Array<readonly [ById.PersistentMap<number>, ReadonlyMap<string, number>]> = [[ById.empty, new Map()]]
     for (let step = 0; step < 100; step++) {
       const [old, before] = versions[yield* Random.nextIntBetween(step >> 1, step)]!
       const some = Effect.map(Random.shuffle(ids), (all) => all.slice(0, 5 ** (Number(all[0]) % 6)))
@@ -13,7 +13,7 @@ it.effect("things by their ids are their model, whatever is made of them later",
       const model = new Map(before)
       for (const id of gone) model.delete(id)
       for (const id of set) model.set(id, step)
-      const next = ById.changed(old, (put) => {
+      const next = ById.update(old, (put) => {
         for (const id of gone) put(id, undefined)
         for (const id of set) put(id, step)
       })
@@ -23,6 +23,6 @@ it.effect("things by their ids are their model, whatever is made of them later",
       assert.strictEqual(all.size, model.size)
       assert.isEmpty(ids.filter((id) => ById.get(all, id) !== model.get(id)))
     }
-    const none = ById.changed(versions.at(-1)![0], (put) => ids.forEach((id) => put(id, undefined)))
+    const none = ById.update(versions.at(-1)![0], (put) => ids.forEach((id) => put(id, undefined)))
     assert.deepStrictEqual(none, ById.empty)
   }).pipe(Random.withSeed(1)))

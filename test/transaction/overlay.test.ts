@@ -1,6 +1,6 @@
 import { assert, it } from "@effect/vitest"
 import { Effect, Random } from "effect"
-import { fromText } from "../../src/internal/encoding/bytes.ts"
+import { fromLatin1 } from "../../src/internal/encoding/bytes.ts"
 import { Overlay } from "../../src/internal/transaction/overlay.ts"
 
 const keys = Array.from({ length: 300 }, (_, n) => `${100 + n}`)
@@ -22,7 +22,7 @@ it.effect("an overlay is its model, among many cleared ranges and whatever is ta
           for (const key of some) written.delete(key)
           for (const key of some) cleared.add(key)
         } else {
-          overlay.set({ op: "clear", key: fromText(begin), text: begin })
+          overlay.set({ op: "clear", key: fromLatin1(begin), text: begin })
           written.add(begin)
         }
       }
@@ -37,7 +37,7 @@ it.effect("an overlay is its model, among many cleared ranges and whatever is ta
 
 it("a write is there again when it is taken back that its range was cleared and its key written anew", () => {
   const overlay = new Overlay()
-  const entry = (value: string) => ({ op: "set", key: fromText("k"), value: fromText(value), text: "k" }) as const
+  const entry = (value: string) => ({ op: "set", key: fromLatin1("k"), value: fromLatin1(value), text: "k" }) as const
   overlay.set(entry("kept"))
   const mark = overlay.savepoint()
   overlay.clearRange("a", "z")

@@ -3,10 +3,10 @@
  */
 
 /** Formats a tuple element, such as a job type, a job id or a concurrency key. */
-export const render = (element: unknown): string => {
+export const formatElement = (element: unknown): string => {
   if (typeof element === "string") return JSON.stringify(element)
   if (typeof element === "bigint") return `${element}n`
-  if (Array.isArray(element)) return `[${element.map(render).join(", ")}]`
+  if (Array.isArray(element)) return `[${element.map(formatElement).join(", ")}]`
   if (element instanceof Uint8Array) return `0x${Buffer.from(element).toString("hex")}`
   return String(element)
 }

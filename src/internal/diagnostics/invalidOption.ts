@@ -2,7 +2,7 @@
  * The error for invalid options, shared by servers, jobs and admin operations.
  */
 import * as Schema from "effect/Schema"
-import { render } from "./formatElement.ts"
+import { formatElement } from "./formatElement.ts"
 
 /**
  * An option or an argument is invalid. Nothing was started or written.
@@ -23,7 +23,7 @@ export class InvalidOption extends Schema.TaggedError<InvalidOption>("effect-dge
   override get message(): string {
     const detail = `"${this.option}" ${this.problem}`
     if (this.server !== undefined) return `${this.server}: the option ${detail}`
-    if (this.type !== undefined) return `jobs of type ${render(this.type)}: the option ${detail}`
+    if (this.type !== undefined) return `jobs of type ${formatElement(this.type)}: the option ${detail}`
     return detail
   }
 }

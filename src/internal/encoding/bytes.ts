@@ -16,55 +16,55 @@ const { latin1Write } = Buffer.prototype as unknown as Record<
 >
 
 /** Arrays up to this length lie within the heap; a native function would move them out of it, and that costs more. */
-const HEAP_BYTES = 64
+const MAX_ON_HEAP_BYTES = 64
 
 /** Where a short key is copied to for a native function. */
-const outside = Buffer.allocUnsafeSlow(HEAP_BYTES)
+const scratch = Buffer.allocUnsafeSlow(MAX_ON_HEAP_BYTES)
 
 /** A constructor that returns what it is given: a class that extends it adds its fields to that. */
-const Given = function(given: object) {
-  return given
-} as unknown as new(given: object) => object
+const IdentityConstructor = function(target: object) {
+  return target
+} as unknown as new(target: object) => object
 
 /** A key's string in a private field: nobody else sees it, and it is added much faster than a property is defined. */
-class WithText extends Given {
-  readonly #text: string
+class InternedKey extends IdentityConstructor {
+  readonly #latin1: string
 
-  constructor(key: Uint8Array, text: string) {
+  constructor(key: Uint8Array, latin1: string) {
     super(key)
-    this.#text = text
+    this.#latin1 = latin1
   }
 
-  static of(key: Uint8Array): string {
-    return #text in key ? (key as WithText).#text : textUpTo(key, key.length)
+  static toLatin1(key: Uint8Array): string {
+    return #latin1 in key ? (key as InternedKey).#latin1 : prefixToLatin1(key, key.length)
   }
 }
 
 /** Has a new key that is used again and again, and never changed, keep its string: maps know that one at a glance. */
-export const lasting = (key: Uint8Array, text = textUpTo(key, key.length)): Uint8Array =>
-  new WithText(key, text) as unknown as Uint8Array
+export const intern = (key: Uint8Array, latin1 = prefixToLatin1(key, key.length)): Uint8Array =>
+  new InternedKey(key, latin1) as unknown as Uint8Array
 
 /** The string of a key. */
-export const toText = (key: Uint8Array): string => WithText.of(key)
+export const toLatin1 = (key: Uint8Array): string => InternedKey.toLatin1(key)
 
 /** The string of the first bytes. */
-export const textUpTo = (bytes: Uint8Array, length: number): string => {
-  if (bytes.length > HEAP_BYTES) return latin1Slice.call(bytes, 0, length)
-  outside.set(bytes)
-  return latin1Slice.call(outside, 0, length)
+export const prefixToLatin1 = (bytes: Uint8Array, length: number): string => {
+  if (bytes.length > MAX_ON_HEAP_BYTES) return latin1Slice.call(bytes, 0, length)
+  scratch.set(bytes)
+  return latin1Slice.call(scratch, 0, length)
 }
 
 /** Bytes, or the first of them, as hexadecimal digits. */
 export const toHex = (bytes: Uint8Array, length = bytes.length): string => {
-  if (bytes.length > HEAP_BYTES) return hexSlice.call(bytes, 0, length)
-  outside.set(bytes)
-  return hexSlice.call(outside, 0, length)
+  if (bytes.length > MAX_ON_HEAP_BYTES) return hexSlice.call(bytes, 0, length)
+  scratch.set(bytes)
+  return hexSlice.call(scratch, 0, length)
 }
 
 /** Some of the bytes, for who changes neither: a view of a short array would move it out of the heap. */
-export const part = (bytes: Uint8Array, begin: number, end = bytes.length): Uint8Array => {
+export const readonlySlice = (bytes: Uint8Array, begin: number, end = bytes.length): Uint8Array => {
   if (begin === 0 && end >= bytes.length) return bytes
-  return bytes.length > HEAP_BYTES ? bytes.subarray(begin, end) : bytes.slice(begin, end)
+  return bytes.length > MAX_ON_HEAP_BYTES ? bytes.subarray(begin, end) : bytes.slice(begin, end)
 }
 
 /** Thirty-two bits of a key (FNV-1a): for telling keys apart that are few, and for spreading what belongs to them. */
@@ -75,86 +75,86 @@ export const hash = (text: string, seed = 0x811c9dc5): number => {
 }
 
 /** The key of a string. */
-export const fromText = (text: string): Uint8Array => {
-  const bytes = new Uint8Array(text.length)
-  for (let i = 0; i < text.length; i++) bytes[i] = text.charCodeAt(i)
+export const fromLatin1 = (latin1: string): Uint8Array => {
+  const bytes = new Uint8Array(latin1.length)
+  for (let i = 0; i < latin1.length; i++) bytes[i] = latin1.charCodeAt(i)
   return bytes
 }
 
 /** The smallest key after a key. */
-export const next = (key: Uint8Array): Uint8Array => {
+export const keyAfter = (key: Uint8Array): Uint8Array => {
   const out = new Uint8Array(key.length + 1)
   out.set(key)
   return out
 }
 
 /** The range that holds one key alone. Most are asked for their text and not for their end, which is made when it is. */
-export class Single implements KeyRange {
+export class SingleKeyRange implements KeyRange {
   readonly begin: Uint8Array
-  readonly text: string
+  readonly latin1: string
 
-  constructor(key: Uint8Array, text: string) {
+  constructor(key: Uint8Array, latin1: string) {
     this.begin = key
-    this.text = text
+    this.latin1 = latin1
   }
 
   get end(): Uint8Array {
-    return next(this.begin)
+    return keyAfter(this.begin)
   }
 }
 
-export const single = (key: Uint8Array): Single => new Single(key, toText(key))
+export const singleKeyRange = (key: Uint8Array): SingleKeyRange => new SingleKeyRange(key, toLatin1(key))
 
 /** Writes an integer, big-endian. A `DataView` would move a short array out of the heap, which costs more. */
-export const writeUint32 = (bytes: Uint8Array, at: number, value: number): void => {
-  bytes[at] = value >>> 24
-  bytes[at + 1] = value >>> 16
-  bytes[at + 2] = value >>> 8
-  bytes[at + 3] = value
+export const writeUint32 = (bytes: Uint8Array, offset: number, value: number): void => {
+  bytes[offset] = value >>> 24
+  bytes[offset + 1] = value >>> 16
+  bytes[offset + 2] = value >>> 8
+  bytes[offset + 3] = value
 }
 
-export const readUint32 = (bytes: Uint8Array, at: number): number =>
-  ((bytes[at]! << 24) | (bytes[at + 1]! << 16) | (bytes[at + 2]! << 8) | bytes[at + 3]!) >>> 0
+export const readUint32 = (bytes: Uint8Array, offset: number): number =>
+  ((bytes[offset]! << 24) | (bytes[offset + 1]! << 16) | (bytes[offset + 2]! << 8) | bytes[offset + 3]!) >>> 0
 
-const eight = new DataView(new ArrayBuffer(8))
+const scratchView = new DataView(new ArrayBuffer(8))
 
 /** A view of up to eight bytes from a place on, until the next call: for numbers that are no short integers. */
-export const viewAt = (bytes: Uint8Array, at: number, length = 8): DataView => {
-  for (let i = 0; i < length; i++) eight.setUint8(i, bytes[at + i]!)
-  return eight
+export const viewAt = (bytes: Uint8Array, offset: number, length = 8): DataView => {
+  for (let i = 0; i < length; i++) scratchView.setUint8(i, bytes[offset + i]!)
+  return scratchView
 }
 
-export const writeUint16 = (bytes: Uint8Array, at: number, value: number): void => {
-  bytes[at] = value >>> 8
-  bytes[at + 1] = value
+export const writeUint16 = (bytes: Uint8Array, offset: number, value: number): void => {
+  bytes[offset] = value >>> 8
+  bytes[offset + 1] = value
 }
 
 /**
  * What somebody keeps for long: a copy of a piece of a longer buffer, all of which would be kept with it. Who asks a short
  * array for its buffer moves it out of the heap.
  */
-export const alone = (bytes: Uint8Array): Uint8Array =>
-  bytes.length > HEAP_BYTES && bytes.buffer.byteLength === bytes.length ? bytes : new Uint8Array(bytes)
+export const detach = (bytes: Uint8Array): Uint8Array =>
+  bytes.length > MAX_ON_HEAP_BYTES && bytes.buffer.byteLength === bytes.length ? bytes : new Uint8Array(bytes)
 
 /** A value as a store keeps it in memory. */
-export type Kept = Uint8Array | string
+export type CompactValue = Uint8Array | string
 
 /** Up to this length a copy at each read costs less than a buffer of its own, which the system has to give and take back. */
-const TEXT_BYTES = 1_024
+const MAX_COMPACT_STRING_BYTES = 1_024
 
 const NO_BYTES = new Uint8Array(0)
 
 /** What is kept of a value, so that no longer buffer is kept with it. */
-export const toKept = (bytes: Uint8Array): Kept => {
+export const toCompact = (bytes: Uint8Array): CompactValue => {
   if (bytes.length === 0) return NO_BYTES
-  return bytes.length > HEAP_BYTES && bytes.length <= TEXT_BYTES ? textUpTo(bytes, bytes.length) : alone(bytes)
+  return bytes.length > MAX_ON_HEAP_BYTES && bytes.length <= MAX_COMPACT_STRING_BYTES ? prefixToLatin1(bytes, bytes.length) : detach(bytes)
 }
 
 /** The value again, as `reserve` makes them. */
-export const fromKept = (kept: Kept): Uint8Array => {
-  if (typeof kept !== "string") return kept
-  const bytes = reserve(kept.length)
-  latin1Write.call(bytes, kept, 0, kept.length)
+export const fromCompact = (compact: CompactValue): Uint8Array => {
+  if (typeof compact !== "string") return compact
+  const bytes = allocUnsafe(compact.length)
+  latin1Write.call(bytes, compact, 0, compact.length)
   return bytes
 }
 
@@ -162,23 +162,23 @@ export const fromKept = (kept: Kept): Uint8Array => {
  * Bytes for whoever writes all of them: longer ones are pieces of a pool, and hold what was there before. They are not
  * for users, nor for keeping.
  */
-export const reserve = (length: number): Uint8Array => {
-  if (length <= HEAP_BYTES) return new Uint8Array(length)
+export const allocUnsafe = (length: number): Uint8Array => {
+  if (length <= MAX_ON_HEAP_BYTES) return new Uint8Array(length)
   const { buffer, byteOffset } = Buffer.allocUnsafe(length)
   return new Uint8Array(buffer, byteOffset, length)
 }
 
 /** A copy of the first bytes of a buffer, as `reserve` makes them. */
-export const copyOf = (buffer: Buffer, length: number): Uint8Array => {
-  const copy = reserve(length)
-  if (length > HEAP_BYTES) buffer.copy(copy, 0, 0, length)
+export const copyPrefix = (buffer: Buffer, length: number): Uint8Array => {
+  const copy = allocUnsafe(length)
+  if (length > MAX_ON_HEAP_BYTES) buffer.copy(copy, 0, 0, length)
   else for (let i = 0; i < length; i++) copy[i] = buffer[i]!
   return copy
 }
 
 /** Two byte strings, one after the other. */
 export const concat = (a: Uint8Array, b: Uint8Array): Uint8Array => {
-  const out = reserve(a.length + b.length)
+  const out = allocUnsafe(a.length + b.length)
   out.set(a)
   out.set(b, a.length)
   return out

@@ -22,18 +22,18 @@ import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import type * as SchemaAST from "effect/SchemaAST"
 import * as Bytes from "./bytes.ts"
-import { type Codec, strictCodecOf } from "./codec.ts"
+import { type Codec, getStrictCodec } from "./codec.ts"
 
 /** Stored data nests at most 500 deep, and a property counts twice here. A deeper value is almost certainly cyclic. */
-const DEPTH_LIMIT = 1_200
+const MAX_DEPTH = 1_200
 
 /** A suspended schema can create new nodes without end. */
-const SCHEMA_NODES_LIMIT = 10_000
+const MAX_SCHEMA_NODES = 10_000
 
 const NANOS_PER_MILLI = 1_000_000n
 
 /** The encodings of an instance of a class that this module does not know (3). */
-type EncodingsOf = (instance: object) => ReadonlyArray<unknown>
+type InstanceEncoder = (instance: object) => ReadonlyArray<unknown>
 
 interface Container {
   readonly type: string
@@ -44,24 +44,24 @@ interface Container {
 const ordered = (type: string, members: Iterable<unknown>): Container => ({ type, members, isOrdered: true })
 const unordered = (type: string, members: Iterable<unknown>): Container => ({ type, members, isOrdered: false })
 
-const propertiesOf = (value: object, keys: ReadonlyArray<PropertyKey>) =>
+const ownProperties = (value: object, keys: ReadonlyArray<PropertyKey>) =>
   keys.filter((key) => Object.hasOwn(value, key)).map((key) => [key, Reflect.get(value, key)])
 
-const durationText = ({ value }: Duration.Duration): string =>
+const durationToString = ({ value }: Duration.Duration): string =>
   value._tag === "Millis"
     ? String(BigInt(value.millis) * NANOS_PER_MILLI)
     : String(value._tag === "Nanos" ? value.nanos : value._tag)
 
-const containerOf = (value: object): Container | undefined => {
+const toContainer = (value: object): Container | undefined => {
   const prototype: { readonly constructor?: unknown } | null = Object.getPrototypeOf(value)
   // Effect's guards test for marker properties, which plain data can imitate: plain objects must be recognised first.
   if (prototype === Object.prototype || prototype === null) {
-    return unordered("Object", propertiesOf(value, Reflect.ownKeys(value)))
+    return unordered("Object", ownProperties(value, Reflect.ownKeys(value)))
   }
   const type = prototype.constructor
   if (Schema.isSchema(type) && "fields" in type && "identifier" in type) {
     const keys = Reflect.ownKeys(type.fields as object)
-    return unordered(`Class${JSON.stringify(type.identifier)}`, propertiesOf(value, keys))
+    return unordered(`Class${JSON.stringify(type.identifier)}`, ownProperties(value, keys))
   }
   // A subclass of a built-in class can add content, so it counts as any other class (3).
   if (type === Array) return ordered("", value as Array<unknown>)
@@ -69,10 +69,10 @@ const containerOf = (value: object): Container | undefined => {
   if (type === Date) return ordered("Date", [(value as Date).getTime()])
   if (type === Map) return unordered("Map", value as Map<unknown, unknown>)
   if (type === Set) return unordered("Set", value as Set<unknown>)
-  return effectContainerOf(value)
+  return toEffectContainer(value)
 }
 
-const effectContainerOf = (value: object): Container | undefined => {
+const toEffectContainer = (value: object): Container | undefined => {
   if (HashMap.isHashMap(value)) return unordered("HashMap", value)
   if (HashSet.isHashSet(value)) return unordered("HashSet", value)
   if (Chunk.isChunk(value)) return ordered("Chunk", value)
@@ -80,7 +80,7 @@ const effectContainerOf = (value: object): Container | undefined => {
   if (Result.isResult(value)) return ordered(`Result${value._tag}`, [Result.merge(value)])
   if (Exit.isExit(value) && Exit.isSuccess(value)) return ordered("ExitSuccess", [value.value])
   if (Redacted.isRedacted(value)) return ordered("Redacted", [Redacted.value(value)])
-  if (Duration.isDuration(value)) return ordered("Duration", [durationText(value)])
+  if (Duration.isDuration(value)) return ordered("Duration", [durationToString(value)])
   if (BigDecimal.isBigDecimal(value)) return ordered("BigDecimal", [BigDecimal.format(value)])
   if (DateTime.isDateTime(value)) {
     const zone = DateTime.isZoned(value) ? DateTime.zoneToString(value.zone) : null
@@ -89,26 +89,26 @@ const effectContainerOf = (value: object): Container | undefined => {
   return undefined
 }
 
-const textOf = (value: unknown, encodingsOf: EncodingsOf, depth: number): string => {
+const serialize = (value: unknown, encodeInstance: InstanceEncoder, depth: number): string => {
   // `JSON.stringify` escapes lone surrogates, which UTF-8 would replace with one and the same character.
   if (typeof value === "string") return JSON.stringify(value)
   if (typeof value === "bigint") return `${value}n`
   if (typeof value === "symbol") return `Symbol(${JSON.stringify(value.description)})`
   if (value === null || (typeof value !== "object" && typeof value !== "function")) return String(value)
-  if (depth > DEPTH_LIMIT) throw new RangeError("the value is cyclic or nested too deeply")
-  const container = containerOf(value)
-  const texts: Array<string> = []
-  for (const member of container?.members ?? encodingsOf(value)) texts.push(textOf(member, encodingsOf, depth + 1))
-  if (container !== undefined) return `${container.type}(${(container.isOrdered ? texts : texts.sort()).join()})`
-  if (texts.length === 0) throw new TypeError("an instance of a class has no encoding")
-  return `Encoded(${[...new Set(texts)].sort().join()})`
+  if (depth > MAX_DEPTH) throw new RangeError("the value is cyclic or nested too deeply")
+  const container = toContainer(value)
+  const serialized: Array<string> = []
+  for (const member of container?.members ?? encodeInstance(value)) serialized.push(serialize(member, encodeInstance, depth + 1))
+  if (container !== undefined) return `${container.type}(${(container.isOrdered ? serialized : serialized.sort()).join()})`
+  if (serialized.length === 0) throw new TypeError("an instance of a class has no encoding")
+  return `Encoded(${[...new Set(serialized)].sort().join()})`
 }
 
 /** The canonical text of a value. Throws where it has none (3). */
-export const canonicalText = (value: unknown, encodingsOf: EncodingsOf = () => []): string =>
-  textOf(value, encodingsOf, 0)
+export const toCanonicalString = (value: unknown, encodeInstance: InstanceEncoder = () => []): string =>
+  serialize(value, encodeInstance, 0)
 
-const childrenOf = (ast: SchemaAST.AST): ReadonlyArray<SchemaAST.AST> => {
+const childNodes = (ast: SchemaAST.AST): ReadonlyArray<SchemaAST.AST> => {
   switch (ast._tag) {
     case "Declaration":
       return ast.typeParameters
@@ -128,26 +128,26 @@ const childrenOf = (ast: SchemaAST.AST): ReadonlyArray<SchemaAST.AST> => {
 const declaredCodecs = new WeakMap<SchemaAST.AST, ReadonlyArray<Codec>>()
 
 /** The codecs of all declared types, such as `Schema.URL` or `Schema.instanceOf`, within a schema. */
-const declaredCodecsOf = (root: SchemaAST.AST): ReadonlyArray<Codec> => {
+const getDeclaredCodecs = (root: SchemaAST.AST): ReadonlyArray<Codec> => {
   let codecs = declaredCodecs.get(root)
   if (codecs === undefined) {
     const nodes = new Set([root])
     for (const node of nodes) {
-      if (nodes.size < SCHEMA_NODES_LIMIT) childrenOf(node).forEach((child) => nodes.add(child))
+      if (nodes.size < MAX_SCHEMA_NODES) childNodes(node).forEach((child) => nodes.add(child))
     }
-    codecs = [...nodes].filter(({ _tag }) => _tag === "Declaration").map((node) => strictCodecOf(Schema.make(node)))
+    codecs = [...nodes].filter(({ _tag }) => _tag === "Declaration").map((node) => getStrictCodec(Schema.make(node)))
     declaredCodecs.set(root, codecs)
   }
   return codecs
 }
 
 /** The canonical text of a value that a schema decoded, or of a part of one; `undefined` where it has none (3). */
-export const decodedText = (schema: Schema.Constraint, value: unknown): string | undefined => {
+export const decodedToCanonicalString = (schema: Schema.Constraint, value: unknown): string | undefined => {
   try {
-    return canonicalText(
+    return toCanonicalString(
       value,
       (instance) =>
-        declaredCodecsOf(schema.ast).map(({ encode }) => encode(instance)).filter(Result.isSuccess)
+        getDeclaredCodecs(schema.ast).map(({ encode }) => encode(instance)).filter(Result.isSuccess)
           .map(({ success }) => success)
     )
   } catch {
@@ -157,6 +157,6 @@ export const decodedText = (schema: Schema.Constraint, value: unknown): string |
 
 /** Whether two values that a schema decoded are known to be the same. */
 export const isSameDecoded = (schema: Schema.Constraint, a: unknown, b: unknown): boolean => {
-  const text = decodedText(schema, a)
-  return text !== undefined && text === decodedText(schema, b)
+  const canonical = decodedToCanonicalString(schema, a)
+  return canonical !== undefined && canonical === decodedToCanonicalString(schema, b)
 }

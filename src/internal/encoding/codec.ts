@@ -11,45 +11,45 @@ import type * as SchemaIssue from "effect/SchemaIssue"
 import { formatThrownMessage } from "../diagnostics/formatError.ts"
 import { isInstanceOf, tryOr } from "../diagnostics/formatValue.ts"
 import { sanitizeText } from "../diagnostics/sanitize.ts"
-import { Refused } from "./codecError.ts"
-import { packPlain, unpackPlain } from "./msgpack.ts"
-import { hasSecret, maskOf } from "./redaction.ts"
+import { CodecError } from "./codecError.ts"
+import { encodeMsgpack, decodeMsgpack } from "./msgpack.ts"
+import { hasSecret, getMask } from "./redaction.ts"
 import { child, type Mask } from "./redactionMask.ts"
 import { marksSecret } from "./storedMask.ts"
 
 /** Plain data as MessagePack, or what cannot be kept of it. */
-export const packData = (value: unknown): Result.Result<Uint8Array, Problem> => {
+export const tryPackValue = (value: unknown): Result.Result<Uint8Array, CodecProblem> => {
   try {
     return Result.succeed(packValue(value))
   } catch (cause) {
-    return Result.fail(problemOfThrown(cause))
+    return Result.fail(thrownToProblem(cause))
   }
 }
 
 /** What this library itself made as MessagePack: it can always be kept. */
-export const packValue = (value: unknown): Uint8Array => packPlain(value, [])
+export const packValue = (value: unknown): Uint8Array => encodeMsgpack(value, [])
 
 /** MessagePack as plain data, or what is wrong with the bytes. */
 export const unpackValue = (bytes: Uint8Array): Result.Result<unknown, string> => unpack(bytes, false)
 
 /** The same for what this library keeps for itself: bytes in it are views, and nobody changes them. */
-export const unpackOwn = (bytes: Uint8Array): Result.Result<unknown, string> => unpack(bytes, true)
+export const unpackZeroCopy = (bytes: Uint8Array): Result.Result<unknown, string> => unpack(bytes, true)
 
-const unpack = (bytes: Uint8Array, givesViews: boolean): Result.Result<unknown, string> => {
+const unpack = (bytes: Uint8Array, zeroCopy: boolean): Result.Result<unknown, string> => {
   try {
-    return Result.succeed(unpackPlain(bytes, [], givesViews))
+    return Result.succeed(decodeMsgpack(bytes, [], zeroCopy))
   } catch (cause) {
-    return Result.fail(problemOfThrown(cause).problem)
+    return Result.fail(thrownToProblem(cause).problem)
   }
 }
 
-const problemOfThrown = (cause: unknown): Problem =>
-  isInstanceOf(cause, Refused)
+const thrownToProblem = (cause: unknown): CodecProblem =>
+  isInstanceOf(cause, CodecError)
     ? { field: cause.field, problem: cause.problem }
     : { field: "", problem: `it threw when it was read: ${formatThrownMessage(cause)}` }
 
 /** Where in a value something is wrong, and what. */
-export interface Problem {
+export interface CodecProblem {
   readonly field: string
   readonly problem: string
   /** Whether the schema's own code threw. */
@@ -59,36 +59,36 @@ export interface Problem {
 /** A schema's codec, compiled once. */
 export interface Codec {
   /** To plain data. Never throws. */
-  readonly encode: (value: unknown) => Result.Result<unknown, Problem>
+  readonly encode: (value: unknown) => Result.Result<unknown, CodecProblem>
   /** From plain data. Never throws. */
-  readonly decode: (data: unknown) => Result.Result<unknown, Problem>
+  readonly decode: (data: unknown) => Result.Result<unknown, CodecProblem>
 }
 
 /** Encodes a value to bytes and decodes them again: `value` is what a reader of the store would get. */
 export const roundTrip = (
   codec: Codec,
   input: unknown
-): Result.Result<{ readonly bytes: Uint8Array; readonly value: unknown }, Problem> =>
+): Result.Result<{ readonly bytes: Uint8Array; readonly value: unknown }, CodecProblem> =>
   Result.flatMap(
-    Result.flatMap(codec.encode(input), packData),
-    (bytes) => Result.map(codec.decode(unpackPlain(bytes, [])), (value) => ({ bytes, value }))
+    Result.flatMap(codec.encode(input), tryPackValue),
+    (bytes) => Result.map(codec.decode(decodeMsgpack(bytes, [])), (value) => ({ bytes, value }))
   )
 
 type AnySchema = Schema.Codec<any, any, never, never>
 
-const strict = new WeakMap<object, Codec>()
-const lenient = new WeakMap<object, Codec>()
+const strictCodecs = new WeakMap<object, Codec>()
+const lenientCodecs = new WeakMap<object, Codec>()
 
 /** The codec of a state's schema, compiled once: properties that it does not know are refused, since they would be lost. */
-export const strictCodecOf = (schema: AnySchema): Codec => {
-  let codec = strict.get(schema)
+export const getStrictCodec = (schema: AnySchema): Codec => {
+  let codec = strictCodecs.get(schema)
   if (codec === undefined) {
     const json = Schema.toCodecJson(schema)
     codec = {
-      encode: problems(schema, Schema.encodeUnknownResult(json, { onExcessProperty: "error" })),
-      decode: problems(schema, Schema.decodeUnknownResult(json))
+      encode: catchProblems(schema, Schema.encodeUnknownResult(json, { onExcessProperty: "error" })),
+      decode: catchProblems(schema, Schema.decodeUnknownResult(json))
     }
-    strict.set(schema, codec)
+    strictCodecs.set(schema, codec)
   }
   return codec
 }
@@ -97,21 +97,21 @@ export const strictCodecOf = (schema: AnySchema): Codec => {
  * The codec of what is sent, compiled once: properties that the schema does not know are left out, as Effect does by
  * default. They count only where they tell the members of a union apart.
  */
-export const codecOf = (schema: AnySchema): Codec => {
-  let codec = lenient.get(schema)
+export const getCodec = (schema: AnySchema): Codec => {
+  let codec = lenientCodecs.get(schema)
   if (codec === undefined) {
-    const { decode, encode } = strictCodecOf(schema)
-    const without = problems(schema, Schema.encodeUnknownResult(Schema.toCodecJson(schema)))
+    const { decode, encode } = getStrictCodec(schema)
+    const encodeIgnoringExcess = catchProblems(schema, Schema.encodeUnknownResult(Schema.toCodecJson(schema)))
     codec = {
-      encode: hasOneShape(schema.ast) ? without : (value) => Result.orElse(encode(value), () => without(value)),
+      encode: hasNoObjectUnions(schema.ast) ? encodeIgnoringExcess : (value) => Result.orElse(encode(value), () => encodeIgnoringExcess(value)),
       decode
     }
-    lenient.set(schema, codec)
+    lenientCodecs.set(schema, codec)
   }
   return codec
 }
 
-const FLAT: ReadonlySet<string> = new Set([
+const PRIMITIVE_TAGS: ReadonlySet<string> = new Set([
   "String",
   "Number",
   "BigInt",
@@ -122,59 +122,59 @@ const FLAT: ReadonlySet<string> = new Set([
   "Void"
 ])
 
-const isFlat = (ast: SchemaAST.AST): boolean =>
-  ast.encoding === undefined && (ast._tag === "Union" ? ast.types.every(isFlat) : FLAT.has(ast._tag))
+const isPrimitive = (ast: SchemaAST.AST): boolean =>
+  ast.encoding === undefined && (ast._tag === "Union" ? ast.types.every(isPrimitive) : PRIMITIVE_TAGS.has(ast._tag))
 
 /** Whether it is plain to see that a schema has no members which properties tell apart: to look for unknown ones costs. */
-const hasOneShape = (ast: SchemaAST.AST): boolean => {
+const hasNoObjectUnions = (ast: SchemaAST.AST): boolean => {
   if (ast.encoding !== undefined) return false
-  if (ast._tag === "Arrays") return [...ast.elements, ...ast.rest].every(hasOneShape)
-  if (ast._tag !== "Objects") return isFlat(ast)
-  return ast.indexSignatures.length === 0 && ast.propertySignatures.every(({ type }) => hasOneShape(type))
+  if (ast._tag === "Arrays") return [...ast.elements, ...ast.rest].every(hasNoObjectUnions)
+  if (ast._tag !== "Objects") return isPrimitive(ast)
+  return ast.indexSignatures.length === 0 && ast.propertySignatures.every(({ type }) => hasNoObjectUnions(type))
 }
 
 /** What was thrown, also where Effect's adapter for schemas has wrapped it. */
-export const reasonOfThrown = (thrown: unknown): string =>
+export const formatSchemaDefect = (thrown: unknown): string =>
   formatThrownMessage(
     tryOr(() => thrown instanceof Error && Cause.isCause(thrown.cause), false)
       ? Cause.squash((thrown as Error).cause as Cause.Cause<unknown>)
       : thrown
   )
 
-const checkers = new WeakMap<object, (value: unknown) => Result.Result<unknown, Problem>>()
+const validators = new WeakMap<object, (value: unknown) => Result.Result<unknown, CodecProblem>>()
 
 /** What tells whether a value is one of a schema, without encoding it. */
-export const checkerOf = (
+export const getValidator = (
   schema: AnySchema
-): (value: unknown) => Result.Result<unknown, Problem> => {
-  let check = checkers.get(schema)
-  if (check === undefined) {
-    check = problems(schema, Schema.decodeUnknownResult(Schema.toType(schema)))
-    checkers.set(schema, check)
+): (value: unknown) => Result.Result<unknown, CodecProblem> => {
+  let validate = validators.get(schema)
+  if (validate === undefined) {
+    validate = catchProblems(schema, Schema.decodeUnknownResult(Schema.toType(schema)))
+    validators.set(schema, validate)
   }
-  return check
+  return validate
 }
 
 /** Reports failures of a schema as problems. A schema runs application code, which can throw or quote a secret. */
-export const problems =
+export const catchProblems =
   (schema: AnySchema, run: (value: unknown) => Result.Result<unknown, Schema.SchemaError>) =>
-  (value: unknown): Result.Result<unknown, Problem> => {
+  (value: unknown): Result.Result<unknown, CodecProblem> => {
     try {
       const result = run(value)
       if (Result.isSuccess(result)) return result as Result.Result<unknown, never>
       return Result.fail(
-        hasSecret(schema) ? redactedProblem(maskOf(schema), result.failure) : problemOf(result.failure)
+        hasSecret(schema) ? redactedProblem(getMask(schema), result.failure) : schemaErrorToProblem(result.failure)
       )
     } catch (cause) {
       const reason = hasSecret(schema)
         ? "parts of it are redacted, so what was thrown is not shown"
-        : reasonOfThrown(cause)
+        : formatSchemaDefect(cause)
       return Result.fail({ field: "", problem: `its schema threw: ${reason}`, threw: true })
     }
   }
 
 /** The first issue of an error, without keys that are inside a secret and without text that may quote one. */
-const redactedProblem = (root: Mask, error: Schema.SchemaError): Problem => {
+const redactedProblem = (root: Mask, error: Schema.SchemaError): CodecProblem => {
   const { issue, path } = firstIssue(error.issue, [])
   const visible: Array<string> = []
   let mask = root
@@ -185,8 +185,8 @@ const redactedProblem = (root: Mask, error: Schema.SchemaError): Problem => {
   }
   const isSafe = STRUCTURAL_ISSUES.has(issue._tag) || (mask.length > 0 && !marksSecret(mask))
   return {
-    field: sanitizeText(visible.join("."), SHOWN_CHARS),
-    problem: isSafe ? problemOf(new Schema.SchemaError(issue)).problem : "it is redacted, and does not fit its schema"
+    field: sanitizeText(visible.join("."), MAX_PROBLEM_CHARS),
+    problem: isSafe ? schemaErrorToProblem(new Schema.SchemaError(issue)).problem : "it is redacted, and does not fit its schema"
   }
 }
 
@@ -210,11 +210,11 @@ const firstIssue = (
 }
 
 /** Enough of what a schema says, whose checks can have texts of their users. */
-const SHOWN_CHARS = 1_000
+const MAX_PROBLEM_CHARS = 1_000
 
 /** What a schema says is wrong. */
-export const problemOf = (error: { readonly message: string }): Problem => {
-  const at = /\n\s+at (.*)$/.exec(error.message)
-  const path = at?.[1]?.replace(/^\[|\]$/g, "").replaceAll("][", ".").replaceAll("\"", "")
-  return { field: sanitizeText(path ?? "", SHOWN_CHARS), problem: sanitizeText(error.message.split("\n")[0]!, SHOWN_CHARS) }
+export const schemaErrorToProblem = (error: { readonly message: string }): CodecProblem => {
+  const pathMatch = /\n\s+at (.*)$/.exec(error.message)
+  const path = pathMatch?.[1]?.replace(/^\[|\]$/g, "").replaceAll("][", ".").replaceAll("\"", "")
+  return { field: sanitizeText(path ?? "", MAX_PROBLEM_CHARS), problem: sanitizeText(error.message.split("\n")[0]!, MAX_PROBLEM_CHARS) }
 }

@@ -7,24 +7,24 @@
 export type Path = ReadonlyArray<string | number>
 
 /** Names are as long as users make them; an error shows this much of one. */
-const SHOWN_CHARACTERS = 60
+const MAX_SEGMENT_CHARS = 60
 
-const shown = (part: string | number): string => {
-  const text = String(part).toWellFormed()
-  return text.length > SHOWN_CHARACTERS ? `${text.slice(0, SHOWN_CHARACTERS).toWellFormed()}…` : text
+const formatSegment = (segment: string | number): string => {
+  const text = String(segment).toWellFormed()
+  return text.length > MAX_SEGMENT_CHARS ? `${text.slice(0, MAX_SEGMENT_CHARS).toWellFormed()}…` : text
 }
 
 /** The path as an error shows it. */
-const fieldOf = (path: Path): string => path.map(shown).join(".")
+const formatPath = (path: Path): string => path.map(formatSegment).join(".")
 
 /** A value that cannot be written, or bytes that are none. */
-export class Refused extends Error {
-  override readonly name = "Refused"
+export class CodecError extends Error {
+  override readonly name = "CodecError"
   readonly field: string
   readonly problem: string
   constructor(path: Path, problem: string) {
     super(problem)
-    this.field = fieldOf(path)
+    this.field = formatPath(path)
     this.problem = problem
   }
 }

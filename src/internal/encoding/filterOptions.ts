@@ -2,13 +2,13 @@
 import { formatValue } from "../diagnostics/formatValue.ts"
 
 /** What is wrong with `options`, unless it is a plain object whose properties are all `known`. */
-export const problemOfOptions = (
+export const validateFilterOptions = (
   options: unknown,
-  known: ReadonlyArray<string>
+  allowedNames: ReadonlyArray<string>
 ): { readonly option: string; readonly problem: string } | undefined => {
   if (!isPlainObject(options)) return { option: "options", problem: `must be a plain object, not ${formatValue(options)}` }
-  const option = Object.keys(options).find((name) => !known.includes(name))
-  return option === undefined ? undefined : { option, problem: `is unknown: the options are ${known.join(", ")}` }
+  const option = Object.keys(options).find((name) => !allowedNames.includes(name))
+  return option === undefined ? undefined : { option, problem: `is unknown: the options are ${allowedNames.join(", ")}` }
 }
 
 const isPlainObject = (value: unknown): value is object => {

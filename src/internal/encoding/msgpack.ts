@@ -8,55 +8,55 @@
  * integers that a number cannot hold, other types. It never reserves more than the bytes at hand can fill.
  */
 import * as Bytes from "./bytes.ts"
-import { type Path, Refused } from "./codecError.ts"
-import { lengthOf } from "./tuple/element.ts"
+import { type Path, CodecError } from "./codecError.ts"
+import { intrinsicLength } from "./tuple/element.ts"
 
 /** Both directions recurse, so bytes from outside must not choose the depth of the stack. No state that people design comes near. */
-const DEPTH_LIMIT = 500
+const MAX_DEPTH = 500
 
 /** The size of the buffer that is kept between calls; most terms fit. */
-const KEPT_BYTES = 4_096
+const POOLED_BUFFER_BYTES = 4_096
 
 /** Text up to this length is written character by character while it is ASCII: cheaper than calls of the encoder. */
-const SHORT_TEXT_CHARACTERS = 24
+const MAX_SHORT_STRING_CHARS = 24
 
 /** Text up to this length is read byte by byte: cheaper than a call of the decoder. */
-const SHORT_TEXT_BYTES = 24
+const MAX_SHORT_STRING_BYTES = 24
 
 const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })
 
 /** What the next writer writes into; taken while one is at work: a getter of what is written may write, too. */
-let kept: Buffer | undefined
+let pooledBuffer: Buffer | undefined
 
 class Writer {
-  buffer = kept ?? Buffer.allocUnsafeSlow(KEPT_BYTES)
-  at = 0
-  readonly base: Path
+  buffer = pooledBuffer ?? Buffer.allocUnsafeSlow(POOLED_BUFFER_BYTES)
+  offset = 0
+  readonly basePath: Path
   /** Where in the data it is, below `base`. */
-  readonly below: Array<string | number> = []
+  readonly relativePath: Array<string | number> = []
 
-  constructor(base: Path) {
-    this.base = base
-    kept = undefined
+  constructor(basePath: Path) {
+    this.basePath = basePath
+    pooledBuffer = undefined
   }
 
   /** A copy of what was written. The next writer gets the buffer. */
   finish(): Uint8Array {
-    const copy = Bytes.copyOf(this.buffer, this.at)
-    if (this.buffer.length === KEPT_BYTES) kept = this.buffer
+    const copy = Bytes.copyPrefix(this.buffer, this.offset)
+    if (this.buffer.length === POOLED_BUFFER_BYTES) pooledBuffer = this.buffer
     return copy
   }
 
-  refused(problem: string): Refused {
-    return new Refused([...this.base, ...this.below], problem)
+  error(problem: string): CodecError {
+    return new CodecError([...this.basePath, ...this.relativePath], problem)
   }
 
   /** Makes room, and gives where it begins. */
-  take(bytes: number): number {
-    const begin = this.at
-    this.at += bytes
-    if (this.at > this.buffer.length) {
-      const grown = Buffer.allocUnsafe(Math.max(this.at, this.buffer.length * 2))
+  reserve(bytes: number): number {
+    const begin = this.offset
+    this.offset += bytes
+    if (this.offset > this.buffer.length) {
+      const grown = Buffer.allocUnsafe(Math.max(this.offset, this.buffer.length * 2))
       this.buffer.copy(grown, 0, 0, begin)
       this.buffer = grown
     }
@@ -64,52 +64,52 @@ class Writer {
   }
 
   byte(value: number): void {
-    const at = this.take(1)
-    this.buffer[at] = value
+    const position = this.reserve(1)
+    this.buffer[position] = value
   }
 
   /** A type and a length: in the type where it is below `small`, else behind it. */
-  head(fix: number, small: number, byte: number, short: number, long: number, length: number): void {
-    if (length < small) return this.byte(fix | length)
-    if (byte !== 0 && length < 0x100) {
-      const at = this.take(2)
-      this.buffer[at] = byte
-      this.buffer[at + 1] = length
+  header(fixType: number, fixLimit: number, type8: number, type16: number, type32: number, length: number): void {
+    if (length < fixLimit) return this.byte(fixType | length)
+    if (type8 !== 0 && length < 0x100) {
+      const position = this.reserve(2)
+      this.buffer[position] = type8
+      this.buffer[position + 1] = length
     } else if (length < 0x10000) {
-      const at = this.take(3)
-      this.buffer[at] = short
-      this.buffer.writeUInt16BE(length, at + 1)
+      const position = this.reserve(3)
+      this.buffer[position] = type16
+      this.buffer.writeUInt16BE(length, position + 1)
     } else {
-      const at = this.take(5)
-      this.buffer[at] = long
-      this.buffer.writeUInt32BE(length, at + 1)
+      const position = this.reserve(5)
+      this.buffer[position] = type32
+      this.buffer.writeUInt32BE(length, position + 1)
     }
   }
 
   /** Writes text that is short and ASCII; gives whether it was. */
-  shortText(value: string): boolean {
+  tryShortString(value: string): boolean {
     const length = value.length
-    if (length > SHORT_TEXT_CHARACTERS) return false
-    const at = this.take(length + 1)
-    this.buffer[at] = 0xa0 | length
+    if (length > MAX_SHORT_STRING_CHARS) return false
+    const position = this.reserve(length + 1)
+    this.buffer[position] = 0xa0 | length
     for (let i = 0; i < length; i++) {
       const code = value.charCodeAt(i)
       if (code >= 0x80) {
-        this.at = at
+        this.offset = position
         return false
       }
-      this.buffer[at + 1 + i] = code
+      this.buffer[position + 1 + i] = code
     }
     return true
   }
 
-  text(value: string): void {
-    if (this.shortText(value)) return
-    if (!value.isWellFormed()) throw this.refused("a string with a lone surrogate has no UTF-8 form")
+  string(value: string): void {
+    if (this.tryShortString(value)) return
+    if (!value.isWellFormed()) throw this.error("a string with a lone surrogate has no UTF-8 form")
     const length = Buffer.byteLength(value)
-    this.head(0xa0, 32, 0xd9, 0xda, 0xdb, length)
-    const at = this.take(length)
-    this.buffer.write(value, at, length, "utf8")
+    this.header(0xa0, 32, 0xd9, 0xda, 0xdb, length)
+    const position = this.reserve(length)
+    this.buffer.write(value, position, length, "utf8")
   }
 
   number(value: number): void {
@@ -117,178 +117,178 @@ class Writer {
       if (value >= 0 && value < 0x80) return this.byte(value)
       if (value < 0 && value >= -32) return this.byte(value + 0x100)
       if (value >= -0x80000000 && value < 0x80000000) {
-        const at = this.take(5)
-        this.buffer[at] = 0xd2
-        Bytes.writeUint32(this.buffer, at + 1, value)
+        const position = this.reserve(5)
+        this.buffer[position] = 0xd2
+        Bytes.writeUint32(this.buffer, position + 1, value)
         return
       }
     }
-    const at = this.take(9)
-    this.buffer[at] = 0xcb
-    this.buffer.writeDoubleBE(value, at + 1)
+    const position = this.reserve(9)
+    this.buffer[position] = 0xcb
+    this.buffer.writeDoubleBE(value, position + 1)
   }
 
   value(value: unknown): void {
     switch (typeof value) {
       case "string":
-        return this.text(value)
+        return this.string(value)
       case "number":
-        if (!Number.isFinite(value)) throw this.refused(`a number that plain data does not have: ${value}`)
+        if (!Number.isFinite(value)) throw this.error(`a number that plain data does not have: ${value}`)
         return this.number(value)
       case "boolean":
         return this.byte(value ? 0xc3 : 0xc2)
       case "object":
         if (value === null) return this.byte(0xc0)
-        if (this.below.length >= DEPTH_LIMIT) {
-          throw new Refused(this.base, `over ${DEPTH_LIMIT} values lie inside each other: flatten the state`)
+        if (this.relativePath.length >= MAX_DEPTH) {
+          throw new CodecError(this.basePath, `over ${MAX_DEPTH} values lie inside each other: flatten the state`)
         }
         if (Array.isArray(value)) return this.array(value)
         if (value instanceof Uint8Array) return this.bytes(value)
-        if (isPlain(value)) return this.object(value as Record<string, unknown>)
+        if (isPlainObject(value)) return this.object(value as Record<string, unknown>)
     }
-    throw this.refused(`a value that is not plain data cannot be kept: ${Object.prototype.toString.call(value)}`)
+    throw this.error(`a value that is not plain data cannot be kept: ${Object.prototype.toString.call(value)}`)
   }
 
   bytes(value: Uint8Array): void {
-    const length = lengthOf(value)
-    this.head(0, 0, 0xc4, 0xc5, 0xc6, length)
-    const at = this.take(length)
-    this.buffer.set(value, at)
+    const length = intrinsicLength(value)
+    this.header(0, 0, 0xc4, 0xc5, 0xc6, length)
+    const position = this.reserve(length)
+    this.buffer.set(value, position)
   }
 
   array(value: ReadonlyArray<unknown>): void {
-    this.head(0x90, 16, 0, 0xdc, 0xdd, value.length)
-    const depth = this.below.push("") - 1
+    this.header(0x90, 16, 0, 0xdc, 0xdd, value.length)
+    const depth = this.relativePath.push("") - 1
     for (let i = 0; i < value.length; i++) {
-      this.below[depth] = i
+      this.relativePath[depth] = i
       this.value(value[i])
     }
-    this.below.pop()
+    this.relativePath.pop()
   }
 
   object(value: Record<string, unknown>): void {
     const keys = Object.keys(value)
-    this.head(0x80, 16, 0, 0xde, 0xdf, keys.length)
-    const depth = this.below.push("") - 1
+    this.header(0x80, 16, 0, 0xde, 0xdf, keys.length)
+    const depth = this.relativePath.push("") - 1
     for (const key of keys) {
-      this.below[depth] = key
-      this.text(key)
+      this.relativePath[depth] = key
+      this.string(key)
       this.value(value[key])
     }
-    this.below.pop()
+    this.relativePath.pop()
   }
 }
 
-const isPlain = (value: object): boolean => {
+const isPlainObject = (value: object): boolean => {
   const prototype: unknown = Object.getPrototypeOf(value)
   return prototype === Object.prototype || prototype === null
 }
 
 /** Plain data, which lies at `path`, as MessagePack. Throws `Refused` when there is something that cannot be kept. */
-export const packPlain = (data: unknown, path: Path): Uint8Array => {
+export const encodeMsgpack = (data: unknown, path: Path): Uint8Array => {
   const writer = new Writer(path)
   writer.value(data)
   return writer.finish()
 }
 
-class Malformed extends Error {}
+class MalformedError extends Error {}
 
 class Reader {
   readonly bytes: Uint8Array
-  readonly givesViews: boolean
-  at = 0
+  readonly zeroCopy: boolean
+  offset = 0
 
-  constructor(bytes: Uint8Array, givesViews: boolean) {
+  constructor(bytes: Uint8Array, zeroCopy: boolean) {
     this.bytes = bytes
-    this.givesViews = givesViews
+    this.zeroCopy = zeroCopy
   }
 
-  take(count: number): number {
-    const begin = this.at
-    if (count > this.bytes.length - begin) throw new Malformed("the bytes end too early")
-    this.at += count
+  advance(count: number): number {
+    const begin = this.offset
+    if (count > this.bytes.length - begin) throw new MalformedError("the bytes end too early")
+    this.offset += count
     return begin
   }
 
   length(width: 1 | 2 | 4): number {
     let length = 0
-    for (let at = this.take(width); at < this.at; at++) length = length * 256 + this.bytes[at]!
+    for (let position = this.advance(width); position < this.offset; position++) length = length * 256 + this.bytes[position]!
     return length
   }
 
   view(width: number): DataView {
-    return Bytes.viewAt(this.bytes, this.take(width), width)
+    return Bytes.viewAt(this.bytes, this.advance(width), width)
   }
 
-  text(length: number): string {
-    const begin = this.take(length)
-    if (length <= SHORT_TEXT_BYTES) {
+  string(length: number): string {
+    const begin = this.advance(length)
+    if (length <= MAX_SHORT_STRING_BYTES) {
       let out = ""
-      for (let i = begin; i < this.at; i++) {
+      for (let i = begin; i < this.offset; i++) {
         const byte = this.bytes[i]!
-        if (byte >= 0x80) return this.longText(begin)
+        if (byte >= 0x80) return this.utf8String(begin)
         out += String.fromCharCode(byte)
       }
       return out
     }
-    return this.longText(begin)
+    return this.utf8String(begin)
   }
 
-  longText(begin: number): string {
+  utf8String(begin: number): string {
     try {
-      return utf8.decode(this.bytes.subarray(begin, this.at))
+      return utf8.decode(this.bytes.subarray(begin, this.offset))
     } catch {
-      throw new Malformed("text that is not UTF-8")
+      throw new MalformedError("text that is not UTF-8")
     }
   }
 
   binary(length: number): Uint8Array {
-    const begin = this.take(length)
-    if (this.givesViews) return Bytes.part(this.bytes, begin, this.at)
+    const begin = this.advance(length)
+    if (this.zeroCopy) return Bytes.readonlySlice(this.bytes, begin, this.offset)
     // the `slice` of a buffer is a view
     return Buffer.isBuffer(this.bytes)
-      ? new Uint8Array(this.bytes.subarray(begin, this.at))
-      : this.bytes.slice(begin, this.at)
+      ? new Uint8Array(this.bytes.subarray(begin, this.offset))
+      : this.bytes.slice(begin, this.offset)
   }
 
   /** As deep as the writer goes, and no deeper: what is read can be written again. */
-  container(depth: number): void {
-    if (depth >= DEPTH_LIMIT) throw new Malformed(`over ${DEPTH_LIMIT} values inside each other`)
+  checkDepth(depth: number): void {
+    if (depth >= MAX_DEPTH) throw new MalformedError(`over ${MAX_DEPTH} values inside each other`)
   }
 
   array(length: number, depth: number): Array<unknown> {
-    this.container(depth)
-    if (length > this.bytes.length - this.at) throw new Malformed("the bytes end too early")
+    this.checkDepth(depth)
+    if (length > this.bytes.length - this.offset) throw new MalformedError("the bytes end too early")
     const out: Array<unknown> = []
     for (let i = 0; i < length; i++) out.push(this.value(depth + 1))
     return out
   }
 
   object(length: number, depth: number): object {
-    this.container(depth)
-    if (2 * length > this.bytes.length - this.at) throw new Malformed("the bytes end too early")
+    this.checkDepth(depth)
+    if (2 * length > this.bytes.length - this.offset) throw new MalformedError("the bytes end too early")
     const out: Record<string, unknown> = {}
     for (let i = 0; i < length; i++) {
       const key = this.value(depth + 1)
-      if (typeof key !== "string") throw new Malformed("a key that is not text")
-      if (Object.hasOwn(out, key)) throw new Malformed("a key that comes twice")
-      assign(out, key, this.value(depth + 1))
+      if (typeof key !== "string") throw new MalformedError("a key that is not text")
+      if (Object.hasOwn(out, key)) throw new MalformedError("a key that comes twice")
+      setOwnProperty(out, key, this.value(depth + 1))
     }
     return out
   }
 
   integer(value: bigint): number {
     const number = Number(value)
-    if (!Number.isSafeInteger(number)) throw new Malformed("an integer that a number cannot hold")
+    if (!Number.isSafeInteger(number)) throw new MalformedError("an integer that a number cannot hold")
     return number
   }
 
   value(depth: number): unknown {
-    const type = this.bytes[this.take(1)]!
+    const type = this.bytes[this.advance(1)]!
     if (type < 0x80) return type
     if (type < 0x90) return this.object(type & 0x0f, depth)
     if (type < 0xa0) return this.array(type & 0x0f, depth)
-    if (type < 0xc0) return this.text(type & 0x1f)
+    if (type < 0xc0) return this.string(type & 0x1f)
     if (type >= 0xe0) return type - 0x100
     switch (type) {
       case 0xc0:
@@ -304,11 +304,11 @@ class Reader {
       case 0xc6:
         return this.binary(this.length(4))
       case 0xd9:
-        return this.text(this.length(1))
+        return this.string(this.length(1))
       case 0xda:
-        return this.text(this.length(2))
+        return this.string(this.length(2))
       case 0xdb:
-        return this.text(this.length(4))
+        return this.string(this.length(4))
       case 0xdc:
         return this.array(this.length(2), depth)
       case 0xdd:
@@ -341,22 +341,22 @@ class Reader {
       case 0xd1:
         return this.view(2).getInt16(0)
       case 0xd2:
-        return Bytes.readUint32(this.bytes, this.take(4)) | 0
+        return Bytes.readUint32(this.bytes, this.advance(4)) | 0
       case 0xd3:
         return this.integer(this.view(8).getBigInt64(0))
       default:
-        throw new Malformed(`a type that plain data does not have: 0x${type.toString(16)}`)
+        throw new MalformedError(`a type that plain data does not have: 0x${type.toString(16)}`)
     }
   }
 
   finite(value: number): number {
-    if (!Number.isFinite(value)) throw new Malformed("a number that is not finite")
+    if (!Number.isFinite(value)) throw new MalformedError("a number that is not finite")
     return value
   }
 }
 
 /** Sets an own property, whatever its name is. */
-export const assign = (target: Record<string, unknown>, key: string, value: unknown): void => {
+export const setOwnProperty = (target: Record<string, unknown>, key: string, value: unknown): void => {
   if (key !== "__proto__") {
     target[key] = value
     return
@@ -368,14 +368,14 @@ export const assign = (target: Record<string, unknown>, key: string, value: unkn
  * MessagePack as plain data. Throws `Refused` at `path` for any other bytes. With `givesViews`, bytes in it are views of
  * those that were read: for readers who change neither.
  */
-export const unpackPlain = (bytes: Uint8Array, path: Path, givesViews = false): unknown => {
-  const reader = new Reader(bytes, givesViews)
+export const decodeMsgpack = (bytes: Uint8Array, path: Path, zeroCopy = false): unknown => {
+  const reader = new Reader(bytes, zeroCopy)
   try {
     const value = reader.value(0)
-    if (reader.at !== reader.bytes.length) throw new Malformed("bytes behind the value")
+    if (reader.offset !== reader.bytes.length) throw new MalformedError("bytes behind the value")
     return value
   } catch (cause) {
-    if (cause instanceof Malformed) throw new Refused(path, `not plain data in MessagePack: ${cause.message}`)
+    if (cause instanceof MalformedError) throw new CodecError(path, `not plain data in MessagePack: ${cause.message}`)
     throw cause
   }
 }

@@ -14,22 +14,22 @@ import { tryOr } from "../diagnostics/formatValue.ts"
 import { ANY, type Container, isContainer, literal, type Mask, SECRET, union, UNKNOWN } from "./redactionMask.ts"
 
 /** A suspended schema can build a new schema on each call, so cycle detection alone does not end a traversal. */
-const SUSPENDS_LIMIT = 200
+const MAX_SUSPENDS = 200
 
 /** Maximum number of suspended schemas that are nested directly, with no struct or array between them. */
-const DIRECT_SUSPENDS_LIMIT = 8
+const MAX_DIRECT_SUSPENDS = 8
 
-const representationOf = (ast: SchemaAST.AST): unknown =>
+const representationId = (ast: SchemaAST.AST): unknown =>
   SchemaAST.isDeclaration(ast)
     ? (ast.annotations?.["representation"] as { readonly id?: unknown } | undefined)?.id
     : undefined
 
 const isRedacted = (ast: SchemaAST.AST): boolean =>
-  representationOf(ast) === "effect/schema/Redacted" || declaresRedacted(ast)
+  representationId(ast) === "effect/schema/Redacted" || declaresRedacted(ast)
 
 /** Whether the application declared `Redacted` as a type of its own, as in `Schema.declare(Redacted.isRedacted)`. */
 const declaresRedacted = (ast: SchemaAST.AST): boolean => {
-  if (!SchemaAST.isDeclaration(ast) || ast.typeParameters.length > 0 || representationOf(ast) !== undefined) {
+  if (!SchemaAST.isDeclaration(ast) || ast.typeParameters.length > 0 || representationId(ast) !== undefined) {
     return false
   }
   const accepts = Schema.is(Schema.make(new SchemaAST.Declaration([], ast.run)))
@@ -40,18 +40,18 @@ const declaresRedacted = (ast: SchemaAST.AST): boolean => {
  * The link from a declaration to its JSON form. `Schema.toCodecJson` passes the encoded type parameters, in which
  * `RedactedFromValue` is no longer visible; this passes the original ones.
  */
-const jsonLinkOf = ({ annotations, typeParameters }: SchemaAST.Declaration): SchemaAST.Link | undefined => {
+const getJsonLink = ({ annotations, typeParameters }: SchemaAST.Declaration): SchemaAST.Link | undefined => {
   const getLink = annotations?.["toCodecJson"] ?? annotations?.["toCodec"]
   return Predicate.isFunction(getLink) ? getLink(typeParameters.map((type) => Schema.make(type))) : undefined
 }
 
 /** The schemas directly inside a schema, without its transformations. */
-const partsOf = (ast: SchemaAST.AST): ReadonlyArray<SchemaAST.AST> => {
+const childNodes = (ast: SchemaAST.AST): ReadonlyArray<SchemaAST.AST> => {
   switch (ast._tag) {
     case "Suspend":
       return [ast.thunk()]
     case "Declaration": {
-      const link = jsonLinkOf(ast)
+      const link = getJsonLink(ast)
       return link === undefined ? ast.typeParameters : [...ast.typeParameters, link.to]
     }
     case "Objects":
@@ -68,34 +68,34 @@ const partsOf = (ast: SchemaAST.AST): ReadonlyArray<SchemaAST.AST> => {
   }
 }
 
-const targetsOf = (links: ReadonlyArray<SchemaAST.Link> = []) => links.map(({ to }) => to)
+const linkTargets = (links: ReadonlyArray<SchemaAST.Link> = []) => links.map(({ to }) => to)
 
 /** Whether a redacted schema is reachable from `roots`. It is assumed to be if the search reaches its limit. */
 const reachesSecret = (roots: ReadonlyArray<SchemaAST.AST>): boolean => {
   const found = new Set(roots)
   let suspends = 0
   for (const ast of found) {
-    if (isRedacted(ast) || (SchemaAST.isSuspend(ast) && ++suspends > SUSPENDS_LIMIT)) return true
-    for (const part of [...partsOf(ast), ...targetsOf(ast.encoding)]) found.add(part)
+    if (isRedacted(ast) || (SchemaAST.isSuspend(ast) && ++suspends > MAX_SUSPENDS)) return true
+    for (const part of [...childNodes(ast), ...linkTargets(ast.encoding)]) found.add(part)
   }
   return false
 }
 
-const secrecy = new WeakMap<SchemaAST.AST, boolean>()
+const hasSecretCache = new WeakMap<SchemaAST.AST, boolean>()
 
 /** Whether values of a schema may contain a secret. */
 export const hasSecret = ({ ast }: Schema.Top): boolean => {
-  let found = secrecy.get(ast)
-  if (found === undefined) secrecy.set(ast, found = tryOr(() => reachesSecret([ast]), true))
+  let found = hasSecretCache.get(ast)
+  if (found === undefined) hasSecretCache.set(ast, found = tryOr(() => reachesSecret([ast]), true))
   return found
 }
 
 /** The mask of the JSON form of a schema. A message or an action without a payload has no schema. */
-export const maskOf = (schema: Schema.Top | undefined): Mask => schema === undefined ? UNKNOWN : maskOfAst(schema.ast)
+export const getMask = (schema: Schema.Top | undefined): Mask => schema === undefined ? UNKNOWN : getAstMask(schema.ast)
 
 const masks = new WeakMap<SchemaAST.AST, Mask>()
 
-const maskOfAst = (ast: SchemaAST.AST): Mask => {
+const getAstMask = (ast: SchemaAST.AST): Mask => {
   let mask = masks.get(ast)
   if (mask === undefined) masks.set(ast, mask = tryOr(() => derive(ast, 0), SECRET))
   return mask
@@ -113,10 +113,10 @@ const derive = (
   const earlier = links.slice(0, -1)
   const output = derive(link.to, suspends)
   const input = () => derive(ast, suspends, earlier)
-  if (isPassthrough(link)) return union(input().filter((one) => one !== "any"), output)
-  if (!reachesSecret([...partsOf(ast), ...targetsOf(earlier)])) return output
+  if (isPassthrough(link)) return union(input().filter((alternative) => alternative !== "any"), output)
+  if (!reachesSecret([...childNodes(ast), ...linkTargets(earlier)])) return output
   if (earlier.length === 0 && unwrapsOption(ast, link)) return output
-  return union(...input().map((one) => renamed(one, link)), output)
+  return union(...input().map((alternative) => deriveRenamed(alternative, link)), output)
 }
 
 const NUMBER: Mask = ["number", ...["NaN", "Infinity", "-Infinity"].map(literal)]
@@ -124,17 +124,17 @@ const NUMBER: Mask = ["number", ...["NaN", "Infinity", "-Infinity"].map(literal)
 const deriveUntransformed = (ast: SchemaAST.AST, suspends: number): Mask => {
   switch (ast._tag) {
     case "Suspend":
-      return suspends < DIRECT_SUSPENDS_LIMIT ? derive(ast.thunk(), suspends + 1) : SECRET
+      return suspends < MAX_DIRECT_SUSPENDS ? derive(ast.thunk(), suspends + 1) : SECRET
     case "Union":
       return union(...ast.types.map((type) => derive(type, suspends)))
     case "Declaration":
       return deriveDeclaration(ast, suspends)
     case "Arrays":
-      return [containerOfArray(ast)]
+      return [arrayContainer(ast)]
     case "Objects":
-      return [containerOfObject(ast)]
+      return [objectContainer(ast)]
     case "Literal":
-      return [literalOf(ast)]
+      return [toLiteral(ast)]
     case "Enum":
       return ast.enums.map(([, value]) => literal(value))
     case "Number":
@@ -159,52 +159,52 @@ const deriveUntransformed = (ast: SchemaAST.AST, suspends: number): Mask => {
   }
 }
 
-const literalOf = ({ literal: value }: SchemaAST.Literal) => literal(Predicate.isBigInt(value) ? String(value) : value)
+const toLiteral = ({ literal: value }: SchemaAST.Literal) => literal(Predicate.isBigInt(value) ? String(value) : value)
 
 /** Effect's own declarations, and classes, store a type parameter only where their JSON form names it. */
 const deriveDeclaration = (ast: SchemaAST.Declaration, suspends: number): Mask => {
-  const link = jsonLinkOf(ast)
+  const link = getJsonLink(ast)
   const isTransparent = link !== undefined &&
-    (isPassthrough(link) || String(representationOf(ast)).startsWith("effect/schema/"))
+    (isPassthrough(link) || String(representationId(ast)).startsWith("effect/schema/"))
   if (!isTransparent && reachesSecret(ast.typeParameters)) return SECRET
   return link === undefined ? ANY : derive(link.to, suspends)
 }
 
-const containerOfArray = ({ elements, rest }: SchemaAST.Arrays): Container => ({
+const arrayContainer = ({ elements, rest }: SchemaAST.Arrays): Container => ({
   isArray: true,
-  discriminants: discriminantsOf(elements.map((type, index) => ({ name: index, type }))),
-  entries: new Map(elements.map((type, index) => [String(index), () => maskOfAst(type)])),
+  discriminants: findDiscriminants(elements.map((type, index) => ({ name: index, type }))),
+  entries: new Map(elements.map((type, index) => [String(index), () => getAstMask(type)])),
   // `rest` includes the elements after the variadic one, which have no fixed index.
-  rest: () => union(...rest.map(maskOfAst))
+  rest: () => union(...rest.map(getAstMask))
 })
 
-const containerOfObject = ({ indexSignatures, propertySignatures }: SchemaAST.Objects): Container => ({
+const objectContainer = ({ indexSignatures, propertySignatures }: SchemaAST.Objects): Container => ({
   isArray: false,
-  discriminants: discriminantsOf(propertySignatures),
-  entries: new Map(propertySignatures.map(({ name, type }) => [String(name), () => maskOfAst(type)])),
-  rest: () => union(...indexSignatures.map(({ type }) => maskOfAst(type)))
+  discriminants: findDiscriminants(propertySignatures),
+  entries: new Map(propertySignatures.map(({ name, type }) => [String(name), () => getAstMask(type)])),
+  rest: () => union(...indexSignatures.map(({ type }) => getAstMask(type)))
 })
 
-const discriminantsOf = (
+const findDiscriminants = (
   fields: ReadonlyArray<{ readonly name: PropertyKey; readonly type: SchemaAST.AST }>
 ): Container["discriminants"] =>
   fields.flatMap(({ name, type }) =>
     SchemaAST.isLiteral(type) && type.encoding === undefined && !SchemaAST.isOptional(type)
-      ? [[String(name), literalOf(type)] as const]
+      ? [[String(name), toLiteral(type)] as const]
       : []
   )
 
 // --- transformations ---
 
-const encoderOf = ({ transformation }: SchemaAST.Link) =>
+const getEncoder = ({ transformation }: SchemaAST.Link) =>
   transformation._tag === "Transformation" ? transformation.encode : undefined
 
-const isPassthrough = (link: SchemaAST.Link): boolean => encoderOf(link)?._tag === "Passthrough"
+const isPassthrough = (link: SchemaAST.Link): boolean => getEncoder(link)?._tag === "Passthrough"
 
 /** Runs the encoder of a link on placeholders, to see where it puts them. `undefined` if it is effectful or throws. */
 const probe = (link: SchemaAST.Link, input: unknown): unknown =>
   tryOr(() => {
-    const encoder = encoderOf(link)
+    const encoder = getEncoder(link)
     if (encoder?._tag === "Transform") return encoder.transform(input)
     return encoder?._tag === "TransformOptional"
       ? Option.getOrUndefined(encoder.transform(Option.some(input)))
@@ -213,14 +213,14 @@ const probe = (link: SchemaAST.Link, input: unknown): unknown =>
 
 /** Whether a link passes on the content of an `Option` with its `Redacted` wrappers, which its target must then declare. */
 const unwrapsOption = (ast: SchemaAST.AST, link: SchemaAST.Link): boolean => {
-  if (representationOf(ast) !== "effect/schema/Option") return false
-  const [content] = partsOf(ast)
+  if (representationId(ast) !== "effect/schema/Option") return false
+  const [content] = childNodes(ast)
   const placeholder = Symbol()
   return SchemaAST.toType(content!) === content && probe(link, Option.some(placeholder)) === placeholder
 }
 
 /** The mask of a struct after a link that only renames its fields, as `Schema.encodeKeys` does; otherwise secret. */
-const renamed = (input: Mask[number], link: SchemaAST.Link): Mask => {
+const deriveRenamed = (input: Mask[number], link: SchemaAST.Link): Mask => {
   if (!isContainer(input) || input.isArray || input.rest().length > 0 || !SchemaAST.isObjects(link.to)) return SECRET
   const names = new Map<unknown, string>(Array.from(input.entries.keys(), (name) => [Symbol(), name]))
   const output = probe(link, Object.fromEntries(Array.from(names, ([placeholder, name]) => [name, placeholder])))

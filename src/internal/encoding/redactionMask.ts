@@ -45,23 +45,23 @@ export const union = (...masks: ReadonlyArray<Mask>): Mask =>
 
 /** The mask of an entry of a value that `mask` describes. */
 export const child = (mask: Mask, name: string): Mask =>
-  union(...mask.map((one) => {
-    if (isContainer(one)) return (one.entries.get(name) ?? one.rest)()
-    return one === "any" || one === "secret" ? [one] : UNKNOWN
+  union(...mask.map((alternative) => {
+    if (isContainer(alternative)) return (alternative.entries.get(name) ?? alternative.rest)()
+    return alternative === "any" || alternative === "secret" ? [alternative] : UNKNOWN
   }))
 
 /** The alternatives that describe the top level of `data`; `undefined` if `data` must be hidden. */
 export const match = (mask: Mask, data: unknown): Mask | undefined => {
   if (mask.includes("secret")) return undefined
   if (data === null || data === undefined) return mask
-  const matching = mask.filter((one) => describes(one, data))
+  const matching = mask.filter((alternative) => describes(alternative, data))
   return matching.length === 0 ? undefined : matching
 }
 
-const describes = (one: Mask[number], data: {}): boolean => {
-  if (!isContainer(one)) return one === "any" || one === typeof data || (one[0] === "=" && isLiteral(one, data))
-  return isNested(data) && one.isArray === Array.isArray(data) &&
-    one.discriminants.every(([name, value]) => isLiteral(value, data[name]))
+const describes = (alternative: Mask[number], data: {}): boolean => {
+  if (!isContainer(alternative)) return alternative === "any" || alternative === typeof data || (alternative[0] === "=" && isLiteral(alternative, data))
+  return isNested(data) && alternative.isArray === Array.isArray(data) &&
+    alternative.discriminants.every(([name, value]) => isLiteral(value, data[name]))
 }
 
 const isLiteral = (expected: Scalar, data: unknown): boolean =>

@@ -21,11 +21,11 @@ type Representation = SchemaRepresentation.Representation
 type Transformation = SchemaTransformation.Transformation<any, any>
 
 /** A schema can generate new schemas without end. Parts beyond these limits accept any value. */
-const NODES_LIMIT = 10_000
-const REFERENCES_LIMIT = 100
+const MAX_NODES = 10_000
+const MAX_REFERENCES = 100
 
 /** Maximum size of a description after decompression. */
-const JSON_LIMIT_BYTES = 16_000_000
+const MAX_JSON_BYTES = 16_000_000
 
 const ANY: Representation = { _tag: "Any", checks: [] }
 
@@ -64,42 +64,42 @@ const parsesJson = (transformation: Transformation): boolean => {
     representation.content.schema !== undefined
 }
 
-const nameOf = ({ transformation }: SchemaAST.Link): string | undefined => {
+const transformationName = ({ transformation }: SchemaAST.Link): string | undefined => {
   if (transformation._tag !== "Transformation") return undefined
-  for (const [name, known] of TRANSFORMATIONS) if (known === transformation) return name
+  for (const [name, candidate] of TRANSFORMATIONS) if (candidate === transformation) return name
   return parsesJson(transformation as Transformation) ? JSON_STRING : undefined
 }
 
 /** The steps of decoding, in order: each link leads from its `to` into the node beside it. */
-const stepsOf = (ast: SchemaAST.AST): ReadonlyArray<readonly [link: SchemaAST.Link, into: SchemaAST.AST]> =>
-  (ast.encoding ?? []).map((link, at, links) => [...stepsOf(link.to), [link, links[at - 1]?.to ?? ast] as const])
+const decodingSteps = (ast: SchemaAST.AST): ReadonlyArray<readonly [link: SchemaAST.Link, into: SchemaAST.AST]> =>
+  (ast.encoding ?? []).map((link, index, links) => [...decodingSteps(link.to), [link, links[index - 1]?.to ?? ast] as const])
     .toReversed().flat()
 
-const encodedOf = (ast: SchemaAST.AST): SchemaAST.AST => stepsOf(ast)[0]?.[0].to ?? ast
+const encodedNode = (ast: SchemaAST.AST): SchemaAST.AST => decodingSteps(ast)[0]?.[0].to ?? ast
 
 /** Middleware, such as `Schema.catchDecoding`, can accept a value that the schema inside it rejects. */
 const canRecover = (ast: SchemaAST.AST): boolean =>
-  stepsOf(ast).some(([link]) => link.transformation._tag === "Middleware")
+  decodingSteps(ast).some(([link]) => link.transformation._tag === "Middleware")
 
 const PRIMITIVES: ReadonlySet<string> = new Set(["String", "Number", "BigInt"])
 
 /** The state of one description. Suspended schemas are described last, so that the limits cut off the deepest parts. */
-interface Walk {
+interface Traversal {
   readonly suspended: Map<SchemaAST.AST, string>
   nodes: number
 }
 
-const represent = (ast: SchemaAST.AST, walk: Walk): Representation => {
-  if (walk.nodes++ > NODES_LIMIT || canRecover(ast)) return ANY
-  let result = representNode(encodedOf(ast), walk) ?? representJsonForm(encodedOf(ast), walk)
-  for (const [link, into] of stepsOf(ast)) {
+const represent = (ast: SchemaAST.AST, traversal: Traversal): Representation => {
+  if (traversal.nodes++ > MAX_NODES || canRecover(ast)) return ANY
+  let result = representNode(encodedNode(ast), traversal) ?? representJsonForm(encodedNode(ast), traversal)
+  for (const [link, into] of decodingSteps(ast)) {
     // a container may have parts that were left out, and then the description would decode it to another value
-    const name = PRIMITIVES.has(link.to._tag) ? nameOf(link) : undefined
+    const name = PRIMITIVES.has(link.to._tag) ? transformationName(link) : undefined
     if (name === undefined) break
     result = {
       _tag: "Declaration",
       representation: { id: TransformationReviver.id, payload: name },
-      typeParameters: [result, representNode(into, walk) ?? ANY],
+      typeParameters: [result, representNode(into, traversal) ?? ANY],
       checks: []
     }
   }
@@ -107,25 +107,25 @@ const represent = (ast: SchemaAST.AST, walk: Walk): Representation => {
 }
 
 /** A type that the application declared is described by the JSON form that it declares. */
-const representJsonForm = (ast: SchemaAST.AST, walk: Walk): Representation => {
+const representJsonForm = (ast: SchemaAST.AST, traversal: Traversal): Representation => {
   const json = Schema.toCodecJson(Schema.make<AnySchema>(ast)).ast.encoding?.at(-1)?.to
-  return json === undefined ? ANY : represent(json, walk)
+  return json === undefined ? ANY : represent(json, traversal)
 }
 
-const representChecks = (checks: SchemaAST.Checks | undefined, walk: Walk): Array<SchemaRepresentation.Check> =>
+const representChecks = (checks: SchemaAST.Checks | undefined, traversal: Traversal): Array<SchemaRepresentation.Check> =>
   (checks ?? []).flatMap((check): Array<SchemaRepresentation.Check> => {
-    if (check._tag === "FilterGroup") return representChecks(check.checks, walk)
-    const known = check.annotations?.representation
-    if (known === undefined || !REVIVER_IDS.has(known.id)) return []
-    const schemas = (known.schemas ?? []).map((schema) => represent(SchemaAST.toType(schema), walk))
-    return [{ _tag: "Filter", representation: { ...known, schemas }, aborted: check.aborted }]
+    if (check._tag === "FilterGroup") return representChecks(check.checks, traversal)
+    const representation = check.annotations?.representation
+    if (representation === undefined || !REVIVER_IDS.has(representation.id)) return []
+    const schemas = (representation.schemas ?? []).map((schema) => represent(SchemaAST.toType(schema), traversal))
+    return [{ _tag: "Filter", representation: { ...representation, schemas }, aborted: check.aborted }]
   })
 
 /** One node without its own encoding; `undefined` for a declared type that Effect cannot restore. */
-const representNode = (ast: SchemaAST.AST, walk: Walk): Representation | undefined => {
-  const checks = representChecks(ast.checks, walk)
-  const child = (part: SchemaAST.AST) => represent(part, walk)
-  const member = (part: SchemaAST.AST) => ({ type: child(part), isOptional: SchemaAST.isOptional(encodedOf(part)) })
+const representNode = (ast: SchemaAST.AST, traversal: Traversal): Representation | undefined => {
+  const checks = representChecks(ast.checks, traversal)
+  const child = (part: SchemaAST.AST) => represent(part, traversal)
+  const member = (part: SchemaAST.AST) => ({ type: child(part), isOptional: SchemaAST.isOptional(encodedNode(part)) })
   switch (ast._tag) {
     case "Declaration": {
       const representation = ast.annotations?.["representation"] as SchemaRepresentation.Declaration["representation"]
@@ -135,9 +135,9 @@ const representNode = (ast: SchemaAST.AST, walk: Walk): Representation | undefin
     }
     case "Suspend": {
       const target = ast.thunk()
-      const { size } = walk.suspended
-      if (!walk.suspended.has(target) && size < REFERENCES_LIMIT) walk.suspended.set(target, `nested value ${size + 1}`)
-      const $ref = walk.suspended.get(target)
+      const { size } = traversal.suspended
+      if (!traversal.suspended.has(target) && size < MAX_REFERENCES) traversal.suspended.set(target, `nested value ${size + 1}`)
+      const $ref = traversal.suspended.get(target)
       return $ref === undefined ? ANY : { _tag: ast._tag, thunk: { _tag: "Reference", $ref }, checks: [] }
     }
     case "Objects":
@@ -176,22 +176,22 @@ const representNode = (ast: SchemaAST.AST, walk: Walk): Representation | undefin
 const descriptions = new WeakMap<object, Uint8Array | undefined>()
 
 /** The description of a schema; `undefined` for one that has no JSON form. */
-export const descriptionOf = (schema: AnySchema): Uint8Array | undefined => {
+export const describeSchema = (schema: AnySchema): Uint8Array | undefined => {
   if (!descriptions.has(schema)) descriptions.set(schema, tryOr(() => describe(schema), undefined))
   return descriptions.get(schema)
 }
 
 const describe = (schema: AnySchema): Uint8Array => {
-  const walk: Walk = { suspended: new Map(), nodes: 0 }
-  const representation = represent(schema.ast, walk)
+  const traversal: Traversal = { suspended: new Map(), nodes: 0 }
+  const representation = represent(schema.ast, traversal)
   const references: Record<string, Representation> = {}
   // the map grows while it is iterated
-  for (const [target, name] of walk.suspended) references[name] = represent(target, walk)
+  for (const [target, name] of traversal.suspended) references[name] = represent(target, traversal)
   return new Uint8Array(deflateRawSync(JSON.stringify(SchemaRepresentation.toJson({ representation, references }))))
 }
 
 /** Tells descriptions apart: it differs between application versions whose schemas differ in a described part. */
-export const checksumOf = (description: Uint8Array | undefined): number | undefined => description && crc32(description)
+export const descriptionChecksum = (description: Uint8Array | undefined): number | undefined => description && crc32(description)
 
 /** One way in which a value does not match a description. */
 export interface Mismatch {
@@ -205,9 +205,9 @@ const formatIssue = SchemaIssue.makeFormatterStandardSchemaV1()
  * All mismatches of a JSON value, excess properties included; `undefined` if the description cannot be used, because it is
  * damaged or was written with a newer version of Effect.
  */
-export const mismatchesOf = (description: Uint8Array, value: unknown): ReadonlyArray<Mismatch> | undefined =>
+export const findMismatches = (description: Uint8Array, value: unknown): ReadonlyArray<Mismatch> | undefined =>
   tryOr(() => {
-    const json = inflateRawSync(description, { maxOutputLength: JSON_LIMIT_BYTES }).toString()
+    const json = inflateRawSync(description, { maxOutputLength: MAX_JSON_BYTES }).toString()
     const document = SchemaRepresentation.fromJson(JSON.parse(json))
     const schema = SchemaRepresentation.fromRepresentation(document, { revivers: REVIVERS }) as AnySchema
     const options = { errors: "all", onExcessProperty: "error" } as const

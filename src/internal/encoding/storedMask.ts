@@ -9,8 +9,8 @@ import * as Schema from "effect/Schema"
 import { child, type Container, isContainer, type Mask, type Scalar, SECRET, union } from "./redactionMask.ts"
 
 /** Limits for a schema that is infinite because it builds a new schema at each level. Parts beyond them are secret. */
-const NODES_LIMIT = 2_000
-const DEPTH_LIMIT = 32
+const MAX_NODES = 2_000
+const MAX_DEPTH = 32
 
 const StoredScalar = Schema.declare((value): value is Scalar => Predicate.isString(value))
 
@@ -29,17 +29,17 @@ const decodeTable = Schema.decodeUnknownOption(Schema.Array(Node))
 
 /** The mask of a stored table. A damaged table hides everything. */
 export const decodeMask = (data: unknown): Mask => {
-  const at = (index: number) => (): Mask => masks[index] ?? SECRET
+  const lazyMask = (index: number) => (): Mask => masks[index] ?? SECRET
   const masks = Option.getOrElse(decodeTable(data), () => []).map(([scalars, containers]): Mask => [
     ...scalars,
     ...containers.map(([isArray, discriminants, entries, rest]) => ({
       isArray,
       discriminants,
-      entries: new Map(entries.map(([name, index]) => [name, at(index)])),
-      rest: at(rest)
+      entries: new Map(entries.map(([name, index]) => [name, lazyMask(index)])),
+      rest: lazyMask(rest)
     }))
   ])
-  return at(0)()
+  return lazyMask(0)()
 }
 
 /** The table of a mask, as a JSON value. */
@@ -51,22 +51,22 @@ export const marksSecret = (mask: Mask): boolean => tabulate(mask).some(([scalar
 /** Subset construction, breadth first: one node for each set of alternatives that some position can have. */
 const tabulate = (root: Mask): ReadonlyArray<Node> => {
   const ids = new Map<Mask[number], number>()
-  const idOf = (one: Mask[number]) => ids.get(one) ?? ids.set(one, ids.size).size - 1
+  const idOf = (alternative: Mask[number]) => ids.get(alternative) ?? ids.set(alternative, ids.size).size - 1
   const indexes = new Map<string, number>()
   const pending: Array<{ readonly mask: Mask; readonly depth: number }> = []
   const indexOf = (mask: Mask, depth: number): number => {
     const key = mask.map(idOf).sort().join()
-    const known = indexes.get(key)
-    if (known !== undefined) return known
-    if (mask.some(isContainer) && (depth > DEPTH_LIMIT || pending.length >= NODES_LIMIT)) return indexOf(SECRET, depth)
+    const existing = indexes.get(key)
+    if (existing !== undefined) return existing
+    if (mask.some(isContainer) && (depth > MAX_DEPTH || pending.length >= MAX_NODES)) return indexOf(SECRET, depth)
     indexes.set(key, pending.length)
     return pending.push({ mask, depth }) - 1
   }
   indexOf(union(root), 0)
   const table: Array<Node> = []
   for (const { depth, mask } of pending) {
-    const scalars = mask.filter((one): one is Scalar => !isContainer(one)).sort()
-    table.push([scalars, groupsOf(mask).map((group) => mergeGroup(group, (inner) => indexOf(inner, depth + 1)))])
+    const scalars = mask.filter((alternative): alternative is Scalar => !isContainer(alternative)).sort()
+    table.push([scalars, groupContainers(mask).map((group) => mergeGroup(group, (inner) => indexOf(inner, depth + 1)))])
   }
   return table
 }
@@ -74,8 +74,8 @@ const tabulate = (root: Mask): ReadonlyArray<Node> => {
 const sortedDiscriminants = ({ discriminants }: Container) => discriminants.toSorted(([a], [b]) => a < b ? -1 : 1)
 
 /** The containers of a mask, grouped by the values that they match. */
-const groupsOf = (mask: Mask): ReadonlyArray<ReadonlyArray<Container>> => {
-  const groups = Map.groupBy(mask.filter(isContainer), (one) => JSON.stringify([one.isArray, sortedDiscriminants(one)]))
+const groupContainers = (mask: Mask): ReadonlyArray<ReadonlyArray<Container>> => {
+  const groups = Map.groupBy(mask.filter(isContainer), (alternative) => JSON.stringify([alternative.isArray, sortedDiscriminants(alternative)]))
   return [...groups.keys()].sort().map((key) => groups.get(key)!)
 }
 

@@ -18,13 +18,13 @@ const isNumber = (value: unknown): boolean => typeof value === "number" && !Numb
 const hasOnly = (input: object, names: ReadonlySet<string>): boolean =>
   Object.entries(input).every(([name, value]) => value === undefined || names.has(name) && isNumber(value))
 
-const saysDuration = (input: unknown): boolean => {
+const isDurationInput = (input: unknown): boolean => {
   if (typeof input !== "object" || input === null || Duration.isDuration(input)) return !Number.isNaN(input)
   if (Array.isArray(input)) return input.every(isNumber)
   return hasOnly(input, UNITS) && [...UNITS].some((unit) => isNumber(Reflect.get(input, unit)))
 }
 
-const saysTime = (input: unknown): boolean => {
+const isTimeInput = (input: unknown): boolean => {
   if (typeof input === "string") return YEAR.test(input)
   if (typeof input !== "object" || input === null) return isNumber(input)
   if (input instanceof Date || "epochMilliseconds" in input) return true
@@ -33,15 +33,15 @@ const saysTime = (input: unknown): boolean => {
 }
 
 /** A duration in milliseconds, which can be negative or infinite; `NaN` for what is none. */
-export const millisOfDuration = (input: unknown): number =>
+export const durationToMillis = (input: unknown): number =>
   tryOr(
-    () => saysDuration(input) ? Duration.toMillis(Duration.fromInputUnsafe(input as Duration.Input)) : Number.NaN,
+    () => isDurationInput(input) ? Duration.toMillis(Duration.fromInputUnsafe(input as Duration.Input)) : Number.NaN,
     Number.NaN
   )
 
 /** A time in milliseconds since 1970; `NaN` for what is none. */
-export const millisOfTime = (input: unknown): number =>
+export const timeToMillis = (input: unknown): number =>
   tryOr(
-    () => saysTime(input) ? DateTime.toEpochMillis(DateTime.makeUnsafe(input as DateTime.DateTime.Input)) : Number.NaN,
+    () => isTimeInput(input) ? DateTime.toEpochMillis(DateTime.makeUnsafe(input as DateTime.DateTime.Input)) : Number.NaN,
     Number.NaN
   )

@@ -32,7 +32,7 @@ export const append = (tx: Attempt, prefix: Uint8Array, bytes: Uint8Array): void
   const count = Math.max(1, Math.ceil(bytes.length / CHUNK_BYTES))
   for (let i = 0; i < count; i++) {
     const packed = Tuple.packVersionstamped([stamp, i, count], prefix)
-    tx.setVersionstampedKey(packed.bytes, packed.position, Bytes.part(bytes, i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES))
+    tx.setVersionstampedKey(packed.bytes, packed.position, Bytes.readonlySlice(bytes, i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES))
   }
 }
 
@@ -121,7 +121,7 @@ export const formatId = (prefix: Uint8Array, { keys, stamp }: ChunkedValue): str
 export const rangeForId = (prefix: Uint8Array, id: string): Tuple.KeyRange | undefined => {
   if (id.startsWith(INVALID_KEY_ID_PREFIX)) {
     const hex = id.slice(INVALID_KEY_ID_PREFIX.length)
-    return /^([0-9a-f]{2})+$/.test(hex) ? Bytes.single(Bytes.concat(prefix, Buffer.from(hex, "hex"))) : undefined
+    return /^([0-9a-f]{2})+$/.test(hex) ? Bytes.singleKeyRange(Bytes.concat(prefix, Buffer.from(hex, "hex"))) : undefined
   }
   const stamp = parseStamp(id)
   if (stamp === undefined) return undefined

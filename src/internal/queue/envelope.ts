@@ -4,7 +4,7 @@
  * throwing.
  */
 import * as Result from "effect/Result"
-import { packData, packValue, type Problem, unpackValue } from "../encoding/codec.ts"
+import { tryPackValue, packValue, type CodecProblem, unpackValue } from "../encoding/codec.ts"
 import { encodeTraceContext, decodeTraceContext, type TraceContext } from "../telemetry/traceContext.ts"
 import { INSTANCE_BYTES, isTime } from "../tenant/limits.ts"
 
@@ -64,8 +64,8 @@ const toArray = (
 ]
 
 /** Encodes a message. Fails with the path and the reason if part of the payload cannot be stored. */
-export const tryEncode = (envelope: Envelope): Result.Result<Uint8Array, Problem> =>
-  Result.mapError(packData(toArray(envelope)), ({ field, problem }) => ({ field: field.replace(/^2\.?/, ""), problem }))
+export const tryEncode = (envelope: Envelope): Result.Result<Uint8Array, CodecProblem> =>
+  Result.mapError(tryPackValue(toArray(envelope)), ({ field, problem }) => ({ field: field.replace(/^2\.?/, ""), problem }))
 
 /** Encodes a message whose payload is known to be storable. */
 export const encode = (envelope: Envelope): Uint8Array => packValue(toArray(envelope))

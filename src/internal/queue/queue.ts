@@ -14,7 +14,7 @@ import type { Transaction } from "../../Transaction.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import * as Counters from "../encoding/counters.ts"
-import { lengthOf } from "../encoding/tuple/element.ts"
+import { intrinsicLength } from "../encoding/tuple/element.ts"
 import { allReads } from "../runtime/eager.ts"
 import { isTime } from "../tenant/limits.ts"
 import type { Attempt } from "../transaction/attempt.ts"
@@ -57,7 +57,7 @@ const decodeHeader = (bytes: Uint8Array): Header => {
 
 const withHeader = (message: Uint8Array, attempts: number, firstSeenMillis: number | undefined): Uint8Array => {
   const length = firstSeenMillis === undefined ? HEADER_BYTES : EXTENDED_HEADER_BYTES
-  const bytes = Bytes.reserve(length + lengthOf(message))
+  const bytes = Bytes.allocUnsafe(length + intrinsicLength(message))
   const cappedAttempts = Math.min(MAX_ATTEMPTS, attempts)
   Bytes.writeUint32(bytes, 0, firstSeenMillis === undefined ? cappedAttempts : cappedAttempts + FIRST_SEEN_FLAG)
   if (firstSeenMillis !== undefined) new DataView(bytes.buffer, bytes.byteOffset).setFloat64(HEADER_BYTES, firstSeenMillis)
@@ -73,11 +73,11 @@ const toItem = (value: Chunks.ChunkedValue): Item => {
     bytes: value.bytes,
     attempts,
     firstSeenMillis,
-    message: Bytes.part(value.bytes, bytes)
+    message: Bytes.readonlySlice(value.bytes, bytes)
   }
 }
 
-export const stripHeader = (bytes: Uint8Array): Uint8Array => Bytes.part(bytes, decodeHeader(bytes).bytes)
+export const stripHeader = (bytes: Uint8Array): Uint8Array => Bytes.readonlySlice(bytes, decodeHeader(bytes).bytes)
 
 /** Appends a message to the queue. `attempts` is the number of delivery attempts that have already failed. */
 export const push = (tx: Attempt, keys: QueueKeys, message: Uint8Array, attempts = 0): void => {
@@ -123,13 +123,13 @@ export const peekChunked = (
 export const take = (tx: Attempt, keys: QueueKeys, items: ReadonlyArray<Item>): void => {
   if (items.length === 0) return
   for (const item of items) clearChunked(tx, item)
-  tx.add(keys.pop, Counters.amountBytes(items.length))
+  tx.add(keys.pop, Counters.encode(items.length))
 }
 
 /** Clears a value that was read by snapshot, and adds read conflicts so that only one transaction can clear it. */
 export const clearChunked = (tx: Attempt, value: Chunks.ChunkedValue): void => {
   for (const key of value.keys) {
-    tx.addReadConflict(Bytes.single(key))
+    tx.addReadConflict(Bytes.singleKeyRange(key))
     tx.clear(key)
   }
 }
@@ -142,7 +142,7 @@ export const length = (tx: Attempt, keys: QueueKeys): Effect.Effect<number> =>
       tx.get(keys.pop, true),
       keys.countDetached?.(tx) ?? Effect.succeed(0)
     ]),
-    ([pushed, popped, detached]) => Number(Counters.readBigint(pushed) - Counters.readBigint(popped)) + detached
+    ([pushed, popped, detached]) => Number(Counters.decodeBigInt(pushed) - Counters.decodeBigInt(popped)) + detached
   )
 
 /**
@@ -151,15 +151,15 @@ export const length = (tx: Attempt, keys: QueueKeys): Effect.Effect<number> =>
  */
 export const clearCountersIfEmpty = (tx: Attempt, keys: QueueKeys): Effect.Effect<void> =>
   Effect.map(allReads([tx.get(keys.push, true), tx.get(keys.pop)]), ([pushed, popped]) => {
-    if (pushed === undefined || Counters.readBigint(pushed) !== Counters.readBigint(popped)) return
-    tx.addReadConflict(Bytes.single(keys.push))
+    if (pushed === undefined || Counters.decodeBigInt(pushed) !== Counters.decodeBigInt(popped)) return
+    tx.addReadConflict(Bytes.singleKeyRange(keys.push))
     tx.clear(keys.push)
     tx.clear(keys.pop)
   })
 
 /** Reads a counter with a snapshot read. */
 export const count = (tx: Attempt, key: Uint8Array): Effect.Effect<number> =>
-  Effect.map(tx.get(key, true), Counters.read)
+  Effect.map(tx.get(key, true), Counters.decode)
 
 /**
  * Increments an item's failed delivery attempts, if the stored item is unchanged since it was read (rule R12). Returns

@@ -12,22 +12,22 @@
  *    the clock is put forward, unless `onGap` says otherwise.
  */
 import * as Effect from "effect/Effect"
-import { type Fields, firstFrom } from "./calendar.ts"
-import { DAY_MILLIS, firstChange, type Zone } from "./timeZone.ts"
+import { type CronFields, nextWallTime } from "./calendar.ts"
+import { DAY_MILLIS, findTransition, type ZoneOffset } from "./timeZone.ts"
 
-export interface Ticks {
+export interface RecurrenceRule {
   /** The first tick after a time, in milliseconds since 1970; `undefined` when none ever comes. */
   readonly next: (afterMillis: number) => number | undefined
 }
 
 /** A tick each so many milliseconds, from a first one on: that and all later ones are ticks. */
-export const every = (firstMillis: number, periodMillis: number): Ticks => ({
+export const fixedInterval = (firstMillis: number, periodMillis: number): RecurrenceRule => ({
   next: (afterMillis) =>
     firstMillis + Math.max(0, Math.floor((afterMillis - firstMillis) / periodMillis) + 1) * periodMillis
 })
 
 /** What happens to the wall times of an expression with hours of its own where the clock is changed. */
-export interface Changes {
+export interface DstPolicy {
   readonly onOverlap: "earlier" | "later" | "both"
   readonly onGap: "run" | "skip"
 }
@@ -36,51 +36,51 @@ export interface Changes {
 const STEP_MILLIS = DAY_MILLIS
 
 /** Where the search goes on after a tick that is none because its wall time is shown twice, or `undefined` if it is one. */
-const afterRepeated = (
-  zone: Zone,
-  onOverlap: Changes["onOverlap"],
-  tick: number,
+const skipRepeatedTime = (
+  offsetAt: ZoneOffset,
+  onOverlap: DstPolicy["onOverlap"],
+  occurrence: number,
   offset: number
 ): number | undefined => {
   if (onOverlap === "both") return undefined
-  const other = onOverlap === "earlier" ? zone(tick - STEP_MILLIS) : zone(tick + STEP_MILLIS)
-  const shift = Math.abs(other - offset)
+  const otherOffset = onOverlap === "earlier" ? offsetAt(occurrence - STEP_MILLIS) : offsetAt(occurrence + STEP_MILLIS)
+  const shift = Math.abs(otherOffset - offset)
   const isEarlier = onOverlap === "earlier"
   // only a clock that is put back shows a time twice
-  if (isEarlier ? other <= offset : other >= offset) return undefined
-  const twin = isEarlier ? tick - shift : tick + shift
-  if (zone(twin) !== other) return undefined
-  const changedAt = firstChange(zone, Math.min(twin, tick), Math.max(twin, tick))!
-  return isEarlier ? changedAt + shift : changedAt
+  if (isEarlier ? otherOffset <= offset : otherOffset >= offset) return undefined
+  const duplicate = isEarlier ? occurrence - shift : occurrence + shift
+  if (offsetAt(duplicate) !== otherOffset) return undefined
+  const transition = findTransition(offsetAt, Math.min(duplicate, occurrence), Math.max(duplicate, occurrence))!
+  return isEarlier ? transition + shift : transition
 }
 
 /** The ticks of an expression; `changes` only if it has hours of its own. */
-export const onCalendar = (fields: Fields, zone: Zone, changes: Changes | undefined): Ticks => ({
+export const cronRecurrence = (fields: CronFields, offsetAt: ZoneOffset, dstPolicy: DstPolicy | undefined): RecurrenceRule => ({
   next: (afterMillis) => {
     // the first moment that can be a tick, and a moment from which on the offset is known, one before it at first: the
     // first moment can be that of a change
     let from = Math.floor(afterMillis / 1_000) * 1_000 + 1_000
     let since = from - 1_000
     for (;;) {
-      const offset = zone(since)
-      const wall = firstFrom(fields, from + offset)
-      if (wall === undefined) return undefined
-      const tick = wall - offset
+      const offset = offsetAt(since)
+      const wallTime = nextWallTime(fields, from + offset)
+      if (wallTime === undefined) return undefined
+      const occurrence = wallTime - offset
       const until = since + STEP_MILLIS
-      const changedAt = firstChange(zone, since, until)
-      if (tick < (changedAt ?? until)) {
-        const goOn = changes === undefined ? undefined : afterRepeated(zone, changes.onOverlap, tick, offset)
-        if (goOn === undefined) return tick
-        from = goOn
-        since = goOn
-      } else if (changedAt !== undefined) {
+      const transition = findTransition(offsetAt, since, until)
+      if (occurrence < (transition ?? until)) {
+        const resumeAt = dstPolicy === undefined ? undefined : skipRepeatedTime(offsetAt, dstPolicy.onOverlap, occurrence, offset)
+        if (resumeAt === undefined) return occurrence
+        from = resumeAt
+        since = resumeAt
+      } else if (transition !== undefined) {
         // the wall goes on somewhere else: what it skips ends there
-        if (changes?.onGap === "run" && wall < changedAt + zone(changedAt)) return changedAt
-        from = changedAt
-        since = changedAt
+        if (dstPolicy?.onGap === "run" && wallTime < transition + offsetAt(transition)) return transition
+        from = transition
+        since = transition
       } else {
         // nothing before the tick can be one, whatever becomes of the offset: no change moves the wall by two days
-        from = Math.max(until, tick - 2 * STEP_MILLIS)
+        from = Math.max(until, occurrence - 2 * STEP_MILLIS)
         since = from
       }
     }
@@ -88,84 +88,84 @@ export const onCalendar = (fields: Fields, zone: Zone, changes: Changes | undefi
 })
 
 /** Nothing is looked for further back: the widest gap between two ticks is that of 29 February on a day of the week. */
-const BACK_LIMIT_MILLIS = 41 * 366 * DAY_MILLIS
+const MAX_LOOKBACK_MILLIS = 41 * 366 * DAY_MILLIS
 
 /**
  * The latest tick up to a time, itself included; `undefined` if there is none. It is found fastest when it lies about
  * `guessMillis` back.
  */
-export const latestTick = ({ next }: Ticks, upToMillis: number, guessMillis = 1_000): number | undefined => {
-  const isPast = (tick: number | undefined): tick is number => tick !== undefined && tick <= upToMillis
-  let back = guessMillis
-  while (!isPast(next(upToMillis - back))) {
-    if (back > BACK_LIMIT_MILLIS) return undefined
-    back *= 2
+export const latestOccurrence = ({ next }: RecurrenceRule, upToMillis: number, guessMillis = 1_000): number | undefined => {
+  const isPast = (occurrence: number | undefined): occurrence is number => occurrence !== undefined && occurrence <= upToMillis
+  let lookback = guessMillis
+  while (!isPast(next(upToMillis - lookback))) {
+    if (lookback > MAX_LOOKBACK_MILLIS) return undefined
+    lookback *= 2
   }
-  let tick = next(upToMillis - back)!
-  let late = upToMillis
-  while (isPast(next(tick))) {
-    const middle = Math.floor((tick + late) / 2)
+  let occurrence = next(upToMillis - lookback)!
+  let upperBound = upToMillis
+  while (isPast(next(occurrence))) {
+    const middle = Math.floor((occurrence + upperBound) / 2)
     const later = next(middle)
-    if (isPast(later)) tick = later
-    else late = middle
+    if (isPast(later)) occurrence = later
+    else upperBound = middle
   }
-  return tick
+  return occurrence
 }
 
 /** The ticks after a time up to another, at most so many of them, the first ones. */
-export const ticksBetween = (
-  { next }: Ticks,
+export const occurrencesBetween = (
+  { next }: RecurrenceRule,
   afterMillis: number,
   upToMillis: number,
   limit: number
 ): ReadonlyArray<number> => {
-  const ticks: Array<number> = []
-  let tick = next(afterMillis)
-  while (tick !== undefined && tick <= upToMillis && ticks.length < limit) {
-    ticks.push(tick)
-    tick = next(tick)
+  const occurrences: Array<number> = []
+  let occurrence = next(afterMillis)
+  while (occurrence !== undefined && occurrence <= upToMillis && occurrences.length < limit) {
+    occurrences.push(occurrence)
+    occurrence = next(occurrence)
   }
-  return ticks
+  return occurrences
 }
 
 /** So many steps are taken at once: others get their turn between them. */
-const STEPS_AT_ONCE = 200
+const STEPS_PER_YIELD = 200
 
 /**
  * From where on there are at most so many ticks up to a time: `afterMillis`, or the last tick before the latest ones.
  */
-export const startOfLatest = Effect.fnUntraced(function*(
-  ticks: Ticks,
+export const catchUpStart = Effect.fnUntraced(function*(
+  recurrence: RecurrenceRule,
   afterMillis: number,
   upToMillis: number,
   limit: number
 ) {
   let reached = afterMillis
   for (let i = 0; i <= limit; i++) {
-    if (i % STEPS_AT_ONCE === STEPS_AT_ONCE - 1) yield* Effect.yieldNow
-    const next = ticks.next(reached)
+    if (i % STEPS_PER_YIELD === STEPS_PER_YIELD - 1) yield* Effect.yieldNow
+    const next = recurrence.next(reached)
     if (next === undefined || next > upToMillis) return afterMillis
     reached = next
   }
-  let tick = latestTick(ticks, upToMillis)!
+  let occurrence = latestOccurrence(recurrence, upToMillis)!
   let gap = 1_000
   for (let i = 0; i < limit; i++) {
-    if (i % STEPS_AT_ONCE === STEPS_AT_ONCE - 1) yield* Effect.yieldNow
-    const before = latestTick(ticks, tick - 1, gap)!
-    gap = tick - before
-    tick = before
+    if (i % STEPS_PER_YIELD === STEPS_PER_YIELD - 1) yield* Effect.yieldNow
+    const before = latestOccurrence(recurrence, occurrence - 1, gap)!
+    gap = occurrence - before
+    occurrence = before
   }
-  return tick
+  return occurrence
 })
 
 /** Clocks that differ by so much are usual: nobody's is called wrong for it. */
-export const CLOCK_DIFFERENCE_MILLIS = 60_000
+export const MAX_CLOCK_SKEW_MILLIS = 60_000
 
 /**
  * Whether a next tick that was stored lies further ahead than the schedule can reach from now: it was stored by a clock
  * that was wrong, or this one is.
  */
-export const isBeyondReach = ({ next }: Ticks, storedMillis: number, nowMillis: number): boolean => {
-  const furthest = next(nowMillis + CLOCK_DIFFERENCE_MILLIS)
+export const exceedsClockSkew = ({ next }: RecurrenceRule, storedMillis: number, nowMillis: number): boolean => {
+  const furthest = next(nowMillis + MAX_CLOCK_SKEW_MILLIS)
   return furthest === undefined || storedMillis > furthest
 }

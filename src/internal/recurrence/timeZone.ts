@@ -6,16 +6,16 @@ import type * as DateTime from "effect/DateTime"
 export const DAY_MILLIS = 86_400_000
 
 /** The offset of a zone at a time, in milliseconds: what the wall shows less UTC. */
-export type Zone = (utcMillis: number) => number
+export type ZoneOffset = (utcMillis: number) => number
 
-export const UTC: Zone = () => 0
+export const UTC: ZoneOffset = () => 0
 
-const named = new Map<string, Zone>()
+const namedZones = new Map<string, ZoneOffset>()
 
 const NUMBERS = /\d+/g
 
 /** The engine's own tables say what the wall shows; its text is read back, because that is the fastest way to its numbers. */
-const namedZone = (id: string): Zone => {
+const makeNamedZoneOffset = (id: string): ZoneOffset => {
   const numeric = "numeric"
   const format = new Intl.DateTimeFormat("en-US", {
     timeZone: id,
@@ -35,10 +35,10 @@ const namedZone = (id: string): Zone => {
 }
 
 /** A zone by its definition; each is made once. */
-export const zoneOf = (zone: DateTime.TimeZone): Zone => {
+export const getZoneOffset = (zone: DateTime.TimeZone): ZoneOffset => {
   if (zone._tag === "Offset") return () => zone.offset
-  let found = named.get(zone.id)
-  if (found === undefined) named.set(zone.id, found = namedZone(zone.id))
+  let found = namedZones.get(zone.id)
+  if (found === undefined) namedZones.set(zone.id, found = makeNamedZoneOffset(zone.id))
   return found
 }
 
@@ -47,14 +47,14 @@ export const zoneOf = (zone: DateTime.TimeZone): Zone => {
  * `sinceMillis`; `undefined` if there is none. Two changes that undo each other are seen only if one of the two times
  * lies between them: a day apart they are always seen.
  */
-export const firstChange = (zone: Zone, sinceMillis: number, untilMillis: number): number | undefined => {
-  const offset = zone(sinceMillis)
-  if (zone(untilMillis) === offset) return undefined
+export const findTransition = (offsetAt: ZoneOffset, sinceMillis: number, untilMillis: number): number | undefined => {
+  const offset = offsetAt(sinceMillis)
+  if (offsetAt(untilMillis) === offset) return undefined
   let before = sinceMillis
   let after = untilMillis
   while (after - before > 1_000) {
     const middle = Math.floor((before + after) / 2_000) * 1_000
-    if (zone(middle) === offset) before = middle
+    if (offsetAt(middle) === offset) before = middle
     else after = middle
   }
   return after

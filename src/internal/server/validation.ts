@@ -8,8 +8,8 @@ import * as Predicate from "effect/Predicate"
 import * as Schedule from "effect/Schedule"
 import type * as Tuple from "../../Tuple.ts"
 import { formatValue } from "../diagnostics/formatValue.ts"
-import { problemOfOptions } from "../encoding/filterOptions.ts"
-import { millisOfDuration } from "../encoding/timeInput.ts"
+import { validateFilterOptions } from "../encoding/filterOptions.ts"
+import { durationToMillis } from "../encoding/timeInput.ts"
 import { MAX_CALL_TIMEOUT_MILLIS } from "../tenant/limits.ts"
 import type { DurableWorkerOptions } from "./definition/durable.ts"
 import { InvalidOption, InvalidTuid } from "./definition/errors.ts"
@@ -46,19 +46,19 @@ export const checkStartOptions = (server: string, options: StartOptions): Effect
     const actual = formatValue(deadLetterThreshold)
     return invalid(server, "deadLetterThreshold", `must be a positive integer or Infinity, not ${actual}`)
   }
-  const lockTimeoutMillis = millisOfDuration(lockTimeout)
+  const lockTimeoutMillis = durationToMillis(lockTimeout)
   if (!(lockTimeoutMillis > 0)) {
     return invalid(server, "lockTimeout", `must be a positive duration, not ${formatValue(lockTimeout)}`)
   }
   const { actionTimeout = Duration.infinity, shutdownGrace = DEFAULT_SHUTDOWN_GRACE } = options
-  const shutdownGraceMillis = millisOfDuration(shutdownGrace)
+  const shutdownGraceMillis = durationToMillis(shutdownGrace)
   if (!(shutdownGraceMillis >= 0)) return invalid(server, "shutdownGrace", `must be a duration, not ${formatValue(shutdownGrace)}`)
-  const actionTimeoutMillis = millisOfDuration(actionTimeout)
+  const actionTimeoutMillis = durationToMillis(actionTimeout)
   if (!(actionTimeoutMillis > 0)) {
     return invalid(server, "actionTimeout", `must be a positive duration, not ${formatValue(actionTimeout)}`)
   }
   const { undecodableGrace = DEFAULT_UNDECODABLE_GRACE } = options
-  const undecodableGraceMillis = millisOfDuration(undecodableGrace)
+  const undecodableGraceMillis = durationToMillis(undecodableGrace)
   if (!(undecodableGraceMillis >= 0)) {
     return invalid(server, "undecodableGrace", `must be a non-negative duration, not ${formatValue(undecodableGrace)}`)
   }
@@ -114,7 +114,7 @@ export const checkHostOptions = (
     if (option in options) return invalid(server, option, "is not supported by layerHost; remove it")
   }
   const { idleTimeToLive = DEFAULT_IDLE_TIME_TO_LIVE } = options
-  const idleTimeToLiveMillis = millisOfDuration(idleTimeToLive)
+  const idleTimeToLiveMillis = durationToMillis(idleTimeToLive)
   if (!(idleTimeToLiveMillis > 0)) {
     return invalid(server, "idleTimeToLive", `must be a positive duration, not ${formatValue(idleTimeToLive)}`)
   }
@@ -141,7 +141,7 @@ export const checkDurableWorkerOptions = (
     const range = `from 1 to ${MAX_DURABLE_CONCURRENCY}`
     return invalid(server, "concurrency", `must be an integer ${range}, not ${formatValue(concurrency)}`)
   }
-  if (!(millisOfDuration(shutdownGrace) >= 0)) return invalid(server, "shutdownGrace", `must be a duration, not ${formatValue(shutdownGrace)}`)
+  if (!(durationToMillis(shutdownGrace) >= 0)) return invalid(server, "shutdownGrace", `must be a duration, not ${formatValue(shutdownGrace)}`)
   return Effect.succeed({ concurrency, shutdownGrace })
 }
 
@@ -179,7 +179,7 @@ export const checkCallTimeout = (
 ): Effect.Effect<number, InvalidOption> => {
   if (!Predicate.isObject(options)) return invalid(server, "timeout", `must be passed in an options object, not as ${formatValue(options)}`)
   const { timeout = DEFAULT_CALL_TIMEOUT } = options
-  const millis = millisOfDuration(timeout)
+  const millis = durationToMillis(timeout)
   return millis > 0 && millis <= MAX_CALL_TIMEOUT_MILLIS
     ? Effect.succeed(millis)
     : invalid(server, "timeout", `must be a positive duration of at most 24 hours, not ${formatValue(timeout)}`)
@@ -204,7 +204,7 @@ export const resolveTuid = (
 export const resolveTuidUnchecked = ({ hosted, name }: Model.Definition, address: Address | undefined): Tuple.Tuple => {
   if (address === undefined) return [name]
   if (Predicate.isObject(address) && address.tuid !== undefined) return address.tuid as Tuple.Tuple
-  return problemOfOptions(address, hosted ? ["idempotencyKey"] : ["idempotencyKey", "tuid"]) === undefined ? [name] : undefined as never
+  return validateFilterOptions(address, hosted ? ["idempotencyKey"] : ["idempotencyKey", "tuid"]) === undefined ? [name] : undefined as never
 }
 
 /** Throws a `TypeError` unless `handlers` has a function for every tag. */

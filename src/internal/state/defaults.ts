@@ -21,22 +21,22 @@ const isContainer = (ast: SchemaAST.AST): ast is Container =>
 /** The list or struct that a schema with a default writes as; the schema itself if it is another. */
 export const withoutDefault = (ast: SchemaAST.AST): SchemaAST.AST => {
   if (!isContainer(ast) || ast.encoding === undefined) return ast
-  const chain = [bare(ast)]
+  const chain = [withoutEncoding(ast)]
   for (const { to, transformation } of ast.encoding) {
-    const next = required(to)
+    const next = unwrapOptional(to)
     if (transformation._tag !== "Transformation" || transformation.encode._tag !== "Passthrough") return ast
     if (!isContainer(next) || next.encoding !== undefined || next.encodingChecks !== undefined) return ast
     if (next.checks?.some((check) => !ast.checks?.includes(check))) return ast
     chain.push(next)
   }
-  const found = chain.findIndex((part, at) =>
-    chain.every((other, i) => i === at || relates(other, part, i < at ? isTypeOf : isEncodedOf))
+  const found = chain.findIndex((part, index) =>
+    chain.every((other, i) => i === index || allChildrenRelate(other, part, i < index ? isTypeOf : isEncodedOf))
   )
-  return found <= 0 ? chain[found] ?? ast : bare(chain[found]!, ast.checks)
+  return found <= 0 ? chain[found] ?? ast : withoutEncoding(chain[found]!, ast.checks)
 }
 
 /** A list or struct on its own, without what it is encoded to. */
-const bare = (ast: Container, checks = ast.checks): Container =>
+const withoutEncoding = (ast: Container, checks = ast.checks): Container =>
   SchemaAST.isArrays(ast)
     ? new SchemaAST.Arrays(ast.isMutable, ast.elements, ast.rest, ast.annotations, checks, undefined, ast.context)
     : SchemaAST.isDeclaration(ast)
@@ -51,14 +51,14 @@ const bare = (ast: Container, checks = ast.checks): Container =>
     )
 
 /** `Schema.optional` adds `undefined` to what may be read. */
-const required = (ast: SchemaAST.AST): SchemaAST.AST =>
+const unwrapOptional = (ast: SchemaAST.AST): SchemaAST.AST =>
   SchemaAST.isUnion(ast) && ast.types.length === 2 && SchemaAST.isUndefined(ast.types[1]!) && ast.encoding === undefined
     ? ast.types[0]!
     : ast
 
-type Parts = ReadonlyArray<readonly [PropertyKey | SchemaAST.AST | undefined, SchemaAST.AST]>
+type Children = ReadonlyArray<readonly [PropertyKey | SchemaAST.AST | undefined, SchemaAST.AST]>
 
-const partsOf = (ast: Container): Parts =>
+const childNodes = (ast: Container): Children =>
   SchemaAST.isArrays(ast)
     ? [...ast.elements.map((part, i) => [i, part] as const), ...ast.rest.map((part) => [undefined, part] as const)]
     : SchemaAST.isDeclaration(ast)
@@ -68,20 +68,20 @@ const partsOf = (ast: Container): Parts =>
       ...ast.indexSignatures.map((index) => [index.parameter, index.type] as const)
     ]
 
-type Relation = (ast: SchemaAST.AST, of: SchemaAST.AST) => boolean
+type Relation = (ast: SchemaAST.AST, other: SchemaAST.AST) => boolean
 
 /** A type that encodes to itself can be another node then. */
-const isTypeOf: Relation = (ast, of) => {
-  const type = SchemaAST.toType(of)
+const isTypeOf: Relation = (ast, other) => {
+  const type = SchemaAST.toType(other)
   return ast === type || ast === SchemaAST.toEncoded(type)
 }
 
-const isEncodedOf: Relation = (ast, of) => ast === SchemaAST.toEncoded(of)
+const isEncodedOf: Relation = (ast, other) => ast === SchemaAST.toEncoded(other)
 
 /** Whether each part of a list or struct has a relation to that of another. */
-const relates = (ast: Container, of: Container, relation: Relation): boolean => {
-  const parts = partsOf(ast)
-  const others = partsOf(of)
-  return ast._tag === of._tag && parts.length === others.length &&
+const allChildrenRelate = (ast: Container, other: Container, relation: Relation): boolean => {
+  const parts = childNodes(ast)
+  const others = childNodes(other)
+  return ast._tag === other._tag && parts.length === others.length &&
     parts.every(([key, part], i) => key === others[i]![0] && relation(part, others[i]![1]))
 }

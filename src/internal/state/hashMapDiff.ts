@@ -8,62 +8,62 @@
  *    set last in the cached map: that has the order which a read gives.
  */
 import * as HashMap from "effect/HashMap"
-import { type Path, Refused } from "../encoding/codecError.ts"
-import { isOrderKey, orderAfter } from "./fractionalIndex.ts"
-import * as ById from "./persistentMap.ts"
-import { type ComponentsPlan, refusal } from "./storagePlan.ts"
-import type { Change, ComponentsForm } from "./storedShape.ts"
+import { type Path, CodecError } from "../encoding/codecError.ts"
+import { isOrderKey, orderKeyAfter } from "./fractionalIndex.ts"
+import * as PersistentMap from "./persistentMap.ts"
+import { type ComponentsPlan, schemaMismatchError } from "./storagePlan.ts"
+import type { ComponentsDiff, ComponentsShape } from "./storedShape.ts"
 
-export type Entries = HashMap.HashMap<string, unknown>
+export type StringHashMap = HashMap.HashMap<string, unknown>
 
 type Pair = readonly [key: string, value: unknown]
 
 /** A value as a map. Throws `Refused` when it is none, or fails a check of the whole. */
-export const mapOf = (plan: ComponentsPlan, value: unknown, path: Path): Entries => {
-  if (!HashMap.isHashMap(value)) throw refusal(plan.codec, value, path)
+export const validateMap = (plan: ComponentsPlan, value: unknown, path: Path): StringHashMap => {
+  if (!HashMap.isHashMap(value)) throw schemaMismatchError(plan.codec, value, path)
   plan.check(value, path)
-  return value as Entries
+  return value as StringHashMap
 }
 
 /** Throws `Refused` when the value is no such map. */
-export const changeOfMap = (
+export const diffMap = (
   plan: ComponentsPlan,
-  previous: ComponentsForm | undefined,
+  previous: ComponentsShape | undefined,
   value: unknown,
   path: Path
-): Change => {
-  const old = (previous?.value ?? HashMap.empty()) as Entries
-  const { removed, set } = difference(old, mapOf(plan, value, path))
-  let last = previous?.last
+): ComponentsDiff => {
+  const old = (previous?.value ?? HashMap.empty()) as StringHashMap
+  const { removed, set } = diffEntries(old, validateMap(plan, value, path))
+  let lastOrderKey = previous?.lastOrderKey
   const items = set.map((pair) => {
     const id = pair[0]
-    if (typeof id !== "string") throw refusal(plan.codec, value, path)
-    if (ById.get(previous?.items ?? ById.empty, id) !== undefined) return { id, order: undefined, value: pair }
-    last = orderAfter(last)
-    if (!isOrderKey(last)) throw new Refused([...path, id], "there is no place behind the last entry in the store")
-    return { id, order: last, value: pair }
+    if (typeof id !== "string") throw schemaMismatchError(plan.codec, value, path)
+    if (PersistentMap.get(previous?.items ?? PersistentMap.empty, id) !== undefined) return { id, order: undefined, value: pair }
+    lastOrderKey = orderKeyAfter(lastOrderKey)
+    if (!isOrderKey(lastOrderKey)) throw new CodecError([...path, id], "there is no place behind the last entry in the store")
+    return { id, order: lastOrderKey, value: pair }
   })
   return {
     removed,
     items,
-    last,
-    valueWith: (read) => HashMap.setMany(HashMap.removeMany(old, removed), read as ReadonlyArray<Pair>)
+    lastOrderKey,
+    buildValue: (decoded) => HashMap.setMany(HashMap.removeMany(old, removed), decoded as ReadonlyArray<Pair>)
   }
 }
 
 /** What makes `next` of `old`: the keys that went, and the entries that are new or have another object for a value. */
-export const difference = (
-  old: Entries,
-  next: Entries
+export const diffEntries = (
+  old: StringHashMap,
+  next: StringHashMap
 ): { readonly removed: ReadonlyArray<string>; readonly set: ReadonlyArray<Pair> } => {
-  const [olds, nexts] = unshared(old, next) ?? [old, next]
-  const left = new Map<string, unknown>(olds)
+  const [oldPairs, nextPairs] = unsharedEntries(old, next) ?? [old, next]
+  const remaining = new Map<string, unknown>(oldPairs)
   const set: Array<Pair> = []
-  for (const [key, value] of nexts) {
-    const before = left.get(key)
-    if (!left.delete(key) || !Object.is(before, value)) set.push([key, value])
+  for (const [key, value] of nextPairs) {
+    const before = remaining.get(key)
+    if (!remaining.delete(key) || !Object.is(before, value)) set.push([key, value])
   }
-  return { removed: [...left.keys()], set }
+  return { removed: [...remaining.keys()], set }
 }
 
 /** What a node may have (1). */
@@ -78,36 +78,36 @@ interface Node {
 type Level = ReadonlyArray<Node | undefined>
 
 /** The entries of each of two maps, without most that both have; `undefined` where nodes do not tell (1). */
-const unshared = (old: Entries, next: Entries): readonly [ReadonlyArray<Pair>, ReadonlyArray<Pair>] | undefined => {
-  const olds: Array<Pair> = []
-  const nexts: Array<Pair> = []
-  let a = rootOf(old)
-  let b = rootOf(next)
+const unsharedEntries = (old: StringHashMap, next: StringHashMap): readonly [ReadonlyArray<Pair>, ReadonlyArray<Pair>] | undefined => {
+  const oldPairs: Array<Pair> = []
+  const nextPairs: Array<Pair> = []
+  let a = rootLevel(old)
+  let b = rootLevel(next)
   while (a !== undefined && b !== undefined) {
     if (a.length + b.length === 0) {
-      return HashMap.size(old) - olds.length === HashMap.size(next) - nexts.length ? [olds, nexts] : undefined
+      return HashMap.size(old) - oldPairs.length === HashMap.size(next) - nextPairs.length ? [oldPairs, nextPairs] : undefined
     }
-    const [ownA, ownB] = withoutShared(a, b)
-    a = below(ownA, olds)
-    b = below(ownB, nexts)
+    const [onlyA, onlyB] = withoutShared(a, b)
+    a = descend(onlyA, oldPairs)
+    b = descend(onlyB, nextPairs)
   }
   return undefined
 }
 
-const rootOf = (map: Entries): Level | undefined => {
+const rootLevel = (map: StringHashMap): Level | undefined => {
   const { _root: root } = map as { readonly _root?: Node }
   return root ? [root] : undefined
 }
 
 /** Most shared nodes stand at the same place, and need no set to be found. */
 const withoutShared = (a: Level, b: Level): readonly [Level, Level] => {
-  const ownA = new Set(a.filter((node, at) => node !== b[at]))
-  const ownB = b.filter((node, at) => node !== a[at] && !ownA.delete(node))
-  return [[...ownA], ownB]
+  const onlyA = new Set(a.filter((node, index) => node !== b[index]))
+  const onlyB = b.filter((node, index) => node !== a[index] && !onlyA.delete(node))
+  return [[...onlyA], onlyB]
 }
 
 /** The children of nodes; their own entries go to `pairs`. `undefined` where a node is of no known kind. */
-const below = (nodes: Level, pairs: Array<Pair>): Level | undefined => {
+const descend = (nodes: Level, pairs: Array<Pair>): Level | undefined => {
   const children: Array<Node | undefined> = []
   for (const node of nodes) {
     if (!node || node._tag === "EmptyNode") continue

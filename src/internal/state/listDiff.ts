@@ -5,11 +5,11 @@
  * 1. The change is found by the old array, which a handler may have changed in place. Not all of that can be noticed, but
  *    what is written can be read: as many items as the list has, each in a place of its own.
  */
-import { type Path, Refused } from "../encoding/codecError.ts"
-import { longestIncreasing, newOrders } from "./fractionalIndex.ts"
-import * as ById from "./persistentMap.ts"
-import { type ComponentsPlan, refusal } from "./storagePlan.ts"
-import type { Change, ComponentsForm, ItemForm } from "./storedShape.ts"
+import { type Path, CodecError } from "../encoding/codecError.ts"
+import { longestIncreasing, assignOrderKeys } from "./fractionalIndex.ts"
+import * as PersistentMap from "./persistentMap.ts"
+import { type ComponentsPlan, schemaMismatchError } from "./storagePlan.ts"
+import type { ComponentsDiff, ComponentsShape, ItemShape } from "./storedShape.ts"
 
 type List = ReadonlyArray<{ readonly id: string }>
 
@@ -17,40 +17,40 @@ type List = ReadonlyArray<{ readonly id: string }>
 export const CHANGED_IN_PLACE = "the array was changed in place: change a copy of it"
 
 /** Throws `Refused` when the value is no such list. */
-export const changeOfList = (
+export const diffList = (
   plan: ComponentsPlan,
-  previous: ComponentsForm | undefined,
+  previous: ComponentsShape | undefined,
   value: unknown,
   path: Path
-): Change => {
-  if (!Array.isArray(value) || value.length < plan.least) throw refusal(plan.codec, value, path)
+): ComponentsDiff => {
+  if (!Array.isArray(value) || value.length < plan.minLength) throw schemaMismatchError(plan.codec, value, path)
   plan.check(value, path)
   // the given one stays its maker's, who may change it
   const list = [...value]
-  const forms = previous?.items ?? ById.empty
+  const storedItems = previous?.items ?? PersistentMap.empty
   const old = (previous?.value ?? []) as List
-  if (old.length !== forms.size) throw new Refused(path, CHANGED_IN_PLACE)
-  const { added, differing, hasMoved, removed } = compare(plan, old, forms, list, path)
-  const orderAt = (at: number) => ById.get(forms, list[at].id)?.order
-  const orders = newOrders(
+  if (old.length !== storedItems.size) throw new CodecError(path, CHANGED_IN_PLACE)
+  const { added, differing, hasMoved, removed } = compare(plan, old, storedItems, list, path)
+  const orderAt = (index: number) => PersistentMap.get(storedItems, list[index].id)?.order
+  const orders = assignOrderKeys(
     list.length,
-    hasMoved ? misplaced(differing[0]!, differing.at(-1)!, orderAt) : added,
+    hasMoved ? indexesToReorder(differing[0]!, differing.at(-1)!, orderAt) : added,
     orderAt
   )
   // most that differ after a move only stand elsewhere
-  const others = hasMoved ? differing.filter((at) => ById.get(forms, list[at].id)?.form.value !== list[at]) : differing
-  const places = orders.size === 0 ? others : [...new Set([...others, ...orders.keys()])]
-  const items = places.map((at) => ({ id: list[at].id, order: orders.get(at), value: list[at] }))
-  const taken = takenAfter(previous, removed, items)
-  if (taken.size !== list.length || sizeAfter(forms, removed, items) !== list.length) {
-    throw new Refused(path, CHANGED_IN_PLACE)
+  const changedIndexes = hasMoved ? differing.filter((index) => PersistentMap.get(storedItems, list[index].id)?.shape.value !== list[index]) : differing
+  const indexes = orders.size === 0 ? changedIndexes : [...new Set([...changedIndexes, ...orders.keys()])]
+  const items = indexes.map((index) => ({ id: list[index].id, order: orders.get(index), value: list[index] }))
+  const usedOrderKeys = usedOrderKeysAfter(previous, removed, items)
+  if (usedOrderKeys.size !== list.length || sizeAfter(storedItems, removed, items) !== list.length) {
+    throw new CodecError(path, CHANGED_IN_PLACE)
   }
   return {
     removed,
     items,
-    taken,
-    valueWith: (read) => {
-      places.forEach((at, i) => list[at] = read[i])
+    usedOrderKeys,
+    buildValue: (decoded) => {
+      indexes.forEach((index, i) => list[index] = decoded[i])
       return list
     }
   }
@@ -58,72 +58,72 @@ export const changeOfList = (
 
 /** How many items the store has after a change; `undefined` where that is no change of what it has (1). */
 const sizeAfter = (
-  forms: ById.ById<ItemForm>,
-  removed: Change["removed"],
-  items: Change["items"]
+  storedItems: PersistentMap.PersistentMap<ItemShape>,
+  removed: ComponentsDiff["removed"],
+  items: ComponentsDiff["items"]
 ): number | undefined => {
-  const isNew = (id: string) => ById.get(forms, id) === undefined
+  const isNew = (id: string) => PersistentMap.get(storedItems, id) === undefined
   const ids = removed.concat(items.map(({ id }) => id))
   if (removed.some(isNew) || new Set(ids).size < ids.length) return undefined
-  return forms.size - removed.length + ids.filter(isNew).length
+  return storedItems.size - removed.length + ids.filter(isNew).length
 }
 
-const takenAfter = (
-  previous: ComponentsForm | undefined,
-  removed: Change["removed"],
-  items: Change["items"]
-): ById.ById<true> =>
-  ById.changed<true>(previous?.taken ?? ById.empty, (put) => {
-    const placed = items.filter(({ order }) => order !== undefined)
-    for (const id of removed.concat(placed.map(({ id }) => id))) {
-      const old = previous && ById.get(previous.items, id)
+const usedOrderKeysAfter = (
+  previous: ComponentsShape | undefined,
+  removed: ComponentsDiff["removed"],
+  items: ComponentsDiff["items"]
+): PersistentMap.PersistentMap<true> =>
+  PersistentMap.update<true>(previous?.usedOrderKeys ?? PersistentMap.empty, (put) => {
+    const reordered = items.filter(({ order }) => order !== undefined)
+    for (const id of removed.concat(reordered.map(({ id }) => id))) {
+      const old = previous && PersistentMap.get(previous.items, id)
       if (old !== undefined) put(old.order, undefined)
     }
-    for (const { order } of placed) put(order!, true)
+    for (const { order } of reordered) put(order!, true)
   })
 
 /** Goes through both lists at once. An old item that is passed over was removed, unless it comes later. */
-const compare = (plan: ComponentsPlan, old: List, forms: ById.ById<ItemForm>, list: List, path: Path) => {
+const compare = (plan: ComponentsPlan, old: List, storedItems: PersistentMap.PersistentMap<ItemShape>, list: List, path: Path) => {
   const differing: Array<number> = []
   const added = new Map<string, number>()
-  const passed = new Set<string>()
+  const skipped = new Set<string>()
   let hasMoved = false
-  let from = 0
-  for (let at = 0; at < list.length; at++) {
-    const same = countSame(old, from, list, at)
-    from += same
-    at += same
-    if (at === list.length) break
-    differing.push(at)
-    const id = list[at]?.id
-    if (typeof id !== "string") throw refusal(plan.codec, list, path)
-    if (passed.delete(id)) hasMoved = true
-    else if (ById.get(forms, id) === undefined) {
-      if (added.has(id)) throw twice(id, path)
-      added.set(id, at)
+  let oldIndex = 0
+  for (let index = 0; index < list.length; index++) {
+    const same = countSame(old, oldIndex, list, index)
+    oldIndex += same
+    index += same
+    if (index === list.length) break
+    differing.push(index)
+    const id = list[index]?.id
+    if (typeof id !== "string") throw schemaMismatchError(plan.codec, list, path)
+    if (skipped.delete(id)) hasMoved = true
+    else if (PersistentMap.get(storedItems, id) === undefined) {
+      if (added.has(id)) throw duplicateIdError(id, path)
+      added.set(id, index)
     } else {
-      while (from < old.length && old[from]!.id !== id) passed.add(old[from++]!.id)
-      if (from++ === old.length) throw twice(id, path)
+      while (oldIndex < old.length && old[oldIndex]!.id !== id) skipped.add(old[oldIndex++]!.id)
+      if (oldIndex++ === old.length) throw duplicateIdError(id, path)
     }
   }
-  while (from < old.length) passed.add(old[from++]!.id)
-  return { differing, added: [...added.values()], hasMoved, removed: [...passed] }
+  while (oldIndex < old.length) skipped.add(old[oldIndex++]!.id)
+  return { differing, added: [...added.values()], hasMoved, removed: [...skipped] }
 }
 
-const countSame = (old: List, from: number, list: List, at: number): number => {
-  const most = Math.min(old.length - from, list.length - at)
+const countSame = (old: List, oldIndex: number, list: List, index: number): number => {
+  const maxCount = Math.min(old.length - oldIndex, list.length - index)
   let count = 0
   // `===` would fetch each item, to see whether it is a number
-  while (count < most && Object.is(old[from + count], list[at + count])) count++
+  while (count < maxCount && Object.is(old[oldIndex + count], list[index + count])) count++
   return count
 }
 
-const twice = (id: string, path: Path): Refused =>
-  new Refused(path, `two items have the id ${JSON.stringify(id)}: ids must differ within a list`)
+const duplicateIdError = (id: string, path: Path): CodecError =>
+  new CodecError(path, `two items have the id ${JSON.stringify(id)}: ids must differ within a list`)
 
 /** The fewest places from `first` to `last` that need a new order key. */
-const misplaced = (first: number, last: number, orderAt: (at: number) => string | undefined): ReadonlyArray<number> => {
+const indexesToReorder = (first: number, last: number, orderAt: (index: number) => string | undefined): ReadonlyArray<number> => {
   const orders = Array.from({ length: last - first + 1 }, (_, i) => orderAt(first + i))
-  const stay = longestIncreasing(orders.filter((order) => order !== undefined))
-  return orders.flatMap((order, i) => order !== undefined && stay.has(order) ? [] : first + i)
+  const unmoved = longestIncreasing(orders.filter((order) => order !== undefined))
+  return orders.flatMap((order, i) => order !== undefined && unmoved.has(order) ? [] : first + i)
 }

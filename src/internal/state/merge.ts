@@ -9,8 +9,8 @@ import * as Option from "effect/Option"
 import type * as Schema from "effect/Schema"
 import { isSameDecoded } from "../encoding/canonical.ts"
 import type { Path } from "../encoding/codecError.ts"
-import { difference, type Entries, mapOf } from "./hashMapDiff.ts"
-import { type AssignsPlan, type ComponentsPlan, type Plan, planFor } from "./storagePlan.ts"
+import { diffEntries, type StringHashMap, validateMap } from "./hashMapDiff.ts"
+import { type AssignsPlan, type ComponentsPlan, type StoragePlan, resolvePlan } from "./storagePlan.ts"
 
 /** In place of an entry that is not there. */
 const MISSING = Symbol("missing")
@@ -18,26 +18,26 @@ const MISSING = Symbol("missing")
 /** Lays the changes from `base` to `mine` over `fresh`. Throws `Refused` when a value is not one of the schema. */
 export const merge = (
   schema: Schema.Constraint,
-  plan: Plan | undefined,
+  plan: StoragePlan | undefined,
   base: unknown,
-  mine: unknown,
-  fresh: unknown,
+  ours: unknown,
+  theirs: unknown,
   path: Path
 ): Option.Option<unknown> => {
-  if (isSame(schema, base, mine)) return Option.some(fresh)
-  if (isSame(schema, base, fresh)) return Option.some(mine)
-  if (plan === undefined || [base, mine, fresh].includes(MISSING)) return Option.none()
-  const target = planFor(plan, fresh)
-  if (planFor(plan, base) !== target || planFor(plan, mine) !== target) return Option.none()
+  if (isSame(schema, base, ours)) return Option.some(theirs)
+  if (isSame(schema, base, theirs)) return Option.some(ours)
+  if (plan === undefined || [base, ours, theirs].includes(MISSING)) return Option.none()
+  const target = resolvePlan(plan, theirs)
+  if (resolvePlan(plan, base) !== target || resolvePlan(plan, ours) !== target) return Option.none()
   switch (target.kind) {
     case "term":
       return Option.none()
     case "assigns":
-      return mergeEntries(schema, target, base, mine, fresh, path)
+      return mergeEntries(schema, target, base, ours, theirs, path)
     case "components":
       return target.isMap
-        ? mergePairs(schema, base as Entries, mapOf(target, mine, path), fresh as Entries, path)
-        : mergeItems(schema, target, base as Items, mine as Items, fresh as Items, path)
+        ? mergePairs(schema, base as StringHashMap, validateMap(target, ours, path), theirs as StringHashMap, path)
+        : mergeItems(schema, target, base as Items, ours as Items, theirs as Items, path)
   }
 }
 
@@ -49,35 +49,35 @@ const mergeEntries = (
   schema: Schema.Constraint,
   plan: AssignsPlan,
   base: unknown,
-  mine: unknown,
-  fresh: unknown,
+  ours: unknown,
+  theirs: unknown,
   path: Path
 ): Option.Option<unknown> => {
-  const [olds, mines, freshes] = [base, mine, fresh].map((value) => plan.open(value, path))
-  const at = (entries: Record<string, unknown>, name: string) => Object.hasOwn(entries, name) ? entries[name] : MISSING
+  const [baseEntries, ourEntries, theirEntries] = [base, ours, theirs].map((value) => plan.toEntries(value, path))
+  const lookup = (entries: Record<string, unknown>, name: string) => Object.hasOwn(entries, name) ? entries[name] : MISSING
   const merged: Array<readonly [string, unknown]> = []
-  for (const name of new Set([...Object.keys(freshes!), ...Object.keys(mines!), ...Object.keys(olds!)])) {
+  for (const name of new Set([...Object.keys(theirEntries!), ...Object.keys(ourEntries!), ...Object.keys(baseEntries!)])) {
     const entry = plan.fields.get(name) ?? plan.rest
-    const value = merge(schema, entry?.plan, at(olds!, name), at(mines!, name), at(freshes!, name), [...path, name])
+    const value = merge(schema, entry?.plan, lookup(baseEntries!, name), lookup(ourEntries!, name), lookup(theirEntries!, name), [...path, name])
     if (Option.isNone(value)) return value
     if (value.value !== MISSING) merged.push([name, value.value])
   }
-  return Option.some(plan.close(Object.fromEntries(merged), path))
+  return Option.some(plan.fromEntries(Object.fromEntries(merged), path))
 }
 
 /** A map has no order to agree on. */
 const mergePairs = (
   schema: Schema.Constraint,
-  base: Entries,
-  mine: Entries,
-  fresh: Entries,
+  base: StringHashMap,
+  ours: StringHashMap,
+  theirs: StringHashMap,
   path: Path
 ): Option.Option<unknown> => {
-  const { removed, set } = difference(base, mine)
-  let merged = fresh
+  const { removed, set } = diffEntries(base, ours)
+  let merged = theirs
   for (const key of [...removed, ...set.map(([key]) => key)]) {
-    const at = (map: Entries) => Option.getOrElse(HashMap.get(map, key), () => MISSING)
-    const value = merge(schema, undefined, at(base), at(mine), at(fresh), path)
+    const lookup = (map: StringHashMap) => Option.getOrElse(HashMap.get(map, key), () => MISSING)
+    const value = merge(schema, undefined, lookup(base), lookup(ours), lookup(theirs), path)
     if (Option.isNone(value)) return value
     merged = value.value === MISSING ? HashMap.remove(merged, key) : HashMap.set(merged, key, value.value)
   }
@@ -90,20 +90,20 @@ const mergeItems = (
   schema: Schema.Constraint,
   plan: ComponentsPlan,
   base: Items,
-  mine: Items,
-  fresh: Items,
+  ours: Items,
+  theirs: Items,
   path: Path
 ): Option.Option<unknown> => {
-  plan.check(mine, path)
+  plan.check(ours, path)
   const ids = (items: Items) => items.map((item) => item.id)
-  const order = merge(schema, undefined, ids(base), ids(mine), ids(fresh), path)
+  const order = merge(schema, undefined, ids(base), ids(ours), ids(theirs), path)
   if (Option.isNone(order)) return order
   const byId = (items: Items) => new Map<string, unknown>(items.map((item) => [item.id, item]))
-  const [olds, mines, freshes] = [byId(base), byId(mine), byId(fresh)]
+  const [baseEntries, ourEntries, theirEntries] = [byId(base), byId(ours), byId(theirs)]
   const merged: Array<unknown> = []
   for (const id of new Set([...(order.value as ReadonlyArray<string>), ...ids(base)])) {
-    const at = (items: ReadonlyMap<string, unknown>) => items.has(id) ? items.get(id) : MISSING
-    const value = merge(schema, plan.item, at(olds), at(mines), at(freshes), [...path, id])
+    const lookup = (items: ReadonlyMap<string, unknown>) => items.has(id) ? items.get(id) : MISSING
+    const value = merge(schema, plan.item, lookup(baseEntries), lookup(ourEntries), lookup(theirEntries), [...path, id])
     if (Option.isNone(value)) return value
     if (value.value !== MISSING) merged.push(value.value)
   }

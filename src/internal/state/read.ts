@@ -18,8 +18,8 @@ import * as Result from "effect/Result"
 import type { KeyValue } from "../../Backend.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
-import { type Path, Refused } from "../encoding/codecError.ts"
-import { assign, unpackPlain } from "../encoding/msgpack.ts"
+import { type Path, CodecError } from "../encoding/codecError.ts"
+import { setOwnProperty, decodeMsgpack } from "../encoding/msgpack.ts"
 import { isOrderKey } from "./fractionalIndex.ts"
 
 const TERM = 0
@@ -27,119 +27,119 @@ const ASSIGNS = 1
 const COMPONENTS = 2
 
 /** Far above what a plan nests; bytes from outside must not choose the depth of the stack. */
-const DEPTH_LIMIT = 64
+const MAX_DEPTH = 64
 
 // --- keys ---
 
-export const pieceKey = (prefix: Uint8Array, piece: number): Uint8Array => Tuple.pack([TERM, piece], prefix)
+export const chunkKey = (prefix: Uint8Array, chunk: number): Uint8Array => Tuple.pack([TERM, chunk], prefix)
 export const assignsKey = (prefix: Uint8Array): Uint8Array => Tuple.pack([ASSIGNS], prefix)
 export const componentsKey = (prefix: Uint8Array): Uint8Array => Tuple.pack([COMPONENTS], prefix)
 
 /** Where an entry lies; a name that no key can hold is refused. */
 export const entryPrefix = (prefix: Uint8Array, name: string, path: Path): Uint8Array =>
-  named(prefix, ASSIGNS, name, path)
+  childPrefix(prefix, ASSIGNS, name, path)
 
 /** Where an item lies, and the key of its place. */
 export const itemPrefix = (prefix: Uint8Array, id: string, path: Path): Uint8Array =>
-  named(prefix, COMPONENTS, id, path)
+  childPrefix(prefix, COMPONENTS, id, path)
 
-const named = (prefix: Uint8Array, tag: number, name: string, path: Path): Uint8Array => {
+const childPrefix = (prefix: Uint8Array, tag: number, name: string, path: Path): Uint8Array => {
   const packed = Tuple.packResult([tag, name], prefix)
-  if (Result.isFailure(packed)) throw new Refused(path, `it cannot be a key: ${packed.failure.message}`)
+  if (Result.isFailure(packed)) throw new CodecError(path, `it cannot be a key: ${packed.failure.message}`)
   return packed.success
 }
 
 // --- reading ---
 
 /** What lies below a prefix. */
-export type Stored = StoredTerm | StoredAssigns | StoredComponents
+export type StoredNode = StoredTerm | StoredAssigns | StoredComponents
 export interface StoredTerm {
   readonly tag: typeof TERM
-  readonly pieces: Array<Uint8Array>
+  readonly chunks: Array<Uint8Array>
   /** What the pieces say, once that was asked for. */
-  plain: unknown
+  json: unknown
 }
 export interface StoredAssigns {
   readonly tag: typeof ASSIGNS
-  head: boolean
-  readonly entries: Map<string, Holder>
+  hasMarker: boolean
+  readonly entries: Map<string, NodeSlot>
 }
 export interface StoredComponents {
   readonly tag: typeof COMPONENTS
-  head: boolean
+  hasMarker: boolean
   readonly items: Map<string, StoredItem>
 }
 
 /** A place for something stored. */
-export interface Holder {
-  stored: Stored | undefined
+export interface NodeSlot {
+  stored: StoredNode | undefined
 }
-export interface StoredItem extends Holder {
+export interface StoredItem extends NodeSlot {
   order: string | undefined
 }
 
 /** What rows say, all below one prefix. */
-export const parseRows = (rows: ReadonlyArray<KeyValue>, prefix: Uint8Array): Stored => {
-  const root: Holder = { stored: undefined }
+export const parseRows = (rows: ReadonlyArray<KeyValue>, prefix: Uint8Array): StoredNode => {
+  const root: NodeSlot = { stored: undefined }
   for (const row of rows) {
     const elements = Tuple.unpackResult(row.key, prefix.length)
-    if (Result.isFailure(elements)) throw new Refused([], "a key that no state has")
-    place(root, elements.success, row.value)
+    if (Result.isFailure(elements)) throw new CodecError([], "a key that no state has")
+    insertRow(root, elements.success, row.value)
   }
   return root.stored!
 }
 
-const place = (root: Holder, elements: ReadonlyArray<Tuple.Element>, value: Uint8Array): void => {
+const insertRow = (root: NodeSlot, elements: ReadonlyArray<Tuple.Element>, value: Uint8Array): void => {
   const path: Array<string> = []
-  let holder = root
-  for (let at = 0; path.length <= DEPTH_LIMIT; at += 2) {
-    const tag = elements[at]
-    const stored = holder.stored ??= begin(tag, path)
-    if (stored.tag !== tag) throw new Refused(path, "it is stored in two ways at once")
-    const name = elements[at + 1]
-    const isLast = elements.length === at + 2
+  let slot = root
+  for (let index = 0; path.length <= MAX_DEPTH; index += 2) {
+    const tag = elements[index]
+    const stored = slot.stored ??= emptyNode(tag, path)
+    if (stored.tag !== tag) throw new CodecError(path, "it is stored in two ways at once")
+    const name = elements[index + 1]
+    const isLast = elements.length === index + 2
     if (stored.tag === TERM) {
-      if (!isLast || name !== stored.pieces.length) throw new Refused(path, "pieces of a term that do not fit together")
-      stored.pieces.push(value)
+      if (!isLast || name !== stored.chunks.length) throw new CodecError(path, "pieces of a term that do not fit together")
+      stored.chunks.push(value)
       return
     }
-    if (elements.length === at + 1) {
-      if (value.length > 0) throw new Refused(path, "a value where only entries are stored")
-      stored.head = true
+    if (elements.length === index + 1) {
+      if (value.length > 0) throw new CodecError(path, "a value where only entries are stored")
+      stored.hasMarker = true
       return
     }
-    if (typeof name !== "string") throw new Refused(path, "a key that no state has")
+    if (typeof name !== "string") throw new CodecError(path, "a key that no state has")
     path.push(name)
-    if (stored.tag === ASSIGNS) holder = inside(stored.entries, name, () => ({ stored: undefined }))
+    if (stored.tag === ASSIGNS) slot = getOrCreate(stored.entries, name, () => ({ stored: undefined }))
     else {
-      const item = inside(stored.items, name, (): StoredItem => ({ stored: undefined, order: undefined }))
+      const item = getOrCreate(stored.items, name, (): StoredItem => ({ stored: undefined, order: undefined }))
       if (isLast) {
-        item.order = Bytes.toText(value)
+        item.order = Bytes.toLatin1(value)
         return
       }
-      holder = item
+      slot = item
     }
-    if (isLast) throw new Refused(path, "a key that no state has")
+    if (isLast) throw new CodecError(path, "a key that no state has")
   }
-  throw new Refused(path, `over ${DEPTH_LIMIT} entries inside each other`)
+  throw new CodecError(path, `over ${MAX_DEPTH} entries inside each other`)
 }
 
-const inside = <H extends Holder>(holders: Map<string, H>, name: string, make: () => H): H => {
-  let holder = holders.get(name)
-  if (holder === undefined) holders.set(name, holder = make())
-  return holder
+const getOrCreate = <H extends NodeSlot>(slots: Map<string, H>, name: string, make: () => H): H => {
+  let slot = slots.get(name)
+  if (slot === undefined) slots.set(name, slot = make())
+  return slot
 }
 
-const begin = (tag: Tuple.Element | undefined, path: Path): Stored => {
+const emptyNode = (tag: Tuple.Element | undefined, path: Path): StoredNode => {
   switch (tag) {
     case TERM:
-      return { tag, pieces: [], plain: undefined }
+      return { tag, chunks: [], json: undefined }
     case ASSIGNS:
-      return { tag, head: false, entries: new Map() }
+      return { tag, hasMarker: false, entries: new Map() }
     case COMPONENTS:
-      return { tag, head: false, items: new Map() }
+      return { tag, hasMarker: false, items: new Map() }
     default:
-      throw new Refused(path, "a key that no state has")
+      throw new CodecError(path, "a key that no state has")
   }
 }
 
@@ -147,34 +147,34 @@ const begin = (tag: Tuple.Element | undefined, path: Path): Stored => {
 export const itemsInOrder = (
   stored: StoredComponents,
   path: Path
-): ReadonlyArray<{ readonly id: string; readonly order: string; readonly stored: Stored }> => {
+): ReadonlyArray<{ readonly id: string; readonly order: string; readonly stored: StoredNode }> => {
   const items = Array.from(stored.items, ([id, item]) => {
     const { order, stored } = item
-    if (order === undefined || !isOrderKey(order)) throw new Refused([...path, id], "an item without a place")
-    if (stored === undefined) throw new Refused([...path, id], "a place without an item")
+    if (order === undefined || !isOrderKey(order)) throw new CodecError([...path, id], "an item without a place")
+    if (stored === undefined) throw new CodecError([...path, id], "a place without an item")
     return { id, order, stored }
   })
   items.sort((a, b) => a.order < b.order ? -1 : 1)
   for (let i = 1; i < items.length; i++) {
-    if (items[i]!.order === items[i - 1]!.order) throw new Refused([...path, items[i]!.id], "two items in one place")
+    if (items[i]!.order === items[i - 1]!.order) throw new CodecError([...path, items[i]!.id], "two items in one place")
   }
   return items
 }
 
 /** What is stored as the plain data that a term of the whole would hold. */
-export const plainOf = (stored: Stored, path: Path): unknown => {
+export const toJson = (stored: StoredNode, path: Path): unknown => {
   if (stored.tag === TERM) {
-    const { pieces } = stored
-    return stored.plain ??= unpackPlain(Bytes.concatAll(pieces), path)
+    const { chunks } = stored
+    return stored.json ??= decodeMsgpack(Bytes.concatAll(chunks), path)
   }
-  if (!stored.head) throw new Refused(path, "entries without what they are entries of")
+  if (!stored.hasMarker) throw new CodecError(path, "entries without what they are entries of")
   if (stored.tag === COMPONENTS) {
-    return itemsInOrder(stored, path).map((item) => plainOf(item.stored, [...path, item.id]))
+    return itemsInOrder(stored, path).map((item) => toJson(item.stored, [...path, item.id]))
   }
   const out: Record<string, unknown> = {}
-  for (const [name, entry] of stored.entries) assign(out, name, plainOf(entry.stored!, [...path, name]))
+  for (const [name, entry] of stored.entries) setOwnProperty(out, name, toJson(entry.stored!, [...path, name]))
   return out
 }
 
-export const isTerm = (stored: Stored): stored is StoredTerm => stored.tag === TERM
-export const isAssigns = (stored: Stored): stored is StoredAssigns => stored.tag === ASSIGNS
+export const isTerm = (stored: StoredNode): stored is StoredTerm => stored.tag === TERM
+export const isAssigns = (stored: StoredNode): stored is StoredAssigns => stored.tag === ASSIGNS

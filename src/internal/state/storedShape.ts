@@ -8,29 +8,29 @@
  *    carries that on. An entry that the schema does not know is kept as it lies.
  */
 import * as HashMap from "effect/HashMap"
-import { type Path, Refused } from "../encoding/codecError.ts"
-import * as ById from "./persistentMap.ts"
+import { type Path, CodecError } from "../encoding/codecError.ts"
+import * as PersistentMap from "./persistentMap.ts"
 import {
   isAssigns,
   isTerm,
   itemsInOrder,
-  plainOf,
-  type Stored,
+  toJson,
+  type StoredNode,
   type StoredAssigns,
   type StoredComponents
 } from "./read.ts"
-import type { AssignsPlan, ComponentsPlan, Plan } from "./storagePlan.ts"
-import { planFor } from "./storagePlan.ts"
-import { hasUnknown, type Shape } from "./unknownFields.ts"
+import type { AssignsPlan, ComponentsPlan, StoragePlan } from "./storagePlan.ts"
+import { resolvePlan } from "./storagePlan.ts"
+import { hasUnknownFields, type SchemaShape } from "./unknownFields.ts"
 
 /** How a part is stored, and its value (1). */
-export type Form = TermForm | AssignsForm | ComponentsForm | OtherForm | AbsentForm | MovedForm
+export type StoredShape = TermShape | AssignsShape | ComponentsShape | MismatchedShape | AbsentShape | MovedShape
 
-export interface TermForm {
+export interface TermShape {
   readonly kind: "term"
   readonly value: unknown
-  readonly pieces: number
-  readonly unknown: unknown
+  readonly chunkCount: number
+  readonly unknownData: unknown
   /** Kept by one of few that has changed: it will change again. */
   readonly keys: TermKeys | undefined
 }
@@ -38,135 +38,135 @@ export interface TermForm {
 /** Where a term lies, and the key of its first piece. */
 export interface TermKeys {
   readonly prefix: Uint8Array
-  readonly first: Uint8Array
+  readonly firstChunk: Uint8Array
 }
 
 /** Its entries are in the order of their keys in the store. */
-export interface AssignsForm {
+export interface AssignsShape {
   readonly kind: "assigns"
   readonly value: unknown
-  readonly entries: ReadonlyMap<string, Form>
+  readonly entries: ReadonlyMap<string, StoredShape>
 }
 
-export interface ComponentsForm {
+export interface ComponentsShape {
   readonly kind: "components"
   readonly value: unknown
-  readonly items: ById.ById<ItemForm>
+  readonly items: PersistentMap.PersistentMap<ItemShape>
   /** Of a map: no entry has a later order key. */
-  readonly last: string | undefined
+  readonly lastOrderKey: string | undefined
   /** Of an array: the order keys that its items have. */
-  readonly taken: ById.ById<true> | undefined
+  readonly usedOrderKeys: PersistentMap.PersistentMap<true> | undefined
 }
 
-export interface ItemForm {
+export interface ItemShape {
   readonly order: string
-  readonly form: Form
+  readonly shape: StoredShape
 }
 
 /** What makes other components of those that are stored. */
-export interface Change {
+export interface ComponentsDiff {
   readonly removed: ReadonlyArray<string>
   /** The items that may be others than before, with an order key where they get a new one. */
   readonly items: ReadonlyArray<{ readonly id: string; readonly order: string | undefined; readonly value: unknown }>
-  readonly last?: string | undefined
-  readonly taken?: ById.ById<true>
+  readonly lastOrderKey?: string | undefined
+  readonly usedOrderKeys?: PersistentMap.PersistentMap<true>
   /** The value of the whole, with what a read gives of those items. */
-  readonly valueWith: (read: ReadonlyArray<unknown>) => unknown
+  readonly buildValue: (decoded: ReadonlyArray<unknown>) => unknown
 }
 
 /** Split in another way than the schema says by now: it is replaced as a whole when it changes. */
-export interface OtherForm {
+export interface MismatchedShape {
   readonly kind: "other"
   readonly value: unknown
-  readonly unknown: unknown
+  readonly unknownData: unknown
 }
 
 /** A field whose value is stored as the absence of its key. */
-export interface AbsentForm {
+export interface AbsentShape {
   readonly kind: "absent"
   readonly value: unknown
 }
 
 /** Nothing is stored here, but was as part of a whole that is split now. */
-export interface MovedForm {
+export interface MovedShape {
   readonly kind: "moved"
-  readonly value: typeof LEFT_OUT
-  readonly unknown: unknown
+  readonly value: typeof OMITTED
+  readonly unknownData: unknown
 }
 
 /** In place of the value of an entry that decoding leaves out: one that the schema does not know any more. */
-export const LEFT_OUT = Symbol("left out")
+export const OMITTED = Symbol("left out")
 
 /** The form of what was read, with its decoded value. */
-export const formOf = (plan: Plan, stored: Stored, value: unknown, path: Path): Form => {
-  const target = planFor(plan, value)
+export const toStoredShape = (plan: StoragePlan, stored: StoredNode, value: unknown, path: Path): StoredShape => {
+  const target = resolvePlan(plan, value)
   if (isTerm(stored)) {
-    const unknown = unknownIn(target.shape, stored.plain)
-    return { kind: "term", value, pieces: stored.pieces.length, unknown, keys: undefined }
+    const unknownData = retainIfUnknown(target.shape, stored.json)
+    return { kind: "term", value, chunkCount: stored.chunks.length, unknownData, keys: undefined }
   }
-  if (isAssigns(stored) && target.kind === "assigns") return ofEntries(target, stored, value, path)
-  if (!isAssigns(stored) && target.kind === "components" && isOfItems(target, stored, value)) {
-    return ofItems(target, stored, value, path)
+  if (isAssigns(stored) && target.kind === "assigns") return toAssignsShape(target, stored, value, path)
+  if (!isAssigns(stored) && target.kind === "components" && matchesItems(target, stored, value)) {
+    return toComponentsShape(target, stored, value, path)
   }
-  return { kind: "other", value, unknown: unknownIn(target.shape, plainOf(stored, path)) }
+  return { kind: "other", value, unknownData: retainIfUnknown(target.shape, toJson(stored, path)) }
 }
 
 /** Plain data whose schema does not know all of it (2). */
-export const unknownIn = (shape: Shape, data: unknown): unknown =>
-  typeof data === "object" && hasUnknown(shape, data) ? data : undefined
+export const retainIfUnknown = (shape: SchemaShape, data: unknown): unknown =>
+  typeof data === "object" && hasUnknownFields(shape, data) ? data : undefined
 
 /** What the schema does not know of a form (2). */
-export const unknownOf = (form: Form | undefined): unknown =>
-  form !== undefined && "unknown" in form ? form.unknown : undefined
+export const getUnknownData = (shape: StoredShape | undefined): unknown =>
+  shape !== undefined && "unknownData" in shape ? shape.unknownData : undefined
 
 /** An entry that the schema does not know (2). */
-export const LEFT_ALONE: OtherForm = { kind: "other", value: LEFT_OUT, unknown: undefined }
+export const UNKNOWN_ENTRY: MismatchedShape = { kind: "other", value: OMITTED, unknownData: undefined }
 
 /** A part of a whole that is split now, if it had such a part. */
-export const movedFrom = (whole: unknown, name: string): MovedForm | undefined =>
-  typeof whole === "object" && whole !== null && Object.hasOwn(whole, name)
-    ? { kind: "moved", value: LEFT_OUT, unknown: (whole as Record<string, unknown>)[name] }
+export const movedShape = (parent: unknown, name: string): MovedShape | undefined =>
+  typeof parent === "object" && parent !== null && Object.hasOwn(parent, name)
+    ? { kind: "moved", value: OMITTED, unknownData: (parent as Record<string, unknown>)[name] }
     : undefined
 
-const ofEntries = (plan: AssignsPlan, stored: StoredAssigns, value: unknown, path: Path): AssignsForm => {
-  const entries = new Map<string, Form>()
-  for (const [name, holder] of stored.entries) {
+const toAssignsShape = (plan: AssignsPlan, stored: StoredAssigns, value: unknown, path: Path): AssignsShape => {
+  const entries = new Map<string, StoredShape>()
+  for (const [name, slot] of stored.entries) {
     const entry = plan.fields.get(name) ?? plan.rest
-    const known = entry !== undefined && Object.hasOwn(value as object, name)
+    const isKnown = entry !== undefined && Object.hasOwn(value as object, name)
     entries.set(
       name,
-      known
-        ? formOf(entry.plan, holder.stored!, (value as Record<string, unknown>)[name], [...path, name])
-        : LEFT_ALONE
+      isKnown
+        ? toStoredShape(entry.plan, slot.stored!, (value as Record<string, unknown>)[name], [...path, name])
+        : UNKNOWN_ENTRY
     )
   }
   return { kind: "assigns", value, entries }
 }
 
 /** A map with fewer entries than items has a key twice, which is refused with its item. */
-const isOfItems = ({ isMap }: ComponentsPlan, { items }: StoredComponents, value: unknown): boolean =>
+const matchesItems = ({ isMap }: ComponentsPlan, { items }: StoredComponents, value: unknown): boolean =>
   isMap ? HashMap.isHashMap(value) : Array.isArray(value) && value.length === items.size
 
-const ofItems = (plan: ComponentsPlan, stored: StoredComponents, value: unknown, path: Path): ComponentsForm => {
+const toComponentsShape = (plan: ComponentsPlan, stored: StoredComponents, value: unknown, path: Path): ComponentsShape => {
   const inOrder = itemsInOrder(stored, path)
-  const items = ById.changed<ItemForm>(ById.empty, (put) =>
-    inOrder.forEach(({ id, order, stored }, at) => {
-      const here = [...path, id]
-      const item = plan.isMap ? pairOf(value, idOf(plan, plainOf(stored, here))) : (value as ReadonlyArray<unknown>)[at]
-      if (idOf(plan, item) !== id) throw new Refused(here, "an item that has another id")
-      put(id, { order, form: formOf(plan.item, stored, item, here) })
+  const items = PersistentMap.update<ItemShape>(PersistentMap.empty, (put) =>
+    inOrder.forEach(({ id, order, stored }, index) => {
+      const itemPath = [...path, id]
+      const item = plan.isMap ? getPair(value, getItemId(plan, toJson(stored, itemPath))) : (value as ReadonlyArray<unknown>)[index]
+      if (getItemId(plan, item) !== id) throw new CodecError(itemPath, "an item that has another id")
+      put(id, { order, shape: toStoredShape(plan.item, stored, item, itemPath) })
     }))
-  if (plan.isMap) return { kind: "components", value, items, last: inOrder.at(-1)?.order, taken: undefined }
-  const taken = ById.changed<true>(ById.empty, (put) => inOrder.forEach(({ order }) => put(order, true)))
-  return { kind: "components", value, items, last: undefined, taken }
+  if (plan.isMap) return { kind: "components", value, items, lastOrderKey: inOrder.at(-1)?.order, usedOrderKeys: undefined }
+  const usedOrderKeys = PersistentMap.update<true>(PersistentMap.empty, (put) => inOrder.forEach(({ order }) => put(order, true)))
+  return { kind: "components", value, items, lastOrderKey: undefined, usedOrderKeys }
 }
 
 /** The entry of a map with a key, if it has one. */
-const pairOf = (map: unknown, key: unknown): unknown => {
+const getPair = (map: unknown, key: unknown): unknown => {
   const found = HashMap.get(map as HashMap.HashMap<unknown, unknown>, key)
   return found._tag === "Some" ? [key, found.value] : undefined
 }
 
 /** The id of an item, or the key of a pair; of their plain data too. */
-export const idOf = ({ isMap }: ComponentsPlan, item: unknown): unknown =>
+export const getItemId = ({ isMap }: ComponentsPlan, item: unknown): unknown =>
   (item as Record<string, unknown> | null | undefined)?.[isMap ? 0 : "id"]

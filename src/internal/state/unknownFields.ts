@@ -12,22 +12,22 @@
  */
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
-import { assign } from "../encoding/msgpack.ts"
+import { setOwnProperty } from "../encoding/msgpack.ts"
 
 /** What a schema knows of plain data; `undefined` where there is no struct in it. */
-export type Shape = () => StructShape | ListShape | UnionShape | undefined
+export type SchemaShape = () => StructShape | ListShape | UnionShape | undefined
 
 interface StructShape {
   readonly kind: "struct"
-  readonly fields: ReadonlyMap<string, Shape>
+  readonly fields: ReadonlyMap<string, SchemaShape>
   /** The other keys that it knows: those of a record. */
-  readonly rest: { readonly takes: (key: string) => boolean; readonly part: Shape } | undefined
+  readonly rest: { readonly acceptsKey: (key: string) => boolean; readonly valueShape: SchemaShape } | undefined
 }
 
 interface ListShape {
   readonly kind: "list"
-  readonly elements: ReadonlyArray<Shape>
-  readonly rest: Shape
+  readonly elements: ReadonlyArray<SchemaShape>
+  readonly rest: SchemaShape
 }
 
 interface UnionShape {
@@ -36,51 +36,51 @@ interface UnionShape {
 }
 
 interface Member {
-  readonly shape: Shape
+  readonly shape: SchemaShape
   /** What tells most unions apart at a glance: fields that can have one value alone. */
-  readonly literals: ReadonlyArray<readonly [field: string, value: unknown]>
-  readonly fits: (data: unknown) => boolean
+  readonly discriminants: ReadonlyArray<readonly [field: string, value: unknown]>
+  readonly matches: (data: unknown) => boolean
 }
 
-type Plain = Record<string, unknown>
+type JsonObject = Record<string, unknown>
 
-const nothing: Shape = () => undefined
+const noShape: SchemaShape = () => undefined
 
-const shapes = new WeakMap<SchemaAST.AST, Shape>()
+const shapes = new WeakMap<SchemaAST.AST, SchemaShape>()
 
 /** The shape of a schema's plain data; it is made when it is first asked for. */
-export const shapeOf = (schema: Schema.Codec<any, any, never, never>): Shape => {
-  let shape: Shape | undefined
-  return () => (shape ??= shapeOfAst(SchemaAST.toEncoded(Schema.toCodecJson(schema).ast)))()
+export const getSchemaShape = (schema: Schema.Codec<any, any, never, never>): SchemaShape => {
+  let shape: SchemaShape | undefined
+  return () => (shape ??= getAstShape(SchemaAST.toEncoded(Schema.toCodecJson(schema).ast)))()
 }
 
-const shapeOfAst = (ast: SchemaAST.AST): Shape => {
+const getAstShape = (ast: SchemaAST.AST): SchemaShape => {
   let shape = shapes.get(ast)
   if (shape !== undefined) return shape
-  let made: ReturnType<Shape>
-  let isMade = false
+  let resolved: ReturnType<SchemaShape>
+  let isResolved = false
   shape = () => {
-    if (!isMade) {
-      isMade = true
-      made = make(ast)
+    if (!isResolved) {
+      isResolved = true
+      resolved = buildShape(ast)
     }
-    return made
+    return resolved
   }
   shapes.set(ast, shape)
   return shape
 }
 
-const make = (ast: SchemaAST.AST): ReturnType<Shape> => {
-  if (SchemaAST.isSuspend(ast)) return shapeOfAst(ast.thunk())()
-  if (SchemaAST.isObjects(ast)) return structOf(ast)
+const buildShape = (ast: SchemaAST.AST): ReturnType<SchemaShape> => {
+  if (SchemaAST.isSuspend(ast)) return getAstShape(ast.thunk())()
+  if (SchemaAST.isObjects(ast)) return buildStructShape(ast)
   if (SchemaAST.isArrays(ast)) {
-    return { kind: "list", elements: ast.elements.map(shapeOfAst), rest: ast.rest.map(shapeOfAst)[0] ?? nothing }
+    return { kind: "list", elements: ast.elements.map(getAstShape), rest: ast.rest.map(getAstShape)[0] ?? noShape }
   }
   if (!SchemaAST.isUnion(ast)) return undefined
   const members = ast.types.filter(isContainer).map((type) => ({
-    shape: shapeOfAst(type),
-    literals: literalsOf(type),
-    fits: Schema.is(Schema.make(type))
+    shape: getAstShape(type),
+    discriminants: findDiscriminants(type),
+    matches: Schema.is(Schema.make(type))
   }))
   return { kind: "union", members }
 }
@@ -89,139 +89,139 @@ const make = (ast: SchemaAST.AST): ReturnType<Shape> => {
 const isContainer = (ast: SchemaAST.AST): boolean =>
   SchemaAST.isObjects(ast) || SchemaAST.isArrays(ast) || SchemaAST.isUnion(ast) || SchemaAST.isSuspend(ast)
 
-const literalsOf = (ast: SchemaAST.AST): Member["literals"] =>
+const findDiscriminants = (ast: SchemaAST.AST): Member["discriminants"] =>
   SchemaAST.isObjects(ast)
     ? ast.propertySignatures.flatMap(({ name, type }) =>
       SchemaAST.isLiteral(type) && !SchemaAST.isOptional(type) ? [[String(name), type.literal] as const] : []
     )
     : []
 
-const structOf = (ast: SchemaAST.Objects): StructShape => {
-  const fields = new Map(ast.propertySignatures.map((field) => [String(field.name), shapeOfAst(field.type)]))
+const buildStructShape = (ast: SchemaAST.Objects): StructShape => {
+  const fields = new Map(ast.propertySignatures.map((field) => [String(field.name), getAstShape(field.type)]))
   const indexes = ast.indexSignatures
   if (indexes.length === 0) return { kind: "struct", fields, rest: undefined }
   const tests = indexes.map(({ parameter }) => Schema.is(Schema.make(parameter)))
-  const part = indexes.length === 1 ? shapeOfAst(indexes[0]!.type) : nothing
-  return { kind: "struct", fields, rest: { takes: (key) => tests.some((test) => test(key)), part } }
+  const valueShape = indexes.length === 1 ? getAstShape(indexes[0]!.type) : noShape
+  return { kind: "struct", fields, rest: { acceptsKey: (key) => tests.some((test) => test(key)), valueShape } }
 }
 
-const isPlain = (data: unknown): data is Plain =>
+const isJsonObject = (data: unknown): data is JsonObject =>
   typeof data === "object" && data !== null && !Array.isArray(data) && !(data instanceof Uint8Array)
 
 /** The struct or list that data is of: of a union, the first member that it fits, as a decoder chooses. */
-const shapeFor = (shape: Shape, data: unknown): StructShape | ListShape | undefined => {
+const resolveShape = (shape: SchemaShape, data: unknown): StructShape | ListShape | undefined => {
   const found = shape()
   switch (found?.kind) {
     case "struct":
-      return isPlain(data) ? found : undefined
+      return isJsonObject(data) ? found : undefined
     case "list":
       return Array.isArray(data) ? found : undefined
     case "union": {
-      if (!isPlain(data) && !Array.isArray(data)) return undefined
-      const some = found.members.filter(({ literals }) => literals.every(([field, value]) => isAt(data, field, value)))
-      const member = some.length === 1 ? some[0] : some.find(({ fits }) => fits(data))
-      return member === undefined ? undefined : shapeFor(member.shape, data)
+      if (!isJsonObject(data) && !Array.isArray(data)) return undefined
+      const candidates = found.members.filter(({ discriminants }) => discriminants.every(([field, value]) => fieldEquals(data, field, value)))
+      const member = candidates.length === 1 ? candidates[0] : candidates.find(({ matches }) => matches(data))
+      return member === undefined ? undefined : resolveShape(member.shape, data)
     }
   }
   return undefined
 }
 
-const isAt = (data: object, field: string, value: unknown): boolean => (data as Plain)[field] === value
+const fieldEquals = (data: object, field: string, value: unknown): boolean => (data as JsonObject)[field] === value
 
-const elementOf = (shape: ListShape, at: number): Shape => shape.elements[at] ?? shape.rest
+const elementShape = (shape: ListShape, index: number): SchemaShape => shape.elements[index] ?? shape.rest
 
 /** What a struct knows of a key; `undefined` where it knows nothing of it (1). */
-const partOf = (shape: StructShape, key: string): Shape | undefined =>
-  shape.fields.get(key) ?? (shape.rest?.takes(key) === true ? shape.rest.part : undefined)
+const fieldShape = (shape: StructShape, key: string): SchemaShape | undefined =>
+  shape.fields.get(key) ?? (shape.rest?.acceptsKey(key) === true ? shape.rest.valueShape : undefined)
 
 /** Whether there is something in plain data that its schema does not know. */
-export const hasUnknown = (shape: Shape, data: unknown): boolean => {
-  const target = shapeFor(shape, data)
+export const hasUnknownFields = (shape: SchemaShape, data: unknown): boolean => {
+  const target = resolveShape(shape, data)
   if (target === undefined) return false
   if (target.kind === "list") {
-    return (data as Array<unknown>).some((item, at) => hasUnknown(elementOf(target, at), item))
+    return (data as Array<unknown>).some((item, index) => hasUnknownFields(elementShape(target, index), item))
   }
-  return Object.keys(data as Plain).some((key) => {
-    const part = partOf(target, key)
-    return part === undefined || hasUnknown(part, (data as Plain)[key])
+  return Object.keys(data as JsonObject).some((key) => {
+    const part = fieldShape(target, key)
+    return part === undefined || hasUnknownFields(part, (data as JsonObject)[key])
   })
 }
 
 /** `next` with what its schema does not know of `old`, in whose place it comes. */
-export const carry = (shape: Shape, old: unknown, next: unknown): unknown => {
-  const target = shapeFor(shape, old)
-  if (target === undefined || shapeFor(shape, next) !== target) return next
+export const preserveUnknownFields = (shape: SchemaShape, old: unknown, next: unknown): unknown => {
+  const target = resolveShape(shape, old)
+  if (target === undefined || resolveShape(shape, next) !== target) return next
   return target.kind === "struct"
-    ? carryFields(target, old as Plain, next as Plain)
-    : carryItems(target, old as ReadonlyArray<unknown>, next as ReadonlyArray<unknown>)
+    ? preserveInStruct(target, old as JsonObject, next as JsonObject)
+    : preserveInList(target, old as ReadonlyArray<unknown>, next as ReadonlyArray<unknown>)
 }
 
-const carryFields = (shape: StructShape, old: Plain, next: Plain): Plain => {
-  const out: Plain = {}
+const preserveInStruct = (shape: StructShape, old: JsonObject, next: JsonObject): JsonObject => {
+  const out: JsonObject = {}
   for (const key of Object.keys(next)) {
-    const part = Object.hasOwn(old, key) ? partOf(shape, key) : undefined
-    assign(out, key, part === undefined ? next[key] : carry(part, old[key], next[key]))
+    const part = Object.hasOwn(old, key) ? fieldShape(shape, key) : undefined
+    setOwnProperty(out, key, part === undefined ? next[key] : preserveUnknownFields(part, old[key], next[key]))
   }
   for (const key of Object.keys(old)) {
-    if (!Object.hasOwn(next, key) && partOf(shape, key) === undefined) assign(out, key, old[key])
+    if (!Object.hasOwn(next, key) && fieldShape(shape, key) === undefined) setOwnProperty(out, key, old[key])
   }
   return out
 }
 
-const carryItems = (
+const preserveInList = (
   shape: ListShape,
   old: ReadonlyArray<unknown>,
   next: ReadonlyArray<unknown>
 ): ReadonlyArray<unknown> => {
-  const befores = partners(shape, old, next)
-  return next.map((item, at) => {
-    const before = at < shape.elements.length ? at : befores[at]
-    return before === undefined || before >= old.length ? item : carry(elementOf(shape, at), old[before], item)
+  const oldIndexes = matchItems(shape, old, next)
+  return next.map((item, index) => {
+    const oldIndex = index < shape.elements.length ? index : oldIndexes[index]
+    return oldIndex === undefined || oldIndex >= old.length ? item : preserveUnknownFields(elementShape(shape, index), old[oldIndex], item)
   })
 }
 
 /** Which item of a list each of the next one was before (2). */
-const partners = (
+const matchItems = (
   shape: ListShape,
   old: ReadonlyArray<unknown>,
   next: ReadonlyArray<unknown>
 ): ReadonlyArray<number | undefined> => {
-  const places = new Map<string, Array<number>>()
-  old.forEach((item, at) => {
-    const name = nameOf(strip(elementOf(shape, at), item))
-    const known = places.get(name)
-    if (known === undefined) places.set(name, [at])
-    else known.push(at)
+  const indexesByIdentity = new Map<string, Array<number>>()
+  old.forEach((item, index) => {
+    const identity = itemIdentity(stripUnknownFields(elementShape(shape, index), item))
+    const indexes = indexesByIdentity.get(identity)
+    if (indexes === undefined) indexesByIdentity.set(identity, [index])
+    else indexes.push(index)
   })
-  const found = next.map((item) => places.get(nameOf(item))?.shift())
+  const found = next.map((item) => indexesByIdentity.get(itemIdentity(item))?.shift())
   if (old.length !== next.length) return found
   const taken = new Set(found)
-  return found.map((before, at) => before ?? (taken.has(at) || isNamed(next[at]) || isNamed(old[at]) ? undefined : at))
+  return found.map((oldIndex, index) => oldIndex ?? (taken.has(index) || hasIdOrKey(next[index]) || hasIdOrKey(old[index]) ? undefined : index))
 }
 
 /** What tells an item of a list: its `id`, the key of an entry, or all of it. */
-const nameOf = (item: unknown): string => {
-  if (isPlain(item) && typeof item.id === "string") return `id ${item.id}`
-  if (Array.isArray(item) && isNamed(item)) return `key ${JSON.stringify(item[0])}`
-  return `item ${JSON.stringify(item, inOrder)}`
+const itemIdentity = (item: unknown): string => {
+  if (isJsonObject(item) && typeof item.id === "string") return `id ${item.id}`
+  if (Array.isArray(item) && hasIdOrKey(item)) return `key ${JSON.stringify(item[0])}`
+  return `item ${JSON.stringify(item, sortKeys)}`
 }
 
-const isNamed = (item: unknown): boolean =>
-  isPlain(item) ? typeof item.id === "string" : Array.isArray(item) && ["string", "number"].includes(typeof item[0])
+const hasIdOrKey = (item: unknown): boolean =>
+  isJsonObject(item) ? typeof item.id === "string" : Array.isArray(item) && ["string", "number"].includes(typeof item[0])
 
 /** Two versions of a struct have the same fields in orders of their own. */
-const inOrder = (_: string, value: unknown): unknown =>
-  isPlain(value) ? Object.fromEntries(Object.entries(value).sort(([a], [b]) => a < b ? -1 : 1)) : value
+const sortKeys = (_: string, value: unknown): unknown =>
+  isJsonObject(value) ? Object.fromEntries(Object.entries(value).sort(([a], [b]) => a < b ? -1 : 1)) : value
 
 /** Plain data without what its schema does not know. */
-const strip = (shape: Shape, data: unknown): unknown => {
-  const target = shapeFor(shape, data)
+const stripUnknownFields = (shape: SchemaShape, data: unknown): unknown => {
+  const target = resolveShape(shape, data)
   if (target === undefined) return data
-  if (target.kind === "list") return (data as Array<unknown>).map((item, at) => strip(elementOf(target, at), item))
-  const out: Plain = {}
-  for (const [key, value] of Object.entries(data as Plain)) {
-    const part = partOf(target, key)
-    if (part !== undefined) assign(out, key, strip(part, value))
+  if (target.kind === "list") return (data as Array<unknown>).map((item, index) => stripUnknownFields(elementShape(target, index), item))
+  const out: JsonObject = {}
+  for (const [key, value] of Object.entries(data as JsonObject)) {
+    const part = fieldShape(target, key)
+    if (part !== undefined) setOwnProperty(out, key, stripUnknownFields(part, value))
   }
   return out
 }

@@ -13,296 +13,296 @@
 import * as Result from "effect/Result"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
-import { type Path, Refused } from "../encoding/codecError.ts"
-import { assign, packPlain } from "../encoding/msgpack.ts"
+import { type Path, CodecError } from "../encoding/codecError.ts"
+import { setOwnProperty, encodeMsgpack } from "../encoding/msgpack.ts"
 import * as Ranges from "../encoding/tuple/ranges.ts"
 import { CHUNK_BYTES } from "../tenant/limits.ts"
-import { changeOfMap } from "./hashMapDiff.ts"
-import { changeOfList } from "./listDiff.ts"
-import * as ById from "./persistentMap.ts"
+import { diffMap } from "./hashMapDiff.ts"
+import { diffList } from "./listDiff.ts"
+import * as PersistentMap from "./persistentMap.ts"
 import * as Layout from "./read.ts"
 import {
   type AssignsPlan,
   type ComponentsPlan,
   decode,
   encode,
-  type Plan,
-  planFor,
+  type StoragePlan,
+  resolvePlan,
   type TermPlan
 } from "./storagePlan.ts"
 import {
-  type AssignsForm,
-  type ComponentsForm,
-  type Form,
-  idOf,
-  type ItemForm,
-  LEFT_ALONE,
-  LEFT_OUT,
-  movedFrom,
-  type TermForm,
+  type AssignsShape,
+  type ComponentsShape,
+  type StoredShape,
+  getItemId,
+  type ItemShape,
+  UNKNOWN_ENTRY,
+  OMITTED,
+  movedShape,
+  type TermShape,
   type TermKeys,
-  unknownIn,
-  unknownOf
+  retainIfUnknown,
+  getUnknownData
 } from "./storedShape.ts"
-import { carry } from "./unknownFields.ts"
-import { clearBelow, type Writes } from "./writeSet.ts"
+import { preserveUnknownFields } from "./unknownFields.ts"
+import { clearSubtree, type StateWriteSet } from "./writeSet.ts"
 
-const clearForm = (writes: Writes, prefix: Uint8Array, form: Form): void => {
-  if (form.kind === "absent" || form.kind === "moved") return
-  if (form.kind === "term" && form.pieces === 1) writes.clear(Layout.pieceKey(prefix, 0))
-  else clearBelow(writes, prefix)
+const clearStored = (writes: StateWriteSet, prefix: Uint8Array, shape: StoredShape): void => {
+  if (shape.kind === "absent" || shape.kind === "moved") return
+  if (shape.kind === "term" && shape.chunkCount === 1) writes.clear(Layout.chunkKey(prefix, 0))
+  else clearSubtree(writes, prefix)
 }
 
 /** Writes a value below a prefix, over what is stored there. */
 export const writeValue = (
-  writes: Writes,
-  plan: Plan,
+  writes: StateWriteSet,
+  plan: StoragePlan,
   prefix: Uint8Array,
-  previous: Form | undefined,
+  previous: StoredShape | undefined,
   value: unknown,
   path: Path
-): Form => {
+): StoredShape => {
   if (previous !== undefined && Object.is(previous.value, value)) return previous
-  const target = planFor(plan, value)
+  const target = resolvePlan(plan, value)
   const before = previous !== undefined && previous.kind !== target.kind ? undefined : previous
-  if (previous !== undefined && before === undefined) clearForm(writes, prefix, previous)
-  const unknown = unknownOf(previous)
+  if (previous !== undefined && before === undefined) clearStored(writes, prefix, previous)
+  const unknownData = getUnknownData(previous)
   switch (target.kind) {
     case "term":
-      return writeTerm(writes, target, prefix, before as TermForm | undefined, unknown, value, path)
+      return writeTerm(writes, target, prefix, before as TermShape | undefined, unknownData, value, path)
     case "assigns":
-      return writeAssigns(writes, target, prefix, before as AssignsForm | undefined, unknown, value, path)
+      return writeAssigns(writes, target, prefix, before as AssignsShape | undefined, unknownData, value, path)
     case "components":
-      return writeComponents(writes, target, prefix, before as ComponentsForm | undefined, unknown, value, path)
+      return writeComponents(writes, target, prefix, before as ComponentsShape | undefined, unknownData, value, path)
   }
 }
 
 // --- terms ---
 
 const writeTerm = (
-  writes: Writes,
+  writes: StateWriteSet,
   plan: TermPlan,
   prefix: Uint8Array,
-  previous: TermForm | undefined,
-  unknown: unknown,
+  previous: TermShape | undefined,
+  unknownData: unknown,
   value: unknown,
   path: Path
-): TermForm => {
-  const data = withUnknown(plan, unknown, encode(plan.codec, value, path), path)
-  const keys = keysOf(plan, prefix, previous)
-  const pieces = writeData(writes, prefix, keys, previous, data, path)
-  const read = plan.isBare && Object.is(data, value) ? value : decode(plan.codec, data, path)
-  return { kind: "term", value: read, pieces, unknown: unknownIn(plan.shape, data), keys }
+): TermShape => {
+  const data = withUnknownFields(plan, unknownData, encode(plan.codec, value, path), path)
+  const keys = cachedKeys(plan, prefix, previous)
+  const chunkCount = writeData(writes, prefix, keys, previous, data, path)
+  const decoded = plan.isPrimitive && Object.is(data, value) ? value : decode(plan.codec, data, path)
+  return { kind: "term", value: decoded, chunkCount, unknownData: retainIfUnknown(plan.shape, data), keys }
 }
 
 /** The keys that a term keeps. Those of many would take more memory than their values. */
-const keysOf = (plan: TermPlan, prefix: Uint8Array, previous: TermForm | undefined): TermKeys | undefined =>
-  previous === undefined || !plan.isOfFew
+const cachedKeys = (plan: TermPlan, prefix: Uint8Array, previous: TermShape | undefined): TermKeys | undefined =>
+  previous === undefined || !plan.isSingleton
     ? undefined
-    : previous.keys ?? { prefix: Bytes.alone(prefix), first: Bytes.lasting(Bytes.alone(Layout.pieceKey(prefix, 0))) }
+    : previous.keys ?? { prefix: Bytes.detach(prefix), firstChunk: Bytes.intern(Bytes.detach(Layout.chunkKey(prefix, 0))) }
 
 /** Data with what was unknown in the part whose place it takes (5), unless that would make it say something else. */
-const withUnknown = (plan: TermPlan, unknown: unknown, data: unknown, path: Path): unknown => {
-  if (unknown === undefined) return data
-  const carried = carry(plan.shape, unknown, data)
-  const again = Result.flatMap(plan.codec.decode(carried), plan.codec.encode)
-  if (Result.isFailure(again)) return data
-  return Bytes.toText(packPlain(again.success, path)) === Bytes.toText(packPlain(data, path)) ? carried : data
+const withUnknownFields = (plan: TermPlan, unknownData: unknown, data: unknown, path: Path): unknown => {
+  if (unknownData === undefined) return data
+  const preserved = preserveUnknownFields(plan.shape, unknownData, data)
+  const reencoded = Result.flatMap(plan.codec.decode(preserved), plan.codec.encode)
+  if (Result.isFailure(reencoded)) return data
+  return Bytes.toLatin1(encodeMsgpack(reencoded.success, path)) === Bytes.toLatin1(encodeMsgpack(data, path)) ? preserved : data
 }
 
 const writeData = (
-  writes: Writes,
+  writes: StateWriteSet,
   prefix: Uint8Array,
   keys: TermKeys | undefined,
-  previous: TermForm | undefined,
+  previous: TermShape | undefined,
   data: unknown,
   path: Path
 ): number => {
-  const bytes = packPlain(data, path)
-  const pieces = Math.ceil(bytes.length / CHUNK_BYTES)
-  for (let i = 0; i < pieces; i++) {
-    const piece = Bytes.part(bytes, i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES)
-    writes.set(i === 0 && keys !== undefined ? keys.first : Layout.pieceKey(prefix, i), piece, path)
+  const bytes = encodeMsgpack(data, path)
+  const chunkCount = Math.ceil(bytes.length / CHUNK_BYTES)
+  for (let i = 0; i < chunkCount; i++) {
+    const chunk = Bytes.readonlySlice(bytes, i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES)
+    writes.set(i === 0 && keys !== undefined ? keys.firstChunk : Layout.chunkKey(prefix, i), chunk, path)
   }
-  if (previous !== undefined && previous.pieces > pieces) {
-    writes.clearRange(Layout.pieceKey(prefix, pieces), Ranges.endOf(Layout.pieceKey(prefix, previous.pieces - 1)))
+  if (previous !== undefined && previous.chunkCount > chunkCount) {
+    writes.clearRange(Layout.chunkKey(prefix, chunkCount), Ranges.endOf(Layout.chunkKey(prefix, previous.chunkCount - 1)))
   }
-  return pieces
+  return chunkCount
 }
 
 // --- assigns ---
 
 const writeAssigns = (
-  writes: Writes,
+  writes: StateWriteSet,
   plan: AssignsPlan,
   prefix: Uint8Array,
-  previous: AssignsForm | undefined,
-  unknown: unknown,
+  previous: AssignsShape | undefined,
+  unknownData: unknown,
   value: unknown,
   path: Path
-): AssignsForm => {
-  const given = plan.open(value, path)
+): AssignsShape => {
+  const input = plan.toEntries(value, path)
   if (previous === undefined) writes.set(Layout.assignsKey(prefix), EMPTY, path)
-  const entries = new Map<string, Form>()
+  const entries = new Map<string, StoredShape>()
   let changed = previous === undefined
   let isInOrder = true
-  previous?.entries.forEach((form, name) => {
-    if (plan.fields.has(name) || form.value === LEFT_OUT || isListed(given, name)) return void entries.set(name, form)
-    clearForm(writes, Layout.entryPrefix(prefix, name, path), form)
+  previous?.entries.forEach((shape, name) => {
+    if (plan.fields.has(name) || shape.value === OMITTED || isEnumerable(input, name)) return void entries.set(name, shape)
+    clearStored(writes, Layout.entryPrefix(prefix, name, path), shape)
     changed = true
   })
-  for (const name of namesOf(plan, given, path)) {
+  for (const name of entryNames(plan, input, path)) {
     const stored = entries.get(name)
-    const isSame = has(given, name)
-      ? stored !== undefined && Object.is(stored.value, given[name])
+    const isSame = has(input, name)
+      ? stored !== undefined && Object.is(stored.value, input[name])
       : stored === undefined && previous !== undefined
     if (isSame) continue
-    const form = writeEntry(writes, plan, prefix, name, stored ?? movedFrom(unknown, name), given, path)
-    if (form === stored) continue
+    const shape = writeEntry(writes, plan, prefix, name, stored ?? movedShape(unknownData, name), input, path)
+    if (shape === stored) continue
     changed = true
     if (stored === undefined) isInOrder = false
-    if (form === undefined) entries.delete(name)
-    else entries.set(name, form)
+    if (shape === undefined) entries.delete(name)
+    else entries.set(name, shape)
   }
-  if (unknown !== undefined) {
-    for (const [name, data] of unknownEntries(plan, unknown)) {
+  if (unknownData !== undefined) {
+    for (const [name, data] of unknownEntries(plan, unknownData)) {
       writeData(writes, Layout.entryPrefix(prefix, name, path), undefined, undefined, data, [...path, name])
-      entries.set(name, LEFT_ALONE)
+      entries.set(name, UNKNOWN_ENTRY)
       isInOrder = false
     }
   }
-  return changed ? assignsForm(plan, isInOrder ? entries : inStoreOrder(entries), path) : previous!
+  return changed ? makeAssignsShape(plan, isInOrder ? entries : inStoreOrder(entries), path) : previous!
 }
 
 const EMPTY = new Uint8Array(0)
 
 /** The entries that a schema does not know, of plain data that is split now (5). */
-const unknownEntries = (plan: AssignsPlan, unknown: unknown): ReadonlyArray<readonly [string, unknown]> => {
-  const carried = carry(plan.shape, unknown, {})
-  return Object.entries(carried as Record<string, unknown>)
+const unknownEntries = (plan: AssignsPlan, unknownData: unknown): ReadonlyArray<readonly [string, unknown]> => {
+  const preserved = preserveUnknownFields(plan.shape, unknownData, {})
+  return Object.entries(preserved as Record<string, unknown>)
 }
 
 /** As schemas ask for a key. */
 const has = (value: object, name: string): boolean => name === "__proto__" ? Object.hasOwn(value, name) : name in value
 
-const isListed = (value: object, name: PropertyKey): boolean => Object.prototype.propertyIsEnumerable.call(value, name)
+const isEnumerable = (value: object, name: PropertyKey): boolean => Object.prototype.propertyIsEnumerable.call(value, name)
 
 /** All fields of the schema, given or not, and the other keys of the value. */
-const namesOf = (plan: AssignsPlan, given: object, path: Path): ReadonlyArray<string> => {
-  for (const name of Object.getOwnPropertySymbols(given)) if (isListed(given, name)) throw noSuchKey(name, path)
+const entryNames = (plan: AssignsPlan, input: object, path: Path): ReadonlyArray<string> => {
+  for (const name of Object.getOwnPropertySymbols(input)) if (isEnumerable(input, name)) throw unexpectedKeyError(name, path)
   let names: Array<string> | undefined
-  for (const name of Object.keys(given)) {
+  for (const name of Object.keys(input)) {
     if (plan.fields.has(name)) continue
-    if (plan.rest === undefined) throw noSuchKey(name, path)
+    if (plan.rest === undefined) throw unexpectedKeyError(name, path)
     names ??= [...plan.names]
     names.push(name)
   }
   return names ?? plan.names
 }
 
-const noSuchKey = (name: PropertyKey, path: Path): Refused =>
-  new Refused([...path, String(name)], "the schema has no such key")
+const unexpectedKeyError = (name: PropertyKey, path: Path): CodecError =>
+  new CodecError([...path, String(name)], "the schema has no such key")
 
 /** Writes an entry of a value, or finds that its absence is allowed and what it means. */
 const writeEntry = (
-  writes: Writes,
+  writes: StateWriteSet,
   plan: AssignsPlan,
   prefix: Uint8Array,
   name: string,
-  previous: Form | undefined,
-  given: Record<string, unknown>,
-  above: Path
-): Form | undefined => {
+  previous: StoredShape | undefined,
+  input: Record<string, unknown>,
+  parentPath: Path
+): StoredShape | undefined => {
   const entry = plan.fields.get(name) ?? plan.rest!
-  const path = [...above, name]
-  const at = (previous?.kind === "term" ? previous.keys?.prefix : undefined) ?? Layout.entryPrefix(prefix, name, path)
-  const isGiven = has(given, name)
-  if (isGiven && (entry.standsAlone || planFor(entry.plan, given[name]).kind !== "term")) {
-    if (entry === plan.rest) plan.checkKey?.(name, above)
-    return writeValue(writes, entry.plan, at, previous, given[name], path)
+  const path = [...parentPath, name]
+  const childPrefix = (previous?.kind === "term" ? previous.keys?.prefix : undefined) ?? Layout.entryPrefix(prefix, name, path)
+  const isPresent = has(input, name)
+  if (isPresent && (entry.isStandalone || resolvePlan(entry.plan, input[name]).kind !== "term")) {
+    if (entry === plan.rest) plan.checkKey?.(name, parentPath)
+    return writeValue(writes, entry.plan, childPrefix, previous, input[name], path)
   }
-  const one: Record<string, unknown> = {}
-  if (isGiven) assign(one, name, given[name])
-  const data = encode(entry.codec, one, above) as Record<string, unknown>
-  const decoded = decode(entry.codec, data, above) as Record<string, unknown>
+  const singleEntry: Record<string, unknown> = {}
+  if (isPresent) setOwnProperty(singleEntry, name, input[name])
+  const data = encode(entry.codec, singleEntry, parentPath) as Record<string, unknown>
+  const decoded = decode(entry.codec, data, parentPath) as Record<string, unknown>
   const isStored = Object.hasOwn(data, name)
   const before = previous?.kind === "term" && isStored ? previous : undefined
-  if (previous !== undefined && before === undefined) clearForm(writes, at, previous)
-  const value = Object.hasOwn(decoded, name) ? decoded[name] : LEFT_OUT
-  if (!isStored) return value === LEFT_OUT ? undefined : { kind: "absent", value }
-  const term = planFor(entry.plan, given[name]) as TermPlan
-  const kept = withUnknown(term, unknownOf(previous), data[name], path)
-  const keys = keysOf(term, at, before)
-  const pieces = writeData(writes, at, keys, before, kept, path)
-  return { kind: "term", value, pieces, unknown: unknownIn(term.shape, kept), keys }
+  if (previous !== undefined && before === undefined) clearStored(writes, childPrefix, previous)
+  const value = Object.hasOwn(decoded, name) ? decoded[name] : OMITTED
+  if (!isStored) return value === OMITTED ? undefined : { kind: "absent", value }
+  const term = resolvePlan(entry.plan, input[name]) as TermPlan
+  const storedData = withUnknownFields(term, getUnknownData(previous), data[name], path)
+  const keys = cachedKeys(term, childPrefix, before)
+  const chunkCount = writeData(writes, childPrefix, keys, before, storedData, path)
+  return { kind: "term", value, chunkCount, unknownData: retainIfUnknown(term.shape, storedData), keys }
 }
 
 /** The value as a read gives it: named fields as the schema has them, other keys as the store has them (4). */
-const assignsForm = (plan: AssignsPlan, entries: ReadonlyMap<string, Form>, path: Path): AssignsForm => {
+const makeAssignsShape = (plan: AssignsPlan, entries: ReadonlyMap<string, StoredShape>, path: Path): AssignsShape => {
   const out: Record<string, unknown> = {}
   for (const name of plan.names) putEntry(out, name, entries.get(name))
   if (plan.rest !== undefined) {
-    for (const [name, form] of entries) if (!plan.fields.has(name)) putEntry(out, name, form)
+    for (const [name, shape] of entries) if (!plan.fields.has(name)) putEntry(out, name, shape)
   }
-  return { kind: "assigns", value: plan.close(out, path), entries }
+  return { kind: "assigns", value: plan.fromEntries(out, path), entries }
 }
 
-const putEntry = (out: Record<string, unknown>, name: string, form: Form | undefined): void => {
-  if (form !== undefined && form.value !== LEFT_OUT) assign(out, name, form.value)
+const putEntry = (out: Record<string, unknown>, name: string, shape: StoredShape | undefined): void => {
+  if (shape !== undefined && shape.value !== OMITTED) setOwnProperty(out, name, shape.value)
 }
 
-const inStoreOrder = (entries: ReadonlyMap<string, Form>): ReadonlyMap<string, Form> =>
+const inStoreOrder = (entries: ReadonlyMap<string, StoredShape>): ReadonlyMap<string, StoredShape> =>
   new Map([...entries].sort(([a], [b]) => Tuple.compare([a], [b])))
 
 // --- components ---
 
 const writeComponents = (
-  writes: Writes,
+  writes: StateWriteSet,
   plan: ComponentsPlan,
   prefix: Uint8Array,
-  previous: ComponentsForm | undefined,
-  unknown: unknown,
+  previous: ComponentsShape | undefined,
+  unknownData: unknown,
   value: unknown,
   path: Path
-): ComponentsForm => {
-  const change = (plan.isMap ? changeOfMap : changeOfList)(plan, previous, value, path)
+): ComponentsShape => {
+  const diff = (plan.isMap ? diffMap : diffList)(plan, previous, value, path)
   if (previous === undefined) writes.set(Layout.componentsKey(prefix), EMPTY, path)
-  else if (change.removed.length + change.items.length === 0) return previous
-  const before: ById.ById<ItemForm> = previous?.items ?? ById.empty
-  if (change.removed.length > 0 && change.removed.length === before.size) {
+  else if (diff.removed.length + diff.items.length === 0) return previous
+  const before: PersistentMap.PersistentMap<ItemShape> = previous?.items ?? PersistentMap.empty
+  if (diff.removed.length > 0 && diff.removed.length === before.size) {
     // nothing stays: one range costs less than one an item
-    clearBelow(writes, prefix)
+    clearSubtree(writes, prefix)
     return writeComponents(writes, plan, prefix, undefined, undefined, value, path)
   }
-  const moved = itemsById(plan, unknown)
-  const read: Array<unknown> = []
-  const items = ById.changed(before, (put) => {
-    for (const id of change.removed) {
-      const at = Layout.itemPrefix(prefix, id, path)
-      writes.clearRange(at, Ranges.endOf(at))
+  const moved = itemsById(plan, unknownData)
+  const decoded: Array<unknown> = []
+  const items = PersistentMap.update(before, (put) => {
+    for (const id of diff.removed) {
+      const childPrefix = Layout.itemPrefix(prefix, id, path)
+      writes.clearRange(childPrefix, Ranges.endOf(childPrefix))
       put(id, undefined)
     }
-    for (const { id, order, value } of change.items) {
-      const old = ById.get(before, id)
-      const here = [...path, id]
-      const at = Layout.itemPrefix(prefix, id, here)
-      if (order !== undefined && order !== old?.order) writes.set(at, Bytes.fromText(order), here)
-      const form = writeValue(writes, plan.item, at, old?.form ?? movedFrom(moved, id), value, here)
-      if (order !== undefined || form !== old!.form) put(id, { order: order ?? old!.order, form })
-      read.push(form.value)
+    for (const { id, order, value } of diff.items) {
+      const old = PersistentMap.get(before, id)
+      const itemPath = [...path, id]
+      const childPrefix = Layout.itemPrefix(prefix, id, itemPath)
+      if (order !== undefined && order !== old?.order) writes.set(childPrefix, Bytes.fromLatin1(order), itemPath)
+      const shape = writeValue(writes, plan.item, childPrefix, old?.shape ?? movedShape(moved, id), value, itemPath)
+      if (order !== undefined || shape !== old!.shape) put(id, { order: order ?? old!.order, shape })
+      decoded.push(shape.value)
     }
   })
-  const out = change.valueWith(read)
+  const out = diff.buildValue(decoded)
   plan.check(out, path)
-  return { kind: "components", value: out, items, last: change.last, taken: change.taken }
+  return { kind: "components", value: out, items, lastOrderKey: diff.lastOrderKey, usedOrderKeys: diff.usedOrderKeys }
 }
 
 /** The items of plain data that is split now, by their ids (5). */
-const itemsById = (plan: ComponentsPlan, unknown: unknown): Record<string, unknown> => {
+const itemsById = (plan: ComponentsPlan, unknownData: unknown): Record<string, unknown> => {
   const items: Record<string, unknown> = {}
-  for (const item of Array.isArray(unknown) ? unknown : []) {
-    const id = idOf(plan, item)
-    if (typeof id === "string") assign(items, id, item)
+  for (const item of Array.isArray(unknownData) ? unknownData : []) {
+    const id = getItemId(plan, item)
+    if (typeof id === "string") setOwnProperty(items, id, item)
   }
   return items
 }

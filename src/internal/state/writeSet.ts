@@ -2,7 +2,7 @@
 import { KEY_LIMIT_BYTES, KEY_PREFIX_ALLOWANCE_BYTES, type KeyValue } from "../../Backend.ts"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../encoding/bytes.ts"
-import { type Path, Refused } from "../encoding/codecError.ts"
+import { type Path, CodecError } from "../encoding/codecError.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 
 type Write =
@@ -11,7 +11,7 @@ type Write =
   | { readonly op: "clearRange"; readonly begin: Uint8Array; readonly end: Uint8Array }
 
 /** The writes of one state, in their order. */
-export class Writes {
+export class StateWriteSet {
   readonly #writes: Array<Write> = []
   readonly #keyLimit: number
 
@@ -22,7 +22,7 @@ export class Writes {
 
   set(key: Uint8Array, value: Uint8Array, path: Path): void {
     if (key.length > this.#keyLimit) {
-      throw new Refused(
+      throw new CodecError(
         path,
         `its key has ${key.length} bytes, and at most ${this.#keyLimit} fit: shorten the names and ids above it, or ` +
           "keep it whole with StateCodec.term"
@@ -41,20 +41,20 @@ export class Writes {
 
   /** Replaces what lies there; what is the same is not written. Whether the difference fits: if not, nothing is written. */
   replace(tx: Attempt, rows: ReadonlyArray<KeyValue>, limitBytes: number): boolean {
-    const gone: Array<Uint8Array> = []
-    const left = new Map<string, KeyValue>()
-    for (const write of this.#writes) if (write.op === "set") left.set(Bytes.toText(write.key), write)
+    const staleKeys: Array<Uint8Array> = []
+    const toWrite = new Map<string, KeyValue>()
+    for (const write of this.#writes) if (write.op === "set") toWrite.set(Bytes.toLatin1(write.key), write)
     for (const { key, value } of rows) {
-      const text = Bytes.toText(key)
-      const next = left.get(text)
-      if (next === undefined) gone.push(key)
-      else if (Tuple.equalsBytes(next.value, value)) left.delete(text)
+      const latin1 = Bytes.toLatin1(key)
+      const next = toWrite.get(latin1)
+      if (next === undefined) staleKeys.push(key)
+      else if (Tuple.equalsBytes(next.value, value)) toWrite.delete(latin1)
     }
-    let bytes = gone.reduce((sum, key) => sum + 4 * key.length, 0)
-    for (const { key, value } of left.values()) bytes += 3 * key.length + value.length
+    let bytes = staleKeys.reduce((sum, key) => sum + 4 * key.length, 0)
+    for (const { key, value } of toWrite.values()) bytes += 3 * key.length + value.length
     if (bytes > limitBytes) return false
-    for (const key of gone) tx.clear(key)
-    for (const { key, value } of left.values()) tx.set(key, value)
+    for (const key of staleKeys) tx.clear(key)
+    for (const { key, value } of toWrite.values()) tx.set(key, value)
     return true
   }
 
@@ -68,7 +68,7 @@ export class Writes {
 }
 
 /** All keys below a prefix. */
-export const clearBelow = (writes: Writes, prefix: Uint8Array): void => {
+export const clearSubtree = (writes: StateWriteSet, prefix: Uint8Array): void => {
   const { begin, end } = Tuple.range([], prefix)
   writes.clearRange(begin, end)
 }

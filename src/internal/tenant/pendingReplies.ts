@@ -63,7 +63,7 @@ export const writeReply = (tx: Attempt, instance: Uint8Array, id: number, reply:
   const prefix = replyPrefix(tx.prefix, instance)
   const chunkCount = Math.max(1, Math.ceil(reply.length / CHUNK_BYTES))
   for (let i = 0; i < chunkCount; i++) {
-    tx.set(Tuple.pack([id, i, chunkCount], prefix), Bytes.part(reply, i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES))
+    tx.set(Tuple.pack([id, i, chunkCount], prefix), Bytes.readonlySlice(reply, i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES))
   }
   tx.add(replyWatchKey(tx.prefix, instance), Counters.PLUS_ONE)
 }

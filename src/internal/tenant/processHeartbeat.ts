@@ -138,7 +138,7 @@ export class ProcessHeartbeat {
         const { key } = rows[0]!
         const instance = decodeInstance(key, libraryPrefix(tx.prefix).length)
         // Skip an invalid key, which would otherwise block every sweep.
-        if (instance === undefined) return step(Bytes.next(key), remaining - 1)
+        if (instance === undefined) return step(Bytes.keyAfter(key), remaining - 1)
         const prefix = processPrefix(tx.prefix, instance)
         return Effect.flatMap(this.#removeIfExpired(tx, instance), () => step(Ranges.endOf(prefix), remaining - 1))
       })

@@ -200,7 +200,7 @@ export class Attempt {
 
   get(key: Uint8Array, snapshot = false): Effect.Effect<Uint8Array | undefined> {
     if (this.isAborted()) return this.#die()
-    const keyString = Bytes.toText(key)
+    const keyString = Bytes.toLatin1(key)
     const entry = this.#overlay.entries.get(keyString)
     if (entry !== undefined && entry.op !== "add") {
       if (entry.op === "set") return Effect.succeed(entry.value)
@@ -226,12 +226,12 @@ export class Attempt {
     if (!this.keyspace.backend.commitCanBeUnknown) return Effect.void
     if (this.isAborted()) return this.#die()
     const prefetched = this.#prefetched ??= new Map()
-    const missing = keys().filter((key) => !prefetched.has(Bytes.toText(key)))
+    const missing = keys().filter((key) => !prefetched.has(Bytes.toLatin1(key)))
     if (missing.length === 0) return Effect.void
     if (!missing.every((key) => this.#checkKey(key))) return this.#die()
     return Effect.asVoid(allReads(
       missing.map((key) =>
-        Effect.mapEager(this.#trackRead(this.driver.get(key)), (value) => prefetched.set(Bytes.toText(key), value))
+        Effect.mapEager(this.#trackRead(this.driver.get(key)), (value) => prefetched.set(Bytes.toLatin1(key), value))
       )
     ))
   }
@@ -248,8 +248,8 @@ export class Attempt {
     if (this.isAborted()) return this.#die()
     const limit = options.limit ?? Infinity
     const reverse = options.reverse ?? false
-    const low = Bytes.toText(begin)
-    const high = Bytes.toText(end)
+    const low = Bytes.toLatin1(begin)
+    const high = Bytes.toLatin1(end)
     if (limit <= 0 || low >= high) return Effect.succeed([])
     const snapshot = options.snapshot ?? false
     if (!this.#overlay.touches(low, high) && !this.#unreadableRanges.some((range) => range.begin < high && low < range.end)) {
@@ -263,25 +263,25 @@ export class Attempt {
 
   set(key: Uint8Array, value: Uint8Array): void {
     if (!this.#checkWrite(key, value)) return
-    this.#overlay.set({ op: "set", key, value, text: Bytes.toText(key) })
+    this.#overlay.set({ op: "set", key, value, text: Bytes.toLatin1(key) })
     this.#addSize(3 * keySize(this, key) + 1 + value.length)
   }
 
   clear(key: Uint8Array): void {
     if (!this.#checkWrite(key, undefined)) return
-    this.#overlay.set({ op: "clear", key, text: Bytes.toText(key) })
+    this.#overlay.set({ op: "clear", key, text: Bytes.toLatin1(key) })
     this.#addSize(4 * keySize(this, key) + 2)
   }
 
   clearRange(begin: Uint8Array, end: Uint8Array): void {
     if (!this.#checkWrite(begin, undefined) || !this.#checkWrite(end, undefined)) return
-    this.#overlay.clearRange(Bytes.toText(begin), Bytes.toText(end))
+    this.#overlay.clearRange(Bytes.toLatin1(begin), Bytes.toLatin1(end))
     this.#addSize(2 * (keySize(this, begin) + keySize(this, end)))
   }
 
   add(key: Uint8Array, operand: Uint8Array): void {
     if (!this.#checkWrite(key, operand)) return
-    const keyString = Bytes.toText(key)
+    const keyString = Bytes.toLatin1(key)
     if (this.#overlay.entries.get(keyString)?.op === "versionstampedValue") {
       return this.fail(unreadableError("add to"))
     }
@@ -291,7 +291,7 @@ export class Attempt {
 
   setVersionstampedKey(key: Uint8Array, position: number, value: Uint8Array): void {
     if (!this.#checkWrite(key, value)) return
-    const keyString = Bytes.toText(key)
+    const keyString = Bytes.toLatin1(key)
     const before = keyString.slice(0, position)
     const after = keyString.slice(position + STAMP_BYTES)
     this.#unreadableRanges.push({
@@ -305,7 +305,7 @@ export class Attempt {
 
   setVersionstampedValue(key: Uint8Array, value: Uint8Array, position: number): void {
     if (!this.#checkWrite(key, value, STAMP_POSITION_BYTES)) return
-    this.#overlay.set({ op: "versionstampedValue", key, value, position, text: Bytes.toText(key) })
+    this.#overlay.set({ op: "versionstampedValue", key, value, position, text: Bytes.toLatin1(key) })
     this.#addSize(3 * keySize(this, key) + 1 + value.length)
   }
 
@@ -327,9 +327,9 @@ export class Attempt {
   }
 
   addReadConflict(range: KeyRange): void {
-    if (range instanceof Bytes.Single) return this.#addReadKey(range.text, range.begin)
-    const begin = Bytes.toText(range.begin)
-    const end = Bytes.toText(range.end)
+    if (range instanceof Bytes.SingleKeyRange) return this.#addReadKey(range.latin1, range.begin)
+    const begin = Bytes.toLatin1(range.begin)
+    const end = Bytes.toLatin1(range.end)
     if (end === `${begin}\0`) return this.#addReadKey(begin, range.begin)
     const rangeId = `${begin} ${end}`
     this.#readRanges ??= new Map()
@@ -356,7 +356,7 @@ export class Attempt {
     const mutations = this.#overlay.mutations()
     for (const mutation of this.#versionstampedKeys) mutations.push(mutation)
     const readConflicts = this.#readRanges === undefined ? [] : [...this.#readRanges.values()]
-    this.#readKeys.forEach((key, keyString) => readConflicts.push(new Bytes.Single(key, keyString)))
+    this.#readKeys.forEach((key, keyString) => readConflicts.push(new Bytes.SingleKeyRange(key, keyString)))
     return new AttemptCommitRequest(mutations, readConflicts, this.#watches)
   }
 
@@ -451,7 +451,7 @@ export class Attempt {
   ): void {
     if (rows.length < limit) return this.addReadConflict({ begin, end })
     const last = rows[rows.length - 1]!.key
-    this.addReadConflict(reverse ? { begin: last, end } : { begin, end: Bytes.next(last) })
+    this.addReadConflict(reverse ? { begin: last, end } : { begin, end: Bytes.keyAfter(last) })
   }
 
   /** Reads the uncleared parts of a range from the store and applies the overlay's entries, in either direction. */
@@ -476,21 +476,21 @@ export class Attempt {
     let lastKey = reverse ? from : to
     for (const part of parts) {
       const remaining = fetchLimit - rows.size
-      const begin = Bytes.fromText(part.begin)
-      const end = Bytes.fromText(part.end)
+      const begin = Bytes.fromLatin1(part.begin)
+      const end = Bytes.fromLatin1(part.end)
       const storeRows = yield* this.#trackRead(this.driver.getRange(begin, end, { limit: remaining, reverse }))
       if (!snapshot) this.#addRangeConflict(begin, end, storeRows, remaining, reverse)
-      for (const row of storeRows) rows.set(Bytes.toText(row.key), row.value)
+      for (const row of storeRows) rows.set(Bytes.toLatin1(row.key), row.value)
       if (storeRows.length >= remaining) {
         complete = false
-        lastKey = Bytes.toText(storeRows[storeRows.length - 1]!.key)
+        lastKey = Bytes.toLatin1(storeRows[storeRows.length - 1]!.key)
         break
       }
     }
     for (const key of keys) {
       if (!complete && (reverse ? key < lastKey : key > lastKey)) continue
       const entry = overlay.entries.get(key)!
-      if (entry.op === "versionstampedValue") return yield* this.#abortUnreadable(Bytes.fromText(key))
+      if (entry.op === "versionstampedValue") return yield* this.#abortUnreadable(Bytes.fromLatin1(key))
       if (entry.op === "clear") rows.delete(key)
       else rows.set(key, entry.op === "set" ? entry.value : addBytes(rows.get(key), entry.operand))
     }
@@ -498,9 +498,9 @@ export class Attempt {
     if (reverse) resultKeys.reverse()
     if (resultKeys.length > limit) resultKeys.length = limit
     if (resultKeys.length < limit && (reverse ? bound !== low : bound !== high)) {
-      return yield* this.#abortUnreadable(Bytes.fromText(bound))
+      return yield* this.#abortUnreadable(Bytes.fromLatin1(bound))
     }
-    return resultKeys.map((key): KeyValue => ({ key: Bytes.fromText(key), value: rows.get(key)! }))
+    return resultKeys.map((key): KeyValue => ({ key: Bytes.fromLatin1(key), value: rows.get(key)! }))
   }
 
   /** Returns the key up to which a range can be read without reaching a versionstamped write (invariant 3). */
@@ -510,9 +510,9 @@ export class Attempt {
     return Effect.map(this.#trackRead(this.driver.readVersion), (version) => {
       let bound = reverse ? low : high
       for (const range of overlapping) {
-        const begin = Bytes.fromText(range.begin)
+        const begin = Bytes.fromLatin1(range.begin)
         new DataView(begin.buffer, begin.byteOffset).setBigUint64(range.position, version + 1n)
-        const from = Bytes.toText(begin)
+        const from = Bytes.toLatin1(begin)
         const to = range.end
         if (reverse) {
           if (to > bound) bound = to < high ? to : high

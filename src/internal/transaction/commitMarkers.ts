@@ -41,12 +41,12 @@ export class CommitMarker {
   hasUnknownCommit = false
 
   constructor(key: Uint8Array) {
-    this.key = Bytes.lasting(key)
+    this.key = Bytes.intern(key)
   }
 
   /** Adds the marker's read conflict and write to an attempt (invariant 2). */
   write(tx: Attempt): void {
-    tx.addReadConflict(Bytes.single(this.key))
+    tx.addReadConflict(Bytes.singleKeyRange(this.key))
     tx.set(this.key, tx.attemptId)
   }
 
@@ -55,7 +55,7 @@ export class CommitMarker {
    * 3).
    */
   fence(attemptId: Uint8Array): CommitRequest {
-    const conflicts = [Bytes.single(this.key)]
+    const conflicts = [Bytes.singleKeyRange(this.key)]
     const mutations = [{ op: "set" as const, key: this.key, value: attemptId }]
     return { mutations, readConflicts: conflicts, writeConflicts: conflicts, watches: [] }
   }
@@ -143,8 +143,8 @@ const createMarker = (
   ]
   const request = {
     mutations: rows.map(({ key, value }) => ({ op: "set" as const, key, value })),
-    readConflicts: [Bytes.single(marker.key)],
-    writeConflicts: rows.map(({ key }) => Bytes.single(key)),
+    readConflicts: [Bytes.singleKeyRange(marker.key)],
+    writeConflicts: rows.map(({ key }) => Bytes.singleKeyRange(key)),
     watches: []
   }
   const attempt = Effect.flatMap(

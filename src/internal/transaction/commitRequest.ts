@@ -33,5 +33,5 @@ export class AttemptCommitRequest implements CommitRequest {
  */
 const writeConflict = (mutation: Mutation): ReadonlyArray<KeyRange> => {
   if (mutation.op === "clearRange") return [{ begin: mutation.begin, end: mutation.end }]
-  return mutation.op === "versionstampedKey" ? [] : [Bytes.single(mutation.key)]
+  return mutation.op === "versionstampedKey" ? [] : [Bytes.singleKeyRange(mutation.key)]
 }

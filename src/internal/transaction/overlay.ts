@@ -9,7 +9,7 @@
  * 3. `cleared` is sorted and disjoint. `mutations()` returns the range clears before all entries.
  */
 import type { Mutation } from "../../Backend.ts"
-import { fromText, lowerBound } from "../encoding/bytes.ts"
+import { fromLatin1, lowerBound } from "../encoding/bytes.ts"
 import { addBytes } from "../encoding/counters.ts"
 
 /** The latest mutation of a key, in the form in which it is committed. */
@@ -137,8 +137,8 @@ export class Overlay {
   mutations(): Array<Mutation> {
     const mutations: Array<Mutation> = this.#cleared.map((range) => ({
       op: "clearRange",
-      begin: fromText(range.begin),
-      end: fromText(range.end)
+      begin: fromLatin1(range.begin),
+      end: fromLatin1(range.end)
     }))
     for (const entry of this.entries.values()) mutations.push(entry)
     return mutations

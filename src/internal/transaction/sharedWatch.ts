@@ -39,7 +39,7 @@ export interface ObservedValue {
   readonly epoch: number
 }
 
-const valueToString = (value: Uint8Array | undefined): string => value === undefined ? "" : Bytes.toText(value)
+const valueToString = (value: Uint8Array | undefined): string => value === undefined ? "" : Bytes.toLatin1(value)
 
 export class SharedWatch {
   readonly #target: TransactionTarget
@@ -74,7 +74,7 @@ export class SharedWatch {
         if (this.#epoch !== observed.epoch) return resume(Effect.void)
         const listener: Listener = { observed, wake: () => resume(Effect.void) }
         this.#listeners.add(listener)
-        this.#stopSignals ??= this.#target.backend.notifier.listen(Bytes.toText(this.#key), () => this.wakeAll())
+        this.#stopSignals ??= this.#target.backend.notifier.listen(Bytes.toLatin1(this.#key), () => this.wakeAll())
         this.#hasListeners.openUnsafe()
         if (this.#armed !== undefined && this.#armed.value !== observed.value) this.#armed.poll()
         return Effect.sync(() => this.#removeListener(listener))

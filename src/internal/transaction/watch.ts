@@ -82,7 +82,7 @@ export const watchKey = (tx: Attempt, key: Uint8Array): KeyWatch => {
     request.onCancel = undefined
     onCancel?.()
   }
-  return { keyString: Bytes.toText(key), deferred, wake, cancel, isReliable: () => request.isReliable === true }
+  return { keyString: Bytes.toLatin1(key), deferred, wake, cancel, isReliable: () => request.isReliable === true }
 }
 
 /** Converts a watch to the public `Watch`. Interrupting `changed` cancels the watch. */
@@ -92,7 +92,7 @@ export const toPublicWatch = (watch: KeyWatch): Watch => ({
 
 /** Notifies this process's waiters on `key` as soon as the attempt is pre-committed. */
 export const signalKey = (target: Pick<Keyspace, "backend">, tx: Attempt, key: Uint8Array): void => {
-  const keyString = Bytes.toText(key)
+  const keyString = Bytes.toLatin1(key)
   tx.onPreCommitted.push(() => target.backend.notifier.notify(keyString))
 }
 

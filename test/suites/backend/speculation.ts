@@ -26,7 +26,7 @@ export const guessing = <A, E>(backend: Service, end: (driver: Driver) => Effect
 export const guessAbsent = (key: Tuple.Tuple) =>
   Effect.flatMap(CurrentAttempt, (tx) => {
     const packed = Tuple.pack(key, tx.keyspace.userPrefix)
-    speculate(tx, Bytes.single(packed), undefined)
+    speculate(tx, Bytes.singleKeyRange(packed), undefined)
     assert.strictEqual(tx.hasSpeculated, tx.maySpeculate)
     return Effect.map(tx.get(packed), (value) => value === undefined)
   })

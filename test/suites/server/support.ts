@@ -111,7 +111,7 @@ export const overwrite = (mutations: ReadonlyArray<Backend.Mutation>) =>
           mutations,
           readConflicts: [],
           writeConflicts: mutations.map((mutation) =>
-            mutation.op === "clearRange" ? mutation : Bytes.single(mutation.key)
+            mutation.op === "clearRange" ? mutation : Bytes.singleKeyRange(mutation.key)
           ),
           watches: []
         }, () => {}),

@@ -18,9 +18,9 @@ export interface LoggedCommit {
 
 /** Converts the bounds of a range to latin1 strings. */
 export const toStringRange = (range: KeyRange): StringRange =>
-  range instanceof Bytes.Single
-    ? { begin: range.text, end: `${range.text}\0` }
-    : { begin: Bytes.toText(range.begin), end: Bytes.toText(range.end) }
+  range instanceof Bytes.SingleKeyRange
+    ? { begin: range.latin1, end: `${range.latin1}\0` }
+    : { begin: Bytes.toLatin1(range.begin), end: Bytes.toLatin1(range.end) }
 
 export class ConflictLog {
   readonly #commits: Array<LoggedCommit> = []

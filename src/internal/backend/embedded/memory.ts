@@ -13,15 +13,15 @@ import { SortedMap } from "./sortedMap.ts"
 
 /** Creates an empty store. Commits are applied and acknowledged immediately. */
 export const makeStore = (): OptimisticStore => {
-  const rows = new SortedMap<Bytes.Kept>()
+  const rows = new SortedMap<Bytes.CompactValue>()
   const store: OptimisticStore = new OptimisticStore({
     base: {
       get: (key) => {
         const stored = rows.get(key)
-        return stored === undefined ? undefined : Bytes.fromKept(stored)
+        return stored === undefined ? undefined : Bytes.fromCompact(stored)
       },
       range: (begin, end, limit, reverse) =>
-        rows.range(begin, end, limit, reverse).map((row) => [row[0], Bytes.fromKept(row[1])]),
+        rows.range(begin, end, limit, reverse).map((row) => [row[0], Bytes.fromCompact(row[1])]),
       hasUnconfirmedReads: () => false,
       checkExternal: () => undefined,
       awaitDurable: () => undefined
@@ -33,7 +33,7 @@ export const makeStore = (): OptimisticStore => {
       for (const { begin, end } of commit.clears) rows.deleteRange(begin, end)
       commit.writes.forEach((value, key) => {
         if (value === undefined) rows.delete(key)
-        else rows.set(key, Bytes.toKept(value))
+        else rows.set(key, Bytes.toCompact(value))
       })
       store.markApplied()
       commit.done(undefined)

@@ -175,7 +175,7 @@ export class OptimisticStore {
         readVersion: runRead((version) => BigInt(version)),
         get: (key) =>
           runRead((version) => {
-            const keyString = Bytes.toText(key)
+            const keyString = Bytes.toLatin1(key)
             const value = this.#versionStore.get(keyString, version)
             if (this.#shared) {
               transaction.observed.push({ begin: keyString, end: `${keyString}\0`, rows: value === undefined ? [] : [[keyString, value]] })
@@ -184,10 +184,10 @@ export class OptimisticStore {
           }),
         getRange: (begin, end, { limit, reverse }) =>
           runRead((version) => {
-            const range = { begin: Bytes.toText(begin), end: Bytes.toText(end) }
+            const range = { begin: Bytes.toLatin1(begin), end: Bytes.toLatin1(end) }
             const rows = this.#versionStore.range(range.begin, range.end, limit, reverse, version)
             if (this.#shared) transaction.observed.push({ ...scannedRange(range, rows, limit, reverse), rows })
-            return rows.map(([key, value]): KeyValue => ({ key: Bytes.lasting(Bytes.fromText(key), key), value }))
+            return rows.map(([key, value]): KeyValue => ({ key: Bytes.intern(Bytes.fromLatin1(key), key), value }))
           }),
         commit: (request, onPreCommitted) => retryBusy(() => this.#commit(transaction, request, onPreCommitted)),
         close: () => {
@@ -399,14 +399,14 @@ export class OptimisticStore {
   // --- watches ---
 
   #readWatchedValues(request: CommitRequest, version: number): ReadonlyArray<OptionalValue> {
-    return request.watches.map((watch) => this.#versionStore.get(Bytes.toText(watch.key), version))
+    return request.watches.map((watch) => this.#versionStore.get(Bytes.toLatin1(watch.key), version))
   }
 
   /** Arms the watches of a commit, each with the value that the transaction read or wrote. */
   #armWatches(request: CommitRequest, expected: ReadonlyArray<OptionalValue>, writeSet?: ResolvedWrites): void {
     if (request.watches.length === 0) return
     request.watches.forEach((watch, index) => {
-      const key = Bytes.toText(watch.key)
+      const key = Bytes.toLatin1(watch.key)
       const isCleared = writeSet?.clears.some((range) => containsKey(range, key)) ?? false
       const found = isCleared ? undefined : expected[index]
       this.#watches.arm(watch, writeSet?.writes.has(key) ? writeSet.writes.get(key) : found)

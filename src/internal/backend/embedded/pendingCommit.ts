@@ -54,7 +54,7 @@ export const sameValue = (a: OptionalValue, b: OptionalValue): boolean =>
 
 /** Returns the key of a mutation as a string. Mutations built by this library already carry that string. */
 const mutationKey = (mutation: { readonly key: Uint8Array; readonly text?: string }): string =>
-  mutation.text ?? Bytes.toText(mutation.key)
+  mutation.text ?? Bytes.toLatin1(mutation.key)
 
 /**
  * Maximum number of keys for which a range clear is expanded into single deletes. A larger range is cleared as a whole,
@@ -107,7 +107,7 @@ export const resolveMutations = (
         writes.set(mutationKey(mutation), undefined)
         break
       case "clearRange":
-        clearRange({ begin: Bytes.toText(mutation.begin), end: Bytes.toText(mutation.end) })
+        clearRange({ begin: Bytes.toLatin1(mutation.begin), end: Bytes.toLatin1(mutation.end) })
         break
       case "add": {
         const key = mutationKey(mutation)
@@ -115,7 +115,7 @@ export const resolveMutations = (
         break
       }
       case "versionstampedKey":
-        writes.set(Bytes.toText(withVersionstamp(mutation.key, mutation.position)), mutation.value)
+        writes.set(Bytes.toLatin1(withVersionstamp(mutation.key, mutation.position)), mutation.value)
         break
       case "versionstampedValue":
         writes.set(mutationKey(mutation), withVersionstamp(mutation.value, mutation.position))

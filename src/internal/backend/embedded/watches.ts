@@ -50,7 +50,7 @@ export class WatchRegistry {
 
   /** Arms a watch that fires as soon as the key's value differs from `expected`. */
   arm(watch: WatchRequest, expected: OptionalValue): void {
-    const key = Bytes.toText(watch.key)
+    const key = Bytes.toLatin1(watch.key)
     const hash = Bytes.hash(key)
     if (this.#count++ === 0) this.#onWatchingChange(true)
     const entry: WatchEntry = { key, request: watch, expected }

@@ -145,7 +145,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
     if (this.#startedMillis !== undefined || this.#session.readVersionCache.version === undefined) return false
     if (findSpeculativeRead(this.#speculativeReads, range.begin) !== undefined) return false
     this.#speculativeReads ??= new Map()
-    this.#speculativeReads.set(Bytes.toText(range.begin), { range, value })
+    this.#speculativeReads.set(Bytes.toLatin1(range.begin), { range, value })
     return true
   }
 
@@ -246,7 +246,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
       if (!more || remaining <= 0 || last === undefined) return Effect.succeed(rows)
       return reverse
         ? this.#readRange(begin, last, remaining, reverse, iteration + 1, rows)
-        : this.#readRange(Bytes.next(last), end, remaining, reverse, iteration + 1, rows)
+        : this.#readRange(Bytes.keyAfter(last), end, remaining, reverse, iteration + 1, rows)
     })
   }
 

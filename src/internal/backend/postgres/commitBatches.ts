@@ -33,8 +33,8 @@ interface WrittenRange {
 }
 
 const toWrittenRange = ({ begin, end }: KeyRange, subBatch: number): WrittenRange => ({
-  begin: Bytes.toText(begin),
-  end: Bytes.toText(end),
+  begin: Bytes.toLatin1(begin),
+  end: Bytes.toLatin1(end),
   subBatch
 })
 
@@ -63,7 +63,7 @@ class WriteTracker {
     }
     for (const keyString of readKeys) visitKey(keyString, false)
     for (const [keyString, point] of points) visitKey(keyString, point.op === "add")
-    for (const mutation of versionstamped) if (mutation.op === "versionstampedValue") visitKey(Bytes.toText(mutation.key), false)
+    for (const mutation of versionstamped) if (mutation.op === "versionstampedValue") visitKey(Bytes.toLatin1(mutation.key), false)
     for (const keyRange of readRanges) range(keyRange)
     for (const keyRange of clears) range(keyRange)
     return subBatch
@@ -75,7 +75,7 @@ class WriteTracker {
       else this.#sets.set(keyString, subBatch)
     }
     for (const mutation of versionstamped) {
-      if (mutation.op === "versionstampedValue") this.#sets.set(Bytes.toText(mutation.key), subBatch)
+      if (mutation.op === "versionstampedValue") this.#sets.set(Bytes.toLatin1(mutation.key), subBatch)
       else this.#ranges.push(toWrittenRange(versionstampedKeyRange(mutation), subBatch))
     }
     for (const range of clears) this.#ranges.push(toWrittenRange(range, subBatch))
@@ -141,7 +141,7 @@ export const requestArguments = (subBatch: ReadonlyArray<CommitInput>): Readonly
   return [
     bigints(subBatch.map(({ readVersion }) => readVersion)),
     readRequests,
-    byteas(reads.map(Bytes.fromText)),
+    byteas(reads.map(Bytes.fromLatin1)),
     rangeRequests,
     beginsLiteral(ranges),
     endsLiteral(ranges),
@@ -193,7 +193,7 @@ const fastPathArguments = (subBatch: ReadonlyArray<CommitInput>): ReadonlyArray<
 export const commitSql = (target: CommitTarget, subBatch: ReadonlyArray<CommitInput>): string => {
   const args = [
     Literals.bigints(target.lockIds),
-    Literals.byteas(target.partitions.map(Bytes.fromText)),
+    Literals.byteas(target.partitions.map(Bytes.fromLatin1)),
     `'${target.writerId}'`,
     ...requestArguments(subBatch),
     ...speculationArguments(subBatch),

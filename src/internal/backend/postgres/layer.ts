@@ -110,7 +110,7 @@ const makeChangeReader =
     try {
       const results = await connection.query(
         `${preamble}SELECT version, is_complete, keys, begins, ends FROM ` +
-          `${schema}.changes_since(${Literals.bytea(Bytes.fromText(partition))}, ${since}::bigint, ${writerId()}::bigint)`
+          `${schema}.changes_since(${Literals.bytea(Bytes.fromLatin1(partition))}, ${since}::bigint, ${writerId()}::bigint)`
       )
       const [summary, ...rows] = results[0] as unknown as [[string, boolean], ...Array<ChangeRow>]
       return {
@@ -118,8 +118,8 @@ const makeChangeReader =
         isComplete: summary[1],
         events: rows.map(([version, , keys, begins, ends]) => ({
           version: BigInt(version),
-          keys: keys.map((key) => Bytes.toText(key)),
-          ranges: begins.map((begin, i) => ({ begin: Bytes.toText(begin), end: Bytes.toText(ends[i]!) }))
+          keys: keys.map((key) => Bytes.toLatin1(key)),
+          ranges: begins.map((begin, i) => ({ begin: Bytes.toLatin1(begin), end: Bytes.toLatin1(ends[i]!) }))
         }))
       }
     } finally {

@@ -39,19 +39,19 @@ export const partitionOf = (key: Uint8Array): Partition => {
   const prefixLength = isIntegerTypeCode(key[0]) ? Math.min(key.length, 2 + key[0] - MIN_INTEGER_TYPE_CODE) : 0
   let matchesLast = lastPartition.length === prefixLength
   for (let i = 0; matchesLast && i < prefixLength; i++) matchesLast = lastPartition.charCodeAt(i) === key[i]
-  return matchesLast ? lastPartition : lastPartition = Bytes.textUpTo(key, prefixLength)
+  return matchesLast ? lastPartition : lastPartition = Bytes.prefixToLatin1(key, prefixLength)
 }
 
 /** Returns whether a range that begins in the partition also ends in it. */
 export const isWithinPartition = (partition: Partition, { begin, end }: KeyRange): boolean => {
   if (partitionOf(end) === partition) return partition !== "" || !((begin[0] ?? 0) < MIN_INTEGER_TYPE_CODE && (end[0] ?? 0) > MAX_INTEGER_TYPE_CODE)
-  return partition !== "" && Tuple.equalsBytes(end, Ranges.endOfRawPrefix(Bytes.fromText(partition)))
+  return partition !== "" && Tuple.equalsBytes(end, Ranges.endOfRawPrefix(Bytes.fromLatin1(partition)))
 }
 
 /** Returns the partition that contains a range. Throws if the range spans partitions (invariant 1). */
 export const partitionOfRange = (range: KeyRange): Partition => {
   const partition = partitionOf(range.begin)
-  if (range instanceof Bytes.Single || isWithinPartition(partition, range)) return partition
+  if (range instanceof Bytes.SingleKeyRange || isWithinPartition(partition, range)) return partition
   throw new BackendError({
     reason: new InvalidArgument({
       message: "the key range spans several directories. Read or clear each directory separately"

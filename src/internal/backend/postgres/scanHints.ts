@@ -74,12 +74,12 @@ export class ScanHints {
   }
 
   has({ begin }: KeyRange): boolean {
-    return this.#hints.size > 0 && this.#hints.has(Bytes.toText(begin))
+    return this.#hints.size > 0 && this.#hints.has(Bytes.toLatin1(begin))
   }
 
   /** Returns whether reads of the range have been slow repeatedly. */
   isSlow({ begin }: KeyRange): boolean {
-    return this.#hints.size > 0 && (this.#hints.get(Bytes.toText(begin))?.readBudget ?? 0) > BUDGET_GROWTH_FACTOR
+    return this.#hints.size > 0 && (this.#hints.get(Bytes.toLatin1(begin))?.readBudget ?? 0) > BUDGET_GROWTH_FACTOR
   }
 
   /**
@@ -87,11 +87,11 @@ export class ScanHints {
    * budget is used up.
    */
   scanStartSql({ begin }: KeyRange): string | undefined {
-    const hint = this.#hints.get(Bytes.toText(begin))
+    const hint = this.#hints.get(Bytes.toLatin1(begin))
     if (hint === undefined || hint.reads >= hint.readBudget) return undefined
     const { bytea } = Literals
     const { time, version } = hint.commitId
-    const args = [bytea(Bytes.fromText(partitionOf(begin))), version, bytea(time), bytea(begin), bytea(hint.key)]
+    const args = [bytea(Bytes.fromLatin1(partitionOf(begin))), version, bytea(time), bytea(begin), bytea(hint.key)]
     return `${this.#schema}.scan_start(${args.join(",")})`
   }
 
@@ -106,9 +106,9 @@ export class ScanHints {
       readonly isSlow: boolean
     }
   ): void {
-    const beginKey = Bytes.toText(range.begin)
+    const beginKey = Bytes.toLatin1(range.begin)
     // The end of an inverted range would become a hint below the range's beginning.
-    if (Bytes.toText(range.end) < beginKey) return
+    if (Bytes.toLatin1(range.end) < beginKey) return
     const previous = this.#hints.get(beginKey)
     const reads = usedHint ? (previous?.reads ?? 0) + 1 : 0
     // Start with a budget of 1, because a single slow read may only mean that the machine was busy.

@@ -77,7 +77,7 @@ const readSql = (schema: string, requests: ReadonlyArray<SnapshotReadRequest>, s
     Literals.byteas(ranges.map(({ range }) => range.end)),
     Literals.bigints(ranges.map(({ limit }) => toLimit(limit))),
     Literals.booleans(ranges.map(({ reverse }) => reverse)),
-    partition === undefined ? "NULL::bytea" : Literals.bytea(Bytes.fromText(partition))
+    partition === undefined ? "NULL::bytea" : Literals.bytea(Bytes.fromLatin1(partition))
   ]
   return `SELECT i, k, v FROM ${schema}.read(${args.join(",")})`
 }

@@ -170,7 +170,7 @@ export const parseTransactionInfo = (json: string): UserTransactionInfo => JSON.
 
 /** Decodes the writes that a transaction has staged for a partition. */
 export const decodeStagedWrites = ({ staged }: UserTransactionInfo, partition: Partition): StagedWrites => {
-  const row = staged.find((candidate) => Bytes.toText(decodeBytea(candidate.partition)) === partition)
+  const row = staged.find((candidate) => Bytes.toLatin1(decodeBytea(candidate.partition)) === partition)
   if (row === undefined) return NO_STAGED_WRITES
   const reads = row.versions.map((version, index): CommitInput => {
     const forRequest = <A>(requestNumbers: ReadonlyArray<number>, values: ReadonlyArray<A>) => values.filter((_, i) => requestNumbers[i] === index + 1)
@@ -180,7 +180,7 @@ export const decodeStagedWrites = ({ staged }: UserTransactionInfo, partition: P
         clears: [],
         points: new Map(),
         versionstamped: [],
-        readKeys: forRequest(row.read_requests, row.reads).map((key) => Bytes.toText(decodeBytea(key))),
+        readKeys: forRequest(row.read_requests, row.reads).map((key) => Bytes.toLatin1(decodeBytea(key))),
         readRanges: forRequest(row.range_requests, row.begins).map((begin, i) => ({
           begin: decodeBytea(begin),
           end: decodeBytea(ends[i])
@@ -224,7 +224,7 @@ export const stageWritesSql = (
     Literals.text(startedAt),
     requests.length - 1,
     `${partitionLockId(storeId, partition)}::bigint`,
-    Literals.bytea(Bytes.fromText(partition)),
+    Literals.bytea(Bytes.fromLatin1(partition)),
     userVersions,
     ...requestArguments(requests)
   ]

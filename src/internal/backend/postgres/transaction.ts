@@ -77,7 +77,7 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
   assume(range: KeyRange, value: Uint8Array | undefined): boolean {
     // Validation in `commit` uses no scan hints, so it would scan the dead rows that a real read skips.
     if (this.#context.snapshots.scanHints.isSlow(range)) return false
-    const keyString = Bytes.toText(range.begin)
+    const keyString = Bytes.toLatin1(range.begin)
     if (keyString.length >= MAX_INDEXED_KEY_BYTES || this.#speculativeReads?.has(keyString) || !this.#trySpeculate(partitionOf(range.begin))) return false
     this.#speculativeReads ??= new Map()
     this.#speculativeReads.set(keyString, { range, value })
@@ -283,10 +283,10 @@ export class PostgresTransaction implements DriverTransaction, SpeculativeReads 
    * version if there is one.
    */
   #arm(watch: WatchRequest, rwSet: ReadWriteSet, { version }: CommitResult): void {
-    const keyString = Bytes.toText(watch.key)
+    const keyString = Bytes.toLatin1(watch.key)
     const isWritten = rwSet.points.has(keyString) ||
-      rwSet.clears.some(({ begin, end }) => Bytes.toText(begin) <= keyString && keyString < Bytes.toText(end)) ||
-      rwSet.versionstamped.some((mutation) => mutation.op === "versionstampedValue" && Bytes.toText(mutation.key) === keyString)
+      rwSet.clears.some(({ begin, end }) => Bytes.toLatin1(begin) <= keyString && keyString < Bytes.toLatin1(end)) ||
+      rwSet.versionstamped.some((mutation) => mutation.op === "versionstampedValue" && Bytes.toLatin1(mutation.key) === keyString)
     this.#context.watches.arm(watch, isWritten ? version : this.#version ?? version)
   }
 }

@@ -113,7 +113,7 @@ export class WatchRegistry {
   /** Registers a watch, or fires it immediately if its key may have changed since `baseVersion`. */
   arm(request: WatchRequest, baseVersion: bigint): void {
     const partition = partitionOf(request.key)
-    const key = Bytes.toText(request.key)
+    const key = Bytes.toLatin1(request.key)
     const state = this.#stateFor(partition)
     if (state.entries.size === 0) {
       state.polledVersion = baseVersion
@@ -139,8 +139,8 @@ export class WatchRegistry {
     const ranges: Array<StringRange> = []
     for (const { clears, points, versionstamped } of rwSets) {
       for (const key of points.keys()) keys.push(key)
-      for (const mutation of versionstamped) if (mutation.op === "versionstampedValue") keys.push(Bytes.toText(mutation.key))
-      for (const { begin, end } of clears) ranges.push({ begin: Bytes.toText(begin), end: Bytes.toText(end) })
+      for (const mutation of versionstamped) if (mutation.op === "versionstampedValue") keys.push(Bytes.toLatin1(mutation.key))
+      for (const { begin, end } of clears) ranges.push({ begin: Bytes.toLatin1(begin), end: Bytes.toLatin1(end) })
     }
     const event = { version, keys, ranges }
     state.local.add(event)

@@ -33,7 +33,7 @@ const VERSIONSTAMP_BYTES = 10
 /** Returns the range of all keys that a versionstamped key can become. */
 export const versionstampedKeyRange = (mutation: Extract<VersionstampedMutation, { readonly op: "versionstampedKey" }>): KeyRange => {
   const begin = mutation.key.slice().fill(0, mutation.position, mutation.position + VERSIONSTAMP_BYTES)
-  return { begin, end: Bytes.next(mutation.key.slice().fill(0xff, mutation.position, mutation.position + VERSIONSTAMP_BYTES)) }
+  return { begin, end: Bytes.keyAfter(mutation.key.slice().fill(0xff, mutation.position, mutation.position + VERSIONSTAMP_BYTES)) }
 }
 
 class WriteSetBuilder {
@@ -49,14 +49,14 @@ class WriteSetBuilder {
         this.versionstamped.push(mutation)
         return
       case "versionstampedValue":
-        this.points.delete(Bytes.toText(mutation.key))
-        this.#removeVersionstampedValue(Bytes.toText(mutation.key))
+        this.points.delete(Bytes.toLatin1(mutation.key))
+        this.#removeVersionstampedValue(Bytes.toLatin1(mutation.key))
         this.versionstamped.push(mutation)
         return
       case "add":
         return this.#add(mutation.key, mutation.operand)
       default: {
-        const keyString = Bytes.toText(mutation.key)
+        const keyString = Bytes.toLatin1(mutation.key)
         this.#removeVersionstampedValue(keyString)
         this.points.set(keyString, mutation)
       }
@@ -65,16 +65,16 @@ class WriteSetBuilder {
 
   #removeVersionstampedValue(keyString: string): void {
     if (this.versionstamped.length === 0) return
-    this.versionstamped = this.versionstamped.filter((mutation) => mutation.op === "versionstampedKey" || Bytes.toText(mutation.key) !== keyString)
+    this.versionstamped = this.versionstamped.filter((mutation) => mutation.op === "versionstampedKey" || Bytes.toLatin1(mutation.key) !== keyString)
   }
 
   #clearRange(range: KeyRange): void {
-    const begin = Bytes.toText(range.begin)
-    const end = Bytes.toText(range.end)
+    const begin = Bytes.toLatin1(range.begin)
+    const end = Bytes.toLatin1(range.end)
     for (const keyString of this.points.keys()) if (begin <= keyString && keyString < end) this.points.delete(keyString)
     this.versionstamped = this.versionstamped.filter((mutation) => {
-      const keys = mutation.op === "versionstampedKey" ? versionstampedKeyRange(mutation) : Bytes.single(mutation.key)
-      const [first, last] = [Bytes.toText(keys.begin), Bytes.toText(keys.end)]
+      const keys = mutation.op === "versionstampedKey" ? versionstampedKeyRange(mutation) : Bytes.singleKeyRange(mutation.key)
+      const [first, last] = [Bytes.toLatin1(keys.begin), Bytes.toLatin1(keys.end)]
       if (last <= begin || end <= first) return true
       if (begin <= first && last <= end) return false
       return throwInvalidArgument("cannot clear a range that may contain a versionstamped key written in the same transaction")
@@ -83,8 +83,8 @@ class WriteSetBuilder {
   }
 
   #add(key: Uint8Array, operand: Uint8Array): void {
-    const keyString = Bytes.toText(key)
-    if (this.versionstamped.some((mutation) => mutation.op === "versionstampedValue" && Bytes.toText(mutation.key) === keyString)) {
+    const keyString = Bytes.toLatin1(key)
+    if (this.versionstamped.some((mutation) => mutation.op === "versionstampedValue" && Bytes.toLatin1(mutation.key) === keyString)) {
       return throwInvalidArgument("cannot add to a versionstamped value in the transaction that wrote it")
     }
     const previous = this.points.get(keyString)
@@ -110,8 +110,8 @@ export const toReadWriteSet = (request: CommitRequest): ReadWriteSet => {
   let size = 0
   for (const range of request.readConflicts) {
     partitions.add(partitionOfRange(range))
-    const isKey = range instanceof Bytes.Single || Bytes.toText(range.end) === `${Bytes.toText(range.begin)}\0`
-    if (isKey) readKeys.push(Bytes.toText(range.begin))
+    const isKey = range instanceof Bytes.SingleKeyRange || Bytes.toLatin1(range.end) === `${Bytes.toLatin1(range.begin)}\0`
+    if (isKey) readKeys.push(Bytes.toLatin1(range.begin))
     else readRanges.push(range)
     size += range.begin.length + (isKey ? 0 : range.end.length)
   }

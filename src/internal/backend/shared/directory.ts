@@ -41,7 +41,7 @@ interface Plan<A> {
 }
 
 const writeRange = (mutation: Mutation): KeyRange =>
-  mutation.op === "clearRange" ? { begin: mutation.begin, end: mutation.end } : Bytes.single(mutation.key)
+  mutation.op === "clearRange" ? { begin: mutation.begin, end: mutation.end } : Bytes.singleKeyRange(mutation.key)
 
 /** Runs `plan` and commits the mutations that it returns in one driver transaction, with retries. */
 export const runDriverTransaction = <A>(
@@ -102,7 +102,7 @@ export const make = (begin: Effect.Effect<DriverTransaction, BackendError>): Dir
             { op: "set", key, value: prefix },
             { op: "set", key: COUNTER_KEY, value: prefix }
           ],
-          reads: [Bytes.single(key), Bytes.single(COUNTER_KEY)]
+          reads: [Bytes.singleKeyRange(key), Bytes.singleKeyRange(COUNTER_KEY)]
         }
       })),
   exists: (path) =>
@@ -132,7 +132,7 @@ export const make = (begin: Effect.Effect<DriverTransaction, BackendError>): Dir
             mutations.push({ op: "clear", key }, { op: "clearRange", begin: descendants.begin, end: descendants.end })
           }
           found ||= prefixes.length > 0
-          return { value: found, mutations, reads: [Bytes.single(key), descendants] }
+          return { value: found, mutations, reads: [Bytes.singleKeyRange(key), descendants] }
         }))
     })
 })

@@ -19,7 +19,7 @@ type SpeculativeReadsByKey = ReadonlyMap<string, SpeculativeRead>
 
 /** Returns the speculative read whose range begins at `key`, if there is one. */
 export const findSpeculativeRead = (reads: SpeculativeReadsByKey | undefined, key: Uint8Array): SpeculativeRead | undefined =>
-  reads?.get(Bytes.toText(key))
+  reads?.get(Bytes.toLatin1(key))
 
 /** Returns whether exactly this range is assumed to be empty. */
 export const isAssumedEmpty = (reads: SpeculativeReadsByKey | undefined, { begin, end }: KeyRange): boolean => {

@@ -51,7 +51,7 @@ const prepareStatements = (db: DatabaseSync, table: string): TableStatements => 
 })
 
 const encodeKey = (key: string): Buffer => Buffer.from(key, "latin1")
-const decodeKey = (key: unknown): string => Bytes.toText(key as Uint8Array)
+const decodeKey = (key: unknown): string => Bytes.toLatin1(key as Uint8Array)
 
 /** Size of the scratch buffers. Most keys and many values are shorter. */
 const SCRATCH_BYTES = 128

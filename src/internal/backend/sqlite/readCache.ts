@@ -9,7 +9,7 @@
  * 2. Reads since that check are unconfirmed. They enter the cache only when another check finds no external commit.
  * 3. Memory use is bounded by the number and size of entries, regardless of the size of the store.
  */
-import { fromKept, type Kept, toKept } from "../../encoding/bytes.ts"
+import { fromCompact, type CompactValue, toCompact } from "../../encoding/bytes.ts"
 import { type ResolvedWrites, containsKey, type OptionalValue } from "../embedded/pendingCommit.ts"
 import { SortedMap } from "../embedded/sortedMap.ts"
 
@@ -31,8 +31,8 @@ const isCacheable = (key: string, value: OptionalValue): boolean =>
 
 export class ReadCache {
   /** The young generation. `null` means that the key is known to be absent. */
-  #young = new Map<string, Kept | null>()
-  #old = new Map<string, Kept | null>()
+  #young = new Map<string, CompactValue | null>()
+  #old = new Map<string, CompactValue | null>()
   /** Disjoint ranges that are known to be empty, as a map from begin key to end key. */
   readonly #emptyRanges = new SortedMap<string>()
   #unconfirmedKeys: Array<readonly [key: string, value: OptionalValue]> = []
@@ -48,7 +48,7 @@ export class ReadCache {
   get(key: string): OptionalValue {
     let cached = this.#young.get(key)
     if (cached === undefined) this.#insert(key, cached = this.#old.get(key) ?? null)
-    return cached === null ? undefined : fromKept(cached)
+    return cached === null ? undefined : fromCompact(cached)
   }
 
   isEmpty(begin: string, end: string): boolean {
@@ -112,10 +112,10 @@ export class ReadCache {
   }
 
   #put(key: string, value: OptionalValue): void {
-    this.#insert(key, value === undefined ? null : toKept(value))
+    this.#insert(key, value === undefined ? null : toCompact(value))
   }
 
-  #insert(key: string, cached: Kept | null): void {
+  #insert(key: string, cached: CompactValue | null): void {
     if (this.#young.size >= GENERATION_KEYS) {
       this.#old = this.#young
       this.#young = new Map()

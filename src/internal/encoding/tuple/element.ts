@@ -65,7 +65,7 @@ export const invalidArgument = (message: string): TupleError =>
   new TupleError({ reason: "InvalidArgument", message, path: [] })
 
 /** Names a value from a JavaScript caller in an error message, without its contents. */
-export const describe = (value: unknown): string => {
+export const describeType = (value: unknown): string => {
   if (value === null) return "null"
   if (typeof value !== "object") return typeof value === "undefined" ? "undefined" : `a ${typeof value}`
   if (Array.isArray(value)) return "an array"
@@ -73,22 +73,22 @@ export const describe = (value: unknown): string => {
   return typeof name === "string" && name !== "" && name !== "Object" ? `an instance of ${name}` : "a plain object"
 }
 
-const ownLength = Object.getOwnPropertyDescriptor(Object.getPrototypeOf(Uint8Array.prototype), "length")!.get!
+const lengthGetter = Object.getOwnPropertyDescriptor(Object.getPrototypeOf(Uint8Array.prototype), "length")!.get!
 
 /**
  * How long an array is, whatever it says of itself: a buffer that is written again must have no room left in it that
  * nothing fills, or it shows what was written before.
  */
-export const lengthOf = (bytes: Uint8Array): number => ownLength.call(bytes)
+export const intrinsicLength = (bytes: Uint8Array): number => lengthGetter.call(bytes)
 
 export const assertBytes: (value: unknown, name: string) => asserts value is Uint8Array = (value, name) => {
   if (!(value instanceof Uint8Array)) {
-    throw invalidArgument(`${name} must be a Uint8Array, and is ${describe(value)}`)
+    throw invalidArgument(`${name} must be a Uint8Array, and is ${describeType(value)}`)
   }
 }
 
 // bytes are copied at the border, so that no holder of the original can change an element afterwards
-const copyOfBytes = (value: unknown, length: number, name: string): Uint8Array => {
+const copyFixedBytes = (value: unknown, length: number, name: string): Uint8Array => {
   assertBytes(value, name)
   if (value.length !== length) {
     throw invalidArgument(`${name} must have exactly ${length} bytes, and has ${value.length}`)
@@ -122,7 +122,7 @@ export class Float {
 
   /** Requires a number. Throws a `TupleError` for anything else, and for a finite number beyond 32 bits. */
   constructor(value: number) {
-    if (typeof value !== "number") throw invalidArgument(`a Float needs a number, and was given ${describe(value)}`)
+    if (typeof value !== "number") throw invalidArgument(`a Float needs a number, and was given ${describeType(value)}`)
     this.value = Math.fround(value)
     if (Number.isFinite(value) && !Number.isFinite(this.value)) {
       throw invalidArgument(`${value} does not fit into 32 bits: use a plain number, which is stored with 64`)
@@ -169,7 +169,7 @@ export class Double {
 
   /** Requires a number. Throws a `TupleError` for anything else. */
   constructor(value: number) {
-    if (typeof value !== "number") throw invalidArgument(`a Double needs a number, and was given ${describe(value)}`)
+    if (typeof value !== "number") throw invalidArgument(`a Double needs a number, and was given ${describeType(value)}`)
     this.value = value
     this.nanBits = undefined
   }
@@ -212,7 +212,7 @@ export class Uuid {
 
   /** Requires 16 bytes, which are copied. Throws a `TupleError` otherwise. */
   constructor(bytes: Uint8Array) {
-    this.bytes = copyOfBytes(bytes, 16, "a Uuid")
+    this.bytes = copyFixedBytes(bytes, 16, "a Uuid")
   }
 
   /**
@@ -254,7 +254,7 @@ export class Versionstamp {
 
   /** Requires 10 bytes, which are copied, and a user version from 0 to 65535. Throws a `TupleError` otherwise. */
   constructor(bytes: Uint8Array, userVersion = 0) {
-    this.bytes = copyOfBytes(bytes, 10, "a Versionstamp")
+    this.bytes = copyFixedBytes(bytes, 10, "a Versionstamp")
     if (!Number.isInteger(userVersion) || userVersion < 0 || userVersion > 0xffff) {
       throw invalidArgument("the user version of a Versionstamp must be an integer from 0 to 65535")
     }

@@ -3,7 +3,7 @@ import {
   canonicalNanBits32,
   canonicalNanBits64,
   Code,
-  describe,
+  describeType,
   Double,
   Float,
   invalidArgument,
@@ -15,21 +15,21 @@ import {
 
 export type Ordering = -1 | 0 | 1
 
-export const orderBytes = (a: Uint8Array, b: Uint8Array): Ordering => {
+export const compareByteArrays = (a: Uint8Array, b: Uint8Array): Ordering => {
   const shared = Math.min(a.length, b.length)
   for (let i = 0; i < shared; i++) {
     const x = a[i]!
     const y = b[i]!
     if (x !== y) return x < y ? -1 : 1
   }
-  return orderValues(a.length, b.length)
+  return compareValues(a.length, b.length)
 }
 
-const orderValues = <A extends number | bigint>(a: A, b: A): Ordering => a < b ? -1 : a > b ? 1 : 0
+const compareValues = <A extends number | bigint>(a: A, b: A): Ordering => a < b ? -1 : a > b ? 1 : 0
 
-export const orderTuples = (a: unknown, b: unknown, depth: number): Ordering => {
+export const compareTuples = (a: unknown, b: unknown, depth: number): Ordering => {
   if (!Array.isArray(a) || !Array.isArray(b)) {
-    throw invalidArgument(`a tuple must be an array of elements, and is ${describe(Array.isArray(a) ? b : a)}`)
+    throw invalidArgument(`a tuple must be an array of elements, and is ${describeType(Array.isArray(a) ? b : a)}`)
   }
   if (depth > maximumDepth) {
     throw new TupleError({
@@ -40,40 +40,40 @@ export const orderTuples = (a: unknown, b: unknown, depth: number): Ordering => 
   }
   const shared = Math.min(a.length, b.length)
   for (let i = 0; i < shared; i++) {
-    const order = orderElements(a[i], b[i], depth)
+    const order = compareElements(a[i], b[i], depth)
     if (order !== 0) return order
   }
-  return orderValues(a.length, b.length)
+  return compareValues(a.length, b.length)
 }
 
-const orderElements = (a: unknown, b: unknown, depth: number): Ordering => {
-  const code = codeOf(a)
-  const order = orderValues(code, codeOf(b))
+const compareElements = (a: unknown, b: unknown, depth: number): Ordering => {
+  const code = typeCode(a)
+  const order = compareValues(code, typeCode(b))
   if (order !== 0) return order
   switch (code) {
     case Code.string:
-      return orderStrings(a as string, b as string)
+      return compareStrings(a as string, b as string)
     case Code.integerZero:
-      return orderValues(a as number, b as number)
+      return compareValues(a as number, b as number)
     case Code.bytes:
-      return orderBytes(a as Uint8Array, b as Uint8Array)
+      return compareByteArrays(a as Uint8Array, b as Uint8Array)
     case Code.nested:
-      return orderTuples(a, b, depth + 1)
+      return compareTuples(a, b, depth + 1)
     case Code.double:
-      return orderDoubles(a as number | Double, b as number | Double)
+      return compareDoubles(a as number | Double, b as number | Double)
     case Code.float:
-      return orderValues(sortable32(a as Float), sortable32(b as Float))
+      return compareValues(sortable32(a as Float), sortable32(b as Float))
     case Code.uuid:
-      return orderBytes((a as Uuid).bytes, (b as Uuid).bytes)
+      return compareByteArrays((a as Uuid).bytes, (b as Uuid).bytes)
     case Code.versionstamp:
-      return orderStamps(a as Versionstamp, b as Versionstamp)
+      return compareVersionstamps(a as Versionstamp, b as Versionstamp)
     default:
       return 0
   }
 }
 
 // integers of all sizes and signs share one code here
-const codeOf = (element: unknown): number => {
+const typeCode = (element: unknown): number => {
   switch (typeof element) {
     case "string":
       return Code.string
@@ -93,38 +93,38 @@ const codeOf = (element: unknown): number => {
   if (element instanceof Float) return Code.float
   throw new TupleError({
     reason: "UnsupportedElement",
-    message: `a tuple cannot hold ${describe(element)}`,
+    message: `a tuple cannot hold ${describeType(element)}`,
     path: []
   })
 }
 
 // UTF-8 orders by code point, JavaScript by 16 bit unit: they differ where a surrogate meets a unit above it
-const orderStrings = (a: string, b: string): Ordering => {
+const compareStrings = (a: string, b: string): Ordering => {
   const shared = Math.min(a.length, b.length)
   for (let i = 0; i < shared; i++) {
     const x = a.charCodeAt(i)
     const y = b.charCodeAt(i)
-    if (x !== y) return orderValues(orderedUnit(x), orderedUnit(y))
+    if (x !== y) return compareValues(orderedUnit(x), orderedUnit(y))
   }
-  return orderValues(a.length, b.length)
+  return compareValues(a.length, b.length)
 }
 
 const orderedUnit = (unit: number): number => unit >= 0xd800 && unit <= 0xdfff ? unit + 0x10000 : unit
 
-const orderStamps = (a: Versionstamp, b: Versionstamp): Ordering => {
-  const order = orderBytes(a.bytes, b.bytes)
-  return order !== 0 ? order : orderValues(a.userVersion, b.userVersion)
+const compareVersionstamps = (a: Versionstamp, b: Versionstamp): Ordering => {
+  const order = compareByteArrays(a.bytes, b.bytes)
+  return order !== 0 ? order : compareValues(a.userVersion, b.userVersion)
 }
 
 const view = new DataView(new ArrayBuffer(8))
 
-const orderDoubles = (a: number | Double, b: number | Double): Ordering => {
+const compareDoubles = (a: number | Double, b: number | Double): Ordering => {
   const x = typeof a === "number" ? a : a.value
   const y = typeof b === "number" ? b : b.value
   if (x < y) return -1
   if (x > y) return 1
   // only zeros and NaNs differ in nothing but their bits
-  return x === y && x !== 0 ? 0 : orderValues(sortable64(a), sortable64(b))
+  return x === y && x !== 0 ? 0 : compareValues(sortable64(a), sortable64(b))
 }
 
 const sortable64 = (element: number | Double): bigint => {

@@ -27,8 +27,8 @@ import {
 interface Reader {
   readonly bytes: Uint8Array
   readonly end: number
-  at: number
-  stampSeen: boolean
+  offset: number
+  hasIncompleteStamp: boolean
 }
 
 const view = new DataView(new ArrayBuffer(8))
@@ -41,10 +41,10 @@ export const unpackTuple = (bytes: unknown, offset: number): Array<Element> => {
   if (!Number.isInteger(offset) || offset < 0 || offset > bytes.length) {
     throw invalidArgument(`the offset must be an integer from 0 to ${bytes.length}, the length of the bytes`)
   }
-  const reader: Reader = { bytes, end: bytes.length, at: offset, stampSeen: false }
+  const reader: Reader = { bytes, end: bytes.length, offset, hasIncompleteStamp: false }
   const elements: Array<Element> = []
-  while (reader.at < reader.end) {
-    elements.push(bytes[reader.at] === Code.null ? readNull(reader) : readElement(reader, 0))
+  while (reader.offset < reader.end) {
+    elements.push(bytes[reader.offset] === Code.null ? readNull(reader) : readElement(reader, 0))
   }
   return elements
 }
@@ -58,13 +58,13 @@ const fail = (offset: number, problem: string, reason: TupleErrorReason = "Malfo
   })
 
 const readNull = (reader: Reader): null => {
-  reader.at++
+  reader.offset++
   return null
 }
 
 // everything but null, which is written differently at the top and inside
 const readElement = (reader: Reader, depth: number): Element => {
-  const start = reader.at++
+  const start = reader.offset++
   const code = reader.bytes[start]!
   if (code > Code.negativeIntegerEnd && code < Code.positiveIntegerEnd) {
     return readInteger(reader, start, code - Code.integerZero)
@@ -85,7 +85,7 @@ const readElement = (reader: Reader, depth: number): Element => {
     case Code.float:
       return readFloat(reader, start)
     case Code.uuid:
-      return new Uuid(take(reader, start, 16))
+      return new Uuid(readFixedBytes(reader, start, 16))
     case Code.versionstamp:
       return readVersionstamp(reader, start)
     case Code.negativeIntegerEnd:
@@ -101,38 +101,38 @@ const readNested = (reader: Reader, start: number, depth: number): Array<Element
   }
   const { bytes, end } = reader
   const elements: Array<Element> = []
-  while (reader.at < end) {
-    if (bytes[reader.at] !== 0x00) {
+  while (reader.offset < end) {
+    if (bytes[reader.offset] !== 0x00) {
       elements.push(readElement(reader, depth + 1))
-    } else if (reader.at + 1 < end && bytes[reader.at + 1] === escapeByte) {
-      reader.at += 2
+    } else if (reader.offset + 1 < end && bytes[reader.offset + 1] === escapeByte) {
+      reader.offset += 2
       elements.push(null)
     } else {
-      reader.at++
+      reader.offset++
       return elements
     }
   }
   throw fail(start, "a nested tuple without an end")
 }
 
-const requireRoom = (reader: Reader, start: number, size: number): number => {
-  const at = reader.at
-  if (reader.end - at < size) throw fail(start, `an element of ${size} bytes that is cut off`)
-  reader.at = at + size
-  return at
+const advance = (reader: Reader, start: number, size: number): number => {
+  const position = reader.offset
+  if (reader.end - position < size) throw fail(start, `an element of ${size} bytes that is cut off`)
+  reader.offset = position + size
+  return position
 }
 
-const take = (reader: Reader, start: number, size: number): Uint8Array => {
-  const at = requireRoom(reader, start, size)
-  return reader.bytes.slice(at, at + size)
+const readFixedBytes = (reader: Reader, start: number, size: number): Uint8Array => {
+  const position = advance(reader, start, size)
+  return reader.bytes.slice(position, position + size)
 }
 
 // the copy without escapes of the bytes from `from` to `to`
 const unescape = (bytes: Uint8Array, from: number, to: number, escapes: number): Uint8Array<ArrayBuffer> => {
   const result = new Uint8Array(to - from - escapes)
-  for (let i = from, at = 0; i < to; i++) {
+  for (let i = from, position = 0; i < to; i++) {
     const byte = bytes[i]!
-    result[at++] = byte
+    result[position++] = byte
     if (byte === 0) i++
   }
   return result
@@ -140,7 +140,7 @@ const unescape = (bytes: Uint8Array, from: number, to: number, escapes: number):
 
 const readBytes = (reader: Reader, start: number): Uint8Array => {
   const { bytes, end } = reader
-  const from = reader.at
+  const from = reader.offset
   let escapes = 0
   for (let i = from; i < end; i++) {
     if (bytes[i] !== 0x00) continue
@@ -148,7 +148,7 @@ const readBytes = (reader: Reader, start: number): Uint8Array => {
       escapes++
       i++
     } else {
-      reader.at = i + 1
+      reader.offset = i + 1
       return unescape(bytes, from, i, escapes)
     }
   }
@@ -158,20 +158,20 @@ const readBytes = (reader: Reader, start: number): Uint8Array => {
 const readString = (reader: Reader, start: number): string => {
   const { bytes, end } = reader
   let text = ""
-  let at = reader.at
-  while (at < end) {
-    const byte = bytes[at++]!
+  let position = reader.offset
+  while (position < end) {
+    const byte = bytes[position++]!
     if (byte >= 0x80) {
-      reader.at = at
-      text += String.fromCodePoint(readRestOfPoint(reader, start, byte))
-      at = reader.at
+      reader.offset = position
+      text += String.fromCodePoint(readCodePoint(reader, start, byte))
+      position = reader.offset
     } else if (byte !== 0x00) {
       text += String.fromCharCode(byte)
-    } else if (at < end && bytes[at] === escapeByte) {
+    } else if (position < end && bytes[position] === escapeByte) {
       text += "\0"
-      at++
+      position++
     } else {
-      reader.at = at
+      reader.offset = position
       return text
     }
   }
@@ -179,22 +179,22 @@ const readString = (reader: Reader, start: number): string => {
 }
 
 // the smallest code points that need 2, 3 and 4 bytes of UTF-8
-const smallestPoints = [0x80, 0x800, 0x10000]
+const minCodePoints = [0x80, 0x800, 0x10000]
 
-const readRestOfPoint = (reader: Reader, start: number, lead: number): number => {
+const readCodePoint = (reader: Reader, start: number, lead: number): number => {
   const { bytes, end } = reader
   const rest = lead < 0xe0 ? 1 : lead < 0xf0 ? 2 : 3
-  let point = lead & (0x3f >> rest)
+  let codePoint = lead & (0x3f >> rest)
   for (let i = 0; i < rest; i++) {
-    const byte = reader.at < end ? bytes[reader.at++]! : 0
+    const byte = reader.offset < end ? bytes[reader.offset++]! : 0
     if ((byte & 0xc0) !== 0x80) throw notUtf8(start)
-    point = (point << 6) | (byte & 0x3f)
+    codePoint = (codePoint << 6) | (byte & 0x3f)
   }
-  const isSurrogate = point >= 0xd800 && point <= 0xdfff
-  if (lead < 0xc2 || lead > 0xf4 || point < smallestPoints[rest - 1]! || point > 0x10ffff || isSurrogate) {
+  const isSurrogate = codePoint >= 0xd800 && codePoint <= 0xdfff
+  if (lead < 0xc2 || lead > 0xf4 || codePoint < minCodePoints[rest - 1]! || codePoint > 0x10ffff || isSurrogate) {
     throw notUtf8(start)
   }
-  return point
+  return codePoint
 }
 
 const notUtf8 = (start: number): TupleError => fail(start, "a string that is not UTF-8")
@@ -206,13 +206,13 @@ const readInteger = (reader: Reader, start: number, size: number): number | bigi
   const length = negative ? -size : size
   const flip = negative ? 0xff : 0
   const { bytes } = reader
-  let at = requireRoom(reader, start, length)
-  const to = at + length
-  if (bytes[at] === flip) throw fail(start, "an integer that has a shorter form")
+  let position = advance(reader, start, length)
+  const to = position + length
+  if (bytes[position] === flip) throw fail(start, "an integer that has a shorter form")
   let high = 0
   let low = 0
-  while (at < to - 4) high = high * 256 + (bytes[at++]! ^ flip)
-  while (at < to) low = low * 256 + (bytes[at++]! ^ flip)
+  while (position < to - 4) high = high * 256 + (bytes[position++]! ^ flip)
+  while (position < to) low = low * 256 + (bytes[position++]! ^ flip)
   const magnitude = high * twoTo32 + low
   if (magnitude <= Number.MAX_SAFE_INTEGER) return negative ? -magnitude : magnitude
   const large = (BigInt(high) << 32n) | BigInt(low)
@@ -222,8 +222,8 @@ const readInteger = (reader: Reader, start: number, size: number): number | bigi
 const readLargeInteger = (reader: Reader, start: number, negative: boolean): bigint => {
   const flip = negative ? 0xff : 0
   const { bytes } = reader
-  const length = bytes[requireRoom(reader, start, 1)]! ^ flip
-  const from = requireRoom(reader, start, length)
+  const length = bytes[advance(reader, start, 1)]! ^ flip
+  const from = advance(reader, start, length)
   if (length <= 8 || bytes[from] === flip) throw fail(start, "an integer that has a shorter form")
   let digits = "0x"
   for (let i = from; i < from + length; i++) digits += (bytes[i]! ^ flip).toString(16).padStart(2, "0")
@@ -231,19 +231,19 @@ const readLargeInteger = (reader: Reader, start: number, negative: boolean): big
   return negative ? -magnitude : magnitude
 }
 
-const readSortable32 = (bytes: Uint8Array, at: number, flip: number): number =>
-  (((bytes[at]! << 24) | (bytes[at + 1]! << 16) | (bytes[at + 2]! << 8) | bytes[at + 3]!) ^ flip) >>> 0
+const readSortable32 = (bytes: Uint8Array, position: number, flip: number): number =>
+  (((bytes[position]! << 24) | (bytes[position + 1]! << 16) | (bytes[position + 2]! << 8) | bytes[position + 3]!) ^ flip) >>> 0
 
 const readFloat = (reader: Reader, start: number): Float => {
-  const at = requireRoom(reader, start, 4)
-  return Float.fromBits(readSortable32(reader.bytes, at, reader.bytes[at]! < 0x80 ? 0xffffffff : 0x80000000))
+  const position = advance(reader, start, 4)
+  return Float.fromBits(readSortable32(reader.bytes, position, reader.bytes[position]! < 0x80 ? 0xffffffff : 0x80000000))
 }
 
 const readDouble = (reader: Reader, start: number): number | Double => {
-  const at = requireRoom(reader, start, 8)
-  const negative = reader.bytes[at]! < 0x80
-  view.setUint32(0, readSortable32(reader.bytes, at, negative ? 0xffffffff : 0x80000000))
-  view.setUint32(4, readSortable32(reader.bytes, at + 4, negative ? 0xffffffff : 0))
+  const position = advance(reader, start, 8)
+  const negative = reader.bytes[position]! < 0x80
+  view.setUint32(0, readSortable32(reader.bytes, position, negative ? 0xffffffff : 0x80000000))
+  view.setUint32(4, readSortable32(reader.bytes, position + 4, negative ? 0xffffffff : 0))
   const value = view.getFloat64(0)
   // a plain number would be written as an integer, or with the usual NaN's bits
   if (Number.isSafeInteger(value)) return Object.is(value, -0) ? value : new Double(value)
@@ -253,12 +253,12 @@ const readDouble = (reader: Reader, start: number): number | Double => {
 }
 
 const readVersionstamp = (reader: Reader, start: number): Versionstamp => {
-  const stamp = take(reader, start, 10)
-  const at = requireRoom(reader, start, 2)
-  const element = new Versionstamp(stamp, (reader.bytes[at]! << 8) | reader.bytes[at + 1]!)
+  const stamp = readFixedBytes(reader, start, 10)
+  const position = advance(reader, start, 2)
+  const element = new Versionstamp(stamp, (reader.bytes[position]! << 8) | reader.bytes[position + 1]!)
   if (!element.isComplete) {
-    if (reader.stampSeen) throw fail(start, "a second incomplete versionstamp")
-    reader.stampSeen = true
+    if (reader.hasIncompleteStamp) throw fail(start, "a second incomplete versionstamp")
+    reader.hasIncompleteStamp = true
   }
   return element
 }

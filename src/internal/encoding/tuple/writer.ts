@@ -13,12 +13,12 @@ import {
   assertBytes,
   canonicalNanBits32,
   Code,
-  describe,
+  describeType,
   Double,
   escapeByte,
   Float,
   invalidArgument,
-  lengthOf,
+  intrinsicLength,
   maximumDepth,
   maximumIntegerBytes,
   maximumPackedBytes,
@@ -29,8 +29,8 @@ import {
 } from "./element.ts"
 
 // a key has at most 10,000 bytes, and a string reserves 3 bytes a character
-const keptBufferBytes = 65_536
-const firstBufferBytes = 1_024
+const MAX_POOLED_BUFFER_BYTES = 65_536
+const INITIAL_BUFFER_BYTES = 1_024
 
 // the smallest magnitude that does not fit
 const integerLimit = 1n << BigInt(8 * maximumIntegerBytes)
@@ -43,26 +43,26 @@ interface Writer {
   readonly path: Array<number>
   stampAllowed: boolean
   // where the incomplete versionstamp's 10 bytes begin, or -1
-  stampAt: number
+  stampOffset: number
 }
 
 const view = new DataView(new ArrayBuffer(8))
 
-let free: Writer | undefined
+let pooledWriter: Writer | undefined
 
-const takeWriter = (stampAllowed: boolean): Writer => {
-  const writer = free ?? { bytes: new Uint8Array(firstBufferBytes), length: 0, path: [], stampAllowed, stampAt: -1 }
-  free = undefined // (1)
+const acquireWriter = (stampAllowed: boolean): Writer => {
+  const writer = pooledWriter ?? { bytes: new Uint8Array(INITIAL_BUFFER_BYTES), length: 0, path: [], stampAllowed, stampOffset: -1 }
+  pooledWriter = undefined // (1)
   writer.length = 0
   writer.stampAllowed = stampAllowed
-  writer.stampAt = -1
+  writer.stampOffset = -1
   return writer
 }
 
 const finish = (writer: Writer): Uint8Array => {
   if (writer.length > maximumPackedBytes) throw tooLarge()
   const result = writer.bytes.slice(0, writer.length)
-  if (writer.bytes.length <= keptBufferBytes) free = writer // (3)
+  if (writer.bytes.length <= MAX_POOLED_BUFFER_BYTES) pooledWriter = writer // (3)
   return result
 }
 
@@ -78,7 +78,7 @@ const fail = (writer: Writer, depth: number, reason: TupleErrorReason, problem: 
   return new TupleError({ reason, message: `the tuple's element at [${path.join(", ")}] ${problem}`, path })
 }
 
-const ensure = (writer: Writer, extra: number): void => {
+const ensureCapacity = (writer: Writer, extra: number): void => {
   const needed = writer.length + extra
   if (needed <= writer.bytes.length) return
   if (writer.length > maximumPackedBytes) throw tooLarge()
@@ -89,7 +89,7 @@ const ensure = (writer: Writer, extra: number): void => {
 
 /** Packs a tuple that may hold no incomplete versionstamp. */
 export const packTuple = (tuple: unknown, prefix: Uint8Array | undefined): Uint8Array => {
-  const writer = takeWriter(false)
+  const writer = acquireWriter(false)
   writeAll(writer, tuple, prefix)
   return finish(writer)
 }
@@ -99,9 +99,9 @@ export const packStampedTuple = (
   tuple: unknown,
   prefix: Uint8Array | undefined
 ): { readonly bytes: Uint8Array; readonly position: number } => {
-  const writer = takeWriter(true)
+  const writer = acquireWriter(true)
   writeAll(writer, tuple, prefix)
-  const position = writer.stampAt
+  const position = writer.stampOffset
   if (position === -1) {
     throw new TupleError({
       reason: "IncompleteVersionstamp",
@@ -114,13 +114,13 @@ export const packStampedTuple = (
 
 const writeAll = (writer: Writer, tuple: unknown, prefix: Uint8Array | undefined): void => {
   if (!Array.isArray(tuple)) {
-    throw invalidArgument(`a tuple must be an array of elements, and is ${describe(tuple)}: put it in brackets`)
+    throw invalidArgument(`a tuple must be an array of elements, and is ${describeType(tuple)}: put it in brackets`)
   }
   if (prefix !== undefined) {
     assertBytes(prefix, "the prefix")
-    const length = lengthOf(prefix)
+    const length = intrinsicLength(prefix)
     if (length > maximumPackedBytes) throw tooLarge()
-    ensure(writer, length)
+    ensureCapacity(writer, length)
     writer.bytes.set(prefix, 0)
     writer.length = length
   }
@@ -166,12 +166,12 @@ const unsupported = (writer: Writer, element: unknown, depth: number): TupleErro
     writer,
     depth,
     "UnsupportedElement",
-    `is ${describe(element)}: a tuple holds null, booleans, numbers, bigints, strings, Uint8Arrays, tuples, and ` +
+    `is ${describeType(element)}: a tuple holds null, booleans, numbers, bigints, strings, Uint8Arrays, tuples, and ` +
       "Tuple.Float, Tuple.Double, Tuple.Uuid and Tuple.Versionstamp"
   )
 
 const writeCode = (writer: Writer, code: number): void => {
-  ensure(writer, 1)
+  ensureCapacity(writer, 1)
   writer.bytes[writer.length++] = code
 }
 
@@ -201,51 +201,51 @@ const writeNested = (writer: Writer, tuple: ReadonlyArray<unknown>, depth: numbe
 const writeBytes = (writer: Writer, element: Uint8Array): void => {
   const size = element.length
   if (size > maximumPackedBytes) throw tooLarge()
-  ensure(writer, size * 2 + 2)
+  ensureCapacity(writer, size * 2 + 2)
   const out = writer.bytes
-  let at = writer.length
-  out[at++] = Code.bytes
+  let offset = writer.length
+  out[offset++] = Code.bytes
   for (let i = 0; i < size; i++) {
     const byte = element[i]!
-    out[at++] = byte
-    if (byte === 0) out[at++] = escapeByte
+    out[offset++] = byte
+    if (byte === 0) out[offset++] = escapeByte
   }
-  out[at++] = 0x00
-  writer.length = at
+  out[offset++] = 0x00
+  writer.length = offset
 }
 
 const writeString = (writer: Writer, element: string, depth: number): void => {
   const size = element.length
   if (size > maximumPackedBytes) throw tooLarge()
-  ensure(writer, size * 3 + 2)
+  ensureCapacity(writer, size * 3 + 2)
   const out = writer.bytes
-  let at = writer.length
-  out[at++] = Code.string
+  let offset = writer.length
+  out[offset++] = Code.string
   for (let i = 0; i < size; i++) {
     const unit = element.charCodeAt(i)
     if (unit < 0x80) {
-      out[at++] = unit
-      if (unit === 0) out[at++] = escapeByte
+      out[offset++] = unit
+      if (unit === 0) out[offset++] = escapeByte
     } else if (unit < 0x800) {
-      out[at++] = 0xc0 | (unit >> 6)
-      out[at++] = 0x80 | (unit & 0x3f)
+      out[offset++] = 0xc0 | (unit >> 6)
+      out[offset++] = 0x80 | (unit & 0x3f)
     } else if (unit < 0xd800 || unit > 0xdfff) {
-      out[at++] = 0xe0 | (unit >> 12)
-      out[at++] = 0x80 | ((unit >> 6) & 0x3f)
-      out[at++] = 0x80 | (unit & 0x3f)
+      out[offset++] = 0xe0 | (unit >> 12)
+      out[offset++] = 0x80 | ((unit >> 6) & 0x3f)
+      out[offset++] = 0x80 | (unit & 0x3f)
     } else {
       const low = unit < 0xdc00 && i + 1 < size ? element.charCodeAt(i + 1) : 0
       if (low < 0xdc00 || low > 0xdfff) throw loneSurrogate(writer, depth, i)
       i++
-      const point = 0x10000 + ((unit - 0xd800) << 10) + (low - 0xdc00)
-      out[at++] = 0xf0 | (point >> 18)
-      out[at++] = 0x80 | ((point >> 12) & 0x3f)
-      out[at++] = 0x80 | ((point >> 6) & 0x3f)
-      out[at++] = 0x80 | (point & 0x3f)
+      const codePoint = 0x10000 + ((unit - 0xd800) << 10) + (low - 0xdc00)
+      out[offset++] = 0xf0 | (codePoint >> 18)
+      out[offset++] = 0x80 | ((codePoint >> 12) & 0x3f)
+      out[offset++] = 0x80 | ((codePoint >> 6) & 0x3f)
+      out[offset++] = 0x80 | (codePoint & 0x3f)
     }
   }
-  out[at++] = 0x00
-  writer.length = at
+  out[offset++] = 0x00
+  writer.length = offset
 }
 
 const loneSurrogate = (writer: Writer, depth: number, index: number): TupleError =>
@@ -265,15 +265,15 @@ const writeSafeInteger = (writer: Writer, element: number): void => {
 
 // an integer of at most 8 bytes, given as the two halves of its magnitude
 const writeInteger = (writer: Writer, high: number, low: number, negative: boolean): void => {
-  ensure(writer, 9)
+  ensureCapacity(writer, 9)
   const size = high === 0 ? byteSize(low) : 4 + byteSize(high)
   const out = writer.bytes
   const flip = negative ? 0xff : 0
-  let at = writer.length
-  out[at++] = Code.integerZero + (negative ? -size : size)
-  for (let shift = (size - 5) * 8; shift >= 0; shift -= 8) out[at++] = (high >>> shift) ^ flip
-  for (let shift = (Math.min(size, 4) - 1) * 8; shift >= 0; shift -= 8) out[at++] = (low >>> shift) ^ flip
-  writer.length = at
+  let offset = writer.length
+  out[offset++] = Code.integerZero + (negative ? -size : size)
+  for (let shift = (size - 5) * 8; shift >= 0; shift -= 8) out[offset++] = (high >>> shift) ^ flip
+  for (let shift = (Math.min(size, 4) - 1) * 8; shift >= 0; shift -= 8) out[offset++] = (low >>> shift) ^ flip
+  writer.length = offset
 }
 
 const byteSize = (half: number): number =>
@@ -295,16 +295,16 @@ const writeBigInt = (writer: Writer, element: bigint, depth: number): void => {
   }
   const digits = magnitude.toString(16)
   const size = (digits.length + 1) >> 1
-  ensure(writer, size + 2)
+  ensureCapacity(writer, size + 2)
   const flip = negative ? 0xff : 0
   const out = writer.bytes
-  let at = writer.length
-  out[at++] = negative ? Code.negativeIntegerEnd : Code.positiveIntegerEnd
-  out[at++] = size ^ flip
+  let offset = writer.length
+  out[offset++] = negative ? Code.negativeIntegerEnd : Code.positiveIntegerEnd
+  out[offset++] = size ^ flip
   for (let end = digits.length - size * 2 + 2; end <= digits.length; end += 2) {
-    out[at++] = Number.parseInt(digits.slice(Math.max(0, end - 2), end), 16) ^ flip
+    out[offset++] = Number.parseInt(digits.slice(Math.max(0, end - 2), end), 16) ^ flip
   }
-  writer.length = at
+  writer.length = offset
 }
 
 const writeDouble = (writer: Writer, element: number): void => {
@@ -324,7 +324,7 @@ const writeDoubleElement = (writer: Writer, element: Double): void => {
 }
 
 const writeSortable64 = (writer: Writer, high: number, low: number): void => {
-  ensure(writer, 9)
+  ensureCapacity(writer, 9)
   writer.bytes[writer.length++] = Code.double
   const negative = high >>> 31 === 1
   writeUint32(writer, negative ? ~high : high ^ 0x80000000)
@@ -337,7 +337,7 @@ const writeFloat = (writer: Writer, element: Float): void => {
     view.setFloat32(0, element.value)
     bits = view.getUint32(0)
   }
-  ensure(writer, 5)
+  ensureCapacity(writer, 5)
   writer.bytes[writer.length++] = Code.float
   writeUint32(writer, bits >>> 31 === 1 ? ~bits : bits ^ 0x80000000)
 }
@@ -345,22 +345,22 @@ const writeFloat = (writer: Writer, element: Float): void => {
 // room is made by the caller
 const writeUint32 = (writer: Writer, bits: number): void => {
   const out = writer.bytes
-  const at = writer.length
-  out[at] = bits >>> 24
-  out[at + 1] = bits >>> 16
-  out[at + 2] = bits >>> 8
-  out[at + 3] = bits
-  writer.length = at + 4
+  const offset = writer.length
+  out[offset] = bits >>> 24
+  out[offset + 1] = bits >>> 16
+  out[offset + 2] = bits >>> 8
+  out[offset + 3] = bits
+  writer.length = offset + 4
 }
 
 const writeFixed = (writer: Writer, code: number, bytes: Uint8Array): void => {
   const size = bytes.length
-  ensure(writer, size + 1)
+  ensureCapacity(writer, size + 1)
   const out = writer.bytes
-  let at = writer.length
-  out[at++] = code
-  for (let i = 0; i < size; i++) out[at++] = bytes[i]!
-  writer.length = at
+  let offset = writer.length
+  out[offset++] = code
+  for (let i = 0; i < size; i++) out[offset++] = bytes[i]!
+  writer.length = offset
 }
 
 const writeVersionstamp = (writer: Writer, element: Versionstamp, depth: number): void => {
@@ -373,7 +373,7 @@ const writeVersionstamp = (writer: Writer, element: Versionstamp, depth: number)
         "is an incomplete versionstamp, which only packVersionstamped can pack"
       )
     }
-    if (writer.stampAt !== -1) {
+    if (writer.stampOffset !== -1) {
       throw fail(
         writer,
         depth,
@@ -381,10 +381,10 @@ const writeVersionstamp = (writer: Writer, element: Versionstamp, depth: number)
         "is a second incomplete versionstamp, and the store fills in one: leave one of them out"
       )
     }
-    writer.stampAt = writer.length + 1
+    writer.stampOffset = writer.length + 1
   }
   writeFixed(writer, Code.versionstamp, element.bytes)
-  ensure(writer, 2)
+  ensureCapacity(writer, 2)
   writer.bytes[writer.length++] = element.userVersion >>> 8
   writer.bytes[writer.length++] = element.userVersion
 }

@@ -1,16 +1,16 @@
 /** The typed errors of job operations. Each message names the job type, the job and any affected field. */
 import * as Schema from "effect/Schema"
 import { Suggestions, formatSuggestion } from "../../diagnostics/closestNames.ts"
-import { render } from "../../diagnostics/formatElement.ts"
+import { formatElement } from "../../diagnostics/formatElement.ts"
 
 export { InvalidOption } from "../../diagnostics/invalidOption.ts"
 
-export { render }
+export { formatElement as render }
 
 const jobFields = { type: Schema.Unknown, id: Schema.Unknown }
 
 const formatJob = (error: { readonly type: unknown; readonly id: unknown }): string =>
-  `job ${render(error.id)} of type ${render(error.type)}`
+  `job ${formatElement(error.id)} of type ${formatElement(error.type)}`
 
 /** Returns the defect for a job row that cannot be decoded. */
 export const damagedRowError = (type: unknown, id: unknown): Error =>
@@ -142,7 +142,7 @@ export class InvalidId extends Schema.TaggedError<InvalidId>("effect-dgen/Jobs/I
   problem: Schema.String
 }) {
   override get message(): string {
-    return `jobs of type ${render(this.type)}: invalid id: ${this.problem}`
+    return `jobs of type ${formatElement(this.type)}: invalid id: ${this.problem}`
   }
 }
 
@@ -161,7 +161,7 @@ export class ScheduleNotFound
   })
 {
   override get message(): string {
-    return `jobs of type ${render(this.type)}: schedule ${render(this.name)} does not exist: ` +
+    return `jobs of type ${formatElement(this.type)}: schedule ${formatElement(this.name)} does not exist: ` +
       `no process has started it with layerCron, or it was removed${formatSuggestion(this.suggestions)}`
   }
 }

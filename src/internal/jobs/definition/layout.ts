@@ -121,9 +121,9 @@ export class JobKeys {
     this.ended = pack("ended")
     this.transitions = pack("count")
     this.runTransitions = pack("count", "run")
-    this.pendingWatchKey = Bytes.lasting(pack("watch", "pending"))
-    this.changedWatchKey = Bytes.lasting(pack("watch", "changed"))
-    this.revokedWatchKey = Bytes.lasting(pack("watch", "revoked"))
+    this.pendingWatchKey = Bytes.intern(pack("watch", "pending"))
+    this.changedWatchKey = Bytes.intern(pack("watch", "changed"))
+    this.revokedWatchKey = Bytes.intern(pack("watch", "revoked"))
     this.settings = pack("settings")
   }
 
@@ -161,7 +161,7 @@ export class JobKeys {
 
   job(id: Tuple.Element): Uint8Array {
     this.#selectId(id)
-    return this.#lastJob ??= Bytes.lasting(Tuple.pack([id], this.jobs))
+    return this.#lastJob ??= Bytes.intern(Tuple.pack([id], this.jobs))
   }
 
   /**
@@ -303,7 +303,7 @@ export class JobKeys {
 
   lease(id: Tuple.Element): Uint8Array {
     this.#selectId(id)
-    return this.#lastLease ??= Bytes.lasting(Tuple.pack([id], this.leases))
+    return this.#lastLease ??= Bytes.intern(Tuple.pack([id], this.leases))
   }
 
   heartbeat(stamp: Uint8Array): Uint8Array {
@@ -332,7 +332,7 @@ export class JobKeys {
   /** Returns the counter key of a state transition. `"none"` means that the job does not exist. */
   transition(from: State | "none", to: State | "none"): Uint8Array {
     const group = from === "running" || to === "running" ? "run" : "other"
-    return (this.#transitionKeys[from] ??= {})[to] ??= Bytes.lasting(Tuple.pack([group, from, to], this.transitions))
+    return (this.#transitionKeys[from] ??= {})[to] ??= Bytes.intern(Tuple.pack([group, from, to], this.transitions))
   }
 
   schedule(name: string): Uint8Array {

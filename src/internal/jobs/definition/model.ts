@@ -10,10 +10,10 @@ import * as Schema from "effect/Schema"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { type Codec, codecOf, packData, unpackValue } from "../../encoding/codec.ts"
-import { maskOf } from "../../encoding/redaction.ts"
+import { type Codec, getCodec, tryPackValue, unpackValue } from "../../encoding/codec.ts"
+import { getMask } from "../../encoding/redaction.ts"
 import type { Mask } from "../../encoding/redactionMask.ts"
-import { millisOfDuration } from "../../encoding/timeInput.ts"
+import { durationToMillis } from "../../encoding/timeInput.ts"
 import { isResolved } from "../../runtime/eager.ts"
 import { logError } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -161,7 +161,7 @@ export const defaultRetry: Schedule.Schedule<unknown, unknown> = Schedule.min([
 
 /** Converts a duration to milliseconds. Returns `undefined` if it is invalid or negative. */
 export const parseDurationMillis = (input: unknown): number | undefined => {
-  const millis = millisOfDuration(input)
+  const millis = durationToMillis(input)
   return millis >= 0 ? millis : undefined
 }
 
@@ -266,8 +266,8 @@ export const make = (type: Tuple.Element, input: JobTypeOptions): JobTypeModel =
   return {
     type,
     schema,
-    codec: codecOf(schema),
-    mask: () => maskOf(schema),
+    codec: getCodec(schema),
+    mask: () => getMask(schema),
     leaseTimeoutMillis: parseDurationMillis(options.leaseTimeout ?? DEFAULT_LEASE_TIMEOUT) ?? 0,
     retry: options.retry ?? defaultRetry,
     maxAttempts: options.maxAttempts ?? Infinity,
@@ -321,7 +321,7 @@ export const elementToMapKey = (element: Tuple.Element): string => {
   const isNumber = typeof element === "number" || typeof element === "bigint"
   return isNumber && Number.isSafeInteger(Number(element)) && !Object.is(element, -0)
     ? `n${element}`
-    : Bytes.toText(Tuple.pack([element]))
+    : Bytes.toLatin1(Tuple.pack([element]))
 }
 
 /** Maximum number of types per tenant whose keys are cached. An application can use any number of types. */
@@ -397,7 +397,7 @@ export const encodeData = (
   if (Result.isFailure(encoded)) {
     return Effect.fail(new InvalidData({ type: model.type, id, ...encoded.failure }))
   }
-  const packed = packData(encoded.success)
+  const packed = tryPackValue(encoded.success)
   if (Result.isFailure(packed)) return Effect.fail(new InvalidData({ type: model.type, id, ...packed.failure }))
   const bytes = packed.success
   return bytes.length <= DATA_LIMIT_BYTES ? Effect.succeed(bytes) : Effect.fail(

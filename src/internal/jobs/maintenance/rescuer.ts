@@ -198,7 +198,7 @@ const processEntries = Effect.fnUntraced(function*(
 
 const rescueBatch = (runtime: JobTypeRuntime, upTo: Uint8Array): SweepBatch => (jobScope, limit, skip) => {
   const { keys, model, tx } = jobScope
-  const end = Bytes.next(keys.heartbeat(upTo))
+  const end = Bytes.keyAfter(keys.heartbeat(upTo))
   const expireOne = (id: Tuple.Element, row: StoredJobRow | undefined, entry: Uint8Array) => {
     const stored = deferredWrites(tx).storedStamp(keys, id)
     const isCurrent = stored !== undefined && Tuple.equalsBytes(stored, entry.subarray(entry.length - STAMP_BYTES))

@@ -9,7 +9,7 @@ import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { problemOfOptions } from "../../encoding/filterOptions.ts"
+import { validateFilterOptions } from "../../encoding/filterOptions.ts"
 import { CurrentTenant } from "../../tenant/service.ts"
 import { transact } from "../../transaction/retryLoop.ts"
 import { InvalidOption } from "../definition/errors.ts"
@@ -95,7 +95,7 @@ const applyToAll = Effect.fnUntraced(function*(
   apply: (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow) => Effect.Effect<unknown>
 ): Effect.fn.Return<number, BulkError, Tenant> {
   const tenant = yield* CurrentTenant
-  const invalid = problemOfOptions(input, OPTION_NAMES)
+  const invalid = validateFilterOptions(input, OPTION_NAMES)
   if (invalid !== undefined) return yield* new InvalidOption({ type: model.type, ...invalid })
   if ("where" in input && typeof input.where !== "function") {
     return yield* new InvalidOption({

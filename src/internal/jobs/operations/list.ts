@@ -9,7 +9,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import * as Counters from "../../encoding/counters.ts"
-import { problemOfOptions } from "../../encoding/filterOptions.ts"
+import { validateFilterOptions } from "../../encoding/filterOptions.ts"
 import type { Page } from "../../encoding/page.ts"
 import { InvalidOption, type UndecodableData } from "../definition/errors.ts"
 import { isState, type State, STATES } from "../definition/layout.ts"
@@ -49,7 +49,7 @@ export const counts = (model: JobTypeModel): Effect.Effect<Counts, never, Transa
       const sums: Record<string, number> = Object.fromEntries(STATES.map((name) => [name, 0]))
       for (const row of rows) {
         const [, from, to] = Tuple.unpack(row.key, keys.transitions.length) as [string, string, string]
-        const transitions = Counters.read(row.value)
+        const transitions = Counters.decode(row.value)
         if (from in sums) sums[from]! -= transitions
         if (to in sums) sums[to]! += transitions
       }
@@ -64,7 +64,7 @@ export const runs = (model: JobTypeModel): Effect.Effect<number, never, Transact
     return Effect.map(tx.getRange(begin, end, { snapshot: true }), (rows) =>
       rows.reduce((sum, { key, value }) => {
         const [, to] = Tuple.unpack(key, keys.runTransitions.length)
-        return to === "running" ? sum + Counters.read(value) : sum
+        return to === "running" ? sum + Counters.decode(value) : sum
       }, 0))
   })
 
@@ -173,8 +173,8 @@ const readIndexEntries = Effect.fnUntraced(function*(jobScope: JobScope, options
   const last = decodeCursor(jobScope, options.upTo)
   const rows: Array<KeyValue & { readonly id: Tuple.Element | undefined }> = []
   for (const range of indexRanges(jobScope, options.state)) {
-    const begin = from !== undefined && Tuple.compareBytes(from, range.begin) >= 0 ? Bytes.next(from) : range.begin
-    const end = last !== undefined && Tuple.compareBytes(last, range.end) < 0 ? Bytes.next(last) : range.end
+    const begin = from !== undefined && Tuple.compareBytes(from, range.begin) >= 0 ? Bytes.keyAfter(from) : range.begin
+    const end = last !== undefined && Tuple.compareBytes(last, range.end) < 0 ? Bytes.keyAfter(last) : range.end
     if (rows.length > limit || Tuple.compareBytes(begin, end) >= 0) continue
     const entries = yield* tx.getRange(begin, end, { limit: limit + 1 - rows.length, snapshot: true })
     for (const row of entries) rows.push({ ...row, id: keys.lastElement(row.key, range.prefix) })
@@ -277,7 +277,7 @@ export const removeOldestDead = (
 const removeOldestDeadInScope = Effect.fnUntraced(
   function*(jobScope: JobScope, options: RemoveDeadOptions): Effect.fn.Return<number, InvalidOption> {
     const { model } = jobScope
-    const invalid = problemOfOptions(options, ["limit"])
+    const invalid = validateFilterOptions(options, ["limit"])
     if (invalid !== undefined) return yield* new InvalidOption({ type: model.type, ...invalid })
     const problem = checkOptions(model, { limit: options.limit })
     if (problem !== undefined) return yield* problem

@@ -10,7 +10,7 @@ import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatThrown } from "../../diagnostics/formatError.ts"
-import { millisOfTime } from "../../encoding/timeInput.ts"
+import { timeToMillis } from "../../encoding/timeInput.ts"
 import { type TraceContext, currentTraceContext } from "../../telemetry/traceContext.ts"
 import {
   type Halt,
@@ -97,7 +97,7 @@ export const parseTimeOption = (
   input: DateTime.DateTime.Input | undefined
 ): Effect.Effect<number | undefined, InvalidOption> => {
   if (input === undefined) return Effect.undefined
-  const millis = millisOfTime(input)
+  const millis = timeToMillis(input)
   return Math.abs(millis) <= MAX_TIME_MILLIS
     ? Effect.succeed(Math.round(millis) + 0)
     : invalid(model, option, "must be a time: a DateTime, a Date, milliseconds since the epoch or an ISO string")

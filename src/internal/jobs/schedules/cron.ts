@@ -27,11 +27,11 @@ import * as Layer from "effect/Layer"
 import * as Result from "effect/Result"
 import type { Tenant } from "../../../Tenant.ts"
 import {
-  CLOCK_DIFFERENCE_MILLIS,
-  isBeyondReach,
-  latestTick,
-  startOfLatest,
-  ticksBetween
+  MAX_CLOCK_SKEW_MILLIS,
+  exceedsClockSkew,
+  latestOccurrence,
+  catchUpStart,
+  occurrencesBetween
 } from "../../recurrence/occurrences.ts"
 import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { sleepUntil } from "../../runtime/clock.ts"
@@ -115,7 +115,7 @@ const resolveStart = (
   // The stored next occurrence is meaningless while the schedule is paused.
   if (row.isPaused) return { from: now }
   const furthest = Math.max(row.watermarkMillis, row.nextMillis ?? -Infinity)
-  if (isBeyondReach(schedule.ticks, furthest, now)) {
+  if (exceedsClockSkew(schedule.recurrence, furthest, now)) {
     const problem = `its stored next occurrence ${formatTime(furthest)} is too far ahead of the current time ${formatTime(now)}`
     return { from: localWatermark, warning: `was restarted because a clock was wrong: ${problem}` }
   }
@@ -126,12 +126,12 @@ const resolveStart = (
   }
   // The schedule may have been restarted by a process whose clock is behind.
   const wasRestarted = row.nextMillis === undefined && watermarkMillis !== undefined
-  return { from: wasRestarted && now - row.watermarkMillis > CLOCK_DIFFERENCE_MILLIS ? now : row.watermarkMillis }
+  return { from: wasRestarted && now - row.watermarkMillis > MAX_CLOCK_SKEW_MILLIS ? now : row.watermarkMillis }
 }
 
-const effectiveCatchUpWindow = ({ catchUpWindowMillis, ticks }: CronSchedule, { watermarkMillis }: Row.Row): number => {
-  const first = ticks.next(watermarkMillis)
-  const second = first === undefined ? undefined : ticks.next(first)
+const effectiveCatchUpWindow = ({ catchUpWindowMillis, recurrence }: CronSchedule, { watermarkMillis }: Row.Row): number => {
+  const first = recurrence.next(watermarkMillis)
+  const second = first === undefined ? undefined : recurrence.next(first)
   return Math.max(catchUpWindowMillis, second === undefined ? 0 : 2 * (second - first!))
 }
 
@@ -151,8 +151,8 @@ const selectOccurrences = Effect.fnUntraced(function*(
   isCatchingUp: boolean
 ): Effect.fn.Return<DueOccurrences> {
   if (schedule.missed === "all") {
-    const start = isCatchingUp ? from : yield* startOfLatest(schedule.ticks, from, now, schedule.missedLimit)
-    const occurrences = ticksBetween(schedule.ticks, start, now, MAX_OCCURRENCES_PER_TRANSACTION)
+    const start = isCatchingUp ? from : yield* catchUpStart(schedule.recurrence, from, now, schedule.missedLimit)
+    const occurrences = occurrencesBetween(schedule.recurrence, start, now, MAX_OCCURRENCES_PER_TRANSACTION)
     const skipped = `skipped missed occurrences up to ${formatTime(start)}`
     return {
       occurrences,
@@ -161,7 +161,7 @@ const selectOccurrences = Effect.fnUntraced(function*(
       ...start === from ? {} : { warning: `${skipped} and catches up only the latest ${schedule.missedLimit}` }
     }
   }
-  const latest = latestTick(schedule.ticks, now)
+  const latest = latestOccurrence(schedule.recurrence, now)
   if (latest === undefined || latest <= from) return { occurrences: [], watermarkMillis: from, hasMore: false }
   const isLate = now - latest > MAX_LATENESS_MILLIS
   return { occurrences: isLate && schedule.missed === "skip" ? [] : [latest], watermarkMillis: latest, hasMore: false }
@@ -202,7 +202,7 @@ const runIteration = Effect.fnUntraced(function*(jobScope: JobScope, schedule: C
     const failure = yield* addJob(jobScope, schedule, occurrence)
     if (failure !== undefined) logEntries.push(failure)
   }
-  const nextMillis = schedule.ticks.next(due.hasMore ? due.watermarkMillis : Math.max(due.watermarkMillis, now))
+  const nextMillis = schedule.recurrence.next(due.hasMore ? due.watermarkMillis : Math.max(due.watermarkMillis, now))
   if (row === undefined || needsWrite(schedule, row, isFirst, due, from, now)) {
     Row.write(jobScope, schedule.name, {
       identity: schedule.identity,

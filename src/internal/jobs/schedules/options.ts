@@ -2,7 +2,7 @@
 import type * as Cron from "effect/Cron"
 import type * as Duration from "effect/Duration"
 import * as Result from "effect/Result"
-import { type Expression, expressionOf } from "../../recurrence/cronExpression.ts"
+import { type CronExpression, parseCronExpression } from "../../recurrence/cronExpression.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import { validateElement, isPriority, type JobTypeModel, parseDurationMillis, MAX_PRIORITY } from "../definition/model.ts"
 
@@ -69,7 +69,7 @@ export interface CronOptions<A> {
   readonly priority?: number | undefined
 }
 
-export interface CronSchedule extends Expression {
+export interface CronSchedule extends CronExpression {
   readonly name: string
   readonly missed: "skip" | "latest" | "all"
   readonly missedLimit: number
@@ -116,7 +116,7 @@ export const parseCronOptions = (
     return Result.fail(new InvalidOption({ type: model.type, option: problem[0], problem: problem[1] }))
   }
   const { data, missed = "latest", missedLimit = DEFAULT_MISSED_LIMIT, priority = 0, catchUpWindow = DEFAULT_CATCH_UP_WINDOW } = options
-  return Result.mapBoth(expressionOf(options), {
+  return Result.mapBoth(parseCronExpression(options), {
     onFailure: (problem) => new InvalidOption({ type: model.type, ...problem }),
     onSuccess: (expression) => ({
       ...expression,

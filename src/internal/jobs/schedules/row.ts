@@ -4,7 +4,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { packValue, unpackOwn } from "../../encoding/codec.ts"
+import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
 import { isTime } from "../../tenant/limits.ts"
 import type { JobScope } from "../definition/model.ts"
 
@@ -63,7 +63,7 @@ const FIELD_CHECKS: ReadonlyArray<(value: any) => boolean> = [
 ]
 
 export const decode = (bytes: Uint8Array): Row | "damaged" => {
-  const unpacked = unpackOwn(bytes)
+  const unpacked = unpackZeroCopy(bytes)
   const fields: any = Result.isSuccess(unpacked) ? unpacked.success : undefined
   if (!Array.isArray(fields)) return "damaged"
   if (fields.length !== FIELD_CHECKS.length || !FIELD_CHECKS.every((isValid, i) => isValid(fields[i]))) return "damaged"

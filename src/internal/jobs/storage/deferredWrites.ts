@@ -52,7 +52,7 @@ export class DeferredWrites {
   /** Reads a job's lease key. It must be called before a running job is modified. */
   loadLease(keys: JobKeys, id: Tuple.Element): Effect.Effect<void> {
     const key = keys.lease(id)
-    const mapKey = Bytes.toText(key)
+    const mapKey = Bytes.toLatin1(key)
     if (this.#leases.has(mapKey)) return Effect.void
     return Effect.mapEager(this.#tx.get(key), (storedStamp) => {
       // Another fiber may have loaded and updated the lease during the read.
@@ -62,7 +62,7 @@ export class DeferredWrites {
 
   /** Returns the versionstamp of the job's last heartbeat before this transaction. Requires a prior `loadLease`. */
   storedStamp(keys: JobKeys, id: Tuple.Element): Uint8Array | undefined {
-    return this.#leases.get(Bytes.toText(keys.lease(id)))?.storedStamp
+    return this.#leases.get(Bytes.toLatin1(keys.lease(id)))?.storedStamp
   }
 
   /**
@@ -71,7 +71,7 @@ export class DeferredWrites {
    */
   updateLease(keys: JobKeys, id: Tuple.Element, isRunning: boolean): void {
     const key = keys.lease(id)
-    const mapKey = Bytes.toText(key)
+    const mapKey = Bytes.toLatin1(key)
     const lease = this.#leases.get(mapKey)
     this.#leases.set(mapKey, { keys, id, key, storedStamp: lease?.storedStamp, isRunning, isDirty: true })
   }

@@ -24,7 +24,7 @@ import { hash } from "node:crypto"
 import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { packValue, unpackOwn } from "../../encoding/codec.ts"
+import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { TenantRuntime } from "../../tenant/service.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -227,7 +227,7 @@ const resolveDependents = (
 export const resolveDependentsOfDamaged = (jobScope: JobScope, id: Tuple.Element): Effect.Effect<void> => {
   const { keys, model: { type }, tx } = jobScope
   return Effect.flatMap(tx.get(keys.dependentsId(id)), (bytes) => {
-    const dependentsId: unknown = bytes === undefined ? undefined : Result.getOrUndefined(unpackOwn(bytes))
+    const dependentsId: unknown = bytes === undefined ? undefined : Result.getOrUndefined(unpackZeroCopy(bytes))
     const outcome: JobOutcome = { state: "removed", error: "", data: undefined }
     return isDependentsId(dependentsId) ? resolveCascade(tx, { type, id, dependentsId, outcome }) : Effect.void
   })
@@ -295,7 +295,7 @@ const resolveBatch = Effect.fnUntraced(function*(
 const decodeDependentEntry = (tx: Attempt, keys: JobKeys, { key, value }: KeyValue) => {
   const elements = Result.getOrElse(Tuple.unpackResult(key, keys.prefix.length), () => [])
   const [type, id] = elements.slice(-2)
-  const index = Result.getOrUndefined(unpackOwn(value))
+  const index = Result.getOrUndefined(unpackZeroCopy(value))
   return {
     key,
     index: isIntegerAtLeast(index, 0) ? index : undefined,
@@ -470,7 +470,7 @@ const resolveNextBatch = (type: Tuple.Element, { after, skip }: ResolverCursor, 
     Effect.gen(function*() {
       const { keys } = genericJobScope(tx, type)
       const range = Tuple.range([], keys.outcomes)
-      const begin = after.length === 0 ? range.begin : Bytes.next(after)
+      const begin = after.length === 0 ? range.begin : Bytes.keyAfter(after)
       const [item] = yield* tx.getRange(begin, range.end, { limit: 1 })
       if (item === undefined) return undefined
       const ended = decodeOutcomeRecord(type, item.key.subarray(keys.outcomes.length), item.value)
@@ -484,7 +484,7 @@ const resolveNextBatch = (type: Tuple.Element, { after, skip }: ResolverCursor, 
 /** Decodes an outcome record. Returns `undefined` if it is malformed. */
 const decodeOutcomeRecord = (type: Tuple.Element, packedFamily: Uint8Array, value: Uint8Array): EndedParent | undefined => {
   const dependentsId = Result.getOrUndefined(Tuple.unpackResult(packedFamily))
-  const fields = Result.getOrUndefined(unpackOwn(value))
+  const fields = Result.getOrUndefined(unpackZeroCopy(value))
   if (!isDependentsId(dependentsId) || !Array.isArray(fields) || !(fields[0] instanceof Uint8Array)) return undefined
   const [packedId, state, error, data] = fields
   const id = Result.getOrUndefined(Tuple.unpackResult(packedId))?.[0]

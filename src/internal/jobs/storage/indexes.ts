@@ -178,7 +178,7 @@ export const writeJobAndUnpark = (
  */
 export const clearZeroRunningCount = ({ keys, tx }: JobScope, concurrencyKey: Tuple.Element): Effect.Effect<void> => {
   const counterKey = keys.runningCount(concurrencyKey)
-  return Effect.map(tx.get(counterKey), (bytes) => Counters.read(bytes) <= 0 ? tx.clear(counterKey) : undefined)
+  return Effect.map(tx.get(counterKey), (bytes) => Counters.decode(bytes) <= 0 ? tx.clear(counterKey) : undefined)
 }
 
 /** Returns the two sorted ranges that hold a concurrency key's parked jobs. */
@@ -212,7 +212,7 @@ export const unpark = Effect.fnUntraced(function*(jobScope: JobScope, concurrenc
       if (isCurrentIndexKey(keys, position!.id, row, entry)) return writeJob(jobScope, position!.id, row, { ...row!, isParked: false })
       yield* clearOrphan(jobScope, entry, "pending")
     }
-    range.begin = Bytes.next(entry)
+    range.begin = Bytes.keyAfter(entry)
   }
 })
 

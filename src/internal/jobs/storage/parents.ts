@@ -6,7 +6,7 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
-import { packValue, unpackOwn } from "../../encoding/codec.ts"
+import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
 import type { DependentsId, State } from "../definition/layout.ts"
 import { genericModel, elementToMapKey, type JobScope, getJobKeys } from "../definition/model.ts"
 import { tryLoad } from "./indexes.ts"
@@ -83,7 +83,7 @@ export const isValidOutcome = (state: unknown, error: unknown): state is JobOutc
 
 /** Decodes a parent row. Returns `undefined` if it is malformed. */
 const decodeParent = (bytes: Uint8Array): ParentRow | undefined => {
-  const unpacked = Result.getOrUndefined(unpackOwn(bytes))
+  const unpacked = Result.getOrUndefined(unpackZeroCopy(bytes))
   if (!Array.isArray(unpacked) || !(unpacked[0] instanceof Uint8Array)) return undefined
   const typeAndId = Result.getOrUndefined(Tuple.unpackResult(unpacked[0]))
   const [, dependentsId, state, error] = unpacked

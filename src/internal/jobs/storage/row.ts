@@ -7,7 +7,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { packValue, unpackOwn } from "../../encoding/codec.ts"
+import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
 import { encodeTraceContext, decodeTraceContext, type TraceContext } from "../../telemetry/traceContext.ts"
 import { CHUNK_BYTES } from "../../tenant/limits.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
@@ -236,7 +236,7 @@ const decodeConcurrencyKey = (packed: Uint8Array): Tuple.Element | undefined => 
 
 /** Decodes a row. Returns `undefined` if it is damaged. */
 export const decodeRow = (bytes: Uint8Array): StoredJobRow | undefined => {
-  const unpacked = unpackOwn(bytes)
+  const unpacked = unpackZeroCopy(bytes)
   const fields = Result.isSuccess(unpacked) ? unpacked.success : undefined
   if (!isRow(fields)) return undefined
   const optional = decodeOptionalFields(fields)
@@ -267,7 +267,7 @@ export const decodeRow = (bytes: Uint8Array): StoredJobRow | undefined => {
 
 /** Returns the concurrency key of a damaged row, if that field can still be decoded. */
 export const salvageConcurrencyKey = (bytes: Uint8Array): Tuple.Element | undefined => {
-  const fields = Result.getOrUndefined(unpackOwn(bytes))
+  const fields = Result.getOrUndefined(unpackZeroCopy(bytes))
   return Array.isArray(fields) && fields[0] === FORMAT && isBytes(fields[CONCURRENCY_KEY_INDEX])
     ? decodeConcurrencyKey(fields[CONCURRENCY_KEY_INDEX])
     : undefined
@@ -290,7 +290,7 @@ export const writeRow = (
   if (before?.body === after.body || isInline(after.body)) return
   const bytes = after.body.bytes!
   for (let i = 0; i * CHUNK_BYTES < bytes.length; i++) {
-    tx.set(keys.chunk(id, i), Bytes.part(bytes, i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES))
+    tx.set(keys.chunk(id, i), Bytes.readonlySlice(bytes, i * CHUNK_BYTES, (i + 1) * CHUNK_BYTES))
   }
 }
 
@@ -309,8 +309,8 @@ export const readData = (
 ): Effect.Effect<JobData> => {
   const { bytes, dataBytes, nextBytes } = row.body
   const split = (combined: Uint8Array): JobData => ({
-    data: Bytes.part(combined, 0, dataBytes),
-    next: nextBytes === -1 ? undefined : Bytes.part(combined, dataBytes, dataBytes + nextBytes)
+    data: Bytes.readonlySlice(combined, 0, dataBytes),
+    next: nextBytes === -1 ? undefined : Bytes.readonlySlice(combined, dataBytes, dataBytes + nextBytes)
   })
   if (bytes !== undefined) return Effect.succeed(split(bytes))
   const { begin, end } = keys.chunkRange(id)

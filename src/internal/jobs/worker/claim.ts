@@ -140,7 +140,7 @@ class ClaimScan {
   hasCapacity(concurrencyKey: Tuple.Element): Effect.Effect<boolean> {
     const limit = this.jobScope.model.maxRunningPerConcurrencyKey
     if (limit === Infinity) return Effect.succeed(true)
-    return Effect.map(this.jobScope.tx.get(this.jobScope.keys.runningCount(concurrencyKey)), (bytes) => Counters.read(bytes) < limit)
+    return Effect.map(this.jobScope.tx.get(this.jobScope.keys.runningCount(concurrencyKey)), (bytes) => Counters.decode(bytes) < limit)
   }
 }
 
@@ -158,8 +158,8 @@ const countRunning = ({ keys, tx }: JobScope): Effect.Effect<number> => {
     let count = 0
     for (const row of rows) {
       const [from, to] = Tuple.unpack(row.key, keys.runTransitions.length)
-      if (to === "running") count += Counters.read(row.value)
-      if (from === "running") count -= Counters.read(row.value)
+      if (to === "running") count += Counters.decode(row.value)
+      if (from === "running") count -= Counters.decode(row.value)
     }
     return count
   })
@@ -230,14 +230,14 @@ const scanQueue = Effect.fnUntraced(function*(scan: ClaimScan, limit: number, cu
       const remaining = limit - scan.jobs.length
       yield* cursor.fill(Math.max(MIN_PAGE_ROWS, remaining + runtime.claimSpread + runtime.reservations.size) + 1)
       // Prefetch the rows of the likely candidates.
-      const isUnreserved = ({ key }: PendingEntry) => !runtime.reservations.has(Bytes.toText(key))
+      const isUnreserved = ({ key }: PendingEntry) => !runtime.reservations.has(Bytes.toLatin1(key))
       const candidates = () =>
         cursor.upcoming(scan.startOffset + remaining, isUnreserved).slice(scan.startOffset).map(({ position }) => position.id)
       yield* prefetchRows(scan.jobScope, candidates, false)
     }
     const entry = cursor.shift()
     if (entry === undefined) break
-    if (runtime.reservations.has(Bytes.toText(entry.key))) continue
+    if (runtime.reservations.has(Bytes.toLatin1(entry.key))) continue
     if (scan.startOffset > 0) {
       scan.startOffset--
       bypassed.push(entry)
@@ -249,13 +249,13 @@ const scanQueue = Effect.fnUntraced(function*(scan: ClaimScan, limit: number, cu
   // The queue is exhausted, so go back to the candidates that the start offset bypassed.
   for (const { key, position } of bypassed) {
     if (scan.isFull(limit)) return true
-    if (!runtime.reservations.has(Bytes.toText(key))) yield* reserveAndClaim(scan, key, position.id)
+    if (!runtime.reservations.has(Bytes.toLatin1(key))) yield* reserveAndClaim(scan, key, position.id)
   }
   return scan.isFull(limit)
 })
 
 const reserveAndClaim = (scan: ClaimScan, key: Uint8Array, id: Tuple.Element): Effect.Effect<void> => {
-  const mapKey = Bytes.toText(key)
+  const mapKey = Bytes.toLatin1(key)
   scan.runtime.reservations.add(mapKey)
   scan.reserved.push(mapKey)
   return tryClaim(scan, key, id)
@@ -299,7 +299,7 @@ export const claimJobs = Effect.fnUntraced(function*(
   const scan = new ClaimScan(jobScope, runtime, request.isBusy === true, reserved, startOffset)
   if (request.suspect !== undefined) {
     const { id, pendingKey } = request.suspect
-    if (!runtime.reservations.has(Bytes.toText(pendingKey))) yield* reserveAndClaim(scan, pendingKey, id)
+    if (!runtime.reservations.has(Bytes.toLatin1(pendingKey))) yield* reserveAndClaim(scan, pendingKey, id)
     yield* recordClaims(scan)
     return { ...empty, jobs: scan.jobs, rows: scan.rows, hasMore: true, isIsolated: scan.isIsolated }
   }

@@ -129,7 +129,7 @@ export class PendingCursor {
         const [first] = yield* tx.getRange(from, end, { limit: 1, snapshot: true })
         if (first === undefined) break
         const position = isScheduled ? keys.decodePendingKey(first.key) : keys.decodeImmediateKey(first.key)
-        from = position === undefined ? Bytes.next(first.key) : keys.nextPriorityStart(prefix, position.priority)
+        from = position === undefined ? Bytes.keyAfter(first.key) : keys.nextPriorityStart(prefix, position.priority)
         if (position !== undefined) ranges.push(makeRange(first.key, from, isScheduled))
       }
     }
@@ -145,7 +145,7 @@ export class PendingCursor {
       (page) => {
         range.entries = []
         range.offset = 0
-        range.begin = this.#bufferDueEntries(range, page) ?? (page.length < limit ? range.end : Bytes.next(page.at(-1)!.key))
+        range.begin = this.#bufferDueEntries(range, page) ?? (page.length < limit ? range.end : Bytes.keyAfter(page.at(-1)!.key))
         range.isDone = Tuple.compareBytes(range.begin, range.end) >= 0
         if (!range.isScheduled) range.entries = clampDueTimes(range.entries)
         return isReady() ? Effect.void : Effect.suspend(() => this.#read(range, limit))

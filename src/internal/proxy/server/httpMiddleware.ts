@@ -19,7 +19,7 @@ import { HttpServerRequest } from "effect/http/HttpServerRequest"
 import * as HttpServerResponse from "effect/http/HttpServerResponse"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
-import { problemOf } from "../../encoding/codec.ts"
+import { schemaErrorToProblem } from "../../encoding/codec.ts"
 import * as Errors from "../../server/definition/errors.ts"
 import { BodyTimeout, BodyTooLarge, StoreUnavailable } from "../definition/errors.ts"
 import { Exposed, type Exposure } from "../definition/options.ts"
@@ -69,7 +69,7 @@ const readBody = Effect.fnUntraced(function*(exposure: Exposure, tuid: string) {
 
 /** What did not fit, as an error of the endpoint. */
 const refused = ({ server, tag }: Exposure, tuid: string, error: HttpApiSchemaError): unknown => {
-  const { field, problem } = problemOf(error.cause)
+  const { field, problem } = schemaErrorToProblem(error.cause)
   switch (error.kind) {
     case "Params":
       return new Errors.InvalidTuid({ server, problem })

@@ -6,7 +6,7 @@ import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
-import { checkerOf } from "../../encoding/codec.ts"
+import { getValidator } from "../../encoding/codec.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import { From as FromSchema } from "../definition/from.ts"
 import type { Definition, From } from "../definition/model.ts"
@@ -15,7 +15,7 @@ import { validateTuid, ServerKeys } from "../storage/layout.ts"
 import * as Replies from "./replyCodec.ts"
 import { replyIfWaiting } from "./replyDelivery.ts"
 
-const checkFrom = checkerOf(FromSchema)
+const checkFrom = getValidator(FromSchema)
 
 const isFrom = (value: From): boolean => Result.isSuccess(checkFrom(value)) && validateTuid(value.tuid) === undefined
 

@@ -11,7 +11,7 @@ import { VALUE_LIMIT_BYTES } from "../../../Backend.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
-import { codecOf } from "../../encoding/codec.ts"
+import { getCodec } from "../../encoding/codec.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import { currentTraceContext } from "../../telemetry/traceContext.ts"
@@ -93,7 +93,7 @@ export const checkMessage = (
         new InvalidPayload({ ...serverIdentity(server), tag, field: "", problem: "this message takes no payload" })
       )
   }
-  return Result.match(codecOf(message.payload).encode(payload), {
+  return Result.match(getCodec(message.payload).encode(payload), {
     onFailure: ({ field, problem }) => Result.fail(new InvalidPayload({ ...serverIdentity(server), tag, field, problem })),
     onSuccess: (data) => Result.succeed({ message, data, key })
   })

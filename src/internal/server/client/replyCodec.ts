@@ -7,7 +7,7 @@ import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
 import { equalsBytes } from "../../../Tuple.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
-import { codecOf, packData, packValue, unpackValue } from "../../encoding/codec.ts"
+import { getCodec, tryPackValue, packValue, unpackValue } from "../../encoding/codec.ts"
 import {
   DeadLettered,
   HandlerCrashed,
@@ -80,14 +80,14 @@ export const encodeChecked = (message: Message, reply: ReplyExit): EncodedReply 
 const encodingFailure = (problem: string): EncodedReply => ({ bytes: crashed(problem), problem })
 
 const encodeWith = (kind: number, label: string, message: Message, value: unknown): EncodedReply => {
-  const encoded = codecOf(kind === SUCCESS ? message.success : message.error).encode(value)
+  const encoded = getCodec(kind === SUCCESS ? message.success : message.error).encode(value)
   if (Result.isFailure(encoded)) {
     const { field, problem } = encoded.failure
     return encodingFailure(
       `the ${label} of "${message.tag}" does not match its schema${field === "" ? "" : ` at "${field}"`}: ${problem}`
     )
   }
-  const packed = packData([kind, encoded.success ?? null])
+  const packed = tryPackValue([kind, encoded.success ?? null])
   if (Result.isFailure(packed)) {
     return encodingFailure(`the ${label} of "${message.tag}" cannot be serialized: ${packed.failure.problem}`)
   }
@@ -108,7 +108,7 @@ export const decode = (server: AddressedServer, message: Message, bytes: Uint8Ar
   switch (kind) {
     case SUCCESS:
     case FAILURE: {
-      const decoded = codecOf(kind === SUCCESS ? message.success : message.error).decode(value)
+      const decoded = getCodec(kind === SUCCESS ? message.success : message.error).decode(value)
       if (Result.isFailure(decoded)) return handlerCrashed(`the reply does not match its schema: ${decoded.failure.problem}`)
       return kind === SUCCESS ? Exit.succeed(decoded.success) : Exit.fail(decoded.success)
     }

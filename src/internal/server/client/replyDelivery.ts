@@ -121,7 +121,7 @@ export class CallerSet {
   readonly #byProcess = new Map<string, ProcessCalls>()
 
   add({ id, instance }: Pick<Caller, "instance" | "id">): void {
-    const key = Bytes.toText(instance)
+    const key = Bytes.toLatin1(instance)
     const existing = this.#byProcess.get(key)
     if (existing === undefined) this.#byProcess.set(key, { instance, ids: [id] })
     else existing.ids.push(id)

@@ -492,7 +492,7 @@ const tryClearReadyMarker = (
   if (!server.isHosted || !consumer.mayClearMarker) return Effect.succeed(false)
   const { keys } = server
   const queueRange = keys.allItems
-  tx.addReadConflict({ begin: last === undefined ? queueRange.begin : Bytes.next(last.keys.at(-1)!), end: queueRange.end })
+  tx.addReadConflict({ begin: last === undefined ? queueRange.begin : Bytes.keyAfter(last.keys.at(-1)!), end: queueRange.end })
   // A due alarm keeps the marker until its timers have fired. A concurrent change of the alarm conflicts with this
   // read.
   const readIsAlarmDue = Effect.map(tx.get(keys.alarm), (bytes) => (decodeAlarm(bytes) ?? Infinity) <= tx.timeMillis)

@@ -13,7 +13,7 @@ import * as Option from "effect/Option"
 import * as Result from "effect/Result"
 import { BackendError } from "../../../BackendError.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
-import { codecOf } from "../../encoding/codec.ts"
+import { getCodec } from "../../encoding/codec.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { LinkedList } from "../../runtime/linkedList.ts"
 import { trackStackDepth } from "../../runtime/stackDepth.ts"
@@ -55,7 +55,7 @@ const toDirectMessage = (
   Effect.fromResult(Result.flatMap(encodeMessage(server, checked, caller, NO_SEND_METADATA), (bytes) => {
     const { key, message } = checked
     const data = Result.getOrThrow(Envelopes.decode(bytes)).payload
-    const decoded = message.payload === undefined ? Result.succeed(undefined) : codecOf(message.payload).decode(data)
+    const decoded = message.payload === undefined ? Result.succeed(undefined) : getCodec(message.payload).decode(data)
     return Result.mapBoth(decoded, {
       onFailure: ({ field, problem }) =>
         new InvalidPayload({ ...serverIdentity(server), tag: message.tag, field, problem }),

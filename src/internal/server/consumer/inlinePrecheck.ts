@@ -29,7 +29,7 @@ export const readHeaderAndQueueHead = (server: ServerInstance, tx: Attempt): Eff
   if (tx.driver.speculativeReads === undefined || cache === undefined) return read()
   const streak = hitStreaks.get(server)
   if (streak !== undefined && streak.hits >= MIN_HIT_STREAK) {
-    speculate(tx, Bytes.single(keys.header), Header.encode({ ...streak.header, version: cache.version }))
+    speculate(tx, Bytes.singleKeyRange(keys.header), Header.encode({ ...streak.header, version: cache.version }))
     speculate(tx, keys.allItems, undefined)
   }
   return Effect.mapEager(read(), (result) => {

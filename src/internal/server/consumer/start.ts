@@ -74,12 +74,12 @@ const writeInitialState = (
     const { definition } = behaviour
     addToList(tx, keys)
     yield* StateCodec.make(definition.state).write(keys.state, undefined, initial)
-    const version = Bytes.toText(tx.attemptId)
+    const version = Bytes.toLatin1(tx.attemptId)
     // A reset also moves the server to the latest state version.
     const baseHeader = header ?? { ...initialHeader(definition), hasIdempotencyRecords: yield* adoptIdempotencyRecords(tx, keys) }
     writeHeader(tx, keys, { ...baseHeader, version, stateVersion: latestStateVersion(definition) })
     // Create the queue's watch key, so that deleting it on a kill fires the consumers' watches.
-    tx.add(keys.push, Counters.amountBytes(0))
+    tx.add(keys.push, Counters.encode(0))
   })
 
 /**

@@ -6,7 +6,7 @@ import * as Duration from "effect/Duration"
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import { formatValue } from "../../diagnostics/formatValue.ts"
-import { millisOfDuration } from "../../encoding/timeInput.ts"
+import { durationToMillis } from "../../encoding/timeInput.ts"
 import { type Durable, getDurableOptions } from "./durable.ts"
 import type * as Model from "./model.ts"
 import {
@@ -107,7 +107,7 @@ const checkLimits = (
   if (!isPositiveInteger(maxIdempotencyKeys, MAX_IDEMPOTENCY_KEYS)) {
     throw new TypeError(`${name}: maxIdempotencyKeys must be an integer from 1 to ${MAX_IDEMPOTENCY_KEYS}, not ${formatValue(maxIdempotencyKeys)}`)
   }
-  const retentionMillis = millisOfDuration(idempotencyRetention)
+  const retentionMillis = durationToMillis(idempotencyRetention)
   if (!(retentionMillis > 0 && retentionMillis <= MAX_IDEMPOTENCY_RETENTION_MILLIS)) {
     throw new TypeError(
       `${name}: idempotencyRetention must be a positive duration of at most 100 years, not ${formatValue(idempotencyRetention)}`
@@ -219,7 +219,7 @@ const buildDefinition = (name: string, options: Parameters<typeof compileDefinit
   maxTimers: options.maxTimers ?? MAX_TIMERS,
   maxQueueLength: options.maxQueueLength ?? Infinity,
   maxIdempotencyKeys: options.maxIdempotencyKeys ?? MAX_IDEMPOTENCY_KEYS,
-  idempotencyRetentionMillis: millisOfDuration(options.idempotencyRetention ?? DEFAULT_IDEMPOTENCY_RETENTION),
+  idempotencyRetentionMillis: durationToMillis(options.idempotencyRetention ?? DEFAULT_IDEMPOTENCY_RETENTION),
   ...compileStateSchemas(name, options.state),
   messages: new Map(
     Object.entries(options.messages).map(([tag, definition]) => {

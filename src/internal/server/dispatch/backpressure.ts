@@ -6,7 +6,7 @@ import * as Cause from "effect/Cause"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import { isInstanceOf, tryOr } from "../../diagnostics/formatValue.ts"
-import { checkerOf } from "../../encoding/codec.ts"
+import { getValidator } from "../../encoding/codec.ts"
 import { QueueFull } from "../definition/errors.ts"
 import type { Message } from "../definition/model.ts"
 
@@ -48,5 +48,5 @@ export const findQueueFull = (cause: Cause.Cause<unknown>): QueueFull | undefine
 export const isBackpressure = (message: Message, cause: Cause.Cause<unknown>): boolean => {
   if (findQueueFull(cause) === undefined) return false
   const failure = cause.reasons.find((reason) => reason._tag === "Fail")
-  return failure === undefined || message.kind !== "call" || Result.isFailure(checkerOf(message.error)(failure.error))
+  return failure === undefined || message.kind !== "call" || Result.isFailure(getValidator(message.error)(failure.error))
 }

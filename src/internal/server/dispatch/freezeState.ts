@@ -9,7 +9,7 @@
 import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { packData, strictCodecOf } from "../../encoding/codec.ts"
+import { tryPackValue, getStrictCodec } from "../../encoding/codec.ts"
 import { StateChanged, StrictMode } from "../../transaction/strictMode.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import type { ServerInstance } from "./instance.ts"
@@ -68,7 +68,7 @@ const snapshots = new WeakMap<object, string>()
 /** Freezes a state and compares it with its snapshot. Returns a description if it was mutated. */
 const findMutation = (server: ServerInstance, state: unknown): string | undefined => {
   if (typeof state !== "object" || state === null || deepFreeze(state)) return undefined
-  const encoded = Result.flatMap(strictCodecOf(server.definition.state).encode(state), packData)
+  const encoded = Result.flatMap(getStrictCodec(server.definition.state).encode(state), tryPackValue)
   const snapshot = Result.isSuccess(encoded) ? Buffer.from(encoded.success).toString("latin1") : encoded.failure.problem
   const previous = snapshots.get(state)
   if (previous === undefined) snapshots.set(state, snapshot)

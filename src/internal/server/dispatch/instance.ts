@@ -294,7 +294,7 @@ export const save = (
       )
       : writeState(server, tx, loaded.stored, state)
   return Effect.mapEager(written, (stored) => {
-    const version = Bytes.toText(tx.attemptId)
+    const version = Bytes.toLatin1(tx.attemptId)
     if (loaded.stored === undefined) addToList(tx, keys)
     writeHeader(tx, keys, { ...loaded.header, ...change, version, stateVersion: Header.latestStateVersion(definition) })
     return cacheOnPreCommit(server, tx, { version, state: stored.value, stored })

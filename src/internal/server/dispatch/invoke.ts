@@ -21,8 +21,8 @@ import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import { tryOr, formatValue } from "../../diagnostics/formatValue.ts"
-import { checkerOf, codecOf } from "../../encoding/codec.ts"
-import { checksumOf, descriptionOf } from "../../encoding/schemaDescription.ts"
+import { getValidator, getCodec } from "../../encoding/codec.ts"
+import { descriptionChecksum, describeSchema } from "../../encoding/schemaDescription.ts"
 import type { Caller, Envelope } from "../../queue/envelope.ts"
 import { suspendEager, isResolved } from "../../runtime/eager.ts"
 import { monotonicMillis } from "../../runtime/timeSlice.ts"
@@ -182,13 +182,13 @@ export const decodeIncoming = (
       key: envelope.key
     })
   }
-  const decoded = codecOf(message.payload).decode(envelope.payload)
+  const decoded = getCodec(message.payload).decode(envelope.payload)
   if (Result.isFailure(decoded)) {
     const { field, problem, threw } = decoded.failure
     const location = field === "" ? "" : ` at "${field}"`
     // A payload that was validated against this version's schema description was not meant for another version.
     const { checkedWith } = envelope
-    const isInvalid = checkedWith !== undefined && checkedWith === checksumOf(descriptionOf(message.payload))
+    const isInvalid = checkedWith !== undefined && checkedWith === descriptionChecksum(describeSchema(message.payload))
     return Result.fail({
       tag,
       problem: `the payload of "${tag}" does not match its schema${location}: ${problem}`,
@@ -402,7 +402,7 @@ const validateAction = ({ definition }: ServerInstance, action: Partial<ActionRe
   if (declared.payload === undefined) {
     return action!.payload === undefined ? undefined : `the action "${declared.tag}" with a payload, but that action takes none`
   }
-  const checked = checkerOf(declared.payload)(action!.payload)
+  const checked = getValidator(declared.payload)(action!.payload)
   if (Result.isSuccess(checked)) return undefined
   const { field, problem } = checked.failure
   return `the action "${declared.tag}" with a payload that does not match its schema${field === "" ? "" : ` at "${field}"`}: ${problem}`

@@ -29,10 +29,10 @@ export const fireDueAlarms = Effect.fnUntraced(function*(
   const tx = yield* CurrentAttempt
   // One range read finds the alarms that no other host has fired yet.
   const readOptions = { limit: 2 * alarmKeys.length, snapshot: true }
-  const rows = yield* tx.getRange(alarmKeys[0]!, Bytes.next(alarmKeys.at(-1)!), readOptions)
-  const remainingKeys = new Set(rows.map(({ key }) => Bytes.toText(key)))
-  const alarms = alarmKeys.filter((alarmKey) => remainingKeys.has(Bytes.toText(alarmKey))).map((alarmKey) => {
-    tx.addReadConflict(Bytes.single(alarmKey))
+  const rows = yield* tx.getRange(alarmKeys[0]!, Bytes.keyAfter(alarmKeys.at(-1)!), readOptions)
+  const remainingKeys = new Set(rows.map(({ key }) => Bytes.toLatin1(key)))
+  const alarms = alarmKeys.filter((alarmKey) => remainingKeys.has(Bytes.toLatin1(alarmKey))).map((alarmKey) => {
+    tx.addReadConflict(Bytes.singleKeyRange(alarmKey))
     const tuid = decodeIndexTuid(alarmKey, indexes.alarms, 1)
     return { alarmKey, keys: tuid && new ServerKeys(tx.prefix, tuid, definition) }
   })

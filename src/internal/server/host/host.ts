@@ -145,7 +145,7 @@ export class Host implements LocalHost {
     this.#watcher = new ReadyWatcher({
       tenant,
       indexes: this.#indexes,
-      offer: (tuid, readyMarker) => this.#offer(tuid, Bytes.toText(readyMarker)),
+      offer: (tuid, readyMarker) => this.#offer(tuid, Bytes.toLatin1(readyMarker)),
       fireAlarms: (keys) => fireDueAlarms(behaviour.definition, this.#indexes, keys)
     })
   }
@@ -173,13 +173,13 @@ export class Host implements LocalHost {
 
   wake(packed: Uint8Array, readyMarker: Uint8Array, shard: number): boolean {
     if (this.#isClosed || !this.#membership.isPreferredHost(this.#name, packed)) return false
-    if (!this.#offer(Tuple.unpack(packed), Bytes.toText(readyMarker), packed)) this.#watcher.requestScan(shard)
+    if (!this.#offer(Tuple.unpack(packed), Bytes.toLatin1(readyMarker), packed)) this.#watcher.requestScan(shard)
     return true
   }
 
   /** Schedules a ready server, unless it is placed on another host. Returns false only if the run queue is full. */
   #offer(tuid: Tuple.Tuple, readyMarker: string, packed = Tuple.pack(tuid)): boolean {
-    const id = Bytes.toText(packed)
+    const id = Bytes.toLatin1(packed)
     const activation = this.#activations.get(id)
     if (activation === undefined) {
       if (this.#isClosed || !this.#membership.isPreferredHost(this.#name, packed)) return true
@@ -438,7 +438,7 @@ export class Host implements LocalHost {
    */
   pin(tuid: Tuple.Tuple): { readonly server: ServerInstance; readonly release: () => void } {
     const packed = Tuple.pack(tuid)
-    const id = Bytes.toText(packed)
+    const id = Bytes.toLatin1(packed)
     let activation = this.#activations.get(id)
     if (activation === undefined) {
       activation = makeActivation(id, tuid, "idle")

@@ -82,7 +82,7 @@ export class Membership {
   private constructor(tenant: TenantRuntime) {
     this.#tenant = tenant
     this.#key = Tuple.pack([tenant.instance], heartbeatPrefix(tenant.prefix))
-    this.#selfId = Bytes.toText(tenant.instance)
+    this.#selfId = Bytes.toLatin1(tenant.instance)
   }
 
   static #byTenant = new WeakMap<object, Membership>()
@@ -155,7 +155,7 @@ export class Membership {
   #computeSeeds(name: string): ReadonlyArray<readonly [string, number]> {
     const instanceIds = [this.#selfId]
     for (const [instanceId, peer] of this.#peers) if (peer.isLive && peer.names.has(name)) instanceIds.push(instanceId)
-    return instanceIds.map((instanceId) => [instanceId, hash(Bytes.fromText(instanceId))] as const)
+    return instanceIds.map((instanceId) => [instanceId, hash(Bytes.fromLatin1(instanceId))] as const)
   }
 
   /**
@@ -187,7 +187,7 @@ export class Membership {
             Result.getOrElse(Tuple.unpackResult(key, heartbeatPrefix(this.#tenant.prefix).length), () => [])[0]
           const row = decodeHeartbeat(value)
           if (!(instance instanceof Uint8Array) || instance.length !== INSTANCE_BYTES || row === undefined) continue
-          const instanceId = Bytes.toText(instance)
+          const instanceId = Bytes.toLatin1(instance)
           if (instanceId === this.#selfId) continue
           seen.add(instanceId)
           this.#observe(instanceId, row, now)
@@ -195,7 +195,7 @@ export class Membership {
         const stale: Array<Uint8Array> = []
         for (const [instanceId, peer] of this.#peers) {
           if (!seen.has(instanceId)) this.#peers.delete(instanceId)
-          else if (now - peer.changedMillis > STALE_ROW_MILLIS) stale.push(Bytes.fromText(instanceId))
+          else if (now - peer.changedMillis > STALE_ROW_MILLIS) stale.push(Bytes.fromLatin1(instanceId))
           else if (now - peer.changedMillis > LEASE_MILLIS && peer.isLive) {
             this.#peers.set(instanceId, { ...peer, isLive: false })
           }
@@ -239,7 +239,7 @@ export class Membership {
         const key = Tuple.pack([instance], heartbeatPrefix(tx.prefix))
         return Effect.map(tx.get(key), (value) => {
           const row = value === undefined ? undefined : decodeHeartbeat(value)
-          if (row?.sequence === this.#peers.get(Bytes.toText(instance))?.sequence) tx.clear(key)
+          if (row?.sequence === this.#peers.get(Bytes.toLatin1(instance))?.sequence) tx.clear(key)
         })
       }, { discard: true }))
     return transact(this.#tenant, body)

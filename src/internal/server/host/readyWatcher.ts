@@ -227,7 +227,7 @@ export class ReadyWatcher {
         const tuid = decodeIndexTuid(key, prefix, 0)
         if (tuid !== undefined && !this.#host.offer(tuid, value)) return { from: key, isFull: true }
       }
-      return rows.length < PAGE_ROWS ? undefined : { from: Bytes.next(rows.at(-1)!.key), isFull: false }
+      return rows.length < PAGE_ROWS ? undefined : { from: Bytes.keyAfter(rows.at(-1)!.key), isFull: false }
     })
   }
 
@@ -296,7 +296,7 @@ export class ReadyWatcher {
       const unsubscribers = Array.from(
         { length: SHARD_COUNT },
         (_, shard) =>
-          tenant.backend.notifier.listen(Bytes.toText(indexes.watchKey(shard)), () => {
+          tenant.backend.notifier.listen(Bytes.toLatin1(indexes.watchKey(shard)), () => {
             for (const unsubscribe of unsubscribers) unsubscribe()
             resume(Effect.void)
           })
@@ -319,9 +319,9 @@ export class ReadyWatcher {
         tx.getRange(counterRange.begin, counterRange.end, { limit: SHARD_COUNT, snapshot: true }),
         tx.getRange(alarmRange.begin, alarmRange.end, { limit: 1, snapshot: true })
       ])
-      const counters = new Map(rows.map((row) => [Bytes.toText(row.key), Counters.readBigint(row.value)]))
+      const counters = new Map(rows.map((row) => [Bytes.toLatin1(row.key), Counters.decodeBigInt(row.value)]))
       const keys = Array.from({ length: SHARD_COUNT }, (_, shard) => indexes.watchKey(shard))
-      const values = keys.map((key) => counters.get(Bytes.toText(key)) ?? 0n)
+      const values = keys.map((key) => counters.get(Bytes.toLatin1(key)) ?? 0n)
       const watches = this.#watches = keys.map((key) => watchKey(tx, key))
       const due = firstAlarm.length === 0 ? Infinity : decodeAlarmMillis(firstAlarm[0]!.key, indexes)
       return { watches, firstAlarm, snapshot: { values, local }, dueMillis: Math.max(0, due - tx.timeMillis) }

@@ -20,7 +20,7 @@ import * as Result from "effect/Result"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Queue from "../../queue/queue.ts"
-import { CLOCK_DIFFERENCE_MILLIS } from "../../recurrence/occurrences.ts"
+import { MAX_CLOCK_SKEW_MILLIS } from "../../recurrence/occurrences.ts"
 import { keepRunning } from "../../runtime/backgroundLoop.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
@@ -72,7 +72,7 @@ const reconcileLoop = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect
     if (hosted.length === 0) return
     const offset = yield* clockOffset
     yield* transact(tenant, reconcileServers(new Set(hosted)))
-    for (const name of hosted) yield* reconcileAlarms(tenant, name, cursors, previousOffset - offset > CLOCK_DIFFERENCE_MILLIS)
+    for (const name of hosted) yield* reconcileAlarms(tenant, name, cursors, previousOffset - offset > MAX_CLOCK_SKEW_MILLIS)
     previousOffset = offset
   })
   const loggedPass = Effect.catchCause(

@@ -6,7 +6,7 @@
  */
 import * as Schema from "effect/Schema"
 import { hash, randomUUID } from "node:crypto"
-import { canonicalText, decodedText } from "../../encoding/canonical.ts"
+import { toCanonicalString, decodedToCanonicalString } from "../../encoding/canonical.ts"
 import type { Message } from "../definition/model.ts"
 
 /**
@@ -14,10 +14,10 @@ import type { Message } from "../definition/model.ts"
  * values, so different payloads still never share a fingerprint. If the encoded data has no canonical text either (a
  * priority call can carry any object), the result is random and matches nothing.
  */
-const undecodedText = (encodedPayload: unknown): string => `undecoded ${decodedText(Schema.Never, encodedPayload) ?? randomUUID()}`
+const undecodedText = (encodedPayload: unknown): string => `undecoded ${decodedToCanonicalString(Schema.Never, encodedPayload) ?? randomUUID()}`
 
 /** Computes the fingerprint of a message. `encodedPayload` is its payload before decoding. */
 export const computeFingerprint = (message: Message, payload: unknown, encodedPayload: unknown): Uint8Array => {
-  const text = message.payload === undefined ? "" : decodedText(message.payload, payload) ?? undecodedText(encodedPayload)
-  return new Uint8Array(hash("sha256", `${canonicalText(message.tag)} ${text}`, "buffer"))
+  const text = message.payload === undefined ? "" : decodedToCanonicalString(message.payload, payload) ?? undecodedText(encodedPayload)
+  return new Uint8Array(hash("sha256", `${toCanonicalString(message.tag)} ${text}`, "buffer"))
 }

@@ -67,7 +67,7 @@ const blindDelete = (server: KillTarget): Effect.Effect<void, never, Transaction
   Effect.map(CurrentAttempt, (tx) => {
     const { keys } = server
     tx.clearRange(keys.prefix, keys.alarm)
-    tx.clearRange(Bytes.next(keys.alarm), keys.waiting)
+    tx.clearRange(Bytes.keyAfter(keys.alarm), keys.waiting)
     tx.clearRange(Ranges.endOf(keys.waiting), Ranges.endOf(keys.prefix))
     notifyDeleted(server, tx)
   })
@@ -104,7 +104,7 @@ const readWaitingCallers = Effect.fnUntraced(function*(
       if (caller !== undefined) callers.add(caller)
     }
     if (rows.length < PAGE_SIZE) return callers
-    cursor = Bytes.next(rows.at(-1)!.key)
+    cursor = Bytes.keyAfter(rows.at(-1)!.key)
     yield* yieldIfTimeSliceOver
   }
 })

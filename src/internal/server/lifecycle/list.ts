@@ -25,7 +25,7 @@ export const list = (
     const tx = yield* CurrentAttempt
     const indexes = getIndexKeys(tx.prefix, definition.name)
     const range = Ranges.nestedSubtree(prefix ?? [], indexes.list)
-    const afterCursor = cursor === undefined ? undefined : Bytes.next(Tuple.pack([cursor], indexes.list))
+    const afterCursor = cursor === undefined ? undefined : Bytes.keyAfter(Tuple.pack([cursor], indexes.list))
     let begin = afterCursor !== undefined && Buffer.compare(afterCursor, range.begin) > 0 ? afterCursor : range.begin
     const tuids: Array<Tuple.Tuple> = []
     // One extra tuid shows whether there is a next page.
@@ -37,7 +37,7 @@ export const list = (
         if (tuid !== undefined) tuids.push(tuid)
       }
       if (rows.length < rowLimit) return { items: tuids, cursor: undefined }
-      begin = Bytes.next(rows.at(-1)!.key)
+      begin = Bytes.keyAfter(rows.at(-1)!.key)
     }
     return { items: tuids.slice(0, limit), cursor: tuids[limit - 1] }
   })

@@ -14,7 +14,7 @@ import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
 import { unpackValue } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
-import { problemOfOptions } from "../../encoding/filterOptions.ts"
+import { validateFilterOptions } from "../../encoding/filterOptions.ts"
 import type { Page } from "../../encoding/page.ts"
 import { isState } from "../../jobs/definition/layout.ts"
 import { type JobScope, getJobKeys } from "../../jobs/definition/model.ts"
@@ -150,7 +150,7 @@ export const counts = (service: unknown): Effect.Effect<DurableCounts, InvalidOp
     const definition = yield* resolveDefinition(service)
     const tx = yield* CurrentAttempt
     const jobScopes = yield* readJobScopes(tx, definition)
-    const waiting = Counters.read(yield* tx.get(new ChainKeys(tx.prefix, definition.name).count, true))
+    const waiting = Counters.decode(yield* tx.get(new ChainKeys(tx.prefix, definition.name).count, true))
     const sums = { pending: waiting, running: 0, finished: 0, dead: 0 }
     const countsByTag = yield* Effect.forEach(jobScopes, ([, { model }]) => Listing.counts(model), {
       concurrency: "unbounded"
@@ -274,7 +274,7 @@ const listWaitingActions = Effect.fnUntraced(function*(
 ) {
   const keys = new ChainKeys(tx.prefix, definition.name)
   const { begin, end } = Tuple.range([], keys.rows)
-  const from = after === null ? begin : Bytes.next(Bytes.concat(keys.rows, Buffer.from(after, "hex")))
+  const from = after === null ? begin : Bytes.keyAfter(Bytes.concat(keys.rows, Buffer.from(after, "hex")))
   const rows = yield* tx.getRange(from, end, { limit: MAX_CHUNKS_PER_PAGE, snapshot: true })
   const isLast = rows.length < MAX_CHUNKS_PER_PAGE
   const entries = rowsIn(keys, rows, isLast).slice(0, limit)
@@ -390,7 +390,7 @@ export const removeAll = Effect.fnUntraced(function*(
   options: unknown = {}
 ): Effect.fn.Return<number, InvalidOption | BackendError, Tenant> {
   const definition = yield* resolveDefinition(service)
-  const invalid = problemOfOptions(options, ["limit"])
+  const invalid = validateFilterOptions(options, ["limit"])
   if (invalid !== undefined) return yield* invalidOption(definition.name, invalid.option, invalid.problem)
   const { limit = Number.MAX_SAFE_INTEGER } = options as { readonly limit?: number }
   if (!Number.isInteger(limit) || limit < 1) {

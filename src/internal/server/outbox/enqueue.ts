@@ -6,7 +6,7 @@
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { codecOf, type Problem, roundTrip } from "../../encoding/codec.ts"
+import { getCodec, type CodecProblem, roundTrip } from "../../encoding/codec.ts"
 import { DATA_LIMIT_BYTES } from "../../jobs/definition/model.ts"
 import { declareSecrets } from "../../jobs/storage/manifest.ts"
 import { spanTraceContext } from "../../telemetry/traceContext.ts"
@@ -31,7 +31,7 @@ export interface Actions {
 
 const NONE: Effect.Effect<Actions> = Effect.succeed({ durable: [], ordinary: [] })
 
-const invalid = (server: ServerInstance, tag: string) => ({ field, problem }: Problem) =>
+const invalid = (server: ServerInstance, tag: string) => ({ field, problem }: CodecProblem) =>
   new InvalidPayload({ ...serverIdentity(server), tag, field, problem })
 
 const encodeDurable = (server: ServerInstance, { payload, tag }: ActionRequest): Result.Result<Uint8Array, unknown> =>
@@ -48,7 +48,7 @@ const encodeDurable = (server: ServerInstance, { payload, tag }: ActionRequest):
 
 const decodeOrdinary = (server: ServerInstance, request: ActionRequest): Result.Result<ActionRequest, unknown> => {
   const schema = server.definition.actions.get(request.tag)!.payload
-  return schema === undefined ? Result.succeed(request) : Result.mapBoth(roundTrip(codecOf(schema), request.payload), {
+  return schema === undefined ? Result.succeed(request) : Result.mapBoth(roundTrip(getCodec(schema), request.payload), {
     onSuccess: ({ value }) => ({ ...request, payload: value }),
     onFailure: invalid(server, request.tag)
   })

@@ -79,7 +79,7 @@ const stands = Effect.fnUntraced(
       dueOf(jobScope, 1),
       tx.get(keys.transition("pending", "running"), true)
     ], { concurrency: "unbounded" })
-    return runs.length > 0 || due.length === 0 ? undefined : Counters.read(taken)
+    return runs.length > 0 || due.length === 0 ? undefined : Counters.decode(taken)
   }
 )
 
@@ -149,7 +149,7 @@ const lookAtFronts = (definition: Definition, from: Uint8Array | undefined) =>
       const tuid = tuidOfFront(keys, key)
       if (tuid !== undefined && (yield* isLost(tx, definition, tuid, key))) lost.push(tuid)
     }
-    return { lost, next: rows.length < PAGE_LIMIT ? undefined : Bytes.next(rows.at(-1)!.key) }
+    return { lost, next: rows.length < PAGE_LIMIT ? undefined : Bytes.keyAfter(rows.at(-1)!.key) }
   })
 
 const tuidOfFront = (keys: ChainKeys, key: Uint8Array): Tuple.Tuple | undefined => {

@@ -4,8 +4,8 @@
  */
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
-import { type Codec, codecOf } from "../../encoding/codec.ts"
-import { maskOf } from "../../encoding/redaction.ts"
+import { type Codec, getCodec } from "../../encoding/codec.ts"
+import { getMask } from "../../encoding/redaction.ts"
 import { ANY, tuple } from "../../encoding/redactionMask.ts"
 import * as Jobs from "../../jobs/definition/model.ts"
 import type { Action, Definition } from "../definition/model.ts"
@@ -27,7 +27,7 @@ const NO_TUID = { field: "", problem: "it does not say which server it is of" }
 
 /** The codec of an action's job. */
 const dataCodec = ({ payload }: Action): Codec => {
-  const codec = payload && codecOf(payload)
+  const codec = payload && getCodec(payload)
   return {
     encode: (value) => {
       const { payload, tuid } = value as Data
@@ -48,7 +48,7 @@ const dataCodec = ({ payload }: Action): Codec => {
 const modelOf = (name: string, action: Action): Jobs.JobTypeModel => ({
   ...Jobs.make(typeOf(name, action.tag), { ...action.durable, data: Schema.Unknown, retention: RETENTION }),
   codec: dataCodec(action),
-  mask: () => tuple(ANY, maskOf(action.payload)),
+  mask: () => tuple(ANY, getMask(action.payload)),
   onEnded: advance(name, action.tag)
 })
 

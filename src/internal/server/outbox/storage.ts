@@ -22,7 +22,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { packValue, unpackOwn } from "../../encoding/codec.ts"
+import { packValue, unpackZeroCopy } from "../../encoding/codec.ts"
 import * as Counters from "../../encoding/counters.ts"
 import { genericModel, type JobScope, getJobKeys } from "../../jobs/definition/model.ts"
 import { addEncoded } from "../../jobs/operations/operations.ts"
@@ -92,7 +92,7 @@ const encode = ({ data, id, tag, trace }: Entry): Uint8Array =>
 
 /** `undefined` for a damaged row. */
 const decode = (bytes: Uint8Array): Entry | undefined => {
-  const fields = Result.getOrUndefined(unpackOwn(bytes))
+  const fields = Result.getOrUndefined(unpackZeroCopy(bytes))
   if (!Array.isArray(fields) || fields.length !== 5 || fields[0] !== FORMAT) return undefined
   const [, id, tag, data, trace] = fields as Array<unknown>
   const isEntry = typeof id === "string" && id !== "" && typeof tag === "string" && data instanceof Uint8Array
@@ -101,7 +101,7 @@ const decode = (bytes: Uint8Array): Entry | undefined => {
 
 /** Which job a front names; `undefined` for what is no front. */
 export const readFront = (bytes: Uint8Array | undefined): { readonly tag: string; readonly id: string } | undefined => {
-  const front = bytes && Result.getOrUndefined(unpackOwn(bytes))
+  const front = bytes && Result.getOrUndefined(unpackZeroCopy(bytes))
   if (!Array.isArray(front) || front.length !== 2) return undefined
   const [tag, id] = front as Array<unknown>
   return typeof tag === "string" && typeof id === "string" ? { tag, id } : undefined
@@ -201,7 +201,7 @@ const nextOf = (
   prefix: Uint8Array,
   bytes: Uint8Array
 ): Effect.Effect<number> => {
-  const next = Result.getOrUndefined(unpackOwn(bytes))
+  const next = Result.getOrUndefined(unpackZeroCopy(bytes))
   if (isCount(next)) return Effect.succeed(next)
   const { begin, end } = Tuple.range([], prefix)
   return Effect.map(tx.getRange(begin, end, { limit: 1, reverse: true }), ([last]) => {
@@ -263,7 +263,7 @@ export const step = Effect.fnUntraced(function*(
 export const advance =
   (name: string, tag: string) => (jobScope: JobScope, id: Tuple.Element, data: Uint8Array): Effect.Effect<void> => {
     const { tx } = jobScope
-    const tuid = tuidOf(Result.getOrUndefined(unpackOwn(data)))
+    const tuid = tuidOf(Result.getOrUndefined(unpackZeroCopy(data)))
     // whose it was is not known: the keeper finds the front that leads nowhere
     if (tuid === undefined) return Effect.void
     return Effect.flatMap(tx.get(new ChainKeys(tx.prefix, name).front(tuid)), (bytes) => {

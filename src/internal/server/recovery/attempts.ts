@@ -12,7 +12,7 @@ import * as Result from "effect/Result"
 import * as Tracer from "effect/Tracer"
 import type { BackendError } from "../../../BackendError.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
-import { codecOf } from "../../encoding/codec.ts"
+import { getCodec } from "../../encoding/codec.ts"
 import { formatStamp } from "../../queue/chunks.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
@@ -136,6 +136,6 @@ const makeDeadLetterContext = (server: ServerInstance, deadLetter: NewDeadLetter
     kind: input.message.kind,
     payload: input.message.payload === undefined
       ? undefined
-      : Result.getOrUndefined(codecOf(input.message.payload).decode(envelope!.payload))
+      : Result.getOrUndefined(getCodec(input.message.payload).decode(envelope!.payload))
   }
 }

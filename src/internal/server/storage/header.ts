@@ -67,7 +67,7 @@ export const initialHeader = (definition: VersionedDefinition): ServerHeader => 
 
 export const encode = ({ hasIdempotencyRecords, lock, stateVersion, version }: ServerHeader): Uint8Array =>
   Bytes.concat(
-    Bytes.fromText(version),
+    Bytes.fromLatin1(version),
     packValue([
       stateVersion,
       hasIdempotencyRecords,
@@ -78,13 +78,13 @@ export const encode = ({ hasIdempotencyRecords, lock, stateVersion, version }: S
 /** Decodes a header, or fails with a description of the problem. */
 export const decode = (bytes: Uint8Array): Result.Result<ServerHeader, string> => {
   if (bytes.length <= VERSION_BYTES) return Result.fail("the server's header is truncated")
-  return Result.flatMap(unpackValue(Bytes.part(bytes, VERSION_BYTES)), (data): Result.Result<ServerHeader, string> => {
+  return Result.flatMap(unpackValue(Bytes.readonlySlice(bytes, VERSION_BYTES)), (data): Result.Result<ServerHeader, string> => {
     if (!Array.isArray(data) || typeof data[1] !== "boolean") return Result.fail("the server's header cannot be decoded")
     const [stateVersion, hasIdempotencyRecords, storedLock] = data as [unknown, boolean, unknown]
     if (!isCount(stateVersion) || stateVersion < 1) return Result.fail("the state version in the server's header is invalid")
     const lock = decodeLock(storedLock)
     if (lock === undefined && storedLock !== null) return Result.fail("the lock in the server's header cannot be decoded")
-    return Result.succeed({ version: Bytes.textUpTo(bytes, VERSION_BYTES), lock, stateVersion, hasIdempotencyRecords })
+    return Result.succeed({ version: Bytes.prefixToLatin1(bytes, VERSION_BYTES), lock, stateVersion, hasIdempotencyRecords })
   })
 }
 

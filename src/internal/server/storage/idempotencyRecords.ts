@@ -202,10 +202,10 @@ const finish = Effect.fnUntraced(function*(
   const expiryMillis = Math.ceil(tx.timeMillis + retentionMillis)
   const bytes = reply ?? new Uint8Array(0)
   const extraChunks = Math.max(0, Math.ceil(bytes.length / CHUNK_BYTES) - 1)
-  const firstChunk = reply === undefined ? null : Bytes.part(bytes, 0, CHUNK_BYTES)
+  const firstChunk = reply === undefined ? null : Bytes.readonlySlice(bytes, 0, CHUNK_BYTES)
   write(tx, keys, key, [kind, record.fingerprint, expiryMillis, tag, firstChunk, extraChunks, messageId])
   for (let i = 0; i < extraChunks; i++) {
-    tx.set(chunkKey(keys, key, i), Bytes.part(bytes, (i + 1) * CHUNK_BYTES, (i + 2) * CHUNK_BYTES))
+    tx.set(chunkKey(keys, key, i), Bytes.readonlySlice(bytes, (i + 1) * CHUNK_BYTES, (i + 2) * CHUNK_BYTES))
   }
   if (record.isIndexed) tx.clear(openIndexKey(keys, key))
   tx.set(expiryKey(keys, expiryMillis, key), new Uint8Array(0))
@@ -299,9 +299,9 @@ export const sweep = Effect.fnUntraced(function*(
     tx.clear(recordKey(keys, key))
     if (record._tag === "Done") deletedCount++
   }
-  if (deletedCount > 0) tx.add(keys.idempotency.count, Counters.amountBytes(-deletedCount))
+  if (deletedCount > 0) tx.add(keys.idempotency.count, Counters.encode(-deletedCount))
   const dueMillis = yield* nextExpiry(tx, keys)
   // Delete the counter with the last record. The read conflict protects a concurrent increment from being lost.
-  if (dueMillis === Infinity && Counters.read(yield* tx.get(keys.idempotency.count)) === 0) tx.clear(keys.idempotency.count)
+  if (dueMillis === Infinity && Counters.decode(yield* tx.get(keys.idempotency.count)) === 0) tx.clear(keys.idempotency.count)
   return { sweptCount: due.length, dueMillis }
 })

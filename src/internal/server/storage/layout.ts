@@ -23,7 +23,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { maskOf } from "../../encoding/redaction.ts"
+import { getMask } from "../../encoding/redaction.ts"
 import { redact } from "../../encoding/redactionMask.ts"
 import * as Ranges from "../../encoding/tuple/ranges.ts"
 import { makeQueueRef, type QueueRef, type QueueKeys } from "../../queue/layout.ts"
@@ -72,7 +72,7 @@ export const firstServer = (
     const [name, tuid] = Result.getOrElse(Tuple.unpackResult(key, prefix.length), (): Tuple.Tuple => [])
     return typeof name === "string" && Array.isArray(tuid) && tuid.length > 0
       ? { key, address: { name, tuid }, next: Ranges.endOf(Tuple.pack([name, tuid], prefix)) }
-      : { key, address: undefined, next: Bytes.next(key) }
+      : { key, address: undefined, next: Bytes.keyAfter(key) }
   })
 
 /** Formats a tuid for display. Long tuids are truncated. */
@@ -111,7 +111,7 @@ interface IdempotencyKeyspace {
 
 const internedRange = (prefix: Uint8Array): Tuple.KeyRange => {
   const { begin, end } = Tuple.range([], prefix)
-  return { begin: Bytes.lasting(begin), end: Bytes.lasting(end) }
+  return { begin: Bytes.intern(begin), end: Bytes.intern(end) }
 }
 
 /** The keys of one server. They are computed lazily, because a process can hold many servers that each use few keys. */
@@ -152,7 +152,7 @@ export class ServerKeys implements QueueKeys {
   }
 
   get header(): Uint8Array {
-    return this.#header ??= Bytes.lasting(this.#subkey("header"))
+    return this.#header ??= Bytes.intern(this.#subkey("header"))
   }
 
   get state(): Uint8Array {
@@ -168,11 +168,11 @@ export class ServerKeys implements QueueKeys {
   }
 
   get push(): Uint8Array {
-    return this.#push ??= Bytes.lasting(this.#subkey("push"))
+    return this.#push ??= Bytes.intern(this.#subkey("push"))
   }
 
   get pop(): Uint8Array {
-    return this.#pop ??= Bytes.lasting(this.#subkey("pop"))
+    return this.#pop ??= Bytes.intern(this.#subkey("pop"))
   }
 
   get waiting(): Uint8Array {
@@ -243,7 +243,7 @@ export class ServerKeys implements QueueKeys {
 
   /** The key prefix as a latin1 string, for use as a map key. */
   get prefixString(): string {
-    return this.#prefixString ??= Bytes.toText(this.prefix)
+    return this.#prefixString ??= Bytes.toLatin1(this.prefix)
   }
 
   /** The tuid, formatted for display. */
@@ -257,7 +257,7 @@ export class ServerKeys implements QueueKeys {
   }
 
   waitingKey(millis: number, caller: Uint8Array, id: number): Uint8Array {
-    return Bytes.lasting(Tuple.pack([millis, caller, id], this.waiting))
+    return Bytes.intern(Tuple.pack([millis, caller, id], this.waiting))
   }
 
   /** Counts the messages that are stored under the lock instead of in the queue. */
@@ -299,7 +299,7 @@ interface PayloadSchemas {
 
 /** Wraps the secrets of a stored payload in `Redacted`, along with any part that the definition does not describe. */
 export const redactPayload = ({ messages }: PayloadSchemas, tag: string | undefined, payload: unknown): unknown =>
-  redact(maskOf(messages.get(tag ?? "")?.payload), payload)
+  redact(getMask(messages.get(tag ?? "")?.payload), payload)
 
 /** Returns a reference to a server's queue that works in any tenant. Resolving it throws if the tuid is invalid. */
 export const serverQueueRef = (definition: DefinitionInfo & PayloadSchemas, tuid: Tuple.Tuple): QueueRef =>

@@ -17,9 +17,9 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../encoding/codec.ts"
-import { hasSecret, maskOf } from "../../encoding/redaction.ts"
+import { hasSecret, getMask } from "../../encoding/redaction.ts"
 import { type Mask, SECRET, union, UNKNOWN } from "../../encoding/redactionMask.ts"
-import { descriptionOf } from "../../encoding/schemaDescription.ts"
+import { describeSchema } from "../../encoding/schemaDescription.ts"
 import { decodeMask, encodeMask, marksSecret } from "../../encoding/storedMask.ts"
 import { libraryPrefix } from "../../tenant/layout.ts"
 import { CHUNK_BYTES } from "../../tenant/limits.ts"
@@ -135,10 +135,10 @@ const buildManifest = (definition: Definition): ServerManifest => {
         kind,
         locks,
         hasPayload: payload !== undefined,
-        mask: maskOf(payload),
-        description: kind === "cast" && payload !== undefined ? descriptionOf(payload) : undefined
+        mask: getMask(payload),
+        description: kind === "cast" && payload !== undefined ? describeSchema(payload) : undefined
       })),
-      states: [...previousVersions.map(({ schema }) => schema), state].map(maskOf)
+      states: [...previousVersions.map(({ schema }) => schema), state].map(getMask)
     }
     manifests.set(definition, manifest)
   }

@@ -48,7 +48,7 @@ export class IndexKeys {
   }
 
   watchKey(shard: number): Uint8Array {
-    return this.#watchKeys[shard] ??= Bytes.lasting(Tuple.pack([shard], this.watchKeys))
+    return this.#watchKeys[shard] ??= Bytes.intern(Tuple.pack([shard], this.watchKeys))
   }
 
   /** Returns the key prefix of the ready markers in a shard. */
@@ -140,7 +140,7 @@ const getMarkedReady = (tx: Attempt): Set<string> => {
 /** Marks a hosted server as ready and notifies its hosts (invariant 1). */
 export const markReady = (tx: Attempt, ref: ServerRef): void => {
   const marked = getMarkedReady(tx)
-  const keyString = Bytes.toText(ref.readyKey)
+  const keyString = Bytes.toLatin1(ref.readyKey)
   tx.set(ref.readyKey, tx.attemptId)
   if (marked.has(keyString)) return
   marked.add(keyString)
@@ -156,7 +156,7 @@ export const markReady = (tx: Attempt, ref: ServerRef): void => {
   tx.onPreCommitted.push(() => {
     notification?.onPreCommitted()
     if (localHost()?.wake(ref.packed, tx.attemptId, ref.shard) !== true) {
-      tx.keyspace.backend.notifier.notify(Bytes.toText(watchKey))
+      tx.keyspace.backend.notifier.notify(Bytes.toLatin1(watchKey))
     }
   })
 }
@@ -166,7 +166,7 @@ export const markReady = (tx: Attempt, ref: ServerRef): void => {
  * `false`, and leaves the marker, if this transaction marked the server ready.
  */
 export const clearReady = (tx: Attempt, ref: ServerRef): Effect.Effect<boolean> => {
-  if (getMarkedReady(tx).has(Bytes.toText(ref.readyKey))) return Effect.succeed(false)
+  if (getMarkedReady(tx).has(Bytes.toLatin1(ref.readyKey))) return Effect.succeed(false)
   return Effect.map(tx.get(ref.readyKey), (value) => {
     if (value !== undefined) tx.clear(ref.readyKey)
     return true

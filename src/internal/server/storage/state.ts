@@ -5,7 +5,7 @@ import * as StateCodec from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { formatThrownMessage } from "../../diagnostics/formatError.ts"
 import { isInstanceOf } from "../../diagnostics/formatValue.ts"
-import { codecOf } from "../../encoding/codec.ts"
+import { getCodec } from "../../encoding/codec.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { Definition } from "../definition/model.ts"
 import * as Header from "./header.ts"
@@ -93,7 +93,7 @@ export const migrateState = (
 ): Result.Result<unknown, StateCodec.StateError> => {
   let current = value
   for (let from = version; from <= previousVersions.length; from++) {
-    const codec = codecOf(previousVersions[from]?.schema ?? state)
+    const codec = getCodec(previousVersions[from]?.schema ?? state)
     const migrationError = (problem: string) => decodeError(`the migration from version ${from} to ${from + 1} failed: ${problem}`)
     const migrated = Result.try({
       try: () => previousVersions[from - 1]!.step(current),

@@ -14,7 +14,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Counters from "../../encoding/counters.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
-import { isBeyondReach, latestTick, type Ticks } from "../../recurrence/occurrences.ts"
+import { exceedsClockSkew, latestOccurrence, type RecurrenceRule } from "../../recurrence/occurrences.ts"
 import { logWarning } from "../../telemetry/logging.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
@@ -187,9 +187,9 @@ const sendDue = Effect.fnUntraced(function*(
 })
 
 /** The tick that a due timer is sent for; `undefined` when all that it missed are skipped. */
-const tickOf = (timer: Rows.Timer, ticks: Ticks | undefined, now: number): number | undefined => {
+const tickOf = (timer: Rows.Timer, ticks: RecurrenceRule | undefined, now: number): number | undefined => {
   if (timer.recurrence === undefined || ticks === undefined) return timer.due
-  const latest = Math.max(timer.due, latestTick(ticks, now, Math.max(1_000, now - timer.due)) ?? timer.due)
+  const latest = Math.max(timer.due, latestOccurrence(ticks, now, Math.max(1_000, now - timer.due)) ?? timer.due)
   return timer.recurrence.missed === "skip" && now - latest > LATE_MILLIS ? undefined : latest
 }
 
@@ -229,7 +229,7 @@ const again = (
 /** A timer that comes again, and the ticks that it has. */
 interface Recurring {
   readonly timer: Rows.Timer
-  readonly ticks: Ticks
+  readonly ticks: RecurrenceRule
 }
 
 /** The timers at the far end that a wrong clock has put further ahead than they can reach (3). */
@@ -243,7 +243,7 @@ export const beyondReach = (
     (found) =>
       Rows.assemble(keys, found.toReversed(), true).flatMap(({ timer }) => {
         const ticks = timer?.recurrence && ticksOf(timer.recurrence)
-        const isBeyond = ticks !== undefined && isBeyondReach(ticks, timer!.due, tx.timeMillis)
+        const isBeyond = ticks !== undefined && exceedsClockSkew(ticks, timer!.due, tx.timeMillis)
         return isBeyond ? [{ timer: timer!, ticks }] : []
       })
   )

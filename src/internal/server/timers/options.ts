@@ -5,9 +5,9 @@ import type * as Cron from "effect/Cron"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import { formatValue } from "../../diagnostics/formatValue.ts"
-import { millisOfDuration, millisOfTime } from "../../encoding/timeInput.ts"
-import { expressionOf } from "../../recurrence/cronExpression.ts"
-import { every, type Ticks } from "../../recurrence/occurrences.ts"
+import { durationToMillis, timeToMillis } from "../../encoding/timeInput.ts"
+import { parseCronExpression } from "../../recurrence/cronExpression.ts"
+import { fixedInterval, type RecurrenceRule } from "../../recurrence/occurrences.ts"
 import { isTime } from "../../tenant/limits.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import type { Missed, Recurrence } from "./storage.ts"
@@ -44,10 +44,10 @@ const KNOWN: Readonly<Record<(typeof KINDS)[number], ReadonlyArray<string>>> = {
 }
 
 /** The ticks of a timer that comes again; `undefined` where what is stored cannot be followed. */
-export const ticksOf = (recurrence: Recurrence): Ticks | undefined => {
-  if ("every" in recurrence) return every(recurrence.first, recurrence.every)
+export const ticksOf = (recurrence: Recurrence): RecurrenceRule | undefined => {
+  if ("every" in recurrence) return fixedInterval(recurrence.first, recurrence.every)
   const { cron, timeZone } = recurrence
-  return Result.getOrUndefined(Result.map(expressionOf({ cron, timeZone }), ({ ticks }) => ticks))
+  return Result.getOrUndefined(Result.map(parseCronExpression({ cron, timeZone }), ({ recurrence }) => recurrence))
 }
 
 /** Checks when a timer is due; `server` is for the error. */
@@ -86,7 +86,7 @@ export const timingOf = (server: string, options: unknown): Checked => {
 type Wrong = (option: string, problem: string) => Result.Result<never, InvalidOption>
 
 const delayOf = (wrong: Wrong, id: string | undefined, delay: unknown): Checked => {
-  const millis = millisOfDuration(delay)
+  const millis = durationToMillis(delay)
   return millis >= 0 && millis <= AHEAD_LIMIT_MILLIS
     ? Result.succeed({ id, at: (now) => ({ due: Math.ceil(now + millis), recurrence: undefined }) })
     : wrong("delay", `must be a duration from zero to 10,000 years, not ${formatValue(delay)}`)
@@ -106,7 +106,7 @@ const everyOf = (
   missed: Missed
 ): Checked => {
   // due times are whole numbers: others lie elsewhere in the order of keys
-  const period = Math.round(millisOfDuration(given["every"]))
+  const period = Math.round(durationToMillis(given["every"]))
   if (!(period >= PERIOD_LEAST_MILLIS) || period > AHEAD_LIMIT_MILLIS) {
     return wrong("every", `must be a duration from a second to 10,000 years, not ${formatValue(given["every"])}`)
   }
@@ -119,7 +119,7 @@ const everyOf = (
     at: (now) => {
       const start = Math.ceil(first ?? now + period)
       // one in the past says where the grid lies
-      const due = every(start, period).next(now - 1)!
+      const due = fixedInterval(start, period).next(now - 1)!
       // a start that nobody gave is kept as the grid alone: the clock that it comes from may be wrong
       return { due, recurrence: { every: period, first: first === undefined ? start % period : start, missed } }
     }
@@ -133,17 +133,17 @@ const cronOf = (
   missed: Missed
 ): Checked => {
   const { cron, timeZone } = given as { readonly cron: string | Cron.Cron; readonly timeZone?: string }
-  return Result.match(expressionOf({ cron, timeZone }), {
+  return Result.match(parseCronExpression({ cron, timeZone }), {
     onFailure: ({ option, problem }) => wrong(option, problem),
-    onSuccess: ({ text, ticks, timeZone: zone }) =>
+    onSuccess: ({ text, recurrence, timeZone: zone }) =>
       Result.succeed({
         id,
-        at: (now) => ({ due: ticks.next(now)!, recurrence: { cron: text, timeZone: zone, missed } })
+        at: (now) => ({ due: recurrence.next(now)!, recurrence: { cron: text, timeZone: zone, missed } })
       })
   })
 }
 
 const timeOf = (input: unknown): number | undefined => {
-  const millis = millisOfTime(input)
+  const millis = timeToMillis(input)
   return isTime(millis) ? millis : undefined
 }

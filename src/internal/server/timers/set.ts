@@ -124,6 +124,6 @@ export const page = (
       const isEnd = found.length < PAGE_ROWS
       const rows = Rows.assemble(keys, found, isEnd)
       const last = rows.at(-1)?.keys.at(-1)
-      return { rows, next: isEnd || last === undefined ? undefined : Bytes.next(last) }
+      return { rows, next: isEnd || last === undefined ? undefined : Bytes.keyAfter(last) }
     })
   })

@@ -84,7 +84,7 @@ export const write = (tx: Attempt, keys: ServerKeys, timer: Timer): void => {
   const bytes = packValue([FORMAT, id, mark, dataOfRecurrence(recurrence), message])
   const prefix = prefixOf(keys, timer, mark)
   for (let piece = 0; piece * CHUNK_BYTES < bytes.length; piece++) {
-    tx.set(Tuple.pack([piece], prefix), Bytes.part(bytes, piece * CHUNK_BYTES, (piece + 1) * CHUNK_BYTES))
+    tx.set(Tuple.pack([piece], prefix), Bytes.readonlySlice(bytes, piece * CHUNK_BYTES, (piece + 1) * CHUNK_BYTES))
   }
 }
 

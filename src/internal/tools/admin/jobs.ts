@@ -259,7 +259,7 @@ export const scanJobTypes = Effect.fnUntraced(function*(tx: Attempt, from: Uint8
     const [row] = yield* tx.getRange(position, end, { limit: 1, snapshot: true })
     if (row === undefined) return { types, next: undefined }
     const parsed = parseJobTypeKey(row.key, prefix)
-    if (parsed === undefined) position = Bytes.next(row.key)
+    if (parsed === undefined) position = Bytes.keyAfter(row.key)
     else {
       types.push(parsed.type)
       position = Ranges.endOf(Tuple.pack([parsed.type], prefix))

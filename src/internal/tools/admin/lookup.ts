@@ -51,7 +51,7 @@ const scanNames = Effect.fnUntraced(function*(
       bytes += key.length + value.length
       const name = parseName(key, prefix)
       if (name !== undefined) names.add(formatElement(name))
-      const visited = name === undefined ? Bytes.single(key) : Ranges.subtree(Tuple.pack([name], prefix))
+      const visited = name === undefined ? Bytes.singleKeyRange(key) : Ranges.subtree(Tuple.pack([name], prefix))
       if (reverse) end = visited.begin
       else begin = visited.end
     }

@@ -3,7 +3,7 @@ import { closestNames, formatSuggestion } from "../../diagnostics/closestNames.t
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
 import { child, type Mask } from "../../encoding/redactionMask.ts"
-import { type Mismatch, mismatchesOf } from "../../encoding/schemaDescription.ts"
+import { type Mismatch, findMismatches } from "../../encoding/schemaDescription.ts"
 import type { ServerManifest, MessageManifest } from "../../server/storage/manifest.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
@@ -47,7 +47,7 @@ export const validatePayload = (
 ): string | undefined => {
   if (!hasPayload) return payload === undefined ? undefined : "it takes no payload"
   if (payload === undefined) return "it takes a payload"
-  const mismatches = description && mismatchesOf(description, payload)
+  const mismatches = description && findMismatches(description, payload)
   if (mismatches === undefined) return NO_DESCRIPTION
   if (mismatches.length === 0) return undefined
   const listed = new Set(mismatches.slice(0, MAX_MISMATCHES).map((mismatch) => formatMismatch(mask, mismatch)))

@@ -8,7 +8,7 @@ import * as Predicate from "effect/Predicate"
 import * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import * as Bytes from "../../encoding/bytes.ts"
-import { millisOfDuration } from "../../encoding/timeInput.ts"
+import { durationToMillis } from "../../encoding/timeInput.ts"
 import { InvalidOption } from "./errors.ts"
 
 /**
@@ -54,7 +54,7 @@ export const validateDuration = (
 ): Effect.Effect<number, InvalidOption> =>
   Effect.suspend(() => {
     if (input === undefined) return Effect.succeed(fallback)
-    const millis = millisOfDuration(input)
+    const millis = durationToMillis(input)
     return millis >= 0 ? Effect.succeed(millis) : invalidOption(option, `must be a duration, not ${formatValue(input)}`)
   })
 

@@ -15,7 +15,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import { closestNames } from "../../diagnostics/closestNames.ts"
 import { formatValue } from "../../diagnostics/formatValue.ts"
 import { sanitizeText } from "../../diagnostics/sanitize.ts"
-import { checksumOf } from "../../encoding/schemaDescription.ts"
+import { descriptionChecksum } from "../../encoding/schemaDescription.ts"
 import * as DeadLetters from "../../queue/deadLetters.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
@@ -199,7 +199,7 @@ export const cast = Effect.fnUntraced(function*(
     new InvalidMessage({ server: name, tag: typeof tag === "string" ? sanitizeText(tag) : formatValue(tag), problem })
   const message = manifest.messages.find((candidate) => candidate.tag === tag)
   if (message?.kind !== "cast") return yield* invalidMessage(explainInvalidTag(manifest, tag))
-  const checkedWith = checksumOf(message.description)
+  const checkedWith = descriptionChecksum(message.description)
   const bytes = Envelopes.tryEncode({ tag, payload, caller: undefined, key, checkedWith, ...(yield* currentSendMetadata) })
   if (Result.isFailure(bytes)) {
     const { field, problem } = bytes.failure

@@ -26,7 +26,7 @@ import type { ServerManifest } from "../../server/storage/manifest.ts"
 import { decodeAlarm } from "../../server/storage/alarmIndex.ts"
 import type { Recurrence } from "../../server/timers/storage.ts"
 import * as TimerRows from "../../server/timers/storage.ts"
-import { parseRows, plainOf } from "../../state/read.ts"
+import { parseRows, toJson } from "../../state/read.ts"
 import type { Attempt } from "../../transaction/attempt.ts"
 import { CurrentAttempt } from "../../transaction/service.ts"
 import type { InvalidOption, ServerLookupError } from "./errors.ts"
@@ -250,7 +250,7 @@ const toMessageRow = (context: ReadContext, item: Queue.Item): MessageRow => ({
 
 /** Returns whether any key lies after `last` and before `end`. */
 const hasMore = (tx: Attempt, last: Uint8Array, end: Uint8Array): Effect.Effect<boolean> =>
-  Effect.map(tx.getRange(Bytes.next(last), end, { limit: 1, snapshot: true }), (rows) => rows.length > 0)
+  Effect.map(tx.getRange(Bytes.keyAfter(last), end, { limit: 1, snapshot: true }), (rows) => rows.length > 0)
 
 const validatePageOptions = Effect.fnUntraced(function*(input: PageOptions | undefined) {
   const options = yield* Pagination.validateOptions(input)
@@ -348,7 +348,7 @@ export const listTimers = Effect.fnUntraced(function*(
       const { payload, problem, tag } = decodeMessage(context, timer.message)
       return { id: timer.id, due, tag, payload, recurrence: toRecurrenceRow(timer.recurrence), problem }
     }),
-    cursor: isLastPage || last === undefined ? undefined : Pagination.encodeCursor(Bytes.next(last), keys.timers)
+    cursor: isLastPage || last === undefined ? undefined : Pagination.encodeCursor(Bytes.keyAfter(last), keys.timers)
   }
 })
 
@@ -384,7 +384,7 @@ export const listIdempotencyKeys = Effect.fnUntraced(function*(
   const pageRows = rows.slice(0, limit)
   return {
     items: pageRows.map((row) => toIdempotencyKeyRow(keys, row)),
-    cursor: rows.length > limit ? Pagination.encodeCursor(Bytes.next(pageRows.at(-1)!.key), prefix) : undefined
+    cursor: rows.length > limit ? Pagination.encodeCursor(Bytes.keyAfter(pageRows.at(-1)!.key), prefix) : undefined
   }
 })
 
@@ -402,7 +402,7 @@ const readState = Effect.fnUntraced(function*(
     for (const row of entries) bytes += row.key.length - keys.state.length + row.value.length
     rows.push(...entries)
     if (entries.length < STATE_ROWS_PER_READ) break
-    position = Bytes.next(entries.at(-1)!.key)
+    position = Bytes.keyAfter(entries.at(-1)!.key)
   }
   if (bytes > MAX_STATE_BYTES) return { _tag: "TooLarge", bytes }
   if (rows.length === 0) return { _tag: "Unreadable", problem: "the state is missing", bytes }
@@ -410,7 +410,7 @@ const readState = Effect.fnUntraced(function*(
   const mask = manifest && union(...manifest.states.slice(header.stateVersion - 1))
   if (mask === undefined && !values) return { _tag: "Hidden", reason: NO_MANIFEST, bytes }
   const decoded = Result.try({
-    try: () => plainOf(parseRows(rows, keys.state), []),
+    try: () => toJson(parseRows(rows, keys.state), []),
     catch: (thrown) =>
       tryOr(() => sanitizeText(String((thrown as { problem?: unknown }).problem ?? thrown)), "the state cannot be decoded")
   })

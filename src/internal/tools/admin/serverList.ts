@@ -200,7 +200,7 @@ export const readServerSummary = Effect.fnUntraced(function*(
   olderThanMillis: number = DEFAULT_OLDER_THAN_MILLIS
 ): Effect.fn.Return<ServerSummary> {
   const keys = serverKeysFor(tx, address)
-  const counter = (key: Uint8Array) => Effect.map(tx.get(key, true), Counters.read)
+  const counter = (key: Uint8Array) => Effect.map(tx.get(key, true), Counters.decode)
   const [header, [firstMessage], enqueued, dequeued, deadLetters, timers, idempotencyKeys] = yield* Effect.all([
     tx.get(keys.header, true),
     Queue.peek(tx, keys, 1),

@@ -130,7 +130,7 @@ const scanDefinitionNames = Effect.fnUntraced(function*(tx: Attempt, from: Uint8
     const [row] = yield* tx.getRange(position, end, { limit: 1, snapshot: true })
     if (row === undefined) return { names, next: undefined }
     const [name] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
-    if (typeof name !== "string") position = Bytes.next(row.key)
+    if (typeof name !== "string") position = Bytes.keyAfter(row.key)
     else {
       names.push(name)
       position = Ranges.endOf(Tuple.pack([name], prefix))
@@ -162,7 +162,7 @@ const readDefinitionRow = Effect.fnUntraced(function*(
     servers,
     ready,
     alarms,
-    notifications: watchKeys.reduce((sum, { value }) => sum + Counters.read(value), 0),
+    notifications: watchKeys.reduce((sum, { value }) => sum + Counters.decode(value), 0),
     nextAlarmAt: typeof nextAlarmMillis === "number" ? toDateTime(nextAlarmMillis) : undefined,
     hosts: hosts.filter(({ definitions }) => definitions.includes(name)).length
   }

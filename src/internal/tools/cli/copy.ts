@@ -83,7 +83,7 @@ const commit = (
   mutations: ReadonlyArray<Mutation>,
   conflict: Uint8Array
 ): Effect.Effect<void, BackendError> => {
-  const request = new AttemptCommitRequest(mutations, [Bytes.single(conflict)], [])
+  const request = new AttemptCommitRequest(mutations, [Bytes.singleKeyRange(conflict)], [])
   return Effect.asVoid(inTransaction(backend, (driver) => driver.commit(request, () => {})))
 }
 

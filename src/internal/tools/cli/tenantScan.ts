@@ -44,8 +44,8 @@ export const contents = (prefix: Uint8Array): ReadonlyArray<KeyRange> => {
   const record = copyKey(prefix)
   const processes = processesPrefix(prefix)
   return [
-    { begin: Bytes.next(prefix), end: record },
-    { begin: Bytes.next(record), end: processes },
+    { begin: Bytes.keyAfter(prefix), end: record },
+    { begin: Bytes.keyAfter(record), end: processes },
     { begin: Ranges.endOf(processes), end: Ranges.endOfRawPrefix(prefix) }
   ]
 }
@@ -77,7 +77,7 @@ export const forEachPart = <E>(
 ): Effect.Effect<void, E | BackendError> =>
   Effect.gen(function*() {
     let limit = FIRST_PART_ROWS
-    const [start, stop] = [after, upTo].map((key) => key && Bytes.next(Bytes.concat(prefix, key)))
+    const [start, stop] = [after, upTo].map((key) => key && Bytes.keyAfter(Bytes.concat(prefix, key)))
     for (const range of contents(prefix)) {
       const end = stop !== undefined && Tuple.compareBytes(stop, range.end) < 0 ? stop : range.end
       let begin = start !== undefined && Tuple.compareBytes(start, range.begin) > 0 ? start : range.begin
@@ -92,7 +92,7 @@ export const forEachPart = <E>(
         if (rows.length === 0) break
         yield* use(rows.map((row) => ({ key: row.key.subarray(prefix.length), value: row.value })))
         if (rows.length === found.length && found.length < wanted) break
-        begin = Bytes.next(rows[rows.length - 1]!.key)
+        begin = Bytes.keyAfter(rows[rows.length - 1]!.key)
         const fitting = Math.floor(PART_BYTES / (bytesOf(found) / found.length))
         limit = Math.max(1, Math.min(PART_ROWS_LIMIT, limit * 4, fitting))
       }

@@ -37,7 +37,7 @@ export const checkDefinitions = Effect.fnUntraced(function*(
   return {
     findings: found.flat(),
     looked: rows.length,
-    next: rows.length < limit ? undefined : Bytes.next(rows.at(-1)!.key)
+    next: rows.length < limit ? undefined : Bytes.keyAfter(rows.at(-1)!.key)
   }
 })
 

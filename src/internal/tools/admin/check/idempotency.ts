@@ -43,7 +43,7 @@ export const checkKeyed = (checked: Checked): void => {
   }
   checkOwners(checked, rows)
   const counted = Array.from(rows.values()).filter((row) => row?._tag === "Open" || row?._tag === "Done").length
-  const said = Counters.read(of("idemCount")[0]?.value)
+  const said = Counters.decode(of("idemCount")[0]?.value)
   if (said !== counted) findings.add("counter", `its counter says ${said} keys of messages, and there are ${counted}`)
 }
 

@@ -68,7 +68,7 @@ export const checkJobs = Effect.fnUntraced(function*(
   return {
     findings: found.flat(),
     looked: rows.length,
-    next: rows.length < limit ? undefined : Bytes.next(rows.at(-1)!.key)
+    next: rows.length < limit ? undefined : Bytes.keyAfter(rows.at(-1)!.key)
   }
 })
 
@@ -249,10 +249,10 @@ const checkHeld = Effect.fnUntraced(function*(look: Look): Effect.fn.Return<void
     const counted = keys.lastElement(key, prefix)
     const found = counted === undefined ? 0 : byKey.get(elementToMapKey(counted)) ?? 0
     if (counted !== undefined) byKey.delete(elementToMapKey(counted))
-    if (Counters.read(value) !== found) {
+    if (Counters.decode(value) !== found) {
       findings.add(
         "counter",
-        `of the key ${formatElement(counted ?? null)} run ${found}, and its counter says ${Counters.read(value)}`
+        `of the key ${formatElement(counted ?? null)} run ${found}, and its counter says ${Counters.decode(value)}`
       )
     }
   }

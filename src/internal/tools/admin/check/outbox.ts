@@ -7,7 +7,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../encoding/bytes.ts"
-import { unpackOwn } from "../../../encoding/codec.ts"
+import { unpackZeroCopy } from "../../../encoding/codec.ts"
 import * as Counters from "../../../encoding/counters.ts"
 import * as Ranges from "../../../encoding/tuple/ranges.ts"
 import { getJobKeys } from "../../../jobs/definition/model.ts"
@@ -57,7 +57,7 @@ export const checkDurable = Effect.fnUntraced(function*(
   return {
     findings: found.flat(),
     looked: rows.length,
-    next: rows.length < limit ? undefined : Bytes.next(rows.at(-1)!.key)
+    next: rows.length < limit ? undefined : Bytes.keyAfter(rows.at(-1)!.key)
   }
 })
 
@@ -113,7 +113,7 @@ const checkFront = Effect.fnUntraced(function*(
   else if (job !== "unreadable") {
     if (hasEnded(job.state)) findings.add("orphan", `${action} has ended, and what waits behind it stands`)
     const data = yield* readData(tx, getJobKeys(tx.prefix, typeOf(name, front.tag)), front.id, job)
-    const owner = tuidOf(Result.getOrUndefined(unpackOwn(data.data)))
+    const owner = tuidOf(Result.getOrUndefined(unpackZeroCopy(data.data)))
     if (owner === undefined || !isSame(owner, tuid)) findings.add("orphan", `${action} is of another server, or of none`)
   }
   if (number === undefined) findings.add("missing", `${action} has nothing that says where the next one goes`)
@@ -123,7 +123,7 @@ const checkFront = Effect.fnUntraced(function*(
 const isSame = (one: Tuple.Tuple, other: Tuple.Tuple): boolean => Tuple.equalsBytes(Tuple.pack(one), Tuple.pack(other))
 
 const numberIn = (value: Uint8Array | undefined): number | undefined => {
-  const number = value && Result.getOrUndefined(unpackOwn(value))
+  const number = value && Result.getOrUndefined(unpackZeroCopy(value))
   return isCount(number) ? number : undefined
 }
 
@@ -165,7 +165,7 @@ const checkWaiting = Effect.fnUntraced(function*(
   if (rows.length !== pieces) findings.add("chunks", `${action} has ${rows.length} of ${pieces} pieces`)
   else {
     const [whole] = rowsIn(keys, rows, true)
-    const owner = whole?.entry && tuidOf(Result.getOrUndefined(unpackOwn(whole.entry.data)))
+    const owner = whole?.entry && tuidOf(Result.getOrUndefined(unpackZeroCopy(whole.entry.data)))
     if (whole?.entry === undefined) findings.add("unreadable", action)
     else if (owner === undefined || !isSame(owner, tuid)) {
       findings.add("orphan", `${action} is of another server, or of none`)
@@ -187,7 +187,7 @@ export const checkFirst = Effect.fnUntraced(function*(
   const owner = ownerOf(type)
   if (owner === undefined || hasEnded(row.state)) return
   const { data } = yield* readData(tx, getJobKeys(tx.prefix, type), id, row)
-  const tuid = tuidOf(Result.getOrUndefined(unpackOwn(data)))
+  const tuid = tuidOf(Result.getOrUndefined(unpackZeroCopy(data)))
   if (tuid === undefined) return findings.add("unreadable", `the job ${formatElement(id)}: whose durable action it is`)
   const front = readFront(yield* tx.get(new ChainKeys(tx.prefix, owner.name).front(tuid), true))
   if (front?.id !== id || front.tag !== owner.tag) {
@@ -207,7 +207,7 @@ export const atNextDurable = (
       if (row === undefined) return { findings: [], looked: 0, next: undefined }
       const [name] = Result.getOrElse(Tuple.unpackResult(row.key, prefix.length), (): Tuple.Tuple => [])
       // what has no name was found with the rows
-      if (typeof name !== "string") return { findings: [], looked: 0, next: Bytes.next(row.key) }
+      if (typeof name !== "string") return { findings: [], looked: 0, next: Bytes.keyAfter(row.key) }
       return { findings: yield* look(tx, name), looked: 0, next: Ranges.endOf(Tuple.pack([name], prefix)) }
     }
   )
@@ -224,7 +224,7 @@ export const checkDurableCount = Effect.fnUntraced(
     ], { concurrency: "unbounded" })
     if (rows.length === COUNT_LIMIT) findings.add("skipped", "it has too many durable actions that wait to count them")
     else {
-      const [counted, found] = [Counters.read(said), rowsIn(keys, rows, true).length]
+      const [counted, found] = [Counters.decode(said), rowsIn(keys, rows, true).length]
       if (counted !== found) {
         findings.add("counter", `its counter says ${counted} durable actions that wait, and there are ${found}`)
       }

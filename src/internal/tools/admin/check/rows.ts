@@ -35,7 +35,7 @@ export const rowsOf = Effect.fnUntraced(function*(
     }
     if (found.length < READ_ROWS) return rows
     if (rows.length > ROWS_LIMIT || bytes > BYTES_LIMIT) return undefined
-    at = Bytes.next(found.at(-1)!.key)
+    at = Bytes.keyAfter(found.at(-1)!.key)
   }
 })
 

@@ -14,7 +14,7 @@ import * as Queue from "../../../queue/queue.ts"
 import * as Header from "../../../server/storage/header.ts"
 import type { Address } from "../../../server/storage/layout.ts"
 import { decodeAlarm } from "../../../server/storage/alarmIndex.ts"
-import { parseRows, plainOf } from "../../../state/read.ts"
+import { parseRows, toJson } from "../../../state/read.ts"
 import type { Attempt } from "../../../transaction/attempt.ts"
 import { serverKeysFor, readManifest } from "../serverList.ts"
 import { formatAddress } from "../tupleSyntax.ts"
@@ -117,12 +117,12 @@ const checkLock = (
   const byToken = new Map<string, Array<Row>>()
   for (const row of rows) {
     const token = row.elements?.[1]
-    const text = token instanceof Uint8Array ? Bytes.toText(token) : ""
+    const text = token instanceof Uint8Array ? Bytes.toLatin1(token) : ""
     byToken.set(text, [...byToken.get(text) ?? [], row])
   }
   // one that came past the queue leaves no message
   const lock = head?.lock?.attempts === undefined ? undefined : head.lock
-  const held = lock && Bytes.toText(lock.token)
+  const held = lock && Bytes.toLatin1(lock.token)
   if (held !== undefined && !byToken.has(held)) {
     findings.add("missing", "the message of its lock is not there: it is lost")
   }
@@ -145,7 +145,7 @@ const checkCounters = ({ findings, keys, of }: Checked): void => {
   const counter = (kind: string): bigint => {
     const [row] = of(kind)
     if (row !== undefined && row.value.length !== 8) findings.add("counter", `the counter "${kind}" is none`)
-    return Counters.readBigint(row?.value)
+    return Counters.decodeBigInt(row?.value)
   }
   const is = (what: string, said: bigint, found: number) => {
     if (said !== BigInt(found)) findings.add("counter", `its counter says ${said} ${what}, and there are ${found}`)
@@ -162,7 +162,7 @@ const checkState = ({ findings, head, keys, of }: Checked): void => {
   if (head === undefined) return
   if (rows.length === 0) return findings.add("missing", "its state is not there")
   const read = Result.try({
-    try: () => plainOf(parseRows(rows, keys.state), []),
+    try: () => toJson(parseRows(rows, keys.state), []),
     catch: (thrown) => (thrown as { readonly problem?: string }).problem ?? formatThrownMessage(thrown)
   })
   if (Result.isFailure(read)) findings.add("unreadable", `its state: ${read.failure}`)

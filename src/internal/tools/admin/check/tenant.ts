@@ -81,7 +81,7 @@ const checkHeads = Effect.fnUntraced(function*(tx: Attempt): Effect.fn.Return<Pa
         `a key that the library does not write: ${formatElement(new Uint8Array(row.key.subarray(prefix.length)))}`
       )
     }
-    at = known === undefined ? Bytes.next(row.key) : Ranges.endOf(Tuple.pack([known], prefix))
+    at = known === undefined ? Bytes.keyAfter(row.key) : Ranges.endOf(Tuple.pack([known], prefix))
   }
   return { findings: findings.all, looked: 0, next: undefined }
 })
@@ -113,7 +113,7 @@ const checkLayers = Effect.fnUntraced(function*(
       at = Ranges.endOf(Tuple.pack([layer], prefix))
     } else {
       findings.add("unknown", "a key among those of processes that none has")
-      at = Bytes.next(row.key)
+      at = Bytes.keyAfter(row.key)
     }
   }
   return { findings: findings.all, looked: LAYERS, next: at }

@@ -30,6 +30,6 @@ export const checkTimers = ({ findings, keys, of }: Checked): void => {
       findings.add("missing", `the timer ${JSON.stringify(id)} is not where the row of its id says`)
     }
   }
-  const said = Counters.read(of("timerCount")[0]?.value)
+  const said = Counters.decode(of("timerCount")[0]?.value)
   if (said !== timers.length) findings.add("counter", `its counter says ${said} timers, and there are ${timers.length}`)
 }
