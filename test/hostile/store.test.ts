@@ -9,11 +9,11 @@ import { libraryPrefix, processPrefix } from "../../src/internal/tenant/layout.t
 import { INSTANCE_BYTES } from "../../src/internal/tenant/limits.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import {
-  elsewhere,
-  fast,
-  inside,
-  keysOf,
-  type Needs,
+  otherTenantLayer,
+  fastRestart,
+  inTenant,
+  serverKeys,
+  type TestServices,
   overwrite,
   rowsUnder,
   scan,
@@ -39,12 +39,12 @@ const behaviour = Log.behaviour({
   }
 })
 
-const options = { tuid: ["Log"], deadLetterThreshold: 1, undecodableGrace: 0, ...fast }
+const options = { tuid: ["Log"], deadLetterThreshold: 1, undecodableGrace: 0, ...fastRestart }
 
 const ROUNDS = byTier({ quick: 12, full: 60 })
 const ROWS = 25
 
-const world = (stream: number, run: (random: SeededRandom) => Effect.Effect<void, unknown, Needs>) =>
+const world = (stream: number, run: (random: SeededRandom) => Effect.Effect<void, unknown, TestServices>) =>
   Effect.suspend(() => run(randomOf(stream))).pipe(
     Effect.scoped,
     Effect.provide(Tenant.layer(["hostile"]).pipe(Layer.provideMerge(Layer.fresh(MemoryBackend.layer)))),
@@ -57,7 +57,7 @@ const worlds = (
   title: string,
   from: number,
   count: number,
-  run: (random: SeededRandom) => Effect.Effect<void, unknown, Needs>
+  run: (random: SeededRandom) => Effect.Effect<void, unknown, TestServices>
 ) =>
   itVirtual(
     title,
@@ -132,7 +132,7 @@ const listed = (random: SeededRandom, most: number) =>
 
 const emptied = (random: SeededRandom) =>
   Effect.gen(function*() {
-    const { dead } = yield* keysOf(["Log"])
+    const { dead } = yield* serverKeys(["Log"])
     for (let left = (yield* rowsUnder(dead)).length; left > 0;) {
       for (const { id } of yield* peek(100)) {
         // rows of one commit can share a name: each call takes one of them
@@ -153,7 +153,7 @@ const emptied = (random: SeededRandom) =>
 describe(`hostile rows (seed ${seed})`, () => {
   worlds("among dead letters are listed, requeued and deleted", 0, ROUNDS, (random) =>
     Effect.gen(function*() {
-      const { dead } = yield* keysOf(["Log"])
+      const { dead } = yield* serverKeys(["Log"])
       yield* put(several(() => [keyOf(random, dead), valueOf(random, deadShape, 0)]))
       const rows = yield* rowsUnder(dead)
       const letters = yield* listed(random, rows.length)
@@ -190,7 +190,7 @@ describe(`hostile rows (seed ${seed})`, () => {
     ROUNDS / 2,
     (random) =>
       Effect.gen(function*() {
-        const { dead, items, prefix } = yield* keysOf(["Log"])
+        const { dead, items, prefix } = yield* serverKeys(["Log"])
         const client = yield* Log.client()
         yield* put(several(() => [keyOf(random, items), valueOf(random, shape, 4)]))
         yield* client.cast("Note", { item: "first" })
@@ -212,8 +212,8 @@ describe(`hostile rows (seed ${seed})`, () => {
 
   worlds("where answers and layers lie hold up no call", 2_000, ROUNDS / 2, (random) =>
     Effect.gen(function*() {
-      const caller: Context.Context<Tenant.Tenant> = yield* elsewhere
-      const { instance, prefix } = yield* inside(caller)(CurrentTenant)
+      const caller: Context.Context<Tenant.Tenant> = yield* otherTenantLayer
+      const { instance, prefix } = yield* inTenant(caller)(CurrentTenant)
       const answers = Tuple.pack(["reply"], processPrefix(prefix, instance))
       const layers = Tuple.pack(["p"], libraryPrefix(prefix))
       const lies = several(() =>
@@ -226,7 +226,7 @@ describe(`hostile rows (seed ${seed})`, () => {
         ...lies,
         ...several(() => [keyBelow(random, layers, [random.bytes(20), "heartbeat"]), randomBytes(random, 9)] as const)
       ])
-      const client = yield* inside(caller)(Log.client())
+      const client = yield* inTenant(caller)(Log.client())
       const calling = yield* Effect.forkChild(client.call("Read", undefined, { timeout: "20 seconds" }))
       yield* Log.start(behaviour, options)
       // answered, or told at once that what came under the call's number is no answer

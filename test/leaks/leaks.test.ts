@@ -6,7 +6,7 @@ import { Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { processPrefix } from "../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
-import { elsewhere, inside, rowsUnder, scan, until, waitingCalls } from "../suites/server/support.ts"
+import { otherTenantLayer, inTenant, rowsUnder, scan, until, waitingCalls } from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
 import { countedBackend, countingFibers, heldBytes, type Open } from "./measure.ts"
 
@@ -71,11 +71,11 @@ const answersHere = Effect.flatMap(
 const openCalls = (count: number, way: "queue" | "handle") => {
   const open = makeOpen()
   return Effect.gen(function*() {
-    const caller = yield* elsewhere
+    const caller = yield* otherTenantLayer
     const waiting: Array<DgenServer.From> = []
     const start = (consumeK: number) => Gate.start(gate(waiting), { tuid: ["Gate"], consumeK })
     const here = way === "queue" ? caller : yield* Effect.context<Tenant.Tenant>()
-    const handle = way === "queue" ? yield* inside(here)(Gate.client()) : yield* start(1)
+    const handle = way === "queue" ? yield* inTenant(here)(Gate.client()) : yield* start(1)
     yield* idle
     const before = { ...open }
     const calls = yield* Effect.forEach(
@@ -106,8 +106,8 @@ const openCalls = (count: number, way: "queue" | "handle") => {
     yield* until(handle.queueLength, (length) => length === 0)
     yield* idle
     assert.deepStrictEqual(yield* waitingCalls(["Gate"]), [])
-    assert.strictEqual(yield* inside(here)(waitingHere), 0)
-    assert.deepStrictEqual(yield* inside(here)(answersHere), [])
+    assert.strictEqual(yield* inTenant(here)(waitingHere), 0)
+    assert.deepStrictEqual(yield* inTenant(here)(answersHere), [])
     assert.sameMembers(
       [...new Set((yield* scan(["Gate"])).map(([what]) => what))],
       way === "queue" ? ["header", "state", "push", "pop"] : ["header", "state", "push"]

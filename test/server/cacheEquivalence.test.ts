@@ -7,7 +7,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, DateTime, Effect, Exit, Layer, Logger, Option, Schema, SchemaGetter, Scope } from "effect"
 import { DgenServer, MemoryBackend, StateCodec, Tenant } from "effect-dgen"
 import { inspect } from "node:util"
-import { elsewhere, fast, inside, keysOf, rowsUnder, until } from "../suites/server/support.ts"
+import { otherTenantLayer, fastRestart, inTenant, serverKeys, rowsUnder, until } from "../suites/server/support.ts"
 import { byTier } from "../support/tier.ts"
 
 const Item = Schema.Struct({ id: Schema.String, n: Schema.Int })
@@ -167,7 +167,7 @@ const twin = (seen: Array<string>, acted: Array<string>) => {
     })
   )
   return (options: DgenServer.Options) =>
-    Twin.start(behaviour, { ...fast, tuid: ["Twin"], deadLetterThreshold: 3, ...options }).pipe(Effect.provide(layer))
+    Twin.start(behaviour, { ...fastRestart, tuid: ["Twin"], deadLetterThreshold: 3, ...options }).pipe(Effect.provide(layer))
 }
 
 const steps = Arbitrary.array(
@@ -193,7 +193,7 @@ const run = (steps: Steps, options: DgenServer.Options) =>
     const open = Effect.suspend(() => Effect.provideService(start(options), Scope.Scope, opened.scope))
     let server = yield* open
     // it never handles a queued message: it only writes past the queue
-    const other = yield* Effect.flatMap(elsewhere, (context) => inside(context)(start({ ...options, consume: false })))
+    const other = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(start({ ...options, consume: false })))
     const heard: Array<string> = []
     const hear = (effect: Effect.Effect<unknown, { readonly _tag: string }>) =>
       Effect.map(Effect.exit(effect), (exit) => {
@@ -232,7 +232,7 @@ const run = (steps: Steps, options: DgenServer.Options) =>
       yield* until(Effect.zip(server.queueLength, server.locked), ([length, locked]) => length === 0 && !locked)
     }
     yield* Scope.close(opened.scope, Exit.void)
-    const { state } = yield* keysOf(["Twin"])
+    const { state } = yield* serverKeys(["Twin"])
     const rows = (yield* rowsUnder(state)).map(({ key, value }) =>
       `${Buffer.from(key).subarray(state.length).toString("latin1")} = ${Buffer.from(value).toString("latin1")}`
     )

@@ -5,16 +5,16 @@ import { type Backend, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import * as Header from "../../src/internal/server/storage/header.ts"
 import { MAX_CALL_TIMEOUT_MILLIS } from "../../src/internal/tenant/limits.ts"
-import { grains, Mill, mill, type Run, startMill } from "../suites/server/failureServer.ts"
-import { Desk, done, held, type Locked, startDesk } from "../suites/server/lockServer.ts"
+import { submitMessages, Mill, failureBehaviour, type Run, startFailureServer } from "../suites/server/failureServer.ts"
+import { Desk, finishWork, makeBlockingHandler, type LockedHandler, startLockServer } from "../suites/server/lockServer.ts"
 import {
-  elsewhere,
+  otherTenantLayer,
   failureOf,
-  inside,
-  keysOf,
+  inTenant,
+  serverKeys,
   overwrite,
   rowsUnder,
-  tapped,
+  interceptedTenant,
   waitingCalls
 } from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
@@ -28,15 +28,15 @@ const timed = (title: string, test: Effect.Effect<void, unknown, Tenant.Tenant |
     ))
 
 describe("time and locks", () => {
-  const startElsewhere = (...args: Parameters<typeof startDesk>) =>
-    Effect.flatMap(elsewhere, (context) => inside(context)(startDesk(...args)))
+  const startElsewhere = (...args: Parameters<typeof startLockServer>) =>
+    Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startLockServer(...args)))
 
   timed(
     "a lock is held for ever by default",
     Effect.gen(function*() {
-      const { begun, go, locked } = yield* held
+      const { begun, go, locked } = yield* makeBlockingHandler
       yield* startElsewhere(locked)
-      const server = yield* startDesk(locked)
+      const server = yield* startLockServer(locked)
       const call = yield* Effect.forkChild(server.call("Work", { item: "a" }, { timeout: "1 hour" }))
       yield* begun
       yield* pass("50 minutes")
@@ -48,11 +48,11 @@ describe("time and locks", () => {
   /** Hangs in the first attempt, and says when that has begun. */
   const hangsOnce = Effect.map(Deferred.make<void>(), (begun) => {
     const runs: Array<string> = []
-    const locked: Locked = (item, state, context) => {
+    const locked: LockedHandler = (item, state, context) => {
       runs.push(`${item} ${context.attempt}`)
       return context.attempt === 1
         ? Effect.andThen(Deferred.succeed(begun, undefined), Effect.never)
-        : Effect.succeed(done(item, state, context))
+        : Effect.succeed(finishWork(item, state, context))
     }
     return { begun: Deferred.await(begun), locked, runs }
   })
@@ -65,7 +65,7 @@ describe("time and locks", () => {
       const client = yield* Desk.client()
       const call = yield* Effect.forkChild(client.call("Work", { item: "a" }, { timeout: "1 hour" }))
       yield* begun
-      yield* startDesk(locked, { lockTimeout: "10 minutes" })
+      yield* startLockServer(locked, { lockTimeout: "10 minutes" })
       yield* pass("599 seconds")
       assert.isTrue(yield* client.locked)
       assert.strictEqual(yield* client.queueLength, 1)
@@ -87,7 +87,7 @@ describe("time and locks", () => {
       yield* begun
       yield* pass("1 hour")
       assert.isTrue(yield* client.locked)
-      yield* startDesk(locked, { lockTimeout: "1 hour" })
+      yield* startLockServer(locked, { lockTimeout: "1 hour" })
       assert.strictEqual(yield* Fiber.join(call), "a 2")
     })
   )
@@ -99,12 +99,12 @@ describe("time and locks", () => {
       const client = yield* Desk.client()
       const call = yield* Effect.forkChild(client.call("Work", { item: "a" }, { timeout: "24 hours" }))
       yield* begun
-      const { header } = yield* keysOf(["Desk"])
+      const { header } = yield* serverKeys(["Desk"])
       const [row] = yield* rowsUnder(header)
       const stored: any = Header.decode(row!.value)
       const lock = { ...stored.success.lock, millis: 365 * 24 * 60 * 60 * 1_000 }
       yield* overwrite([{ op: "set", key: header, value: Header.encode({ ...stored.success, lock }) }])
-      yield* startDesk(locked, { lockTimeout: "10 minutes" })
+      yield* startLockServer(locked, { lockTimeout: "10 minutes" })
       yield* pass("599 seconds")
       assert.isTrue(yield* client.locked)
       yield* pass("1 seconds")
@@ -117,7 +117,7 @@ describe("time and locks", () => {
       const { begun, locked } = yield* hangsOnce
       const client = yield* Desk.client()
       yield* Effect.scoped(Effect.gen(function*() {
-        yield* startDesk(locked, { shutdownGrace: "20 millis" })
+        yield* startLockServer(locked, { shutdownGrace: "20 millis" })
         yield* client.cast("WorkCast", { item: "a" })
         yield* begun
       }))
@@ -131,7 +131,7 @@ describe("time and calls", () => {
   timed(
     "a call waits five seconds by default",
     Effect.gen(function*() {
-      const server = yield* startMill({ consume: false })
+      const server = yield* startFailureServer({ consume: false })
       const call = yield* Effect.forkChild(server.call("Log"))
       yield* pass("4999 millis")
       assert.isUndefined(call.pollUnsafe())
@@ -143,12 +143,12 @@ describe("time and calls", () => {
   timed(
     "keys of callers that died are swept when no call can wait so long, and none that can",
     Effect.gen(function*() {
-      const keys = yield* keysOf(["Mill"])
+      const keys = yield* serverKeys(["Mill"])
       const leave = (millis: number, id: number) =>
         overwrite([{ op: "set", key: keys.waitingKey(millis, new Uint8Array(20), id), value: Uint8Array.of(1) }])
       const hour = 60 * 60 * 1_000
       yield* TestClock.adjust("1000 hours")
-      const server = yield* startMill()
+      const server = yield* startFailureServer()
       const now = 1_000 * hour
       const limit = MAX_CALL_TIMEOUT_MILLIS
       for (let i = 0; i < 600; i++) yield* leave(now - limit - 2 * hour - i, i)
@@ -157,7 +157,7 @@ describe("time and calls", () => {
       // a consumer looks when it has nothing to do; each look is one small pass
       for (let i = 0; i < 4; i++) {
         yield* pass("11 minutes")
-        yield* server.castAll(grains(`${i}`))
+        yield* server.castAll(submitMessages(`${i}`))
         yield* idle
       }
       const left = (yield* waitingCalls(["Mill"])).map((row) => Tuple.unpack(row.key, keys.waiting.length)[2])
@@ -171,8 +171,8 @@ describe("time and crashes", () => {
     "a consumer comes back quickly at first, and every thirty seconds in the end",
     Effect.gen(function*() {
       const runs: Array<Run> = []
-      const server = yield* Mill.start(mill(runs), { tuid: ["Mill"] })
-      yield* server.castAll(grains(["a", "crash"]))
+      const server = yield* Mill.start(failureBehaviour(runs), { tuid: ["Mill"] })
+      yield* server.castAll(submitMessages(["a", "crash"]))
       yield* idle
       assert.strictEqual(runs.length, 1)
       yield* pass("49 millis")
@@ -195,9 +195,9 @@ describe("time and waiting", () => {
     "servers that are idle do not look again all at once",
     Effect.gen(function*() {
       let looks = 0
-      const many = yield* tapped({ watched: () => Effect.sync(() => void looks++) })
+      const many = yield* interceptedTenant({ watched: () => Effect.sync(() => void looks++) })
       const count = 200
-      for (let i = 0; i < count; i++) yield* inside(many)(Mill.start(mill(), { tuid: ["idle", i] }))
+      for (let i = 0; i < count; i++) yield* inTenant(many)(Mill.start(failureBehaviour(), { tuid: ["idle", i] }))
       yield* idle
       looks = 0
       const each: Array<number> = []

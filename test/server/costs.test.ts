@@ -4,7 +4,7 @@ import { Deferred, Effect, Layer, Logger, Schema, type Scope } from "effect"
 import { type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { getIndexKeys } from "../../src/internal/server/storage/readyIndex.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
-import { inside, keysOf, tapped } from "../suites/server/support.ts"
+import { inTenant, serverKeys, interceptedTenant } from "../suites/server/support.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 
 const messages = {
@@ -53,7 +53,7 @@ const nameIn = (prefix: Uint8Array) => (key: Uint8Array): string | undefined => 
 /** Runs in a tenant that tells what is read and written of a server, and of its place among those that have something to do. */
 const counted = (definition: string, tuid: Tuple.Tuple) =>
   Effect.gen(function*() {
-    const { prefix } = yield* keysOf(tuid, definition)
+    const { prefix } = yield* serverKeys(tuid, definition)
     const tenant = yield* CurrentTenant
     const name = nameIn(prefix)
     const { watchKeys, list, alarms, ready } = getIndexKeys(tenant.prefix, "Hosted")
@@ -69,7 +69,7 @@ const counted = (definition: string, tuid: Tuple.Tuple) =>
       else assert.isFalse(isDurable(tenant.prefix, key), what)
     }
     const rests = Effect.suspend(() => Effect.asVoid(Deferred.succeed(waits.rests, undefined)))
-    const context = yield* tapped({
+    const context = yield* interceptedTenant({
       gets: (key) => note("get", key),
       reads: (begin) => note("range", begin),
       watched: (watches) => watches.some(({ key }) => isUnder(prefix, key)) ? rests : Effect.void,
@@ -127,7 +127,7 @@ describe("a definition without keys, limits, versions and durable actions", () =
         const { context, costs, costsUntilRest, first } = yield* counted("Plain", ["plain"])
         const start = Plain.start(behaviour, { tuid: ["plain"] }).pipe(
           Effect.provide(Plain.layerActions({ Tell: () => Effect.void })),
-          inside(context)
+          inTenant(context)
         )
         const plain = yield* start
         yield* first
@@ -157,8 +157,8 @@ describe("a definition without keys, limits, versions and durable actions", () =
         Layer.provide(Hosted.layerActions({ Tell: () => Effect.void }))
       )
       const hosting = <A, E, R>(run: Effect.Effect<A, E, R>) =>
-        Effect.andThen(Layer.build(host), run).pipe(Effect.scoped, inside(context))
-      const client = yield* Hosted.client({ tuid: ["hosted"] }).pipe(inside(context))
+        Effect.andThen(Layer.build(host), run).pipe(Effect.scoped, inTenant(context))
+      const client = yield* Hosted.client({ tuid: ["hosted"] }).pipe(inTenant(context))
       yield* hosting(Effect.gen(function*() {
         const made = words("clearRange state, set listed")
         assert.deepStrictEqual(yield* costsUntilRest(client.cast("Add")), [...CAST, ...HOSTED, ...made].sort())

@@ -8,7 +8,7 @@ import { getJobKeys } from "../../src/internal/jobs/definition/model.ts"
 import { ChainKeys, typeOf } from "../../src/internal/server/outbox/storage.ts"
 import { CurrentTenant } from "../../src/internal/tenant/service.ts"
 import { pass } from "../suites/jobs/support.ts"
-import { keptLogs, overwrite, rowsUnder } from "../suites/server/support.ts"
+import { captureLogs, overwrite, rowsUnder } from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
 
 const messages = { Do: DgenServer.call({ payload: { does: Schema.Array(Schema.String) } }) }
@@ -70,7 +70,7 @@ const timed = (title: string, test: Effect.Effect<void, unknown, Services>) =>
     test.pipe(
       Effect.scoped,
       Effect.provide(Tenant.layer(["deploys"]).pipe(Layer.provideMerge(MemoryBackend.layer))),
-      Effect.provide(keptLogs().layer)
+      Effect.provide(captureLogs().layer)
     ))
 
 const chain = Effect.map(CurrentTenant, ({ prefix }) => new ChainKeys(prefix, "Post"))

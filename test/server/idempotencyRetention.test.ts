@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Logger, Schema } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { keyRows, kinds, tuid } from "../suites/idempotency/support.ts"
-import { keysOf, tapped, until } from "../suites/server/support.ts"
+import { serverKeys, interceptedTenant, until } from "../suites/server/support.ts"
 import { pass } from "../support/virtualTime.ts"
 
 const inMemory = <A, E>(effect: Effect.Effect<A, E, any>): Effect.Effect<A, E> =>
@@ -110,10 +110,10 @@ describe("keys", () => {
   for (const consumeK of [1, 5]) {
     it.effect(`cost a message without one nothing, and one that has one a few rows (consumeK ${consumeK})`, () =>
       inMemory(Effect.gen(function*() {
-        const { prefix } = yield* keysOf(["Plain"])
+        const { prefix } = yield* serverKeys(["Plain"])
         const seen = { read: [] as Array<string>, written: [] as Array<string> }
         const nameOf = (key: Uint8Array) => Buffer.from(key.subarray(prefix.length)).toString("latin1")
-        const tenant = yield* tapped({
+        const tenant = yield* interceptedTenant({
           gets: (key) => seen.read.push(nameOf(key)),
           reads: (begin) => seen.read.push(nameOf(begin)),
           before: ({ mutations }) =>

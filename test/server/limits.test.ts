@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Logger, Schedule, Schema, Scope } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
-import { keptLogs, until } from "../suites/server/support.ts"
+import { captureLogs, until } from "../suites/server/support.ts"
 
 class Mule extends DgenServer.Service<Mule>()("Mule", {
   state: Schema.Int,
@@ -131,7 +131,7 @@ describe("a handler that computes past the time of its transaction", () => {
 describe("an action that takes long", () => {
   it.effect("is warned about by name, again and again, with growing pauses", () =>
     inMemory(Effect.gen(function*() {
-      const logs = keptLogs()
+      const logs = captureLogs()
       const warned = () => logs.count("has been running for")
       const server = yield* start(Effect.never, { shutdownGrace: 0 }, Effect.never).pipe(Effect.provide(logs.layer))
       yield* server.cast("DoCast", "act")
@@ -153,7 +153,7 @@ describe("an action that takes long", () => {
   it.effect("ends at actionTimeout, as if it had crashed: the next message is handled", () =>
     inMemory(Effect.gen(function*() {
       for (const act of [Effect.never, Effect.uninterruptible(Effect.never), Effect.forever(Effect.yieldNow)]) {
-        const logs = keptLogs()
+        const logs = captureLogs()
         const options = { actionTimeout: "3 seconds", shutdownGrace: 0 } as const
         const server = yield* start(Effect.never, options, act).pipe(Effect.provide(logs.layer))
         yield* server.castAll([["DoCast", "act"], ["DoCast", "a"]])

@@ -3,11 +3,11 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Metric, Schedule, Schema } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
-import { grains, startMill } from "../suites/server/failureServer.ts"
-import { conflict, inside, keysOf, type Needs, tapped, touches, until } from "../suites/server/support.ts"
+import { submitMessages, startFailureServer } from "../suites/server/failureServer.ts"
+import { conflict, inTenant, serverKeys, type TestServices, interceptedTenant, touches, until } from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
 
-const counted = (title: string, test: Effect.Effect<void, unknown, Needs>) =>
+const counted = (title: string, test: Effect.Effect<void, unknown, TestServices>) =>
   it.effect(title, () =>
     test.pipe(
       Effect.provide(Tenant.layer(["metrics"]).pipe(Layer.provideMerge(MemoryBackend.layer))),
@@ -26,15 +26,15 @@ describe("metrics count", () => {
     counted(
       `transactions that run again, and those that do for a conflict (consumeK ${consumeK})`,
       Effect.gen(function*() {
-        const { header } = yield* keysOf(["Mill"])
+        const { header } = yield* serverKeys(["Mill"])
         let refuse = 0
-        const tenant = yield* tapped({
+        const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
             refuse > 0 && mutations.some(touches(header))
               ? Effect.andThen(Effect.sync(() => void refuse--), Effect.fail(conflict))
               : Effect.void
         })
-        const server = yield* inside(tenant)(startMill({ consumeK }))
+        const server = yield* inTenant(tenant)(startFailureServer({ consumeK }))
         const before = [
           yield* count("effect_dgen_retries", "Mill"),
           yield* count("effect_dgen_conflicts", "Mill")
@@ -51,8 +51,8 @@ describe("metrics count", () => {
     "consumers whose restart schedule ended",
     Effect.gen(function*() {
       const before = yield* count("effect_dgen_consumers_ended", "Mill")
-      const server = yield* startMill({ restart: Schedule.recurs(0) })
-      yield* server.castAll(grains(["a", "crash"]))
+      const server = yield* startFailureServer({ restart: Schedule.recurs(0) })
+      yield* server.castAll(submitMessages(["a", "crash"]))
       yield* until(
         Effect.exit(server.priorityCast("Grind", { item: "b", does: "" })),
         (exit) => exit._tag === "Failure"
@@ -63,7 +63,7 @@ describe("metrics count", () => {
   counted(
     "waits that only the timer ended",
     Effect.gen(function*() {
-      yield* startMill()
+      yield* startFailureServer()
       const before = yield* count("effect_dgen_watch_fallbacks")
       yield* idle
       // no watch of this store is lost: looking again has time

@@ -5,11 +5,11 @@ import { Tenant } from "effect-dgen"
 import { run } from "../../src/testing/Simulation.ts"
 import { accounts, serverRows } from "../suites/host/accounts.ts"
 import { terminations } from "../suites/host/terminations.ts"
-import { elsewhere, type Needs } from "../suites/server/support.ts"
+import { otherTenantLayer, type TestServices } from "../suites/server/support.ts"
 
 const idempotencyRetention = "1 minute"
 
-const simulated = (title: string, test: Effect.Effect<void, unknown, Needs>) =>
+const simulated = (title: string, test: Effect.Effect<void, unknown, TestServices>) =>
   it.live(title, () =>
     run({ seed: 1 }, () => Effect.provide(Effect.scoped(test), Tenant.layer(["terminated"]))).pipe(
       Effect.provide(Logger.layer([]))
@@ -67,7 +67,7 @@ for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
         const { open } = accounts("Account", hosted, { idempotencyRetention })
         yield* (yield* open(["survivor"])).call("Close")
         yield* Effect.scoped(Effect.gen(function*() {
-          const account = yield* Effect.provideContext(open([1]), yield* elsewhere)
+          const account = yield* Effect.provideContext(open([1]), yield* otherTenantLayer)
           yield* account.call("Close", { idempotencyKey: "close" })
         }))
         yield* leavesNoRow

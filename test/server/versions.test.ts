@@ -5,7 +5,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Fiber, Layer, Logger, Schema, Scope } from "effect"
 import { type Backend, DgenServer, DgenQueue, MemoryBackend, Tenant } from "effect-dgen"
-import { elsewhere, fast, inside, keptLogs } from "../suites/server/support.ts"
+import { otherTenantLayer, fastRestart, inTenant, captureLogs } from "../suites/server/support.ts"
 import { idle } from "../support/idle.ts"
 import { byTier } from "../support/tier.ts"
 import { pass } from "../support/virtualTime.ts"
@@ -72,7 +72,7 @@ const next = New.behaviour({
 const tuid = ["Till"]
 
 const startOld = (options: DgenServer.Options = {}) =>
-  Old.start(old, { tuid, ...fast, deadLetterThreshold: 3, ...options })
+  Old.start(old, { tuid, ...fastRestart, deadLetterThreshold: 3, ...options })
 
 const letters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Old.queue())), (page) => page.items)
 
@@ -88,9 +88,9 @@ describe("a consumer that meets", () => {
       timed(
         `${what} leaves it alone for ten minutes, and what is behind it; then it fails (consumeK ${consumeK})`,
         Effect.gen(function*() {
-          const logs = keptLogs()
+          const logs = captureLogs()
           const server = yield* startOld({ consumeK }).pipe(Effect.provide(logs.layer))
-          const client = yield* inside(yield* elsewhere)(Old.client())
+          const client = yield* inTenant(yield* otherTenantLayer)(Old.client())
           yield* client.cast("Add", { item: "before" })
           yield* pass("1 seconds")
           yield* send
@@ -125,8 +125,8 @@ describe("a consumer that meets", () => {
         yield* server.cast("Add", { item: "behind" })
         yield* pass("5 minutes")
         const scope = yield* Scope.fork(yield* Effect.scope)
-        yield* inside(yield* elsewhere)(
-          Effect.provideService(New.start(next, { tuid, ...fast, deadLetterThreshold: 1 }), Scope.Scope, scope)
+        yield* inTenant(yield* otherTenantLayer)(
+          Effect.provideService(New.start(next, { tuid, ...fastRestart, deadLetterThreshold: 1 }), Scope.Scope, scope)
         )
         yield* idle
         yield* Scope.close(scope, Exit.void)
@@ -149,7 +149,7 @@ describe("a consumer that meets", () => {
       yield* client.cast("Extra", { item: "x" })
       yield* pass("6 minutes")
       yield* Scope.close(scope, Exit.void)
-      yield* inside(yield* elsewhere)(startOld({ deadLetterThreshold: 1 }))
+      yield* inTenant(yield* otherTenantLayer)(startOld({ deadLetterThreshold: 1 }))
       yield* pass("3 minutes")
       assert.deepStrictEqual(yield* letters, [])
       yield* pass("61 seconds")

@@ -2,17 +2,17 @@
 import { assert, describe } from "@effect/vitest"
 import { Duration, Effect, Exit, Fiber, Layer, Schema, Scope } from "effect"
 import { DgenServer } from "effect-dgen"
-import { inside, tapped } from "../suites/server/support.ts"
+import { inTenant, interceptedTenant } from "../suites/server/support.ts"
 import { host, hosting, swarm, tenant, test as simulated } from "./counters.ts"
 
 const together = { concurrency: "unbounded" } as const
 const patient = { timeout: "10 minutes" } as const
 
 /** Another tenant layer, whose commits take their time: so that several are under way at once. */
-const far = tapped({ before: () => Effect.sleep("5 millis") })
+const far = interceptedTenant({ before: () => Effect.sleep("5 millis") })
 
 const test: typeof simulated = (title, program) =>
-  simulated(title, (world) => Effect.flatMap(far, (context) => inside(context)(program(world))))
+  simulated(title, (world) => Effect.flatMap(far, (context) => inTenant(context)(program(world))))
 
 /** A locked handler of a second, and how many of them ran at a time. */
 const crowd = () => {
@@ -31,7 +31,7 @@ describe("maxLocked", () => {
       Effect.gen(function*() {
         const { seen, wait } = crowd()
         const layer = hosting({ maxLocked: 3 }, wait)
-        if (where === "another process") yield* inside(yield* far)(Layer.build(layer))
+        if (where === "another process") yield* inTenant(yield* far)(Layer.build(layer))
         else yield* Layer.build(layer)
         yield* Effect.forEach(yield* swarm(100), (bee) => bee.call("Wait", true, patient), together)
         assert.strictEqual(seen.most, 3)

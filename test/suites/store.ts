@@ -23,20 +23,20 @@ declare module "vitest" {
   }
 }
 
-interface Opened {
+interface SuiteStore {
   readonly name: string
   readonly backend: Store
   /** How another process opens the store, where a suite needs that. */
   readonly location?: string
 }
 
-const sqlite = (name: string): Opened => {
+const sqlite = (name: string): SuiteStore => {
   const filename = path.join(temporaryFolder(), "suite.db")
   return { name, backend: SqliteBackend.layer({ filename }), location: filename }
 }
 
 /** `root` is unique to the suite file, which separates files that share a database server. */
-const stores: Record<ProvidedContext["store"], (root: string) => Opened> = {
+const stores: Record<ProvidedContext["store"], (root: string) => SuiteStore> = {
   memory: () => ({ name: "MemoryBackend", backend: MemoryBackend.layer }),
   sqlite: () => sqlite("SqliteBackend"),
   // on macOS the driver leaves syncing to SQLite

@@ -4,7 +4,7 @@ import { Effect, Exit, Layer, Schema, Scope } from "effect"
 import { DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { hosting } from "../simulation/counters.ts"
 import { pass } from "../suites/jobs/support.ts"
-import { keptLogs } from "../suites/server/support.ts"
+import { captureLogs } from "../suites/server/support.ts"
 
 class Lone extends DgenServer.Service<Lone>()("Lone", { state: Schema.Int, messages: { Ping: DgenServer.call() } }) {}
 
@@ -29,7 +29,7 @@ const layers: Record<string, Layer.Layer<never, unknown, Tenant.Tenant>> = {
 describe("what outlives its store", () => {
   for (const [what, layer] of Object.entries(layers)) {
     it.effect(`${what} ends with its tenant's layer`, () => {
-      const logs = keptLogs()
+      const logs = captureLogs()
       return Effect.gen(function*() {
         const used = Effect.all([Layer.build(layer), Tenant.transact(Mail.add(1, "hello")), pass("1 second")])
         yield* Effect.provide(used, Layer.provide(tenant, MemoryBackend.layer))
@@ -45,7 +45,7 @@ describe("what outlives its store", () => {
       const lone = yield* Effect.provide(Lone.start(behaviour, { tuid: ["Lone"] }), store)
       yield* minutes
       assert.include((yield* Effect.flip(lone.call("Ping"))).message, "the store was closed")
-    }).pipe(Effect.provide(keptLogs().layer)))
+    }).pipe(Effect.provide(captureLogs().layer)))
 
   it.effect("a server whose store is closed under its tenant's layer stops, and says why", () =>
     Effect.gen(function*() {
@@ -57,5 +57,5 @@ describe("what outlives its store", () => {
       yield* minutes
       const error = yield* Effect.flip(lone.call("Ping"))
       assert.deepInclude({ ...error }, { _tag: "ServerStopped", reason: "the store was closed" })
-    }).pipe(Effect.provide(keptLogs().layer)))
+    }).pipe(Effect.provide(captureLogs().layer)))
 })

@@ -7,7 +7,7 @@ import { Deferred, Effect, Layer, Redacted, Schema, Stream } from "effect"
 import { Admin, DgenServer, Jobs, Tenant, type Transaction, Tuple } from "effect-dgen"
 import { manifestKey } from "../../../src/internal/server/storage/manifest.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { elsewhere, fast, inside, overwrite, rowsUnder, scan, testsOf, until } from "../server/support.ts"
+import { otherTenantLayer, fastRestart, inTenant, overwrite, rowsUnder, scan, makeTests, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { tenantRows } from "./populated.ts"
 
@@ -61,7 +61,7 @@ const kinds = {
   started: {
     name: "Clerk",
     run: (options: DgenServer.Options = {}) =>
-      Effect.asVoid(Clerk.start(behaviours.started, { ...fast, shutdownGrace: 0, tuid, ...options })).pipe(
+      Effect.asVoid(Clerk.start(behaviours.started, { ...fastRestart, shutdownGrace: 0, tuid, ...options })).pipe(
         Effect.provide(Clerk.layerLocked(never))
       ),
     client: Clerk.client({ tuid })
@@ -69,7 +69,7 @@ const kinds = {
   hosted: {
     name: "HostedClerk",
     run: (options: DgenServer.Options = {}) => {
-      const { consume: _, ...host } = { lockTimeout: "1 hour" as const, shutdownGrace: 0, ...fast, ...options } as any
+      const { consume: _, ...host } = { lockTimeout: "1 hour" as const, shutdownGrace: 0, ...fastRestart, ...options } as any
       return Effect.asVoid(Layer.build(Layer.fresh(
         HostedClerk.layerHost(behaviours.hosted, host).pipe(Layer.provide(HostedClerk.layerLocked(never)))
       )))
@@ -90,7 +90,7 @@ const Letters = Jobs.make("letters", {
 })
 
 storeSuite((store, backend) => {
-  const test = testsOf(backend, "inspect")
+  const test = makeTests(backend, "inspect")
   for (const [kind, { client, name, run }] of Object.entries(kinds)) {
     describe(`${store}: looking at a ${kind} server`, () => {
       test(
@@ -163,7 +163,7 @@ storeSuite((store, backend) => {
           assert.include(String(refused.message), "Start or host one of its servers")
           assert.deepStrictEqual(yield* scan(tuid), before)
           // who starts or hosts it writes the record anew
-          yield* Effect.scoped(inside(yield* elsewhere)(run()))
+          yield* Effect.scoped(inTenant(yield* otherTenantLayer)(run()))
           assert.strictEqual((yield* look(Admin.servers.get(name, tuid))).state?._tag, "Shown")
         })
       )
@@ -269,12 +269,12 @@ storeSuite((store, backend) => {
         Effect.gen(function*() {
           yield* run()
           const clerk = yield* client
-          const other = yield* elsewhere
+          const other = yield* otherTenantLayer
           if (kind === "started") yield* until(row(), (found) => found !== undefined)
-          yield* inside(other)(look(Admin.servers.cast(name, tuid, "Write", { text: "by hand" }, { create: true })))
+          yield* inTenant(other)(look(Admin.servers.cast(name, tuid, "Write", { text: "by hand" }, { create: true })))
           yield* until(clerk.call("Read"), (lines) => lines.includes("by hand"))
-          yield* inside(other)(look(Admin.servers.cast(name, tuid, "Bare", undefined, { idempotencyKey: "once" })))
-          yield* inside(other)(look(Admin.servers.cast(name, tuid, "Bare", undefined, { idempotencyKey: "once" })))
+          yield* inTenant(other)(look(Admin.servers.cast(name, tuid, "Bare", undefined, { idempotencyKey: "once" })))
+          yield* inTenant(other)(look(Admin.servers.cast(name, tuid, "Bare", undefined, { idempotencyKey: "once" })))
           yield* until(row(), (found) => found?.queueLength === 0)
           assert.deepStrictEqual(yield* clerk.call("Read"), ["by hand", "bare"])
           const [key] = (yield* look(Admin.servers.idempotencyKeys(name, tuid))).items
@@ -293,7 +293,7 @@ storeSuite((store, backend) => {
             assert.include(error.message, problem)
           }
           assert.isFalse(yield* look(Admin.servers.unlock(name, tuid)))
-          yield* inside(other)(Admin.servers.kill(name, tuid))
+          yield* inTenant(other)(Admin.servers.kill(name, tuid))
           assert.deepStrictEqual(yield* scan(tuid), [])
           for (
             const none of [look(Admin.servers.get(name, tuid)), look(Admin.servers.unlock(name, tuid)), Admin.servers.kill(name, tuid)]
@@ -511,8 +511,8 @@ storeSuite((store, backend) => {
         ))
         yield* Deferred.await(began)
         yield* look(One.add("b", 2))
-        const other = yield* elsewhere
-        yield* inside(other)(look(Admin.jobs.remove("one", "a")))
+        const other = yield* otherTenantLayer
+        yield* inTenant(other)(look(Admin.jobs.remove("one", "a")))
         yield* Deferred.await(second)
       })
     )

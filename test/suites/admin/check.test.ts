@@ -8,7 +8,7 @@ import { Admin, type Backend, DgenServer, Jobs, Tenant, Tuple } from "effect-dge
 import { packValue } from "../../../src/internal/encoding/codec.ts"
 import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { fast, overwrite, rowsUnder, testsOf, until } from "../server/support.ts"
+import { fastRestart, overwrite, rowsUnder, makeTests, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 const payload = { text: Schema.String }
@@ -51,14 +51,14 @@ const tuid = ["clerk", 7] as const
 
 const kinds = {
   started: {
-    run: Effect.asVoid(Clerk.start(behaviours.started, { ...fast, shutdownGrace: 0, tuid, deadLetterThreshold: 1 })).pipe(
+    run: Effect.asVoid(Clerk.start(behaviours.started, { ...fastRestart, shutdownGrace: 0, tuid, deadLetterThreshold: 1 })).pipe(
       Effect.provide(Clerk.layerLocked(never))
     ),
     client: Clerk.client({ tuid })
   },
   hosted: {
     run: Effect.asVoid(Layer.build(Layer.fresh(
-      HostedClerk.layerHost(behaviours.hosted, { ...fast, shutdownGrace: 0, lockTimeout: "1 hour", deadLetterThreshold: 1 })
+      HostedClerk.layerHost(behaviours.hosted, { ...fastRestart, shutdownGrace: 0, lockTimeout: "1 hour", deadLetterThreshold: 1 })
         .pipe(Layer.provide(HostedClerk.layerLocked(never)))
     ))),
     client: HostedClerk.client({ tuid }) as unknown as typeof Clerk.client extends (...args: any) => infer R ? R : never
@@ -125,7 +125,7 @@ const set = (key: Uint8Array, value: Uint8Array): Backend.Mutation => ({ op: "se
 const junk = Uint8Array.from({ length: 40 }, (_, i) => 0xc1 ^ (i * 37) % 256)
 
 storeSuite((store, backend) => {
-  const test = testsOf(backend, "check")
+  const test = makeTests(backend, "check")
 
   for (const [kind, { client, run }] of Object.entries(kinds)) {
     describe(`${store}: a check of a ${kind} server`, () => {
@@ -309,7 +309,7 @@ storeSuite((store, backend) => {
 })
 
 storeSuite((store, backend) => {
-  const test = testsOf(backend, "check-durable")
+  const test = makeTests(backend, "check-durable")
   const Desk = DgenServer.Service<any>()("Desk", {
     state: Schema.Int,
     messages: { Ask: DgenServer.call({ payload: { texts: Schema.Array(Schema.String) } }) },
@@ -334,7 +334,7 @@ storeSuite((store, backend) => {
           const Actions = Desk.layerActions({
             Send: () => Effect.andThen(Deferred.succeed(began, undefined), Effect.never)
           })
-          const desk = yield* Effect.provide(Desk.start(behaviour, { ...fast, shutdownGrace: 0, tuid }), Actions) as any
+          const desk = yield* Effect.provide(Desk.start(behaviour, { ...fastRestart, shutdownGrace: 0, tuid }), Actions) as any
           yield* desk.call("Ask", { texts: ["first", long, "last"] })
           yield* Deferred.await(began)
           yield* healthy

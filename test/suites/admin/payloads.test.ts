@@ -4,7 +4,7 @@ import { Effect, identity, Layer, Schema } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { createHash } from "node:crypto"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { testsOf, until } from "../server/support.ts"
+import { makeTests, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { tenantRows } from "./populated.ts"
 import { dashboard } from "./requests.ts"
@@ -68,7 +68,7 @@ const INVALID: ReadonlyArray<readonly [tag: string, payload: unknown, says: RegE
 
 storeSuite((store, backend) => {
   // virtual time would not wait for the dashboard, which reads its files and requests asynchronously
-  const test = testsOf(backend, "payloads", identity)
+  const test = makeTests(backend, "payloads", identity)
   describe(`${store}: payloads that are cast without their definition`, () => {
     test(
       "an invalid payload is rejected with its field and without its values, and nothing is sent",

@@ -4,7 +4,7 @@ import { Effect, Layer, Redacted, Schema } from "effect"
 import { Admin, DgenServer, DgenQueue, Jobs, Tenant } from "effect-dgen"
 import * as util from "node:util"
 import { SECRET } from "../../support/secretSchemas.ts"
-import { elsewhere, fast, testsOf, until } from "../server/support.ts"
+import { otherTenantLayer, fastRestart, makeTests, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 const Password = Schema.Redacted(Schema.String)
@@ -33,7 +33,7 @@ const version = (state: Schema.Codec<any, any>, payloads: Record<string, Schema.
   })
   return {
     start: (options: DgenServer.Options = { consume: false }): Effect.Effect<any, never, Tenant.Tenant> =>
-      Account.start(behaviour, { ...fast, tuid, ...options }),
+      Account.start(behaviour, { ...fastRestart, tuid, ...options }),
     client: Account.client({ tuid }) as Effect.Effect<any, never, Tenant.Tenant>,
     queue: Account.queue({ tuid }) as DgenQueue.DgenQueue
   }
@@ -67,7 +67,7 @@ const Named = Schema.Struct({ name: Schema.String })
 const WithPassword = Schema.Struct({ name: Schema.String, password: Password })
 
 storeSuite((store, backend) => {
-  const test = testsOf(backend, "redaction")
+  const test = makeTests(backend, "redaction")
 
   describe(`${store}: redaction`, () => {
     test(
@@ -95,7 +95,7 @@ storeSuite((store, backend) => {
         const older = version(Named, { Set: Named }, { name: "Ada" })
         yield* older.start()
         const newer = version(Named, { Set: WithPassword, Login: WithPassword }, { name: "Ada" })
-        const client = yield* Effect.provideContext(newer.client, yield* elsewhere)
+        const client = yield* Effect.provideContext(newer.client, yield* otherTenantLayer)
         yield* client.cast("Set", { name: "Grace", password }) as Effect.Effect<void>
         yield* client.cast("Login", { name: "Grace", password }) as Effect.Effect<void>
         assertRedacted(yield* shown.queue, "Grace")
@@ -107,7 +107,7 @@ storeSuite((store, backend) => {
 
         yield* recordJobType(Named)
         const add = Jobs.make("signups", { data: WithPassword }).add("ada", { name: "Grace", password })
-        yield* Effect.provideContext(Tenant.transact(add), yield* elsewhere)
+        yield* Effect.provideContext(Tenant.transact(add), yield* otherTenantLayer)
         assertRedacted(yield* shown.jobs, "Grace")
       })
     )
@@ -124,13 +124,13 @@ storeSuite((store, backend) => {
         yield* version(Named, { Cast: Plain, Later: Plain }, { name: "Ada" }).start()
         for (const [tag, send] of Object.entries(sends)) {
           const newer = version(Named, { [tag]: WithPassword }, { name: "Ada" })
-          yield* send(yield* Effect.provideContext(newer.client, yield* elsewhere))
+          yield* send(yield* Effect.provideContext(newer.client, yield* otherTenantLayer))
         }
         for (const view of [shown.queue, shown.timers]) assertRedacted(yield* view, "Grace")
 
         yield* recordJobType(Plain)
         const add = Jobs.make("signups", { data: WithPassword }).add("ada", value)
-        yield* Effect.provideContext(Tenant.transact(add), yield* elsewhere)
+        yield* Effect.provideContext(Tenant.transact(add), yield* otherTenantLayer)
         assertRedacted(yield* shown.jobs, "Grace")
       })
     )
@@ -145,8 +145,8 @@ storeSuite((store, backend) => {
             version(Named, { [tag]: WithPassword }, { name: "Ada" }).client,
             (client) => client.cast(tag, value) as Effect.Effect<void>
           )
-        yield* Effect.provideContext(send("First"), yield* elsewhere)
-        yield* Effect.provideContext(send("Second"), yield* elsewhere)
+        yield* Effect.provideContext(send("First"), yield* otherTenantLayer)
+        yield* Effect.provideContext(send("Second"), yield* otherTenantLayer)
         assertRedacted(yield* shown.queue, "Grace")
         yield* version(Named, { First: Plain, Second: Plain }, { name: "Ada" }).start()
         assertRedacted(yield* shown.queue, "Grace")
@@ -184,7 +184,7 @@ storeSuite((store, backend) => {
           .to(WithPassword, ({ name, password }) => ({ name, password: Redacted.make(password) }))
         yield* Effect.provideContext(
           version(migrated as never, { Set: Named }, { name: "", password }).start({ tuid: ["bob"] } as never),
-          yield* elsewhere
+          yield* otherTenantLayer
         )
         assertRedacted(yield* shown.state, "Ada")
       })
@@ -215,7 +215,7 @@ storeSuite((store, backend) => {
             init: Effect.succeed(stateOf("Ada")),
             handlers: { Rename: () => DgenServer.noReply(stateOf("Grace")) }
           })
-          const server = yield* Account.start(behaviour, { ...fast, tuid, deadLetterThreshold: 1 }) as Effect.Effect<
+          const server = yield* Account.start(behaviour, { ...fastRestart, tuid, deadLetterThreshold: 1 }) as Effect.Effect<
             any
           >
           yield* server.cast("Rename") as Effect.Effect<void>
@@ -235,7 +235,7 @@ storeSuite((store, backend) => {
         const Plain = Schema.Struct({ name: Schema.String, password: Schema.String })
         yield* Effect.provideContext(
           version(Plain, { Set: Plain }, { name: "", password: "" }).start(),
-          yield* elsewhere
+          yield* otherTenantLayer
         )
         for (const view of [shown.state, shown.queue]) assertRedacted(yield* view, "Ada")
       })

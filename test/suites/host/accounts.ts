@@ -4,7 +4,7 @@ import { DgenServer, Tenant, Tuple } from "effect-dgen"
 import { inSubtree } from "../../../src/internal/encoding/tuple/ranges.ts"
 import { libraryPrefix, processesPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { fast, rowsUnder } from "../server/support.ts"
+import { fastRestart, rowsUnder } from "../server/support.ts"
 
 const Lines = Schema.Array(Schema.String)
 
@@ -67,7 +67,7 @@ export const accounts = (name: string, hosted: boolean, settings: Settings = {})
         Effect.succeed(replies ? DgenServer.reply(undefined, DgenServer.terminate) : DgenServer.noReply(DgenServer.terminate))
     })
   )
-  const common = { ...fast, shutdownGrace: 0, deadLetterThreshold: 1, lockTimeout: "1 hour" } as const
+  const common = { ...fastRestart, shutdownGrace: 0, deadLetterThreshold: 1, lockTimeout: "1 hour" } as const
   const host = Layer.build(Layer.fresh(Account.layerHost(behaviour, common).pipe(Layer.provide(handlers))))
   type Hosts = Effect.Success<typeof host>
   const hosts = new Map<object, Hosts>()

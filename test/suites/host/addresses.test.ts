@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Stream } from "effect"
 import { Admin, DgenQueue, Tenant, type Tuple } from "effect-dgen"
-import { testsOf } from "../server/support.ts"
+import { makeTests } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { type Accounts, accounts } from "./accounts.ts"
 
@@ -31,7 +31,7 @@ const populate = Effect.fnUntraced(function*({ name, open }: Accounts) {
 const KINDS = [["hosted", "hosted"], ["started", "started"], ["hosted", "started"], ["started", "hosted"]] as const
 
 storeSuite((store, backend) => {
-  const test = testsOf(backend, "addresses")
+  const test = makeTests(backend, "addresses")
 
   describe(`${store}: addresses`, () => {
     for (const [own, other] of KINDS) {

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Stream } from "effect"
 import { Admin, Tenant, type Tuple } from "effect-dgen"
-import { elsewhere, testsOf, until } from "../server/support.ts"
+import { otherTenantLayer, makeTests, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { accounts, serverRows } from "./accounts.ts"
 import { terminations } from "./terminations.ts"
@@ -10,7 +10,7 @@ import { terminations } from "./terminations.ts"
 const tuid = ["ada"]
 
 storeSuite((store, backend) => {
-  const test = testsOf(backend, "terminated")
+  const test = makeTests(backend, "terminated")
 
   for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
     describe(`${store}: terminated ${kind} servers`, () => {
@@ -40,7 +40,7 @@ storeSuite((store, backend) => {
         `a state cached from an earlier incarnation of a ${kind} server is not used`,
         Effect.gen(function*() {
           const { open } = accounts("Account", hosted)
-          const other = yield* elsewhere
+          const other = yield* otherTenantLayer
           const there = (tuid: Tuple.Tuple) => Effect.provideContext(open(tuid), other)
           const stale = yield* open(tuid)
           assert.deepStrictEqual(yield* stale.priorityCall("Append", "old"), ["old"])
@@ -68,7 +68,7 @@ storeSuite((store, backend) => {
             )
             const account = yield* Effect.provideContext(
               accounts("Account", hosted, { locked }).open(tuid),
-              yield* elsewhere
+              yield* otherTenantLayer
             )
             const call = yield* Effect.forkChild(account.priorityCall("Work"))
             yield* Deferred.await(began)

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
 import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
-import { elsewhere, inside, testsOf, until } from "../server/support.ts"
+import { otherTenantLayer, inTenant, makeTests, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 const state = Schema.Struct({ items: Schema.Array(Schema.String) })
@@ -32,15 +32,15 @@ const young = New.layerHost(New.behaviour({
 const tuid = (basket: number) => ({ tuid: ["basket", basket] })
 
 storeSuite((name, backend) => {
-  const test = testsOf(backend, "hosted deploys")
+  const test = makeTests(backend, "hosted deploys")
 
   describe(`${name}: hosts of two versions`, () => {
     test(
       "leave what theirs cannot read to the other, uncharged and in its place, and go on with the other servers",
       Effect.gen(function*() {
         yield* Layer.build(Layer.fresh(old))
-        const others = yield* elsewhere
-        const newer = yield* inside(others)(New.client(tuid(1)))
+        const others = yield* otherTenantLayer
+        const newer = yield* inTenant(others)(New.client(tuid(1)))
         yield* newer.castAll([["Add", "ink"], ["Clear"], ["Add", "pen"]])
         const second = yield* Old.client(tuid(2))
         yield* second.cast("Add", "nib")
@@ -49,7 +49,7 @@ storeSuite((name, backend) => {
         yield* until(first.state, (found) => found?.items.length === 1)
         assert.strictEqual(yield* first.queueLength, 2)
         assert.deepStrictEqual((yield* Tenant.transact(DgenQueue.peekDeadLetters(Old.queue(tuid(1))))).items, [])
-        yield* inside(others)(Layer.build(Layer.fresh(young)))
+        yield* inTenant(others)(Layer.build(Layer.fresh(young)))
         yield* until(first.state, (found) => found?.items.length === 2)
         assert.deepStrictEqual((yield* first.state)!.items, ["cleared", "pen"])
       })

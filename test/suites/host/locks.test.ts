@@ -4,7 +4,7 @@ import { Deferred, Effect, Exit, Fiber, Layer, Option, Schedule, Schema, Scope }
 import { Admin, DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { idle } from "../../support/idle.ts"
-import { elsewhere, inside, testsOf, until } from "../server/support.ts"
+import { otherTenantLayer, inTenant, makeTests, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 class Stall extends DgenServer.Service<Stall>()("Stall", {
@@ -64,7 +64,7 @@ const stubborn: { readonly [how: string]: Effect.Effect<never> } = {
 const seven = { tuid: ["stall", 7] }
 
 storeSuite((name, backend) => {
-  const test = testsOf(backend, "hosted locks")
+  const test = makeTests(backend, "hosted locks")
 
   describe(`${name}: hosted servers under their locks`, () => {
     for (const [how, run] of Object.entries(stubborn)) {
@@ -74,8 +74,8 @@ storeSuite((name, backend) => {
           Effect.gen(function*() {
             const begun = yield* Deferred.make<void>()
             const first = yield* host({ locked: () => Effect.andThen(Deferred.succeed(begun, undefined), run) })
-            const sender = way === "inline" ? undefined : yield* elsewhere
-            const stall = yield* sender === undefined ? Stall.client(seven) : inside(sender)(Stall.client(seven))
+            const sender = way === "inline" ? undefined : yield* otherTenantLayer
+            const stall = yield* sender === undefined ? Stall.client(seven) : inTenant(sender)(Stall.client(seven))
             const call = yield* Effect.forkChild(stall.call("Work", undefined, { timeout: "20 seconds" }))
             yield* Deferred.await(begun)
             assert.strictEqual(yield* stall.queueLength, 1)
@@ -192,7 +192,7 @@ storeSuite((name, backend) => {
         `a call through the own queue from ${from} is refused at once`,
         Effect.gen(function*() {
           const asked = yield* Deferred.make<string>()
-          const tenant = yield* elsewhere
+          const tenant = yield* otherTenantLayer
           const mine = yield* CurrentTenant
           // a client of this very layer may run inline: another layer's goes through the queue, and is not found out
           const ask = Effect.gen(function*() {
@@ -202,7 +202,7 @@ storeSuite((name, backend) => {
             yield* Deferred.succeed(asked, tag)
           }).pipe(Effect.provideService(CurrentTenant, mine), Effect.orDie)
           yield* host({ locked: () => ask, tell: (line) => line === "ask" ? ask : Effect.void })
-          const stall = yield* inside(tenant)(Stall.client(seven))
+          const stall = yield* inTenant(tenant)(Stall.client(seven))
           yield* from === "an action" ? stall.castAll([["Say", "ask"], ["Say", "b"]]) : stall.cast("WorkCast")
           const tag = yield* Deferred.await(asked)
           assert.strictEqual(tag, "WouldDeadlock")

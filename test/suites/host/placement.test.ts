@@ -6,15 +6,15 @@ import * as Ranges from "../../../src/internal/encoding/tuple/ranges.ts"
 import { IndexKeys } from "../../../src/internal/server/storage/readyIndex.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import {
-  elsewhere,
+  otherTenantLayer,
   failureOf,
-  inside,
-  keysOf,
+  inTenant,
+  serverKeys,
   overwrite,
   rowsUnder,
   scan,
-  tapped,
-  testsOf,
+  interceptedTenant,
+  makeTests,
   until
 } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
@@ -82,7 +82,7 @@ const atRest = until(entries, (rows) => rows.length === 0)
 const names = (rows: ReadonlyArray<Tuple.Tuple>) => [...new Set(rows.map((row) => row[0]))]
 
 storeSuite((name, backend) => {
-  const test = testsOf(backend, "hosting")
+  const test = makeTests(backend, "hosting")
   const seven = { tuid: ["cart", 7] }
 
   describe(`${name}: hosted servers`, () => {
@@ -90,7 +90,7 @@ storeSuite((name, backend) => {
       "are made and run by any message, from a process that does not host them",
       Effect.gen(function*() {
         yield* host()
-        const items = yield* inside(yield* elsewhere)(Effect.gen(function*() {
+        const items = yield* inTenant(yield* otherTenantLayer)(Effect.gen(function*() {
           const cart = yield* Cart.client(seven)
           yield* cart.cast("Add", { sku: "ink" })
           return yield* cart.call("Items")
@@ -125,7 +125,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         yield* host()
         const cart = yield* Cart.client(seven)
-        yield* inside(yield* elsewhere)(
+        yield* inTenant(yield* otherTenantLayer)(
           Effect.flatMap(Cart.client(seven), (other) => other.call("Put", { sku: "ink" }))
         )
         yield* atRest
@@ -141,7 +141,7 @@ storeSuite((name, backend) => {
         yield* host()
         const cart = yield* Cart.client(seven)
         assert.deepStrictEqual(yield* cart.call("Items"), ["of 7"])
-        const fromElsewhere = inside(yield* elsewhere)(
+        const fromElsewhere = inTenant(yield* otherTenantLayer)(
           Effect.flatMap(Cart.client(seven), (other) => other.call("Items"))
         )
         assert.deepStrictEqual(yield* fromElsewhere, ["of 7"])
@@ -212,9 +212,9 @@ storeSuite((name, backend) => {
         const begun = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
         yield* host({ maxLocked: 1 }, Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go)))
-        const others = yield* elsewhere
+        const others = yield* otherTenantLayer
         const pay = (id: number) =>
-          inside(others)(Effect.flatMap(Cart.client({ tuid: ["cart", id] }), (cart) => cart.call("Pay")))
+          inTenant(others)(Effect.flatMap(Cart.client({ tuid: ["cart", id] }), (cart) => cart.call("Pay")))
         const first = yield* Effect.forkChild(pay(1))
         yield* Deferred.await(begun)
         const second = yield* Effect.forkChild(pay(2))
@@ -236,7 +236,7 @@ storeSuite((name, backend) => {
         const work = Buffer.from(new IndexKeys(prefix, "Cart").ready)
         const cart = yield* Cart.client(seven)
         let sent = 0
-        const hooked = yield* tapped({
+        const hooked = yield* interceptedTenant({
           // a message comes in between the batch's reads and its commit, each time it would take the entry away
           before: (request) =>
             Effect.suspend(() => {
@@ -247,7 +247,7 @@ storeSuite((name, backend) => {
               return Effect.orDie(cart.cast("Add", { sku: `${++sent}` }))
             })
         })
-        yield* inside(hooked)(host())
+        yield* inTenant(hooked)(host())
         yield* cart.cast("Add", { sku: "first" })
         yield* until(cart.state, (state) => state?.items.length === 22)
         yield* atRest
@@ -260,7 +260,7 @@ storeSuite((name, backend) => {
         const go = yield* Deferred.make<void>()
         yield* host({ consumeK: 10 }, Deferred.await(go))
         const cart = yield* Cart.client(seven)
-        const caller = yield* inside(yield* elsewhere)(Cart.client(seven))
+        const caller = yield* inTenant(yield* otherTenantLayer)(Cart.client(seven))
         yield* Effect.forkChild(caller.call("Pay"))
         yield* until(cart.locked, (isLocked) => isLocked)
         const regrets = yield* Effect.forkChild(caller.call("Regret", { sku: "pen", to: 8 }))
@@ -279,8 +279,8 @@ storeSuite((name, backend) => {
       "are shared by hosts, run once each, and taken over from one that leaves",
       Effect.gen(function*() {
         const one = yield* host()
-        const other = yield* elsewhere
-        const two = yield* inside(other)(host())
+        const other = yield* otherTenantLayer
+        const two = yield* inTenant(other)(host())
         const carts = yield* Effect.forEach(
           Array.from({ length: 50 }, (_, i) => i),
           (i) => Cart.client({ tuid: ["cart", i] })
@@ -303,11 +303,11 @@ storeSuite((name, backend) => {
       "of a host that died under their lock are taken up by the next one, which breaks the lock",
       Effect.gen(function*() {
         const { prefix } = yield* CurrentTenant
-        const keys = yield* keysOf(seven.tuid, "Cart")
+        const keys = yield* serverKeys(seven.tuid, "Cart")
         const { ready } = new IndexKeys(prefix, "Cart")
         const locked = yield* Deferred.make<void>()
         const dying = yield* host({ shutdownGrace: 1 }, Effect.andThen(Deferred.succeed(locked, undefined), Effect.never))
-        const caller = yield* inside(yield* elsewhere)(Cart.client(seven))
+        const caller = yield* inTenant(yield* otherTenantLayer)(Cart.client(seven))
         const pays = yield* Effect.forkChild(caller.call("Pay", undefined, { timeout: "1 minute" }))
         yield* Deferred.await(locked)
         const left = [...(yield* rowsUnder(keys.prefix)), ...(yield* rowsUnder(ready))]
@@ -332,7 +332,7 @@ storeSuite((name, backend) => {
         const pays = yield* Effect.forkChild(cart.priorityCall("Pay"))
         yield* until(cart.locked, (isLocked) => isLocked)
         yield* cart.cast("Add", { sku: "ink" })
-        assert.isTrue(yield* inside(yield* elsewhere)(Tenant.transact(Admin.servers.unlock("Cart", seven.tuid))))
+        assert.isTrue(yield* inTenant(yield* otherTenantLayer)(Tenant.transact(Admin.servers.unlock("Cart", seven.tuid))))
         yield* until(cart.state, (state) => state?.items.includes("ink") === true)
         assert.strictEqual((yield* failureOf(pays))._tag, "LockFenced")
         yield* atRest

@@ -4,7 +4,7 @@ import { Effect, Fiber, Latch, Layer, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 import { IndexKeys } from "../../../src/internal/server/storage/readyIndex.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { elsewhere, failureOf, inside, rowsUnder, scan, testsOf, until, waitingCalls } from "../server/support.ts"
+import { otherTenantLayer, failureOf, inTenant, rowsUnder, scan, makeTests, until, waitingCalls } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 const messages = {
@@ -66,7 +66,7 @@ const indexes = Effect.flatMap(CurrentTenant, ({ prefix }) => {
 })
 
 storeSuite((name, backend) => {
-  const test = testsOf(backend, "gone")
+  const test = makeTests(backend, "gone")
 
   describe(`${name}: servers that are gone`, () => {
     test(
@@ -103,8 +103,8 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         yield* host()
         const order = yield* Order.client({ tuid })
-        const others = yield* elsewhere
-        const wait = inside(others)(Effect.flatMap(Order.client({ tuid }), (client) => client.call("Wait")))
+        const others = yield* otherTenantLayer
+        const wait = inTenant(others)(Effect.flatMap(Order.client({ tuid }), (client) => client.call("Wait")))
         const here = yield* Effect.forkChild(order.call("Wait"))
         const there = yield* Effect.forkChild(wait)
         yield* until(order.state, (current) => current?.items.length === 2)

@@ -2,10 +2,10 @@
 import { assert } from "@effect/vitest"
 import { Effect } from "effect"
 import { Admin, DgenQueue, Tenant, type Tuple } from "effect-dgen"
-import { type Needs, until } from "../server/support.ts"
+import { type TestServices, until } from "../server/support.ts"
 import type { Accounts } from "./accounts.ts"
 
-type Termination = (accounts: Accounts, tuid: Tuple.Tuple) => Effect.Effect<void, unknown, Needs>
+type Termination = (accounts: Accounts, tuid: Tuple.Tuple) => Effect.Effect<void, unknown, TestServices>
 
 const absent = ({ Account }: Accounts, tuid: Tuple.Tuple) =>
   Effect.flatMap(Account.client({ tuid }), (client) => until(client.state, (state) => state === undefined))

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Cause, Effect, Exit, Fiber, Scope } from "effect"
 import { type DgenServer, DgenQueue, Tenant } from "effect-dgen"
-import { elsewhere, failureOf, inside, testsOf, until } from "../server/support.ts"
+import { otherTenantLayer, failureOf, inTenant, makeTests, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { gate, keyRows, kinds, poison, waitsWith } from "./support.ts"
 
@@ -17,7 +17,7 @@ const endOf = <A, E>(call: Effect.Effect<A, E>) =>
 const tagOf = <A>(call: Fiber.Fiber<A, { readonly _tag: string }>) => Effect.map(failureOf(call), ({ _tag }) => _tag)
 
 storeSuite((name, backend) => {
-  const test = testsOf(backend, "keys")
+  const test = makeTests(backend, "keys")
   for (const [kind, { castTx, client, hosted, kill, queue, run, unlock }] of Object.entries(kinds)) {
     const done = Effect.flatMap(client, (till) => Effect.map(till.state, (state) => state?.done ?? []))
     for (const consumeK of [1, 5]) {
@@ -27,9 +27,9 @@ storeSuite((name, backend) => {
           "takes effect once for any number of senders at once, and all have its answer",
           Effect.gen(function*() {
             yield* go()
-            const other = yield* elsewhere
+            const other = yield* otherTenantLayer
             const here = yield* client
-            const there = yield* inside(other)(client)
+            const there = yield* inTenant(other)(client)
             const answers = yield* Effect.all(
               Array.from({ length: 20 }, (_, i) => (i % 2 === 0 ? here : there).call("Pay", pay, { idempotencyKey: key })),
               { concurrency: "unbounded" }
@@ -97,7 +97,7 @@ storeSuite((name, backend) => {
           Effect.gen(function*() {
             const { begun, go: goOn, locked, runs } = yield* gate
             yield* go({}, locked)
-            const other = yield* inside(yield* elsewhere)(client)
+            const other = yield* inTenant(yield* otherTenantLayer)(client)
             const till = yield* client
             const first = yield* Effect.forkChild(till.call("Work", pay, { idempotencyKey: key }))
             yield* begun
@@ -138,7 +138,7 @@ storeSuite((name, backend) => {
             const till = yield* client
             assert.strictEqual(yield* till.call("Pay", pay, { idempotencyKey: key }), "pay 1")
             yield* Scope.close(scope, Exit.void)
-            yield* inside(yield* elsewhere)(go())
+            yield* inTenant(yield* otherTenantLayer)(go())
             assert.strictEqual(yield* till.call("Pay", pay, { idempotencyKey: key }), "pay 1")
             assert.deepStrictEqual(yield* done, ["pay"])
           })
@@ -201,7 +201,7 @@ storeSuite((name, backend) => {
             const { begun, go: goOn, locked, runs } = yield* gate
             yield* go({ deadLetterThreshold: 5 }, locked)
             const till = yield* client
-            const other = yield* inside(yield* elsewhere)(client)
+            const other = yield* inTenant(yield* otherTenantLayer)(client)
             const call = yield* Effect.forkChild(till.call("Work", pay, { idempotencyKey: key }))
             yield* begun
             const others = yield* Effect.forEach(
@@ -228,7 +228,7 @@ storeSuite((name, backend) => {
               yield* until(till.result("open"), (result) => result._tag === "Waiting")
               const other = yield* waitsWith("open")
               const waits = yield* Effect.forkChild(
-                (yield* inside(other.context)(client)).call("Later", pay, { idempotencyKey: "open" })
+                (yield* inTenant(other.context)(client)).call("Later", pay, { idempotencyKey: "open" })
               )
               yield* other.waiting
               assert.strictEqual(yield* till.call("End", { item: "bye" }, { idempotencyKey: "end" }), "bye")
@@ -294,7 +294,7 @@ storeSuite((name, backend) => {
           yield* until(till.result("open"), (result) => result._tag === "Waiting")
           const other = yield* waitsWith("open")
           const waits = yield* Effect.forkChild(
-            (yield* inside(other.context)(client)).call("Later", pay, { idempotencyKey: "open" })
+            (yield* inTenant(other.context)(client)).call("Later", pay, { idempotencyKey: "open" })
           )
           yield* other.waiting
           yield* kill

@@ -4,7 +4,7 @@ import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { recordKey } from "../../../src/internal/server/storage/idempotencyRecords.ts"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { fast, scan, tapped } from "../server/support.ts"
+import { fastRestart, scan, interceptedTenant } from "../server/support.ts"
 
 export class Refused extends Schema.TaggedError<Refused>()("Refused", { item: Schema.String }) {}
 
@@ -115,7 +115,7 @@ export const kinds = {
   started: {
     hosted: false,
     run: (options: DgenServer.Options = {}, locked: any = open) =>
-      Effect.asVoid(Till.start(behaviours.started, { ...fast, tuid, ...options })).pipe(
+      Effect.asVoid(Till.start(behaviours.started, { ...fastRestart, tuid, ...options })).pipe(
         Effect.provide(Till.layerLocked(locked))
       ),
     client: Till.client({ tuid }),
@@ -128,7 +128,7 @@ export const kinds = {
   hosted: {
     hosted: true,
     run: (options: DgenServer.Options = {}, locked: any = open) => {
-      const { consume: _, reset: __, ...host } = { lockTimeout: "1 minute" as const, ...fast, ...options }
+      const { consume: _, reset: __, ...host } = { lockTimeout: "1 minute" as const, ...fastRestart, ...options }
       return Effect.asVoid(Layer.build(Layer.fresh(
         HostedTill.layerHost(behaviours.hosted, host).pipe(Layer.provide(HostedTill.layerLocked(locked)))
       )))
@@ -150,7 +150,7 @@ export const waitsWith = (key: string) =>
       recordKey(new ServerKeys(prefix, tuid, { name, hosted: false }), key)
     )
     const waiting = yield* Deferred.make<void>()
-    const context = yield* tapped({
+    const context = yield* interceptedTenant({
       watched: (requests) =>
         requests.some((request) => rows.some((row) => Buffer.compare(request.key, row) === 0))
           ? Effect.asVoid(Deferred.succeed(waiting, undefined))

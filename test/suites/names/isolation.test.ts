@@ -7,7 +7,7 @@ import { libraryPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import * as Neighbours from "../../support/similarNames.ts"
 import { schedulesOf } from "../jobs/schedules.ts"
-import { overwrite, testsOf, until } from "../server/support.ts"
+import { overwrite, makeTests, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 const { transact } = Tenant
@@ -297,7 +297,7 @@ const userKeys = isolated(Neighbours.elements, {
 })
 
 storeSuite((store, backend) => {
-  const test = testsOf(backend, "names")
+  const test = makeTests(backend, "names")
   describe(`${store}: isolation of names`, () => {
     test("no operation on a server reads, lists, skips or changes one with a similar tuid", servers)
     test("no operation on a server affects that of a definition with a similar name", definitionNames)

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Scope } from "effect"
 import { Admin, type DgenServer, Tenant } from "effect-dgen"
-import { elsewhere, inside, keptLogs, scan, testsOf, until } from "../server/support.ts"
+import { otherTenantLayer, inTenant, captureLogs, scan, makeTests, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 import { countsOf, kinds, nameOf, newDesk, signOf, tuid, workerOf } from "./support.ts"
 
@@ -14,7 +14,7 @@ const itemsOf = ({ runs }: ReturnType<typeof newDesk>) => runs.map(({ item }) =>
 storeSuite((name, backend) => {
   for (const kind of ["started", "hosted"] as const) {
     const { client, kill, own, run } = kinds[kind]
-    const live = testsOf(backend, `durable-${kind}`)
+    const live = makeTests(backend, `durable-${kind}`)
 
     describe(`${name}: durable actions, ${kind}`, () => {
       live(
@@ -181,7 +181,7 @@ storeSuite((name, backend) => {
           // handed back, with no attempt counted
           assert.deepStrictEqual(yield* countsOf(own), { pending: 2, running: 0, finished: 0, dead: 0 })
           const second = newDesk()
-          yield* inside(yield* elsewhere)(workerOf(own, second))
+          yield* inTenant(yield* otherTenantLayer)(workerOf(own, second))
           yield* settled(own)
           assert.deepStrictEqual(itemsOf(second), ["a", "b"])
           assert.strictEqual(second.runs[0]!.id, first.runs[0]!.id)
@@ -197,7 +197,7 @@ storeSuite((name, backend) => {
             yield* sender.priorityCall("Do", { item: "a" })
             assert.strictEqual((yield* countsOf(own)).pending, 1)
             const there = newDesk()
-            yield* inside(yield* elsewhere)(workerOf(own, there, { concurrency: 1, shutdownGrace: "1 second" }))
+            yield* inTenant(yield* otherTenantLayer)(workerOf(own, there, { concurrency: 1, shutdownGrace: "1 second" }))
             yield* settled(own)
             assert.deepStrictEqual([itemsOf(here), itemsOf(there)], [[], ["a"]])
           }
@@ -246,7 +246,7 @@ storeSuite((name, backend) => {
       live(
         "with payloads that do not fit, or are too long, are a crash of their message",
         Effect.gen(function*() {
-          const { layer, lines } = keptLogs()
+          const { layer, lines } = captureLogs()
           const desk = newDesk()
           yield* Effect.gen(function*() {
             const clerk = yield* run(desk, { deadLetterThreshold: 1 })
@@ -268,7 +268,7 @@ storeSuite((name, backend) => {
       live(
         "keep redacted parts for their handlers, and show them nowhere",
         Effect.gen(function*() {
-          const { layer, lines } = keptLogs()
+          const { layer, lines } = captureLogs()
           const desk = newDesk(({ item }) => item.startsWith("bill fails") ? Effect.fail("no") : Effect.void)
           yield* Effect.gen(function*() {
             const clerk = yield* run(desk)

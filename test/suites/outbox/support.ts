@@ -4,7 +4,7 @@ import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { getJobKeys } from "../../../src/internal/jobs/definition/model.ts"
 import { typeOf } from "../../../src/internal/server/outbox/storage.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { fast, rowsUnder } from "../server/support.ts"
+import { fastRestart, rowsUnder } from "../server/support.ts"
 
 export class Refused extends Schema.TaggedError<Refused>()("Refused", { item: Schema.String }) {}
 
@@ -127,7 +127,7 @@ interface Way {
 }
 
 const startClerk = (desk: Desk, options: Options = {}) =>
-  Clerk.start(behaviours.started, { ...fast, tuid, ...options }).pipe(Effect.provide(layersOf(Clerk, desk))) as any
+  Clerk.start(behaviours.started, { ...fastRestart, tuid, ...options }).pipe(Effect.provide(layersOf(Clerk, desk))) as any
 
 /** The two ways to run it. */
 export const kinds: { readonly started: Way; readonly hosted: Way } = {
@@ -140,7 +140,7 @@ export const kinds: { readonly started: Way; readonly hosted: Way } = {
   hosted: {
     own: HostedClerk as any,
     run: (desk, { tuid: where = tuid, ...options } = {}) => {
-      const host = { lockTimeout: "1 minute" as const, ...fast, ...options }
+      const host = { lockTimeout: "1 minute" as const, ...fastRestart, ...options }
       const layer = HostedClerk.layerHost(behaviours.hosted, host).pipe(
         Layer.provide(layersOf(HostedClerk as any, desk))
       )

@@ -6,14 +6,14 @@ import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import {
   conflict,
-  elsewhere,
+  otherTenantLayer,
   failureOf,
-  fast,
-  inside,
-  keptLogs,
-  keysOf,
-  tapped,
-  testsOf,
+  fastRestart,
+  inTenant,
+  captureLogs,
+  serverKeys,
+  interceptedTenant,
+  makeTests,
   touches,
   until
 } from "./support.ts"
@@ -42,32 +42,32 @@ class Clerk extends DgenServer.Service<Clerk>()("Clerk", {
 class Post extends Context.Service<Post, { readonly send: (line: string) => Effect.Effect<void> }>()("Post") {}
 class File extends Context.Service<File, { readonly add: (line: string) => Effect.Effect<void> }>()("File") {}
 
-const actionsOf = (item: string) => {
+const actionsFor = (item: string) => {
   const post = (end: string) => Clerk.action("Post", { item: `${item}${end}` })
   if (item.startsWith("halt")) return [post(" 1"), Clerk.action("Halt", {}), post(" 2")]
   if (item.startsWith("crash")) return [post(" 1"), Clerk.action("Crash", {}), post(" 2")]
   return [post(""), Clerk.action("File", { item })]
 }
 
-const clerk = Clerk.behaviour({
+const behaviour = Clerk.behaviour({
   init: Effect.succeed({ items: [] }),
   handlers: {
     Do: Effect.fnUntraced(function*({ item }, { items }) {
       if (item === "refused") return yield* new Refused()
-      return DgenServer.reply(items.length + 1, { items: [...items, item] }, actionsOf(item))
+      return DgenServer.reply(items.length + 1, { items: [...items, item] }, actionsFor(item))
     }),
     DoCast: ({ item }, { items }, { attempt }) => {
       if (item === "poison" && attempt < 3) throw new Error("poison")
-      return DgenServer.noReply({ items: [...items, item] }, actionsOf(item))
+      return DgenServer.noReply({ items: [...items, item] }, actionsFor(item))
     },
-    DoInfo: ({ item }, { items }) => DgenServer.noReply({ items: [...items, item] }, actionsOf(item)),
-    Stop: ({ item }, { items }) => DgenServer.stop("told to", { items: [...items, item] }, actionsOf(item)),
+    DoInfo: ({ item }, { items }) => DgenServer.noReply({ items: [...items, item] }, actionsFor(item)),
+    Stop: ({ item }, { items }) => DgenServer.stop("told to", { items: [...items, item] }, actionsFor(item)),
     Work: (_, state) => DgenServer.lock(state),
     Foreign: (_, state) => DgenServer.noReply(state, [{ server: "Other", tag: "Post", payload: {} } as any])
   }
 })
 
-interface Desk {
+interface Fixture {
   readonly lines: Array<string>
   readonly start: (options?: DgenServer.Options) => Effect.Effect<
     Clerk["Service"],
@@ -77,9 +77,9 @@ interface Desk {
 }
 
 /** A clerk whose actions write lines: what was done, and how many items the state had then. */
-const hire = (during: (line: string) => Effect.Effect<void> = () => Effect.void): Desk => {
+const makeFixture = (beforeWrite: (line: string) => Effect.Effect<void> = () => Effect.void): Fixture => {
   const lines: Array<string> = []
-  const write = (line: string) => Effect.andThen(during(line), Effect.sync(() => void lines.push(line)))
+  const write = (line: string) => Effect.andThen(beforeWrite(line), Effect.sync(() => void lines.push(line)))
   const services = Layer.mergeAll(Layer.succeed(Post, { send: write }), Layer.succeed(File, { add: write }))
   const actions = Clerk.layerActions({
     Post: ({ item }, { items }) => Effect.flatMap(Post, (post) => post.send(`post ${item} ${items.length}`)),
@@ -89,23 +89,23 @@ const hire = (during: (line: string) => Effect.Effect<void> = () => Effect.void)
   }).pipe(Layer.provide(services))
   const locked = Clerk.layerLocked({
     Work: ({ item }, { items }) =>
-      Effect.succeed(DgenServer.reply(items.length + 1, { items: [...items, item] }, actionsOf(item)))
+      Effect.succeed(DgenServer.reply(items.length + 1, { items: [...items, item] }, actionsFor(item)))
   })
   return {
     lines,
     start: (options) =>
-      Clerk.start(clerk, { ...fast, tuid: ["Clerk"], ...options }).pipe(Effect.provide(Layer.merge(actions, locked)))
+      Clerk.start(behaviour, { ...fastRestart, tuid: ["Clerk"], ...options }).pipe(Effect.provide(Layer.merge(actions, locked)))
   }
 }
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "actions")
+  const live = makeTests(backend, "actions")
 
   describe(`${name}: actions`, () => {
     live(
       "of a batch run after its commit, in order, all with the state of its end",
       Effect.gen(function*() {
-        const { lines, start } = hire()
+        const { lines, start } = makeFixture()
         const sender = yield* start({ consume: false })
         yield* sender.castAll(["a", "b", "c"].map((item) => ["DoCast", { item }] as const))
         const server = yield* start({ consumeK: 10 })
@@ -118,7 +118,7 @@ storeSuite((name, backend) => {
     live(
       "of one message a batch have the state of their message",
       Effect.gen(function*() {
-        const { lines, start } = hire()
+        const { lines, start } = makeFixture()
         const server = yield* start()
         yield* server.castAll(["a", "b"].map((item) => ["DoCast", { item }] as const))
         yield* until(Effect.sync(() => lines.length), (length) => length === 4)
@@ -128,8 +128,8 @@ storeSuite((name, backend) => {
     live(
       "that halt or crash end those of their message and of no other; the crash is logged",
       Effect.gen(function*() {
-        const { lines, start } = hire()
-        const logs = keptLogs()
+        const { lines, start } = makeFixture()
+        const logs = captureLogs()
         const sender = yield* start({ consume: false })
         const items = ["a", "halt", "b", "crash", "c"]
         yield* sender.castAll(items.map((item) => ["DoCast", { item }] as const))
@@ -154,7 +154,7 @@ storeSuite((name, backend) => {
     live(
       "of calls, casts and infos past the queue, of locked outcomes and of a stop run too",
       Effect.gen(function*() {
-        const { lines, start } = hire()
+        const { lines, start } = makeFixture()
         const server = yield* start()
         const expect = (line: string) => until(Effect.sync(() => lines.includes(line)), Boolean)
         yield* server.call("Do", { item: "inline" })
@@ -180,7 +180,7 @@ storeSuite((name, backend) => {
     live(
       "of a message that fails or crashes do not run",
       Effect.gen(function*() {
-        const { lines, start } = hire()
+        const { lines, start } = makeFixture()
         const server = yield* start()
         assert.strictEqual((yield* Effect.flip(server.call("Do", { item: "refused" })))._tag, "Refused")
         assert.strictEqual(
@@ -195,7 +195,7 @@ storeSuite((name, backend) => {
     live(
       "of another server are refused: a crash of their message",
       Effect.gen(function*() {
-        const { start } = hire()
+        const { start } = makeFixture()
         const server = yield* start()
         const error = yield* Effect.flip(server.priorityCast("Foreign"))
         assert.strictEqual(error._tag, "HandlerCrashed")
@@ -205,22 +205,22 @@ storeSuite((name, backend) => {
     live(
       "never run before their commit, and once when it had to be tried again",
       Effect.gen(function*() {
-        const { header } = yield* keysOf(["Clerk"])
+        const { header } = yield* serverKeys(["Clerk"])
         const order: Array<string> = []
-        const refusals = { left: 0 }
-        const tenant = yield* tapped({
+        const conflicts = { left: 0 }
+        const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
             Effect.suspend(() => {
               if (!mutations.some(touches(header))) return Effect.void
-              order.push(refusals.left > 0 ? "refused" : "commit")
-              return refusals.left-- > 0 ? Effect.fail(conflict) : Effect.void
+              order.push(conflicts.left > 0 ? "refused" : "commit")
+              return conflicts.left-- > 0 ? Effect.fail(conflict) : Effect.void
             }),
           after: ({ mutations }) => Effect.sync(() => mutations.some(touches(header)) && void order.push("committed"))
         })
-        const { lines, start } = hire((line) => Effect.sync(() => void order.push(line)))
-        const server = yield* inside(tenant)(start({ consumeK: 2 }))
+        const { lines, start } = makeFixture((line) => Effect.sync(() => void order.push(line)))
+        const server = yield* inTenant(tenant)(start({ consumeK: 2 }))
         order.length = 0
-        refusals.left = 3
+        conflicts.left = 3
         assert.strictEqual(yield* server.call("Do", { item: "a" }), 1)
         yield* until(Effect.sync(() => lines.length), (length) => length === 2)
         assert.deepStrictEqual(order, [
@@ -238,10 +238,10 @@ storeSuite((name, backend) => {
       live(
         `of a ${operation} run although its caller times out or goes`,
         Effect.gen(function*() {
-          const { header } = yield* keysOf(["Clerk"])
+          const { header } = yield* serverKeys(["Clerk"])
           const begun = yield* Ref.make(yield* Deferred.make<void>())
           const go = yield* Ref.make(yield* Deferred.make<void>())
-          const tenant = yield* tapped({
+          const tenant = yield* interceptedTenant({
             before: ({ mutations }) =>
               mutations.some(touches(header)) && !mutations.some((mutation) => mutation.op === "add")
                 ? Effect.gen(function*() {
@@ -250,8 +250,8 @@ storeSuite((name, backend) => {
                 })
                 : Effect.void
           })
-          const { lines, start } = hire()
-          const server = yield* inside(tenant)(start())
+          const { lines, start } = makeFixture()
+          const server = yield* inTenant(tenant)(start())
           const call = yield* Effect.forkChild(
             (server[operation] as typeof server.call)("Do", { item: "a" }, { timeout: "20 millis" })
           )
@@ -261,9 +261,9 @@ storeSuite((name, backend) => {
           yield* until(Effect.sync(() => lines.length), (length) => length === 2)
           yield* Ref.set(begun, yield* Deferred.make<void>())
           yield* Ref.set(go, yield* Deferred.make<void>())
-          const gone = yield* Effect.forkChild(server[operation]("Do", { item: "b" }))
+          const interrupted = yield* Effect.forkChild(server[operation]("Do", { item: "b" }))
           yield* Deferred.await(yield* Ref.get(begun))
-          yield* Fiber.interrupt(gone)
+          yield* Fiber.interrupt(interrupted)
           yield* Deferred.succeed(yield* Ref.get(go), undefined)
           yield* until(Effect.sync(() => lines.length), (length) => length === 4)
           assert.deepStrictEqual(lines, ["post a 1", "file a 1", "post b 2", "file b 2"])
@@ -273,27 +273,27 @@ storeSuite((name, backend) => {
     live(
       "that are under way end before the scope has closed; nothing is taken after them",
       Effect.gen(function*() {
-        for (const way of ["queued", "inline"] as const) {
+        for (const mode of ["queued", "inline"] as const) {
           const begun = yield* Deferred.make<void>()
           const go = yield* Deferred.make<void>()
-          const { lines, start } = hire(() => Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go)))
+          const { lines, start } = makeFixture(() => Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go)))
           const scope = yield* Scope.fork(yield* Effect.scope)
           const server = yield* start().pipe(Effect.provideService(Scope.Scope, scope))
           yield* Effect.forkChild(
-            way === "inline" ? server.call("Do", { item: way }) : server.cast("DoCast", { item: way })
+            mode === "inline" ? server.call("Do", { item: mode }) : server.cast("DoCast", { item: mode })
           )
           yield* Deferred.await(begun)
           const closing = yield* Effect.forkChild(Scope.close(scope, Exit.void), { startImmediately: true })
           assert.strictEqual((yield* Effect.flip(server.call("Do", { item: "late" })))._tag, "ServerStopped")
-          yield* server.cast("DoCast", { item: `after ${way}` })
+          yield* server.cast("DoCast", { item: `after ${mode}` })
           assert.deepStrictEqual(lines, [])
           yield* Deferred.succeed(go, undefined)
           yield* Fiber.join(closing)
-          assert.deepStrictEqual([way, lines.length], [way, 2])
-          assert.include(yield* Effect.map(server.state, (state) => state!.items), way)
-          assert.notInclude(yield* Effect.map(server.state, (state) => state!.items), `after ${way}`)
+          assert.deepStrictEqual([mode, lines.length], [mode, 2])
+          assert.include(yield* Effect.map(server.state, (state) => state!.items), mode)
+          assert.notInclude(yield* Effect.map(server.state, (state) => state!.items), `after ${mode}`)
           assert.strictEqual(yield* server.queueLength, 1)
-          yield* Effect.scoped(Effect.flatMap(hire().start(), (again) => until(again.queueLength, (n) => n === 0)))
+          yield* Effect.scoped(Effect.flatMap(makeFixture().start(), (again) => until(again.queueLength, (n) => n === 0)))
         }
       })
     )
@@ -301,17 +301,17 @@ storeSuite((name, backend) => {
       live.startedOnly("a hosted server is evicted instead of ending")(
         `may ${end} their own server`,
         Effect.gen(function*() {
-          for (const way of ["inline", "queued"] as const) {
+          for (const mode of ["inline", "queued"] as const) {
             const handle = yield* Deferred.make<Clerk["Service"]>()
-            const { lines, start } = hire(() =>
+            const { lines, start } = makeFixture(() =>
               Effect.orDie(Effect.flatMap(Deferred.await(handle), (server) => (end === "stop" ? server.stop() : server.kill)))
             )
             const scope = yield* Scope.fork(yield* Effect.scope)
-            const server = yield* start(way === "inline" ? {} : { consumeK: 2 }).pipe(
+            const server = yield* start(mode === "inline" ? {} : { consumeK: 2 }).pipe(
               Effect.provideService(Scope.Scope, scope)
             )
             yield* Deferred.succeed(handle, server)
-            yield* Effect.exit(server.call("Do", { item: way }))
+            yield* Effect.exit(server.call("Do", { item: mode }))
             const error = yield* until(
               Effect.flip(server.priorityCall("Do", { item: "refused" })),
               ({ _tag }) => _tag !== "Refused"
@@ -328,7 +328,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
-        const { lines, start } = hire(() => Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go)))
+        const { lines, start } = makeFixture(() => Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go)))
         const server = yield* start()
         assert.strictEqual(yield* server.call("Do", { item: "a" }), 1)
         yield* Deferred.await(begun)
@@ -342,16 +342,16 @@ storeSuite((name, backend) => {
     live(
       "run in the consumer's process, once, whoever called",
       Effect.gen(function*() {
-        const here = hire()
-        const there = hire()
-        const server = yield* here.start()
-        const other = yield* Effect.flatMap(elsewhere, (context) => inside(context)(there.start()))
+        const local = makeFixture()
+        const remote = makeFixture()
+        const server = yield* local.start()
+        const other = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(remote.start()))
         yield* Effect.forEach(
           Array.from({ length: 20 }, (_, i) => i),
           (i) => (i % 2 ? server : other).call("Do", { item: `${i}` }),
           { concurrency: "unbounded" }
         )
-        const all = () => [...here.lines, ...there.lines]
+        const all = () => [...local.lines, ...remote.lines]
         yield* until(Effect.sync(() => all().length), (length) => length >= 40)
         yield* server.stop()
         yield* other.stop()

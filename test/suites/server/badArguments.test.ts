@@ -4,7 +4,7 @@ import { Effect, Exit, Layer, Schema, SchemaGetter } from "effect"
 import { Admin, DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { defectOf, fast, scan, type Tests, testsOf } from "./support.ts"
+import { defectOf, fastRestart, scan, type Tests, makeTests } from "./support.ts"
 
 /** A schema that does not read what it writes. */
 const OneWay = Schema.String.pipe(
@@ -41,10 +41,10 @@ const actions = Till.layerActions({ Print: () => Effect.void })
 
 const tuid = ["Till"]
 
-const loose: any = Till
+const untyped: any = Till
 
-const startWith = (what: any, options: any): Effect.Effect<any, any, any> =>
-  Effect.provide(Effect.suspend(() => loose.start(what, options) as Effect.Effect<any, any, any>), actions)
+const startWith = (behaviour: any, options: any): Effect.Effect<any, any, any> =>
+  Effect.provide(Effect.suspend(() => untyped.start(behaviour, options) as Effect.Effect<any, any, any>), actions)
 
 const start = (options: any) => startWith(behaviour, options)
 
@@ -59,17 +59,17 @@ const cycle: any = {}
 cycle.cycle = cycle
 
 /** What tells an error: its tag, its server, and what the test asks for. */
-const told = (error: any, ...fields: ReadonlyArray<string>) => [
+const summarize = (error: any, ...fields: ReadonlyArray<string>) => [
   error._tag,
   error.server,
   ...fields.map((field) => error[field])
 ]
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "bad arguments") as Tests<any>
+  const live = makeTests(backend, "bad arguments") as Tests<any>
 
   /** Runs with a server that only sends and a client, and looks that nothing was written. */
-  const sending = (title: string, test: (server: any, client: any) => Effect.Effect<void, any, any>) =>
+  const testWritesNothing = (title: string, test: (server: any, client: any) => Effect.Effect<void, any, any>) =>
     live(
       title,
       Effect.gen(function*() {
@@ -84,7 +84,7 @@ storeSuite((name, backend) => {
 
   describe(`${name}: bad arguments`, () => {
     for (
-      const [what, payload, field] of [
+      const [label, payload, field] of [
         ["nothing", undefined, ""],
         ["null", null, ""],
         ["a text", "5", ""],
@@ -94,32 +94,32 @@ storeSuite((name, backend) => {
         ["what throws when it is read", throwing, ""]
       ] as const
     ) {
-      sending(
-        `a payload that does not fit (${what}) is refused with server, message and field`,
+      testWritesNothing(
+        `a payload that does not fit (${label}) is refused with server, message and field`,
         (server, client) =>
           Effect.gen(function*() {
             const expected = ["InvalidPayload", "Till", "Pay", field]
             for (const call of [server.call, server.priorityCall, client.call]) {
-              assert.deepStrictEqual(told(yield* Effect.flip(call("Pay", payload)), "tag", "field"), expected)
+              assert.deepStrictEqual(summarize(yield* Effect.flip(call("Pay", payload)), "tag", "field"), expected)
             }
             for (
               const cast of [
                 server.castAll([["Note", { text: "fits" }], ["Note", payload]]),
                 server.priorityCast("Note", payload),
                 client.cast("Note", payload),
-                Tenant.transact(loose.castTx("Note", payload, { tuid }))
+                Tenant.transact(untyped.castTx("Note", payload, { tuid }))
               ]
-            ) assert.deepStrictEqual(told(yield* Effect.flip(cast), "tag"), ["InvalidPayload", "Till", "Note"])
+            ) assert.deepStrictEqual(summarize(yield* Effect.flip(cast), "tag"), ["InvalidPayload", "Till", "Note"])
             assert.strictEqual((yield* Effect.flip<any, any, any>(server.info("Tick", 5)))._tag, "InvalidPayload")
           })
       )
     }
-    sending("a payload that no message can keep is refused with its place", (server) =>
+    testWritesNothing("a payload that no message can keep is refused with its place", (server) =>
       Effect.gen(function*() {
         const deep = Array.from({ length: 1_000 }).reduce<unknown>((inside) => [inside], 1)
         for (const payload of [cycle, deep, { a: NaN }, { a: "\ud800" }, { a: new Map() }, 5n, () => 1, throwing]) {
           const error: any = yield* Effect.flip(server.cast("Keep", payload))
-          assert.deepStrictEqual(told(error, "tag"), ["InvalidPayload", "Till", "Keep"])
+          assert.deepStrictEqual(summarize(error, "tag"), ["InvalidPayload", "Till", "Keep"])
         }
       }))
     live(
@@ -127,34 +127,34 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const server = yield* start({ tuid })
         for (const call of [server.call, server.priorityCall]) {
-          assert.deepStrictEqual(told(yield* Effect.flip(call("Odd", 5)), "tag"), ["InvalidPayload", "Till", "Odd"])
+          assert.deepStrictEqual(summarize(yield* Effect.flip(call("Odd", 5)), "tag"), ["InvalidPayload", "Till", "Odd"])
         }
       })
     )
-    sending("a tag that is none is refused with what there is", (server) =>
+    testWritesNothing("a tag that is none is refused with what there is", (server) =>
       Effect.gen(function*() {
         for (const tag of [undefined, null, 5, bare, Symbol("x"), "__proto__", "constructor", ["Note"]]) {
           for (const operation of ["call", "cast", "priorityCall", "priorityCast", "info"]) {
             const error: any = yield* Effect.flip(server[operation](tag, {}))
-            assert.deepStrictEqual(told(error), ["UnknownMessage", "Till"])
+            assert.deepStrictEqual(summarize(error), ["UnknownMessage", "Till"])
             assert.include(error.message, operation)
           }
         }
       }))
-    sending("messages that are no list of messages are refused", (server) =>
+    testWritesNothing("messages that are no list of messages are refused", (server) =>
       Effect.gen(function*() {
         for (const messages of [undefined, null, "Note", 5, { length: 1 }, [null], [5], ["Note"], [[]]]) {
-          for (const cast of [server.castAll(messages), Tenant.transact(loose.castAllTx(messages, { tuid }))]) {
-            assert.deepStrictEqual(told(yield* Effect.flip(cast)), ["UnknownMessage", "Till"])
+          for (const cast of [server.castAll(messages), Tenant.transact(untyped.castAllTx(messages, { tuid }))]) {
+            assert.deepStrictEqual(summarize(yield* Effect.flip(cast)), ["UnknownMessage", "Till"])
           }
         }
       }))
-    sending("options of a call that are none are refused", (server, client) =>
+    testWritesNothing("options of a call that are none are refused", (server, client) =>
       Effect.gen(function*() {
         for (const options of [null, 5, "1 second", { timeout: null }, { timeout: bare }, { timeout: Symbol("x") }]) {
           for (const call of [server.call, server.priorityCall, client.call]) {
             const error = yield* Effect.flip(call("Total", undefined, options))
-            assert.deepStrictEqual(told(error, "option"), ["InvalidOption", "Till", "timeout"])
+            assert.deepStrictEqual(summarize(error, "option"), ["InvalidOption", "Till", "timeout"])
           }
         }
       }))
@@ -169,20 +169,20 @@ storeSuite((name, backend) => {
           ["Till"],
           ...[null, "Till", [], [{}], [undefined], long].map((t) => ({ tuid: t }))
         ]
-        for (const which of wrong) {
+        for (const address of wrong) {
           const expected = ["InvalidTuid", "Till"]
-          assert.deepStrictEqual(told(yield* Effect.flip(loose.client(which))), expected)
+          assert.deepStrictEqual(summarize(yield* Effect.flip(untyped.client(address))), expected)
           for (
             const transaction of [
-              loose.castTx("Note", { text: "" }, which),
-              loose.castAllTx([["Note", { text: "" }]], which)
+              untyped.castTx("Note", { text: "" }, address),
+              untyped.castAllTx([["Note", { text: "" }]], address)
             ]
-          ) assert.deepStrictEqual(told(yield* Effect.flip(Tenant.transact(transaction))), expected)
-          const error: any = yield* Effect.flip(Tenant.transact(DgenQueue.length(loose.queue(which))))
+          ) assert.deepStrictEqual(summarize(yield* Effect.flip(Tenant.transact(transaction))), expected)
+          const error: any = yield* Effect.flip(Tenant.transact(DgenQueue.length(untyped.queue(address))))
           assert.strictEqual(error.reason._tag, "InvalidArgument")
         }
         for (const bad of [undefined, null, "Till", [], [{}], long]) {
-          assert.deepStrictEqual(told(yield* Effect.flip(start({ tuid: bad }))), ["InvalidTuid", "Till"])
+          assert.deepStrictEqual(summarize(yield* Effect.flip(start({ tuid: bad }))), ["InvalidTuid", "Till"])
           for (const operation of [Admin.servers.lock, Admin.servers.unlock]) {
             const error = yield* Effect.flip(Tenant.transact<unknown, unknown>(operation("Till", bad as never)))
             assert.deepInclude(error, { _tag: "InvalidOption", option: "tuid" })
@@ -196,21 +196,21 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         for (const options of [undefined, null, 5, "Till"]) {
           const error = yield* Effect.flip(start(options))
-          assert.deepStrictEqual(told(error, "option"), ["InvalidOption", "Till", "options"])
+          assert.deepStrictEqual(summarize(error, "option"), ["InvalidOption", "Till", "options"])
         }
         for (const option of ["consumeK", "deadLetterThreshold", "lockTimeout", "consume", "cache", "restart"]) {
           for (const value of [null, bare, Symbol("x")]) {
             const error = yield* Effect.flip(start({ tuid, [option]: value }))
-            assert.deepStrictEqual(told(error, "option"), ["InvalidOption", "Till", option])
+            assert.deepStrictEqual(summarize(error, "option"), ["InvalidOption", "Till", option])
           }
         }
         const other = Other.behaviour({ init: Effect.succeed(0), handlers: {} })
         for (const wrong of [undefined, null, 5, {}, other, { init: Effect.succeed({ total: 0 }), handlers }]) {
           const error = yield* Effect.flip(startWith(wrong, { tuid }))
-          assert.deepStrictEqual(told(error, "option"), ["InvalidOption", "Till", "behaviour"])
-          const layer = loose.layer(wrong).pipe(Layer.provide(actions))
+          assert.deepStrictEqual(summarize(error, "option"), ["InvalidOption", "Till", "behaviour"])
+          const layer = untyped.layer(wrong).pipe(Layer.provide(actions))
           const built: any = yield* Effect.flip(Effect.scoped(Layer.build(layer as Layer.Layer<any, any, any>)))
-          assert.deepStrictEqual(told(built, "option"), ["InvalidOption", "Till", "behaviour"])
+          assert.deepStrictEqual(summarize(built, "option"), ["InvalidOption", "Till", "behaviour"])
         }
         assert.deepStrictEqual(yield* scan(tuid), [])
       })
@@ -218,9 +218,9 @@ storeSuite((name, backend) => {
     live(
       "a first state that does not fit is refused with the server and the field",
       Effect.gen(function*() {
-        const wrong = loose.behaviour({ init: Effect.succeed({ total: "0" }), handlers })
+        const wrong = untyped.behaviour({ init: Effect.succeed({ total: "0" }), handlers })
         const error = yield* Effect.flip(startWith(wrong, { tuid }))
-        assert.deepStrictEqual(told(error, "operation", "field"), ["StateError", "Till", "encode", "total"])
+        assert.deepStrictEqual(summarize(error, "operation", "field"), ["StateError", "Till", "encode", "total"])
         assert.include(error.message, "Till")
         assert.deepStrictEqual(yield* scan(tuid), [])
       })
@@ -228,9 +228,9 @@ storeSuite((name, backend) => {
     live(
       "an init that returns no effect says so",
       Effect.gen(function*() {
-        const promised = loose.behaviour({ init: async () => ({ total: 0 }), handlers })
+        const promised = untyped.behaviour({ init: async () => ({ total: 0 }), handlers })
         assert.include(
-          defectOf(yield* Effect.exit(startWith(promised, { tuid, ...fast }))),
+          defectOf(yield* Effect.exit(startWith(promised, { tuid, ...fastRestart }))),
           "init must return an Effect"
         )
       })
@@ -241,8 +241,8 @@ storeSuite((name, backend) => {
         const from = { server: "Till", tag: "Total", tuid, process: new Uint8Array(20), id: 1, sentAtMillis: 1 }
         const replies = [
           ...[undefined, null, "x", {}, { ...from, tuid: "x" }, { ...from, process: "x" }, { ...from, id: {} }]
-            .map((caller) => loose.replyTo(caller, Exit.succeed(1))),
-          ...[undefined, 5, {}].map((exit) => loose.replyTo(from, exit))
+            .map((caller) => untyped.replyTo(caller, Exit.succeed(1))),
+          ...[undefined, 5, {}].map((exit) => untyped.replyTo(from, exit))
         ]
         for (const reply of replies) {
           assert.include(defectOf(yield* Effect.exit(Tenant.transact(reply))), "Till.replyTo")
@@ -256,13 +256,13 @@ storeSuite((name, backend) => {
         const queue = Till.queue({ tuid })
         const operations: any = DgenQueue
         const items = [undefined, "abc", ["abc"], [5], [null], [new Uint16Array(2)], {}]
-        const refused = [
+        const invalid = [
           ...items.map((all) => operations.pushAll(queue, all)),
           ...[undefined, null, "5", 0, 1.5, bare].map((limit) => operations.consume(queue, limit)),
           ...[null, 5, { cursor: 5 }, { cursor: "x" }, { limit: "5" }].map((o) => operations.peekDeadLetters(queue, o)),
           ...["length", "watchPush", "delete", "deadLetterCount", "removeAll"].map((operation) => operations[operation](bare))
         ]
-        for (const transaction of refused) {
+        for (const transaction of invalid) {
           const error: any = yield* Effect.flip(Tenant.transact(transaction))
           assert.strictEqual(error.reason._tag, "InvalidArgument")
         }
@@ -280,19 +280,19 @@ storeSuite((name, backend) => {
 const badDefinitions = () => {
   const define: any = DgenServer.Service()
   const parts: any = DgenServer
-  const fine = { state: Schema.Int, messages: {} }
-  const cases: { readonly [what: string]: readonly [() => unknown, RegExp] } = {
-    "no name": [() => define(undefined, fine), /name/],
-    "an empty name": [() => define("", fine), /name/],
+  const valid = { state: Schema.Int, messages: {} }
+  const cases: { readonly [label: string]: readonly [() => unknown, RegExp] } = {
+    "no name": [() => define(undefined, valid), /name/],
+    "an empty name": [() => define("", valid), /name/],
     "no definition": [() => define("X", undefined), /X: the definition/],
     "no state": [() => define("X", { messages: {} }), /X: the state/],
     "no messages": [() => define("X", { state: Schema.Int }), /X: messages/],
     "a message of its own making": [
-      () => define("X", { ...fine, messages: { A: { payload: {} } } }),
+      () => define("X", { ...valid, messages: { A: { payload: {} } } }),
       /X: the message "A"/
     ],
     "an action that is no schema": [
-      () => define("X", { ...fine, actions: { A: 5 } }),
+      () => define("X", { ...valid, actions: { A: 5 } }),
       /X: the payload of the action "A"/
     ],
     "a message whose options are none": [() => parts.info(null), /DgenServer.info/],
@@ -300,16 +300,16 @@ const badDefinitions = () => {
     "an answer that is no schema": [() => parts.call({ success: 5 }), /DgenServer.call: success/],
     "an error that is no schema": [() => parts.call({ error: "x" }), /DgenServer.call: error/],
     "a lock that is neither": [() => parts.call({ locks: "yes" }), /DgenServer.call: locks/],
-    "no behaviour": [() => loose.behaviour(undefined), /Till: a behaviour/],
-    "no handlers": [() => loose.behaviour({ init: Effect.succeed({ total: 0 }) }), /Till: missing handler/],
-    "no init": [() => loose.behaviour({ handlers }), /Till: init/],
-    "no actions": [() => loose.layerActions(undefined), /Till: missing action handler for Print/],
-    "no handler of dead letters": [() => loose.layerDeadLetter(5), /Till: the dead-letter handler/]
+    "no behaviour": [() => untyped.behaviour(undefined), /Till: a behaviour/],
+    "no handlers": [() => untyped.behaviour({ init: Effect.succeed({ total: 0 }) }), /Till: missing handler/],
+    "no init": [() => untyped.behaviour({ handlers }), /Till: init/],
+    "no actions": [() => untyped.layerActions(undefined), /Till: missing action handler for Print/],
+    "no handler of dead letters": [() => untyped.layerDeadLetter(5), /Till: the dead-letter handler/]
   }
   describe("definitions that are none", () => {
-    for (const [what, [make, says]] of Object.entries(cases)) {
-      it(`${what}: thrown at once`, () => {
-        assert.throws(make, TypeError, says)
+    for (const [label, [make, pattern]] of Object.entries(cases)) {
+      it(`${label}: thrown at once`, () => {
+        assert.throws(make, TypeError, pattern)
       })
     }
   })

@@ -7,7 +7,7 @@ import { until } from "../../support/until.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
 import { Ledger, ledger, ledgerActions } from "./ledger.ts"
-import { testsOf } from "./support.ts"
+import { makeTests } from "./support.ts"
 
 /** A server as a program without types sees it. */
 const untyped = (server: object) =>
@@ -16,7 +16,7 @@ const untyped = (server: object) =>
 const fast = { restart: Schedule.forever }
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "server")
+  const live = makeTests(backend, "server")
 
   const start = (options: DgenServer.Options & { readonly runs?: (item: string) => void; readonly told?: any } = {}) =>
     Ledger.start(ledger(options.runs), { ...fast, tuid: ["Ledger"], ...options }).pipe(
@@ -42,14 +42,14 @@ storeSuite((name, backend) => {
           "answers many callers at once, each with its own answer",
           Effect.gen(function*() {
             const server = yield* start({ consumeK })
-            const answers = yield* Effect.forEach(
+            const replies = yield* Effect.forEach(
               Array.from({ length: 100 }, (_, i) => i),
               (i) => server.call("Append", { item: `item ${i}` }),
               { concurrency: "unbounded" }
             )
-            assert.deepStrictEqual([...answers].sort((a, b) => a - b), Array.from({ length: 100 }, (_, i) => i + 1))
+            assert.deepStrictEqual([...replies].sort((a, b) => a - b), Array.from({ length: 100 }, (_, i) => i + 1))
             const items = yield* server.call("Items")
-            answers.forEach((at, i) => assert.strictEqual(items[at - 1], `item ${i}`))
+            replies.forEach((at, i) => assert.strictEqual(items[at - 1], `item ${i}`))
           })
         )
         live(
@@ -146,18 +146,18 @@ storeSuite((name, backend) => {
         live(
           "actions run once a commit, after it, with the state of its end",
           Effect.gen(function*() {
-            const told: Array<readonly [string, number]> = []
+            const actionLog: Array<readonly [string, number]> = []
             const done = yield* Deferred.make<void>()
             const server = yield* start({
               consumeK,
               told: (item: string, state: { readonly items: ReadonlyArray<string> }) => {
-                told.push([item, state.items.length])
+                actionLog.push([item, state.items.length])
                 if (item === "c") Deferred.doneUnsafe(done, Exit.void)
               }
             })
             for (const item of ["a", "crash action", "halt", "b", "c"]) yield* server.call("Append", { item })
             yield* Deferred.await(done)
-            assert.deepStrictEqual(told, [["a", 1], ["b", 4], ["c", 5]])
+            assert.deepStrictEqual(actionLog, [["a", 1], ["b", 4], ["c", 5]])
           })
         )
       })
@@ -206,8 +206,8 @@ storeSuite((name, backend) => {
         const two = yield* start({ consumeK: 5 })
         const items = Array.from({ length: 60 }, (_, i) => `item ${i}`)
         yield* Effect.forEach(items, (item, i) => (i % 2 ? one : two).call("Append", { item }), { concurrency: 10 })
-        const kept = yield* one.call("Items")
-        assert.deepStrictEqual([...kept].sort(), [...items].sort())
+        const stored = yield* one.call("Items")
+        assert.deepStrictEqual([...stored].sort(), [...items].sort())
       })
     )
     live(
@@ -215,21 +215,21 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         yield* start()
         const { path } = yield* CurrentTenant
-        const answers = yield* Effect.gen(function*() {
+        const replies = yield* Effect.gen(function*() {
           const client = yield* Ledger.client()
           return yield* Effect.forEach(["a", "b", "c"], (item) => client.call("Append", { item }), {
             concurrency: "unbounded"
           })
         }).pipe(Effect.provide(Layer.fresh(Tenant.layer(path))))
-        assert.deepStrictEqual([...answers].sort(), [1, 2, 3])
+        assert.deepStrictEqual([...replies].sort(), [1, 2, 3])
       })
     )
     live(
       "init of a server that exists is run and ignored; reset puts it over",
       Effect.gen(function*() {
         yield* Effect.scoped(Effect.flatMap(start(), (server) => server.call("Append", { item: "old" })))
-        const kept = yield* Effect.scoped(Effect.flatMap(start(), (server) => server.call("Items")))
-        assert.deepStrictEqual(kept, ["old"])
+        const stored = yield* Effect.scoped(Effect.flatMap(start(), (server) => server.call("Items")))
+        assert.deepStrictEqual(stored, ["old"])
         const reset = yield* start({ reset: true })
         assert.deepStrictEqual(yield* reset.call("Items"), [])
       })
@@ -322,8 +322,8 @@ storeSuite((name, backend) => {
               Array.from({ length: 30_000 }, () => ["Record", { item: "x" }] as const)
             ]
           ) {
-            const together = yield* Effect.flip(server.castAll(messages))
-            assert.strictEqual(together._tag, "PayloadTooLarge")
+            const combined = yield* Effect.flip(server.castAll(messages))
+            assert.strictEqual(combined._tag, "PayloadTooLarge")
             assert.strictEqual(
               yield* Effect.flip(Tenant.transact(Ledger.castAllTx(messages))).pipe(Effect.map((e) => e._tag)),
               "PayloadTooLarge"

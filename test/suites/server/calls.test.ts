@@ -7,14 +7,14 @@ import * as DgenServer from "./hostable.ts"
 import {
   conflict,
   defectOf,
-  elsewhere,
+  otherTenantLayer,
   failureOf,
-  fast,
-  inside,
-  keysOf,
+  fastRestart,
+  inTenant,
+  serverKeys,
   scan,
-  tapped,
-  testsOf,
+  interceptedTenant,
+  makeTests,
   touches,
   until,
   waitingCalls
@@ -88,28 +88,28 @@ const board = Board.behaviour({
   }
 })
 
-const startGate = (options: DgenServer.Options = {}) => Gate.start(gate, { ...fast, tuid: ["Gate"], ...options })
-const startBoard = (options: DgenServer.Options = {}) => Board.start(board, { ...fast, tuid: ["Board"], ...options })
+const startGate = (options: DgenServer.Options = {}) => Gate.start(gate, { ...fastRestart, tuid: ["Gate"], ...options })
+const startBoard = (options: DgenServer.Options = {}) => Board.start(board, { ...fastRestart, tuid: ["Board"], ...options })
 
 /** The commits of a tenant layer that write of the gate, those that take its messages, and those that push some. */
-const counted = Effect.gen(function*() {
-  const { items, prefix } = yield* keysOf(["Gate"])
-  const isOfGate = touches(prefix)
-  const isOf = touches(items)
+const countCommits = Effect.gen(function*() {
+  const { items, prefix } = yield* serverKeys(["Gate"])
+  const touchesGate = touches(prefix)
+  const touchesQueue = touches(items)
   const counts = { takes: 0, pushes: 0, commits: 0 }
-  const tenant = yield* tapped({
+  const tenant = yield* interceptedTenant({
     after: ({ mutations }) =>
       Effect.sync(() => {
-        if (mutations.some(isOfGate)) counts.commits++
-        if (mutations.some((mutation) => mutation.op === "clear" && isOf(mutation))) counts.takes++
-        if (mutations.some((mutation) => mutation.op === "versionstampedKey" && isOf(mutation))) counts.pushes++
+        if (mutations.some(touchesGate)) counts.commits++
+        if (mutations.some((mutation) => mutation.op === "clear" && touchesQueue(mutation))) counts.takes++
+        if (mutations.some((mutation) => mutation.op === "versionstampedKey" && touchesQueue(mutation))) counts.pushes++
       })
   })
   return { counts, tenant }
 })
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "calls")
+  const live = makeTests(backend, "calls")
 
   describe(`${name}: calls`, () => {
     for (const [consumeK, commits] of [[1, 20], [5, 4], [10, 2], [100, 1]] as const) {
@@ -118,8 +118,8 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const sender = yield* startGate({ consume: false })
           yield* sender.castAll(Array.from({ length: 20 }, (_, i) => ["Note", { item: `${i}` }] as const))
-          const { counts, tenant } = yield* counted
-          const server = yield* inside(tenant)(startGate({ consumeK }))
+          const { counts, tenant } = yield* countCommits
+          const server = yield* inTenant(tenant)(startGate({ consumeK }))
           yield* until(server.queueLength, (length) => length === 0)
           yield* server.stop()
           assert.strictEqual(counts.takes, commits)
@@ -130,8 +130,8 @@ storeSuite((name, backend) => {
     live(
       "a call runs inline with consumeK 1 and an empty queue, in one commit, and else through the queue",
       Effect.gen(function*() {
-        const { counts, tenant } = yield* counted
-        const one = yield* inside(tenant)(startGate())
+        const { counts, tenant } = yield* countCommits
+        const one = yield* inTenant(tenant)(startGate())
         const started = counts.commits
         yield* one.call("Echo", { bytes: 2 })
         assert.deepStrictEqual(counts, { takes: 0, pushes: 0, commits: started })
@@ -142,7 +142,7 @@ storeSuite((name, backend) => {
         assert.strictEqual(counts.pushes, 0)
         for (const options of [{ consumeK: 2 }, { consume: false }]) {
           counts.pushes = 0
-          const other = yield* inside(tenant)(startGate(options))
+          const other = yield* inTenant(tenant)(startGate(options))
           assert.strictEqual(yield* other.call("Echo", { bytes: 2 }), "é")
           assert.strictEqual(counts.pushes, 1)
         }
@@ -156,8 +156,8 @@ storeSuite((name, backend) => {
         for (const call of [server.call, client.call]) {
           const error = yield* Effect.flip(call("Enter", { timeout: "20 millis" }))
           assert.deepInclude(error, { _tag: "CallTimeout", timeoutMillis: 20 })
-          const refused = yield* Effect.flip(call("Enter", { timeout: -1 }))
-          assert.strictEqual(refused._tag, "InvalidOption")
+          const invalid = yield* Effect.flip(call("Enter", { timeout: -1 }))
+          assert.strictEqual(invalid._tag, "InvalidOption")
           // what is no option is a payload, and there is none
           const payload = yield* Effect.flip(call("Enter", { bytes: 2 } as {}))
           assert.strictEqual(payload._tag, "InvalidPayload")
@@ -167,21 +167,21 @@ storeSuite((name, backend) => {
     live(
       "an inline call that conflicts is queued, and handled once",
       Effect.gen(function*() {
-        const { header } = yield* keysOf(["Gate"])
-        const refusals = { left: 0 }
-        const tenant = yield* tapped({
+        const { header } = yield* serverKeys(["Gate"])
+        const conflicts = { left: 0 }
+        const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
             Effect.suspend(() =>
-              refusals.left > 0 && mutations.some(touches(header)) && refusals.left-- > 0
+              conflicts.left > 0 && mutations.some(touches(header)) && conflicts.left-- > 0
                 ? Effect.fail(conflict)
                 : Effect.void
             )
         })
-        const server = yield* inside(tenant)(startGate())
-        refusals.left = 1
+        const server = yield* inTenant(tenant)(startGate())
+        conflicts.left = 1
         const call = yield* Effect.forkChild(server.call("Enter"))
         yield* until(server.state, (state) => state!.waiting.length === 1)
-        assert.strictEqual(refusals.left, 0)
+        assert.strictEqual(conflicts.left, 0)
         yield* server.cast("Leave", { as: "left" })
         assert.strictEqual(yield* Fiber.join(call), "left")
         assert.strictEqual((yield* server.state)!.waiting.length, 0)
@@ -194,14 +194,14 @@ storeSuite((name, backend) => {
           const server = yield* startGate()
           const text = "é".repeat(bytes / 2)
           const queued = yield* startGate({ consume: false })
-          const other = yield* elsewhere
-          const client = yield* inside(other)(Gate.client())
+          const other = yield* otherTenantLayer
+          const client = yield* inTenant(other)(Gate.client())
           assert.isTrue((yield* server.call("Echo", { bytes })) === text)
           assert.isTrue((yield* queued.call("Echo", { bytes })) === text)
           const several = yield* Effect.forEach([1, 2, 3], () => client.call("Echo", { bytes }), {
             concurrency: "unbounded"
           })
-          assert.isTrue(several.every((answer) => answer === text))
+          assert.isTrue(several.every((reply) => reply === text))
           assert.isTrue((yield* server.priorityCall("Echo", { bytes })) === text)
         })
       )
@@ -210,7 +210,7 @@ storeSuite((name, backend) => {
       "an answer that is too large is an error of the call, and holds nobody up",
       Effect.gen(function*() {
         const server = yield* startGate()
-        const client = yield* Effect.flatMap(elsewhere, (context) => inside(context)(Gate.client()))
+        const client = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(Gate.client()))
         for (const caller of [server, client]) {
           const error = yield* Effect.flip(caller.call("Echo", { bytes: 12_000_000 }))
           assert.strictEqual(error._tag, "HandlerCrashed")
@@ -223,7 +223,7 @@ storeSuite((name, backend) => {
       "a caller that times out, or goes, leaves nothing that waits",
       Effect.gen(function*() {
         const queued = yield* startGate({ consume: false })
-        const client = yield* Effect.flatMap(elsewhere, (context) => inside(context)(Gate.client()))
+        const client = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(Gate.client()))
         // long enough for a push on a busy machine
         const timeout = { timeout: "500 millis" } as const
         for (const caller of [queued, client]) {
@@ -254,14 +254,14 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const begun = yield* Deferred.make<void>()
           const go = yield* Deferred.make<void>()
-          const { header } = yield* keysOf(["Gate"])
-          const tenant = yield* tapped({
+          const { header } = yield* serverKeys(["Gate"])
+          const tenant = yield* interceptedTenant({
             before: ({ mutations }) =>
               mutations.some(touches(header)) && !mutations.some((m) => m.op === "add")
                 ? Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go))
                 : Effect.void
           })
-          const server = yield* inside(tenant)(startGate())
+          const server = yield* inTenant(tenant)(startGate())
           const call = yield* Effect.forkChild(server[operation]("Enter"))
           yield* Deferred.await(begun)
           yield* Fiber.interrupt(call)
@@ -274,9 +274,9 @@ storeSuite((name, backend) => {
     }
 
     describe("that are answered later", () => {
-      for (const [way, options] of Object.entries({ inline: {}, queued: { consumeK: 3 } })) {
+      for (const [mode, options] of Object.entries({ inline: {}, queued: { consumeK: 3 } })) {
         live(
-          `come back when somebody answers, with a value or the declared error (${way})`,
+          `come back when somebody answers, with a value or the declared error (${mode})`,
           Effect.gen(function*() {
             const server = yield* startGate(options)
             const first = yield* Effect.forkChild(server.call("Enter"))
@@ -294,7 +294,7 @@ storeSuite((name, backend) => {
           })
         )
         live(
-          `can be answered by their own handler (${way})`,
+          `can be answered by their own handler (${mode})`,
           Effect.gen(function*() {
             const server = yield* startGate(options)
             assert.strictEqual(yield* server.call("Self"), "from myself")
@@ -306,18 +306,18 @@ storeSuite((name, backend) => {
       live.startedOnly("calls in the host's process are inline, and end with the host")(
         "are answered by a server that has been started again meanwhile, also elsewhere",
         Effect.gen(function*() {
-          const here = yield* Gate.client()
-          const there = yield* Effect.flatMap(elsewhere, (context) => inside(context)(Gate.client()))
+          const local = yield* Gate.client()
+          const remote = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(Gate.client()))
           const calls = yield* Effect.scoped(Effect.gen(function*() {
             const server = yield* startGate()
             const calls = [
-              yield* Effect.forkDetach(here.call("Enter", undefined, { timeout: "20 seconds" })),
-              yield* Effect.forkDetach(there.call("Enter", undefined, { timeout: "20 seconds" }))
+              yield* Effect.forkDetach(local.call("Enter", undefined, { timeout: "20 seconds" })),
+              yield* Effect.forkDetach(remote.call("Enter", undefined, { timeout: "20 seconds" }))
             ]
             yield* until(server.state, (state) => state!.waiting.length === 2)
             return calls
           }))
-          const again = yield* Effect.flatMap(elsewhere, (context) => inside(context)(startGate()))
+          const again = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startGate()))
           yield* again.cast("Leave", { as: "at last" })
           assert.deepStrictEqual(yield* Effect.forEach(calls, Fiber.join), ["at last", "at last"])
         })
@@ -359,9 +359,9 @@ storeSuite((name, backend) => {
     })
 
     describe("casts of handlers", () => {
-      for (const [way, options] of Object.entries({ inline: {}, queued: { consumeK: 3 } })) {
+      for (const [mode, options] of Object.entries({ inline: {}, queued: { consumeK: 3 } })) {
         live(
-          `come to another server and to itself once, after the current message (${way})`,
+          `come to another server and to itself once, after the current message (${mode})`,
           Effect.gen(function*() {
             const gates = yield* startGate(options)
             const boards = yield* startBoard(options)

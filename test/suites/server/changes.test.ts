@@ -5,7 +5,7 @@ import { type Backend, StateCodec, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { fast, inside, keysOf, rowsUnder, tapped, testsOf, touches } from "./support.ts"
+import { fastRestart, inTenant, serverKeys, rowsUnder, interceptedTenant, makeTests, touches } from "./support.ts"
 
 const Item = Schema.Struct({ id: Schema.String, n: Schema.Int })
 type Items = ReadonlyArray<typeof Item.Type>
@@ -53,18 +53,18 @@ const shelf = (list: Items) =>
   })
 
 /** A shelf that can be started again, and what its commits ask of the store. */
-const counted = (list: Items, options: DgenServer.Options) =>
+const startMeasured = (list: Items, options: DgenServer.Options) =>
   Effect.gen(function*() {
-    const { header, prefix, state } = yield* keysOf(["Shelf"])
-    const asked: Array<Backend.Mutation> = []
-    const tenant = yield* tapped({ before: ({ mutations }) => Effect.sync(() => void asked.push(...mutations)) })
-    const within = (key: Uint8Array) => (mutation: Backend.Mutation) =>
+    const { header, prefix, state } = yield* serverKeys(["Shelf"])
+    const requested: Array<Backend.Mutation> = []
+    const tenant = yield* interceptedTenant({ before: ({ mutations }) => Effect.sync(() => void requested.push(...mutations)) })
+    const isUnder = (key: Uint8Array) => (mutation: Backend.Mutation) =>
       mutation.op === "clearRange"
         ? Buffer.from(mutation.begin).subarray(0, key.length).equals(Buffer.from(key))
         : touches(key)(mutation)
     let scope = yield* Scope.fork(yield* Effect.scope)
     const open = Effect.suspend(() =>
-      inside(tenant)(Shelf.start(shelf(list), { ...fast, tuid: ["Shelf"], ...options }))
+      inTenant(tenant)(Shelf.start(shelf(list), { ...fastRestart, tuid: ["Shelf"], ...options }))
         .pipe(Effect.provideService(Scope.Scope, scope))
     )
     let server = yield* open
@@ -80,19 +80,19 @@ const counted = (list: Items, options: DgenServer.Options) =>
       /** How many keys of the state, heads, and other keys of the server a call sets and clears. */
       cost: <A, E>(call: Effect.Effect<A, E>) =>
         Effect.gen(function*() {
-          asked.length = 0
+          requested.length = 0
           yield* call
-          const ofState = asked.filter(within(state))
-          const heads = asked.filter(within(header)).length
-          const others = asked.filter(within(prefix)).length - ofState.length - heads
-          const clears = ofState.filter((mutation) => mutation.op.startsWith("clear")).length
-          return { sets: ofState.length - clears, clears, heads, others }
+          const stateMutations = requested.filter(isUnder(state))
+          const headers = requested.filter(isUnder(header)).length
+          const others = requested.filter(isUnder(prefix)).length - stateMutations.length - headers
+          const clears = stateMutations.filter((mutation) => mutation.op.startsWith("clear")).length
+          return { sets: stateMutations.length - clears, clears, heads: headers, others }
         })
     }
   })
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "changes")
+  const live = makeTests(backend, "changes")
   describe(`${name}: changes of a state`, () => {
     for (const [consumeK, cache] of [[1, true], [1, false], [5, true], [5, false]] as const) {
       // through the queue, a call adds: the item, its counter and the caller's key; and takes all of them away
@@ -100,7 +100,7 @@ storeSuite((name, backend) => {
       live.startedOnly("a hosted batch clears the ready marker, which conflicts with senders", consumeK === 5)(
         `are all that is written, and a restart shows the same order (consumeK ${consumeK}, cache ${cache})`,
         Effect.gen(function*() {
-          const shelf = yield* counted(items("a", "b", "c"), { consumeK, cache })
+          const shelf = yield* startMeasured(items("a", "b", "c"), { consumeK, cache })
           const steps: ReadonlyArray<readonly [string, { readonly sets: number; readonly clears: number }]> = [
             // one place
             ["c a b", { sets: 1, clears: 0 }],
@@ -114,24 +114,24 @@ storeSuite((name, backend) => {
           ]
           for (const [order, cost] of steps) {
             const ids = order.split(" ")
-            assert.deepStrictEqual(yield* shelf.cost(shelf.server.call("Order", ids)), { ...cost, heads: 1, others })
+            assert.deepStrictEqual(yield* shelf.cost(shelf.server.call("Order", ids)), { ...cost, headers: 1, others })
             yield* shelf.restart
             assert.deepStrictEqual(yield* shelf.server.call("Ids"), ids)
           }
           // nothing changes: nothing of the state is written
-          const nothing = { sets: 0, clears: 0, heads: 0, others }
+          const nothing = { sets: 0, clears: 0, headers: 0, others }
           assert.deepStrictEqual(yield* shelf.cost(shelf.server.call("Ids")), nothing)
-          assert.deepStrictEqual(yield* shelf.cost(shelf.server.call("Count")), { ...nothing, sets: 1, heads: 1 })
+          assert.deepStrictEqual(yield* shelf.cost(shelf.server.call("Count")), { ...nothing, sets: 1, headers: 1 })
         })
       )
     }
     live.slow(
       "of one item cost the same among 10 and among 100,000",
       Effect.gen(function*() {
-        const shelf = yield* counted([], { consumeK: 1 })
+        const shelf = yield* startMeasured([], { consumeK: 1 })
         yield* shelf.server.call("Grow", 10)
         const few = yield* shelf.cost(shelf.server.call("Touch", 5))
-        assert.deepStrictEqual(few, { sets: 1, clears: 0, heads: 1, others: 0 })
+        assert.deepStrictEqual(few, { sets: 1, clears: 0, headers: 1, others: 0 })
         for (let n = 10; n < 100_000; n += Math.min(10_000, 100_000 - n)) {
           yield* shelf.server.call("Grow", Math.min(10_000, 100_000 - n), { timeout: "30 seconds" })
         }
@@ -142,7 +142,7 @@ storeSuite((name, backend) => {
     live(
       "to two items with one id are refused before the commit, and the state stays",
       Effect.gen(function*() {
-        const shelf = yield* counted(items("a"), { consumeK: 1, deadLetterThreshold: 1 })
+        const shelf = yield* startMeasured(items("a"), { consumeK: 1, deadLetterThreshold: 1 })
         const error = yield* Effect.flip(shelf.server.call("Twice", "b"))
         assert.strictEqual(error._tag, "DeadLettered")
         assert.include(error.message, "two items have the id \"b\"")
@@ -153,13 +153,13 @@ storeSuite((name, backend) => {
       live(
         `of a text of ${bytes} bytes, and back to a small one`,
         Effect.gen(function*() {
-          const shelf = yield* counted([], { consumeK: 1, cache: false })
+          const shelf = yield* startMeasured([], { consumeK: 1, cache: false })
           yield* shelf.server.call("Text", bytes)
           yield* shelf.restart
           assert.strictEqual(yield* shelf.server.call("Text", 3), bytes)
           yield* shelf.restart
           assert.strictEqual(yield* shelf.server.call("Text", 0), 3)
-          const { state } = yield* keysOf(["Shelf"])
+          const { state } = yield* serverKeys(["Shelf"])
           assert.isBelow((yield* rowsUnder(state)).length, 8)
         })
       )
@@ -211,7 +211,7 @@ storeSuite((name, backend) => {
           }
         })
         for (const cache of [true, false]) {
-          const box = yield* Box.start(behaviour, { ...fast, tuid: ["Box"], cache, reset: true })
+          const box = yield* Box.start(behaviour, { ...fastRestart, tuid: ["Box"], cache, reset: true })
           for (const n of [1, 2, 3]) assert.deepStrictEqual(yield* box.call("Put", value(n)), value(n - 1))
           assert.deepStrictEqual(yield* box.call("Get"), value(3))
           assert.deepStrictEqual(yield* box.state, value(3))
@@ -237,13 +237,13 @@ storeSuite((name, backend) => {
                 Ids: (_, state) => DgenServer.reply(state.list.map((item) => item.id), state)
               }
             }),
-            { ...fast, tuid: ["Deployed"] }
+            { ...fastRestart, tuid: ["Deployed"] }
           )
         }
         const { path } = yield* CurrentTenant
         const split = Schema.Array(Item)
         const whole = StateCodec.term(split)
-        const { state } = yield* keysOf(["Deployed"])
+        const { state } = yield* serverKeys(["Deployed"])
         const expected: Array<string> = []
         for (const [schema, id] of [[whole, "a"], [split, "b"], [whole, "c"], [split, "d"]] as const) {
           const before = (yield* rowsUnder(state)).length

@@ -2,34 +2,34 @@
 import { Effect, Schema } from "effect"
 import { hostileValues } from "../../support/hostileValues.ts"
 import * as DgenServer from "./hostable.ts"
-import { fast } from "./support.ts"
+import { fastRestart } from "./support.ts"
 
-const named = { payload: Schema.String }
+const namePayload = { payload: Schema.String }
 
 export class Bomb extends DgenServer.Service<Bomb>()("Bomb", {
   state: Schema.Struct({ handled: Schema.Int }),
   messages: {
-    Boom: DgenServer.call(named),
-    Drop: DgenServer.cast(named),
-    Hint: DgenServer.info(named),
-    Hold: DgenServer.call({ ...named, locks: true }),
-    Act: DgenServer.call(named),
-    Leave: DgenServer.call(named),
+    Boom: DgenServer.call(namePayload),
+    Drop: DgenServer.cast(namePayload),
+    Hint: DgenServer.info(namePayload),
+    Hold: DgenServer.call({ ...namePayload, locks: true }),
+    Act: DgenServer.call(namePayload),
+    Leave: DgenServer.call(namePayload),
     Ping: DgenServer.call({ success: Schema.Int })
   },
   actions: { Burst: Schema.String, Done: Schema.String }
 }) {}
 
-const explode = (name: string): never => {
+const throwHostileValue = (name: string): never => {
   throw hostileValues[name]!()
 }
 
-export const bomb = Bomb.behaviour({
+export const crashBehaviour = Bomb.behaviour({
   init: Effect.succeed({ handled: 0 }),
   handlers: {
-    Boom: explode,
-    Drop: explode,
-    Hint: explode,
+    Boom: throwHostileValue,
+    Drop: throwHostileValue,
+    Hint: throwHostileValue,
     Hold: (_, state) => DgenServer.lock(state),
     Act: (name, { handled }) =>
       DgenServer.reply(undefined, { handled: handled + 1 }, [Bomb.action("Done", name), Bomb.action("Burst", name)]),
@@ -39,24 +39,24 @@ export const bomb = Bomb.behaviour({
 })
 
 /** Starts the server; `done` hears of actions, `buried` of dead letters before their handler dies. */
-export const startBomb = (
+export const startCrashServer = (
   options: DgenServer.Options = {},
-  { buried = () => {}, done = () => {} }: {
-    readonly done?: (name: string) => void
-    readonly buried?: (letter: DgenServer.DeadLetter) => void
+  { onDeadLetter = () => {}, onAction = () => {} }: {
+    readonly onAction?: (name: string) => void
+    readonly onDeadLetter?: (letter: DgenServer.DeadLetter) => void
   } = {}
 ) =>
-  Bomb.start(bomb, { ...fast, tuid: ["Bomb"], ...options }).pipe(
+  Bomb.start(crashBehaviour, { ...fastRestart, tuid: ["Bomb"], ...options }).pipe(
     Effect.provide([
       Bomb.layerActions({
-        Burst: (name) => Effect.sync(() => explode(name)),
-        Done: (name) => Effect.sync(() => done(name))
+        Burst: (name) => Effect.sync(() => throwHostileValue(name)),
+        Done: (name) => Effect.sync(() => onAction(name))
       }),
-      Bomb.layerLocked({ Hold: (name) => Effect.sync(() => explode(name)) }),
+      Bomb.layerLocked({ Hold: (name) => Effect.sync(() => throwHostileValue(name)) }),
       Bomb.layerDeadLetter((letter) =>
         Effect.sync(() => {
-          buried(letter)
-          explode(String(letter.payload))
+          onDeadLetter(letter)
+          throwHostileValue(String(letter.payload))
         })
       )
     ])

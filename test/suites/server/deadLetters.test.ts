@@ -3,8 +3,8 @@ import { assert, describe } from "@effect/vitest"
 import { Context, DateTime, Effect, Layer } from "effect"
 import { type DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { grains, Mill, type Run, startMill } from "./failureServer.ts"
-import { elsewhere, failureOf, inside, keptLogs, scan, testsOf, until, waitingCalls } from "./support.ts"
+import { submitMessages, Mill, type Run, startFailureServer } from "./failureServer.ts"
+import { otherTenantLayer, failureOf, inTenant, captureLogs, scan, makeTests, until, waitingCalls } from "./support.ts"
 
 const queue = Mill.queue()
 const peek = (options?: Parameters<typeof DgenQueue.peekDeadLetters>[1]) =>
@@ -12,28 +12,28 @@ const peek = (options?: Parameters<typeof DgenQueue.peekDeadLetters>[1]) =>
 const count = Tenant.transact(DgenQueue.deadLetterCount(queue))
 const requeue = (id: string) => Tenant.transact(DgenQueue.requeue(queue, id))
 const remove = (id: string) => Tenant.transact(DgenQueue.remove(queue, id))
-const logOf = Effect.map(Effect.flatMap(Mill.client(), (client) => client.state), (state) => state?.log ?? [])
+const readLog = Effect.map(Effect.flatMap(Mill.client(), (client) => client.state), (state) => state?.log ?? [])
 
 const names = (letters: ReadonlyArray<DgenQueue.DeadLetter>) =>
   letters.map(({ payload }) => (payload as { readonly item: string }).item)
 
 /** Makes dead letters of so many messages, and waits until they are. */
-const kill = (items: ReadonlyArray<string>, does = "broken") =>
+const makeDeadLetters = (items: ReadonlyArray<string>, does = "broken") =>
   Effect.scoped(Effect.gen(function*() {
-    const server = yield* startMill({ deadLetterThreshold: 1, consumeK: 5 })
-    yield* server.castAll(grains(...items.map((item) => [item, does] as const)))
+    const server = yield* startFailureServer({ deadLetterThreshold: 1, consumeK: 5 })
+    yield* server.castAll(submitMessages(...items.map((item) => [item, does] as const)))
     yield* until(count, (count) => count === items.length)
   }))
 
 /** Where the handler of dead letters writes: a service that only it has. */
-class Desk extends Context.Service<Desk, { readonly put: (letter: DgenServer.DeadLetter) => Effect.Effect<void> }>()(
+class Sink extends Context.Service<Sink, { readonly put: (letter: DgenServer.DeadLetter) => Effect.Effect<void> }>()(
   "Desk"
 ) {}
 
-const isNotFound = (error: { readonly _tag: string }) => assert.strictEqual(error._tag, "DeadLetterNotFound")
+const assertNotFound = (error: { readonly _tag: string }) => assert.strictEqual(error._tag, "DeadLetterNotFound")
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "dead letters")
+  const live = makeTests(backend, "dead letters")
 
   describe(`${name}: dead letters`, () => {
     for (const threshold of [1, 2, 3]) {
@@ -41,11 +41,11 @@ storeSuite((name, backend) => {
         `are messages that failed ${threshold} times: queued, inline, and of another tenant layer`,
         Effect.gen(function*() {
           const runs: Array<Run> = []
-          const logs = keptLogs()
-          const server = yield* startMill({ deadLetterThreshold: threshold }, runs).pipe(Effect.provide(logs.layer))
-          const here = yield* Mill.client()
-          const there = yield* Effect.flatMap(elsewhere, (context) => inside(context)(Mill.client()))
-          for (const [item, caller] of [["inline", server], ["queued", here], ["elsewhere", there]] as const) {
+          const logs = captureLogs()
+          const server = yield* startFailureServer({ deadLetterThreshold: threshold }, runs).pipe(Effect.provide(logs.layer))
+          const local = yield* Mill.client()
+          const remote = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(Mill.client()))
+          for (const [item, caller] of [["inline", server], ["queued", local], ["elsewhere", remote]] as const) {
             const error: any = yield* Effect.flip(caller.call("Ask", { item, does: "crash" })).pipe(
               Effect.provide(logs.layer)
             )
@@ -71,9 +71,9 @@ storeSuite((name, backend) => {
       "keep payload, attempts, time and cause, whatever is started and stopped",
       Effect.gen(function*() {
         const before = yield* DateTime.now
-        yield* kill(["a"])
+        yield* makeDeadLetters(["a"])
         const after = yield* DateTime.now
-        yield* Effect.scoped(Effect.flatMap(startMill(), (server) => server.call("Log")))
+        yield* Effect.scoped(Effect.flatMap(startFailureServer(), (server) => server.call("Log")))
         const [letter] = yield* peek()
         assert.strictEqual(letter!.tag, "Grind")
         assert.deepStrictEqual(letter!.payload, { item: "a", does: "broken" })
@@ -85,22 +85,22 @@ storeSuite((name, backend) => {
     )
 
     describe("and their handler", () => {
-      const told = (letters: Array<DgenServer.DeadLetter>, crash = false) =>
+      const layerRecording = (letters: Array<DgenServer.DeadLetter>, crash = false) =>
         Mill.layerDeadLetter((letter) =>
-          Effect.flatMap(Desk, (desk) =>
+          Effect.flatMap(Sink, (sink) =>
             crash && letters.length === 0
-              ? Effect.andThen(desk.put(letter), Effect.die(new Error("the desk is full")))
-              : desk.put(letter))
+              ? Effect.andThen(sink.put(letter), Effect.die(new Error("the desk is full")))
+              : sink.put(letter))
         ).pipe(
-          Layer.provide(Layer.succeed(Desk, { put: (letter) => Effect.sync(() => void letters.push(letter)) }))
+          Layer.provide(Layer.succeed(Sink, { put: (letter) => Effect.sync(() => void letters.push(letter)) }))
         )
 
       live(
         "it is given the message, with what a handler knows of it",
         Effect.gen(function*() {
           const letters: Array<DgenServer.DeadLetter> = []
-          const server = yield* startMill({ deadLetterThreshold: 2 }).pipe(Effect.provide(told(letters)))
-          yield* server.castAll(grains(["a", "crash"], ["b", "crash"]))
+          const server = yield* startFailureServer({ deadLetterThreshold: 2 }).pipe(Effect.provide(layerRecording(letters)))
+          yield* server.castAll(submitMessages(["a", "crash"], ["b", "crash"]))
           yield* Effect.flip(server.call("Ask", { item: "c", does: "crash" }))
           yield* until(Effect.sync(() => letters.length), (length) => length === 3)
           assert.deepStrictEqual(
@@ -127,7 +127,7 @@ storeSuite((name, backend) => {
         "it is told of what cannot be read, too",
         Effect.gen(function*() {
           const letters: Array<DgenServer.DeadLetter> = []
-          yield* startMill({ deadLetterThreshold: 1 }).pipe(Effect.provide(told(letters)))
+          yield* startFailureServer({ deadLetterThreshold: 1 }).pipe(Effect.provide(layerRecording(letters)))
           yield* Tenant.transact(DgenQueue.pushAll(queue, [Uint8Array.of(0xc1)]))
           yield* until(Effect.sync(() => letters.length), (length) => length === 1)
           assert.strictEqual(letters[0]!.attempts, 1)
@@ -138,12 +138,12 @@ storeSuite((name, backend) => {
         "a crash of it is logged; the consumer and the letter live on",
         Effect.gen(function*() {
           const letters: Array<DgenServer.DeadLetter> = []
-          const logs = keptLogs()
-          const server = yield* startMill({ deadLetterThreshold: 1 }).pipe(
-            Effect.provide(Layer.merge(told(letters, true), logs.layer))
+          const logs = captureLogs()
+          const server = yield* startFailureServer({ deadLetterThreshold: 1 }).pipe(
+            Effect.provide(Layer.merge(layerRecording(letters, true), logs.layer))
           )
-          yield* server.castAll(grains(["a", "crash"], ["b", "crash"], "c"))
-          yield* until(logOf, (log) => log.length === 1)
+          yield* server.castAll(submitMessages(["a", "crash"], ["b", "crash"], "c"))
+          yield* until(readLog, (log) => log.length === 1)
           yield* until(Effect.sync(() => letters.length), (length) => length === 2)
           assert.strictEqual(logs.count("the desk is full"), 1)
           assert.strictEqual(yield* count, 2)
@@ -156,7 +156,7 @@ storeSuite((name, backend) => {
         "are listed in pages, oldest first, and counted",
         Effect.gen(function*() {
           const items = Array.from({ length: 25 }, (_, i) => `${i}`)
-          yield* kill(items)
+          yield* makeDeadLetters(items)
           assert.deepStrictEqual(names(yield* peek()), items)
           const pages: Array<ReadonlyArray<string>> = []
           let cursor: string | undefined
@@ -184,7 +184,7 @@ storeSuite((name, backend) => {
       live(
         "refuse to be listed after an id that is none; one that is gone is as good as any",
         Effect.gen(function*() {
-          yield* kill(["a", "b", "c"])
+          yield* makeDeadLetters(["a", "b", "c"])
           for (const cursor of ["", "nope", 7 as any]) {
             const error = yield* Effect.flip(peek({ cursor }))
             assert.strictEqual(error.reason._tag, "InvalidArgument")
@@ -197,23 +197,23 @@ storeSuite((name, backend) => {
       live(
         "go back to the tail of the queue with no attempts behind them, and are handled",
         Effect.gen(function*() {
-          yield* kill(["a", "b", "c"])
+          yield* makeDeadLetters(["a", "b", "c"])
           const [first] = yield* peek()
           let isBroken = true
           const runs: Array<Run> = []
-          const sender = yield* startMill({ consume: false })
-          yield* sender.castAll(grains("waits"))
+          const sender = yield* startFailureServer({ consume: false })
+          yield* sender.castAll(submitMessages("waits"))
           yield* requeue(first!.id)
           assert.strictEqual(yield* sender.queueLength, 2)
           assert.strictEqual(yield* count, 2)
           isBroken = false
-          yield* startMill({}, runs, () => isBroken)
-          assert.deepStrictEqual(yield* until(logOf, (log) => log.length === 2), ["waits", "a"])
+          yield* startFailureServer({}, runs, () => isBroken)
+          assert.deepStrictEqual(yield* until(readLog, (log) => log.length === 2), ["waits", "a"])
           assert.deepStrictEqual(runs, [{ item: "waits", attempt: 1 }, { item: "a", attempt: 1 }])
           // a server that waits is woken
           const [second] = yield* peek()
           yield* requeue(second!.id)
-          assert.deepStrictEqual(yield* until(logOf, (log) => log.length === 3), ["waits", "a", "b"])
+          assert.deepStrictEqual(yield* until(readLog, (log) => log.length === 3), ["waits", "a", "b"])
           assert.deepStrictEqual(names(yield* peek()), ["c"])
         })
       )
@@ -222,11 +222,11 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           let isBroken = true
           const runs: Array<Run> = []
-          const server = yield* startMill({ deadLetterThreshold: 2 }, runs, () => isBroken)
+          const server = yield* startFailureServer({ deadLetterThreshold: 2 }, runs, () => isBroken)
           yield* Effect.flip(server.call("Ask", { item: "a", does: "broken" }))
           isBroken = false
           yield* Effect.flatMap(peek(), ([letter]) => requeue(letter!.id))
-          assert.deepStrictEqual(yield* until(logOf, (log) => log.length === 1), ["a"])
+          assert.deepStrictEqual(yield* until(readLog, (log) => log.length === 1), ["a"])
           assert.deepStrictEqual(runs.map(({ attempt }) => attempt), [1, 2, 1])
           assert.strictEqual(yield* count, 0)
         })
@@ -235,8 +235,8 @@ storeSuite((name, backend) => {
         "that fail again die again, at the full threshold",
         Effect.gen(function*() {
           const runs: Array<Run> = []
-          const server = yield* startMill({ deadLetterThreshold: 2 }, runs)
-          yield* server.castAll(grains(["a", "crash"]))
+          const server = yield* startFailureServer({ deadLetterThreshold: 2 }, runs)
+          yield* server.castAll(submitMessages(["a", "crash"]))
           const [letter] = yield* until(peek(), (letters) => letters.length === 1)
           yield* requeue(letter!.id)
           const [again] = yield* until(peek(), (letters) => letters.length === 1 && letters[0]!.id !== letter!.id)
@@ -247,7 +247,7 @@ storeSuite((name, backend) => {
       live(
         "are requeued and deleted with their transaction, or not at all",
         Effect.gen(function*() {
-          yield* kill(["a", "b"])
+          yield* makeDeadLetters(["a", "b"])
           const [a, b] = yield* peek()
           const both = Effect.andThen(
             DgenQueue.requeue(queue, a!.id),
@@ -265,7 +265,7 @@ storeSuite((name, backend) => {
         "requeueAll moves every dead letter to the queue and returns the count",
         Effect.gen(function*() {
           const items = Array.from({ length: 105 }, (_, i) => `${i}`)
-          yield* kill(items)
+          yield* makeDeadLetters(items)
           assert.strictEqual(yield* DgenQueue.requeueAll(queue), 105)
           assert.strictEqual(yield* count, 0)
           assert.strictEqual(yield* Tenant.transact(DgenQueue.length(queue)), 105)
@@ -277,7 +277,7 @@ storeSuite((name, backend) => {
       live(
         "are deleted and purged",
         Effect.gen(function*() {
-          yield* kill(["a", "b", "c"])
+          yield* makeDeadLetters(["a", "b", "c"])
           const [a] = yield* peek()
           yield* remove(a!.id)
           assert.deepStrictEqual(names(yield* peek()), ["b", "c"])
@@ -286,31 +286,31 @@ storeSuite((name, backend) => {
           assert.deepStrictEqual(yield* peek(), [])
           assert.strictEqual(yield* count, 0)
           assert.isFalse((yield* scan(["Mill"])).some(([kind]) => kind === "dead" || kind === "deadCount"))
-          yield* kill(["d"])
+          yield* makeDeadLetters(["d"])
           assert.strictEqual(yield* count, 1)
         })
       )
       live(
         "are not found under ids that are none, or no longer",
         Effect.gen(function*() {
-          yield* kill(["a"])
+          yield* makeDeadLetters(["a"])
           const [a] = yield* peek()
           const other = `${a!.id.slice(0, -1)}f`
           for (
             const id of ["", "nope", other, "f".repeat(24), a!.id.toUpperCase() + "0", 7, undefined, {}] as Array<any>
           ) {
-            isNotFound(yield* Effect.flip(requeue(id)))
-            isNotFound(yield* Effect.flip(remove(id)))
+            assertNotFound(yield* Effect.flip(requeue(id)))
+            assertNotFound(yield* Effect.flip(remove(id)))
           }
-          isNotFound(
+          assertNotFound(
             yield* Effect.flip(
               Tenant.transact(DgenQueue.requeue(Mill.queue({ tuid: ["other"] }), a!.id))
             )
           )
           assert.deepStrictEqual(yield* scan(["other"]), [])
           yield* remove(a!.id)
-          isNotFound(yield* Effect.flip(remove(a!.id)))
-          isNotFound(yield* Effect.flip(requeue(a!.id)))
+          assertNotFound(yield* Effect.flip(remove(a!.id)))
+          assertNotFound(yield* Effect.flip(requeue(a!.id)))
           assert.strictEqual(yield* count, 0)
         })
       )
@@ -319,7 +319,7 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const item = "é".repeat(1_500_000)
           let isBroken = true
-          const server = yield* startMill({ deadLetterThreshold: 2 }, [], () => isBroken)
+          const server = yield* startFailureServer({ deadLetterThreshold: 2 }, [], () => isBroken)
           const call = yield* Effect.forkChild(
             server.call("Ask", { item, does: "broken" }, { timeout: "20 seconds" })
           )
@@ -328,7 +328,7 @@ storeSuite((name, backend) => {
           assert.isTrue((letter!.payload as any).item === item)
           isBroken = false
           yield* requeue(letter!.id)
-          assert.deepStrictEqual(yield* until(logOf, (log) => log.length === 1), [item.slice(0, 20)])
+          assert.deepStrictEqual(yield* until(readLog, (log) => log.length === 1), [item.slice(0, 20)])
         })
       )
       live(

@@ -4,11 +4,11 @@ import { Effect, Schema } from "effect"
 import { Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { fast, testsOf, until } from "./support.ts"
+import { fastRestart, makeTests, until } from "./support.ts"
 
 class Refused extends Schema.TaggedError<Refused>()("Refused", { at: Schema.Struct({ x: Schema.Int }) }) {}
 
-const Form = Schema.Union([Schema.Struct({ a: Schema.Int }), Schema.Struct({ a: Schema.Int, b: Schema.Int })])
+const Variant = Schema.Union([Schema.Struct({ a: Schema.Int }), Schema.Struct({ a: Schema.Int, b: Schema.Int })])
 const payload = { by: Schema.Int, deep: Schema.Struct({ n: Schema.Int }) }
 
 class Sieve extends DgenServer.Service<Sieve>()("Sieve", {
@@ -18,7 +18,7 @@ class Sieve extends DgenServer.Service<Sieve>()("Sieve", {
     Refuse: DgenServer.call({ error: Refused }),
     Put: DgenServer.cast({ payload }),
     Tell: DgenServer.info({ payload }),
-    Either: DgenServer.call({ payload: Form, success: Form }),
+    Either: DgenServer.call({ payload: Variant, success: Variant }),
     Misfit: DgenServer.call()
   }
 }) {}
@@ -27,33 +27,33 @@ const seen = (state: { readonly seen: ReadonlyArray<string> }, value: unknown) =
   seen: [...state.seen, JSON.stringify(value)]
 })
 
-const sieve = Sieve.behaviour({
+const behaviour = Sieve.behaviour({
   init: Effect.succeed({ seen: [] }),
   handlers: {
     Ask: (payload, state) => DgenServer.reply({ ...payload, more: true }, seen(state, payload)),
-    Refuse: () => Effect.fail(new Refused({ at: more({ x: 1 }) })),
+    Refuse: () => Effect.fail(new Refused({ at: withExcess({ x: 1 }) })),
     Put: (payload, state) => DgenServer.noReply(seen(state, payload)),
     Tell: (payload, state) => DgenServer.noReply(seen(state, payload)),
     Either: (payload, state) => DgenServer.reply(payload, seen(state, payload)),
-    Misfit: (_, state) => DgenServer.reply(undefined, more(state))
+    Misfit: (_, state) => DgenServer.reply(undefined, withExcess(state))
   }
 })
 
 /** As an object that was read from somewhere has. */
-const more = <O extends object>(value: O): O => ({ ...value, more: { of: "it" } })
+const withExcess = <O extends object>(value: O): O => ({ ...value, more: { of: "it" } })
 
-const sent = more({ by: 1, deep: more({ n: 2 }) })
-const taken = { by: 1, deep: { n: 2 } }
+const sent = withExcess({ by: 1, deep: withExcess({ n: 2 }) })
+const stripped = { by: 1, deep: { n: 2 } }
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "excess")
+  const live = makeTests(backend, "excess")
 
   describe(`${name}: properties that a schema does not have`, () => {
     for (const consumeK of [1, 5]) {
       live(
         `are left out of payloads and answers, on every way (consumeK ${consumeK})`,
         Effect.gen(function*() {
-          const server = yield* Sieve.start(sieve, { ...fast, tuid: ["Sieve"], consumeK })
+          const server = yield* Sieve.start(behaviour, { ...fastRestart, tuid: ["Sieve"], consumeK })
           const client = yield* Sieve.client()
           assert.deepStrictEqual(yield* server.call("Ask", sent), { by: 1 })
           assert.deepStrictEqual(yield* client.call("Ask", sent), { by: 1 })
@@ -66,7 +66,7 @@ storeSuite((name, backend) => {
           yield* until(server.queueLength, (length) => length === 0)
           assert.deepStrictEqual(
             (yield* server.state)?.seen.map((text) => JSON.parse(text)),
-            Array.from({ length: 9 }, () => taken)
+            Array.from({ length: 9 }, () => stripped)
           )
           const error = yield* Effect.flip(server.call("Refuse"))
           assert.deepStrictEqual(error._tag === "Refused" ? { ...error.at } : error, { x: 1 })
@@ -76,16 +76,16 @@ storeSuite((name, backend) => {
     live(
       "tell the members of a union apart where they belong to one",
       Effect.gen(function*() {
-        const server = yield* Sieve.start(sieve, { ...fast, tuid: ["Sieve"] })
+        const server = yield* Sieve.start(behaviour, { ...fastRestart, tuid: ["Sieve"] })
         yield* server.call("Either", { a: 1 })
-        yield* server.call("Either", more({ a: 1 }))
+        yield* server.call("Either", withExcess({ a: 1 }))
         assert.deepStrictEqual((yield* server.state)?.seen, ["{\"a\":1}", "{\"a\":1}"])
       })
     )
     live(
       "are refused in a state, where they would be lost without a word",
       Effect.gen(function*() {
-        const server = yield* Sieve.start(sieve, { ...fast, tuid: ["Sieve"], deadLetterThreshold: 1 })
+        const server = yield* Sieve.start(behaviour, { ...fastRestart, tuid: ["Sieve"], deadLetterThreshold: 1 })
         const error = yield* Effect.flip(server.call("Misfit"))
         assert.strictEqual(error._tag, "DeadLettered")
         assert.include(error.message, "more")

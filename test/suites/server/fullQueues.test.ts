@@ -4,7 +4,7 @@ import { Effect, Fiber, Latch, Schema } from "effect"
 import { Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { elsewhere, fast, inside, keptLogs, keysOf, rowsUnder, scan, tapped, testsOf, until } from "./support.ts"
+import { otherTenantLayer, fastRestart, inTenant, captureLogs, serverKeys, rowsUnder, scan, interceptedTenant, makeTests, until } from "./support.ts"
 
 const messages = {
   Keep: DgenServer.cast({ payload: { item: Schema.String } }),
@@ -20,17 +20,17 @@ class SmallHosted
 {}
 class Wide extends DgenServer.Service<Wide>()("Wide", { state, messages: { Keep: messages.Keep } }) {}
 
-type Own = { readonly castSelfTx: typeof Small.castSelfTx }
-const handlers = (own: Own) => ({
-  Keep: ({ item }: { readonly item: string }, kept: ReadonlyArray<string>) => DgenServer.noReply([...kept, item]),
-  Ask: ({ item }: { readonly item: string }, kept: ReadonlyArray<string>) =>
-    DgenServer.reply(kept.length + 1, [...kept, item]),
-  Twice: ({ item }: { readonly item: string }, kept: ReadonlyArray<string>) =>
+type SelfSender = { readonly castSelfTx: typeof Small.castSelfTx }
+const handlers = (self: SelfSender) => ({
+  Keep: ({ item }: { readonly item: string }, items: ReadonlyArray<string>) => DgenServer.noReply([...items, item]),
+  Ask: ({ item }: { readonly item: string }, items: ReadonlyArray<string>) =>
+    DgenServer.reply(items.length + 1, [...items, item]),
+  Twice: ({ item }: { readonly item: string }, items: ReadonlyArray<string>) =>
     Effect.as(
-      Effect.orDie(Effect.forEach([1, 2, 3, 4], (i) => own.castSelfTx("Keep", { item: `${item} ${i}` }))),
-      DgenServer.noReply(kept)
+      Effect.orDie(Effect.forEach([1, 2, 3, 4], (i) => self.castSelfTx("Keep", { item: `${item} ${i}` }))),
+      DgenServer.noReply(items)
     ),
-  Work: (_: unknown, kept: ReadonlyArray<string>) => DgenServer.lock(kept)
+  Work: (_: unknown, items: ReadonlyArray<string>) => DgenServer.lock(items)
 })
 const small = Small.behaviour({ init: Effect.succeed([]), handlers: handlers(Small) })
 const noLocks = { Work: () => Effect.succeed(DgenServer.noReply([])) }
@@ -54,10 +54,10 @@ const sender = (runs: Array<number>) =>
   Sender.behaviour({
     init: Effect.succeed([]),
     handlers: {
-      Note: ({ item }, kept) => DgenServer.noReply([...kept, item]),
-      Send: ({ how, item }, kept, { attempt }) => {
+      Note: ({ item }, items) => DgenServer.noReply([...items, item]),
+      Send: ({ how, item }, items, { attempt }) => {
         runs.push(attempt)
-        const sent = Effect.as(send(item), DgenServer.noReply([...kept, item]))
+        const sent = Effect.as(send(item), DgenServer.noReply([...items, item]))
         return Effect.catch(sent, (error) =>
           how === "die"
             ? Effect.die(error)
@@ -67,24 +67,24 @@ const sender = (runs: Array<number>) =>
             ? Effect.fail(error) as Effect.Effect<never>
             : Effect.die(new AggregateError([new Error("other"), error], "several")))
       },
-      SendCall: ({ item }, kept) =>
-        Effect.as(Effect.orDie(send(item)), DgenServer.reply(kept.length + 1, [...kept, item])),
-      Declared: (_, kept) =>
+      SendCall: ({ item }, items) =>
+        Effect.as(Effect.orDie(send(item)), DgenServer.reply(items.length + 1, [...items, item])),
+      Declared: (_, items) =>
         Effect.catch(
-          Effect.as(send("declared"), DgenServer.reply(undefined, kept)),
+          Effect.as(send("declared"), DgenServer.reply(undefined, items)),
           (error) => error._tag === "QueueFull" ? Effect.fail(error) : Effect.die(error)
         ),
-      Locked: (_, kept) => DgenServer.lock(kept)
+      Locked: (_, items) => DgenServer.lock(items)
     }
   })
 
 const noLock = Sender.layerLocked({ Locked: () => Effect.succeed(DgenServer.reply("none", [])) })
 
 const startSmall = (consume: boolean) =>
-  Small.start(small, { ...fast, tuid, consume }).pipe(Effect.provide(Small.layerLocked(noLocks as any)))
+  Small.start(small, { ...fastRestart, tuid, consume }).pipe(Effect.provide(Small.layerLocked(noLocks as any)))
 
 storeSuite((name, backend) => {
-  const test = testsOf(backend, "full queues")
+  const test = makeTests(backend, "full queues")
   const kinds = {
     started: {
       client: Small.client({ tuid }),
@@ -105,22 +105,22 @@ storeSuite((name, backend) => {
         "refuses casts and calls, and nothing of them is written",
         Effect.gen(function*() {
           const commits: Array<number> = []
-          const tenant = yield* tapped({
+          const tenant = yield* interceptedTenant({
             before: ({ mutations }) => Effect.sync(() => void commits.push(mutations.length))
           })
-          const cart = yield* inside(tenant)(client)
+          const cart = yield* inTenant(tenant)(client)
           yield* cart.cast("Keep", { item: "a" })
           yield* cart.cast("Keep", { item: "b" })
           const before = yield* scan(tuid)
           commits.length = 0
-          const refused = yield* Effect.all([
+          const errors = yield* Effect.all([
             Effect.flip(cart.cast("Keep", { item: "c" })),
             Effect.flip(cart.castAll([["Keep", { item: "c" }], ["Keep", { item: "d" }]])),
             Effect.flip(cart.call("Ask", { item: "c" })),
-            Effect.flip(inside(tenant)(Tenant.transact(castTx("c")))),
-            Effect.flip(inside(tenant)(Tenant.transact(castAllTx("c", "d"))))
+            Effect.flip(inTenant(tenant)(Tenant.transact(castTx("c")))),
+            Effect.flip(inTenant(tenant)(Tenant.transact(castAllTx("c", "d"))))
           ])
-          for (const error of refused) {
+          for (const error of errors) {
             assert.deepInclude(error, { _tag: "QueueFull", tuid: `["small"]`, length: 2, limit: 2 })
           }
           assert.deepStrictEqual(commits, [])
@@ -155,8 +155,8 @@ storeSuite((name, backend) => {
             (_, i) => i % 2 === 0 ? cart.cast("Keep", { item: `${i}` }) : other.cast("Keep", { item: `${i}` })
           )
           const exits = yield* Effect.all(sends.map((send) => Effect.result(send)), { concurrency: "unbounded" })
-          const refused = exits.flatMap((exit, i) => exit._tag === "Failure" ? [[i % 2, exit.failure._tag]] : [])
-          assert.deepStrictEqual(refused, Array.from({ length: 8 }, () => [0, "QueueFull"]))
+          const errors = exits.flatMap((exit, i) => exit._tag === "Failure" ? [[i % 2, exit.failure._tag]] : [])
+          assert.deepStrictEqual(errors, Array.from({ length: 8 }, () => [0, "QueueFull"]))
           assert.strictEqual(yield* cart.queueLength, 2)
           assert.strictEqual(yield* other.queueLength, 10)
         })
@@ -172,22 +172,22 @@ storeSuite((name, backend) => {
         yield* cart.castAll([["Twice", { item: "a" }], ["Twice", { item: "b" }]])
         for (const id of ["1", "2", "3"]) yield* cart.castLater("Keep", { item: `timer ${id}` }, { delay: 0, id })
         yield* startSmall(true)
-        const kept = yield* until(cart.state, (state) => state?.length === 11)
-        assert.strictEqual(kept!.filter((item) => item.startsWith("timer")).length, 3)
+        const items = yield* until(cart.state, (state) => state?.length === 11)
+        assert.strictEqual(items!.filter((item) => item.startsWith("timer")).length, 3)
       })
     )
     test(
       "reads nothing where there is no limit",
       Effect.gen(function*() {
         const read: Array<string> = []
-        const { pop, push } = yield* keysOf(["wide"], "Wide")
+        const { pop, push } = yield* serverKeys(["wide"], "Wide")
         const counters = new Set([pop, push].map((key) => Buffer.from(key).toString("hex")))
-        const tenant = yield* tapped({ gets: (key) => read.push(Buffer.from(key).toString("hex")) })
-        const wide = yield* inside(tenant)(Wide.client({ tuid: ["wide"] }))
+        const tenant = yield* interceptedTenant({ gets: (key) => read.push(Buffer.from(key).toString("hex")) })
+        const wide = yield* inTenant(tenant)(Wide.client({ tuid: ["wide"] }))
         yield* wide.cast("Keep", { item: "a" })
-        yield* inside(tenant)(Tenant.transact(Wide.castTx("Keep", { item: "b" }, { tuid: ["wide"] })))
+        yield* inTenant(tenant)(Tenant.transact(Wide.castTx("Keep", { item: "b" }, { tuid: ["wide"] })))
         assert.deepStrictEqual(read.filter((key) => counters.has(key)), [])
-        yield* inside(tenant)(Tenant.transact(send("c")))
+        yield* inTenant(tenant)(Tenant.transact(send("c")))
         assert.isAbove(read.length, 0)
       })
     )
@@ -195,7 +195,7 @@ storeSuite((name, backend) => {
       test(
         `makes a handler that casts there wait, uncharged, and nobody before it (consumeK ${consumeK})`,
         Effect.gen(function*() {
-          const logs = keptLogs()
+          const logs = captureLogs()
           const runs: Array<number> = []
           const waiting = yield* Small.client({ tuid })
           yield* waiting.castAll([["Keep", { item: "x" }], ["Keep", { item: "y" }]])
@@ -204,7 +204,7 @@ storeSuite((name, backend) => {
           for (const how of ["die", "throw", "fail", "several"]) yield* client.cast("Send", { item: how, how })
           yield* client.cast("Note", { item: "after" })
           yield* Sender.start(sender(runs), {
-            restart: fast.restart,
+            restart: fastRestart.restart,
             tuid: ["sender"],
             consumeK,
             deadLetterThreshold: 1
@@ -217,8 +217,8 @@ storeSuite((name, backend) => {
           yield* until(client.queueLength, (length) => length === 0)
           assert.deepStrictEqual(yield* client.state, ["before", "die", "throw", "fail", "several", "after"])
           assert.deepStrictEqual([...new Set(runs)], [1])
-          const kept = yield* until(waiting.state, (state) => state?.length === 6)
-          assert.deepStrictEqual(kept, ["x", "y", "die", "throw", "fail", "several"])
+          const items = yield* until(waiting.state, (state) => state?.length === 6)
+          assert.deepStrictEqual(items, ["x", "y", "die", "throw", "fail", "several"])
           assert.strictEqual(logs.count("crashed"), 0)
           assert.isAbove(logs.count("waits for room"), 0)
         })
@@ -229,7 +229,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const waiting = yield* Small.client({ tuid })
         yield* waiting.castAll([["Keep", { item: "x" }], ["Keep", { item: "y" }]])
-        const server = yield* Sender.start(sender([]), { ...fast, tuid: ["sender"], deadLetterThreshold: 1 }).pipe(
+        const server = yield* Sender.start(sender([]), { ...fastRestart, tuid: ["sender"], deadLetterThreshold: 1 }).pipe(
           Effect.provide(noLock)
         )
         assert.strictEqual((yield* Effect.flip(server.call("Declared")))._tag, "QueueFull")
@@ -246,13 +246,13 @@ storeSuite((name, backend) => {
         const waiting = yield* Small.client({ tuid })
         yield* waiting.castAll([["Keep", { item: "x" }], ["Keep", { item: "y" }]])
         const locked = Sender.layerLocked({
-          Locked: Effect.fnUntraced(function*(_, kept, { attempt }) {
+          Locked: Effect.fnUntraced(function*(_, items, { attempt }) {
             attempts.push(attempt)
             yield* Effect.orDie(waiting.cast("Keep", { item: "from the lock" }))
-            return DgenServer.reply("sent", [...kept, "locked"])
+            return DgenServer.reply("sent", [...items, "locked"])
           })
         })
-        const server = yield* Sender.start(sender([]), { ...fast, tuid: ["sender"] }).pipe(Effect.provide(locked))
+        const server = yield* Sender.start(sender([]), { ...fastRestart, tuid: ["sender"] }).pipe(Effect.provide(locked))
         const call = yield* Effect.forkChild(server.call("Locked"))
         yield* until(Effect.sync(() => attempts.length), (count) => count >= 3)
         yield* startSmall(true)
@@ -266,25 +266,25 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const gate = yield* Latch.make(false)
         const reached = yield* Latch.make(false)
-        const { header } = yield* keysOf(tuid, "Small")
-        let held = true
-        const tenant = yield* tapped({
+        const { header } = yield* serverKeys(tuid, "Small")
+        let isBlocking = true
+        const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
-            held && mutations.some((mutation) => "key" in mutation && Buffer.compare(mutation.key, header) === 0)
+            isBlocking && mutations.some((mutation) => "key" in mutation && Buffer.compare(mutation.key, header) === 0)
               ? Effect.andThen(reached.open, gate.await)
               : Effect.void
         })
-        held = false
-        const server = yield* inside(tenant)(startSmall(true))
-        const other = yield* elsewhere
-        const elsewhereSmall = yield* inside(other)(startSmall(false))
-        held = true
+        isBlocking = false
+        const server = yield* inTenant(tenant)(startSmall(true))
+        const other = yield* otherTenantLayer
+        const remoteSmall = yield* inTenant(other)(startSmall(false))
+        isBlocking = true
         const call = yield* Effect.forkChild(server.call("Ask", { item: "late" }))
         yield* reached.await
-        held = false
+        isBlocking = false
         // its commit will conflict with this one, and the queue be full by then
-        yield* elsewhereSmall.priorityCast("Keep", { item: "first" })
-        const client = yield* inside(other)(Small.client({ tuid }))
+        yield* remoteSmall.priorityCast("Keep", { item: "first" })
+        const client = yield* inTenant(other)(Small.client({ tuid }))
         yield* client.castAll([["Keep", { item: "x" }], ["Keep", { item: "y" }]]).pipe(Effect.ignore)
         yield* gate.open
         assert.isAbove(yield* Fiber.join(call), 1)

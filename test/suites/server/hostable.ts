@@ -13,7 +13,7 @@ export * from "effect-dgen/DgenServer"
 const hostedService = () => (name: string, definition: object) => {
   const Base = (DgenServer.Service as any)()(name, { ...definition, hosted: true })
   const { client, start } = Base
-  Base.client = (which: object = { tuid: [name] }) => client(which)
+  Base.client = (address: object = { tuid: [name] }) => client(address)
   Base.start = (behaviour: unknown, options: any = {}) =>
     Effect.gen(function*() {
       const { consume, reset, tuid = [name], ...rest } = options
@@ -29,8 +29,8 @@ const hostedService = () => (name: string, definition: object) => {
       if (Exit.isFailure(built)) {
         return yield* start(behaviour, options)
       }
-      const one: any = yield* Effect.provideContext(Base.hosted({ tuid }), built.value as any)
-      return { ...one, kill: () => one.kill, stop: () => Scope.close(scope, Exit.void) }
+      const inlineClient: any = yield* Effect.provideContext(Base.hosted({ tuid }), built.value as any)
+      return { ...inlineClient, kill: () => inlineClient.kill, stop: () => Scope.close(scope, Exit.void) }
     })
   return Base
 }

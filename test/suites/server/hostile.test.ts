@@ -3,12 +3,12 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Schema, SchemaGetter } from "effect"
 import { DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { type Run, startMill } from "./failureServer.ts"
+import { type Run, startFailureServer } from "./failureServer.ts"
 import * as DgenServer from "./hostable.ts"
-import { failureOf, fast, testsOf } from "./support.ts"
+import { failureOf, fastRestart, makeTests } from "./support.ts"
 
 /** A number, unless it is one of those that its schema throws at. */
-const Sharp = (encode: number, decode: number) => {
+const ThrowingInt = (encode: number, decode: number) => {
   const throwAt = (bad: number) =>
     SchemaGetter.transform((value: number) => {
       if (value === bad) throw new RangeError(`no ${bad} here`)
@@ -22,14 +22,14 @@ const Sharp = (encode: number, decode: number) => {
 class Blunt extends DgenServer.Service<Blunt>()("Blunt", {
   state: Schema.Struct({ log: Schema.Array(Schema.Int) }),
   messages: {
-    Put: DgenServer.cast({ payload: Sharp(1, 2) }),
-    Ask: DgenServer.call({ payload: Sharp(1, 2), success: Sharp(3, 4) }),
+    Put: DgenServer.cast({ payload: ThrowingInt(1, 2) }),
+    Ask: DgenServer.call({ payload: ThrowingInt(1, 2), success: ThrowingInt(3, 4) }),
     Leave: DgenServer.call(),
     Log: DgenServer.call({ success: Schema.Array(Schema.Int) })
   }
 }) {}
 
-const blunt = Blunt.behaviour({
+const behaviour = Blunt.behaviour({
   init: Effect.succeed({ log: [] }),
   handlers: {
     Put: (n, { log }) => DgenServer.noReply({ log: [...log, n] }),
@@ -39,16 +39,16 @@ const blunt = Blunt.behaviour({
   }
 })
 
-const startBlunt = (options: DgenServer.Options = {}) => Blunt.start(blunt, { ...fast, tuid: ["Blunt"], ...options })
+const startServer = (options: DgenServer.Options = {}) => Blunt.start(behaviour, { ...fastRestart, tuid: ["Blunt"], ...options })
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "hostile")
+  const live = makeTests(backend, "hostile")
   describe(`${name}: hostile programs`, () => {
     for (const consumeK of [1, 10]) {
       live(
         `a payload whose schema throws when it is decoded is poison like any other (consumeK ${consumeK})`,
         Effect.gen(function*() {
-          const server = yield* startBlunt({ consumeK, deadLetterThreshold: 2 })
+          const server = yield* startServer({ consumeK, deadLetterThreshold: 2 })
           yield* server.castAll([["Put", 7], ["Put", 2], ["Put", 8]])
           assert.deepStrictEqual(yield* server.call("Log"), [7, 8])
           const [letter] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(Blunt.queue()))).items
@@ -65,7 +65,7 @@ storeSuite((name, backend) => {
       live(
         `an answer whose schema throws is an error of its call, and holds nobody up (consumeK ${consumeK})`,
         Effect.gen(function*() {
-          const server = yield* startBlunt({ consumeK })
+          const server = yield* startServer({ consumeK })
           const encoding = yield* Effect.flip(server.call("Ask", 3))
           assert.strictEqual(encoding._tag, "HandlerCrashed")
           const decoding = yield* Effect.flip(server.call("Ask", 4))
@@ -76,7 +76,7 @@ storeSuite((name, backend) => {
       live(
         `a payload whose schema throws when it is encoded is refused, and not sent (consumeK ${consumeK})`,
         Effect.gen(function*() {
-          const server = yield* startBlunt({ consumeK })
+          const server = yield* startServer({ consumeK })
           for (const run of [server.call("Ask", 1), server.cast("Put", 1), server.priorityCast("Put", 1)]) {
             const error = yield* Effect.flip(run as Effect.Effect<unknown, DgenServer.CallError>)
             assert.strictEqual(error._tag, "InvalidPayload")
@@ -87,7 +87,7 @@ storeSuite((name, backend) => {
       live(
         `a stop with a reason that is no text stops (consumeK ${consumeK})`,
         Effect.gen(function*() {
-          const server = yield* startBlunt({ consumeK })
+          const server = yield* startServer({ consumeK })
           assert.strictEqual((yield* Effect.flip(server.call("Leave")))._tag, "ServerStopped")
         })
       )
@@ -97,11 +97,11 @@ storeSuite((name, backend) => {
         `a call that is too large, or no text, is refused whether it would run inline or not (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const runs: Array<Run> = []
-          const server = yield* startMill({ consumeK }, runs)
+          const server = yield* startFailureServer({ consumeK }, runs)
           const large = yield* Effect.flip(server.call("Ask", { item: "x".repeat(6_000_000), does: "" }))
           assert.strictEqual(large._tag, "PayloadTooLarge")
-          const torn = yield* Effect.flip(server.call("Ask", { item: "\ud800", does: "" }))
-          assert.strictEqual(torn._tag, "InvalidPayload")
+          const malformed = yield* Effect.flip(server.call("Ask", { item: "\ud800", does: "" }))
+          assert.strictEqual(malformed._tag, "InvalidPayload")
           assert.deepStrictEqual(runs, [])
         })
       )
@@ -109,7 +109,7 @@ storeSuite((name, backend) => {
     live.startedOnly("a hosted server is evicted instead of ending")(
       "calls that wait behind one that stops the handle are not handled",
       Effect.gen(function*() {
-        const server = yield* startBlunt()
+        const server = yield* startServer()
         const [before, leave, ...after] = yield* Effect.forEach(
           [server.call("Ask", 11), server.call("Leave"), server.call("Ask", 12), server.call("Ask", 13)],
           (call) => Effect.forkChild(call as Effect.Effect<unknown, DgenServer.CallError>, { startImmediately: true })

@@ -7,7 +7,7 @@ import { processPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { elsewhere, fast, inside, keysOf, overwrite, scan, testsOf, until } from "./support.ts"
+import { otherTenantLayer, fastRestart, inTenant, serverKeys, overwrite, scan, makeTests, until } from "./support.ts"
 
 class Ledger extends DgenServer.Service<Ledger>()("Ledger", {
   state: Schema.Array(Schema.Int),
@@ -28,7 +28,7 @@ const behaviour = Ledger.behaviour({
 const tuid = ["Ledger"]
 
 const startLedger = (options: DgenServer.Options = {}) =>
-  Ledger.start(behaviour, { tuid, deadLetterThreshold: 2, ...fast, ...options })
+  Ledger.start(behaviour, { tuid, deadLetterThreshold: 2, ...fastRestart, ...options })
 
 const put = (key: Uint8Array, value: Uint8Array) => overwrite([{ op: "set", key, value }])
 
@@ -37,22 +37,22 @@ const first = new Tuple.Versionstamp(new Uint8Array(10))
 const garbage = Uint8Array.of(0xff, 0xc1, 1, 2, 3)
 
 /** A queued message of plain data, with no attempts behind it. */
-const item = (data: unknown): Uint8Array => new Uint8Array(Buffer.concat([new Uint8Array(4), packValue(data)]))
+const encodeItem = (data: unknown): Uint8Array => new Uint8Array(Buffer.concat([new Uint8Array(4), packValue(data)]))
 
 const messages: { readonly [name: string]: Uint8Array } = {
   "nothing": new Uint8Array(0),
   "less than a header": Uint8Array.of(1, 2),
   "garbage": garbage,
-  "another format": item([9, "Add", { amount: 1 }, null, null, 0, null]),
-  "no tag": item([1, 5, null, null, null, 0, null]),
-  "an unknown tag": item([1, "Nope", null, null, null, 0, null]),
-  "a tag of every object": item([1, "__proto__", null, null, null, 0, null]),
-  "a wrong payload": item([1, "Add", { amount: "1" }, null, null, 0, null]),
-  "a caller that is none": item([1, "Sum", null, "x", null, 0, null]),
-  "a caller that no key can hold": item([1, "Sum", null, [new Uint8Array(11_000), 1, 1], null, 0, null])
+  "another format": encodeItem([9, "Add", { amount: 1 }, null, null, 0, null]),
+  "no tag": encodeItem([1, 5, null, null, null, 0, null]),
+  "an unknown tag": encodeItem([1, "Nope", null, null, null, 0, null]),
+  "a tag of every object": encodeItem([1, "__proto__", null, null, null, 0, null]),
+  "a wrong payload": encodeItem([1, "Add", { amount: "1" }, null, null, 0, null]),
+  "a caller that is none": encodeItem([1, "Sum", null, "x", null, 0, null]),
+  "a caller that no key can hold": encodeItem([1, "Sum", null, [new Uint8Array(11_000), 1, 1], null, 0, null])
 }
 
-const heads: { readonly [name: string]: ReadonlyArray<unknown> } = {
+const headers: { readonly [name: string]: ReadonlyArray<unknown> } = {
   "a time that no date can hold": [1, false, [new Uint8Array(20), 1e300, "Sum", "call", 0]],
   "a lock that is none": [1, false, 5],
   "another format": [9, null, []],
@@ -66,28 +66,28 @@ const letters: { readonly [name: string]: unknown } = {
 }
 
 /** A call from a layer that runs no server, with a look at its own answers. */
-const calling = Effect.gen(function*() {
+const startCall = Effect.gen(function*() {
   const { instance, prefix } = yield* CurrentTenant
-  const answers = Tuple.pack(["reply"], processPrefix(prefix, instance))
-  const bell = Tuple.pack(["watch"], processPrefix(prefix, instance))
+  const replyPrefix = Tuple.pack(["reply"], processPrefix(prefix, instance))
+  const watchKey = Tuple.pack(["watch"], processPrefix(prefix, instance))
   const client = yield* Ledger.client({ tuid })
   const call = yield* Effect.forkChild(Effect.exit(client.call("Sum", undefined, { timeout: "20 seconds" })))
   const waiting = yield* until(
     Effect.map(scan(tuid), (rows) => rows.find((row) => row[0] === "wait")),
     (row) => row !== undefined
   )
-  return { answers, bell, call, id: waiting![3] as number }
+  return { answers: replyPrefix, bell: watchKey, call, id: waiting![3] as number }
 })
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "hostile bytes")
+  const live = makeTests(backend, "hostile bytes")
 
   describe(`${name}: bytes that nobody here wrote`, () => {
-    for (const [what, bytes] of Object.entries(messages)) {
+    for (const [label, bytes] of Object.entries(messages)) {
       live(
-        `in the queue (${what}): a dead letter, and the next message is handled`,
+        `in the queue (${label}): a dead letter, and the next message is handled`,
         Effect.gen(function*() {
-          const { items } = yield* keysOf(tuid)
+          const { items } = yield* serverKeys(tuid)
           const sender = yield* startLedger({ consume: false })
           yield* put(Tuple.pack([first, 0, 1], items), bytes)
           yield* sender.cast("Add", { amount: 7 })
@@ -98,11 +98,11 @@ storeSuite((name, backend) => {
         })
       )
     }
-    for (const [what, data] of Object.entries(heads)) {
+    for (const [label, data] of Object.entries(headers)) {
       live(
-        `in the head (${what}): the handle stops with what is wrong, and can be killed`,
+        `in the head (${label}): the handle stops with what is wrong, and can be killed`,
         Effect.gen(function*() {
-          const { header } = yield* keysOf(tuid)
+          const { header } = yield* serverKeys(tuid)
           const server = yield* startLedger()
           yield* put(header, new Uint8Array(Buffer.concat([new Uint8Array(22), packValue(data)])))
           assert.strictEqual((yield* Effect.flip(server.locked))._tag, "StateError")
@@ -114,11 +114,11 @@ storeSuite((name, backend) => {
         })
       )
     }
-    for (const [what, data] of Object.entries(letters)) {
+    for (const [label, data] of Object.entries(letters)) {
       live(
-        `among the dead letters (${what}): listed, and can be deleted`,
+        `among the dead letters (${label}): listed, and can be deleted`,
         Effect.gen(function*() {
-          const { dead } = yield* keysOf(tuid)
+          const { dead } = yield* serverKeys(tuid)
           yield* put(Tuple.pack([first, 0, 1], dead), packValue(data))
           const queue = Ledger.queue({ tuid })
           const [letter] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items
@@ -133,15 +133,15 @@ storeSuite((name, backend) => {
       )
     }
     for (
-      const [what, bytes] of Object.entries({ garbage, unknown: packValue([77, { toString: 5 }]), none: packValue(5) })
+      const [label, bytes] of Object.entries({ garbage, unknown: packValue([77, { toString: 5 }]), none: packValue(5) })
     ) {
       live(
-        `in an answer (${what}): its call fails with what is wrong`,
+        `in an answer (${label}): its call fails with what is wrong`,
         Effect.gen(function*() {
-          const { answers, bell, call, id } = yield* calling
+          const { answers: replyPrefix, bell: watchKey, call, id } = yield* startCall
           yield* overwrite([
-            { op: "set", key: Tuple.pack([id, 0, 1], answers), value: bytes },
-            { op: "set", key: bell, value: garbage }
+            { op: "set", key: Tuple.pack([id, 0, 1], replyPrefix), value: bytes },
+            { op: "set", key: watchKey, value: garbage }
           ])
           const exit = yield* Fiber.join(call)
           const error: any = yield* Effect.flip(exit)
@@ -152,10 +152,10 @@ storeSuite((name, backend) => {
     live(
       "in an answer of which pieces are missing: its call fails with what is wrong",
       Effect.gen(function*() {
-        const { answers, bell, call, id } = yield* calling
+        const { answers: replyPrefix, bell: watchKey, call, id } = yield* startCall
         yield* overwrite([
-          { op: "set", key: Tuple.pack([id, 0, 3], answers), value: packValue([0, 5]).subarray(0, 2) },
-          { op: "set", key: bell, value: garbage }
+          { op: "set", key: Tuple.pack([id, 0, 3], replyPrefix), value: packValue([0, 5]).subarray(0, 2) },
+          { op: "set", key: watchKey, value: garbage }
         ])
         const error: any = yield* Effect.flip(yield* Fiber.join(call))
         assert.strictEqual(error._tag, "HandlerCrashed")
@@ -165,13 +165,13 @@ storeSuite((name, backend) => {
       "in keys of answers: they are taken away, and answers come",
       Effect.gen(function*() {
         const { instance, prefix } = yield* CurrentTenant
-        const answers = Tuple.pack(["reply"], processPrefix(prefix, instance))
-        yield* put(Tuple.pack(["x"], answers), garbage)
-        yield* put(Tuple.pack([999_999, 0, 5], answers), garbage)
-        yield* put(new Uint8Array(Buffer.concat([answers, Uint8Array.of(3, 1)])), garbage)
+        const replyPrefix = Tuple.pack(["reply"], processPrefix(prefix, instance))
+        yield* put(Tuple.pack(["x"], replyPrefix), garbage)
+        yield* put(Tuple.pack([999_999, 0, 5], replyPrefix), garbage)
+        yield* put(new Uint8Array(Buffer.concat([replyPrefix, Uint8Array.of(3, 1)])), garbage)
         const client = yield* Ledger.client({ tuid })
         const call = yield* Effect.forkChild(client.call("Sum", undefined, { timeout: "20 seconds" }))
-        yield* Effect.flatMap(elsewhere, (context) => inside(context)(startLedger()))
+        yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startLedger()))
         assert.strictEqual(yield* Fiber.join(call), 0)
       })
     )

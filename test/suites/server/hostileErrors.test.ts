@@ -6,31 +6,31 @@ import { CurrentAttempt } from "../../../src/internal/transaction/service.ts"
 import { hostileNames, hostileValues, isPresentable } from "../../support/hostileValues.ts"
 import { byTier } from "../../support/tier.ts"
 import { storeSuite } from "../store.ts"
-import { Bomb, startBomb } from "./crashServer.ts"
+import { Bomb, startCrashServer } from "./crashServer.ts"
 import * as DgenServer from "./hostable.ts"
-import { fast, testsOf, until, waitingCalls } from "./support.ts"
+import { fastRestart, makeTests, until, waitingCalls } from "./support.ts"
 
 class Odd extends DgenServer.Service<Odd>()("Odd", {
   state: Schema.Int,
   messages: { Fine: DgenServer.cast(), BadState: DgenServer.cast(), Log: DgenServer.call({ success: Schema.Int }) }
 }) {}
 
-const oddHandlers = {
+const counterHandlers = {
   Fine: (_: void, n: number) => DgenServer.noReply(n + 1),
   BadState: () => DgenServer.noReply("none" as unknown as number),
   Log: (_: void, n: number) => DgenServer.reply(n, n)
 }
 
-type BombServer = Effect.Success<ReturnType<typeof startBomb>>
+type CrashHandle = Effect.Success<ReturnType<typeof startCrashServer>>
 
-const odd = Odd.behaviour({ init: Effect.succeed(0), handlers: oddHandlers })
+const counterBehaviour = Odd.behaviour({ init: Effect.succeed(0), handlers: counterHandlers })
 
 const letters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Bomb.queue())), (page) => page.items)
 
 const kinds = byTier({ quick: hostileNames.filter((_, index) => index % 4 === 0), full: hostileNames })
 
 /** A log whose loggers look at everything that they are given. */
-const curious = () => {
+const inspectingLogger = () => {
   const lines: Array<string> = []
   const layer = Logger.layer([
     Logger.make(({ cause, message }) => void lines.push(JSON.stringify([message, cause]) + Cause.pretty(cause))),
@@ -41,21 +41,21 @@ const curious = () => {
 
 /** A test of each kind of value, with a server of its own in its own log. */
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "hostile errors")
+  const live = makeTests(backend, "hostile errors")
   const each = (
     title: string,
     options: DgenServer.Options,
     test: (
       kind: string,
-      server: BombServer,
+      server: CrashHandle,
       count: (part: string) => number
     ) => Effect.Effect<void, any, any>
   ) =>
     live(
       title,
       Effect.gen(function*() {
-        const log = curious()
-        const server = yield* startBomb(options).pipe(Effect.provide(log.layer))
+        const log = inspectingLogger()
+        const server = yield* startCrashServer(options).pipe(Effect.provide(log.layer))
         for (const [index, kind] of kinds.entries()) {
           yield* Effect.provide(test(kind, server, log.count), log.layer)
           assert.strictEqual(yield* server.call("Ping"), index + 1, kind)
@@ -79,7 +79,7 @@ storeSuite((name, backend) => {
           assert.strictEqual(letter.payload, kind)
           assert.isTrue(isPresentable(letter.cause), kind)
           assert.strictEqual(count("handling \\\"Boom\\\"") - before.crash, 2, kind)
-          yield* until(Effect.sync(() => count("times and was dead-lettered")), (told) => told === before.dead + 1)
+          yield* until(Effect.sync(() => count("times and was dead-lettered")), (total) => total === before.dead + 1)
         })
       )
     }
@@ -95,24 +95,24 @@ storeSuite((name, backend) => {
       { consumeK: 3, deadLetterThreshold: 2 },
       Effect.fnUntraced(function*(kind, server, count) {
         const before = count("the dead-letter handler crashed")
-        const known = (yield* letters).length
+        const lettersBefore = (yield* letters).length
         yield* server.cast("Drop", kind)
-        yield* until(letters, (all) => all.length === known + 1)
-        yield* until(Effect.sync(() => count("the dead-letter handler crashed")), (told) => told === before + 1)
+        yield* until(letters, (all) => all.length === lettersBefore + 1)
+        yield* until(Effect.sync(() => count("the dead-letter handler crashed")), (total) => total === before + 1)
       })
     )
     for (
-      const [way, send] of [
-        ["priority", (server: BombServer, kind: string) => server.priorityCall("Boom", kind)],
-        ["priority cast", (server: BombServer, kind: string) => server.priorityCast("Drop", kind)],
-        ["info", (server: BombServer, kind: string) => server.info("Hint", kind)],
-        ["locked", (server: BombServer, kind: string) => server.call("Hold", kind)],
-        ["queued locked", (server: BombServer, kind: string) => server.call("Hold", kind)]
+      const [mode, send] of [
+        ["priority", (server: CrashHandle, kind: string) => server.priorityCall("Boom", kind)],
+        ["priority cast", (server: CrashHandle, kind: string) => server.priorityCast("Drop", kind)],
+        ["info", (server: CrashHandle, kind: string) => server.info("Hint", kind)],
+        ["locked", (server: CrashHandle, kind: string) => server.call("Hold", kind)],
+        ["queued locked", (server: CrashHandle, kind: string) => server.call("Hold", kind)]
       ] as const
     ) {
       each(
-        `past the queue is told to the sender and logged (${way})`,
-        way === "queued locked" ? { consumeK: 5 } : {},
+        `past the queue is told to the sender and logged (${mode})`,
+        mode === "queued locked" ? { consumeK: 5 } : {},
         Effect.fnUntraced(function*(kind, server, count) {
           const before = count("crashed")
           const error: any = yield* Effect.flip(send(server, kind) as Effect.Effect<unknown, unknown>)
@@ -126,13 +126,13 @@ storeSuite((name, backend) => {
     live(
       "in an action is logged; later actions run",
       Effect.gen(function*() {
-        const log = curious()
+        const log = inspectingLogger()
         const acted: Array<string> = []
-        const server = yield* startBomb({ consumeK: 2 }, { done: (kind) => void acted.push(kind) }).pipe(
+        const server = yield* startCrashServer({ consumeK: 2 }, { onAction: (kind) => void acted.push(kind) }).pipe(
           Effect.provide(log.layer)
         )
         for (const kind of hostileNames) yield* server.call("Act", kind)
-        yield* until(Effect.sync(() => log.count("\\\"Burst\\\" crashed")), (told) => told === hostileNames.length)
+        yield* until(Effect.sync(() => log.count("\\\"Burst\\\" crashed")), (total) => total === hostileNames.length)
         assert.deepStrictEqual(acted, hostileNames)
       })
     )
@@ -140,15 +140,15 @@ storeSuite((name, backend) => {
       "of init fails its start alone",
       Effect.gen(function*() {
         for (const kind of hostileNames) {
-          const quiet = Odd.behaviour({
+          const crashing = Odd.behaviour({
             init: Effect.suspend((): never => {
               throw hostileValues[kind]!()
             }),
-            handlers: oddHandlers
+            handlers: counterHandlers
           })
-          assert.isTrue(Exit.isFailure(yield* Effect.exit(Effect.scoped(Odd.start(quiet, { tuid: ["Odd"] })))), kind)
+          assert.isTrue(Exit.isFailure(yield* Effect.exit(Effect.scoped(Odd.start(crashing, { tuid: ["Odd"] })))), kind)
         }
-        const server = yield* Odd.start(odd, { tuid: ["Odd"] })
+        const server = yield* Odd.start(counterBehaviour, { tuid: ["Odd"] })
         assert.strictEqual(yield* server.call("Log"), 0)
       })
     )
@@ -156,7 +156,7 @@ storeSuite((name, backend) => {
       "a reason to stop is told as text",
       Effect.gen(function*() {
         for (const kind of hostileNames) {
-          const server = yield* startBomb()
+          const server = yield* startCrashServer()
           const error: any = yield* Effect.flip(server.call("Leave", kind))
           assert.strictEqual(error._tag, "ServerStopped", kind)
           assert.isTrue(isPresentable(error.reason), kind)
@@ -166,39 +166,39 @@ storeSuite((name, backend) => {
     live.startedOnly("a hosted server is evicted instead of ending")(
       "an unforeseen end of a consumer ends the handle, is logged and counted",
       Effect.gen(function*() {
-        const log = curious()
-        const ends = Effect.map(Metric.snapshot, (metrics): number => {
+        const log = inspectingLogger()
+        const internalErrors = Effect.map(Metric.snapshot, (metrics): number => {
           const found = metrics.find(({ attributes, id }) =>
             id === "effect_dgen_internal_errors" && (attributes as any)?.component === "consumer"
           )
           return (found?.state as any)?.count ?? 0
         })
-        const before = yield* ends
+        const before = yield* internalErrors
         const restart = Object.defineProperty(Object.create(Schedule.forever), "step", {
           get() {
             throw new Error("no schedule")
           }
         })
-        const server = yield* startBomb({ restart, consumeK: 2 }).pipe(Effect.provide(log.layer))
+        const server = yield* startCrashServer({ restart, consumeK: 2 }).pipe(Effect.provide(log.layer))
         const error: any = yield* Effect.flip(server.call("Ping"))
         assert.strictEqual(error._tag, "ServerStopped")
         assert.include(error.reason, "no schedule")
         assert.strictEqual(log.count("Bomb [\\\"Bomb\\\"]: the consumer ended unexpectedly"), 1)
-        assert.strictEqual((yield* ends) - before, 1)
+        assert.strictEqual((yield* internalErrors) - before, 1)
       })
     )
     live(
       "a hook of a commit keeps no other from running, and fails nothing",
       Effect.gen(function*() {
-        const log = curious()
+        const log = inspectingLogger()
         for (const kind of hostileNames) {
           const ran: Array<string> = []
-          const dies = (): never => {
+          const throwHostileValue = (): never => {
             throw hostileValues[kind]!()
           }
           yield* Tenant.transact(Effect.flatMap(CurrentAttempt, (tx) => {
-            tx.onPreCommitted.push(dies, () => ran.push("accepted"))
-            tx.onCommit.push(dies, () => ran.push("committed"))
+            tx.onPreCommitted.push(throwHostileValue, () => ran.push("accepted"))
+            tx.onCommit.push(throwHostileValue, () => ran.push("committed"))
             return Transaction.set(["hooks"], Uint8Array.of(1))
           })).pipe(Effect.provide(log.layer))
           assert.deepStrictEqual(ran, ["accepted", "committed"], kind)
@@ -238,7 +238,7 @@ storeSuite((name, backend) => {
         `dies of it like any other, and what is behind it is handled (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const options = {
-            ...fast,
+            ...fastRestart,
             tuid: ["Sheet"],
             consumeK,
             deadLetterThreshold: 2,
@@ -274,10 +274,10 @@ storeSuite((name, backend) => {
       live(
         `when the state that a message leaves cannot be kept (consumeK ${consumeK})`,
         Effect.gen(function*() {
-          const log = curious()
-          const sender = yield* Odd.start(odd, { tuid: ["Odd", 7], consume: false })
+          const log = inspectingLogger()
+          const sender = yield* Odd.start(counterBehaviour, { tuid: ["Odd", 7], consume: false })
           yield* sender.castAll([["Fine"], ["BadState"], ["Fine"]])
-          const server = yield* Odd.start(odd, { tuid: ["Odd", 7], consumeK, deadLetterThreshold: 2, ...fast })
+          const server = yield* Odd.start(counterBehaviour, { tuid: ["Odd", 7], consumeK, deadLetterThreshold: 2, ...fastRestart })
             .pipe(Effect.provide(log.layer))
           assert.strictEqual(yield* server.call("Log"), 2)
           assert.strictEqual(log.count("handling \\\"BadState\\\" crashed"), 2)
@@ -289,12 +289,12 @@ storeSuite((name, backend) => {
     live(
       "when a message cannot be read",
       Effect.gen(function*() {
-        const log = curious()
-        yield* Odd.start(odd, { tuid: ["Odd"], deadLetterThreshold: 1, ...fast }).pipe(Effect.provide(log.layer))
+        const log = inspectingLogger()
+        yield* Odd.start(counterBehaviour, { tuid: ["Odd"], deadLetterThreshold: 1, ...fastRestart }).pipe(Effect.provide(log.layer))
         yield* Tenant.transact(DgenQueue.pushAll(Odd.queue(), [Uint8Array.of(0xc1)]))
         yield* until(
           Effect.sync(() => log.count("handling a message that cannot be read crashed")),
-          (told) => told === 1
+          (total) => total === 1
         )
       })
     )

@@ -4,7 +4,7 @@ import { Effect, Layer, Schema } from "effect"
 import { DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { fast, testsOf, until } from "./support.ts"
+import { fastRestart, makeTests, until } from "./support.ts"
 
 class Press extends DgenServer.Service<Press>()("Press", {
   state: Schema.Struct({ printed: Schema.Int }),
@@ -17,11 +17,11 @@ class Press extends DgenServer.Service<Press>()("Press", {
 }) {}
 
 /** What a handler should return: the types are told that it does. */
-type Proper = DgenServer.NoReply<{ readonly printed: number }>
+type ValidOutcome = DgenServer.NoReply<{ readonly printed: number }>
 
-type Returns = (state: { readonly printed: number }) => any
+type UntypedHandler = (state: { readonly printed: number }) => any
 
-const startPress = (print: Returns, bind: Returns = print) =>
+const startPress = (print: UntypedHandler, bind: UntypedHandler = print) =>
   Press.start(
     Press.behaviour({
       init: Effect.succeed({ printed: 0 }),
@@ -31,11 +31,11 @@ const startPress = (print: Returns, bind: Returns = print) =>
         Count: (_, state) => DgenServer.reply(state.printed, state)
       }
     }),
-    { tuid: ["Press"], deadLetterThreshold: 2, ...fast }
+    { tuid: ["Press"], deadLetterThreshold: 2, ...fastRestart }
   ).pipe(
     Effect.provide(Layer.mergeAll(
       Press.layerActions({ Ship: () => Effect.void }),
-      Press.layerLocked({ Bind: (_, state) => bind(state) as Proper })
+      Press.layerLocked({ Bind: (_, state) => bind(state) as ValidOutcome })
     ))
   )
 
@@ -46,7 +46,7 @@ const throwing = () => {
 }
 
 /** What is returned, and what the error says about it. */
-const outcomes: { readonly [name: string]: readonly [Returns, string] } = {
+const outcomes: { readonly [name: string]: readonly [UntypedHandler, string] } = {
   "nothing": [() => undefined, "must return an outcome"],
   "a promise": [async (state) => DgenServer.noReply(state), "must return an outcome"],
   "no actions": [(state) => ({ _tag: "NoReply", state }), "actions as an array"],
@@ -65,26 +65,26 @@ const outcomes: { readonly [name: string]: readonly [Returns, string] } = {
 const letters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Press.queue({ tuid: ["Press"] }))), (page) => page.items)
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "outcomes")
+  const live = makeTests(backend, "outcomes")
 
   describe(`${name}: outcomes that are none`, () => {
-    for (const [what, [returns, says]] of Object.entries(outcomes)) {
+    for (const [label, [returns, expected]] of Object.entries(outcomes)) {
       live(
-        `${what}: the message dies at its threshold, and the queue goes on`,
+        `${label}: the message dies at its threshold, and the queue goes on`,
         Effect.gen(function*() {
           const server = yield* startPress(returns)
           yield* server.cast("Print")
           assert.strictEqual(yield* server.call("Count", undefined, { timeout: "20 seconds" }), 0)
           const [letter, ...others] = yield* letters
           assert.deepStrictEqual([letter?.tag, letter?.attempts, others], ["Print", 2, []])
-          assert.include(letter!.cause, says)
+          assert.include(letter!.cause, expected)
           const error: any = yield* Effect.flip(server.priorityCast("Print"))
           assert.deepStrictEqual([error._tag, error.server, error.tag], ["HandlerCrashed", "Press", "Print"])
-          assert.include(error.message, says)
+          assert.include(error.message, expected)
         })
       )
       live(
-        `${what}, of a locked handler: the lock ends`,
+        `${label}, of a locked handler: the lock ends`,
         Effect.gen(function*() {
           const server = yield* startPress(returns)
           yield* server.cast("Bind")
@@ -93,7 +93,7 @@ storeSuite((name, backend) => {
           assert.isFalse(yield* server.locked)
           const error: any = yield* Effect.flip(server.priorityCast("Bind"))
           assert.strictEqual(error._tag, "HandlerCrashed")
-          assert.include(error.message, says)
+          assert.include(error.message, expected)
         })
       )
     }

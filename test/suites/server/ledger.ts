@@ -23,12 +23,12 @@ export class Ledger extends DgenServer.Service<Ledger>()("Ledger", {
 }) {}
 
 /** Handlers; `runs` is called at every run of `Append` and `Poison`, also of those that do not count. */
-export const ledger = (runs: (item: string) => void = () => {}) =>
+export const ledger = (onRun: (item: string) => void = () => {}) =>
   Ledger.behaviour({
     init: Effect.succeed({ items: [] }),
     handlers: {
       Append: Effect.fnUntraced(function*({ item }, state) {
-        runs(item)
+        onRun(item)
         if (item === "refused") return yield* new Refused({ item })
         const items = [...state.items, item]
         if (item === "crash action") {
@@ -46,7 +46,7 @@ export const ledger = (runs: (item: string) => void = () => {}) =>
       Record: ({ item }, state) => DgenServer.noReply({ items: [...state.items, item] }),
       Poison: ({ until }, state, { attempt }) =>
         Effect.sync(() => {
-          runs(`poison ${attempt}`)
+          onRun(`poison ${attempt}`)
           if (attempt < until) throw new Error("poison")
           return DgenServer.reply(attempt, { items: [...state.items, `poison ${attempt}`] })
         }),
@@ -64,10 +64,10 @@ export const ledger = (runs: (item: string) => void = () => {}) =>
   })
 
 export const ledgerActions = (
-  told: (item: string, state: { readonly items: ReadonlyArray<string> }) => void = () => {}
+  onAction: (item: string, state: { readonly items: ReadonlyArray<string> }) => void = () => {}
 ) =>
   Ledger.layerActions({
-    Told: ({ item }, state) => Effect.sync(() => told(item, state)),
+    Told: ({ item }, state) => Effect.sync(() => onAction(item, state)),
     Crash: () => Effect.die(new Error("the action crashed")),
     Halt: () => Effect.succeed(DgenServer.halt)
   })

@@ -5,19 +5,19 @@ import { Admin, DgenQueue, Tenant, Transaction, Tuple } from "effect-dgen"
 import { libraryPrefix } from "../../../src/internal/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
-import { grains, Mill, type Run, startMill } from "./failureServer.ts"
+import { submitMessages, Mill, type Run, startFailureServer } from "./failureServer.ts"
 import * as DgenServer from "./hostable.ts"
-import { Desk, held, startDesk } from "./lockServer.ts"
+import { Desk, makeBlockingHandler, startLockServer } from "./lockServer.ts"
 import {
   defectOf,
-  elsewhere,
+  otherTenantLayer,
   failureOf,
-  inside,
-  keysOf,
+  inTenant,
+  serverKeys,
   rowsUnder,
   scan,
-  tapped,
-  testsOf,
+  interceptedTenant,
+  makeTests,
   touches,
   until
 } from "./support.ts"
@@ -34,13 +34,13 @@ const handlers = {
 /** The tenant's rows, without those of its processes and without FoundationDB's format marker, whose key is the prefix. */
 const written = Effect.gen(function*() {
   const { prefix } = yield* CurrentTenant
-  const own = Tuple.pack(["p"], libraryPrefix(prefix))
+  const processesPrefix = Tuple.pack(["p"], libraryPrefix(prefix))
   const rows = yield* rowsUnder(prefix)
-  return rows.filter(({ key }) => key.length > prefix.length && Buffer.compare(key.subarray(0, own.length), own) !== 0)
+  return rows.filter(({ key }) => key.length > prefix.length && Buffer.compare(key.subarray(0, processesPrefix.length), processesPrefix) !== 0)
 })
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "life")
+  const live = makeTests(backend, "life")
 
   describe(`${name}: the start`, () => {
     live(
@@ -113,15 +113,15 @@ storeSuite((name, backend) => {
     live(
       "with reset over a held lock keeps lock and queue; the holder's outcome is laid over the new state",
       Effect.gen(function*() {
-        const { begun, go, locked } = yield* held
-        const holder = yield* startDesk(locked)
+        const { begun, go, locked } = yield* makeBlockingHandler
+        const owner = yield* startLockServer(locked)
         const client = yield* Desk.client()
         const call = yield* Effect.forkChild(client.call("Work", { item: "a" }))
         yield* begun
-        yield* holder.priorityCall("Count", { by: 7 })
+        yield* owner.priorityCall("Count", { by: 7 })
         yield* client.cast("Note", { item: "queued" })
         const lock = yield* Tenant.transact(Admin.servers.lock("Desk", ["Desk"]))
-        const reset = yield* Effect.flatMap(elsewhere, (context) => inside(context)(startDesk(locked, { reset: true })))
+        const reset = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startLockServer(locked, { reset: true })))
         assert.deepStrictEqual(yield* reset.state, { log: [], count: 0 })
         assert.isTrue(yield* reset.locked)
         assert.deepStrictEqual(yield* Tenant.transact(Admin.servers.lock("Desk", ["Desk"])), lock)
@@ -141,17 +141,17 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
-        const { pop } = yield* keysOf(["Mill"])
-        const tenant = yield* tapped({
+        const { pop } = yield* serverKeys(["Mill"])
+        const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
             mutations.some(touches(pop))
               ? Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go))
               : Effect.void
         })
-        const sender = yield* startMill({ consume: false })
+        const sender = yield* startFailureServer({ consume: false })
         const scope = yield* Scope.fork(yield* Effect.scope)
-        yield* inside(tenant)(startMill({ consumeK: 2 })).pipe(Effect.provideService(Scope.Scope, scope))
-        yield* sender.castAll(grains("a", "b", "c"))
+        yield* inTenant(tenant)(startFailureServer({ consumeK: 2 })).pipe(Effect.provideService(Scope.Scope, scope))
+        yield* sender.castAll(submitMessages("a", "b", "c"))
         yield* Deferred.await(begun)
         const closing = yield* Effect.forkChild(Scope.close(scope, Exit.void), { startImmediately: true })
         assert.isUndefined(closing.pollUnsafe())
@@ -166,16 +166,16 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
-        const { state } = yield* keysOf(["Mill"])
+        const { state } = yield* serverKeys(["Mill"])
         let hold = false
-        const tenant = yield* tapped({
+        const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
             hold && mutations.some(touches(state))
               ? Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go))
               : Effect.void
         })
         const scope = yield* Scope.fork(yield* Effect.scope)
-        const server = yield* inside(tenant)(startMill()).pipe(Effect.provideService(Scope.Scope, scope))
+        const server = yield* inTenant(tenant)(startFailureServer()).pipe(Effect.provideService(Scope.Scope, scope))
         hold = true
         const call = yield* Effect.forkChild(server.priorityCall("Ask", { item: "a", does: "" }))
         yield* Deferred.await(begun)
@@ -189,9 +189,9 @@ storeSuite((name, backend) => {
     live(
       "of a tenant's layer settles its open calls",
       Effect.gen(function*() {
-        yield* startMill({ consume: false })
+        yield* startFailureServer({ consume: false })
         const scope = yield* Scope.fork(yield* Effect.scope)
-        const client = yield* Effect.flatMap(elsewhere, (context) => inside(context)(Mill.client())).pipe(
+        const client = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(Mill.client())).pipe(
           Effect.provideService(Scope.Scope, scope)
         )
         const call = yield* Effect.forkChild(client.call("Log"))
@@ -203,7 +203,7 @@ storeSuite((name, backend) => {
     live.startedOnly("a hosted server is evicted instead of ending")(
       "by stop comes once, with its reason, and leaves the durable server",
       Effect.gen(function*() {
-        const server = yield* startMill()
+        const server = yield* startFailureServer()
         yield* server.stop("lunch")
         yield* server.stop("again")
         for (const run of [server.call("Log"), server.priorityCall("Log")]) {
@@ -212,46 +212,46 @@ storeSuite((name, backend) => {
         }
         const cast = yield* Effect.flip(server.priorityCast("Grind", { item: "a", does: "" }))
         assert.strictEqual(cast._tag, "ServerStopped")
-        yield* server.castAll(grains("a"))
-        const again = yield* startMill()
+        yield* server.castAll(submitMessages("a"))
+        const again = yield* startFailureServer()
         assert.deepStrictEqual(yield* until(again.call("Log"), (log) => log.length > 0), ["a"])
       })
     )
     live.startedOnly("the next message recreates a killed hosted server")(
       "by kill leaves nothing, whatever is under way, and all who wait are told",
       Effect.gen(function*() {
-        const { begun, go, locked } = yield* held
+        const { begun, go, locked } = yield* makeBlockingHandler
         // a dead letter first
-        const mortal = yield* startDesk(locked, { deadLetterThreshold: 1 })
+        const deadLettering = yield* startLockServer(locked, { deadLetterThreshold: 1 })
         yield* Tenant.transact(DgenQueue.pushAll(Desk.queue(), [Uint8Array.of(0xc1)]))
         yield* until(Tenant.transact(DgenQueue.deadLetterCount(Desk.queue())), (count) => count === 1)
-        yield* mortal.stop()
+        yield* deadLettering.stop()
         // a lock that is held elsewhere
-        const holder = yield* Effect.flatMap(elsewhere, (context) => inside(context)(startDesk(locked)))
-        const there = yield* Effect.flatMap(elsewhere, (context) => inside(context)(Desk.client()))
-        const here = yield* Desk.client()
-        const working = yield* Effect.forkChild(here.call("Work", { item: "x".repeat(300_000) }))
+        const owner = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startLockServer(locked)))
+        const remote = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(Desk.client()))
+        const local = yield* Desk.client()
+        const working = yield* Effect.forkChild(local.call("Work", { item: "x".repeat(300_000) }))
         yield* begun
         // transactions in flight
-        const { header } = yield* keysOf(["Desk"])
+        const { header } = yield* serverKeys(["Desk"])
         const committing = yield* Deferred.make<void>()
         const commit = yield* Deferred.make<void>()
         let hold = false
-        const tenant = yield* tapped({
+        const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
             hold && mutations.some(touches(header))
               ? Effect.andThen(Deferred.succeed(committing, undefined), Deferred.await(commit))
               : Effect.void
         })
-        const slow = yield* inside(tenant)(startDesk(locked))
+        const slow = yield* inTenant(tenant)(startLockServer(locked))
         hold = true
-        const flying = yield* Effect.forkChild(Effect.flip(slow.info("NoteInfo", { item: "late" })))
+        const inFlight = yield* Effect.forkChild(Effect.flip(slow.info("NoteInfo", { item: "late" })))
         yield* Deferred.await(committing)
         // callers that wait, of this handle, of clients, in other layers
-        const server = yield* startDesk(locked, { consumeK: 3 })
-        const idle = yield* Effect.flatMap(elsewhere, (context) => inside(context)(startDesk(locked, { consumeK: 2 })))
+        const server = yield* startLockServer(locked, { consumeK: 3 })
+        const idle = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startLockServer(locked, { consumeK: 2 })))
         const waiting = yield* Effect.forEach(
-          [server.call, here.call, there.call, idle.call],
+          [server.call, local.call, remote.call, idle.call],
           (call) => Effect.forkChild(call("Count", { by: 1 }))
         )
         yield* server.castAll([["Note", { item: "queued" }], ["Note", { item: "y".repeat(300_000) }]])
@@ -267,9 +267,9 @@ storeSuite((name, backend) => {
         assert.strictEqual((yield* Effect.flip(server.info("NoteInfo", { item: "a" })))._tag, "ServerKilled")
         // what was under way cannot bring it back
         yield* Deferred.succeed(commit, undefined)
-        assert.strictEqual((yield* Fiber.join(flying))._tag, "ServerKilled")
+        assert.strictEqual((yield* Fiber.join(inFlight))._tag, "ServerKilled")
         yield* go
-        yield* holder.stop()
+        yield* owner.stop()
         yield* slow.stop()
         assert.deepStrictEqual(yield* scan(["Desk"]), [])
         // a consumer in another layer stops by itself: its handle knows
@@ -279,7 +279,7 @@ storeSuite((name, backend) => {
             Exit.isFailure(exit) && exit.cause.reasons.some((reason: any) => reason.error._tag === "ServerKilled")
         )
         // a new start initialises again; calls that came too late are in its queue
-        const again = yield* startDesk(locked)
+        const again = yield* startLockServer(locked)
         assert.deepStrictEqual(yield* again.state, { log: [], count: 0 })
         assert.strictEqual(yield* again.call("Count", { by: 5 }), 5)
         assert.deepStrictEqual((yield* Tenant.transact(DgenQueue.peekDeadLetters(Desk.queue()))).items, [])
@@ -291,17 +291,17 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
-        const { pop } = yield* keysOf(["Mill"])
-        const tenant = yield* tapped({
+        const { pop } = yield* serverKeys(["Mill"])
+        const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
             mutations.some(touches(pop))
               ? Effect.andThen(Deferred.succeed(begun, undefined), Deferred.await(go))
               : Effect.void
         })
-        const server = yield* startMill({ consume: false })
+        const server = yield* startFailureServer({ consume: false })
         const scope = yield* Scope.fork(yield* Effect.scope)
-        yield* inside(tenant)(startMill({ consumeK: 5 })).pipe(Effect.provideService(Scope.Scope, scope))
-        yield* server.castAll(grains("a", "b"))
+        yield* inTenant(tenant)(startFailureServer({ consumeK: 5 })).pipe(Effect.provideService(Scope.Scope, scope))
+        yield* server.castAll(submitMessages("a", "b"))
         yield* Deferred.await(begun)
         yield* server.kill
         yield* Deferred.succeed(go, undefined)
@@ -312,19 +312,19 @@ storeSuite((name, backend) => {
     live.startedOnly("a hosted server is evicted instead of ending")(
       "by stop takes nothing more, also in a batch that has begun",
       Effect.gen(function*() {
-        const { header } = yield* keysOf(["Mill"])
+        const { header } = yield* serverKeys(["Mill"])
         let ending: Effect.Effect<void> = Effect.void
-        const met = yield* Deferred.make<void>()
-        const tenant = yield* tapped({
+        const reading = yield* Deferred.make<void>()
+        const tenant = yield* interceptedTenant({
           gets: (key) => void (Buffer.compare(key, header) === 0 && Effect.runFork(ending))
         })
         const runs: Array<Run> = []
-        const server = yield* inside(tenant)(startMill({}, runs))
+        const server = yield* inTenant(tenant)(startFailureServer({}, runs))
         const client = yield* Mill.client()
-        ending = Effect.andThen(Deferred.succeed(met, undefined), server.stop())
-        yield* client.castAll(grains("late"))
+        ending = Effect.andThen(Deferred.succeed(reading, undefined), server.stop())
+        yield* client.castAll(submitMessages("late"))
         // it is stopped while it reads
-        yield* Deferred.await(met)
+        yield* Deferred.await(reading)
         yield* server.stop()
         assert.strictEqual(yield* client.queueLength, 1)
         assert.deepStrictEqual(runs, [])
@@ -333,8 +333,8 @@ storeSuite((name, backend) => {
     live(
       "by kill ends a handle that meets it by a message past the queue",
       Effect.gen(function*() {
-        const server = yield* startMill({ consume: false })
-        const other = yield* Effect.flatMap(elsewhere, (context) => inside(context)(startMill({ consume: false })))
+        const server = yield* startFailureServer({ consume: false })
+        const other = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startFailureServer({ consume: false })))
         yield* server.kill
         yield* server.kill
         assert.strictEqual((yield* Effect.flip(other.priorityCall("Log")))._tag, "ServerKilled")
@@ -346,8 +346,8 @@ storeSuite((name, backend) => {
     live(
       "by kill elsewhere ends a handle that only sends, at its next call that is not answered",
       Effect.gen(function*() {
-        const server = yield* startMill({ consume: false })
-        const sender = yield* Effect.flatMap(elsewhere, (context) => inside(context)(startMill({ consume: false })))
+        const server = yield* startFailureServer({ consume: false })
+        const sender = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startFailureServer({ consume: false })))
         yield* server.kill
         const error = yield* Effect.flip(sender.call("Log", undefined, { timeout: "50 millis" }))
         assert.strictEqual(error._tag, "ServerKilled")
@@ -357,7 +357,7 @@ storeSuite((name, backend) => {
     live.slow(
       "by kill of thousands of waiting calls fits transactions",
       Effect.gen(function*() {
-        const server = yield* startMill({ consume: false })
+        const server = yield* startFailureServer({ consume: false })
         const calls = yield* Effect.forEach(
           Array.from({ length: 2_500 }, (_, i) => i),
           () => Effect.forkChild(Effect.flip(server.call("Log", undefined, { timeout: "1 minute" })))
@@ -374,22 +374,22 @@ storeSuite((name, backend) => {
         let commits = -Infinity
         // a commit cannot be interrupted: what stands in one goes on when all else has been seen
         const seen = yield* Deferred.make<void>()
-        const dying = yield* tapped({ before: () => commits++ < 1 ? Effect.void : Deferred.await(seen) })
-        const killer = yield* inside(dying)(startMill({ consume: false }))
+        const stalling = yield* interceptedTenant({ before: () => commits++ < 1 ? Effect.void : Deferred.await(seen) })
+        const killer = yield* inTenant(stalling)(startFailureServer({ consume: false }))
         const count = 1_500
-        const callings = yield* Effect.forEach([elsewhere, elsewhere], (other) =>
+        const callsByLayer = yield* Effect.forEach([otherTenantLayer, otherTenantLayer], (other) =>
           Effect.gen(function*() {
-            const client = yield* inside(yield* other)(Mill.client())
+            const client = yield* inTenant(yield* other)(Mill.client())
             return yield* Effect.forEach(
               Array.from({ length: count }, (_, i) => i),
               () => Effect.forkChild(Effect.flip(client.call("Log", undefined, { timeout: "1 minute" })))
             )
           }))
-        yield* until(killer.queueLength, (length) => length === callings.length * count)
+        yield* until(killer.queueLength, (length) => length === callsByLayer.length * count)
         yield* Effect.addFinalizer(() => Deferred.succeed(seen, undefined))
         commits = 0
         yield* Effect.forkChild(killer.kill)
-        for (const call of callings.flat()) assert.strictEqual((yield* Fiber.join(call))._tag, "ServerKilled")
+        for (const call of callsByLayer.flat()) assert.strictEqual((yield* Fiber.join(call))._tag, "ServerKilled")
         assert.deepStrictEqual(yield* scan(["Mill"]), [])
       })
     )

@@ -3,21 +3,21 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Option } from "effect"
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { Desk, done, held, type Locked, logged, startDesk } from "./lockServer.ts"
-import { elsewhere, failureOf, inside, testsOf, until, waitingCalls } from "./support.ts"
+import { Desk, finishWork, makeBlockingHandler, type LockedHandler, appendLog, startLockServer } from "./lockServer.ts"
+import { otherTenantLayer, failureOf, inTenant, makeTests, until, waitingCalls } from "./support.ts"
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "lock bounds")
+  const live = makeTests(backend, "lock bounds")
 
   describe(`${name}: bounds of locks`, () => {
     live(
       "a message past the queue that asks for a held lock is refused and writes nothing",
       Effect.gen(function*() {
-        const { begun, go, locked } = yield* held
-        const server = yield* startDesk(locked)
+        const { begun, go, locked } = yield* makeBlockingHandler
+        const server = yield* startLockServer(locked)
         const call = yield* Effect.forkChild(server.call("Work", { item: "a" }))
         yield* begun
-        const other = yield* Effect.flatMap(elsewhere, (context) => inside(context)(startDesk(locked)))
+        const other = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startLockServer(locked)))
         for (const handle of [server, other]) {
           for (
             const run of [
@@ -41,8 +41,8 @@ storeSuite((name, backend) => {
     live(
       "a call that would have run inline waits in the queue for a held lock",
       Effect.gen(function*() {
-        const { begun, go, locked, runs } = yield* held
-        const server = yield* startDesk(locked)
+        const { begun, go, locked, runs } = yield* makeBlockingHandler
+        const server = yield* startLockServer(locked)
         const first = yield* Effect.forkChild(server.call("Work", { item: "a" }))
         yield* begun
         const second = yield* Effect.forkChild(server.call("Work", { item: "b" }))
@@ -57,10 +57,10 @@ storeSuite((name, backend) => {
       "a lock ends its batch: what follows waits, what came before is committed",
       Effect.gen(function*() {
         const seen: Array<ReadonlyArray<string>> = []
-        const server = yield* startDesk((item, state, context) =>
+        const server = yield* startLockServer((item, state, context) =>
           Effect.sync(() => {
             seen.push(state.log)
-            return done(item, state, context)
+            return finishWork(item, state, context)
           }), { consumeK: 10 })
         yield* server.castAll([
           ["Note", { item: "before" }],
@@ -78,12 +78,12 @@ storeSuite((name, backend) => {
       "casts and infos that lock past the queue: done when their locked handler is, and told of its crash",
       Effect.gen(function*() {
         const kinds: Array<string> = []
-        const server = yield* startDesk((item, state, context) =>
+        const server = yield* startLockServer((item, state, context) =>
           Effect.sync(() => {
             kinds.push(context.kind)
             assert.isUndefined(context.from)
             if (item === "dies") throw new Error("no paper")
-            return done(item, state, context)
+            return finishWork(item, state, context)
           })
         )
         yield* server.priorityCast("WorkCast", { item: "a" })
@@ -99,24 +99,24 @@ storeSuite((name, backend) => {
     live(
       "one lock at a time, and no queued message beside it, whoever consumes",
       Effect.gen(function*() {
-        let inside_ = 0
-        let most = 0
+        let active = 0
+        let maxActive = 0
         const lengths: Array<readonly [number, number]> = []
-        const locked: Locked = (item, state, context) =>
+        const locked: LockedHandler = (item, state, context) =>
           Effect.gen(function*() {
-            most = Math.max(most, ++inside_)
-            const before = (yield* Effect.orDie(look)).length
+            maxActive = Math.max(maxActive, ++active)
+            const before = (yield* Effect.orDie(readLog)).length
             yield* Effect.yieldNow
-            const after = (yield* Effect.orDie(look)).length
+            const after = (yield* Effect.orDie(readLog)).length
             lengths.push([before, after])
-            inside_--
-            return done(item, state, context)
+            active--
+            return finishWork(item, state, context)
           })
         const client = yield* Desk.client()
-        const look = Effect.map(client.state, (state) => state!.log)
-        const handles = [yield* startDesk(locked), yield* startDesk(locked, { consumeK: 5 })]
+        const readLog = Effect.map(client.state, (state) => state!.log)
+        const handles = [yield* startLockServer(locked), yield* startLockServer(locked, { consumeK: 5 })]
         for (const options of [{}, { consumeK: 3 }]) {
-          handles.push(yield* Effect.flatMap(elsewhere, (context) => inside(context)(startDesk(locked, options))))
+          handles.push(yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startLockServer(locked, options))))
         }
         yield* Effect.forEach(
           Array.from({ length: 24 }, (_, i) => i),
@@ -128,8 +128,8 @@ storeSuite((name, backend) => {
           },
           { concurrency: "unbounded", discard: true }
         )
-        const log = yield* until(look, (log) => log.length === 32)
-        assert.strictEqual(most, 1)
+        const log = yield* until(readLog, (log) => log.length === 32)
+        assert.strictEqual(maxActive, 1)
         assert.deepStrictEqual(lengths.filter(([before, after]) => before !== after), [])
         assert.strictEqual(new Set(log).size, 32)
         for (const [i, line] of log.entries()) {
@@ -141,9 +141,9 @@ storeSuite((name, backend) => {
       live(
         `a ${operation} that is given up before its locked handler says that the answer comes later leaves nothing`,
         Effect.gen(function*() {
-          const { begun, go, locked } = yield* held
-          const server = yield* startDesk((item, state, context) =>
-            Effect.as(locked(item, state, context), DgenServer.noReply(logged(state, "later")))
+          const { begun, go, locked } = yield* makeBlockingHandler
+          const server = yield* startLockServer((item, state, context) =>
+            Effect.as(locked(item, state, context), DgenServer.noReply(appendLog(state, "later")))
           )
           const call = yield* Effect.forkChild(server[operation]("Work", { item: "a" }))
           yield* begun
@@ -158,8 +158,8 @@ storeSuite((name, backend) => {
     live(
       "a caller that goes does not end the locked handler of its inline call",
       Effect.gen(function*() {
-        const { begun, go, locked } = yield* held
-        const server = yield* startDesk(locked)
+        const { begun, go, locked } = yield* makeBlockingHandler
+        const server = yield* startLockServer(locked)
         const timeout = yield* Effect.forkChild(server.call("Work", { item: "a" }, { timeout: "20 millis" }))
         yield* begun
         assert.strictEqual((yield* failureOf(timeout))._tag, "CallTimeout")

@@ -3,18 +3,18 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Schedule } from "effect"
 import { Admin, DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { Desk, done, type Locked, startDesk } from "./lockServer.ts"
-import { keptLogs, scan, testsOf, until } from "./support.ts"
+import { Desk, finishWork, type LockedHandler, startLockServer } from "./lockServer.ts"
+import { captureLogs, scan, makeTests, until } from "./support.ts"
 
 /** A locked handler that dies in as many attempts as it is told. */
-const dying = (times: number, die: Effect.Effect<never> = Effect.die(new Error("connection reset"))) => {
+const crashingHandler = (times: number, die: Effect.Effect<never> = Effect.die(new Error("connection reset"))) => {
   const attempts: Array<number> = []
   const ids = new Set<string>()
-  const locked: Locked = (item, state, context) =>
+  const locked: LockedHandler = (item, state, context) =>
     Effect.suspend(() => {
       attempts.push(context.attempt)
       ids.add(context.id)
-      return attempts.length <= times ? die : Effect.succeed(done(item, state, context))
+      return attempts.length <= times ? die : Effect.succeed(finishWork(item, state, context))
     })
   return { attempts, ids, locked }
 }
@@ -22,11 +22,11 @@ const dying = (times: number, die: Effect.Effect<never> = Effect.die(new Error("
 const letters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Desk.queue())), (page) => page.items)
 
 /** The message is nowhere but where it is looked for. */
-const nothingKept = Effect.gen(function*() {
+const assertNoMessageStored = Effect.gen(function*() {
   assert.isFalse((yield* scan(["Desk"])).some(([kind]) => kind === "lock" || kind === "item"))
 })
 
-const deaths: { readonly [how: string]: Effect.Effect<never> } = {
+const crashes: { readonly [how: string]: Effect.Effect<never> } = {
   "dies": Effect.die(new Error("connection reset")),
   "throws": Effect.sync(() => {
     throw new Error("connection reset")
@@ -35,22 +35,22 @@ const deaths: { readonly [how: string]: Effect.Effect<never> } = {
 }
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "lock crashes")
+  const live = makeTests(backend, "lock crashes")
 
   describe(`${name}: locked handlers that die`, () => {
-    for (const [how, death] of Object.entries(deaths)) {
+    for (const [how, crash] of Object.entries(crashes)) {
       live(
         `a cast whose locked handler ${how} once is tried again, its attempt counted`,
         Effect.gen(function*() {
-          const { attempts, ids, locked } = dying(1, death)
-          const server = yield* startDesk(locked, { deadLetterThreshold: 3 })
+          const { attempts, ids, locked } = crashingHandler(1, crash)
+          const server = yield* startLockServer(locked, { deadLetterThreshold: 3 })
           yield* server.cast("WorkCast", { item: "a" })
           yield* until(server.queueLength, (length) => length === 0)
           assert.deepStrictEqual(attempts, [1, 2])
           assert.strictEqual(ids.size, 1)
           assert.deepStrictEqual(yield* server.call("Log"), ["lock a", "lock a", "done a"])
           assert.isFalse(yield* server.locked)
-          yield* nothingKept
+          yield* assertNoMessageStored
         })
       )
     }
@@ -58,8 +58,8 @@ storeSuite((name, backend) => {
       live(
         `a call (consumeK ${consumeK}) has its answer from the attempt that lives`,
         Effect.gen(function*() {
-          const { attempts, locked } = dying(2)
-          const server = yield* startDesk(locked, { deadLetterThreshold: 3, consumeK })
+          const { attempts, locked } = crashingHandler(2)
+          const server = yield* startLockServer(locked, { deadLetterThreshold: 3, consumeK })
           assert.strictEqual(yield* server.call("Work", { item: "a" }), "a 3")
           assert.deepStrictEqual(attempts, [1, 2, 3])
         })
@@ -67,12 +67,12 @@ storeSuite((name, backend) => {
       live(
         `a call (consumeK ${consumeK}) is told when its message becomes a dead letter`,
         Effect.gen(function*() {
-          const { attempts, locked } = dying(Infinity)
-          const told: Array<string> = []
-          const server = yield* startDesk(locked, { deadLetterThreshold: 2, consumeK }).pipe(
+          const { attempts, locked } = crashingHandler(Infinity)
+          const notifications: Array<string> = []
+          const server = yield* startLockServer(locked, { deadLetterThreshold: 2, consumeK }).pipe(
             Effect.provide(
               Desk.layerDeadLetter(({ attempts, cause, tag }) =>
-                Effect.sync(() => void told.push(`${tag} ${attempts} ${cause.includes("connection reset")}`))
+                Effect.sync(() => void notifications.push(`${tag} ${attempts} ${cause.includes("connection reset")}`))
               )
             )
           )
@@ -82,18 +82,18 @@ storeSuite((name, backend) => {
           assert.deepStrictEqual(attempts, [1, 2])
           const [letter] = yield* letters
           assert.deepStrictEqual([letter!.tag, letter!.payload, letter!.attempts], ["Work", { item: "a" }, 2])
-          yield* until(Effect.sync(() => told), (lines) => lines.length > 0)
-          assert.deepStrictEqual(told, ["Work 2 true"])
+          yield* until(Effect.sync(() => notifications), (lines) => lines.length > 0)
+          assert.deepStrictEqual(notifications, ["Work 2 true"])
           assert.strictEqual(yield* server.queueLength, 0)
           assert.isFalse(yield* server.locked)
-          yield* nothingKept
+          yield* assertNoMessageStored
         })
       )
     }
     live(
       "what dies because its outcome cannot be written counts too",
       Effect.gen(function*() {
-        const server = yield* startDesk(
+        const server = yield* startLockServer(
           () => Effect.succeed(DgenServer.noReply({ log: [7], count: 0 } as any)),
           { deadLetterThreshold: 2 }
         )
@@ -104,12 +104,12 @@ storeSuite((name, backend) => {
     live(
       "a message behind it is handled before it, and the restart schedule is kept",
       Effect.gen(function*() {
-        const { locked } = dying(1)
+        const { locked } = crashingHandler(1)
         let pauses = 0
         const restart = Schedule.tap(Schedule.forever, () => Effect.sync(() => void pauses++))
-        const sender = yield* startDesk(locked, { consume: false })
+        const sender = yield* startLockServer(locked, { consume: false })
         yield* sender.castAll([["WorkCast", { item: "a" }], ["Note", { item: "b" }]])
-        const server = yield* startDesk(locked, { deadLetterThreshold: 3, restart })
+        const server = yield* startLockServer(locked, { deadLetterThreshold: 3, restart })
         yield* until(server.queueLength, (length) => length === 0)
         assert.deepStrictEqual(yield* server.call("Log"), ["lock a", "b", "lock a", "done a"])
         assert.strictEqual(pauses, 1)
@@ -118,23 +118,23 @@ storeSuite((name, backend) => {
     live(
       "is never nowhere: it is in the queue, under the lock, or a dead letter, after each commit",
       Effect.gen(function*() {
-        const { locked } = dying(Infinity)
+        const { locked } = crashingHandler(Infinity)
         const counts: Array<number> = []
-        const look = Effect.gen(function*() {
+        const countMessages = Effect.gen(function*() {
           const queue = Desk.queue()
           return (yield* DgenQueue.length(queue)) + (yield* DgenQueue.deadLetterCount(queue))
         })
-        const sender = yield* startDesk(locked, { consume: false })
+        const sender = yield* startLockServer(locked, { consume: false })
         yield* sender.cast("WorkCast", { item: "a" })
-        const looking = yield* Effect.forkChild(Effect.forever(
-          Effect.flatMap(Tenant.transact(look), (count) => {
+        const poller = yield* Effect.forkChild(Effect.forever(
+          Effect.flatMap(Tenant.transact(countMessages), (count) => {
             counts.push(count)
             return Effect.yieldNow
           })
         ))
-        yield* startDesk(locked, { deadLetterThreshold: 4 })
+        yield* startLockServer(locked, { deadLetterThreshold: 4 })
         yield* until(letters, (found) => found.length === 1)
-        yield* Fiber.interrupt(looking)
+        yield* Fiber.interrupt(poller)
         assert.isAbove(counts.length, 0)
         assert.deepStrictEqual([...new Set(counts)], [1])
       })
@@ -142,9 +142,9 @@ storeSuite((name, backend) => {
     live(
       "without a threshold it is not tried again, and the log says that the message is lost",
       Effect.gen(function*() {
-        const { attempts, locked } = dying(1)
-        const logs = keptLogs()
-        const server = yield* startDesk(locked).pipe(Effect.provide(logs.layer))
+        const { attempts, locked } = crashingHandler(1)
+        const logs = captureLogs()
+        const server = yield* startLockServer(locked).pipe(Effect.provide(logs.layer))
         yield* server.cast("WorkCast", { item: "a" })
         yield* until(server.queueLength, (length) => length === 0)
         assert.strictEqual(yield* server.call("Work", { item: "b" }), "b 1")
@@ -156,8 +156,8 @@ storeSuite((name, backend) => {
       live(
         `of a message past the queue (${operation}) lose it; its sender is told`,
         Effect.gen(function*() {
-          const { attempts, locked } = dying(Infinity)
-          const server = yield* startDesk(locked, { deadLetterThreshold: 3 })
+          const { attempts, locked } = crashingHandler(Infinity)
+          const server = yield* startLockServer(locked, { deadLetterThreshold: 3 })
           const tag = { priorityCall: "Work", priorityCast: "WorkCast", info: "WorkInfo" }[operation]
           const send = server[operation] as (
             tag: string,
@@ -174,14 +174,14 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const attempts: Array<number> = []
-        const locked: Locked = (item, state, context) =>
+        const locked: LockedHandler = (item, state, context) =>
           Effect.gen(function*() {
             attempts.push(context.attempt)
-            if (context.attempt > 1) return done(item, state, context)
+            if (context.attempt > 1) return finishWork(item, state, context)
             yield* Deferred.succeed(begun, undefined)
             return yield* Effect.onInterrupt(Effect.never, () => Effect.die(new Error("too late")))
           })
-        const server = yield* startDesk(locked, { deadLetterThreshold: 3 })
+        const server = yield* startLockServer(locked, { deadLetterThreshold: 3 })
         yield* server.cast("WorkCast", { item: "a" })
         yield* Deferred.await(begun)
         yield* Tenant.transact(Admin.servers.unlock("Desk", ["Desk"]))
@@ -193,9 +193,9 @@ storeSuite((name, backend) => {
     live.startedOnly("a host does not start without a lockTimeout")(
       "a server whose messages lock and whose locks are never broken says so when it starts",
       Effect.gen(function*() {
-        const logs = keptLogs()
+        const logs = captureLogs()
         const start = (options: DgenServer.Options) =>
-          Effect.scoped(Effect.asVoid(startDesk(() => Effect.never, options))).pipe(Effect.provide(logs.layer))
+          Effect.scoped(Effect.asVoid(startLockServer(() => Effect.never, options))).pipe(Effect.provide(logs.layer))
         yield* start({ lockTimeout: "1 minute" })
         assert.strictEqual(logs.count("lockTimeout"), 0)
         yield* start({})

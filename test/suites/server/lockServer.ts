@@ -5,7 +5,7 @@
 import { Deferred, Effect, Exit, Layer, Schema } from "effect"
 import { Transaction } from "effect-dgen"
 import * as DgenServer from "./hostable.ts"
-import { fast } from "./support.ts"
+import { fastRestart } from "./support.ts"
 
 export class Refused extends Schema.TaggedError<Refused>()("Refused", { item: Schema.String }) {}
 
@@ -31,12 +31,12 @@ export class Desk extends DgenServer.Service<Desk>()("Desk", {
 export type State = { readonly log: ReadonlyArray<string>; readonly count: number }
 
 /** A state with one more line in its log; of long items it keeps the beginning. */
-export const logged = (state: State, ...words: ReadonlyArray<string>): State => ({
+export const appendLog = (state: State, ...words: ReadonlyArray<string>): State => ({
   ...state,
   log: [...state.log, words.map((word) => word.slice(0, 9)).join(" ")]
 })
 
-const lockedBy = Effect.fnUntraced(function*(
+const acquireLock = Effect.fnUntraced(function*(
   { item }: { readonly item: string },
   state: State,
   { from }: DgenServer.HandlerContext
@@ -44,66 +44,66 @@ const lockedBy = Effect.fnUntraced(function*(
   // what a refused lock must not leave behind
   yield* Transaction.set(["locked by", item.slice(0, 9)], new Uint8Array(1))
   if (item === "answered") yield* Desk.replyTo(from!, Exit.succeed("at once"))
-  return DgenServer.lock(logged(state, "lock", item))
+  return DgenServer.lock(appendLog(state, "lock", item))
 })
 
-export const desk = Desk.behaviour({
+export const lockBehaviour = Desk.behaviour({
   init: Effect.succeed({ log: [], count: 0 }),
   handlers: {
-    Work: lockedBy,
-    WorkCast: lockedBy,
-    WorkInfo: lockedBy,
-    Note: ({ item }, state) => DgenServer.noReply(logged(state, item)),
-    NoteInfo: ({ item }, state) => DgenServer.noReply(logged(state, item)),
+    Work: acquireLock,
+    WorkCast: acquireLock,
+    WorkInfo: acquireLock,
+    Note: ({ item }, state) => DgenServer.noReply(appendLog(state, item)),
+    NoteInfo: ({ item }, state) => DgenServer.noReply(appendLog(state, item)),
     Count: ({ by }, state) => DgenServer.reply(state.count + by, { ...state, count: state.count + by }),
     Log: (_, state) => DgenServer.reply(state.log, state)
   }
 })
 
 type Context = DgenServer.LockedContext
-type Settled =
+type FinalOutcome =
   | DgenServer.NoReply<State, "Desk">
   | DgenServer.Reply<string, State, "Desk">
   | DgenServer.Stop<State, "Desk">
-export type Outcome = Settled | DgenServer.Update<State, Settled, Refused>
+export type Outcome = FinalOutcome | DgenServer.Update<State, FinalOutcome, Refused>
 
 /** What a test does under the lock. */
-export type Locked = (item: string, state: State, context: Context) => Effect.Effect<Outcome, Refused>
+export type LockedHandler = (item: string, state: State, context: Context) => Effect.Effect<Outcome, Refused>
 
 /** What ends a lock: it answers the call with the attempt, and notes that the work is done. */
-export const done = (item: string, state: State, { attempt, kind }: Context): Outcome =>
+export const finishWork = (item: string, state: State, { attempt, kind }: Context): Outcome =>
   kind === "call"
-    ? DgenServer.reply(`${item} ${attempt}`, logged(state, "done", item))
-    : DgenServer.noReply(logged(state, "done", item))
+    ? DgenServer.reply(`${item} ${attempt}`, appendLog(state, "done", item))
+    : DgenServer.noReply(appendLog(state, "done", item))
 
 /** The layers of a desk. */
-export const deskHandlers = (
-  locked: Locked,
-  told: (item: string, state: State) => Effect.Effect<void | DgenServer.Halt> = () => Effect.void
+export const lockServerHandlers = (
+  locked: LockedHandler,
+  onAction: (item: string, state: State) => Effect.Effect<void | DgenServer.Halt> = () => Effect.void
 ) => {
   const run = ({ item }: { readonly item: string }, state: State, context: Context) =>
     locked(item, state, context) as Effect.Effect<any, never>
   return Layer.merge(
     Desk.layerLocked({ Work: run, WorkCast: run, WorkInfo: run }),
-    Desk.layerActions({ Told: ({ item }, state) => told(item, state) })
+    Desk.layerActions({ Told: ({ item }, state) => onAction(item, state) })
   )
 }
 
 /** Starts a desk. */
-export const startDesk = (locked: Locked, options: DgenServer.Options = {}) =>
-  Desk.start(desk, { ...fast, tuid: ["Desk"], ...options }).pipe(Effect.provide(deskHandlers(locked)))
+export const startLockServer = (locked: LockedHandler, options: DgenServer.Options = {}) =>
+  Desk.start(lockBehaviour, { ...fastRestart, tuid: ["Desk"], ...options }).pipe(Effect.provide(lockServerHandlers(locked)))
 
 /** A locked handler that says when it has begun, and waits to be let go. */
-export const held = Effect.gen(function*() {
+export const makeBlockingHandler = Effect.gen(function*() {
   const begun = yield* Deferred.make<DgenServer.LockedContext>()
   const go = yield* Deferred.make<void>()
   const runs: Array<string> = []
-  const locked: Locked = (item, state, context) =>
+  const locked: LockedHandler = (item, state, context) =>
     Effect.gen(function*() {
       runs.push(`${item} ${context.attempt}`)
       yield* Deferred.succeed(begun, context)
       yield* Deferred.await(go)
-      return done(item, state, context)
+      return finishWork(item, state, context)
     })
   return { begun: Deferred.await(begun), go: Deferred.succeed(go, undefined), runs, locked }
 })

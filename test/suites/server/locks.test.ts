@@ -4,34 +4,34 @@ import { Clock, Effect, Exit, Fiber, Option } from "effect"
 import { Admin, DgenServer, DgenQueue, Tenant, Transaction } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { storeSuite } from "../store.ts"
-import { Desk, done, held, logged, Refused, startDesk } from "./lockServer.ts"
-import { scan, testsOf, until, waitingCalls } from "./support.ts"
+import { Desk, finishWork, makeBlockingHandler, appendLog, Refused, startLockServer } from "./lockServer.ts"
+import { scan, makeTests, until, waitingCalls } from "./support.ts"
 
 /** The ways in which a call gets the lock. */
-const ways = {
+const modes = {
   queued: { options: { consumeK: 7 }, operation: "call" },
   inline: { options: {}, operation: "call" },
   priority: { options: {}, operation: "priorityCall" }
 } as const
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "locks")
+  const live = makeTests(backend, "locks")
 
   describe(`${name}: locks`, () => {
-    for (const [way, { operation, options }] of Object.entries(ways)) {
-      describe(`of a ${way} call`, () => {
+    for (const [mode, { operation, options }] of Object.entries(modes)) {
+      describe(`of a ${mode} call`, () => {
         live(
           "hold back queued messages and no others, until state, answer and unlock commit together",
           Effect.gen(function*() {
-            const { begun, go, locked } = yield* held
-            const server = yield* startDesk(locked, options)
+            const { begun, go, locked } = yield* makeBlockingHandler
+            const server = yield* startLockServer(locked, options)
             const call = yield* Effect.forkChild(server[operation]("Work", { item: "a" }))
             yield* begun
             assert.isTrue(yield* server.locked)
             yield* server.cast("Note", { item: "queued" })
             const waiting = yield* Effect.forkChild(server.call("Count", { by: 2 }))
             // what is under the lock counts, unless it came past the queue
-            const length = way === "priority" ? 2 : 3
+            const length = mode === "priority" ? 2 : 3
             yield* until(server.queueLength, (now) => now === length)
             assert.strictEqual(yield* Tenant.transact(DgenQueue.length(Desk.queue())), length)
             yield* server.priorityCast("Note", { item: "priority" })
@@ -50,8 +50,8 @@ storeSuite((name, backend) => {
         live(
           "an operator sees them",
           Effect.gen(function*() {
-            const { begun, go, locked } = yield* held
-            const server = yield* startDesk(locked, options)
+            const { begun, go, locked } = yield* makeBlockingHandler
+            const server = yield* startLockServer(locked, options)
             assert.isTrue(Option.isNone(yield* Tenant.transact(Admin.servers.lock("Desk", ["Desk"]))))
             const before = yield* Clock.currentTimeMillis
             const call = yield* Effect.forkChild(server[operation]("Work", { item: "a" }))
@@ -59,7 +59,7 @@ storeSuite((name, backend) => {
             const lock = Option.getOrThrow(yield* Tenant.transact(Admin.servers.lock("Desk", ["Desk"])))
             assert.strictEqual(lock.tag, "Work")
             assert.strictEqual(lock.kind, "call")
-            assert.strictEqual(lock.attempts, way === "priority" ? undefined : 0)
+            assert.strictEqual(lock.attempts, mode === "priority" ? undefined : 0)
             assert.isAtLeast(lock.since.epochMilliseconds, before)
             assert.isAtMost(lock.since.epochMilliseconds, yield* Clock.currentTimeMillis)
             assert.match(lock.token, /^[0-9a-f]+$/)
@@ -71,7 +71,7 @@ storeSuite((name, backend) => {
         live(
           "end with a declared error: the call has it, the state stays what the lock's commit left",
           Effect.gen(function*() {
-            const server = yield* startDesk((item) => Effect.fail(new Refused({ item })), options)
+            const server = yield* startLockServer((item) => Effect.fail(new Refused({ item })), options)
             const error = yield* Effect.flip(server[operation]("Work", { item: "a" }))
             assert.deepStrictEqual([error._tag, (error as Refused).item], ["Refused", "a"])
             assert.isFalse(yield* server.locked)
@@ -82,7 +82,7 @@ storeSuite((name, backend) => {
           "end with an exception: it is not run again, and its caller is told",
           Effect.gen(function*() {
             let runs = 0
-            const server = yield* startDesk(() => {
+            const server = yield* startLockServer(() => {
               runs++
               throw new Error("no paper")
             }, options)
@@ -99,7 +99,7 @@ storeSuite((name, backend) => {
           "end with an interruption of the handler's own making as with an exception",
           Effect.gen(function*() {
             let runs = 0
-            const server = yield* startDesk(() => {
+            const server = yield* startLockServer(() => {
               runs++
               return Effect.interrupt
             }, options)
@@ -112,11 +112,11 @@ storeSuite((name, backend) => {
         live(
           "end with an update of the state as it is then",
           Effect.gen(function*() {
-            const { begun, go, locked } = yield* held
-            const server = yield* startDesk((item, state, context) =>
+            const { begun, go, locked } = yield* makeBlockingHandler
+            const server = yield* startLockServer((item, state, context) =>
               Effect.as(
                 locked(item, state, context),
-                DgenServer.update((fresh) => done(item, logged(fresh, "of", String(fresh.log.length)), context) as any)
+                DgenServer.update((fresh) => finishWork(item, appendLog(fresh, "of", String(fresh.log.length)), context) as any)
               ), options)
             const call = yield* Effect.forkChild(server[operation]("Work", { item: "a" }))
             yield* begun
@@ -129,7 +129,7 @@ storeSuite((name, backend) => {
         live(
           "end with an update that fails with the declared error, or dies",
           Effect.gen(function*() {
-            const server = yield* startDesk((item) =>
+            const server = yield* startLockServer((item) =>
               Effect.succeed(DgenServer.update(() => {
                 if (item === "dies") throw new Error("no update")
                 return Effect.fail(new Refused({ item }))
@@ -150,7 +150,7 @@ storeSuite((name, backend) => {
               value: () => DgenServer.update(() => Effect.as(Transaction.set(["k"], new Uint8Array(200_000)), 1)),
               nothing: () => undefined
             }
-            const server = yield* startDesk((item) => Effect.sync(() => outcomes[item]!()), options)
+            const server = yield* startLockServer((item) => Effect.sync(() => outcomes[item]!()), options)
             for (const item of Object.keys(outcomes)) {
               assert.strictEqual((yield* Effect.flip(server[operation]("Work", { item })))._tag, "HandlerCrashed", item)
               assert.isFalse(yield* server.locked)
@@ -162,18 +162,18 @@ storeSuite((name, backend) => {
           "can be answered before they end: by their handler, or by the locked one",
           Effect.gen(function*() {
             const tenant = yield* CurrentTenant
-            const server = yield* startDesk((item, state, { from }) =>
+            const server = yield* startLockServer((item, state, { from }) =>
               Effect.as(
                 Effect.orDie(Effect.provideService(
                   Tenant.transact(Desk.replyTo(from!, Exit.succeed(`early ${item}`))),
                   CurrentTenant,
                   tenant
                 )),
-                item === "twice" ? DgenServer.reply("late", logged(state, "twice")) : DgenServer.noReply(state)
+                item === "twice" ? DgenServer.reply("late", appendLog(state, "twice")) : DgenServer.noReply(state)
               ), options)
-            const answers = { a: "early a", twice: "early twice", answered: "at once" }
-            for (const [item, answer] of Object.entries(answers)) {
-              assert.strictEqual(yield* server[operation]("Work", { item }), answer)
+            const replies = { a: "early a", twice: "early twice", answered: "at once" }
+            for (const [item, reply] of Object.entries(replies)) {
+              assert.strictEqual(yield* server[operation]("Work", { item }), reply)
               yield* until(server.locked, (locked) => !locked)
             }
             assert.deepStrictEqual(yield* waitingCalls(["Desk"]), [])
@@ -182,23 +182,23 @@ storeSuite((name, backend) => {
         live.startedOnly("a hosted server is evicted instead of ending")(
           "stop the handle when their handler does",
           Effect.gen(function*() {
-            const server = yield* startDesk(
-              (item, state) => Effect.succeed(DgenServer.stop("the end", logged(state, item))),
+            const server = yield* startLockServer(
+              (item, state) => Effect.succeed(DgenServer.stop("the end", appendLog(state, item))),
               options
             )
             const error = yield* Effect.flip(server[operation]("Work", { item: "a" }))
             assert.strictEqual(error._tag, "ServerStopped")
             assert.include(error.message, "the end")
             assert.strictEqual((yield* Effect.flip(server.call("Log")))._tag, "ServerStopped")
-            const again = yield* startDesk(() => Effect.never)
+            const again = yield* startLockServer(() => Effect.never)
             assert.deepStrictEqual(yield* again.call("Log"), ["lock a", "a"])
           })
         )
         live(
           "leave entries alone that others changed and their handler did not",
           Effect.gen(function*() {
-            const { begun, go, locked, runs } = yield* held
-            const server = yield* startDesk(locked, options)
+            const { begun, go, locked, runs } = yield* makeBlockingHandler
+            const server = yield* startLockServer(locked, options)
             const call = yield* Effect.forkChild(server[operation]("Work", { item: "a" }))
             yield* begun
             yield* server.priorityCall("Count", { by: 5 })
@@ -218,21 +218,21 @@ storeSuite((name, backend) => {
               Effect.map((lock) => Option.getOrThrow(lock).since.epochMilliseconds),
               Effect.provideService(CurrentTenant, tenant)
             )
-            const other = yield* startDesk(() => Effect.never, { consume: false })
-            const server = yield* startDesk(
+            const other = yield* startLockServer(() => Effect.never, { consume: false })
+            const server = yield* startLockServer(
               (item, state, context) =>
                 Effect.gen(function*() {
                   runs++
-                  if (context.attempt > 1) return done(item, state, context)
+                  if (context.attempt > 1) return finishWork(item, state, context)
                   times.push(yield* since)
                   yield* other.priorityCast("Note", { item: `${runs}` })
-                  return done(item, state, context)
+                  return finishWork(item, state, context)
                 }).pipe(Effect.catch((error) => error instanceof Refused ? Effect.fail(error) : Effect.die(error))),
               options
             )
             const call = yield* Effect.exit(server[operation]("Work", { item: "a" }))
             assert.deepStrictEqual(times, [...times].sort((a, b) => a - b))
-            if (way !== "priority") {
+            if (mode !== "priority") {
               assert.deepStrictEqual(call, Exit.succeed("a 2"))
               assert.strictEqual(runs, 7)
             } else {
@@ -243,7 +243,7 @@ storeSuite((name, backend) => {
             const notes = ["1", "2", "3", "4", "5", "6"]
             const log: ReadonlyArray<string> = yield* server.call("Log")
             assert.deepStrictEqual(log.filter((line) => /^\d$/.test(line)), notes)
-            assert.strictEqual(log.filter((line) => line === "done a").length, way === "priority" ? 0 : 1)
+            assert.strictEqual(log.filter((line) => line === "done a").length, mode === "priority" ? 0 : 1)
             assert.isFalse(yield* server.locked)
           })
         )

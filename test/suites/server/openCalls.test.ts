@@ -24,9 +24,9 @@ const counting = (backend: Backend.Backend["Service"], armed: { count: number })
     readVersion: driver.readVersion,
     get: (key) => driver.get(key),
     getRange: (begin, end, options) => driver.getRange(begin, end, options),
-    commit: (request, accepted) => {
+    commit: (request, onPreCommitted) => {
       armed.count += request.watches.length
-      return driver.commit(request, accepted)
+      return driver.commit(request, onPreCommitted)
     },
     close: () => driver.close()
   }))
@@ -44,7 +44,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const tenant = yield* CurrentTenant
         // the callers have a layer of their own, like another process: their answers come through the store
-        const answers = yield* Effect.gen(function*() {
+        const replies = yield* Effect.gen(function*() {
           const client = yield* Counter.client()
           const call = client.call("Add", undefined, { timeout: "10 minutes" })
           const calling = yield* Effect.forkChild(
@@ -59,7 +59,7 @@ storeSuite((name, backend) => {
           )
           return yield* Fiber.join(calling)
         }).pipe(Effect.provide(Layer.fresh(Tenant.layer(tenant.path))))
-        assert.deepStrictEqual([...answers].sort((a, b) => a - b), Array.from({ length: count }, (_, i) => i + 1))
+        assert.deepStrictEqual([...replies].sort((a, b) => a - b), Array.from({ length: count }, (_, i) => i + 1))
       }).pipe(
         Effect.scoped,
         Effect.provide(Tenant.layer(["open calls"]).pipe(Layer.provideMerge(counted))),

@@ -5,7 +5,7 @@ import { CONSUME_K_LIMIT } from "../../../src/internal/server/validation.ts"
 import { MAX_CALL_TIMEOUT_MILLIS } from "../../../src/internal/tenant/limits.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { inside, keptLogs, keysOf, scan, tapped, testsOf, touches, until } from "./support.ts"
+import { inTenant, captureLogs, serverKeys, scan, interceptedTenant, makeTests, touches, until } from "./support.ts"
 
 class Plain extends DgenServer.Service<Plain>()("Plain", {
   state: Schema.Struct({ items: Schema.Array(Schema.String) }),
@@ -30,7 +30,7 @@ const plain = (first: ReadonlyArray<string> = []) =>
 const start = (options: DgenServer.Options & { readonly first?: ReadonlyArray<string> } = {}) =>
   Plain.start(plain(options.first), { tuid: ["Plain"], ...options })
 
-const wrong: { readonly [option: string]: ReadonlyArray<unknown> } = {
+const invalidValues: { readonly [option: string]: ReadonlyArray<unknown> } = {
   consume: ["yes", 1, {}],
   reset: ["yes", 0, {}],
   deadLetterThreshold: [0, -1, 1.5, NaN, -Infinity, "3", {}],
@@ -43,10 +43,10 @@ const wrong: { readonly [option: string]: ReadonlyArray<unknown> } = {
 }
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "options")
+  const live = makeTests(backend, "options")
 
   describe(`${name}: options`, () => {
-    for (const [option, values] of Object.entries(wrong)) {
+    for (const [option, values] of Object.entries(invalidValues)) {
       live(
         `${option}: a value that is none is refused with its name, and nothing is written`,
         Effect.gen(function*() {
@@ -73,7 +73,7 @@ storeSuite((name, backend) => {
     live(
       "those that are missing are no error",
       Effect.gen(function*() {
-        const missing = Object.fromEntries(Object.keys(wrong).map((option) => [option, undefined]))
+        const missing = Object.fromEntries(Object.keys(invalidValues).map((option) => [option, undefined]))
         const server = yield* start(missing as DgenServer.Options)
         assert.strictEqual(yield* server.call("Add", { item: "a" }), 1)
       })
@@ -113,13 +113,13 @@ storeSuite((name, backend) => {
       "reset: false by default; true puts the state of init over the one that exists, and leaves the queue",
       Effect.gen(function*() {
         yield* Effect.scoped(Effect.flatMap(start({ first: ["1"] }), (server) => server.call("Add", { item: "a" })))
-        const kept = yield* Effect.scoped(
+        const stored = yield* Effect.scoped(
           Effect.flatMap(
             start({ first: ["2"], consume: false }),
             (server) => Effect.andThen(server.cast("AddCast", { item: "b" }), server.state)
           )
         )
-        assert.deepStrictEqual(kept, { items: ["1", "a"] })
+        assert.deepStrictEqual(stored, { items: ["1", "a"] })
         const reset = yield* start({ first: ["3"], reset: true, consume: false })
         assert.deepStrictEqual(yield* reset.state, { items: ["3"] })
         const server = yield* start({ first: ["4"] })
@@ -141,15 +141,15 @@ storeSuite((name, backend) => {
       live(
         `cache ${cache}: the state is ${cache === false ? "" : "not "}read again where nobody else changed it`,
         Effect.gen(function*() {
-          const { state } = yield* keysOf(["Plain"])
+          const { state } = yield* serverKeys(["Plain"])
           let reads = 0
           const isState = touches(state)
-          const tenant = yield* tapped({
+          const tenant = yield* interceptedTenant({
             reads: (begin) => {
               if (isState({ op: "clear", key: begin })) reads++
             }
           })
-          const server = yield* inside(tenant)(start({ cache }))
+          const server = yield* inTenant(tenant)(start({ cache }))
           yield* server.call("Add", { item: "first" })
           reads = 0
           for (let i = 2; i <= 6; i++) assert.strictEqual(yield* server.call("Add", { item: `${i}` }), i)
@@ -167,7 +167,7 @@ storeSuite((name, backend) => {
       "restart: by default the consumer comes back for ever, and quickly at first",
       Effect.gen(function*() {
         const server = yield* start()
-        const logs = keptLogs()
+        const logs = captureLogs()
         const call = server.call("Add", { item: "crash" }, { timeout: "100 millis" })
         assert.strictEqual((yield* Effect.flip(call))._tag, "CallTimeout")
         // it is still there, and so is the message

@@ -4,7 +4,7 @@ import { Deferred, Effect, Fiber, Schema } from "effect"
 import { type Backend, Tenant, Transaction } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { conflict, elsewhere, fast, inside, keysOf, tapped, testsOf, touches, until } from "./support.ts"
+import { conflict, otherTenantLayer, fastRestart, inTenant, serverKeys, interceptedTenant, makeTests, touches, until } from "./support.ts"
 
 const ONE = Uint8Array.of(1, 0, 0, 0, 0, 0, 0, 0)
 
@@ -47,16 +47,16 @@ const start = (options: DgenServer.Options = {}, runs: Array<string> = []) =>
         })
       }
     }),
-    { ...fast, tuid: ["Book"], ...options }
+    { ...fastRestart, tuid: ["Book"], ...options }
   )
 
 /** A tenant layer whose first commit that takes a message, or changes the head, is held up. */
-const heldUp = (prefix: Uint8Array) =>
+const blockingTenant = (prefix: Uint8Array) =>
   Effect.gen(function*() {
     const begun = yield* Deferred.make<void>()
     const go = yield* Deferred.make<void>()
     const control = { hold: false }
-    const tenant = yield* tapped({
+    const tenant = yield* interceptedTenant({
       before: ({ mutations }: Backend.CommitRequest) =>
         Effect.suspend(() => {
           if (!control.hold || !mutations.some(touches(prefix))) return Effect.void
@@ -68,7 +68,7 @@ const heldUp = (prefix: Uint8Array) =>
   })
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "order")
+  const live = makeTests(backend, "order")
 
   describe(`${name}: order`, () => {
     for (const consumeK of [1, 3, 50]) {
@@ -76,10 +76,10 @@ storeSuite((name, backend) => {
         `messages of one sender are handled in its order, once, with several consumers (consumeK ${consumeK})`,
         Effect.gen(function*() {
           const server = yield* start({ consumeK })
-          const others = [yield* elsewhere, yield* elsewhere]
-          for (const other of others) yield* inside(other)(start({ consumeK }))
+          const others = [yield* otherTenantLayer, yield* otherTenantLayer]
+          for (const other of others) yield* inTenant(other)(start({ consumeK }))
           const senders = [yield* Book.client()]
-          for (const other of others) senders.push(yield* inside(other)(Book.client()))
+          for (const other of others) senders.push(yield* inTenant(other)(Book.client()))
           yield* Effect.forEach(
             senders,
             (sender, s) =>
@@ -91,12 +91,12 @@ storeSuite((name, backend) => {
           )
           const { lines } = (yield* until(server.state, (state) => state!.lines.length >= 54))!
           for (const s of [0, 1, 2]) {
-            const own = lines.filter((line) => line.startsWith(`${s} `))
+            const senderLines = lines.filter((line) => line.startsWith(`${s} `))
             const expected = Array.from(
               { length: 15 },
               (_, i) => i % 5 === 0 ? [`${s} ${i}`, `${s} ${i}+`] : [`${s} ${i}`]
             )
-            assert.deepStrictEqual(own, expected.flat())
+            assert.deepStrictEqual(senderLines, expected.flat())
           }
           assert.strictEqual(lines.length, 54)
         })
@@ -106,9 +106,9 @@ storeSuite((name, backend) => {
       "pushes while a batch commits do not make it run again",
       Effect.gen(function*() {
         const runs: Array<string> = []
-        const { begun, control, go, tenant } = yield* Effect.flatMap(keysOf(["Book"]), ({ pop }) => heldUp(pop))
+        const { begun, control, go, tenant } = yield* Effect.flatMap(serverKeys(["Book"]), ({ pop }) => blockingTenant(pop))
         const sender = yield* Book.client()
-        yield* inside(tenant)(start({ consumeK: 2 }, runs))
+        yield* inTenant(tenant)(start({ consumeK: 2 }, runs))
         control.hold = true
         yield* sender.castAll(["a", "b"].map((line) => ["Write", { line }] as const))
         yield* begun
@@ -123,8 +123,8 @@ storeSuite((name, backend) => {
       "pushes while an inline call commits do not make it run again, and are ordered after it",
       Effect.gen(function*() {
         const runs: Array<string> = []
-        const { begun, control, go, tenant } = yield* Effect.flatMap(keysOf(["Book"]), ({ header }) => heldUp(header))
-        const server = yield* inside(tenant)(start({}, runs))
+        const { begun, control, go, tenant } = yield* Effect.flatMap(serverKeys(["Book"]), ({ header }) => blockingTenant(header))
+        const server = yield* inTenant(tenant)(start({}, runs))
         const sender = yield* Book.client()
         control.hold = true
         const call = yield* Effect.forkChild(server.call("Add", { by: 1 }))
@@ -143,7 +143,7 @@ storeSuite((name, backend) => {
     live(
       "two consumers that take one message handle it once, also when it changes no state",
       Effect.gen(function*() {
-        const { pop } = yield* keysOf(["Book"])
+        const { pop } = yield* serverKeys(["Book"])
         const both = yield* Deferred.make<void>()
         let taking = 0
         const hooks = {
@@ -156,12 +156,12 @@ storeSuite((name, backend) => {
         }
         const sender = yield* Book.client()
         yield* sender.cast("Look")
-        const takers = yield* Effect.forEach(
+        const consumers = yield* Effect.forEach(
           [1, 2],
-          () => Effect.flatMap(tapped(hooks), (tenant) => inside(tenant)(start({ consumeK: 2 })))
+          () => Effect.flatMap(interceptedTenant(hooks), (tenant) => inTenant(tenant)(start({ consumeK: 2 })))
         )
         yield* Deferred.await(both)
-        for (const taker of takers) yield* taker.stop()
+        for (const consumer of consumers) yield* consumer.stop()
         assert.deepStrictEqual(yield* Tenant.transact(Transaction.get(["looks"])), ONE)
         assert.strictEqual(yield* sender.queueLength, 0)
       })
@@ -170,15 +170,15 @@ storeSuite((name, backend) => {
       "a batch whose commit is refused is applied once when it passes",
       Effect.gen(function*() {
         const runs: Array<string> = []
-        let refusals = 4
-        const { pop } = yield* keysOf(["Book"])
-        const tenant = yield* tapped({
+        let conflicts = 4
+        const { pop } = yield* serverKeys(["Book"])
+        const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
-            Effect.suspend(() => mutations.some(touches(pop)) && refusals-- > 0 ? Effect.fail(conflict) : Effect.void)
+            Effect.suspend(() => mutations.some(touches(pop)) && conflicts-- > 0 ? Effect.fail(conflict) : Effect.void)
         })
         const sender = yield* Book.client()
         yield* sender.castAll(["a", "b"].map((line) => ["Write", { line }] as const))
-        const server = yield* inside(tenant)(start({ consumeK: 2 }, runs))
+        const server = yield* inTenant(tenant)(start({ consumeK: 2 }, runs))
         yield* until(sender.queueLength, (length) => length === 0)
         // four refused runs and the one that counts; batches that are refused again and again get smaller
         assert.isAtLeast(runs.length, 8)
@@ -190,9 +190,9 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const one = yield* start()
         const two = yield* start({ consumeK: 4 })
-        const three = yield* Effect.flatMap(elsewhere, (context) => inside(context)(start({ consumeK: 2 })))
+        const three = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(start({ consumeK: 2 })))
         const handles = [one, two, three]
-        const ways = handles.flatMap((handle) => [
+        const sends = handles.flatMap((handle) => [
           handle.call("Add", { by: 1 }, { timeout: "20 seconds" }),
           handle.priorityCall("Add", { by: 1 }, { timeout: "20 seconds" }),
           handle.cast("AddCast", { by: 1 }),
@@ -200,8 +200,8 @@ storeSuite((name, backend) => {
           handle.castAll([["AddCast", { by: 1 }], ["AddCast", { by: 1 }]])
         ])
         yield* Effect.forEach(
-          Array.from({ length: 5 }, () => ways).flat(),
-          (way) => way as Effect.Effect<unknown, any>,
+          Array.from({ length: 5 }, () => sends).flat(),
+          (mode) => mode as Effect.Effect<unknown, any>,
           {
             concurrency: "unbounded",
             discard: true
@@ -212,9 +212,9 @@ storeSuite((name, backend) => {
         assert.strictEqual(yield* two.call("Add", { by: 0 }), 90)
       })
     )
-    for (const [way, options] of Object.entries({ inline: {}, queued: { consumeK: 5 } })) {
+    for (const [mode, options] of Object.entries({ inline: {}, queued: { consumeK: 5 } })) {
       live(
-        `a handler that fails with its declared error leaves nothing that it wrote or sent (${way})`,
+        `a handler that fails with its declared error leaves nothing that it wrote or sent (${mode})`,
         Effect.gen(function*() {
           const server = yield* start(options)
           yield* Tenant.transact(Effect.andThen(

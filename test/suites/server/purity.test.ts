@@ -7,7 +7,7 @@ import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
 import { by } from "../../support/setClock.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { conflict, fast, inside, keptLogs, keysOf, tapped, testsOf, touches, until } from "./support.ts"
+import { conflict, fastRestart, inTenant, captureLogs, serverKeys, interceptedTenant, makeTests, touches, until } from "./support.ts"
 
 type Body = Effect.Effect<unknown, never, Transaction.Transaction>
 
@@ -42,7 +42,7 @@ const start = (bodies: { readonly [what: string]: Body }, options: Options = {},
         )
       )
   })
-  return Monk.start(behaviour, { ...fast, tuid: ["Monk"], deadLetterThreshold: 2, ...options }).pipe(
+  return Monk.start(behaviour, { ...fastRestart, tuid: ["Monk"], deadLetterThreshold: 2, ...options }).pipe(
     Effect.provide(locked)
   )
 }
@@ -84,7 +84,7 @@ const pure: { readonly [what: string]: Body } = {
 }
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "purity")
+  const live = makeTests(backend, "purity")
 
   describe(`${name}: handlers`, () => {
     for (const [what, body] of Object.entries(impure)) {
@@ -92,16 +92,16 @@ storeSuite((name, backend) => {
         `die with ImpureHandler when they wait for the world: ${what}`,
         Effect.gen(function*() {
           const server = yield* start({ [what]: body })
-          const told = (error: { readonly _tag: string; readonly message: string }, tag: string, expected: string) => {
+          const assertImpure = (error: { readonly _tag: string; readonly message: string }, tag: string, expected: string) => {
             assert.strictEqual(error._tag, tag)
             assert.include(error.message, "Monk")
             assert.include(error.message, `"${expected}" waited for something outside its transaction`)
           }
-          told(yield* Effect.flip(server.call("Do", { what })), "DeadLettered", "Do")
-          told(yield* Effect.flip(server.priorityCall("Do", { what })), "HandlerCrashed", "Do")
-          told(yield* Effect.flip(server.priorityCast("DoCast", { what })), "HandlerCrashed", "DoCast")
-          told(yield* Effect.flip(server.call("Work", { what })), "DeadLettered", "Work")
-          told(yield* Effect.flip(server.priorityCall("Work", { what })), "HandlerCrashed", "Work")
+          assertImpure(yield* Effect.flip(server.call("Do", { what })), "DeadLettered", "Do")
+          assertImpure(yield* Effect.flip(server.priorityCall("Do", { what })), "HandlerCrashed", "Do")
+          assertImpure(yield* Effect.flip(server.priorityCast("DoCast", { what })), "HandlerCrashed", "DoCast")
+          assertImpure(yield* Effect.flip(server.call("Work", { what })), "DeadLettered", "Work")
+          assertImpure(yield* Effect.flip(server.priorityCall("Work", { what })), "HandlerCrashed", "Work")
           assert.deepStrictEqual(yield* server.state, { done: [] })
         })
       )
@@ -181,13 +181,13 @@ storeSuite((name, backend) => {
     live(
       "see a clock that stands and numbers that are equal on every try, and other ones for other messages",
       Effect.gen(function*() {
-        const { header } = yield* keysOf(["Monk"])
-        let refusals = 0
-        const tenant = yield* tapped({
+        const { header } = yield* serverKeys(["Monk"])
+        let conflicts = 0
+        const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
-            Effect.suspend(() => mutations.some(touches(header)) && refusals-- > 0 ? Effect.fail(conflict) : Effect.void)
+            Effect.suspend(() => mutations.some(touches(header)) && conflicts-- > 0 ? Effect.fail(conflict) : Effect.void)
         })
-        const tries: Array<ReadonlyArray<number>> = []
+        const attempts: Array<ReadonlyArray<number>> = []
         // the clock outside the handler moves while the handler runs
         const outer = { aheadMillis: 0 }
         const look = Effect.gen(function*() {
@@ -196,27 +196,27 @@ storeSuite((name, backend) => {
           assert.strictEqual(yield* Clock.currentTimeMillis, start)
           assert.strictEqual(DateTime.toEpochMillis(yield* DateTime.now), start)
           assert.strictEqual(yield* Transaction.currentTimeMillis, start)
-          tries.push([yield* Random.next, yield* Random.nextInt, yield* Random.nextIntBetween(0, 1_000_000)])
+          attempts.push([yield* Random.next, yield* Random.nextInt, yield* Random.nextIntBetween(0, 1_000_000)])
         })
-        const server = yield* inside(tenant)(by(outer, start({ look }, { consumeK: 4 })))
-        refusals = 3
+        const server = yield* inTenant(tenant)(by(outer, start({ look }, { consumeK: 4 })))
+        conflicts = 3
         const before = yield* by(outer, Clock.currentTimeMillis)
         yield* by(outer, server.call("Do", { what: "look" }))
-        assert.strictEqual(tries.length, 4)
-        for (const numbers of tries) assert.deepStrictEqual(numbers, tries[0])
+        assert.strictEqual(attempts.length, 4)
+        for (const numbers of attempts) assert.deepStrictEqual(numbers, attempts[0])
         assert.isAtLeast((yield* by(outer, Clock.currentTimeMillis)) - before, 12)
-        refusals = 1
+        conflicts = 1
         yield* server.priorityCall("Do", { what: "look" })
-        assert.deepStrictEqual(tries[4], tries[5])
+        assert.deepStrictEqual(attempts[4], attempts[5])
         const sender = yield* start({ look }, { consume: false })
         yield* sender.castAll([["DoCast", { what: "look" }], ["DoCast", { what: "look" }]])
         yield* until(sender.state, (state) => state!.done.length === 4)
-        assert.strictEqual(new Set(tries.map(([number]) => number)).size, 4)
+        assert.strictEqual(new Set(attempts.map(([number]) => number)).size, 4)
       })
     )
 
     describe("and their logs", () => {
-      const say = Effect.andThen(
+      const logTwoLines = Effect.andThen(
         Effect.log("line one"),
         Effect.andThen(Effect.logError("line two"), Transaction.get(["k"]))
       )
@@ -227,20 +227,20 @@ storeSuite((name, backend) => {
           live(
             `appear once although the handler ran four times (${operation}, consumeK ${consumeK})`,
             Effect.gen(function*() {
-              const { header } = yield* keysOf(["Monk"])
-              let refusals = 0
+              const { header } = yield* serverKeys(["Monk"])
+              let conflicts = 0
               let runs = 0
-              const tenant = yield* tapped({
+              const tenant = yield* interceptedTenant({
                 before: ({ mutations }) =>
                   Effect.suspend(() =>
-                    mutations.some(touches(header)) && refusals-- > 0 ? Effect.fail(conflict) : Effect.void
+                    mutations.some(touches(header)) && conflicts-- > 0 ? Effect.fail(conflict) : Effect.void
                   )
               })
-              const logs = keptLogs()
-              const body = Effect.andThen(Effect.sync(() => void runs++), say)
+              const logs = captureLogs()
+              const body = Effect.andThen(Effect.sync(() => void runs++), logTwoLines)
               yield* Effect.gen(function*() {
-                const server = yield* inside(tenant)(start({ say: body }, { consumeK }))
-                refusals = 3
+                const server = yield* inTenant(tenant)(start({ say: body }, { consumeK }))
+                conflicts = 3
                 yield* server[operation]("Do", { what: "say" })
                 assert.strictEqual(runs, 4)
                 assert.deepStrictEqual(counts(logs), [1, 1])
@@ -252,9 +252,9 @@ storeSuite((name, backend) => {
       live(
         "appear with each crash, once",
         Effect.gen(function*() {
-          const logs = keptLogs()
-          const crash = Effect.andThen(say, Effect.die(new Error("crash")))
-          const wide = Effect.andThen(say, Transaction.set(["wide"], new Uint8Array(100_001)))
+          const logs = captureLogs()
+          const crash = Effect.andThen(logTwoLines, Effect.die(new Error("crash")))
+          const wide = Effect.andThen(logTwoLines, Transaction.set(["wide"], new Uint8Array(100_001)))
           yield* Effect.gen(function*() {
             const server = yield* start({ crash, wide }, { deadLetterThreshold: 3 })
             yield* Effect.flip(server.call("Do", { what: "crash" }))
@@ -272,16 +272,16 @@ storeSuite((name, backend) => {
       live(
         "of init appear with its commit, or with its failure",
         Effect.gen(function*() {
-          const logs = keptLogs()
+          const logs = captureLogs()
           const unused = { Do: Effect.die, DoCast: Effect.die, Work: Effect.die }
-          const failing = Monk.behaviour({ init: Effect.andThen(say, Effect.fail("no")), handlers: unused })
+          const failing = Monk.behaviour({ init: Effect.andThen(logTwoLines, Effect.fail("no")), handlers: unused })
           const handlers = Layer.mergeAll(Monk.layerLocked({ Work: () => Effect.die("unused") }), logs.layer)
           assert.strictEqual(
             yield* Effect.flip(Monk.start(failing, { tuid: ["Monk"] }).pipe(Effect.provide(handlers))),
             "no"
           )
           assert.deepStrictEqual(counts(logs), [1, 1])
-          yield* start({}, {}, say).pipe(Effect.provide(logs.layer))
+          yield* start({}, {}, logTwoLines).pipe(Effect.provide(logs.layer))
           assert.deepStrictEqual(counts(logs), [2, 2])
         })
       )

@@ -4,7 +4,7 @@ import { Effect, Exit, Fiber } from "effect"
 import { DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import { Mill } from "./failureServer.ts"
-import { elsewhere, inside, scan, testsOf } from "./support.ts"
+import { otherTenantLayer, inTenant, scan, makeTests } from "./support.ts"
 
 const queue = Mill.queue({ tuid: ["queue"] })
 const bytes = (...numbers: ReadonlyArray<number>) => numbers.map((number) => Uint8Array.of(number))
@@ -14,7 +14,7 @@ const take = (limit: number) =>
 const length = Tenant.transact(DgenQueue.length(queue))
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "queue")
+  const live = makeTests(backend, "queue")
 
   describe(`${name}: a queue`, () => {
     live(
@@ -45,10 +45,10 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const numbers = Array.from({ length: 60 }, (_, i) => i)
         yield* Tenant.transact(push(...numbers))
-        const other = yield* elsewhere
+        const other = yield* otherTenantLayer
         const taken = yield* Effect.forEach(
           Array.from({ length: 20 }, (_, i) => i),
-          (i) => i % 2 ? Tenant.transact(take(3)) : inside(other)(Tenant.transact(take(3))),
+          (i) => i % 2 ? Tenant.transact(take(3)) : inTenant(other)(Tenant.transact(take(3))),
           { concurrency: "unbounded" }
         )
         assert.deepStrictEqual(taken.flat().sort((a, b) => a! - b!), numbers)
@@ -60,11 +60,11 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const pushed = [Uint8Array.of(1, 2), new Uint8Array(100).fill(3)]
         yield* Tenant.transact(DgenQueue.pushAll(queue, pushed))
-        const spoiled = Effect.flatMap(DgenQueue.consume(queue, 2), (items) => {
+        const mutateAndFail = Effect.flatMap(DgenQueue.consume(queue, 2), (items) => {
           for (const { bytes } of items) bytes.fill(9)
           return Effect.fail("no")
         })
-        assert.strictEqual(yield* Effect.flip(Tenant.transact(spoiled)), "no")
+        assert.strictEqual(yield* Effect.flip(Tenant.transact(mutateAndFail)), "no")
         const items = yield* Tenant.transact(DgenQueue.consume(queue, 2))
         assert.deepStrictEqual(items.map((item) => item.bytes), pushed)
         assert.deepStrictEqual(items.map((item) => item.bytes.buffer.byteLength), [2, 100])
@@ -73,8 +73,8 @@ storeSuite((name, backend) => {
     live(
       "holds of an item what is in it, whatever length it says that it has",
       Effect.gen(function*() {
-        const boastful = Object.defineProperty(Uint8Array.of(1, 2), "length", { value: 500 })
-        yield* Tenant.transact(DgenQueue.pushAll(queue, [boastful]))
+        const spoofed = Object.defineProperty(Uint8Array.of(1, 2), "length", { value: 500 })
+        yield* Tenant.transact(DgenQueue.pushAll(queue, [spoofed]))
         const [item] = yield* Tenant.transact(DgenQueue.consume(queue, 1))
         assert.deepStrictEqual(item!.bytes, Uint8Array.of(1, 2))
       })
@@ -106,7 +106,7 @@ storeSuite((name, backend) => {
         const watch = yield* Tenant.transact(DgenQueue.watchPush(queue))
         const changed = yield* Effect.forkChild(watch.changed, { startImmediately: true })
         assert.isUndefined(changed.pollUnsafe())
-        yield* Effect.flatMap(elsewhere, (context) => inside(context)(Tenant.transact(push(1))))
+        yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(Tenant.transact(push(1))))
         assert.deepStrictEqual(yield* Fiber.await(changed), Exit.void)
       })
     )

@@ -4,7 +4,7 @@ import { Deferred, Effect, Exit, Fiber, Option, Schema } from "effect"
 import { Admin, DgenQueue, Tenant, Transaction } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { testsOf } from "./support.ts"
+import { makeTests } from "./support.ts"
 
 class Till extends DgenServer.Service<Till>()("Till", {
   state: Schema.Struct({ taken: Schema.Array(Schema.String) }),
@@ -17,7 +17,7 @@ class Till extends DgenServer.Service<Till>()("Till", {
   }
 }) {}
 
-const till = Till.behaviour({
+const behaviour = Till.behaviour({
   init: Effect.succeed({ taken: [] }),
   handlers: {
     Take: Effect.fnUntraced(function*({ fails, item }, state) {
@@ -48,9 +48,9 @@ const count = Tenant.transact(
 const items = Tenant.transact(Effect.map(Transaction.getRange(["item"]), (rows) => rows.map((row) => row.key[1])))
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "till")
+  const live = makeTests(backend, "till")
   const start = (options: DgenServer.Options, ids: (id: string) => Effect.Effect<ReadonlyArray<string>>) =>
-    Till.start(till, { tuid: ["Till"], ...options }).pipe(
+    Till.start(behaviour, { tuid: ["Till"], ...options }).pipe(
       Effect.provide(Till.layerLocked({
         Hold: (_, state, { id }) => Effect.map(ids(id), (all) => DgenServer.reply(all, state))
       }))
@@ -66,7 +66,7 @@ storeSuite((name, backend) => {
           const take = (item: string, fails: boolean) => Effect.exit(server.call("Take", { item, fails }))
           const exits = yield* Effect.forEach(
             [take("a", false), take("b", true), take("c", false), take("d", true)],
-            (one) => one,
+            (call) => call,
             { concurrency: "unbounded" }
           )
           assert.deepStrictEqual(exits.map(Exit.isSuccess), [true, false, true, false])
@@ -109,20 +109,20 @@ storeSuite((name, backend) => {
       "a dead letter's handler is told the message's id, and it is the same after a requeue",
       Effect.gen(function*() {
         const letters: Array<string> = []
-        const died = yield* Effect.all([Deferred.make<void>(), Deferred.make<void>()])
+        const deadLettered = yield* Effect.all([Deferred.make<void>(), Deferred.make<void>()])
         const server = yield* start({ consumeK: 5, deadLetterThreshold: 1 }, idle).pipe(
           Effect.provide(Till.layerDeadLetter((letter) =>
             Effect.suspend(() => {
               letters.push(letter.id)
-              return Effect.asVoid(Deferred.succeed(died[letters.length - 1]!, undefined))
+              return Effect.asVoid(Deferred.succeed(deadLettered[letters.length - 1]!, undefined))
             })
           ))
         )
         yield* server.cast("Poison")
-        yield* Deferred.await(died[0])
+        yield* Deferred.await(deadLettered[0])
         const [letter] = (yield* Tenant.transact(DgenQueue.peekDeadLetters(Till.queue()))).items
         yield* Tenant.transact(DgenQueue.requeue(Till.queue(), letter!.id))
-        yield* Deferred.await(died[1])
+        yield* Deferred.await(deadLettered[1])
         assert.isTrue(letters[0] !== "" && letters[0] === letters[1])
         assert.isTrue(Option.isNone(yield* Tenant.transact(Admin.servers.lock("Till", ["Till"]))))
       })

@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Queue, Schema, SchemaTransformation } from "effect"
 import { DgenServer } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { fast, testsOf } from "./support.ts"
+import { fastRestart, makeTests } from "./support.ts"
 
 /** Decoding changes the value, so a test can tell whether it made the round trip. */
 const Lower = Schema.String.pipe(Schema.decode(SchemaTransformation.toLowerCase()))
@@ -25,24 +25,24 @@ const definition = {
 class Greeter extends DgenServer.Service<Greeter>()("Greeter", definition) {}
 class HostedGreeter extends DgenServer.Service<HostedGreeter>()("HostedGreeter", { ...definition, hosted: true }) {}
 
-const given = { name: "ADA", password: "hunter2" }
+const greeting = { name: "ADA", password: "hunter2" }
 
 const start = Effect.fnUntraced(function*(options: DgenServer.Options = {}) {
   const seen = yield* Queue.unbounded<unknown>()
-  const kept: Array<unknown> = []
-  const keep = (payload: unknown, state: { readonly name: string }) => {
-    kept.push(payload)
+  const received: Array<unknown> = []
+  const record = (payload: unknown, state: { readonly name: string }) => {
+    received.push(payload)
     return state
   }
   const behaviour = Greeter.behaviour({
     init: Effect.succeed({ name: "" }),
     handlers: {
       Ask: ({ action, fits }, state) =>
-        DgenServer.reply(undefined, state, [Greeter.action(action, fits ? given : { name: "", extra: new Map() })]),
+        DgenServer.reply(undefined, state, [Greeter.action(action, fits ? greeting : { name: "", extra: new Map() })]),
       AskLocked: (_, state) => DgenServer.lock(state),
       Rename: ({ name }, state) => DgenServer.reply(state.name, { name }),
-      Keep: (payload, state) => DgenServer.reply(undefined, keep(payload, state)),
-      Tell: (payload, state) => DgenServer.noReply(keep(payload, state))
+      Keep: (payload, state) => DgenServer.reply(undefined, record(payload, state)),
+      Tell: (payload, state) => DgenServer.noReply(record(payload, state))
     }
   })
   const layer = Layer.mergeAll(
@@ -51,18 +51,18 @@ const start = Effect.fnUntraced(function*(options: DgenServer.Options = {}) {
       Durable: (payload) => Effect.asVoid(Queue.offer(seen, { payload }))
     }),
     Greeter.layerLocked({
-      AskLocked: () => Effect.succeed(DgenServer.reply(undefined, { name: "BOB" }, [Greeter.action("Ordinary", given)]))
+      AskLocked: () => Effect.succeed(DgenServer.reply(undefined, { name: "BOB" }, [Greeter.action("Ordinary", greeting)]))
     })
   )
   const server = yield* Effect.provideContext(
-    Greeter.start(behaviour, { ...fast, tuid: ["greeter"], deadLetterThreshold: 1, ...options }),
+    Greeter.start(behaviour, { ...fastRestart, tuid: ["greeter"], deadLetterThreshold: 1, ...options }),
     yield* Layer.build(layer)
   )
-  return { server, seen, kept }
+  return { server, seen, kept: received }
 })
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "roundTrips")
+  const live = makeTests(backend, "roundTrips")
 
   describe(`${name}: values that stay in the process`, () => {
     describe.each([1, 5])("consumeK %i", (consumeK) => {
@@ -110,17 +110,17 @@ storeSuite((name, backend) => {
     live(
       "inline, priority and info messages get a copy of the payload, and reject what a queue would reject",
       Effect.gen(function*() {
-        const { kept, server } = yield* start()
-        const ways = [
+        const { kept: received, server } = yield* start()
+        const senders = [
           (payload: unknown) => server.call("Keep", payload),
           (payload: unknown) => server.priorityCall("Keep", payload),
           (payload: unknown) => server.info("Tell", payload)
         ]
-        for (const send of ways) {
+        for (const send of senders) {
           const payload = { items: ["a"] }
           yield* send(payload)
           payload.items.push("added by the sender")
-          assert.deepStrictEqual(kept.at(-1), { items: ["a"] })
+          assert.deepStrictEqual(received.at(-1), { items: ["a"] })
           assert.strictEqual((yield* Effect.flip(send(new Map())))._tag, "InvalidPayload")
           assert.strictEqual((yield* Effect.flip(send("x".repeat(5_000_001))))._tag, "PayloadTooLarge")
         }

@@ -5,7 +5,7 @@ import { DgenQueue, Tenant } from "effect-dgen"
 import * as util from "node:util"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { fast, testsOf, until } from "./support.ts"
+import { fastRestart, makeTests, until } from "./support.ts"
 
 const SECRET = "4111-1111-1111"
 
@@ -20,7 +20,7 @@ class Till extends DgenServer.Service<Till>()("Till", {
   }
 }) {}
 
-const till = (isBroken: () => boolean) =>
+const makeBehaviour = (isBroken: () => boolean) =>
   Till.behaviour({
     init: Effect.succeed(0),
     handlers: {
@@ -33,7 +33,7 @@ const till = (isBroken: () => boolean) =>
 const printed = (value: unknown) => util.inspect(value, { depth: 20 }) + JSON.stringify(value) + String(value)
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "secrets")
+  const live = makeTests(backend, "secrets")
   describe(`${name}: what a payload redacts`, () => {
     live(
       "is shown by no dead letter, log line, error or handler, and is there after a requeue",
@@ -44,7 +44,7 @@ storeSuite((name, backend) => {
           Logger.make(({ cause, message }) => void lines.push(printed(message) + printed(cause) + Cause.pretty(cause)))
         ])
         let isBroken = true
-        const server = yield* Till.start(till(() => isBroken), { ...fast, tuid: ["Till"], deadLetterThreshold: 2 })
+        const server = yield* Till.start(makeBehaviour(() => isBroken), { ...fastRestart, tuid: ["Till"], deadLetterThreshold: 2 })
           .pipe(
             Effect.provide([log, Till.layerDeadLetter((letter) => Effect.sync(() => void letters.push(letter)))])
           )
@@ -52,14 +52,14 @@ storeSuite((name, backend) => {
           Effect.provide(server.call("Pay", { card: Redacted.make(SECRET), name: "Ada" }), log)
         )
         const peek = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(Till.queue())), (page) => page.items)
-        const [kept] = yield* peek
+        const [storedLetter] = yield* peek
         yield* until(Effect.sync(() => letters.length), (length) => length === 1)
-        for (const shown of [kept, error, letters[0], ...lines]) assert.notInclude(printed(shown), SECRET)
-        assert.include(printed(kept), "Ada")
-        assert.strictEqual(Redacted.value((kept!.payload as any).card), SECRET)
+        for (const shown of [storedLetter, error, letters[0], ...lines]) assert.notInclude(printed(shown), SECRET)
+        assert.include(printed(storedLetter), "Ada")
+        assert.strictEqual(Redacted.value((storedLetter!.payload as any).card), SECRET)
         assert.strictEqual(Redacted.value((letters[0]!.payload as any).card), SECRET)
         isBroken = false
-        yield* Tenant.transact(DgenQueue.requeue(Till.queue(), kept!.id))
+        yield* Tenant.transact(DgenQueue.requeue(Till.queue(), storedLetter!.id))
         yield* until(peek, (all) => all.length === 0)
         assert.strictEqual(yield* server.call("Pay", { card: Redacted.make(SECRET), name: "Ada" }), SECRET.length)
       })
@@ -67,7 +67,7 @@ storeSuite((name, backend) => {
     live(
       "is not told by an error about a payload that does not fit",
       Effect.gen(function*() {
-        const server = yield* Till.start(till(() => true), { ...fast, tuid: ["Till"] })
+        const server = yield* Till.start(makeBehaviour(() => true), { ...fastRestart, tuid: ["Till"] })
         for (
           const payload of [
             { card: SECRET, name: "Ada" },

@@ -3,11 +3,11 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Scope } from "effect"
 import { DgenServer, DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { Desk, desk, deskHandlers, done, held, type Locked, logged, startDesk } from "./lockServer.ts"
-import { failureOf, fast, keptLogs, testsOf, until } from "./support.ts"
+import { Desk, lockBehaviour, lockServerHandlers, finishWork, makeBlockingHandler, type LockedHandler, appendLog, startLockServer } from "./lockServer.ts"
+import { failureOf, fastRestart, captureLogs, makeTests, until } from "./support.ts"
 
 /** What a test's handlers do that does not end by itself. */
-const stubborn: { readonly [how: string]: Effect.Effect<never> } = {
+const endlessEffects: { readonly [how: string]: Effect.Effect<never> } = {
   "waits": Effect.never,
   "computes, with yields": Effect.forever(Effect.yieldNow),
   "cannot be interrupted": Effect.uninterruptible(Effect.never),
@@ -15,26 +15,26 @@ const stubborn: { readonly [how: string]: Effect.Effect<never> } = {
 }
 
 /** A desk that tells somebody of every note, by an action. */
-const telling = Desk.behaviour({
+const actionBehaviour = Desk.behaviour({
   init: Effect.succeed({ log: [], count: 0 }),
   handlers: {
     Work: (_, state) => DgenServer.lock(state),
     WorkCast: (_, state) => DgenServer.lock(state),
     WorkInfo: (_, state) => DgenServer.lock(state),
-    Note: ({ item }, state) => DgenServer.noReply(logged(state, item), [Desk.action("Told", { item })]),
-    NoteInfo: ({ item }, state) => DgenServer.noReply(logged(state, item), [Desk.action("Told", { item })]),
+    Note: ({ item }, state) => DgenServer.noReply(appendLog(state, item), [Desk.action("Told", { item })]),
+    NoteInfo: ({ item }, state) => DgenServer.noReply(appendLog(state, item), [Desk.action("Told", { item })]),
     Count: ({ by }, state) => DgenServer.reply(by, state, [Desk.action("Told", { item: "count" })]),
     Log: (_, state) => DgenServer.reply(state.log, state)
   }
 })
 
-const startTelling = (
-  told: (item: string) => Effect.Effect<void>,
+const startWithActions = (
+  onAction: (item: string) => Effect.Effect<void>,
   options: DgenServer.Options = {},
-  behaviour = telling
+  behaviour = actionBehaviour
 ) =>
-  Desk.start(behaviour, { ...fast, tuid: ["Desk"], shutdownGrace: 30, ...options }).pipe(
-    Effect.provide(deskHandlers(() => Effect.never, told))
+  Desk.start(behaviour, { ...fastRestart, tuid: ["Desk"], shutdownGrace: 30, ...options }).pipe(
+    Effect.provide(lockServerHandlers(() => Effect.never, onAction))
   )
 
 /** Starts in a scope that the test closes. */
@@ -46,74 +46,74 @@ const inScope = <A, E, R>(start: Effect.Effect<A, E, R>) =>
   })
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "closing")
+  const live = makeTests(backend, "closing")
 
   describe(`${name}: the end of what runs`, () => {
-    for (const [how, run] of Object.entries(stubborn)) {
+    for (const [how, run] of Object.entries(endlessEffects)) {
       // each that is left behind takes a second
-      const isLeft = how.startsWith("cannot") || how.startsWith("ignores")
-      for (const way of isLeft ? ["cast"] as const : ["cast", "call", "info", "dead letter"] as const) {
+      const isAbandoned = how.startsWith("cannot") || how.startsWith("ignores")
+      for (const mode of isAbandoned ? ["cast"] as const : ["cast", "call", "info", "dead letter"] as const) {
         live(
-          `an action of a ${way} that ${how} does not hold up the scope`,
+          `an action of a ${mode} that ${how} does not hold up the scope`,
           Effect.gen(function*() {
             const begun = yield* Deferred.make<void>()
             const hold = Effect.andThen(Deferred.succeed(begun, undefined), run)
-            const start = startTelling(() => hold, { deadLetterThreshold: 1 }).pipe(
+            const start = startWithActions(() => hold, { deadLetterThreshold: 1 }).pipe(
               Effect.provide(Desk.layerDeadLetter(() => hold))
             )
             const { close, server } = yield* inScope(start)
-            if (way === "cast") yield* server.cast("Note", { item: "a" })
-            if (way === "call") yield* server.call("Count", { by: 1 })
-            if (way === "info") yield* Effect.forkChild(server.info("NoteInfo", { item: "a" }))
-            if (way === "dead letter") yield* Tenant.transact(DgenQueue.pushAll(Desk.queue(), [Uint8Array.of(0xc1)]))
+            if (mode === "cast") yield* server.cast("Note", { item: "a" })
+            if (mode === "call") yield* server.call("Count", { by: 1 })
+            if (mode === "info") yield* Effect.forkChild(server.info("NoteInfo", { item: "a" }))
+            if (mode === "dead letter") yield* Tenant.transact(DgenQueue.pushAll(Desk.queue(), [Uint8Array.of(0xc1)]))
             yield* Deferred.await(begun)
             yield* close
             // what comes next is handled by the next one
-            const again = yield* startTelling(() => Effect.void)
+            const again = yield* startWithActions(() => Effect.void)
             assert.strictEqual(yield* again.call("Count", { by: 7 }), 7)
           })
         )
       }
-      for (const way of isLeft ? ["queued", "inline"] as const : ["queued", "inline", "priority"] as const) {
-        live.startedOnly("calls in the host's process are inline, and end with the host", way === "queued")(
-          `a locked handler of a ${way} call that ${how} does not hold up the scope, and its message is not lost`,
+      for (const mode of isAbandoned ? ["queued", "inline"] as const : ["queued", "inline", "priority"] as const) {
+        live.startedOnly("calls in the host's process are inline, and end with the host", mode === "queued")(
+          `a locked handler of a ${mode} call that ${how} does not hold up the scope, and its message is not lost`,
           Effect.gen(function*() {
             const begun = yield* Deferred.make<void>()
-            const locked: Locked = () => Effect.andThen(Deferred.succeed(begun, undefined), run)
-            const { close, server } = yield* inScope(startDesk(locked, { shutdownGrace: 30, deadLetterThreshold: 1 }))
+            const locked: LockedHandler = () => Effect.andThen(Deferred.succeed(begun, undefined), run)
+            const { close, server } = yield* inScope(startLockServer(locked, { shutdownGrace: 30, deadLetterThreshold: 1 }))
             const client = yield* Desk.client()
             const call = yield* Effect.forkChild(
-              way === "queued"
+              mode === "queued"
                 ? client.call("Work", { item: "a" }, { timeout: "20 seconds" })
-                : server[way === "inline" ? "call" : "priorityCall"]("Work", { item: "a" })
+                : server[mode === "inline" ? "call" : "priorityCall"]("Work", { item: "a" })
             )
             yield* Deferred.await(begun)
             yield* close
             assert.isFalse(yield* client.locked)
-            assert.strictEqual(yield* client.queueLength, way === "priority" ? 0 : 1)
-            if (way !== "queued") assert.strictEqual((yield* failureOf(call))._tag, "ServerStopped")
+            assert.strictEqual(yield* client.queueLength, mode === "priority" ? 0 : 1)
+            if (mode !== "queued") assert.strictEqual((yield* failureOf(call))._tag, "ServerStopped")
             const attempts: Array<number> = []
-            const again = yield* startDesk((item, state, context) =>
+            const again = yield* startLockServer((item, state, context) =>
               Effect.sync(() => {
                 attempts.push(context.attempt)
-                return done(item, state, context)
+                return finishWork(item, state, context)
               })
             )
-            if (way === "queued") assert.strictEqual(yield* Fiber.join(call), "a 1")
+            if (mode === "queued") assert.strictEqual(yield* Fiber.join(call), "a 1")
             yield* until(again.queueLength, (length) => length === 0)
-            assert.deepStrictEqual(attempts, way === "priority" ? [] : [1])
+            assert.deepStrictEqual(attempts, mode === "priority" ? [] : [1])
           })
         )
       }
     }
-    for (const way of ["queued", "inline"] as const) {
-      live.startedOnly("calls in the host's process are inline, and end with the host", way === "queued")(
-        `a locked handler of a ${way} call that ends in the grace period is committed, and its actions run`,
+    for (const mode of ["queued", "inline"] as const) {
+      live.startedOnly("calls in the host's process are inline, and end with the host", mode === "queued")(
+        `a locked handler of a ${mode} call that ends in the grace period is committed, and its actions run`,
         Effect.gen(function*() {
-          const { begun, go, locked } = yield* held
-          const { close, server } = yield* inScope(startDesk(locked, { shutdownGrace: "1 minute" }))
+          const { begun, go, locked } = yield* makeBlockingHandler
+          const { close, server } = yield* inScope(startLockServer(locked, { shutdownGrace: "1 minute" }))
           const client = yield* Desk.client()
-          const call = yield* Effect.forkChild((way === "inline" ? server : client).call("Work", { item: "a" }))
+          const call = yield* Effect.forkChild((mode === "inline" ? server : client).call("Work", { item: "a" }))
           yield* begun
           const closing = yield* Effect.forkChild(close, { startImmediately: true })
           assert.strictEqual((yield* Effect.flip(server.call("Log")))._tag, "ServerStopped")
@@ -134,7 +134,7 @@ storeSuite((name, backend) => {
         for (const end of ["stop", "kill"] as const) {
           const begun = yield* Deferred.make<void>()
           let count = 0
-          const server = yield* startTelling(() =>
+          const server = yield* startWithActions(() =>
             Effect.andThen(
               Effect.suspend(() => ++count === 3 ? Deferred.succeed(begun, undefined) : Effect.void),
               Effect.never
@@ -154,7 +154,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const begun = yield* Deferred.make<void>()
         const ran: Array<string> = []
-        const logs = keptLogs()
+        const logs = captureLogs()
         const two = Desk.behaviour({
           init: Effect.succeed({ log: [], count: 0 }),
           handlers: {
@@ -168,7 +168,7 @@ storeSuite((name, backend) => {
             Log: (_, state) => DgenServer.reply(state.log, state)
           }
         })
-        const start = startTelling(
+        const start = startWithActions(
           (item) =>
             Effect.andThen(
               Effect.sync(() => void ran.push(item)),
@@ -190,7 +190,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const scope = yield* Scope.fork(yield* Effect.scope)
         const ended = yield* Deferred.make<void>()
-        const server = yield* startTelling(
+        const server = yield* startWithActions(
           () => Effect.andThen(Scope.close(scope, Exit.void), Deferred.succeed(ended, undefined)),
           { shutdownGrace: "1 hour" }
         ).pipe(
@@ -205,8 +205,8 @@ storeSuite((name, backend) => {
       "nothing that runs: the scope closes at once",
       Effect.gen(function*() {
         const { close, server } = yield* inScope(
-          Desk.start(desk, { ...fast, tuid: ["Desk"], shutdownGrace: "Infinity" }).pipe(
-            Effect.provide(deskHandlers(() => Effect.never))
+          Desk.start(lockBehaviour, { ...fastRestart, tuid: ["Desk"], shutdownGrace: "Infinity" }).pipe(
+            Effect.provide(lockServerHandlers(() => Effect.never))
           )
         )
         yield* server.call("Count", { by: 1 })

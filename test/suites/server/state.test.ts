@@ -5,7 +5,7 @@ import { packValue } from "../../../src/internal/encoding/codec.ts"
 import * as Header from "../../../src/internal/server/storage/header.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { elsewhere, fast, inside, keptLogs, keysOf, overwrite, rowsUnder, testsOf, until } from "./support.ts"
+import { otherTenantLayer, fastRestart, inTenant, captureLogs, serverKeys, overwrite, rowsUnder, makeTests, until } from "./support.ts"
 
 const messages = {
   Add: DgenServer.call({ payload: { by: Schema.Int }, success: Schema.Int }),
@@ -39,15 +39,15 @@ const renamed = Renamed.behaviour({
   }
 })
 
-const start = (options: DgenServer.Options = {}) => Count.start(count, { ...fast, tuid: ["Count"], ...options })
+const start = (options: DgenServer.Options = {}) => Count.start(count, { ...fastRestart, tuid: ["Count"], ...options })
 
 /** All rows of the server, as they are. */
-const rows = Effect.flatMap(keysOf(["Count"]), ({ prefix }) => rowsUnder(prefix))
+const rows = Effect.flatMap(serverKeys(["Count"]), ({ prefix }) => rowsUnder(prefix))
 
 /** Another program writes a state of its own, as a consumer of another process would: every row that ends in a value. */
-const garble = (garbage: Uint8Array) =>
+const corruptState = (garbage: Uint8Array) =>
   Effect.gen(function*() {
-    const keys = yield* keysOf(["Count"])
+    const keys = yield* serverKeys(["Count"])
     const state = yield* rowsUnder(keys.state)
     yield* overwrite([
       { op: "set", key: keys.header, value: Header.encode({ ...Header.initialHeader({ previousVersions: [] }), version: "v".repeat(22) }) },
@@ -60,7 +60,7 @@ const garble = (garbage: Uint8Array) =>
   })
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "state")
+  const live = makeTests(backend, "state")
 
   describe(`${name}: a state that does not fit its schema`, () => {
     live(
@@ -68,11 +68,11 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         yield* Effect.scoped(Effect.flatMap(start(), (server) => server.call("Add", { by: 3 })))
         const before = yield* rows
-        const other = yield* elsewhere
-        const error: any = yield* Effect.flip(inside(other)(Renamed.start(renamed, { tuid: ["Count"] })))
+        const other = yield* otherTenantLayer
+        const error: any = yield* Effect.flip(inTenant(other)(Renamed.start(renamed, { tuid: ["Count"] })))
         assert.deepStrictEqual([error._tag, error.operation, error.field], ["StateError", "decode", "inner.count"])
         assert.deepStrictEqual(yield* rows, before)
-        const client = yield* inside(other)(Renamed.client())
+        const client = yield* inTenant(other)(Renamed.client())
         assert.strictEqual((yield* Effect.flip(client.state))._tag, "StateError")
         const server = yield* start()
         assert.strictEqual(yield* server.call("Add", { by: 1 }), 4)
@@ -82,25 +82,25 @@ storeSuite((name, backend) => {
       "is put right by a start with reset",
       Effect.gen(function*() {
         yield* Effect.scoped(Effect.flatMap(start(), (server) => server.call("Add", { by: 3 })))
-        const other = yield* elsewhere
-        const server = yield* inside(other)(Renamed.start(renamed, { tuid: ["Count"], reset: true }))
+        const other = yield* otherTenantLayer
+        const server = yield* inTenant(other)(Renamed.start(renamed, { tuid: ["Count"], reset: true }))
         assert.deepStrictEqual(yield* server.state, { inner: { count: "0" } })
       })
     )
     for (
-      const [what, bytes] of Object.entries({
+      const [label, bytes] of Object.entries({
         "of another type": packValue({ count: "many" }),
         "no MessagePack": Uint8Array.of(0xc1, 1, 2)
       })
     ) {
       for (const consumeK of [1, 5]) {
         live.startedOnly("a host backs off from a state that it cannot read")(
-          `${what}, under a running consumer (consumeK ${consumeK}): it stops, and changes nothing`,
+          `${label}, under a running consumer (consumeK ${consumeK}): it stops, and changes nothing`,
           Effect.gen(function*() {
-            const logs = keptLogs()
+            const logs = captureLogs()
             const server = yield* start({ consumeK, deadLetterThreshold: 1 }).pipe(Effect.provide(logs.layer))
             assert.strictEqual(yield* server.call("Add", { by: 1 }), 1)
-            yield* garble(bytes)
+            yield* corruptState(bytes)
             const before = (yield* rows).filter((row) => row.value.length > 8)
             yield* server.cast("AddCast", { by: 1 })
             const exit: any = yield* until(
@@ -110,7 +110,7 @@ storeSuite((name, backend) => {
             const { error } = exit.cause.reasons[0]
             assert.strictEqual(error._tag, "ServerStopped")
             assert.include(error.reason, "does not match its schema")
-            if (what === "of another type") assert.include(error.reason, "inner.count")
+            if (label === "of another type") assert.include(error.reason, "inner.count")
             assert.strictEqual(logs.count("state cannot be read"), 1)
             // the cast waits, uncharged, for a version that reads the state
             const after = (yield* rows).filter((row) => before.some(({ key }) => Buffer.compare(key, row.key) === 0))
@@ -121,11 +121,11 @@ storeSuite((name, backend) => {
       }
       for (const operation of ["call", "priorityCall"] as const) {
         live(
-          `${what}, met by a ${operation} alone: the handle stops, and changes nothing`,
+          `${label}, met by a ${operation} alone: the handle stops, and changes nothing`,
           Effect.gen(function*() {
             const server = yield* start({ deadLetterThreshold: 1 })
             assert.strictEqual(yield* server.call("Add", { by: 1 }), 1)
-            yield* garble(bytes)
+            yield* corruptState(bytes)
             const before = yield* rows
             const error: any = yield* Effect.flip(server[operation]("Add", { by: 1 }))
             assert.strictEqual(error._tag, "ServerStopped")
@@ -140,12 +140,12 @@ storeSuite((name, backend) => {
       "with a head that says nothing, too",
       Effect.gen(function*() {
         const server = yield* start()
-        const { header } = yield* keysOf(["Count"])
+        const { header } = yield* serverKeys(["Count"])
         yield* overwrite([{ op: "set", key: header, value: Uint8Array.of(1, 2, 3) }])
         yield* server.cast("AddCast", { by: 1 })
         yield* until(Effect.exit(server.call("Add", { by: 1 })), Exit.isFailure)
-        const other = yield* elsewhere
-        const error: any = yield* Effect.flip(inside(other)(start()))
+        const other = yield* otherTenantLayer
+        const error: any = yield* Effect.flip(inTenant(other)(start()))
         assert.strictEqual(error._tag, "StateError")
       })
     )

@@ -4,7 +4,7 @@ import { Cause, Effect, Exit, Layer, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import { toV2, toV3, V1, V2, V3 } from "./cart.ts"
-import { defectOf, elsewhere, inside, keptLogs, keysOf, rowsUnder, scan, testsOf, until } from "./support.ts"
+import { defectOf, otherTenantLayer, inTenant, captureLogs, serverKeys, rowsUnder, scan, makeTests, until } from "./support.ts"
 
 const messages = {
   Look: DgenServer.call({ success: Schema.String }),
@@ -12,14 +12,14 @@ const messages = {
   Add: DgenServer.call({ payload: { id: Schema.String }, success: Schema.Int })
 }
 
-class One extends DgenServer.Service<One>()("Cart", { state: V1, messages }) {}
-class Two extends DgenServer.Service<Two>()("Cart", { state: DgenServer.versions(V1).to(V2, toV2), messages }) {}
-class Three extends DgenServer.Service<Three>()("Cart", {
+class CartV1 extends DgenServer.Service<CartV1>()("Cart", { state: V1, messages }) {}
+class CartV2 extends DgenServer.Service<CartV2>()("Cart", { state: DgenServer.versions(V1).to(V2, toV2), messages }) {}
+class CartV3 extends DgenServer.Service<CartV3>()("Cart", {
   state: DgenServer.versions(V1).to(V2, toV2).to(V3, toV3),
   messages
 }) {}
 
-const one = One.behaviour({
+const behaviourV1 = CartV1.behaviour({
   init: Effect.succeed({ lines: ["ink", "pen"], note: "old" }),
   handlers: {
     Look: (_, state) => DgenServer.reply(JSON.stringify(state), state),
@@ -27,7 +27,7 @@ const one = One.behaviour({
     Add: ({ id }, state) => DgenServer.reply(state.lines.length + 1, { ...state, lines: [...state.lines, id] })
   }
 })
-const two = Two.behaviour({
+const behaviourV2 = CartV2.behaviour({
   init: Effect.succeed({ items: [], total: 0 }),
   handlers: {
     Look: (_, state) => DgenServer.reply(JSON.stringify(state), state),
@@ -36,7 +36,7 @@ const two = Two.behaviour({
       DgenServer.reply(state.total + 1, { items: [...state.items, { id, count: 1 }], total: state.total + 1 })
   }
 })
-const three = Three.behaviour({
+const behaviourV3 = CartV3.behaviour({
   init: Effect.succeed({ items: {}, total: 0, owner: "new" }),
   handlers: {
     Look: (_, state) => DgenServer.reply(JSON.stringify(state), state),
@@ -50,26 +50,26 @@ const tuid = ["cart", 7]
 const upgraded = { items: { ink: 1, pen: 1 }, total: 2, owner: null }
 
 /** In a tenant layer of its own, as another program has one: two definitions of one name do not run in one. */
-const apart = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
-  Effect.scoped(Effect.flatMap(elsewhere, (context) => inside(context)(effect)))
+const inOtherLayer = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
+  Effect.scoped(Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(effect)))
 
 /** A server that the first version made, and left. */
-const made = apart(One.start(one, { tuid }))
+const createV1 = inOtherLayer(CartV1.start(behaviourV1, { tuid }))
 
 storeSuite((name, backend) => {
-  const test = testsOf(backend, "stateVersions")
-  const rows = Effect.flatMap(keysOf(tuid, "Cart"), ({ state }) => rowsUnder(state))
+  const test = makeTests(backend, "stateVersions")
+  const rows = Effect.flatMap(serverKeys(tuid, "Cart"), ({ state }) => rowsUnder(state))
 
   describe(`${name}: states that change their shape`, () => {
     test(
       "are taken through all steps when they are read, and left as they are by who only looks",
       Effect.gen(function*() {
-        yield* made
+        yield* createV1
         const before = yield* rows
-        const cart = yield* Three.start(three, { tuid })
+        const cart = yield* CartV3.start(behaviourV3, { tuid })
         assert.deepStrictEqual(JSON.parse(yield* cart.call("Look")), upgraded)
         assert.deepStrictEqual(yield* cart.state, upgraded)
-        assert.deepStrictEqual(yield* Effect.flatMap(Three.client({ tuid }), (client) => client.state), upgraded)
+        assert.deepStrictEqual(yield* Effect.flatMap(CartV3.client({ tuid }), (client) => client.state), upgraded)
         assert.deepStrictEqual(yield* rows, before)
       })
     )
@@ -77,16 +77,16 @@ storeSuite((name, backend) => {
     test(
       "are written whole with the first change, and nothing of the older shape stays",
       Effect.gen(function*() {
-        yield* made
-        yield* apart(Effect.gen(function*() {
-          const cart = yield* Three.start(three, { tuid })
+        yield* createV1
+        yield* inOtherLayer(Effect.gen(function*() {
+          const cart = yield* CartV3.start(behaviourV3, { tuid })
           assert.strictEqual(yield* cart.call("Add", { id: "nib" }), 3)
           assert.strictEqual(yield* cart.call("Add", { id: "cap" }), 4)
         }))
         const expected = { items: { ink: 1, pen: 1, nib: 1, cap: 1 }, total: 4, owner: null }
-        const cold = yield* Three.start(three, { tuid, cache: false })
+        const cold = yield* CartV3.start(behaviourV3, { tuid, cache: false })
         assert.deepStrictEqual(yield* cold.state, expected)
-        const fresh = yield* Three.start(three, { tuid: ["cart", 8] })
+        const fresh = yield* CartV3.start(behaviourV3, { tuid: ["cart", 8] })
         for (const id of ["ink", "pen", "nib", "cap"]) yield* fresh.call("Add", { id })
         const shape = (keys: ReadonlyArray<ReadonlyArray<unknown>>) => keys.filter(([part]) => part === "state")
         assert.deepStrictEqual(shape(yield* scan(tuid)), shape(yield* scan(["cart", 8])))
@@ -96,9 +96,9 @@ storeSuite((name, backend) => {
     test(
       "are read by the middle version, too, and each writes its own",
       Effect.gen(function*() {
-        yield* made
-        yield* apart(Effect.flatMap(Two.start(two, { tuid }), (cart) => cart.call("Add", { id: "nib" })))
-        const cart = yield* Three.start(three, { tuid })
+        yield* createV1
+        yield* inOtherLayer(Effect.flatMap(CartV2.start(behaviourV2, { tuid }), (cart) => cart.call("Add", { id: "nib" })))
+        const cart = yield* CartV3.start(behaviourV3, { tuid })
         assert.deepStrictEqual(yield* cart.state, { items: { ink: 1, pen: 1, nib: 1 }, total: 3, owner: null })
       })
     )
@@ -106,18 +106,18 @@ storeSuite((name, backend) => {
     test(
       "of a newer version are refused before anything is read",
       Effect.gen(function*() {
-        yield* made
-        yield* apart(Effect.flatMap(Three.start(three, { tuid }), (cart) => cart.call("Add", { id: "nib" })))
+        yield* createV1
+        yield* inOtherLayer(Effect.flatMap(CartV3.start(behaviourV3, { tuid }), (cart) => cart.call("Add", { id: "nib" })))
         for (
           const error of [
-            yield* Effect.flip(apart(Two.start(two, { tuid }))),
-            yield* Effect.flip(apart(One.start(one, { tuid })))
+            yield* Effect.flip(inOtherLayer(CartV2.start(behaviourV2, { tuid }))),
+            yield* Effect.flip(inOtherLayer(CartV1.start(behaviourV1, { tuid })))
           ]
         ) {
           assert.strictEqual(error._tag, "StateError")
           assert.include(error.message, "version 3")
         }
-        const cart = yield* Three.start(three, { tuid })
+        const cart = yield* CartV3.start(behaviourV3, { tuid })
         assert.strictEqual((yield* cart.state)?.total, 3)
       })
     )
@@ -125,8 +125,8 @@ storeSuite((name, backend) => {
     test(
       "end the handle of an older program that still runs",
       Effect.gen(function*() {
-        const old = yield* One.start(one, { tuid })
-        yield* apart(Effect.flatMap(Three.start(three, { tuid }), (cart) => cart.call("Add", { id: "nib" })))
+        const old = yield* CartV1.start(behaviourV1, { tuid })
+        yield* inOtherLayer(Effect.flatMap(CartV3.start(behaviourV3, { tuid }), (cart) => cart.call("Add", { id: "nib" })))
         const error = yield* Effect.flip(old.call("Look"))
         assert.strictEqual(error._tag, "ServerStopped")
         assert.include(error.message, "version 3")
@@ -147,7 +147,7 @@ storeSuite((name, backend) => {
       test(
         `with a step that ${title} cannot be read, and the step is named`,
         Effect.gen(function*() {
-          yield* made
+          yield* createV1
           class Broken extends DgenServer.Service<Broken>()("Cart", {
             state: DgenServer.versions(V1).to(V2, step as never),
             messages
@@ -161,7 +161,7 @@ storeSuite((name, backend) => {
             }
           })
           const before = yield* rows
-          const error = yield* Effect.flip(apart(Broken.start(behaviour, { tuid })))
+          const error = yield* Effect.flip(inOtherLayer(Broken.start(behaviour, { tuid })))
           assert.strictEqual(error._tag, "StateError")
           assert.include(error.message, "from 1 to 2")
           assert.deepStrictEqual(yield* rows, before)
@@ -174,23 +174,23 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const Large = Schema.Struct({ seed: Schema.Int })
         const Larger = Schema.Record(Schema.String, Schema.String)
-        const of = { messages: { Touch: DgenServer.cast() } }
-        class Small extends DgenServer.Service<Small>()("Growing", { state: Large, ...of }) {}
+        const shared = { messages: { Touch: DgenServer.cast() } }
+        class Small extends DgenServer.Service<Small>()("Growing", { state: Large, ...shared }) {}
         class Big extends DgenServer.Service<Big>()("Growing", {
           state: DgenServer.versions(Large).to(
             Larger,
             () => Object.fromEntries(Array.from({ length: 120 }, (_, i) => [`${i}`, "x".repeat(90_000)]))
           ),
-          ...of
+          ...shared
         }) {}
-        yield* apart(Small.start(
+        yield* inOtherLayer(Small.start(
           Small.behaviour({
             init: Effect.succeed({ seed: 1 }),
             handlers: { Touch: (_, state) => DgenServer.noReply(state) }
           }),
           { tuid }
         ))
-        const { layer, lines } = keptLogs()
+        const { layer, lines } = captureLogs()
         const big = yield* Big.start(
           Big.behaviour({
             init: Effect.succeed({}),
@@ -247,11 +247,11 @@ storeSuite((name, backend) => {
               DgenServer.reply(state.total + 1, { items: [...state.items, { id, count: 1 }], total: state.total + 1 })
           }
         }))
-        yield* apart(Effect.gen(function*() {
+        yield* inOtherLayer(Effect.gen(function*() {
           yield* Layer.build(Layer.fresh(old))
           yield* Effect.flatMap(Old.client({ tuid }), (cart) => cart.call("Add", { id: "pen" }))
         }))
-        yield* apart(Effect.gen(function*() {
+        yield* inOtherLayer(Effect.gen(function*() {
           yield* Layer.build(Layer.fresh(next))
           const cart = yield* New.client({ tuid })
           assert.strictEqual(yield* cart.call("Add", { id: "nib" }), 3)

@@ -3,24 +3,24 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Schema, Scope } from "effect"
 import { BackendError, Jobs, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
-import { grains, type Run, startMill } from "./failureServer.ts"
+import { submitMessages, type Run, startFailureServer } from "./failureServer.ts"
 import * as DgenServer from "./hostable.ts"
-import { Desk, held, startDesk } from "./lockServer.ts"
+import { Desk, makeBlockingHandler, startLockServer } from "./lockServer.ts"
 import {
   conflict,
-  elsewhere,
-  fast,
-  inside,
-  keysOf,
+  otherTenantLayer,
+  fastRestart,
+  inTenant,
+  serverKeys,
   overwrite,
   scan,
-  tapped,
-  testsOf,
+  interceptedTenant,
+  makeTests,
   touches,
   until
 } from "./support.ts"
 
-const full = new BackendError.BackendError({ reason: new BackendError.DiskFull({ message: "no room, says a test" }) })
+const diskFull = new BackendError.BackendError({ reason: new BackendError.DiskFull({ message: "no room, says a test" }) })
 
 const Work = Jobs.make("work", { data: Schema.String })
 
@@ -34,7 +34,7 @@ class Giver extends DgenServer.Service<Giver>()("Giver", {
   }
 }) {}
 
-const giver = Giver.behaviour({
+const producer = Giver.behaviour({
   init: Effect.succeed(0),
   handlers: {
     Give: Effect.fnUntraced(function*(refuse, state) {
@@ -47,40 +47,40 @@ const giver = Giver.behaviour({
 })
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "stores")
+  const live = makeTests(backend, "stores")
   describe(`${name}: a store that fails`, () => {
     live(
       "with a full disk when a lock ends holds it up, and it ends when there is room",
       Effect.gen(function*() {
-        const { header } = yield* keysOf(["Desk"])
-        let refused = 0
+        const { header } = yield* serverKeys(["Desk"])
+        let rejections = 0
         let isFull = false
-        const tenant = yield* tapped({
+        const tenant = yield* interceptedTenant({
           before: ({ mutations }) => {
             if (!isFull || !mutations.some(touches(header))) return Effect.void
-            if (++refused >= 2) isFull = false
-            return Effect.fail(full)
+            if (++rejections >= 2) isFull = false
+            return Effect.fail(diskFull)
           }
         })
-        const { begun, go, locked } = yield* held
-        const server = yield* inside(tenant)(startDesk(locked, { consumeK: 5 }))
+        const { begun, go, locked } = yield* makeBlockingHandler
+        const server = yield* inTenant(tenant)(startLockServer(locked, { consumeK: 5 }))
         const call = yield* Effect.forkChild(server.call("Work", { item: "a" }, { timeout: "10 seconds" }))
         yield* begun
         isFull = true
         yield* go
         assert.strictEqual(yield* Fiber.join(call), "a 1")
         assert.isFalse(yield* server.locked)
-        assert.strictEqual(refused, 2)
+        assert.strictEqual(rejections, 2)
       })
     )
     live.startedOnly("a host backs off from a state that it cannot read")(
       "to give a state that can be read when a lock ends: the message is back in the queue, the lock is free",
       Effect.gen(function*() {
-        const { begun, go, locked } = yield* held
-        const server = yield* startDesk(locked, { consumeK: 5, cache: false })
+        const { begun, go, locked } = yield* makeBlockingHandler
+        const server = yield* startLockServer(locked, { consumeK: 5, cache: false })
         const call = yield* Effect.forkChild(Effect.exit(server.call("Work", { item: "a" }, { timeout: "3 seconds" })))
         yield* begun
-        const { state } = yield* keysOf(["Desk"])
+        const { state } = yield* serverKeys(["Desk"])
         yield* overwrite([{
           op: "set",
           key: Buffer.concat([state, Buffer.from("\x15\x01\x02count\x00\x14\x14", "latin1")]),
@@ -99,16 +99,16 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const committing = yield* Deferred.make<void>()
         const commit = yield* Deferred.make<void>()
-        const { header } = yield* keysOf(["Mill"])
+        const { header } = yield* serverKeys(["Mill"])
         let hold = false
-        const tenant = yield* tapped({
+        const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
             hold && mutations.some(touches(header))
               ? Effect.andThen(Deferred.succeed(committing, undefined), Deferred.await(commit))
               : Effect.void
         })
-        const other = yield* startMill({ consume: false })
-        const server = yield* inside(tenant)(startMill())
+        const other = yield* startFailureServer({ consume: false })
+        const server = yield* inTenant(tenant)(startFailureServer())
         hold = true
         const call = yield* Effect.forkChild(Effect.flip(server.call("Ask", { item: "a", does: "" })))
         yield* Deferred.await(committing)
@@ -123,19 +123,19 @@ storeSuite((name, backend) => {
     live(
       "a batch that conflicts again and again is halved until it gets through, and nobody is charged",
       Effect.gen(function*() {
-        const { items } = yield* keysOf(["Mill"])
+        const { items } = yield* serverKeys(["Mill"])
         // as messages past the queue do that change the state more often than a long batch takes
-        const tenant = yield* tapped({
+        const tenant = yield* interceptedTenant({
           before: ({ mutations }) =>
             mutations.filter((mutation) => mutation.op === "clear" && touches(items)(mutation)).length > 4
               ? Effect.fail(conflict)
               : Effect.void
         })
         const runs: Array<Run> = []
-        const sender = yield* startMill({ consume: false })
+        const sender = yield* startFailureServer({ consume: false })
         const names = Array.from({ length: 100 }, (_, i) => `${i}`)
-        yield* sender.castAll(grains(...names))
-        yield* inside(tenant)(startMill({ consumeK: 100, deadLetterThreshold: 1 }, runs))
+        yield* sender.castAll(submitMessages(...names))
+        yield* inTenant(tenant)(startFailureServer({ consumeK: 100, deadLetterThreshold: 1 }, runs))
         yield* until(sender.queueLength, (length) => length === 0)
         assert.deepStrictEqual((yield* sender.state)!.log, names)
         assert.isTrue(runs.every((run) => run.attempt === 1))
@@ -145,7 +145,7 @@ storeSuite((name, backend) => {
       live(
         `a job that a handler added which failed with its error is not there (consumeK ${consumeK})`,
         Effect.gen(function*() {
-          const server = yield* Giver.start(giver, { ...fast, tuid: ["Giver"], consumeK })
+          const server = yield* Giver.start(producer, { ...fastRestart, tuid: ["Giver"], consumeK })
           assert.strictEqual((yield* Effect.flip(server.call("Give", true)))._tag, "Refused")
           yield* server.call("Give", false)
           assert.strictEqual(yield* Tenant.transact(Work.getState("given false")), "pending")
@@ -156,10 +156,10 @@ storeSuite((name, backend) => {
     live(
       "a scope that closes between a look and its wait leaves no watch",
       Effect.gen(function*() {
-        const looking = yield* Deferred.make<void>()
+        const watching = yield* Deferred.make<void>()
         const go = yield* Deferred.make<void>()
         const watches = { armed: 0, cancelled: 0 }
-        const tenant = yield* tapped({
+        const tenant = yield* interceptedTenant({
           watched: (requests) => {
             for (const request of requests) {
               const cancel = request.onCancel
@@ -169,12 +169,12 @@ storeSuite((name, backend) => {
                 cancel?.()
               }
             }
-            return Effect.andThen(Deferred.succeed(looking, undefined), Deferred.await(go))
+            return Effect.andThen(Deferred.succeed(watching, undefined), Deferred.await(go))
           }
         })
         const scope = yield* Scope.fork(yield* Effect.scope)
-        yield* inside(tenant)(startMill()).pipe(Effect.provideService(Scope.Scope, scope))
-        yield* Deferred.await(looking)
+        yield* inTenant(tenant)(startFailureServer()).pipe(Effect.provideService(Scope.Scope, scope))
+        yield* Deferred.await(watching)
         const closing = yield* Effect.forkChild(Scope.close(scope, Exit.void), { startImmediately: true })
         yield* Deferred.succeed(go, undefined)
         yield* Fiber.join(closing)
@@ -184,9 +184,9 @@ storeSuite((name, backend) => {
     live.startedOnly("the next message recreates a killed hosted server")(
       "kill ends under the fire of two handles, and all their calls with it",
       Effect.gen(function*() {
-        const server = yield* startMill({ consumeK: 10 })
-        const other = yield* Effect.flatMap(elsewhere, (context) => inside(context)(startMill({ consumeK: 3 })))
-        const fire = yield* Effect.forEach(
+        const server = yield* startFailureServer({ consumeK: 10 })
+        const other = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startFailureServer({ consumeK: 3 })))
+        const callers = yield* Effect.forEach(
           Array.from({ length: 64 }, (_, i) => i),
           (i) =>
             Effect.forkChild(
@@ -195,7 +195,7 @@ storeSuite((name, backend) => {
         )
         yield* until(server.state, (state) => (state?.log.length ?? 0) > 200)
         yield* server.kill
-        for (const fiber of fire) assert.strictEqual((yield* Fiber.join(fiber))._tag, "ServerKilled")
+        for (const fiber of callers) assert.strictEqual((yield* Fiber.join(fiber))._tag, "ServerKilled")
         assert.isUndefined(yield* server.state)
       })
     )

@@ -13,15 +13,15 @@ import { withSuiteTime } from "../time.ts"
 export type Store = Layer.Layer<Backend.Backend, BackendError.BackendError>
 
 /** What every test has. */
-export type Needs = Tenant.Tenant | Backend.Backend | Scope.Scope
+export type TestServices = Tenant.Tenant | Backend.Backend | Scope.Scope
 
 /** A consumer that comes back at once. */
-export const fast = { restart: Schedule.forever }
+export const fastRestart = { restart: Schedule.forever }
 
 type Test<R> = (title: string, test: Effect.Effect<void, unknown, R>) => void
 
 /** Declares a test. */
-export interface Tests<R = Needs> extends Test<R> {
+export interface Tests<R = TestServices> extends Test<R> {
   /** Declares a test of the full tier: `npm test` leaves it to `npm run test:all`. */
   readonly slow: Test<R>
   /** Declares a test that does not apply to hosted servers, for the given reason; with `when`, only if that is true. */
@@ -29,13 +29,13 @@ export interface Tests<R = Needs> extends Test<R> {
 }
 
 /** Makes tests, each in a tenant of its own under `area`, and by default in virtual time. */
-export const testsOf = (backend: Store, area: string, withClock = withSuiteTime): Tests => {
-  let paths = 0
-  const tagged = (tags: Array<string>): Test<Needs> => (title, test) =>
+export const makeTests = (backend: Store, area: string, withClock = withSuiteTime): Tests => {
+  let tenantCount = 0
+  const tagged = (tags: Array<string>): Test<TestServices> => (title, test) =>
     it.live(title, () =>
       test.pipe(
         Effect.scoped,
-        Effect.provide(Tenant.layer([area, String(++paths)]).pipe(Layer.provideMerge(tracked(backend)))),
+        Effect.provide(Tenant.layer([area, String(++tenantCount)]).pipe(Layer.provideMerge(tracked(backend)))),
         Effect.provide(Logger.layer([])),
         withClock
       ), { tags })
@@ -46,13 +46,13 @@ export const testsOf = (backend: Store, area: string, withClock = withSuiteTime)
 }
 
 /** Another tenant layer on the tenant of the test, as another process has one. It lives as long as the test. */
-export const elsewhere = Effect.gen(function*() {
+export const otherTenantLayer = Effect.gen(function*() {
   const { path } = yield* CurrentTenant
   return yield* Layer.build(Layer.fresh(Tenant.layer(path)))
 })
 
 /** What is done around the commits of a tenant layer. */
-export interface Hooks {
+export interface BackendHooks {
   /** Before a commit that writes; a failure is the commit's. */
   readonly before?: (request: Backend.CommitRequest) => Effect.Effect<void, BackendError.BackendError>
   /** Before a read of a key. */
@@ -66,7 +66,7 @@ export interface Hooks {
 }
 
 /** Another tenant layer, whose commits can be watched, held up and refused. */
-export const tapped = (hooks: Hooks) =>
+export const interceptedTenant = (hooks: BackendHooks) =>
   Effect.gen(function*() {
     const { path } = yield* CurrentTenant
     const backend = yield* Backend.Backend
@@ -80,15 +80,15 @@ export const tapped = (hooks: Hooks) =>
         hooks.reads?.(begin)
         return driver.getRange(begin, end, options)
       },
-      commit: (request, accepted) =>
+      commit: (request, onPreCommitted) =>
         request.mutations.length === 0
           ? Effect.tap(
-            driver.commit(request, accepted),
+            driver.commit(request, onPreCommitted),
             () => request.watches.length === 0 ? Effect.void : hooks.watched?.(request.watches) ?? Effect.void
           )
           : Effect.andThen(
             hooks.before?.(request) ?? Effect.void,
-            Effect.tap(driver.commit(request, accepted), () => hooks.after?.(request) ?? Effect.void)
+            Effect.tap(driver.commit(request, onPreCommitted), () => hooks.after?.(request) ?? Effect.void)
           ),
       close: () => driver.close()
     }))
@@ -119,11 +119,11 @@ export const overwrite = (mutations: ReadonlyArray<Backend.Mutation>) =>
     ))
 
 /** Runs with what another tenant layer gives. */
-export const inside = (context: Context.Context<Tenant.Tenant>) => <A, E, R>(effect: Effect.Effect<A, E, R>) =>
+export const inTenant = (context: Context.Context<Tenant.Tenant>) => <A, E, R>(effect: Effect.Effect<A, E, R>) =>
   Effect.provideContext(effect, context)
 
 /** The keys of a server. The default name fits a definition's default tuid, `[name]`. */
-export const keysOf = (tuid: Tuple.Tuple, name = String(tuid[0])) =>
+export const serverKeys = (tuid: Tuple.Tuple, name = String(tuid[0])) =>
   Effect.map(CurrentTenant, (tenant) => new ServerKeys(tenant.prefix, tuid, { name, hosted: false }))
 
 /** The rows of the store under a prefix. */
@@ -136,7 +136,7 @@ export const rowsUnder = (prefix: Uint8Array) =>
     ))
 
 /** The rows of the servers of all definitions that have a tuid, each with its key's elements after the address. */
-const rowsOfTuid = (tuid: Tuple.Tuple) =>
+const rowsForTuid = (tuid: Tuple.Tuple) =>
   Effect.gen(function*() {
     const prefix = serversPrefix((yield* CurrentTenant).prefix)
     return (yield* rowsUnder(prefix)).flatMap((row) => {
@@ -147,11 +147,11 @@ const rowsOfTuid = (tuid: Tuple.Tuple) =>
 
 /** Everything that is stored under a tuid, in any definition, as tuples after the address. */
 export const scan = (tuid: Tuple.Tuple) =>
-  Effect.map(rowsOfTuid(tuid), (rows): ReadonlyArray<Tuple.Tuple> => rows.map(({ elements }) => elements))
+  Effect.map(rowsForTuid(tuid), (rows): ReadonlyArray<Tuple.Tuple> => rows.map(({ elements }) => elements))
 
 /** The calls that the store has as waiting under a tuid. */
 export const waitingCalls = (tuid: Tuple.Tuple) =>
-  Effect.map(rowsOfTuid(tuid), (rows) => rows.flatMap(({ elements, row }) => elements[0] === "wait" ? [row] : []))
+  Effect.map(rowsForTuid(tuid), (rows) => rows.flatMap(({ elements, row }) => elements[0] === "wait" ? [row] : []))
 
 /** Whether a commit takes messages off the queue of a server, or puts some there. */
 export const touches = (prefix: Uint8Array) => (mutation: Backend.Mutation) =>
@@ -167,7 +167,7 @@ export const defectOf = (exit: Exit.Exit<unknown, unknown>): string | undefined 
   Exit.isFailure(exit) ? String(Cause.squash(exit.cause)) : undefined
 
 /** A log that keeps its lines for tests. */
-export const keptLogs = () => {
+export const captureLogs = () => {
   const lines: Array<string> = []
   const layer = Logger.layer([
     Logger.make(({ cause, logLevel, message }) =>

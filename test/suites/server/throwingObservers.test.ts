@@ -4,15 +4,15 @@ import { Context, Effect, Layer, Logger, Metric, Schema, Tracer } from "effect"
 import { DgenQueue, Jobs, Tenant } from "effect-dgen"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { type Needs, testsOf, until } from "./support.ts"
-import { fast } from "./support.ts"
+import { type TestServices, makeTests, until } from "./support.ts"
+import { fastRestart } from "./support.ts"
 
 const fails = (): never => {
   throw new Error("the observer failed")
 }
 
 /** What users do in their code that others look at. */
-const observed = Effect.withSpan(
+const emitTelemetry = Effect.withSpan(
   Effect.andThen(Effect.logInfo({ total: 1n }), Effect.logError("a line")),
   "of a user",
   {
@@ -31,25 +31,25 @@ class Seen extends DgenServer.Service<Seen>()("Seen", {
   actions: { Tell: Schema.Int }
 }) {}
 
-const seen = Seen.behaviour({
-  init: Effect.as(observed, 0),
+const behaviour = Seen.behaviour({
+  init: Effect.as(emitTelemetry, 0),
   handlers: {
-    Add: (_, n) => Effect.as(observed, DgenServer.reply(n + 1, n + 1, [Seen.action("Tell", n + 1)])),
-    Hold: (_, n) => Effect.as(observed, DgenServer.lock(n)),
-    Poison: () => Effect.andThen(observed, Effect.die(new Error("poison"))),
-    Note: (_, n) => Effect.as(observed, DgenServer.noReply(n + 1))
+    Add: (_, n) => Effect.as(emitTelemetry, DgenServer.reply(n + 1, n + 1, [Seen.action("Tell", n + 1)])),
+    Hold: (_, n) => Effect.as(emitTelemetry, DgenServer.lock(n)),
+    Poison: () => Effect.andThen(emitTelemetry, Effect.die(new Error("poison"))),
+    Note: (_, n) => Effect.as(emitTelemetry, DgenServer.noReply(n + 1))
   }
 })
 
 /** Every way through a server: each must end as it does where nobody looks. */
-const everyWay = Effect.fnUntraced(function*(consumeK: number) {
-  const told: Array<number> = []
-  const buried: Array<string | undefined> = []
-  const server = yield* Seen.start(seen, { ...fast, tuid: ["Seen"], consumeK, deadLetterThreshold: 2 }).pipe(
+const exerciseServer = Effect.fnUntraced(function*(consumeK: number) {
+  const actionRuns: Array<number> = []
+  const deadLettered: Array<string | undefined> = []
+  const server = yield* Seen.start(behaviour, { ...fastRestart, tuid: ["Seen"], consumeK, deadLetterThreshold: 2 }).pipe(
     Effect.provide([
-      Seen.layerActions({ Tell: (n) => Effect.andThen(observed, Effect.sync(() => void told.push(n))) }),
-      Seen.layerLocked({ Hold: (_, n) => Effect.as(observed, DgenServer.reply(n + 1, n + 1)) }),
-      Seen.layerDeadLetter(({ tag }) => Effect.andThen(observed, Effect.sync(() => void buried.push(tag))))
+      Seen.layerActions({ Tell: (n) => Effect.andThen(emitTelemetry, Effect.sync(() => void actionRuns.push(n))) }),
+      Seen.layerLocked({ Hold: (_, n) => Effect.as(emitTelemetry, DgenServer.reply(n + 1, n + 1)) }),
+      Seen.layerDeadLetter(({ tag }) => Effect.andThen(emitTelemetry, Effect.sync(() => void deadLettered.push(tag))))
     ])
   )
   assert.strictEqual(yield* server.call("Add"), 1)
@@ -59,19 +59,19 @@ const everyWay = Effect.fnUntraced(function*(consumeK: number) {
   yield* server.info("Note")
   assert.strictEqual(yield* server.priorityCall("Hold"), 4)
   assert.strictEqual(yield* server.call("Add"), 5)
-  yield* until(Effect.sync(() => [told.length, buried.length]), ([acts, deaths]) => acts === 2 && deaths === 1)
-  assert.deepStrictEqual(told, [1, 5])
+  yield* until(Effect.sync(() => [actionRuns.length, deadLettered.length]), ([actions, letters]) => actions === 2 && letters === 1)
+  assert.deepStrictEqual(actionRuns, [1, 5])
   assert.isFalse(yield* server.locked)
   assert.strictEqual(yield* server.queueLength, 0)
   assert.strictEqual(yield* Tenant.transact(DgenQueue.deadLetterCount(Seen.queue())), 1)
   yield* server.stop()
 })
 
-const everyJob = Effect.gen(function*() {
-  const Work = Jobs.make("work", { data: Schema.Int, maxAttempts: 2, retry: fast.restart })
+const exerciseJobs = Effect.gen(function*() {
+  const Work = Jobs.make("work", { data: Schema.Int, maxAttempts: 2, retry: fastRestart.restart })
   yield* Layer.build(
     Work.layerWorker(({ attempt, data }) =>
-      Effect.andThen(observed, data === 1 && attempt === 1 ? Effect.die(new Error("first")) : Effect.void)
+      Effect.andThen(emitTelemetry, data === 1 && attempt === 1 ? Effect.die(new Error("first")) : Effect.void)
     )
   )
   yield* Layer.build(Work.layerCron("tick", { cron: "* * * * * *", data: () => fails() }))
@@ -116,22 +116,22 @@ const tracers: Readonly<Record<string, Tracer.Tracer>> = {
 }
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "observers")
-  const both = (what: string, observers: Layer.Layer<never>) => {
+  const live = makeTests(backend, "observers")
+  const testObserver = (label: string, observers: Layer.Layer<never>) => {
     for (const consumeK of [1, 5]) {
       live(
-        `${what} fails no message, action, lock or dead letter (consumeK ${consumeK})`,
-        everyWay(consumeK).pipe(Effect.provide(observers)) as Effect.Effect<void, unknown, Needs>
+        `${label} fails no message, action, lock or dead letter (consumeK ${consumeK})`,
+        exerciseServer(consumeK).pipe(Effect.provide(observers)) as Effect.Effect<void, unknown, TestServices>
       )
     }
-    live(`${what} fails no job, and no schedule`, Effect.provide(everyJob, observers))
+    live(`${label} fails no job, and no schedule`, Effect.provide(exerciseJobs, observers))
   }
   describe(`${name}: a user's`, () => {
-    for (const [what, logger] of Object.entries(loggers)) both(`logger ${what}`, Logger.layer([logger]))
-    for (const [what, tracer] of Object.entries(tracers)) {
-      both(`tracer ${what}`, Layer.merge(Layer.succeed(Tracer.Tracer, tracer), Logger.layer([Logger.tracerLogger])))
+    for (const [label, logger] of Object.entries(loggers)) testObserver(`logger ${label}`, Logger.layer([logger]))
+    for (const [label, tracer] of Object.entries(tracers)) {
+      testObserver(`tracer ${label}`, Layer.merge(Layer.succeed(Tracer.Tracer, tracer), Logger.layer([Logger.tracerLogger])))
     }
-    both(
+    testObserver(
       "registry of metrics that throws",
       Layer.succeedContext(Context.make(Metric.MetricRegistry, new Proxy(new Map(), { get: () => fails })))
     )
@@ -140,7 +140,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const lines: Array<string> = []
         const logger = Logger.make(({ message }) => void lines.push(JSON.stringify(message)))
-        yield* Effect.provide(everyWay(1), Logger.layer([logger]))
+        yield* Effect.provide(exerciseServer(1), Logger.layer([logger]))
         assert.isAbove(lines.filter((line) => line.includes("total") && line.includes("1n")).length, 5)
       })
     )

@@ -7,7 +7,7 @@ import { idle } from "../../support/idle.ts"
 import { until } from "../../support/until.ts"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { testsOf } from "./support.ts"
+import { makeTests } from "./support.ts"
 
 class Miner extends DgenServer.Service<Miner>()("Miner", {
   state: Schema.Struct({ dug: Schema.Int }),
@@ -17,18 +17,18 @@ class Miner extends DgenServer.Service<Miner>()("Miner", {
   }
 }) {}
 
-const DIG_MILLIS = 10
+const WORK_MILLIS = 10
 
 /**
  * Counts the handlers that run in one iteration of the event loop. Each one advances `performance.now`, which the
  * library's time slices are measured by and which otherwise stands still.
  */
-const counted = Effect.gen(function*() {
+const countHandlers = Effect.gen(function*() {
   // ends the time slice of the previous test
   yield* idle
   const advance = yield* standingTime
   let since = 0
-  let most = 0
+  let max = 0
   const reset = () => {
     since = 0
     next = setImmediate(reset)
@@ -37,21 +37,21 @@ const counted = Effect.gen(function*() {
   yield* Effect.addFinalizer(() => Effect.sync(() => clearImmediate(next)))
   return {
     work: () => {
-      advance(DIG_MILLIS)
-      most = Math.max(most, ++since)
+      advance(WORK_MILLIS)
+      max = Math.max(max, ++since)
     },
-    most: () => most
+    max: () => max
   }
 })
 
 /** A time slice has room for two handlers, and one iteration may end a slice and begin others. */
-const MOST = 6
+const MAX_HANDLERS_PER_ITERATION = 6
 
 storeSuite((name, backend) => {
   describe(`${name}: turns of the event loop`, () => {
     // time slicing is active on the live clock only
-    const test = testsOf(backend, "turns", identity)
-    const mine = (count: { readonly work: () => void }) =>
+    const test = makeTests(backend, "turns", identity)
+    const makeBehaviour = (count: { readonly work: () => void }) =>
       Miner.behaviour({
         init: Effect.succeed({ dug: 0 }),
         handlers: {
@@ -70,12 +70,12 @@ storeSuite((name, backend) => {
       test(
         `64 callers whose handlers compute, consumeK ${consumeK}`,
         Effect.gen(function*() {
-          const count = yield* counted
-          const server = yield* Miner.start(mine(count), { tuid: ["mine"], consumeK })
+          const count = yield* countHandlers
+          const server = yield* Miner.start(makeBehaviour(count), { tuid: ["mine"], consumeK })
           yield* Effect.replicateEffect(server.call("Dig", undefined, { timeout: "1 hour" }), 64, {
             concurrency: 64
           })
-          assert.isAtMost(count.most(), MOST)
+          assert.isAtMost(count.max(), MAX_HANDLERS_PER_ITERATION)
         })
       )
     }
@@ -83,23 +83,23 @@ storeSuite((name, backend) => {
     test(
       "a consumer with a full queue",
       Effect.gen(function*() {
-        const count = yield* counted
-        const server = yield* Miner.start(mine(count), { tuid: ["queue"], consumeK: 50 })
+        const count = yield* countHandlers
+        const server = yield* Miner.start(makeBehaviour(count), { tuid: ["queue"], consumeK: 50 })
         yield* server.castAll(Array.from({ length: 40 }, () => ["Drill"] as const))
         yield* until(server.state, (state) => state?.dug === 40)
-        assert.isAtMost(count.most(), MOST)
+        assert.isAtMost(count.max(), MAX_HANDLERS_PER_ITERATION)
       })
     )
 
     test(
       "transactions of a program, one after another and beside each other",
       Effect.gen(function*() {
-        const count = yield* counted
+        const count = yield* countHandlers
         const run = Tenant.transact(
           Effect.flatMap(Effect.sync(count.work), () => Transaction.set(["dug"], Uint8Array.of(1)))
         )
         yield* Effect.replicateEffect(run, 32, { concurrency: 8 })
-        assert.isAtMost(count.most(), MOST)
+        assert.isAtMost(count.max(), MAX_HANDLERS_PER_ITERATION)
       })
     )
 
@@ -107,8 +107,8 @@ storeSuite((name, backend) => {
       "a call ends at its time limit while others keep the server busy",
       Effect.gen(function*() {
         // Blocks the thread: the deadline is a native timer, and a slower machine only passes it sooner.
-        const work = () => void Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, DIG_MILLIS)
-        const server = yield* Miner.start(mine({ work }), { tuid: ["busy"] })
+        const work = () => void Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, WORK_MILLIS)
+        const server = yield* Miner.start(makeBehaviour({ work }), { tuid: ["busy"] })
         const busy = yield* Effect.forkChild(
           Effect.replicateEffect(Effect.forever(Effect.ignore(server.call("Dig"))), 64, { concurrency: 64 }),
           { startImmediately: true }

@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Schema } from "effect"
 import { storeSuite } from "../store.ts"
 import * as DgenServer from "./hostable.ts"
-import { elsewhere, fast, inside, testsOf, until } from "./support.ts"
+import { otherTenantLayer, fastRestart, inTenant, makeTests, until } from "./support.ts"
 
 const item = { id: Schema.String, title: Schema.String }
 
@@ -57,10 +57,10 @@ const next = New.behaviour({
   }
 })
 
-const options = { ...fast, tuid: ["Board"] }
+const options = { ...fastRestart, tuid: ["Board"] }
 
 storeSuite((name, backend) => {
-  const live = testsOf(backend, "versions")
+  const live = makeTests(backend, "versions")
 
   describe(`${name}: two versions of an application`, () => {
     for (const cache of [true, false]) {
@@ -68,9 +68,9 @@ storeSuite((name, backend) => {
         `an older one keeps what it does not know of the state, and the newer one reads it (cache: ${cache})`,
         Effect.gen(function*() {
           yield* Effect.scoped(New.start(next, options))
-          const other = yield* elsewhere
+          const other = yield* otherTenantLayer
           yield* Effect.scoped(Effect.gen(function*() {
-            const server = yield* inside(other)(Old.start(old, { ...options, cache }))
+            const server = yield* inTenant(other)(Old.start(old, { ...options, cache }))
             assert.strictEqual(yield* server.call("Bump"), 1)
             assert.strictEqual(yield* server.call("Bump"), 2)
             yield* server.cast("Retitle", { id: "y", title: "Why" })
@@ -89,8 +89,8 @@ storeSuite((name, backend) => {
       "taking turns, each with its cache, they lose nothing of each other",
       Effect.gen(function*() {
         const newer = yield* New.start(next, options)
-        const other = yield* elsewhere
-        const older = yield* inside(other)(Old.start(old, options))
+        const other = yield* otherTenantLayer
+        const older = yield* inTenant(other)(Old.start(old, options))
         for (let turn = 0; turn < 4; turn++) {
           yield* newer.call("Bump")
           yield* older.call("Bump")

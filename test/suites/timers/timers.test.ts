@@ -4,7 +4,7 @@ import { Clock, DateTime, Effect, Layer, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { CurrentTenant } from "../../../src/internal/tenant/service.ts"
-import { elsewhere, inside, rowsUnder, tapped, testsOf, until } from "../server/support.ts"
+import { otherTenantLayer, inTenant, rowsUnder, interceptedTenant, makeTests, until } from "../server/support.ts"
 import { storeSuite } from "../store.ts"
 
 const definition = {
@@ -73,7 +73,7 @@ const timerRows = (hosted: boolean) =>
   })
 
 storeSuite((name, backend) => {
-  const test = testsOf(backend, "timers")
+  const test = makeTests(backend, "timers")
   for (const [kind, { client, hosted, run }] of Object.entries(kinds)) {
     describe(`${name}: timers of ${kind} servers`, () => {
       test(
@@ -151,7 +151,7 @@ storeSuite((name, backend) => {
           yield* run
           const ear = yield* client
           yield* ear.castLater("Ring", { delay: "1 hour" })
-          yield* inside(yield* elsewhere)(Effect.flatMap(client, (other) => other.castLater("Ring", { delay: 10 })))
+          yield* inTenant(yield* otherTenantLayer)(Effect.flatMap(client, (other) => other.castLater("Ring", { delay: 10 })))
           yield* until(ear.state, (state) => state?.heard.length === 1)
           assert.lengthOf(yield* ear.timers, 1)
         })
@@ -236,14 +236,14 @@ storeSuite((name, backend) => {
           // the earlier one: who sets another one for a later time writes nothing that all write
           yield* ear.castLater("Ring", { at: at - 1 })
           let isFirst = true
-          const overtaken = yield* tapped({
+          const overtaken = yield* interceptedTenant({
             before: () => {
               if (!isFirst) return Effect.void
               isFirst = false
               return Effect.orDie(Effect.asVoid(ear.castLater("Ring", { at })))
             }
           })
-          yield* inside(overtaken)(Effect.flatMap(client, (other) => other.castLater("Ring", { at })))
+          yield* inTenant(overtaken)(Effect.flatMap(client, (other) => other.castLater("Ring", { at })))
           assert.lengthOf(yield* ear.timers, 3)
           yield* run
           yield* until(ear.state, (state) => state?.heard.length === 3)
